@@ -35,7 +35,6 @@ export class EqualFiles {
     return isTwin
   }
 
-  /** Forgets files that were removed from the tree. */
   remove(files: readonly FileEntry[]): void {
     for (const file of files) this.#seen.delete(keyOf(file))
   }

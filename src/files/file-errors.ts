@@ -7,7 +7,6 @@ export function unsupportedFileError(path: string, why: string): MeshError {
   return new MeshError('MESH0207', `${path} ${why}`, { where: path })
 }
 
-/** Builds the error for a directory that exceeds a tree limit. */
 export function treeTooLargeError(path: string, why: string): MeshError {
   return new MeshError('MESH0210', `${path} ${why}`, { where: path })
 }

@@ -29,7 +29,6 @@ const FILES_PER_TURN = 64
 export interface IngestSink {
   /** Consumes a regular file of any size, and returns its digest and size. */
   file(path: string): Promise<BlobRef>
-  /** Consumes a directory listing. */
   tree(ref: BlobRef, bytes: Uint8Array): Promise<void>
 }
 

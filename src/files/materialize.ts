@@ -103,7 +103,7 @@ async function readWhole(read: ReadBlob, ref: Parameters<ReadBlob>[0]): Promise<
 }
 
 function checked(read: ReadBlob, ref: Parameters<ReadBlob>[0]): AsyncIterable<Uint8Array> {
-  // An entry has more fields than a reference.
+  // Pass on only the fields of a blob reference, since `ref` may be a whole tree entry.
   const { digest, size, isTree = false } = ref
   return checkedBytes(read({ digest, size, isTree }), ref)
 }

@@ -11,7 +11,7 @@ export interface Elf {
   /** Target system, e.g. `x86_64-linux`; undefined for an unknown machine type. */
   readonly system: string | undefined
   readonly bits: 32 | 64
-  /** `e_machine`. */
+  /** The ELF header's `e_machine` value. */
   readonly machine: number
   readonly kind: 'executable' | 'shared' | 'object' | 'other'
   /** The dynamic loader, e.g. /lib64/ld-linux-x86-64.so.2; undefined for static programs and libraries. */
@@ -87,7 +87,6 @@ export function readElf(path: string): Elf | undefined {
   }
 }
 
-/** Like `readElf`, for bytes in memory. */
 export function parseElf(bytes: Uint8Array): Elf | undefined {
   const all = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   return parse((at, length) => all.subarray(at, at + length))

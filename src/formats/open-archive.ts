@@ -17,7 +17,7 @@ const PROGRAMS: Readonly<Record<'xz' | 'bzip2', readonly string[]>> = {
 }
 
 export interface ArchiveOptions {
-  /** Refuses archives that only another program can decompress. */
+  /** Whether to reject formats that need an external decompressor (xz, bzip2). */
   readonly refusesPrograms?: boolean
 }
 

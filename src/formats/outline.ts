@@ -107,7 +107,7 @@ export class Outline {
     return place
   }
 
-  // The methods below return false or undefined to stop the scan.
+  // Scans the top-level TOML statements. Its helpers return false or undefined to stop the scan.
 
   #statements(): void {
     let table: Place | undefined = this.#top

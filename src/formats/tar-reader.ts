@@ -13,7 +13,6 @@ export interface TarItem {
   readonly kind: 'file' | 'dir' | 'symlink' | 'hardlink' | 'device' | 'pipe' | 'special'
   readonly size: number
   readonly executable: boolean
-  /** Target of a symlink or hard link. */
   readonly target: string
 }
 
@@ -96,7 +95,7 @@ async function readTrailer(bytes: Bytes, warn: (text: string) => void): Promise<
     )
 }
 
-/** Throws MESH0207 for a map that does not fit its file. */
+/** Reads a sparse file's region map. Throws MESH0207 if it is inconsistent with the file's size. */
 async function sparseMap(
   type: string,
   head: Buffer,
@@ -271,7 +270,6 @@ class Body implements AsyncIterable<Uint8Array> {
     return this.part(this.#left)
   }
 
-  /** Bytes that were not read yet. */
   get left(): number {
     return this.#left
   }
@@ -297,7 +295,6 @@ class Body implements AsyncIterable<Uint8Array> {
 class Bytes {
   readonly #source: AsyncIterator<Uint8Array>
   #piece: Buffer = Buffer.alloc(0)
-  /** Number of bytes consumed. */
   position = 0
 
   constructor(source: AsyncIterable<Uint8Array>) {

@@ -15,7 +15,7 @@ export class TomlSyntaxError extends Error {
   }
 }
 
-/** Throws TomlSyntaxError. */
+/** Parses TOML text. Throws `TomlSyntaxError`. */
 export function tomlValue(text: string): unknown {
   try {
     return parse(text)

@@ -9,7 +9,7 @@ export interface UnzstdOptions {
   readonly windowBytesMax?: number
 }
 
-/** Throws errors of zlib, with codes that begin with `Z_` or `ZSTD_`. */
+/** Decompresses a zstd stream. Throws zlib's errors, whose codes begin with `Z_` or `ZSTD_`. */
 export async function* unzstd(
   source: AsyncIterable<Uint8Array>,
   options: UnzstdOptions = {},

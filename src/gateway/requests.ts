@@ -13,7 +13,7 @@ export interface Requests {
   cancel(id: string): Promise<ApiResponse>
   /** Calls the API: POST if there is a body, otherwise GET. */
   ask(path: string, body?: string): Promise<ApiResponse>
-  /** `isBrief` leaves out the events of jobs. */
+  /** Streams a request's events. `isBrief` omits the per-job events. */
   events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
   readonly direct?: DirectPort

@@ -107,7 +107,7 @@ export class AnnouncedSet {
     return wasQuestion
   }
 
-  /** Reconstructs the set as of the probe, by undoing the pending changes. */
+  /** Reconstructs the set as it was last announced, by undoing the pending changes. */
   #setBefore(): SetDigest {
     const set = new SetDigest()
     for (const digest of this.#digests) if (!this.#pending.has(digest)) set.include(digest)

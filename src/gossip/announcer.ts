@@ -20,14 +20,14 @@ import type { Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
 import type { BlobDirectory } from './directory.ts'
 
-/** Smaller blobs are announced only if they are roots. */
+/** Minimum size for announcing a blob. Top-level outputs, sources and logs are announced at any size. */
 export const ANNOUNCE_BYTES_MIN = 64 * 1024
 /** Minimum interval between announcements to one index node. */
 export const ANNOUNCE_PACE_MS = 250
 /** Batching delay once an index node is up to date. Harmless, since the coordinator already knows job outputs. */
 export const ANNOUNCE_BATCH_MS = 1_000
 const RENEW_MS = ANNOUNCEMENT_TTL_MS / 4
-/** Timeout for `known`, since an index node may be offline. */
+/** Maximum wait for index nodes to confirm announcements, since one may be offline. */
 const KNOWN_MS_MAX = 2_000
 /** Response timeout. It is long because an index node applies a burst of announcements gradually. */
 const ANSWER_MS = 120_000
@@ -44,7 +44,6 @@ interface AnnouncerDeps {
   ) => Promise<AnnouncementAck>
 }
 
-/** The announcement state for one index node. */
 interface Session {
   readonly set: AnnouncedSet
   /** No announcement is sent before this time. */
@@ -107,7 +106,7 @@ export class Announcer implements Disposable {
     this.#arm()
   }
 
-  /** Switches to a new directory. Only digests whose index nodes changed are announced again. */
+  /** Switches the mapping of digests to index nodes. Only digests whose index nodes changed are re-announced. */
   use(directory: BlobDirectory): void {
     this.#directory = directory
     const indexNodes = new Set(directory.indexNodes)

@@ -22,9 +22,8 @@ import { BoundedMap } from '../base/bounded-map.ts'
 import { orAborted } from '../base/or-aborted.ts'
 import { StoreProber } from './store-prober.ts'
 
-/** Timeout for a query to an index node. */
 const ASK_MS = 5_000
-/** Largest batch in which all digests are watched; in larger batches, only those that missed before. */
+/** Batches up to this size subscribe to all their missing blobs; larger ones only to repeated misses. */
 const WATCHED_AT_ONCE_MAX = 16
 /** Maximum number of concurrent lookups; further ones report no providers. */
 const SEARCHES_MAX = 1_000_000
@@ -38,7 +37,6 @@ const TOLD_MAX = 1_024
 interface BlobLookupsDeps {
   readonly clock: Clock
   readonly log: Logger
-  /** Returns the current index nodes. */
   readonly directory: () => BlobDirectory
   readonly ask: (
     indexNode: string,
@@ -176,7 +174,7 @@ export class BlobLookups implements Disposable {
     await orAborted(Promise.all(searches), signal)
   }
 
-  /** Never rejects. */
+  /** Looks up one blob's providers as part of the next batch. Never rejects. */
   async #search(ref: BlobRef): Promise<Found> {
     const { digest } = ref
     const told = this.#told.get(digest)
@@ -215,7 +213,7 @@ export class BlobLookups implements Disposable {
         const { have, perhaps } = inStores.get(digest) ?? { have: [], perhaps: [] }
         const { away = [] } = found.get(digest) ?? {}
         if (inStores.has(digest)) found.set(digest, { ...NOBODY, providers: have, perhaps, away })
-        // Small blobs are not announced, so a watch on them would never fire.
+        // Small blobs are never announced, so subscribing to them would be useless.
         const isWatched = watched.has(digest) && size >= ANNOUNCE_BYTES_MIN
         if (inStores.has(digest) && have.length === 0 && !hasAppeared)
           this.#nobody.note(digest, { isWatched, perhaps, away }, nowMs)

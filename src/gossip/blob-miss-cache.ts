@@ -6,7 +6,7 @@ import type { PeerRecord } from '../wire/trust/peer-record.ts'
 const FIRST_MS = 5_000
 const GROWTH = 4
 const MAX_MS = 60_000
-/** Maximum expiry for a blob that the index watches. Finite, since a notification may be lost. */
+/** Maximum TTL of a miss if the index will report the blob's arrival. Finite, since that report may be lost. */
 const WATCHED_MAX_MS = 15 * 60_000
 /** Maximum number of entries; the oldest is evicted. */
 const NOBODY_MAX = 16_384

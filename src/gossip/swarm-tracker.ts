@@ -10,10 +10,9 @@ import type { Digest } from '../wire/core/digest.ts'
 
 /** How long a peer stays in a swarm after its last lookup. */
 export const SWARM_MEMBERSHIP_MS = 120_000
-/** Maximum number of swarm peers returned per lookup. */
 export const SWARM_PEERS_MAX = 16
 const SWARMS_MAX = 10_000
-/** Matches the limit on the swarms that a node joins, in store/swarm/swarms.ts. */
+/** Maximum swarms per peer; matches the limit in store/swarm/swarms.ts. */
 const SWARMS_PER_PEER_MAX = 256
 const PARTIALS_PER_SWARM_MAX = 1_024
 

@@ -1,6 +1,6 @@
 /** The compiler flags of all C code in mesh. */
 
-/** Used only for packages and tests, so that a newer compiler's warning cannot break a user's sandbox. */
+/** Warnings as errors. Only for packages and tests, so that a newer compiler cannot break a user's sandbox. */
 export const STRICT_FLAGS = ['-Wall', '-Wextra', '-Wformat-security', '-Werror'] as const
 
 const BRANCH_PROTECTION: Readonly<Record<string, readonly string[]>> = {
@@ -14,10 +14,10 @@ export const hardeningFlags = (arch: string): string[] => [
   '-Wl,-z,relro,-z,now,-z,noexecstack',
 ]
 
-/** Without a dynamic linker, each build starts a fifth faster. */
+/** Flags for static linking, which makes each build start a fifth faster. */
 export const STATIC_FLAGS = ['-fPIE', '-static-pie'] as const
 
-/** The library is not linked against libc, so its symbols have no versions. */
+/** Flags for an LD_PRELOAD library. It is not linked against libc, so its symbols have no versions. */
 export const PRELOAD_FLAGS = [
   '-shared',
   '-fPIC',

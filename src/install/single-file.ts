@@ -13,7 +13,6 @@ const SCRIPT_BYTES = 4096
 export interface SingleFileOptions {
   readonly arch: Arch
   readonly version: string
-  /** Path of the Node binary for `arch`. */
   readonly node: string
   readonly dist?: string
 }

@@ -72,7 +72,7 @@ export class JobQueue {
   readonly #parts: PartSender<Pending>
   readonly #streams: RequestStreams
   readonly #reporter: BuildReporter
-  /** The latest caller's port, since the credentials of an earlier one may have expired. */
+  /** The latest caller's API connection, since the credentials of an earlier caller may have expired. */
   #port: JobPort
   #id: string
   #root: 'unknown' | 'older' | 'current' = 'unknown'
@@ -80,9 +80,9 @@ export class JobQueue {
   #joinedId: string | undefined
   /** Slot sessions. The last accepts new jobs; earlier ones belong to requests that are full. */
   #sessions: Session[] = []
-  /** Results of pure jobs by name, kept because a request runs each name only once. */
+  /** Results of idempotent jobs by name, kept because a request runs each name only once. */
   readonly #ended = new Map<string, JobOutcome>()
-  /** Pure jobs that slots have built, and whose results the root does not have yet. */
+  /** Idempotent jobs that were built in slots, and whose results the root does not have yet. */
   readonly #unreported = new Set<string>()
   readonly #reported: Alarm
   /** Number of running jobs, as last reported by the root. */
@@ -266,7 +266,7 @@ export class JobQueue {
   /** Whether unsent jobs can be delayed because they would only queue. Not after a cache hit, since hits come in runs. */
   #mayGather(unsentCount: number): boolean {
     if (this.#root !== 'current' || this.#wasLastCached) return false
-    // The build may be over, and its process about to end.
+    // Send at once: the build may be over, and its process about to exit.
     if (this.#pending.size === 0) return false
     if (this.slotCount > 0) return this.#sessions.at(-1)?.mayGather() === true
     const queuedCount = this.#pending.size - unsentCount - this.#runningCount
@@ -278,7 +278,7 @@ export class JobQueue {
     )
   }
 
-  /** Never throws. */
+  /** Submits a batch of jobs as one part of the request. Never throws. */
   async #send(part: readonly Pending[]): Promise<void> {
     for (const one of part) this.#joinSession(one)
     const session = part[0]?.session
@@ -343,7 +343,7 @@ export class JobQueue {
     if (request.isOpen === true) this.#id = request.id
     for (const one of some) one.request = request
     const session = request.isOpen === true ? some[0]?.session : undefined
-    // Slots belong to one request.
+    // A session's slots are tied to one request, so a new request needs a new session.
     if (session !== undefined && (session.request ??= request.id) !== request.id)
       session.giveBack(
         request.id,
@@ -469,7 +469,7 @@ export class JobQueue {
     this.#port.cancel(id).catch(() => undefined)
   }
 
-  /** Never throws: a job that is not cancelled ends with its request. */
+  /** Cancels one job. Never throws: if this fails, the job ends with its request. */
   async #cancelJob(request: string, name: string): Promise<void> {
     await cancelJob(this.#port, request, name).catch(() => undefined)
   }

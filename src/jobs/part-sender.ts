@@ -14,7 +14,7 @@ export type PartKind = 'batch' | 'single' | 'trial'
 
 interface PartSenderDeps<T> {
   readonly clock: Clock
-  /** Never rejects. */
+  /** Submits one batch of jobs. Never rejects. */
   readonly send: (part: readonly T[]) => Promise<void>
   readonly kind: () => PartKind
   /** Whether this many unsent jobs can wait without leaving a worker idle. */
@@ -36,7 +36,7 @@ export class PartSender<T extends { readonly job: Job }> {
     queueMicrotask(() => this.sendMore())
   }
 
-  /** Puts jobs of the part that is being sent back at the front. */
+  /** Requeues jobs from the batch in flight, at the front of the queue. */
   putBack(some: readonly T[]): void {
     this.#unsent = new Set([...some, ...this.#unsent])
   }
@@ -50,7 +50,7 @@ export class PartSender<T extends { readonly job: Job }> {
     this.#unsent.clear()
   }
 
-  /** To be called when `mayGather` may have become false. */
+  /** Sends queued jobs if they can no longer be delayed. Call when `mayGather` may have become false. */
   sendMore(): void {
     const { clock, mayGather } = this.#deps
     const { size } = this.#unsent

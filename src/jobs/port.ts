@@ -40,7 +40,6 @@ export interface Job {
   readonly derivation: Derivation
   /** The request name to use if the job is submitted on its own. */
   readonly title: string
-  /** Cancels the job. */
   readonly signal: AbortSignal
   /** Called when the mesh accepts the job, with the id of its request or part. */
   onAccepted?(id: string): void

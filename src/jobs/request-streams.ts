@@ -41,7 +41,7 @@ export class RequestStreams {
     return this.#streams.has(id)
   }
 
-  /** Never rejects. */
+  /** Consumes a request's event stream until it ends. Never rejects. */
   async follow(request: AcceptingRequest): Promise<void> {
     const { clock, port, onEvent, onBroken } = this.#deps
     const { id } = request

@@ -14,7 +14,7 @@ import {
 } from '../wire/jobs/direct.ts'
 import type { JobOutcome, Job, JobPort } from './port.ts'
 
-/** After this many cache misses in a row, a job that may run twice does not wait for its lookup. */
+/** Consecutive cache misses after which idempotent jobs start without waiting for their cache lookup. */
 const MISSES_MIN = 8
 /** While jobs are this short, each slot has a second one queued at its worker, which hides the round trip. */
 const SHORT_MS = 3_000
@@ -36,7 +36,7 @@ interface Ticket {
   tries: number
 }
 
-/** The jobs of one shape that wait for a slot, by state and in the order of arrival. */
+/** Jobs with equal requirements that wait for a slot, by state and in order of arrival. */
 type Waiting = Readonly<Record<'new' | 'cleared', Set<Ticket>>>
 
 const countOf = (waiting: Waiting): number => waiting.new.size + waiting.cleared.size
@@ -51,7 +51,7 @@ interface SessionDeps {
   readonly clock: Clock
   readonly port: () => JobPort
   readonly onBuilt: (name: string, ending: JobOutcome, isReported: boolean) => void
-  /** Called when `mayGather` may have become false. */
+  /** Called when the slots may need more work, so that batched jobs should be sent now. */
   readonly onDemand: () => void
 }
 
@@ -210,7 +210,7 @@ export class Session {
     return least < (mayQueue ? 2 : 1) ? lanes.find((lane) => loadOf(lane) === least) : undefined
   }
 
-  /** Never rejects. */
+  /** Sends a job to a worker and handles the response. Never rejects. */
   async #send(ticket: Ticket, lane: Lane): Promise<void> {
     const { port, onBuilt, onDemand } = this.#deps
     const { derivation } = ticket.job

@@ -23,7 +23,7 @@ const HELLO_MS = 30_000
 /** Maximum length of a Unix socket path, excluding the NUL. */
 export const SOCKET_PATH_BYTES_MAX = 107
 
-/** `<number>-<24 hexadecimal digits>`, as build-control's own server makes them. */
+/** Generates a socket token, `<number>-<24 hex digits>`, in the format of the build-control protocol. */
 export const makeToken = (random: Random): string =>
   `1-${Buffer.from(random.bytes(12)).toString('hex')}`
 

@@ -36,7 +36,7 @@ export interface ServedBuild {
 export class Jobserver implements AsyncDisposable {
   readonly #deps: JobserverDeps
   readonly #socket: JobCountSocket
-  /** Undefined between two builds. */
+  /** The build that currently uses the jobserver; undefined between builds. */
   #served: { readonly id: string; readonly fifo: TokenFifo; readonly token: string } | undefined
 
   private constructor(deps: JobserverDeps, socket: JobCountSocket) {

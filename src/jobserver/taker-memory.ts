@@ -1,6 +1,6 @@
 /** The layout of the memory that token-taker.ts shares with its threads: integers, changed only with Atomics. */
 
-/** Maximum number of builds that owe tokens at the same time. */
+/** Maximum number of builds from which jobserver tokens are being reclaimed at once. */
 export const SLOTS_MAX = 1024
 /** Index of the counter on which idle threads wait; incremented to wake them. */
 export const WAKE = 0
@@ -18,7 +18,6 @@ export interface TakerData {
   readonly shared: SharedArrayBuffer
   readonly thread: number
 }
-/** A thread's report of the tokens that it reclaimed. */
 export interface TokensReclaimed {
   readonly slot: number
   readonly count: number

@@ -34,7 +34,7 @@ for (let slot = 0; ;) {
     continue
   }
   slot = next
-  // Reread the debt after claiming the slot. If it is cancelled later, the main thread sees the claim and unblocks us.
+  // Reread the owed token count after claiming the FIFO. If it drops later, the main thread unblocks us.
   let owed = Atomics.load(memory, DEBT + slot)
   while (owed > 0 && Atomics.load(memory, SHOULD_LEAVE + slot) === 0) {
     const fd = Atomics.load(memory, FD + slot)

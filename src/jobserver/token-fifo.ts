@@ -8,7 +8,7 @@ import { hasCode } from '../base/errors.ts'
 
 /** Maximum number of tokens per build: the capacity of a Linux pipe. */
 export const TOKENS_MAX = 65_536
-/** make and ninja write back what they have read; any byte will do for a new one. */
+/** The byte written for a new token. Any value works, since make and ninja write back what they read. */
 const TOKEN = '+'.charCodeAt(0)
 /** Buffer shared by all FIFOs, which is safe because the I/O is synchronous. */
 const bytes = Buffer.alloc(TOKENS_MAX)

@@ -9,7 +9,6 @@
  * Invariant: giving never raises the tokens in circulation above the total granted.
  */
 
-/** A measurement of a build's token use. */
 export interface TokenSample {
   /** Number of tokens in the FIFO. */
   readonly free: number

@@ -82,7 +82,7 @@ export class TokenPool implements AsyncDisposable {
 
   #moved(fifo: TokenFifo, count: number): void {
     for (const [id, member] of this.#members) if (member.fifo === fifo) this.#ledger.took(id, count)
-    // A wake-up token (negative count) needs no rebalancing, since the thread takes it out again.
+    // A negative count is a token written only to unblock a thread, which takes it out again: no rebalancing.
     if (count > 0) this.#settle()
   }
 

@@ -30,7 +30,6 @@ const TURN_MS = 300
 const LEAVE_MS = 2
 
 export interface TakerEvents {
-  /** Called when `count` tokens were reclaimed from a FIFO. */
   readonly onTaken: (fifo: TokenFifo, count: number) => void
   /** Called when a token is written to a FIFO to unblock a thread. */
   readonly onPut: (fifo: TokenFifo) => void
@@ -45,7 +44,7 @@ export class TokenTaker {
   readonly #threads = new Map<number, Worker>()
   #started = 0
   #turn: Timer | undefined
-  /** The slot whose thread was last asked to leave. */
+  /** Index of the FIFO whose reader thread was last asked to move to another build. */
   #lastAway = -1
   /** Unblocks all threads, since a blocked thread would keep the process from exiting. */
   readonly #onExit = (): void => this.#callAll()

@@ -5,7 +5,7 @@ import { isObject } from './structured-json.ts'
 
 type Described = Pick<StoreDerivation, 'env'>
 
-/** Parses the JSON once, however many attributes are asked for. */
+/** Reads a Nix derivation's attributes, parsing its `__json` only once. */
 export class Attributes {
   readonly isStructured: boolean
   readonly #variables: ReadonlyMap<string, string>

@@ -28,11 +28,10 @@ export interface BuilderFiles {
 interface Surroundings extends GraphSource {
   readonly store: StoreDirectory
   readonly cores: number
-  /** This machine's proxy environment variables. */
   readonly proxies?: Readonly<Record<string, string>> | undefined
 }
 
-/** Throws MESH0203 if the derivation has a value that cannot be passed to the builder. */
+/** Returns the builder's arguments, environment and files. Throws MESH0203 for a value that cannot be passed. */
 export function filesOfBuilder(
   derivation: StoreDerivation,
   { store, cores, proxies = {}, ...source }: Surroundings,

@@ -1,4 +1,4 @@
-/** `mesh cache go` with servers, disks and neighbours that misbehave. test/e2e/cache-commands.test.ts has it with real nodes. */
+/** Tests `mesh cache go` with failing servers, full disks and concurrent processes. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'

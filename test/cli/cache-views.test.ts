@@ -150,7 +150,7 @@ test('cache: setup picks an online endpoint and reads the token from the environ
   assert.match((await place.mesh('cache', 'setup', 'gradle', 'main')).stdout, /push = false/)
 })
 
-test('cache: the manual has the lines that setup prints', () => {
+test('cache: the settings shown in the manual match the output of mesh cache setup', () => {
   const page = readFileSync(new URL('../../docs/cache-clients.md', import.meta.url), 'utf8')
   for (const tool of SETUP_TOOLS) {
     const origin = tool === 'ccache' ? 'http://127.0.0.1:7420' : 'https://cache.example.com'
@@ -159,7 +159,7 @@ test('cache: the manual has the lines that setup prints', () => {
   }
 })
 
-test('cache: a change names the nodes that have not confirmed it', async () => {
+test('cache: changing a cache lists the nodes that have not confirmed the change', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace({ MESH_SOCKET: daemon.socket })
   const removed = { entries: 1, bytes: 4096, writer: 'token:ci' }

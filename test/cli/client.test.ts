@@ -43,7 +43,7 @@ async function clientOf(
   return { client, clock }
 }
 
-test('client: the discovery connection is reused for the first request unless it has closed', async (t) => {
+test('client: the connection that located the daemon is reused for the first request unless it has closed', async (t) => {
   using place = temporaryDirectory()
   const path = join(place.path, 'socket')
   let connections = 0

@@ -214,7 +214,7 @@ test('submit: --detach prints only the ID, which logs -f, jobs and get accept', 
   assert.match(twice.stderr, /error\[MESH0209\]/)
 })
 
-test('submit: placed inputs are in the working directory, writable ones may be changed', async () => {
+test('submit: inputs marked "placed" appear in the working directory, and "writable" ones can be modified', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('Makefile', 'all:\n\tcat Makefile\n')
@@ -289,7 +289,7 @@ when = [{ host = "riscv64-linux", env = { CC = '${value}' } }]
   )
 })
 
-test('submit: placed inputs need no new node support, and must agree across variants', async () => {
+test('submit: inputs linked into the working directory work on older nodes, and must agree across variants', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('Makefile', '')
@@ -304,7 +304,7 @@ test('submit: placed inputs need no new node support, and must agree across vari
 })
 
 test(
-  'submit: warns about a Makefile input that is not placed',
+  'submit: warns about a Makefile input that is not linked into the working directory',
   { skip: lacks('make') },
   async () => {
     await using daemon = await FakeDaemon.start()
@@ -322,7 +322,7 @@ test(
   },
 )
 
-test('run: a directory that was not sent is named when the command fails', async () => {
+test('run: a failed command gets a hint naming a directory that was not uploaded', async () => {
   await using daemon = await FakeDaemon.start()
   using place = new Workplace()
   place.write('sub/a.txt', 'a')
@@ -331,7 +331,7 @@ test('run: a directory that was not sent is named when the command fails', async
   assert.match(stderr, /the directory sub was not sent: mesh run -i 'sub' -- ls …/)
 })
 
-test('submit: an unplaced input named like a file is rejected with a hint', async () => {
+test('submit: an input with a file-like name is rejected with a hint unless it is marked "placed"', async () => {
   using place = new Workplace()
   place.write(
     'a.mesh.toml',
@@ -447,7 +447,7 @@ test('submit: waits for a restarting daemon', { timeout: 60_000 }, async () => {
 })
 
 test(
-  'submit: on a terminal there is a live region, and d detaches',
+  'submit: a terminal shows live progress, and the d key detaches',
   { timeout: 60_000, skip: lacks(PTY_TOOL) },
   async () => {
     await using daemon = await FakeDaemon.start()
@@ -490,7 +490,7 @@ test('submit: --dry-run counts the sources of a derivation that waits for anothe
   assert.equal(JSON.parse(stdout).derivations[1].inputBytes, 6)
 })
 
-test('submit: --dry-run, --progress json and --priority', async () => {
+test('submit: --dry-run prints the build plan, and --progress json and --priority take effect', async () => {
   await using daemon = await FakeDaemon.start()
   using place = helloPlace()
   const dry = await place.mesh('submit', '--dry-run', 'hello.mesh.toml', ...here(daemon))
@@ -698,7 +698,7 @@ test('submit: the output directory is excluded from a source directory that cont
     }
 })
 
-test('token: pass rejects --role, which would not restrict it', async () => {
+test('token: mesh token pass rejects --role, since a personal bearer token cannot be restricted by role', async () => {
   using place = new Workplace()
   const { code, stderr } = await place.mesh('token', 'pass', '--role', 'client')
   assert.equal(code, 2)

@@ -1,4 +1,4 @@
-/** Two builds of one thing, compared entry by entry. */
+/** Tests the file-by-file comparison of the outputs of two builds of one job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {

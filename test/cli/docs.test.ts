@@ -60,7 +60,7 @@ test('docs: every help has at most 25 lines of at most 110 columns', () => {
   }
 })
 
-test('docs: each example of derivations.md and of mesh explain can be submitted, and gives no hint', () => {
+test('docs: each example in derivations.md and mesh explain can be submitted without warnings', () => {
   const page = readFileSync(join(DOCS, 'derivations.md'), 'utf8')
   const blocks = [...page.matchAll(/^```(toml|json)\n([\s\S]*?)^```$/gm)]
   assert.ok(blocks.length >= 3)

@@ -44,7 +44,7 @@ const CASES: readonly (readonly [what: string, text: string, terminal: string, p
 ]
 
 for (const [what, text, terminal, plain] of CASES)
-  test(`escape-filter: ${what}`, () => {
+  test(`escape-filter: gives the expected output for any chunking (${what})`, () => {
     assert.equal(filtered(TERMINAL, [bytes(text)]), terminal)
     assert.equal(filtered(PLAIN, [bytes(text)]), plain)
     const single = [...bytes(text)].map((byte) => Uint8Array.of(byte))

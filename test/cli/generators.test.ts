@@ -29,7 +29,8 @@ for (const [form, exported] of Object.entries({
   'a function that gives an object': `() => (${JSON.stringify(GRAPH)})`,
   'an async function that gives an object': `async () => (${JSON.stringify(GRAPH)})`,
 }))
-  test(`generators: ${form}`, async () => assert.deepEqual(await read(exporting(exported)), GRAPH))
+  test(`generators: the default export may be ${form}`, async () =>
+    assert.deepEqual(await read(exporting(exported)), GRAPH))
 
 test('generators: CommonJS works with .js, .cjs and .cts', async () => {
   const text = `module.exports = require('@buildmesh/mesh/api').defineGraph((graph) => ${ADD})`
@@ -82,7 +83,7 @@ test('generators: console output and leftover timers affect neither --json nor e
   assert.doesNotThrow(() => JSON.parse(stdout))
 })
 
-test('generators: a derivation that is added too late is an error, not a smaller graph', async () => {
+test('generators: adding a derivation after defineGraph has returned is an error', async () => {
   using place = new Workplace()
   const late = `async (name) => { await import('node:os'); graph.derivation(name, { builder: 'x' }) }`
   const exported = `defineGraph((graph) => { ${ADD}; ['late'].forEach(${late}) })`

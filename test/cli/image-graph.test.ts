@@ -142,7 +142,7 @@ test("image-graph: another derivation's output can be an image, and is built fir
   assert.deepEqual(a?.variants[0]?.image?.[1], a?.image?.[0])
 })
 
-test('image-graph: a variant can replace or drop the image, and machine selects emulation', async () => {
+test('image-graph: a variant can replace or drop the image, and its "machine" key selects emulation', async () => {
   const { image, variants } = await only(
     one(`system = "aarch64-linux"
 needs.image = "debian-12-arm"
@@ -174,7 +174,7 @@ test("image-graph: a derivation for any system is restricted to its image's syst
   assert.deepEqual((await only(one('system = "any"\nneeds.image = "tools"'))).hosts, [])
 })
 
-test('image-graph: isolation determines sealed, and an empty list clears the default image', async () => {
+test('image-graph: the isolation level decides whether a build is hermetic, and an empty list clears the default image', async () => {
   assert.equal((await only(one('needs.isolation = "host"'))).sealed, false)
   assert.equal((await only(one('needs.isolation = "namespace"'))).sealed, true)
   assert.equal(

@@ -68,7 +68,7 @@ test('jobserver: make runs as many jobs as it was given', { skip: lacks('make') 
 })
 
 test(
-  'jobserver: a FIFO-style make also runs as many jobs as it was given',
+  'jobserver: a make that uses a FIFO jobserver runs the requested number of jobs',
   { skip: lacks('a newer make and ninja') },
   async () => {
     using bench = new Bench()

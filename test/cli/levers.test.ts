@@ -130,7 +130,7 @@ test('drain: invalid arguments are rejected', async () => {
   assert.equal(daemon.drains.length, 0)
 })
 
-test('drain: output without nodes, deadline or reason; the hint is shell-quoted', () => {
+test('drain: a drain with no matching nodes, deadline or reason is printed with a shell-quoted hint', () => {
   const drain: DrainView = {
     id: 'd-1',
     selector: "it's",

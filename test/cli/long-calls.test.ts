@@ -9,7 +9,7 @@ import { until } from '../../scripts/cluster.ts'
 import { ownClient } from '../node/nodes-here.ts'
 import { directoryWith } from '../support/directory-with.ts'
 
-test('client: 100 long calls are open at once, and delay no other call', async (t) => {
+test('client: 100 long-running API calls can be open at once without delaying other calls', async (t) => {
   const socket = join(directoryWith({}), 'node.sock')
   const held: ServerResponse[] = []
   const server = createServer(({ url }, response) => {

@@ -65,7 +65,7 @@ test('submit: only the first few unsatisfiable derivations are listed', async ()
   assert.match(stderr, /the same applies to 35 more; to fail at once: mesh submit --no-wait/)
 })
 
-test('submit: a daemon without forecasts causes no error', async () => {
+test('submit: an older daemon that cannot predict unsatisfiable jobs causes no error', async () => {
   await using daemon = await FakeDaemon.start()
   using work = place()
   const { code, stderr } = await work.mesh('submit', '-d', 'a.mesh.toml', '--socket', daemon.socket)

@@ -52,7 +52,7 @@ class Directory implements Disposable {
   }
 }
 
-test('output-place: outputs are added and replaced, and leave nothing else behind', async () => {
+test('output directory: outputs are added and replaced without leaving temporary files', async () => {
   using directory = new Directory()
   const out = join(directory.path, 'a/result')
   await write(out, { x: '1', y: '2' })
@@ -62,7 +62,7 @@ test('output-place: outputs are added and replaced, and leave nothing else behin
   await checkOutputDirectory(out, ['x', 'y', 'z'])
 })
 
-test("output-place: concurrent submits keep each other's outputs", async () => {
+test("output directory: concurrent submits keep each other's outputs", async () => {
   using directory = new Directory()
   const names = ['a', 'b', 'c', 'd']
   await Promise.all(names.map((name) => write(directory.path, { [name]: name, all: name })))
@@ -74,7 +74,7 @@ test("output-place: concurrent submits keep each other's outputs", async () => {
   )
 })
 
-test('output-place: after a crash between marker and swap, either version can be replaced', async () => {
+test('output directory: after a crash midway through replacing an output, the next submit can still replace it', async () => {
   using directory = new Directory()
   const out = directory.path
   await write(out, { x: 'old' })
@@ -93,7 +93,7 @@ test('output-place: after a crash between marker and swap, either version can be
   assert.equal(readFileSync(join(out, 'x'), 'utf8'), 'fourth')
 })
 
-test('output-place: files that the user changed or created are not overwritten', async () => {
+test('output directory: files that the user changed or created are not overwritten', async () => {
   using directory = new Directory()
   const out = directory.path
   await write(out, { x: '1' })
@@ -108,7 +108,7 @@ test('output-place: files that the user changed or created are not overwritten',
   await assert.rejects(checkOutputDirectory(join(out, 'plain'), ['new']), { code: 'MESH0209' })
 })
 
-test('output-place: an unwritable path is rejected, and a creatable one accepted', async () => {
+test('output directory: an unwritable path is rejected, and a creatable one accepted', async () => {
   using directory = new Directory()
   const place = (name: string): string => join(directory.path, name)
   writeFileSync(place('file'), '')
@@ -129,7 +129,7 @@ test('output-place: an unwritable path is rejected, and a creatable one accepted
   await checkWritable(directory.path)
 })
 
-test('output-place: a failed write keeps the previous outputs', async () => {
+test('output directory: a failed write keeps the previous outputs', async () => {
   using directory = new Directory()
   const out = directory.path
   await write(out, { x: '1' })
@@ -144,7 +144,7 @@ test('output-place: a failed write keeps the previous outputs', async () => {
   assert.equal(readFileSync(join(out, 'x'), 'utf8'), '1')
 })
 
-test('output-place: output names from the daemon cannot escape the directory', () => {
+test('output directory: output names from the daemon cannot escape the directory', () => {
   assert.throws(() => namedOutputsOf({ a: { '../b': file('') } }), { code: 'MESH0210' })
   assert.deepEqual(
     namedOutputsOf({ a: { out: file(''), doc: file('') } }).map(({ name }) => name),

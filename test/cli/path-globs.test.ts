@@ -17,7 +17,7 @@ for (const [filter, taken] of [
   [{ include: ['./*.c', '/lib/'] }, ['a.c', 'lib/build/b.o']],
   [{ include: ['**'], exclude: ['build/'] }, ['a.c', 'tools/build']],
 ] as const)
-  test(`path-globs: ${JSON.stringify(filter)}`, async () => {
+  test(`path-globs: the filter ${JSON.stringify(filter)} selects the expected files`, async () => {
     using place = new Workplace()
     for (const path of FILES) place.write(join('all', path), '')
     for (const path of taken) place.write(join('taken', path.replace(/\/$/, '/none')), '')

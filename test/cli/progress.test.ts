@@ -156,7 +156,7 @@ test('progress: the live region shows the progress of slow input downloads', () 
   assert.match(lines.join('\n'), /^ ⏵ linux-headers +fetch +0s  arm-1: ████░░░░ 44 % of 38 MiB$/m)
 })
 
-test('progress: the live region in ASCII, on a narrow terminal', () => {
+test('progress: the live display renders in ASCII on a narrow terminal', () => {
   assert.deepEqual(
     regionLines(running(), { style: ASCII, width: 40, nowWallMs: T0 + 190_000, hasKeys: false }),
     [
@@ -199,7 +199,7 @@ test('progress: the live region stays within its line limit and the terminal wid
   }
 })
 
-test('progress: one line for each transition', () => {
+test("progress: each change of a job's state prints one line", () => {
   const state = new ProgressState()
   const lines: string[] = []
   const tell = (event: Event): void => {
@@ -345,7 +345,7 @@ test('progress: the summary omits empty lines of statistics', () => {
   ])
 })
 
-test('progress: missing copies are shown in the summary and the live region', () => {
+test('progress: under-replicated outputs are shown in the summary and the live display', () => {
   const state = running()
   const once = request({ state: 'done', replicas: 1 })
   assert.equal(

@@ -19,7 +19,7 @@ test('redrawn-lines: each redraw becomes its own line, for any chunking', () => 
   }
 })
 
-test('redrawn-lines: lastDrawn returns what a terminal would finally show', () => {
+test('redrawn-lines: a line redrawn with carriage returns reduces to what a terminal would finally show', () => {
   const shown = { '\r33%\r99%': '99%', 'a\r': 'a', plain: 'plain', '': '', '\r': '' }
   for (const [line, last] of Object.entries(shown)) assert.equal(lastDrawn(line), last)
 })

@@ -52,7 +52,7 @@ for (const code of [
 ] as const) {
   const error = new MeshError(code, 'the leader is changing')
 
-  test(`root move: a command that took effect succeeds despite ${code}`, async () => {
+  test(`root move: a leadership transfer that took effect succeeds despite ${code}`, async () => {
     const orderCount = await moved((roots) => {
       roots.leader = 'r2'
       roots.failures.push(error, error)
@@ -70,7 +70,7 @@ for (const code of [
   })
 }
 
-test('root move: the command is retried if another root wins', async () => {
+test('root move: the leadership transfer is retried if another root wins the election', async () => {
   assert.equal(await moved((roots) => (roots.leader = roots.orderCount === 1 ? 'r3' : 'r2')), 2)
 })
 

@@ -35,7 +35,7 @@ const generated = (value: unknown): ParsedFile => ({
 })
 const TOO_MANY = { code: 'MESH0210', message: /more than 20000 derivations, the limit is 20000/ }
 
-test('limits: a file at the limit is read, with the line of each derivation', () => {
+test('limits: a file with the maximum number of derivations is parsed with their line numbers', () => {
   const located = parseToml('f', toml(DERIVATIONS_MAX))
   const plan = planGraph(located, parseDescription(located), { attributes: [], system: 'any' })
   assert.equal(plan.derivations.length, DERIVATIONS_MAX)
@@ -65,7 +65,7 @@ test('limits: a generator is stopped at the first derivation over the limit', ()
   assert.equal(count, DERIVATIONS_MAX)
 })
 
-test('limits: entries of a generated value are counted before any is read', () => {
+test("limits: a generated graph's size is checked before any of its derivations is read", () => {
   const unread = (count: number): object => {
     const entry = { enumerable: true, get: (): never => assert.fail('an entry was read') }
     return Object.defineProperties({}, Object.fromEntries(names(count).map((one) => [one, entry])))

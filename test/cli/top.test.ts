@@ -1,4 +1,4 @@
-/** `mesh top`, the tree of nodes, tables that fit: golden frames of pure functions, and a real terminal. */
+/** Tests the rendering of `mesh top`, the node tree and tables, with golden frames and in a real terminal. */
 import assert from 'node:assert/strict'
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'

@@ -5,7 +5,7 @@ import { MeshError } from '../../src/base/errors.ts'
 import { retryIfInputsChange } from '../../src/client/upload/retry-on-change.ts'
 import { fileChangedError } from '../../src/files/file-errors.ts'
 
-test('until-steady: a file that changed is read again, with a notice', async () => {
+test('changing inputs: a file that changes while it is read is read again, with a notice', async () => {
   const notices: string[] = []
   let tries = 0
   const read = async (): Promise<number> => {
@@ -20,7 +20,7 @@ test('until-steady: a file that changed is read again, with a notice', async () 
   )
 })
 
-test('until-steady: gives up on a constantly changing file, and does not retry other errors', async () => {
+test('changing inputs: retries stop for a constantly changing file, and other errors are not retried', async () => {
   let tries = 0
   const restless = async (): Promise<void> => {
     tries += 1

@@ -69,31 +69,35 @@ after(async () => {
   await daemon[Symbol.asyncDispose]()
 })
 
-test('warm: output, errors and exit codes match those of a cold process', { skip }, async () => {
-  for (const args of [
-    ['version', '--json'],
-    ['nodes'],
-    ['jobs', '--json'],
-    ['nodes', '--color', 'always'],
-    ['noods'],
-    ['jobs', 'r-zzzzzzzz'],
-    ['--help'],
-    ['cat', 'nothing'],
-  ]) {
-    const warm = await place.start(...args).ended
-    place.env['MESH_WARM'] = '0'
-    const cold = await place.start(...args).ended
-    delete place.env['MESH_WARM']
-    assert.deepEqual(
-      [warm.code, warm.stdout, warm.stderr],
-      [cold.code, cold.stdout, cold.stderr],
-      args.join(' '),
-    )
-  }
-  assert.equal(warmPid(), pid, 'it is the same process')
-})
+test(
+  'resident client: output, errors and exit codes match those of a standalone process',
+  { skip },
+  async () => {
+    for (const args of [
+      ['version', '--json'],
+      ['nodes'],
+      ['jobs', '--json'],
+      ['nodes', '--color', 'always'],
+      ['noods'],
+      ['jobs', 'r-zzzzzzzz'],
+      ['--help'],
+      ['cat', 'nothing'],
+    ]) {
+      const warm = await place.start(...args).ended
+      place.env['MESH_WARM'] = '0'
+      const cold = await place.start(...args).ended
+      delete place.env['MESH_WARM']
+      assert.deepEqual(
+        [warm.code, warm.stdout, warm.stderr],
+        [cold.code, cold.stdout, cold.stderr],
+        args.join(' '),
+      )
+    }
+    assert.equal(warmPid(), pid, 'it is the same process')
+  },
+)
 
-test('warm: commands are run by the warm process', { skip }, async () => {
+test('resident client: commands are run by the resident process', { skip }, async () => {
   process.kill(pid, 'SIGSTOP')
   const { child, ended } = place.start('nodes')
   const first = await Promise.race([ended, once(child, 'spawn').then(() => 'begun')])
@@ -102,59 +106,75 @@ test('warm: commands are run by the warm process', { skip }, async () => {
   assert.equal((await ended).code, 0)
 })
 
-test('warm: changing the locale and PATH does not start another process', { skip }, async () => {
-  const known = sockets()
-  const { PATH } = place.env
-  try {
-    for (const word of ['C', 'de_DE.UTF-8', 'C', 'de_DE.UTF-8']) {
-      place.env['LC_ALL'] = word
-      place.env['PATH'] = `${PATH}:/${word}`
-      assert.equal((await place.start('version').ended).code, 0)
+test(
+  'resident client: changing the locale and PATH does not start another process',
+  { skip },
+  async () => {
+    const known = sockets()
+    const { PATH } = place.env
+    try {
+      for (const word of ['C', 'de_DE.UTF-8', 'C', 'de_DE.UTF-8']) {
+        place.env['LC_ALL'] = word
+        place.env['PATH'] = `${PATH}:/${word}`
+        assert.equal((await place.start('version').ended).code, 0)
+      }
+      assert.deepEqual(sockets(), known)
+    } finally {
+      delete place.env['LC_ALL']
+      place.env['PATH'] = PATH ?? ''
     }
-    assert.deepEqual(sockets(), known)
-  } finally {
-    delete place.env['LC_ALL']
-    place.env['PATH'] = PATH ?? ''
-  }
-})
+  },
+)
 
-test('warm: stale marker files of one-off commands are removed', { skip }, async () => {
-  const left = place.write('run/mesh/0123456789abcdef.used', '')
-  utimesSync(left, 0, 0)
-  place.env['TZ'] = 'CET'
-  await place.start('version').ended
-  place.env['TZ'] = 'UTC'
-  assert(!existsSync(left))
-})
-
-test('warm: a compile waits for a starting warm process', { skip }, async () => {
-  const home = join(runtime(), 'other')
-  mkdirSync(home)
-  place.env['XDG_RUNTIME_DIR'] = home
-  place.write('a.c', SOURCE)
-  daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
-  try {
+test(
+  'resident client: stale marker files left by one-off commands are removed',
+  { skip },
+  async () => {
+    const left = place.write('run/mesh/0123456789abcdef.used', '')
+    utimesSync(left, 0, 0)
+    place.env['TZ'] = 'CET'
     await place.start('version').ended
-    const { child, ended } = place.start('cc', 'gcc', '-c', 'a.c')
-    await until('the source to be submitted', () => isSubmitted('a.o'))
-    assert.match(readlinkSync(`/proc/${child.pid}/exe`), /mesh-client/)
-    daemon.release()
-    assert.equal((await ended).code, 0)
-  } finally {
-    daemon.release()
-    place.env['XDG_RUNTIME_DIR'] = runtime()
-    const started = warmPid(home)
-    if (started !== undefined) process.kill(started, 'SIGTERM')
-  }
-})
+    place.env['TZ'] = 'UTC'
+    assert(!existsSync(left))
+  },
+)
 
-test("warm: outputs are written relative to the caller's working directory", { skip }, async () => {
-  const ended = await place.start('submit', 'hello.mesh.toml', '-o', 'out').ended
-  assert.equal(ended.code, 0, ended.stderr)
-  assert.equal(readFileSync(join(place.directory, 'out/hello'), 'utf8'), 'world\n')
-})
+test(
+  'resident client: a compile waits for a resident process that is starting',
+  { skip },
+  async () => {
+    const home = join(runtime(), 'other')
+    mkdirSync(home)
+    place.env['XDG_RUNTIME_DIR'] = home
+    place.write('a.c', SOURCE)
+    daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
+    try {
+      await place.start('version').ended
+      const { child, ended } = place.start('cc', 'gcc', '-c', 'a.c')
+      await until('the source to be submitted', () => isSubmitted('a.o'))
+      assert.match(readlinkSync(`/proc/${child.pid}/exe`), /mesh-client/)
+      daemon.release()
+      assert.equal((await ended).code, 0)
+    } finally {
+      daemon.release()
+      place.env['XDG_RUNTIME_DIR'] = runtime()
+      const started = warmPid(home)
+      if (started !== undefined) process.kill(started, 'SIGTERM')
+    }
+  },
+)
 
-test('warm: ^C is forwarded to the command', { skip }, async () => {
+test(
+  "resident client: outputs are written relative to the caller's working directory",
+  { skip },
+  async () => {
+    const ended = await place.start('submit', 'hello.mesh.toml', '-o', 'out').ended
+    assert.equal(ended.code, 0, ended.stderr)
+    assert.equal(readFileSync(join(place.directory, 'out/hello'), 'utf8'), 'world\n')
+  },
+)
+
+test('resident client: ^C is forwarded to the command', { skip }, async () => {
   daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
   try {
     const held = place.start('submit', 'hello.mesh.toml', '-o', 'other')
@@ -168,7 +188,7 @@ test('warm: ^C is forwarded to the command', { skip }, async () => {
   }
 })
 
-test('warm: a signal ends a command that does not react', { skip }, async () => {
+test('resident client: a signal terminates an unresponsive command', { skip }, async () => {
   process.kill(pid, 'SIGSTOP')
   const { child } = place.start('nodes')
   // Wait until the client blocks in ppoll, so that its signal handlers are installed.
@@ -181,41 +201,53 @@ test('warm: a signal ends a command that does not react', { skip }, async () => 
   assert.deepEqual([code, signal], [null, 'SIGTERM'])
 })
 
-test('warm: a closed pipe ends only that command, with status 141', { skip }, async () => {
-  place.launcher = ['bash', '-c', 'set -o pipefail; "$0" "$@" | true; echo $?']
-  const { stdout } = await place.start('--help').ended
-  place.launcher = []
-  assert.match(stdout, /^(?:0|141)\n$/)
-  assert.equal(warmPid(), pid, 'and the others go on')
-})
+test(
+  'resident client: a closed pipe ends only that command, with status 141',
+  { skip },
+  async () => {
+    place.launcher = ['bash', '-c', 'set -o pipefail; "$0" "$@" | true; echo $?']
+    const { stdout } = await place.start('--help').ended
+    place.launcher = []
+    assert.match(stdout, /^(?:0|141)\n$/)
+    assert.equal(warmPid(), pid, 'and the others go on')
+  },
+)
 
-test('warm: commands that read stdin or /dev/fd run in their own process', { skip }, async () => {
-  const child = spawn(MESH, ['secret', 'set', 'npm'], {
-    env: place.env,
-    stdio: ['pipe', 'ignore', 'pipe'],
-  })
-  let stderr = ''
-  child.stderr.on('data', (bytes: Buffer) => (stderr += String(bytes)))
-  child.stdin.end('hunter2')
-  await once(child, 'close')
-  assert.doesNotMatch(stderr, /stdin|empty/)
-  place.launcher = ['/bin/sh', '-c', 'exec "$0" "$@" 3< hello.mesh.toml']
-  const submitted = await place.start('submit', '/dev/fd/3', '-o', 'by-number').ended
-  place.launcher = []
-  assert.equal(submitted.code, 0, submitted.stderr)
-})
+test(
+  'resident client: commands that read stdin or /dev/fd run in their own process',
+  { skip },
+  async () => {
+    const child = spawn(MESH, ['secret', 'set', 'npm'], {
+      env: place.env,
+      stdio: ['pipe', 'ignore', 'pipe'],
+    })
+    let stderr = ''
+    child.stderr.on('data', (bytes: Buffer) => (stderr += String(bytes)))
+    child.stdin.end('hunter2')
+    await once(child, 'close')
+    assert.doesNotMatch(stderr, /stdin|empty/)
+    place.launcher = ['/bin/sh', '-c', 'exec "$0" "$@" 3< hello.mesh.toml']
+    const submitted = await place.start('submit', '/dev/fd/3', '-o', 'by-number').ended
+    place.launcher = []
+    assert.equal(submitted.code, 0, submitted.stderr)
+  },
+)
 
-test('warm: a directory that others can write is not used', { skip }, async () => {
-  const directory = join(runtime(), 'mesh')
-  chmodSync(directory, 0o777)
-  process.kill(pid, 'SIGSTOP')
-  try {
-    assert.equal((await place.start('version').ended).code, 0)
-  } finally {
-    process.kill(pid, 'SIGCONT')
-    chmodSync(directory, 0o700)
-  }
-})
+test(
+  'resident client: a socket directory that other users can write is not used',
+  { skip },
+  async () => {
+    const directory = join(runtime(), 'mesh')
+    chmodSync(directory, 0o777)
+    process.kill(pid, 'SIGSTOP')
+    try {
+      assert.equal((await place.start('version').ended).code, 0)
+    } finally {
+      process.kill(pid, 'SIGCONT')
+      chmodSync(directory, 0o700)
+    }
+  },
+)
 
 /** Makes each /api/nodes request raise an uncaught exception. */
 const FAULT = `import http from 'node:http'
@@ -228,40 +260,44 @@ http.request = (options, ...others) => {
 syncBuiltinESMExports()
 `
 
-test('warm: an uncaught error ends only the command that caused it', { skip }, async () => {
-  const fault = place.write('fault.mjs', FAULT)
-  const { NODE_OPTIONS, MESH_WARM } = place.env
-  place.env['NODE_OPTIONS'] = `--import ${fault}`
-  try {
-    // These settings need their own warm process, which the second command starts.
-    const others = sockets()
-    const isThere = (): boolean => sockets().some((name) => !others.includes(name))
-    for (const _ of ['first', 'second']) await place.start('version').ended
-    await until('it listens', isThere)
-    daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
-    const other = place.start('submit', 'hello.mesh.toml', '-o', 'beside')
-    let said = ''
-    other.child.stderr?.on('data', (bytes: Buffer) => (said += String(bytes)))
-    await until('it waits', () => said.includes('no node has it'))
-    const inWarm = await place.start('nodes').ended
-    assert(!isThere(), 'new commands find another process')
-    daemon.release()
-    assert.equal((await other.ended).code, 0, said)
-    place.env['MESH_WARM'] = '0'
-    const alone = await place.start('nodes').ended
-    for (const { code, stderr } of [inWarm, alone]) {
-      assert.equal(code, 70, stderr)
-      assert.match(stderr, /MESH0001.*a fault/)
+test(
+  'resident client: an uncaught error ends only the command that caused it',
+  { skip },
+  async () => {
+    const fault = place.write('fault.mjs', FAULT)
+    const { NODE_OPTIONS, MESH_WARM } = place.env
+    place.env['NODE_OPTIONS'] = `--import ${fault}`
+    try {
+      // These settings need their own warm process, which the second command starts.
+      const others = sockets()
+      const isThere = (): boolean => sockets().some((name) => !others.includes(name))
+      for (const _ of ['first', 'second']) await place.start('version').ended
+      await until('it listens', isThere)
+      daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
+      const other = place.start('submit', 'hello.mesh.toml', '-o', 'beside')
+      let said = ''
+      other.child.stderr?.on('data', (bytes: Buffer) => (said += String(bytes)))
+      await until('it waits', () => said.includes('no node has it'))
+      const inWarm = await place.start('nodes').ended
+      assert(!isThere(), 'new commands find another process')
+      daemon.release()
+      assert.equal((await other.ended).code, 0, said)
+      place.env['MESH_WARM'] = '0'
+      const alone = await place.start('nodes').ended
+      for (const { code, stderr } of [inWarm, alone]) {
+        assert.equal(code, 70, stderr)
+        assert.match(stderr, /MESH0001.*a fault/)
+      }
+    } finally {
+      for (const [name, value] of Object.entries({ NODE_OPTIONS, MESH_WARM }))
+        if (value === undefined) delete place.env[name]
+        else place.env[name] = value
     }
-  } finally {
-    for (const [name, value] of Object.entries({ NODE_OPTIONS, MESH_WARM }))
-      if (value === undefined) delete place.env[name]
-      else place.env[name] = value
-  }
-})
+  },
+)
 
 test(
-  'warm: a build-wide fallback reason is printed once, and a per-source reason each time',
+  'resident client: a build-wide reason for compiling locally is printed once, a per-source reason each time',
   { skip },
   async () => {
     daemon.hold = { class: 'drain', text: 'w1: a new disk' }
@@ -285,7 +321,7 @@ test(
 )
 
 test(
-  'warm: killing the warm process fails its commands, but compiles and later commands still work',
+  'resident client: killing the process fails its commands, but compiles and later commands still work',
   { skip },
   async () => {
     daemon.hold = { class: 'unsatisfiable', text: 'no node has it' }
@@ -313,14 +349,18 @@ test(
   },
 )
 
-test('warm: a command that must run locally replaces the client process', { skip }, async () => {
-  const { child, ended } = place.start('cc', 'sh', '-c', 'pwd; echo "$0" >&2; kill $$', 'a b')
-  const { stdout, stderr } = await ended
-  assert.deepEqual(
-    [stdout, stderr, child.signalCode],
-    [`${realpathSync(place.directory)}\n`, 'a b\n', 'SIGTERM'],
-  )
-  const missing = await place.start('cc', 'nonexistent-compiler').ended
-  assert.deepEqual([missing.code, missing.stdout], [127, ''])
-  assert.match(missing.stderr, /nonexistent-compiler/)
-})
+test(
+  'resident client: a command that must run locally replaces the client process',
+  { skip },
+  async () => {
+    const { child, ended } = place.start('cc', 'sh', '-c', 'pwd; echo "$0" >&2; kill $$', 'a b')
+    const { stdout, stderr } = await ended
+    assert.deepEqual(
+      [stdout, stderr, child.signalCode],
+      [`${realpathSync(place.directory)}\n`, 'a b\n', 'SIGTERM'],
+    )
+    const missing = await place.start('cc', 'nonexistent-compiler').ended
+    assert.deepEqual([missing.code, missing.stdout], [127, ''])
+    assert.match(missing.stderr, /nonexistent-compiler/)
+  },
+)

@@ -31,7 +31,8 @@ for (const [what, reason, expected] of [
     /^lib failed.* mesh logs j-2/,
   ],
 ] as const)
-  test(`why-cancelled: ${what}`, () => assert.match(reason, expected))
+  test(`why-cancelled: the cause of a cancellation is explained (${what})`, () =>
+    assert.match(reason, expected))
 
 test('why: a cancelled job of a finished request does not report the request as cancelled', () => {
   assert.equal(

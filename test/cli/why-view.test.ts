@@ -100,7 +100,7 @@ const WHY: WhyResponse = {
   unknown: [],
 }
 
-test('why: an unsatisfiable job shows the matrix, closest node, advice and deadline', () => {
+test('why: an unsatisfiable job shows the requirements table, closest node, advice and deadline', () => {
   assert.equal(
     whyLines(WHY, { style: PLAIN }).join('\n'),
     `kernel-arm (j-4fz8) has waited 3m 12s: no node matches its requirements.
@@ -121,7 +121,7 @@ It fails automatically on Mon 11:12 UTC (wait limit 24h). To fail at once next t
   )
 })
 
-test('why: a narrow terminal splits the matrix into blocks and wraps at words', () => {
+test('why: a narrow terminal splits the requirements table into blocks and wraps at words', () => {
   for (const width of [40, 60, 80] as const) {
     const lines = whyLines(WHY, { style: PLAIN, width })
     for (const line of lines) assert.ok(displayWidth(line) <= Math.max(width, 48), line)
@@ -160,7 +160,7 @@ test('why: a queued job shows its position and expected start, but no deadline',
   assert.equal(lines.at(-1), '  - raise its priority     mesh boost j-4fz8')
 })
 
-test('why: a job waiting for inputs shows no matrix', () => {
+test('why: a job waiting for inputs shows no requirements table', () => {
   const lines = whyLines(
     {
       ...WHY,

@@ -200,17 +200,20 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
   const main = await create('main')
   await untilOnline(2)
 
-  await t.test('the second build is all hits, and is counted for its tool', async () => {
-    // Without a URL the settings take TLS where they can.
-    const mayChoose = !client.isPlain || client.tool === 'ccache'
-    await allMiss(mayChoose ? { cache: 'main', token: main.token, mayWrite: true } : main)
-    await allHit(main)
-    const { history } = await untilShown('main', 'the hits', ({ traffic }) => traffic.hits > 0)
-    assert.deepEqual(
-      [history.tools, history.users].map((all) => all.map(({ name }) => name)),
-      [[client.tool], ['token:ci']],
-    )
-  })
+  await t.test(
+    'a second build gets only cache hits, which the statistics attribute to its build tool',
+    async () => {
+      // Without a URL the settings take TLS where they can.
+      const mayChoose = !client.isPlain || client.tool === 'ccache'
+      await allMiss(mayChoose ? { cache: 'main', token: main.token, mayWrite: true } : main)
+      await allHit(main)
+      const { history } = await untilShown('main', 'the hits', ({ traffic }) => traffic.hits > 0)
+      assert.deepEqual(
+        [history.tools, history.users].map((all) => all.map(({ name }) => name)),
+        [[client.tool], ['token:ci']],
+      )
+    },
+  )
 
   await t.test('the cache still hits after kill -9 of every node', async () => {
     await Promise.all([root, ...endpoints].map((node) => node.kill()))
@@ -317,4 +320,6 @@ async function tryTool(t: TestContext, client: CacheTool): Promise<void> {
 }
 
 for (const client of CACHE_TOOLS)
-  test(`caches: ${client.title}`, { timeout: 900_000 }, (t) => tryTool(t, client))
+  test(`caches: ${client.title} works with a named cache`, { timeout: 900_000 }, (t) =>
+    tryTool(t, client),
+  )

@@ -60,7 +60,7 @@ async function killKeeper(farm: Farm, salt: string): Promise<string> {
 }
 
 test(
-  `replacement storm: nothing is lost with seed ${SEED}`,
+  `replacement storm: no data is lost when all nodes are replaced under load (seed ${SEED})`,
   { timeout: 3_600_000, skip: LACKS_TOOLS },
   async (t) => {
     await using mesh = await openMesh(t)

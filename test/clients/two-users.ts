@@ -22,7 +22,7 @@ const argumentsOf = (user: string) =>
   `-s MALLOC=libc OPTIMIZATION=-O0 DEBUG= DEBUG_FLAGS= SOURCE_DATE_EPOCH=1 CFLAGS=-DUSER_${user}`
 
 test(
-  'two users get equal shares and the objects of a local build',
+  'two users get equal CPU shares, and object files identical to those of a local build',
   { timeout: 1_800_000, skip: lacks('gcc', 'make') },
   async (t) => {
     await using link = await openSlowLink()

@@ -505,10 +505,14 @@ test(
   },
 )
 
-test('vm: guess-env boots a guest', { timeout, skip: lacksGuests }, async () => {
-  const { stdout } = await run(MESH_NODE, ['guess-env', ...WITH_GUESTS])
-  assert.match(
-    stdout,
-    /^virtual machines\n +x86_64-linux +(?:emulated|accelerated) +a guest has booted/m,
-  )
-})
+test(
+  'vm: mesh-node guess-env detects VM support by booting a guest',
+  { timeout, skip: lacksGuests },
+  async () => {
+    const { stdout } = await run(MESH_NODE, ['guess-env', ...WITH_GUESTS])
+    assert.match(
+      stdout,
+      /^virtual machines\n +x86_64-linux +(?:emulated|accelerated) +a guest has booted/m,
+    )
+  },
+)

@@ -13,7 +13,7 @@ test('docs: figures.md matches bench/results (npm run figures updates it)', () =
   assert.deepEqual(plain(withFigures(page)), plain(page))
 })
 
-test('docs: a missed target is marked, in its own unit or as a ratio to the peer', () => {
+test('docs: a benchmark that misses its target is marked, whether the target is absolute or relative to another tool', () => {
   const figure = { value: 1_500, unit: 'ms', peer: 1_000, ratio: 1.5 }
   for (const met of ['≤ 2 s', '≤ 1.5 ×', '≤ 600 ms more', '1 ×'])
     assert.equal(markedTarget(`${met}, **missed**`, figure), met)

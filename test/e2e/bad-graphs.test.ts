@@ -71,15 +71,19 @@ const REFUSED: readonly (readonly [what: string, text: string, code: string, tol
 ]
 
 for (const [what, text, code, told] of REFUSED)
-  test(`bad-graphs: ${what}`, { timeout: 60_000 }, async () => {
-    const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
-    const error = problem(ended)
-    assert.deepEqual([ended.code, error.code], [2, code], ended.stdout)
-    assert.match(`${error.where ?? ''}: ${error.message}\n${error.hints.join('\n')}`, told)
-    const plain = await desk.mesh('submit', 'graph.mesh.toml')
-    assert.deepEqual([plain.code, plain.stdout], [2, ''])
-    assert.match(plain.stderr, new RegExp(`^error\\[${code}\\]: `))
-  })
+  test(
+    `bad-graphs: an invalid graph is rejected with exit code 2 (${what})`,
+    { timeout: 60_000 },
+    async () => {
+      const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
+      const error = problem(ended)
+      assert.deepEqual([ended.code, error.code], [2, code], ended.stdout)
+      assert.match(`${error.where ?? ''}: ${error.message}\n${error.hints.join('\n')}`, told)
+      const plain = await desk.mesh('submit', 'graph.mesh.toml')
+      assert.deepEqual([plain.code, plain.stdout], [2, ''])
+      assert.match(plain.stderr, new RegExp(`^error\\[${code}\\]: `))
+    },
+  )
 
 /** Graphs that fail on a worker, with the expected error. */
 const FAILED: readonly (readonly [
@@ -122,17 +126,21 @@ const FAILED: readonly (readonly [
 ]
 
 for (const [what, text, exit, code, told] of FAILED)
-  test(`bad-graphs: ${what}`, { timeout: 60_000 }, async () => {
-    const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
-    const { failures, state } = submitted(ended)
-    const [failure] = failures
-    assert.deepEqual([ended.code, state, failure?.code], [exit, 'failed', code], ended.stdout)
-    assert.equal(failure?.['node'], exit === 1 ? 'alone' : null)
-    assert.match(`${failure?.message}\n${failure?.logTail}`, told)
-    // The same error is printed to stderr.
-    assert.match(ended.stderr, new RegExp(code))
-    assert.match(ended.stderr, told)
-  })
+  test(
+    `bad-graphs: a failing graph reports its error and exit code (${what})`,
+    { timeout: 60_000 },
+    async () => {
+      const ended = await desk.mesh('submit', desk.write('graph.mesh.toml', text), '--json')
+      const { failures, state } = submitted(ended)
+      const [failure] = failures
+      assert.deepEqual([ended.code, state, failure?.code], [exit, 'failed', code], ended.stdout)
+      assert.equal(failure?.['node'], exit === 1 ? 'alone' : null)
+      assert.match(`${failure?.message}\n${failure?.logTail}`, told)
+      // The same error is printed to stderr.
+      assert.match(ended.stderr, new RegExp(code))
+      assert.match(ended.stderr, told)
+    },
+  )
 
 test(
   'bad-graphs: a source with the wrong sha256 fails with MESH0407',

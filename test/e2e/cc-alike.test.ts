@@ -485,7 +485,7 @@ for (const CC of ['gcc', 'clang'] as const)
       using top = projectDirectory()
       for (const [at, one] of CASES.filter(({ only = CC }) => only === CC).entries())
         await t.test(
-          `cc: ${CC}, ${one.name}`,
+          `cc: ${CC} behaves identically with and without mesh (${one.name})`,
           { skip: one.isNewer === true && lacks('newer compilers') },
           async () => {
             desk.env['MESH_CC_CACHE'] = join(desk.directory, `cache${at}`)

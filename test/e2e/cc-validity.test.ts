@@ -37,7 +37,7 @@ for (const [name, compiler, source, isCached] of [
   ],
 ] as const)
   test(
-    `cc: the local cache sees a change behind ${name}`,
+    `cc: the local cache detects a change in a file embedded through ${name}`,
     { skip: compiler === 'gcc' ? skip : skipNewer },
     async () => {
       using place = new Workplace({ MESH_CC_LOCAL: '1' })
@@ -51,20 +51,24 @@ for (const [name, compiler, source, isCached] of [
     },
   )
 
-test('cc: a variable that the compiler reads is in the key', { skip: skipNewer }, async () => {
-  using place = new Workplace({ MESH_CC_LOCAL: '1' })
-  using warm = withWarmProcess(place)
-  await succeeds(place, 'mesh version; mesh version')
-  await until('the resident process', async () => warm.pid())
-  // Only the configuration file of this clang adds the directory of this header.
-  place.write('a.c', '#if __has_include(<uv/unix.h>)\nint with_uv;\n#endif\n')
-  for (const variable of ['', 'CLANG_NO_DEFAULT_CONFIG=1', '']) {
-    const objectBy = (launcher: string) =>
-      succeeds(place, `${variable} ${launcher} ${NEWER}/clang -MD -c a.c; cksum a.o; cat a.d`)
-    assert.deepEqual(await objectBy('mesh cc'), await objectBy(''))
-  }
-  assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 2, localHit: 1 })
-})
+test(
+  'cc: an environment variable that the compiler reads is part of the cache key',
+  { skip: skipNewer },
+  async () => {
+    using place = new Workplace({ MESH_CC_LOCAL: '1' })
+    using warm = withWarmProcess(place)
+    await succeeds(place, 'mesh version; mesh version')
+    await until('the resident process', async () => warm.pid())
+    // Only the configuration file of this clang adds the directory of this header.
+    place.write('a.c', '#if __has_include(<uv/unix.h>)\nint with_uv;\n#endif\n')
+    for (const variable of ['', 'CLANG_NO_DEFAULT_CONFIG=1', '']) {
+      const objectBy = (launcher: string) =>
+        succeeds(place, `${variable} ${launcher} ${NEWER}/clang -MD -c a.c; cksum a.o; cat a.d`)
+      assert.deepEqual(await objectBy('mesh cc'), await objectBy(''))
+    }
+    assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 2, localHit: 1 })
+  },
+)
 
 test(
   'cc: neither an edit during a queued compile nor a revoked worker yields a stale object',

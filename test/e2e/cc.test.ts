@@ -134,7 +134,7 @@ test(
 )
 
 test(
-  'cc: any -j queues, and nothing runs locally because of load',
+  'cc: with any -j, excess compiles queue instead of falling back to the local machine',
   { skip, timeout: 300_000 },
   async (t) => {
     await using farm = await openFarm(t)

@@ -21,7 +21,7 @@ async function printed(desk: Desk, ...args: readonly string[]): Promise<unknown>
 const keysOf = (value: unknown): string[] => Object.keys(z.looseObject({}).parse(value)).toSorted()
 
 test(
-  'contracts: output formats of submit, jobs, nodes, put and get',
+  'contracts: submit, jobs, nodes, put and get keep their output formats',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

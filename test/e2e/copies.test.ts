@@ -24,30 +24,33 @@ test(
       assert.equal(spawnSync('cp', ['-a', at(from), at(to)]).status, 0)
     copy('w1', 'w1-copy')
 
-    await t.test('copies: the worker that is connected keeps its jobs', async () => {
-      const options = { listen: 'none', args: ['--isolation', 'host'] } as const
-      await mesh.start({ name: 'w1', ...options })
-      await desk.untilReady('w1')
-      const building = desk.follow('run', '--unsealed', '--', 'sleep', '5')
-      await desk.untilJob('run-sleep', 'building')
-      const other = await mesh.start({ name: 'w1-copy', ...options })
-      const seen = await until('the copy to be refused', async () => {
-        const status = await mesh.desk(other).ask(Status, '/api/status')
-        return status?.parents.find(({ code }) => code === 'MESH0115')
-      })
-      assert.match(
-        seen.error ?? '',
-        /two machines use the identity of w1: \S+:\S+\/w1 \(127.0.0.1\) is connected, \S+:\S+\/w1-copy \(127.0.0.1\) is refused$/,
-      )
-      assert.equal((await building.ended).code, 0, building.output.stderr)
-      const [job] = await desk.jobs()
-      assert.equal(job?.attempts.length, 1)
-      await other.stop()
-      const anew = ['join', '--data', at('w1-copy'), '--name', 'w2', '--new-key', token]
-      assert.equal((await run(MESH_NODE, anew)).code, 0)
-      await mesh.start({ name: 'w1-copy', ...options })
-      await desk.untilReady('w1', 'w2')
-    })
+    await t.test(
+      'copies: a connected worker keeps its jobs when a clone with its identity starts',
+      async () => {
+        const options = { listen: 'none', args: ['--isolation', 'host'] } as const
+        await mesh.start({ name: 'w1', ...options })
+        await desk.untilReady('w1')
+        const building = desk.follow('run', '--unsealed', '--', 'sleep', '5')
+        await desk.untilJob('run-sleep', 'building')
+        const other = await mesh.start({ name: 'w1-copy', ...options })
+        const seen = await until('the copy to be refused', async () => {
+          const status = await mesh.desk(other).ask(Status, '/api/status')
+          return status?.parents.find(({ code }) => code === 'MESH0115')
+        })
+        assert.match(
+          seen.error ?? '',
+          /two machines use the identity of w1: \S+:\S+\/w1 \(127.0.0.1\) is connected, \S+:\S+\/w1-copy \(127.0.0.1\) is refused$/,
+        )
+        assert.equal((await building.ended).code, 0, building.output.stderr)
+        const [job] = await desk.jobs()
+        assert.equal(job?.attempts.length, 1)
+        await other.stop()
+        const anew = ['join', '--data', at('w1-copy'), '--name', 'w2', '--new-key', token]
+        assert.equal((await run(MESH_NODE, anew)).code, 0)
+        await mesh.start({ name: 'w1-copy', ...options })
+        await desk.untilReady('w1', 'w2')
+      },
+    )
 
     await t.test('copies: a copy of a root refuses to start while the original runs', async () => {
       copy('root', 'root-copy')

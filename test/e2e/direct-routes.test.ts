@@ -1,11 +1,11 @@
-/** The routes of a job stream between real daemons. */
+/** Tests the network paths by which direct jobs reach a worker, with real daemons. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { openJobClient } from './job-client.ts'
 import { openMesh } from './meshes.ts'
 
 test(
-  'direct: a worker without a port gets jobs by call-back, through a store node, and from its own users',
+  'direct: a worker that does not listen gets jobs by dialling back, through a store node, and from local users',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

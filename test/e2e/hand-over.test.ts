@@ -66,7 +66,7 @@ async function assertTree(desk: Desk, cid: string, name: string): Promise<void> 
 }
 
 test(
-  'hand-over: data moves along store nodes, also between two that do not listen',
+  'hand-over: a stopping store node passes its data to a successor, even if neither accepts connections',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
@@ -116,7 +116,7 @@ test(
 )
 
 test(
-  'hand-over: a store node of the released version accepts blobs, but is too old to be checked',
+  'hand-over: a store node of an older release accepts blobs, but does not support the data loss check',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -232,36 +232,40 @@ test(
   },
 )
 
-test('calibrate: measures, proposes, and leaves nothing behind', { timeout: 60_000 }, async () => {
-  using ann = new Person()
-  const data = join(ann.directory, 'data')
-  const { code, stdout, stderr } = await ann.run(
-    [MESH_NODE, 'calibrate', '--json', '--for', 'large-c', '--data', data]
-      .map(quoteIfNeeded)
-      .join(' '),
-  )
-  assert.equal(code, 0, stderr)
-  assert.match(stderr, /measuring this machine: the disk/)
-  const { v, jobs, machine, measured, proposals } = JSON.parse(stdout)
-  assert.deepEqual([v, jobs, machine.disk.directory], [1, 'large-c', data])
-  assert(measured.disk.writeBytesPerS > 0 && measured.starts.length > 0)
-  const settings = proposals.map(({ setting }: { setting: string }) => setting)
-  for (const setting of ['worker.cpus', 'worker.policy', 'store.quota', 'needs.memory'])
-    assert(settings.includes(setting), setting)
-  assert(!existsSync(data))
-  assert.deepEqual(ann.files(), [])
-  const wrong = await ann.run(
-    [MESH_NODE, 'calibrate', '--for', 'cobol'].map(quoteIfNeeded).join(' '),
-  )
-  assert.equal(wrong.code, 2)
-  assert.match(
-    wrong.stderr,
-    /error\[MESH0002\]: --for "cobol".*\n {2}help: one of c, large-c, java, mixed/,
-  )
-})
+test(
+  'calibrate: benchmarks the machine, proposes settings, and leaves no files behind',
+  { timeout: 60_000 },
+  async () => {
+    using ann = new Person()
+    const data = join(ann.directory, 'data')
+    const { code, stdout, stderr } = await ann.run(
+      [MESH_NODE, 'calibrate', '--json', '--for', 'large-c', '--data', data]
+        .map(quoteIfNeeded)
+        .join(' '),
+    )
+    assert.equal(code, 0, stderr)
+    assert.match(stderr, /measuring this machine: the disk/)
+    const { v, jobs, machine, measured, proposals } = JSON.parse(stdout)
+    assert.deepEqual([v, jobs, machine.disk.directory], [1, 'large-c', data])
+    assert(measured.disk.writeBytesPerS > 0 && measured.starts.length > 0)
+    const settings = proposals.map(({ setting }: { setting: string }) => setting)
+    for (const setting of ['worker.cpus', 'worker.policy', 'store.quota', 'needs.memory'])
+      assert(settings.includes(setting), setting)
+    assert(!existsSync(data))
+    assert.deepEqual(ann.files(), [])
+    const wrong = await ann.run(
+      [MESH_NODE, 'calibrate', '--for', 'cobol'].map(quoteIfNeeded).join(' '),
+    )
+    assert.equal(wrong.code, 2)
+    assert.match(
+      wrong.stderr,
+      /error\[MESH0002\]: --for "cobol".*\n {2}help: one of c, large-c, java, mixed/,
+    )
+  },
+)
 
 test(
-  'init: a machine that was set up with it joins the mesh and builds',
+  'init: a machine configured by the setup wizard joins the mesh and builds',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -101,15 +101,19 @@ const COMMANDS: readonly (readonly [
 ]
 
 for (const [command, code, out, err] of COMMANDS)
-  test(`logs: mesh run ${command.join(' ')}`, { timeout: 60_000 }, async () => {
-    const ran = await desk.mesh('run', '--unsealed', '--', ...command)
-    assert.deepEqual([ran.code, ran.stdoutBytes.toString('latin1')], [code, out], ran.stderr)
-    if (typeof err === 'string') assert.equal(ran.stderr, err)
-    else assert.match(ran.stderr, err)
-    const again = await desk.mesh('run', '--unsealed', '--', ...command)
-    assert.deepEqual(again, ran)
-    assert.equal((await desk.jobs())[0]?.cached, code === 0, 'only what succeeded is remembered')
-  })
+  test(
+    `logs: mesh run ${command.join(' ')} behaves as if run locally`,
+    { timeout: 60_000 },
+    async () => {
+      const ran = await desk.mesh('run', '--unsealed', '--', ...command)
+      assert.deepEqual([ran.code, ran.stdoutBytes.toString('latin1')], [code, out], ran.stderr)
+      if (typeof err === 'string') assert.equal(ran.stderr, err)
+      else assert.match(ran.stderr, err)
+      const again = await desk.mesh('run', '--unsealed', '--', ...command)
+      assert.deepEqual(again, ran)
+      assert.equal((await desk.jobs())[0]?.cached, code === 0, 'only what succeeded is remembered')
+    },
+  )
 
 test('logs: mesh run uploads inputs and downloads outputs', { timeout: 60_000 }, async () => {
   desk.write('src/a.txt', 'in\n')

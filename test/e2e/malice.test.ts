@@ -202,7 +202,7 @@ function claim({ identity, name }: HostileMember, lease: Lease): ActionResult {
   }
 }
 
-test('malice: a submitter', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious submitter', { timeout: 120_000 }, async (t) => {
   await using place = await openPlace(t)
   const { desk } = place
   await using mallory = await joined(place, 'client')
@@ -258,7 +258,7 @@ test('malice: a submitter', { timeout: 120_000 }, async (t) => {
   })
 })
 
-test('malice: a worker', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious worker', { timeout: 120_000 }, async (t) => {
   await using place = await openPlace(t)
   const { desk } = place
   await using mallory = await joined(place, 'worker')
@@ -277,16 +277,19 @@ test('malice: a worker', { timeout: 120_000 }, async (t) => {
     'it gives an output that nobody has': (result) => result,
   }
   for (const [at, [what, lie]] of Object.entries(lies).entries())
-    await t.test(`malice: ${what}`, async () => {
-      const name = `job-${at}`
-      const { ended, free } = await lure(place, name)
-      const lease = await worker.lease(name)
-      worker.finish(lease.attempt, built(lie(claim(mallory, lease))))
-      await free()
-      const { code, stderr } = await ended
-      assert.equal(code, 0, stderr)
-      assert.equal(desk.read(`${name}/${name}`), HONEST)
-    })
+    await t.test(
+      `malice: the build gets the correct output despite a lying worker (${what})`,
+      async () => {
+        const name = `job-${at}`
+        const { ended, free } = await lure(place, name)
+        const lease = await worker.lease(name)
+        worker.finish(lease.attempt, built(lie(claim(mallory, lease))))
+        await free()
+        const { code, stderr } = await ended
+        assert.equal(code, 0, stderr)
+        assert.equal(desk.read(`${name}/${name}`), HONEST)
+      },
+    )
 })
 
 test(
@@ -321,7 +324,7 @@ needs.features = ["honest"]
   },
 )
 
-test('malice: a relay', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious relay', { timeout: 120_000 }, async (t) => {
   await using place = await openPlace(t)
   const { desk } = place
   await using bob = await joined(place, 'client')
@@ -380,7 +383,7 @@ test('malice: a relay', { timeout: 120_000 }, async (t) => {
   )
 })
 
-test('malice: a mirror', { timeout: 120_000 }, async (t) => {
+test('malice: the mesh withstands a malicious mirror', { timeout: 120_000 }, async (t) => {
   await using mesh = await openMesh(t)
   const right = 'the right bytes\n'
   /** The size each mirror advertises, and the bytes it sends. */

@@ -70,25 +70,29 @@ async function build(mesh: Mesh, at: Daemon, fileCount: number): Promise<void> {
   assert.equal(Number(desk.read('result/count')), fileCount * 100_000)
 }
 
-test('nat: the holder dials the reader, in a mesh without a store node', OPTIONS, async (t) => {
-  const lan = lanFor(t)
-  if (lan === undefined) return
-  await using mesh = await openMesh(t)
-  const start = starter(mesh, lan)
-  lan.hide(AT.old)
-  const root = await start('root', 'root')
-  const middle = await start('middle', 'relay', { parents: [root] })
-  const [holder, reader, old] = await Promise.all([
-    start('holder', 'client', { parents: [middle], listen: 'none', args: ['--allow', 'any'] }),
-    start('reader', 'worker', { parents: [root] }),
-    start('old', 'client', { parents: [middle], programs: await olderPrograms() }),
-  ])
-  await mesh.desk(root).untilReady('middle', 'reader')
-  await build(mesh, holder, 20)
-  await transfer(mesh, holder, reader, 5 * MIB)
-  await transfer(mesh, old, reader, 5 * MIB)
-  assert(lan.sentBytes(AT.root) + lan.sentBytes(AT.middle) < MIB)
-})
+test(
+  'nat: without a store node, the node that has a blob dials the node that needs it',
+  OPTIONS,
+  async (t) => {
+    const lan = lanFor(t)
+    if (lan === undefined) return
+    await using mesh = await openMesh(t)
+    const start = starter(mesh, lan)
+    lan.hide(AT.old)
+    const root = await start('root', 'root')
+    const middle = await start('middle', 'relay', { parents: [root] })
+    const [holder, reader, old] = await Promise.all([
+      start('holder', 'client', { parents: [middle], listen: 'none', args: ['--allow', 'any'] }),
+      start('reader', 'worker', { parents: [root] }),
+      start('old', 'client', { parents: [middle], programs: await olderPrograms() }),
+    ])
+    await mesh.desk(root).untilReady('middle', 'reader')
+    await build(mesh, holder, 20)
+    await transfer(mesh, holder, reader, 5 * MIB)
+    await transfer(mesh, old, reader, 5 * MIB)
+    assert(lan.sentBytes(AT.root) + lan.sentBytes(AT.middle) < MIB)
+  },
+)
 
 test('nat: a store node passes bytes on while it receives them', OPTIONS, async (t) => {
   const lan = lanFor(t)

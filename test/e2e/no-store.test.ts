@@ -15,7 +15,7 @@ sealed = false
 `
 
 test(
-  'no store: fetching images, logs and outputs from an online machine and from one that has left',
+  'no store: images, logs and outputs are fetched from the machine that has them while it is online',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -83,7 +83,7 @@ async function startBelow(t: TestContext, mesh: Mesh, root: Daemon): Promise<Cli
   return ownClient(t, { ready: dev.file })
 }
 
-test('open request: each part gets its sources to the worker and its result back, and the last report closes it', async (t) => {
+test("open request: each part's sources reach the worker, its result returns, and the client's final report closes the request", async (t) => {
   await using mesh = await openMesh(t)
   const client = await startBelow(t, mesh, await mesh.start({ name: 'root', role: 'root,store' }))
   const first = await put(

@@ -132,34 +132,37 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
     },
   )
 
-  await t.test("registry: Docker's types, zstd, and an index of platforms", async () => {
-    const docker = await shelf.push('docker:1', 'same', { flags: '--format v2s2' })
-    const zstd = await shelf.push('zstd:1', 'same', {
-      flags: '--dest-compress --dest-compress-format zstd',
-    })
-    assert.match(readFileSync(shelf.pathOf(zstd), 'utf8'), /tar\+zstd/)
-    const [one, other] = await Promise.all([
-      pull(desk, `${front.host}/docker:1`),
-      pull(desk, `${front.host}/zstd@${zstd}`),
-    ])
-    assert.deepEqual([one.pulled?.digest, other.pulled?.digest], [docker, zstd])
-    assert.equal(one.cid, other.cid)
+  await t.test(
+    'registry: images with Docker media types, zstd layers or a multi-platform index are pulled',
+    async () => {
+      const docker = await shelf.push('docker:1', 'same', { flags: '--format v2s2' })
+      const zstd = await shelf.push('zstd:1', 'same', {
+        flags: '--dest-compress --dest-compress-format zstd',
+      })
+      assert.match(readFileSync(shelf.pathOf(zstd), 'utf8'), /tar\+zstd/)
+      const [one, other] = await Promise.all([
+        pull(desk, `${front.host}/docker:1`),
+        pull(desk, `${front.host}/zstd@${zstd}`),
+      ])
+      assert.deepEqual([one.pulled?.digest, other.pulled?.digest], [docker, zstd])
+      assert.equal(one.cid, other.cid)
 
-    const digest = await shelf.pushIndex('multi', '1', {
-      riscv64: await shelf.push('multi:r', 'foreign', { architecture: 'riscv64' }),
-      [ARCHITECTURE]: await shelf.push('multi:n', 'native'),
-    })
-    const multi = `${front.host}/multi:1`
-    assert.partialDeepStrictEqual(await pull(desk, multi, '--system', 'linux/riscv64'), {
-      system: 'riscv64-linux',
-      pulled: { digest },
-    })
-    assert.equal(await output(desk, multi), 'hello native\n')
-    assert.match(
-      await refusal(desk, multi, '--system', 's390x-linux'),
-      /^MESH0608 .* no image for s390x-linux, only for "linux\/riscv64"/,
-    )
-  })
+      const digest = await shelf.pushIndex('multi', '1', {
+        riscv64: await shelf.push('multi:r', 'foreign', { architecture: 'riscv64' }),
+        [ARCHITECTURE]: await shelf.push('multi:n', 'native'),
+      })
+      const multi = `${front.host}/multi:1`
+      assert.partialDeepStrictEqual(await pull(desk, multi, '--system', 'linux/riscv64'), {
+        system: 'riscv64-linux',
+        pulled: { digest },
+      })
+      assert.equal(await output(desk, multi), 'hello native\n')
+      assert.match(
+        await refusal(desk, multi, '--system', 's390x-linux'),
+        /^MESH0608 .* no image for s390x-linux, only for "linux\/riscv64"/,
+      )
+    },
+  )
 
   await t.test('registry: a damaged or short layer leaves no image', async () => {
     const digest = await shelf.push('damaged:1', 'damaged')
@@ -203,21 +206,27 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
     },
   )
 
-  await t.test('registry: hosts must be public or listed, and allowed', async () => {
-    assert.match(await refusal(desk, `${unlisted.host}/public/tools:1`), /^MESH0610 .* not public/)
-    const redirected = `${redirects.host}/public/tools:1`
-    assert.match(await refusal(desk, redirected), /^MESH0610 .* not in registries.internal/)
-    assert.equal(unlisted.requests.length + redirects.files.requests.length, 0)
+  await t.test(
+    'registry: a pull needs an allowed host that is either public or listed in registries.internal',
+    async () => {
+      assert.match(
+        await refusal(desk, `${unlisted.host}/public/tools:1`),
+        /^MESH0610 .* not public/,
+      )
+      const redirected = `${redirects.host}/public/tools:1`
+      assert.match(await refusal(desk, redirected), /^MESH0610 .* not in registries.internal/)
+      assert.equal(unlisted.requests.length + redirects.files.requests.length, 0)
 
-    await reload([...listed, redirects.files.origin], [`${redirects.host}/public`])
-    await pull(desk, redirected)
-    assert.notEqual(redirects.files.requests.length, 0)
-    assert.match(await refusal(desk, `${tools}:1`), /^MESH0610 .* not in registries.allow/)
-    await reload(listed)
-  })
+      await reload([...listed, redirects.files.origin], [`${redirects.host}/public`])
+      await pull(desk, redirected)
+      assert.notEqual(redirects.files.requests.length, 0)
+      assert.match(await refusal(desk, `${tools}:1`), /^MESH0610 .* not in registries.allow/)
+      await reload(listed)
+    },
+  )
 
   await t.test(
-    'registry: Bazel needs only a daemon, also one of an older release',
+    'registry: Bazel can use container-image through its local daemon, even one of an older release',
     { skip: lacks('bazel') },
     async () => {
       await shelf.push('bazel:1', 'bazel')
@@ -252,34 +261,37 @@ test('registry: the root pulls for the whole mesh', options, async (t) => {
     },
   )
 
-  await t.test('registry: a root that was killed pulls again, and 429 stops no build', async () => {
-    const version = randomBytes(8).toString('hex')
-    const layer = shelf.layersOf(await shelf.push('killed:1', version)).at(-1) ?? ''
-    front.fault = ({ url = '' }) => url.endsWith(layer)
-    const killed = `${front.host}/killed:1`
-    const cut = desk.mesh('image', 'pull', killed)
-    await until('the last layer', async () => downloadsOf(front, layer) > 0 || undefined)
-    await root.kill()
-    await cut
+  await t.test(
+    'registry: a pull is repeated after the root is killed, and HTTP 429 fails no build',
+    async () => {
+      const version = randomBytes(8).toString('hex')
+      const layer = shelf.layersOf(await shelf.push('killed:1', version)).at(-1) ?? ''
+      front.fault = ({ url = '' }) => url.endsWith(layer)
+      const killed = `${front.host}/killed:1`
+      const cut = desk.mesh('image', 'pull', killed)
+      await until('the last layer', async () => downloadsOf(front, layer) > 0 || undefined)
+      await root.kill()
+      await cut
 
-    front.fault = (_request, response) => {
-      front.fault = undefined
-      response.writeHead(429, { 'retry-after': '0' }).end()
-      return true
-    }
-    root = await mesh.start(rootOptions)
-    await operator.untilReady('old', 'dev')
-    assert.equal(await output(desk, killed), `hello ${version}\n`)
+      front.fault = (_request, response) => {
+        front.fault = undefined
+        response.writeHead(429, { 'retry-after': '0' }).end()
+        return true
+      }
+      root = await mesh.start(rootOptions)
+      await operator.untilReady('old', 'dev')
+      assert.equal(await output(desk, killed), `hello ${version}\n`)
 
-    front.fault = (_request, response) => {
-      response.writeHead(429, { 'retry-after': '3600' }).end()
-      return true
-    }
-    const ended = await desk.mesh('run', '--image', `${tools}:1`, '--', 'greet')
-    assert.equal(ended.stdout, 'hello two\n', ended.stderr)
-    assert.match(ended.stderr, /warning: using the image that was pulled at .* 429/)
-    assert.match(await refusal(desk, `${tools}:1`), /^MESH0508 .* 429 .* try again in 1h/)
-  })
+      front.fault = (_request, response) => {
+        response.writeHead(429, { 'retry-after': '3600' }).end()
+        return true
+      }
+      const ended = await desk.mesh('run', '--image', `${tools}:1`, '--', 'greet')
+      assert.equal(ended.stdout, 'hello two\n', ended.stderr)
+      assert.match(ended.stderr, /warning: using the image that was pulled at .* 429/)
+      assert.match(await refusal(desk, `${tools}:1`), /^MESH0508 .* 429 .* try again in 1h/)
+    },
+  )
 })
 
 test('registry: a root of an older release says that it cannot pull', options, async (t) => {

@@ -24,7 +24,7 @@ async function untilNode(
 }
 
 test(
-  'reload: a changed fact and a withheld feature are reported to the root and affect scheduling',
+  'reload: a changed machine fact and a disabled feature are reported to the root and affect scheduling',
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)

@@ -62,7 +62,7 @@ test(
     })
     await Promise.all([untilHas(s1, texts), untilHas(s2, texts)])
 
-    await t.test('a pin gets a second copy', async () => {
+    await t.test('pinned content is replicated to a second node', async () => {
       const pinned = ['pinned']
       const digest = sha256('pinned')
       await send(

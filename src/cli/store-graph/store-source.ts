@@ -11,14 +11,14 @@ import { findObjectsBy } from './find-objects.ts'
 import { findDerivation, readText } from './read-derivations.ts'
 import { nameFor, storeGraph } from './store-graph.ts'
 
-/** `hints` are printed before the build. Throws MESH0203 for an empty list, and MESH0210 for too many derivations. */
+/** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDerivations(
   paths: readonly string[],
   hints: readonly string[] = [],
 ): GraphSource {
   if (paths.length === 0)
     throw new MeshError('MESH0203', 'none of the derivations can be evaluated', { hints })
-  // Dependencies can be split into parts, but all requested derivations must fit into the last part.
+  // Dependencies can be split over several requests, but the user's targets must all fit into the last.
   const { size } = new Set(paths)
   if (size > DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
   const files = paths.map(findDerivation)
@@ -36,7 +36,7 @@ export function openDerivations(
     places: [...objects.keys()],
     hints,
     graph: (client, upload) => storeGraph({ upload, find: findObjectsBy(client) }, files, wanted),
-    // The output is a closure, which has the object under its own name.
+    // Extract the store object itself from the output, which holds its whole closure.
     async placed({ name, entry }, read) {
       if (entry.kind !== 'dir') throw new MeshError('MESH0210', `the output ${name} is no closure`)
       const tree = await readTree(read, entry)

@@ -161,7 +161,7 @@ export async function writeRequestResult(
       context.stderr,
       differences.flatMap(({ lines }) => lines),
     )
-  // The JSON on stdout has the failures.
+  // With --json, the failures are already in the JSON on stdout.
   else if (!args.flag('json')) await printLines(context.stderr, quietLines(style, ended))
   if (args.flag('json')) {
     const told = new Map(differences.map(({ job, paths }) => [job, paths]))

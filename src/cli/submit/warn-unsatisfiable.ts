@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { DryRun } from '../../wire/api/api.ts'
 import type { Client } from '../../client/api/client.ts'
 
-/** Maximum number of derivations to report individually. */
+/** Maximum number of unbuildable derivations that get their own warning. */
 const TOLD_MAX = 5
 
 export interface UnsatisfiableWarningOptions {

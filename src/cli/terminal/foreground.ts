@@ -1,7 +1,7 @@
 /** Whether this process may use the terminal that it was started from: see proc_pid_stat(5) and tcgetpgrp(3). */
 import { readFileSync } from 'node:fs'
 
-/** Also returns true without a controlling terminal, since job control then cannot stop the process. */
+/** Returns true if this process is in its terminal's foreground, or has no controlling terminal. */
 export function isInForeground(): boolean {
   let text
   try {

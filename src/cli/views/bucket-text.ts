@@ -1,4 +1,4 @@
-/** The line about a bucket that `mesh status` and `mesh du` print. */
+/** Formats the status of the object storage bucket for `mesh status` and `mesh du`. */
 import { formatSize, plural } from '../../base/units.ts'
 import type { BucketState } from '../../wire/blobs/bucket.ts'
 import { printableLine } from '../../client/text/style.ts'

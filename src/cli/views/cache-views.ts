@@ -24,7 +24,7 @@ import { formatTimeLeft } from './member-views.ts'
 import { formatAge, type ViewOptions } from './query-views.ts'
 
 const BAR_COLUMNS = 10
-/** Chart widths. Both divide the number of steps in every time span. */
+/** Chart widths in columns, chosen to divide the number of samples in every time range. */
 const CHART_COLUMNS = 24
 const ROW_CHART_COLUMNS = 12
 /** Maximum rows in the tables of tools, users and writers. `--json` has all rows. */

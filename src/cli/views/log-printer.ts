@@ -9,7 +9,6 @@ import { RedrawnLines } from '../../client/text/redrawn-lines.ts'
 
 export interface LogPrinter {
   print(record: ReadRecord): Promise<void>
-  /** Finishes the output after the last record. */
   end(): Promise<void>
 }
 

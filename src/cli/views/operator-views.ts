@@ -11,7 +11,6 @@ import { table } from '../../client/text/table.ts'
 /** Maximum number of running jobs listed per node. */
 const RUNNING_SHOWN_MAX = 3
 
-/** Formats the confirmation of a new drain. */
 export function drainLines(drain: DrainView, options: ViewOptions): string[] {
   const selector = printableLine(drain.selector)
   const what = `draining ${selector}${drain.reason === '' ? '' : `: ${printableLine(drain.reason)}`}`
@@ -137,5 +136,4 @@ function atTime(iso: string, { nowWallMs }: ViewOptions): string {
     : `in ${formatDuration(leftMs)} (${momentText(Date.parse(iso), nowWallMs)})`
 }
 
-/** Shell-quotes a word if necessary. */
 export const quoted = (word: string): string => (/^[\w.,=+@:-]+$/.test(word) ? word : quote(word))

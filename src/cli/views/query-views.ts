@@ -23,7 +23,6 @@ export interface ViewOptions extends TableOptions {
   readonly nowWallMs: number
 }
 
-/** Formats the time elapsed since an ISO timestamp. */
 export const formatAge = (iso: string, { nowWallMs }: ViewOptions): string =>
   formatDuration(nowWallMs - Date.parse(iso))
 
@@ -68,7 +67,6 @@ export function attemptTime(attempt: AttemptView | undefined, { nowWallMs }: Vie
   return formatDuration(end - Date.parse(attempt.startedAt))
 }
 
-/** Formats a job's details and attempts. */
 export function jobShowLines(job: JobView, options: ViewOptions): string[] {
   const note = jobNote(job)
   const facts: [string, string][] = [

@@ -8,7 +8,6 @@ import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
-/** Formats all CPU overrides of nodes and jobs. */
 export function slotsLines({ nodes, jobs }: SlotsView, options: ViewOptions): string[] {
   const blocks = [
     ...(nodes.length === 0 ? [] : [nodeTable(nodes, options)]),
@@ -75,7 +74,6 @@ export function nodeSlotsLines(
   ]
 }
 
-/** Formats the result of setting or clearing a job's CPU count. */
 export function jobSlotsLine(job: JobView): string {
   const title = `${printableLine(job.name)} (${job.id})`
   const has = job.attempts.at(-1)?.cpus

@@ -12,7 +12,7 @@ import {
   type TimelineInput,
 } from '../../views/spans.ts'
 
-/** Times are in microseconds. */
+/** One event in Chrome's trace format. Times are in microseconds. */
 interface TraceEvent {
   readonly ph: 'M' | 'X' | 's' | 'f'
   readonly name: string

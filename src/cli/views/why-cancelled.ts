@@ -15,7 +15,7 @@ export async function fetchCancelReason(
   return cancelReason(job, request, await deedsSince(client, Date.parse(request.submittedAt)))
 }
 
-/** `deeds` are the audit entries since the request was submitted; empty if the user may not read them. */
+/** Returns why the job was cancelled, from the audit entries (`deeds`) that the user may read. */
 export function cancelReason(
   job: string,
   {

@@ -135,7 +135,7 @@ export class WarmCommand {
           held?.[Symbol.dispose]()
           this.#end('L', program)
         } else {
-          // The program inherits the socket, which closes when the program ends.
+          // A program that replaces the command inherits the socket, so `close` means that the program has exited.
           this.#socket.once('close', () => held[Symbol.dispose]())
           this.#send('H', program)
           this.abandon()

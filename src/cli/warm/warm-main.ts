@@ -13,7 +13,7 @@ import { CommandExited, currentCommand, WarmCommand } from './warm-command.ts'
 import { watchSources } from './watch-sources.ts'
 
 const IDLE_MS = 5 * 60_000
-/** A process under fakeroot serves only that one session. */
+/** Idle timeout under fakeroot; short because the resident process then serves only that fakeroot session. */
 const FAKEROOT_IDLE_MS = 15_000
 /** Maximum number of concurrent commands. Further commands run in their own processes. */
 const COMMANDS_MAX = 4_096

@@ -2,7 +2,7 @@
 import { readdirSync, watch } from 'node:fs'
 import { join } from 'node:path'
 
-/** Returns false if some directory cannot be watched, as when the user's inotify limit is reached. */
+/** Calls `onChange` when a source file changes. Returns false if watching fails, as at the inotify limit. */
 export function watchSources(directory: string, onChange: () => void): boolean {
   try {
     watch(directory, { persistent: false }, onChange).on('error', onChange)

@@ -33,7 +33,7 @@ const LOST = [
   'ECONNRESET',
   'ENOENT',
   'EPIPE',
-  // These codes occur with a node on another machine.
+  // Network errors, which occur only when the node is on another machine.
   'EHOSTUNREACH',
   'ENETUNREACH',
   'ETIMEDOUT',
@@ -54,7 +54,7 @@ export interface RequestOptions {
   readonly isLong?: boolean
   /** Set if the command displays the response. A response that covers only part of the mesh is noted on stderr. */
   readonly isShown?: boolean
-  /** The subject to sign, if it cannot be derived from the path and body. */
+  /** The digest that this request's signature covers, if it cannot be derived from the path and body. */
   readonly subject?: OutgoingCall['subject']
   /** Asks the daemon to hash its copy of the blob before it answers (`cache-control: no-cache`). */
   readonly isFresh?: boolean
@@ -83,7 +83,7 @@ export class Client implements Disposable {
     return this.#route.isHere
   }
 
-  /** Returns a bearer token for this user, limited to `subject` if given. Undefined if the daemon issues the token. */
+  /** Returns a bearer token, optionally limited to the call with digest `subject`. Undefined if the daemon issues it. */
   async pass(lifeMs: number, subject: Digest | null = null): Promise<string | undefined> {
     await this.#route.renew?.(lifeMs)
     return this.#route.pass(lifeMs, subject)
@@ -367,7 +367,7 @@ function parseJson(bytes: Buffer): unknown {
   try {
     return JSON.parse(bytes.toString('utf8'))
   } catch {
-    return undefined // schema validation then fails with a message that names the request
+    return undefined // Invalid JSON. Schema validation then fails with a message that names the request.
   }
 }
 

@@ -5,7 +5,7 @@ import { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Client } from './client.ts'
 import { ignoreNotFound } from './not-found.ts'
 
-/** Returns undefined if the request is not a build or has no report. */
+/** Fetches the report of a make, ninja or Bazel run. Returns undefined if the request has none. */
 export async function fetchReport(
   client: Client,
   request: RequestView,

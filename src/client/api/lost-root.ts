@@ -29,6 +29,6 @@ export function warnIfRootUnreachable(
       }
     }
   }
-  watch().catch(() => undefined) // Rejects when aborted.
+  watch().catch(() => undefined) // Ignore the rejection that ends the polling loop on abort.
   return { [Symbol.dispose]: () => stop.abort() }
 }

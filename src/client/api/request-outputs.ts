@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { RequestView } from '../../wire/api/api.ts'
 import type { Client } from './client.ts'
 
-/** Throws MESH0601 if the request has no outputs, or MESH0603 if the user may not read them. */
+/** Fetches a request. Throws MESH0601 if it has no outputs, or MESH0603 if the user may not read them. */
 export async function requestWithOutputs(client: Client, name: string): Promise<RequestView> {
   const path = `/api/requests/${encodeURIComponent(name)}?outputs=1`
   const request = await client.json(RequestView, path)

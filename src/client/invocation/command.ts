@@ -45,7 +45,7 @@ export interface CommandSpec {
   readonly load: () => Promise<CommandRun>
 }
 
-/** Resolves to the exit code. */
+/** A command's implementation, which resolves to the exit code. */
 export type CommandRun = (context: Context, args: Arguments) => Promise<number>
 
 /** Options of every command that talks to a daemon. */
@@ -74,7 +74,6 @@ export function optionsOf(spec: CommandSpec): OptionSpec[] {
 /** The parsed and validated arguments of one invocation. */
 export class Arguments {
   readonly #values: ReadonlyMap<string, readonly string[]>
-  /** Positional arguments. */
   readonly operands: readonly string[]
   readonly #spec: Pick<CommandSpec, 'options'>
 

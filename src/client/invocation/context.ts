@@ -40,7 +40,6 @@ export interface Context {
    * the process was replaced by exec. Disposes `held` when the program exits.
    */
   become(words: readonly string[], held?: Disposable): Promise<number>
-  /** Exits the process immediately. */
   leave(code: number): never
 }
 

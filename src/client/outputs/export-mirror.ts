@@ -64,7 +64,7 @@ interface Deps {
   readonly client: Client
 }
 
-/** Throws MESH0502 for a digest mismatch, MESH0503 for a full disk, and MESH0601 for an unknown name. */
+/** Exports CIDs and requests as a static mirror. Throws MESH0502 (digest), MESH0503 (disk full) or MESH0601 (name). */
 export async function exportMirror(
   deps: Deps,
   directory: string,

@@ -25,7 +25,7 @@ const VARIABLES = [
   { name: 'MESH_DATA', kind: 'here' },
 ] as const
 
-/** Throws MESH0101 or MESH0102, or the errors of `MemberRoute.open` for a remote node. */
+/** Chooses the node and transport. Throws MESH0101, MESH0102, or the errors of `MemberRoute.open`. */
 export async function findRoute(context: Context, args: Arguments): Promise<Route> {
   const { env } = context
   const flag = FLAGS.find(

@@ -26,7 +26,6 @@ import { WORK_VERSION } from '../../wire/work/work-messages.ts'
 import { packageVersion } from '../invocation/version.ts'
 import type { TlsAgent } from './tls-agent.ts'
 
-/** Hints that explain how to log in. */
 export const TOKEN_HINTS = [
   'an operator makes a token: mesh token create --role client',
   'then here: mesh login TOKEN   (or set MESH_TOKEN)',

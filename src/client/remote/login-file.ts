@@ -14,7 +14,6 @@ const FILE = 'login'
 
 export const Login = z.object({
   v: z.literal(1),
-  /** Base URL of the node to connect to. */
   url: z.url({ protocol: /^https$/ }),
   /** Base URLs of all roots, if `url` is one of several roots. */
   roots: z

@@ -65,7 +65,7 @@ export class MemberRoute implements Route {
     this.#member = member
     this.#visitor = visitor
     this.#met = met
-    // The loop rejects when the route is disposed.
+    // Ignore the rejection that ends the leader polling loop on disposal.
     this.#followLeader().catch(() => undefined)
   }
 
@@ -121,7 +121,7 @@ export class MemberRoute implements Route {
     await this.#renewal.done
   }
 
-  /** The old certificate stays in use if this fails. */
+  /** Renews the member's certificate. On failure the old one stays in use. */
   async #renew(): Promise<void> {
     const { clock, stderr } = this.#context
     const { signer, says: before } = this.#member
@@ -180,7 +180,7 @@ export class MemberRoute implements Route {
     return `${PASS_PREFIX}${this.#prove(subject, lifeMs)}`
   }
 
-  /** Signs a proof that lets its bearer act as this member, limited to `subject` unless that is null. */
+  /** Signs a bearer token for this member, limited to the call with digest `subject` unless that is null. */
   #prove(subject: Proof['subject'], lifeMs: number): string {
     const { clock, random } = this.#context
     const { login, signer, says } = this.#member

@@ -20,7 +20,7 @@ export interface MemberIdentity {
 export interface NodeConnection {
   readonly url: URL
   readonly agent: TlsAgent
-  /** Present if the node leads several roots. */
+  /** The mesh's roots. Set only if there are several and this node is their leader. */
   readonly roots: RootList | undefined
 }
 

@@ -5,7 +5,6 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { DaemonConnection } from './find-socket.ts'
 
-/** Maximum number of concurrent connections. */
 export const SOCKETS_MAX = 8
 /** Maximum number of connections for long calls such as direct jobs, which bounds a resident client's compiles. */
 const LONG_SOCKETS_MAX = 4_096
@@ -36,7 +35,7 @@ export interface Route extends Disposable {
   /** Whether the daemon is on this machine. */
   readonly isHere: boolean
   aim(asked: OutgoingCall): Promise<HttpTarget>
-  /** Returns a bearer token for this user, limited to `subject` unless null. Undefined if the node issues the token. */
+  /** Returns a bearer token, optionally limited to the call with digest `subject`. Undefined if the node issues it. */
   pass(lifeMs: number, subject: Digest | null): string | undefined
   /** Renews the login's certificate if renewal is due or the certificate expires within `neededMs`. */
   renew?(neededMs: number): Promise<void>

@@ -29,7 +29,6 @@ export class ProgressLine {
     await stderr.write(stderr.isTty ? `\r\u001B[K${text().slice(0, width)}` : `${text()}\n`)
   }
 
-  /** Erases the progress line. */
   async end(): Promise<void> {
     if (this.#isShown) await this.#context.stderr.write('\r\u001B[K')
     this.#isShown = false

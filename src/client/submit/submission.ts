@@ -72,7 +72,7 @@ export function warnIfNoResponse(
 export interface FollowOptions {
   readonly onEvent: (event: Event) => void | Promise<void>
   readonly onNotice: (text: string) => void
-  /** Omits job events. */
+  /** Whether to leave per-job events out of the request's event stream. */
   readonly isBrief?: boolean
   /** Stops following the request without cancelling it. */
   readonly signal: AbortSignal

@@ -51,7 +51,7 @@ export class EscapeFilter {
         return
       case 'escape':
         if (byte === 0x5b) this.#begin('csi', [ESC, byte])
-        // OSC, DCS, APC, PM, SOS: up to BEL or ST.
+        // Control strings (OSC, DCS, APC, PM, SOS) extend to a BEL or a string terminator.
         else if ([0x5d, 0x50, 0x5f, 0x5e, 0x58].includes(byte)) this.#begin('string')
         else if (byte >= 0x20 && byte <= 0x2f) this.#state = 'intermediate'
         else this.#leave(byte, out)

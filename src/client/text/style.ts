@@ -7,7 +7,6 @@ import { styleText } from 'node:util'
 /** The display capabilities of one output stream, determined at startup. */
 export interface Style {
   readonly colour: boolean
-  /** Whether symbols beyond ASCII can be shown. */
   readonly unicode: boolean
 }
 

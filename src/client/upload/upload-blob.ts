@@ -13,7 +13,7 @@ const RETRY = { firstMs: 500, maxMs: 10_000 } as const
 /** Retryable errors: the node is offline, stopping or unresponsive, or expects a different offset. */
 const PASSING: ReadonlySet<string> = new Set(['MESH0101', 'MESH0108', 'MESH0120', 'MESH0604'])
 
-/** `open` returns the bytes from the beginning each time it is called. */
+/** Uploads a blob, resuming after lost connections. Each call of `open` must start at the first byte. */
 export async function uploadBlob(
   client: Client,
   ref: BlobRef,
@@ -82,13 +82,12 @@ async function askWhere(client: Client, ref: BlobRef): Promise<number | undefine
     })
     return answer.received
   } catch (error) {
-    // An older node mistakes the empty query for the blob's contents.
+    // An older node mistakes the empty-bodied offset query for an upload, and reports a digest mismatch.
     if (error instanceof MeshError && error.code === 'MESH0502') return undefined
     throw error
   }
 }
 
-/** Skips the first `skippedBytes` bytes of a stream. */
 async function* after(
   pieces: AsyncIterable<Uint8Array>,
   skippedBytes: number,

@@ -37,7 +37,6 @@ export class Upload {
   readonly #outputs: string | undefined
   #hasOutputs = false
 
-  /** `outputs` is the submission's output directory. */
   constructor({ outputs }: { readonly outputs?: string } = {}) {
     if (outputs !== undefined && existsSync(outputs)) this.#outputs = realpathSync(outputs)
   }
@@ -53,7 +52,7 @@ export class Upload {
     return isOutputs || stat.isSocket()
   }
 
-  /** Messages about what was left out. */
+  /** Notices about the paths that were excluded from the upload. */
   get leftOut(): readonly string[] {
     const [first, ...others] = this.#sockets
     const more = others.length === 0 ? '' : ` and ${others.length} more`

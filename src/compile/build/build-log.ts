@@ -28,14 +28,13 @@ const CompileLogEntry = z.object({
   ms: z.number().optional(),
   node: z.string().optional(),
   miss: z.string().optional(),
-  /** Why the compile ran locally. */
   local: z.string().optional(),
 })
 export type CompileLogEntry = z.infer<typeof CompileLogEntry>
 const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
-  /** `mesh with` writes `command` when its command exits; the resident process then writes `request`. */
+  /** End markers: `mesh with` logs its command's exit, then the resident process logs that it closed the request. */
   z.object({ ended: z.enum(['command', 'request']) }),
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
 ])
@@ -168,7 +167,7 @@ class ReasonTally {
     const entry = this.#reasons.get(reason) ?? { reason, count: 0, files: [] }
     this.#reasons.set(reason, entry)
     entry.count += 1
-    // Reserve capacity so that each new reason can list at least one file.
+    // Reserve list entries so that each further reason for compiling locally can name at least one file.
     const filesMax = REPORT_FILES_MAX - (entry.count === 1 ? 0 : REPORT_REASONS_MAX)
     if (this.#fileCount >= filesMax) return
     entry.files.push(file)

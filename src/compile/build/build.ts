@@ -39,7 +39,7 @@ const LOOSE_IDLE_MS = 10_000
 const TOOL_IDLE_MS = 4 * 60_000
 /** How long compiles skip the mesh after a mesh-wide error. */
 const DOWN_MS = 5_000
-/** A compiler check that exceeds this time is assumed to be waiting for the compiler's upload. */
+/** If the job that verifies a worker's compiler takes longer, it is assumed to await the compiler's upload. */
 const CHECK_MS = 1_000
 /** Matches mesh-wide error codes: those of the daemon, root, membership and worker pool. */
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
@@ -78,7 +78,7 @@ interface Connection {
   readonly client: Client
   readonly request: MeshJobs
   readonly lookUp: (derivation: Derivation) => Promise<Hits['outputs'][number] | undefined>
-  /** Like `lookUp`, but fetches no outputs. */
+  /** Looks up a job in the action cache without fetching its outputs. */
   readonly peek: Connection['lookUp']
 }
 
@@ -91,7 +91,7 @@ export class Build {
   readonly #times: CompileTimes
   /** Jobs that compare a worker's compiler with the local compiler, keyed by command line and compiler. */
   readonly #checks = new Map<string, Promise<void>>()
-  /** When each unfinished check began. */
+  /** Start times of the unfinished jobs that verify a worker's compiler. */
   readonly #checking = new Map<string, number>()
   readonly #newCompilers = new NewCompilers()
   readonly #images = new Map<string, Promise<Entry>>()
@@ -171,7 +171,7 @@ export class Build {
   ): Promise<Placement<RemoteCompileResult, LocalCompileResult>> {
     const { job, object } = plan
     const send = async (stop: AbortSignal): Promise<RemoteCompileResult> => {
-      // The stamp must not be newer than the result.
+      // Read the cache invalidation stamp before the job runs, so that a later invalidation applies to its result.
       void this.stamp.first()
       const [, ended] = await Promise.all([this.#check(plan), this.#run(job, object, stop)])
       return ended

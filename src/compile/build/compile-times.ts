@@ -3,7 +3,7 @@ import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 
 const AVERAGES = sha256('averages')
-/** The weight of a new sample in an average. */
+/** Weight of a new sample in the moving averages of compile times. */
 const WEIGHT = 0.25
 /** A sample counts as at most this multiple of its average, so that one upload of a compiler is soon forgotten. */
 const OUTLIER = 4
@@ -37,7 +37,7 @@ export class CompileTimes {
     this.#ratio = ratio
   }
 
-  /** The time that a mesh with a free CPU adds to a compile. */
+  /** The latency that compiling remotely adds when a worker is idle. */
   get overheadMs(): number {
     return this.#overheadMs
   }

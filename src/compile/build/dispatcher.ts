@@ -10,13 +10,13 @@ import type { LocalCpus } from './local-cpus.ts'
 /** Minimum limit on jobs in flight: enough to keep workers busy and to batch cache lookups. */
 const WINDOW_MIN = 64
 const WINDOW_PER_CPU = 3
-/** Delay before racing a compile. A build tool with more work starts a new compile within this time. */
+/** Delay before a compile is duplicated on an idle CPU. A build tool with more work sends it within this time. */
 const QUIET_MS = 50
 /** A compile is overdue after this multiple of its expected time. */
 const OVERDUE = 1.5
-/** A local compile, or a run of cache hits, is raced only after this long without a result. */
+/** Minimum wait for a local compile or a likely cache hit before a speculative duplicate starts. */
 const HEAD_START_MS = 1_000
-/** After this many consecutive local compiles, one is also sent: under some policies only the root finds cache hits. */
+/** After this many local compiles in a row, one also goes to the mesh: some cache hits only the root can find. */
 const UNSENT_MAX = 16
 /** The upload of a compiler takes about this long and uses local CPUs, so it would only slow a shorter build down. */
 const UPLOAD_MS = 3_000
@@ -25,7 +25,7 @@ const LOST = new Error('the compile has ended elsewhere')
 export interface RemoteOutcome {
   readonly cached: boolean
   readonly buildMs?: number | undefined
-  /** Undefined if the job failed. */
+  /** The encoded compile result; undefined if the job failed. */
   readonly bytes: Buffer | undefined
 }
 
@@ -79,7 +79,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   readonly #deps: Deps
   readonly #startMs: number
   readonly #waiting = new Set<Ticket<R, L>>()
-  /** Compiles running on the mesh. A raced compile is also in `#here`. */
+  /** Compiles running on the mesh, including those that also run locally. */
   readonly #sent = new Set<Ticket<R, L>>()
   readonly #here = new Set<Ticket<R, L>>()
   /** Time of the mesh's last response, if it was a cache hit. Hits tend to be consecutive. */
@@ -222,7 +222,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       }, ticket.reject)
       .then((hasSucceeded) => {
         const ms = (this.#activeAtMs = clock.nowMs()) - atMs
-        // A compile that lost the race would have taken at least this long.
+        // A local compile killed because the remote one finished first gives a lower bound on its duration.
         const wasSlow = signal.reason === LOST && ms > this.#estimateOf(ticket).localMs
         if (hasSucceeded === true || wasSlow) times.add(ticket.object, 'local', ms)
         this.#remove(ticket, LOST)
@@ -244,7 +244,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     const take = (result: R): void => {
       const { cached, bytes, buildMs = 0 } = result
       this.#hitAtMs = cached ? clock.nowMs() : undefined
-      // A failure on the mesh leaves the outcome of a race to the local compiler.
+      // If the remote compile fails while a local duplicate runs, wait for the local result.
       if (bytes === undefined && ticket.local !== undefined) return
       ticket.resolve({ where: 'mesh', result })
       if (ticket.local !== undefined) this.#remove(ticket, LOST)

@@ -1,4 +1,4 @@
-/** Fetches the mesh's invalidation stamp (job/cached-results.ts) for a build. Uses the last known stamp when offline. */
+/** Fetches the stamp that changes whenever the mesh invalidates results. Uses the last known one when offline. */
 import type { Clock } from '../../base/clock.ts'
 import { CacheStamp } from '../../wire/api/api.ts'
 import { sha256 } from '../../wire/core/digest.ts'
@@ -6,7 +6,7 @@ import type { Client } from '../../client/api/client.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 
 const REFRESH_MS = 30_000
-/** How long a cache hit waits for the stamp. After a timeout, hits do not wait for `REFRESH_MS`. */
+/** How long a local cache hit waits for the invalidation stamp. After a timeout, none waits for `REFRESH_MS`. */
 const WAIT_MS = 3_000
 const LAST_KNOWN = sha256('last known')
 const TIMED_OUT_AT = sha256('timed out at')
@@ -14,7 +14,7 @@ const TIMED_OUT_AT = sha256('timed out at')
 interface Deps {
   readonly clock: Clock
   readonly cache: LocalCache
-  /** Undefined for a build that must not contact the mesh. */
+  /** Connects to the daemon. Undefined if the build must not contact the mesh. */
   readonly connect: (() => Promise<Client>) | undefined
 }
 
@@ -39,7 +39,7 @@ export class InvalidationStamp implements Disposable {
     return this.#current
   }
 
-  /** Returns the build's first stamp. New results use it because a request may return its earlier results again. */
+  /** Returns the invalidation stamp as of the build's start. New results get it, since they may be that old. */
   async first(): Promise<string | undefined> {
     if (this.#first === undefined) await this.current()
     return this.#first

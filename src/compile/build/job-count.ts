@@ -25,7 +25,7 @@ export function withJobCount(
     ...env,
     MAKEFLAGS: JOB_OPTION.test(flags) ? flags : `${flags} -j${jobs}`.trim(),
   }
-  // These tools read no variable. The user's own option comes later and wins.
+  // These build tools take the job count only as an option. The user's own option comes later and wins.
   const name = basename(program)
   if (/^(?:ninja(?:-build)?|samu|scons)$/.test(name))
     return { words: [program, `-j${jobs}`, ...rest], env: told }

@@ -59,6 +59,6 @@ export class LocalCpus {
   }
 }
 
-/** The fourth field of /proc/loadavg begins with the threads that run or are ready to, including the reader. */
+/** Returns the number of runnable threads other than this one, from /proc/loadavg. */
 const otherRunnableThreads = (): number =>
   Number.parseInt(readFileSync('/proc/loadavg', 'latin1').split(' ')[3] ?? '', 10) - 1

@@ -25,7 +25,7 @@ import type { DerivationWithBlobs } from '../job/derivation.ts'
 const UPLOAD_JOBS_MAX = 256
 /** Up to these limits, uploading to a local daemon is faster than first querying for missing blobs. */
 const UNASKED = { bytesMax: 256 * 1024, countMax: 32 }
-/** Poll interval while waiting for a slow root to accept a part. */
+/** Poll interval while waiting for a slow root to accept a batch of jobs. */
 const ASK_MS = 500
 /** A build that has slots waits this long for a new leader. Without slots it compiles locally at once. */
 const FAIL_OVER_MS = 15_000
@@ -72,7 +72,7 @@ export class MeshJobs {
       get: (path) => client.json(z.unknown(), path),
       post,
       events: (id, signal) => this.#events(id, signal),
-      // Each direct job holds a connection, and connections to a remote daemon are few.
+      // Use direct jobs only with a local daemon: each holds a connection, and remote connections are limited.
       direct: owner.isResident && client.isHere ? directPortOf(client) : undefined,
     }
     this.queue = new JobQueue(client.context, this.#port, {

@@ -50,7 +50,7 @@ let planner: Planner | undefined
 
 type Call = Pick<PlanRequest, 'command' | 'words' | 'responseFiles'>
 
-/** Resolves to the compiler's exit status. */
+/** Runs one compiler command, and resolves to its exit status. */
 export async function compile(context: Context, args: Arguments, call: Call): Promise<number> {
   const settings = settingsOf(context.env)
   const identity = identityOf(context)
@@ -113,7 +113,7 @@ interface RunDeps extends Call {
   readonly signal: AbortSignal
 }
 
-/** An input differs from its version in the plan. */
+/** Thrown if an input file has changed since the compile was planned. */
 class InputsChanged extends Error {}
 
 class Run {
@@ -222,7 +222,7 @@ class Run {
       if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)
       await this.#checkUnchanged(plan)
       const mismatch = await this.#deliverIfValid(plan, result)
-      // A header may have appeared meanwhile.
+      // A header may have been created since the inputs were scanned.
       if (mismatch !== undefined)
         throw (await this.#plan()).key === plan.key ? new LocalOnly(mismatch) : new InputsChanged()
       if (cached) this.#miss = undefined

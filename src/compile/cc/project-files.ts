@@ -21,7 +21,7 @@ const HEADER = /\.(?:[hH]|hh|[hit]pp|hxx|h\+\+|tcc|in[cl]|def)$/
 const LISTED_MAX = 100_000
 const SYSTEM_HEADERS = '/usr/include'
 
-/** Reads each file once, so an instance serves one submission. */
+/** Finds the project files that compiles read. Each file is read only once, so use one instance per submission. */
 export class ProjectFiles {
   readonly #top: string
   /** The index follows symlinks, because a job receives copies of their targets. */
@@ -74,7 +74,7 @@ export class ProjectFiles {
       findInputs(index, {
         command: { ...options, includeDirectories, systemDirectories: [] },
         sources: [...sources, ...more],
-        // clang's rules leave precompiled headers out, which a worker's compiler could not use.
+        // Use clang's lookup rules, which skip precompiled headers: a worker's compiler could not use those.
         builtIns: { isClang: true, searchDirectories, forced: [], defines: [] },
         cwd,
         data: [],
@@ -127,7 +127,7 @@ export class ProjectFiles {
   #headersBelow(tops: readonly FileNode[]): string[] {
     const headers: string[] = []
     let count = 0
-    // The set grows while it is read.
+    // A work list: subdirectories are added during the iteration.
     const directories = new Set(tops.filter(({ path }) => this.#has(path)))
     for (const directory of directories)
       for (const name of readdirOrEmptySync(directory.path).filter((one) => !one.startsWith('.'))) {

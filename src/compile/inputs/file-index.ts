@@ -44,13 +44,13 @@ export class FileNode {
   modifiedAtMs = 0
   /** Number of the `refresh` after which the entry was last checked against the disk. */
   epoch = 0
-  /** Time of the `refresh` identified by `epoch`. */
+  /** When the entry was last checked against the disk. */
   checkedAtMs = 0
   /** Whether the entry was read so soon after a change that its timestamps cannot be trusted. */
   isRacy = true
   children: Map<string, FileNode> | undefined
   absent: Set<string> | undefined
-  /** Changes whenever a name leaves `absent`. */
+  /** Version of the directory's negative lookup cache; changes whenever a name is removed from it. */
   absentVersion = 0
   /** The number of entries when the directory was last listed. */
   listedCount = 0
@@ -165,7 +165,6 @@ export class FileIndex {
     return this.stillExists(parent) && parent.kind === 'dir' && this.#child(parent, name) === node
   }
 
-  /** Returns a symlink's target. Throws LocalOnly. */
   targetOf(link: FileNode): string {
     return (link.target ??= readTarget(link))
   }

@@ -20,7 +20,7 @@ export function programFiles(
   const libraries = new LibraryResolver()
   const preferred = (env['LD_LIBRARY_PATH'] ?? '').split(':').filter((one) => one.startsWith('/'))
   const directories = new Set<string>()
-  // The map grows while it is read. Its values are the run paths that a library inherits.
+  // Work list that grows during the iteration: each file, with the rpaths that it inherits.
   const files = new Map(programs.map((path): [string, readonly string[]] => [path, []]))
   for (const [path, rpaths] of files) {
     const elf = readElf(path)

@@ -133,7 +133,7 @@ export class Derivations {
         sealed: true,
         tools: [],
         needs: DEFAULT_NEEDS,
-        // The script collects what the compiler prints, so a long compile is silent.
+        // Disable the silence timeout: the job's script buffers the compiler's output.
         run: { ...DEFAULT_LIMITS, maxSilentMs: DEFAULT_LIMITS.timeoutMs },
       },
     }

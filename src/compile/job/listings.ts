@@ -34,7 +34,7 @@ export class Listings {
     const addBytes = (digest: Digest, bytes: Uint8Array): void => {
       listing = { entry: { kind: 'dir', digest, size: bytes.byteLength }, bytes }
     }
-    // Subdirectories are already encoded, so one step is enough.
+    // Subdirectories are already encoded, so the generator needs to be advanced only once.
     if (listing === undefined) encodeInSteps({ addBytes }, entries, path, depth).next()
     if (listing === undefined) throw new Error(`${path} was not encoded`)
     this.#known.setNewest(key, listing)

@@ -14,7 +14,7 @@ export interface CompilerOutput {
   readonly stderr: Buffer
 }
 
-/** Returns undefined if the program cannot be started or exceeds the output limit. */
+/** Runs a local compiler. Returns undefined if it cannot be started or exceeds the output limit. */
 export async function runCompiler(
   { cwd, env, gone }: Pick<Context, 'cwd' | 'env' | 'gone'>,
   [program = '', ...words]: readonly string[],

@@ -9,7 +9,7 @@ const CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
 const CPUS = availableParallelism()
 
 export interface Settings {
-  /** Nothing is sent to the mesh. */
+  /** Whether all compiles run locally, without contacting the mesh. */
   readonly isLocal: boolean
   /** A compile that fails on the mesh, or that the mesh cannot take, runs here. */
   readonly hasFallback: boolean

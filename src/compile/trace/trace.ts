@@ -1,6 +1,6 @@
 /** Parses the log of mesh-trace.c: the files, variables and clock that a compile accessed. */
 
-/** Paths are as the compiler spelled them. */
+/** The files and variables that a compile accessed. Paths are as the compiler spelled them. */
 export interface Trace {
   readonly read: string[]
   readonly found: string[]
@@ -54,10 +54,10 @@ const NOT_IN_KEY: ReadonlySet<string> = new Set([
   // The cache key already covers the effect of these: programs, working directory, message language and date.
   ...['PATH', 'LD_LIBRARY_PATH', 'PWD', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
   ...['SOURCE_DATE_EPOCH', 'TZ'],
-  // These describe the terminal.
+  // Variables that only describe the terminal.
   ...['TERM', 'TERMINFO', 'TERMINFO_DIRS', 'COLORTERM', 'COLUMNS', 'LINES', 'NO_COLOR'],
   ...['GCC_URLS', 'TERM_URLS'],
-  // These concern temporary files, links and other languages. Files that are found through HOME are traced.
+  // Variables for temporary files, linking and other languages. Files found through HOME are traced anyway.
   ...['TMPDIR', 'TMP', 'TEMP', 'TEMPDIR', 'HOME', 'XDG_CACHE_HOME', 'CLANG_CRASH_DIAGNOSTICS_DIR'],
   ...['MAKEFLAGS', 'LIBRARY_PATH', 'LPATH', 'ROCM_PATH', 'HIP_PATH'],
   ...['OBJC_INCLUDE_PATH', 'OBJCPLUS_INCLUDE_PATH'],

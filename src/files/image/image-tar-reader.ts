@@ -28,7 +28,6 @@ export interface ImageSink {
   /** Gets the blobs of the finished tree. */
   readonly upload: ListingSink & { add(blob: IngestedBlob): void }
   readonly leftOut: SkippedFiles
-  /** Called for each file read. */
   readonly progress: { add(sizeBytes: number): void | Promise<void> }
   readonly spool: Spool
 }

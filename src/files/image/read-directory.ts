@@ -7,7 +7,7 @@ import { kindOf } from '../file-errors.ts'
 import type { WalkedFile } from '../walk.ts'
 import { isInRuntimeDirectory, type SkippedFiles } from './skipped-files.ts'
 
-/** Throws MESH0207 for an unreadable file, unless `skipsUnreadable` is set. */
+/** Imports a directory as an image. Throws MESH0207 for an unreadable file, unless `skipsUnreadable` is set. */
 export async function readDirectory(
   to: { readonly sink: IngestSink; readonly leftOut: SkippedFiles },
   path: string,

@@ -39,7 +39,7 @@ async function systemsOf(inside: ImageRootFs): Promise<readonly string[]> {
   return systems.size > 0 ? [...systems] : await kernelSystems(inside)
 }
 
-/** An image may have nothing but a kernel, for `needs.kernel`. */
+/** Detects the systems from the image's kernels, since an image for `needs.kernel` may have no programs. */
 async function kernelSystems(inside: ImageRootFs): Promise<readonly string[]> {
   const name = (await inside.list('/boot')).findLast((one) => KERNEL_NAME.test(one))
   const bytes =

@@ -18,7 +18,7 @@ export interface SpoolOptions {
   readonly admit?: (sizeBytes: number) => Promise<void>
 }
 
-/** Dispose of it when the contents have been sent. */
+/** A temporary file that buffers an image's file contents. Dispose of it after the upload. */
 export class Spool implements Disposable {
   readonly #file: number
   readonly #admit: SpoolOptions['admit']

@@ -50,13 +50,13 @@ export class DigestCheck implements AsyncIterable<Uint8Array> {
         yield piece
       }
     } catch (error) {
-      // A decompressor that has reached the end of its data ignores errors of its source.
+      // Save the error: a decompressor that has reached the end of its data would swallow it.
       this.#failure = { error }
       throw error
     }
   }
 
-  /** Has no `return`, so a reader that stops leaves the source open. */
+  /** Returns an iterator without a `return` method, so that a reader that stops early leaves the source open. */
   [Symbol.asyncIterator](): AsyncIterator<Uint8Array> {
     return { next: () => this.#pieces.next() }
   }

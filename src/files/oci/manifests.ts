@@ -55,9 +55,9 @@ export interface ContentSource {
 }
 type ContentKind = 'manifest' | 'config' | 'layer'
 
-/** How an image was found. */
+/** The names and digests through which an image was found. */
 interface Origin {
-  /** References and bare tags. */
+  /** The image's names: full references or bare tags. */
   readonly names: readonly string[]
   /** Digests of the image's manifest and its parent indexes. */
   readonly digests: readonly string[]

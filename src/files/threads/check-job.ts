@@ -11,7 +11,7 @@ const FILES_PER_TURN = 32
 export interface FileToCheck {
   readonly path: string
   readonly digest: Digest
-  /** The modification time of an untouched file; a file with the right bytes gets this time again. */
+  /** The mtime of an unmodified store file. It is restored once the file's content has been verified. */
   readonly timeSeconds: number
   readonly wantsChecksums?: boolean
 }

@@ -38,7 +38,10 @@ const INLINE_BYTES_MAX = 32 * 1024 * 1024
 const JOBS_MAX = 4096
 
 export interface RunningJob<N extends JobName> {
-  /** Starts or resumes the job, and returns its next part or result. Overlapping calls resolve in order. Rejects with the job's error. */
+  /**
+   * Starts or resumes the job, and returns its next yielded value or its result. Overlapping calls resolve in order.
+   * Rejects with the job's error.
+   */
   next(...sent: [] | [JobResumeValue<N>]): Promise<Step<N>>
   /** Aborts the job and waits until it has released its resources. Does nothing if it has ended. */
   stop(): Promise<void>
@@ -49,7 +52,7 @@ export interface FileWorkers extends AsyncDisposable {
   start<N extends JobName>(name: N, input: Input<N>, sizeBytes?: number): RunningJob<N>
 }
 
-/** Jobs that yield no intermediate parts. */
+/** Names of the file jobs that yield no intermediate values. */
 type PlainJobName = { [N in JobName]: [Part<N>] extends [never] ? N : never }[JobName]
 
 export async function runJob<N extends PlainJobName>(

@@ -77,7 +77,7 @@ export interface MaterializeResult {
   readonly below: readonly { readonly path: string; readonly ref: BlobRef }[]
   /** Each directory's entry count and total file size, according to its listing. */
   readonly counts: readonly { readonly entryCount: number; readonly bytes: number }[]
-  /** The files that were added to the pool. */
+  /** Number and size of the files added to the shared pool of writable copies. */
   readonly pooled: { readonly count: number; readonly bytes: number }
 }
 
@@ -92,7 +92,7 @@ export type MaterializeJob<T = MaterializeResult> = Generator<
   readonly MaterializeSource[] | undefined
 >
 
-/** Throws MESH0210 for an invalid listing, and ENOENT for a missing store file. */
+/** Fills directories from their listings. Throws MESH0210 for a bad listing, and ENOENT for a missing store file. */
 export function* materializeDirectoriesJob(input: MaterializeInput): MaterializeJob {
   const { directories, timeSeconds, writable, directoryMode = 0o755 } = input
   const below: { path: string; ref: BlobRef }[] = []

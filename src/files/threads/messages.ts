@@ -2,7 +2,7 @@
 import { isErrorCode, MeshError } from '../../base/errors.ts'
 import type { Input, JobName, Part, Result, JobResumeValue } from './jobs.ts'
 
-/** `begin` starts a job and asks for its first part, `next` for another; `stop` ends it. */
+/** Command that starts a file job and runs it until it first yields a value. */
 export interface BeginJobCommand<N extends JobName = JobName> {
   readonly kind: 'begin'
   readonly id: number

@@ -85,7 +85,7 @@ export function* writeFileJob(
 export interface FileImportOptions extends BlobFileAttributes {
   /** An unused path for the file's copy, or for a directory of copies and listings. The caller removes it. */
   readonly temporary: string
-  /** Whether the file itself may become the blob. */
+  /** Whether the file may be moved into the store instead of copied. */
   readonly move: boolean
 }
 

@@ -5,7 +5,7 @@ import type { Tool } from '../../wire/caches/caches.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 
 const TURBO = /(?:^|\/)v8\/artifacts(?:\/|$)/
-/** Turborepo verifies the tag of an artifact with a key of its own, and shows the duration as time saved. */
+/** Headers stored with Turborepo artifacts: the build duration, and a signature that the client verifies. */
 const TURBO_HEADERS = ['x-artifact-duration', 'x-artifact-tag'] as const
 const BY_PATH: readonly (readonly [RegExp, Tool])[] = [
   [TURBO, 'turbo'],
@@ -24,7 +24,7 @@ const BY_AGENT: readonly (readonly [RegExp, Tool])[] = [
   [/^(?:sccache|opendal)\b/i, 'sccache'],
 ]
 
-/** `path` is the part of the URL's path after the name of the cache. */
+/** Identifies the client tool from its user agent and the URL path after the cache name. */
 export const toolOf = (path: string, agent = ''): Tool =>
   (BY_AGENT.find(([form]) => form.test(agent)) ?? BY_PATH.find(([form]) => form.test(path)))?.[1] ??
   'other'
@@ -84,7 +84,7 @@ const json = (value: unknown): StaticResponse => ({
 })
 const empty = (status: number): StaticResponse => ({ status, type: 'text/plain', body: '' })
 
-/** sccache asks for the directory of a key before each write, and stores nothing unless it is a collection. */
+/** WebDAV response saying that a path is a directory. sccache requires it before each write. */
 const COLLECTION: StaticResponse = {
   status: 207,
   type: 'application/xml; charset=utf-8',

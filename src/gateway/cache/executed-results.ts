@@ -24,7 +24,7 @@ const WRITES_MAX = 256
 
 /** Metadata of a cache entry, stored as one header per field. */
 const Stored = z.object({
-  /** The key of the job as it was submitted, and as the policy for virtual machines would change it. */
+  /** The job's keys: as submitted, and as rewritten by a policy that forces jobs into VMs. */
   jobs: z.array(DigestHex).max(2),
   /** A hash of the output's digest, because the digest itself would grant access to the output. */
   output: DigestHex,
@@ -86,7 +86,7 @@ export class ExecutedResults {
     this.#deps = deps
   }
 
-  /** Does nothing for a client that may only read the cache. Throws MESH0108 after `close`. */
+  /** Caches an executed action's result, if the client may write to the cache. Throws MESH0108 after `close`. */
   async add(
     cache: OpenCache | undefined,
     action: Digest,
@@ -142,7 +142,7 @@ export class ExecutedResults {
       Object.fromEntries(value.headers.map(([name, json]) => [name, JSON.parse(json)])),
     )
     if (text !== undefined && text.name !== stored.traits.text) return undefined
-    // Execute resolves the name of the image again, and then renews this entry.
+    // The image name may have been repointed. Report a miss, so that Execute resolves it and renews the entry.
     if (mayExecute && stored.traits.hasMovableImage) return undefined
     if (!(await this.#isCurrent(stored))) return undefined
     return (await outputsOf({ store: this.#deps.store, cache }, value.blob)) && value.blob

@@ -107,7 +107,7 @@ export class Message {
   readonly encoded: Uint8Array
   readonly #values = new Map<number, Value[]>()
 
-  /** Throws MESH0210. */
+  /** Parses an encoded protobuf message. Throws MESH0210 if it is malformed. */
   constructor(encoded: Uint8Array) {
     this.encoded = encoded
     const reader = new BinaryReader(encoded)

@@ -26,7 +26,6 @@ const CONTENT_TYPE = 'application/grpc'
 
 export interface Call {
   readonly headers: IncomingHttpHeaders
-  /** The connection. */
   readonly session: Http2Session
   readonly messages: AsyncIterable<Uint8Array>
   /** Aborts with CANCELLED when the client has given up the call, and with UNAVAILABLE when its connection is lost. */

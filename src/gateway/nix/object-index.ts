@@ -18,11 +18,11 @@ export interface IndexedObject {
   readonly path: string
   /** The listing of a closure that contains the object. For a derivation, its build log. */
   readonly closure: BlobRef
-  /** Set in the record of an upload: see upload-records.ts. */
+  /** Signatures, deriver and content address. Set only in the extra entry of an upload (upload-records.ts). */
   readonly upload?: UploadInfo | undefined
   /** For a log, the users whose requests waited for that build. */
   readonly users?: readonly string[] | undefined
-  /** The key of each entry of `users`, or null if unknown. */
+  /** The public key of each user in `users`, or null if unknown. */
   readonly holders?: readonly (string | null)[] | undefined
 }
 

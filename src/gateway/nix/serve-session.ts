@@ -41,7 +41,6 @@ const ITEMS_MAX = 1_000_000
 const COMMAND_BYTES_MAX = 256 * 1024 * 1024
 const SHOWN_CHARS_MAX = 300
 
-/** Nix's build result status codes. */
 const STATUS = {
   built: 0,
   valid: 2,
@@ -126,8 +125,8 @@ class Session {
   }
 
   async #queryValidPaths(): Promise<void> {
-    await this.#reader.number() // lock: ignored, recently used paths are kept anyway
-    await this.#reader.number() // substitute: ignored, paths are substituted on demand
+    await this.#reader.number() // The `lock` flag is ignored: recently used paths are kept anyway.
+    await this.#reader.number() // The `substitute` flag is ignored: paths are substituted on demand.
     const paths = await this.#strings()
     const found = await this.#deps.objects.locate(paths, this.#client.signal)
     await this.#send(list(paths.filter((path) => found.has(path))))
@@ -172,9 +171,9 @@ class Session {
     const deriver = (await this.#string()).split('/').at(-1)
     const digest = parseHash(await this.#string(), 'sha256')?.hex ?? ''
     const references = (await this.#strings()).map(storePath)
-    await this.#reader.number() // registration time
+    await this.#reader.number() // Skip the registration time.
     const sizeBytes = await this.#reader.number()
-    await this.#reader.number() // whether the client built it itself
+    await this.#reader.number() // Skip the flag that says whether the client built the path itself.
     const signatures = await this.#strings()
     const contentAddress = await this.#string()
     if (!isDigest(digest)) throw new MeshError('MESH0210', `${path} has no sha256`)
@@ -208,8 +207,8 @@ class Session {
     const timeoutS = await this.#reader.number()
     const maxLogBytes = this.#minor >= 2 ? await this.#reader.number() : 0
     if (this.#minor >= 3) {
-      await this.#reader.number() // repetitions
-      await this.#reader.number() // whether they must agree
+      await this.#reader.number() // Skip the number of times to repeat the build.
+      await this.#reader.number() // Skip the flag that requires repeated builds to be identical.
     }
     const startedS = this.#wallS
     let status: number

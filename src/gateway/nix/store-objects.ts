@@ -30,9 +30,9 @@ import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 /** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
 const LOOKUPS_AT_ONCE = 64
-/** A narinfo waits this long for the content. A transfer that takes longer counts as proof that a node has it. */
+/** How long a narinfo request waits for the object's content. A longer transfer proves that some node has it. */
 const CHECK_MS = 20_000
-/** A narinfo waits this long for the root's record of an upload. After a failure the root is not asked for `PAUSE_MS`. */
+/** Timeout for fetching an upload's metadata from the root. After a failure, queries pause for `PAUSE_MS`. */
 const RECORD_MS = 2_000
 const PAUSE_MS = 5_000
 
@@ -49,7 +49,7 @@ export interface StoreObjectsDeps {
   readonly sizeAtEndpoints: (digest: Digest) => Promise<number | undefined>
   /** True if another node has this content, and this node should not fetch it before a client downloads it. */
   readonly mayFetchLater: (ref: BlobRef, signal: AbortSignal) => Promise<boolean>
-  /** Fetches what a binary cache has. */
+  /** Downloads an object from an upstream binary cache into the store. */
   readonly fetchNar: (info: NarInfo) => Promise<Entry>
   /** Advertises to other nodes that this node has the blob. */
   readonly announce: (ref: BlobRef) => void
@@ -168,7 +168,7 @@ export class StoreObjects {
     return streamNar(object.entry, pour, take)
   }
 
-  /** Like `find`, but only while some node has the content. */
+  /** Looks up an object by store path hash. Returns undefined unless some node still has its content. */
   async findServed(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
     const { clock, mayFetchLater } = this.#deps
     if (this.#lost.has(hash)) return this.findWhole(hash, signal)
@@ -181,7 +181,7 @@ export class StoreObjects {
     })
   }
 
-  /** Like `find`, and fetches the content. Undefined if no node sends it. */
+  /** Looks up an object by store path hash and fetches its content. Returns undefined if no node sends it. */
   async findWhole(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
     const known = await this.find(hash, signal)
     if (known === undefined || (await this.#canObtain(known, signal))) return known
@@ -353,7 +353,6 @@ export class StoreObjects {
     for (const path of place.objects.keys()) this.#lost.delete(hashPartOfPath(path))
   }
 
-  /** Returns a blob's size if it is in the local store. */
   sizeOf(digest: Digest): Promise<number | undefined> {
     return this.#deps.store.sizeOf(digest)
   }

@@ -9,7 +9,7 @@ import { sha256, type BlobRef } from '../../wire/core/digest.ts'
 import { UPLOAD_SIGNATURES_MAX, UploadInfo } from '../../wire/jobs/store-objects.ts'
 import type { IndexedObject } from './object-index.ts'
 
-/** The key of the record for the path with this hash. */
+/** Returns the index key of a store path's upload metadata, given the path's hash. */
 export const recordHashOf = (hash: string): string =>
   encodeNix32(Buffer.from(sha256(`upload ${hash}`), 'hex').subarray(0, 20))
 

@@ -38,9 +38,9 @@ const UNSHARED_VARIABLE = 'mesh_unshared'
 /** Default timeout. Clients set one only for tests; they watch other actions, and abandoned ones are cancelled. */
 const TIMEOUT_MS = 24 * 60 * 60_000
 
-/** The derivation's `where`. It omits the action's digest, which would give every `mesh why` user its inputs. */
+/** Source location shown for an action. It omits the digest, which would expose the inputs to `mesh why` users. */
 const WHERE = 'exec_properties of the action'
-/** Prefix of `where` in older derivations, which have the digest there and not in ACTION_VARIABLE. */
+/** Prefix of the source location in older derivations, where the action's digest follows it. */
 const OLDER_WHERE = 'exec_properties of action '
 
 /** Returns the action that a derivation came from, to resume its operation after a restart. */
@@ -52,7 +52,7 @@ export function actionOf({ env, where = '' }: Derivation): BlobRef | undefined {
 
 export interface ActionDerivation extends DeclaredOutputs {
   readonly derivation: Derivation
-  /** False for `do_not_cache`. */
+  /** False if the action sets `do_not_cache`. */
   readonly isCacheable: boolean
   /** The action names an image without a digest, so the name may stand for another image later. */
   readonly hasMovableImage: boolean
@@ -78,7 +78,7 @@ export async function derivationOf(
     readonly isFresh: boolean
     /** Whether output directories are created before the action starts. */
     readonly hasDirectories: boolean
-    /** `system` chooses among the platforms of a registry's image. Throws MESH0210 where there is none. */
+    /** Resolves an image name, choosing the platform for `system`. Throws MESH0210 if there is no such image. */
     readonly imageNamed: (
       name: string,
       system: string,

@@ -21,7 +21,7 @@ export interface FinishedAction {
   readonly work?: Entry | undefined
   /** The end of the log, sent as stderr if `left` is undefined. */
   readonly logTail?: string
-  /** `ExecutedActionMetadata`. */
+  /** The encoded `ExecutedActionMetadata` message. */
   readonly metadata: Uint8Array
 }
 

@@ -23,7 +23,7 @@ const RETRY_MS = 100
 
 export interface ResponseDeps extends Blobs {
   readonly clock: Clock
-  /** Called with the blobs that a result names, and the tree of the mesh that has them. */
+  /** Called with the blobs that an `ActionResult` refers to, and the output tree that contains them. */
   onOutputs(tree: BlobRef, refs: readonly BlobRef[]): void
   /** Downloads entries into the store, recursively. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
@@ -46,7 +46,7 @@ interface Outcome extends Omit<FinishedAction, 'metadata'> {
   readonly message?: string
 }
 
-/** `result` is the `ActionResult` in the response. Throws for a job that was cancelled. */
+/** Builds a finished job's `ExecuteResponse` and its `ActionResult`. Throws if the job was cancelled. */
 export async function responseOf(
   deps: Deps,
   { action, ending, name, queuedMs }: Finished,

@@ -70,7 +70,6 @@ export interface Client {
   readonly requests: Requests
   readonly headers: Call['headers']
   readonly connection: Connection
-  /** Whether the client may be on another machine. */
   readonly isRemote: boolean
   /** Opens the named cache for an instance name; undefined if there is no such cache. */
   readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
@@ -93,7 +92,6 @@ interface Operation {
   watchers: number
   leaving: Timer | undefined
   readonly abort: AbortController
-  /** Callbacks that run at each change. */
   readonly listeners: Set<() => void>
 }
 
@@ -105,7 +103,7 @@ interface Finished {
   readonly isDerivedHere: boolean
 }
 
-/** The converters for clients of one text encoding. */
+/** The input and result converters for clients that use one text encoding. */
 interface Speaker {
   readonly text: ClientEncoding
   readonly roots: InputRoots

@@ -10,17 +10,16 @@ import type { ClientEncoding } from './client-encoding.ts'
 import { findMissingBlobs } from './stored-blobs.ts'
 import type { Origin } from '../cache/executed-results.ts'
 
-/** Memory limit of all cached results. */
 const RESULTS_BYTES_MAX = 64 * 1024 * 1024
 /** Estimated memory per blob reference. */
 const REF_BYTES = 200
 /** Measured memory overhead of one result. */
 const RESULT_OVERHEAD_BYTES = 900
-/** How long the root's cache stamp is cached. */
+/** How long the root's cache invalidation stamp is reused before it is fetched again. */
 const STAMP_MS = 500
 
 export interface EncodedActionResult {
-  /** `ActionResult`. */
+  /** The encoded `ActionResult` message. */
   readonly bytes: Uint8Array
   readonly refs: readonly BlobRef[]
   /** Set for a result that the mesh has built. */
@@ -55,12 +54,12 @@ export class LocalResultCache {
     this.#deps = deps
   }
 
-  /** Forces the stamp to be fetched again. Call after a result was replaced, which changes the stamp. */
+  /** Forces a refetch of the root's invalidation stamp. Call after a cached result was replaced. */
   expireStamp(): void {
     this.#looked = undefined
   }
 
-  /** Caches a result without waiting for the root's stamp; lookups wait for it. */
+  /** Caches a result at once. Lookups wait until the root's invalidation stamp for it has arrived. */
   add(action: Digest, result: EncodedActionResult, { text, user }: Teller): void {
     const stamp = this.#stamp()
     const key = keyOf(action, { text, user })

@@ -35,7 +35,7 @@ export function refOf(digest: Message | undefined): BlobRef {
   return hash === '' && size === 0 ? EMPTY : parseRef(hash, size)
 }
 
-/** Throws MESH0210. */
+/** Validates a hash and size as a blob reference. Throws MESH0210. */
 export function parseRef(hash: string, size: number): BlobRef {
   const digest = hash.toLowerCase()
   if (isDigest(digest) && Number.isSafeInteger(size) && size >= 0) return { digest, size }

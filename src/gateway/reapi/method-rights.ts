@@ -16,7 +16,7 @@ export const METHOD_RIGHTS: Readonly<Record<string, OperationName>> = {
   UpdateActionResult: 'submit',
   Execute: 'submit',
   FetchBlob: 'submit',
-  // For another user's operation, the coordinator of its request decides.
+  // The coordinator separately checks access to another user's operation.
   WaitExecution: 'own',
   GetOperation: 'own',
   CancelOperation: 'own',

@@ -53,11 +53,11 @@ const featuresRule: Rule = (wanted, value) => {
     : undefined
 }
 
-/** The machines of a pool have its name as a feature. */
+/** Maps a worker pool property to a required node feature of the same name. */
 const poolRule: Rule = (wanted, value) =>
   ['', 'default'].includes(value) ? wanted : featuresRule(wanted, value.toLowerCase())
 
-/** Separates cached results by silo key. The variable changes the job's key, but the action does not see it. */
+/** Partitions the cache by Bazel's silo key, through a variable that changes only the job's key. */
 const siloRule: Rule = (wanted, value) => ({
   ...wanted,
   env: value === '' ? {} : { CACHE_SILO_KEY: value },
@@ -67,7 +67,7 @@ const siloRule: Rule = (wanted, value) => ({
 const neverRule: Rule = (wanted, value) =>
   ['', 'false', '0'].includes(value.toLowerCase()) ? wanted : undefined
 
-/** The values are those of `needs.isolation`, and BuildBuddy's name for its virtual machines. */
+/** Parses the isolation property: a `needs.isolation` value, or BuildBuddy's name for its VMs. */
 const isolationRule: Rule = (wanted, value) => {
   if (['vm', 'firecracker'].includes(value)) return { vm: { isRoot: false }, ...wanted }
   return ['', 'namespace', 'image'].includes(value) ? wanted : undefined
@@ -124,7 +124,7 @@ export const rewordForPlatform = (message: string): string =>
 /** The name of the image in which the action is to run. */
 export const imageIn = (platform: Message | undefined): string | undefined =>
   nameIn(platform, IMAGE)
-/** The name of the image with the kernel of its virtual machine. */
+/** Returns the name of the image that supplies the kernel of the action's VM. */
 export const kernelIn = (platform: Message | undefined): string | undefined =>
   nameIn(platform, KERNEL)
 

@@ -28,7 +28,7 @@ const HIGH = encode(set(proto.SEM_VER.major, 2), set(proto.SEM_VER.minor, 3))
 /** The `SymlinkAbsolutePathStrategy` value that allows absolute link targets. */
 const SYMLINKS_ALLOWED = 2
 
-/** The caller of a method. */
+/** The authenticated caller of a gRPC method. */
 interface Admitted {
   /** Undefined for the holder of a token that is only for named caches. */
   readonly client: Client | undefined
@@ -39,7 +39,7 @@ interface Admitted {
 }
 
 export interface ReapiDeps extends ExecutionDeps, Pick<DownloadDeps, 'fetch'> {
-  /** Rejects for a member that lacks the right, and for a caller that is not authenticated. */
+  /** Authenticates and authorizes a call. Rejects if the caller is unknown or lacks the permission. */
   readonly admit: (call: Call, needs: OperationName) => Promise<Admitted>
   readonly uploads: Uploads
 }
@@ -112,7 +112,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
             : await blobsNamedBy(result, (ref) => readWhole(deps, ref, call.signal))
         if ((await findUnavailableBlobs(deps, refs)).length > 0)
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
-        // A view would keep the connection's whole read buffer in memory.
+        // Copy the bytes: a subarray would keep the connection's whole read buffer in memory.
         const bytes = new Uint8Array(result.encoded)
         if (result.get(proto.ACTION_RESULT.exitCode) !== 0) return bytes
         if (cache !== undefined) await putResult({ store, cache }, `ac/${digest}`, { bytes, refs })

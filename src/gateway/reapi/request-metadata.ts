@@ -13,8 +13,8 @@ const NAME_CHARS_MAX = 256
 /** Matches the names of the BuildBox tools, to which users may add a suffix. */
 const BUILDBOX = /^(?:recc|trexe)\b/
 /**
- * trexe's actions are not grouped: they may run unattended for days, and an open request cannot survive an outage of
- * this node of several minutes.
+ * Matches BuildBox's trexe client, whose actions each get their own request: they may run unattended for days, and an
+ * open request cannot survive several minutes of this node's downtime.
  */
 const TREXE = /^trexe\b/
 /** Maximum length of a job name's prefix. With its unique suffix, the name must fit in 128 characters. */

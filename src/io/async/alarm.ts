@@ -19,7 +19,7 @@ export class Alarm {
     return { [Symbol.dispose]: () => this.#sleepers.delete(listener) }
   }
 
-  /** Resolves at the next ring, after `limitMs`, or when the signal aborts. */
+  /** Resolves when `ring` is next called, after `limitMs`, or when the signal aborts. */
   wait(limitMs: number, signal?: AbortSignal): Promise<void> {
     if (signal?.aborted === true) return Promise.resolve()
     return new Promise((resolve) => {
@@ -35,7 +35,7 @@ export class Alarm {
     })
   }
 
-  /** Waits until the condition holds, which is tested at each ring. False if it does not hold in time. */
+  /** Waits until the condition holds, rechecking it at each wake-up. Returns false on timeout. */
   async until(holds: () => boolean, limitMs: number, signal?: AbortSignal): Promise<boolean> {
     const endMs = this.#clock.nowMs() + limitMs
     while (!holds()) {

@@ -1,7 +1,7 @@
 /** Collects a stream into one array, up to a size limit. */
 import { MeshError } from '../../base/errors.ts'
 
-/** Throws MESH0211, without reading on, when there is more than `bytesMax`. */
+/** Reads a whole stream into memory. Throws MESH0211 as soon as it exceeds `bytesMax`. */
 export async function collectBytes(
   source: AsyncIterable<Uint8Array>,
   bytesMax: number,

@@ -30,7 +30,7 @@ async function hold(name: string): Promise<Disposable> {
   const waiting: Socket[] = []
   const server = createServer((socket) => waiting.push(socket.on('error', () => undefined)))
   await once(server.listen(name), 'listening')
-  // A waiter that is not accepted tries again.
+  // Ignore accept errors: the process that waits for the lock reconnects.
   server.on('error', () => undefined)
   return {
     [Symbol.dispose]() {

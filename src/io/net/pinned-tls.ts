@@ -11,7 +11,6 @@ import type { Digest } from '../../wire/core/digest.ts'
 export function connectPinned(options: {
   readonly host: string
   readonly port: number
-  /** Holds the client certificate. */
   readonly secureContext: SecureContext
   /** A TLS session to resume, from an earlier verified connection. */
   readonly session?: Buffer | undefined

@@ -5,8 +5,8 @@ import { MeshError } from '../../base/errors.ts'
 const ignore = (): void => undefined
 
 /**
- * The caller learns of failures by `error` and `close` of the child. Throws MESH0505 when this process has no file
- * descriptors left: Node then gives a child without any streams.
+ * Spawns a program with pipes; failures surface as the child's `error` and `close` events. Throws MESH0505 if this
+ * process has run out of file descriptors.
  */
 export function spawnPiped(
   program: string,

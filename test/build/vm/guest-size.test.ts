@@ -1,4 +1,4 @@
-/** The size of guests. */
+/** Tests how many CPUs, how much memory and how large a disk a VM gets. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { diskOf, guestSizeOf } from '../../../src/build/vm/guest-size.ts'
@@ -31,7 +31,7 @@ test('guest-size: guest memory covers the build and the kernel, rounded to a few
   assert.equal(guestSizeOf({ guest }, LARGE).memoryBytes, 5120 * MIB)
 })
 
-test('guest-size: a disk is larger than its limit, and no larger than a file can be', () => {
+test("guest-size: a VM's disk exceeds the build's disk limit, but not the host's maximum file size", () => {
   assert.deepEqual(diskOf({ diskLimitBytes: 100 * MIB }), {
     limitBytes: 100 * MIB,
     sizeBytes: 179 * MIB,

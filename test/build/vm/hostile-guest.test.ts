@@ -1,4 +1,4 @@
-/** The launcher of a virtual machine against what a hostile guest may send, under the sanitizers of the compiler. */
+/** Tests the VM launcher, built with sanitizers, against malicious data from a guest. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import {
@@ -40,7 +40,7 @@ const [OUT, UP, END] = [record(KIND.directory, 'out'), record(KIND.up), record(K
 const file = (name: string, size: number) => record(KIND.file, name, { position: size })
 const data = (rest: string, position = 0) => record(KIND.data, '', { rest, position })
 
-describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
+describe('vm: the launcher withstands malicious data from a guest', { skip: lacks('cc') }, () => {
   const top = directoryWith({ 'share/dir/file': 'text', secret: 'top secret', 'outside/kept': '' })
   const program = join(top, 'hostile-guest')
   const ask = (words: readonly string[], input?: Buffer): string =>
@@ -82,7 +82,7 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     }
   })
 
-  test('no record can write outside the output directory', () => {
+  test('an output sent by the guest cannot write outside the output directory', () => {
     const link = record(KIND.link, 'x', { rest: join(top, 'outside') })
     const cases = {
       'a parent': [OUT, record(KIND.directory, '..')],
@@ -108,7 +108,7 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     assert.equal(unpack([OUT, file('a', 2), data('a')]).state, 'open')
   })
 
-  test('bytes, entries and scattered pieces count against the limit', () => {
+  test('bytes, directory entries and sparse file fragments count against the output size limit', () => {
     const stateOf = (...records: readonly Buffer[]) =>
       unpack([OUT, ...records, UP, END], { limit: 10_000 }).state
     assert.equal(stateOf(file('a', 9744), data('a'.repeat(9744))), 'ended')
@@ -126,7 +126,7 @@ describe('vm: a hostile guest', { skip: lacks('cc') }, () => {
     assert.equal(stateOf(file('a', 2 ** 50)), 'too large')
   })
 
-  test('an interrupt is repeated on a new descriptor', () => {
+  test('a guest interrupt is signalled again when its notification descriptor is replaced', () => {
     assert.equal(ask(['call']), '1')
   })
 

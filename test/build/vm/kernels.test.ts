@@ -1,4 +1,4 @@
-/** Kernels and their modules in the layouts of distributions, and in trees that a job has made. */
+/** Tests finding guest kernels and modules in distribution layouts and in job-supplied trees. */
 import assert from 'node:assert/strict'
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -19,7 +19,7 @@ const X86 = `${' '.repeat(0x202)}HdrS`
 const ARM = `${' '.repeat(0x38)}ARMd`
 const { signal } = new AbortController()
 
-test('kernels: the running version comes first, then the newest that has modules', async () => {
+test("kernels: the host's running kernel is preferred, then the newest kernel that has modules", async () => {
   const root = directoryWith({
     'boot/vmlinuz-6.1.0-9': X86,
     'boot/vmlinuz-6.1.0-10': X86,

@@ -92,7 +92,7 @@ test('cc: without local CPUs, every compile waits for the mesh', async () => {
   assert.deepEqual(await after(60_000), [1, 0])
 })
 
-test('cc: a worker wins a race only once the local compiler has exited, and is preferred from then on', async () => {
+test('cc: a remote result that beats a local compile is used only after that exits, and later compiles prefer workers', async () => {
   const stored = new Map<string, Buffer>()
   const { place, after, sent, here, ended } = openBuild({}, stored)
   place()
@@ -112,7 +112,7 @@ test('cc: a worker wins a race only once the local compiler has exited, and is p
   assert.deepEqual(await next.after(50), [1, 1])
 })
 
-test('cc: an idle CPU races an overdue job, and its result stops that job', async () => {
+test('cc: an overdue remote compile is duplicated on an idle local CPU, and cancelled when that finishes', async () => {
   const { facts, place, after, sent, here, ended } = openBuild()
   facts.runnable = 4
   place()
@@ -138,7 +138,7 @@ test('cc: neither a failed job nor an error of the mesh stops a local compile', 
   assert.deepEqual(ended, ['here', 'here'])
 })
 
-test('cc: a serial build finds a run of cache hits, and uses no local CPU until it ends', async () => {
+test('cc: a serial build stops compiling locally while it gets consecutive remote cache hits', async () => {
   const { facts, place, after, sent, here } = openBuild()
   facts.isCached = true
   for (let at = 0; at < 20; at += 1) {
@@ -154,7 +154,7 @@ test('cc: a serial build finds a run of cache hits, and uses no local CPU until 
   assert.deepEqual(await after(), [20, 2])
 })
 
-test('cc: a long serial build sends a compile even if no lookup finds a hit', async () => {
+test('cc: a long serial build occasionally compiles remotely even if all cache lookups miss', async () => {
   const { place, after, here } = openBuild()
   for (let at = 0; at < 20; at += 1) {
     place()

@@ -65,7 +65,7 @@ for (const [name, source, options = ''] of [
   ['.incbin', String.raw`asm(".incbin \"b.h\"");`],
   ['-imacros', '', '-imacros b.h'],
 ] as const)
-  test(`cc inputs: ${name}`, () => {
+  test(`cc inputs: the header scanner finds the included file (${name})`, () => {
     const place = project({ 'a.c': source, 'b.h': '', 'other.h': '' })
     const { names, isUnsure } = scan(new FileIndex(systemClock()), place.top, options)
     assert.deepEqual([names, isUnsure], [['a.c', 'b.h'], false])

@@ -13,7 +13,7 @@ import { directoryWith } from '../../support/directory-with.ts'
 import { lacks } from '../../support/needs.ts'
 
 test(
-  'cc plan: a guess skips checked headers, and the final check sees each change',
+  'cc plan: speculative planning skips recently checked headers, but the final validation detects every change',
   { skip: lacks('gcc') },
   async () => {
     const cwd = realpathSync(

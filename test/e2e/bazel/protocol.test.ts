@@ -72,99 +72,106 @@ test('reapi: salt, timeout and skip_cache_lookup affect cache hits', options, as
   assert.equal((await client.execute(uncached)).isCached, false)
 })
 
-test('reapi: other fields are honoured, or refused by name', options, async (t) => {
-  const { client } = await start(t)
-  const refusal = ({ status, message }: { status: number; message: string }): string =>
-    status === STATUS.invalidArgument ? message : `status ${status}`
-  const action = await client.action('true')
-  assert.match(
-    refusal(await client.execute(action, set(int(9), BLAKE3))),
-    /digest_function is BLAKE3/,
-  )
-  for (const [method, field] of [
-    [`${CAS}/FindMissingBlobs`, 3],
-    [`${CAS}/BatchUpdateBlobs`, 5],
-    [`${CAS}/BatchReadBlobs`, 4],
-    [`${CAS}/GetTree`, 5],
-    [`/${m.API}.ActionCache/GetActionResult`, 6],
-    [`/${m.API}.ActionCache/UpdateActionResult`, 5],
-    ['/build.bazel.remote.asset.v1.Fetch/FetchBlob', 6],
-  ] as const)
+test(
+  'reapi: each remaining request field is either honoured or rejected with an error that names it',
+  options,
+  async (t) => {
+    const { client } = await start(t)
+    const refusal = ({ status, message }: { status: number; message: string }): string =>
+      status === STATUS.invalidArgument ? message : `status ${status}`
+    const action = await client.action('true')
     assert.match(
-      (await client.grpc.call(method, encode(set(int(field), BLAKE3)))).text,
+      refusal(await client.execute(action, set(int(9), BLAKE3))),
       /digest_function is BLAKE3/,
-      method,
     )
-  const properties = [set(proto.COMMAND.outputNodeProperties, ['mtime'])]
-  assert.match(
-    refusal(await client.run('true', { command: properties })),
-    /output_node_properties has mtime/,
-  )
-  const mode = encode(
-    set(proto.NODE_PROPERTIES.unixMode, encode(set(proto.UINT32_VALUE.value, 0o600))),
-  )
-  const file = encode(set(proto.FILE_NODE.name, 'key'), set(proto.FILE_NODE.nodeProperties, mode))
-  const root = set(
-    proto.ACTION.inputRootDigest,
-    await client.put(encode(set(proto.DIRECTORY.files, [file]))),
-  )
-  assert.match(
-    refusal(await client.run('true', { action: [root] })),
-    /node_properties of key has unix_mode/,
-  )
-
-  const { result } = await client.run('mkdir -p d/a d/b; touch d/a/1 d/b/2', {
-    outputs: ['d'],
-    command: [
-      set(proto.COMMAND.outputDirectoryFormat, proto.COMMAND_OUTPUT_DIRECTORY_FORMAT.directoryOnly),
-    ],
-  })
-  const top = result
-    .get(proto.ACTION_RESULT.outputDirectories)[0]
-    ?.get(proto.OUTPUT_DIRECTORY.rootDirectoryDigest)
-  const pages = async (
-    digest: Uint8Array | undefined,
-    token: string,
-  ): Promise<[number, string][]> => {
-    const request = encode(
-      set(proto.GET_TREE_REQUEST.rootDigest, digest),
-      set(proto.GET_TREE_REQUEST.pageSize, 2),
-      set(proto.GET_TREE_REQUEST.pageToken, token),
+    for (const [method, field] of [
+      [`${CAS}/FindMissingBlobs`, 3],
+      [`${CAS}/BatchUpdateBlobs`, 5],
+      [`${CAS}/BatchReadBlobs`, 4],
+      [`${CAS}/GetTree`, 5],
+      [`/${m.API}.ActionCache/GetActionResult`, 6],
+      [`/${m.API}.ActionCache/UpdateActionResult`, 5],
+      ['/build.bazel.remote.asset.v1.Fetch/FetchBlob', 6],
+    ] as const)
+      assert.match(
+        (await client.grpc.call(method, encode(set(int(field), BLAKE3)))).text,
+        /digest_function is BLAKE3/,
+        method,
+      )
+    const properties = [set(proto.COMMAND.outputNodeProperties, ['mtime'])]
+    assert.match(
+      refusal(await client.run('true', { command: properties })),
+      /output_node_properties has mtime/,
     )
-    const { messages } = await client.grpc.call(`${CAS}/GetTree`, request)
-    return messages
-      .map((page) => new Message(page))
-      .map((page) => [
-        page.get(proto.GET_TREE_RESPONSE.directories).length,
-        page.get(proto.GET_TREE_RESPONSE.nextPageToken),
-      ])
-  }
-  assert.deepEqual(await pages(top?.encoded, ''), [
-    [2, '2'],
-    [1, ''],
-  ])
-  assert.deepEqual(await pages(top?.encoded, '2'), [[1, '']])
-  const absent = encode(
-    set(proto.DIRECTORY_NODE.name, 'x'),
-    set(proto.DIRECTORY_NODE.digest, m.digestMessage(refOfBytes(Buffer.from('absent')))),
-  )
-  assert.deepEqual(
-    await pages(await client.put(encode(set(proto.DIRECTORY.directories, [absent]))), ''),
-    [[1, '']],
-  )
+    const mode = encode(
+      set(proto.NODE_PROPERTIES.unixMode, encode(set(proto.UINT32_VALUE.value, 0o600))),
+    )
+    const file = encode(set(proto.FILE_NODE.name, 'key'), set(proto.FILE_NODE.nodeProperties, mode))
+    const root = set(
+      proto.ACTION.inputRootDigest,
+      await client.put(encode(set(proto.DIRECTORY.files, [file]))),
+    )
+    assert.match(
+      refusal(await client.run('true', { action: [root] })),
+      /node_properties of key has unix_mode/,
+    )
 
-  // The stream of an upload that is refused at its first message is read to its end.
-  const stream = client.grpc.session.request({
-    ':method': 'POST',
-    ':path': '/google.bytestream.ByteStream/Write',
-  })
-  const piece = framed(
-    encode(
-      set(proto.WRITE_REQUEST.resourceName, 'nonsense'),
-      set(proto.WRITE_REQUEST.data, Buffer.alloc(1024 * 1024)),
-    ),
-  )
-  stream.end(Buffer.concat(Array.from({ length: 8 }, () => piece))).resume()
-  const [[headers]] = await Promise.all([once(stream, 'response'), once(stream, 'close')])
-  assert.equal(Number(headers['grpc-status']), STATUS.invalidArgument)
-})
+    const { result } = await client.run('mkdir -p d/a d/b; touch d/a/1 d/b/2', {
+      outputs: ['d'],
+      command: [
+        set(
+          proto.COMMAND.outputDirectoryFormat,
+          proto.COMMAND_OUTPUT_DIRECTORY_FORMAT.directoryOnly,
+        ),
+      ],
+    })
+    const top = result
+      .get(proto.ACTION_RESULT.outputDirectories)[0]
+      ?.get(proto.OUTPUT_DIRECTORY.rootDirectoryDigest)
+    const pages = async (
+      digest: Uint8Array | undefined,
+      token: string,
+    ): Promise<[number, string][]> => {
+      const request = encode(
+        set(proto.GET_TREE_REQUEST.rootDigest, digest),
+        set(proto.GET_TREE_REQUEST.pageSize, 2),
+        set(proto.GET_TREE_REQUEST.pageToken, token),
+      )
+      const { messages } = await client.grpc.call(`${CAS}/GetTree`, request)
+      return messages
+        .map((page) => new Message(page))
+        .map((page) => [
+          page.get(proto.GET_TREE_RESPONSE.directories).length,
+          page.get(proto.GET_TREE_RESPONSE.nextPageToken),
+        ])
+    }
+    assert.deepEqual(await pages(top?.encoded, ''), [
+      [2, '2'],
+      [1, ''],
+    ])
+    assert.deepEqual(await pages(top?.encoded, '2'), [[1, '']])
+    const absent = encode(
+      set(proto.DIRECTORY_NODE.name, 'x'),
+      set(proto.DIRECTORY_NODE.digest, m.digestMessage(refOfBytes(Buffer.from('absent')))),
+    )
+    assert.deepEqual(
+      await pages(await client.put(encode(set(proto.DIRECTORY.directories, [absent]))), ''),
+      [[1, '']],
+    )
+
+    // The stream of an upload that is refused at its first message is read to its end.
+    const stream = client.grpc.session.request({
+      ':method': 'POST',
+      ':path': '/google.bytestream.ByteStream/Write',
+    })
+    const piece = framed(
+      encode(
+        set(proto.WRITE_REQUEST.resourceName, 'nonsense'),
+        set(proto.WRITE_REQUEST.data, Buffer.alloc(1024 * 1024)),
+      ),
+    )
+    stream.end(Buffer.concat(Array.from({ length: 8 }, () => piece))).resume()
+    const [[headers]] = await Promise.all([once(stream, 'response'), once(stream, 'close')])
+    assert.equal(Number(headers['grpc-status']), STATUS.invalidArgument)
+  },
+)

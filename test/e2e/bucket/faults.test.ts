@@ -41,15 +41,18 @@ test(
     const untilOutputs = (count: number) =>
       untilSaved(desk, ({ usedBytes }) => usedBytes > count * 2_000_000)
 
-    await t.test('a wrong key is reported, and a corrected one needs no restart', async () => {
-      await untilProblem(
-        desk,
-        /^first: MESH0511 s3:\/\/faults\/mesh at .* 403 SignatureDoesNotMatch/,
-      )
-      await build('refused', mesh.desk(store))
-      writeFileSync(bucket.keyFile, keyFileText(KEY))
-      await untilOutputs(1)
-    })
+    await t.test(
+      'a wrong bucket access key is reported, and a corrected one needs no restart',
+      async () => {
+        await untilProblem(
+          desk,
+          /^first: MESH0511 s3:\/\/faults\/mesh at .* 403 SignatureDoesNotMatch/,
+        )
+        await build('refused', mesh.desk(store))
+        writeFileSync(bucket.keyFile, keyFileText(KEY))
+        await untilOutputs(1)
+      },
+    )
 
     await t.test('kill -9 during an upload that hangs leaves no object', async () => {
       const before = await keysIn(bucket.objects)

@@ -138,12 +138,15 @@ test(
       },
     )
 
-    await t.test('cache entries are restored, except those of a cleared writer', async () => {
-      const again = new CacheClient(second.file.http, { token })
-      assert.equal(await again.untilHit('large'), VALUE)
-      const others = await Promise.all(['small', 'empty', 'poison'].map((key) => again.get(key)))
-      assert.deepEqual(others, ['one', '', 404])
-    })
+    await t.test(
+      'cache entries are restored from the bucket, except those removed with clear --by',
+      async () => {
+        const again = new CacheClient(second.file.http, { token })
+        assert.equal(await again.untilHit('large'), VALUE)
+        const others = await Promise.all(['small', 'empty', 'poison'].map((key) => again.get(key)))
+        assert.deepEqual(others, ['one', '', 404])
+      },
+    )
 
     await t.test('pins and images are restored and can be removed', async () => {
       assert.match(await succeed(atSecond, 'pin'), /release 1/)

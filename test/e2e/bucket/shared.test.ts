@@ -18,7 +18,7 @@ sealed = false
 `
 
 test(
-  'bucket: several store nodes',
+  'bucket: several store nodes can share one bucket',
   { timeout: 240_000, skip: lacks('an S3 server') },
   async (t) => {
     await using server = await startS3Server()
@@ -60,31 +60,37 @@ test(
     const small = await start('small', '2M')
     const atSmall = mesh.desk(small)
 
-    await t.test('an archived object is reported, and the others are read', async () => {
-      await untilProblem(
-        atRoot,
-        /^small: MESH0513 .* not read 1 object .*: GET got 403 InvalidObjectState; check its/,
-      )
-      assert.match(await succeed(atSmall, 'pin'), /release/)
-      const { body } = await send(`${root.file.http}/metrics`, {})
-      assert.match(String(body), /^mesh_bucket_problems\{bucket="s3:\/\/shared\/mesh"\} [1-9]/m)
-      bucket.fault = undefined
-    })
+    await t.test(
+      'an object in archival storage is reported as unreadable, and the others are still read',
+      async () => {
+        await untilProblem(
+          atRoot,
+          /^small: MESH0513 .* not read 1 object .*: GET got 403 InvalidObjectState; check its/,
+        )
+        assert.match(await succeed(atSmall, 'pin'), /release/)
+        const { body } = await send(`${root.file.http}/metrics`, {})
+        assert.match(String(body), /^mesh_bucket_problems\{bucket="s3:\/\/shared\/mesh"\} [1-9]/m)
+        bucket.fault = undefined
+      },
+    )
 
-    await t.test('an unpin reaches the pinning node, and a later pin stays', async () => {
-      // Pin again, so that the pin's time differs from the hold's.
-      await succeed(desk, 'pin', pinned, '--label', 'release')
-      await succeed(desk, 'pin', await succeed(desk, 'put', desk.write('other', 'other text')))
-      await untilHolds(2)
-      await succeed(atSmall, 'unpin', pinned)
-      await until(
-        'the pin to go',
-        async () => !/release/.test(await succeed(desk, 'pin')) || undefined,
-      )
-      assert.equal((await keys('holds')).length, 1)
-      await succeed(desk, 'pin', pinned, '--label', 'again')
-      await untilHolds(2)
-    })
+    await t.test(
+      'an unpin reaches the node that created the pin, and does not remove a later pin',
+      async () => {
+        // Pin again, so that the pin's time differs from the hold's.
+        await succeed(desk, 'pin', pinned, '--label', 'release')
+        await succeed(desk, 'pin', await succeed(desk, 'put', desk.write('other', 'other text')))
+        await untilHolds(2)
+        await succeed(atSmall, 'unpin', pinned)
+        await until(
+          'the pin to go',
+          async () => !/release/.test(await succeed(desk, 'pin')) || undefined,
+        )
+        assert.equal((await keys('holds')).length, 1)
+        await succeed(desk, 'pin', pinned, '--label', 'again')
+        await untilHolds(2)
+      },
+    )
 
     await t.test('a lower quota applies only once all nodes have it', async () => {
       await untilProblem(atRoot, /differ in .* the quota is 1 GiB/)
@@ -101,9 +107,12 @@ test(
       assert.equal(await build('hot', 10_000), 1)
     })
 
-    await t.test('a released node reads a bucket with tombstones', async () => {
-      const released = await start('released', '2M', { programs: await releasedPrograms() })
-      assert.match(await succeed(mesh.desk(released), 'pin'), /again/)
-    })
+    await t.test(
+      'a node of an older release can read a bucket that contains tombstones',
+      async () => {
+        const released = await start('released', '2M', { programs: await releasedPrograms() })
+        assert.match(await succeed(mesh.desk(released), 'pin'), /again/)
+      },
+    )
   },
 )

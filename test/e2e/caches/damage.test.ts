@@ -99,18 +99,21 @@ test(
     }
 
     for (const [name, download] of Object.entries(downloads))
-      await t.test(`${name} is served from the other copy`, async () => {
-        for (const value of [await stored(300_000), await stored(2_000_000)])
-          // The second time, the damage of the large value is met in the middle of the download.
-          for (let round = 0; round < 2; round++) {
-            rotAt(a, value)
-            assert.equal(sha256((await download(value)) ?? 'failed'), sha256(value))
-            assert(readFileSync(blobPathAt(a, value)).equals(value))
-          }
-      })
+      await t.test(
+        `${name} is served from an intact replica when one copy is corrupt`,
+        async () => {
+          for (const value of [await stored(300_000), await stored(2_000_000)])
+            // The second time, the damage of the large value is met in the middle of the download.
+            for (let round = 0; round < 2; round++) {
+              rotAt(a, value)
+              assert.equal(sha256((await download(value)) ?? 'failed'), sha256(value))
+              assert(readFileSync(blobPathAt(a, value)).equals(value))
+            }
+        },
+      )
 
     await t.test(
-      'Nix substitutes from the other copy, and uploads a lost object again',
+      'Nix substitutes from an intact replica, and uploads a lost object again',
       async (inner) => {
         const netrc = join(mesh.directory, 'netrc')
         const nix = openNix(inner, join(mesh.directory, 'nix'), {

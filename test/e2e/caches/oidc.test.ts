@@ -71,7 +71,7 @@ async function startIssuer(port: number) {
 }
 
 test(
-  'oidc: main writes, pull requests read, and other repositories get nothing',
+  'oidc: tokens of the main branch can write, those of pull requests only read, and other repositories are denied',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

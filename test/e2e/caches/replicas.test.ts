@@ -90,14 +90,17 @@ test(
       new CacheClient(file.http, { token: text, cache })
     await untilReplicas(root, 'a', 'b')
 
-    await t.test('a node without an index serves its own user, and passes tokens on', async () => {
-      await at(a, good).put('shared', LARGE)
-      const own = new CacheClient(laptop.file.http)
-      assert.equal(await own.untilHit('shared'), LARGE)
-      assert.equal(await own.put('mine', 'x'), 403)
-      assert.equal(await at(laptop, good).put('behind-nat', LARGE.slice(1)), 200)
-      assert.equal(await at(b, reader).untilHit('behind-nat'), LARGE.slice(1))
-    })
+    await t.test(
+      'a node that stores no cache index still serves its local user, and forwards cache tokens',
+      async () => {
+        await at(a, good).put('shared', LARGE)
+        const own = new CacheClient(laptop.file.http)
+        assert.equal(await own.untilHit('shared'), LARGE)
+        assert.equal(await own.put('mine', 'x'), 403)
+        assert.equal(await at(laptop, good).put('behind-nat', LARGE.slice(1)), 200)
+        assert.equal(await at(b, reader).untilHit('behind-nat'), LARGE.slice(1))
+      },
+    )
 
     await t.test('a token reads one cache, and nothing else', async () => {
       assert.equal(await at(a, reader).put('k', 'x'), 403)

@@ -37,7 +37,7 @@ export interface CompileCommand extends HeaderOptions {
   readonly toolchainOptions: readonly string[]
   /** The arguments without the options that produce the object and dependency file. */
   readonly preprocessWords: readonly string[]
-  /** Whether all options match `PLAIN_OPTION` in options.ts. */
+  /** Whether all options are known to read and write no extra files (`PLAIN_OPTION`). */
   readonly isPlain: boolean
   readonly hasDebugInfo: boolean
   /** `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the output. */

@@ -3,7 +3,6 @@
 const anyOf = (patterns: string): RegExp =>
   new RegExp(`^(?:${patterns.trim().split(/\s+/).join('|')})$`, 's')
 
-/** Options whose value may be the next word. */
 export const OPTION_WITH_VALUE = anyOf(`
   -[oxDUIALl] -M[FTQ] -i(?:system|quote|dirafter|nclude|macros|sysroot) --sysroot --param -target -mllvm
   -Xassembler -Xlinker
@@ -18,7 +17,7 @@ export const TOOLCHAIN_OPTION = anyOf(String.raw`
   -nostd(?:inc(?:\+\+)?|libinc) -nobuiltininc -(?:f|fno-|no-)?integrated-as
 `)
 
-/** Names of plain `-f` and `-fno-` options. A name ending in `=` takes any value. */
+/** Names of `-f` and `-fno-` options that touch no extra files. A name ending in `=` takes any value. */
 const PLAIN_FEATURES = String.raw`
   PIC PIE pic pie plt common semantic-interposition visibility= visibility-inlines-hidden direct-access-external-data
   data-sections function-sections zero-initialized-in-bss merge-(?:all-)?constants addrsig tls-model= jump-tables
@@ -52,8 +51,8 @@ export const PLAIN_OPTION = anyOf(String.raw`
 `)
 
 /**
- * Non-plain options that can still run remotely. Files that they name are uploaded, and extra outputs next to the
- * object are downloaded.
+ * Options that may touch extra files but can still run remotely. Files that they name are uploaded, and extra outputs
+ * next to the object are downloaded.
  */
 export const REMOTABLE_OPTION = anyOf(`-[fg].* --?coverage -pg? -mllvm -trigraphs`)
 

@@ -26,7 +26,7 @@ export interface BuiltIns {
   readonly defines: readonly string[]
 }
 
-/** The names that the preprocessor has reported for computed includes and for the assembler. */
+/** File names that the preprocessor resolved for `#include MACRO` and for assembler includes. */
 interface Reported {
   readonly headers: readonly HeaderName[]
   readonly assemblerInputs: readonly string[]
@@ -41,7 +41,7 @@ export interface Inputs {
   readonly escapes: readonly (readonly [from: FileNode, path: string])[]
   /** A source names a file by an absolute path. */
   readonly hasAbsoluteName: boolean
-  /** Only the preprocessor knows some of the names. */
+  /** Whether some included file names can be determined only by running the preprocessor. */
   readonly isUnsure: boolean
   /** The argument of a `__has_include` could not be worked out. */
   readonly hasComputedTest: boolean
@@ -211,7 +211,7 @@ class Finder {
     return true
   }
 
-  /** A trace names the first part of a path that is missing, so the job needs the directories before that part. */
+  /** Adds the deepest existing directory of a missing path, so that a worker's lookup fails at the same component. */
   #takeLastDirectory(from: FileNode, path: SplitPath): void {
     let last: SplitPath | undefined
     for (const directory of path.directories) {

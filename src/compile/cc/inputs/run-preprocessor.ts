@@ -35,7 +35,7 @@ export async function runPreprocessor(
   const printed = await runCompiler(context, [
     command.program,
     ...command.preprocessWords,
-    // With `-g3` the output would have the definitions of the markers.
+    // `-g0` overrides `-g3`, which would print the definitions of our placeholder macros for date and time.
     ...['-E', '-dI', '-w', '-g0'],
     ...macros.map((macro) => `-D${macro}="${markerOf(macro)}"`),
   ])

@@ -19,7 +19,7 @@ export class SearchPath {
     this.#versions = directories.map(({ absentVersion }) => absentVersion)
   }
 
-  /** The index must have compared the directories with the disk since its last refresh. */
+  /** Returns the cached search path for `directories`, which must have been checked against the disk. */
   static of({ root }: FileIndex, directories: readonly FileNode[]): SearchPath {
     const all = known.get(root) ?? new BoundedMap<string, SearchPath>(SEARCH_PATHS_MAX)
     known.set(root, all)

@@ -128,7 +128,7 @@ export async function probeToolchain(
     defines: ['linux=1', 'unix=1', 'i386=1', ...matches(/ "?-D"? ?"?([^\s"]+)/g, expected)],
     paths: [
       ...programs.paths,
-      // The tracer needs this part of the C library.
+      // The preloaded file access tracer needs this part of the C library.
       ...programs.paths.flatMap((one) =>
         one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
       ),

@@ -15,7 +15,7 @@ import type { Result } from '../../job/result.ts'
 // oxlint-disable-next-line no-control-regex
 const COLOURS = /\u001B\[[\d;]*m(?:\u001B\[K)?/g
 
-/** Thrown when a relocated job's result turns out to depend on its directory. */
+/** Thrown when a job that ran under a checkout-independent path gave a result that depends on that path. */
 export class NotRelocatable extends Error {}
 
 /** Writes a result's files and prints its output. Throws LocalOnly before printing, or NotRelocatable before writing. */

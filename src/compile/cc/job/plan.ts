@@ -79,8 +79,8 @@ export class Planner {
   }
 
   /**
-   * With `presumedSinceMs`, the plan is a guess: it may have old versions of the files that were checked after that time,
-   * and an expired toolchain. The caller must check both before it uses a result. Throws LocalOnly.
+   * Plans a compile. With `presumedSinceMs`, files checked after that time and an expired toolchain are not rechecked,
+   * so the caller must verify both before it uses a result. Throws LocalOnly.
    */
   async plan(
     asked: PlanRequest,
@@ -237,7 +237,7 @@ export class Planner {
     }
   }
 
-  /** A compiler records `$PWD` where that is a name of its working directory. */
+  /** Returns the working directory as a compiler records it: `$PWD`, if that refers to the same directory. */
   #spelledCwd({ cwd, env }: PlanRequest['context']): string {
     const { PWD = cwd } = env
     const isSame = PWD.startsWith('/') && this.#index.walk(this.#index.root, PWD)?.node.path === cwd
@@ -298,8 +298,8 @@ function checkInputs(
 }
 
 /**
- * A worker gives equal files separate inodes only within one layer, and clang knows a file by its inode. So a system header
- * that equals a file of the project joins the project's layer.
+ * Splits the inputs into project and system layers. A system header identical to a project file joins the project's
+ * layer: clang identifies files by inode, and duplicates get separate inodes only within one layer.
  */
 function splitInputs(
   { nodes, systemDirectories }: Inputs,

@@ -7,13 +7,13 @@ import type { CompileCommand } from '../command/compile-command.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
 
-/** Replaces the base directory in relocated jobs. The name is unlikely to occur in a source. */
+/** Fixed path that replaces the project directory in jobs, so that checkouts share results. Unlikely in a source. */
 export const SHARED_BASE = '/.mesh-project'
 
 export interface Relocation {
   /** Real path of the directory that is mapped to SHARED_BASE. Paths outside it are unchanged. */
   readonly base: string
-  /** The command line has absolute paths into the base, which messages and the dependency file repeat. */
+  /** Whether the command has absolute paths into the project, which diagnostics and the dependency file repeat. */
   readonly isAbsolute: boolean
 }
 

@@ -19,7 +19,7 @@ export interface ObservedCompile {
   readonly trace: Trace
   /** The files that the compile wrote, by their paths in the job. */
   readonly outputs: Pick<ReadonlySet<string>, 'has'>
-  /** The compile ran in a sandbox, or passed this check before. */
+  /** Whether the compile ran in a sandbox, or its result has been verified before. */
   readonly isHermetic: boolean
 }
 
