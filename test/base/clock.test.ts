@@ -1,4 +1,4 @@
-/** Sleeping and deadlines, on a clock that is stepped. */
+/** Tests sleeps and deadlines with a manually advanced clock. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { deadline, idleDeadline, sleep, systemClock } from '../../src/base/clock.ts'

@@ -1,4 +1,4 @@
-/** The table of errors is what people and scripts rely on. */
+/** Tests the table of error codes, which users and scripts rely on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {

@@ -1,4 +1,4 @@
-/** Help on terminals that are narrower than its lines. */
+/** Tests wrapping help text for narrow terminals. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { fold } from '../../src/base/fold.ts'

@@ -1,4 +1,4 @@
-/** Patterns of names. */
+/** Tests glob matching of names. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'

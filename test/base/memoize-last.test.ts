@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { memoizeLast } from '../../src/base/memoize-last.ts'
 
-test('memoize-last: the same arguments give the same object, also where one is undefined', () => {
+test('memoize-last: repeating the arguments returns the cached object, even if an argument is undefined', () => {
   const pairOf = memoizeLast((list: number[], name: string | undefined) => ({ list, name }))
   const list = [1]
   const first = pairOf(list, undefined)

@@ -12,6 +12,6 @@ const NETWORKS: readonly (readonly [string, string])[] = [
   ['::1', '0:0:0:0'],
 ]
 for (const [address, network] of NETWORKS)
-  test(`network-of: ${address} counts as ${network}`, () => {
+  test(`network-of: for rate limiting, address ${address} belongs to network ${network}`, () => {
     assert.equal(networkOf(address), network)
   })

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { onDemand } from '../../src/base/on-demand.ts'
 
-test('on demand: calls share an attempt, a failure is tried again, a success is kept', async () => {
+test('on demand: concurrent calls share one initialization, a failure is retried, and a success is cached', async () => {
   let count = 0
   const { get, ifOpen } = onDemand(async () => {
     count += 1

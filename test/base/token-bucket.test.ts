@@ -1,4 +1,4 @@
-/** Bursts, rates and debts. */
+/** Tests the token bucket rate limiter: bursts, steady rates and overspending. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'

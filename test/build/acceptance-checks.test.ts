@@ -75,7 +75,7 @@ test('checks: exit status 0 accepts the job regardless of output', async () => {
   assert.equal(notes.at(-1), '')
 })
 
-test('checks: the exit status sets the scope of a refusal, and the first line its reason', async () => {
+test("checks: a check's exit status selects which jobs are refused, and its first output line gives the reason", async () => {
   assert.deepEqual(await ask(['echo "no license left"; echo more; exit 1']), {
     kind: 'refused',
     scope: 'job',

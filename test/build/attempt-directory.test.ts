@@ -1,4 +1,4 @@
-/** Removing what hostile builds leave. */
+/** Tests removing the directories that hostile builds leave behind. */
 import assert from 'node:assert/strict'
 import { chmod, lstat, mkdir, mkdtemp, readFile, symlink, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'

@@ -26,7 +26,7 @@ async function textsOf(path: string): Promise<string[]> {
   return records.map(({ stream, bytes }) => `${stream} ${Buffer.from(bytes).toString()}`)
 }
 
-test('attempt-log: a torn record is cut off, whole ones stay', async () => {
+test('attempt-log: a partially written record is dropped, and complete records are kept', async () => {
   const whole = Buffer.concat([record('stdout', 'one\n'), record('stderr', 'two\n')])
   const torn = record('stdout', 'three\n')
   for (let length = 0; length <= torn.byteLength; length++) {

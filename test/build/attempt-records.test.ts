@@ -165,7 +165,7 @@ test('attempt-records: the file does not grow for ever', async () => {
   assert.deepEqual((await open({ keepBytes: 1_000 })).stats(), records.stats())
 })
 
-test('attempt-records: a restart notes each build that was lost, also one that had printed nothing', async () => {
+test('attempt-records: a restart records each interrupted build as lost, even a build without output', async () => {
   const records = await open()
   const store = openMemoryBlobStore()
   const keptLogs = new LogArchiver({ clock, log: pino({ level: 'silent' }), store, records })

@@ -10,7 +10,7 @@ const LIMITS = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: MIB }
 /** Runs a test with the strongest available sandbox, and with none. */
 function check(what: string, body: (builds: Builds, context: TestContext) => Promise<void>): void {
   for (const walls of ['sealed', 'plain'] as const)
-    test(`bounds: ${what} (${walls})`, async (context) => {
+    test(`build limits are enforced: ${what} (${walls})`, async (context) => {
       await using builds = await Builds.open(walls === 'sealed' ? [] : SEALED_METHODS)
       await body(builds, context)
     })
@@ -191,7 +191,7 @@ test('bounds: the error message names the exceeded limit and its value', () => {
   )
 })
 
-test('bounds: the default disk limit is the free space above the floor, but at least half of the free space', () => {
+test('bounds: the default disk limit is the free space minus the reserve, but at least half of the free space', () => {
   const space = { freeBytes: 100, floorBytes: 20 }
   assert.equal(diskLimitOf(7, space), 7)
   assert.equal(diskLimitOf(0, space), 80)

@@ -36,7 +36,7 @@ test('build-watch: hitting the process limit is detected within a second, even d
   assert.equal(ends.length, 1)
 })
 
-test('build-watch: a directory scan that took five seconds is repeated after fifty', async () => {
+test('build-watch: after a directory scan that took 5 s, the next scan waits 50 s', async () => {
   using directory = temporaryDirectory()
   const { ends, pass } = watched(directory.path)
   pass(6)

@@ -1,4 +1,4 @@
-/** Which files of a tree are copies, and not links to the store. */
+/** Tests which files of a materialized tree are copied instead of hard-linked to the store. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EqualFiles } from '../../src/files/equal-files.ts'

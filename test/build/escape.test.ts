@@ -1,4 +1,4 @@
-/** Attempts to get out of a sealed build, or to leave something behind, on each sandbox method that this machine has. */
+/** Tries to escape from a hermetic build, or to leave something behind, with each available sandbox method. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
@@ -27,7 +27,7 @@ import {
 } from './builds.ts'
 
 for (const method of SEALED_METHODS) {
-  describe(`escape from ${method}`, () => {
+  describe(`a build cannot escape from the ${method} sandbox`, () => {
     let builds: Builds
     before(async () => {
       builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))
@@ -35,7 +35,7 @@ for (const method of SEALED_METHODS) {
     after(() => builds[Symbol.asyncDispose]())
 
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
-      test(`escape from ${method}: ${what}`, async (context) => {
+      test(`a build cannot escape from the ${method} sandbox: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
           return context.skip(whyNot(method, builds))
         }

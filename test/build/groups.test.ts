@@ -43,7 +43,7 @@ test('groups: a daemon alone in a delegated cgroup moves into a leaf to enable c
   assert.deepEqual(files.pidsIn(`${SERVICE}/mesh-daemon`), [11, 12])
 })
 
-test("groups: the daemon's descendants move into the leaf with it", () => {
+test("groups: the daemon's descendant processes move with it into the leaf cgroup", () => {
   for (const owner of [OWNER, { ...OWNER, self: 11, daemon: 1 }]) {
     const files = new FakeCgroups(SERVICE)
     files.prepare(SERVICE, { pids: [11, 12, 13, 14] })
@@ -53,7 +53,7 @@ test("groups: the daemon's descendants move into the leaf with it", () => {
   }
 })
 
-test('groups: a restarted executor reuses the leaf instead of nesting another', () => {
+test("groups: a restarted executor reuses the daemon's leaf cgroup instead of nesting another", () => {
   const files = new FakeCgroups(`${SERVICE}/mesh-daemon`)
   files.prepare(`${SERVICE}/mesh-daemon`, { pids: [11, 12] })
   const { of } = findParentCgroups(files, OWNER)
@@ -217,12 +217,12 @@ function check(
     needs.every((control) => found[version].includes(control)),
   )
   for (const version of versions)
-    test(`real cgroups v${version}: ${what}`, async () => {
+    test(`builds are controlled by real cgroups v${version}: ${what}`, async () => {
       await using bench = new Bench(version)
       await body(bench, version)
     })
   if (versions.length === 0)
-    test(`real cgroups: ${what}`, (context) =>
+    test(`builds are controlled by real cgroups: ${what}`, (context) =>
       context.skip(`no control groups for ${needs.join(' and ')} can be made here`))
 }
 

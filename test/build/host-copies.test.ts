@@ -43,7 +43,7 @@ function makeHost(root: string, bytes: Uint8Array): void {
 }
 
 for (const [what, path, isCopied] of CASES)
-  test(`host copies: ${what} is ${isCopied ? 'copied' : 'not copied'}`, async () => {
+  test(`host copies: when fetching inputs, ${what} is ${isCopied ? 'copied' : 'not copied'} from the host`, async () => {
     for (const bytes of [bytesOf(100), bytesOf(600_000)]) {
       using host = temporaryDirectory()
       makeHost(host.path, bytes)

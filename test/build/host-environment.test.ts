@@ -1,4 +1,4 @@
-/** The host's own userland as environments. */
+/** Tests probing the host's userland for the build environments that it offers. */
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { mkdtemp, readFile, rename, rm, utimes, writeFile } from 'node:fs/promises'

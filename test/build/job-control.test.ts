@@ -169,7 +169,7 @@ test(
 )
 
 test(
-  'job control: a build whose threads started busy processes lends nothing until they end',
+  "job control: a build's jobserver tokens are not lent out while processes started by its threads are busy",
   { skip: lacks('make') },
   async () => {
     await using builds = await Builds.open(SEALED_METHODS)

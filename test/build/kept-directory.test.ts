@@ -1,4 +1,4 @@
-/** The script that runs a kept directory again, where a sandbox has left the mount points of its inputs. */
+/** Tests the script that reruns a failed build in its preserved directory, where inputs are empty mount points. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'

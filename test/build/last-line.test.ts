@@ -49,7 +49,7 @@ const ENDS: readonly (readonly [AttemptOutcome, string | undefined])[] = [
 ]
 
 for (const [outcome, line] of ENDS)
-  test(`last-line: ${line}`, () => {
+  test(`last-line: an attempt's log ends with the status line ${line}`, () => {
     assert.equal(lastLine(outcome), line)
   })
 

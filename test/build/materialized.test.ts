@@ -323,7 +323,7 @@ function describeTree(top: string, name = '', inodes = new Map<number, string>()
 }
 
 for (const how of ['layer', 'writable'] as const)
-  test(`a patched tree equals a fresh one, and a tree in use is not patched: ${how}`, async () => {
+  test(`a tree updated in place equals a newly materialized tree, and a tree in use is not updated: ${how}`, async () => {
     const writableBy = buildUserIds()
     await using world = await setUp({ writableBy })
     const { store, trees } = world
@@ -363,7 +363,7 @@ for (const how of ['layer', 'writable'] as const)
     assert(readdirSync(join(world.path, 'trees/tree')).length < 10, 'most trees were patched')
   })
 
-test('a patched large directory is not reused for its old contents', async () => {
+test('a large directory that was updated in place is not reused for its old contents', async () => {
   await using world = await setUp({ writableBy: buildUserIds() })
   const dirOf = async (tree: Tree) => ({
     kind: 'dir' as const,

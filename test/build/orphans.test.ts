@@ -108,7 +108,7 @@ test("orphans: an unrelated process working in an attempt's directory is not kil
   assert.notEqual(liveStatOf(visitor.pid), undefined)
 })
 
-test('orphans: truncated records are discarded', async (t) => {
+test("orphans: truncated records of a build's processes are discarded", async (t) => {
   const { directory } = openDesk(t)
   const running = join(directory, 'sandbox', 'running')
   mkdirSync(running, { recursive: true })

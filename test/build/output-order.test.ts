@@ -46,7 +46,7 @@ for (const [what, writes, texts, expected] of [
   ['reported for lines before', 'ooe', { o: '2\n', e: '3\n' }, ['o 2\n', 'e 3\n']],
   ['never reported', '', { o: '1\n2\n', e: '3\n' }, ['o 1\n2\n', 'e 3\n']],
 ] as const)
-  test(`output-order: ${what}`, () => {
+  test(`output-order: the log keeps the order of stdout and stderr lines: ${what}`, () => {
     const order = new OutputOrder()
     pushAll(order, writes, texts)
     assert.deepEqual(taken(order, 0), expected)

@@ -30,7 +30,7 @@ const noGroups: ExecutorGroups = {
 
 for (const isolation of ['host', 'namespace'] as const)
   test(
-    `running-build: a ${isolation} build fails immediately if its record cannot be written`,
+    `running-build: a ${isolation} build fails immediately if its process cannot be recorded on disk`,
     { timeout: 60_000 },
     async (t) => {
       const data = await mkdtemp(join(tmpdir(), 'mesh-running-'))

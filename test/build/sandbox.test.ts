@@ -138,7 +138,7 @@ test('sandbox: the helper refuses to mount through a symlink or to mount the wro
   assert.deepEqual((await readdir(directory)).includes('escaped'), false)
 })
 
-test('sandbox: report lines are parsed in any order', () => {
+test("sandbox: the helper's status lines are parsed in any order", () => {
   const usage = { cpuMs: 0, maxRssBytes: 0, begun: false }
   assert.deepEqual(parseReport('exited 3\nusage 12 4096\n'), {
     ...usage,

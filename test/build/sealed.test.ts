@@ -20,7 +20,7 @@ import {
 } from './builds.ts'
 
 for (const method of SEALED_METHODS) {
-  describe(`hermetic builds with ${method}`, () => {
+  describe(`builds are hermetic in the ${method} sandbox`, () => {
     let builds: Builds
     before(async () => {
       builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))
@@ -28,7 +28,7 @@ for (const method of SEALED_METHODS) {
     after(() => builds[Symbol.asyncDispose]())
 
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
-      test(`sandboxed by ${method}: ${what}`, async (context) => {
+      test(`a build is hermetic in the ${method} sandbox: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
           context.skip(whyNot(method, builds))
           return

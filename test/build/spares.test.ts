@@ -34,7 +34,7 @@ const untilShared = (builds: Builds, more = {}): Promise<void> =>
     async () => (await builds.output(`${IS_SHARED}:`, more)) !== '',
   )
 
-test('spares: idle and excess resources are discarded', async () => {
+test('spares: pooled sandbox resources are discarded when idle or over the limit', async () => {
   const clock = new ManualClock()
   const discarded: number[] = []
   const spares = new SparePool<number>(
@@ -132,7 +132,7 @@ test('spares: builds share a root file system until the spawner releases it', as
   assert.notEqual(await madeAt(), shared)
 })
 
-test('spares: a shared root looks the same as a dedicated one', async (context) => {
+test('spares: a shared root file system looks the same to a build as a dedicated one', async (context) => {
   await using sharing = await Builds.open()
   if (!sharing.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using plain = await Builds.open([], 'process')
@@ -151,7 +151,7 @@ test('spares: a shared root looks the same as a dedicated one', async (context) 
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
 })
 
-test('spares: a build with an overlay shares a root, and no later build sees its changes', async (context) => {
+test('spares: a build with an overlay shares a root file system, and no later build sees its changes', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const overlay = join(builds.directory, 'lower,with:signs')
@@ -168,7 +168,7 @@ test('spares: a build with an overlay shares a root, and no later build sees its
   assert.equal(await builds.output('ls /build/out'), '')
 })
 
-test('spares: a build with too many mounts for a shared root gets its own', async (context) => {
+test('spares: a build with too many mounts for a shared root file system gets its own', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const source = { kind: 'file', hostPath: import.meta.filename } as const
@@ -179,7 +179,7 @@ test('spares: a build with too many mounts for a shared root gets its own', asyn
   assert.equal(await builds.output(`${IS_SHARED}ls /build/in | wc -l`, withInputs(513)), '513\n')
 })
 
-test('spares: an input that a shared root cannot mount falls back to a dedicated root, or is reported', async (context) => {
+test('spares: if an input cannot be mounted in a shared root file system, a dedicated one is used or an error reported', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'unbindable')
@@ -198,7 +198,7 @@ test('spares: an input that a shared root cannot mount falls back to a dedicated
   }
 })
 
-test('spares: the sweeper gets no tmpfs or secret mounts, and builds survive its death', async (context) => {
+test('spares: the mount cleanup process gets no tmpfs or secret mounts, and builds survive its death', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await builds.output(':')
@@ -226,7 +226,7 @@ test('spares: the sweeper gets no tmpfs or secret mounts, and builds survive its
   assert.equal(await builds.output('echo built'), 'built\n')
 })
 
-test('spares: a build has the same processes, privileges and usage with or without a monitor', async (context) => {
+test('spares: a build has the same processes, privileges and usage with or without a supervising process', async (context) => {
   await using direct = await Builds.open()
   if (!direct.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using monitored = await Builds.open([], 'process')
@@ -330,7 +330,7 @@ test('spares: files written into a reused directory count as disk usage', async 
   assert((await readDiskUse(place.path, how)).bytes - before.bytes >= MIB)
 })
 
-test('spares: directories are cleared together, when the next attempt begins or after 100 ms', async () => {
+test('spares: used build directories are cleared in one batch, when the next attempt begins or after 100 ms', async () => {
   using place = temporaryDirectory()
   const clock = new ManualClock()
   await using directories = new AttemptDirectories({ clock, onError: assert.ifError }, place.path)

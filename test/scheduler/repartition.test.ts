@@ -95,7 +95,7 @@ test('repartition: a big job shrinks until another user has an equal share', () 
   assert(Math.abs(hers - (8 - hers)) <= 2, `she has ${hers} of 8`)
 })
 
-test('repartition: an unmeasured, short or overdue job does not count as big', () => {
+test('repartition: an unmeasured, short or overdue job gets no precedence for CPUs', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide, ...small(40)])
@@ -124,7 +124,7 @@ test('repartition: an unmeasured, short or overdue job does not count as big', (
   assert.equal(has(late, 'r', 'wide'), 1, 'it takes twice what it ever took')
 })
 
-test('repartition: a wide job gets no preference if the rest of its request takes longer anyway', () => {
+test('repartition: a many-CPU job gets no preference if the rest of its request takes longer anyway', () => {
   const world = new World()
   teach(world, [wide], 4 * MINUTE_MS)
   teach(world, small(400), 3 * MINUTE_MS)
@@ -150,7 +150,7 @@ test('repartition: a big job shrinks for a job with a longer critical path', () 
   assert.deepEqual([has(world, 'r', 'wide'), has(world, 's', 'first')], [7, 1])
 })
 
-test("repartition: two big jobs split one machine's allowance, favoring the longer critical path", () => {
+test('repartition: two big jobs split the CPUs that one machine allows big jobs, favoring the longer critical path', () => {
   const world = new World()
   const other = derivation('other', { cpus: 1, cpusMax: 8 })
   teach(world, [wide], 40 * MINUTE_MS)
@@ -258,7 +258,7 @@ test('repartition: under random load, the node stays within capacity and all job
   )
 })
 
-test('repartition: a 40-minute wide job finishes sooner, and barely delays 500 small jobs', () => {
+test('repartition: with extra CPUs, a 40-minute parallel job finishes sooner and barely delays 500 small jobs', () => {
   const run = (isBig: boolean): { wide: number; small: number } => {
     const farm = new MalleableWorld()
     for (let at = 0; at < 4; at += 1) farm.world.node(`n${at}`, { cpus: 8 })

@@ -255,7 +255,7 @@ test('scheduler: an output that is rebuilt during a copy is copied again', () =>
   assert.equal(request.state, 'done')
 })
 
-test('scheduler: the copy of a client that left does not count, whether or not the request had finished', () => {
+test("scheduler: a detached client's copy does not count as a replica, whether or not the request had finished", () => {
   for (const isDone of [false, true]) {
     const world = new World()
     world.node('s1', STORE)
@@ -397,7 +397,7 @@ test('scheduler: an output that its builder has lost is rebuilt immediately, els
   assert.deepEqual([request.state, stored(world)], ['done', ['w2', 's1']])
 })
 
-test("scheduler: a cache hit's outputs are copied from their builder, and awaited copies are flagged", () => {
+test("scheduler: a cache hit's outputs are copied from their builder, and copies that a request waits for are marked", () => {
   const world = new World()
   const worker = world.node('w1')
   build(world, worker)

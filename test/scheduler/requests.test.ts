@@ -303,7 +303,7 @@ for (const [what, change] of [
   ['without the declared outputs', { outputs: {} }],
   ['of a build that failed', { exitCode: 1 }],
 ] as const)
-  test(`scheduler: a "built" result ${what} is rejected`, () => {
+  test(`scheduler: a worker's success result ${what} is rejected`, () => {
     const world = new World()
     const node = world.node('n1')
     world.submit('r', [derivation('a')])

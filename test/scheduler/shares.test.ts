@@ -1,4 +1,4 @@
-/** Fair shares: decay, groups, charges, what runs now, and clocks that jump. */
+/** Tests fair shares: usage decay, groups, CPU charges, running jobs and clock jumps. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
@@ -99,7 +99,7 @@ test("shares: a job's CPUs count towards the score while the job runs", () => {
   assert.equal(told.shares.score('n/alice'), 0)
 })
 
-test('shares: use is halved after each half-life', () => {
+test("shares: a user's recorded CPU usage is halved after each half-life", () => {
   const told = new Told({ halfLifeMs: HOUR_MS })
   told.end(told.run('a', ['n/alice']), 8 * HOUR_MS)
   assert.equal(told.shares.score('n/alice'), 8)

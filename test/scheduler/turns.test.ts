@@ -1,4 +1,4 @@
-/** Requests of one user take turns, as users do. */
+/** Tests fair queueing among the requests of one user. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
@@ -35,7 +35,7 @@ test('turns: a single-job request runs next, however many jobs its user has queu
   assert.deepEqual(runAll(world, node, 2)[1], 'single')
 })
 
-test('turns: earlier and later requests get equal turns', () => {
+test("turns: a user's earlier and later requests get equal shares of the CPUs", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   for (const name of ['a', 'b', 'c']) {
@@ -46,7 +46,7 @@ test('turns: earlier and later requests get equal turns', () => {
   for (const name of ['a', 'b', 'c']) assert.equal(countOf(next, name), 10, next.join())
 })
 
-test('turns: turns are measured in CPU time, not in jobs', () => {
+test('turns: fairness between requests is measured in CPU time, not in jobs', () => {
   const world = new World()
   const long = many('long', 40)
   const short = many('short', 40)

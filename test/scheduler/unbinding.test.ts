@@ -72,7 +72,7 @@ test('unbinding: a job moves to another userland if its node cannot reach an inp
   assert.deepEqual([one.names, two.names], [[], ['a']])
 })
 
-test('unbinding: a valid vote keeps a request bound, but a revoked vote does not', () => {
+test("unbinding: a valid vote keeps a request bound to its userland, but a revoked node's vote does not", () => {
   const world = new World()
   const [bad, good, late] = [
     world.node('bad', { environments: [debian] }),
@@ -135,7 +135,7 @@ test('unbinding: a revocation requeues all waiting jobs, not only the invalidate
   assert.deepEqual(good.names, ['c'])
 })
 
-test('unbinding: a request stays bound when its node refuses one job after another', () => {
+test('unbinding: a request stays bound to its userland when its node refuses one job after another', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
@@ -146,7 +146,7 @@ test('unbinding: a request stays bound when its node refuses one job after anoth
   assert.deepEqual([countOf(world, 'granted'), countOf(world, 'bound')], [3, 1])
 })
 
-test('unbinding: results for another system do not prevent unbinding', () => {
+test('unbinding: results for another system do not keep a request bound to a userland', () => {
   const world = new World()
   const [x86, arm] = [debian, environment({ base: 'debian', system: 'aarch64-linux' })]
   const other = world.node('x', { environments: [x86] })
@@ -165,7 +165,7 @@ test('unbinding: results for another system do not prevent unbinding', () => {
   ])
 })
 
-test('unbinding: before the sweep unbinds a request, no rebind is suggested and no-wait does not fail', () => {
+test('unbinding: a request about to be unbound from its userland gets no rebind hint and does not fail with no-wait', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r', [derivation('a')], { noWait: true })
@@ -185,7 +185,7 @@ test('unbinding: before the sweep unbinds a request, no rebind is suggested and 
   assert.deepEqual(two.names, ['a'])
 })
 
-test('unbinding: the new binding survives a coordinator restart, also with an old journal', () => {
+test("unbinding: a request's new userland survives a coordinator restart, also with an old journal", () => {
   for (const isOld of [false, true]) {
     const world = new World()
     const one = world.node('n1', { environments: [debian] })

@@ -134,7 +134,7 @@ test("scheduler: a request that joins a running job is bound to that job's userl
 })
 
 for (const kind of ['run', 'result'] as const)
-  test(`scheduler: a reappearing ${kind} is not used by a request bound to another userland`, () => {
+  test(`scheduler: a lost attempt's reappearing ${kind} is not used by a request bound to another userland`, () => {
     const world = new World()
     const one = world.node('n1', { environments: [debian] })
     world.submit('r1', [derivation('a')])
@@ -157,7 +157,7 @@ for (const kind of ['run', 'result'] as const)
     assert.equal(world.request('r2').state, 'done')
   })
 
-test('scheduler: a declared tool is probed before the grant, and becomes part of the binding', () => {
+test("scheduler: a declared tool is probed before the lease, and becomes part of the request's required userland", () => {
   const world = new World()
   const bare = environment({ base: 'debian' })
   const node = world.node('n1', { environments: [bare] })
@@ -206,7 +206,7 @@ test("scheduler: a node with another version of a request's tool gets none of th
   assert.deepEqual(same.names, ['plain'])
 })
 
-test('scheduler: a shared run satisfies the bindings of all its waiters', () => {
+test('scheduler: a shared run uses a userland that suits all its waiters', () => {
   const world = new World()
   const node = world.node('n1', {
     environments: [{ ...debian, tools: { flex: sha('1'), m4: sha('1') } }],
@@ -234,7 +234,7 @@ test('scheduler: a shared run satisfies the bindings of all its waiters', () => 
   assert.deepEqual([world.request('r1').state, world.request('r2').state], ['done', 'done'])
 })
 
-test('scheduler: requests whose bindings diverge keep their shared run, and split when it is lost', () => {
+test('scheduler: requests that come to need different userlands keep their shared run, and split when it is lost', () => {
   const world = new World()
   const node = (name: string, flex: string) =>
     world.node(name, { cpus: 2, environments: [{ ...debian, tools: { flex: sha(flex) } }] })
@@ -297,7 +297,7 @@ test('scheduler: a fetch is shared by all requests and binds no userland', () =>
   assert.equal(world.request('r2').bindings.size, 0)
 })
 
-test('scheduler: all waiters of a run are bound before any of their other jobs is placed', () => {
+test('scheduler: all waiters of a run are bound to its userland before any of their other jobs is placed', () => {
   const world = new World()
   const big = 20 * 2 ** 30
   world.node('big', { memoryBytes: 2 ** 36, environments: [debian] }).down()
@@ -363,7 +363,7 @@ test('scheduler: a tool may be named like an Object.prototype property', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a cache hit goes only to waiters with a compatible binding', () => {
+test('scheduler: a cache hit goes only to waiters with a compatible userland', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('before', [derivation('common')])
@@ -388,7 +388,7 @@ test('scheduler: a cache hit goes only to waiters with a compatible binding', ()
   assert.deepEqual(two.names, ['own', 'common'])
 })
 
-test('scheduler: two jobs with the same key share a run once their bindings are compatible', () => {
+test('scheduler: two jobs with the same key share a run once their required userlands are compatible', () => {
   const world = new World()
   const big = { args: ['common'], memoryBytes: 20 * 2 ** 30 }
   const large = world.node('large', { memoryBytes: 2 ** 36, environments: [debian] })

@@ -410,7 +410,7 @@ test('verify: a request that joins a running job raises the number of required v
   assert.equal([...world.cache.values()].flat().length, 1)
 })
 
-test("verify: a cached result counts as its builder's vote, and earlier agreements are reused", () => {
+test("verify: a cached result counts as its builder's vote, and earlier matching votes are reused", () => {
   const world = new World()
   const one = world.node('n1')
   world.submit('first', [derivation('a')])
@@ -449,7 +449,7 @@ test('verify: a cached result that another node does not reproduce fails verific
   assert.equal(world.request('first').state, 'done')
 })
 
-test('verify: an agreement is discarded when a later build contradicts it', () => {
+test('verify: earlier matching votes are discarded when a later build contradicts them', () => {
   const world = new World()
   const [one, two] = [world.node('n1'), world.node('n2')]
   world.submit('two', [twice('a')])

@@ -67,7 +67,7 @@ test('vm: a node with hardware acceleration is preferred to a faster node withou
   assert.deepEqual([emulated.names, accelerated.names], [[], ['a']])
 })
 
-test('vm: the root flag and the kernel are part of the cache key', () => {
+test('vm: the run-as-root flag and the kernel are part of the cache key', () => {
   const world = new World()
   const node = world.node('n1', { environments: [sandbox, guests()] })
   const grantsFor = (name: string, one: Derivation): number => {

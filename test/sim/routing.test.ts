@@ -141,171 +141,191 @@ const at = <T>(items: readonly T[], index: number): T => {
   return item
 }
 
-test('routing: an index by rendezvous hashing over 300 nodes', { timeout: 120_000 }, async (t) => {
-  const world = new World()
-  const { dice, nodes, directory } = world
-  const blobs = nodes.flatMap((owner) =>
-    Array.from({ length: BLOBS_PER_NODE }, (_, blob) => ({
-      owner,
-      ref: { digest: sha256(`${owner.name} ${blob}`), size: BIG },
-    })),
-  )
-  for (const { owner, ref } of blobs) world.give(owner, ref)
-  const placements = blobs.length * REPLICAS
+test(
+  'routing: a rendezvous-hashed index locates blobs among 300 nodes with few messages',
+  { timeout: 120_000 },
+  async (t) => {
+    const world = new World()
+    const { dice, nodes, directory } = world
+    const blobs = nodes.flatMap((owner) =>
+      Array.from({ length: BLOBS_PER_NODE }, (_, blob) => ({
+        owner,
+        ref: { digest: sha256(`${owner.name} ${blob}`), size: BIG },
+      })),
+    )
+    for (const { owner, ref } of blobs) world.give(owner, ref)
+    const placements = blobs.length * REPLICAS
 
-  await t.test(
-    'each record reaches its three index nodes, with at most two messages for each',
-    async () => {
-      await world.pass(5_000)
-      const { announcements, announced } = world.reset()
-      for (const { owner, ref } of blobs) {
-        const places = directory.indexNodesOf(ref.digest)
-        assert.equal(places.length, REPLICAS)
-        for (const place of places)
-          assert.deepEqual(world.table(place).of(ref.digest, world.clock.nowMs()), [owner.name])
-      }
-      assert.equal(announced, placements)
-      assert(announcements <= 2 * placements, `${announcements} messages`)
-      const sizes = [...world.tables.values()].map(({ size }) => size)
-      assert(Math.max(...sizes) < (1.5 * placements) / INDEX_NODES, `${Math.max(...sizes)} records`)
-    },
-  )
-
-  await t.test('a lookup takes one message', async () => {
-    for (let time = 0; time < 600; time++) {
-      const { owner, ref } = dice.pick(blobs)
-      assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-    }
-    assert.deepEqual(world.reset(), {
-      announcements: 0,
-      announced: 0,
-      questions: 600,
-      wasted: 0,
-    })
-  })
-
-  await t.test('records survive the loss of any two of their three index nodes', async () => {
-    for (let time = 0; time < 200; time++) {
-      const { owner, ref } = dice.pick(blobs)
-      const places = directory.indexNodesOf(ref.digest)
-      const survivor = dice.between(0, REPLICAS - 1)
-      world.away.clear()
-      for (const [place, name] of places.entries()) if (place !== survivor) world.away.add(name)
-      assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name, `seed ${SEED}`)
-      assert(world.reset().questions <= REPLICAS)
-    }
-    world.away.clear()
-  })
-
-  await t.test(
-    'lookups fall back from an index node that lost its table, which is refilled within half an hour',
-    async () => {
-      const lost = at(directory.indexNodes, 0)
-      world.tables.delete(lost)
-      const hit = blobs.filter(({ ref }) => directory.indexNodesOf(ref.digest)[0] === lost)
-      assert(hit.length > 0)
-      for (const { owner, ref } of hit)
-        assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-      assert.equal(world.reset().questions, 2 * hit.length)
-      await world.pass(ANNOUNCEMENT_TTL_MS / 4 + 120_000)
-      for (const { owner, ref } of hit)
-        assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
-      assert.equal(world.reset().questions, hit.length)
-    },
-  )
-
-  await t.test('records are renewed in batches, and expire when their node leaves', async () => {
-    const gone = at(nodes, 150)
-    gone.announcer[Symbol.dispose]()
-    world.reset()
-    await world.pass(ANNOUNCEMENT_TTL_MS)
-    const { announcements, announced } = world.reset()
-    assert.equal(announced, 0)
-    // Four renewals per lease, plus one that may fall on the boundary.
-    assert(announcements <= 5 * placements, `${announcements} messages`)
-    for (const { owner, ref } of blobs.slice(1_400, 1_600))
-      assert.equal(
-        await world.fetch(dice.pick(nodes), ref),
-        owner === gone ? undefined : owner.name,
-      )
-    world.reset()
-  })
-
-  await t.test('a stale record costs one wasted request, and is then removed', async () => {
-    const stale = blobs.slice(0, 200)
-    for (const { owner, ref } of stale) {
-      owner.blobs.delete(ref.digest)
-      assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
-    }
-    assert.equal(world.reset().wasted, stale.length)
-    await world.pass(5_000)
-    assert(world.reset().questions <= stale.length * REPLICAS)
-    for (const { ref } of stale) assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
-    assert.equal(world.reset().wasted, 0)
-  })
-
-  await t.test(
-    "adding or removing an index node moves only that node's share of the records",
-    async () => {
-      const use = async (names: readonly string[]): Promise<number> => {
-        world.directory = rendezvous(names)
-        for (const { announcer } of nodes) announcer.use(world.directory)
+    await t.test(
+      'each blob location reaches its three index nodes, with at most two messages for each',
+      async () => {
         await world.pass(5_000)
-        return world.reset().announced
-      }
-      const share = placements / INDEX_NODES
-      const joined = at(nodes, INDEX_NODES).name
-      const movedIn = await use([...directory.indexNodes, joined])
-      assert(movedIn > 0.5 * share && movedIn < 1.5 * share, `${movedIn} of ${placements} moved`)
-      const movedOut = await use(directory.indexNodes)
-      assert(movedOut > 0.5 * share && movedOut < 1.5 * share, `${movedOut} of ${placements} moved`)
-      for (let time = 0; time < 200; time++) {
-        const { owner, ref } = at(blobs, dice.between(1_600, blobs.length - 1))
+        const { announcements, announced } = world.reset()
+        for (const { owner, ref } of blobs) {
+          const places = directory.indexNodesOf(ref.digest)
+          assert.equal(places.length, REPLICAS)
+          for (const place of places)
+            assert.deepEqual(world.table(place).of(ref.digest, world.clock.nowMs()), [owner.name])
+        }
+        assert.equal(announced, placements)
+        assert(announcements <= 2 * placements, `${announcements} messages`)
+        const sizes = [...world.tables.values()].map(({ size }) => size)
+        assert(
+          Math.max(...sizes) < (1.5 * placements) / INDEX_NODES,
+          `${Math.max(...sizes)} records`,
+        )
+      },
+    )
+
+    await t.test('locating a blob takes one message', async () => {
+      for (let time = 0; time < 600; time++) {
+        const { owner, ref } = dice.pick(blobs)
         assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
       }
-      assert.equal(world.reset().questions, 200)
-    },
-  )
+      assert.deepEqual(world.reset(), {
+        announcements: 0,
+        announced: 0,
+        questions: 600,
+        wasted: 0,
+      })
+    })
 
-  await t.test('a tree of 10,000 files costs at most 0.05 look-ups per blob', async () => {
-    const owner = at(nodes, 200)
-    const root = { digest: sha256('tree'), size: 10_000 }
-    const files = Array.from({ length: 10_000 }, (_, file) => ({
-      digest: sha256(`file ${file}`),
-      size: file % 10 === 0 ? BIG : 4_096,
-    }))
-    world.give(owner, root)
-    for (const file of files) world.give(owner, file, 'part')
-    await world.pass(5_000)
-    const { announcements } = world.reset()
-    assert(announcements <= 2 * INDEX_NODES, `${announcements} announcements`)
-    const asker = at(nodes, 100)
-    const { peers, providers } = await asker.finder.locate(files, { within: root, signal: never })
-    assert.equal(providers.length, files.length)
-    for (const [, indexes] of providers)
-      assert.deepEqual(
-        indexes.map((index) => peers[index]?.name),
-        [owner.name],
-      )
-    const { questions } = world.reset()
-    assert(questions / files.length <= 0.05, `${questions} questions`)
-  })
+    await t.test(
+      'blob locations survive the loss of any two of their three index nodes',
+      async () => {
+        for (let time = 0; time < 200; time++) {
+          const { owner, ref } = dice.pick(blobs)
+          const places = directory.indexNodesOf(ref.digest)
+          const survivor = dice.between(0, REPLICAS - 1)
+          world.away.clear()
+          for (const [place, name] of places.entries()) if (place !== survivor) world.away.add(name)
+          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name, `seed ${SEED}`)
+          assert(world.reset().questions <= REPLICAS)
+        }
+        world.away.clear()
+      },
+    )
 
-  await t.test(
-    'repeated lookups of a nonexistent digest cost a bounded number of messages',
-    async () => {
-      const nothing = { digest: sha256('nothing'), size: BIG }
-      for (let second = 0; second < 600; second++) {
-        assert.deepEqual(await world.named(at(nodes, 1), nothing), [])
-        await world.pass(1_000)
-      }
+    await t.test(
+      'lookups fall back from an index node that lost its table, which is refilled within half an hour',
+      async () => {
+        const lost = at(directory.indexNodes, 0)
+        world.tables.delete(lost)
+        const hit = blobs.filter(({ ref }) => directory.indexNodesOf(ref.digest)[0] === lost)
+        assert(hit.length > 0)
+        for (const { owner, ref } of hit)
+          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
+        assert.equal(world.reset().questions, 2 * hit.length)
+        await world.pass(ANNOUNCEMENT_TTL_MS / 4 + 120_000)
+        for (const { owner, ref } of hit)
+          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
+        assert.equal(world.reset().questions, hit.length)
+      },
+    )
+
+    await t.test(
+      'blob locations are renewed in batches, and expire when their node leaves',
+      async () => {
+        const gone = at(nodes, 150)
+        gone.announcer[Symbol.dispose]()
+        world.reset()
+        await world.pass(ANNOUNCEMENT_TTL_MS)
+        const { announcements, announced } = world.reset()
+        assert.equal(announced, 0)
+        // Four renewals per lease, plus one that may fall on the boundary.
+        assert(announcements <= 5 * placements, `${announcements} messages`)
+        for (const { owner, ref } of blobs.slice(1_400, 1_600))
+          assert.equal(
+            await world.fetch(dice.pick(nodes), ref),
+            owner === gone ? undefined : owner.name,
+          )
+        world.reset()
+      },
+    )
+
+    await t.test(
+      'a stale blob location costs one wasted request, and is then removed',
+      async () => {
+        const stale = blobs.slice(0, 200)
+        for (const { owner, ref } of stale) {
+          owner.blobs.delete(ref.digest)
+          assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
+        }
+        assert.equal(world.reset().wasted, stale.length)
+        await world.pass(5_000)
+        assert(world.reset().questions <= stale.length * REPLICAS)
+        for (const { ref } of stale)
+          assert.equal(await world.fetch(dice.pick(nodes), ref), undefined)
+        assert.equal(world.reset().wasted, 0)
+      },
+    )
+
+    await t.test(
+      "adding or removing an index node moves only that node's share of the records",
+      async () => {
+        const use = async (names: readonly string[]): Promise<number> => {
+          world.directory = rendezvous(names)
+          for (const { announcer } of nodes) announcer.use(world.directory)
+          await world.pass(5_000)
+          return world.reset().announced
+        }
+        const share = placements / INDEX_NODES
+        const joined = at(nodes, INDEX_NODES).name
+        const movedIn = await use([...directory.indexNodes, joined])
+        assert(movedIn > 0.5 * share && movedIn < 1.5 * share, `${movedIn} of ${placements} moved`)
+        const movedOut = await use(directory.indexNodes)
+        assert(
+          movedOut > 0.5 * share && movedOut < 1.5 * share,
+          `${movedOut} of ${placements} moved`,
+        )
+        for (let time = 0; time < 200; time++) {
+          const { owner, ref } = at(blobs, dice.between(1_600, blobs.length - 1))
+          assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
+        }
+        assert.equal(world.reset().questions, 200)
+      },
+    )
+
+    await t.test('a tree of 10,000 files costs at most 0.05 look-ups per blob', async () => {
+      const owner = at(nodes, 200)
+      const root = { digest: sha256('tree'), size: 10_000 }
+      const files = Array.from({ length: 10_000 }, (_, file) => ({
+        digest: sha256(`file ${file}`),
+        size: file % 10 === 0 ? BIG : 4_096,
+      }))
+      world.give(owner, root)
+      for (const file of files) world.give(owner, file, 'part')
+      await world.pass(5_000)
+      const { announcements } = world.reset()
+      assert(announcements <= 2 * INDEX_NODES, `${announcements} announcements`)
+      const asker = at(nodes, 100)
+      const { peers, providers } = await asker.finder.locate(files, { within: root, signal: never })
+      assert.equal(providers.length, files.length)
+      for (const [, indexes] of providers)
+        assert.deepEqual(
+          indexes.map((index) => peers[index]?.name),
+          [owner.name],
+        )
       const { questions } = world.reset()
-      assert(questions <= REPLICAS * 15, `${questions} questions in ten minutes`)
-    },
-  )
+      assert(questions / files.length <= 0.05, `${questions} questions`)
+    })
 
-  for (const { announcer, finder } of nodes) {
-    announcer[Symbol.dispose]()
-    finder[Symbol.dispose]()
-  }
-})
+    await t.test(
+      'repeated lookups of a nonexistent digest cost a bounded number of messages',
+      async () => {
+        const nothing = { digest: sha256('nothing'), size: BIG }
+        for (let second = 0; second < 600; second++) {
+          assert.deepEqual(await world.named(at(nodes, 1), nothing), [])
+          await world.pass(1_000)
+        }
+        const { questions } = world.reset()
+        assert(questions <= REPLICAS * 15, `${questions} questions in ten minutes`)
+      },
+    )
+
+    for (const { announcer, finder } of nodes) {
+      announcer[Symbol.dispose]()
+      finder[Symbol.dispose]()
+    }
+  },
+)

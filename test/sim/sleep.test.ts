@@ -55,6 +55,6 @@ async function run(seed: number): Promise<void> {
   assert.equal(asleep.length, machines.length, `seed ${seed}: in the end nobody needs a machine`)
 }
 
-test(`sleep: all jobs are built, and no machine flaps, for ${SEEDS} seeds`, async () => {
+test(`sleep: all jobs are built, and no machine is rapidly powered off and on, for ${SEEDS} seeds`, async () => {
   for (let seed = 1; seed <= SEEDS; seed += 1) await run(seed)
 })

@@ -141,7 +141,7 @@ test("action cache: a reader verifies the builder's signature too", async () => 
   assert.deepEqual(await hits(keeper), ['right'])
 })
 
-test('action cache: the results that a keeper coordinated alone stay out of the shared cache', async () => {
+test('action cache: results that a keeper scheduled while cut off from the root stay out of the shared cache', async () => {
   using mesh = newMesh()
   await using root = await mesh.root()
   await using keeper = await mesh.keeper()
@@ -150,7 +150,7 @@ test('action cache: the results that a keeper coordinated alone stay out of the 
   assert.deepEqual([await hits(keeper), await hits(root)], [['a'], []])
 })
 
-test('action cache: after a fail-back, a result counts only once a keeper has sent it again', async () => {
+test('action cache: after a former root leads again, its results are hits only once a keeper has sent them again', async () => {
   using mesh = newMesh()
   await using keeper = await mesh.keeper()
   for (const [name, results] of [
@@ -168,7 +168,7 @@ test('action cache: after a fail-back, a result counts only once a keeper has se
 })
 
 for (const isConfirmed of [false, true])
-  test(`action cache: a keeper that missed a replacement, which ${isConfirmed ? 'another' : 'none'} confirmed, does not undo it`, async () => {
+  test(`action cache: a stale keeper cannot restore a replaced result (other keepers that confirmed: ${isConfirmed ? 'another' : 'none'})`, async () => {
     using mesh = newMesh()
     await using keeper = await mesh.keeper()
     await using first = await mesh.root('r1', { isConfirmed })
@@ -181,7 +181,7 @@ for (const isConfirmed of [false, true])
     assert.deepEqual(await hits(second), [])
   })
 
-test('action cache: a withdrawal covers one builder and time, at keepers, at the next root and after a restore', async () => {
+test("action cache: invalidating one builder's results for a period holds at keepers, at the next root and after a restore", async () => {
   using mesh = newMesh()
   await using root = await mesh.root()
   await using keeper = await mesh.keeper()
@@ -209,7 +209,7 @@ test('action cache: a withdrawal covers one builder and time, at keepers, at the
   assert.equal(next.actions.invalidations, root.actions.invalidations)
 })
 
-test('action cache: beyond their limit, withdrawals widen without touching other builders', () => {
+test('action cache: too many invalidations are merged into longer periods, without affecting other builders', () => {
   const times = Array.from({ length: 500 }, (_, at) => at * 1e6)
   const marks = mergeWithdrawals(
     [],

@@ -14,7 +14,7 @@ const blocked = (name: string): BlobSource => ({
   isBlocked: async () => true,
 })
 
-test('hedge: all blocked sources are tried without a hedging delay', async () => {
+test('hedge: all firewalled sources are tried without a hedging delay', async () => {
   const health = new SourceHealth({ random })
   const answer = await hedgedQuery(
     { clock: new StepClock(), health },
@@ -25,7 +25,7 @@ test('hedge: all blocked sources are tried without a hedging delay', async () =>
   assert.equal(answer?.[0], 'c')
 })
 
-test('hedge: a relay is found when the last reachable source reports a miss late', async () => {
+test('hedge: a fetch falls back to an intermediate node when the last reachable source reports a miss late', async () => {
   const health = new SourceHealth({ random })
   const miss = Promise.withResolvers<undefined>()
   const findRelay = async () => {

@@ -35,7 +35,7 @@ for (const [title, originBulk, readerBulk] of [
   ['the reader is behind NAT', 'reachable', 'nat'],
   ['the origin is behind NAT', 'nat', 'reachable'],
 ] as const)
-  test(`bulk: no blob crosses the libp2p link, and no timer fires, when ${title}`, async () => {
+  test(`bulk: blobs use the TLS connection instead of libp2p, without waiting for a timer, when ${title}`, async () => {
     await using mesh = new SwarmMesh()
     const clock = new StepClock()
     const origin = await mesh.add('origin', { bulk: originBulk, clock })

@@ -76,7 +76,7 @@ test('cache entries: replicas converge whatever the order of writes', async () =
   await fc.assert(agree, { numRuns: 20 })
 })
 
-test('cache entries: the log is paginated, and restarts from the beginning for a cursor past its head', async () => {
+test('cache entries: the change log is paginated, and restarts from the beginning for a cursor past its end', async () => {
   await using here = await open()
   const { table } = here
   await table.merge(
@@ -115,7 +115,7 @@ test('cache entries: trimming evicts by last use and age, and frees only unrefer
   assert.deepEqual(await table.unusedValues(undefined, 10), [sha256('own'), sha256('d')].toSorted())
 })
 
-test('cache entries: a stale replica cannot bring back the entries of a cleared writer', async () => {
+test("cache entries: a stale replica cannot bring back a user's entries after they were cleared", async () => {
   await using here = await open()
   const { table, has } = here
   const before = [entry('a', 'bad'), entry('b', 'good', { writer: 'anna/local' })]

@@ -220,7 +220,7 @@ test('cas-link: evicting a blob fails only the request for that blob', async () 
   assert.deepEqual(await fetchAll(link.asker, small), text('stays'))
 })
 
-test('cas-link: the receiver of an offer fetches the blobs over the same link', async () => {
+test('cas-link: a peer that is offered blobs fetches them over the same link', async () => {
   const store = openMemoryBlobStore()
   const other = openMemoryBlobStore()
   const refs = [await store.put(bytesOf(100)), await store.put(bytesOf(3_000_000))]

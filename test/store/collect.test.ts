@@ -363,7 +363,7 @@ test('collect: below the free space floor, recently used blobs are evicted too, 
   assert.deepEqual(await lab.has(fresh), [true])
 })
 
-test('collect: the default floor is the larger of 5% and 10 GiB, but at most a quarter of the disk', async () => {
+test('collect: the default free space minimum is the larger of 5% and 10 GiB, but at most a quarter of the disk', async () => {
   const gib = 1024 ** 3
   for (const [totalBytes, floorBytes, floorShare] of [
     [1000 * gib, 50 * gib, undefined],
@@ -384,7 +384,7 @@ test('collect: the default floor is the larger of 5% and 10 GiB, but at most a q
   }
 })
 
-test('collect: usage is broken down by class, executables, partial blobs and trash', async () => {
+test('collect: disk usage is broken down by retention class, executables, partial blobs and trash', async () => {
   await using lab = await openStore()
   const { store, clock } = lab
   const [pinned, leased] = [await lab.put(), await lab.put(2 * SIZE)]

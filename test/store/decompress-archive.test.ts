@@ -40,7 +40,7 @@ test('decompress-archive: a missing decompressor fails the read, even if reading
   })
 })
 
-test('decompress-archive: a compression that is named like a property of all objects is unknown', () => {
+test('decompress-archive: a compression named like an Object.prototype property is rejected as unknown', () => {
   assert.throws(() => decompressArchive(Readable.from(['packed']), 'constructor'), {
     code: 'MESH0504',
   })

@@ -324,7 +324,7 @@ test('fetcher: a slow source is abandoned only if another source is available', 
   assert((fast.asked[0]?.offsetBytes ?? 0) > 0)
 })
 
-test('fetcher: a source whose rate is not known is tried when the rest would take long', async () => {
+test('fetcher: an unmeasured source is tried when the remaining download would take long', async () => {
   const clock = new StepClock()
   const bytes = bytesOf(6_000_000)
   /** Returns a source that sends `byteCount` bytes every 50 ms. */

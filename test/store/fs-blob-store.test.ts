@@ -360,7 +360,7 @@ test('fs-blob-store: a foreign file among the blobs is left alone', async () => 
   assert.equal(store.stats().count, 1)
 })
 
-test('fs-blob-store: pour does not reuse a buffer before its consumer has finished', async () => {
+test('fs-blob-store: streaming a blob does not reuse a buffer before its consumer has finished', async () => {
   using directory = temporaryDirectory()
   await using store = await open(directory.path)
   const bytes = bytesOf(3_000_000)

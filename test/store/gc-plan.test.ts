@@ -94,7 +94,7 @@ test('gc-plan: frees the requested bytes if possible, oldest first, and never ev
   )
 })
 
-test('gc-plan: every blob is in one class, and the classes add up', () => {
+test('gc-plan: every blob is in one retention class, and the classes add up to the total', () => {
   fc.assert(
     fc.property(fc.array(blob, { maxLength: 60 }), (blobs) => {
       const { classes } = planOf(blobs, 0, false)

@@ -241,7 +241,7 @@ test('http-source: fetches from peers, whole, from an offset and in batches', as
   for (const { ref: one, bytes: content } of got) assert.deepEqual(refOf(content), one)
 })
 
-test('http-source: finds either layout of a mirror, and remembers it', async (context) => {
+test("http-source: detects whether a mirror's URLs are sharded or flat, and remembers the layout", async (context) => {
   const bytes = bytesOf(1000)
   const ref = refOf(bytes)
   for (const layout of [

@@ -12,7 +12,7 @@ import { log, StepClock, temporaryDirectory } from './support.ts'
 const HOUR_MS = 60 * 60_000
 const file = (ref: BlobRef): RetainedEntry => ({ ...ref, kind: 'file' })
 
-test('leave-to-others: blobs are removed immediately unless they or their tree are in use or pinned', async () => {
+test('leave-to-others: blobs handed to another node are removed at once, unless they or their tree are in use or pinned', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore({ clock, log }, { directory: directory.path })
@@ -52,7 +52,7 @@ test('leave-to-others: blobs are removed immediately unless they or their tree a
   assert.deepEqual(await store.keptForOthers(10), [])
 })
 
-test('leave-to-others: the lease is unchanged, but no longer protects a blob that is stored again', async () => {
+test('leave-to-others: after a blob is handed to another node, its lease remains but does not protect a new local copy', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore(

@@ -322,7 +322,7 @@ test('partial-blobs: a download resumes after reopening, and after a restart', a
   assert.deepEqual(await readAll(await lab.store.open(LIST.digest)), WHOLE)
 })
 
-test('partial-blobs: chunks listed in the map file are verified on reopening', async () => {
+test('partial-blobs: chunks recorded as written are verified on reopening', async () => {
   using directory = temporaryDirectory()
   {
     await using lab = await openLab(directory.path)
@@ -341,7 +341,7 @@ test('partial-blobs: chunks listed in the map file are verified on reopening', a
   assert.deepEqual(await readAll(await lab.store.open(LIST.digest)), WHOLE)
 })
 
-test('partial-blobs: corrupt maps and orphaned files are deleted, and unrelated files are kept', async () => {
+test('partial-blobs: corrupt chunk bitmaps and orphaned files are deleted, and unrelated files are kept', async () => {
   using directory = temporaryDirectory()
   {
     await using lab = await openLab(directory.path)
@@ -431,7 +431,7 @@ test(
 )
 
 test(
-  'partial-blobs: the map is saved one second after a chunk arrives, or immediately after many chunks',
+  'partial-blobs: the chunk bitmap is saved one second after a chunk arrives, or immediately after many chunks',
   { timeout: 60_000 },
   async () => {
     using directory = temporaryDirectory()
@@ -612,7 +612,7 @@ test('partial-blobs: closing waits for pending reads and writes', async () => {
   await assert.rejects(put(part, WHOLE, 0), /closed/)
 })
 
-test('partial-blobs: a map save in progress leaves no file behind after finish', async () => {
+test('partial-blobs: finishing a blob while its chunk bitmap is being saved leaves no file behind', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   const adopt = async (path: string): Promise<void> => rmSync(path)

@@ -95,7 +95,7 @@ test('registry: parses Bearer and Basic authentication challenges', () => {
   fc.assert(fc.property(fc.string(), (text) => void challengeOf(`Bearer realm=${text}`, 'a')))
 })
 
-test('registry: no redirect, token service or name leads to an unlisted server', async (t) => {
+test('registry: no redirect, token service or DNS name can reach a private server that is not on the allowlist', async (t) => {
   const { no_proxy: before } = process.env
   process.env['no_proxy'] = '*'
   t.after(() => {
@@ -117,7 +117,7 @@ test('registry: no redirect, token service or name leads to an unlisted server',
   assert.equal(inner.requests.length, 0)
 })
 
-test('registry: an unlisted registry cannot lead to a listed server', async (t) => {
+test('registry: a registry that is not on the allowlist cannot direct requests to a server that is', async (t) => {
   const bench = new Bench(t)
   const listed = await bench.server(answering(200))
   const asking = bench.http.request(new URL(listed.origin), {
@@ -187,7 +187,7 @@ test('registry: a manifest is verified against the requested digest, not the ann
   await assert.rejects(resolved(right, right), { message: /not a container image/ })
 })
 
-test('registry: schema 1 is refused as obsolete, not as damaged', async (t) => {
+test('registry: a Docker schema 1 manifest is rejected as obsolete, not as corrupt', async (t) => {
   const bench = new Bench(t)
   const type = 'application/vnd.docker.distribution.manifest.v1+prettyjws'
   const server = await bench.server(answering(200, { 'content-type': type }, '{}'))

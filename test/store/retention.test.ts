@@ -96,7 +96,7 @@ test('leases: expiry follows the monotonic clock and ignores wall clock jumps', 
   assert.equal(leases.renew('owner', setDigestOf([digestOf('a')]), 1), false)
 })
 
-test('leases: can be replaced, updated, renewed by set digest, and dropped', () => {
+test('leases: a set of leased blobs can be replaced, updated, renewed by its digest, and dropped', () => {
   const clock = new StepClock()
   const leases = new Leases({ clock, onAdded: () => undefined })
   leases.hold('owner', [file('a'), file('b'), file('b')], 1_000)
@@ -123,7 +123,7 @@ test('leases: can be replaced, updated, renewed by set digest, and dropped', () 
   assert.deepEqual(leases.stats(), { holderCount: 0, entryCount: 0 })
 })
 
-test("leases: a set's digest does not depend on the order of updates", () => {
+test('leases: the digest of a set of leased blobs does not depend on the order of updates', () => {
   const clock = new StepClock()
   fc.assert(
     fc.property(
@@ -161,7 +161,7 @@ test('leases: an update beyond the entry limit is rejected, and the previous set
   assert.equal(leases.hold('b', [file(7), file(8), file(9)], 1_000), true)
 })
 
-test('marks: the set contains exactly the added digests as it grows', () => {
+test("marks: the garbage collector's mark set contains exactly the added digests as it grows", () => {
   const marks = new Marks()
   const names = Array.from({ length: 20_000 }, (_, at) => digestOf(at))
   for (const digest of names) assert.equal(marks.add(digest), true)

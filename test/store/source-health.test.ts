@@ -279,7 +279,7 @@ test('source-health: a source with frequent broken transfers is deprioritized fo
   assert.equal(firstAt(400_000), 'flaky')
 })
 
-test('source-health: the only reliable source is still used, however often others outran it', async () => {
+test('source-health: the only reliable source is still used, however often other sources responded faster', async () => {
   const clock = new StepClock()
   // The failing source delivers each range before the slow source reaches it.
   const dying = source('dying', async function* (offsetBytes) {

@@ -20,7 +20,7 @@ const openFiles = (directory: string): number =>
     }
   }).length
 
-test('spool: readers stream their ranges while the file is written, and finish when it is accepted', async () => {
+test('spool: readers stream their ranges while the file is written, and finish once it is verified', async () => {
   using directory = temporaryDirectory()
   const spool = new Spool(join(directory.path, 'one'))
   const readers = [
@@ -42,7 +42,7 @@ test('spool: readers stream their ranges while the file is written, and finish w
   assert.equal(openFiles(directory.path), 0)
 })
 
-test('spool: the last byte is withheld until the file is accepted, and a break fails readers', async () => {
+test('spool: the last byte is withheld until the file is verified, and a failed download fails all readers', async () => {
   using directory = temporaryDirectory()
   const spool = new Spool(join(directory.path, 'one'))
   await spool.append(BYTES)

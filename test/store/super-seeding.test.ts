@@ -8,7 +8,7 @@ import { SuperSeeding } from '../../src/store/swarm/super-seeding.ts'
 const CHUNKS = 64
 
 for (const groups of [['abcd'], ['ab', 'cd'], ['a', 'b', 'cd']])
-  test(`super-seeding: the groups ${groups.join(', ')} are offered one copy each`, () => {
+  test(`super-seeding: a seed offers one copy of the blob to each isolated peer group (${groups.join(', ')})`, () => {
     const seed = new SuperSeeding(
       { random: systemRandom() },
       { lengths: Array.from({ length: CHUNKS }, () => 2 ** 18) },

@@ -138,7 +138,7 @@ test('swarm-core: a seed offers all chunks to a single peer, and disjoint chunks
   assert(core.mayGive('stranger', 0), 'others than members are not refused')
 })
 
-test('swarm-core: a refusal that a newer report has overtaken does not hide the chunk', () => {
+test("swarm-core: a peer's stale refusal does not override its newer announcement of the chunk", () => {
   const have = ChunkSet.full(CHUNKS)
   have.delete(3)
   const core = coreWith(have)
@@ -163,7 +163,7 @@ test('swarm-core: each member gets at most four updates per second', () => {
   assert.equal(told, 10 * 4)
 })
 
-test('swarm-core: a complete node leaves complete peers, and keeps serving the others', () => {
+test('swarm-core: a node with the whole blob leaves peers that also have it, and keeps serving the others', () => {
   const core = coreWith(but(0))
   core.addMember('done', all(), 0, 0)
   core.addMember('not yet', setOf([1]), 0, 0)

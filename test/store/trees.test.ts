@@ -158,7 +158,7 @@ for (const [name, connect] of [
     })
 }
 
-test('trees: malformed bases are refused, and files as roots or bases add nothing', async (t) => {
+test('trees: a malformed list of already held trees is rejected, and file digests in place of trees add no listings', async (t) => {
   const store = openMemoryBlobStore()
   const { digest } = await store.put(text('no tree'))
   const url = await serveHolder(t, {

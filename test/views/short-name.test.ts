@@ -26,7 +26,7 @@ test('short-name: an action is shown by its target and mnemonic', () => {
   assert.equal(shortName('app_main.CppCompile-k3m9qx2vwb'), 'app_main.CppCompile')
 })
 
-test('short-name: other names keep their last word', () => {
+test('short-name: a job name without a hash suffix is not shortened', () => {
   for (const name of ['risk-assessment', 'check-risk-assessment', 'zlib-1.3-x86_64', 'util.o'])
     assert.equal(shortName(name), name)
 })

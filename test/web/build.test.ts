@@ -152,7 +152,7 @@ test('build: the page updates as jobs and reports arrive', OPTIONS, async (t) =>
     assert.equal(await page.evaluate('document.documentElement.scrollWidth'), 360)
   })
 
-  await t.test('the report of Bazel counts actions', async () => {
+  await t.test('the page of a Bazel build counts actions instead of compiles', async () => {
     const counts = { ...REPORT.counts, local: 0 }
     await report(mesh, { report: { ...REPORT, unit: 'action', counts }, isLast: false })
     await page
@@ -161,7 +161,7 @@ test('build: the page updates as jobs and reports arrive', OPTIONS, async (t) =>
     await page.getByRole('heading', { name: 'Slowest actions' }).waitFor()
   })
 
-  await t.test('another user sees the jobs, and not the report', async () => {
+  await t.test("another user sees a build's jobs, but not its client's report", async () => {
     await using other = await openTab(await mesh.link(BOB))
     await visit(other.page)
     await other.page.getByText('Its logs and outputs are for ann').waitFor()
@@ -175,7 +175,7 @@ test('build: the page updates as jobs and reports arrive', OPTIONS, async (t) =>
 
 for (const isHarmless of [false, true])
   test(
-    `build: jobs fail, and the build ${isHarmless ? 'succeeds' : 'fails'}`,
+    `build: the page shows failed jobs when the build as a whole ${isHarmless ? 'succeeds' : 'fails'}`,
     OPTIONS,
     async () => {
       await using mesh = await openBigMesh()

@@ -15,7 +15,7 @@ const bar = (
   ...{ state: toMs === null ? 'building' : 'done', ...more },
 })
 
-test('stream: concurrent runs get separate rows, and an idle machine gets one row', () => {
+test('timeline: concurrent runs get separate rows, and an idle machine gets one row', () => {
   const { groups, byRow } = layOut(
     [
       bar('a', 0, 1_000),
@@ -36,13 +36,13 @@ test('stream: concurrent runs get separate rows, and an idle machine gets one ro
   )
 })
 
-test('stream: failed runs are drawn on top, and build phases above uploads', () => {
+test('timeline: failed runs are drawn on top, and build phases above uploads', () => {
   assert.deepEqual(PAINT_ORDER.toSorted(), KINDS.toSorted())
   assert.equal(PAINT_ORDER.at(-1), 'failed')
   assert(PAINT_ORDER.indexOf('build') > PAINT_ORDER.indexOf('upload'))
 })
 
-test('stream: a run is drawn by phase, and a returned lease is not drawn', () => {
+test('timeline: a run is drawn by phase, and a lease that never started is not drawn', () => {
   const { pieces } = layOut(
     [
       bar('a', 0, 100, { phases: { fetch: 10, build: 50, upload: 20 } }),

@@ -77,7 +77,7 @@ test('log: search finds lines in all storage blocks', () => {
   assert.deepEqual([...errorsIn(lines)].flat(), [44_444])
 })
 
-test('log: the first error prefers definite errors to lines that only resemble one', () => {
+test('log: the search for the first error prefers definite errors to lines that only resemble one', () => {
   const first = (...texts: readonly string[]) =>
     [...errorsIn(logOf(record('stderr', texts.join('\n'))))].flat()[0]
   assert.equal(first('checking for error_at_line... no', 'cc -Werror a.c', 'a.c:1: error: x'), 2)

@@ -26,7 +26,7 @@ const readLog: ApiBackend['readLog'] = async function* (_job, { signal }) {
 }
 
 test(
-  'visits: the dashboard supports everyday browsing',
+  'visits: the dashboard handles many tabs, lost connections, shared links and navigation',
   { skip: lacks('/usr/bin/chromium'), timeout: 120_000 },
   async (t) => {
     await using mesh = await openBigMesh(readLog)

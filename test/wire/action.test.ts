@@ -135,7 +135,7 @@ test('action: inputs are placed and named as a build expects them', () => {
   })
 })
 
-test('action: the variant of the machine adds its arguments, environment and inputs', () => {
+test("action: a derivation's machine-specific variant adds its arguments, environment and inputs", () => {
   const action = makeAction(resolved(DERIVATION), { system: 'aarch64-linux' }, fingerprint)
   assert.equal(action.argv.at(-1), '--cross')
   assert.deepEqual(

@@ -5,7 +5,7 @@ import { Derivations } from '../../src/compile/job/derivation.ts'
 import { isCompile } from '../../src/wire/jobs/compile-action.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 
-test('compile-action: only the script of mesh cc in an image is a compile', () => {
+test('compile-action: an action counts as a compile only if it runs the mesh cc script in an image', () => {
   const job = { words: ['cc'], cwd: '/', env: {}, outputDirectories: [], layers: [], images: [] }
   const { builder, args } = new Derivations().of(job, 'a.o').derivation
   const image = [{ kind: 'dir', digest: sha256('layer'), size: 5 } as const]

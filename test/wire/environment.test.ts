@@ -12,7 +12,7 @@ import {
 const flex = sha256('flex')
 const environment = { system: 'x86_64-linux', base: sha256('base'), tools: { flex, m4: null } }
 
-test('environment: the fingerprint depends on the system, the base and the used tools, present or not', () => {
+test('environment: the fingerprint depends on the system, the base userland and the used tools, present or not', () => {
   const digests = [
     fingerprintOf(environment, []),
     fingerprintOf(environment, ['flex']),

@@ -38,7 +38,7 @@ test('names: validates system names', () =>
   check(System, ['x86_64-linux', 'any', 'i686-linux'], ['X86', 'a-b-c', '-linux', 'a'.repeat(33)]))
 test('names: validates feature names', () =>
   check(Feature, ['kvm', 'big-parallel', 'c++20'], ['KVM', '-a', 'a'.repeat(65)]))
-test('names: credentials are file names', () =>
+test('names: a credential name must be a valid file name', () =>
   check(CredentialName, ['npm-token', 'a.pem', '1'], ['Token', '-a', '.a', 'a'.repeat(65)]))
 test('names: tools are bare program names', () =>
   check(ToolName, ['gcc', 'g++', 'python3.12'], ['-rf', '/bin/sh', 'a'.repeat(65)]))

@@ -22,7 +22,7 @@ import { stateOfJob } from '../parts/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { usePermissionCheck } from '../current-user.ts'
 
-/** `run` is the number of the attempt whose log is shown; empty for the attempt that determined the job's state. */
+/** Renders a job's page. `run` selects the attempt whose log is shown; empty for the one that decided the job. */
 export function Job({ id, run }: { readonly id: string; readonly run: string }) {
   const { answers, problem } = useLive<{ readonly job: JobView }>({ job: `/api/jobs/${id}` })
   const { job } = answers

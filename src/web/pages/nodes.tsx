@@ -72,7 +72,6 @@ const COLUMNS: readonly Column<Row>[] = [
   },
 ]
 
-/** Returns a node's native and emulated systems. */
 export function systemsOf({ environments }: NodeView): {
   readonly own: string[]
   readonly emulated: string[]

@@ -201,7 +201,7 @@ function Attention({
   )
 }
 
-/** Idle workers get a timeline row only if the mesh has at most this many workers. */
+/** Maximum number of workers in the mesh for which idle workers still get a timeline row. */
 const IDLE_SHOWN = 40
 
 function Activity({
@@ -218,7 +218,7 @@ function Activity({
     () => (timeline?.bars ?? []).map((bar) => ({ ...bar, group: bar.node })),
     [timeline],
   )
-  // Default to one minute if all activity is that recent.
+  // Show only the last minute by default if all activity is that recent.
   const first = bars.reduce((ms, { fromMs }) => Math.min(ms, fromMs), Infinity)
   const minutes = chosen ?? (now() - first < 60_000 ? 1 : 5)
   const spans = (

@@ -62,7 +62,7 @@ export function Request({ id }: { readonly id: string }) {
   )
 }
 
-/** The graph of a build is not downloaded: it is large, and the build tool keeps the dependencies to itself. */
+/** Renders a build's page. Its graph is not downloaded: it is large, and only the build tool knows the edges. */
 function OfBuild(told: Answers['told']) {
   // Ignore errors, since not every client sends a report.
   const { report } = useLive<{ report: BuildReport }>({
@@ -269,7 +269,7 @@ export function RequestPage({ request, jobs, notices, needs, report, children }:
       {request.endedAt === null && !isBuild(request) && <Reasons request={request} jobs={jobs} />}
       <RequestTimeline request={request} jobs={jobs} />
       {isBuild(request) && <BuildCards request={request} report={report} jobs={jobs} />}
-      {/* For a build this card appears and disappears often, so it goes lower to limit layout shifts. */}
+      {/* For a build, the wait reasons appear and disappear often, so they go lower to limit layout shifts. */}
       {request.endedAt === null && isBuild(request) && <Reasons request={request} jobs={jobs} />}
       {hasEdges && <Dependencies request={request} jobs={jobs} needs={needs} />}
       {children}
@@ -303,7 +303,7 @@ function Reasons({ request, jobs }: Pick<RequestParts, 'request' | 'jobs'>) {
   const waiting = jobs.filter(
     ({ state, why }) => state === 'waiting' && why !== undefined && why.class !== 'inputs',
   )
-  // The jobs of a build are alike, and their texts differ only by the position in the queue.
+  // Group a build's jobs by kind of wait reason, since the messages differ only in the queue position.
   const by = isBuild(request) ? 'class' : 'text'
   const reasons = [...Map.groupBy(waiting, ({ why }) => why?.[by] ?? '')]
     .toSorted(([, a], [, b]) => b.length - a.length)

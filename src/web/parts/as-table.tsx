@@ -2,7 +2,7 @@
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 
-/** `rows` is called only while the table is expanded. */
+/** Renders a chart's data as a collapsible table. `rows` is called only while the table is expanded. */
 export function AsTable({
   head,
   rows,

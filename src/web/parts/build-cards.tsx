@@ -1,4 +1,4 @@
-/** The cards of a build: hits and misses, their reasons, and the slowest files. Most of it is in the client's report. */
+/** The dashboard cards of a build: cache hits, reasons for misses, and slowest files, mostly from the client's report. */
 import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
 import { reportOutcomes, jobOutcomes, percentOf, sumOf, unitOf } from '../../views/build.ts'
@@ -134,7 +134,7 @@ function ReasonsCard({
   )
 }
 
-/** Lists the files that a report names, which may be only the first of `count`. */
+/** Lists the files named in a build report, which may be only the first few of `count`. */
 export function Files({
   files,
   count,

@@ -9,13 +9,13 @@ interface Series {
   readonly label: string
   /** Name of the CSS custom property that holds the colour. */
   readonly colour: string
-  /** Null leaves a gap. */
+  /** The series' values; null leaves a gap in the chart. */
   readonly values: readonly (number | null)[]
 }
 
 interface ChartProps {
   readonly label: string
-  /** Milliseconds since 1970. */
+  /** Time of each sample, in Unix milliseconds. */
   readonly times: readonly number[]
   readonly series: readonly Series[]
   readonly span: { readonly fromMs: number; readonly toMs: number }

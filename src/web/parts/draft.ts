@@ -31,7 +31,7 @@ export function useDraft(
     value: draft?.text ?? live,
     onInput: ({ currentTarget }) => setDraft({ text: currentTarget.value }),
     onChange: ({ currentTarget }) => void send(currentTarget),
-    // A browser reports no change if the user has restored the first text.
+    // Discard the edit on blur, since browsers fire no change event if the user restored the original text.
     onBlur: () => setDraft((now) => (now?.replaces === undefined ? undefined : now)),
   }
 }

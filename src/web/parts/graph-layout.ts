@@ -133,7 +133,6 @@ function place(
       boxes.set(key, {
         ...{ key, jobs, state: first === undefined ? '' : stateOf(first) },
         x: depth * COLUMN_PX,
-        // Centre short columns vertically.
         y: (row + (most - column.length) / 2) * ROW_PX,
         isCritical: jobs.some(({ name }) => critical.has(name)),
       })

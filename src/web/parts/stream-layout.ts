@@ -52,7 +52,7 @@ const RUNNING: Readonly<Record<string, Kind>> = {
   uploading: 'upload',
 }
 
-/** `names` lists machines that get a row even if they are idle. */
+/** Computes the timeline's rows and bars. `names` lists machines that get a row even if they are idle. */
 export function layOut(bars: readonly StreamBar[], names: readonly string[]): StreamLayout {
   const spans = bars.filter(hasRun).map((bar) => ({
     ...{ group: bar.group, bar, fromMs: beganMs(bar) },

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 
-/** The style sheet gives rows of long tables this height. */
+/** Row height in long tables; must match the style sheet. */
 const ROW_PX = 37
 const WHOLE_MAX = 200
 const AROUND = 20

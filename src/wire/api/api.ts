@@ -63,7 +63,6 @@ const JOB_STATES = ['waiting', 'leased', 'running', 'done', 'failed', 'cancelled
 export const JobState = z.enum(JOB_STATES)
 export type JobState = z.infer<typeof JobState>
 
-/** Reasons why a job is waiting. */
 const WAIT_CLASSES = [
   'inputs',
   'lookup',
@@ -75,7 +74,7 @@ const WAIT_CLASSES = [
   'retry',
   'unreachable',
   'missing',
-  /** Held manually. */
+  /** Paused by a user. */
   'held',
   /** Users with less recent usage go first. */
   'share',
@@ -133,7 +132,7 @@ export const AttemptView = z.object({
   host: z.string(),
   arch: z.string(),
   platform: z.string(),
-  /** The isolation, with the label of the userland where it is the host's: `namespace debian-12`, `image`. */
+  /** The isolation level, plus the userland's label if it is the host's: `namespace debian-12`, `image`. */
   environment: z.string(),
   /** The machine's native system, if the build is emulated. */
   machine: z.string().optional(),
@@ -211,7 +210,7 @@ export const BytesByOrigin = z.object({ peer: count, mirror: count, local: count
 export type BytesByOrigin = z.infer<typeof BytesByOrigin>
 
 export const RequestView = z.object({
-  /** Slot updates; present only in the response to a part with a session. */
+  /** Changes to the client's slots and direct jobs; present only in the response to a part with a session. */
   direct: DirectUpdate.optional(),
   id: RequestId,
   name: z.string(),
@@ -220,7 +219,7 @@ export const RequestView = z.object({
   /** `local`: journaled by the entry node; `owned`: journaled by the coordinator. */
   accepted: z.enum(['local', 'owned']),
   owner: z.string(),
-  /** True once no further byte is needed from the submitter. */
+  /** Whether the submitter may disconnect, because none of its data is needed any more. */
   detachable: z.boolean(),
   submittedAt: iso,
   endedAt: iso.nullable(),
@@ -398,7 +397,7 @@ export const Status = z.object({
   store: z.object({ blobs: count, bytes: count, freeBytes: count }),
   /** State of the bucket, if the mesh has one. Its problems also appear in `problems`. */
   bucket: BucketState.optional(),
-  /** Replication at the root and the keepers; at this node alone while the root does not report it. */
+  /** Replication status at the root and the keepers; only this node's while the root does not report it. */
   copies: ReplicationStatus.optional(),
   draining: z.boolean(),
   /** Who drained this node, and why; absent if it is not drained. */
@@ -414,7 +413,7 @@ const RequirementVerdict = z.object({
   req: z.string().optional(),
   want: z.string(),
   have: z.string(),
-  /** Short form of `have`, for a table cell. */
+  /** Short form of the node's actual value, for a table cell. */
   brief: z.string().optional(),
   /** The node's total capacity, if the requirement is a resource. */
   total: z.number().min(0).optional(),
@@ -427,7 +426,7 @@ const RequirementVerdict = z.object({
 export type RequirementVerdict = z.infer<typeof RequirementVerdict>
 /** Maximum number of nodes listed individually; the rest appear only in groups. */
 export const WHY_NODES_MAX = 1_000
-/** Maximum number of groups in a response; the last one takes the overflow. */
+/** Maximum number of node groups in a `mesh why` response; the last group takes all remaining nodes. */
 export const WHY_GROUPS_MAX = 64
 export const WhyNode = z.object({
   node: z.string(),
@@ -439,7 +438,7 @@ export const WhyNode = z.object({
   verdicts: z.array(RequirementVerdict),
 })
 export type WhyNode = z.infer<typeof WhyNode>
-/** Nodes with the same verdicts. */
+/** A group of nodes that meet and fail the same requirements of a job. */
 export const WhyGroup = z.object({
   /** Display name for what the nodes have in common, e.g. `x86_64` or `ci-*`. */
   title: z.string(),
@@ -470,14 +469,14 @@ export const WhyResponse = z.object({
   request: z.string(),
   state: JobState,
   class: WaitClass.nullable(),
-  /** One sentence with the observed values. */
+  /** One sentence that says why the job waits, with the observed values. */
   summary: z.string(),
   /** Short summary for lists, e.g. `1/35 building, 3/4 away could build this`. */
   brief: z.string().optional(),
   waitedMs: count,
   /** The first WHY_NODES_MAX nodes. */
   nodes: z.array(WhyNode),
-  /** All nodes, grouped by verdicts. */
+  /** All nodes, grouped by which requirements they meet. */
   groups: z.array(WhyGroup).optional(),
   nodeCount: count.optional(),
   /** Requirements to show as table rows, in order. */
@@ -497,7 +496,7 @@ export const WhyResponse = z.object({
   failsAt: iso.nullable().optional(),
   waitLimitMs: count.optional(),
   fixes: z.array(z.string()),
-  /** Structured form of `fixes`, with the location or command in `how`. */
+  /** Suggested fixes in structured form; `how` is the file location or the command. */
   advice: z.array(z.object({ text: z.string(), how: z.string() })).optional(),
   asOf: iso,
   /** Subtrees that responded to the query. */
@@ -511,7 +510,7 @@ export const DryRun = z.object({
   derivations: z.array(
     z.object({
       name: z.string(),
-      /** `unknown`: depends on outputs that are not built yet. */
+      /** Whether the derivation is cached or would be built; `unknown` if it depends on outputs not built yet. */
       state: z.enum(['cached', 'build', 'unknown']),
       nodes: z.array(z.string()),
       /** Total number of matching nodes, if `nodes` is truncated. */
@@ -595,7 +594,6 @@ export type UndrainResponse = z.infer<typeof UndrainResponse>
 export const TopSnapshot = z.object({
   v: z.literal(1),
   at: iso,
-  /** Name of the responding node. */
   name: z.string(),
   totals: z.object({
     nodes: z.partialRecord(NodeState, count),

@@ -43,12 +43,12 @@ export const StoredToken = z.object({
   notAfterWallMs: WallMs,
   usesMax: z.int().min(1).max(TOKEN_USES_MAX),
   useCount: z.int().min(0),
-  /** The most recent uses. */
+  /** The token's most recent uses. */
   uses: z.array(Use).max(TOKEN_USES_LISTED_MAX),
   revokedBy: text(256).optional(),
-  /** The machine that the token is for, which stores no keys. */
+  /** The machine that the token is for; such a machine does not store its keys. */
   machine: NodeName.optional(),
-  /** The holder gets the key of the root, and becomes a standby. */
+  /** Whether the token's holder gets the root's key and becomes a standby root. */
   isStandby: z.literal(true).optional(),
 })
 export type StoredToken = z.infer<typeof StoredToken>
@@ -91,7 +91,7 @@ export const TokenView = z.object({
   uses: z.object({ max: z.int(), count: z.int() }),
   usedBy: z.array(z.object({ name: z.string(), at: iso })),
   state: z.enum(['usable', 'used', 'expired', 'revoked']),
-  /** The token is refused until a restore is confirmed. */
+  /** Set if the token is refused until an operator confirms a restore of the root from backup. */
   isSuspended: z.literal(true).optional(),
 })
 export type TokenView = z.infer<typeof TokenView>
@@ -158,7 +158,6 @@ export const RevokeResponse = z.object({
   restarted: z.array(z.object({ job: z.string(), name: z.string() })),
   /** Affected requests, newest first. */
   distrusted: z.array(DistrustedRequest),
-  /** Number of affected requests that are not listed. */
   more: z.int(),
 })
 export type RevokeResponse = z.infer<typeof RevokeResponse>
@@ -180,7 +179,7 @@ export type WhoAmI = z.infer<typeof WhoAmI>
 export const PASS_MS_MAX = 30 * 24 * 3600_000
 export const PASS_MS_DEFAULT = 12 * 3600_000
 export const CreatePassRequest = z.object({ ttlMs: z.int().min(1000).max(PASS_MS_MAX) })
-/** A member without a daemon sends its certificate, and gets a `Joined` with a new one. Both are in base64. */
+/** Request by which a member without a daemon exchanges its certificate, in base64, for a new one. */
 export const RenewCertificateRequest = z.object({
   certificate: z.base64().max(2 * CERTIFICATE_BYTES_MAX),
 })

@@ -43,7 +43,7 @@ export class BatchParser {
   #begun: BlobRef | undefined
   /** Buffered pieces of the next blob, joined only once it is complete. */
   #pieces: Buffer[] = []
-  /** Total length of `#pieces`. */
+  /** Total length of the buffered pieces. */
   heldBytes = 0
 
   /** `onHead` is called for each blob's header, and may reject the blob by throwing. */

@@ -44,16 +44,16 @@ export const BucketPollRequest = z.object({
   state: BucketState,
   /** Whether the node has read the bucket and its last write did not fail. */
   isWell: z.boolean(),
-  /** Whether the node is ready for a new batch. */
+  /** Whether the node is ready for a new batch of outputs to upload. */
   wantsBatch: z.boolean(),
   hasCacheIndex: z.boolean(),
-  /** The node understands `BucketWork.lost`. */
+  /** Set if the node supports `BucketWork.lost`, and so keeps images whose names were lost in a restore. */
   keepsLost: z.literal(true).optional(),
   /** Bytes that the node has written since its start. Older nodes leave it out. */
   writtenBytes: count.optional(),
   /** Changes each time that the node finds packs lost, so that the root offers all outputs again. */
   losses: count.optional(),
-  /** The batch that the node is saving. */
+  /** Id of the batch that the node is uploading to the bucket. */
   batch: text(64).optional(),
   /** Confirms that the last batch was uploaded, except for `failed`. Unconfirmed batches are reassigned. */
   done: z.object({ batch: text(64), failed: z.array(DigestHex).max(BATCH_ENTRIES_MAX) }).optional(),
@@ -69,7 +69,7 @@ export const BucketWork = z.object({
     .optional(),
   /** Period whose image names were lost in a restore. Holds written in that period are kept. */
   lost: RestoreGap.optional(),
-  /** The root chooses a single node with an index of the named caches to save their entries. */
+  /** Whether this node is the one that the root chose to upload the named caches' entries. */
   savesCaches: z.boolean(),
   /** The largest quota of the nodes with this bucket; complete once all had time to report. Older roots leave it out. */
   quota: z.object({ bytes: count, isComplete: z.boolean() }).optional(),

@@ -26,15 +26,15 @@ export const BASES_MAX = 48
 
 /** Feature flag: the peer supports swarms (`join`, `bits`, `leave`, and the refusal `later`). */
 export const FEATURE_SWARM = 'swarm'
-/** Feature flag: the peer responds to `chunks`. */
+/** Feature flag: the peer serves chunk lists. */
 export const FEATURE_CHUNKS = 'chunks'
-/** Feature flag: the peer accepts offers with `from`. */
+/** Feature flag: the peer fetches blobs from third nodes on the sender's behalf. */
 export const FEATURE_FORWARD = 'forward'
 /** Feature flag: the peer accepts zstd-compressed DATA. */
 export const FEATURE_ZSTD = 'zstd'
-/** Feature flag: the peer responds to `bulk`. */
+/** Feature flag: the peer accepts separate TLS connections for large blobs. */
 export const FEATURE_BULK = 'bulk'
-/** Feature flag: the peer responds to `listings`. */
+/** Feature flag: the peer sends all directory listings of a tree on request. */
 export const FEATURE_LISTINGS = 'listings'
 
 /** Request id, unique among the requester's requests on the channel. */
@@ -51,7 +51,7 @@ const ChunkNumber = z
   .max(CHUNKS_MAX - 1)
 
 const MESSAGES = {
-  /** First frame of both ends. */
+  /** The handshake, which both ends send as their first frame. */
   hello: z.object({ v: z.literal(1), features: z.array(z.string().max(64)).max(64) }),
   have: z.object({ id: RequestNumber, digests: z.array(DigestBytes).min(1).max(HAVE_ITEMS_MAX) }),
   /** One bit per requested digest, least significant bit first. */
@@ -61,7 +61,7 @@ const MESSAGES = {
     /** The blob's size, if exactly one digest was requested and is present. */
     size: Size.optional(),
   }),
-  /** Requests blob ranges; each item gets DATA or NO. `size` is the whole blob's size, and must match. */
+  /** Requests blob ranges; each is answered with data or a refusal. `size` must match the whole blob's size. */
   get: z.object({
     id: RequestNumber,
     items: z
@@ -139,7 +139,7 @@ const MESSAGES = {
     roots: z.array(DigestBytes).min(1).max(GET_ITEMS_MAX),
     bases: z.array(DigestBytes).max(BASES_MAX),
   }),
-  /** The next bytes of a batch (wire/blobs/blob-batch.ts) of these listings. `isPacked`: compressed with zstd. */
+  /** The next bytes of the requested directory listings, as a blob batch. `isPacked`: compressed with zstd. */
   listingsReply: z.object({
     id: RequestNumber,
     bytes: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= DATA_BYTES_MAX),
@@ -188,7 +188,7 @@ export interface DataPiece {
   readonly bytes: Uint8Array
 }
 
-/** u32 id | u16 item | u8 flags (1: last) | u64 offset | u32 length, big-endian. */
+/** Size of a DATA piece's header: u32 id | u16 item | u8 flags (1: last) | u64 offset | u32 length, big-endian. */
 const PIECE_HEAD_BYTES = 19
 
 export function encodeCasMessage(message: CasMessage): Uint8Array {
@@ -308,20 +308,20 @@ export function decodeData(body: Uint8Array): DataPiece[] {
 
 /** The body of `POST /cas/batch`: the digests asked for. */
 const BatchRequest = z.array(DigestBytes).min(1).max(GET_ITEMS_MAX)
-/** The longest valid body: a list head and 34 bytes per digest. */
+/** Maximum size of a batch request: a CBOR list header and 34 bytes per digest. */
 export const BATCH_REQUEST_BYTES_MAX = 16 + GET_ITEMS_MAX * 34
 
 export const encodeBatchRequest = (digests: readonly Digest[]): Uint8Array<ArrayBuffer> =>
   encodeObject(BatchRequest, [...digests])
-/** Throws MESH0210. */
+/** Decodes the requested digests. Throws MESH0210 if the body is malformed. */
 export const decodeBatchRequest = (bytes: Uint8Array): Digest[] =>
   decodeObject(BatchRequest, bytes, 'batch request')
 
-/** On `POST /cas/batch`, asks for the listings below the blobs too. Older nodes ignore the header. */
+/** Header of `POST /cas/batch` that also requests all subdirectory listings. Older nodes ignore it. */
 export const BASES_HEADER = 'mesh-tree-bases'
 
 export const encodeBases = (bases: readonly Digest[]): string => bases.join(',') || 'none'
-/** Throws MESH0210. */
+/** Parses the digests of the trees that the client already has. Throws MESH0210 if the header is malformed. */
 export function decodeBases(header: string): Digest[] {
   const bases = header === 'none' ? [] : header.split(',')
   if (bases.length <= BASES_MAX && bases.every(isDigest)) return bases

@@ -12,7 +12,6 @@ export const MirrorView = z.object({
   /** The error of the last request, if it failed. */
   reason: z.string().nullable(),
   until: z.string().nullable(),
-  /** Average time to first byte. */
   latencyMs: count.nullable(),
   bytesPerS: count.nullable(),
   /** Number of blob requests. */

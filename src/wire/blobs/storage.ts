@@ -41,7 +41,7 @@ export const Storage = z.object({
   directory: z.string(),
   space: Space,
   classes: z.record(StorageClass, Amount),
-  /** Absent if the node has no bucket. */
+  /** State of the node's S3 bucket; absent if it has none. */
   bucket: BucketState.optional(),
 })
 export type Storage = z.infer<typeof Storage>

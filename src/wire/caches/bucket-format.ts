@@ -27,7 +27,7 @@ const MAGIC = Buffer.from('mesh bucket 1\n')
 const BODY_AT = MAGIC.byteLength + 32
 export const RECORD_BYTES_MAX = BODY_AT + OBJECT_BYTES_MAX
 
-/** The blob's digest and size, and the number of the piece. */
+/** One piece of a blob in a pack: the blob's digest and size, and the piece's index. */
 const Piece = z.tuple([DigestBytes, Size, z.int().min(0)])
 export type Piece = z.infer<typeof Piece>
 
@@ -70,7 +70,7 @@ export function decodeRecord<T>(schema: z.ZodType<T>, bytes: Uint8Array, name: s
 export const objectId = (wallMs: number, random: Uint8Array): string =>
   `${wallMs.toString(16).padStart(12, '0')}-${Buffer.from(random).toString('hex')}`
 
-/** `held`: the pack was written for a hold, and has no blobs of results. */
+/** The kind of a pack: `held` if it was written for a pin or image and contains no job results. */
 export type PackClass = 'held' | 'plain'
 
 export const packName = (id: string, packClass: PackClass, headBytes: number): string =>
@@ -96,7 +96,7 @@ const PACK_KEY = /^(packs|doomed)\/([0-9a-f]{12}-[0-9a-f]{16}\.(?:held|plain)\.\
 const TOMBSTONE_KEY = /^unpinned\/[0-9a-f]{12}-[0-9a-f]{16}\.([0-9a-f]{64})$/
 const HOLD_KEY = /^holds\/([0-9a-f]{64})\.[0-9a-f]{12}-[0-9a-f]{16}$/
 
-/** Undefined for an object that mesh did not write. */
+/** Parses a bucket object's key; undefined for an object that mesh did not write. */
 export function parseKey(key: string): ObjectName | undefined {
   const [, folder, pack] = PACK_KEY.exec(key) ?? []
   if (pack !== undefined) return { kind: folder === 'packs' ? 'pack' : 'doom', pack }

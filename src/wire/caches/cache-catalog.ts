@@ -53,7 +53,7 @@ export const CatalogNode = z.object({
   record: PeerRecord,
   /** Whether the node has a replica of the cache index. Nodes without one query a replica. */
   hasIndex: z.boolean(),
-  /** The node also stores all values. */
+  /** Whether the node stores all cache values in addition to the index. */
   isKeeper: z.boolean(),
 })
 export type CatalogNode = z.infer<typeof CatalogNode>
@@ -69,7 +69,7 @@ export type SignedByRoot = z.infer<z.ZodObject<typeof signedByRoot>>
 const Catalog = z.object({
   ...signedByRoot,
   caches: z.array(CatalogCache).max(CACHES_MAX),
-  /** Revoked tokens are left out. */
+  /** The cache access tokens, except revoked ones. */
   tokens: z.array(CatalogToken).max(CACHE_TOKENS_MAX),
   nodes: z.array(CatalogNode).max(CACHE_NODES_MAX),
   /** Catalog version of the current OIDC rules; older grants were issued under different rules. */
@@ -94,7 +94,7 @@ const Grant = z.object({
   /** Names of the accessible caches; `write` is a subset of `read`. */
   read: z.array(CacheName).max(CACHES_MAX),
   write: z.array(CacheName).max(CACHES_MAX),
-  /** A bearer token with the role client, if a rule allows it to submit. */
+  /** A bearer token with the `client` role, if an OIDC rule allows the holder to submit jobs. */
   pass: text(8_192).nullable(),
   notAfterWallMs: WallMs,
 })
@@ -116,7 +116,7 @@ export type EndpointUrls = z.infer<typeof EndpointUrls>
 
 export const CatalogSyncRequest = z.object({
   node: PeerId,
-  /** The catalog that the node applies; 0 for none. */
+  /** Version of the catalog that the node currently uses; 0 for none. */
   version: CatalogVersion,
   /** Present if the node was started as an endpoint. */
   endpoint: EndpointUrls.optional(),
@@ -155,7 +155,7 @@ export const ReplicaState = z.object({
   copiedFrom: z.array(PeerId).max(CACHE_NODES_MAX),
   /** Replicas that this node is not connected to. */
   unreached: z.array(PeerId).max(CACHE_NODES_MAX),
-  /** The values and outputs that this node lacks as a keeper. */
+  /** Replication status of the cache values and outputs that this keeper still lacks. */
   copies: ReplicationStatus.optional(),
   /** Why this node cannot store entries or values now. */
   problem: text(1024).optional(),

@@ -11,7 +11,7 @@ import { WallMs } from '../trust/certificate.ts'
 import { ProofBytes } from '../trust/proof.ts'
 import { EndpointCall } from './endpoint-messages.ts'
 
-/** A frame holds a catalog and a batch of entries. */
+/** Maximum frame size: enough for the cache catalog and a batch of entries. */
 export const CACHE_FRAME_BYTES_MAX = 2 * OBJECT_BYTES_MAX
 /** Maximum number of keys, entries or digests per call. */
 export const CACHE_ITEMS_MAX = 1_000
@@ -40,7 +40,7 @@ export type KeyedValue = z.infer<typeof KeyedValue>
 export const CacheEntry = KeyedValue.extend({
   cache: CacheId,
   writer: CacheUser,
-  /** Catalog version of the node that accepted the write. In a built-in cache, the writer's session. */
+  /** Catalog version of the node that accepted the write. In a built-in cache, the id of the writer's process run. */
   version: CatalogVersion,
   writtenAtWallMs: WallMs,
   usedAtWallMs: WallMs,
@@ -80,7 +80,7 @@ export const CacheCall = z.discriminatedUnion('method', [
     mayWait: z.boolean(),
     /** The id of the log that `after` is a position in. Version 0.1 sends none, and gets no built-in caches. */
     log: z.int().optional(),
-    /** The caller's session. The entries that it has written are not sent back. */
+    /** Id of the caller's process run. Entries written in that run are not sent back. */
     session: z.int().optional(),
     isBuiltInOnly: z.boolean().optional(),
   }),
@@ -95,7 +95,7 @@ export const CacheCall = z.discriminatedUnion('method', [
     ...client,
     keys: z.array(DigestBytes).max(CACHE_ITEMS_MAX),
   }),
-  /** The called node fetches the values from the caller. */
+  /** Stores cache values, which the called node fetches from the caller. */
   z.object({
     method: z.literal('put'),
     ...client,
@@ -106,12 +106,12 @@ export type CacheCall = z.infer<typeof CacheCall>
 
 export const ChangesResponse = z.object({
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX),
-  /** The value for `after` in the next call. */
+  /** The change log position from which the next call continues. */
   upTo: Seq,
   hasMore: z.boolean(),
   /** Id of the change log. Needed because roots share a peer id but not a log. */
   log: z.int().optional(),
-  /** The node has not read its bucket yet. */
+  /** Set while the node has not yet loaded the cache entries from its bucket. */
   isLoading: z.literal(true).optional(),
   /** The signed catalog, if it is newer than the caller's. */
   catalog: Bytes.optional(),

@@ -66,7 +66,7 @@ export type ClearCacheRequest = z.infer<typeof ClearCacheRequest>
 const count = z.int().min(0)
 const iso = z.string()
 
-/** For Bazel, hits, misses and writes count action results; the bytes are those of all values. */
+/** A cache's traffic counters. For Bazel, hits, misses and writes count action results; bytes count all values. */
 export const Traffic = z.object({
   hits: count,
   misses: count,
@@ -86,7 +86,7 @@ export const noTraffic = (): Traffic => ({
   writtenBytes: 0,
 })
 
-/** Changes and returns `sum`. */
+/** Adds `more` to `sum` in place, and returns `sum`. */
 export function addTraffic(sum: Traffic, more: Partial<Traffic>): Traffic {
   sum.hits += more.hits ?? 0
   sum.misses += more.misses ?? 0
@@ -120,7 +120,7 @@ export const Span = z.enum(SPANS)
 export type Span = z.infer<typeof Span>
 export const SPAN_DEFAULT: Span = '1d'
 
-/** The traffic of one tool or user: its sum, and its hits and misses in each step of the span. */
+/** The traffic of one tool or user: its total, and its hits and misses in each interval of the time range. */
 const Series = z.object({
   name: z.string(),
   traffic: Traffic,
@@ -146,14 +146,14 @@ export type CacheNodeView = z.infer<typeof CacheNodeView>
 export const CacheDetail = CacheView.extend({
   history: z.object({
     span: Span,
-    /** The beginning of the first step. The last step is the current one. */
+    /** Start of the first interval of the time series. The last interval is the current one. */
     from: iso,
     stepMs: count,
     all: Series,
     /** Traffic by tool and by user, busiest first. */
     tools: z.array(Series),
     users: z.array(Series),
-    /** The size of the cache at the end of each step; null before it existed. */
+    /** The cache's size at the end of each interval; null before the cache existed. */
     bytes: z.array(count.nullable()),
   }),
   /** The writers of the entries that the cache has now, the largest share first. */
@@ -197,7 +197,7 @@ export const CacheTokenView = z.object({
   createdAt: iso,
   expiresAt: iso,
   state: z.enum(['usable', 'expired', 'revoked']),
-  /** The token is refused until a restore is confirmed. */
+  /** Set if the token is refused until an operator confirms a restore of the root from backup. */
   isSuspended: z.literal(true).optional(),
 })
 export type CacheTokenView = z.infer<typeof CacheTokenView>

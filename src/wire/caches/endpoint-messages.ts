@@ -12,7 +12,7 @@ export const OUTPUTS_PER_CALL_MAX = 2_000
 export const Login = z.object({
   id: DigestHex,
   untilWallMs: WallMs,
-  /** The user's bearer token, encrypted with that secret. Null once the link was used or the user has logged out. */
+  /** The user's bearer token, encrypted with the browser's secret. Null after the link's use or a logout. */
   encrypted: z
     .base64()
     .max(2 * PROOF_BYTES_MAX)
@@ -21,7 +21,7 @@ export const Login = z.object({
 export type Login = z.infer<typeof Login>
 
 export const EndpointCall = z.discriminatedUnion('kind', [
-  /** `isComplete` marks the last of the calls that send all logins over a new link. */
+  /** Replicates dashboard logins. `isComplete` marks the end of the initial full sync on a new connection. */
   z.object({
     kind: z.literal('logins'),
     logins: z.array(Login).max(LOGINS_PER_CALL_MAX),
@@ -32,9 +32,8 @@ export const EndpointCall = z.discriminatedUnion('kind', [
     kind: z.literal('outputs'),
     files: z.array(z.tuple([DigestBytes, BlobRefWire])).max(OUTPUTS_PER_CALL_MAX),
   }),
-  /** Asks how many clients wait for an operation. */
+  /** Queries how many clients wait for a Remote Execution API operation. */
   z.object({ kind: z.literal('watchers'), operation: text(512) }),
-  /** Asks for the size of a blob. */
   z.object({ kind: z.literal('size'), digest: DigestBytes }),
 ])
 export type EndpointCall = z.infer<typeof EndpointCall>

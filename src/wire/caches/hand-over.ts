@@ -80,10 +80,10 @@ export type Offer = z.infer<typeof Offer>
 
 export const HandOverOfferResponse = z.object({
   blobs: z.array(DigestBytes).max(OFFERED_BLOBS_MAX),
-  /** Indexes into the offer's entries. */
+  /** Indexes of the offered entries that the successor lacks. */
   entries: z.array(count).max(CACHE_ITEMS_MAX),
   lacksPin: z.boolean(),
-  /** The successor's position in the offering node's change log. */
+  /** Position up to which the successor has replicated the stopping node's cache change log. */
   position: count,
   /** Id of the change log that `position` refers to. */
   log: z.number(),
@@ -100,7 +100,7 @@ export type HandOverOfferRequest = z.infer<typeof HandOverOfferRequest>
 export const EncodedHandOverResponse = z.object({ packed: Packed })
 export type EncodedHandOverResponse = z.infer<typeof EncodedHandOverResponse>
 
-/** The root's calls to a node. */
+/** The calls that the root makes to a node during a data hand-over. */
 export const HandOverCall = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('check'), handsOver: z.boolean() }),
   z.object({ kind: z.literal('offer'), from: PeerRecord, offer: Offer }),

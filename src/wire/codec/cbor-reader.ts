@@ -12,7 +12,7 @@ const TEXTS_MAX = 4096
 
 const [UNSIGNED, NEGATIVE, BYTES, TEXT, LIST, MAP] = [0, 1, 2, 3, 4, 5]
 const [FALSE, TRUE, NULL, DOUBLE] = [0xf4, 0xf5, 0xf6, 0xfb]
-/** The least argument that needs 1, 2, 4 and 8 bytes. */
+/** Smallest value that needs 1, 2, 4 and 8 bytes in a CBOR header. */
 const LEAST_BY_WIDTH = [24, 2 ** 8, 2 ** 16, 2 ** 32]
 
 const NOTHING: Buffer = Buffer.alloc(0)
@@ -27,7 +27,6 @@ export class CborReader {
   /** Cache of recently read short strings, indexed by a hash of their bytes. */
   readonly #texts: string[] = Array.from({ length: TEXTS_MAX }, () => '')
 
-  /** Where the next byte is read. */
   get at(): number {
     return this.#at
   }
@@ -55,7 +54,7 @@ export class CborReader {
     }
   }
 
-  /** The next value, without a schema. */
+  /** Reads the next value without a schema. */
   value(depth = 0): unknown {
     const first = this.#buffer[this.#at] ?? 0xff
     switch (first >> 5) {

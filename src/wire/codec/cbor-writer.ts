@@ -56,10 +56,9 @@ export class CborWriter {
   #view = new DataView(this.#buffer.buffer)
   #at = 0
   readonly #shapes = new Map<string, Shape>()
-  /** The most recent shape for each key count, which can be matched without joining the keys. */
+  /** The most recent key list for each number of keys, which can be matched without building a cache key. */
   readonly #lastShapes = new Map<number, Shape>()
 
-  /** Where the next byte is written. */
   get at(): number {
     return this.#at
   }
@@ -86,7 +85,7 @@ export class CborWriter {
     }
   }
 
-  /** The bytes of several values, which share one allocation; undefined where `write` throws USE_SLOW_PATH. */
+  /** Encodes several values into one shared allocation; undefined if `write` throws USE_SLOW_PATH. */
   madeEach<T>(values: readonly T[], write: (value: T) => void): Uint8Array[] | undefined {
     const start = this.#at
     const ends: number[] = []
@@ -146,7 +145,7 @@ export class CborWriter {
     this.#buffer[this.#at++] = value
   }
 
-  /** Major type and argument in the fewest bytes. */
+  /** Writes a CBOR header (major type and argument) in the fewest bytes. */
   #head(major: number, argument: number): void {
     this.#reserve(9)
     const type = major << 5
@@ -192,7 +191,7 @@ export class CborWriter {
     this.#raw(value)
   }
 
-  /** The bytes of a digest. Throws USE_SLOW_PATH for anything but 64 lower-case hex digits. */
+  /** Writes a digest as bytes. Throws USE_SLOW_PATH for anything but 64 lower-case hex digits. */
   digest(digits: unknown): void {
     if (typeof digits !== 'string' || digits.length !== 2 * DIGEST_BYTES) throw USE_SLOW_PATH
     this.#head(BYTES, DIGEST_BYTES)

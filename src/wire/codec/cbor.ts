@@ -85,7 +85,7 @@ function pooledCopy(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
   return copy
 }
 
-/** Like `encodeObject` for each value, for bytes that are dropped together: they share their memory. */
+/** Encodes several values into one shared allocation. Use it only if the results are freed together. */
 export function encodeEach<T>(schema: z.ZodType<T>, values: readonly T[]): Uint8Array[] {
   const coder = coderOf(schema)
   return (

@@ -61,7 +61,7 @@ function ownCodeOf(source: CoderSource, schema: Schema): Code {
   const checks = checksOf(source, schema)
   const bare = checks === undefined ? undefined : bareCodeOf(source, schema)
   if (bare === undefined) return call(source, plainCoder(schema))
-  // The checks come last, because they assume the right type.
+  // Run the constraint checks last, because they assume that the value has the right type.
   const code = { write: `${bare.write};${checks}`, read: `${bare.read};${checks}` }
   return isText(schema) ? remembering(source, code) : code
 }
@@ -112,10 +112,10 @@ function bareCodeOf(source: CoderSource, schema: Schema): Code | undefined {
   return undefined
 }
 
-/** Returns code that writes `expression`, a child of `v`. */
+/** Returns code that encodes `expression`, an element or field of the current value. */
 const writing = (expression: string, { write }: Code): string =>
   `{const part = ${expression};{const v = part;${write}}}`
-/** Returns code that reads a child value into a new `v` and then runs `statement`. */
+/** Returns code that decodes an element or field into the variable `v`, and then runs `statement`. */
 const reading = ({ read }: Code, statement: string): string => `{let v;${read};${statement}}`
 
 const leaf = (type: string, method: keyof CborReader & keyof CborWriter): Code => ({

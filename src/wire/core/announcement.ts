@@ -38,11 +38,11 @@ export const Fingerprint = z.object({ digest: DigestBytes, count: z.int().min(0)
 export type Fingerprint = z.infer<typeof Fingerprint>
 
 export const Announcement = z.object({
-  /** Fingerprint before the change; null resets the set. */
+  /** Fingerprint of the node's blob set before the change; null resets the set. */
   from: Fingerprint.nullable(),
   added: Digests,
   gone: Digests,
-  /** Fingerprint after the change. */
+  /** Fingerprint of the node's blob set after the change. */
   to: Fingerprint,
 })
 export type Announcement = z.infer<typeof Announcement>

@@ -27,7 +27,6 @@ export function isDigest(text: string): text is Digest {
 /** Checks only the length, which is enough for hex that Node produced. */
 const hasDigestLength = (hex: string): hex is Digest => hex.length === 64
 
-/** Types a hex sha256 from node:crypto as a `Digest`. */
 function asDigest(hex: string): Digest {
   assert(hasDigestLength(hex))
   return hex
@@ -52,7 +51,7 @@ export function sha256(bytes: Uint8Array | string): Digest {
 /** A client that hashes the blobs that it downloads sends this HTTP header, and the node then does not verify them too. */
 export const VERIFIES_HEADER = 'mesh-verifies'
 
-/** sha256 of a stream. */
+/** Computes the sha256 of a stream incrementally. */
 export class Hasher {
   readonly #hash = createHash('sha256')
   update(bytes: Uint8Array): void {
@@ -65,7 +64,7 @@ export class Hasher {
 
 export const EMPTY_DIGEST = sha256('')
 
-/** `bafkrei…` for bytes, `bafyrei…` for trees and other dag-cbor objects. */
+/** Formats a digest as a CID: `bafkrei…` for raw bytes, `bafyrei…` for trees and other dag-cbor objects. */
 export function cidOf(digest: Digest, kind: 'raw' | 'object' = 'raw'): string {
   return CID.createV1(
     kind === 'raw' ? RAW : DAG_CBOR,
@@ -81,7 +80,7 @@ export function parseCid(text: string): { digest: Digest; kind: 'raw' | 'object'
   try {
     cid = CID.parse(text)
   } catch {
-    return undefined // arbitrary text is expected here
+    return undefined // Not a CID, which is expected for arbitrary user input.
   }
   if (
     cid.version !== 1 ||

@@ -82,7 +82,7 @@ function readPublicKey(peerId: string): KeyObject {
 
 export const PUBLIC_KEY_BYTES = 32
 
-/** Throws MESH0210. */
+/** Extracts the Ed25519 public key from a peer id. Throws MESH0210 if the id has none. */
 export function publicKeyBytes(peerId: string): Uint8Array {
   const bytes = Buffer.from(base58btc.decode(`z${peerId}`))
   const head = bytes.subarray(0, PEER_ID_HEAD.byteLength)

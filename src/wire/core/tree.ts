@@ -29,7 +29,7 @@ const entrySchema = <D extends z.ZodType<Digest>>(digest: D) =>
     z.object({ kind: z.literal('dir'), digest, size: Size }),
     z.object({ kind: z.literal('symlink'), target: Target }),
   ])
-/** Entry in messages and in hashed objects. */
+/** Schema of a tree entry as encoded in messages and hashed objects. */
 export const EntryWire: z.ZodType<Entry> = entrySchema(DigestBytes)
 export const EntryJson: z.ZodType<Entry> = entrySchema(DigestHex)
 
@@ -47,7 +47,7 @@ export interface TreeEntry {
   readonly name: string
   readonly entry: Entry
 }
-/** Sorted by name bytes, no duplicates. */
+/** A directory listing, sorted by the bytes of the names, without duplicates. */
 export type Tree = readonly TreeEntry[]
 
 const Packed = z.object({
@@ -74,7 +74,7 @@ export function compareNames(a: string, b: string): number {
   return a.length - b.length
 }
 
-/** Surrogates stand for code points above all others, though their units are below U+E000. */
+/** Returns a sort key for a UTF-16 unit that puts surrogates last, as code point order requires. */
 function rankOf(unit: number): number {
   return unit >= 0xd800 && unit < 0xe000 ? unit + 0x10000 : unit
 }

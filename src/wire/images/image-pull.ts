@@ -13,7 +13,7 @@ import { System, text } from '../core/names.ts'
 const count = z.int().min(0)
 
 export const ImagePullRequest = z.object({
-  /** Chooses among the platforms of an index. An image without an index is taken whatever its system is. */
+  /** The system to select from a multi-platform image. A single-platform image is used regardless. */
   system: System,
   /** Identifies one of the user's builds. Calls with the same value get the same image, even if the tag moves. */
   build: text(512).optional(),
@@ -23,7 +23,7 @@ export const ImagePullRequest = z.object({
 export type ImagePullRequest = z.infer<typeof ImagePullRequest>
 
 export const PullProgress = z.object({
-  /** `resolving`, `waiting` for other pulls, `downloading` or `storing`. */
+  /** The pull's phase: `resolving`, `waiting` for other pulls, `downloading` or `storing`. */
   step: z.string(),
   /** Compressed layer bytes received so far. */
   receivedBytes: count,
@@ -32,7 +32,7 @@ export const PullProgress = z.object({
 })
 export type PullProgress = z.infer<typeof PullProgress>
 
-/** A state has either `image` or `progress`. */
+/** The state of a pull: `image` once it has finished, otherwise `progress`. */
 export const PullState = z.object({
   image: ImageView.optional(),
   progress: PullProgress.optional(),
@@ -48,7 +48,7 @@ export interface ObtainedImage {
 export interface ImageCalls {
   /** Sends a GET, or a POST if there is a body. Throws API errors. */
   ask<T>(schema: z.ZodType<T>, path: string, body?: ImagePullRequest): Promise<T>
-  /** Awaited between polls. */
+  /** Receives the pull's progress; awaited between polls. */
   onProgress?(progress: PullProgress): Promise<void>
 }
 

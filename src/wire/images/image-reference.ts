@@ -30,7 +30,7 @@ export interface ParsedReference {
   readonly repository: string
   readonly tag: string
   readonly digest: string | undefined
-  /** The shortest form. As in Docker, the tag is ignored if there is a digest. */
+  /** The reference in its shortest form. As in Docker, the tag is ignored if there is a digest. */
   readonly text: string
 }
 
@@ -69,7 +69,7 @@ export const DOCKER_HUB_HOST = 'docker.io'
 export interface RegistryReference extends ParsedReference {
   /** Registry host, including any port. */
   readonly host: string
-  /** The repository's name at that host: `library/debian`. */
+  /** The repository's name at the registry, e.g. `library/debian`. */
   readonly name: string
 }
 

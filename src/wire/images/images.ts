@@ -16,7 +16,6 @@ import {
   VariableName,
 } from '../core/names.ts'
 
-/** Maximum number of named images per coordinator. */
 export const IMAGES_MAX = 1_000
 /** Maximum total size of an image's files. */
 export const IMAGE_BYTES_MAX = 64 * 1024 ** 3

@@ -16,7 +16,7 @@ const FIXED_BYTES = 64 * 1024
 
 type Part = Pick<Derivation, 'args' | 'env' | 'inputs'>
 
-/** Throws MESH0211. */
+/** Throws MESH0211 if the derivation's action would be too large for a lease. */
 export function checkActionLimits(derivation: Derivation): void {
   const { name, system, variants } = derivation
   let bound = FIXED_BYTES + boundOf(derivation)
@@ -45,7 +45,7 @@ export function checkActionLimits(derivation: Derivation): void {
   }
 }
 
-/** Returns a cheap upper bound on the encoded size. Arguments are weighted so that over ARGS_MAX exceed the limit. */
+/** Returns a cheap upper bound on the encoded size; over the limit if there are more than ARGS_MAX arguments. */
 function boundOf({ args, env, inputs }: Part): number {
   let bytes = Object.keys(inputs).length * INPUT_BYTES
   for (const arg of args) bytes += 3 * arg.length + ACTION_INLINE_BYTES_MAX / ARGS_MAX

@@ -40,12 +40,12 @@ const Action = z
       .array(text(ARG_BYTES_MAX))
       .min(1)
       .max(ARGS_MAX + 1),
-    /** Excludes the MESH_* variables, which may differ between nodes. */
+    /** Environment variables, except MESH_*, which may differ between nodes. */
     env: z.record(VariableName, text(ARG_BYTES_MAX)),
     cwd: AbsolutePath,
     /** Inputs sorted by path bytes; paths may not nest. */
     inputs: z.array(z.tuple([AbsolutePath, EntryWire])).max(INPUTS_MAX),
-    /** Sorted by name. */
+    /** The action's outputs, sorted by name. */
     outputs: z
       .array(z.tuple([OutputName, AbsolutePath]))
       .min(1)
@@ -89,7 +89,7 @@ function overlaps(paths: readonly string[]): boolean {
 export function encodeAction(action: Action): Uint8Array<ArrayBuffer> {
   return encodeObject(Action, action)
 }
-/** Throws MESH0210. */
+/** Throws MESH0210 if the bytes are not a valid action. */
 export function decodeAction(bytes: Uint8Array): Action {
   return decodeCanonical(Action, bytes, 'action')
 }

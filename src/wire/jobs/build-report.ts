@@ -38,7 +38,7 @@ export const BuildReport = z.object({
   misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */
   local: ReasonCounts,
-  /** `node` is null for the client's machine. */
+  /** The slowest compiles; `node` is null for the client's machine. */
   slowest: z
     .array(z.object({ file: Text, ms: count, node: Text.nullable() }))
     .max(REPORT_SLOWEST_MAX),

@@ -16,7 +16,7 @@ export const JobDiff = z.object({
   /** How the difference was detected; null if there is none. */
   found: Found.nullable(),
   agree: z.boolean(),
-  /** Builds of the same action; the first is the baseline. */
+  /** The compared builds of one action; the first is the baseline. */
   votes: z.array(
     z.object({
       node: z.string(),
@@ -24,7 +24,7 @@ export const JobDiff = z.object({
       attempt: z.string(),
       /** The attempt's number within the job; null if it is not one of the job's attempts. */
       n: count.nullable(),
-      /** Null if the build failed. */
+      /** The build's outputs; null if it failed. */
       outputs: z.record(z.string(), EntryJson).nullable(),
       error: z.string().nullable(),
     }),
@@ -46,7 +46,6 @@ export const Audits = z.object({
       job: z.string(),
       name: z.string(),
       node: z.string(),
-      /** The node that built the job originally. */
       builtBy: z.string(),
       forMs: count,
     }),

@@ -183,7 +183,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     tools: z.array(ToolName).max(256),
     needs: Needs,
     run: RunLimits,
-    /** Only for `builtin:fetch`. */
+    /** The URLs and expected sha256 of a download; only for `builtin:fetch`. */
     fetch: z.object({ urls: z.array(text(4096)).min(1).max(16), sha256: digest }).optional(),
     /** `file:line` of the derivation's definition, for messages. */
     where: text(1024).optional(),
@@ -338,7 +338,7 @@ export function dependenciesOf(derivation: Derivation): string[] {
 
 export const entriesOf = (resolved: WithInputs<Entry>): Entry[] => inputsOf(resolved)
 
-/** Adds `vm` and the VM_GUARD markers to a derivation. */
+/** Makes a derivation run in a VM, with markers that keep older nodes from running it without one. */
 export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>(
   derivation: D,
   vm: V,

@@ -14,7 +14,7 @@ export const SessionId = z.string().regex(/^s-[a-z0-9]{16}$/)
 export const needsRoot = ({ vm, run }: Derivation): boolean =>
   vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
 
-/** Hashes a job's requirements; jobs of the same shape share slots. Undefined if the job cannot be a direct job. */
+/** Hashes a job's requirements; jobs with equal hashes share slots. Undefined if it cannot be a direct job. */
 export function shapeOf(derivation: Derivation): Digest | undefined {
   const { builder, env, system, hosts, sealed, network, tools, needs, image = [] } = derivation
   const isPlain =
@@ -29,14 +29,14 @@ export function shapeOf(derivation: Derivation): Digest | undefined {
   return sha256(JSON.stringify([system, hosts, sealed, network, resources, programs]))
 }
 
-/** The slots of one shape on one worker. */
+/** One worker's slots for jobs with the same requirements. */
 export const SlotPool = z.object({
   shape: DigestHex,
   peerId: PeerId,
   name: NodeName,
   /** The worker's encoded `PeerRecord`. */
   record: z.base64().max(16_384),
-  /** The attempts that hold the slots. Recalled slots are left out. */
+  /** Attempt ids of the slots, except slots that the root has asked to end. */
   slots: z.array(z.string()),
 })
 export type SlotPool = z.infer<typeof SlotPool>
@@ -46,9 +46,9 @@ export const DirectUpdate = z.object({
   session: SessionId,
   /** Jobs that missed the cache, and that the client is to send to a slot. */
   cleared: z.array(DerivationName),
-  /** Jobs that the client must not start: they are held, or the root runs them. A later update may clear them. */
+  /** Jobs that the client must not start: they are held, or the root runs them. A later update may allow them. */
   withheld: z.array(DerivationName),
-  /** All pools of the session; left out if they have not changed. */
+  /** All of the session's slots, grouped by worker and requirements; omitted if unchanged. */
   pools: z.array(SlotPool).optional(),
 })
 export type DirectUpdate = z.infer<typeof DirectUpdate>

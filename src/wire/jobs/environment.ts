@@ -73,7 +73,7 @@ export function toolOf(userland: Pick<Userland, 'tools'>, tool: string): Digest 
   return Object.hasOwn(userland.tools, tool) ? userland.tools[tool] : undefined
 }
 
-/** Like `toolOf`, but falls back to the plain program name if an alias (tool-search.ts) is missing. */
+/** Returns a tool's digest, falling back to the plain program name if its PATH-specific alias is missing. */
 export function programOf(
   userland: Pick<Userland, 'tools'>,
   tool: string,

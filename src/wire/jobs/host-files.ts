@@ -3,17 +3,17 @@ import * as z from 'zod'
 import { DigestBytes } from '../core/digest.ts'
 import { sameLists } from '../../base/same-lists.ts'
 
-/** Maximum number of distinct states reported per subtree. */
+/** Maximum number of distinct host file digests reported per subtree. */
 export const HOST_STATES_MAX = 1024
 
 export const HostFilesWire = z.object({
-  /** One digest per distinct state. A machine whose files are changing contributes none. */
+  /** The distinct digests of the machines' host files. A machine whose files are changing contributes none. */
   digests: z.array(DigestBytes).max(HOST_STATES_MAX),
   /** Time since which the files are unchanged, by the machine's clock. Set only for a single machine. */
   sinceWallMs: z.int().min(0).optional(),
-  /** A machine is scanning its files and will report their digest soon. */
+  /** Whether a machine is scanning its files and will report their digest soon. */
   isScanning: z.boolean().optional(),
-  /** The subtree also has workers that report no state, such as those of older versions. */
+  /** Whether the subtree also has workers that report no digest, such as older versions. */
   isPartial: z.boolean().optional(),
 })
 export type HostFilesWire = z.infer<typeof HostFilesWire>

@@ -29,7 +29,6 @@ export const AttemptMeasurements = z.object({
   memoryFrom: z.enum(['cgroup', 'sampled', 'largest-process']),
   /** Size of the attempt's directories when it ended. */
   diskBytes: z.int().min(0),
-  /** Relative speed of the machine. */
   speed: z.number().optional(),
 })
 export type AttemptMeasurements = z.infer<typeof AttemptMeasurements>

@@ -61,7 +61,7 @@ export type ObjectLocations = z.infer<typeof ObjectLocations>
 /** Reports the objects that a client has uploaded to a node. */
 export const NewObjects = ObjectLocations.pick({ objects: true }).extend({
   node: PeerId,
-  /** Uploaded `.drv` files. Among `objects`, an older coordinator would take them for build logs. */
+  /** Uploaded `.drv` files; separate from `objects`, where an older coordinator would mistake them for build logs. */
   derivations: ObjectLocations.shape.objects.optional(),
   /** Uploads that the node has discarded, because the mesh has other contents for these paths. */
   discarded: PathsQuery.shape.paths.optional(),

@@ -11,13 +11,13 @@ import { text, ToolName } from '../core/names.ts'
 
 export const SEARCH_PATH_CHARS_MAX = 4096
 const HASH_CHARS = 12
-/** With the hash, an alias must fit the 64 characters of a name. */
+/** Maximum length of a program name, so that its alias `NAME+HASH` fits in 64 characters. */
 export const SEARCHED_NAME_CHARS_MAX = 63 - HASH_CHARS
 const ALIAS = /^(.+)\+[0-9a-f]{12}$/
 
 export const ToolSearch = z.object({
   name: ToolName,
-  /** Absolute directories, separated by colons. */
+  /** The PATH to search: absolute directories, separated by colons. */
   path: text(SEARCH_PATH_CHARS_MAX),
 })
 export type ToolSearch = z.infer<typeof ToolSearch>

@@ -25,7 +25,7 @@ export const LogTarget = z.object({
   attempt: z.string(),
   /** The node that runs or ran the attempt; empty where none is known. */
   peerId: z.string(),
-  /** Known once the attempt has ended and its log is a blob. */
+  /** The stored log; set once the attempt has ended. */
   blob: BlobRefJson.optional(),
   isLive: z.boolean(),
   /** Access ticket for the node `peerId`; empty if `peerId` is empty. */

@@ -52,7 +52,7 @@ export class LogProgress {
 
   #takeWhole(bytes: Uint8Array): Uint8Array {
     const all = this.#held.byteLength === 0 ? bytes : Buffer.concat([this.#held, bytes])
-    // A reader that began within a record gets the bytes from there on as they are.
+    // If reading began in the middle of a record, pass the bytes through without splitting them into records.
     const whole = wholeRecordBytes(all) ?? all.byteLength
     this.#held = all.subarray(whole)
     this.#offsetBytes += whole

@@ -68,11 +68,11 @@ export class LogDecoder {
   #position: number | undefined
   #since = 0
 
-  /** The last position received. Unfiltered logs have none. */
+  /** The last resume offset received in a filtered log; undefined for an unfiltered log. */
   get position(): number | undefined {
     return this.#position
   }
-  /** Number of records since the last position. */
+  /** Number of records since the last resume offset. */
   get since(): number {
     return this.#since
   }

@@ -6,7 +6,7 @@ export const TAIL_LINES_MAX = 100_000
 export const PATTERN_CHARS_MAX = 1_000
 
 export const LogView = z.object({
-  /** Only records of these streams. */
+  /** Selects only these output streams (stdout, stderr, or mesh's own messages). */
   streams: z
     .array(z.enum(['stdout', 'stderr', 'mesh']))
     .max(3)
@@ -21,7 +21,7 @@ export const LogView = z.object({
 })
 export type LogView = z.infer<typeof LogView>
 
-/** Whether the view is the whole log, which is sent as it is, without positions. */
+/** Whether the view selects the whole log, which is then sent unchanged, without resume offsets. */
 export function isUnfiltered(view: LogView): boolean {
   const { streams, sinceMs = 0, grep, tail } = view
   return streams === undefined && sinceMs === 0 && grep === undefined && tail === undefined

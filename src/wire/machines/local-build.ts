@@ -5,13 +5,13 @@
  */
 import * as z from 'zod'
 
-/** The same limit as for a derivation's CPUs. */
+/** Maximum number of CPUs for a local build; the same as for a derivation. */
 export const LOCAL_CPUS_MAX = 4096
 export const LOCAL_BUILDS_PATH = '/api/local-builds'
 
 export const LocalBuild = z.object({
   cpus: z.int().min(1).max(LOCAL_CPUS_MAX),
-  /** The client's process id, so that the node's policy does not count its descendants as foreign load. */
+  /** The client's process id, so that the node does not count its descendants as load from other programs. */
   pid: z.int().min(1).optional(),
 })
 export type LocalBuild = z.infer<typeof LocalBuild>

@@ -2,7 +2,6 @@
 import * as z from 'zod'
 import { text } from '../core/names.ts'
 
-/** Maximum number of properties per node. */
 export const FACTS_MAX = 64
 export const MachineFact = z.object({
   name: text(64),

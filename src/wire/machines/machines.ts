@@ -80,7 +80,7 @@ export const StoredMachine = PutMachineRequest.extend({
   wokenWallMs: WallMs.nullable(),
   /** Why the machine does not respond to power commands. */
   broken: text(1024).nullable(),
-  /** The drain under which the machine was powered off. */
+  /** The drain (an order to accept no new jobs) under which the machine was powered off. */
   drain: text(256).nullable(),
   /** Duration of the last wake-up; null if unknown. */
   wakeMs: z.int().min(0).nullable().default(null),
@@ -101,7 +101,7 @@ const CommandState = z.enum(['waiting', 'running', 'done', 'failed', 'dropped'])
 export const StoredCommand = z.object({
   id: text(64),
   machine: NodeName,
-  /** A `cycle` is stored as two commands. */
+  /** The power action. A power cycle is stored as two commands. */
   action: PowerAction.exclude(['cycle']),
   by: text(256),
   atWallMs: WallMs,
@@ -114,14 +114,13 @@ export const StoredCommand = z.object({
   /** The boot loader entry, for `boot`. */
   entry: text(256).nullable().default(null),
   state: CommandState,
-  /** `PowerReport.boot` of the process that the command was assigned to. */
+  /** Id of the node process run that the command was assigned to. */
   boot: text(64).nullable(),
   endedWallMs: WallMs.nullable(),
   note: text(1024),
 })
 export type StoredCommand = z.infer<typeof StoredCommand>
 
-/** Autoscaling thresholds. */
 const ScaleRule = z.object({
   /** Idle time after which a machine is powered off. */
   idleMs: z.int().min(MINUTE_MS).max(WEEK_MS),
@@ -175,7 +174,6 @@ export const MachineView = z.object({
   wake: z.boolean(),
   sleep: z.boolean(),
   watts: z.int().optional(),
-  /** Duration of the last wake-up. */
   wakeMs: z.int().nullable(),
   image: z.string().nullable(),
   state: z.enum(['on', 'off', 'waking', 'broken', 'unknown']),
@@ -211,7 +209,7 @@ export const ScaleView = ScalePolicy.extend({
       why: z.string(),
     }),
   ),
-  /** The schedule in `hours` that applies now. */
+  /** The weekly schedule whose override is in effect now, if any. */
   holds: z.string().nullable(),
   /** CPUs of running plus waiting jobs; a metric for external autoscalers. */
   wantedCpus: z.int().min(0),

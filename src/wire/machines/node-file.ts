@@ -11,11 +11,10 @@ export const NodeFile = z.object({
   v: z.literal(1),
   name: NodeName,
   peerId: PeerId,
-  /** libp2p multiaddrs with the peer id at their end; empty with `--listen none`. */
+  /** The node's libp2p multiaddrs, ending in its peer id; empty with `--listen none`. */
   listen: z.array(z.string()),
-  /** Base URL of the HTTP side for this machine, without a slash at the end; empty with `--http none`. */
+  /** Base URL of the node's HTTP server for local clients, without a trailing slash; empty with `--http none`. */
   http: z.string(),
-  /** Path of the unix socket of the API. */
   socket: z.string(),
   pid: z.int().min(1),
   /** Supported protocol ids, such as `/mesh/work/1`. */

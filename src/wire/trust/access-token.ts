@@ -25,7 +25,7 @@ const AccessToken = z.object({
   roles: z.array(Role).max(ROLES.length),
   /** The issuer's child that requested the token. Cutting off that child also invalidates the token. */
   via: PeerId.optional(),
-  /** Milliseconds since the epoch, by the issuer's clock. */
+  /** Expiry time in Unix milliseconds, by the issuer's clock. */
   notAfterWallMs: z.int().min(0).max(WALL_MS_MAX),
 })
 export type AccessToken = z.infer<typeof AccessToken>

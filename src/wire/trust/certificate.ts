@@ -48,9 +48,9 @@ export const Certificate = z.object({
   holder: PeerId,
   /** The member's name, unique in the mesh. */
   name: NodeName,
-  /** In the order of ROLES. */
+  /** The member's roles, in the order of ROLES. */
   roles: z.array(Role).min(1).max(ROLES.length),
-  /** Sorted. */
+  /** The member's tags, sorted. */
   tags: z.array(Tag).max(TAGS_MAX),
   notBeforeWallMs: WallMs,
   notAfterWallMs: WallMs,
@@ -70,7 +70,7 @@ const KIND: StatementKind<Certificate> = {
   bytesMax: CERTIFICATE_BYTES_MAX,
 }
 
-/** `authority` is the issuer that the certificate names. */
+/** Signs a certificate. `authority` must be the issuer that the certificate names. */
 export const signCertificate = (
   certificate: Certificate,
   authority: Signer,
@@ -85,8 +85,8 @@ export const verifyCertificateSignature = (bytes: Uint8Array): Certificate =>
   verifySignedObject(KIND, bytes)
 
 /**
- * A certificate is renewed after a third of its validity, after a change of the CA key, and if it would end within
- * `neededMs`. One whose validity has not begun was signed while the root's clock was ahead.
+ * Whether to renew: after a third of the validity period, after a CA key change, if the certificate expires within
+ * `neededMs`, or if it is not valid yet because the root's clock was ahead.
  */
 export function isRenewalDue(
   { notBeforeWallMs, notAfterWallMs, issuer }: Certificate,

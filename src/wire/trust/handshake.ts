@@ -24,17 +24,15 @@ const who = {
   versions: z.object({ min: z.int().min(0), max: z.int().min(0) }),
   /** Program version, for display. */
   program: text(64),
-  /** The sender's wall clock time. */
   wallMs: WallMs,
   /** Identifies the process run, to detect two machines that share a key. `place` is HOST:DIRECTORY, for display. */
   start: z.object({ id: text(64), place: text(NODE_LOCATION_CHARS_MAX) }).optional(),
-  /** Absent from a node that belongs to no mesh. */
+  /** The sender's membership certificate; absent if it belongs to no mesh. */
   certificate: CertificateBytes.optional(),
   /** The latest CA key rotations, for peers that were offline during one. */
   successions: z.array(TrustFactBytes).max(HANDSHAKE_SUCCESSIONS_MAX).default([]),
 }
 const HandshakeIdentity = z.object(who)
-/** A node's self-description in the handshake. */
 export type HandshakeIdentity = z.infer<typeof HandshakeIdentity>
 
 /** A joining node's request for a certificate. */

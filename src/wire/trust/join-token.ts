@@ -51,7 +51,7 @@ export interface JoinToken {
   readonly places: readonly RootAddress[]
 }
 
-/** A tuple, to keep tokens short enough to copy. */
+/** A token's encoded form: a tuple, to keep tokens short enough to copy. */
 const Packed = z.tuple([
   bytesOf(PUBLIC_KEY_BYTES),
   bytesOf(SECRET_BYTES),

@@ -18,7 +18,7 @@ const UnsignedPeerRecord = z.object({
   http: text(256).nullable(),
   /** sha256 of the node's TLS certificate in DER, used as both server and client. */
   tls: DigestBytes.optional(),
-  /** Equal for two nodes that share one loopback interface: one machine, one network namespace. */
+  /** Id of the node's loopback interface; equal for nodes on one machine and in one network namespace. */
   loopback: text(64).optional(),
   /** The node's mesh membership certificate. */
   certificate: CertificateBytes.optional(),
@@ -28,7 +28,7 @@ export type UnsignedPeerRecord = z.infer<typeof UnsignedPeerRecord>
 const Seq = z.int().min(0)
 
 export const PeerRecord = UnsignedPeerRecord.extend({
-  /** Absent in records that are only used locally. */
+  /** The node's signature of this record; absent in records that are only used locally. */
   proof: z
     .object({
       /** Sequence number; a node's higher-numbered record is newer. */
@@ -48,7 +48,6 @@ export function signRecord(facts: UnsignedPeerRecord, seq: number, signer: Signe
   return { ...facts, proof: { seq, signature } }
 }
 
-/** Returns whether the record is signed by the node that it describes. */
 export function isSelfSigned(record: PeerRecord): boolean {
   const { proof, ...facts } = record
   if (proof === undefined) return false

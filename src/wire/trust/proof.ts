@@ -18,7 +18,7 @@ export const USER_CHARS_MAX = 256
 const Proof = z.object({
   v: z.literal(1),
   holder: PeerId,
-  /** Null for a node that was admitted without a certificate. */
+  /** The signer's certificate; null for a node that was admitted without one. */
   certificate: CertificateBytes.nullable(),
   /** The caller: the member, or a user of its node. */
   user: text(USER_CHARS_MAX),
@@ -53,14 +53,14 @@ export const signProof = (proof: Proof, holder: Signer): Uint8Array<ArrayBuffer>
 /** Decodes a proof and verifies its signature. Throws MESH0210. */
 export const verifyProofSignature = (bytes: Uint8Array): Proof => verifySignedObject(KIND, bytes)
 
-/** Subject of a proof that authorizes any read-only call. */
+/** Value of `subject` in a signed authorization that covers any read-only API call. */
 export const READ_ONLY_SUBJECT = sha256('GET')
 
 /** Scheme of the `authorization` header that carries a proof for one call. */
 export const PROOF_SCHEME = 'Mesh'
-/** Header sent with a command, holding a second proof for follow-up queries. */
+/** Header sent with a command, holding a second signature that authorizes follow-up read-only calls. */
 export const READ_PROOF_HEADER = 'mesh-question'
-/** Prefix of bearer tokens (proofs without a subject), for secret scanners. */
+/** Prefix of bearer tokens, by which secret scanners recognize them. */
 export const PASS_PREFIX = 'meshpass1_'
 
 /** Returns the digest that a proof signs for an API call. */

@@ -53,7 +53,7 @@ export const RootsView = z.object({
     z.object({
       name: z.string(),
       state: z.enum(['leader', 'standby', 'offline']),
-      /** HOST:PORT for nodes. */
+      /** The HOST:PORT addresses at which nodes reach the root. */
       addresses: z.array(z.string()),
       version: z.string(),
     }),

@@ -56,7 +56,7 @@ export function unseal(box: Uint8Array, { publicKey, privateKey }: BoxKeys): Uin
   }
 }
 
-/** Throws MESH0210 for an invalid public key. */
+/** Derives the symmetric key shared with a peer. Throws MESH0210 for an invalid public key. */
 export function sharedKey(
   own: KeyObject,
   other: Uint8Array,

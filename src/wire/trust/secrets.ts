@@ -51,7 +51,7 @@ export const FetchSecretsRequest = z.object({
   key: base64Of(BOX_KEY_BYTES),
 })
 export type FetchSecretsRequest = z.infer<typeof FetchSecretsRequest>
-/** `sealed` is the encrypted dag-cbor of `SecretValues`. */
+/** The response with a build's secrets; `sealed` is the encrypted dag-cbor of `SecretValues`. */
 export const FetchSecretsResponse = z.object({ sealed: z.base64() })
 export type FetchSecretsResponse = z.infer<typeof FetchSecretsResponse>
 export const SecretValues = z

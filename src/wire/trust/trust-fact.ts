@@ -25,7 +25,6 @@ export const TRUST_FACT_BYTES_MAX = 4096
 
 const head = {
   v: z.literal(1),
-  /** The id of the mesh. */
   mesh: PeerId,
   /** The signing CA key. */
   issuer: PeerId,

@@ -34,7 +34,6 @@ interface Known<F extends TrustFact> {
 }
 
 export class TrustStore {
-  /** The id of the mesh. */
   readonly mesh: string
   /** CA keys in order; the last is current. Each key's certificates are valid until `untilWallMs`. */
   readonly #authorities = new Map<string, { untilWallMs: number }>()
@@ -83,11 +82,11 @@ export class TrustStore {
     return this.#revocations.get(peerId)?.fact
   }
 
-  /** Equal on two nodes that know the same statements. */
+  /** Fingerprint of the CA's signed statements; equal on two nodes that know the same statements. */
   get fingerprint(): Fingerprint {
     return this.#fingerprint.value
   }
-  /** The statements to share with neighbours. */
+  /** The CA's signed statements to share with connected nodes. */
   get facts(): readonly Bytes[] {
     return [...this.#facts.values()].flatMap(({ bytes, fact }) =>
       this.#isTold(fact) ? [bytes] : [],
@@ -278,7 +277,10 @@ function revoked({ name, by, reason, atWallMs }: Revocation): MeshError {
   )
 }
 
-/** Validates a join response and builds the initial trust state. Throws like `judge`, or like `admit` if `since` is `kept`. */
+/**
+ * Validates a join response and builds the initial trust state. Throws if the certificate is invalid; a stored one
+ * (`since` is `kept`) is accepted before its validity begins.
+ */
 export function verifyJoinResponse(
   { certificate, successions }: Pick<JoinResponse, 'certificate' | 'successions'>,
   holder: string,

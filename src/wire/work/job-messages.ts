@@ -31,7 +31,7 @@ export const SlotHolderMessage = z.discriminatedUnion('type', [
     ...caller,
     derivation: DerivationWire,
     blobs: Carried,
-    /** The sender's own record, with the first job and after a change. */
+    /** The sender's peer record; sent with the first job and after a change. */
     record: PeerRecord.optional(),
   }),
   z.object({ type: z.literal('cancel'), id }),
@@ -51,7 +51,7 @@ export const WorkerResponse = z.discriminatedUnion('type', [
     omitted: z.array(BlobRefWire).max(INLINE_JOB_BLOBS_MAX),
   }),
   z.object({ type: z.literal('bounced'), id }),
-  /** Response to a `release`, or to a job that produced no result. */
+  /** Response to a release of slots, or to a job that produced no result. */
   z.object({ type: z.literal('reported'), id }),
 ])
 export type WorkerResponse = z.infer<typeof WorkerResponse>

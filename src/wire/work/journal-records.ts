@@ -48,7 +48,7 @@ export const VoteWire = z.object({
   action: DigestBytes,
   system: System,
   userland: UserlandWire.nullable(),
-  /** Null if the build failed. */
+  /** The build's outputs; null if it failed. */
   outputs: z.record(OutputName, EntryWire).nullable(),
   error: text(1024).nullable(),
   log: BlobRefWire.nullable(),
@@ -74,9 +74,9 @@ export const RequestWire = z.object({
   waitLimitMs: WaitLimitMs.optional(),
   /** W3C trace context. Informational, so not covered by the user's signature. */
   traceparent: Traceparent.optional(),
-  /** See `Submission`. Unsigned, since older nodes drop the field and would then reject the signature. */
+  /** Whether new results replace cached ones. Unsigned: older nodes drop the field and would reject the signature. */
   replacesCached: z.boolean().optional(),
-  /** See `Submission`. Unsigned, since older nodes drop these fields. */
+  /** The open request that this part is added to. Unsigned, since older nodes drop the field. */
   partOf: RequestId.optional(),
   session: SessionId.optional(),
   sessionJobs: count.optional(),
@@ -132,7 +132,7 @@ const LOST_CAUSES = [
 export const LostCause = z.enum(LOST_CAUSES)
 export type LostCause = z.infer<typeof LostCause>
 
-/** Journals of the first versions have `process` for `host`. */
+/** An isolation level as journaled. Early versions wrote `process` instead of `host`. */
 const StoredIsolation = z.codec(z.enum([...Isolation.options, 'process']), Isolation, {
   decode: (stored) => (stored === 'process' ? 'host' : stored),
   encode: (isolation) => isolation,
@@ -160,10 +160,10 @@ export const SPEED_MAX = 20
 /** Outcomes that feed the estimates: success, out of memory, and timeout. */
 const OUTCOME_KINDS = ['done', 'memory', 'limit'] as const
 export type OutcomeKind = (typeof OUTCOME_KINDS)[number]
-/** One outcome in a snapshot: kind, ms at speed 1, memory, disk, CPU ms per ms. */
+/** One run's statistics: outcome, ms on the reference machine, memory, disk, average CPUs used. */
 const OutcomeWire = z.tuple([z.enum(OUTCOME_KINDS), count, count, count, z.number().min(0)])
 export const OUTCOMES_MAX = 32
-/** Maximum list length in a `learnt` record, to keep records small. */
+/** Maximum list length in a statistics snapshot record, to keep records small. */
 export const STATISTICS_PER_RECORD_MAX = 256
 
 export const JournalRecord = z.discriminatedUnion('type', [
@@ -205,7 +205,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     derivation: DerivationName,
     job: JobId,
     key: DigestBytes,
-    /** Set on a repeated record when the job moves from its session to normal scheduling. */
+    /** Set on a repeated record when a direct job moves to the scheduler's queue. */
     isDurable: z.boolean().optional(),
   }),
   z.object({
@@ -270,7 +270,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('learnt'),
     isFirst: z.boolean(),
-    /** Past outcomes by estimate key, oldest first. */
+    /** Statistics of past runs, oldest first, keyed by job name or recipe hash. */
     estimates: z
       .array(z.tuple([text(200), z.array(OutcomeWire).max(OUTCOMES_MAX)]))
       .max(STATISTICS_PER_RECORD_MAX),
@@ -278,7 +278,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
     atWall: wallMs,
   }),
-  /** The outputs of the step are pinned for this request. */
+  /** The step got its result; the request uses these outputs from now on. */
   z.object({
     type: z.literal('pinned'),
     request: RequestId,
@@ -459,6 +459,6 @@ export function unknownRecordType(bytes: Uint8Array): string | undefined {
     const { type } = decodeObject(z.object({ type: z.string().max(64) }), bytes, 'fact')
     return types.includes(type) ? undefined : type
   } catch {
-    return undefined // not a journal record
+    return undefined // The bytes are not a journal record.
   }
 }

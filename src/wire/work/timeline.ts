@@ -17,7 +17,7 @@ export const TimelineBar = z.object({
   node: z.string(),
   state: AttemptState,
   fromMs: count,
-  /** Null while the attempt is running. */
+  /** End time; null while the attempt is running. */
   toMs: count.nullable(),
   phases: Phases,
 })
@@ -36,9 +36,9 @@ export const HISTORY_MINUTES_MAX = 24 * 60
 
 const mean = z.number().min(0)
 
-/** Averages over the step that ends at `at`. `built`, `cached` and `failed` count the jobs that ended in the step. */
+/** Utilization in the interval that ends at `at`. `built`, `cached` and `failed` count the jobs that ended in it. */
 export const Sample = z.object({
-  /** Milliseconds since 1970. */
+  /** End of the interval, in Unix milliseconds. */
   at: count,
   cpus: mean,
   busy: mean,

@@ -50,17 +50,17 @@ export const LOG_PROTOCOL = '/mesh/log/1'
 export const CACHE_PROTOCOL = '/mesh/cache/1'
 /** Supported protocol versions, exchanged in the handshake. */
 export const WORK_VERSION = { min: 1, max: 1 } as const
-/** Feature flag: the node handles `token` calls. */
+/** Feature flag: the node handles requests for access tokens. */
 export const FEATURE_TOKEN = 'token'
-/** Feature flag: the node handles `announce` calls. */
+/** Feature flag: the node accepts announcements of which blobs a child has. */
 export const FEATURE_ANNOUNCE = 'announce'
-/** Feature flag: the node handles `check` and `keep` calls. */
+/** Feature flag: the node can check blobs, and protect them from eviction, on request. */
 export const FEATURE_KEEP = 'keep'
-/** Feature flag: the node can relay leases, and understands `classes`, `bundle`, `below` and `down`. */
+/** Feature flag: the node can relay leases, and understands the messages about subtrees. */
 export const FEATURE_TREE = 'tree'
 /** Feature flag: the node understands the outcome `refused`. */
 export const FEATURE_REFUSE = 'refuse'
-/** Feature flag: the node handles `images` calls. */
+/** Feature flag: the node keeps images for its parent on request. */
 export const FEATURE_IMAGES = 'images'
 /** Feature flag: the node understands `vm` in environments. */
 export const FEATURE_VM = 'vm'
@@ -142,7 +142,7 @@ export const RequirementWire = z.object({
     .optional(),
   /** Restricts the job to machines of this system, so that compared builds use the same variant. */
   machine: System.optional(),
-  /** Left out for jobs outside of virtual machines. */
+  /** The kernel that a VM job needs; omitted for other jobs. */
   vm: KernelNeed.optional(),
 })
 export type RequirementWire = z.infer<typeof RequirementWire>
@@ -157,7 +157,7 @@ const LeaseTerms = z.object({
   cpusMin: count,
   cpusMax: count,
   priority: z.int().min(0).max(100),
-  /** Expected duration on a node of speed 1; 0 where nothing is known. */
+  /** Expected duration on the reference machine; 0 if unknown. */
   estimateMs: count,
   /** Nodes on which the job has failed before. */
   avoid: z.array(PeerId).max(64),
@@ -171,7 +171,6 @@ const LeaseTerms = z.object({
 export const Lease = z.object({
   attempt: AttemptId,
   job: JobId,
-  /** The derivation's name, for display. */
   name: text(128),
   /** Canonical action bytes. */
   action: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= ACTION_INLINE_BYTES_MAX),
@@ -197,10 +196,10 @@ export const Lease = z.object({
   /** Where the inputs are likely to be: digest of an input entry → indexes into `peers`. */
   hints: z.array(z.tuple([DigestBytes, z.array(count).max(8)])).max(10_000),
   peers: z.array(PeerRecord).max(256),
-  /** Only for `builtin:fetch`. */
+  /** The URLs to download; only for `builtin:fetch`. */
   urls: z.array(text(4096)).max(16),
   terms: LeaseTerms.optional(),
-  /** The result is to be labelled with the state of the host's files; older versions cannot use such a result. */
+  /** Whether to label the result with a digest of the host's files; older versions cannot use such a result. */
   wantsHostFiles: z.boolean().optional(),
   /** Trace context passed to the build, if the user supplied one. */
   traceparent: Traceparent.optional(),
@@ -252,7 +251,7 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
       'MESH0406',
       'MESH0407',
       'MESH0408',
-      // Only for jobs in virtual machines, which pass through no older node.
+      // Used only for VM jobs, so older nodes, which do not know this code, never receive it.
       'MESH0409',
     ]),
     message: text(4096),
@@ -333,7 +332,7 @@ export const RunningAttempt = z.object({
 })
 export type RunningAttempt = z.infer<typeof RunningAttempt>
 
-/** First message of both sides. */
+/** The handshake, which both sides send as their first message. */
 const Hello = z.object({
   type: z.literal('hello'),
   features: z.array(text(64)).max(64),
@@ -358,7 +357,7 @@ const SubtreeCapacity = z.object({
   offers: z
     .array(
       z.object({
-        /** Key of the class, as the parent named it. */
+        /** Key of the job class, as sent by the parent. */
         class: text(64),
         /** Index into the environments of the same message. */
         environment: count,
@@ -381,7 +380,7 @@ export type LeasePrefetchOffer = z.infer<typeof LeasePrefetchOffer>
 const Sync = z.object({
   type: z.literal('sync'),
   seq: count,
-  /** `seq` of the last `desired` processed on this connection, or 0. */
+  /** Sequence number of the last desired-state message processed on this connection, or 0. */
   ackSeq: count,
   /** `full`: too little disk space for another job; `note` has the details. */
   state: z.enum(['ready', 'draining', 'full']),
@@ -412,7 +411,7 @@ const Sync = z.object({
   policy: PolicyWire.optional(),
   /** Machine properties for display; omitted once the receiver has them. */
   facts: z.array(MachineFact).max(FACTS_MAX).optional(),
-  /** Left out by older versions, and by a machine that cannot watch its files. */
+  /** Digests of the host files that builds can read; omitted by older versions, or if they cannot be watched. */
   hostFiles: HostFilesWire.optional(),
 })
 export type SyncMessage = z.infer<typeof Sync>
@@ -421,13 +420,13 @@ export type SyncMessage = z.infer<typeof Sync>
 const Desired = z.object({
   type: z.literal('desired'),
   seq: count,
-  /** `seq` of the last `sync` processed, or 0. */
+  /** Sequence number of the child's last processed state report, or 0. */
   ackSeq: count,
   epoch: count,
   grants: z.array(Lease).max(RUNNING_MAX),
   limits: z.array(z.object({ attempt: AttemptId, limits: Limits })).max(RUNNING_MAX),
   cancel: z.array(AttemptId).max(RUNNING_MAX),
-  /** Finished attempts whose outcome is durable here. */
+  /** Finished attempts whose outcome is journaled, so the child can stop reporting them. */
   ack: z.array(AttemptId).max(RUNNING_MAX),
   /** Programs whose contents the child should hash. */
   tools: z.array(ToolName).max(TOOLS_WANTED_MAX),
@@ -575,13 +574,13 @@ export const Call = z.discriminatedUnion('method', [
     call: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= DOWN_BYTES_MAX),
   }),
   /**
-   * Only within `down`: signals pending power commands or, with `programs`, checks that those exist in `power/`.
-   * Returns `CallStatus`, or an error that names the missing program.
+   * Parent to descendant: signals pending power commands or, with `programs`, checks that those exist in `power/`. Sent
+   * only inside a `down` call. Returns `CallStatus`, or an error that names the missing program.
    */
   z.object({ method: z.literal('power'), programs: z.array(text(64)).max(2).optional() }),
-  /** Only within `down`: the leader sends its children the list of roots. Returns `CallStatus`. */
+  /** The leader sends its children the list of roots, wrapped in a `down` call. Returns `CallStatus`. */
   z.object({ method: z.literal('roots'), list: RootList }),
-  /** Only within `down`: a hand-over call from the root. Returns `HandOverResponse`. */
+  /** The root's call about a stopping node's data, wrapped in a `down` call. Returns `HandOverResponse`. */
   z.object({ method: z.literal('handOver'), call: HandOverCall }),
   /** Down (FEATURE_TREE): an API query about the receiver's subtree. Returns `ApiResponse`. */
   z.object({
@@ -607,7 +606,7 @@ export const Call = z.discriminatedUnion('method', [
    */
   z.object({
     method: z.literal('keep'),
-    /** Digest of the set before the change; null resets the set. */
+    /** Digest of the protected blob set before the change; null resets the set. */
     base: DigestBytes.nullable(),
     add: z.array(KeptEntryWire).max(KEEP_CHANGES_MAX),
     remove: z.array(DigestBytes).max(KEEP_CHANGES_MAX),
@@ -622,7 +621,7 @@ export const Call = z.discriminatedUnion('method', [
           name: ImageName,
           digest: DigestBytes,
           size: Size,
-          /** The node does not list its pin, since the digest gives access to the files. */
+          /** Whether the node hides the image's pin from listings, since the digest gives access to the files. */
           isPrivate: z.boolean().optional(),
         }),
       )
@@ -666,7 +665,7 @@ export const BlobLocations = z.object({
     .array(z.tuple([DigestBytes, z.array(NodeName).max(8)]))
     .max(LOCATE_ITEMS_MAX)
     .optional(),
-  /** Whether the peer of `contact` did as it was asked; absent if it could not be asked. */
+  /** Whether the peer named in `contact` answered the ping or dialled the caller; absent if it could not be asked. */
   isContacted: z.boolean().optional(),
 })
 export type BlobLocations = z.infer<typeof BlobLocations>

@@ -51,7 +51,7 @@ function processesThatShow(text: string): number[] {
 }
 
 for (const method of [...SEALED_METHODS, 'none'] as const)
-  describe(`credentials with ${method}`, () => {
+  describe(`credentials are visible only to their build under ${method}`, () => {
     let builds: Builds
     before(async () => {
       builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))
@@ -59,7 +59,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const)
     after(() => builds[Symbol.asyncDispose]())
 
     const check = (what: string, body: (context: TestContext) => Promise<void>): void => {
-      test(`credentials with ${method}: ${what}`, async (context) => {
+      test(`credentials stay private to a build under ${method}: ${what}`, async (context) => {
         if (builds.sandbox.method !== method) {
           return context.skip(whyNot(method, builds))
         }

@@ -176,7 +176,7 @@ async function open(
 for (const method of [...SEALED_METHODS, 'none'] as const) {
   const forbid = SEALED_METHODS.filter((other) => other !== method)
   const check = (what: string, body: (scene: Scene) => Promise<void>): void =>
-    void test(`worker: with ${method}, ${what}`, async (context) => {
+    void test(`worker: handles build credentials safely under ${method}: ${what}`, async (context) => {
       await using scene = await open(give, forbid)
       if (scene.builds.sandbox.method === method) await body(scene)
       else context.skip(whyNot(method, scene.builds))

@@ -64,7 +64,7 @@ const CASES: readonly Case[] = [
 ]
 
 for (const { what, files, cpus, memory } of CASES)
-  test(`limits: ${what}`, async () => {
+  test(`limits: CPU and memory limits are read from cgroups: ${what}`, async () => {
     await using root = await makeRoot(files)
     const known = ([value, how]: readonly [number, string]): unknown => ({
       value,

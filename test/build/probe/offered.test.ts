@@ -68,7 +68,7 @@ test('offered: another node on the machine causes a notice unless --cpus is set'
   assert.deepEqual(offer({ cpus: 1 }, { facts }).notices, [])
 })
 
-test('offered: the probed values are offered by default', () => {
+test('offered: by default, a worker offers the resources that were detected on its machine', () => {
   const found = offer()
   assert.deepEqual(found.cpus, FACTS.cpus)
   assert.deepEqual(found.memoryBytes, FACTS.memoryBytes)

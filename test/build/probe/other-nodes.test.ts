@@ -1,4 +1,4 @@
-/** Nodes that share the processors of a machine are found by the processes that start their builds. */
+/** Tests detecting other nodes on the same machine by the processes that start their builds. */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -9,7 +9,7 @@ import { test } from 'node:test'
 import { probeOffer } from '../../../src/build/probe/machine-facts.ts'
 import { otherNodes } from '../../../src/build/probe/other-nodes.ts'
 
-test('other-nodes: an executor of another data directory is another node', () => {
+test('other-nodes: an executor process with a different data directory is detected as another node', () => {
   const proc = mkdtempSync(join(tmpdir(), 'mesh-proc-'))
   try {
     const executor = (directory: string): string[] => [

@@ -85,7 +85,7 @@ test('systems: without emulators, each foreign system is rejected with a reason'
   )
 })
 
-test('systems: a registration with a missing interpreter is rejected with a reason', async () => {
+test('systems: a binfmt registration with a missing interpreter is rejected with a reason', async () => {
   await using root = await makeRoot({
     'proc/sys/fs/binfmt_misc/status': 'enabled\n',
     'proc/sys/fs/binfmt_misc/register': '',
@@ -156,7 +156,7 @@ shift
 exec "$@"`
 
 test(
-  'systems: a global registration is used only if it works inside any root',
+  'systems: a global binfmt registration is used only if it works inside any root file system',
   { skip: lacks('qemu-aarch64-static', 'unshare') },
   async (t) => {
     const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]

@@ -65,7 +65,7 @@ const CASES: readonly {
 ]
 
 for (const { what, files, system, label } of CASES)
-  test(`userland: ${what}`, async () => {
+  test(`userland: the system and distribution of a root file system are detected: ${what}`, async () => {
     await using root = await makeRoot(files)
     const found = readUserland(root.path)
     assert.equal(found.system, system)

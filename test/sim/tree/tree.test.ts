@@ -107,7 +107,7 @@ const total = (reports: readonly TreeReport[], of: (report: TreeReport) => numbe
   reports.reduce((sum, report) => sum + of(report), 0)
 
 for (const shape of ['flat', 'tree', 'ring'] as const) {
-  test(`tree: all invariants hold for 8 rough seeds of the shape ${shape}`, () => {
+  test(`tree: all invariants hold under faults for 8 seeds with topology ${shape}`, () => {
     const reports = runSeeds(1, 8, { shape, mood: 'rough', workerCount: 5 })
     // Guard against a vacuous pass.
     assert(total(reports, ({ crashes }) => crashes) > 26)
@@ -118,7 +118,7 @@ for (const shape of ['flat', 'tree', 'ring'] as const) {
 
   // A restart can change a ring's head, so that two nodes coordinate the same request.
   for (const mood of shape === 'ring' ? (['none'] as const) : (['none', 'gentle'] as const)) {
-    test(`tree: nothing is built twice with 5 seeds of the shape ${shape}, mood ${mood}`, () => {
+    test(`tree: nothing is built twice for 5 seeds with topology ${shape} and fault profile ${mood}`, () => {
       const reports = runSeeds(1, 5, { shape, mood, workerCount: 4 })
       assert(total(reports, ({ builds }) => builds) > 20)
       assert.equal(

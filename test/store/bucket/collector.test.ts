@@ -1,4 +1,4 @@
-/** The quota of a bucket, and the safety of its collector beside writers. */
+/** Tests a bucket's quota, and that garbage collection is safe alongside concurrent writers. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'

@@ -1,10 +1,10 @@
-/** When a node may collect its bucket. */
+/** Tests when a node may garbage-collect its bucket. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { BucketQuota } from '../../../src/store/bucket/bucket-quota.ts'
 import { QUOTA_BYTES_DEFAULT } from '../../../src/wire/blobs/bucket.ts'
 
-test('bucket quota: a freshly started root can raise the quota, but not lower or confirm it', () => {
+test('bucket quota: a freshly started root can raise the quota, but cannot lower it or authorize deletions', () => {
   const quota = new BucketQuota(3)
   quota.update({ bytes: 3, isComplete: false })
   assert.match(quota.findObjection(3) ?? '', /until the root has compared/)

@@ -47,7 +47,7 @@ test('golden: the encoding of CA statements is stable', async () => {
   }
 })
 
-test('golden: the encoding of a request proof is stable', async () => {
+test('golden: the encoding of a signed API call authorization is stable', async () => {
   const bytes = await assertGolden('proof-v1', signProof(PROOF, MEMBER))
   assert.deepEqual(verifyProofSignature(bytes), PROOF)
 })

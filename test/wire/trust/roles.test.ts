@@ -20,7 +20,7 @@ test('roles: each role has exactly the permissions in the table', () => {
   }
 })
 
-test('roles: one of several roles is enough', () => {
+test('roles: a member with several roles needs only one that permits the operation', () => {
   assert(hasPermission(['mirror', 'client'], 'submit'))
   assert(!hasPermission(['mirror', 'store'], 'submit'))
 })

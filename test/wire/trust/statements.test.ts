@@ -83,13 +83,13 @@ for (const { name, signer, bytesMax, sign, open } of KINDS) {
     })
   })
 
-  test(`${name}: is not accepted as another kind of statement`, () => {
+  test(`${name}: is not accepted as another kind of signed object`, () => {
     for (const kind of KINDS)
       if (kind.name !== name) assert.throws(() => kind.open(bytes), refused, kind.name)
   })
 }
 
-test('certificate: the same content signed in another context is rejected', () => {
+test('certificate: the same content signed with another domain separation prefix is rejected', () => {
   const signed = signObject(
     {
       what: 'something else',
