@@ -9,7 +9,7 @@ import { pino } from 'pino'
 import { openCluster, run, type Cluster, type Daemon } from '../scripts/cluster.ts'
 import { systemClock } from '../src/base/clock.ts'
 import { openEntryTable } from '../src/store/caches/entry-table.ts'
-import { CATALOG } from '../src/wire/caches/cache-catalog.ts'
+import { SIGNED_CATALOG_FORMAT } from '../src/wire/caches/cache-catalog.ts'
 import { sha256 } from '../src/wire/core/digest.ts'
 import { verifySignedObject } from '../src/wire/core/signed-object.ts'
 import { CacheClient, makeToken, order } from '../test/e2e/caches/cache-client.ts'
@@ -129,7 +129,7 @@ async function redisRebuilds(
 /** Writes the entries into the index of the stopped node. */
 async function fillIndex({ directory }: Daemon, values: readonly Buffer[]): Promise<void> {
   const { caches, version } = verifySignedObject(
-    CATALOG,
+    SIGNED_CATALOG_FORMAT,
     await readFile(join(directory, 'caches/catalog')),
   )
   const known = new Map(caches.map((cache) => [cache.id, cache]))

@@ -13,7 +13,11 @@ import { openExecutor } from '../src/build/executor/open-executor.ts'
 import type { BuildInput, BuildSpec, Executor } from '../src/build/executor/executor.ts'
 import { openMaterializedTrees } from '../src/build/inputs/materialized.ts'
 import { systemOfKernel } from '../src/build/probe/systems.ts'
-import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../src/build/probe/trial-program.ts'
+import {
+  PROBE_ELF_TARGETS,
+  generateProbeElf,
+  PROBE_SUCCESS_EXIT_CODE,
+} from '../src/build/probe/trial-program.ts'
 import { findTool } from '../src/io/fs/tool-path.ts'
 import { hashingSink, ingest } from '../src/files/ingest.ts'
 import { openFileWorkers } from '../src/files/threads/file-workers.ts'
@@ -102,11 +106,11 @@ async function trivial(
 ): Promise<Record<string, Figure>> {
   const bwrap = findTool('bwrap')
   const unshare = findTool('unshare')
-  const kind = ELF_KINDS.get(systemOfKernel())
+  const kind = PROBE_ELF_TARGETS.get(systemOfKernel())
   const layer = join(directory, 'layer')
   await mkdir(layer, { mode: 0o755 })
   if (kind !== undefined)
-    await writeFile(join(layer, 'true'), makeTrialProgram(kind), { mode: 0o755 })
+    await writeFile(join(layer, 'true'), generateProbeElf(kind), { mode: 0o755 })
   const hasImages = executor.sandbox.imageProblem === undefined && kind !== undefined
   const ways: Record<string, () => Promise<number>> = {
     host: () => bench.build({ isolation: 'host' }),
@@ -115,7 +119,10 @@ async function trivial(
   if (executor.sandbox.method !== 'none') ways['namespace'] = () => bench.build({})
   if (hasImages)
     ways['image'] = () =>
-      bench.build({ isolation: 'image', image: { layers: [layer] }, argv: ['/true'] }, TRIAL_EXIT)
+      bench.build(
+        { isolation: 'image', image: { layers: [layer] }, argv: ['/true'] },
+        PROBE_SUCCESS_EXIT_CODE,
+      )
   if (bwrap !== undefined)
     ways['bwrap'] = () =>
       timed(() =>

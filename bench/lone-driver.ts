@@ -1,10 +1,10 @@
 /** The scheduler's driver at a root that trusts every worker, and has neither a parent nor blobs. */
-import { Driver, type DriverDeps } from '../src/node/coordinator/driver/driver.ts'
+import { SchedulerDriver, type SchedulerDriverDeps } from '../src/node/coordinator/driver/driver.ts'
 
 export const loneDriver = (
-  deps: Pick<DriverDeps, 'clock' | 'log' | 'journal' | 'actions' | 'signer'>,
-): Driver =>
-  new Driver({
+  deps: Pick<SchedulerDriverDeps, 'clock' | 'log' | 'journal' | 'actions' | 'signer'>,
+): SchedulerDriver =>
+  new SchedulerDriver({
     ...deps,
     isTrusted: () => true,
     mayBuild: () => true,

@@ -62,7 +62,7 @@ export class ManyInputs {
     const [answer = encode()] = (await grpc.call(`${CAS}/FindMissingBlobs`, question)).messages
     const missing = new Message(answer)
       .get(proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests)
-      .flatMap((digest) => this.#blobs.get(m.refOf(digest).digest) ?? [])
+      .flatMap((digest) => this.#blobs.get(m.blobRefOfDigest(digest).digest) ?? [])
       .map(({ digest, data }) =>
         encode(
           set(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest, digest),

@@ -3,7 +3,7 @@ import { pino } from 'pino'
 import { systemClock } from '../src/base/clock.ts'
 import { systemRandom } from '../src/base/random.ts'
 import { joinMesh } from '../src/node/program/join/join-mesh.ts'
-import { openHost, type Host } from '../src/node/links/libp2p-host.ts'
+import { openLibp2pHost, type Host } from '../src/node/links/libp2p-host.ts'
 import { identityOf, type Identity } from '../src/node/process/identity.ts'
 import { PeerAuthorizer } from '../src/node/trust/peer-authorizer.ts'
 import type { Membership } from '../src/node/trust/membership-file.ts'
@@ -39,7 +39,7 @@ export function hostOf(
   listen: readonly string[],
 ): Promise<Host> {
   const { book } = verifyJoinResponse(membership, identity.peerId, clock.wallMs())
-  return openHost(deps, {
+  return openLibp2pHost(deps, {
     privateKeySeed: identity.seed,
     listen,
     greeter: new PeerAuthorizer(

@@ -15,10 +15,14 @@ import { openCluster, type Cluster, type Daemon } from '../scripts/cluster.ts'
 import { systemClock } from '../src/base/clock.ts'
 import { systemRandom } from '../src/base/random.ts'
 import { mapLimited } from '../src/io/async/map-limited.ts'
-import { createParents } from '../src/node/links/parents.ts'
+import { createParentConnector } from '../src/node/links/parents.ts'
 import { Links } from '../src/node/links/links.ts'
 import { encodeObject } from '../src/wire/codec/cbor.ts'
-import { TrustSyncResponse, WORK_PROTOCOL, type Call } from '../src/wire/work/work-messages.ts'
+import {
+  TrustSyncResponse,
+  WORK_PROTOCOL,
+  type NodeRpcCall,
+} from '../src/wire/work/work-messages.ts'
 import { hostOf, joined, type Member } from './member-host.ts'
 import { ownCpuSeconds, residentBytes } from './processes.ts'
 import { compared, figure, median, quantile, timed, type Context, type Subject } from './subject.ts'
@@ -34,7 +38,7 @@ const log = pino({ level: 'silent' })
 const deps = { clock, random, log }
 
 /** Responds to the root's trust call as a child that is up to date. */
-function answered(call: Call): Promise<Uint8Array<ArrayBuffer>> {
+function answered(call: NodeRpcCall): Promise<Uint8Array<ArrayBuffer>> {
   if (call.method !== 'trust') return Promise.reject(new Error(`the root asks for ${call.method}`))
   return Promise.resolve(encodeObject(TrustSyncResponse, { known: call.known, facts: [] }))
 }
@@ -72,7 +76,7 @@ async function child(
       }),
     },
   )
-  const parents = createParents(
+  const parents = createParentConnector(
     {
       ...deps,
       connect: (address, { signal }) => links.dial(address, { onCall: answered }, signal),

@@ -7,7 +7,7 @@ import { lastJson, openCluster, run, type Daemon } from '../scripts/cluster.ts'
 import { startSmallMesh, Submitted } from '../scripts/small-mesh.ts'
 import { findDerivation, readDerivations } from '../src/cli/store-graph/read-derivations.ts'
 import { mapLimited } from '../src/io/async/map-limited.ts'
-import { ReferenceScanner, WantedHashes } from '../src/nix/references.ts'
+import { ReferenceScanner, CandidateHashSet } from '../src/nix/references.ts'
 import { Nix } from '../test/e2e/nix/nix.ts'
 import { MESH_SERVE, PROGRAMS } from '../test/support/programs.ts'
 import { findNginx, startNginx } from './nginx.ts'
@@ -237,7 +237,7 @@ async function hits(url: string, hashes: readonly string[]): Promise<number> {
 /** Measures how fast outputs are scanned for references. */
 function scanning() {
   const digits = '0123456789abcdfghijklmnpqrsvwxyz'
-  const wanted = new WantedHashes(
+  const wanted = new CandidateHashSet(
     Array.from({ length: 300 }, () =>
       Array.from(randomBytes(32), (byte) => digits.charAt(byte & 31)).join(''),
     ),

@@ -6,14 +6,14 @@ import { chmod, mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { BuildSpec } from '../src/build/executor/executor.ts'
-import { helperProgram } from '../src/build/sandbox/helper-program.ts'
+import { findSandboxHelper } from '../src/build/sandbox/helper-program.ts'
 import {
   sandboxMountsOf,
   readHostLayout,
   WRITABLE_DIRECTORIES,
   type HostLayout,
 } from '../src/build/sandbox/sandbox-layout.ts'
-import { helperCommand } from '../src/build/sandbox/helper-command.ts'
+import { sandboxHelperCommand } from '../src/build/sandbox/helper-command.ts'
 import { timed } from './subject.ts'
 
 /** Equal to the number of workers in the small mesh. */
@@ -31,7 +31,7 @@ export async function openSandboxLoop(): Promise<SandboxLoop | undefined> {
   await using stack = new AsyncDisposableStack()
   const directory = await mkdtemp(join(tmpdir(), 'mesh-loop-'))
   stack.defer(() => rm(directory, { recursive: true }))
-  const helper = await helperProgram(directory).catch(() => undefined)
+  const helper = await findSandboxHelper(directory).catch(() => undefined)
   if (helper === undefined) return undefined
   const layout = readHostLayout(directory)
   const opened = stack.move()
@@ -76,7 +76,7 @@ async function prepare(
   })
   const inside = { places: sandboxMountsOf(layout, spec), inherited: undefined }
   const how = { parentPid: shell.pid ?? 0, isTerminal: false }
-  const { input } = helperCommand(helper, layout, spec, inside, how)
+  const { input } = sandboxHelperCommand(helper, layout, spec, inside, how)
   for (let at = 0; at < count; at += 1) await writeFile(join(directory, `order-${at}`), input)
   return async () => {
     shell.stdin.end('\n')

@@ -9,7 +9,7 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { findKernel } from '../src/build/vm/kernel-files.ts'
-import { cpioOf, fileEntry, MODE } from '../src/formats/cpio.ts'
+import { cpioOf, fileEntry, CPIO_FILE_MODES } from '../src/formats/cpio.ts'
 import { openMesh, type Desk } from '../test/e2e/meshes.ts'
 import {
   built,
@@ -34,8 +34,8 @@ async function bareBoot(directory: string): Promise<() => Promise<number>> {
   const initrd = join(directory, 'initrd')
   const init = Buffer.from('#!/busybox sh\n/busybox reboot -f\n')
   const files = [
-    fileEntry('busybox', readFileSync('/bin/busybox'), MODE.program),
-    fileEntry('init', init, MODE.program),
+    fileEntry('busybox', readFileSync('/bin/busybox'), CPIO_FILE_MODES.program),
+    fileEntry('init', init, CPIO_FILE_MODES.program),
   ]
   await writeFile(initrd, cpioOf(files))
   const kernel = join(GUEST_KERNEL, (await findKernel(GUEST_KERNEL))?.image ?? '')

@@ -18,7 +18,7 @@ import {
 import { tmpdir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { gzipSync } from 'node:zlib'
-import { SCRIPTS } from '../src/cli/completion/scripts.ts'
+import { COMPLETION_SCRIPTS } from '../src/cli/completion/scripts.ts'
 import { installationFiles } from '../src/install/installation.ts'
 import { serviceUnit } from '../src/node/program/setup/service-unit.ts'
 import { buildDist } from './build-dist.ts'
@@ -67,7 +67,7 @@ try {
     ['zsh', 'usr/share/zsh/vendor-completions/_mesh'],
     ['fish', 'usr/share/fish/vendor_completions.d/mesh.fish'],
   ] as const)
-    put(path, `${shell === 'zsh' ? '#compdef mesh\n' : ''}${SCRIPTS.get(shell)}`)
+    put(path, `${shell === 'zsh' ? '#compdef mesh\n' : ''}${COMPLETION_SCRIPTS.get(shell)}`)
   for (const [name, page] of Object.entries(manPages(VERSION)))
     put(`usr/share/man/man${name.at(-1)}/${name}.gz`, gzipSync(page, { level: 9 }))
   put('usr/share/doc/mesh/copyright', readFileSync(join(DEBIAN, 'copyright')))

@@ -1,5 +1,5 @@
 /** Man pages from the tables of commands, for packages. */
-import { COMMANDS, GROUPS } from '../src/cli/dispatch/command-table.ts'
+import { COMMANDS, COMMAND_GROUPS } from '../src/cli/dispatch/command-table.ts'
 import {
   GLOBAL_OPTIONS,
   optionsOf,
@@ -30,7 +30,7 @@ const headOf = (name: string, section: number, version: string, what: string): s
 
 function meshPage(version: string): string {
   const byName = new Map(COMMANDS.map((command) => [command.name, command]))
-  const groups = GROUPS.flatMap(([title, names]) => [
+  const groups = COMMAND_GROUPS.flatMap(([title, names]) => [
     `.SH ${title.toUpperCase()}`,
     ...names.flatMap((name) => {
       const command = byName.get(name)

@@ -1,15 +1,15 @@
 /** The zod schemas that the OpenAPI document names, and their JSON Schemas. */
 import * as z from 'zod'
-import { Totals } from '../src/node/api/status.ts'
+import { CoordinatorTotals } from '../src/node/api/status.ts'
 import { BrowserLoginRequest } from '../src/node/api/web/access.ts'
 import {
   DirectJob,
-  DirectOutcome,
+  DirectJobOutcome,
   ReleaseSlotsRequest as SlotRelease,
 } from '../src/wire/api/direct-jobs.ts'
-import { ReturnedJobs } from '../src/wire/jobs/direct.ts'
+import { ReturnDirectJobsRequest } from '../src/wire/jobs/direct.ts'
 import { SlotReport, SlotReportResponse } from '../src/wire/work/slot-leases.ts'
-import { HitQuery, Hits } from '../src/wire/jobs/cache-hits.ts'
+import { CacheLookupRequest, CacheLookupResponse } from '../src/wire/jobs/cache-hits.ts'
 import * as api from '../src/wire/api/api.ts'
 import { BuildReport, BuildReportRequest } from '../src/wire/jobs/build-report.ts'
 import * as bucket from '../src/wire/blobs/bucket.ts'
@@ -24,15 +24,19 @@ import { Invalidation, InvalidationResponse } from '../src/wire/jobs/invalidatio
 import { EnvironmentJson } from '../src/wire/jobs/environment.ts'
 import { ImagePullRequest, PullState } from '../src/wire/images/image-pull.ts'
 import { PutImageRequest, ImageView } from '../src/wire/images/images.ts'
-import { LocalBuild, LocalShare } from '../src/wire/machines/local-build.ts'
-import { LogTarget } from '../src/wire/logs/log-messages.ts'
+import { LocalBuild, LocalBuildCpuGrant } from '../src/wire/machines/local-build.ts'
+import { LogLocation } from '../src/wire/logs/log-messages.ts'
 import * as machines from '../src/wire/machines/machines.ts'
 import { MirrorTest, MirrorTestQuery, MirrorView } from '../src/wire/blobs/mirrors.ts'
 import { RootsView } from '../src/wire/trust/roots.ts'
-import { JobSlotsRequest, NodeSlotsRequest, SlotsView } from '../src/wire/machines/slots.ts'
+import {
+  JobCpuOverrideRequest,
+  NodeCpuOverrideRequest,
+  CpuOverridesView,
+} from '../src/wire/machines/slots.ts'
 import * as storage from '../src/wire/blobs/storage.ts'
 import * as objects from '../src/wire/jobs/store-objects.ts'
-import { History, Timeline } from '../src/wire/work/timeline.ts'
+import { UtilizationHistory, Timeline } from '../src/wire/work/timeline.ts'
 import { EntryJson } from '../src/wire/core/tree.ts'
 import * as members from '../src/wire/api/members.ts'
 import {
@@ -51,17 +55,17 @@ const SCHEMAS = {
     Deed: AuditEntry,
     Doubt: Invalidation,
     Doubted: InvalidationResponse,
-    History,
+    History: UtilizationHistory,
     Timeline,
-    Totals,
+    Totals: CoordinatorTotals,
   },
   ...{ PullOrder: ImagePullRequest, PullState },
   ...{
     ImageOrder: PutImageRequest,
     ImageView,
     LocalBuild,
-    LocalShare,
-    LogTarget,
+    LocalShare: LocalBuildCpuGrant,
+    LogTarget: LogLocation,
     Invitation: BrowserLoginRequest,
     RootsView,
   },
@@ -69,9 +73,9 @@ const SCHEMAS = {
     MirrorTest,
     MirrorTestQuery,
     MirrorView,
-    JobSlotsOrder: JobSlotsRequest,
-    SlotsOrder: NodeSlotsRequest,
-    SlotsView,
+    JobSlotsOrder: JobCpuOverrideRequest,
+    SlotsOrder: NodeCpuOverrideRequest,
+    SlotsView: CpuOverridesView,
   },
   ...{
     ReleaseAnswer: FetchSecretsResponse,
@@ -88,7 +92,7 @@ const SCHEMAS = {
   Event: api.Event,
   NodeView: api.NodeView,
   Status: api.Status,
-  Why: api.WhyResponse,
+  Why: api.JobWaitExplanation,
   DryRun: api.DryRun,
   DrainOrder: api.DrainRequest,
   UndrainOrder: api.UndrainRequest,
@@ -100,45 +104,45 @@ const SCHEMAS = {
   DrainView: api.DrainView,
   Undrained: api.UndrainResponse,
   Top: api.TopSnapshot,
-  ShellTarget: api.ShellTarget,
-  ShellReady: api.ShellReady,
+  ShellTarget: api.SandboxShellTarget,
+  ShellReady: api.SandboxShellLaunch,
   BlobRefs: api.BlobRefs,
   Entries: api.Entries,
   DirectJob,
-  DirectOutcome,
+  DirectOutcome: DirectJobOutcome,
   SlotRelease,
-  ReturnedJobs,
+  ReturnedJobs: ReturnDirectJobsRequest,
   SlotReport,
   SlotsReported: SlotReportResponse,
-  HitQuery,
-  Hits,
+  HitQuery: CacheLookupRequest,
+  Hits: CacheLookupResponse,
   FetchAnswer: api.FetchBlobsResponse,
   Digests: api.Digests,
   BatchAnswer: api.BatchUploadResponse,
   Problem: api.Problem,
-  CacheStamp: api.CacheStamp,
+  CacheStamp: api.CacheValidityStamp,
   MachineOrder: machines.PutMachineRequest,
   MachineView: machines.MachineView,
   ScaleOrder: machines.AutoscaleRequest,
-  ScaleView: machines.ScaleView,
+  ScaleView: machines.AutoscaleView,
   PowerView: machines.PowerView,
   ProvisionOrder: machines.ProvisionRequest,
   BootOrder: machines.BootRequest,
   PowerOrder: machines.PowerRequest,
   PowerReport: machines.PowerReport,
-  PowerWork: machines.PowerWork,
+  PowerWork: machines.PowerPollResponse,
   Storage: storage.Storage,
   GcRequest: storage.GcRequest,
   GcReport: storage.GcReport,
   Pin: storage.Pin,
   PinRequest: storage.PinRequest,
   UnpinRequest: storage.UnpinRequest,
-  ObjectsQuery: objects.ObjectsQuery,
-  PathsQuery: objects.PathsQuery,
+  ObjectsQuery: objects.NixHashQuery,
+  PathsQuery: objects.NixPathQuery,
   ObjectPlaces: objects.ObjectLocations,
-  NewObjects: objects.NewObjects,
-  ObjectsTaken: objects.NewObjectsResponse,
-  FoundObjects: objects.FoundObjects,
+  NewObjects: objects.RegisterNixObjectsRequest,
+  ObjectsTaken: objects.RegisterNixObjectsResponse,
+  FoundObjects: objects.NixPathQueryResponse,
   TokenOrder: members.CreateTokenRequest,
   TokenView: members.TokenView,
   TokenMade: members.CreateTokenResponse,
@@ -148,8 +152,8 @@ const SCHEMAS = {
   WhoAmI: members.WhoAmI,
   RenewalOrder: members.RenewCertificateRequest,
   Renewed: members.RenewCertificateResponse,
-  PassOrder: members.CreatePassRequest,
-  PassMade: members.CreatePassResponse,
+  PassOrder: members.CreateBearerTokenRequest,
+  PassMade: members.CreateBearerTokenResponse,
   CacheOrder: caches.CacheSettingsRequest,
   ClearOrder: caches.ClearCacheRequest,
   CacheView: caches.CacheView,
@@ -163,12 +167,12 @@ const SCHEMAS = {
   CacheReport: catalog.CacheReport,
   BucketState: bucket.BucketState,
   BucketTurn: bucket.BucketPollRequest,
-  BucketWork: bucket.BucketWork,
+  BucketWork: bucket.BucketPollResponse,
   BringOrder: bucket.CopyToNodeRequest,
   Brought: bucket.CopyToNodeResponse,
-  CheckOrder: handOver.NodeCheckRequest,
-  CheckProgress: handOver.CheckProgress,
-  NodeCheck: handOver.NodeCheck,
+  CheckOrder: handOver.RemovalCheckRequest,
+  CheckProgress: handOver.RemovalCheckProgress,
+  NodeCheck: handOver.NodeRemovalCheck,
   PlanOrder: handOver.HandOverPlanRequest,
   OfferOrder: handOver.HandOverOfferRequest,
   PackedAnswer: handOver.EncodedHandOverResponse,

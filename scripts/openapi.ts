@@ -7,7 +7,7 @@ import { packageVersion } from '../src/node/process/version.ts'
 import { PARTIAL_VIEW_HEADER } from '../src/wire/api/api.ts'
 import { OPERATIONS, ROLES, type Role } from '../src/wire/trust/roles.ts'
 import { ROUTES_BY_TAG } from '../src/node/routes/route-table.ts'
-import type { Content, Permission, Route } from '../src/node/routes/route.ts'
+import type { BodyContentType, Permission, Route } from '../src/node/routes/route.ts'
 import { DigestHex } from '../src/wire/core/digest.ts'
 import { jsonSchemaOf, namedSchemas, schemaUri } from './openapi-schemas.ts'
 
@@ -42,7 +42,7 @@ function accessOf(permission: Permission): { text: string; roles?: readonly Role
   return { text: `${text} For a request of another user: ${others.join(', ')}${unless}.`, roles }
 }
 
-function contentOf(content: Content): object {
+function contentOf(content: BodyContentType): object {
   if (content.includes('/')) return { [content]: {} }
   const schema = { $ref: schemaUri(content.replace(/\[\]$| lines$/, '')) }
   if (content.endsWith(' lines')) return { 'application/x-ndjson': { schema } }

@@ -5,7 +5,7 @@
 import { createWriteStream } from 'node:fs'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
-import { singleFile } from '../src/install/single-file.ts'
+import { packSelfExtractingFile } from '../src/install/single-file.ts'
 import { buildDist } from './build-dist.ts'
 import { pinnedNode, VERSION, withArch } from './packaging.ts'
 
@@ -15,4 +15,4 @@ const [out, arch] = withArch(process.argv.slice(2), 'npm run package:file -- FIL
 using dist = await buildDist(ROOT, [arch])
 using node = pinnedNode(arch)
 const options = { arch, version: VERSION, node: node.path, dist: dist.path }
-await pipeline(await singleFile(ROOT, options), createWriteStream(out, { mode: 0o755 }))
+await pipeline(await packSelfExtractingFile(ROOT, options), createWriteStream(out, { mode: 0o755 }))

@@ -9,7 +9,7 @@ import type {
   Effect,
   Event,
   Grant,
-  Moment,
+  EventTime,
 } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Derivation, InputRef } from '../../src/wire/jobs/derivation.ts'
@@ -107,7 +107,7 @@ export class MeshFarm {
     return this.#nodes[at]?.peerId ?? ''
   }
 
-  #moment(): Moment {
+  #moment(): EventTime {
     return { nowMs: this.clock.nowMs(), wallMs: this.clock.wallMs(), ownBlobBytes: 0 }
   }
 

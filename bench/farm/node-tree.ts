@@ -5,7 +5,7 @@
  * Results have the size of signed results but are not signed by their senders. No connection breaks.
  */
 import type { Timer } from '../../src/base/clock.ts'
-import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import {
   DESCENDANT_REPORT_DELAY_MS,
   SUBTREE_SYNC_INTERVAL_MS,
@@ -19,10 +19,10 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
 import { signResult, type ActionResult } from '../../src/wire/jobs/result.ts'
 import {
-  FEATURE_TREE,
+  FEATURE_LEASE_RELAYING,
   HEARTBEAT_MS,
   WorkMessage,
-  type DesiredMessage,
+  type DesiredStateMessage,
   type FinishedAttempt,
   type Lease,
   type SyncMessage,
@@ -61,7 +61,7 @@ export interface TreeOptions {
 /** A child node, which receives desired states. */
 interface Below {
   readonly peerId: string
-  orders(message: DesiredMessage): void
+  orders(message: DesiredStateMessage): void
 }
 
 export class NodeTree {
@@ -175,7 +175,7 @@ class InnerNode implements Below {
   }
 
   start(): void {
-    this.#parent?.attach(this, [FEATURE_TREE])
+    this.#parent?.attach(this, [FEATURE_LEASE_RELAYING])
     if (this.#parent !== undefined)
       this.apply({ type: 'uplink-up', peerId: this.#parent.peerId, boot: '1' })
     this.#request()
@@ -242,7 +242,7 @@ class InnerNode implements Below {
       const desired = this.#scheduler.desiredOf(peerId, this.#scheduler.state.factSeq, seq)
       if (port === undefined || desired === undefined) return
       port.seq = seq
-      const message = desiredMessage(desired, seq, this, () => NO_HINTS)
+      const message = desiredStateMessage(desired, seq, this, () => NO_HINTS)
       this.#tree.pass(this, 'out', message)
       this.#tree.clock.setTimer(LATENCY_MS, () => port.child.orders(message))
     })
@@ -260,7 +260,7 @@ class InnerNode implements Below {
 
   // ---- parent
 
-  orders(message: DesiredMessage): void {
+  orders(message: DesiredStateMessage): void {
     const heard = this.#session?.take(message, this.#tree.clock.nowMs())
     if (heard?.kind === 'orders') this.apply(heard.event)
   }
@@ -350,7 +350,7 @@ class Leaf implements Below {
     })
   }
 
-  orders({ seq, grants, ack }: DesiredMessage): void {
+  orders({ seq, grants, ack }: DesiredStateMessage): void {
     if (seq <= this.#heardSeq) return
     this.#heardSeq = seq
     for (const attempt of ack) this.#finished.delete(attempt)

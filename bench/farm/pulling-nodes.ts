@@ -3,8 +3,8 @@
  * separately, because in production it runs on other machines.
  */
 import { generateKeyPairSync } from 'node:crypto'
-import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
-import type { Driver } from '../../src/node/coordinator/driver/driver.ts'
+import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import type { SchedulerDriver } from '../../src/node/coordinator/driver/driver.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { signResult } from '../../src/wire/jobs/result.ts'
@@ -27,7 +27,7 @@ export function newSigner(): Signer {
 }
 
 export interface Pulling {
-  readonly owner: Driver
+  readonly owner: SchedulerDriver
   /** `failed` needs no signature; `built` is signed, verified, countersigned and stored. */
   readonly outcome: 'failed' | 'built'
   /** `frames`: messages are encoded and decoded as on a connection. */
@@ -96,7 +96,7 @@ export class PullingNode {
       const startedAt = performance.now()
       const frame = encodeObject(
         WorkMessage,
-        desiredMessage(desired, seq, self, () => NO_HINTS),
+        desiredStateMessage(desired, seq, self, () => NO_HINTS),
       )
       this.framesMs += performance.now() - startedAt
       this.#own(() => decodeObject(WorkMessage, frame, 'message'))

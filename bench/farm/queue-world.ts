@@ -9,7 +9,7 @@ import type {
   Effect,
   Event,
   Grant,
-  Moment,
+  EventTime,
 } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
@@ -83,7 +83,7 @@ export class QueueWorld {
     this.#take(this.scheduler.recover(this.#moment()))
   }
 
-  #moment(): Moment {
+  #moment(): EventTime {
     const nowMs = Math.floor(this.#nowMs)
     return { nowMs, wallMs: 1_700_000_000_000 + nowMs, ownBlobBytes: 0 }
   }

@@ -1,9 +1,9 @@
 /** Simulated workers and clients around a real root, with direct jobs of a fixed duration. */
 import assert from 'node:assert/strict'
-import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
-import type { Driver } from '../../src/node/coordinator/driver/driver.ts'
+import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import type { SchedulerDriver } from '../../src/node/coordinator/driver/driver.ts'
 import { encodeEventLines } from '../../src/node/coordinator/driver/event-feed.ts'
-import { resultEventsOf } from '../../src/node/coordinator/driver/result-feed.ts'
+import { streamJobResults } from '../../src/node/coordinator/driver/result-feed.ts'
 import { handleSlotReport } from '../../src/node/coordinator/routes/direct-api.ts'
 import { requestView } from '../../src/scheduler/explain/views.ts'
 import type { Attempt, Request } from '../../src/scheduler/state/model.ts'
@@ -29,10 +29,10 @@ export class SlotFarm {
   /** Calls that the root has not answered yet. */
   readonly calls: Promise<unknown>[] = []
   readonly builds = new Map<string, Build>()
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly clock: SimClock
 
-  constructor(driver: Driver, clock: SimClock) {
+  constructor(driver: SchedulerDriver, clock: SimClock) {
     this.driver = driver
     this.clock = clock
   }
@@ -103,7 +103,7 @@ export class Build {
     const { driver, clock } = this.#farm
     const deps = { driver, clock, ownerName: 'root', turn: () => Promise.resolve() }
     assert(request.inParts !== undefined)
-    for await (const events of resultEventsOf(
+    for await (const events of streamJobResults(
       deps,
       request,
       request.inParts,
@@ -179,7 +179,7 @@ export class SlotWorker {
     if (desired === undefined) return
     encodeObject(
       WorkMessage,
-      desiredMessage(desired, this.#ackSeq, { peerId, name: 'root' }, () => ({
+      desiredStateMessage(desired, this.#ackSeq, { peerId, name: 'root' }, () => ({
         hints: [],
         peers: [],
       })),

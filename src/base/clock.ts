@@ -27,7 +27,7 @@ export function systemClock(): Clock {
 }
 
 /** Returns monotonic time with sub-millisecond precision. */
-export const exactMs = (): number => performance.now()
+export const preciseNowMs = (): number => performance.now()
 
 /** Returns this thread's CPU time, at kernel tick resolution. It does not advance while the process is suspended. */
 export function threadCpuMs(): number {

@@ -18,10 +18,10 @@ export interface ErrorReport {
 }
 
 /** Maps OS error codes that the user can act on, such as `ENOENT`, to mesh error codes. */
-export type SystemErrors = Readonly<Record<string, ErrorCode>>
+export type SystemErrorCodeMap = Readonly<Record<string, ErrorCode>>
 
 /** Builds the report for an error. An unrecognized error is treated as internal and includes its stack. */
-export function reportOf(error: unknown, known: SystemErrors): ErrorReport {
+export function toErrorReport(error: unknown, known: SystemErrorCodeMap): ErrorReport {
   if (isMeshError(error)) {
     const { code, message, where, hints, exit } = error
     return { code, message, ...(where === undefined ? {} : { where }), hints, exit }

@@ -8,7 +8,7 @@ const BELOW = ' '.repeat(6)
  * Wraps lines to `columns` at word boundaries; a no-op if that is undefined. Continuation lines align with the last
  * column, which is the text after the last run of two or more spaces.
  */
-export function fold(
+export function wordWrapLines(
   lines: readonly string[],
   columns: number | undefined,
   widthOf: (text: string) => number = ({ length }) => length,
@@ -39,6 +39,6 @@ function foldLine(line: string, columns: number, widthOf: (text: string) => numb
   return [...lines, current]
 }
 
-/** Like `fold`, for a multi-line string. */
-export const foldText = (text: string, columns: number | undefined): string =>
-  fold(text.split('\n'), columns).join('\n')
+/** Like `wordWrapLines`, for a multi-line string. */
+export const wordWrapText = (text: string, columns: number | undefined): string =>
+  wordWrapLines(text.split('\n'), columns).join('\n')

@@ -110,7 +110,7 @@ interface Deadline<K> extends HeapMember {
 }
 
 /** A priority queue of keys by deadline. Ties are broken by insertion order. */
-export class Deadlines<K> {
+export class DeadlineQueue<K> {
   readonly #heap = new IndexedHeap<Deadline<K>>((a, b) => a.atMs - b.atMs || a.seq - b.seq)
   readonly #byKey = new Map<K, Deadline<K>>()
   #seq = 0

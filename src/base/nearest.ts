@@ -1,7 +1,7 @@
 /** "Did you mean": the known words that are nearest to a mistyped one. */
 
 /** Returns up to `count` words of `known`, nearest first, of which `word` is a plausible typo or a prefix. */
-export function nearest(word: string, known: Iterable<string>, count = 1): string[] {
+export function spellingSuggestions(word: string, known: Iterable<string>, count = 1): string[] {
   const limit = Math.max(1, Math.floor(word.length / 3))
   return [...known]
     .map((candidate) => ({ candidate, distance: editDistance(word, candidate) }))
@@ -11,8 +11,8 @@ export function nearest(word: string, known: Iterable<string>, count = 1): strin
     .map(({ candidate }) => candidate)
 }
 
-/** Like `nearest`, but always `count` words: for short lists such as the flags of one command. */
-export function nearestOf(word: string, known: readonly string[], count: number): string[] {
+/** Like `spellingSuggestions`, but always `count` words: for short lists such as the flags of one command. */
+export function closestWords(word: string, known: readonly string[], count: number): string[] {
   return known.toSorted((a, b) => editDistance(word, a) - editDistance(word, b)).slice(0, count)
 }
 

@@ -1,7 +1,7 @@
 /** Identifies anonymous clients by network address, for per-client limits. */
 
 /** Returns the part of an address that its user cannot vary: a whole IPv4 address, or an IPv6 /64 prefix. */
-export function networkOf(address: string): string {
+export function addressPrefixOf(address: string): string {
   const v4 = /(?:\d+\.){3}\d+$/.exec(address)
   if (v4 !== null) return v4[0]
   const [head = [], tail = []] = address

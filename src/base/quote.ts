@@ -1,6 +1,6 @@
 /** Quotes any string as a single POSIX shell word. */
-export const quote = (word: string): string => `'${word.replaceAll("'", String.raw`'\''`)}'`
+export const shellQuote = (word: string): string => `'${word.replaceAll("'", String.raw`'\''`)}'`
 
 /** Quotes a POSIX shell word only if necessary. */
 export const quoteIfNeeded = (word: string): string =>
-  /^[A-Za-z0-9_./:,=@%+-]+$/.test(word) ? word : quote(word)
+  /^[A-Za-z0-9_./:,=@%+-]+$/.test(word) ? word : shellQuote(word)

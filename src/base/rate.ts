@@ -3,7 +3,7 @@
 /** Length of the sliding window in seconds. */
 const SPAN_S = 10
 
-export class Rate {
+export class EventRateMeter {
   /** A ring buffer with one counter per second. */
   readonly #counts = Array.from({ length: SPAN_S }, () => 0)
   #second = 0

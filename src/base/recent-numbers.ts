@@ -1,5 +1,5 @@
 /** A sliding window of numbers, kept both in insertion order and sorted. */
-export class RecentNumbers {
+export class SortedSlidingWindow {
   readonly #countMax: number
   readonly #inOrder: number[] = []
   readonly #sorted: number[] = []

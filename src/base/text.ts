@@ -10,7 +10,7 @@ import { MeshError } from './errors.ts'
 type Read = { readonly text: string } | { readonly problem: string }
 
 /** Reads UTF-8, and UTF-16 if it starts with a byte-order mark. */
-export function readText(bytes: Uint8Array): Read {
+export function tryDecodeText(bytes: Uint8Array): Read {
   const [first, second] = bytes
   const isLittle = first === 0xff && second === 0xfe
   const isWide = isLittle || (first === 0xfe && second === 0xff)
@@ -29,8 +29,8 @@ export function readText(bytes: Uint8Array): Read {
 }
 
 /** Decodes bytes as text. Throws MESH0201, with `where` as the location. */
-export function textOf(bytes: Uint8Array, where: string): string {
-  const read = readText(bytes)
+export function decodeTextOrThrow(bytes: Uint8Array, where: string): string {
+  const read = tryDecodeText(bytes)
   if ('text' in read) return read.text
   throw new MeshError('MESH0201', `${read.problem}; save the file as UTF-8`, { where })
 }

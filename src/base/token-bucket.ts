@@ -3,18 +3,18 @@ import { BoundedMap } from './bounded-map.ts'
 
 const KEYS_MAX = 10_000
 
-export interface BucketOptions {
+export interface TokenBucketOptions {
   readonly perSecond: number
   readonly burst: number
 }
 
 export class TokenBuckets {
-  readonly #options: BucketOptions
+  readonly #options: TokenBucketOptions
   readonly #buckets = new BoundedMap<string, { readonly tokens: number; readonly atMs: number }>(
     KEYS_MAX,
   )
 
-  constructor(options: BucketOptions) {
+  constructor(options: TokenBucketOptions) {
     this.#options = options
   }
 

@@ -96,7 +96,7 @@ export function formatDuration(ms: number): string {
 }
 
 /** Formats a configured time limit, omitting zero parts: "5m", "24h", "1h30m", "7d". */
-export function formatLimit(ms: number): string {
+export function formatTimeLimit(ms: number): string {
   const hours = Math.round(ms / MINUTE_MS) / 60
   if (Number.isInteger(hours) && hours >= 1 && hours <= 48) return `${hours}h`
   return formatDuration(ms).replace(/(?<=[dhm])00[hms]$/, '')
@@ -111,7 +111,7 @@ export const plural = (count: number, noun: string): string =>
 /** Default number of names shown before "and N more". */
 const LISTED_MAX = 3
 
-export function listSome(names: readonly string[], max = LISTED_MAX): string {
+export function formatTruncatedList(names: readonly string[], max = LISTED_MAX): string {
   return names.length <= max
     ? names.join(', ')
     : `${names.slice(0, max).join(', ')} and ${names.length - max} more`

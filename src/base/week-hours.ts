@@ -29,10 +29,10 @@ export interface LocalTime {
 }
 
 /** Converts ms since the Unix epoch to local time. */
-export type LocalTimeOf = (wallMs: number) => LocalTime
+export type LocalTimeConverter = (wallMs: number) => LocalTime
 
 /** Returns a converter for `timeZone`, by default the process's time zone. */
-export function localTimeIn(timeZone?: string): LocalTimeOf {
+export function localTimeConverter(timeZone?: string): LocalTimeConverter {
   // Avoid Intl.DateTimeFormat where possible: creating one takes 25 ms.
   if (timeZone === undefined) return localTime
   const format = new Intl.DateTimeFormat('en-GB', {
@@ -81,10 +81,10 @@ export function windowAt(windows: readonly TimeWindow[], time: LocalTime): numbe
  * Returns when the active window next changes, or undefined if it never does. For display only: it may be wrong within
  * an hour of a daylight saving change.
  */
-export function nextChangeMs(
+export function nextWindowChangeMs(
   windows: readonly TimeWindow[],
   wallMs: number,
-  localTimeOf: LocalTimeOf,
+  localTimeOf: LocalTimeConverter,
 ): number | undefined {
   const now = localTimeOf(wallMs)
   const current = windowAt(windows, now)
@@ -132,7 +132,7 @@ export function parseDays(text: string): Weekday[] | undefined {
 }
 
 /** Parses "09:30", "9" or "6 pm" to minutes after midnight, up to 24:00; undefined if invalid. */
-export function parseClock(text: string): number | undefined {
+export function parseTimeOfDay(text: string): number | undefined {
   const [, hours = '', minutes = '00', half] =
     /^(\d{1,2})(?::(\d{2})(?::00(?:\.0+)?)?)?(?: ?([ap])m)?$/i.exec(text) ?? []
   if (hours === '' || Number(minutes) >= 60) return undefined
@@ -144,31 +144,31 @@ export function parseClock(text: string): number | undefined {
 }
 
 const two = (value: number): string => String(value).padStart(2, '0')
-export const clockText = (minute: number): string =>
+export const formatTimeOfDay = (minute: number): string =>
   `${two(Math.floor(minute / 60))}:${two(minute % 60)}`
 
 /** Parses a window such as "mon-fri 08:00-18:00", "8am-6pm weekdays", "8-18" or "sat,sun"; undefined if invalid. */
-export function parseHours(written: string): TimeWindow | undefined {
+export function parseTimeWindow(written: string): TimeWindow | undefined {
   const text = plainDays(written)
     .replaceAll(/\b\d{1,2}(?::\d\d)? ?[ap]m\b/g, (time) => {
-      const minute = parseClock(time)
-      return minute === undefined ? time : clockText(minute)
+      const minute = parseTimeOfDay(time)
+      return minute === undefined ? time : formatTimeOfDay(minute)
     })
     .replace(/^(\d[\d: –-]*(?: ?to ?[\d:]+)?)[ ,]+([a-z].*)$/, '$2 $1')
     .replace(/([a-z])[:,] *(?=\d)/, '$1 ')
   const [, named = '', start, end] =
     /^\s*([a-z][a-z,\s–-]*?)?(?:\s*(\d[\d:]*)\s*(?:-|–|to)\s*(\d[\d:]*))?\s*$/.exec(text) ?? []
   const days = parseDays(named === '' && start !== undefined ? 'daily' : named)
-  const from = start === undefined ? 0 : parseClock(start)
-  const to = end === undefined ? MINUTES_PER_DAY : parseClock(end)
+  const from = start === undefined ? 0 : parseTimeOfDay(start)
+  const to = end === undefined ? MINUTES_PER_DAY : parseTimeOfDay(end)
   if (days === undefined || from === undefined || to === undefined) return undefined
   // An end time of 00:00 means 24:00 of the same day.
   const window = { days, from, to: to === 0 ? MINUTES_PER_DAY : to }
   return from === to || from === MINUTES_PER_DAY ? undefined : window
 }
 
-/** Formats a window in the canonical form that `parseHours` accepts. */
-export function hoursText({ days, from, to }: TimeWindow): string {
+/** Formats a window in the canonical form that `parseTimeWindow` accepts. */
+export function formatTimeWindow({ days, from, to }: TimeWindow): string {
   const [first = 0] = days
   const last = days.at(-1) ?? first
   const named =
@@ -177,5 +177,5 @@ export function hoursText({ days, from, to }: TimeWindow): string {
       : days.length > 2 && last - first === days.length - 1
         ? `${WEEKDAYS[first]}-${WEEKDAYS[last]}`
         : days.map((day) => WEEKDAYS[day]).join(',')
-  return `${named} ${clockText(from)}-${clockText(to)}`
+  return `${named} ${formatTimeOfDay(from)}-${formatTimeOfDay(to)}`
 }

@@ -8,17 +8,17 @@ import { chmod, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import { runJob, type FileWorkers } from '../files/threads/file-workers.ts'
-import { entriesOfAction, type Action } from '../wire/jobs/action.ts'
+import { inputEntriesOfAction, type Action } from '../wire/jobs/action.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import { makeAttemptDirectory } from './attempt/attempt-directory.ts'
 import { materializeInputs, obtainInputs, type InputDownloader } from './attempt/inputs.ts'
 import type { BuildSpec, SandboxChoice } from './executor/executor.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
-import { shellCommand, shellScript } from './sandbox/sandbox-command.ts'
+import { shellCommand, rerunBuilderScript } from './sandbox/sandbox-command.ts'
 import { readHostLayout } from './sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from './sandbox/sandbox.ts'
-import type { Launcher } from './vm/guest-build.ts'
+import type { PreparedVmLaunch } from './vm/guest-build.ts'
 
 const SHELLS_MAX = 16
 /** Interactive shells have no timeouts. */
@@ -29,21 +29,21 @@ interface ShellCommand {
   readonly input: string
 }
 
-export interface OpenShell extends AsyncDisposable {
+export interface PreparedDebugShell extends AsyncDisposable {
   readonly command: ShellCommand
 }
 
-export interface ShellDeps {
+export interface DebugShellDeps {
   readonly trees: MaterializedTrees
   readonly executor: { readonly sandbox: SandboxChoice }
   readonly machine: { readonly systems: readonly RunnableSystem[] }
-  readonly vms: { shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> }
+  readonly vms: { shellOf(spec: BuildSpec, signal: AbortSignal): Promise<PreparedVmLaunch> }
   readonly workers: FileWorkers
   readonly obtain: InputDownloader
   readonly hold: (entries: readonly Entry[]) => Disposable
 }
 
-export interface ShellRequest {
+export interface DebugShellRequest {
   readonly action: Action
   /** System of the environment in which the action ran. */
   readonly host: string
@@ -55,22 +55,25 @@ export interface ShellRequest {
   readonly parentPid: number
 }
 
-export class Shells {
-  readonly #deps: ShellDeps
+export class DebugShellManager {
+  readonly #deps: DebugShellDeps
   readonly #data: string
   readonly #directory: string
   #count = 0
   #openCount = 0
 
   /** `data` is the data directory. `directory` holds the attempt directories, and is cleared at startup. */
-  constructor(deps: ShellDeps, options: { readonly data: string; readonly directory: string }) {
+  constructor(
+    deps: DebugShellDeps,
+    options: { readonly data: string; readonly directory: string },
+  ) {
     this.#deps = deps
     this.#data = options.data
     this.#directory = options.directory
   }
 
   /** Prepares a shell. Throws MESH0501 for an unavailable input, and MESH0604 if this machine cannot run it. */
-  async open(request: ShellRequest, signal: AbortSignal): Promise<OpenShell> {
+  async open(request: DebugShellRequest, signal: AbortSignal): Promise<PreparedDebugShell> {
     const { executor, workers, vms } = this.#deps
     const { action } = request
     this.#refuse(action)
@@ -97,7 +100,7 @@ export class Shells {
         : cleanup.use(await vms.shellOf({ ...own, inputs: [...own.inputs, shown] }, signal)).spec
     const layout = readHostLayout(sandboxDirectory(this.#data))
     makeAttemptDirectory(spec, layout)
-    await writeFile(script, shellScript(action.argv))
+    await writeFile(script, rerunBuilderScript(action.argv))
     await chmod(script, 0o644) // the umask may have removed bits
     const command = shellCommand(executor.sandbox, layout, spec, request.parentPid)
     const opened = cleanup.move()
@@ -118,7 +121,7 @@ export class Shells {
   }
 
   async #specOf(
-    { action, host, env, argv }: ShellRequest,
+    { action, host, env, argv }: DebugShellRequest,
     directory: string,
     context: {
       readonly cleanup: AsyncDisposableStack
@@ -127,7 +130,7 @@ export class Shells {
   ): Promise<BuildSpec> {
     const { cleanup, signal } = context
     const { trees, obtain, hold, machine } = this.#deps
-    cleanup.use(hold(entriesOfAction(action)))
+    cleanup.use(hold(inputEntriesOfAction(action)))
     await obtainInputs(obtain, action, { name: env['MESH_JOB'] ?? 'the job', signal })
     const { inputs, image, guest } = cleanup.use(
       await materializeInputs({ trees, systems: machine.systems }, action, host, {

@@ -10,7 +10,7 @@ import type { Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { formatSize } from '../base/units.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../files/threads/file-workers.ts'
-import { entriesOfAction, type Action } from '../wire/jobs/action.ts'
+import { inputEntriesOfAction, type Action } from '../wire/jobs/action.ts'
 import { diskSpace } from '../io/fs/disk-space.ts'
 import type { Usage } from '../wire/jobs/result.ts'
 import type { Signer } from '../wire/core/signature.ts'
@@ -29,25 +29,25 @@ import { Attempt, type LiveLog } from './attempt/attempt.ts'
 import { credentialsFor, type CredentialProvider } from './attempt/credentials.ts'
 import { AttemptDirectories } from './attempt/directories.ts'
 import {
-  rulesOutExhaustion,
-  measurementsOf,
-  outcomeOfEnd,
+  rulesOutResourceExhaustion,
+  resourceUsageOf,
+  outcomeOfBuildEnd,
   outcomeOfError,
 } from './attempt/outcomes.ts'
 import { InputPrefetcher } from './attempt/input-prefetcher.ts'
 import { materializeInputs, obtainInputs, type InputDownloader } from './attempt/inputs.ts'
 import {
   produceOutputs,
-  withoutOutputs,
+  attemptEndWithoutOutputs,
   type AttemptEnd,
-  type Builder,
+  type JobKindBuilder,
   type JobContext,
 } from './attempt/job-kinds.ts'
 import { ClosureCache } from './attempt/closure-cache.ts'
 import { LogArchiver, type LogArchiverDeps } from './attempt/log-archiver.ts'
 import { signedResult } from './attempt/results.ts'
-import { InputMeter } from './attempt/input-meter.ts'
-import type { BuildEnd, BuildSpec, Isolator } from './executor/executor.ts'
+import { InputDownloadMeter } from './attempt/input-meter.ts'
+import type { BuildEnd, BuildSpec, IsolationBackend } from './executor/executor.ts'
 import { withoutSecrets } from './credentials/output-redactor.ts'
 import { diskLimitOf } from './executor/limit-failure.ts'
 import { divideCpus, type BuildCpuShare } from './host/local-share.ts'
@@ -55,7 +55,7 @@ import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
 import { slotLeaseOf, type SlotLease } from './slots/job-lease.ts'
 import { LeasedSlots } from './slots/leased-slots.ts'
-import type { SendReport } from './slots/slot-reporter.ts'
+import type { SlotReportSender } from './slots/slot-reporter.ts'
 import type { StartedJob } from './slots/slot.ts'
 import type { Userland } from '../wire/jobs/environment.ts'
 import { HOST_BYTES_PER_DISK_BYTE } from './vm/guest-size.ts'
@@ -73,7 +73,7 @@ const FINISHED_MAX = 2048
 
 export interface WorkerDeps extends LogArchiverDeps {
   readonly trees: MaterializedTrees
-  readonly executor: Isolator
+  readonly executor: IsolationBackend
   /** Threads that remove attempt directories. Defaults to the main thread. */
   readonly workers?: FileWorkers
   readonly obtain: InputDownloader
@@ -94,7 +94,7 @@ export interface WorkerDeps extends LogArchiverDeps {
   /** Returns the digest of the host's files, if it is known and they have not changed since `wallMs`. */
   readonly hostFilesSince?: (wallMs: number) => Digest | undefined
   readonly hasUserland: (userland: Userland) => boolean
-  readonly reportJobs: SendReport
+  readonly reportJobs: SlotReportSender
   /** Called whenever `running` or `finished` have changed. */
   readonly onChange: () => void
 }
@@ -377,9 +377,9 @@ export class Worker {
       throw new MeshError('MESH0505', `${FINISHED_MAX} outcomes wait for their owner already`)
     this.#directories.make(directory, { isSealed: lease.isolation !== 'host' })
     const refused = await this.#deps.checks?.ask(lease, action, { directory, signal })
-    if (refused !== undefined) return withoutOutputs(refused)
+    if (refused !== undefined) return attemptEndWithoutOutputs(refused)
     const { clock, store, hold, credentials: give } = this.#deps
-    using _ = hold(entriesOfAction(action))
+    using _ = hold(inputEntriesOfAction(action))
     const askCredentials = credentialsFor(lease, { give, node: this.#options.name })
     const context: JobContext = {
       ...{ clock, store, closures: this.#closures, node: this.#options },
@@ -392,7 +392,7 @@ export class Worker {
   async #fetchInputs(attempt: Attempt, action: Action): Promise<void> {
     const { lease, signal } = attempt
     attempt.enter('fetching')
-    attempt.inputMeter = new InputMeter(this.#deps.clock)
+    attempt.inputMeter = new InputDownloadMeter(this.#deps.clock)
     await obtainInputs(this.#deps.obtain, action, {
       name: lease.name,
       hints: lease,
@@ -407,7 +407,7 @@ export class Worker {
 
   async #build(
     attempt: Attempt,
-    builder: Builder,
+    builder: JobKindBuilder,
     askCredentials: ReturnType<typeof credentialsFor>,
   ): Promise<AttemptEnd> {
     const { lease, signal } = attempt
@@ -426,30 +426,32 @@ export class Worker {
     }
     const given = { inputs, image, overlay, guest, credentials }
     const { usage, ...done } = await this.#execute(attempt, builder, given)
-    attempt.measured = measurementsOf(done, usage, speed?.())
+    attempt.measured = resourceUsageOf(done, usage, speed?.())
     attempt.enter('uploading')
     this.#share()
     await this.#checkRoom(attempt, done.end)
-    const outcome = outcomeOfEnd(done, {
+    const outcome = outcomeOfBuildEnd(done, {
       lease,
       limits: attempt.limits,
       node: this.#options.name,
       signal,
     })
-    if (outcome !== undefined) return withoutOutputs(outcome, usage)
+    if (outcome !== undefined) return attemptEndWithoutOutputs(outcome, usage)
     const sizeBytes = done.diskBytes ?? 0
     attempt.waitFor(`space in the store for its outputs, up to ${formatSize(sizeBytes)}`)
     await this.#deps.untilRoom?.(sizeBytes, signal)
     attempt.waitFor(undefined)
     const outputs = await builder.storeOutputs()
-    return outputs.kind === 'stored' ? { ...outputs, usage } : withoutOutputs(outputs, usage)
+    return outputs.kind === 'stored'
+      ? { ...outputs, usage }
+      : attemptEndWithoutOutputs(outputs, usage)
   }
 
   #execute(
     attempt: Attempt,
-    builder: Builder,
+    builder: JobKindBuilder,
     given: Pick<BuildSpec, 'inputs' | 'image' | 'overlay' | 'guest' | 'credentials'>,
-  ): ReturnType<Isolator['start']>['outcome'] {
+  ): ReturnType<IsolationBackend['start']>['outcome'] {
     const { lease, signal } = attempt
     const jobs = this.#sharesWith(attempt).at(-1)?.jobs ?? attempt.cpus
     const build = this.#deps.executor.start({
@@ -482,7 +484,7 @@ export class Worker {
 
   /** Throws MESH0503 if the build failed while the disk was full, which is not the build's fault. */
   async #checkRoom({ directory, lease, beganAtMs }: Attempt, end: BuildEnd): Promise<void> {
-    if (rulesOutExhaustion(end)) return
+    if (rulesOutResourceExhaustion(end)) return
     const { freeBytes } = await diskSpace(directory)
     if (freeBytes < DISK_FULL_BYTES) this.#diskFullAtMs = this.#deps.clock.nowMs()
     // Another build may have filled the disk and been cleaned up since.

@@ -8,7 +8,7 @@ import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import { DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/derivation.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
-import { ProjectFiles } from '../compile/cc/project-files.ts'
+import { ProjectInputFinder } from '../compile/cc/project-files.ts'
 
 export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>
@@ -221,7 +221,7 @@ export function compilerInputs(
     throw new Error(
       `compilerInputs needs an absolute path, not ${JSON.stringify(top)}: begin it with import.meta.dirname`,
     )
-  const project = new ProjectFiles(top)
+  const project = new ProjectInputFinder(top)
   return (words, directory = '.') => {
     const read = project.of(words, directory).filter((file) => !file.startsWith('../'))
     if (read.length === 0)

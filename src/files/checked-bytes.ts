@@ -3,7 +3,7 @@ import { MeshError } from '../base/errors.ts'
 import { cidOf, Hasher, type BlobRef } from '../wire/core/digest.ts'
 
 /** Passes through at most `ref.size` bytes, then throws MESH0502 if they do not match `ref`. */
-export async function* checkedBytes(
+export async function* verifyBlobStream(
   source: AsyncIterable<Uint8Array>,
   ref: BlobRef,
 ): AsyncGenerator<Uint8Array> {

@@ -12,7 +12,7 @@ const TWINS_BYTES_MAX = 64 * 1024 * 1024
 const BLOCK_BYTES = 4096
 
 /** Returns whether each of these identical files would get its own inode. */
-export const areAllCopied = (files: readonly Pick<FileEntry, 'size'>[]): boolean =>
+export const allGetSeparateInodes = (files: readonly Pick<FileEntry, 'size'>[]): boolean =>
   files.every(
     ({ size }) => size > 0 && size <= TWIN_BYTES_MAX && size * files.length < TWINS_BYTES_MAX,
   )
@@ -20,7 +20,7 @@ export const areAllCopied = (files: readonly Pick<FileEntry, 'size'>[]): boolean
 // Executables get their own key, since the store keeps a separate file for them.
 const keyOf = ({ digest, executable }: FileEntry): string => (executable ? `x${digest}` : digest)
 
-export class EqualFiles {
+export class DuplicateFileDetector {
   readonly #seen = new Set<string>()
   #copiedBytes = 0
 

@@ -31,7 +31,7 @@ export function unreadableFileError(path: string, cause: unknown): MeshError {
   })
 }
 
-export function kindOf(stat: BigIntStats): string {
+export function describeFileType(stat: BigIntStats): string {
   if (stat.isSocket()) return 'socket'
   if (stat.isFIFO()) return 'pipe'
   if (stat.isCharacterDevice() || stat.isBlockDevice()) return 'device'

@@ -13,7 +13,7 @@ export interface ListingSink {
 
 /** Encodes a directory recursively and returns its entry. Throws MESH0210 if it exceeds the tree limits. */
 export function encodeFolder(sink: ListingSink, folder: Folder): Directory {
-  const steps = encodeInSteps(sink, folder)
+  const steps = encodeFolderIncrementally(sink, folder)
   for (;;) {
     const step = steps.next()
     if (step.done === true) return step.value
@@ -21,7 +21,7 @@ export function encodeFolder(sink: ListingSink, folder: Folder): Directory {
 }
 
 /** Like `encodeFolder`, but yields after each directory so that the caller need not block. */
-export function* encodeInSteps(
+export function* encodeFolderIncrementally(
   sink: ListingSink,
   folder: Folder,
   path = '.',
@@ -33,7 +33,9 @@ export function* encodeInSteps(
   const entries: { name: string; entry: Entry }[] = []
   for (const [name, below] of folder) {
     const entry =
-      below instanceof Map ? yield* encodeInSteps(sink, below, `${path}/${name}`, depth + 1) : below
+      below instanceof Map
+        ? yield* encodeFolderIncrementally(sink, below, `${path}/${name}`, depth + 1)
+        : below
     entries.push({ name, entry })
   }
   const bytes = encodeTree(entries)

@@ -13,7 +13,7 @@ import { PIECE_BYTES, readAt } from '../io/fs/file-io.ts'
 import { mapLimited, nextTurn } from '../io/async/map-limited.ts'
 import {
   fileChangedError,
-  kindOf,
+  describeFileType,
   unsupportedFileError,
   unreadableFileError,
 } from './file-errors.ts'
@@ -101,7 +101,8 @@ export async function hashFile(
   const file = openFile(path)
   try {
     const { size, identity } = statRegularFile(path, file)
-    const digest = size <= SMALL_FILE_BYTES ? sha256(readSmall(file, size)) : await hashLarge(file)
+    const digest =
+      size <= SMALL_FILE_BYTES ? sha256(readSmallFileSync(file, size)) : await hashLarge(file)
     assertFileUnchanged(path, file, identity)
     return { ref: { digest, size }, identity }
   } catch (error) {
@@ -113,7 +114,7 @@ export async function hashFile(
 
 /** A file's inode, size and times, compared to detect concurrent writes. */
 export type FileIdentity = string
-export function identityOf(stat: BigIntStats): FileIdentity {
+export function fileIdentityOf(stat: BigIntStats): FileIdentity {
   return `${stat.dev} ${stat.ino} ${stat.size} ${stat.mtimeNs} ${stat.ctimeNs}`
 }
 
@@ -123,16 +124,16 @@ export function statRegularFile(
   file: number,
 ): { readonly stat: BigIntStats; readonly size: number; readonly identity: FileIdentity } {
   const stat = fstatSync(file, { bigint: true })
-  if (!stat.isFile()) throw unsupportedFileError(path, `is a ${kindOf(stat)}`)
+  if (!stat.isFile()) throw unsupportedFileError(path, `is a ${describeFileType(stat)}`)
   const size = Number(stat.size)
   if (size > BLOB_BYTES_MAX)
     throw unsupportedFileError(path, `has ${size} bytes, the limit is ${BLOB_BYTES_MAX}`)
-  return { stat, size, identity: identityOf(stat) }
+  return { stat, size, identity: fileIdentityOf(stat) }
 }
 
 /** Throws MESH0207 if the file no longer matches `identity`. */
 export function assertFileUnchanged(path: string, file: number, identity: FileIdentity): void {
-  if (identityOf(fstatSync(file, { bigint: true })) !== identity) throw fileChangedError(path)
+  if (fileIdentityOf(fstatSync(file, { bigint: true })) !== identity) throw fileChangedError(path)
 }
 
 /** Opens a file read-only, without following symlinks or blocking. The caller closes it. */
@@ -146,7 +147,7 @@ export function openFile(path: string): number {
 }
 
 /** Reads up to `sizeBytes` from the start of an open file. */
-export function readSmall(file: number, sizeBytes: number): Uint8Array {
+export function readSmallFileSync(file: number, sizeBytes: number): Uint8Array {
   const bytes = Buffer.allocUnsafe(sizeBytes)
   let at = 0
   while (at < sizeBytes) {
@@ -182,7 +183,7 @@ async function* readFileAgain(
   const file = openFile(path)
   try {
     assertFileUnchanged(path, file, identity)
-    if (sizeBytes <= SMALL_FILE_BYTES) yield readSmall(file, sizeBytes)
+    if (sizeBytes <= SMALL_FILE_BYTES) yield readSmallFileSync(file, sizeBytes)
     // Copied, since the receiver may keep it beyond the next piece.
     else for await (const bytes of readOpenFile(file)) yield Buffer.from(bytes)
     assertFileUnchanged(path, file, identity)

@@ -11,7 +11,7 @@ import { hasCode, isDiskFull, MeshError, messageOf } from '../base/errors.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { BlobRef } from '../wire/core/digest.ts'
 import { decodeTree, TREE_DEPTH_MAX, type Entry } from '../wire/core/tree.ts'
-import { checkedBytes } from './checked-bytes.ts'
+import { verifyBlobStream } from './checked-bytes.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { mapLimited } from '../io/async/map-limited.ts'
 
@@ -105,5 +105,5 @@ async function readWhole(read: ReadBlob, ref: Parameters<ReadBlob>[0]): Promise<
 function checked(read: ReadBlob, ref: Parameters<ReadBlob>[0]): AsyncIterable<Uint8Array> {
   // Pass on only the fields of a blob reference, since `ref` may be a whole tree entry.
   const { digest, size, isTree = false } = ref
-  return checkedBytes(read({ digest, size, isTree }), ref)
+  return verifyBlobStream(read({ digest, size, isTree }), ref)
 }

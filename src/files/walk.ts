@@ -10,7 +10,7 @@ import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { sha256, type BlobRef } from '../wire/core/digest.ts'
 import {
   encodeTree,
-  TARGET_BYTES_MAX,
+  SYMLINK_TARGET_BYTES_MAX,
   TREE_DEPTH_MAX,
   TREE_ENTRIES_MAX,
   type Entry,
@@ -18,7 +18,7 @@ import {
 } from '../wire/core/tree.ts'
 import { matchesAny } from './path-globs.ts'
 import {
-  kindOf,
+  describeFileType,
   unsupportedFileError,
   treeTooLargeError,
   unreadableFileError,
@@ -39,7 +39,7 @@ type WalkStep =
   | { readonly kind: 'files'; readonly paths: readonly string[] }
   | { readonly kind: 'tree'; readonly ref: BlobRef; readonly bytes: Uint8Array<ArrayBuffer> }
   | undefined
-export type Walk<T = Entry> = Generator<WalkStep, T, readonly BlobRef[] | undefined>
+export type TreeWalkGenerator<T = Entry> = Generator<WalkStep, T, readonly BlobRef[] | undefined>
 
 export interface WalkedFile {
   readonly path: string
@@ -55,12 +55,12 @@ export interface WalkOptions {
   readonly leaveOut?: ((found: WalkedFile) => boolean) | undefined
 }
 
-export function* walk(path: string, options: WalkOptions = {}): Walk {
+export function* walk(path: string, options: WalkOptions = {}): TreeWalkGenerator {
   const stat = lstat(path)
   if (stat.isDirectory())
     return yield* walkDirectory({ path, relative: '', depth: 0, sizeBytes: stat.size }, options)
   if (stat.isSymbolicLink()) return { kind: 'symlink', target: readTarget(path) }
-  if (!stat.isFile()) throw unsupportedFileError(path, `is a ${kindOf(stat)}`)
+  if (!stat.isFile()) throw unsupportedFileError(path, `is a ${describeFileType(stat)}`)
   const [ref] = (yield { kind: 'files', paths: [path] }) ?? []
   return fileEntry(ref, stat)
 }
@@ -77,7 +77,7 @@ interface Directory {
 function* walkDirectory(
   { path, relative, depth, sizeBytes }: Directory,
   options: WalkOptions,
-): Walk {
+): TreeWalkGenerator {
   const { exclude = [], leaveOut } = options
   if (depth >= TREE_DEPTH_MAX)
     throw treeTooLargeError(path, `lies deeper than ${TREE_DEPTH_MAX} directories`)
@@ -100,7 +100,7 @@ function* walkDirectory(
     else if (stat.isSymbolicLink())
       entries.push({ name, entry: { kind: 'symlink', target: readTarget(child) } })
     else if (stat.isFile()) files.push({ name, path: child, stat })
-    else throw unsupportedFileError(child, `is a ${kindOf(stat)}`)
+    else throw unsupportedFileError(child, `is a ${describeFileType(stat)}`)
     listingBytes += name.length + (stat.isFile() ? FILE_BYTES_MIN : 0)
     if (listingBytes > OBJECT_BYTES_MAX)
       throw treeTooLargeError(
@@ -125,7 +125,7 @@ function* walkDirectory(
   return yield* listing(path, entries)
 }
 
-function* listing(path: string, entries: readonly TreeEntry[]): Walk {
+function* listing(path: string, entries: readonly TreeEntry[]): TreeWalkGenerator {
   const bytes = encodeTree(entries)
   const size = bytes.byteLength
   if (size > OBJECT_BYTES_MAX)
@@ -176,10 +176,10 @@ function lstat(path: string): BigIntStats {
 function readTarget(path: string): string {
   const target = utf8(readlinkSync(path, { encoding: 'buffer' }), path)
   const length = Buffer.byteLength(target)
-  if (length > TARGET_BYTES_MAX)
+  if (length > SYMLINK_TARGET_BYTES_MAX)
     throw unsupportedFileError(
       path,
-      `has a target of ${length} bytes, the limit is ${TARGET_BYTES_MAX}`,
+      `has a target of ${length} bytes, the limit is ${SYMLINK_TARGET_BYTES_MAX}`,
     )
   return target
 }

@@ -8,7 +8,7 @@ export interface CpioEntry {
   readonly content: AsyncIterable<Uint8Array> | Iterable<Uint8Array>
 }
 
-export const MODE = {
+export const CPIO_FILE_MODES = {
   directory: 0o040755,
   program: 0o100755,
   file: 0o100644,
@@ -42,7 +42,7 @@ function headOf({ path, mode, sizeBytes }: Omit<CpioEntry, 'content'>, number: n
 export const fileEntry = (
   path: string,
   bytes: Uint8Array,
-  mode: number = MODE.file,
+  mode: number = CPIO_FILE_MODES.file,
 ): CpioEntry => ({
   ...{ path, mode },
   sizeBytes: bytes.byteLength,

@@ -16,7 +16,7 @@ const STRICT_MASK = 0xfffff000
 const LOOSE_MASK = 0xffff0000
 
 /** Gear table: for each byte, the first 32 bits, big-endian, of sha256("mesh gear v1 <byte>"). */
-export const GEAR = Int32Array.from({ length: 256 }, (_, byte) =>
+export const GEAR_HASH_TABLE = Int32Array.from({ length: 256 }, (_, byte) =>
   Number.parseInt(hashOf('sha256', `mesh gear v1 ${byte}`).slice(0, 8), 16),
 )
 
@@ -54,7 +54,7 @@ export class FastCdc {
 function roll(bytes: Uint8Array, from: number, end: number, hashBefore: number): number {
   let hash = hashBefore
   for (let at = Math.max(from, end - 32); at < end; at++)
-    hash = ((hash << 1) + (GEAR[bytes[at] ?? 0] ?? 0)) | 0
+    hash = ((hash << 1) + (GEAR_HASH_TABLE[bytes[at] ?? 0] ?? 0)) | 0
   return hash
 }
 
@@ -72,7 +72,7 @@ function scanStrictly(
 ): number | undefined {
   let hash = hashBefore
   for (let at = from; at < end; at++) {
-    hash = ((hash << 1) + (GEAR[bytes[at] ?? 0] ?? 0)) | 0
+    hash = ((hash << 1) + (GEAR_HASH_TABLE[bytes[at] ?? 0] ?? 0)) | 0
     if ((hash & STRICT_MASK) === 0) return at + 1
   }
   return undefined
@@ -85,7 +85,7 @@ function scanLoosely(
 ): number | undefined {
   let hash = hashBefore
   for (let at = from; at < end; at++) {
-    hash = ((hash << 1) + (GEAR[bytes[at] ?? 0] ?? 0)) | 0
+    hash = ((hash << 1) + (GEAR_HASH_TABLE[bytes[at] ?? 0] ?? 0)) | 0
     if ((hash & LOOSE_MASK) === 0) return at + 1
   }
   return undefined

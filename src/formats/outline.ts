@@ -4,7 +4,7 @@
  * It runs before the real parser, to reject overly deep or large input cheaply. It stops at a syntax error and leaves
  * the report to the parser. Deeply nested values are rescanned on demand.
  */
-import { TomlSyntaxError, tomlValue } from './toml-value.ts'
+import { TomlSyntaxError, parseTomlValue } from './toml-value.ts'
 
 /** A 1-based line and column. */
 export interface Position {
@@ -14,7 +14,7 @@ export interface Position {
 
 export type Path = readonly PropertyKey[]
 
-export interface OutlineOptions {
+export interface KeyPositionIndexOptions {
   readonly format: 'toml' | 'json'
   /** The scan stops when these top-level tables have more than `max` keys together. */
   readonly limit?: { readonly tables: readonly string[]; readonly max: number }
@@ -49,18 +49,18 @@ const BARE_KEY = /[\w-]+/y
 /** A number, a date or a boolean. */
 const BARE_VALUE = /[^,\]}#\n]+/y
 
-export class Outline {
+export class KeyPositionIndex {
   /** The first limit violation, at which the scan stopped. */
   excess: { readonly of: 'depth' | 'keys'; readonly position: Position } | undefined
   readonly #text: string
-  readonly #options: OutlineOptions
+  readonly #options: KeyPositionIndexOptions
   readonly #top = new Place(-1, 0)
   #at = 0
   #count = 0
   /** Offsets of line starts, computed lazily. */
   readonly #lineStarts = [0]
 
-  constructor(text: string, options: OutlineOptions) {
+  constructor(text: string, options: KeyPositionIndexOptions) {
     this.#text = text
     this.#options = options
     if (text.charCodeAt(0) === BYTE_ORDER_MARK) this.#at = 1
@@ -254,10 +254,10 @@ export class Outline {
 }
 
 /** Unescapes a quoted key; undefined if an escape is invalid. */
-function unescaped(name: string, { format }: OutlineOptions): string | undefined {
+function unescaped(name: string, { format }: KeyPositionIndexOptions): string | undefined {
   try {
     if (format === 'json') return String(JSON.parse(`"${name}"`))
-    return Object.keys(Object(tomlValue(`"${name}" = 0`)))[0]
+    return Object.keys(Object(parseTomlValue(`"${name}" = 0`)))[0]
   } catch (error) {
     if (error instanceof SyntaxError || error instanceof TomlSyntaxError) return undefined
     throw error

@@ -19,13 +19,13 @@ export async function* tarOf(files: Iterable<TarFile>): AsyncGenerator<Uint8Arra
     const { path, from, isExecutable } = file
     const size = typeof from === 'string' ? (await stat(from)).size : from.byteLength
     yield headOf(path, size, isExecutable ? 0o755 : 0o644)
-    yield* bytesOf(file)
+    yield* streamFileContents(file)
     yield new Uint8Array((BLOCK_BYTES - (size % BLOCK_BYTES)) % BLOCK_BYTES)
   }
   yield new Uint8Array(2 * BLOCK_BYTES)
 }
 
-export async function* bytesOf({ from }: TarFile): AsyncGenerator<Uint8Array> {
+export async function* streamFileContents({ from }: TarFile): AsyncGenerator<Uint8Array> {
   if (typeof from === 'string') yield* createReadStream(from)
   else yield from
 }

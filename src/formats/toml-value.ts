@@ -16,7 +16,7 @@ export class TomlSyntaxError extends Error {
 }
 
 /** Parses TOML text. Throws `TomlSyntaxError`. */
-export function tomlValue(text: string): unknown {
+export function parseTomlValue(text: string): unknown {
   try {
     return parse(text)
   } catch (error) {

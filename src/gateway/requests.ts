@@ -1,11 +1,11 @@
 /** The interface through which the gateways submit and follow builds on behalf of a user. */
-import type { DirectPort } from '../jobs/port.ts'
+import type { DirectJobApi } from '../jobs/port.ts'
 import { Event } from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { ApiResponse } from '../wire/work/work-messages.ts'
 import type { UploadReporter } from './nix/store-objects.ts'
 
-export interface Requests {
+export interface GatewayRequestApi {
   /** Submits a request, and resolves when it is accepted. */
   submit(id: string, submission: unknown): Promise<void>
   /** Submits a part of an open request. The response describes the request that accepted it. */
@@ -16,7 +16,7 @@ export interface Requests {
   /** Streams a request's events. `isBrief` omits the per-job events. */
   events(id: string, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   log(job: string, signal: AbortSignal): AsyncIterable<Uint8Array>
-  readonly direct?: DirectPort
+  readonly direct?: DirectJobApi
   /** Reports uploaded store objects, so that all nodes can find them. */
   readonly announce: UploadReporter
 }

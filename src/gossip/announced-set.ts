@@ -6,8 +6,8 @@
  */
 import {
   ANNOUNCEMENT_ITEMS_MAX,
-  type Announcement,
-  type Fingerprint,
+  type BlobAnnouncement,
+  type BlobSetFingerprint,
 } from '../wire/core/announcement.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import { isSameSet, SetDigest } from '../wire/core/set-digest.ts'
@@ -23,8 +23,8 @@ export class AnnouncedSet {
   /** Fingerprint of the set as of the last announcement. */
   #told = new SetDigest()
   /** The fingerprint that the index node confirmed; null if a full resend is due, undefined if unknown. */
-  #held: Fingerprint | null | undefined
-  #unanswered: Announcement | undefined
+  #held: BlobSetFingerprint | null | undefined
+  #unanswered: BlobAnnouncement | undefined
 
   get size(): number {
     return this.#digests.size
@@ -58,19 +58,19 @@ export class AnnouncedSet {
   }
 
   /** Returns the next announcement, or a renewal if nothing changed. Repeats it until `answered` is called. */
-  next(): Announcement {
+  next(): BlobAnnouncement {
     this.#unanswered ??= this.#held === undefined ? this.#question() : this.#step(this.#held)
     return this.#unanswered
   }
 
   /** Returns a probe for whether the index node already has the whole set, as after a reconnect or restart. */
-  #question(): Announcement {
+  #question(): BlobAnnouncement {
     this.#pending = new Map()
     const whole = this.#whole.value
     return { from: whole, added: [], gone: [], to: whole }
   }
 
-  #step(from: Fingerprint | null): Announcement {
+  #step(from: BlobSetFingerprint | null): BlobAnnouncement {
     const added: Digest[] = []
     const gone: Digest[] = []
     for (const [digest, change] of this.#pending) {
@@ -91,7 +91,7 @@ export class AnnouncedSet {
    * Handles the response to the last announcement. A fingerprint mismatch schedules a full resend. Returns false if the
    * mismatch was unexpected, so that the caller backs off.
    */
-  answered(held: Fingerprint | null): boolean {
+  answered(held: BlobSetFingerprint | null): boolean {
     const sent = this.#unanswered
     if (sent === undefined) return true
     const wasQuestion = this.#held === undefined

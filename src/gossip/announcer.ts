@@ -11,19 +11,19 @@ import { MeshError } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import {
-  ANNOUNCED_MAX,
+  ANNOUNCED_BLOBS_MAX,
   ANNOUNCEMENT_TTL_MS,
-  type AnnouncementAck,
-  type Announcement,
+  type BlobAnnouncementAck,
+  type BlobAnnouncement,
 } from '../wire/core/announcement.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
-import type { BlobDirectory } from './directory.ts'
+import type { IndexNodeResolver } from './directory.ts'
 
 /** Minimum size for announcing a blob. Top-level outputs, sources and logs are announced at any size. */
 export const ANNOUNCE_BYTES_MIN = 64 * 1024
 /** Minimum interval between announcements to one index node. */
-export const ANNOUNCE_PACE_MS = 250
+export const ANNOUNCE_INTERVAL_MS_MIN = 250
 /** Batching delay once an index node is up to date. Harmless, since the coordinator already knows job outputs. */
 export const ANNOUNCE_BATCH_MS = 1_000
 const RENEW_MS = ANNOUNCEMENT_TTL_MS / 4
@@ -39,9 +39,9 @@ interface AnnouncerDeps {
   readonly log: Logger
   readonly send: (
     indexNode: string,
-    announcement: Announcement,
+    announcement: BlobAnnouncement,
     signal: AbortSignal,
-  ) => Promise<AnnouncementAck>
+  ) => Promise<BlobAnnouncementAck>
 }
 
 interface Session {
@@ -57,14 +57,14 @@ interface Session {
 export class Announcer implements Disposable {
   readonly #deps: AnnouncerDeps
   /** Announced digests, oldest first, each with its index nodes. */
-  readonly #digests = new BoundedMap<Digest, readonly string[]>(ANNOUNCED_MAX, (digest) =>
+  readonly #digests = new BoundedMap<Digest, readonly string[]>(ANNOUNCED_BLOBS_MAX, (digest) =>
     this.#drop(digest),
   )
   readonly #sessions = new Map<string, Session>()
   readonly #lifetime = new AbortController()
   /** Callbacks to run once all index nodes are up to date. */
   #waiting: (() => void)[] = []
-  #directory: BlobDirectory = { indexNodes: [], indexNodesOf: () => [] }
+  #directory: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
   /** Total announcements and digests sent. */
@@ -75,7 +75,7 @@ export class Announcer implements Disposable {
   }
 
   /**
-   * Announces a blob. A `root` may be requested directly: an output, a source or a log. Beyond ANNOUNCED_MAX, the
+   * Announces a blob. A `root` may be requested directly: an output, a source or a log. Beyond ANNOUNCED_BLOBS_MAX, the
    * oldest blobs are withdrawn.
    */
   add(digest: Digest, size: number, kind: 'root' | 'part'): void {
@@ -107,7 +107,7 @@ export class Announcer implements Disposable {
   }
 
   /** Switches the mapping of digests to index nodes. Only digests whose index nodes changed are re-announced. */
-  use(directory: BlobDirectory): void {
+  use(directory: IndexNodeResolver): void {
     this.#directory = directory
     const indexNodes = new Set(directory.indexNodes)
     // A former index node needs no withdrawal; its records expire.
@@ -135,7 +135,7 @@ export class Announcer implements Disposable {
     session.renewAtMs = 0
     session.pacedUntilMs = Math.min(
       session.pacedUntilMs,
-      this.#deps.clock.nowMs() + ANNOUNCE_PACE_MS,
+      this.#deps.clock.nowMs() + ANNOUNCE_INTERVAL_MS_MIN,
     )
     this.#arm()
   }
@@ -197,7 +197,7 @@ export class Announcer implements Disposable {
     const announcement = session.set.next()
     session.isSending = true
     const sentAtMs = clock.nowMs()
-    session.pacedUntilMs = sentAtMs + ANNOUNCE_PACE_MS
+    session.pacedUntilMs = sentAtMs + ANNOUNCE_INTERVAL_MS_MIN
     this.counts.messages += 1
     this.counts.digests += announcement.added.length + announcement.gone.length
     using limit = deadline(

@@ -10,16 +10,16 @@ import { MeshError } from '../base/errors.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
 import {
-  ABSENT_ITEMS_MAX,
+  STALE_LOCATIONS_MAX,
   LOCATE_ITEMS_MAX,
   type BlobLocations,
   type LocateBlobsRequest,
 } from '../wire/work/work-messages.ts'
 import { ANNOUNCE_BYTES_MIN } from './announcer.ts'
-import type { BlobDirectory } from './directory.ts'
+import type { IndexNodeResolver } from './directory.ts'
 import { BlobMissCache, type PossibleHolders } from './blob-miss-cache.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
-import { orAborted } from '../base/or-aborted.ts'
+import { raceWithAbort } from '../base/or-aborted.ts'
 import { StoreProber } from './store-prober.ts'
 
 const ASK_MS = 5_000
@@ -37,7 +37,7 @@ const TOLD_MAX = 1_024
 interface BlobLookupsDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly directory: () => BlobDirectory
+  readonly directory: () => IndexNodeResolver
   readonly ask: (
     indexNode: string,
     question: LocateBlobsRequest,
@@ -151,7 +151,7 @@ export class BlobLookups implements Disposable {
 
   /** Reports to the index that a peer did not have a blob. Reports are batched; on overflow the oldest is dropped. */
   absent(digest: Digest, peerId: string): void {
-    if (this.#absent.length >= ABSENT_ITEMS_MAX) this.#absent.shift()
+    if (this.#absent.length >= STALE_LOCATIONS_MAX) this.#absent.shift()
     this.#absent.push([digest, peerId])
     this.#told.delete(digest)
     this.#absentTimer ??= this.#deps.clock.setTimer(ABSENT_MS, () => {
@@ -171,7 +171,7 @@ export class BlobLookups implements Disposable {
     signal: AbortSignal,
   ): Promise<void> {
     const searches = refs.map(async (ref) => found.set(ref.digest, await this.#search(ref)))
-    await orAborted(Promise.all(searches), signal)
+    await raceWithAbort(Promise.all(searches), signal)
   }
 
   /** Looks up one blob's providers as part of the next batch. Never rejects. */

@@ -5,13 +5,13 @@
  */
 import type { Digest } from '../wire/core/digest.ts'
 
-export interface BlobDirectory {
+export interface IndexNodeResolver {
   readonly indexNodes: readonly string[]
   /** Returns the digest's index nodes in query order; may be empty. */
   indexNodesOf(digest: Digest): readonly string[]
 }
 
-export function singleIndex(peerId: string): BlobDirectory {
+export function singleIndexResolver(peerId: string): IndexNodeResolver {
   const only = [peerId]
   return { indexNodes: only, indexNodesOf: () => only }
 }

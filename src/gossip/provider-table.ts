@@ -6,10 +6,10 @@
  * with the most records loses its oldest, so one peer cannot evict the others. The caller supplies the time.
  */
 import {
-  ANNOUNCED_MAX,
+  ANNOUNCED_BLOBS_MAX,
   ANNOUNCEMENT_TTL_MS,
-  type Announcement,
-  type Fingerprint,
+  type BlobAnnouncement,
+  type BlobSetFingerprint,
 } from '../wire/core/announcement.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import type { Digest } from '../wire/core/digest.ts'
@@ -26,7 +26,7 @@ interface Announcer {
   readonly peerId: string
   /** Incremented to invalidate all records that the peer has announced. */
   generation: number
-  held: Fingerprint | null
+  held: BlobSetFingerprint | null
   untilMs: number
   /** Number of records announced in the current generation. */
   count: number
@@ -69,9 +69,9 @@ export class ProviderTable {
    */
   announce(
     peerId: string,
-    { from, added, gone, to }: Announcement,
+    { from, added, gone, to }: BlobAnnouncement,
     nowMs: number,
-  ): Fingerprint | null {
+  ): BlobSetFingerprint | null {
     const peer = this.#peer(peerId)
     if (peer.untilMs <= nowMs) startOver(peer)
     const isRepeated = isSameSet(peer.held, to)
@@ -84,7 +84,7 @@ export class ProviderTable {
     if (isRepeated) return to
     for (const digest of gone) this.forget(peerId, digest)
     for (const digest of added) {
-      if (peer.count >= ANNOUNCED_MAX) break
+      if (peer.count >= ANNOUNCED_BLOBS_MAX) break
       const record = this.#put(digest, peer, nowMs)
       if (record.generation === peer.generation) continue
       record.generation = peer.generation

@@ -9,7 +9,7 @@ import { MeshError } from '../base/errors.ts'
 import { HAVE_ITEMS_MAX } from '../wire/blobs/cas-messages.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
-import { orAborted } from '../base/or-aborted.ts'
+import { raceWithAbort } from '../base/or-aborted.ts'
 
 /** Maximum number of stores queried per lookup; the rest are returned as possible holders. */
 const STORES_ASKED_MAX = 8
@@ -87,7 +87,7 @@ export class StoreProber {
     )
     this.haves += 1
     try {
-      return await orAborted(has(store, digests, limit.signal), limit.signal)
+      return await raceWithAbort(has(store, digests, limit.signal), limit.signal)
     } catch (error) {
       log.debug({ err: error, peer: store.peerId }, 'store did not say what it has')
       this.#silentUntilMs.setNewest(store.peerId, clock.nowMs() + SILENT_MS)

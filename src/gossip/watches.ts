@@ -2,7 +2,7 @@
 import type { Digest } from '../wire/core/digest.ts'
 
 /** A watch expires after this time unless renewed. */
-export const WATCH_MS = 3600_000
+export const BLOB_SUBSCRIPTION_TTL_MS = 3600_000
 const WATCHES_PER_PEER_MAX = 4_096
 const WATCHES_MAX = 100_000
 
@@ -12,7 +12,7 @@ interface Watch {
   untilMs: number
 }
 
-export class Watches {
+export class BlobSubscriptions {
   readonly #byDigest = new Map<Digest, Map<string, Watch>>()
   readonly #byPeer = new Map<string, Set<Digest>>()
   /** All watches in order of expiry. */
@@ -27,14 +27,14 @@ export class Watches {
     const old = this.#byDigest.get(digest)?.get(peerId)
     if (old !== undefined) {
       this.#inOrder.delete(old)
-      old.untilMs = nowMs + WATCH_MS
+      old.untilMs = nowMs + BLOB_SUBSCRIPTION_TTL_MS
       this.#inOrder.add(old)
       return true
     }
     if (this.#isFullFor(peerId)) this.#prune(nowMs)
     if (this.#isFullFor(peerId)) return false
     const digests = this.#byPeer.get(peerId) ?? new Set()
-    const watch = { digest, peerId, untilMs: nowMs + WATCH_MS }
+    const watch = { digest, peerId, untilMs: nowMs + BLOB_SUBSCRIPTION_TTL_MS }
     const peers = this.#byDigest.get(digest) ?? new Map<string, Watch>()
     this.#byDigest.set(digest, peers.set(peerId, watch))
     this.#byPeer.set(peerId, digests.add(digest))

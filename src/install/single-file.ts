@@ -4,8 +4,8 @@ import { join } from 'node:path'
 import { pipeline, Readable } from 'node:stream'
 import { createGzip } from 'node:zlib'
 import { Hasher, sha256 } from '../wire/core/digest.ts'
-import { installationFiles, NODE_PROGRAMS, type Arch } from './installation.ts'
-import { bytesOf, tarOf } from '../formats/tar-writer.ts'
+import { installationFiles, NODEJS_BINARY_PATHS, type Arch } from './installation.ts'
+import { streamFileContents, tarOf } from '../formats/tar-writer.ts'
 
 /** Size to which the shell script is padded. */
 const SCRIPT_BYTES = 4096
@@ -18,13 +18,16 @@ export interface SingleFileOptions {
 }
 
 /** Streams the self-extracting file. The output is reproducible. */
-export async function singleFile(root: string, options: SingleFileOptions): Promise<Readable> {
+export async function packSelfExtractingFile(
+  root: string,
+  options: SingleFileOptions,
+): Promise<Readable> {
   const { arch, version } = options
   const files = await installationFiles(root, options)
   const digests: string[] = []
   for (const file of files) {
     const hasher = new Hasher()
-    for await (const bytes of bytesOf(file)) hasher.update(bytes)
+    for await (const bytes of streamFileContents(file)) hasher.update(bytes)
     digests.push(`${file.path} ${hasher.digest()}`)
   }
   const script = await readFile(join(import.meta.dirname, 'single-file.sh'), 'utf8')
@@ -33,7 +36,7 @@ export async function singleFile(root: string, options: SingleFileOptions): Prom
     PLATFORM: `linux-${arch}`,
     ID: `${version}-${sha256(digests.join('\n')).slice(0, 16)}`,
     START: String(SCRIPT_BYTES + 1),
-    NODE: NODE_PROGRAMS[arch],
+    NODE: NODEJS_BINARY_PATHS[arch],
   }
   const head = Buffer.alloc(SCRIPT_BYTES, '\n')
   const text = script.replaceAll(/@([A-Z]+)@/g, (_, name: string) => values[name] ?? '')

@@ -1,13 +1,13 @@
 /** Sends the client's build statistics to its open requests. The reports also act as heartbeats. */
 import type { Clock, Timer } from '../base/clock.ts'
 import type { BuildReportRequest } from '../wire/jobs/build-report.ts'
-import type { JobPort } from './port.ts'
+import type { JobApi } from './port.ts'
 
 const REPORT_MS = 5_000
 
 interface BuildReporterDeps {
   readonly clock: Clock
-  readonly port: () => JobPort
+  readonly port: () => JobApi
   readonly contents: () => Pick<BuildReportRequest, 'report' | 'share'>
   /** The ids of the requests that must stay open. */
   readonly needed: () => readonly string[]

@@ -6,18 +6,18 @@
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
-import { Alarm } from '../io/async/alarm.ts'
+import { ConditionVariable } from '../io/async/alarm.ts'
 import type { Event, JobView, RequestView } from '../wire/api/api.ts'
 import type { BuildReport, BuildReportRequest } from '../wire/jobs/build-report.ts'
 import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
 import { BuildReporter } from './build-reporter.ts'
-import { PartSender, type PartKind } from './part-sender.ts'
+import { PartSender, type PartBatchingMode } from './part-sender.ts'
 import {
   cancelJob,
   type JobOutcome,
   type Job,
-  type JobPort,
-  type AcceptingRequest,
+  type JobApi,
+  type AssignedRequestRef,
 } from './port.ts'
 import { RequestStreams } from './request-streams.ts'
 import type { RootWaitPolicy } from './root-deadline.ts'
@@ -30,7 +30,7 @@ const ROOT_SLOW_MS = 1_000
 const UNREPORTED_MS = 45_000
 
 /** The build whose jobs share a request. */
-export interface BuildGroup {
+export interface EnclosingBuild {
   readonly title: string
   /** Identifies this API endpoint's report, since other endpoints may submit to the same request. */
   readonly share: BuildReportRequest['share']
@@ -51,13 +51,13 @@ export interface QueueOptions {
    */
   readonly areJobsPure?: boolean
   /** The build that the jobs belong to. If omitted, the queue runs a single job. */
-  readonly group?: BuildGroup
+  readonly group?: EnclosingBuild
 }
 
 interface Pending extends PromiseWithResolvers<JobOutcome> {
   readonly job: Job
   /** The request that accepted the job; undefined until then. */
-  request?: AcceptingRequest
+  request?: AssignedRequestRef
   /** The job's latest state. Open requests do not send job events, so it stays unset for them. */
   view?: JobView
   session?: Session | undefined
@@ -68,12 +68,12 @@ export class JobQueue {
   readonly #options: QueueOptions
   /** Unfinished jobs by derivation name. A cancelled job stays until its cancellation is sent. */
   readonly #pending = new Map<string, Pending>()
-  readonly #resumed: [Pending, AcceptingRequest][] = []
+  readonly #resumed: [Pending, AssignedRequestRef][] = []
   readonly #parts: PartSender<Pending>
   readonly #streams: RequestStreams
   readonly #reporter: BuildReporter
   /** The latest caller's API connection, since the credentials of an earlier caller may have expired. */
-  #port: JobPort
+  #port: JobApi
   #id: string
   #root: 'unknown' | 'older' | 'current' = 'unknown'
   /** Id of the request that accepted the latest part. */
@@ -84,7 +84,7 @@ export class JobQueue {
   readonly #ended = new Map<string, JobOutcome>()
   /** Idempotent jobs that were built in slots, and whose results the root does not have yet. */
   readonly #unreported = new Set<string>()
-  readonly #reported: Alarm
+  readonly #reported: ConditionVariable
   /** Number of running jobs, as last reported by the root. */
   #runningCount = 0
   #wasLastCached = false
@@ -92,7 +92,7 @@ export class JobQueue {
 
   constructor(
     deps: { readonly clock: Clock; readonly random: Random },
-    port: JobPort,
+    port: JobApi,
     options: QueueOptions,
   ) {
     this.#deps = deps
@@ -101,7 +101,7 @@ export class JobQueue {
     this.#id = options.id
     const { clock } = deps
     const { group, patience, areJobsPure = false } = options
-    this.#reported = new Alarm(clock)
+    this.#reported = new ConditionVariable(clock)
     this.#parts = new PartSender({
       clock,
       send: (part) => this.#send(part),
@@ -150,7 +150,7 @@ export class JobQueue {
   }
 
   /** Submits a job and waits for it. Rejects if its signal aborts or the mesh cannot run it. */
-  run(job: Job, port: JobPort): Promise<JobOutcome> {
+  run(job: Job, port: JobApi): Promise<JobOutcome> {
     const ended = this.#ended.get(job.derivation.name)
     if (ended !== undefined) return Promise.resolve(ended)
     const pending = this.#add(job, port)
@@ -160,7 +160,7 @@ export class JobQueue {
   }
 
   /** Like `run`, for a job that was already submitted to `request`. */
-  resume(job: Job, port: JobPort, request: AcceptingRequest): Promise<JobOutcome> {
+  resume(job: Job, port: JobApi, request: AssignedRequestRef): Promise<JobOutcome> {
     const pending = this.#add(job, port)
     this.#resumed.push([pending, request])
     this.#gather()
@@ -238,7 +238,7 @@ export class JobQueue {
     return this.#pending.get(one.job.derivation.name) === one
   }
 
-  #add(job: Job, port: JobPort): Pending {
+  #add(job: Job, port: JobApi): Pending {
     const { signal, derivation } = job
     signal.throwIfAborted()
     this.#port = port
@@ -257,7 +257,7 @@ export class JobQueue {
     return pending
   }
 
-  #partKind(): PartKind {
+  #partKind(): PartBatchingMode {
     if (this.#root === 'older') return 'single'
     const isFirst = this.#root === 'unknown' && this.#streams.isEmpty
     return isFirst && this.#options.areJobsPure !== true ? 'trial' : 'batch'
@@ -336,7 +336,7 @@ export class JobQueue {
       session.update(request.direct)
   }
 
-  #taken(some: readonly Pending[], request: AcceptingRequest): void {
+  #taken(some: readonly Pending[], request: AssignedRequestRef): void {
     if (request.accepted === 'owned')
       this.#root = request.isOpen === undefined ? 'older' : 'current'
     // If the old request was full or closed, the root has started a new one.
@@ -354,7 +354,7 @@ export class JobQueue {
     if (some.some(({ job }) => job.signal.aborted)) this.#gather()
   }
 
-  #hear({ id, accepted }: AcceptingRequest, event: Event): void {
+  #hear({ id, accepted }: AssignedRequestRef, event: Event): void {
     if (event.type === 'results') {
       const { results, direct = [] } = event
       const sessions = this.#sessions.filter(({ request }) => request === id)
@@ -475,7 +475,7 @@ export class JobQueue {
   }
 }
 
-const openIdsOf = (requests: readonly AcceptingRequest[]): string[] =>
+const openIdsOf = (requests: readonly AssignedRequestRef[]): string[] =>
   requests.flatMap(({ id, isOpen }) => (isOpen === true ? id : []))
 
 /** Extracts a job's result from the final state of a request that is not an open request. */

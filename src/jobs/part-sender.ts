@@ -10,13 +10,13 @@ const PART_MS = 500
 const SINGLE_PARTS_MAX = 16
 
 /** `batch`: many jobs. `single`: one job, with several parts in flight. `trial`: one job, to detect the root's version. */
-export type PartKind = 'batch' | 'single' | 'trial'
+export type PartBatchingMode = 'batch' | 'single' | 'trial'
 
 interface PartSenderDeps<T> {
   readonly clock: Clock
   /** Submits one batch of jobs. Never rejects. */
   readonly send: (part: readonly T[]) => Promise<void>
-  readonly kind: () => PartKind
+  readonly kind: () => PartBatchingMode
   /** Whether this many unsent jobs can wait without leaving a worker idle. */
   readonly mayGather: (unsentCount: number) => boolean
 }

@@ -10,31 +10,31 @@ import {
 } from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { Derivation } from '../wire/jobs/derivation.ts'
-import type { DirectJob, DirectOutcome } from '../wire/api/direct-jobs.ts'
+import type { DirectJob, DirectJobOutcome } from '../wire/api/direct-jobs.ts'
 
 export type Part = Omit<Submission, 'noWait'>
 
-export interface DirectPort {
-  run(job: DirectJob, signal: AbortSignal): Promise<DirectOutcome>
+export interface DirectJobApi {
+  run(job: DirectJob, signal: AbortSignal): Promise<DirectJobOutcome>
   release(session: string): Promise<void>
 }
 
-export interface JobPort {
+export interface JobApi {
   /** Submits a part, and resolves with the request that accepted it. */
   submit(
     id: string,
     part: Part,
-  ): Promise<AcceptingRequest & Partial<Pick<RequestView, 'state' | 'counts' | 'direct'>>>
+  ): Promise<AssignedRequestRef & Partial<Pick<RequestView, 'state' | 'counts' | 'direct'>>>
   cancel(request: string): Promise<unknown>
   get(path: string): Promise<unknown>
   post(path: string, body?: unknown): Promise<unknown>
   events(request: string, signal: AbortSignal, isBrief: boolean): AsyncIterable<Event>
   /** Runs jobs directly in slots. Undefined for a client with too few jobs to keep a slot busy. */
-  readonly direct?: DirectPort | undefined
+  readonly direct?: DirectJobApi | undefined
 }
 
 /** The request that accepted a part. `accepted` is `local` while the node buffers the part; the id may still change. */
-export type AcceptingRequest = Pick<RequestView, 'id' | 'isOpen' | 'accepted'>
+export type AssignedRequestRef = Pick<RequestView, 'id' | 'isOpen' | 'accepted'>
 
 export interface Job {
   readonly derivation: Derivation
@@ -49,10 +49,10 @@ export interface Job {
 /** A job's outcome; cancelled if it has neither outputs nor a failure. `blobs` are outputs sent inline. */
 export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
   Partial<Pick<JobResult, 'job' | 'buildMs'>> &
-  Pick<Extract<DirectOutcome, { kind: 'built' }>, 'blobs'>
+  Pick<Extract<DirectJobOutcome, { kind: 'built' }>, 'blobs'>
 
 /** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */
-export async function cancelJob(port: JobPort, request: string, name: string): Promise<void> {
+export async function cancelJob(port: JobApi, request: string, name: string): Promise<void> {
   const query = new URLSearchParams({ request, name }).toString()
   for (const { id } of parseWith(z.array(JobView), await port.get(`/api/jobs?${query}`), 'jobs'))
     await port.post(`/api/jobs/${id}/cancel`).catch((error: unknown) => {

@@ -2,13 +2,13 @@
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Event } from '../wire/api/api.ts'
-import type { JobPort, AcceptingRequest } from './port.ts'
-import { RootDeadline, type RootWaitPolicy } from './root-deadline.ts'
+import type { JobApi, AssignedRequestRef } from './port.ts'
+import { RootOutageTimeout, type RootWaitPolicy } from './root-deadline.ts'
 
 interface RequestStreamsDeps {
   readonly clock: Clock
-  readonly port: () => JobPort
-  readonly onEvent: (request: AcceptingRequest, event: Event) => void
+  readonly port: () => JobApi
+  readonly onEvent: (request: AssignedRequestRef, event: Event) => void
   /** Called when a stream ends before its request does, unless the client has left it. */
   readonly onBroken: (
     id: string,
@@ -21,7 +21,7 @@ export class RequestStreams {
   readonly #patience: RootWaitPolicy
   readonly #streams = new Map<
     string,
-    { readonly request: AcceptingRequest; readonly abort: AbortController }
+    { readonly request: AssignedRequestRef; readonly abort: AbortController }
   >()
 
   constructor(deps: RequestStreamsDeps, patience: RootWaitPolicy) {
@@ -33,7 +33,7 @@ export class RequestStreams {
     return this.#streams.size === 0
   }
 
-  get requests(): AcceptingRequest[] {
+  get requests(): AssignedRequestRef[] {
     return Array.from(this.#streams.values(), ({ request }) => request)
   }
 
@@ -42,7 +42,7 @@ export class RequestStreams {
   }
 
   /** Consumes a request's event stream until it ends. Never rejects. */
-  async follow(request: AcceptingRequest): Promise<void> {
+  async follow(request: AssignedRequestRef): Promise<void> {
     const { clock, port, onEvent, onBroken } = this.#deps
     const { id } = request
     const abort = new AbortController()
@@ -51,7 +51,7 @@ export class RequestStreams {
     const isBrief = request.isOpen !== undefined || request.accepted === 'local'
     let reason: unknown
     try {
-      using deadline = new RootDeadline(clock, abort, this.#patience)
+      using deadline = new RootOutageTimeout(clock, abort, this.#patience)
       for await (const event of port().events(id, abort.signal, isBrief)) {
         if (this.#streams.get(id) !== stream) return
         deadline.see(event)
@@ -74,7 +74,7 @@ export class RequestStreams {
   }
 
   /** Closes all streams and returns their requests. */
-  leaveAll(): AcceptingRequest[] {
+  leaveAll(): AssignedRequestRef[] {
     const { requests } = this
     for (const { id } of requests) this.leave(id)
     return requests

@@ -8,7 +8,7 @@ export interface RootWaitPolicy {
 }
 
 /** Reads the events of one request, and aborts once the root has been offline for too long. */
-export class RootDeadline implements Disposable {
+export class RootOutageTimeout implements Disposable {
   readonly #clock: Clock
   readonly #abort: AbortController
   readonly #patience: RootWaitPolicy

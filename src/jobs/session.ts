@@ -4,15 +4,15 @@
  */
 import type { Clock, Timer } from '../base/clock.ts'
 import type { Digest } from '../wire/core/digest.ts'
-import type { DirectOutcome } from '../wire/api/direct-jobs.ts'
+import type { DirectJobOutcome } from '../wire/api/direct-jobs.ts'
 import {
   RETURNED_JOBS_MAX,
-  shapeOf,
-  type DirectUpdate,
+  slotKindOf,
+  type DirectSessionUpdate,
   type SlotPool,
-  type ReturnedJobs,
+  type ReturnDirectJobsRequest,
 } from '../wire/jobs/direct.ts'
-import type { JobOutcome, Job, JobPort } from './port.ts'
+import type { JobOutcome, Job, JobApi } from './port.ts'
 
 /** Consecutive cache misses after which idempotent jobs start without waiting for their cache lookup. */
 const MISSES_MIN = 8
@@ -49,7 +49,7 @@ interface Lane {
 
 interface SessionDeps {
   readonly clock: Clock
-  readonly port: () => JobPort
+  readonly port: () => JobApi
   readonly onBuilt: (name: string, ending: JobOutcome, isReported: boolean) => void
   /** Called when the slots may need more work, so that batched jobs should be sent now. */
   readonly onDemand: () => void
@@ -114,7 +114,7 @@ export class Session {
   }
 
   add(job: Job): void {
-    const shape = shapeOf(job.derivation)
+    const shape = slotKindOf(job.derivation)
     if (shape === undefined) return
     const ticket: Ticket = { job, shape, state: 'new', tries: 0 }
     this.#tickets.set(job.derivation.name, ticket)
@@ -139,7 +139,7 @@ export class Session {
     return true
   }
 
-  update({ session, cleared, withheld, pools }: DirectUpdate): void {
+  update({ session, cleared, withheld, pools }: DirectSessionUpdate): void {
     if (session !== this.id) return
     for (const ticket of cleared.flatMap((name) => this.#tickets.get(name) ?? [])) {
       if (ticket.state === 'new') this.#missCount += 1
@@ -216,7 +216,7 @@ export class Session {
     const { derivation } = ticket.job
     const { signal } = (ticket.sent = new AbortController())
     const isQueued = lane.inFlight >= lane.pool.slots.length
-    const lost: DirectOutcome = { kind: 'lost', mayHaveStarted: true }
+    const lost: DirectJobOutcome = { kind: 'lost', mayHaveStarted: true }
     this.#dequeue(ticket)
     lane.inFlight += 1
     ticket.at = lane.pool.name
@@ -263,7 +263,7 @@ export class Session {
     const { clock, port } = this.#deps
     for (const name of names) this.remove(name)
     for (let at = 0; at < names.length && !this.#isClosed; at += RETURNED_JOBS_MAX) {
-      const body: ReturnedJobs = {
+      const body: ReturnDirectJobsRequest = {
         session: this.id,
         names: names.slice(at, at + RETURNED_JOBS_MAX),
       }

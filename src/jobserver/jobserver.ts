@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import type { Clock } from '../base/clock.ts'
 import type { Random } from '../base/random.ts'
 import { JobCountSocket, makeToken } from './count-socket.ts'
-import { jobserverVariables, type MakeStyle } from './make-style.ts'
+import { jobserverVariables, type JobserverStyle } from './make-style.ts'
 import { TokenFifo, TOKENS_MAX } from './token-fifo.ts'
 import type { TokenPool } from './token-pool.ts'
 
@@ -22,7 +22,7 @@ export interface JobserverDeps {
   readonly makeFifo: (path: string) => Promise<void>
 }
 
-export interface ServedBuild {
+export interface JobserverBuildOptions {
   /** The build's id, unique in the token pool. */
   readonly id: string
   /** Directory for the jobserver's files. The caller creates and removes it. */
@@ -50,7 +50,7 @@ export class Jobserver implements AsyncDisposable {
    */
   static async open(
     deps: JobserverDeps,
-    build: ServedBuild,
+    build: JobserverBuildOptions,
     owner?: { readonly uid: number; readonly gid: number },
   ): Promise<Jobserver> {
     const fifo = join(build.directory, FIFO_NAME)
@@ -71,7 +71,7 @@ export class Jobserver implements AsyncDisposable {
   }
 
   /** Serves the next build, after `release`. The FIFO is empty, since the kernel discards a closed pipe's contents. */
-  serve({ id, directory, jobs, jobsMost = jobs, busy }: ServedBuild): void {
+  serve({ id, directory, jobs, jobsMost = jobs, busy }: JobserverBuildOptions): void {
     const { random, pool } = this.#deps
     const fifo = new TokenFifo(join(directory, FIFO_NAME))
     const token = makeToken(random)
@@ -93,7 +93,7 @@ export class Jobserver implements AsyncDisposable {
 
   /** Returns the build's jobserver variables. `seen` has the directory and inherited FIFO descriptors as the build sees them. */
   variables(
-    style: MakeStyle,
+    style: JobserverStyle,
     seen: { readonly directory: string; readonly descriptors: readonly [number, number] },
   ): Record<string, string> {
     return {

@@ -4,10 +4,10 @@
  */
 
 /** How the jobserver is passed: by FIFO path (make 4.4, ninja 1.13, cargo), as two inherited descriptors, or not at all. */
-export type MakeStyle = 'fifo' | 'descriptors' | 'none'
+export type JobserverStyle = 'fifo' | 'descriptors' | 'none'
 
 /** Chooses the style from the output of `make --version`, which is undefined if there is no make. */
-export function makeStyleOf(version: string | undefined): MakeStyle {
+export function jobserverStyleForMake(version: string | undefined): JobserverStyle {
   if (version === undefined) return 'fifo'
   const [, major = '0', minor = '0'] = /^GNU Make (\d+)\.(\d+)/.exec(version) ?? []
   const release = Number(major) * 1000 + Number(minor)
@@ -18,7 +18,7 @@ export function makeStyleOf(version: string | undefined): MakeStyle {
 
 /** Returns the variables that make, ninja, cargo and gcc -flto=jobserver read. */
 export function jobserverVariables(
-  style: MakeStyle,
+  style: JobserverStyle,
   at: { readonly path: string; readonly descriptors: readonly [number, number] },
 ): Record<string, string> {
   if (style === 'none') return {}

@@ -7,43 +7,43 @@ import { setPriority } from 'node:os'
 import { parentPort, workerData } from 'node:worker_threads'
 import { hasCode } from '../base/errors.ts'
 import {
-  SHOULD_LEAVE,
-  DEBT,
-  FD,
-  NO_OWNER,
-  OWNER,
-  SLOTS_MAX,
-  WAKE,
-  type TakerData,
+  STOP_READING_OFFSET,
+  TOKENS_OWED_OFFSET,
+  FIFO_FD_OFFSET,
+  NO_READER_THREAD,
+  READER_THREAD_OFFSET,
+  RECLAIM_FIFOS_MAX,
+  WAKE_COUNTER_INDEX,
+  type ReclaimerThreadData,
 } from './taker-memory.ts'
 
 const READ_BYTES_MAX = 256
 /** Nice value of the thread. A high priority is harmless, since it runs for microseconds at a time. */
 const PRIORITY = -19
 
-const { shared, thread }: TakerData = workerData
+const { shared, thread }: ReclaimerThreadData = workerData
 const memory = new Int32Array(shared)
 const bytes = Buffer.alloc(READ_BYTES_MAX)
 hurry()
 
 for (let slot = 0; ;) {
-  const seen = Atomics.load(memory, WAKE)
+  const seen = Atomics.load(memory, WAKE_COUNTER_INDEX)
   const next = claimAfter(slot)
   if (next === undefined) {
-    Atomics.wait(memory, WAKE, seen)
+    Atomics.wait(memory, WAKE_COUNTER_INDEX, seen)
     continue
   }
   slot = next
   // Reread the owed token count after claiming the FIFO. If it drops later, the main thread unblocks us.
-  let owed = Atomics.load(memory, DEBT + slot)
-  while (owed > 0 && Atomics.load(memory, SHOULD_LEAVE + slot) === 0) {
-    const fd = Atomics.load(memory, FD + slot)
+  let owed = Atomics.load(memory, TOKENS_OWED_OFFSET + slot)
+  while (owed > 0 && Atomics.load(memory, STOP_READING_OFFSET + slot) === 0) {
+    const fd = Atomics.load(memory, FIFO_FD_OFFSET + slot)
     const count = readSync(fd, bytes, 0, Math.min(owed, READ_BYTES_MAX), null)
-    owed = Atomics.sub(memory, DEBT + slot, count) - count
+    owed = Atomics.sub(memory, TOKENS_OWED_OFFSET + slot, count) - count
     parentPort?.postMessage({ slot, count }, [])
   }
-  Atomics.store(memory, SHOULD_LEAVE + slot, 0)
-  Atomics.store(memory, OWNER + slot, NO_OWNER)
+  Atomics.store(memory, STOP_READING_OFFSET + slot, 0)
+  Atomics.store(memory, READER_THREAD_OFFSET + slot, NO_READER_THREAD)
 }
 
 /**
@@ -60,10 +60,14 @@ function hurry(): void {
 
 /** Claims the next unowned slot that owes tokens. */
 function claimAfter(last: number): number | undefined {
-  for (let step = 1; step <= SLOTS_MAX; step++) {
-    const slot = (last + step) % SLOTS_MAX
-    if (Atomics.load(memory, DEBT + slot) <= 0) continue
-    if (Atomics.compareExchange(memory, OWNER + slot, NO_OWNER, thread) === NO_OWNER) return slot
+  for (let step = 1; step <= RECLAIM_FIFOS_MAX; step++) {
+    const slot = (last + step) % RECLAIM_FIFOS_MAX
+    if (Atomics.load(memory, TOKENS_OWED_OFFSET + slot) <= 0) continue
+    if (
+      Atomics.compareExchange(memory, READER_THREAD_OFFSET + slot, NO_READER_THREAD, thread) ===
+      NO_READER_THREAD
+    )
+      return slot
   }
   return undefined
 }

@@ -7,14 +7,14 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import { TokenLedger, type TokenAccount, type TokenSample } from './token-ledger.ts'
 import type { TokenFifo } from './token-fifo.ts'
-import { TokenTaker } from './token-taker.ts'
+import { TokenReclaimer } from './token-taker.ts'
 
 /** Sampling interval. A token is lent after two idle samples, so within half a second. */
 const SAMPLE_MS = 200
 /** Sampling interval when nothing can be lent, and sampling only discards tokens that a client made up. */
 const SAMPLE_WITHOUT_LENDING_MS = 2_000
 
-export interface PooledBuild {
+export interface BuildTokenGrant {
   readonly tokens: number
   /** Maximum number of tokens including borrowed ones. By default the build borrows none. */
   readonly most?: number
@@ -31,7 +31,7 @@ export class TokenPool implements AsyncDisposable {
   readonly #clock: Clock
   readonly #ledger = new TokenLedger()
   readonly #members = new Map<string, Member>()
-  readonly #taker: TokenTaker
+  readonly #taker: TokenReclaimer
   readonly #onError: (error: Error) => void
   #next: { readonly timer: Timer; readonly afterMs: number } | undefined
 
@@ -39,7 +39,7 @@ export class TokenPool implements AsyncDisposable {
   constructor(clock: Clock, onError: (error: Error) => void) {
     this.#clock = clock
     this.#onError = onError
-    this.#taker = new TokenTaker(clock, {
+    this.#taker = new TokenReclaimer(clock, {
       onTaken: (fifo, count) => this.#moved(fifo, count),
       onPut: (fifo) => this.#moved(fifo, -1),
       onError,
@@ -51,7 +51,7 @@ export class TokenPool implements AsyncDisposable {
   }
 
   /** Adds a build and fills its FIFO. The caller closes the FIFO after `close`. */
-  open(id: string, fifo: TokenFifo, { tokens, most = tokens, busy }: PooledBuild): void {
+  open(id: string, fifo: TokenFifo, { tokens, most = tokens, busy }: BuildTokenGrant): void {
     this.#members.set(id, { fifo, busy })
     this.#ledger.open(id, tokens, most)
     this.#settle()

@@ -9,15 +9,15 @@ import { Worker } from 'node:worker_threads'
 import { sleep, type Clock, type Timer } from '../base/clock.ts'
 import { MeshError, messageOf } from '../base/errors.ts'
 import {
-  SHOULD_LEAVE,
-  DEBT,
-  FD,
-  MEMORY_BYTES,
-  NO_OWNER,
-  OWNER,
-  SLOTS_MAX,
-  WAKE,
-  type TakerData,
+  STOP_READING_OFFSET,
+  TOKENS_OWED_OFFSET,
+  FIFO_FD_OFFSET,
+  SHARED_MEMORY_BYTES,
+  NO_READER_THREAD,
+  READER_THREAD_OFFSET,
+  RECLAIM_FIFOS_MAX,
+  WAKE_COUNTER_INDEX,
+  type ReclaimerThreadData,
   type TokensReclaimed,
 } from './taker-memory.ts'
 import type { TokenFifo } from './token-fifo.ts'
@@ -29,17 +29,17 @@ const TURN_MS = 300
 /** Polling interval while waiting for a thread to leave a FIFO. */
 const LEAVE_MS = 2
 
-export interface TakerEvents {
+export interface TokenReclaimerEvents {
   readonly onTaken: (fifo: TokenFifo, count: number) => void
   /** Called when a token is written to a FIFO to unblock a thread. */
   readonly onPut: (fifo: TokenFifo) => void
   readonly onError: (error: Error) => void
 }
 
-export class TokenTaker {
+export class TokenReclaimer {
   readonly #clock: Clock
-  readonly #events: TakerEvents
-  readonly #memory = new Int32Array(new SharedArrayBuffer(MEMORY_BYTES))
+  readonly #events: TokenReclaimerEvents
+  readonly #memory = new Int32Array(new SharedArrayBuffer(SHARED_MEMORY_BYTES))
   readonly #slots: (TokenFifo | undefined)[] = []
   readonly #threads = new Map<number, Worker>()
   #started = 0
@@ -49,21 +49,21 @@ export class TokenTaker {
   /** Unblocks all threads, since a blocked thread would keep the process from exiting. */
   readonly #onExit = (): void => this.#callAll()
 
-  constructor(clock: Clock, events: TakerEvents) {
+  constructor(clock: Clock, events: TokenReclaimerEvents) {
     this.#clock = clock
     this.#events = events
   }
 
-  /** Sets the number of tokens to reclaim from a FIFO. Throws MESH0211 beyond SLOTS_MAX FIFOs. */
+  /** Sets the number of tokens to reclaim from a FIFO. Throws MESH0211 beyond RECLAIM_FIFOS_MAX FIFOs. */
   owe(fifo: TokenFifo, count: number): void {
     const slot = this.#slotOf(fifo, count > 0)
     if (slot === undefined) return
-    const before = Atomics.exchange(this.#memory, DEBT + slot, count)
+    const before = Atomics.exchange(this.#memory, TOKENS_OWED_OFFSET + slot, count)
     if (count === 0) return
     if (before <= 0) {
       if (this.#threads.size < Math.min(THREADS_MAX, this.#owing().length)) this.#start()
-      Atomics.add(this.#memory, WAKE, 1)
-      Atomics.notify(this.#memory, WAKE)
+      Atomics.add(this.#memory, WAKE_COUNTER_INDEX, 1)
+      Atomics.notify(this.#memory, WAKE_COUNTER_INDEX)
     }
     this.#turn ??= this.#clock.setTimer(TURN_MS, () => this.#nextTurn())
   }
@@ -72,8 +72,8 @@ export class TokenTaker {
   async leave(fifo: TokenFifo): Promise<void> {
     const slot = this.#slots.indexOf(fifo)
     if (slot === -1) return
-    Atomics.store(this.#memory, DEBT + slot, 0)
-    while (this.#ownerOf(slot) !== NO_OWNER) {
+    Atomics.store(this.#memory, TOKENS_OWED_OFFSET + slot, 0)
+    while (this.#ownerOf(slot) !== NO_READER_THREAD) {
       fifo.put(1)
       await sleep(this.#clock, LEAVE_MS)
     }
@@ -93,27 +93,30 @@ export class TokenTaker {
     if (!isNeeded) return undefined
     const free = this.#slots.indexOf(undefined)
     const slot = free === -1 ? this.#slots.length : free
-    if (slot >= SLOTS_MAX)
-      throw new MeshError('MESH0211', `tokens of more than ${SLOTS_MAX} builds cannot be collected`)
+    if (slot >= RECLAIM_FIFOS_MAX)
+      throw new MeshError(
+        'MESH0211',
+        `tokens of more than ${RECLAIM_FIFOS_MAX} builds cannot be collected`,
+      )
     this.#slots[slot] = fifo
-    Atomics.store(this.#memory, FD + slot, fifo.waitingFd)
-    Atomics.store(this.#memory, SHOULD_LEAVE + slot, 0)
+    Atomics.store(this.#memory, FIFO_FD_OFFSET + slot, fifo.waitingFd)
+    Atomics.store(this.#memory, STOP_READING_OFFSET + slot, 0)
     return slot
   }
 
   #owing(): number[] {
     return this.#slots.flatMap((fifo, slot) =>
-      fifo !== undefined && Atomics.load(this.#memory, DEBT + slot) > 0 ? [slot] : [],
+      fifo !== undefined && Atomics.load(this.#memory, TOKENS_OWED_OFFSET + slot) > 0 ? [slot] : [],
     )
   }
 
   #ownerOf(slot: number): number {
-    return Atomics.load(this.#memory, OWNER + slot)
+    return Atomics.load(this.#memory, READER_THREAD_OFFSET + slot)
   }
 
   #start(): void {
     const number = ++this.#started
-    const workerData: TakerData = { shared: this.#memory.buffer, thread: number }
+    const workerData: ReclaimerThreadData = { shared: this.#memory.buffer, thread: number }
     // Use this file's extension, which differs between a checkout and dist/.
     const program = join(import.meta.dirname, `taker-thread${extname(import.meta.filename)}`)
     // Do not inherit execArgv, which may hold test runner options.
@@ -131,7 +134,7 @@ export class TokenTaker {
   #failed(number: number, error: unknown): void {
     this.#threads.delete(number)
     for (const slot of this.#slots.keys())
-      Atomics.compareExchange(this.#memory, OWNER + slot, number, NO_OWNER)
+      Atomics.compareExchange(this.#memory, READER_THREAD_OFFSET + slot, number, NO_READER_THREAD)
     this.#events.onError(
       new MeshError('MESH0505', `a thread that takes tokens failed: ${messageOf(error)}`, {
         cause: error,
@@ -144,14 +147,16 @@ export class TokenTaker {
     const owing = this.#owing()
     if (owing.length === 0) return
     this.#turn = this.#clock.setTimer(TURN_MS, () => this.#nextTurn())
-    if (owing.every((slot) => this.#ownerOf(slot) !== NO_OWNER)) return
+    if (owing.every((slot) => this.#ownerOf(slot) !== NO_READER_THREAD)) return
     // Rotate round-robin, so that builds that never return tokens cannot occupy all threads.
-    const waiting = [...this.#slots.keys()].filter((slot) => this.#ownerOf(slot) !== NO_OWNER)
+    const waiting = [...this.#slots.keys()].filter(
+      (slot) => this.#ownerOf(slot) !== NO_READER_THREAD,
+    )
     const slot = waiting.find((at) => at > this.#lastAway) ?? waiting[0]
     const fifo = slot === undefined ? undefined : this.#slots[slot]
     if (slot === undefined || fifo === undefined) return
     this.#lastAway = slot
-    Atomics.store(this.#memory, SHOULD_LEAVE + slot, 1)
+    Atomics.store(this.#memory, STOP_READING_OFFSET + slot, 1)
     this.#events.onPut(fifo)
     fifo.put(1)
   }
@@ -159,7 +164,7 @@ export class TokenTaker {
   #callAll(): void {
     for (const [slot, fifo] of this.#slots.entries()) {
       if (fifo === undefined) continue
-      Atomics.store(this.#memory, DEBT + slot, 0)
+      Atomics.store(this.#memory, TOKENS_OWED_OFFSET + slot, 0)
       // Enough tokens for every thread, even if clients take some first.
       fifo.put(16)
     }

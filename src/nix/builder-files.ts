@@ -8,15 +8,15 @@ import { MeshError } from '../base/errors.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
-import { entriesOf, isObject, JsonNumber, parseJson, printJson } from './structured-json.ts'
+import { sortedEntriesOf, isObject, JsonNumber, parseJson, printJson } from './structured-json.ts'
 import { nameOf, parseStorePath, type StoreDirectory } from './store-path.ts'
-import { graphJson, graphText, type GraphSource } from './reference-graph.ts'
+import { graphJson, graphText, type ReferenceGraphInputs } from './reference-graph.ts'
 
 /** Names of the structured attribute files in the build directory. */
 const ATTRIBUTES = { json: '.attrs.json', shell: '.attrs.sh' } as const
 const PLACEHOLDER = /\/[0-9a-z]{52}/g
 
-export interface BuilderFiles {
+export interface BuilderInvocation {
   /** The builder's working directory; the only writable one besides /tmp. */
   readonly directory: string
   readonly argv: readonly string[]
@@ -25,17 +25,17 @@ export interface BuilderFiles {
   readonly files: ReadonlyMap<string, string>
 }
 
-interface Surroundings extends GraphSource {
+interface Surroundings extends ReferenceGraphInputs {
   readonly store: StoreDirectory
   readonly cores: number
   readonly proxies?: Readonly<Record<string, string>> | undefined
 }
 
 /** Returns the builder's arguments, environment and files. Throws MESH0203 for a value that cannot be passed. */
-export function filesOfBuilder(
+export function builderInvocationOf(
   derivation: StoreDerivation,
   { store, cores, proxies = {}, ...source }: Surroundings,
-): BuilderFiles {
+): BuilderInvocation {
   const directory = directoryOf(derivation, store)
   const placeholders = placeholdersOf(derivation)
   const filled = (what: string, value: string): string =>
@@ -121,7 +121,7 @@ function placeholdersOf({ outputs }: StoreDerivation): ReadonlyMap<string, strin
 function structuredAttributes(
   value: unknown,
   { outputs }: StoreDerivation,
-  source: GraphSource,
+  source: ReferenceGraphInputs,
 ): { readonly json: string; readonly shell: string } {
   if (!isObject(value)) throw new MeshError('MESH0203', 'the structured attributes are no object')
   const paths = Object.fromEntries(outputs.map(({ name, path }) => [name, path]))
@@ -133,7 +133,7 @@ function structuredAttributes(
     ]),
   )
   const all: Record<string, unknown> = { ...value, ...added, outputs: paths }
-  const lines = entriesOf(all).flatMap(([key, item]) => shellLine(key, item) ?? [])
+  const lines = sortedEntriesOf(all).flatMap(([key, item]) => shellLine(key, item) ?? [])
   return { json: printJson(all), shell: lines.map((line) => `${line}\n`).join('') }
 }
 
@@ -148,7 +148,7 @@ function shellLine(name: string, value: unknown): string | undefined {
     return `declare -a ${name}=(${items.map((item) => `${item} `).join('')})`
   }
   if (!isObject(value)) return undefined
-  const entries = entriesOf(value).map(([key, item]) => [shellWord(key), shellWord(item)])
+  const entries = sortedEntriesOf(value).map(([key, item]) => [shellWord(key), shellWord(item)])
   if (entries.some(([, item]) => item === undefined)) return undefined
   return `declare -A ${name}=(${entries.map(([key, item]) => `[${key}]=${item} `).join('')})`
 }

@@ -1,15 +1,15 @@
 /** Reads the primitives of Nix's wire format: 64-bit integers and length-prefixed strings. */
 import { MeshError } from '../base/errors.ts'
-import { shortened } from '../base/shortened.ts'
-import { TARGET_BYTES_MAX } from '../wire/core/tree.ts'
+import { truncateText } from '../base/shortened.ts'
+import { SYMLINK_TARGET_BYTES_MAX } from '../wire/core/tree.ts'
 import { paddingOf } from './nar.ts'
 
 /** Maximum length of a NAR token, such as a file name or symlink target. */
-const WORD_BYTES_MAX = TARGET_BYTES_MAX + 1
+const WORD_BYTES_MAX = SYMLINK_TARGET_BYTES_MAX + 1
 const SHOWN_CHARS_MAX = 400
 
 export const malformedNarError = (why: string): MeshError =>
-  new MeshError('MESH0210', `this is no archive of Nix: ${shortened(why, SHOWN_CHARS_MAX)}`)
+  new MeshError('MESH0210', `this is no archive of Nix: ${truncateText(why, SHOWN_CHARS_MAX)}`)
 
 /** Reads integers, strings and file contents from a stream. Never waits for more bytes than requested. */
 export class ByteReader {
@@ -89,7 +89,7 @@ export class ByteReader {
     if (!Buffer.from(text).equals(bytes))
       throw new MeshError(
         'MESH0207',
-        `the name ${JSON.stringify(shortened(text, SHOWN_CHARS_MAX))} is not UTF-8`,
+        `the name ${JSON.stringify(truncateText(text, SHOWN_CHARS_MAX))} is not UTF-8`,
       )
     return text
   }

@@ -15,17 +15,17 @@ import {
   type Entry,
   type TreeEntry,
 } from '../wire/core/tree.ts'
-import type { NarSum } from './nar.ts'
-import { baseOf, parseStorePath } from './store-path.ts'
+import type { NarHashAndSize } from './nar.ts'
+import { storeBaseNameOf, parseStorePath } from './store-path.ts'
 
 const REGISTRATION = 'registration'
 /** Maximum size of a derivation or of a closure's registration file; enough for about 100,000 objects. */
-export const TEXT_BYTES_MAX = 64 * 1024 * 1024
+export const METADATA_FILE_BYTES_MAX = 64 * 1024 * 1024
 
 export interface StoreObject {
   readonly path: string
   readonly entry: Entry
-  readonly nar: NarSum
+  readonly nar: NarHashAndSize
   /** Store paths that the object references, possibly including its own; sorted. */
   readonly references: readonly string[]
 }
@@ -57,7 +57,10 @@ export function encodeClosure(closure: Closure): EncodedClosure {
   const objects = [...closure.values()].toSorted((a, b) => (a.path < b.path ? -1 : 1))
   const registration = Buffer.from(objects.map(registered).join(''))
   const file = refOfBytes(registration)
-  const entries: TreeEntry[] = objects.map(({ path, entry }) => ({ name: baseOf(path), entry }))
+  const entries: TreeEntry[] = objects.map(({ path, entry }) => ({
+    name: storeBaseNameOf(path),
+    entry,
+  }))
   entries.push({ name: REGISTRATION, entry: { kind: 'file', ...file, executable: false } })
   const listing = encodeTree(entries)
   const ref = refOfBytes(listing)
@@ -77,7 +80,7 @@ function registered({ path, nar, references }: StoreObject): string {
 }
 
 /** Finds the `registration` file in a closure's listing. Throws MESH0210 if it is missing. */
-export function registrationIn(listing: Uint8Array): BlobRef {
+export function findRegistrationFile(listing: Uint8Array): BlobRef {
   const found = entryIn(decodeTree(listing), REGISTRATION)
   if (found?.kind === 'file') return found
   throw new MeshError('MESH0210', `the input is no closure: it lacks the file "${REGISTRATION}"`)
@@ -89,7 +92,7 @@ export async function readClosure(
   whole: (ref: BlobRef, bytesMax: number) => Promise<Uint8Array>,
 ): Promise<Closure> {
   const listing = await whole(ref, OBJECT_BYTES_MAX)
-  return decodeClosure(listing, await whole(registrationIn(listing), TEXT_BYTES_MAX))
+  return decodeClosure(listing, await whole(findRegistrationFile(listing), METADATA_FILE_BYTES_MAX))
 }
 
 /** The inverse of `encodeClosure`. Throws MESH0210 for malformed input. */
@@ -101,7 +104,7 @@ export function decodeClosure(listing: Uint8Array, registration: Uint8Array): Cl
     const [path = '', digest = '', size = '', , count = ''] = lines.slice(at, at + 5)
     const references = lines.slice(at + 5, at + 5 + Number(count))
     at += 5 + references.length
-    const entry = entries.get(baseOf(path))
+    const entry = entries.get(storeBaseNameOf(path))
     const isWhole = /^\d+$/.test(count) && references.length === Number(count)
     if (entry === undefined || !isWhole || !isDigest(digest) || !/^\d+$/.test(size))
       throw new MeshError('MESH0210', `the closure does not tell all of ${JSON.stringify(path)}`)

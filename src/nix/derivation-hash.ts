@@ -8,11 +8,11 @@ import { hash } from 'node:crypto'
 import { MeshError } from '../base/errors.ts'
 import { printDerivation, type StoreDerivation } from './derivation-text.ts'
 import {
-  fixedPath,
+  fixedOutputPath,
   nameOf,
   outputPath,
   parseStorePath,
-  textPath,
+  textFileStorePath,
   type StoreDirectory,
 } from './store-path.ts'
 
@@ -34,7 +34,10 @@ export function derivationPath(
   derivation: StoreDerivation,
   text: string,
 ): string {
-  return textPath(store, name, { sha256: sha256(text), references: referencesOf(derivation) })
+  return textFileStorePath(store, name, {
+    sha256: sha256(text),
+    references: referencesOf(derivation),
+  })
 }
 
 /** Returns the sorted references of the `.drv` file: its inputs, but not its outputs. */
@@ -94,7 +97,7 @@ function outputsOf(path: string, derivation: StoreDerivation): Map<string, strin
   const fixed = fixedOutput(derivation)
   if (fixed !== undefined) {
     const { algorithm, hash: hex } = fixed
-    return new Map([['out', fixedPath(store, name, { algorithm, hex })]])
+    return new Map([['out', fixedOutputPath(store, name, { algorithm, hex })]])
   }
   if (derivation.outputs.some((output) => output.path === ''))
     throw new MeshError(

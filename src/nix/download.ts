@@ -5,9 +5,10 @@ import type { StoreDerivation } from './derivation-text.ts'
 import { encodeNix32 } from './nix32.ts'
 
 /** Whether the builder is built into the daemon instead of being a program. */
-export const isBuiltin = ({ builder }: StoreDerivation): boolean => builder.startsWith('builtin:')
+export const hasBuiltinBuilder = ({ builder }: StoreDerivation): boolean =>
+  builder.startsWith('builtin:')
 
-export interface Download {
+export interface BuiltinDownload {
   readonly urls: readonly string[]
   /** The file's flat sha256; undefined if the output uses another kind of hash. */
   readonly sha256: string | undefined
@@ -20,7 +21,10 @@ export interface Download {
 const KEPT = 'https://ci.guix.gnu.org/file'
 
 /** Describes a built-in download; undefined for other builders. `mirrors` is the text of Guix's mirror list. */
-export function downloadOf(derivation: StoreDerivation, mirrors: string): Download | undefined {
+export function builtinDownloadOf(
+  derivation: StoreDerivation,
+  mirrors: string,
+): BuiltinDownload | undefined {
   const { builder, env } = derivation
   const fixed = fixedOutput(derivation)
   if (fixed === undefined || !['builtin:fetchurl', 'builtin:download'].includes(builder))

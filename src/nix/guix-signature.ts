@@ -49,7 +49,7 @@ export class GuixSigner {
  * Verifies the `Signature:` line and returns the signer's key in hex; undefined if it is missing or invalid. Text after
  * that line is not signed.
  */
-export function signerOfText(text: string): string | undefined {
+export function verifyGuixSignature(text: string): string | undefined {
   const [line, , encoded = ''] = SIGNATURE.exec(text) ?? []
   if (line === undefined) return undefined
   const signature = Buffer.from(encoded, 'base64').toString('latin1')

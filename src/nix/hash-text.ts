@@ -4,7 +4,7 @@ import { decodeNix32 } from './nix32.ts'
 const SIZES = { md5: 16, sha1: 20, sha256: 32, sha512: 64 } as const
 type HashAlgorithm = keyof typeof SIZES
 
-export interface NamedHash {
+export interface HashWithAlgorithm {
   readonly algorithm: HashAlgorithm
   readonly hex: string
 }
@@ -12,7 +12,7 @@ export interface NamedHash {
 const isAlgorithm = (text: string): text is HashAlgorithm => Object.hasOwn(SIZES, text)
 
 /** Parses a hash; undefined if invalid. `algorithm` is the default for text without a prefix. */
-export function parseHash(text: string, algorithm?: string): NamedHash | undefined {
+export function parseHash(text: string, algorithm?: string): HashWithAlgorithm | undefined {
   const [, named = algorithm ?? '', mark = '', digits = ''] =
     /^(?:([a-z0-9]+)([:-]))?([\w+/=]+)$/.exec(text.trim()) ?? []
   if (!isAlgorithm(named)) return undefined

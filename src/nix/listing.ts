@@ -1,6 +1,6 @@
 /** Builds a binary cache's `HASH.ls` file: a store object's files with their offsets in the NAR. */
 import { decodeTree, type Entry } from '../wire/core/tree.ts'
-import { narString, paddingOf, type BlobStreamer } from './nar.ts'
+import { encodeNarString, paddingOf, type BlobStreamer } from './nar.ts'
 
 type Listed =
   | {
@@ -12,13 +12,13 @@ type Listed =
   | { readonly type: 'symlink'; readonly target: string }
   | { readonly type: 'directory'; readonly entries: Readonly<Record<string, Listed>> }
 
-export interface Listing {
+export interface NarListing {
   readonly version: 1
   readonly root: Listed
 }
 
 const sizeOf = (...words: readonly string[]): number =>
-  words.reduce((sum, word) => sum + narString(word).byteLength, 0)
+  words.reduce((sum, word) => sum + encodeNarString(word).byteLength, 0)
 const START = sizeOf('nix-archive-1')
 const END = sizeOf(')')
 const FILE = sizeOf('(', 'type', 'regular', 'contents') + 8
@@ -28,7 +28,7 @@ const DIRECTORY = sizeOf('(', 'type', 'directory')
 const ENTRY = sizeOf('entry', '(', 'name', 'node')
 
 /** Computes the listing from directory blobs only, without reading file contents. */
-export async function listingOf(entry: Entry, pour: BlobStreamer): Promise<Listing> {
+export async function narListingOf(entry: Entry, pour: BlobStreamer): Promise<NarListing> {
   let at = START
   const list = async (one: Entry): Promise<Listed> => {
     if (one.kind === 'symlink') {

@@ -5,14 +5,14 @@
  * has the same job key, whichever derivation it comes from.
  */
 import {
-  BUILTIN_STORE,
+  NIX_STORE_BUILDER,
   DEFAULT_LIMITS,
   DEFAULT_NEEDS,
   DRV_INPUT_NAME,
-  STORE_FEATURE,
+  NIX_BUILDS_FEATURE,
   type Derivation,
   type InputRef,
-  type Needs,
+  type ResourceNeeds,
   type RunLimits,
 } from '../wire/jobs/derivation.ts'
 import { refOfBytes } from '../wire/core/digest.ts'
@@ -21,11 +21,11 @@ import { encodeTree, type Entry } from '../wire/core/tree.ts'
 import { Attributes } from './attributes.ts'
 import { fixedOutput } from './derivation-hash.ts'
 import { printDerivation, type StoreDerivation } from './derivation-text.ts'
-import { isBuiltin } from './download.ts'
-import { baseOf, hashPartOfPath, nameOf } from './store-path.ts'
+import { hasBuiltinBuilder } from './download.ts'
+import { storeBaseNameOf, hashPartOfPath, nameOf } from './store-path.ts'
 
 /** Default time limits for store builds; the same as Hydra's. */
-export const STORE_RUN_LIMITS: RunLimits = {
+export const NIX_BUILD_TIME_LIMITS: RunLimits = {
   ...DEFAULT_LIMITS,
   timeoutMs: 10 * 3600_000,
   maxSilentMs: 3600_000,
@@ -36,10 +36,10 @@ const CPUS_MAX = 64
 const PLAIN_FEATURES = new Set(['big-parallel', 'benchmark', 'nixos-test', 'uid-range'])
 
 /** The empty image that store builds run in, so that they see nothing of the host. This blob must be stored. */
-export const EMPTY_ROOT = encodeTree([])
+export const EMPTY_IMAGE_TREE = encodeTree([])
 const ROOT: InputRef = {
   kind: 'entry',
-  entry: { kind: 'dir', ...refOfBytes(EMPTY_ROOT) },
+  entry: { kind: 'dir', ...refOfBytes(EMPTY_IMAGE_TREE) },
 }
 
 /** Converts an output name to a valid environment variable name. */
@@ -53,20 +53,23 @@ const plainName = (base: string): string =>
 
 /** Returns a display name for a `.drv` path, without the hash and extension. */
 export const nameOfDerivation = (path: string): string =>
-  plainName(baseOf(path).replace(/\.drv$/, '')).replace(/^[.-]/, '_')
+  plainName(storeBaseNameOf(path).replace(/\.drv$/, '')).replace(/^[.-]/, '_')
 
 /** Returns the input name for a store path. The dot keeps it from becoming an environment variable. */
 export const inputNameOfPath = (path: string): string =>
-  `${hashPartOfPath(path)}.${plainName(baseOf(path))}`
+  `${hashPartOfPath(path)}.${plainName(storeBaseNameOf(path))}`
 
 /** Returns the `.drv` text to send to a worker. If `sources` is given, the build sees only those objects. */
-export const recipeOf = (derivation: StoreDerivation, sources: readonly string[] = []): Buffer =>
+export const drvTextForWorker = (
+  derivation: StoreDerivation,
+  sources: readonly string[] = [],
+): Buffer =>
   Buffer.from(
     printDerivation({ ...derivation, inputDerivations: [], inputSources: sources }),
     'latin1',
   )
 
-export function meshDerivation(
+export function toMeshDerivation(
   derivation: StoreDerivation,
   given: {
     readonly name: string
@@ -80,7 +83,7 @@ export function meshDerivation(
   const { name, recipe, inputs, run, where } = given
   const { system } = derivation
   return {
-    ...objectsDerivation(
+    ...closureFetchDerivation(
       name,
       new Map(derivation.outputs.map((output) => [outputVariableOf(output.name), output.path])),
       { ...inputs, [DRV_INPUT_NAME]: { kind: 'entry', entry: recipe } },
@@ -94,14 +97,14 @@ export function meshDerivation(
 }
 
 /** Returns a derivation that outputs the closures of existing store paths, taken from inputs or fetched. */
-export function objectsDerivation(
+export function closureFetchDerivation(
   name: string,
   outputs: ReadonlyMap<string, string>,
   inputs: Readonly<Record<string, InputRef>>,
 ): Derivation {
   return {
     name,
-    builder: BUILTIN_STORE,
+    builder: NIX_STORE_BUILDER,
     args: [],
     // Record the output paths, so that the job that produced a store path can be found.
     env: Object.fromEntries(outputs),
@@ -114,23 +117,23 @@ export function objectsDerivation(
     network: false,
     sealed: true,
     tools: [],
-    needs: { ...DEFAULT_NEEDS, features: [STORE_FEATURE] },
-    run: STORE_RUN_LIMITS,
+    needs: { ...DEFAULT_NEEDS, features: [NIX_BUILDS_FEATURE] },
+    run: NIX_BUILD_TIME_LIMITS,
   }
 }
 
-function needsOf(derivation: StoreDerivation): Needs {
+function needsOf(derivation: StoreDerivation): ResourceNeeds {
   const attributes = new Attributes(derivation)
   const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
   // A derivation does not show that its builder is parallel: Guix has no attribute for it, and in nixpkgs the hooks of
   // CMake, Meson and Cargo decide at build time. So a build gets the free CPUs unless it is known to be serial.
   const isSerial =
     attributes.wordsOf('enableParallelBuilding')?.join('') === '' && !asked.includes('big-parallel')
-  const isParallel = !isSerial && !isBuiltin(derivation)
+  const isParallel = !isSerial && !hasBuiltinBuilder(derivation)
   return {
     cpus: { min: 1, max: isParallel ? CPUS_MAX : 1 },
     memoryBytes: 0,
     diskBytes: 0,
-    features: [STORE_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
+    features: [NIX_BUILDS_FEATURE, ...asked.filter((feature) => !PLAIN_FEATURES.has(feature))],
   }
 }

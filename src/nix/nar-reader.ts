@@ -6,14 +6,14 @@ import { BLOB_BYTES_MAX, Hasher, refOfBytes, type BlobRef } from '../wire/core/d
 import {
   compareNames,
   encodeTree,
-  isSegment,
+  isPathSegment,
   TREE_DEPTH_MAX,
   TREE_ENTRIES_MAX,
   type Entry,
   type TreeEntry,
 } from '../wire/core/tree.ts'
 import { ByteReader, malformedNarError } from './byte-reader.ts'
-import { NAR_MAGIC, type NarSum } from './nar.ts'
+import { NAR_MAGIC, type NarHashAndSize } from './nar.ts'
 
 export interface NarSink {
   /** Stores a file's contents. Must consume `content` fully before resolving. */
@@ -46,7 +46,7 @@ export async function readNar(source: AsyncIterable<Uint8Array>, sink: NarSink):
 export async function readVerifiedNar(
   source: AsyncIterable<Uint8Array>,
   sink: NarSink,
-  { nar, where }: { readonly nar: NarSum; readonly where: string },
+  { nar, where }: { readonly nar: NarHashAndSize; readonly where: string },
 ): Promise<Entry> {
   const hasher = new Hasher()
   let sizeBytes = 0
@@ -122,7 +122,7 @@ async function readDirectory(reader: ByteReader, sink: NarSink, depth: number): 
     await reader.expect('name')
     const name = await reader.word()
     const before = entries.at(-1)?.name
-    if (!isSegment(name)) throw malformedNarError(`${JSON.stringify(name)} is not a file name`)
+    if (!isPathSegment(name)) throw malformedNarError(`${JSON.stringify(name)} is not a file name`)
     if (before !== undefined && compareNames(before, name) >= 0)
       throw malformedNarError(`the name ${JSON.stringify(name)} is not in its order`)
     await reader.expect('node')

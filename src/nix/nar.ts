@@ -11,14 +11,14 @@ const EMPTY = Buffer.alloc(8)
 /** Returns the padding needed to reach a multiple of 8 bytes. */
 export const paddingOf = (sizeBytes: number): number => (8 - (sizeBytes % 8)) % 8
 
-export function narNumber(value: number): Buffer {
+export function encodeNarNumber(value: number): Buffer {
   const bytes = Buffer.alloc(8)
   bytes.writeBigUInt64LE(BigInt(value))
   return bytes
 }
 
 /** Encodes a length-prefixed string, padded to a multiple of 8 bytes. */
-export function narString(text: string): Buffer {
+export function encodeNarString(text: string): Buffer {
   const size = Buffer.byteLength(text)
   const bytes = Buffer.alloc(8 + size + paddingOf(size))
   bytes.writeBigUInt64LE(BigInt(size))
@@ -26,7 +26,7 @@ export function narString(text: string): Buffer {
   return bytes
 }
 
-const strings = (...texts: readonly string[]): Buffer => Buffer.concat(texts.map(narString))
+const strings = (...texts: readonly string[]): Buffer => Buffer.concat(texts.map(encodeNarString))
 const HEAD = strings(NAR_MAGIC)
 const FILE = strings('(', 'type', 'regular')
 const EXECUTABLE = strings('executable', '')
@@ -68,11 +68,11 @@ export async function streamNar(
   const keep = async (bytes: Uint8Array): Promise<void> => add(Buffer.from(bytes))
   const walk = async (one: Entry): Promise<void> => {
     if (one.kind === 'symlink') {
-      add(LINK, narString(one.target), END)
+      add(LINK, encodeNarString(one.target), END)
       return
     }
     if (one.kind === 'file') {
-      add(FILE, ...(one.executable ? [EXECUTABLE] : []), CONTENTS, narNumber(one.size))
+      add(FILE, ...(one.executable ? [EXECUTABLE] : []), CONTENTS, encodeNarNumber(one.size))
       if (one.size >= PIECE_BYTES) {
         await flush()
         await pour(one, take)
@@ -84,7 +84,7 @@ export async function streamNar(
     const listing: Uint8Array[] = []
     await pour(one, async (bytes) => void listing.push(Buffer.from(bytes)))
     for (const { name, entry: child } of decodeTree(Buffer.concat(listing))) {
-      add(ENTRY, narString(name), NODE)
+      add(ENTRY, encodeNarString(name), NODE)
       await walk(child)
       add(END)
       if (pendingBytes >= PIECE_BYTES) await flush()
@@ -96,17 +96,17 @@ export async function streamNar(
   await flush()
 }
 
-export interface NarSum {
+export interface NarHashAndSize {
   readonly sha256: Digest
   readonly sizeBytes: number
 }
 
 /** Computes the hash and size of the entry's NAR. `look` is called with each chunk. */
-export async function narSumOf(
+export async function hashNar(
   entry: Entry,
   pour: BlobStreamer,
   look: (piece: Uint8Array) => void = () => undefined,
-): Promise<NarSum> {
+): Promise<NarHashAndSize> {
   const hasher = new Hasher()
   let sizeBytes = 0
   await streamNar(entry, pour, async (piece) => {

@@ -4,15 +4,15 @@ import { MeshError } from '../base/errors.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { parseHash } from './hash-text.ts'
 import { encodeNix32 } from './nix32.ts'
-import type { NarSum } from './nar.ts'
+import type { NarHashAndSize } from './nar.ts'
 import { isDigest } from '../wire/core/digest.ts'
-import { baseOf, isBaseName, parseStorePath, type StoreDirectory } from './store-path.ts'
+import { storeBaseNameOf, isBaseName, parseStorePath, type StoreDirectory } from './store-path.ts'
 
 const INFO_BYTES_MAX = 1024 * 1024
 
 export interface NarInfo {
   readonly path: string
-  readonly nar: NarSum
+  readonly nar: NarHashAndSize
   /** Full store paths that the object references, in the order in which they are signed. */
   readonly references: readonly string[]
   /** URL of the NAR, relative to the cache. */
@@ -28,7 +28,7 @@ export interface NarInfo {
 }
 
 /** Reads a `.narinfo` from a stream, up to INFO_BYTES_MAX. */
-export async function narInfoText(source: AsyncIterable<Uint8Array>): Promise<string> {
+export async function readNarInfoText(source: AsyncIterable<Uint8Array>): Promise<string> {
   return Buffer.from(await collectBytes(source, INFO_BYTES_MAX)).toString('utf8')
 }
 
@@ -92,7 +92,7 @@ export function printNarInfo(info: NarInfo): string {
     ...(compression === 'none' ? [`FileHash: ${hash}`, `FileSize: ${nar.sizeBytes}`] : []),
     `NarHash: ${hash}`,
     `NarSize: ${nar.sizeBytes}`,
-    `References: ${references.map(baseOf).join(' ')}`,
+    `References: ${references.map(storeBaseNameOf).join(' ')}`,
     ...(info.deriver === undefined ? [] : [`Deriver: ${info.deriver}`]),
     ...signatures.map((signature) => `Sig: ${signature}`),
     ...(contentAddress === undefined ? [] : [`CA: ${contentAddress}`]),
@@ -101,7 +101,7 @@ export function printNarInfo(info: NarInfo): string {
   return `${lines.join('\n')}\n`
 }
 
-export const nixHash = ({ sha256 }: Pick<NarSum, 'sha256'>): string =>
+export const nixHash = ({ sha256 }: Pick<NarHashAndSize, 'sha256'>): string =>
   encodeNix32(Buffer.from(sha256, 'hex'))
 
 /** Returns the string that is signed. It excludes the NAR's URL and compression. */
@@ -129,7 +129,7 @@ function parseKey(
 }
 
 /** Extracts the public key from a Nix secret key. Throws MESH0104. */
-export function publicKeyIn(secretKey: string): string {
+export function publicKeyFromSecret(secretKey: string): string {
   const { name, bytes } = parseKey(secretKey, 64)
   return `${name}:${bytes.subarray(32).toString('base64')}`
 }
@@ -167,5 +167,5 @@ export function isSigned(
 }
 
 /** Returns the `nix-cache-info` file. Caches with a lower priority are queried first; the public cache has 40. */
-export const cacheInfo = (store: StoreDirectory, priority: number): string =>
+export const printNixCacheInfo = (store: StoreDirectory, priority: number): string =>
   `StoreDir: ${store}\nWantMassQuery: 1\nPriority: ${priority}\n`

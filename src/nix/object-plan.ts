@@ -4,10 +4,10 @@
  */
 import { NARINFO_INPUT_NAME, type Derivation, type InputRef } from '../wire/jobs/derivation.ts'
 import { refOfBytes, type BlobRef, type Digest } from '../wire/core/digest.ts'
-import { inputNameOfPath, nameOfDerivation, objectsDerivation } from './mesh-derivation.ts'
+import { inputNameOfPath, nameOfDerivation, closureFetchDerivation } from './mesh-derivation.ts'
 import { printNarInfo, type NarInfo } from './narinfo.ts'
 
-export type FoundObject =
+export type StoreObjectLocation =
   | {
       readonly kind: 'mesh'
       readonly path: string
@@ -18,11 +18,13 @@ export type FoundObject =
   /** A store object found in a binary cache; `info.url` is absolute. */
   | { readonly kind: 'cache'; readonly path: string; readonly info: NarInfo }
 
-export type FindObjects = (paths: readonly string[]) => Promise<ReadonlyMap<string, FoundObject>>
+export type LocateStoreObjects = (
+  paths: readonly string[],
+) => Promise<ReadonlyMap<string, StoreObjectLocation>>
 
-export class ObjectPlan {
-  readonly #find: FindObjects
-  readonly #found = new Map<string, FoundObject | undefined>()
+export class StoreObjectFetchPlan {
+  readonly #find: LocateStoreObjects
+  readonly #found = new Map<string, StoreObjectLocation | undefined>()
   /** The name of the fetch derivation for each store path. */
   readonly #names = new Map<string, string>()
   readonly #taken: Set<string>
@@ -31,7 +33,7 @@ export class ObjectPlan {
   readonly blobs = new Map<Digest, Uint8Array>()
 
   /** `taken` holds the derivation names already used in the graph. */
-  constructor(find: FindObjects, taken: Set<string>) {
+  constructor(find: LocateStoreObjects, taken: Set<string>) {
     this.#find = find
     this.#taken = taken
   }
@@ -102,7 +104,7 @@ export class ObjectPlan {
     const ref = refOfBytes(recipe)
     this.blobs.set(ref.digest, recipe)
     this.derivations.push(
-      objectsDerivation(name, outputs, {
+      closureFetchDerivation(name, outputs, {
         ...inputs,
         [NARINFO_INPUT_NAME]: { kind: 'entry', entry: { kind: 'file', ...ref, executable: false } },
       }),
@@ -119,7 +121,7 @@ export class ObjectPlan {
 }
 
 /** Returns the other store paths that must be located for this object. */
-const referencesOf = (object: FoundObject): readonly string[] =>
+const referencesOf = (object: StoreObjectLocation): readonly string[] =>
   object.kind === 'mesh'
     ? object.needs
     : object.info.references.filter((path) => path !== object.path)

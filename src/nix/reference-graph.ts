@@ -2,9 +2,9 @@
 import { closureOf, type Closure, type StoreObject } from './closure.ts'
 import { nixHash } from './narinfo.ts'
 import { encodeNix32 } from './nix32.ts'
-import { fixedPath, nameOf, parseStorePath, textPath } from './store-path.ts'
+import { fixedOutputPath, nameOf, parseStorePath, textFileStorePath } from './store-path.ts'
 
-export interface GraphSource {
+export interface ReferenceGraphInputs {
   /** All objects that the builder sees. */
   readonly inputs: Closure
   /** Output paths of each `.drv` file among `inputs`. */
@@ -12,12 +12,12 @@ export interface GraphSource {
 }
 
 /** Formats the closure of `root`, one field per line: path, empty deriver, reference count, references. */
-export const graphText = (source: GraphSource, root: string): string =>
+export const graphText = (source: ReferenceGraphInputs, root: string): string =>
   objectsOf(source, [root])
     .map(({ path, references }) => `${[path, '', references.length, ...references].join('\n')}\n`)
     .join('')
 
-export function graphJson(source: GraphSource, roots: readonly string[]): unknown[] {
+export function graphJson(source: ReferenceGraphInputs, roots: readonly string[]): unknown[] {
   return objectsOf(source, roots).map((object) => {
     const { path, nar, references } = object
     const closure = [...closureOf(source.inputs, [path]).values()]
@@ -34,7 +34,10 @@ export function graphJson(source: GraphSource, roots: readonly string[]): unknow
 }
 
 /** Returns the closure of `roots`, sorted, including the outputs of its `.drv` files. A root may be a subpath. */
-function objectsOf({ inputs, outputsOf }: GraphSource, roots: readonly string[]): StoreObject[] {
+function objectsOf(
+  { inputs, outputsOf }: ReferenceGraphInputs,
+  roots: readonly string[],
+): StoreObject[] {
   const named = roots.map((path) => path.split('/').slice(0, 4).join('/'))
   const outputs = [...closureOf(inputs, named).keys()].flatMap((path) => outputsOf?.get(path) ?? [])
   return [...closureOf(inputs, [...named, ...outputs]).values()].toSorted((a, b) =>
@@ -46,12 +49,12 @@ function objectsOf({ inputs, outputsOf }: GraphSource, roots: readonly string[])
 function contentAddressOf({ path, entry, nar, references }: StoreObject): string | undefined {
   const { store = '/nix/store', base = '' } = parseStorePath(path) ?? {}
   const name = nameOf(base)
-  if (fixedPath(store, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
+  if (fixedOutputPath(store, name, { algorithm: 'r:sha256', hex: nar.sha256 }) === path)
     return `fixed:r:sha256:${nixHash(nar)}`
   if (entry.kind !== 'file') return undefined
   const hash = encodeNix32(Buffer.from(entry.digest, 'hex'))
-  if (textPath(store, name, { sha256: entry.digest, references }) === path)
+  if (textFileStorePath(store, name, { sha256: entry.digest, references }) === path)
     return `text:sha256:${hash}`
-  const isFlat = fixedPath(store, name, { algorithm: 'sha256', hex: entry.digest }) === path
+  const isFlat = fixedOutputPath(store, name, { algorithm: 'sha256', hex: entry.digest }) === path
   return isFlat ? `fixed:sha256:${hash}` : undefined
 }

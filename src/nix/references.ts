@@ -9,7 +9,7 @@ import { HASH_CHARS } from './store-path.ts'
 /** Length of the hash prefixes in the bitmap that rejects most candidates without a set lookup. */
 const PREFIX_CHARS = 4
 
-export class WantedHashes {
+export class CandidateHashSet {
   readonly #hashes: ReadonlySet<string>
   readonly #prefixes = new Uint8Array(1 << (PREFIX_CHARS * 5 - 3))
 
@@ -36,12 +36,12 @@ export class WantedHashes {
 }
 
 export class ReferenceScanner {
-  readonly #wanted: WantedHashes
+  readonly #wanted: CandidateHashSet
   readonly #found = new Set<string>()
   /** The last bytes seen, for hashes that span two chunks. */
   #tail: Buffer = Buffer.alloc(0)
 
-  constructor(wanted: WantedHashes) {
+  constructor(wanted: CandidateHashSet) {
     this.#wanted = wanted
   }
 

@@ -3,8 +3,8 @@ import { hash } from 'node:crypto'
 import { encodeNix32 } from './nix32.ts'
 
 /** The supported store directories, which can be used side by side. */
-export const STORES = ['/nix/store', '/gnu/store'] as const
-export type StoreDirectory = (typeof STORES)[number]
+export const STORE_DIRECTORIES = ['/nix/store', '/gnu/store'] as const
+export type StoreDirectory = (typeof STORE_DIRECTORIES)[number]
 
 export const HASH_CHARS = 32
 const HASH_BYTES = 20
@@ -20,7 +20,7 @@ export interface StorePath {
 
 /** Parses a top-level store path; undefined for anything else, including subpaths. */
 export function parseStorePath(path: string): StorePath | undefined {
-  const store = STORES.find((directory) => path.startsWith(`${directory}/`))
+  const store = STORE_DIRECTORIES.find((directory) => path.startsWith(`${directory}/`))
   if (store === undefined) return undefined
   const base = path.slice(store.length + 1)
   return isBaseName(base) ? { store, base } : undefined
@@ -29,11 +29,11 @@ export function parseStorePath(path: string): StorePath | undefined {
 export const isBaseName = (base: string): boolean =>
   base.length <= HASH_CHARS + 1 + NAME_CHARS_MAX && BASE_NAME.test(base)
 
-export const baseOf = (path: string): string => path.slice(path.lastIndexOf('/') + 1)
+export const storeBaseNameOf = (path: string): string => path.slice(path.lastIndexOf('/') + 1)
 /** Returns the `NAME` part of `HASH-NAME`. */
 export const nameOf = (base: string): string => base.slice(HASH_CHARS + 1)
 export const hashOf = (base: string): string => base.slice(0, HASH_CHARS)
-export const hashPartOfPath = (path: string): string => hashOf(baseOf(path))
+export const hashPartOfPath = (path: string): string => hashOf(storeBaseNameOf(path))
 
 function makePath(store: StoreDirectory, type: string, inner: string, name: string): string {
   const digest = hash('sha256', `${type}:sha256:${inner}:${store}:${name}`, 'buffer')
@@ -44,7 +44,7 @@ function makePath(store: StoreDirectory, type: string, inner: string, name: stri
 }
 
 /** Computes the store path of a text file with references, such as a `.drv`. */
-export function textPath(
+export function textFileStorePath(
   store: StoreDirectory,
   name: string,
   { sha256, references }: { readonly sha256: string; readonly references: readonly string[] },
@@ -64,7 +64,7 @@ const outputName = (name: string, output: string): string =>
   output === 'out' ? name : `${name}-${output}`
 
 /** Computes the store path of a fixed output. An `r:` prefix on `algorithm` means that the NAR is hashed. */
-export function fixedPath(
+export function fixedOutputPath(
   store: StoreDirectory,
   name: string,
   { algorithm, hex }: { readonly algorithm: string; readonly hex: string },

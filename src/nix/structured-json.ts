@@ -21,14 +21,14 @@ export const isObject = (value: unknown): value is Record<string, unknown> =>
   !(value instanceof JsonNumber)
 
 /** Returns the entries sorted bytewise. An object cannot hold this order: JavaScript puts integer keys first. */
-export const entriesOf = (value: Record<string, unknown>): [string, unknown][] =>
+export const sortedEntriesOf = (value: Record<string, unknown>): [string, unknown][] =>
   Object.entries(value).toSorted(([a], [b]) => Buffer.compare(Buffer.from(a), Buffer.from(b)))
 
 export function printJson(value: unknown): string {
   if (value instanceof JsonNumber) return value.text
   if (Array.isArray(value)) return `[${value.map(printJson).join()}]`
   if (!isObject(value)) return JSON.stringify(value)
-  return `{${entriesOf(value)
+  return `{${sortedEntriesOf(value)
     .map(([key, item]) => `${JSON.stringify(key)}:${printJson(item)}`)
     .join()}}`
 }

@@ -7,15 +7,15 @@
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Clock, Timer } from '../base/clock.ts'
-import { onDemand } from '../base/on-demand.ts'
+import { lazyResource } from '../base/on-demand.ts'
 import { FsLayout } from '../store/fs/layout.ts'
 import type { BlobRef } from '../wire/core/digest.ts'
 import { NODE_FILE, type NodeFile } from '../wire/machines/node-file.ts'
 import { ephemeralMsOf } from '../wire/trust/certificate.ts'
 import { HEARTBEAT_MS } from '../wire/work/work-messages.ts'
-import { followStore } from './blobs/follow-store.ts'
-import { PinGoal } from './blobs/pin-goal.ts'
-import { SpaceGoal } from './blobs/space-goal.ts'
+import { watchStoreChanges } from './blobs/follow-store.ts'
+import { PinReplicationGoal } from './blobs/pin-goal.ts'
+import { DiskOffloadGoal } from './blobs/space-goal.ts'
 import type { BucketSaver } from './bucket/bucket-saver.ts'
 import { openLazyCaches, type LazyCaches } from './caches/lazy-caches.ts'
 import type { Config } from './config/config.ts'
@@ -25,13 +25,13 @@ import { HandOver } from './departure/hand-over.ts'
 import { PlannedStop } from './departure/planned-stop.ts'
 import { openDirectJobs } from './direct/direct-jobs.ts'
 import { PROTOCOLS } from './links/links.ts'
-import { Logs } from './logs/logs.ts'
-import { openParts, type StartupContext, type NodeParts } from './node-parts.ts'
+import { BuildLogService } from './logs/logs.ts'
+import { openNodeComponents, type StartupContext, type NodeComponents } from './node-parts.ts'
 import { MembersApi } from './coordinator/fleet/members-api.ts'
 import { openCoordinator, type OpenedCoordinator } from './coordinator/open-coordinator.ts'
-import { startError, reserveSpareSpace } from './process/spare-space.ts'
+import { explainDiskStartupError, reserveSpareSpace } from './process/spare-space.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
-import { hasMarker } from './roots/etcd-marker.ts'
+import { isEnrolledInEtcd } from './roots/etcd-marker.ts'
 import { localState } from './roots/local-state.ts'
 import { rootBackup } from './roots/root-backup.ts'
 import { rootMetrics } from './roots/root-metrics.ts'
@@ -42,7 +42,7 @@ const SPARE_AFTER_MS = 60_000
 
 /** Starts a node; resolves when it is ready. Throws the errors of configuration, store and listeners. */
 export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Daemon> {
-  if (config.ha.urls.length > 0 || hasMarker(config.data)) {
+  if (config.ha.urls.length > 0 || isEnrolledInEtcd(config.data)) {
     const { startElectedRoot } = await import('./elected-root.ts')
     return startElectedRoot(deps, config, (elected, shared) =>
       startOn({ ...deps, ...shared, config: elected }),
@@ -56,7 +56,7 @@ async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
   try {
     const ground: StartupContext = { ...given, stack }
-    const parts = await openParts(ground)
+    const parts = await openNodeComponents(ground)
     const handOver = Promise.withResolvers<HandOver>()
     const opened = await openOwner(ground, parts, handOver.promise)
     parts.port.connect(opened.coordinator)
@@ -74,13 +74,13 @@ async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
     return daemonOf(ground, parts, opened, { ready, handOver: handing })
   } catch (error) {
     await stack.disposeAsync()
-    throw await startError(error, given.config.data)
+    throw await explainDiskStartupError(error, given.config.data)
   }
 }
 
 function openOwner(
   ground: StartupContext,
-  parts: NodeParts,
+  parts: NodeComponents,
   handOver: Promise<HandOver>,
 ): Promise<OpenedCoordinator> {
   const { clock, config, stack } = ground
@@ -121,7 +121,7 @@ function openOwner(
 
 function openCaches(
   { clock, random, log, config }: StartupContext,
-  parts: NodeParts,
+  parts: NodeComponents,
 ): Promise<LazyCaches> {
   const { members, port, doors, record } = parts
   return openLazyCaches(
@@ -141,7 +141,7 @@ function openCaches(
 
 async function openSaver(
   { clock, random, log }: StartupContext,
-  { bucket, store, blobs, port, record }: NodeParts,
+  { bucket, store, blobs, port, record }: NodeComponents,
   caches: LazyCaches,
 ): Promise<BucketSaver | undefined> {
   if (bucket === undefined) return undefined
@@ -154,7 +154,7 @@ async function openSaver(
 
 function openHandOver(
   { clock, log, config, roots }: StartupContext,
-  parts: NodeParts,
+  parts: NodeComponents,
   data: { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
 ): HandOver {
   return new HandOver({
@@ -169,11 +169,11 @@ function openHandOver(
 /** Starts serving the user API, and blob and log requests from other nodes. */
 async function openApi(
   { clock, random, log, config, state, roots }: StartupContext,
-  parts: NodeParts & { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
+  parts: NodeComponents & { readonly caches: LazyCaches; readonly saver: BucketSaver | undefined },
   { coordinator, local, links, traces, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
   const { version, members, host, store, blobs, mirror, worker, signal, record } = parts
-  const logs = new Logs({
+  const logs = new BuildLogService({
     clock,
     log: log.child({ component: 'logs' }),
     store,
@@ -262,14 +262,14 @@ async function openApi(
 
 /** Starts metrics on the first scrape. Most nodes get none, and event loop monitoring wakes the node every second. */
 function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
-  const opening = onDemand(async () => (await import('./api/metrics.ts')).openMetrics(source))
+  const opening = lazyResource(async () => (await import('./api/metrics.ts')).openMetrics(source))
   return async () => (await opening.get()).metrics()
 }
 
 /** Keeps the blob index and the action cache in sync with this node's store. */
 function keepInStep(
   { clock, log, config, stack }: StartupContext,
-  { port, signer, store, chunks, actions, catalog, blobs, worker }: NodeParts,
+  { port, signer, store, chunks, actions, catalog, blobs, worker }: NodeComponents,
   { local }: OpenedCoordinator,
 ): void {
   const { announcer } = blobs.index
@@ -296,7 +296,7 @@ function keepInStep(
     }),
   )
   stack.use(
-    followStore({
+    watchStoreChanges({
       log,
       store,
       chunks,
@@ -312,15 +312,15 @@ function keepInStep(
 /** Starts accepting leases and child nodes. */
 async function takePart(
   { clock, log, config, stack }: StartupContext,
-  parts: NodeParts,
+  parts: NodeComponents,
   { coordinator, links, teller, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
   const { signer, members, plane, host, store, worker, ownNode, room, signal } = parts
   coordinator.start(parts.record())
-  if (config.roles.includes('store')) stack.use(new PinGoal({ ...parts, clock }))
+  if (config.roles.includes('store')) stack.use(new PinReplicationGoal({ ...parts, clock }))
   else
     stack.use(
-      new SpaceGoal({
+      new DiskOffloadGoal({
         clock,
         log: log.child({ component: 'space-goal' }),
         store,
@@ -359,7 +359,7 @@ async function takePart(
 /** Writes and updates node.json, which `mesh` reads to find the daemon. */
 async function publish(
   { clock, log, config, stack }: StartupContext,
-  { directory, signer, host, doors, rootCopies }: NodeParts,
+  { directory, signer, host, doors, rootCopies }: NodeComponents,
 ): Promise<NodeFile> {
   const tell = async (file: NodeFile): Promise<void> => {
     await directory.publish(file)
@@ -395,7 +395,7 @@ async function publish(
 
 function daemonOf(
   { clock, log, config, stack, roots }: StartupContext,
-  { directory, members, worker, ownNode, power }: NodeParts,
+  { directory, members, worker, ownNode, power }: NodeComponents,
   { local, finder, teller }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: NodeFile; readonly handOver: HandOver },
 ): Daemon {

@@ -10,13 +10,13 @@ import type { Config } from './config/config.ts'
 import { identityDirectory } from './process/identity.ts'
 import { openNodeDirectory } from './process/node-directory.ts'
 import type { Daemon, DaemonDeps } from './program/node-system.ts'
-import { openCandidate, settingDigests, type Candidate } from './roots/candidate.ts'
+import { openCandidate, settingDigests, type ElectionCandidate } from './roots/candidate.ts'
 import { openEtcdState } from './roots/etcd-state.ts'
 import { Leadership } from './roots/leadership.ts'
 import { storeIdentity, loadSharedIdentity } from './roots/shared-identity.ts'
 import { openStandby } from './roots/standby.ts'
 import type { Term } from './roots/term.ts'
-import type { Roots } from './coordinator/fleet/roots.ts'
+import type { RootCluster } from './coordinator/fleet/roots.ts'
 import type { DurableState } from './state/durable-state.ts'
 import { makeAuthority, readAuthority } from './trust/authority-key.ts'
 import { memberNameOf } from './trust/member-registry.ts'
@@ -30,7 +30,7 @@ const RESIGN_MS = 5_000
 
 type Lead = (
   config: Config,
-  shared: { readonly state: DurableState; readonly roots: Roots },
+  shared: { readonly state: DurableState; readonly roots: RootCluster },
 ) => Promise<Daemon>
 
 /** Starts a root as leader or standby. Propagates errors from `openCandidate` and `lead`. */
@@ -148,7 +148,7 @@ async function leadWith(
     candidate,
     term,
     lead,
-  }: { readonly candidate: Candidate; readonly term: Term; readonly lead: Lead },
+  }: { readonly candidate: ElectionCandidate; readonly term: Term; readonly lead: Lead },
 ): Promise<Daemon> {
   const { data } = config
   const { space, election } = candidate

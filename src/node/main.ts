@@ -2,9 +2,9 @@
 import { systemClock } from '../base/clock.ts'
 import { EXIT, hasCode } from '../base/errors.ts'
 import { systemRandom } from '../base/random.ts'
-import { textOf } from '../base/text.ts'
+import { decodeTextOrThrow } from '../base/text.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
-import { systemConfigIo, takeEnvironment } from './config/config-io.ts'
+import { systemConfigIo, captureEnvironment } from './config/config-io.ts'
 import { trimHeapWhenIdle } from './process/trim-heap.ts'
 import { createLogger } from './process/logging.ts'
 import { hasTerminal } from './process/reload.ts'
@@ -20,7 +20,7 @@ process.stderr.on('error', () => undefined)
 
 const clock = systemClock()
 trimHeapWhenIdle(clock)
-const env = takeEnvironment()
+const env = captureEnvironment()
 const hadTerminal = process.stderr.isTTY && hasTerminal()
 // If the event loop drains before `runNode` settles, exit with an internal error.
 process.exitCode = EXIT.internal
@@ -33,7 +33,8 @@ const ended = runNode(process.argv.slice(2), {
   out: (text) => process.stdout.write(text),
   columns: process.stdout.isTTY ? process.stdout.columns || undefined : undefined,
   err: (text) => process.stderr.write(text),
-  readInput: async (bytesMax) => textOf(await collectBytes(process.stdin, bytesMax), 'stdin'),
+  readInput: async (bytesMax) =>
+    decodeTextOrThrow(await collectBytes(process.stdin, bytesMax), 'stdin'),
   createLogger: (options) => createLogger(options, { env }),
   loadDaemon: () => import('./daemon.ts'),
   onSignal(listener) {

@@ -21,41 +21,41 @@ import type { Signer } from '../wire/core/signature.ts'
 import { NODE_LOCATION_CHARS_MAX } from '../wire/trust/handshake.ts'
 import { hasPermission } from '../wire/trust/roles.ts'
 import { openDataPlane, type DataPlane } from './blobs/data-plane.ts'
-import { openBlobs, type NodeBlobs } from './blobs/open-blobs.ts'
+import { openBlobServices, type BlobServices } from './blobs/open-blobs.ts'
 import { isLocalConnection } from './blobs/gate.ts'
 import type { OpenBucket } from './bucket/open-bucket.ts'
 import { openCacheIndex, type CacheIndex } from './caches/cache-index.ts'
-import { CatalogFollower } from './caches/catalog-follower.ts'
+import { CacheCatalogPoller } from './caches/catalog-follower.ts'
 import type { Config } from './config/config.ts'
 import { parseListenAddress } from './config/config-values.ts'
 import { resolveListenAddresses } from './config/listen-addresses.ts'
 import { openListeners, type Listeners } from './api/open-listeners.ts'
-import { openHost, type Host } from './links/libp2p-host.ts'
-import { externalAddressesOf, openOwnHosts } from './links/own-hosts.ts'
+import { openLibp2pHost, type Host } from './links/libp2p-host.ts'
+import { externalAddressesOf, cachedReachableHosts } from './links/own-hosts.ts'
 import { storeObjectLocator } from './coordinator/calls/query-objects.ts'
 import { secretsFetcher } from './coordinator/calls/query-secrets.ts'
-import type { Roots } from './coordinator/fleet/roots.ts'
-import { CoordinatorPort } from './coordinator/calls/coordinator-port.ts'
+import type { RootCluster } from './coordinator/fleet/roots.ts'
+import { CoordinatorProxy } from './coordinator/calls/coordinator-port.ts'
 import { fetchNar } from '../build/inputs/fetch-nar.ts'
 import { binaryCache } from '../gateway/nix/binary-cache.ts'
-import { cacheKeys, readNixKey } from '../gateway/nix/cache-key.ts'
-import { StoreObjects } from '../gateway/nix/store-objects.ts'
-import { Upstreams } from '../gateway/nix/upstreams.ts'
-import { ProgramFiles } from './api/web/program-file.ts'
+import { narinfoSigningKeys, readNixKey } from '../gateway/nix/cache-key.ts'
+import { NixObjectStore } from '../gateway/nix/store-objects.ts'
+import { UpstreamCacheClient } from '../gateway/nix/upstreams.ts'
+import { MeshExecutables } from './api/web/program-file.ts'
 import { PowerController } from './power/power-controller.ts'
 import { identityDirectory, openIdentity } from './process/identity.ts'
 import { openNodeDirectory, type NodeDirectory } from './process/node-directory.ts'
 import { releaseSpareSpace } from './process/spare-space.ts'
 import { packageVersion } from './process/version.ts'
 import type { DurableState } from './state/durable-state.ts'
-import { openMembers, type Members } from './trust/open-members.ts'
+import { openMembershipServices, type MembershipServices } from './trust/open-members.ts'
 import { DuplicateRootDetector } from './trust/duplicate-root.ts'
 import { startInitialProbe, type InitialProbe } from './worker/machine.ts'
 import { openNodeWorker, type NodeWorker } from './worker/node-worker.ts'
-import { OwnNode } from './worker/own-node.ts'
+import { LocalWorkerLink } from './worker/own-node.ts'
 import { StoreSpaceMonitor } from './worker/store-space-monitor.ts'
 import { EndpointLinks } from './caches/endpoint-links.ts'
-import { objectSources } from './api/object-sources.ts'
+import { binaryCacheBlobSources } from './api/object-sources.ts'
 
 /** Search path for power control programs. */
 const PROGRAMS = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
@@ -77,18 +77,18 @@ export interface StartupContext {
   readonly config: Config
   readonly state: DurableState
   /** The root cluster; set only on the leader of several roots. */
-  readonly roots: Roots | undefined
+  readonly roots: RootCluster | undefined
   /** Closes all components in reverse order. */
   readonly stack: AsyncDisposableStack
 }
 
-export interface NodeParts extends Self, Base, NodeBlobs, Work {
-  readonly storeObjects: StoreObjects
+export interface NodeComponents extends Self, Base, BlobServices, Work {
+  readonly storeObjects: NixObjectStore
   readonly doors: Listeners
   readonly record: () => PeerRecord
 }
 
-export async function openParts(ground: StartupContext): Promise<NodeParts> {
+export async function openNodeComponents(ground: StartupContext): Promise<NodeComponents> {
   const { config, stack } = ground
   const directory = stack.use(
     await openNodeDirectory({
@@ -104,7 +104,7 @@ export async function openParts(ground: StartupContext): Promise<NodeParts> {
   const { plane: peers, port: index } = self
   const isKeeper = (peerId: string): boolean =>
     self.catalog.current?.nodes.get(peerId)?.isKeeper === true
-  const blobs = await openBlobs(
+  const blobs = await openBlobServices(
     { ...ground, ...base, peers, index, isKeeper, self: () => record() },
     config,
     stack,
@@ -112,21 +112,24 @@ export async function openParts(ground: StartupContext): Promise<NodeParts> {
   const work = await openWork(ground, self, base, { ...blobs, machine: opening })
   const isEndpoint = config.endpoint !== undefined
   const endpointLinks = new EndpointLinks(ground.clock, { isEndpoint })
-  const storeObjects = new StoreObjects({
+  const storeObjects = new NixObjectStore({
     clock: ground.clock,
     index: base.objects,
     store: base.store,
     upstreams: stack.use(
-      new Upstreams(
+      new UpstreamCacheClient(
         { clock: ground.clock, log: ground.log.child({ component: 'nix' }) },
         config.upstreams,
       ),
     ),
     ask: storeObjectLocator((path, body) => self.port.ask(path, body)),
-    ...objectSources({ store: base.store, blobs: blobs.blobs, endpointLinks }, { isEndpoint }),
+    ...binaryCacheBlobSources(
+      { store: base.store, blobs: blobs.blobs, endpointLinks },
+      { isEndpoint },
+    ),
     fetchNar: (info) => fetchNar(base.store, info, base.signal),
   })
-  const programs = new ProgramFiles({ data: config.data, version: packageVersion() })
+  const programs = new MeshExecutables({ data: config.data, version: packageVersion() })
   const doors = stack.use(
     await openPorts(ground, self, base, blobs, { storeObjects, programs, endpointLinks }),
   )
@@ -165,14 +168,14 @@ interface Self {
   /** Seed of the node's private key. */
   readonly seed: Uint8Array
   readonly signer: Signer
-  readonly members: Members
+  readonly members: MembershipServices
   /** Detects running copies of this root. Set only on a single root. */
   readonly rootCopies: DuplicateRootDetector | undefined
   /** Late-bound handle to the coordinator, which is opened last. */
-  readonly port: CoordinatorPort
+  readonly port: CoordinatorProxy
   readonly power: PowerController
   readonly plane: DataPlane
-  readonly catalog: CatalogFollower
+  readonly catalog: CacheCatalogPoller
 }
 
 async function openSelf(
@@ -183,7 +186,7 @@ async function openSelf(
   const { seed, signer, peerId } = await openIdentity({ random }, { directory: config.data })
   const boot = randomId(random, 'b', 16)
   const members = stack.use(
-    await openMembers(
+    await openMembershipServices(
       { clock, random, log: log.child({ component: 'members' }), signer, state, roots },
       config,
       {
@@ -205,7 +208,7 @@ async function openSelf(
           { clock, random, log },
           { identity: identityDirectory(config.data), peerId },
         )
-  const port = new CoordinatorPort(peerId, members.principals)
+  const port = new CoordinatorProxy(peerId, members.principals)
   const power = stack.use(
     new PowerController({
       ...{ clock, random, log: log.child({ component: 'power' }) },
@@ -226,7 +229,7 @@ async function openSelf(
     },
     { dataDirectory: config.data, isOpen: config.httpOpen },
   )
-  const catalog = new CatalogFollower(
+  const catalog = new CacheCatalogPoller(
     {
       clock,
       log: log.child({ component: 'caches' }),
@@ -288,7 +291,7 @@ async function openBase(
 ): Promise<Base> {
   const { trust, doorkeeper } = members
   const host = stack.use(
-    await openHost(
+    await openLibp2pHost(
       { log: log.child({ component: 'libp2p' }), clock },
       {
         privateKeySeed: seed,
@@ -328,7 +331,7 @@ async function openBase(
     ).openBucket({ clock, log, store }, { ...config, bucket: config.bucket }, stack))
   return {
     bucket,
-    ownHosts: openOwnHosts({ clock }),
+    ownHosts: cachedReachableHosts({ clock }),
     workers,
     host,
     store,
@@ -373,7 +376,7 @@ function beginMachine({ clock, log, config, stack }: StartupContext): OpeningMac
 
 interface Work {
   readonly worker: NodeWorker | undefined
-  readonly ownNode: OwnNode
+  readonly ownNode: LocalWorkerLink
   readonly room: StoreSpaceMonitor
 }
 
@@ -381,7 +384,7 @@ async function openWork(
   ground: StartupContext,
   { signer, port }: Self,
   { workers, store }: Base,
-  { blobs, replicator, machine }: NodeBlobs & { readonly machine: OpeningMachine | undefined },
+  { blobs, replicator, machine }: BlobServices & { readonly machine: OpeningMachine | undefined },
 ): Promise<Work> {
   const { clock, log, config, stack } = ground
   const worker =
@@ -408,22 +411,22 @@ async function openWork(
       stack,
     ))
   const room = stack.use(new StoreSpaceMonitor(store, config.data))
-  return { worker, ownNode: new OwnNode({ clock, log, worker, room }), room }
+  return { worker, ownNode: new LocalWorkerLink({ clock, log, worker, room }), room }
 }
 
 async function openPorts(
   { clock, random, log, config }: StartupContext,
   { seed, signer, plane, members }: Self,
   { store, actions, ownHosts, bucket }: Base,
-  { blobs, chunks, mirror }: NodeBlobs,
+  { blobs, chunks, mirror }: BlobServices,
   {
     storeObjects,
     programs,
     endpointLinks,
   }: {
-    readonly storeObjects: StoreObjects
+    readonly storeObjects: NixObjectStore
     readonly endpointLinks: EndpointLinks
-    readonly programs: ProgramFiles
+    readonly programs: MeshExecutables
   },
 ): Promise<Listeners> {
   const cas = casRoutes({
@@ -441,7 +444,7 @@ async function openPorts(
   const nixKey = keyFile === undefined ? undefined : await readNixKey(keyFile)
   const cache = binaryCache({
     objects: storeObjects,
-    keys: cacheKeys(config.name, { signer, seed }, nixKey),
+    keys: narinfoSigningKeys(config.name, { signer, seed }, nixKey),
     log: log.child({ component: 'nix' }),
   })
   return openListeners(

@@ -4,7 +4,7 @@ import { ignoreExitedProcess } from './process-stat.ts'
 import { descendantsOf } from './process-tree.ts'
 
 /** Returns the proportional set size of a process tree. Mapped files, which the kernel can drop, are excluded on Linux 5.3 and later. */
-export async function memoryOfTree(pid: number): Promise<number> {
+export async function processTreeMemory(pid: number): Promise<number> {
   let bytes = 0
   for (const one of [pid, ...descendantsOf(pid)]) bytes += await memoryOf(one)
   return bytes

@@ -23,7 +23,7 @@ export interface ProcessStat {
 
 /** Returns undefined if the process has exited or is hidden from this user. */
 export function statOf(pid: number, proc = '/proc'): ProcessStat | undefined {
-  const text = readProcess(() => readFileSync(`${proc}/${pid}/stat`, 'latin1'))
+  const text = readUnlessExited(() => readFileSync(`${proc}/${pid}/stat`, 'latin1'))
   return text === undefined ? undefined : parseStat(pid, text)
 }
 
@@ -63,7 +63,7 @@ function parseStat(pid: number, text: string): ProcessStat {
 }
 
 /** Runs a read of /proc, returning undefined if the process has exited or is hidden. */
-export function readProcess<T>(read: () => T): T | undefined {
+export function readUnlessExited<T>(read: () => T): T | undefined {
   try {
     return read()
   } catch (error) {

@@ -1,6 +1,6 @@
 /** Lists a process's descendants using /proc/PID/task/TID/children. */
 import { readdirSync, readFileSync } from 'node:fs'
-import { readProcess, statOf, type ProcessStat } from './process-stat.ts'
+import { readUnlessExited, statOf, type ProcessStat } from './process-stat.ts'
 
 /** Maximum number of threads per process whose children are listed. */
 const THREADS_MAX = 256
@@ -12,10 +12,12 @@ const DESCENDANTS_MAX = 512
  */
 export function childrenOf(pid: number, proc = '/proc'): number[] {
   const tasks = `${proc}/${pid}/task`
-  return (readProcess(() => readdirSync(tasks)) ?? [])
+  return (readUnlessExited(() => readdirSync(tasks)) ?? [])
     .slice(0, THREADS_MAX)
     .flatMap((thread) =>
-      (readProcess(() => readFileSync(`${tasks}/${thread}/children`, 'latin1')) ?? '').split(' '),
+      (readUnlessExited(() => readFileSync(`${tasks}/${thread}/children`, 'latin1')) ?? '').split(
+        ' ',
+      ),
     )
     .filter((word) => word !== '')
     .map(Number)

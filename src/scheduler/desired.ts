@@ -1,55 +1,55 @@
 /** Computes the desired state that the scheduler sends to each child node. */
 import { toEncodedAction, makeAction, type Action } from '../wire/jobs/action.ts'
-import { DEFAULT_LIMITS, VERIFY_MAX } from '../wire/jobs/derivation.ts'
-import { toolOf, type Environment } from '../wire/jobs/environment.ts'
+import { DEFAULT_LIMITS, VERIFICATION_BUILDS_MAX } from '../wire/jobs/derivation.ts'
+import { toolDigestOf, type Environment } from '../wire/jobs/environment.ts'
 import {
-  FEATURE_TREE,
-  TOOLS_WANTED_MAX,
+  FEATURE_LEASE_RELAYING,
+  TOOLS_TO_HASH_MAX,
   type Lease,
   type Limits,
 } from '../wire/work/work-messages.ts'
-import type { Ledger } from './state/ledger.ts'
-import type { Queues } from './queue/queue.ts'
+import type { SchedulerContext } from './state/ledger.ts'
+import type { JobClassQueues } from './queue/queue.ts'
 import type { CpuAllotments } from './plan/allotments.ts'
 import type { Drains } from './nodes/drains.ts'
 import type { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
 import type { RelayDesiredState } from './tree/relay-desired-state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
-import type { WaitingClasses } from './tree/waiting-classes.ts'
+import type { JobClassAnnouncer } from './tree/waiting-classes.ts'
 import { cpuRangeOf } from './state/cpu-range.ts'
 import type { DesiredNodeState, Grant } from './state/events.ts'
 import {
-  isLive,
+  isAttemptLive,
   isGrantedBeforeRestart,
   priorityOf,
   type Attempt,
   type Job,
 } from './state/model.ts'
 import type { NodeEntry } from './state/node-entry.ts'
-import { classOf } from './match/requirement-wire.ts'
+import { jobClassIdOf } from './match/requirement-wire.ts'
 import { fingerprintOfUserland } from './match/userlands.ts'
-import type { Parent } from './tree/parent.ts'
+import type { ParentLinkState } from './tree/parent.ts'
 import { programNameOf } from '../wire/jobs/tool-search.ts'
 
 /** Maximum number of nodes in a lease's `avoid` list. */
 const AVOID_MAX = 64
 
 interface Parts {
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly allotments: CpuAllotments
   readonly drains: Drains
   readonly slots: NodeCpuOverrides
   readonly relayOrders: RelayDesiredState
-  readonly parent: Parent
+  readonly parent: ParentLinkState
   readonly programSearch: ProgramSearch
-  readonly waitingClasses: WaitingClasses
+  readonly waitingClasses: JobClassAnnouncer
 }
 
 export class DesiredStates {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -64,10 +64,11 @@ export class DesiredStates {
     const limits: { attempt: string; limits: Limits }[] = []
     const tools = new Set<string>()
     const want = (environment: Environment, tool: string): void => {
-      if (toolOf(environment, tool) === undefined && tools.size < TOOLS_WANTED_MAX) tools.add(tool)
+      if (toolDigestOf(environment, tool) === undefined && tools.size < TOOLS_TO_HASH_MAX)
+        tools.add(tool)
     }
     for (const attempt of node.attempts) {
-      if (!isLive(attempt) || attempt.factSeq > syncedSeq) continue
+      if (!isAttemptLive(attempt) || attempt.factSeq > syncedSeq) continue
       const jobLimits = limitsOf(attempt.job)
       if (attempt.confirmed) {
         limits.push({ attempt: attempt.id, limits: jobLimits })
@@ -110,7 +111,7 @@ export class DesiredStates {
       const attempt = state.attempts.get(id)
       if (attempt === undefined) return undefined
       const isHolder = attempt.node.peerId === node.peerId
-      return (!isLive(attempt) || !isHolder) && attempt.factSeq <= syncedSeq
+      return (!isAttemptLive(attempt) || !isHolder) && attempt.factSeq <= syncedSeq
     }
     // An unknown attempt has ended and been pruned. Act on that only once its journal records are synced.
     const isForgotten = state.forgottenSeq <= syncedSeq
@@ -153,7 +154,7 @@ export class DesiredStates {
     const requirement = waitedIn ?? this.#parts.queues.requirementOf(job)
     let priority = 0
     for (const step of job.waiters) priority = Math.max(priority, priorityOf(step))
-    const barred = job.votes.map(({ node }) => node.peerId).slice(0, VERIFY_MAX)
+    const barred = job.votes.map(({ node }) => node.peerId).slice(0, VERIFICATION_BUILDS_MAX)
     return {
       host: system,
       machine: machine ?? system,
@@ -164,13 +165,13 @@ export class DesiredStates {
       estimateMs: Math.round(this.#parts.queues.estimateOf(job).durationMs),
       avoid: [...job.avoid].slice(0, AVOID_MAX),
       ...(job.votesWanted > 1 ? { barred } : {}),
-      class: classOf(requirement),
+      class: jobClassIdOf(requirement),
     }
   }
 
   /** Returns the waiting job classes to send to a relay, or undefined if the relay is up to date. */
   #classesFor(node: NodeEntry, seq: number): DesiredNodeState['classes'] {
-    if (node.version.features?.includes(FEATURE_TREE) !== true) return undefined
+    if (node.version.features?.includes(FEATURE_LEASE_RELAYING) !== true) return undefined
     const { waitingClasses } = this.#parts
     const list = waitingClasses.list()
     const { toldClasses } = node

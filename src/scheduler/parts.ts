@@ -1,48 +1,48 @@
 /** Constructs the scheduler's components in dependency order and wires them together. */
-import { Ledger } from './state/ledger.ts'
+import { SchedulerContext } from './state/ledger.ts'
 import { Drains } from './nodes/drains.ts'
 import { EndTimeEstimator } from './nodes/end-time-estimator.ts'
 import { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
-import { Occupancy } from './nodes/occupancy.ts'
-import { NodeProfiles } from './nodes/profiles.ts'
+import { NodeResourceTracker } from './nodes/occupancy.ts'
+import { NodePlacementIndex } from './nodes/profiles.ts'
 import { Quarantine } from './nodes/quarantine.ts'
-import { Refusals } from './nodes/refusals.ts'
+import { JobRefusalTracker } from './nodes/refusals.ts'
 import { NodeStateUpdater } from './nodes/node-state-updater.ts'
 import { StoreNodes } from './nodes/stores.ts'
 import { BuilderAvailability } from './queue/builders.ts'
 import { CriticalPaths } from './queue/critical-path.ts'
 import { CapacityForecast } from './queue/forecast.ts'
 import { PendingCacheLookups } from './queue/lookups.ts'
-import { Queues } from './queue/queue.ts'
-import { InputReachability, type ProvidersOf } from './queue/input-reachability.ts'
+import { JobClassQueues } from './queue/queue.ts'
+import { InputReachability, type BlobHolderLookup } from './queue/input-reachability.ts'
 import { FairShareScoreCache } from './queue/scores.ts'
-import { FairShares, type ShareOptions } from './queue/shares.ts'
+import { FairShares, type FairShareOptions } from './queue/shares.ts'
 import { RelayDesiredState } from './tree/relay-desired-state.ts'
 import { RelayTable } from './tree/relay-table.ts'
 import { LeasePrefetch } from './tree/lease-prefetch.ts'
-import { Relays } from './tree/relays.ts'
-import { WaitingClasses } from './tree/waiting-classes.ts'
-import { Attempts } from './work/attempts.ts'
+import { LeaseForwarder } from './tree/relays.ts'
+import { JobClassAnnouncer } from './tree/waiting-classes.ts'
+import { AttemptFinisher } from './work/attempts.ts'
 import { NodeLiveness } from './work/node-liveness.ts'
 import { AuditCandidates } from './work/audit-candidates.ts'
 import { RevocationHandler } from './work/revocation-handler.ts'
-import { Divergences } from './work/divergences.ts'
+import { DivergenceRecorder } from './work/divergences.ts'
 import { AuditFinisher } from './work/audit-finisher.ts'
 import { OfflineNodeReaper } from './work/offline-node-reaper.ts'
-import { Grants } from './work/grants.ts'
+import { LeaseGranter } from './work/grants.ts'
 import { RunMeasurements } from './work/run-measurements.ts'
-import { Leases } from './work/leases.ts'
+import { LeaseExpirer } from './work/leases.ts'
 import { OperatorActions } from './work/operator-actions.ts'
-import { MissingInputs } from './work/missing-inputs.ts'
+import { MissingInputHandler } from './work/missing-inputs.ts'
 import { OutOfMemoryRetry } from './work/out-of-memory-retry.ts'
-import { Outcomes } from './work/outcomes.ts'
-import { ResultPinner } from './work/pins.ts'
+import { AttemptOutcomeHandler } from './work/outcomes.ts'
+import { StepResultAssigner } from './work/pins.ts'
 import { PoisonJobs } from './work/poison.ts'
 import { ProgramSearch } from './work/program-search.ts'
-import { Requests } from './work/requests.ts'
-import { CachedResults } from './work/results.ts'
+import { RequestFinisher } from './work/requests.ts'
+import { CacheHitHandler } from './work/results.ts'
 import { StepRestarter } from './work/step-restarter.ts'
-import { Steps } from './work/steps.ts'
+import { StepJobLinker } from './work/steps.ts'
 import { Submissions } from './work/submissions.ts'
 import { BuildVerifier } from './work/verify.ts'
 import { CpuAllotments } from './plan/allotments.ts'
@@ -58,29 +58,29 @@ import { Placement } from './plan/placement.ts'
 import { Reservations } from './plan/reservations.ts'
 import { ChangeReconciler } from './plan/change-reconciler.ts'
 import { Stragglers } from './plan/stragglers.ts'
-import { Sweep } from './plan/sweep.ts'
+import { PeriodicSweep } from './plan/sweep.ts'
 import { UserlandUnbinder } from './plan/unbinding.ts'
 import { WaitingJobs } from './plan/waiting.ts'
-import { ClassViews } from './explain/class-view.ts'
+import { ClassNodeMatchCache } from './explain/class-view.ts'
 import { Explainer } from './explain/explainer.ts'
 import { QueueOrder } from './explain/order.ts'
 import { WaitReasons } from './explain/reason.ts'
 import { DesiredStates } from './desired.ts'
 import { UserlandChoice } from './queue/userland-choice.ts'
-import { Parent } from './tree/parent.ts'
+import { ParentLinkState } from './tree/parent.ts'
 import { ParentReporter } from './tree/report.ts'
 import { ParentCpuOffers } from './plan/parent-cpu-offers.ts'
-import { Freshness } from './work/freshness.ts'
+import { CacheFreshnessChecker } from './work/freshness.ts'
 import { OpenRequests } from './work/open-requests.ts'
 import { Sessions } from './work/sessions.ts'
-import { SlotSupply } from './work/slot-supply.ts'
-import { DirectJobClearance } from './work/clearing.ts'
-import { SlotReports } from './work/slot-reports.ts'
+import { SlotProvisioner } from './work/slot-supply.ts'
+import { DirectJobAdmission } from './work/clearing.ts'
+import { DirectJobRecorder } from './work/slot-reports.ts'
 import { SlotRecalls } from './plan/recalls.ts'
 
 export interface SchedulerOptions {
   readonly selfId: string
-  readonly providersOf: ProvidersOf
+  readonly providersOf: BlobHolderLookup
   /** Whether this node may have a parent, whose leases it forwards. */
   readonly hasParents?: boolean
   /** False if no other node can dial this node, so it has no children. */
@@ -88,31 +88,31 @@ export interface SchedulerOptions {
   /** Fraction of finished jobs, from 0 to 1, that are rebuilt on idle nodes and compared. */
   readonly auditShare?: number
   /** Fair-share settings: user groups and the half-life of past usage. */
-  readonly shares?: ShareOptions
+  readonly shares?: FairShareOptions
 }
 
-export type SchedulerParts = ReturnType<typeof makeParts>
+export type SchedulerComponents = ReturnType<typeof makeSchedulerComponents>
 
-export function makeParts(options: SchedulerOptions) {
+export function makeSchedulerComponents(options: SchedulerOptions) {
   const { selfId, hasParents, takesChildren, shares: { halfLifeMs } = {} } = options
-  const ledger = new Ledger({ selfId, hasParents, takesChildren, halfLifeMs })
+  const ledger = new SchedulerContext({ selfId, hasParents, takesChildren, halfLifeMs })
 
   const drains = new Drains(ledger)
   const slots = new NodeCpuOverrides(ledger)
   const quarantine = new Quarantine(ledger)
-  const refusals = new Refusals(ledger)
+  const refusals = new JobRefusalTracker(ledger)
   const standing = new NodeStateUpdater(ledger, { drains, quarantine, refusals })
   const ends = new EndTimeEstimator(ledger)
-  const occupancy = new Occupancy(ledger)
+  const occupancy = new NodeResourceTracker(ledger)
   const stores = new StoreNodes(ledger)
-  const profiles = new NodeProfiles(ledger, ends)
+  const profiles = new NodePlacementIndex(ledger, ends)
 
   const shares = new FairShares(ledger, options.shares)
   const scores = new FairShareScoreCache(shares)
   const forecast = new CapacityForecast(ledger, { scores, ends })
   const builders = new BuilderAvailability(ledger, profiles)
   const userlands = new UserlandChoice(profiles)
-  const queues = new Queues(ledger, {
+  const queues = new JobClassQueues(ledger, {
     userlands,
     builders,
     profiles,
@@ -124,10 +124,10 @@ export function makeParts(options: SchedulerOptions) {
   const lookups = new PendingCacheLookups(ledger, scores)
   const criticalPaths = new CriticalPaths(ledger, queues)
 
-  const parent = new Parent(ledger)
+  const parent = new ParentLinkState(ledger)
   const relayTable = new RelayTable(ledger, parent)
   const leasesAhead = new LeasePrefetch(ledger)
-  const relays = new Relays(ledger, {
+  const relays = new LeaseForwarder(ledger, {
     relayTable,
     parent,
     drains,
@@ -137,20 +137,26 @@ export function makeParts(options: SchedulerOptions) {
   })
   const relayOrders = new RelayDesiredState(relayTable, parent)
   const report = new ParentReporter(ledger, { parent, relayTable, drains, leasesAhead })
-  const waitingClasses = new WaitingClasses(ledger, { queues, parent })
+  const waitingClasses = new JobClassAnnouncer(ledger, { queues, parent })
 
   const programSearch = new ProgramSearch(ledger)
-  const steps = new Steps(ledger, { userlands, lookups, builders, queues })
-  const divergences = new Divergences(ledger)
-  const pins = new ResultPinner(ledger, { stores, divergences, steps })
-  const requests = new Requests(ledger, stores)
+  const steps = new StepJobLinker(ledger, { userlands, lookups, builders, queues })
+  const divergences = new DivergenceRecorder(ledger)
+  const pins = new StepResultAssigner(ledger, { stores, divergences, steps })
+  const requests = new RequestFinisher(ledger, stores)
   const openRequests = new OpenRequests(ledger, requests)
   const poison = new PoisonJobs(ledger, requests)
   const learning = new RunMeasurements(ledger, criticalPaths)
-  const attempts = new Attempts(ledger, { learning, poison, quarantine, occupancy, requests })
+  const attempts = new AttemptFinisher(ledger, {
+    learning,
+    poison,
+    quarantine,
+    occupancy,
+    requests,
+  })
   const sessions = new Sessions()
-  const slotSupply = new SlotSupply(ledger, { sessions, queues, builders, refusals, attempts })
-  const clearing = new DirectJobClearance(ledger, { sessions, slotSupply, queues, poison })
+  const slotSupply = new SlotProvisioner(ledger, { sessions, queues, builders, refusals, attempts })
+  const clearing = new DirectJobAdmission(ledger, { sessions, slotSupply, queues, poison })
   const moreMemory = new OutOfMemoryRetry(ledger, attempts)
   const auditCandidates = new AuditCandidates(ledger, options.auditShare ?? 0)
   const endedAudits = new AuditFinisher(ledger, { divergences, attempts })
@@ -162,8 +168,14 @@ export function makeParts(options: SchedulerOptions) {
     divergences,
     requests,
   })
-  const missingInputs = new MissingInputs(ledger, { reach, attempts, steps, requests, quarantine })
-  const outcomes = new Outcomes(ledger, {
+  const missingInputs = new MissingInputHandler(ledger, {
+    reach,
+    attempts,
+    steps,
+    requests,
+    quarantine,
+  })
+  const outcomes = new AttemptOutcomeHandler(ledger, {
     slotSupply,
     programSearch,
     attempts,
@@ -176,10 +188,10 @@ export function makeParts(options: SchedulerOptions) {
     moreMemory,
     requests,
   })
-  const slotReports = new SlotReports(ledger, { sessions, slotSupply, outcomes, queues })
-  const leases = new Leases(ledger, { occupancy, attempts })
-  const freshness = new Freshness(ledger)
-  const results = new CachedResults(ledger, {
+  const slotReports = new DirectJobRecorder(ledger, { sessions, slotSupply, outcomes, queues })
+  const leases = new LeaseExpirer(ledger, { occupancy, attempts })
+  const freshness = new CacheFreshnessChecker(ledger)
+  const results = new CacheHitHandler(ledger, {
     slotReports,
     freshness,
     lookups,
@@ -217,7 +229,7 @@ export function makeParts(options: SchedulerOptions) {
     startOver,
     distrust,
   })
-  const grants = new Grants(ledger, occupancy)
+  const grants = new LeaseGranter(ledger, occupancy)
   const submissions = new Submissions(ledger, {
     sessions,
     programSearch,
@@ -329,9 +341,9 @@ export function makeParts(options: SchedulerOptions) {
     queues,
     occupancy,
   })
-  const sweep = new Sweep(ledger, { reach, waiting, unbinding, matcher, stragglers })
+  const sweep = new PeriodicSweep(ledger, { reach, waiting, unbinding, matcher, stragglers })
 
-  const views = new ClassViews(ledger, profiles)
+  const views = new ClassNodeMatchCache(ledger, profiles)
   const order = new QueueOrder(ledger, { queues, reservations, allotments, scores, views, shares })
   const reasons = new WaitReasons(ledger, {
     sessions,

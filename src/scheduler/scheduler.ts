@@ -13,28 +13,32 @@ import type { Lease, SyncMessage } from '../wire/work/work-messages.ts'
 import type { Explainer } from './explain/explainer.ts'
 import type { Drains } from './nodes/drains.ts'
 import type { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
-import type { NodeProfiles } from './nodes/profiles.ts'
+import type { NodePlacementIndex } from './nodes/profiles.ts'
 import type { Quarantine } from './nodes/quarantine.ts'
-import type { Refusals } from './nodes/refusals.ts'
-import { makeParts, type SchedulerParts, type SchedulerOptions } from './parts.ts'
+import type { JobRefusalTracker } from './nodes/refusals.ts'
+import {
+  makeSchedulerComponents,
+  type SchedulerComponents,
+  type SchedulerOptions,
+} from './parts.ts'
 import type { Audits } from './plan/audits.ts'
 import type { Placement } from './plan/placement.ts'
 import type { Reservations } from './plan/reservations.ts'
-import type { Queues } from './queue/queue.ts'
-import type { InputObstacle } from './queue/input-reachability.ts'
+import type { JobClassQueues } from './queue/queue.ts'
+import type { UnreachableInput } from './queue/input-reachability.ts'
 import type { FairShares } from './queue/shares.ts'
 import { acceptsCachedResult } from './state/credentials.ts'
 import { hasNoChildWorkers } from './tree/subtree-offer.ts'
-import type { DesiredNodeState, Effect, Event, Moment } from './state/events.ts'
-import type { Members } from './state/members.ts'
-import { isLive, type Job, type Request, type Step } from './state/model.ts'
+import type { DesiredNodeState, Effect, Event, EventTime } from './state/events.ts'
+import type { DescendantNodes } from './state/members.ts'
+import { isAttemptLive, type Job, type Request, type Step } from './state/model.ts'
 import type { NodeEntry, RelayedLease } from './state/node-entry.ts'
 import type { State } from './state/state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
-import type { Freshness } from './work/freshness.ts'
+import type { CacheFreshnessChecker } from './work/freshness.ts'
 
 /** Grace period after a restart for nodes to report their running attempts. */
-export const RECOVERY_MS = 30_000
+export const RESTART_GRACE_MS = 30_000
 
 /** Cumulative counters of the work spent on matching jobs to nodes. */
 export interface MatchingCost {
@@ -59,13 +63,13 @@ interface Recovering {
 }
 
 export class Scheduler {
-  readonly #parts: SchedulerParts
+  readonly #parts: SchedulerComponents
   /** The components with timers, detected by their `nextDeadlineMs` property. */
   readonly #timed: readonly Timed[]
   readonly #recovering: readonly Recovering[]
 
   constructor(options: SchedulerOptions) {
-    this.#parts = makeParts(options)
+    this.#parts = makeSchedulerComponents(options)
     const parts: readonly object[] = Object.values(this.#parts)
     this.#timed = parts.filter((part): part is Timed => 'nextDeadlineMs' in part)
     this.#recovering = parts.filter((part): part is Recovering => 'recover' in part)
@@ -77,7 +81,7 @@ export class Scheduler {
   get nodes(): ReadonlyMap<string, NodeEntry> {
     return this.#parts.ledger.nodes
   }
-  get queues(): Queues {
+  get queues(): JobClassQueues {
     return this.#parts.queues
   }
   get explainer(): Explainer {
@@ -86,7 +90,7 @@ export class Scheduler {
   get placement(): Placement {
     return this.#parts.placement
   }
-  get profiles(): NodeProfiles {
+  get profiles(): NodePlacementIndex {
     return this.#parts.profiles
   }
   get reservations(): Reservations {
@@ -117,26 +121,26 @@ export class Scheduler {
     return this.#parts.shares
   }
   /** Clients that send their jobs to slots. */
-  get sessions(): SchedulerParts['sessions'] {
+  get sessions(): SchedulerComponents['sessions'] {
     return this.#parts.sessions
   }
 
-  get clearing(): Pick<SchedulerParts['clearing'], 'verdictOf'> {
+  get clearing(): Pick<SchedulerComponents['clearing'], 'verdictOf'> {
     return this.#parts.clearing
   }
 
-  get slotReports(): Pick<SchedulerParts['slotReports'], 'isUnwanted'> {
+  get slotReports(): Pick<SchedulerComponents['slotReports'], 'isUnwanted'> {
     return this.#parts.slotReports
   }
 
-  get refusals(): Refusals {
+  get refusals(): JobRefusalTracker {
     return this.#parts.refusals
   }
   get programSearch(): ProgramSearch {
     return this.#parts.programSearch
   }
   /** Checks whether cached results are still valid. */
-  get freshness(): Freshness {
+  get freshness(): CacheFreshnessChecker {
     return this.#parts.freshness
   }
   get audits(): Audits {
@@ -158,12 +162,12 @@ export class Scheduler {
   }
 
   /** Finishes replay: starts a new epoch, and gives recovered attempts one full lease period to report. */
-  recover(moment: Moment): Effect[] {
+  recover(moment: EventTime): Effect[] {
     const parts = this.#parts
     const { ledger } = parts
     ledger.begin(moment)
     // On the very first start there are no nodes to wait for.
-    if (this.state.epoch > 0) ledger.recoveringUntilMs = moment.nowMs + RECOVERY_MS
+    if (this.state.epoch > 0) ledger.recoveringUntilMs = moment.nowMs + RESTART_GRACE_MS
     // The journal may be a restored one, and the clock may be wrong: the epoch grows if either of them is right.
     ledger.fact({ type: 'epoch', epoch: Math.max(this.state.epoch + 1, Math.floor(moment.wallMs)) })
     for (const part of this.#recovering) part.recover()
@@ -188,8 +192,8 @@ export class Scheduler {
     const { nowMs } = ledger.moment
     job.waitingSinceMs = nowMs
     for (const attempt of job.attempts) {
-      if (!isLive(attempt)) continue
-      occupancy.renew(attempt, nowMs + RECOVERY_MS)
+      if (!isAttemptLive(attempt)) continue
+      occupancy.renew(attempt, nowMs + RESTART_GRACE_MS)
       allotments.resetAfterRestart(attempt)
     }
     ledger.marks.job(job)
@@ -199,12 +203,12 @@ export class Scheduler {
     else if (job.phase !== 'leased') ledger.enqueue(job)
   }
 
-  apply(event: Event, moment: Moment): Effect[] {
+  apply(event: Event, moment: EventTime): Effect[] {
     return this.applyAll([event], moment)
   }
 
   /** Applies a batch of events, then plans once. */
-  applyAll(events: readonly Event[], moment: Moment): Effect[] {
+  applyAll(events: readonly Event[], moment: EventTime): Effect[] {
     const parts = this.#parts
     const { ledger, settling } = parts
     ledger.begin(moment)
@@ -343,7 +347,7 @@ export class Scheduler {
   }
 
   /** Returns the first input of the job that the node cannot fetch, if any. */
-  obstacle(job: Job, node: NodeEntry, place: ExecutionPlatform): InputObstacle | undefined {
+  obstacle(job: Job, node: NodeEntry, place: ExecutionPlatform): UnreachableInput | undefined {
     return this.#parts.reach.obstacle(job, node, place)
   }
 
@@ -375,7 +379,7 @@ export class Scheduler {
   }
 
   /** The nodes in the children's subtrees. */
-  get members(): Members {
+  get members(): DescendantNodes {
     return this.#parts.ledger.members
   }
 

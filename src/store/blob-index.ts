@@ -24,7 +24,7 @@ import {
   CACHE_DB_OPTIONS,
   isCorruptionError,
   openLevel,
-  syncLogs,
+  syncWriteAheadLogs,
   type Database,
 } from './open-level.ts'
 
@@ -191,7 +191,7 @@ export class BlobIndex {
     while (this.#writing !== undefined) await this.#writing
     this.#writing = this.#healer
       .write(async () => {
-        await syncLogs(this.#db)
+        await syncWriteAheadLogs(this.#db)
         await this.#db.put(FORMAT_KEY, FORMAT, { sync: true })
       })
       .then(() => 0)

@@ -9,10 +9,10 @@ import type { BlobRef, Digest } from '../wire/core/digest.ts'
 export const SMALL_BLOB_BYTES_MAX = 256 * 1024
 export const BATCH_ITEMS_MAX = 1024
 /** Maximum number of concurrent blob or batch requests per node. */
-export const REQUESTS_AT_ONCE = 32
+export const CONCURRENT_FETCHES_MAX = 32
 /** A response counts as stalled after this long without data. */
-export const STALL_MS = 5_000
-export const CONNECT_MS = 2_000
+export const STALL_TIMEOUT_MS = 5_000
+export const SOURCE_CONNECT_TIMEOUT_MS = 2_000
 export const SIZE_QUERY_TIMEOUT_MS = 5_000
 /** Timeout for fetching a chunk list. The source may have to read the whole blob to compute the list. */
 export const CHUNK_LIST_TIMEOUT_MS = 15_000
@@ -24,7 +24,7 @@ export interface FetchRange {
   readonly signal: AbortSignal
 }
 
-export interface BatchQuery {
+export interface BatchFetchOptions {
   readonly signal: AbortSignal
   /**
    * Trees that the caller already has; set only when requesting directories. The source may then add descendant
@@ -53,7 +53,7 @@ export interface BlobSource {
    */
   fetchMany?(
     refs: readonly BlobRef[],
-    options: BatchQuery,
+    options: BatchFetchOptions,
   ): AsyncIterable<{ readonly ref: BlobRef; readonly bytes: Uint8Array }>
   /** Whether a local index shows that the source has none of the blobs, so that it need not be queried. */
   lacksAll?(refs: readonly BlobRef[]): boolean

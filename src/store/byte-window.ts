@@ -1,5 +1,5 @@
 /** A FIFO counting semaphore, for bytes or any other unit. */
-export class ByteWindow {
+export class WeightedSemaphore {
   #free: number
   readonly #waiting: { readonly count: number; readonly enter: () => void }[] = []
 

@@ -7,7 +7,7 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../base/clock.ts'
 import { messageOf } from '../base/errors.ts'
-import { orAborted } from '../base/or-aborted.ts'
+import { raceWithAbort } from '../base/or-aborted.ts'
 import {
   CHUNKS_REPLY_BYTES_MAX,
   decodeCasFrame,
@@ -16,7 +16,7 @@ import {
   FEATURE_BULK,
   FEATURE_CHUNKS,
   FEATURE_LISTINGS,
-  FEATURE_FORWARD,
+  FEATURE_PROXY_FETCH,
   FEATURE_SWARM,
   FEATURE_ZSTD,
   OFFER_ITEMS_MAX,
@@ -25,14 +25,14 @@ import {
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
-import { SourceError, STALL_MS, type BlobSource } from './blob-source.ts'
+import { SourceError, STALL_TIMEOUT_MS, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
 import type { BulkConnection } from './bulk/bulk-connection.ts'
 import type { BulkPeer, BulkPeers } from './bulk/bulk-peers.ts'
 import { lazySource } from './cas/lazy-source.ts'
 import { CasResponder } from './cas/responder.ts'
 import { CasRequester } from './cas/requester.ts'
-import type { SwarmHandler, SwarmLink, SwarmMessage } from './cas/swarm-handler.ts'
+import type { SwarmHandler, SwarmPeerConnection, SwarmMessage } from './cas/swarm-handler.ts'
 import { decompressPiece } from './transfer-compression.ts'
 import { awaitWithTimeout } from './stall-limit.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
@@ -50,17 +50,17 @@ const LISTS_MAX = 8
 const BULK_BYTES_MIN = 1024 * 1024
 
 interface OfferOptions {
-  /** Nodes that the peer should fetch from instead of this one. Requires FEATURE_FORWARD. */
+  /** Nodes that the peer should fetch from instead of this one. Requires FEATURE_PROXY_FETCH. */
   readonly from?: readonly PeerRecord[]
   readonly signal: AbortSignal
 }
 
-export interface CasLink extends SwarmLink {
+export interface CasLink extends SwarmPeerConnection {
   /** Whether the peer announced the feature; false if the link closed before the handshake. */
   supports(feature: string): Promise<boolean>
   /** Asks the peer to fetch blobs from this node, and resolves once it has them all. Throws SourceError. */
   offer(refs: readonly BlobRef[], options: OfferOptions): Promise<void>
-  /** Queries the `from` nodes for a blob's size through the peer. Requires FEATURE_FORWARD. Throws SourceError. */
+  /** Queries the `from` nodes for a blob's size through the peer. Requires FEATURE_PROXY_FETCH. Throws SourceError. */
   forwardedSizeOf(digest: Digest, options: Required<OfferOptions>): Promise<number | undefined>
   /** Closes the channel and fails all pending requests. Idempotent. */
   close(): void
@@ -168,13 +168,13 @@ class Link implements CasLink {
       this.#bulk === undefined
         ? this.#asker
         : lazySource(this.peerId, (signal, byteCount) =>
-            orAborted(this.#sourceFor(byteCount), signal),
+            raceWithAbort(this.#sourceFor(byteCount), signal),
           )
     const features = [
       ...(options.bulk === undefined ? [] : [FEATURE_BULK]),
       FEATURE_ZSTD,
       ...(options.swarms === undefined ? [] : [FEATURE_SWARM]),
-      ...(options.onForward === undefined ? [] : [FEATURE_FORWARD]),
+      ...(options.onForward === undefined ? [] : [FEATURE_PROXY_FETCH]),
       ...(options.encodedListOf === undefined ? [] : [FEATURE_CHUNKS]),
       ...(options.listings === undefined ? [] : [FEATURE_LISTINGS]),
     ]
@@ -194,12 +194,15 @@ class Link implements CasLink {
 
   async bulk(): Promise<BulkConnection | undefined> {
     if (this.#bulk === undefined) return undefined
-    const silence = (): Error => new SourceError('stalled', `said nothing for ${STALL_MS / 1000} s`)
+    const silence = (): Error =>
+      new SourceError('stalled', `said nothing for ${STALL_TIMEOUT_MS / 1000} s`)
     const connect = async (): Promise<BulkConnection | undefined> =>
       (await this.supports(FEATURE_BULK)) ? this.#bulk?.connect() : undefined
     return (
       this.#bulk.current ??
-      (await awaitWithTimeout(this.#clock, connect(), STALL_MS, silence).catch(() => undefined))
+      (await awaitWithTimeout(this.#clock, connect(), STALL_TIMEOUT_MS, silence).catch(
+        () => undefined,
+      ))
     )
   }
 
@@ -235,7 +238,7 @@ class Link implements CasLink {
     try {
       for (;;) {
         try {
-          return await awaitWithTimeout(this.#clock, answer, STALL_MS, () => silence)
+          return await awaitWithTimeout(this.#clock, answer, STALL_TIMEOUT_MS, () => silence)
         } catch (error) {
           if (error !== silence || this.#clock.nowMs() - this.#lastFrameAtMs >= LIFE_MS) throw error
           this.#send({ type: 'ping', id })

@@ -42,6 +42,8 @@ export class SizeGuard {
 }
 
 /** Closes a byte stream that will not be read. */
-export async function releaseSource(source: Uint8Array | AsyncIterable<Uint8Array>): Promise<void> {
+export async function closeUnreadStream(
+  source: Uint8Array | AsyncIterable<Uint8Array>,
+): Promise<void> {
   if (!(source instanceof Uint8Array)) await source[Symbol.asyncIterator]().return?.()
 }

@@ -15,22 +15,22 @@ import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/core/dig
 import { blobOf, decodeTree, type Entry, type Tree } from '../wire/core/tree.ts'
 import {
   CHUNK_LIST_TIMEOUT_MS,
-  REQUESTS_AT_ONCE,
+  CONCURRENT_FETCHES_MAX,
   SMALL_BLOB_BYTES_MAX,
   SourceError,
   type BlobSource,
 } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
-import { ByteWindow } from './byte-window.ts'
+import { WeightedSemaphore } from './byte-window.ts'
 import { asSourceError, SOURCE_LACKS_BLOB, SourceQueue } from './fetch/source-queue.ts'
-import { BatchPuts } from './fetch/batch-puts.ts'
+import { ConcurrentBlobWriter } from './fetch/batch-puts.ts'
 import { splitIntoBatches } from './fetch/batches.ts'
-import type { CompleteTrees } from './fetch/complete-trees.ts'
+import type { CompleteTreeCache } from './fetch/complete-trees.ts'
 import { hedgedQuery, hedgedFetch } from './fetch/hedge.ts'
 import { TransferInterruptedError, streamFromSources } from './fetch/source-race.ts'
 import { SourceHealth } from './fetch/source-health.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
-import { orAborted } from '../base/or-aborted.ts'
+import { raceWithAbort } from '../base/or-aborted.ts'
 import { awaitWithTimeout } from './stall-limit.ts'
 import type { Swarms } from './swarm/swarms.ts'
 import { ReceivedListings } from './trees/received-listings.ts'
@@ -38,7 +38,7 @@ import { RecentTrees } from './trees/recent-trees.ts'
 import { TreeWalk, type Directory, type FileWithPath } from './trees/tree-walk.ts'
 
 /** Concurrency permits. A request takes one per MiB, so small requests can also fill a high-latency link. */
-const SLOTS = REQUESTS_AT_ONCE
+const SLOTS = CONCURRENT_FETCHES_MAX
 const SLOT_BYTES = 1024 * 1024
 const SLOTS_PER_REQUEST_MAX = 4
 /** Minimum size that a blob counts as for the concurrency limit; more tiny blobs would only queue at the stores. */
@@ -59,7 +59,7 @@ export interface FetchedBytes {
   readonly mirror: number
 }
 
-export interface FetchMeter {
+export interface FetchProgressListener {
   /** Reports additional bytes to download. */
   missing(byteCount: number): void
   /** Reports received bytes. Retried bytes are reported again. */
@@ -81,13 +81,13 @@ interface FetchOptions {
   /** The tree that contains all requested blobs. */
   readonly within?: BlobRef
   readonly signal: AbortSignal
-  readonly meter?: FetchMeter | undefined
+  readonly meter?: FetchProgressListener | undefined
   /** Supplies missing files from the local machine before any source is tried. */
-  readonly copyLocal?: CopyLocal | undefined
+  readonly copyLocal?: LocalFileCopier | undefined
 }
 
 /** Copies into the store any of `files` that exist elsewhere on this machine. */
-export type CopyLocal = (files: readonly FileWithPath[], signal: AbortSignal) => Promise<void>
+export type LocalFileCopier = (files: readonly FileWithPath[], signal: AbortSignal) => Promise<void>
 
 interface BatchOptions extends FetchOptions {
   /** Collects the subdirectory listings that peers add; set only when fetching directories. */
@@ -120,7 +120,7 @@ interface FetcherDeps {
   readonly random: Random
   readonly locate?: LocateSources
   /** Cache of complete trees. The caller must invalidate it when blobs are removed. */
-  readonly complete?: CompleteTrees
+  readonly complete?: CompleteTreeCache
   /** Source statistics, if shared with other components. */
   readonly health?: SourceHealth
   /** Fetches large blobs in chunks from many peers. If absent, blobs are fetched whole. */
@@ -142,7 +142,7 @@ class StoreFetcher implements Fetcher {
   readonly #store: BlobStore
   readonly #mirrors: readonly BlobSource[]
   readonly #health: SourceHealth
-  readonly #slots = new ByteWindow({ bytesMax: SLOTS })
+  readonly #slots = new WeightedSemaphore({ bytesMax: SLOTS })
   /** Fetches in flight. Only the initiator sees a failure; other waiters then retry on their own. */
   readonly #flights = new Map<Digest, Promise<FetchedBytes>>()
   readonly #trees = new BoundedMap<Digest, Tree>(KNOWN_TREES_MAX)
@@ -181,7 +181,7 @@ class StoreFetcher implements Fetcher {
       const flight = this.#flights.get(ref.digest)
       if (flight === undefined)
         return this.#fly(ref.digest, this.#fetchOne(ref, options, located, results))
-      const isDone = await orAborted(flight, options.signal).then(
+      const isDone = await raceWithAbort(flight, options.signal).then(
         () => true,
         () => false,
       )
@@ -326,7 +326,7 @@ class StoreFetcher implements Fetcher {
       readonly contributors: Set<BlobSource>
       readonly mayMix: boolean
       readonly signal: AbortSignal
-      readonly meter: FetchMeter | undefined
+      readonly meter: FetchProgressListener | undefined
     },
   ): AsyncIterable<Uint8Array> {
     const { contributors, mayMix, signal, meter } = options
@@ -455,13 +455,13 @@ class StoreFetcher implements Fetcher {
       readonly done: Map<Digest, FetchedBytes>
       readonly trail: SourceQueue
       readonly signal: AbortSignal
-      readonly meter: FetchMeter | undefined
+      readonly meter: FetchProgressListener | undefined
       readonly listings: ReceivedListings | undefined
     },
   ): Promise<void> {
     const { rest, done, trail, signal, meter, listings } = state
     const iterator = items[Symbol.asyncIterator]()
-    const puts = new BatchPuts(this.#store, (ref) => {
+    const puts = new ConcurrentBlobWriter(this.#store, (ref) => {
       rest.delete(ref.digest)
       done.set(ref.digest, allFrom(source.kind, ref))
     })

@@ -12,34 +12,34 @@ import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import type { BlobRecord } from './blob-record.ts'
 import type { BlobReader, BlobStore, ReadOptions, StoredBlob, StoreStats } from './blob-store.ts'
-import { diskError } from './disk.ts'
-import { releaseSource } from './check-digest.ts'
+import { wrapDiskFullError } from './disk.ts'
+import { closeUnreadStream } from './check-digest.ts'
 import type { BlobFiles, BlobRemoval } from './fs/blob-files.ts'
-import { LINKS_MAX } from './fs/copy-file.ts'
+import { HARD_LINKS_MAX } from './fs/copy-file.ts'
 import { FileReader } from './fs/file-reader.ts'
 import { openToRead } from './fs/file-reads.ts'
 import {
-  FILE_TIME_SECONDS,
-  UNTHREADED_BYTES_MAX,
-  finishFile,
-  writeSmall,
+  BLOB_MTIME_SECONDS,
+  MAIN_THREAD_BYTES_MAX,
+  setBlobFileMetadata,
+  writeSmallBlob,
   writeStream,
 } from './fs/file-writer.ts'
 import { FileImporter } from './fs/file-importer.ts'
 import {
-  openStoreParts,
+  openBlobStoreComponents,
   type StoreDeps,
   type StoreOptions,
-  type StoreParts,
+  type BlobStoreComponents,
 } from './fs/store-parts.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
 import type { GcReport, GcRequest } from './retention/collector.ts'
-import type { BlobTotals, BlobClass } from './retention/gc-plan.ts'
+import type { BlobTotals, RetentionClass } from './retention/gc-plan.ts'
 import type { RetainedEntry } from './retention/retained-entry.ts'
-import type { Leases } from './retention/leases.ts'
+import type { BlobLeases } from './retention/leases.ts'
 import { Listeners } from './retention/listeners.ts'
 import type { Pins } from './retention/pins.ts'
-import type { Reservation, Space } from './retention/space.ts'
+import type { Reservation, StoreSpaceReport } from './retention/space.ts'
 
 /** A blob over this size is sent while it is hashed: its last bytes are held back until the result is known. */
 const CHECKED_FIRST_BYTES = 4 * 1024 * 1024
@@ -50,7 +50,7 @@ const IF_THERE = { throwIfNoEntry: false } as const
 
 export interface StoreUsage {
   /** Disk usage by retention class (pinned, leased, recent, idle). A blob counts toward its first match. */
-  readonly classes: Readonly<Record<BlobClass, BlobTotals>>
+  readonly classes: Readonly<Record<RetentionClass, BlobTotals>>
   readonly executables: BlobTotals
   readonly partial: BlobTotals
   readonly trash: BlobTotals
@@ -59,14 +59,14 @@ export interface StoreUsage {
 /** A disk-backed blob store with a quota and garbage collection. */
 export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
-  readonly leases: Leases
+  readonly leases: BlobLeases
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
   reserve(sizeBytes: number): Promise<Reservation>
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reserveParts(ref: BlobRef): Promise<Disposable>
-  space(): Space
+  space(): StoreSpaceReport
   /** Subscribes to the store becoming full, or no longer full. */
-  onSpace(listener: (space: Space) => void | Promise<void>): Disposable
+  onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable
   /** Called when garbage collection has not freed enough; writes that do not fit wait for the listener. */
   onShortage(listener: () => Promise<void>): Disposable
   /** Subscribes to removals. The listener is awaited before the files are deleted; an error cancels an eviction. */
@@ -101,20 +101,20 @@ export async function openFsBlobStore(
   options: StoreOptions,
 ): Promise<FsBlobStore> {
   try {
-    return new FileStore(await openStoreParts(deps, options))
+    return new FileStore(await openBlobStoreComponents(deps, options))
   } catch (error) {
-    throw diskError(error, options.directory)
+    throw wrapDiskFullError(error, options.directory)
   }
 }
 
 class FileStore implements FsBlobStore {
-  readonly #parts: StoreParts
+  readonly #parts: BlobStoreComponents
   readonly #files: BlobFiles
   readonly #intake: FileImporter
   readonly #verified: VerifiedReads
   readonly #stored = new Listeners<BlobRef>()
 
-  constructor(parts: StoreParts) {
+  constructor(parts: BlobStoreComponents) {
     this.#parts = parts
     this.#files = parts.files
     this.#verified = new VerifiedReads(parts)
@@ -132,7 +132,7 @@ class FileStore implements FsBlobStore {
   get pins(): Pins {
     return this.#parts.pins
   }
-  get leases(): Leases {
+  get leases(): BlobLeases {
     return this.#parts.leases
   }
   get recovered(): Promise<void> {
@@ -228,7 +228,7 @@ class FileStore implements FsBlobStore {
     this.#files.use(digest, record)
     const size = record.sizeBytes
     const existing = executable ? executables.find(digest) : path
-    const hasTooManyNames = !executable && stat.nlink >= LINKS_MAX
+    const hasTooManyNames = !executable && stat.nlink >= HARD_LINKS_MAX
     if (existing !== undefined && !hasTooManyNames) return existing
     const reservation = await keeper.reserve(size)
     try {
@@ -236,7 +236,7 @@ class FileStore implements FsBlobStore {
       await this.#files.breakLinks({ digest, size })
       return path
     } catch (error) {
-      throw diskError(error, layout.directory)
+      throw wrapDiskFullError(error, layout.directory)
     } finally {
       reservation[Symbol.dispose]()
     }
@@ -246,7 +246,7 @@ class FileStore implements FsBlobStore {
   #isSound(record: BlobRecord, stat: Stats | undefined): boolean {
     return (
       stat?.size === record.sizeBytes &&
-      stat.mtimeMs === FILE_TIME_SECONDS * 1000 &&
+      stat.mtimeMs === BLOB_MTIME_SECONDS * 1000 &&
       this.#parts.checks.isBelieved(record)
     )
   }
@@ -262,7 +262,7 @@ class FileStore implements FsBlobStore {
   async put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef> {
     try {
       if (expected !== undefined && (await this.#soundSizeOf(expected.digest)) === expected.size) {
-        await releaseSource(source)
+        await closeUnreadStream(source)
         return expected
       }
       await this.#settle()
@@ -270,7 +270,7 @@ class FileStore implements FsBlobStore {
         ? await this.#putBytes(source, expected)
         : await this.#putStream(source, expected)
     } catch (error) {
-      throw diskError(error, this.#parts.layout.directory)
+      throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
   }
 
@@ -296,7 +296,7 @@ class FileStore implements FsBlobStore {
       const bytes = expected === undefined ? keeper.reserveEach(source, reservation) : source
       return await this.#write(bytes, expected, reservation)
     } catch (error) {
-      await releaseSource(source)
+      await closeUnreadStream(source)
       if (isDiskFull(error)) await keeper.makeRoom(expected?.size ?? STREAM_BYTES)
       throw error
     }
@@ -311,8 +311,8 @@ class FileStore implements FsBlobStore {
     const temporary = this.#parts.layout.newTemporary()
     try {
       const ref =
-        source instanceof Uint8Array && source.byteLength <= UNTHREADED_BYTES_MAX
-          ? writeSmall(temporary, source, expected)
+        source instanceof Uint8Array && source.byteLength <= MAIN_THREAD_BYTES_MAX
+          ? writeSmallBlob(temporary, source, expected)
           : await writeStream(temporary, source, expected, this.#parts.workers)
       const committing = this.#commit(temporary, ref)
       reservation[Symbol.dispose]()
@@ -329,7 +329,7 @@ class FileStore implements FsBlobStore {
       await this.#settle()
       return await this.#intake.file(path, options)
     } catch (error) {
-      throw diskError(error, this.#parts.layout.directory)
+      throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
   }
 
@@ -338,7 +338,7 @@ class FileStore implements FsBlobStore {
       await this.#settle()
       return await this.#intake.tree(path)
     } catch (error) {
-      throw diskError(error, this.#parts.layout.directory)
+      throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
   }
 
@@ -355,7 +355,7 @@ class FileStore implements FsBlobStore {
       const sizeBytes = fstatSync(file).size
       if (sizeBytes !== ref.size)
         throw new MeshError('MESH0502', `${path} has ${sizeBytes} bytes, not ${ref.size}`)
-      finishFile(file)
+      setBlobFileMetadata(file)
     } finally {
       closeSync(file)
     }
@@ -387,10 +387,10 @@ class FileStore implements FsBlobStore {
     held.use(await this.reserve(Math.max(0, size - heldBytes)))
     return held.move()
   }
-  space(): Space {
+  space(): StoreSpaceReport {
     return this.#parts.meter.space()
   }
-  onSpace(listener: (space: Space) => void | Promise<void>): Disposable {
+  onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable {
     return this.#parts.meter.changes.add(listener)
   }
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable {

@@ -11,7 +11,7 @@ import { hasCode, MeshError, type ErrorCode } from '../base/errors.ts'
 import { abortOnDisconnect } from '../io/async/client-left.ts'
 import { collectBytes } from '../io/async/collect-bytes.ts'
 import { writeAndFlush } from '../io/async/drained.ts'
-import { batchPieces, type BatchBlob } from '../wire/blobs/blob-batch.ts'
+import { encodeBatchInPieces, type BatchBlob } from '../wire/blobs/blob-batch.ts'
 import {
   ACCEPTS_PRESIGNED_HEADER,
   PresignedRanges,
@@ -20,12 +20,12 @@ import {
 import { encodeObject } from '../wire/codec/cbor.ts'
 import { CHUNKED_BYTES_MIN } from '../wire/blobs/chunk-list.ts'
 import {
-  BASES_HEADER,
+  BASE_TREES_HEADER,
   BATCH_REQUEST_BYTES_MAX,
-  decodeBases,
+  decodeBaseTrees,
   decodeBatchRequest,
 } from '../wire/blobs/cas-messages.ts'
-import { isDigest, VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.ts'
+import { isDigest, CLIENT_VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import { encodeSignedResult } from '../wire/jobs/result.ts'
 import type { ActionCache } from './results/action-cache.ts'
 import { SMALL_BLOB_BYTES_MAX } from './blob-source.ts'
@@ -33,7 +33,7 @@ import type { BlobRange, BlobReader } from './blob-store.ts'
 import type { Presigner } from './bucket/presigner.ts'
 import type { ChunkIndex } from './chunks/chunk-index.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
-import { BlobCompressor, zstd } from './transfer-compression.ts'
+import { BlobCompressor, compressWithZstd } from './transfer-compression.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 
@@ -239,7 +239,7 @@ function openFor(
 
 /** Returns whether the client verifies digests itself. Older nodes omit the header, but have a client certificate. */
 const verifies = ({ headers, socket }: IncomingMessage): boolean =>
-  headers[VERIFIES_HEADER] !== undefined ||
+  headers[CLIENT_VERIFIES_HEADER] !== undefined ||
   (socket instanceof TLSSocket && socket.getPeerX509Certificate() !== undefined)
 
 const presignerOf = (deps: Deps, request: IncomingMessage): Presigner | undefined =>
@@ -302,15 +302,15 @@ async function sendBatch(
     return
   }
   const digests = decodeBatchRequest(await collectBytes(request, BATCH_REQUEST_BYTES_MAX))
-  const header = request.headers[BASES_HEADER]
+  const header = request.headers[BASE_TREES_HEADER]
   const below =
-    typeof header === 'string' ? deps.listings?.below(digests, decodeBases(header)) : undefined
+    typeof header === 'string' ? deps.listings?.below(digests, decodeBaseTrees(header)) : undefined
   const presigner = presignerOf(deps, request)
   const places = presigner && (await presigner.ofBatch(digests))
   if (places !== undefined) return sendPlaces(response, places)
   const isPacked = unpacks(request)
   const encode = async (bytes: Uint8Array): Promise<Uint8Array> =>
-    isPacked ? await zstd(bytes) : bytes
+    isPacked ? await compressWithZstd(bytes) : bytes
   response.writeHead(200, {
     'cache-control': 'no-store',
     'content-type': 'application/octet-stream',
@@ -318,7 +318,7 @@ async function sendBatch(
   })
   // Send the requested blobs first, so that the client does not switch sources during a long tree walk.
   for (const blobs of [readAhead(deps.store, digests), ...(below === undefined ? [] : [below])])
-    for await (const piece of batchPieces(blobs, BATCH_WRITE_BYTES)) {
+    for await (const piece of encodeBatchInPieces(blobs, BATCH_WRITE_BYTES)) {
       const isLast = piece.byteLength < BATCH_WRITE_BYTES && blobs === (below ?? blobs)
       if (isLast) response.end(await encode(piece))
       else await write(response, await encode(piece))

@@ -13,31 +13,31 @@ import {
   PRESIGNED_RANGES_STATUS,
 } from '../wire/blobs/bucket.ts'
 import {
-  BASES_HEADER,
-  encodeBases,
+  BASE_TREES_HEADER,
+  encodeBaseTrees,
   encodeBatchRequest,
   LISTINGS_BYTES_MAX,
 } from '../wire/blobs/cas-messages.ts'
 import { decodeObject, OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import type { ChunkList } from '../wire/blobs/chunk-list.ts'
-import { VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.ts'
+import { CLIENT_VERIFIES_HEADER, type BlobRef, type Digest } from '../wire/core/digest.ts'
 import {
   BATCH_ITEMS_MAX,
-  CONNECT_MS,
+  SOURCE_CONNECT_TIMEOUT_MS,
   CHUNK_LIST_TIMEOUT_MS,
   RangeUnsupportedError,
-  REQUESTS_AT_ONCE,
+  CONCURRENT_FETCHES_MAX,
   SourceError,
-  STALL_MS,
-  type BatchQuery,
+  STALL_TIMEOUT_MS,
+  type BatchFetchOptions,
   type BlobSource,
   type FetchRange,
 } from './blob-source.ts'
-import { DirectReads } from './bucket/direct-reads.ts'
+import { PresignedUrlReader } from './bucket/direct-reads.ts'
 import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
 import { decodeContentEncoding, withExactLength, parseBatch } from './http-body.ts'
 import { openRedirectingAgent, withoutPassword } from './external-http.ts'
-import { pinnedConnector, type PeerAccess } from './pinned-connector.ts'
+import { pinnedConnector, type PeerTlsCredentials } from './pinned-connector.ts'
 import { awaitWithTimeout, withStallLimit } from './stall-limit.ts'
 
 const BACKSTOP_MS = 30_000
@@ -57,7 +57,7 @@ interface HttpSourceOptions {
   readonly kind: 'peer' | 'mirror'
   readonly name?: string
   /** Credentials for HTTPS to another node. If absent, certificates are validated against the usual CAs. */
-  readonly access?: PeerAccess
+  readonly access?: PeerTlsCredentials
 }
 
 /** Creates a source that connects on first use. */
@@ -78,9 +78,9 @@ class Http implements HttpSource {
   #dispatcher: Dispatcher | undefined
   #isClosed = false
   readonly #base: string
-  readonly #access: PeerAccess | undefined
+  readonly #access: PeerTlsCredentials | undefined
   /** Reads presigned bucket URLs. Only peers may redirect to a bucket; mirrors may not. */
-  readonly #direct: DirectReads | undefined
+  readonly #direct: PresignedUrlReader | undefined
   #sendsParts = true
   /** Accept-Encoding: zstd for remote nodes. Over loopback, compression costs more than it saves. */
   readonly #encoding: string
@@ -97,26 +97,26 @@ class Http implements HttpSource {
     this.#base = url.pathname.replace(/\/+$/, '')
     // Stalls are detected by stall-limit.ts; the pool's timeouts only clean up abandoned requests.
     const limits = {
-      connections: REQUESTS_AT_ONCE,
+      connections: CONCURRENT_FETCHES_MAX,
       headersTimeout: BACKSTOP_MS,
       bodyTimeout: BACKSTOP_MS,
     }
     this.#origin = url.origin
     this.#open = () =>
       options.kind === 'mirror'
-        ? openRedirectingAgent(options.url, { ...limits, connectMs: CONNECT_MS })
+        ? openRedirectingAgent(options.url, { ...limits, connectMs: SOURCE_CONNECT_TIMEOUT_MS })
         : new Pool(url.origin, {
             ...limits,
             pipelining: 1,
             connect:
               options.access === undefined
-                ? { timeout: CONNECT_MS }
+                ? { timeout: SOURCE_CONNECT_TIMEOUT_MS }
                 : pinnedConnector(deps, options.access),
           })
     this.#layouts = options.kind === 'peer' ? [flat] : [sharded, flat]
     // Only peers support batch requests; a mirror may be a static file server.
     if (options.kind === 'peer') {
-      this.#direct = new DirectReads(deps.clock)
+      this.#direct = new PresignedUrlReader(deps.clock)
       this.fetchMany = (refs, query) => this.#fetchMany(refs, query)
     }
   }
@@ -247,7 +247,7 @@ class Http implements HttpSource {
 
   async *#fetchMany(
     refs: readonly BlobRef[],
-    { signal, bases }: BatchQuery,
+    { signal, bases }: BatchFetchOptions,
   ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
     for (let at = 0; at < refs.length; at += BATCH_ITEMS_MAX) {
       const wanted = new Map(refs.slice(at, at + BATCH_ITEMS_MAX).map((ref) => [ref.digest, ref]))
@@ -259,7 +259,7 @@ class Http implements HttpSource {
             headers: {
               'content-type': 'application/cbor',
               'accept-encoding': this.#encoding,
-              ...(bases && { [BASES_HEADER]: encodeBases(bases) }),
+              ...(bases && { [BASE_TREES_HEADER]: encodeBaseTrees(bases) }),
               ...more,
             },
             body: Buffer.from(encodeBatchRequest([...wanted.keys()])),
@@ -336,8 +336,8 @@ class Http implements HttpSource {
   }
 
   async #token(
-    access: PeerAccess,
-    { why = '', ...how }: Parameters<PeerAccess['token']>[0] & { readonly why?: string },
+    access: PeerTlsCredentials,
+    { why = '', ...how }: Parameters<PeerTlsCredentials['token']>[0] & { readonly why?: string },
   ): Promise<string> {
     try {
       return await access.token(how)
@@ -352,8 +352,12 @@ class Http implements HttpSource {
   async #send(options: HttpRequest, signal: AbortSignal): Promise<Dispatcher.ResponseData> {
     signal.throwIfAborted()
     const controller = new AbortController()
-    const { limitMs = CONNECT_MS + STALL_MS, ...request } = options
-    const headers = { 'accept-encoding': 'identity', [VERIFIES_HEADER]: '1', ...options.headers }
+    const { limitMs = SOURCE_CONNECT_TIMEOUT_MS + STALL_TIMEOUT_MS, ...request } = options
+    const headers = {
+      'accept-encoding': 'identity',
+      [CLIENT_VERIFIES_HEADER]: '1',
+      ...options.headers,
+    }
     if (this.#isClosed) throw new SourceError('failed', 'it is not used any more')
     try {
       this.#dispatcher ??= this.#open()
@@ -399,8 +403,8 @@ class Http implements HttpSource {
       yield* withStallLimit(
         this.#clock,
         body,
-        STALL_MS,
-        () => new SourceError('stalled', `sent nothing for ${STALL_MS / 1000} s`),
+        STALL_TIMEOUT_MS,
+        () => new SourceError('stalled', `sent nothing for ${STALL_TIMEOUT_MS / 1000} s`),
       )
     } catch (error) {
       signal.throwIfAborted()

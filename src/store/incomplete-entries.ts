@@ -12,10 +12,10 @@ const LISTINGS_PER_TURN = 64
 export type BlobEntry = Exclude<Entry, { kind: 'symlink' }>
 type Store = Pick<BlobStore, 'missing' | 'read'>
 
-export const asEntry = ({ kind, digest, size }: RetainedEntry): BlobEntry =>
+export const retainedToBlobEntry = ({ kind, digest, size }: RetainedEntry): BlobEntry =>
   kind === 'dir' ? { kind, digest, size } : { kind, digest, size, executable: false }
 
-export const hasBytes = (entry: Entry): entry is BlobEntry =>
+export const isBlobEntry = (entry: Entry): entry is BlobEntry =>
   entry.kind !== 'symlink' && entry.size > 0
 
 /** Returns the entries with any missing blob. Like `missing`, it marks the present blobs as used. */
@@ -23,7 +23,7 @@ export async function findIncompleteEntries<T extends Entry>(
   store: Store,
   entries: readonly T[],
 ): Promise<T[]> {
-  const roots = entries.filter((entry): entry is T & BlobEntry => hasBytes(entry))
+  const roots = entries.filter((entry): entry is T & BlobEntry => isBlobEntry(entry))
   const absent = new Set((await store.missing(roots)).map(({ digest }) => digest))
   const lacking: T[] = []
   for (const root of roots)
@@ -42,7 +42,7 @@ async function hasContents(store: Store, root: BlobRef): Promise<boolean> {
       if (bytes === undefined) return false
       const children = decodeTree(bytes)
         .map(({ entry }) => entry)
-        .filter(hasBytes)
+        .filter(isBlobEntry)
       if ((await store.missing(children)).length > 0) return false
       for (const child of children) if (child.kind === 'dir') listings.add(child.digest)
     }

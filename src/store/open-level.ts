@@ -52,7 +52,7 @@ export async function openLevel(place: LevelOptions): Promise<Database> {
 }
 
 /** Opens a cache database and reads it with `load`. A corrupt database is deleted and recreated. */
-export async function openCache<T>(
+export async function openCacheDatabase<T>(
   deps: { readonly log: Logger },
   options: Pick<LevelOptions, 'directory' | 'writeBufferBytes'>,
   load: (db: Database) => Promise<T>,
@@ -106,7 +106,7 @@ export async function* readAll(
  * file, and LevelDB closes a full log file without a sync. The contents of a deleted log file are in a table, which was
  * synced.
  */
-export async function syncLogs(db: Database): Promise<void> {
+export async function syncWriteAheadLogs(db: Database): Promise<void> {
   for (const name of await readdir(db.location)) {
     if (!name.endsWith('.log')) continue
     try {

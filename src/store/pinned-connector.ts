@@ -2,12 +2,12 @@
 import { createSecureContext } from 'node:tls'
 import type { buildConnector } from 'undici'
 import type { Clock } from '../base/clock.ts'
-import { certificateFault, connectPinned } from '../io/net/pinned-tls.ts'
+import { certificatePinMismatch, connectPinned } from '../io/net/pinned-tls.ts'
 import type { Digest } from '../wire/core/digest.ts'
-import { CONNECT_MS, SourceError } from './blob-source.ts'
+import { SOURCE_CONNECT_TIMEOUT_MS, SourceError } from './blob-source.ts'
 
 /** Credentials for reading from a peer over TLS. */
-export interface PeerAccess {
+export interface PeerTlsCredentials {
   /** sha256 of the peer's expected certificate, in DER. */
   readonly certificate: Digest
   /** This node's client key and certificate, as PEM. The token is bound to this certificate. */
@@ -22,7 +22,7 @@ export interface PeerAccess {
 /** Creates a connector that sends nothing until the certificate is verified, and resumes only verified sessions. */
 export function pinnedConnector(
   deps: { readonly clock: Clock },
-  { certificate, own }: Pick<PeerAccess, 'certificate' | 'own'>,
+  { certificate, own }: Pick<PeerTlsCredentials, 'certificate' | 'own'>,
 ): buildConnector.connector {
   const secureContext = createSecureContext({ key: own.key, cert: own.certificate })
   let session: Buffer | undefined
@@ -41,14 +41,21 @@ export function pinnedConnector(
       socket.destroy()
       callback(error, null)
     }
-    const timer = deps.clock.setTimer(CONNECT_MS, () =>
-      end(new SourceError('stalled', `made no connection within ${CONNECT_MS / 1000} s`)),
+    const timer = deps.clock.setTimer(SOURCE_CONNECT_TIMEOUT_MS, () =>
+      end(
+        new SourceError(
+          'stalled',
+          `made no connection within ${SOURCE_CONNECT_TIMEOUT_MS / 1000} s`,
+        ),
+      ),
     )
     socket.once('error', end)
     socket.once('secureConnect', () => {
       socket.off('error', end)
       // A resumed session presents no certificate; its original handshake was verified.
-      const fault = socket.isSessionReused() ? undefined : certificateFault(socket, certificate)
+      const fault = socket.isSessionReused()
+        ? undefined
+        : certificatePinMismatch(socket, certificate)
       if (fault !== undefined) {
         end(new SourceError('failed', fault))
         return

@@ -13,7 +13,7 @@ async function openBlob(store: Store, { digest }: BlobRef): Promise<BlobReader> 
   throw new MeshError('MESH0501', `${cidOf(digest)} is not in the store of this node`)
 }
 
-export function readerOf(store: Store): ReadBlob {
+export function blobReadFunctionOf(store: Store): ReadBlob {
   return async function* read(ref) {
     yield* await openBlob(store, ref)
   }

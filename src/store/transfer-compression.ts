@@ -13,7 +13,7 @@ const HELD_BYTES_MAX = 64 * 1024 * 1024
 /** Number of pieces to skip after an incompressible one, since the rest of the blob is probably similar. */
 const TRIES_SAVED = 15
 
-export const zstd = (bytes: Uint8Array): Promise<Uint8Array> => compress(bytes, FASTEST)
+export const compressWithZstd = (bytes: Uint8Array): Promise<Uint8Array> => compress(bytes, FASTEST)
 
 const isWorthIt = (result: Uint8Array, bytes: Uint8Array): boolean =>
   result.byteLength < bytes.byteLength * SHARE_MAX
@@ -32,7 +32,7 @@ export class BlobCompressor {
     try {
       const bytes = await read()
       if (bytes === undefined || bytes.byteLength < PACKED_BYTES_MIN) return undefined
-      const result = await zstd(bytes)
+      const result = await compressWithZstd(bytes)
       return isWorthIt(result, bytes) ? result : undefined
     } finally {
       this.#heldBytes -= sizeBytes

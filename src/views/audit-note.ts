@@ -1,5 +1,5 @@
 /** Formats the note of an audit entry for display. */
-import { formatLimit, formatSize } from '../base/units.ts'
+import { formatTimeLimit, formatSize } from '../base/units.ts'
 
 const DIGEST = /^[0-9a-f]{64}$/
 const DIGEST_SHOWN = 12
@@ -27,7 +27,7 @@ function named(name: string, value: unknown): string {
   if (typeof value === 'number') {
     if (name.endsWith('WallMs'))
       return `${words} ${value === 0 ? 'ever' : new Date(value).toJSON()}`
-    if (name.endsWith('Ms')) return `${words} ${formatLimit(value)}`
+    if (name.endsWith('Ms')) return `${words} ${formatTimeLimit(value)}`
     return `${words} ${name.endsWith('Bytes') ? formatSize(value) : value}`
   }
   if (typeof value === 'boolean') return value ? words : `${words} no`

@@ -7,15 +7,15 @@ import { shortName } from './short-name.ts'
 export const isBuild = ({ isOpen }: Pick<RequestView, 'isOpen'>): boolean => isOpen !== undefined
 
 /** The count of one kind of job outcome, shown as a segment of a bar or chart. */
-export interface Outcome {
+export interface OutcomeCount {
   readonly kind: string
   readonly label: string
   readonly count: number
 }
 
-export const unitOf = ({ unit = 'compile' }: BuildReport): string => unit
+export const jobNounOf = ({ unit = 'compile' }: BuildReport): string => unit
 
-export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
+export function reportedOutcomeCounts({ unit, counts }: BuildReport): OutcomeCount[] {
   const { localHit, remoteHit, remote, local, failed } = counts
   const outcomes =
     unit === 'action'
@@ -35,14 +35,14 @@ export function reportOutcomes({ unit, counts }: BuildReport): Outcome[] {
   )
 }
 
-export const jobOutcomes = ({ counts }: Pick<RequestView, 'counts'>): Outcome[] =>
+export const jobOutcomeCounts = ({ counts }: Pick<RequestView, 'counts'>): OutcomeCount[] =>
   [
     { kind: 'cached', label: 'cache hits', count: counts.cached },
     { kind: 'built', label: 'built on the mesh', count: counts.built },
     { kind: 'failed', label: 'failed', count: counts.failed },
   ].filter(({ count }) => count > 0)
 
-export const sumOf = (outcomes: readonly Outcome[]): number =>
+export const sumOutcomeCounts = (outcomes: readonly OutcomeCount[]): number =>
   outcomes.reduce((sum, { count }) => sum + count, 0)
 
 /** Formats a percentage, never rounding to 0% or 100%. */

@@ -1,7 +1,12 @@
 /** Formats the traffic statistics of a named cache for `mesh cache` and the dashboard. */
-import type { CacheNodeView, Series, Span, Traffic } from '../wire/caches/caches.ts'
+import type {
+  CacheNodeView,
+  TrafficSeries,
+  TrafficTimeRange,
+  Traffic,
+} from '../wire/caches/caches.ts'
 
-export const SPAN_TEXTS: Readonly<Record<Span, string>> = {
+export const TIME_RANGE_LABELS: Readonly<Record<TrafficTimeRange, string>> = {
   '2h': '2 hours',
   '1d': '24 hours',
   '30d': '30 days',
@@ -17,10 +22,13 @@ export function hitPercent({ hits, misses }: Lookups): number | null {
 }
 
 /** Returns the hit rate for each step of a time series. */
-export const hitPercents = ({ hits, misses }: Pick<Series, 'hits' | 'misses'>): (number | null)[] =>
+export const hitPercents = ({
+  hits,
+  misses,
+}: Pick<TrafficSeries, 'hits' | 'misses'>): (number | null)[] =>
   hits.map((count, at) => hitPercent({ hits: count, misses: misses[at] ?? 0 }))
 
-export const entriesText = (count: number): string =>
+export const entryCountText = (count: number): string =>
   `${count} ${count === 1 ? 'entry' : 'entries'}`
 
 export const cacheRoleText = ({ isKeeper, isEndpoint }: CacheNodeView): string =>

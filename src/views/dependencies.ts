@@ -1,9 +1,9 @@
 /** Extracts the dependency edges of a graph. */
-import { inputsOf, type WithInputs } from '../wire/jobs/derivation-inputs.ts'
+import { inputsOf, type DerivationWithInputs } from '../wire/jobs/derivation-inputs.ts'
 import type { DependencyMap } from './spans.ts'
 
 type Input = { readonly kind: 'entry' } | { readonly kind: 'output'; readonly derivation: string }
-interface Named extends WithInputs<Input> {
+interface Named extends DerivationWithInputs<Input> {
   readonly name: string
 }
 

@@ -1,7 +1,7 @@
 /** Converts a finished request to OpenTelemetry spans in OTLP JSON, using the CI/CD semantic conventions. */
 import type { JobView, RequestView } from '../wire/api/api.ts'
 import { parentSpanOf, spanIdOf, traceIdOf } from '../wire/core/traceparent.ts'
-import { PHASES, spansOf, type DependencyMap, type Span } from './spans.ts'
+import { ATTEMPT_PHASES, spansOf, type DependencyMap, type Span } from './spans.ts'
 
 export interface FinishedRequest {
   readonly request: RequestView
@@ -75,7 +75,7 @@ function ofRun({ job, attempt, fromMs, toMs }: Span, traceId: string, root: stri
   if (attempt === undefined) return []
   const spanId = spanIdOf(attempt.id)
   let at = fromMs
-  const phases = PHASES.flatMap((phase): OtlpSpan[] => {
+  const phases = ATTEMPT_PHASES.flatMap((phase): OtlpSpan[] => {
     const from = at
     at = Math.min(toMs, at + (attempt.phases[phase] ?? 0))
     if (at === from) return []

@@ -25,7 +25,7 @@ export function freezeReportAt({ request, jobs, ...rest }: Report, at: string): 
 }
 
 /** Id of the HTML element that holds the report's JSON. */
-export const REPORT_ID = 'report'
+export const REPORT_ELEMENT_ID = 'report'
 
 /** Renders the report as a self-contained HTML file. */
 export function reportPage(
@@ -45,7 +45,7 @@ export function reportPage(
 </head>
 <body>
 <div id="app"></div>
-<script type="application/json" id="${REPORT_ID}">${json}</script>
+<script type="application/json" id="${REPORT_ELEMENT_ID}">${json}</script>
 <script type="module">${script.replaceAll('</script', '<\\/script')}</script>
 </body>
 </html>

@@ -4,12 +4,12 @@
  */
 
 /** Rows keyed by property (`totals`) or list entry (`nodes/PEER`). The list itself has an empty row (`nodes`). */
-export type Rows = ReadonlyMap<string, unknown>
+export type ResponseRows = ReadonlyMap<string, unknown>
 
 /** Properties that can identify a list entry, in order of preference. */
 const IDENTITIES = ['id', 'peerId', 'digest', 'url', 'user', 'text', 'at', 'name'] as const
 
-export function rowsOf(answer: unknown): Map<string, unknown> {
+export function responseToRows(answer: unknown): Map<string, unknown> {
   const rows = new Map<string, unknown>()
   const properties = Array.isArray(answer) ? { '': answer } : Object(answer)
   for (const [name, value] of Object.entries(properties)) {
@@ -21,7 +21,7 @@ export function rowsOf(answer: unknown): Map<string, unknown> {
 }
 
 /** Reassembles a response from its rows. List entries keep the order of their rows. */
-export function responseFromRows(rows: Rows): unknown {
+export function responseFromRows(rows: ResponseRows): unknown {
   const answer: Record<string, unknown> = {}
   const lists = new Map<string, unknown[]>()
   for (const [key, value] of rows) {

@@ -22,8 +22,8 @@ export interface Span {
   readonly toMs: number
 }
 
-export const WAITING = 'waiting'
-export const PHASES = ['fetch', 'build', 'upload'] as const
+export const WAITING_SPAN_GROUP = 'waiting'
+export const ATTEMPT_PHASES = ['fetch', 'build', 'upload'] as const
 /** Shorter waits are only scheduling overhead and get no span. */
 const WAIT_MS_MIN = 5
 
@@ -39,7 +39,7 @@ export const attemptSpans = (jobs: readonly JobView[], nowMs: number): Span[] =>
 function spanOf(job: JobView, attempt: AttemptView, nowMs: number): Span {
   const startedMs = Date.parse(attempt.startedAt)
   const toMs = attempt.endedAt === null ? nowMs : Date.parse(attempt.endedAt)
-  const workedMs = PHASES.reduce((sum, phase) => sum + (attempt.phases[phase] ?? 0), 0)
+  const workedMs = ATTEMPT_PHASES.reduce((sum, phase) => sum + (attempt.phases[phase] ?? 0), 0)
   const isKnown = attempt.endedAt !== null && workedMs > 0
   return {
     group: attempt.node,
@@ -65,7 +65,7 @@ function waitsOf({ fromMs, nowMs, jobs, needs }: TimelineInput, spans: readonly 
       fromMs,
       ...(needs.get(job.name) ?? []).map((name) => doneMs.get(name) ?? 0),
     )
-    const wait = { group: WAITING, job, attempt: undefined, fromMs: readyMs, toMs }
+    const wait = { group: WAITING_SPAN_GROUP, job, attempt: undefined, fromMs: readyMs, toMs }
     return toMs - readyMs < WAIT_MS_MIN ? [] : [wait]
   })
 }

@@ -17,7 +17,7 @@ interface GraphLike {
 }
 
 /** Returns the reason for each cache miss, keyed by job name. */
-export function whyBuilt({ jobs, graph, earlier }: GraphComparison): Map<string, string> {
+export function explainCacheMisses({ jobs, graph, earlier }: GraphComparison): Map<string, string> {
   const before = new Map(earlier?.derivations.map((derivation) => [derivation.name, derivation]))
   const now = new Map(graph.derivations.map((derivation) => [derivation.name, derivation]))
   const built = new Set(
@@ -100,7 +100,7 @@ type Listed = Pick<RequestView, 'id' | 'name' | 'user' | 'submittedAt'>
  * falls back to the same user's previous request, which needs the same permission as this one. `read` returns undefined
  * for a denied or expired request.
  */
-export async function earlierGraph<G>(
+export async function readPreviousGraph<G>(
   request: Listed,
   all: readonly Listed[],
   read: (id: string) => Promise<G | undefined>,

@@ -1,6 +1,6 @@
 /** The table of `mesh why`: a row for each requirement, a column for each node or kind of nodes. Pure. */
 import { plural } from '../base/units.ts'
-import type { RequirementVerdict, WhyResponse } from '../wire/api/api.ts'
+import type { RequirementVerdict, JobWaitExplanation } from '../wire/api/api.ts'
 
 /** Maximum number of nodes with their own columns; beyond it, similar nodes share a column. */
 const NODES_APART_MAX = 12
@@ -14,7 +14,7 @@ export interface Cell {
 }
 
 /** The table's contents. Names and amounts are unmodified text from the nodes. */
-export interface WhyTable {
+export interface NodeMatchTable {
   readonly columns: readonly string[]
   readonly rows: readonly { readonly label: string; readonly cells: readonly Cell[] }[]
 }
@@ -24,7 +24,7 @@ interface Column {
   readonly verdicts: readonly RequirementVerdict[]
 }
 
-export function whyTable(why: WhyResponse): WhyTable {
+export function buildNodeMatchTable(why: JobWaitExplanation): NodeMatchTable {
   const columns = columnsOf(why)
   return {
     columns: columns.map(({ title }) => title),
@@ -37,7 +37,7 @@ export function whyTable(why: WhyResponse): WhyTable {
   }
 }
 
-function columnsOf({ nodes, groups, nodeCount = nodes.length }: WhyResponse): Column[] {
+function columnsOf({ nodes, groups, nodeCount = nodes.length }: JobWaitExplanation): Column[] {
   if (groups !== undefined && (nodeCount > NODES_APART_MAX || nodes.length < nodeCount))
     return groups.map(({ title, count, verdicts }) => ({
       title: count === 1 ? shortened(title) : `${shortened(title)} (${plural(count, 'node')})`,
@@ -47,7 +47,10 @@ function columnsOf({ nodes, groups, nodeCount = nodes.length }: WhyResponse): Co
 }
 
 /** Returns a node's column title, adding the end of its peer id if two nodes have the same name. */
-function titleOf(node: WhyResponse['nodes'][number], nodes: WhyResponse['nodes']): string {
+function titleOf(
+  node: JobWaitExplanation['nodes'][number],
+  nodes: JobWaitExplanation['nodes'],
+): string {
   const isUnique = nodes.every((other) => other === node || other.node !== node.node)
   return isUnique || node.peerId === undefined
     ? shortened(node.node)
@@ -59,7 +62,7 @@ const shortened = (name: string): string =>
 
 /** Selects the requirements to show. Older daemons send no selection, so all are shown. */
 function rowsOf(
-  why: WhyResponse,
+  why: JobWaitExplanation,
   columns: readonly Column[],
 ): { readonly requirement: string; readonly label: string }[] {
   const all = columns.flatMap(({ verdicts }) => verdicts)

@@ -32,12 +32,12 @@ export function redirectToLogin(): void {
 async function answered<T>(response: Response): Promise<T> {
   const text = await response.text()
   if (response.ok) return JSON.parse(text)
-  throw new ApiError(problemIn(text, response.status))
+  throw new ApiError(parseErrorResponse(text, response.status))
 }
 
 const NOTHING: Problem = { status: 0, code: '', title: '', detail: '', hints: [] }
 
-export function problemIn(text: string, status: number): Problem {
+export function parseErrorResponse(text: string, status: number): Problem {
   try {
     const said: Partial<Problem> = JSON.parse(text)
     return { ...NOTHING, status, ...said }

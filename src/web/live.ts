@@ -235,7 +235,7 @@ export interface LiveResponses<A> {
 }
 
 /** Subscribes to API paths, keyed by name. A `#a,b` suffix on a path selects only those properties. */
-export function useLive<A extends object>(
+export function useLiveResponses<A extends object>(
   paths: Readonly<Record<keyof A & string, string>>,
 ): LiveResponses<A> {
   const key = JSON.stringify(paths)

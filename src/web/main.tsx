@@ -2,25 +2,25 @@
 import { render } from 'preact'
 import { useEffect, useLayoutEffect, useState } from 'preact/hooks'
 import { formatDuration } from '../base/units.ts'
-import { REPORT_ID } from '../views/report.ts'
+import { REPORT_ELEMENT_ID } from '../views/report.ts'
 import type { WhoAmI } from '../wire/api/members.ts'
 import { getJson, problemOf, redirectToLogin } from './api.ts'
 import { useConnection } from './live.ts'
-import { Empty, Link, useNow } from './parts/basics.tsx'
+import { EmptyState, Link, useNow } from './parts/basics.tsx'
 import { CliEquivalentNote } from './parts/cli-equivalent.tsx'
-import { Audit } from './pages/audit.tsx'
-import { Cache } from './pages/cache.tsx'
-import { Caches } from './pages/caches.tsx'
-import { Job } from './pages/job.tsx'
-import { Members } from './pages/members.tsx'
-import { Node } from './pages/node.tsx'
-import { Nodes } from './pages/nodes.tsx'
-import { Overview } from './pages/overview.tsx'
-import { Queue } from './pages/queue.tsx'
-import { Report } from './pages/report.tsx'
-import { Request } from './pages/request.tsx'
-import { Requests } from './pages/requests.tsx'
-import { Store } from './pages/store.tsx'
+import { AuditPage } from './pages/audit.tsx'
+import { CachePage } from './pages/cache.tsx'
+import { CacheListPage } from './pages/caches.tsx'
+import { JobPage } from './pages/job.tsx'
+import { MembersPage } from './pages/members.tsx'
+import { NodePage } from './pages/node.tsx'
+import { NodeListPage } from './pages/nodes.tsx'
+import { OverviewPage } from './pages/overview.tsx'
+import { QueuePage } from './pages/queue.tsx'
+import { StandaloneReportPage } from './pages/report.tsx'
+import { LiveRequestPage } from './pages/request.tsx'
+import { RequestListPage } from './pages/requests.tsx'
+import { StorePage } from './pages/store.tsx'
 import { usePageRoute, type PageRoute } from './route.ts'
 import { later } from './time.ts'
 import { CurrentUserContext } from './current-user.ts'
@@ -40,25 +40,25 @@ const PAGES: readonly (readonly [page: string, title: string, needs?: string])[]
 function pageOf({ page, id, query }: PageRoute) {
   switch (page) {
     case '':
-      return <Overview />
+      return <OverviewPage />
     case 'requests':
-      return id === '' ? <Requests query={query} /> : <Request key={id} id={id} />
+      return id === '' ? <RequestListPage query={query} /> : <LiveRequestPage key={id} id={id} />
     case 'jobs':
-      return <Job key={id} id={id} run={query.get('run') ?? ''} />
+      return <JobPage key={id} id={id} run={query.get('run') ?? ''} />
     case 'queue':
-      return <Queue />
+      return <QueuePage />
     case 'nodes':
-      return id === '' ? <Nodes query={query} /> : <Node key={id} name={id} />
+      return id === '' ? <NodeListPage query={query} /> : <NodePage key={id} name={id} />
     case 'store':
-      return <Store />
+      return <StorePage />
     case 'caches':
-      return id === '' ? <Caches /> : <Cache key={id} name={id} query={query} />
+      return id === '' ? <CacheListPage /> : <CachePage key={id} name={id} query={query} />
     case 'members':
-      return <Members />
+      return <MembersPage />
     case 'audit':
-      return <Audit />
+      return <AuditPage />
     default:
-      return <Empty>There is no such page.</Empty>
+      return <EmptyState>There is no such page.</EmptyState>
   }
 }
 
@@ -143,6 +143,9 @@ const Silent = ({ sinceMs }: { readonly sinceMs: number }) => (
 )
 
 const place = document.querySelector('#app')
-const report = document.querySelector(`#${REPORT_ID}`)?.textContent
+const report = document.querySelector(`#${REPORT_ELEMENT_ID}`)?.textContent
 if (place !== null)
-  render(report === undefined ? <App /> : <Report report={JSON.parse(report)} />, place)
+  render(
+    report === undefined ? <App /> : <StandaloneReportPage report={JSON.parse(report)} />,
+    place,
+  )

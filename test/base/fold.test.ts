@@ -1,7 +1,7 @@
 /** Tests wrapping help text for narrow terminals. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { fold } from '../../src/base/fold.ts'
+import { wordWrapLines } from '../../src/base/fold.ts'
 import { COMMANDS } from '../../src/cli/dispatch/command-table.ts'
 import { helpOf } from '../../src/client/invocation/command.ts'
 import { nodeHelp } from '../../src/node/program/commands/node-help.ts'
@@ -14,7 +14,7 @@ test('fold: a column wraps at its own indent, or moves to the next line if space
     '  and a text by itself, which has no columns',
     'short',
   ]
-  assert.deepEqual(fold(lines, 45), [
+  assert.deepEqual(wordWrapLines(lines, 45), [
     '  -o, --out PATH  where to write it; nothing',
     '                  may be there yet',
     'mesh run -o a.o -- gcc -c a.c',
@@ -22,14 +22,14 @@ test('fold: a column wraps at its own indent, or moves to the next line if space
     '  and a text by itself, which has no columns',
     'short',
   ])
-  assert.deepEqual(fold(lines, undefined), lines)
+  assert.deepEqual(wordWrapLines(lines, undefined), lines)
 })
 
 test('fold: all help texts fit 80 columns without losing words', () => {
   const texts = [...COMMANDS.map(helpOf), nodeHelp().split('\n'), joinHelp().split('\n')]
   const wordsOf = (lines: readonly string[]): string[] => lines.join(' ').split(/ +/)
   for (const text of texts) {
-    const folded = fold(text, 80)
+    const folded = wordWrapLines(text, 80)
     for (const line of folded.filter((one) => !one.includes('nix-build')))
       assert.ok(line.length <= 80, line)
     assert.deepEqual(wordsOf(folded), wordsOf(text))

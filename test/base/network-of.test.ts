@@ -1,7 +1,7 @@
 /** Grouping of IP addresses into networks for rate limiting. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { networkOf } from '../../src/base/network-of.ts'
+import { addressPrefixOf } from '../../src/base/network-of.ts'
 
 const NETWORKS: readonly (readonly [string, string])[] = [
   ['192.0.2.1', '192.0.2.1'],
@@ -13,5 +13,5 @@ const NETWORKS: readonly (readonly [string, string])[] = [
 ]
 for (const [address, network] of NETWORKS)
   test(`network-of: for rate limiting, address ${address} belongs to network ${network}`, () => {
-    assert.equal(networkOf(address), network)
+    assert.equal(addressPrefixOf(address), network)
   })

@@ -1,11 +1,11 @@
 /** Lazy initialization that caches success and retries after failure. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { onDemand } from '../../src/base/on-demand.ts'
+import { lazyResource } from '../../src/base/on-demand.ts'
 
 test('on demand: concurrent calls share one initialization, a failure is retried, and a success is cached', async () => {
   let count = 0
-  const { get, ifOpen } = onDemand(async () => {
+  const { get, ifOpen } = lazyResource(async () => {
     count += 1
     if (count === 1) throw new Error('not now')
     return count

@@ -1,10 +1,10 @@
 /** Event rates over a sliding window. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Rate } from '../../src/base/rate.ts'
+import { EventRateMeter } from '../../src/base/rate.ts'
 
 test('rate: averages over the last ten seconds, or over the elapsed time if shorter', () => {
-  const rate = new Rate()
+  const rate = new EventRateMeter()
   assert.equal(rate.perSecond(5_000), 0)
   rate.add(100_000, 6)
   assert.equal(rate.perSecond(100_000), 6)

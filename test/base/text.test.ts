@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { findLookalike, quoteIfInvisible } from '../../src/base/odd-characters.ts'
-import { readText, textOf } from '../../src/base/text.ts'
+import { tryDecodeText, decodeTextOrThrow } from '../../src/base/text.ts'
 
 const utf16 = (text: string, order: 'le' | 'be'): Buffer => {
   const bytes = Buffer.from(text, 'utf16le')
@@ -21,9 +21,9 @@ test('text: byte-order marks, UTF-16 and Windows line ends change nothing', () =
     'UTF-16, high byte first': utf16(`\ufeff${clean}`, 'be'),
   }
   for (const [what, bytes] of Object.entries(same))
-    assert.deepEqual(readText(bytes), { text: clean }, what)
-  assert.deepEqual(readText(Buffer.of()), { text: '' })
-  assert.deepEqual(readText(Buffer.from('a\rb\n')), { text: 'a\rb\n' })
+    assert.deepEqual(tryDecodeText(bytes), { text: clean }, what)
+  assert.deepEqual(tryDecodeText(Buffer.of()), { text: '' })
+  assert.deepEqual(tryDecodeText(Buffer.from('a\rb\n')), { text: 'a\rb\n' })
 })
 
 test('text: invalid Unicode is rejected with its line and byte', () => {
@@ -35,8 +35,8 @@ test('text: invalid Unicode is rejected with its line and byte', () => {
     [utf16('name', 'le'), 'it has a zero byte in each character, as UTF-16 and UTF-32 have'],
     [utf16('name', 'be'), 'it has a zero byte in each character, as UTF-16 and UTF-32 have'],
   ]
-  for (const [bytes, problem] of wrong) assert.deepEqual(readText(bytes), { problem })
-  assert.throws(() => textOf(Buffer.from('\xf6', 'latin1'), 'a.toml'), {
+  for (const [bytes, problem] of wrong) assert.deepEqual(tryDecodeText(bytes), { problem })
+  assert.throws(() => decodeTextOrThrow(Buffer.from('\xf6', 'latin1'), 'a.toml'), {
     code: 'MESH0201',
     where: 'a.toml',
     message: 'line 1 is not UTF-8: byte 0xf6; save the file as UTF-8',

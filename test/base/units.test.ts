@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import {
   formatDuration,
-  formatLimit,
+  formatTimeLimit,
   formatSize,
   parseDuration,
   parseSize,
@@ -146,9 +146,9 @@ test('units: formatDuration rounds to at most two units', () => {
   for (const [ms, text] of shown) assert.equal(formatDuration(ms), text)
 })
 
-test('units: formatLimit reproduces the configured duration', () => {
+test('units: formatTimeLimit reproduces the configured duration', () => {
   for (const limit of ['0.5s', '30s', '5m', '1m30s', '1h', '1h30m', '24h', '48h', '7d', '30d'])
-    assert.equal(formatLimit(parseDuration(limit) ?? NaN), limit)
+    assert.equal(formatTimeLimit(parseDuration(limit) ?? NaN), limit)
   // Just under a day rounds to 24h.
-  assert.equal(formatLimit(86_399_200), '24h')
+  assert.equal(formatTimeLimit(86_399_200), '24h')
 })

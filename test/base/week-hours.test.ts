@@ -4,17 +4,17 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import {
   windowContains,
-  hoursText,
-  localTimeIn,
-  nextChangeMs,
-  parseHours,
+  formatTimeWindow,
+  localTimeConverter,
+  nextWindowChangeMs,
+  parseTimeWindow,
   windowAt,
   type TimeWindow,
 } from '../../src/base/week-hours.ts'
 
 const OFFICE: TimeWindow = { days: [0, 1, 2, 3, 4], from: 540, to: 1080 }
 const NIGHT: TimeWindow = { days: [4], from: 1320, to: 360 }
-const berlin = localTimeIn('Europe/Berlin')
+const berlin = localTimeConverter('Europe/Berlin')
 const at = (iso: string): number => Date.parse(iso)
 
 test('windows: a window includes its start minute and excludes its end minute', () => {
@@ -50,14 +50,14 @@ test('windows: window boundaries follow daylight saving time', () => {
     ['2026-03-30T08:00:00Z', '2026-03-30T16:00:00Z'],
     ['2026-10-26T09:00:00Z', '2026-10-26T17:00:00Z'],
   ] as const)
-    assert.equal(nextChangeMs([OFFICE], at(now), berlin), at(end), now)
+    assert.equal(nextWindowChangeMs([OFFICE], at(now), berlin), at(end), now)
   // From Friday evening to Monday morning, with the change in between.
   assert.equal(
-    nextChangeMs([OFFICE], at('2026-03-27T18:00:00Z'), berlin),
+    nextWindowChangeMs([OFFICE], at('2026-03-27T18:00:00Z'), berlin),
     at('2026-03-30T07:00:00Z'),
   )
   assert.equal(
-    nextChangeMs([OFFICE], at('2026-10-23T18:00:00Z'), berlin),
+    nextWindowChangeMs([OFFICE], at('2026-10-23T18:00:00Z'), berlin),
     at('2026-10-26T08:00:00Z'),
   )
 })
@@ -80,10 +80,10 @@ test('windows: the first matching window wins, and an all-week window never ends
   assert.equal(windowAt([OFFICE, all], { day: 0, minute: 600 }), 0)
   assert.equal(windowAt([OFFICE, all], { day: 0, minute: 0 }), 1)
   assert.equal(windowAt([NIGHT], { day: 0, minute: 0 }), undefined)
-  assert.equal(nextChangeMs([all], at('2026-01-05T08:00:00Z'), berlin), undefined)
+  assert.equal(nextWindowChangeMs([all], at('2026-01-05T08:00:00Z'), berlin), undefined)
 })
 
-test('windows: the active window changes exactly at nextChangeMs', () => {
+test('windows: the active window changes exactly at nextWindowChangeMs', () => {
   const windows = fc.array(
     fc.record({
       days: fc.subarray([0, 1, 2, 3, 4, 5, 6] as const, { minLength: 1 }),
@@ -93,12 +93,12 @@ test('windows: the active window changes exactly at nextChangeMs', () => {
     { minLength: 1, maxLength: 3 },
   )
   // In UTC, where no clock is changed.
-  const utc = localTimeIn('UTC')
+  const utc = localTimeConverter('UTC')
   fc.assert(
     fc.property(windows, fc.nat(7 * 24 * 60), (some, minute) => {
       const now = at('2026-01-05T00:00:30Z') + minute * 60_000
       const held = windowAt(some, utc(now))
-      const change = nextChangeMs(some, now, utc)
+      const change = nextWindowChangeMs(some, now, utc)
       if (change === undefined) return
       assert.notEqual(windowAt(some, utc(change)), held)
       for (let one = now; one < change; one += Math.max(60_000, (change - now) / 200))
@@ -109,8 +109,8 @@ test('windows: the active window changes exactly at nextChangeMs', () => {
 })
 
 test('windows: the default time zone is that of the process', () => {
-  const here = localTimeIn()
-  const named = localTimeIn(Intl.DateTimeFormat().resolvedOptions().timeZone)
+  const here = localTimeConverter()
+  const named = localTimeConverter(Intl.DateTimeFormat().resolvedOptions().timeZone)
   const hourMs = 3_600_000
   const from = at('2026-10-01T00:00:30Z')
   for (let wallMs = from; wallMs < from + 60 * 24 * hourMs; wallMs += 7 * hourMs + 60_000)
@@ -119,8 +119,8 @@ test('windows: the default time zone is that of the process', () => {
 
 test('hours: common spellings are parsed and normalized', () => {
   const textOf = (written: string): string | undefined => {
-    const hours = parseHours(written)
-    return hours && hoursText(hours)
+    const hours = parseTimeWindow(written)
+    return hours && formatTimeWindow(hours)
   }
   for (const [written, text] of [
     ['mon-fri 08:00-18:00', 'mon-fri 08:00-18:00'],

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import fc from 'fast-check'
-import { closeLog, tailOf } from '../../src/build/logs/attempt-log.ts'
+import { closeLog, readLogTail } from '../../src/build/logs/attempt-log.ts'
 import { encodeLogRecord, LogDecoder, type LogRecord } from '../../src/wire/logs/log-record.ts'
 
 let directory: string
@@ -72,7 +72,7 @@ test('attempt-log: the tail is correct for any record sizes', async () => {
           await appendFile(path, record(isError ? 'stderr' : 'stdout', text))
         }
         await closeLog(path, 'why', { atMs: 7, isWhole: true })
-        assert.equal(await tailOf(path, 8192), printed.slice(-8192))
+        assert.equal(await readLogTail(path, 8192), printed.slice(-8192))
         await rm(path)
       },
     ),
@@ -90,12 +90,12 @@ test('attempt-log: the tail is correct for any record sizes', async () => {
       ],
     },
   )
-  assert.equal(await tailOf(join(directory, 'absent'), 8192), '')
+  assert.equal(await readLogTail(join(directory, 'absent'), 8192), '')
 })
 
 test('attempt-log: the tail has its full length with one-byte records', async () => {
   const path = join(directory, 'bytes')
   const printed = Array.from({ length: 20_000 }, (_, at) => `${at % 10}`)
   await writeFile(path, Buffer.concat(printed.map((text) => record('stdout', text))))
-  assert.equal(await tailOf(path, 8192), printed.join('').slice(-8192))
+  assert.equal(await readLogTail(path, 8192), printed.join('').slice(-8192))
 })

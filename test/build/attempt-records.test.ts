@@ -9,7 +9,7 @@ import {
   AttemptRecords,
   type AttemptRecord,
   type BlobPinner,
-  type RecordsOptions,
+  type AttemptRecordsOptions,
 } from '../../src/build/attempt/attempt-records.ts'
 import { LogArchiver } from '../../src/build/attempt/log-archiver.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
@@ -48,7 +48,7 @@ function test(name: string, body: (context: TestContext) => Promise<void>): void
   })
 }
 
-function open(options: Partial<RecordsOptions> = {}): Promise<AttemptRecords> {
+function open(options: Partial<AttemptRecordsOptions> = {}): Promise<AttemptRecords> {
   return AttemptRecords.open(
     { clock, log: { warn: () => (warnings += 1) }, leases: held },
     {

@@ -1,7 +1,7 @@
 /** Build limits other than time, output and memory. Exceeding one kills the whole build and names the limit. */
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
-import { describeLimit, diskLimitOf } from '../../src/build/executor/limit-failure.ts'
+import { describeExceededLimit, diskLimitOf } from '../../src/build/executor/limit-failure.ts'
 import { SEALED_METHODS, Builds, processesWith, uniqueSleep, until } from './builds.ts'
 
 const MIB = 2 ** 20
@@ -157,7 +157,7 @@ check('a fatal log line ends the build immediately', async (builds) => {
   assert.deepEqual(outcome.end, { kind: 'limit', limit: 'fatal', line })
   assert.equal(stdout, 'no kernel\npanic\n')
   assert(outcome.usage.wallMs < 20_000)
-  const { message } = describeLimit({ kind: 'limit', limit: 'fatal', line }, limits)
+  const { message } = describeExceededLimit({ kind: 'limit', limit: 'fatal', line }, limits)
   assert.equal(message, `printed a line that run.fatal names, and was killed: ${line}`)
 })
 
@@ -172,7 +172,7 @@ check('a fatal log line also counts as the last line of a successful build', asy
 test('bounds: the error message names the exceeded limit and its value', () => {
   const limits = { timeoutMs: 1500, maxSilentMs: 2000, maxLogBytes: 4096 }
   const texts = (['timeout', 'silent', 'log', 'output', 'disk', 'processes'] as const).map(
-    (limit) => describeLimit({ kind: 'limit', limit, value: 3 * MIB }, limits),
+    (limit) => describeExceededLimit({ kind: 'limit', limit, value: 3 * MIB }, limits),
   )
   assert.deepEqual(
     texts.map(({ message }) => message),

@@ -1,17 +1,17 @@
 /** Leftover processes of a sandboxed build are killed, unless the kernel has confirmed that there are none. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { BuildGroup } from '../../src/build/cgroups/build-group.ts'
+import { BuildCgroup } from '../../src/build/cgroups/build-group.ts'
 import { kernelControlFiles } from '../../src/build/cgroups/control-files.ts'
-import { BuildSignals } from '../../src/build/running/build-signals.ts'
+import { BuildSignalSender } from '../../src/build/running/build-signals.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 test('build signals: a build that was not reaped is killed through its cgroup', async () => {
   for (const isReaped of [true, false]) {
-    const group = new BuildGroup(kernelControlFiles, {})
+    const group = new BuildCgroup(kernelControlFiles, {})
     group.kill = async () => 3
     const spec = { isolation: 'namespace', directory: '/nowhere' } as const
-    const signals = new BuildSignals(new ManualClock(), spec, { pid: 1, isInit: true, group })
+    const signals = new BuildSignalSender(new ManualClock(), spec, { pid: 1, isInit: true, group })
     assert.equal(await signals.killLeft({ isReaped }), isReaped ? 0 : 3)
   }
 })

@@ -4,7 +4,7 @@ import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
-import { BuildWatch } from '../../src/build/running/build-watch.ts'
+import { BuildLimitPoller } from '../../src/build/running/build-watch.ts'
 import type { BuildEnd } from '../../src/build/executor/executor-protocol.ts'
 import { SimClock } from '../sim/sim-clock.ts'
 import { temporaryDirectory } from '../store/support.ts'
@@ -15,7 +15,7 @@ function watched(directory: string) {
   const ends: BuildEnd[] = []
   mkdirSync(join(directory, 'out'))
   const limits = () => ({ processesMax: 60, maxOutputBytes: 1000 })
-  new BuildWatch({ clock, group }, directory, limits, (end) => ends.push(end)).start()
+  new BuildLimitPoller({ clock, group }, directory, limits, (end) => ends.push(end)).start()
   /** Advances the clock synchronously, so that a running directory scan cannot finish. */
   const pass = (seconds: number): void => {
     const untilMs = clock.nowMs() + 1000 * seconds

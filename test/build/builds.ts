@@ -17,7 +17,7 @@ import type {
 import type { ForbiddenSandboxMethods } from '../../src/build/executor/executor-protocol.ts'
 import { PipePool } from '../../src/build/executor/pipe-pool.ts'
 import { readHostLayout } from '../../src/build/sandbox/sandbox-layout.ts'
-import { prepareDirectory, probeSandbox } from '../../src/build/sandbox/sandbox.ts'
+import { createSandboxDirectory, probeSandbox } from '../../src/build/sandbox/sandbox.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { LogDecoder, type LogRecord } from '../../src/wire/logs/log-record.ts'
@@ -116,7 +116,7 @@ export async function openWalls(
   forbid: ForbiddenSandboxMethods = [],
   clock = systemClock(),
 ) {
-  const directory = await prepareDirectory(data)
+  const directory = await createSandboxDirectory(data)
   const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout)
   const sandbox = await probeSandbox({ clock, layout, pipes }, { directory, forbid })

@@ -6,14 +6,14 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { brotliCompressSync, gzipSync } from 'node:zlib'
 import { systemClock } from '../../src/base/clock.ts'
-import { fetchSource, type FetchEnd } from '../../src/build/inputs/builtin-fetch.ts'
+import { fetchSource, type SourceFetchResult } from '../../src/build/inputs/builtin-fetch.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { never, serve, StepClock, temporaryDirectory } from '../store/support.ts'
 
 async function fetched(
   url: string,
   digest: Digest,
-): Promise<{ readonly end: FetchEnd; readonly bytes: Buffer | undefined }> {
+): Promise<{ readonly end: SourceFetchResult; readonly bytes: Buffer | undefined }> {
   using place = temporaryDirectory()
   const path = join(place.path, 'source')
   const options = { urls: [url], mirrors: [], sha256: digest, path, signal: never }

@@ -6,8 +6,8 @@ import { test } from 'node:test'
 import { compileSmallParts, SMALL_PARTS } from '../../scripts/compile-small.ts'
 import { hardeningFlags, STRICT_FLAGS } from '../../src/install/c-flags.ts'
 import { compileProgram } from '../../src/install/c-program.ts'
-import { HELPER } from '../../src/build/sandbox/helper-program.ts'
-import { GUEST_INIT, LAUNCHER } from '../../src/build/vm/vm-programs.ts'
+import { SANDBOX_HELPER } from '../../src/build/sandbox/helper-program.ts'
+import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../../src/build/vm/vm-programs.ts'
 import { TRACER } from '../../src/compile/trace/tracer.ts'
 import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
@@ -15,7 +15,9 @@ import { lacks } from '../support/needs.ts'
 // The tests of packages compile everything with gcc, for both architectures.
 test('C: all sources compile without clang warnings', { skip: lacks('clang') }, () => {
   const sources = [
-    ...[HELPER, LAUNCHER, GUEST_INIT, TRACER].map((program) => `build/${program.sources[0]}`),
+    ...[SANDBOX_HELPER, VM_LAUNCHER_PROGRAM, GUEST_INIT, TRACER].map(
+      (program) => `build/${program.sources[0]}`,
+    ),
     ...SMALL_PARTS.map(({ name }) => `${name}.c`),
   ]
   const flags = [...hardeningFlags(process.arch), ...STRICT_FLAGS, '-Qunused-arguments']
@@ -24,7 +26,7 @@ test('C: all sources compile without clang warnings', { skip: lacks('clang') }, 
 })
 
 test('C: the helper that a daemon compiles is hardened', { skip: lacks('cc') }, async () => {
-  const path = await compileProgram(HELPER, directoryWith({}))
+  const path = await compileProgram(SANDBOX_HELPER, directoryWith({}))
   const elf = execFileSync('readelf', ['-Wlds', path], { encoding: 'utf8' })
   for (const mark of [/Flags: NOW PIE/, /GNU_RELRO/, /GNU_STACK.* RW /, /__snprintf_chk/])
     assert(mark.test(elf), `${mark}`)

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { BuildGroup } from '../../src/build/cgroups/build-group.ts'
+import { BuildCgroup } from '../../src/build/cgroups/build-group.ts'
 import { kernelControlFiles, type ControlFiles } from '../../src/build/cgroups/control-files.ts'
-import { CpuUse } from '../../src/build/jobserver/cpu-use.ts'
+import { CpuUsageSampler } from '../../src/build/jobserver/cpu-use.ts'
 import { descendantsOf } from '../../src/proc/process-tree.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { until } from './builds.ts'
@@ -17,7 +17,7 @@ test('cpu use: children started by non-main threads are counted', async () => {
   assert(pid !== undefined)
   try {
     await until('both children are there', () => descendantsOf(pid).length === 2)
-    const use = new CpuUse(systemClock(), pid)
+    const use = new CpuUsageSampler(systemClock(), pid)
     await until('they are busy', () => {
       const busy = use.read()
       return busy !== undefined && busy.cpus > 0 && busy.runnable >= 2
@@ -30,7 +30,7 @@ test('cpu use: children started by non-main threads are counted', async () => {
 test('cpu use: cgroup accounting takes precedence over process times', () => {
   const clock = new ManualClock()
   let countedMs = 5000
-  const use = new CpuUse(clock, process.pid, () => countedMs)
+  const use = new CpuUsageSampler(clock, process.pid, () => countedMs)
   assert.equal(use.read(), undefined)
   clock.step(1000)
   countedMs += 3500
@@ -43,7 +43,7 @@ test('cpu use: both cgroup v1 and v2 counters are read', () => {
       ...kernelControlFiles,
       open: openByReading((path) => (path === `/group/${file}` ? text : undefined)),
     }
-    return new BuildGroup(files, { cpu: { version: 2, path: '/group' } }).cpuMs
+    return new BuildCgroup(files, { cpu: { version: 2, path: '/group' } }).cpuMs
   }
   assert.equal(counted('cpu.stat', 'usage_usec 1500\nuser_usec 900\n'), 1.5)
   assert.equal(counted('cpuacct.usage', '2500000\n'), 2.5)
@@ -58,7 +58,7 @@ test('cpu use: a reused cgroup starts counting from zero', () => {
       path === '/group/cpu.stat' ? `usage_usec ${microseconds}\n` : undefined,
     ),
   }
-  const group = new BuildGroup(files, { kill: { version: 2, path: '/group' } })
+  const group = new BuildCgroup(files, { kill: { version: 2, path: '/group' } })
   for (const ms of [2, 3]) {
     assert.equal(group.renew(), true)
     microseconds += 1000 * ms

@@ -1,13 +1,13 @@
 /** Tests which files of a materialized tree are copied instead of hard-linked to the store. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { EqualFiles } from '../../src/files/equal-files.ts'
+import { DuplicateFileDetector } from '../../src/files/equal-files.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 
 const MIB = 1024 * 1024
 
 function copiesAmong(count: number, size: number): number {
-  const equal = new EqualFiles()
+  const equal = new DuplicateFileDetector()
   const file = { kind: 'file', digest: sha256('same'), size, executable: false } as const
   return Array.from({ length: count }).filter(() => equal.needsCopy(file)).length
 }

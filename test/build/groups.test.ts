@@ -12,7 +12,7 @@ import {
   counterValue,
   type ControlFiles,
 } from '../../src/build/cgroups/control-files.ts'
-import { openGroups } from '../../src/build/cgroups/executor-groups.ts'
+import { openExecutorCgroups } from '../../src/build/cgroups/executor-groups.ts'
 import {
   CGROUP_CONTROLS,
   findParentCgroups,
@@ -97,7 +97,7 @@ test('groups: limits, weights and quotas are written to the cgroup v2 files', as
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openGroups(directory, files)
+  const groups = openExecutorCgroups(directory, files)
   rmSync(directory, { recursive: true })
   const group = groups.open({ attempt: 'a-1/../x', memoryBytes: 4096, processesMax: 77 })
   const at = group.at.memory?.path.replace('/sys/fs/cgroup', '') ?? ''
@@ -133,7 +133,7 @@ test('groups: without cgroup.kill (before Linux 5.14), processes are killed one 
   const files = new FakeCgroups(SERVICE, { isOld: true })
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openGroups(directory, files)
+  const groups = openExecutorCgroups(directory, files)
   rmSync(directory, { recursive: true })
   const group = groups.open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 })
   const child = spawn('sleep', ['1000'])
@@ -156,9 +156,13 @@ test('groups: leftover processes are killed only by the next executor of the sam
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directories = [0, 1].map(() => mkdtempSync(join(tmpdir(), 'mesh-groups-')))
   const [mine = '', other = ''] = directories
-  openGroups(mine, files).open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 }).add(41)
-  openGroups(other, files).open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 }).add(43)
-  assert.equal(await openGroups(mine, files).endLeft(systemClock()), 0)
+  openExecutorCgroups(mine, files)
+    .open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 })
+    .add(41)
+  openExecutorCgroups(other, files)
+    .open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 })
+    .add(43)
+  assert.equal(await openExecutorCgroups(mine, files).endLeft(systemClock()), 0)
   assert.deepEqual(files.killed, [41])
   for (const path of directories) rmSync(path, { recursive: true })
 })
@@ -167,7 +171,7 @@ test("groups: empty cgroups of another data directory's dead executor are remove
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openGroups(directory, files)
+  const groups = openExecutorCgroups(directory, files)
   rmSync(directory, { recursive: true })
   // No process has a number above 2 ** 22.
   const [idle, busy] = [1, 2].map((at) => `${SERVICE}/mesh-0123456789abcdef-${2 ** 22 + at}`)
@@ -201,7 +205,7 @@ const found = {
 /** Returns the controls that this machine supports with one cgroup version. */
 function findHere(version: 1 | 2): readonly CgroupControl[] {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openGroups(directory, onlyVersion(version))
+  const groups = openExecutorCgroups(directory, onlyVersion(version))
   groups.close()
   rmSync(directory, { recursive: true })
   return CGROUP_CONTROLS.filter((control) => groups.places.of[control] !== undefined)
@@ -234,7 +238,7 @@ class Bench implements AsyncDisposable {
   readonly #children: ChildProcess[] = []
 
   constructor(version: 1 | 2) {
-    this.groups = openGroups(this.directory, onlyVersion(version))
+    this.groups = openExecutorCgroups(this.directory, onlyVersion(version))
   }
 
   open(more: { readonly memoryBytes?: number; readonly processesMax?: number } = {}) {

@@ -4,7 +4,7 @@ import { chmodSync, mkdirSync, realpathSync, symlinkSync, writeFileSync } from '
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { HostCopies } from '../../src/build/inputs/host-copies.ts'
+import { HostInputCopier } from '../../src/build/inputs/host-copies.ts'
 import { openFetcher } from '../../src/store/fetcher.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
@@ -52,7 +52,7 @@ for (const [what, path, isCopied] of CASES)
       for (const name of path.split('/').toReversed())
         entry = { kind: 'dir', ...(await store.put(encodeTree([{ name, entry }]))) }
       const listingBytes = store.stats().bytes
-      const copies = new HostCopies({ store, log }, realpathSync(join(host.path, 'usr')))
+      const copies = new HostInputCopier({ store, log }, realpathSync(join(host.path, 'usr')))
       const fetching = openFetcher({ store, clock: systemClock(), log, random }).fetchTrees(
         [entry],
         { signal: never, copyLocal: (files, signal) => copies.copy(files, signal) },

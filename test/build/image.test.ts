@@ -6,9 +6,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { imageRoot } from '../../src/build/inputs/image-root.ts'
-import { QEMU_FORMATS } from '../../src/build/probe/emulators.ts'
+import { QEMU_BINFMT_PATTERNS } from '../../src/build/probe/emulators.ts'
 import { probeSystems, systemOfKernel } from '../../src/build/probe/systems.ts'
-import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../../src/build/probe/trial-program.ts'
+import {
+  PROBE_ELF_TARGETS,
+  generateProbeElf,
+  PROBE_SUCCESS_EXIT_CODE,
+} from '../../src/build/probe/trial-program.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { lacks } from '../support/needs.ts'
 import { Builds, type Ran } from './builds.ts'
@@ -225,18 +229,18 @@ test('image: foreign programs run through an emulator registered only for their 
   }
   for (const runnable of emulated) {
     const { system } = runnable
-    const kind = ELF_KINDS.get(system)
+    const kind = PROBE_ELF_TARGETS.get(system)
     if (kind === undefined) continue
     const foreign = await layer(`foreign-${system}`, {})
     await mkdir(join(foreign, 'bin'), { recursive: true })
-    await writeFile(join(foreign, 'bin/trial'), makeTrialProgram(kind), { mode: 0o755 })
+    await writeFile(join(foreign, 'bin/trial'), generateProbeElf(kind), { mode: 0o755 })
     const ran = await builds.run(['/bin/trial'], {
       isolation: 'image',
       image: imageRoot([foreign], runnable),
     })
     assert.deepEqual(
       ran.outcome.end,
-      { kind: 'exited', code: TRIAL_EXIT },
+      { kind: 'exited', code: PROBE_SUCCESS_EXIT_CODE },
       `${system} ${ran.stderr}`,
     )
   }
@@ -245,7 +249,7 @@ test('image: foreign programs run through an emulator registered only for their 
 test('image: the emulator’s registration cannot be changed by the build', { skip }, async () => {
   const system = 'aarch64-linux'
   const found = (await probeSystems()).find((one) => one.system === system)
-  const format = QEMU_FORMATS.get(system)
+  const format = QEMU_BINFMT_PATTERNS.get(system)
   if (found?.interpreter === undefined || format === undefined) return
   const ran = await builds.run(
     [

@@ -1,12 +1,12 @@
 /** Progress reports for slow input downloads. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { InputMeter } from '../../src/build/attempt/input-meter.ts'
+import { InputDownloadMeter } from '../../src/build/attempt/input-meter.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 test('inputs: download progress is reported only after a delay', () => {
   const clock = new ManualClock()
-  const meter = new InputMeter(clock)
+  const meter = new InputDownloadMeter(clock)
   meter.missing(1000)
   meter.came(300)
   assert.equal(meter.told, undefined)

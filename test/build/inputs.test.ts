@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
 import {
-  MissingInputs,
+  MissingInputsError,
   obtainInputs,
   type InputDownloader,
 } from '../../src/build/attempt/inputs.ts'
@@ -64,7 +64,7 @@ test('inputs: inputs with the same holders are fetched in one batch', async () =
 test('inputs: only unavailable inputs are reported missing, and the rest are fetched', async () => {
   const { done, movedBytes } = asking({ a: [0], b: [0], c: [0], e: [0] }, ['b', 'e'])
   await assert.rejects(done, (error) => {
-    assert(error instanceof MissingInputs)
+    assert(error instanceof MissingInputsError)
     assert.deepEqual(error.inputs, [sha256('b'), sha256('e')])
     assert.equal(error.message, 'input b of link: no node has it')
     return true

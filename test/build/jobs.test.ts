@@ -1,7 +1,7 @@
 /** The file from which a running build reads its CPU count, in each sandbox. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { JOBS_FILE } from '../../src/build/executor/executor-protocol.ts'
+import { CPU_COUNT_FILE } from '../../src/build/executor/executor-protocol.ts'
 import { SEALED_METHODS, Builds, readRun, type SealedMethod, whyNot } from './builds.ts'
 
 /** Prints the CPU count on each change, until it is 3. */
@@ -12,7 +12,7 @@ while :; do
   [ "$now" = 3 ] && exit 0
   sleep 0.02
 done`
-const env = { PATH: '/usr/bin:/bin', MESH_JOBS_FILE: JOBS_FILE }
+const env = { PATH: '/usr/bin:/bin', MESH_JOBS_FILE: CPU_COUNT_FILE }
 
 function others(method: SealedMethod): SealedMethod[] {
   return SEALED_METHODS.filter((name) => name !== method)

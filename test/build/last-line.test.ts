@@ -1,7 +1,7 @@
 /** The final log line, which states how an attempt ended. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { lastLine } from '../../src/build/logs/last-line.ts'
+import { outcomeLogLine } from '../../src/build/logs/last-line.ts'
 import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
 import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 
@@ -50,14 +50,14 @@ const ENDS: readonly (readonly [AttemptOutcome, string | undefined])[] = [
 
 for (const [outcome, line] of ENDS)
   test(`last-line: an attempt's log ends with the status line ${line}`, () => {
-    assert.equal(lastLine(outcome), line)
+    assert.equal(outcomeLogLine(outcome), line)
   })
 
 test('last-line: the line includes the cancellation reason, and is bounded and has no newlines', () => {
   assert.equal(
-    lastLine({ kind: 'cancelled' }, 'ann gave it up'),
+    outcomeLogLine({ kind: 'cancelled' }, 'ann gave it up'),
     'cancelled: ann gave it up (MESH0304)',
   )
-  const long = lastLine(failed('MESH0408', 'a\r\n'.repeat(10_000)))
+  const long = outcomeLogLine(failed('MESH0408', 'a\r\n'.repeat(10_000)))
   assert(long !== undefined && long.length <= 8_192 && !/[\r\n]/.test(long))
 })

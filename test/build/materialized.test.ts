@@ -22,7 +22,7 @@ import {
 import { buildUserIds } from '../../src/build/sandbox/sandbox-layout.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { openFileWorkers } from '../../src/files/threads/file-workers.ts'
-import { ReadMeter } from '../../src/node/blobs/read-meter.ts'
+import { ByteCountingStore } from '../../src/node/blobs/read-meter.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/core/digest.ts'
@@ -213,7 +213,7 @@ test('materialised: a file evicted during linking is looked up again', async () 
   const bytes = encodeTree([{ name: 'f', entry: { kind: 'file', ...ref, executable: false } }])
   const entry = { kind: 'dir', ...(await world.store.put(bytes)) } as const
   let isFirst = true
-  class Moving extends ReadMeter {
+  class Moving extends ByteCountingStore {
     override async pathOf(digest: Digest, executable: boolean): Promise<string | undefined> {
       const path = await super.pathOf(digest, executable)
       if (!isFirst) return path

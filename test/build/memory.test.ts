@@ -6,11 +6,11 @@ import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { BuildGroup } from '../../src/build/cgroups/build-group.ts'
+import { BuildCgroup } from '../../src/build/cgroups/build-group.ts'
 import { kernelControlFiles } from '../../src/build/cgroups/control-files.ts'
 import { MemoryMeter } from '../../src/build/cgroups/memory-meter.ts'
-import { MemoryWatch } from '../../src/build/cgroups/memory-watch.ts'
-import { memoryOfTree } from '../../src/proc/process-memory.ts'
+import { MemoryWatchdog } from '../../src/build/cgroups/memory-watch.ts'
+import { processTreeMemory } from '../../src/proc/process-memory.ts'
 import { descendantsOf } from '../../src/proc/process-tree.ts'
 import { temporaryDirectory } from '../store/support.ts'
 import { SEALED_METHODS, Builds, until } from './builds.ts'
@@ -54,7 +54,7 @@ test('memory: without a cgroup, children of every thread are counted', async () 
   const { pid } = spawn(process.execPath, ['-e', startedByThreads(2, holder)])
   assert(pid !== undefined)
   try {
-    await until('both are counted', async () => (await memoryOfTree(pid)) > 200 * MIB)
+    await until('both are counted', async () => (await processTreeMemory(pid)) > 200 * MIB)
   } finally {
     for (const one of [...descendantsOf(pid), pid]) process.kill(one, 'SIGKILL')
   }
@@ -63,8 +63,8 @@ test('memory: without a cgroup, children of every thread are counted', async () 
 test('memory: without a cgroup, the node kills a build that exceeds its limit', async () => {
   const { pid, kill } = spawnHolder()
   const ended: string[] = []
-  const meter = new MemoryMeter(systemClock(), new BuildGroup(kernelControlFiles, {}), {
-    watch: new MemoryWatch(1024 * MIB),
+  const meter = new MemoryMeter(systemClock(), new BuildCgroup(kernelControlFiles, {}), {
+    watch: new MemoryWatchdog(1024 * MIB),
     limitBytes: 64 * MIB,
     onOver: () => ended.push('it'),
   })
@@ -89,7 +89,7 @@ test('memory: mapped files are not counted', async () => {
     await once(child.stdout, 'data')
     const text = await readFile(`/proc/${child.pid}/smaps_rollup`, 'utf8')
     assert(Number(/^Rss: +(\d+)/m.exec(text)?.[1]) > 90 * 1024, 'it is mapped')
-    assert((await memoryOfTree(child.pid ?? 0)) < 50 * MIB)
+    assert((await processTreeMemory(child.pid ?? 0)) < 50 * MIB)
   } finally {
     child.kill('SIGKILL')
   }
@@ -99,7 +99,7 @@ test('memory: the largest build is killed when the total exceeds the limit', () 
   const ended: string[] = []
   const build = (name: string) => ({ limitBytes: Infinity, exceed: () => void ended.push(name) })
   const [small, large, later] = [build('small'), build('large'), build('later')]
-  const watch = new MemoryWatch(100)
+  const watch = new MemoryWatchdog(100)
   watch.saw(small, 30)
   watch.saw(large, 60)
   assert.deepEqual(ended, [])

@@ -9,7 +9,7 @@ import { test, type TestContext } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { readBuildRecords, writeBuildRecord } from '../../src/build/executor/build-records.ts'
 import { openExecutor } from '../../src/build/executor/open-executor.ts'
-import { endAllOrphans } from '../../src/build/executor/orphans.ts'
+import { killAllOrphans } from '../../src/build/executor/orphans.ts'
 import { liveStatOf } from '../../src/proc/process-stat.ts'
 import { killProcess } from '../../src/proc/signal-processes.ts'
 import { EXECUTOR } from '../support/programs.ts'
@@ -65,7 +65,7 @@ test("orphans: a build's process tree is killed even if its environment is empty
   const first = await start(`sleep ${mark} & (sleep ${mark} &) ; setsid sleep ${mark} & wait`)
   await until('all are up', async () => (await processesWith(mark)).length === 3)
   record(directory, first.pid)
-  assert.equal(await endAllOrphans(clock, directory), 0)
+  assert.equal(await killAllOrphans(clock, directory), 0)
   assert.deepEqual(await processesWith(mark), [])
   assert.deepEqual(readBuildRecords(directory), [])
 })
@@ -86,14 +86,14 @@ test('orphans: an unrelated process that reused the PID is not killed', async (t
     record(directory, stranger.pid)
     changeRecord(directory, change)
     assert.equal(typeof bootOf(), 'string')
-    assert.equal(await endAllOrphans(clock, directory), 0)
+    assert.equal(await killAllOrphans(clock, directory), 0)
     assert.deepEqual(readBuildRecords(directory), [], 'and nobody looks again')
     assert.notEqual(liveStatOf(stranger.pid), undefined)
     assert.equal((await processesWith(mark)).length >= 1, true)
   }
   // The unmodified record does kill the process.
   record(directory, stranger.pid)
-  await endAllOrphans(clock, directory)
+  await killAllOrphans(clock, directory)
   await until('it is gone', () => liveStatOf(stranger.pid) === undefined)
 })
 
@@ -104,7 +104,7 @@ test("orphans: an unrelated process working in an attempt's directory is not kil
   const visitor = await start(`cd ${attempt}; exec 3> file; sleep ${uniqueSleep()}`)
   const build = await start(`exit 0`)
   if (liveStatOf(build.pid) !== undefined) record(directory, build.pid)
-  assert.equal(await endAllOrphans(clock, directory), 0)
+  assert.equal(await killAllOrphans(clock, directory), 0)
   assert.notEqual(liveStatOf(visitor.pid), undefined)
 })
 
@@ -114,7 +114,7 @@ test("orphans: truncated records of a build's processes are discarded", async (t
   mkdirSync(running, { recursive: true })
   writeFileSync(join(running, 'a-2'), '{"attempt":"a-2","dire')
   writeFileSync(join(running, 'a-3'), '{"attempt":"a-3","pid":1}')
-  assert.equal(await endAllOrphans(clock, directory), 0)
+  assert.equal(await killAllOrphans(clock, directory), 0)
   assert.deepEqual(readdirSync(running), [])
 })
 

@@ -1,7 +1,7 @@
 /** Mapping a build's exit to the outcome of its attempt. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { outcomeOfEnd } from '../../src/build/attempt/outcomes.ts'
+import { outcomeOfBuildEnd } from '../../src/build/attempt/outcomes.ts'
 import type { MemoryUse } from '../../src/build/cgroups/memory-meter.ts'
 import { DESIRED } from '../fuzz/samples.ts'
 
@@ -11,7 +11,7 @@ test('outcomes: an OOM kill fails the build even if it exits with 0', () => {
   const of = { lease, limits: lease.limits, node: 'n1', signal: new AbortController().signal }
   const ended = (code: number, from: MemoryUse['from'], isOut = true) => {
     const memory = { peakBytes: 1, from, isOut }
-    const outcome = outcomeOfEnd({ end: { kind: 'exited', code }, memory }, of)
+    const outcome = outcomeOfBuildEnd({ end: { kind: 'exited', code }, memory }, of)
     return outcome?.kind === 'failed' ? [outcome.code, outcome.exitCode] : outcome
   }
   assert.deepEqual(ended(0, 'cgroup'), ['MESH0404', 137])

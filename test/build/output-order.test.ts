@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
-import { OutputOrder, type OutputStream } from '../../src/build/running/output-order.ts'
+import { OutputInterleaver, type OutputStream } from '../../src/build/running/output-order.ts'
 import { LogDecoder } from '../../src/wire/logs/log-record.ts'
 import { Builds, until } from './builds.ts'
 
@@ -17,7 +17,7 @@ after(async () => {
 
 /** Reports writes such as `oe`, to stdout and stderr, whose bytes are `texts`. */
 function pushAll(
-  order: OutputOrder,
+  order: OutputInterleaver,
   writes: string,
   texts: { readonly o?: string; readonly e?: string },
 ): void {
@@ -28,7 +28,7 @@ function pushAll(
 
 const streamOf = (letter: string): OutputStream => (letter === 'o' ? 'stdout' : 'stderr')
 
-const taken = (order: OutputOrder, nowMs: number, isLast = false): string[] =>
+const taken = (order: OutputInterleaver, nowMs: number, isLast = false): string[] =>
   order
     .take(nowMs, { isLast })
     .map(({ stream, bytes }) => `${stream === 'stdout' ? 'o' : 'e'} ${String(bytes)}`)
@@ -47,13 +47,13 @@ for (const [what, writes, texts, expected] of [
   ['never reported', '', { o: '1\n2\n', e: '3\n' }, ['o 1\n2\n', 'e 3\n']],
 ] as const)
   test(`output-order: the log keeps the order of stdout and stderr lines: ${what}`, () => {
-    const order = new OutputOrder()
+    const order = new OutputInterleaver()
     pushAll(order, writes, texts)
     assert.deepEqual(taken(order, 0), expected)
   })
 
 test('output-order: a partial line is buffered briefly so that the other stream does not split it', () => {
-  const order = new OutputOrder()
+  const order = new OutputInterleaver()
   pushAll(order, 'oe', { o: 'name: ', e: 'warning\n' })
   assert.deepEqual(taken(order, 1_000), ['e warning\n'])
   assert.equal(order.nextDeadlineMs, 1_200)
@@ -67,7 +67,7 @@ test('output-order: a partial line is buffered briefly so that the other stream 
 })
 
 test('output-order: partial writes keep their lines in order', () => {
-  const order = new OutputOrder()
+  const order = new OutputInterleaver()
   pushAll(order, 'oe', { o: 'out ', e: 'err ' })
   assert.deepEqual(taken(order, 0), [])
   pushAll(order, 'oeoeoe', { o: '1\nout 2\n', e: '1\nerr 2\n' })

@@ -8,7 +8,7 @@ import { test } from 'node:test'
 import { until } from '../../scripts/cluster.ts'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { RunningBuild } from '../../src/build/running/running-build.ts'
-import { allProcesses, readProcess } from '../../src/proc/process-stat.ts'
+import { allProcesses, readUnlessExited } from '../../src/proc/process-stat.ts'
 import { placeHelper } from '../support/programs.ts'
 import { openWalls, readRun } from './builds.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
@@ -98,7 +98,7 @@ const untilStopped = (): Promise<true> =>
   })
 
 const commandOf = (pid: number): string | undefined =>
-  readProcess(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))
+  readUnlessExited(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))
 
 for (const isolation of ['host', 'namespace'] as const)
   test(

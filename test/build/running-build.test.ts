@@ -4,10 +4,10 @@ import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { BuildGroup } from '../../src/build/cgroups/build-group.ts'
+import { BuildCgroup } from '../../src/build/cgroups/build-group.ts'
 import { kernelControlFiles } from '../../src/build/cgroups/control-files.ts'
-import { MemoryWatch } from '../../src/build/cgroups/memory-watch.ts'
-import type { ExecutorGroups } from '../../src/build/cgroups/executor-groups.ts'
+import { MemoryWatchdog } from '../../src/build/cgroups/memory-watch.ts'
+import type { ExecutorCgroups } from '../../src/build/cgroups/executor-groups.ts'
 import { RunningBuild } from '../../src/build/running/running-build.ts'
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
@@ -19,11 +19,11 @@ import { openWalls, SEALED_METHODS, whyNot } from './builds.ts'
 /** Must be unique across concurrent tests, since leftover processes are found by attempt ID. */
 const ATTEMPT = `a-${process.pid}`
 /** Simulates a machine without cgroups. */
-const noGroups: ExecutorGroups = {
+const noGroups: ExecutorCgroups = {
   places: { of: {}, reasons: [] },
   processesMax: 100,
-  memoryWatch: new MemoryWatch(Infinity),
-  open: () => new BuildGroup(kernelControlFiles, {}),
+  memoryWatch: new MemoryWatchdog(Infinity),
+  open: () => new BuildCgroup(kernelControlFiles, {}),
   endLeft: () => Promise.resolve(0),
   close() {},
 }
@@ -79,7 +79,7 @@ for (const method of SEALED_METHODS)
     if (walls.sandbox.method !== method) return t.skip(whyNot(method, walls))
     const early: number[][] = []
     /** Simulates a daemon that is slow to add a process to the cgroup, as on a busy machine. */
-    class LateGroup extends BuildGroup {
+    class LateGroup extends BuildCgroup {
       override add(pid: number): void {
         Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300)
         early.push([...childrenOf(pid)])

@@ -15,7 +15,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { AttemptDirectories } from '../../src/build/attempt/directories.ts'
 import { attemptStartCtimeMs, readDiskUse } from '../../src/build/running/disk-use.ts'
-import { SparePool } from '../../src/build/executor/spares.ts'
+import { ReusableResourcePool } from '../../src/build/executor/spares.ts'
 import { ifAccessible } from '../../src/io/fs/if-accessible.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../store/support.ts'
@@ -37,7 +37,7 @@ const untilShared = (builds: Builds, more = {}): Promise<void> =>
 test('spares: pooled sandbox resources are discarded when idle or over the limit', async () => {
   const clock = new ManualClock()
   const discarded: number[] = []
-  const spares = new SparePool<number>(
+  const spares = new ReusableResourcePool<number>(
     { clock, onError: assert.ifError },
     async (part) => void discarded.push(part),
   )

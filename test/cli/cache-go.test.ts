@@ -9,13 +9,13 @@ import { Readable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
-import { openEndpoint } from '../../src/cli/cache/go/endpoint.ts'
+import { openCacheHttpClient } from '../../src/cli/cache/go/endpoint.ts'
 import {
-  GO_CLOSE_MS,
+  GO_UPLOAD_FLUSH_MS,
   GO_IDLE_TIMEOUT_MS,
   RemoteCache,
 } from '../../src/cli/cache/go/remote-cache.ts'
-import { Requests } from '../../src/cli/cache/go/requests.ts'
+import { GoCacheRequestReader } from '../../src/cli/cache/go/requests.ts'
 import { Arguments } from '../../src/client/invocation/command.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { mountTmpfs, until } from '../e2e/meshes.ts'
@@ -63,7 +63,7 @@ test('cache go: requests are parsed for any chunk size, even after an unread bod
     const pieces = Array.from({ length: Math.ceil(text.byteLength / size) }, (_, at) =>
       text.subarray(at * size, (at + 1) * size),
     )
-    const requests = new Requests(Readable.from(pieces))
+    const requests = new GoCacheRequestReader(Readable.from(pieces))
     assert.equal((await requests.next())?.ActionID, '0102')
     assert.deepEqual(await buffer(requests.body()), value)
     assert.equal((await requests.next())?.ID, 2)
@@ -72,7 +72,7 @@ test('cache go: requests are parsed for any chunk size, even after an unread bod
     assert.equal((await requests.next())?.Command, 'close')
     assert.equal(await requests.next(), undefined)
   }
-  await assert.rejects(new Requests(Readable.from([Buffer.from('hello\n')])).next(), {
+  await assert.rejects(new GoCacheRequestReader(Readable.from([Buffer.from('hello\n')])).next(), {
     code: 'MESH0210',
   })
 })
@@ -181,7 +181,7 @@ function remoteAt(url: string): { remote: RemoteCache; clock: ManualClock; told:
   const clock = new ManualClock()
   const told: string[] = []
   const place = { clock: systemClock(), cwd: '/', env: { MESH_CACHE_URL: url } }
-  const open = () => openEndpoint(place, new Arguments(new Map(), ['main']))
+  const open = () => openCacheHttpClient(place, new Arguments(new Map(), ['main']))
   return { remote: new RemoteCache({ clock, open, tell: (text) => told.push(text) }), clock, told }
 }
 
@@ -211,7 +211,7 @@ test('cache go: uploads still pending 30 s after the build are abandoned', async
   for (let at = 0; at < 100; at++) remote.upload(sha256(String(at)), object)
   const closed = remote.close()
   const stepMs = GO_IDLE_TIMEOUT_MS * 0.75
-  for (let ms = 0; ms < GO_CLOSE_MS; ms += stepMs) {
+  for (let ms = 0; ms < GO_UPLOAD_FLUSH_MS; ms += stepMs) {
     await until('four uploads', async () => held[3])
     clock.step(stepMs)
     for (const response of held.splice(0)) response.end()

@@ -3,16 +3,16 @@ import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { test } from 'node:test'
-import { SETUP_TOOLS, TOOL_SETTINGS } from '../../src/cli/cache/tool-settings.ts'
+import { CACHE_CLIENT_TOOLS, TOOL_SETTINGS } from '../../src/cli/cache/tool-settings.ts'
 import { cacheLines } from '../../src/cli/views/cache-views.ts'
 import { hitPercent } from '../../src/views/cache-traffic.ts'
-import type { CacheDetail, Series } from '../../src/wire/caches/caches.ts'
+import type { CacheDetail, TrafficSeries } from '../../src/wire/caches/caches.ts'
 import { FakeDaemon } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
 const STEPS = 96
 /** Nothing in the first half of the day, then a hit rate that rises. */
-function seriesOf(name: string): Series {
+function seriesOf(name: string): TrafficSeries {
   const hits = Array.from({ length: STEPS }, (_, at) => Math.max(0, at - 48))
   const misses = hits.map((count, at) => (at < 48 ? 0 : 47 - count))
   const traffic = {
@@ -152,7 +152,7 @@ test('cache: setup picks an online endpoint and reads the token from the environ
 
 test('cache: the settings shown in the manual match the output of mesh cache setup', () => {
   const page = readFileSync(new URL('../../docs/cache-clients.md', import.meta.url), 'utf8')
-  for (const tool of SETUP_TOOLS) {
+  for (const tool of CACHE_CLIENT_TOOLS) {
     const origin = tool === 'ccache' ? 'http://127.0.0.1:7420' : 'https://cache.example.com'
     const text = TOOL_SETTINGS[tool]({ name: 'main', origin, mayWrite: true }).lines.join('\n')
     assert(page.includes(`\n${text}\n`), text)

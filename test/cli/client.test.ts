@@ -7,7 +7,7 @@ import { connect } from 'node:net'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { Client } from '../../src/client/api/client.ts'
-import { SocketRoute } from '../../src/client/remote/route.ts'
+import { UnixSocketTransport } from '../../src/client/remote/route.ts'
 import { submitGraph } from '../../src/client/submit/submission.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { uploadBlob } from '../../src/client/upload/upload-blob.ts'
@@ -58,7 +58,10 @@ test('client: the connection that located the daemon is reused for the first req
     connections = 0
     const connection = connect(path)
     await once(server, 'connection')
-    const route = await SocketRoute.open(new StepClock(), async () => ({ path, connection }))
+    const route = await UnixSocketTransport.open(new StepClock(), async () => ({
+      path,
+      connection,
+    }))
     using client = new Client(contextOf(), route, { patienceMs: 0 })
     if (hasEnded) {
       server.closeAllConnections()

@@ -4,14 +4,14 @@ import { test } from 'node:test'
 import {
   compareOutputs,
   DIFFERENCES_SHOWN_MAX,
-  type Reader,
+  type OutputContentReader,
 } from '../../src/client/outputs/compare-outputs.ts'
-import { differLines } from '../../src/cli/views/diff-view.ts'
+import { differingBuildsLines } from '../../src/cli/views/diff-view.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree, decodeTree, type Entry } from '../../src/wire/core/tree.ts'
 
 /** Blobs by digest, and how often each was read. */
-class Blobs implements Reader {
+class Blobs implements OutputContentReader {
   readonly bytesOf = new Map<Digest, Uint8Array>()
   readonly reads: Digest[] = []
 
@@ -121,7 +121,7 @@ test('compare: the report shows nodes, paths, offsets and bytes', async () => {
     { out: blobs.dir({ stamp: blobs.file('built at 10:02\n'), '\x1b[2J': blobs.file('') }) },
     { out: blobs.dir({ stamp: blobs.file('built at 10:03\n') }) },
   )
-  const lines = differLines(
+  const lines = differingBuildsLines(
     {
       v: 1,
       job: 'j-1',

@@ -5,7 +5,7 @@ import { symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { compilerInputs } from '../../src/cli/api.ts'
-import { ProjectFiles } from '../../src/compile/cc/project-files.ts'
+import { ProjectInputFinder } from '../../src/compile/cc/project-files.ts'
 import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
 
@@ -81,7 +81,7 @@ test('compiler inputs: all candidate headers are sent, so the compiler picks as 
 })
 
 test('compiler inputs: a header unavailable to the job causes a warning', () => {
-  const project = new ProjectFiles(join(top, 'src'))
+  const project = new ProjectInputFinder(join(top, 'src'))
   project.of(['cc', 'branches.c'])
   assert.equal(project.warnings.size, 0)
   project.of(['cc', `-I${top}/src`, 'part.c'])

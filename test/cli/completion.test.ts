@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
-import { COMMANDS, SYNONYMS } from '../../src/cli/dispatch/command-table.ts'
+import { COMMANDS, COMMAND_SYNONYMS } from '../../src/cli/dispatch/command-table.ts'
 import { completionChoicesOf } from '../../src/cli/completion/choices.ts'
 import { lacks } from '../support/needs.ts'
 import { FakeDaemon } from './fake-daemon.ts'
@@ -10,7 +10,7 @@ import { Workplace } from './mesh-process.ts'
 
 test('completion: candidates for each position come from the command table', () => {
   const choicesAfter = (line: string): readonly string[] =>
-    completionChoicesOf({ commands: COMMANDS, synonyms: SYNONYMS }, line.split(' ')).choices
+    completionChoicesOf({ commands: COMMANDS, synonyms: COMMAND_SYNONYMS }, line.split(' ')).choices
   for (const [line, choices] of Object.entries({
     '--': '--data --socket --node --color',
     '--color ': 'auto always never',

@@ -3,10 +3,10 @@ import assert from 'node:assert/strict'
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { COMMANDS, GROUPS, SYNONYMS } from '../../src/cli/dispatch/command-table.ts'
+import { COMMANDS, COMMAND_GROUPS, COMMAND_SYNONYMS } from '../../src/cli/dispatch/command-table.ts'
 import { helpOf, type CommandSpec } from '../../src/client/invocation/command.ts'
 import { errorsMarkdown } from '../../src/cli/help/explain.ts'
-import { hintsOf } from '../../src/cli/graph-file/hints.ts'
+import { graphLintHints } from '../../src/cli/graph-file/hints.ts'
 import { parseJsonText } from '../../src/cli/graph-file/json.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph } from '../../src/cli/graph-file/plan.ts'
@@ -76,14 +76,14 @@ test('docs: each example in derivations.md and mesh explain can be submitted wit
       system: 'x86_64-linux',
     })
     assert.ok(plan.derivations.length > 0)
-    assert.deepEqual(hintsOf(plan), [])
+    assert.deepEqual(graphLintHints(plan), [])
   }
 })
 
 test('docs: each command is in one group of the overview, and no synonym hides a command', () => {
   const names = COMMANDS.map(({ name }) => name)
-  assert.deepEqual(GROUPS.flatMap(([, group]) => group).toSorted(), names.toSorted())
-  for (const [synonym, name] of Object.entries(SYNONYMS)) {
+  assert.deepEqual(COMMAND_GROUPS.flatMap(([, group]) => group).toSorted(), names.toSorted())
+  for (const [synonym, name] of Object.entries(COMMAND_SYNONYMS)) {
     assert(names.includes(name), name)
     assert(!names.includes(synonym), synonym)
   }
@@ -106,7 +106,7 @@ test('docs: every command mentioned in docs, help or hints exists', () => {
     cwd: root,
   }))
     for (const [text, name = '', verb] of readFileSync(join(root, path), 'utf8').matchAll(named)) {
-      const command = COMMANDS.find((one) => one.name === (SYNONYMS[name] ?? name))
+      const command = COMMANDS.find((one) => one.name === (COMMAND_SYNONYMS[name] ?? name))
       assert(command !== undefined, `${path}: ${text}`)
       const known = verb === undefined ? undefined : verbsOf(command)
       if (verb === undefined || known === undefined) continue

@@ -33,7 +33,7 @@ import {
   type Status,
   type TopSnapshot,
   type UndrainResponse,
-  type WhyResponse,
+  type JobWaitExplanation,
 } from '../../src/wire/api/api.ts'
 import { PutSecretRequest } from '../../src/wire/trust/secrets.ts'
 import {
@@ -95,7 +95,7 @@ export class FakeDaemon implements AsyncDisposable {
   /** If set, requests wait with this reason until `release` is called. */
   hold: { class: 'unsatisfiable' | 'drain'; text: string } | undefined
   nodes: NodeView[] = []
-  why: WhyResponse | undefined
+  why: JobWaitExplanation | undefined
   top: TopSnapshot | undefined
   drains: DrainView[] = []
   /** The query of the last list that was asked for. */

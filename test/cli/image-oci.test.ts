@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { test } from 'node:test'
 import { constants, gzipSync, zstdCompressSync } from 'node:zlib'
-import type { WantedImage } from '../../src/cli/image/choose-image.ts'
+import type { ImageSelector } from '../../src/cli/image/choose-image.ts'
 import { FileProgress } from '../../src/client/submit/image-progress.ts'
-import type { ReadImage } from '../../src/files/image/image-tar-reader.ts'
+import type { ImportedImage } from '../../src/files/image/image-tar-reader.ts'
 import { readArchive } from '../../src/cli/image/read-archive.ts'
 import { Spool } from '../../src/files/image/spool.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
@@ -18,8 +18,8 @@ import { END, header } from './tar-archive.ts'
 
 async function read(
   archive: Buffer | Files,
-  wanted: Partial<WantedImage> = {},
-): Promise<ReadImage> {
+  wanted: Partial<ImageSelector> = {},
+): Promise<ImportedImage> {
   const bytes = archive instanceof Map ? tarOf(archive) : archive
   async function* pieces(): AsyncGenerator<Uint8Array> {
     for (let at = 0; at < bytes.byteLength; at += 4096) yield bytes.subarray(at, at + 4096)
@@ -34,7 +34,7 @@ async function read(
 const refused = (
   archive: Buffer | Files,
   message: RegExp,
-  wanted?: Partial<WantedImage>,
+  wanted?: Partial<ImageSelector>,
 ): Promise<void> => assert.rejects(read(archive, wanted), { code: 'MESH0207', message })
 
 const layerOf = (text: string): Buffer => tarOf([['etc/text', text]])
@@ -164,7 +164,11 @@ test('image-oci: the system chooses a platform, and a name chooses an image', as
     const platform = { os: 'linux', architecture, variant }
     return { ...layout.image(configOf([layerOf(text)], platform), [layerOf(text)]), platform }
   }
-  const is = async (files: Files, wanted: Partial<WantedImage>, text: string): Promise<string> => {
+  const is = async (
+    files: Files,
+    wanted: Partial<ImageSelector>,
+    text: string,
+  ): Promise<string> => {
     const { entry, warnings } = await read(files, wanted)
     assert.deepEqual(entry, (await read(layerOf(text))).entry, JSON.stringify(wanted))
     return warnings.join()

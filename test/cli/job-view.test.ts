@@ -1,7 +1,7 @@
 /** What `mesh jobs` says of a job that failed without an attempt. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { jobShowLines } from '../../src/cli/views/query-views.ts'
+import { jobDetailLines } from '../../src/cli/views/query-views.ts'
 import { jobView } from '../../src/scheduler/explain/views.ts'
 import { derivation, GIB } from '../scheduler/samples.ts'
 import { World } from '../scheduler/world.ts'
@@ -11,7 +11,7 @@ test('jobs: a job that no node can run shows the reason', () => {
   world.node('n1')
   world.submit('r', [derivation('a', { memoryBytes: 999 * GIB })], { noWait: true })
   const view = jobView(world.scheduler, world.step('r', 'a'), world.moment)
-  const [, state] = jobShowLines(view, {
+  const [, state] = jobDetailLines(view, {
     style: { colour: false, unicode: true },
     width: undefined,
     nowWallMs: world.moment.wallMs,

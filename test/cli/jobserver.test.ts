@@ -6,7 +6,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { withoutJobserver, makeStyleOf } from '../../src/jobserver/make-style.ts'
+import { withoutJobserver, jobserverStyleForMake } from '../../src/jobserver/make-style.ts'
 import { until } from '../build/builds.ts'
 import { mostAtOnce } from '../build/parallel-work.ts'
 import { lacks, NEWER_TOOLS } from '../support/needs.ts'
@@ -145,7 +145,7 @@ test("jobserver: the jobserver style is chosen by make's version", () => {
     ['', 'none'],
     [undefined, 'fifo'],
   ] as const)
-    assert.equal(makeStyleOf(version), style, version)
+    assert.equal(jobserverStyleForMake(version), style, version)
 })
 
 test('jobserver: -j, -l and jobserver flags are stripped from MAKEFLAGS', () => {

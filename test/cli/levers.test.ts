@@ -4,8 +4,8 @@ import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
 import {
   drainLines,
-  actionLine,
-  quoted,
+  operatorActionLine,
+  shellQuoteIfNeeded,
   undrainedLine,
 } from '../../src/cli/views/operator-views.ts'
 import type { DrainView, NodeView } from '../../src/wire/api/api.ts'
@@ -148,7 +148,10 @@ test('drain: a drain with no matching nodes, deadline or reason is printed with 
     'Running jobs may finish; --deadline TIME sets a limit.',
     `End it: mesh undrain 'it'\\''s'`,
   ])
-  assert.equal(quoted('system=x86_64-linux,role=worker'), 'system=x86_64-linux,role=worker')
+  assert.equal(
+    shellQuoteIfNeeded('system=x86_64-linux,role=worker'),
+    'system=x86_64-linux,role=worker',
+  )
   assert.equal(
     undrainedLine('x', { drains: [{ id: 'd-1', selector: 'x' }], nodes: [] }),
     '1 drain ended: nodes that match x take jobs again',
@@ -237,11 +240,14 @@ test('operator actions: a finished job is reported as finished', () => {
     attempts: [],
     rewinds: 0,
   }
-  assert.equal(actionLine('cancel', job), 'lib (j-1) is done')
-  assert.equal(actionLine('hold', job), 'lib (j-1) is done: there is nothing to hold')
-  assert.equal(actionLine('retry', job), 'lib (j-1) is done: there is nothing to build again')
+  assert.equal(operatorActionLine('cancel', job), 'lib (j-1) is done')
+  assert.equal(operatorActionLine('hold', job), 'lib (j-1) is done: there is nothing to hold')
   assert.equal(
-    actionLine('boost', { ...job, priority: 9 }),
+    operatorActionLine('retry', job),
+    'lib (j-1) is done: there is nothing to build again',
+  )
+  assert.equal(
+    operatorActionLine('boost', { ...job, priority: 9 }),
     'lib (j-1) is done: its order does not matter any more',
   )
 })

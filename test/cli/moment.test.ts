@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
 import {
   dateTime,
-  momentText,
-  readMoment,
+  formatPointInTime,
+  parsePointInTime,
   type TimeDirection,
 } from '../../src/client/options/moment.ts'
 
@@ -48,7 +48,7 @@ test('moment: each supported format is parsed in local time', () => {
     ['2026-12-20T14:31:00Z', 'past', '2026-12-20T14:30:00.000Z'],
   ]
   for (const [text, side, moment] of moments) {
-    const read = readMoment(text, NOW, side)
+    const read = parsePointInTime(text, NOW, side)
     assert('atWallMs' in read, `${text}: ${JSON.stringify(read)}`)
     assert.equal(new Date(read.atWallMs).toISOString(), moment, text)
   }
@@ -73,14 +73,14 @@ test('moment: ambiguous and impossible times are rejected with a suggestion', ()
     ['', 'past', /^expected a time ago such as 7d/],
   ]
   for (const [text, side, problem] of refused) {
-    const read = readMoment(text, NOW, side)
+    const read = parsePointInTime(text, NOW, side)
     assert('problem' in read, `${text}: ${JSON.stringify(read)}`)
     assert.match(read.problem, problem, text)
   }
 })
 
 test('moment: times are formatted in local time, with the date unless it is today', () => {
-  assert.equal(momentText(Date.parse('2026-12-20T17:00:00Z'), NOW), '18:00 CET')
-  assert.equal(momentText(Date.parse('2026-12-20T23:00:00Z'), NOW), '2026-12-21 00:00 CET')
+  assert.equal(formatPointInTime(Date.parse('2026-12-20T17:00:00Z'), NOW), '18:00 CET')
+  assert.equal(formatPointInTime(Date.parse('2026-12-20T23:00:00Z'), NOW), '2026-12-21 00:00 CET')
   assert.equal(dateTime(Date.parse('2026-07-01T10:00:07Z')), '2026-07-01 12:00')
 })

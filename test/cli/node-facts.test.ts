@@ -1,7 +1,7 @@
 /** `mesh nodes show`: a node's machine facts and their sources. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { nodeShowLines } from '../../src/cli/views/node-views.ts'
+import { nodeDetailLines } from '../../src/cli/views/node-views.ts'
 import { NodeView } from '../../src/wire/api/api.ts'
 
 const T0 = '2026-11-22T10:00:00.000Z'
@@ -25,7 +25,7 @@ test('nodes show: each fact is one line without control characters', () => {
       { name: 'gpu', value: '\u001b[31mRTX\n4090', source: 'declared', how: '/etc/mesh/gpu' },
     ],
   })
-  const lines = nodeShowLines(node, [], {
+  const lines = nodeDetailLines(node, [], {
     style: { colour: false, unicode: true },
     nowWallMs: Date.parse(T0),
   })

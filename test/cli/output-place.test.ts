@@ -19,7 +19,7 @@ import { systemRandom } from '../../src/base/random.ts'
 import {
   checkOutputDirectory,
   checkWritable,
-  MARKER_FILE,
+  OUTPUT_MANIFEST_FILE,
   namedOutputsOf,
   writeOutputDirectory,
 } from '../../src/client/outputs/output-directory.ts'
@@ -57,7 +57,7 @@ test('output directory: outputs are added and replaced without leaving temporary
   const out = join(directory.path, 'a/result')
   await write(out, { x: '1', y: '2' })
   await write(out, { y: '3' })
-  assert.deepEqual(readdirSync(out).toSorted(), [MARKER_FILE, 'x', 'y'])
+  assert.deepEqual(readdirSync(out).toSorted(), [OUTPUT_MANIFEST_FILE, 'x', 'y'])
   assert.equal(readFileSync(join(out, 'y'), 'utf8'), '3')
   await checkOutputDirectory(out, ['x', 'y', 'z'])
 })
@@ -70,7 +70,7 @@ test("output directory: concurrent submits keep each other's outputs", async () 
   await write(directory.path, { all: 'next' })
   assert.deepEqual(
     readdirSync(directory.path).toSorted(),
-    [MARKER_FILE, ...names, 'all'].toSorted(),
+    [OUTPUT_MANIFEST_FILE, ...names, 'all'].toSorted(),
   )
 })
 
@@ -79,13 +79,13 @@ test('output directory: after a crash midway through replacing an output, the ne
   const out = directory.path
   await write(out, { x: 'old' })
   writeFileSync(
-    join(out, MARKER_FILE),
+    join(out, OUTPUT_MANIFEST_FILE),
     JSON.stringify({ v: 1, outputs: { x: [file('old'), file('new')] } }),
   )
   await write(out, { x: 'third' })
   assert.equal(readFileSync(join(out, 'x'), 'utf8'), 'third')
   writeFileSync(
-    join(out, MARKER_FILE),
+    join(out, OUTPUT_MANIFEST_FILE),
     JSON.stringify({ v: 1, outputs: { x: [file('third'), file('new')] } }),
   )
   writeFileSync(join(out, 'x'), 'new')
@@ -102,9 +102,9 @@ test('output directory: files that the user changed or created are not overwritt
   await assert.rejects(write(out, { x: '2' }), { code: 'MESH0209' })
   writeFileSync(join(out, 'mine'), '')
   await assert.rejects(checkOutputDirectory(out, ['mine']), { code: 'MESH0209' })
-  writeFileSync(join(out, MARKER_FILE), 'not json')
+  writeFileSync(join(out, OUTPUT_MANIFEST_FILE), 'not json')
   await assert.rejects(checkOutputDirectory(out, ['new']), { code: 'MESH0209' })
-  renameSync(join(out, MARKER_FILE), join(out, 'plain'))
+  renameSync(join(out, OUTPUT_MANIFEST_FILE), join(out, 'plain'))
   await assert.rejects(checkOutputDirectory(join(out, 'plain'), ['new']), { code: 'MESH0209' })
 })
 
@@ -140,7 +140,7 @@ test('output directory: a failed write keeps the previous outputs', async () => 
       { name: 'y', entry: absent },
     ]),
   )
-  assert.deepEqual(readdirSync(out).toSorted(), [MARKER_FILE, 'x'])
+  assert.deepEqual(readdirSync(out).toSorted(), [OUTPUT_MANIFEST_FILE, 'x'])
   assert.equal(readFileSync(join(out, 'x'), 'utf8'), '1')
 })
 

@@ -1,7 +1,10 @@
 /** Progress notices while submit downloads outputs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { NOTICE_MS, OutputsNotice } from '../../src/cli/progress/outputs-notice.ts'
+import {
+  DOWNLOAD_NOTICE_INTERVAL_MS,
+  OutputDownloadNotifier,
+} from '../../src/cli/progress/outputs-notice.ts'
 import { sha } from '../scheduler/samples.ts'
 import { SimClock } from '../sim/sim-clock.ts'
 
@@ -13,8 +16,8 @@ test('outputs: download progress is printed every ten seconds until the end', as
     while (clock.step(untilMs));
   }
   {
-    using notice = new OutputsNotice(clock, { notice: (text) => void said.push(text) })
-    pass(NOTICE_MS - 1)
+    using notice = new OutputDownloadNotifier(clock, { notice: (text) => void said.push(text) })
+    pass(DOWNLOAD_NOTICE_INTERVAL_MS - 1)
     assert.deepEqual(said, [])
     const read = notice.counting(async function* () {
       yield new Uint8Array(2 ** 20)
@@ -26,6 +29,6 @@ test('outputs: download progress is printed every ten seconds until the end', as
     pass(1)
     assert.deepEqual(said, ['downloading the outputs: 2 MiB written'])
   }
-  pass(10 * NOTICE_MS)
+  pass(10 * DOWNLOAD_NOTICE_INTERVAL_MS)
   assert.equal(said.length, 1)
 })

@@ -1,12 +1,12 @@
 /** Display of the worker policy in `mesh nodes`, `mesh nodes show` and `mesh top`. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { nodeLines, nodeShowLines } from '../../src/cli/views/node-views.ts'
+import { nodeLines, nodeDetailLines } from '../../src/cli/views/node-views.ts'
 import { topLines } from '../../src/cli/views/top-view.ts'
 import type { NodeView, TopSnapshot } from '../../src/wire/api/api.ts'
-import { PolicyView } from '../../src/wire/machines/policy.ts'
+import { SharingPolicyView } from '../../src/wire/machines/policy.ts'
 
-const POLICY: PolicyView = {
+const POLICY: SharingPolicyView = {
   name: 'when-idle',
   cpus: 2,
   of: 16,
@@ -50,15 +50,15 @@ test('nodes: an ephemeral node is marked, with its expiry once it is lost', () =
 })
 
 test('policy view: nodes show always names the policy', () => {
-  assert.ok(nodeShowLines(NODE, [], OPTIONS).includes(`  policy     when-idle, ${SHOWN}`))
+  assert.ok(nodeDetailLines(NODE, [], OPTIONS).includes(`  policy     when-idle, ${SHOWN}`))
   const whole = { ...NODE, policy: { ...POLICY, cpus: 16, reason: 'no interactive user' } }
   assert.ok(
-    nodeShowLines(whole, [], OPTIONS).includes(
+    nodeDetailLines(whole, [], OPTIONS).includes(
       '  policy     when-idle, 16 of 16 cpus: no interactive user',
     ),
   )
   const { policy: _policy, ...older } = NODE
-  assert.ok(!nodeShowLines(older, [], OPTIONS).some((line) => line.startsWith('  policy')))
+  assert.ok(!nodeDetailLines(older, [], OPTIONS).some((line) => line.startsWith('  policy')))
 })
 
 test('policy view: mesh top shows the policy reason', () => {
@@ -103,8 +103,8 @@ test('policy view: mesh top shows the policy reason', () => {
 })
 
 test('policy view: the schema rejects an overlong reason and negative CPUs', () => {
-  assert.equal(PolicyView.safeParse({ ...POLICY, reason: 'x'.repeat(513) }).success, false)
-  assert.equal(PolicyView.safeParse({ ...POLICY, cpus: -1 }).success, false)
+  assert.equal(SharingPolicyView.safeParse({ ...POLICY, reason: 'x'.repeat(513) }).success, false)
+  assert.equal(SharingPolicyView.safeParse({ ...POLICY, cpus: -1 }).success, false)
 })
 
 const escaped = (text: string): string => text.replaceAll(/[()]/g, '\\$&')

@@ -5,16 +5,16 @@ import {
   failureLines,
   heartbeatLine,
   logTailLines,
-  regionLines,
-  REGION_LINES_MAX,
+  liveDisplayLines,
+  LIVE_DISPLAY_LINES_MAX,
   summaryLines,
   transitionLine,
 } from '../../src/cli/progress/lines.ts'
-import { ProgressState, timeOf } from '../../src/cli/progress/state.ts'
+import { ProgressState, transitionTimeOf } from '../../src/cli/progress/state.ts'
 import {
   displayWidth,
   isUtf8Locale,
-  printable,
+  stripControlSequences,
   wantsColour,
   type Style,
 } from '../../src/client/text/style.ts'
@@ -127,7 +127,12 @@ function running(): ProgressState {
 
 test('progress: the live region shows totals, active jobs and keys', () => {
   assert.deepEqual(
-    regionLines(running(), { style: PLAIN, width: 100, nowWallMs: T0 + 190_000, hasKeys: true }),
+    liveDisplayLines(running(), {
+      style: PLAIN,
+      width: 100,
+      nowWallMs: T0 + 190_000,
+      hasKeys: true,
+    }),
     [
       '────────────────────────────────────────────────────────────────────────────────',
       ' r-91kabcdefgh  301/353  ✔212 built =88 cached ✘1 failed  run 2  wait 50   3m10s',
@@ -143,7 +148,7 @@ test('progress: the live region marks a paused job with the reason', () => {
   const state = running()
   const paused = 'ann is here'
   state.apply(jobEvent(job('linux-headers', { state: 'running', attempts: [attempt()], paused })))
-  const lines = regionLines(state, { style: PLAIN, width: 100, nowWallMs: T0, hasKeys: true })
+  const lines = liveDisplayLines(state, { style: PLAIN, width: 100, nowWallMs: T0, hasKeys: true })
   assert.match(lines.join('\n'), /^ ⏸ linux-headers +paused +0s  ci-a: ann is here$/m)
 })
 
@@ -152,13 +157,18 @@ test('progress: the live region shows the progress of slow input downloads', () 
   const fetched = { bytes: 17 * 1024 * 1024, ofBytes: 38 * 1024 * 1024 }
   const fetching = attempt({ node: 'arm-1', state: 'fetching', fetched })
   state.apply(jobEvent(job('linux-headers', { state: 'running', attempts: [fetching] })))
-  const lines = regionLines(state, { style: PLAIN, width: 100, nowWallMs: T0, hasKeys: true })
+  const lines = liveDisplayLines(state, { style: PLAIN, width: 100, nowWallMs: T0, hasKeys: true })
   assert.match(lines.join('\n'), /^ ⏵ linux-headers +fetch +0s  arm-1: ████░░░░ 44 % of 38 MiB$/m)
 })
 
 test('progress: the live display renders in ASCII on a narrow terminal', () => {
   assert.deepEqual(
-    regionLines(running(), { style: ASCII, width: 40, nowWallMs: T0 + 190_000, hasKeys: false }),
+    liveDisplayLines(running(), {
+      style: ASCII,
+      width: 40,
+      nowWallMs: T0 + 190_000,
+      hasKeys: false,
+    }),
     [
       '---------------------------------------',
       ' r-91kabcdefgh  301/353  +212 bu~ 3m10s',
@@ -174,7 +184,7 @@ test('progress: long names are truncated so that state and node stay visible', (
   const state = running()
   const name = 'a-package-whose-name-is-longer-than-its-column'
   state.apply(jobEvent(job(name, { state: 'running', attempts: [attempt()] })))
-  const lines = regionLines(state, { style: PLAIN, width: 80, nowWallMs: T0, hasKeys: true })
+  const lines = liveDisplayLines(state, { style: PLAIN, width: 80, nowWallMs: T0, hasKeys: true })
   const columns = lines
     .filter((line) => line.includes(' build '))
     .map((line) => line.indexOf('build '))
@@ -188,14 +198,14 @@ test('progress: the live region stays within its line limit and the terminal wid
   for (let n = 0; n < 50; n++)
     state.apply(jobEvent(job(`job-${n}`, { state: 'running', attempts: [attempt()] })))
   for (const width of [10, 20, 80, 200]) {
-    const lines = regionLines(state, { style: COLOUR, width, nowWallMs: T0, hasKeys: true })
-    assert.ok(lines.length <= REGION_LINES_MAX)
+    const lines = liveDisplayLines(state, { style: COLOUR, width, nowWallMs: T0, hasKeys: true })
+    assert.ok(lines.length <= LIVE_DISPLAY_LINES_MAX)
     for (const line of lines) assert.ok(displayWidth(line) < width, `${width}: ${line}`)
   }
   // A region as tall as the window would scroll its first line away on each redraw.
   for (const height of [1, 3, 5, 8]) {
     const options = { style: PLAIN, width: 80, height, nowWallMs: T0, hasKeys: true }
-    assert.equal(regionLines(state, options).length, height - 1)
+    assert.equal(liveDisplayLines(state, options).length, height - 1)
   }
 })
 
@@ -316,7 +326,7 @@ test('progress: events from before attaching keep their original time', () => {
     attempts: [attempt({ state: 'failed', endedAt: at(5_000) })],
   })
   const told = [event, { ...jobEvent(failed), at: at(60_000) }].flatMap((each) =>
-    state.apply(each).map((transition) => [transition.kind, timeOf(transition, each.at)]),
+    state.apply(each).map((transition) => [transition.kind, transitionTimeOf(transition, each.at)]),
   )
   assert.deepEqual(told, [
     ['accepted', at(0)],
@@ -356,10 +366,13 @@ test('progress: under-replicated outputs are shown in the summary and the live d
   assert(!twice.some((line) => line.includes('copies')))
   const counts = { ...request().counts, total: 300, running: 0, waiting: 0, failed: 0 }
   state.apply({ type: 'request', at: at(0), request: request({ counts, replicas: 1 }) })
-  const lines = regionLines(state, { style: PLAIN, width: 80, nowWallMs: T0, hasKeys: false })
+  const lines = liveDisplayLines(state, { style: PLAIN, width: 80, nowWallMs: T0, hasKeys: false })
   assert(lines.some((line) => /the outputs +copied to store nodes, 1 of 2/.test(line)))
   const waiting = { style: PLAIN, width: 80, nowWallMs: T0, hasKeys: false }
-  assert.equal(regionLines(state, { ...waiting, onInterrupt: 'leave' }).at(-1), ' [Ctrl-C] leave')
+  assert.equal(
+    liveDisplayLines(state, { ...waiting, onInterrupt: 'leave' }).at(-1),
+    ' [Ctrl-C] leave',
+  )
 })
 
 test('progress: the heartbeat line shows counts and the longest running job', () => {
@@ -371,8 +384,8 @@ test('progress: the heartbeat line shows counts and the longest running job', ()
 
 test('style: control sequences in untrusted text are removed', () => {
   const hostile = 'a\x1b]0;title\x07b\x1b[2Jc\x1b[31md\x9b1me\rf\x1bPx\x1b\\g\u202eh\x08i\tj\x1b'
-  assert.equal(printable(hostile), 'abcd1mefghi\tj')
-  assert.equal(printable(hostile, { colour: true }), 'abc\x1b[31md1mefghi\tj')
+  assert.equal(stripControlSequences(hostile), 'abcd1mefghi\tj')
+  assert.equal(stripControlSequences(hostile, { colour: true }), 'abc\x1b[31md1mefghi\tj')
 })
 
 test('style: the environment selects colours and symbols', () => {
@@ -401,7 +414,7 @@ test('progress: an open build shows a growing total, and lists only jobs that fi
   assert.deepEqual(linesOf(jobEvent(job('earlier', { state: 'done' }))), [])
   assert.deepEqual(linesOf(jobEvent(job(COMPILE))), [])
   assert.match(linesOf(jobEvent(job(COMPILE, { state: 'done' }))).join(), /done +util\.o$/)
-  const region = regionLines(state, { style: ASCII, width: 80, nowWallMs: T0, hasKeys: false })
+  const region = liveDisplayLines(state, { style: ASCII, width: 80, nowWallMs: T0, hasKeys: false })
   assert.match(region.join('\n'), / 2\/2\+ .*\n.* the build may add more jobs\n/)
 })
 

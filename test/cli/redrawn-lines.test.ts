@@ -1,7 +1,10 @@
 /** Progress bars in logs when the output is not a terminal. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { lastDrawn, RedrawnLines } from '../../src/client/text/redrawn-lines.ts'
+import {
+  applyCarriageReturns,
+  CarriageReturnSplitter,
+} from '../../src/client/text/redrawn-lines.ts'
 
 test('redrawn-lines: each redraw becomes its own line, for any chunking', () => {
   const lines: readonly (readonly [printed: string, seen: string])[] = [
@@ -12,8 +15,11 @@ test('redrawn-lines: each redraw becomes its own line, for any chunking', () => 
     ['left\r', 'left'],
   ]
   for (const [printed, seen] of lines) {
-    assert.equal(Buffer.from(new RedrawnLines().push(Buffer.from(printed))).toString(), seen)
-    const inPieces = new RedrawnLines()
+    assert.equal(
+      Buffer.from(new CarriageReturnSplitter().push(Buffer.from(printed))).toString(),
+      seen,
+    )
+    const inPieces = new CarriageReturnSplitter()
     const pieces = [...Buffer.from(printed)].map((byte) => inPieces.push(Uint8Array.of(byte)))
     assert.equal(Buffer.concat(pieces).toString(), seen)
   }
@@ -21,5 +27,5 @@ test('redrawn-lines: each redraw becomes its own line, for any chunking', () => 
 
 test('redrawn-lines: a line redrawn with carriage returns reduces to what a terminal would finally show', () => {
   const shown = { '\r33%\r99%': '99%', 'a\r': 'a', plain: 'plain', '': '', '\r': '' }
-  for (const [line, last] of Object.entries(shown)) assert.equal(lastDrawn(line), last)
+  for (const [line, last] of Object.entries(shown)) assert.equal(applyCarriageReturns(line), last)
 })

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { commandFiles, missingInputHint } from '../../src/cli/run/run-inputs.ts'
+import { inferInputFiles, missingInputHint } from '../../src/cli/run/run-inputs.ts'
 import { directoryWith } from '../support/directory-with.ts'
 
 const cwd = directoryWith({
@@ -18,13 +18,13 @@ const cwd = directoryWith({
 
 test('run-inputs: headers included by a C source are sent if they are under the working directory', () => {
   const sources = ['src/main.c', 'src/util.h', 'msg.h']
-  assert.deepEqual(commandFiles(cwd, ['cc', 'src/main.c']), sources)
+  assert.deepEqual(inferInputFiles(cwd, ['cc', 'src/main.c']), sources)
   for (const option of [['-Iinclude'], ['-I', 'include'], ['-isystem', './include/']])
     assert.deepEqual(
-      new Set(commandFiles(cwd, ['cc', ...option, 'src/main.c'])),
+      new Set(inferInputFiles(cwd, ['cc', ...option, 'src/main.c'])),
       new Set([...sources, 'include/deep/a.h', 'include/deep/b.h']),
     )
-  assert.deepEqual(commandFiles(cwd, ['python3', 'tool/gen.py']), ['tool/gen.py'])
+  assert.deepEqual(inferInputFiles(cwd, ['python3', 'tool/gen.py']), ['tool/gen.py'])
 })
 
 test("run-inputs: a missing-file error suggests sending the named file's directory", () => {
@@ -39,7 +39,7 @@ test("run-inputs: a missing-file error suggests sending the named file's directo
 
 test('run-inputs: a file above the working directory gets a hint to run from a parent', () => {
   const hint = (from: string, ...command: string[]): string | undefined => {
-    const inputs = commandFiles(join(cwd, from), command)
+    const inputs = inferInputFiles(join(cwd, from), command)
     const stderr = 'fatal error: ../msg.h: No such file or directory'
     return missingInputHint(join(cwd, from), command, { inputs, stderr })
   }
@@ -55,5 +55,5 @@ test('run-inputs: a header named only in __has_include is sent', () => {
     'a.c': '#if __has_include("fast.h")\nint fast;\n#endif\n',
     'fast.h': '',
   })
-  assert.deepEqual(commandFiles(top, ['cc', '-c', 'a.c']), ['a.c', 'fast.h'])
+  assert.deepEqual(inferInputFiles(top, ['cc', '-c', 'a.c']), ['a.c', 'fast.h'])
 })

@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
-import { secretOf } from '../../src/cli/commands/secret.ts'
+import { normalizeSecretValue } from '../../src/cli/commands/secret.ts'
 import { readGraphFile } from '../../src/cli/graph-file/read-graph-file.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'mesh-saved-'))
@@ -110,6 +110,9 @@ test('secret: text is normalized, and binary data is kept unchanged', () => {
     [latin('\x00\x01\r\n'), latin('\x00\x01\r\n')],
   ]
   for (const [given, value] of kept)
-    assert.equal(Buffer.from(secretOf(given).value).toString('hex'), value.toString('hex'))
-  assert.match(secretOf(latin('b\xf6se')).note, /^line 1 is not UTF-8: byte 0xf6/)
+    assert.equal(
+      Buffer.from(normalizeSecretValue(given).value).toString('hex'),
+      value.toString('hex'),
+    )
+  assert.match(normalizeSecretValue(latin('b\xf6se')).note, /^line 1 is not UTF-8: byte 0xf6/)
 })

@@ -10,11 +10,11 @@ import type { ParsedFile } from '../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
-import { openDerivations } from '../../src/cli/store-graph/store-source.ts'
+import { openDrvGraphSource } from '../../src/cli/store-graph/store-source.ts'
 import { checkGraphSize } from '../../src/client/submit/submission.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { walk } from '../../src/files/walk.ts'
-import { TEXT_BYTES_MAX } from '../../src/nix/closure.ts'
+import { METADATA_FILE_BYTES_MAX } from '../../src/nix/closure.ts'
 import { OBJECT_BYTES_MAX } from '../../src/wire/codec/cbor.ts'
 import { DERIVATIONS_MAX } from '../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -91,12 +91,12 @@ test('limits: a very long string in JSON is a bad value, not an internal error',
 
 test('limits: too many or oversized Nix derivations are rejected without being read', () => {
   const missing = names(DERIVATIONS_MAX + 1).map((name) => `/nowhere/${name}.drv`)
-  assert.throws(() => openDerivations(missing), { code: 'MESH0210', message: /has 20001 deriv/ })
+  assert.throws(() => openDrvGraphSource(missing), { code: 'MESH0210', message: /has 20001 deriv/ })
   using place = temporaryDirectory()
   const file = join(place.path, 'large.drv')
   writeFileSync(file, '')
-  truncateSync(file, 10 * TEXT_BYTES_MAX)
-  assert.throws(() => openDerivations([file]), { code: 'MESH0211', message: /671088640 bytes/ })
+  truncateSync(file, 10 * METADATA_FILE_BYTES_MAX)
+  assert.throws(() => openDrvGraphSource([file]), { code: 'MESH0211', message: /671088640 bytes/ })
 })
 
 test('limits: a request that is too large as JSON is refused by the client', () => {

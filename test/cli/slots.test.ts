@@ -1,9 +1,13 @@
 /** What `mesh slots` reads and prints; test/e2e/slots.test.ts has it against daemons. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { jobSlotsLine, nodeSlotsLines, slotsLines } from '../../src/cli/views/slots-views.ts'
+import {
+  jobCpuOverrideLine,
+  nodeCpuOverrideLines,
+  cpuOverrideLines,
+} from '../../src/cli/views/slots-views.ts'
 import type { JobView } from '../../src/wire/api/api.ts'
-import type { SlotsView } from '../../src/wire/machines/slots.ts'
+import type { CpuOverridesView } from '../../src/wire/machines/slots.ts'
 import { PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 
@@ -18,7 +22,7 @@ const options = {
   nowWallMs: Date.parse(AT) + MINUTE_MS,
 }
 
-const view: SlotsView = {
+const view: CpuOverridesView = {
   nodes: [
     {
       selector: 'desk-*',
@@ -45,25 +49,25 @@ const view: SlotsView = {
 }
 
 test('slots: the list shows each override with its author, expiry and current usage', () => {
-  assert.deepEqual(slotsLines(view, options), [
+  assert.deepEqual(cpuOverrideLines(view, options), [
     'NODES   SLOTS  BY     AGE  UNTIL                   NOW         REASON',
     'desk-*      2  ann  1m00s  for 30m00s (10:31 UTC)  desk-7 5/8  lunch',
     '',
     'JOB  SLOTS  HAS  STATE    BY     AGE  NAME',
     'j-1     12    8  running  bob  1m00s  gcc',
   ])
-  assert.match(slotsLines({ nodes: [], jobs: [] }, options).join(), /no CPUs are set by hand/)
+  assert.match(cpuOverrideLines({ nodes: [], jobs: [] }, options).join(), /no CPUs are set by hand/)
 })
 
 test('slots: the output names a node above its new limit, and the command to undo the override', () => {
-  assert.deepEqual(nodeSlotsLines('desk-*', view, options), [
+  assert.deepEqual(nodeCpuOverrideLines('desk-*', view, options), [
     "'desk-*': 2 CPUs for builds for 30m00s (10:31 UTC)",
     '  desk-7 runs 5 now: that continues, and no new job starts until it is less',
     "End it: mesh slots 'desk-*' auto",
   ])
   const none = { ...view, nodes: view.nodes.map((order) => ({ ...order, cpus: 0 })) }
-  assert.match(nodeSlotsLines('desk-*', none, options)[1] ?? '', /runs 5 now: that is paused/)
-  assert.deepEqual(nodeSlotsLines('desk-7', { nodes: [], jobs: [] }, options), [
+  assert.match(nodeCpuOverrideLines('desk-*', none, options)[1] ?? '', /runs 5 now: that is paused/)
+  assert.deepEqual(nodeCpuOverrideLines('desk-7', { nodes: [], jobs: [] }, options), [
     'desk-7: its nodes offer their default number of CPUs again',
   ])
 })
@@ -80,9 +84,9 @@ test("slots: a job's line shows its CPU override and current state", () => {
     rewinds: 0,
     slots: { cpus: 12, by: 'ann', at: AT },
   }
-  assert.equal(jobSlotsLine(job), 'gcc (j-1) is to have 12 CPUs; it is waiting')
+  assert.equal(jobCpuOverrideLine(job), 'gcc (j-1) is to have 12 CPUs; it is waiting')
   const { slots: _slots, ...auto } = job
-  assert.match(jobSlotsLine(auto), /gets the CPUs that it requests again; it is waiting/)
+  assert.match(jobCpuOverrideLine(auto), /gets the CPUs that it requests again; it is waiting/)
 })
 
 test('slots: invalid arguments are rejected without contacting the daemon', async () => {

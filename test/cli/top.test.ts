@@ -5,7 +5,7 @@ import { once } from 'node:events'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { dryRunLines } from '../../src/cli/views/dry-run-view.ts'
-import { findNodes, nodeLines, nodeShowLines } from '../../src/cli/views/node-views.ts'
+import { findNodes, nodeLines, nodeDetailLines } from '../../src/cli/views/node-views.ts'
 import { bar, sparkline } from '../../src/client/text/bars.ts'
 import { displayWidth, type Style } from '../../src/client/text/style.ts'
 import { table } from '../../src/client/text/table.ts'
@@ -359,7 +359,7 @@ test('nodes show: finds a node by name or partial peer ID and prints its details
   assert.deepEqual(findNodes([one, other], 'ci-a'), [one])
   assert.deepEqual(findNodes([one, other], 'xyz'), [other])
   assert.deepEqual(findNodes([one, other], 'nobody'), [])
-  assert.deepEqual(nodeShowLines(one, [], at), [
+  assert.deepEqual(nodeDetailLines(one, [], at), [
     'ci-a',
     '  state      ready',
     `  peer       ${PEER_ID}`,

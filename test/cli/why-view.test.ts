@@ -1,7 +1,11 @@
 /** The text output of `mesh why`. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { WhyResponse, type RequirementVerdict, type WhyNode } from '../../src/wire/api/api.ts'
+import {
+  JobWaitExplanation,
+  type RequirementVerdict,
+  type NodeMatchVerdicts,
+} from '../../src/wire/api/api.ts'
 import { displayWidth } from '../../src/client/text/style.ts'
 import { whyLines } from '../../src/cli/views/why-view.ts'
 
@@ -41,13 +45,13 @@ const kvm = (ok: boolean): RequirementVerdict =>
   })
 const state = (brief: string, ok = false): RequirementVerdict =>
   verdict('state', 'ready', { req: 'state', have: ok ? 'ready' : brief, brief, ok })
-const node = (name: string, ...verdicts: RequirementVerdict[]): WhyNode => ({
+const node = (name: string, ...verdicts: RequirementVerdict[]): NodeMatchVerdicts => ({
   node: name,
   state: 'ready',
   verdicts,
 })
 
-const WHY: WhyResponse = {
+const WHY: JobWaitExplanation = {
   v: 1,
   job: 'j-4fz8',
   name: 'kernel-arm',
@@ -244,7 +248,7 @@ test("why: an older daemon's response is rendered too", () => {
 })
 
 test('why: a reason that only a newer daemon knows is shown by its text', () => {
-  const parsed = WhyResponse.parse({
+  const parsed = JobWaitExplanation.parse({
     ...WHY,
     class: 'of a newer version',
     summary: 'kernel-arm waits: for the moon',

@@ -3,14 +3,14 @@ import assert from 'node:assert/strict'
 import { mkdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { writeResult } from '../../src/client/outputs/write-result.ts'
+import { writeFileOrStdout } from '../../src/client/outputs/write-result.ts'
 import { Workplace } from './mesh-process.ts'
 import { SILENT } from './silent-output.ts'
 
 test('write-result: parent directories are created, and an unwritable path gives MESH0209', async () => {
   using place = new Workplace()
   const write = (name: string) =>
-    writeResult({ cwd: place.directory, stdout: SILENT }, name, 'text')
+    writeFileOrStdout({ cwd: place.directory, stdout: SILENT }, name, 'text')
   assert.deepEqual(await write('a/b/r.html'), {
     name: 'a/b/r.html',
     path: join(place.directory, 'a/b/r.html'),

@@ -1,7 +1,7 @@
 /** The build tools that use a named cache, each with a small project (scripts/cache-clients.sh installs them). */
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
-import type { SetupTool } from '../../src/cli/cache/tool-settings.ts'
+import type { CacheClientTool } from '../../src/cli/cache/tool-settings.ts'
 
 export const INSTALLED = process.env['MESH_TEST_CACHE_CLIENTS'] ?? ''
 
@@ -13,7 +13,7 @@ export interface Counts {
 /** Commands are for a POSIX shell in the project. `$TRUST` is a Java trust store with the CA of the test. */
 export interface CacheTool {
   readonly title: string
-  readonly tool: SetupTool
+  readonly tool: CacheClientTool
   readonly files: Readonly<Record<string, string>>
   /** Empties the local cache and removes the outputs. */
   readonly clean: string

@@ -15,7 +15,7 @@ import { openApiText } from '../../scripts/openapi.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
 import { HANDLERS } from '../../src/node/coordinator/routes/handlers.ts'
 import { JobView, RequestView, Status } from '../../src/wire/api/api.ts'
-import { batchHead } from '../../src/wire/blobs/blob-batch.ts'
+import { encodeBlobHeader } from '../../src/wire/blobs/blob-batch.ts'
 import { CacheTokenResponse } from '../../src/wire/caches/caches.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { makeBoxKeys } from '../../src/wire/trust/sealed-box.ts'
@@ -240,7 +240,7 @@ async function callBlobs(client: CheckingClient, from: object): Promise<void> {
   await client.call('GET /cas/{hex}', { id: digest, error: 404 })
   await client.call('PUT /cas/{hex}', { id: digest, body: 'blob' })
   await client.call('POST /api/blobs', {
-    body: Buffer.concat([batchHead(ref), Buffer.from('blob')]),
+    body: Buffer.concat([encodeBlobHeader(ref), Buffer.from('blob')]),
   })
   for (const method of ['GET', 'HEAD']) await client.call(`${method} /cas/{hex}`, { id: digest })
   await client.call('POST /api/blobs/announce', { body: [ref] })

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import { after, before, test } from 'node:test'
-import { WhyResponse } from '../../src/wire/api/api.ts'
+import { JobWaitExplanation } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { processesWith } from '../build/builds.ts'
 import { lacks } from '../support/needs.ts'
@@ -230,7 +230,7 @@ test(
     assert.match(job.why?.text ?? '', /no node matches.*alone.*60.*TiB/)
     const why = await desk.mesh('why', job.id, '--json')
     assert.equal(why.code, 0, why.stderr)
-    const answer = WhyResponse.parse(JSON.parse(why.stdout))
+    const answer = JobWaitExplanation.parse(JSON.parse(why.stdout))
     const permanent = answer.nodes[0]?.verdicts
       .filter(({ ok, permanent: is }) => !ok && is)
       .map(({ requirement }) => requirement)

@@ -4,7 +4,7 @@ import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import type { JobOutcome } from '../../src/jobs/port.ts'
-import { DirectOutcome } from '../../src/wire/api/direct-jobs.ts'
+import { DirectJobOutcome } from '../../src/wire/api/direct-jobs.ts'
 import { openJobClient, scriptJob } from './job-client.ts'
 import { joinRoot } from './join-root.ts'
 import { freePort, openMesh, tcp, until } from './meshes.ts'
@@ -141,10 +141,11 @@ test('direct: a revoked member can no longer run jobs in its slots', options, as
     derivation: scriptJob('next', `touch ${marker}`).derivation,
   }
   const send = async (more = {}) =>
-    (await build.client.send(DirectOutcome, 'POST', '/api/direct-jobs', { ...job, ...more })).kind
+    (await build.client.send(DirectJobOutcome, 'POST', '/api/direct-jobs', { ...job, ...more }))
+      .kind
   assert.equal(await send({ session: 's-0123456789abcdef' }), 'bounced')
   await printed(desk, 'nodes', 'revoke', 'dev')
-  assert.equal(DirectOutcome.parse(await call?.result).kind, 'lost')
+  assert.equal(DirectJobOutcome.parse(await call?.result).kind, 'lost')
   rmSync(pid)
   assert.match(await send(), /lost|bounced/)
   assert(!existsSync(marker))

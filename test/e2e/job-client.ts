@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import type { TestContext } from 'node:test'
 import { derivedId } from '../../src/base/random.ts'
 import type { Client } from '../../src/client/api/client.ts'
-import { MeshJobs } from '../../src/compile/build/mesh-jobs.ts'
+import { RemoteCompileQueue } from '../../src/compile/build/mesh-jobs.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
 import type { JobOutcome } from '../../src/jobs/port.ts'
 import { thisSystem } from '../../src/client/submit/submission.ts'
@@ -39,7 +39,7 @@ export async function openJobClient(
   const client = await ownClient(t, { ready: file })
   const id = derivedId('r', name)
   const report = () => ({ counts, misses: [], local: [], slowest: [], failed: [] })
-  const jobs = new MeshJobs(client, { id, name, isResident, report, onRequest() {} })
+  const jobs = new RemoteCompileQueue(client, { id, name, isResident, report, onRequest() {} })
   return {
     ...{ id, client, jobs },
     run: (job: string, script: string, signal = new AbortController().signal) =>

@@ -5,7 +5,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { z } from 'zod'
-import { bearerPath } from '../../src/node/api/web/access.ts'
+import { bearerTokenPath } from '../../src/node/api/web/access.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import {
   freePort,
@@ -141,7 +141,7 @@ test(
     assert(attempt !== undefined)
     const whole = await printed(leaf, 'logs', id)
     assert.match(whole, /last\nmesh: failed: exit 3 \(MESH0401\)\n$/)
-    const bearer = readFileSync(bearerPath(root.directory), 'latin1').trim()
+    const bearer = readFileSync(bearerTokenPath(root.directory), 'latin1').trim()
     const page = await fetch(`${root.file.http}/logs/${id}`, {
       headers: { authorization: `Bearer ${bearer}` },
     })

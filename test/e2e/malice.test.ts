@@ -18,7 +18,7 @@ import {
   SubmitResponse,
   AccessTokenResponse,
   type AttemptOutcome,
-  type DesiredMessage,
+  type DesiredStateMessage,
   type Lease,
   type SyncMessage,
 } from '../../src/wire/work/work-messages.ts'
@@ -144,7 +144,7 @@ class BadWorker {
     return worker
   }
 
-  #take({ seq, grants }: DesiredMessage): void {
+  #take({ seq, grants }: DesiredStateMessage): void {
     this.#ackSeq = seq
     this.#leases.push(...grants)
   }

@@ -5,7 +5,7 @@ import { once } from 'node:events'
 import { cpSync, mkdirSync, readFileSync, readdirSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { test, type TestContext } from 'node:test'
-import { NODE_PROGRAMS } from '../../src/install/installation.ts'
+import { NODEJS_BINARY_PATHS } from '../../src/install/installation.ts'
 import { inside, openBareMachine, runInside, type BareMachine } from '../support/bare-machine.ts'
 import { lacks } from '../support/needs.ts'
 import { starFor } from '../support/netns.ts'
@@ -100,7 +100,10 @@ function withSmallNode(packed: string): string {
   for (const tag of SAID_OF_NODE) assert(overrides.includes(`\nmesh: ${tag} *\n`), tag)
   const installed = join(tree, 'usr/lib/mesh')
   const arch = process.arch === 'arm64' ? 'arm64' : 'x64'
-  cpSync(join(installed, `dist/cli/warm/mesh-client-${arch}`), join(installed, NODE_PROGRAMS[arch]))
+  cpSync(
+    join(installed, `dist/cli/warm/mesh-client-${arch}`),
+    join(installed, NODEJS_BINARY_PATHS[arch]),
+  )
   const small = join(dirname(packed), 'small')
   mkdirSync(small)
   execFileSync('dpkg-deb', ['--root-owner-group', '-Znone', '--build', tree, small])

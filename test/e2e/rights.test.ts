@@ -1,7 +1,7 @@
 /** Calls every route and gRPC method as a non-member, as another member, and as the request's submitter. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { MemberRoute } from '../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../src/client/remote/member-route.ts'
 import { encode, Message, set } from '../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../src/gateway/grpc/status.ts'
 import * as m from '../../src/gateway/reapi/messages.ts'
@@ -19,10 +19,10 @@ const PROXIED = { 'x-forwarded-for': '192.0.2.1' }
 const SECRET = 'what-ann-printed'
 const SERVICES = [
   CAS,
-  `/${m.API}.ActionCache`,
-  `/${m.API}.Execution`,
-  `/${m.API}.Capabilities`,
-  `/${m.OPERATIONS}`,
+  `/${m.REAPI_PACKAGE}.ActionCache`,
+  `/${m.REAPI_PACKAGE}.Execution`,
+  `/${m.REAPI_PACKAGE}.Capabilities`,
+  `/${m.OPERATIONS_SERVICE}`,
   '/google.bytestream.ByteStream',
   '/build.bazel.remote.asset.v1.Fetch',
 ]
@@ -37,7 +37,7 @@ test(
       name: string,
       role: 'client' | 'operator',
     ): Promise<Record<string, string>> => {
-      using route = await MemberRoute.open(
+      using route = await SignedHttpsTransport.open(
         contextOf(),
         await memberOf(t, root, name, role),
         new URL(root.https),
@@ -83,7 +83,7 @@ test(
     })
     const stream = annsClient.grpc.session.request({
       ':method': 'POST',
-      ':path': `/${m.API}.Execution/Execute`,
+      ':path': `/${m.REAPI_PACKAGE}.Execution/Execute`,
       ...ann,
     })
     stream
@@ -102,7 +102,7 @@ test(
     const { outputs } = await requestOf(built.name)
     const secrets = [
       SECRET,
-      ...[action, waitingAction].map((digest) => m.refOf(new Message(digest)).digest),
+      ...[action, waitingAction].map((digest) => m.blobRefOfDigest(new Message(digest)).digest),
       ...jobs.flatMap(({ attempts }) => attempts.map((attempt) => attempt.action)),
       ...Object.values(outputs).flatMap(
         (made) => JSON.stringify(made).match(/[0-9a-f]{64}/g) ?? [],
@@ -155,9 +155,9 @@ test(
     }
     const named = (name: string): Uint8Array => encode(set(proto.GET_OPERATION_REQUEST.name, name))
     const [GET, WAIT, CANCEL] = [
-      `/${m.OPERATIONS}/GetOperation`,
-      `/${m.API}.Execution/WaitExecution`,
-      `/${m.OPERATIONS}/CancelOperation`,
+      `/${m.OPERATIONS_SERVICE}/GetOperation`,
+      `/${m.REAPI_PACKAGE}.Execution/WaitExecution`,
+      `/${m.OPERATIONS_SERVICE}/CancelOperation`,
     ]
     for (const name of [built.name, waiting])
       for (const method of [GET, WAIT, CANCEL])

@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { JobView } from '../../src/wire/api/api.ts'
-import { SlotsView } from '../../src/wire/machines/slots.ts'
+import { CpuOverridesView } from '../../src/wire/machines/slots.ts'
 import { lastJson } from '../../scripts/cluster.ts'
 import { openMesh, until, type Desk } from './meshes.ts'
 
@@ -55,7 +55,7 @@ test(
     assert.equal(set.code, 0, set.stderr)
     assert.equal(JobView.parse(lastJson(set)).slots?.cpus, 1)
     const job = await hasCpus(desk, 'wide', 1)
-    const list = SlotsView.parse(lastJson(await desk.mesh('slots', '--json')))
+    const list = CpuOverridesView.parse(lastJson(await desk.mesh('slots', '--json')))
     assert.deepEqual(
       list.jobs.map(({ name, cpus, has }) => [name, cpus, has]),
       [['wide', 1, 1]],

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { Chunker, FastCdc, GEAR } from '../../src/formats/fastcdc.ts'
+import { Chunker, FastCdc, GEAR_HASH_TABLE } from '../../src/formats/fastcdc.ts'
 import { CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, type Chunk } from '../../src/wire/blobs/chunk-list.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { bytesOf } from '../contract/blob-store.ts'
@@ -63,7 +63,7 @@ test('fastcdc: the gear table and chunk boundaries match the golden file', async
   // sha256 of the table, big-endian; then lengths of the chunks of 8 MiB that look random, and of 3 MiB of zeros.
   const [table, random, zeros] = text.split('\n')
   const bytes = Buffer.alloc(1024)
-  for (const [at, value] of GEAR.entries()) bytes.writeInt32BE(value, 4 * at)
+  for (const [at, value] of GEAR_HASH_TABLE.entries()) bytes.writeInt32BE(value, 4 * at)
   assert.equal(sha256(bytes), table)
   assert.equal(lengthsOf(chunksOf(recordedBytes(8 * MIB, 7))).join(' '), random)
   assert.equal(lengthsOf(chunksOf(new Uint8Array(3 * MIB))).join(' '), zeros)

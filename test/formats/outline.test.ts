@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { stringify } from 'smol-toml'
 import { parseTOML, type AST } from 'toml-eslint-parser'
-import { Outline, type Path } from '../../src/formats/outline.ts'
+import { KeyPositionIndex, type Path } from '../../src/formats/outline.ts'
 
 const AWKWARD = String.raw`# [derivation.no] = "comment"
 title = "a # b \" [c] \\" # after
@@ -36,7 +36,7 @@ host = "b"
 late = 0x1F`
 
 function assertSamePositions(text: string): number {
-  const outline = new Outline(text, { format: 'toml' })
+  const outline = new KeyPositionIndex(text, { format: 'toml' })
   const seen = new Set<string>()
   const expect = (side: 'key' | 'value', path: Path, { loc }: AST.TOMLNode): void => {
     const id = JSON.stringify([side, path])
@@ -102,7 +102,7 @@ test('outline: every value in arbitrary JSON is found at its position', () => {
   fc.assert(
     fc.property(table, (whole) => {
       const text = JSON.stringify(whole)
-      const outline = new Outline(text, { format: 'json' })
+      const outline = new KeyPositionIndex(text, { format: 'json' })
       const visit = (value: unknown, path: Path): void => {
         const { column = 1 } = outline.findValue(path) ?? {}
         assert(text.startsWith(JSON.stringify(value), column - 1), JSON.stringify(path))
@@ -117,7 +117,7 @@ test('outline: every value in arbitrary JSON is found at its position', () => {
 test('outline: scanning terminates on arbitrary text', () => {
   fc.assert(
     fc.property(fc.array(word), fc.constantFrom('toml', 'json'), (words, format) => {
-      const outline = new Outline(words.join(''), { format })
+      const outline = new KeyPositionIndex(words.join(''), { format })
       assert.equal(outline.excess, undefined)
       outline.find('value', ['a', 0, 'b'])
     }),
@@ -137,7 +137,7 @@ s = { b = { x = 1 }, c.x = 1, c.y = 1 }
 [other.g]
 `
   const excess = (max: number): unknown =>
-    new Outline(text, { format: 'toml', limit: { tables: ['d', 's'], max } }).excess
+    new KeyPositionIndex(text, { format: 'toml', limit: { tables: ['d', 's'], max } }).excess
   assert.equal(excess(5), undefined)
   assert.deepEqual(excess(4), { of: 'keys', position: { line: 8, column: 5 } })
 })

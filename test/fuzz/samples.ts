@@ -7,11 +7,11 @@ import type { JournalRecord, RequestWire } from '../../src/wire/work/journal-rec
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
 import { signRecord } from '../../src/wire/trust/peer-record.ts'
 import { countersignResult, signResult } from '../../src/wire/jobs/result.ts'
-import { signProof } from '../../src/wire/trust/proof.ts'
+import { signCallerProof } from '../../src/wire/trust/proof.ts'
 import { ROLES } from '../../src/wire/trust/roles.ts'
 import {
-  Call,
-  type DesiredMessage,
+  NodeRpcCall,
+  type DesiredStateMessage,
   type HelloMessage,
   type Lease,
   type RequirementWire,
@@ -223,7 +223,7 @@ const lease: Lease = {
   },
 }
 
-export const DESIRED: DesiredMessage = {
+export const DESIRED: DesiredStateMessage = {
   type: 'desired',
   seq: 7,
   ackSeq: 6,
@@ -244,7 +244,7 @@ export const DESIRED: DesiredMessage = {
 }
 
 /** A proof with all roles, valid for any call that a trusted node forwards. */
-export const proof = signProof(
+export const proof = signCallerProof(
   { ...PROOF, certificate: null, subject: null, roles: [...ROLES], notAfterWallMs: 8.64e15 },
   MEMBER,
 )
@@ -252,7 +252,7 @@ const entry = { kind: 'dir', digest, size: 2 } as const
 const image = { digest, size: 2, system: 'x86_64-linux', label: 'debian-12', from: node }
 
 /** Returns a sample of each call, with `record` for every node in them. */
-export const callsWith = (record: PeerRecord, wanted: RequestWire): readonly Call[] => [
+export const callsWith = (record: PeerRecord, wanted: RequestWire): readonly NodeRpcCall[] => [
   { method: 'submit', request: wanted, hops: 1 },
   { method: 'api', verb: 'POST', path: '/api/nodes/drain', body: '{}', proof, hops: 0 },
   { method: 'events', request, proof, hops: 0 },
@@ -289,7 +289,7 @@ export const callsWith = (record: PeerRecord, wanted: RequestWire): readonly Cal
   {
     method: 'down',
     to: BUILDER.peerId,
-    call: encodeObject(Call, { method: 'appeared', digests: [digest] }),
+    call: encodeObject(NodeRpcCall, { method: 'appeared', digests: [digest] }),
   },
   { method: 'survey', path: '/api/nodes', requirement, depth: 1 },
   { method: 'pull', entries: [entry], from: [record] },

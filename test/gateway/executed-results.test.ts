@@ -2,9 +2,15 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { pino } from 'pino'
-import { ExecutedResults, originOf } from '../../src/gateway/cache/executed-results.ts'
-import type { OpenCache } from '../../src/gateway/cache/open-cache.ts'
-import { BYTES_AS_LATIN, UNICODE } from '../../src/gateway/reapi/client-encoding.ts'
+import {
+  ExecutionResultCache,
+  resultProvenanceOf,
+} from '../../src/gateway/cache/executed-results.ts'
+import type { NamedCacheHandle } from '../../src/gateway/cache/open-cache.ts'
+import {
+  LEGACY_BAZEL_ENCODING,
+  UTF8_CLIENT_ENCODING,
+} from '../../src/gateway/reapi/client-encoding.ts'
 import type { CacheValue } from '../../src/wire/caches/cache-messages.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { derivation } from '../scheduler/samples.ts'
@@ -15,7 +21,7 @@ test('executed results: a hit requires the signed result and a worker with the s
   await using here = await openStore()
   const entries = new Map<string, CacheValue>()
   const written = Promise.withResolvers<void>()
-  const cache: OpenCache = {
+  const cache: NamedCacheHandle = {
     ...{ name: 'main', user: 'ci', mayWrite: true, valueBytesMax: 1_000 },
     find: async (keys) => keys.map((key) => entries.get(key)),
     async put(values) {
@@ -24,16 +30,16 @@ test('executed results: a hit requires the signed result and a worker with the s
     },
     count: () => undefined,
   }
-  const origin = originOf(
+  const origin = resultProvenanceOf(
     { derivation: derivation('a'), hasMovableImage: true },
     { digest: sha256('out'), size: 77 },
-    UNICODE,
+    UTF8_CLIENT_ENCODING,
   )
   const [jobKey = assert.fail()] = origin.jobs
   const hostFiles = sha256('gcc 12')
   const signed = new Map([[jobKey, [{ result: { ...RESULT, jobKey, hostFiles } }]]])
   let hosts = [hostFiles]
-  const executed = new ExecutedResults({
+  const executed = new ExecutionResultCache({
     log: pino({ level: 'silent' }),
     store: here.store,
     resultsOf: async () => signed,
@@ -42,11 +48,14 @@ test('executed results: a hit requires the signed result and a worker with the s
   await executed.add(cache, RESULT.action, { bytes: new Uint8Array(), refs: [], origin })
   await written.promise
   const isHit = async (reader = {}): Promise<boolean> =>
-    (await executed.find(cache, RESULT.action, { text: UNICODE, mayExecute: false, ...reader })) !==
-    undefined
+    (await executed.find(cache, RESULT.action, {
+      text: UTF8_CLIENT_ENCODING,
+      mayExecute: false,
+      ...reader,
+    })) !== undefined
 
   assert.equal(await isHit(), true)
-  assert.equal(await isHit({ text: BYTES_AS_LATIN }), false)
+  assert.equal(await isHit({ text: LEGACY_BAZEL_ENCODING }), false)
   assert.equal(await isHit({ mayExecute: true }), false, 'Execute resolves the image again')
   hosts = [sha256('gcc 13')]
   assert.equal(await isHit(), false)

@@ -5,7 +5,7 @@ import { once } from 'node:events'
 import { createServer, type RequestListener } from 'node:http'
 import { test, type TestContext } from 'node:test'
 import { pino } from 'pino'
-import { Upstreams } from '../../src/gateway/nix/upstreams.ts'
+import { UpstreamCacheClient } from '../../src/gateway/nix/upstreams.ts'
 import { fingerprintOf, printNarInfo, signText } from '../../src/nix/narinfo.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { ManualClock } from '../node/manual-clock.ts'
@@ -47,7 +47,7 @@ test('upstreams: a silent cache does not block a hit from the next cache', async
   })
   const good = await serve(t, (_, response) => void response.end(info))
   const clock = new StepClock()
-  await using upstreams = new Upstreams(
+  await using upstreams = new UpstreamCacheClient(
     { clock, log: pino({ enabled: false }) },
     { urls: [silent, good], keys: [key] },
   )
@@ -64,7 +64,7 @@ test('upstreams: cached hits and misses expire', async (t) => {
     response.writeHead(has ? 200 : 404).end(has ? info : '')
   })
   const clock = new ManualClock()
-  await using upstreams = new Upstreams(
+  await using upstreams = new UpstreamCacheClient(
     { clock, log: pino({ enabled: false }) },
     { urls: [url], keys: [key] },
   )

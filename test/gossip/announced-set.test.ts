@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { AnnouncedSet } from '../../src/gossip/announced-set.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
-import { ANNOUNCEMENT_ITEMS_MAX, type Announcement } from '../../src/wire/core/announcement.ts'
+import { ANNOUNCEMENT_ITEMS_MAX, type BlobAnnouncement } from '../../src/wire/core/announcement.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 
 const digests = Array.from({ length: 12 }, (_, at) => sha256(`${at}`))
@@ -19,8 +19,8 @@ const ENDS = [
 ]
 
 /** Sends announcements until none is pending, and returns them. */
-function tell(set: AnnouncedSet, table: ProviderTable): Announcement[] {
-  const sent: Announcement[] = []
+function tell(set: AnnouncedSet, table: ProviderTable): BlobAnnouncement[] {
+  const sent: BlobAnnouncement[] = []
   while (set.hasNews) {
     assert(sent.length < 100, 'announcing comes to an end')
     const announcement = set.next()

@@ -4,16 +4,16 @@ import { test } from 'node:test'
 import {
   ANNOUNCE_BYTES_MIN,
   ANNOUNCE_BATCH_MS,
-  ANNOUNCE_PACE_MS,
+  ANNOUNCE_INTERVAL_MS_MIN,
   Announcer,
 } from '../../src/gossip/announcer.ts'
-import { singleIndex, type BlobDirectory } from '../../src/gossip/directory.ts'
+import { singleIndexResolver, type IndexNodeResolver } from '../../src/gossip/directory.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import {
-  ANNOUNCED_MAX,
+  ANNOUNCED_BLOBS_MAX,
   ANNOUNCEMENT_TTL_MS,
   ANNOUNCEMENT_ITEMS_MAX,
-  type Announcement,
+  type BlobAnnouncement,
 } from '../../src/wire/core/announcement.ts'
 import { isDigest, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { log, random, StepClock, turnOver } from '../store/support.ts'
@@ -26,7 +26,8 @@ class World implements Disposable {
   readonly clock = new StepClock()
   readonly tables = new Map<string, ProviderTable>()
   readonly away = new Set<string>()
-  readonly sent: { readonly atMs: number; readonly to: string; readonly what: Announcement }[] = []
+  readonly sent: { readonly atMs: number; readonly to: string; readonly what: BlobAnnouncement }[] =
+    []
   tries = 0
   announcer = this.#start()
 
@@ -60,7 +61,7 @@ class World implements Disposable {
   }
 
   /** Advances the clock in steps, and returns the announcements sent meanwhile. */
-  async pass(ms: number, stepMs = ANNOUNCE_PACE_MS): Promise<World['sent']> {
+  async pass(ms: number, stepMs = ANNOUNCE_INTERVAL_MS_MIN): Promise<World['sent']> {
     const from = this.sent.length
     for (let left = ms; left > 0; left -= stepMs) {
       this.clock.step(Math.min(left, stepMs))
@@ -69,7 +70,7 @@ class World implements Disposable {
     return this.sent.slice(from)
   }
 
-  use(directory: BlobDirectory): void {
+  use(directory: IndexNodeResolver): void {
     this.announcer.use(directory)
     for (const indexNode of directory.indexNodes) this.announcer.reached(indexNode)
   }
@@ -89,7 +90,7 @@ test('announcer: announces tree roots and large blobs, but not the small blobs i
   using world = new World()
   const [root, big, small] = [sha256('root'), sha256('big'), sha256('small')]
   world.announcer.add(root, 100, 'root')
-  world.use(singleIndex('p'))
+  world.use(singleIndexResolver('p'))
   world.announcer.add(big, BIG, 'part')
   world.announcer.add(small, BIG - 1, 'part')
   await world.pass(1_000)
@@ -107,7 +108,7 @@ test('announcer: announces tree roots and large blobs, but not the small blobs i
 
 test('announcer: blobs added close together are announced in one message', async () => {
   using world = new World()
-  world.use(singleIndex('p'))
+  world.use(singleIndexResolver('p'))
   await world.pass(1_000)
   for (let at = 0; at < 1_000; at++) {
     world.announcer.add(numbered(at), BIG, 'part')
@@ -122,18 +123,21 @@ test('announcer: blobs added close together are announced in one message', async
 
 test('announcer: with the maximum number of blobs, a reconnect takes one message, and refilling an empty index 16 rate-limited messages', async () => {
   using world = new World()
-  const count = ANNOUNCED_MAX + 20_000
+  const count = ANNOUNCED_BLOBS_MAX + 20_000
   for (let at = 0; at < count; at++) world.announcer.add(numbered(at), BIG, 'part')
-  world.use(singleIndex('p'))
-  const messagesMax = 1 + ANNOUNCED_MAX / ANNOUNCEMENT_ITEMS_MAX
+  world.use(singleIndexResolver('p'))
+  const messagesMax = 1 + ANNOUNCED_BLOBS_MAX / ANNOUNCEMENT_ITEMS_MAX
   const first = await world.pass(60_000)
   assert.equal(first.length, messagesMax)
   const announced = world.table('p').announcedBy('x')
-  assert(announced <= ANNOUNCED_MAX && announced > 0.98 * ANNOUNCED_MAX, `${announced} records`)
+  assert(
+    announced <= ANNOUNCED_BLOBS_MAX && announced > 0.98 * ANNOUNCED_BLOBS_MAX,
+    `${announced} records`,
+  )
   assert(world.has('p', numbered(count - 1)) && world.has('p', numbered(count - announced)))
   for (const [at, { atMs, what }] of first.entries()) {
     assert(what.added.length + what.gone.length <= ANNOUNCEMENT_ITEMS_MAX)
-    assert(at === 0 || atMs >= (first[at - 1]?.atMs ?? 0) + ANNOUNCE_PACE_MS, 'paced')
+    assert(at === 0 || atMs >= (first[at - 1]?.atMs ?? 0) + ANNOUNCE_INTERVAL_MS_MIN, 'paced')
   }
 
   for (let time = 0; time < 3; time++) {
@@ -152,7 +156,7 @@ test('announcer: with the maximum number of blobs, a reconnect takes one message
   world.restart()
   for (let at = count - 1; at >= count - announced; at--)
     world.announcer.add(numbered(at), BIG, 'part')
-  world.use(singleIndex('p'))
+  world.use(singleIndexResolver('p'))
   assert.deepEqual(
     (await world.pass(60_000)).map(({ what }) => what.added),
     [[]],
@@ -161,14 +165,14 @@ test('announcer: with the maximum number of blobs, a reconnect takes one message
 
 test('announcer: the oldest announcements are withdrawn at the limit', async () => {
   using world = new World()
-  world.use(singleIndex('p'))
-  for (let at = 0; at < ANNOUNCED_MAX; at++) world.announcer.add(numbered(at), BIG, 'part')
+  world.use(singleIndexResolver('p'))
+  for (let at = 0; at < ANNOUNCED_BLOBS_MAX; at++) world.announcer.add(numbered(at), BIG, 'part')
   await world.pass(20_000)
-  world.announcer.add(numbered(ANNOUNCED_MAX), BIG, 'part')
+  world.announcer.add(numbered(ANNOUNCED_BLOBS_MAX), BIG, 'part')
   const [sent] = await world.pass(1_000)
-  assert.deepEqual(sent?.what.added, [numbered(ANNOUNCED_MAX)])
+  assert.deepEqual(sent?.what.added, [numbered(ANNOUNCED_BLOBS_MAX)])
   const { gone } = sent.what
-  assert(gone.length >= 1 && gone.length <= ANNOUNCED_MAX / 50, `${gone.length} taken back`)
+  assert(gone.length >= 1 && gone.length <= ANNOUNCED_BLOBS_MAX / 50, `${gone.length} taken back`)
   assert.deepEqual(
     gone,
     Array.from(gone, (_, at) => numbered(at)),
@@ -179,7 +183,7 @@ test('announcer: a few renewals an hour keep records alive, and they expire with
   using world = new World()
   const root = sha256('root')
   world.announcer.add(root, 1, 'root')
-  world.use(singleIndex('p'))
+  world.use(singleIndexResolver('p'))
   await world.pass(1_000)
   const sent = await world.pass(5 * ANNOUNCEMENT_TTL_MS, 60_000)
   assert(world.has('p', root))
@@ -194,7 +198,7 @@ test('announcer: an unreachable index node is retried with backoff, and at once 
   const root = sha256('root')
   world.away.add('p')
   world.announcer.add(root, 1, 'root')
-  world.use(singleIndex('p'))
+  world.use(singleIndexResolver('p'))
   await world.pass(3600_000, 1_000)
   assert(world.tries > 5 && world.tries < 100, `${world.tries} tries in an hour`)
   world.away.clear()
@@ -207,9 +211,9 @@ test('announcer: a new parent gets all announcements, and the old one gets no mo
   using world = new World()
   const root = sha256('root')
   world.announcer.add(root, 1, 'root')
-  world.use(singleIndex('p'))
+  world.use(singleIndexResolver('p'))
   await world.pass(1_000)
-  world.use(singleIndex('q'))
+  world.use(singleIndexResolver('q'))
   world.announcer.forget([root])
   world.announcer.add(sha256('other'), 1, 'root')
   const sent = await world.pass(ANNOUNCEMENT_TTL_MS - 2_000, 60_000)
@@ -222,7 +226,7 @@ test('announcer: each blob is announced to its three index nodes, and reannounce
   const nodes = Array.from({ length: 10 }, (_, at) => `index-${at}`)
   const digests = Array.from({ length: 200 }, (_, at) => sha256(`${at}`))
   for (const digest of digests) world.announcer.add(digest, BIG, 'part')
-  const check = (directory: BlobDirectory): void => {
+  const check = (directory: IndexNodeResolver): void => {
     for (const digest of digests)
       assert.deepEqual(
         directory.indexNodes.filter((indexNode) => world.has(indexNode, digest)),
@@ -244,8 +248,8 @@ test('announcer: each blob is announced to its three index nodes, and reannounce
 
 test('announcer: known() waits for the index to acknowledge, but not for an offline index', async () => {
   using world = new World()
-  world.use(singleIndex('parent'))
-  await world.pass(ANNOUNCE_PACE_MS)
+  world.use(singleIndexResolver('parent'))
+  await world.pass(ANNOUNCE_INTERVAL_MS_MIN)
   const isKnown = async (at: number): Promise<boolean> => {
     world.announcer.add(numbered(at), BIG, 'root')
     let isDone = false
@@ -264,7 +268,7 @@ test('announcer: known() waits for the index to acknowledge, but not for an offl
 
 test('announcer: occasional blobs are announced once a second, or at once if a caller waits', async () => {
   using world = new World()
-  world.use(singleIndex('p'))
+  world.use(singleIndexResolver('p'))
   await world.pass(1_000)
   const from = world.sent.length
   for (let at = 0; at < 15; at++) {

@@ -1,7 +1,7 @@
 /** Blob lookups: message counts, caching, and the cost of a digest that no node has. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { singleIndex, type BlobDirectory } from '../../src/gossip/directory.ts'
+import { singleIndexResolver, type IndexNodeResolver } from '../../src/gossip/directory.ts'
 import { BlobLookups } from '../../src/gossip/blob-lookups.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../src/wire/trust/peer-record.ts'
@@ -33,7 +33,7 @@ class World implements Disposable {
   readonly watched = new Set<Digest>()
   /** Imitates an older index node, which lists the store nodes as providers of unknown blobs. */
   isOld = false
-  directory: BlobDirectory = singleIndex('parent')
+  directory: IndexNodeResolver = singleIndexResolver('parent')
   readonly finder = new BlobLookups({
     clock: this.clock,
     log,

@@ -1,7 +1,7 @@
 /** Tests that rendezvous hashing spreads records evenly, and moves few of them when index nodes change. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { singleIndex } from '../../src/gossip/directory.ts'
+import { singleIndexResolver } from '../../src/gossip/directory.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { rendezvous, REPLICAS } from './rendezvous.ts'
 
@@ -16,7 +16,7 @@ function places(peerIds: readonly string[]): Map<Digest, readonly string[]> {
 }
 
 test('directory: a single index maps every digest to the parent', () => {
-  assert.deepEqual(singleIndex('p').indexNodesOf(sha256('a')), ['p'])
+  assert.deepEqual(singleIndexResolver('p').indexNodesOf(sha256('a')), ['p'])
 })
 
 test('directory: the ranking does not depend on the order of the node list', () => {

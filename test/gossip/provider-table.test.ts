@@ -4,9 +4,9 @@ import { test } from 'node:test'
 import { PROVIDERS_PER_DIGEST_MAX, ProviderTable } from '../../src/gossip/provider-table.ts'
 import { SetDigest } from '../../src/wire/core/set-digest.ts'
 import {
-  ANNOUNCED_MAX,
+  ANNOUNCED_BLOBS_MAX,
   ANNOUNCEMENT_TTL_MS,
-  type Fingerprint,
+  type BlobSetFingerprint,
 } from '../../src/wire/core/announcement.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 
@@ -14,7 +14,7 @@ const a = sha256('a')
 const b = sha256('b')
 const c = sha256('c')
 
-function fingerprint(...digests: Digest[]): Fingerprint {
+function fingerprint(...digests: Digest[]): BlobSetFingerprint {
   const set = new SetDigest()
   for (const digest of digests) set.include(digest)
   return set.value
@@ -105,12 +105,12 @@ test('provider-table: evicts the oldest records when full, and limits the record
   assert.equal(table.of(sha256('999'), 1000).length, 1)
 
   const greedy = new ProviderTable()
-  let held: Fingerprint | null = null
-  for (let at = 0; at <= ANNOUNCED_MAX; at += 4096) {
+  let held: BlobSetFingerprint | null = null
+  for (let at = 0; at <= ANNOUNCED_BLOBS_MAX; at += 4096) {
     const added = Array.from({ length: 4096 }, (_, index) => sha256(`${at + index}`))
     held = greedy.announce('x', { from: held, added, gone: [], to: fingerprint(...added) }, 0)
   }
-  assert.equal(greedy.announcedBy('x'), ANNOUNCED_MAX)
+  assert.equal(greedy.announcedBy('x'), ANNOUNCED_BLOBS_MAX)
 })
 
 test("provider-table: evictions lower a peer's record count", () => {

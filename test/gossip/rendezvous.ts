@@ -3,7 +3,7 @@
  * records (docs/adr/0011). The simulation and the tests of the announcer and the lookups run with it.
  */
 import { hash } from 'node:crypto'
-import type { BlobDirectory } from '../../src/gossip/directory.ts'
+import type { IndexNodeResolver } from '../../src/gossip/directory.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
 
 /** Index nodes that keep each record. */
@@ -17,7 +17,7 @@ export const REPLICAS = 3
 export function rendezvous(
   peerIds: readonly string[],
   options: { readonly replicas?: number } = {},
-): BlobDirectory {
+): IndexNodeResolver {
   const replicas = options.replicas ?? REPLICAS
   // Sort, so that all nodes break ties the same way.
   const nodes = peerIds.toSorted().map((peerId) => ({ peerId, seed: seedOf(peerId) }))

@@ -17,7 +17,7 @@ import {
   LOG_PROTOCOL,
   SubmitResponse,
   WorkMessage,
-  type Call,
+  type NodeRpcCall,
 } from '../../src/wire/work/work-messages.ts'
 import type { HostileMember } from './hostile-member.ts'
 
@@ -57,7 +57,7 @@ const drain = async (channel: FrameChannel): Promise<void> => {
   while ((await channel.receive()) !== undefined);
 }
 
-const call = (id: number, what: Call): Uint8Array =>
+const call = (id: number, what: NodeRpcCall): Uint8Array =>
   encodeObject(WorkMessage, { type: 'call', id, call: what })
 
 const empty = {

@@ -21,20 +21,20 @@ import { identityOf, type Identity } from '../../src/node/process/identity.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { Digest } from '../../src/wire/core/digest.ts'
-import { subjectOfRequest, type RequestWire } from '../../src/wire/work/journal-records.ts'
+import { signingDigestOfRequest, type RequestWire } from '../../src/wire/work/journal-records.ts'
 import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
-import { signProof, subjectOfCall } from '../../src/wire/trust/proof.ts'
+import { signCallerProof, signingDigestOfCall } from '../../src/wire/trust/proof.ts'
 import type { Role } from '../../src/wire/trust/roles.ts'
 import {
   CheckEntriesResponse,
-  FEATURE_KEEP,
-  FEATURE_TREE,
+  FEATURE_BLOB_RETENTION,
+  FEATURE_LEASE_RELAYING,
   WORK_PROTOCOL,
   WORK_VERSION,
   WorkMessage,
-  type Call,
-  type DesiredMessage,
+  type NodeRpcCall,
+  type DesiredStateMessage,
   type HelloMessage,
 } from '../../src/wire/work/work-messages.ts'
 
@@ -43,7 +43,7 @@ const random = systemRandom()
 const JOIN_MS = 30_000
 
 type Certificate = Uint8Array<ArrayBuffer>
-type Submission = Extract<Call, { method: 'submit' }>
+type Submission = Extract<NodeRpcCall, { method: 'submit' }>
 
 export class HostileMember implements AsyncDisposable {
   readonly name: string
@@ -143,7 +143,7 @@ export class HostileMember implements AsyncDisposable {
     readonly roles?: readonly Role[]
     /** Whether to claim to have every blob. */
     readonly claimsAll?: boolean
-    readonly onDesired?: (message: DesiredMessage) => void
+    readonly onDesired?: (message: DesiredStateMessage) => void
   } = {}): Promise<PeerLink> {
     return openPeerLink(
       { channel: await this.openChannel(WORK_PROTOCOL), clock: systemClock(), log },
@@ -158,7 +158,10 @@ export class HostileMember implements AsyncDisposable {
   #helloAs(roles: readonly Role[]): HelloMessage {
     return {
       type: 'hello',
-      features: [FEATURE_KEEP, ...(roles.includes('relay') ? [FEATURE_TREE] : [])],
+      features: [
+        FEATURE_BLOB_RETENTION,
+        ...(roles.includes('relay') ? [FEATURE_LEASE_RELAYING] : []),
+      ],
       mesh: '0',
       protocols: [],
       record: {
@@ -175,8 +178,8 @@ export class HostileMember implements AsyncDisposable {
   }
 
   /** Returns a signed API call. */
-  ask(verb: 'GET' | 'POST', path: string, body = ''): Call {
-    const proof = this.#prove(subjectOfCall({ verb, path, body }))
+  ask(verb: 'GET' | 'POST', path: string, body = ''): NodeRpcCall {
+    const proof = this.#prove(signingDigestOfCall({ verb, path, body }))
     return { method: 'api', verb, path, body, proof, hops: 0 }
   }
 
@@ -202,12 +205,12 @@ export class HostileMember implements AsyncDisposable {
 
   /** Signs a request as this member, whichever user it names. */
   sign(request: RequestWire): Submission {
-    const proof = this.#prove(subjectOfRequest(request))
+    const proof = this.#prove(signingDigestOfRequest(request))
     return { method: 'submit', request: { ...request, proof } }
   }
 
   #prove(subject: Digest): Uint8Array<ArrayBuffer> {
-    return signProof(
+    return signCallerProof(
       {
         v: 1,
         holder: this.peerId,
@@ -227,7 +230,7 @@ export class HostileMember implements AsyncDisposable {
 }
 
 /** Rejects all calls except `check`, to which it may falsely claim to have the blobs. */
-async function answerCall(call: Call, claimsAll: boolean): Promise<Uint8Array<ArrayBuffer>> {
+async function answerCall(call: NodeRpcCall, claimsAll: boolean): Promise<Uint8Array<ArrayBuffer>> {
   if (call.method !== 'check') throw new Error('no')
   const claimed = claimsAll ? call.entries : []
   return encodeObject(CheckEntriesResponse, {

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import { test } from 'node:test'
 import { UNBUNDLED_PACKAGES } from '../../src/install/installation.ts'
-import { singleFile } from '../../src/install/single-file.ts'
+import { packSelfExtractingFile } from '../../src/install/single-file.ts'
 import { temporaryDirectory } from '../store/support.ts'
 
 test('single file: a source file that disappears fails the stream without crashing the process', async () => {
@@ -16,7 +16,7 @@ test('single file: a source file that disappears fails the stream without crashi
   }
   const node = join(root.path, 'node')
   writeFileSync(node, 'a program')
-  const file = await singleFile(root.path, { arch: 'x64', version: '1', node })
+  const file = await packSelfExtractingFile(root.path, { arch: 'x64', version: '1', node })
   rmSync(node)
   await assert.rejects(buffer(file), { code: 'ENOENT' })
 })

@@ -1,8 +1,8 @@
 /** The deadline for a root that is lost after it has accepted a request. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { RootDeadline } from '../../src/jobs/root-deadline.ts'
-import { ROOT_PATIENCE } from '../../src/gateway/reapi/job-port.ts'
+import { RootOutageTimeout } from '../../src/jobs/root-deadline.ts'
+import { ROOT_WAIT_POLICY } from '../../src/gateway/reapi/job-port.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 const notice = (root: 'lost' | 'back') => ({ type: 'notice', at: '', text: '', root }) as const
@@ -10,7 +10,7 @@ const notice = (root: 'lost' | 'back') => ({ type: 'notice', at: '', text: '', r
 test('reapi: the five-minute deadline for a lost root restarts with each outage', () => {
   const clock = new ManualClock()
   const abort = new AbortController()
-  using deadline = new RootDeadline(clock, abort, ROOT_PATIENCE)
+  using deadline = new RootOutageTimeout(clock, abort, ROOT_WAIT_POLICY)
   deadline.see(notice('lost'))
   clock.step(299_000)
   deadline.see(notice('back'))

@@ -3,26 +3,27 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { setImmediate as turn } from 'node:timers/promises'
 import { Session } from '../../src/jobs/session.ts'
-import type { DirectJob, DirectOutcome } from '../../src/wire/api/direct-jobs.ts'
-import { ReturnedJobs, shapeOf } from '../../src/wire/jobs/direct.ts'
+import type { DirectJob, DirectJobOutcome } from '../../src/wire/api/direct-jobs.ts'
+import { ReturnDirectJobsRequest, slotKindOf } from '../../src/wire/jobs/direct.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { derivation } from '../scheduler/samples.ts'
 
 const id = 's-0123456789abcdef'
-const shape = shapeOf(derivation('any')) ?? assert.fail()
+const shape = slotKindOf(derivation('any')) ?? assert.fail()
 const LOST = { kind: 'lost', mayHaveStarted: true } as const
 const unasked = () => assert.fail()
 
 function open(mayRunTwice: boolean, ...workers: string[]) {
   const [sent, returned] = [new Array<string>(), new Array<string>()]
-  const answers = new Map<string, (outcome: DirectOutcome) => void>()
+  const answers = new Map<string, (outcome: DirectJobOutcome) => void>()
   const run = ({ worker, derivation: { name } }: DirectJob) => {
     sent.push(`${name}@${worker}`)
-    return new Promise<DirectOutcome>((resolve) => void answers.set(name, resolve))
+    return new Promise<DirectJobOutcome>((resolve) => void answers.set(name, resolve))
   }
   const port = () => ({
     ...{ submit: unasked, cancel: unasked, get: unasked, events: unasked },
-    post: async (_: string, body: unknown) => returned.push(...ReturnedJobs.parse(body).names),
+    post: async (_: string, body: unknown) =>
+      returned.push(...ReturnDirectJobsRequest.parse(body).names),
     direct: { run, release: unasked },
   })
   const session = new Session(
@@ -41,7 +42,7 @@ function open(mayRunTwice: boolean, ...workers: string[]) {
     },
     end: async (
       name: string,
-      outcome: DirectOutcome = {
+      outcome: DirectJobOutcome = {
         kind: 'built',
         result: { name, cached: false, node: 'w', buildMs: 10 },
       },

@@ -19,12 +19,12 @@ import {
   closureOf,
   encodeClosure,
   mergeClosures,
-  registrationIn,
+  findRegistrationFile,
 } from '../../src/nix/closure.ts'
-import { listingOf } from '../../src/nix/listing.ts'
-import { narString, blobStreamerOf, streamNar, narSumOf } from '../../src/nix/nar.ts'
+import { narListingOf } from '../../src/nix/listing.ts'
+import { encodeNarString, blobStreamerOf, streamNar, hashNar } from '../../src/nix/nar.ts'
 import { readNar } from '../../src/nix/nar-reader.ts'
-import { ReferenceScanner, WantedHashes } from '../../src/nix/references.ts'
+import { ReferenceScanner, CandidateHashSet } from '../../src/nix/references.ts'
 import type { ReadBlob } from '../../src/files/materialize.ts'
 import { encodeTree, type Entry } from '../../src/wire/core/tree.ts'
 import { sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
@@ -95,7 +95,7 @@ test('the NAR of a directory matches that of nix-store --dump', async () => {
       directory,
     )
     const read = ({ digest }: BlobRef) => blobs.get(digest)?.open() ?? inPieces(nar, 1)
-    const { sha256: found, sizeBytes } = await narSumOf(entry, blobStreamerOf(read))
+    const { sha256: found, sizeBytes } = await hashNar(entry, blobStreamerOf(read))
     // Expected values from `nix-store --dump`.
     assert.deepEqual(
       [found, sizeBytes],
@@ -126,7 +126,7 @@ test('a NAR listing has the offset of each file', async () => {
     text: await file('text', false),
   })
   const archive = await archiveOf(entry, read)
-  assert.deepEqual(await listingOf(entry, blobStreamerOf(read)), {
+  assert.deepEqual(await narListingOf(entry, blobStreamerOf(read)), {
     version: 1,
     root: {
       type: 'directory',
@@ -151,7 +151,7 @@ test('a NAR listing has the offset of each file', async () => {
 })
 
 test('malformed NARs are rejected', async () => {
-  const strings = (...texts: readonly string[]): Buffer => Buffer.concat(texts.map(narString))
+  const strings = (...texts: readonly string[]): Buffer => Buffer.concat(texts.map(encodeNarString))
   const file = ['(', 'type', 'regular', 'contents', '', ')']
   const entry = (name: string): string[] => ['entry', '(', 'name', name, 'node', ...file, ')']
   const directory = (...names: readonly string[]): Buffer =>
@@ -190,7 +190,7 @@ test('references are found across chunk boundaries, and partial hashes are not',
     `${'0'.repeat(40)}${hashes[0]}x /nix/store/${hashes[1]}-name ${hashes[2]?.slice(1)}`,
   )
   for (let size = 1; size < text.byteLength + 1; size++) {
-    const scanner = new ReferenceScanner(new WantedHashes(hashes))
+    const scanner = new ReferenceScanner(new CandidateHashSet(hashes))
     for (let at = 0; at < text.byteLength; at += size) scanner.update(text.subarray(at, at + size))
     assert.deepEqual(scanner.found, new Set(hashes.slice(0, 2)), `pieces of ${size}`)
   }
@@ -199,7 +199,7 @@ test('references are found across chunk boundaries, and partial hashes are not',
 test('a closure is encoded as one tree and can be merged with others', async () => {
   const { read, sink } = memory()
   const entry: Entry = { kind: 'file', ...(await sink.file(inPieces(nar, 99))), executable: false }
-  const sum = await narSumOf(entry, blobStreamerOf(read))
+  const sum = await hashNar(entry, blobStreamerOf(read))
   const path = (letter: string): string => `/nix/store/${letter.repeat(32)}-${letter}`
   const object = (letter: string, ...references: readonly string[]): StoreObject => ({
     path: path(letter),
@@ -218,7 +218,7 @@ test('a closure is encoded as one tree and can be merged with others', async () 
   const { entry: directory, blobs } = encodeClosure(closure)
   const stored = new Map(blobs.map(([ref, bytes]) => [ref.digest, bytes]))
   const listing = stored.get(directory.digest) ?? nar
-  const again = decodeClosure(listing, stored.get(registrationIn(listing).digest) ?? nar)
+  const again = decodeClosure(listing, stored.get(findRegistrationFile(listing).digest) ?? nar)
   assert.deepEqual(again, closure)
   assert.equal(mergeClosures([again, all]).size, 4)
   const other: StoreObject = { ...object('b'), entry: { kind: 'symlink', target: 'x' } }

@@ -1,7 +1,7 @@
 /** The host variables that Nix builders receive. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { filesOfBuilder } from '../../src/nix/builder-files.ts'
+import { builderInvocationOf } from '../../src/nix/builder-files.ts'
 import type { StoreDerivation } from '../../src/nix/derivation-text.ts'
 
 const PATH = '/nix/store/qr9jjilsw13hka8ypvkj0vyjf49yyx7q-source.tar.gz'
@@ -23,7 +23,7 @@ function variablesOf(hash: string, attributes: Readonly<Record<string, string>>)
     cores: 1,
     proxies: PROXIES,
   } as const
-  return filesOfBuilder(derivation, surroundings).env
+  return builderInvocationOf(derivation, surroundings).env
 }
 
 test('builder files: a fixed-output build gets the proxy variables it requests, and no other host variable', () => {

@@ -9,7 +9,7 @@ import {
   printDerivation,
   type StoreDerivation,
 } from '../../src/nix/derivation-text.ts'
-import { GuixSigner, signerOfText } from '../../src/nix/guix-signature.ts'
+import { GuixSigner, verifyGuixSignature } from '../../src/nix/guix-signature.ts'
 import { parseHash } from '../../src/nix/hash-text.ts'
 import { decodeNix32, encodeNix32 } from '../../src/nix/nix32.ts'
 import {
@@ -142,14 +142,14 @@ test('narinfo parsing handles CRLF, unknown fields, defaults and several signatu
 test('a Guix narinfo signature identifies its key and covers only the preceding lines', () => {
   const text = readFileSync(join(VECTORS, 'guix/narinfo.txt'), 'utf8')
   const key = '8d156f295d24b0d9a86fa5741a840ff2d24f60f7b6c4134814ad55625971b394'
-  assert.equal(signerOfText(text), key)
-  assert.equal(signerOfText(`${text}URL: nar/elsewhere\n`), key)
-  assert.equal(signerOfText(text.replace('NarSize: 2600', 'NarSize: 2601')), undefined)
-  assert.equal(signerOfText('StorePath: x\n'), undefined)
+  assert.equal(verifyGuixSignature(text), key)
+  assert.equal(verifyGuixSignature(`${text}URL: nar/elsewhere\n`), key)
+  assert.equal(verifyGuixSignature(text.replace('NarSize: 2600', 'NarSize: 2601')), undefined)
+  assert.equal(verifyGuixSignature('StorePath: x\n'), undefined)
   const signer = new GuixSigner('node', Buffer.alloc(32, 7))
   const own = 'StorePath: x\nNarSize: 5\n'
   assert.equal(
-    signerOfText(`${own}${signer.line(own)}\nURL: y\n`),
+    verifyGuixSignature(`${own}${signer.line(own)}\nURL: y\n`),
     /q #([0-9A-F]+)#/.exec(signer.publicKey)?.[1]?.toLowerCase(),
   )
 })

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { Readable } from 'node:stream'
 import { test } from 'node:test'
 import { parseDerivation } from '../../src/nix/derivation-text.ts'
-import { meshDerivation, STORE_RUN_LIMITS } from '../../src/nix/mesh-derivation.ts'
+import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../src/nix/mesh-derivation.ts'
 import { readVerifiedNar, blobStoreSink } from '../../src/nix/nar-reader.ts'
-import { narString } from '../../src/nix/nar.ts'
+import { encodeNarString } from '../../src/nix/nar.ts'
 import { parseNarInfo } from '../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
@@ -16,7 +16,7 @@ test('nar: an archive with the wrong size or a file without contents is rejected
   await using store = openMemoryBlobStore()
   const read = (words: readonly string[], moreBytes: number): Promise<unknown> => {
     const bytes = Buffer.concat(
-      ['nix-archive-1', '(', 'type', 'regular', ...words, ')'].map(narString),
+      ['nix-archive-1', '(', 'type', 'regular', ...words, ')'].map(encodeNarString),
     )
     const nar = { sha256: sha256(bytes), sizeBytes: bytes.byteLength + moreBytes }
     return readVerifiedNar(Readable.from([bytes]), blobStoreSink(store), { nar, where: 'a' })
@@ -40,11 +40,13 @@ test('drv: structured attributes that are not a JSON object fail with MESH0201',
     name: 'a',
     recipe: { kind: 'symlink', target: 'x' },
     inputs: {},
-    run: STORE_RUN_LIMITS,
+    run: NIX_BUILD_TIME_LIMITS,
     where: 'a.drv',
   } as const
   for (const json of ['{', '[]']) {
     const text = `Derive([("out","/nix/store/${BASE}","","")],[],[],"x86_64-linux","/bin/sh",[],[("__json","${json}")])`
-    assert.throws(() => meshDerivation(parseDerivation(text, 'a.drv'), given), { code: 'MESH0201' })
+    assert.throws(() => toMeshDerivation(parseDerivation(text, 'a.drv'), given), {
+      code: 'MESH0201',
+    })
   }
 })

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { StoreDerivation } from '../../src/nix/derivation-text.ts'
-import { downloadOf } from '../../src/nix/download.ts'
-import { meshDerivation, STORE_RUN_LIMITS } from '../../src/nix/mesh-derivation.ts'
+import { builtinDownloadOf } from '../../src/nix/download.ts'
+import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../src/nix/mesh-derivation.ts'
 import { EMPTY_DIGEST } from '../../src/wire/core/digest.ts'
 
 const NIX = '/nix/store/qr9jjilsw13hka8ypvkj0vyjf49yyx7q-hello-2.10'
@@ -31,7 +31,7 @@ const derivationOf = (
 
 test('mesh-derivation: a build may have many CPUs unless it is known to be serial', () => {
   const recipe = { kind: 'file', digest: EMPTY_DIGEST, size: 0, executable: false } as const
-  const given = { name: 'hello', recipe, inputs: {}, run: STORE_RUN_LIMITS, where: '' }
+  const given = { name: 'hello', recipe, inputs: {}, run: NIX_BUILD_TIME_LIMITS, where: '' }
   for (const [derivation, max] of [
     [derivationOf(GUIX, {}), 64],
     [derivationOf(NIX, {}), 64],
@@ -42,7 +42,7 @@ test('mesh-derivation: a build may have many CPUs unless it is known to be seria
     [derivationOf(GUIX, {}, 'builtin:download'), 1],
   ] as const)
     assert.deepEqual(
-      meshDerivation(derivation, given).needs.cpus,
+      toMeshDerivation(derivation, given).needs.cpus,
       { min: 1, max },
       JSON.stringify(derivation),
     )
@@ -53,7 +53,7 @@ test('download: the fallback URL of a Guix source contains its nix32 hash', () =
   const derivation = derivationOf(GUIX, { url: `"${url}"` }, 'builtin:download')
   // As the package definition of Guix has it.
   const hash = '0ssi1wpaf7plaswqqjwigppsg5fyh99vdlb9kzl7c9lng89ndq1i'
-  assert.deepEqual(downloadOf(derivation, '')?.urls, [
+  assert.deepEqual(builtinDownloadOf(derivation, '')?.urls, [
     url,
     `https://ci.guix.gnu.org/file/hello-2.10.tar.gz/sha256/${hash}`,
   ])

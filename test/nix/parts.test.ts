@@ -5,9 +5,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { findDerivation } from '../../src/cli/store-graph/read-derivations.ts'
-import { storeGraph } from '../../src/cli/store-graph/store-graph.ts'
+import { graphFromDrvFiles } from '../../src/cli/store-graph/store-graph.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
-import type { FindObjects, FoundObject } from '../../src/nix/object-plan.ts'
+import type { LocateStoreObjects, StoreObjectLocation } from '../../src/nix/object-plan.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { openNix } from '../e2e/nix/nix.ts'
 
@@ -18,11 +18,11 @@ test('parts: each part of a large graph depends only on earlier parts', async (t
   if (nix === undefined) return
   const top = (await nix.instantiate('graph.nix')).get('top') ?? ''
   const built = new Set<string>()
-  const find: FindObjects = async (paths) =>
+  const find: LocateStoreObjects = async (paths) =>
     new Map(
       paths
         .filter((path) => built.has(path))
-        .map((path): [string, FoundObject] => [
+        .map((path): [string, StoreObjectLocation] => [
           path,
           { kind: 'mesh', path, closure: { digest: sha256(path), size: 1 }, needs: [] },
         ]),
@@ -33,7 +33,7 @@ test('parts: each part of a large graph depends only on earlier parts', async (t
   for (let laterCount = Infinity; laterCount > 0;) {
     const upload = new Upload()
     const deps = { upload, find, partBytesMax: 1 }
-    const part = await storeGraph(deps, files, new Map([[top, 'top']]))
+    const part = await graphFromDrvFiles(deps, files, new Map([[top, 'top']]))
     laterCount = part.laterCount
     laterCounts.push(laterCount)
     const names = part.graph.derivations.map(({ name }) => name)

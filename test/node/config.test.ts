@@ -9,7 +9,7 @@ import { MeshError } from '../../src/base/errors.ts'
 import { readCommandLine } from '../../src/node/config/command-line.ts'
 import {
   systemConfigIo,
-  takeEnvironment,
+  captureEnvironment,
   type ConfigIo,
   type Env,
 } from '../../src/node/config/config-io.ts'
@@ -465,7 +465,7 @@ test('config: arbitrary flags, variables and files throw only MeshError', () => 
 test("config: systemd's notification variables are hidden from child processes", () => {
   process.env['NOTIFY_SOCKET'] = '/run/notify'
   process.env['WATCHDOG_USEC'] = '1000000'
-  const env = takeEnvironment()
+  const env = captureEnvironment()
   assert.deepEqual([env['NOTIFY_SOCKET'], env['WATCHDOG_USEC']], ['/run/notify', '1000000'])
   assert.deepEqual(
     [process.env['NOTIFY_SOCKET'], process.env['WATCHDOG_USEC']],
@@ -476,7 +476,7 @@ test("config: systemd's notification variables are hidden from child processes",
 test('config: a proxy may be named without http://', () => {
   process.env['http_proxy'] = 'proxy.example:3128'
   try {
-    takeEnvironment()
+    captureEnvironment()
     assert.equal(process.env['http_proxy'], 'http://proxy.example:3128')
   } finally {
     delete process.env['http_proxy']

@@ -1,7 +1,7 @@
 /** Hosts, channels and messages for the networking tests. */
 import { pino } from 'pino'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
-import { openHost, type Host } from '../../src/node/links/libp2p-host.ts'
+import { openLibp2pHost, type Host } from '../../src/node/links/libp2p-host.ts'
 import { identityOf } from '../../src/node/process/identity.ts'
 import { PeerAuthorizer } from '../../src/node/trust/peer-authorizer.ts'
 import type { HelloMessage } from '../../src/wire/work/work-messages.ts'
@@ -42,7 +42,7 @@ export function host(
     },
   )
   const { ownAddresses } = options
-  return openHost(
+  return openLibp2pHost(
     { log, clock, ...(ownAddresses === undefined ? {} : { ownAddresses }) },
     {
       privateKeySeed: seed,

@@ -6,7 +6,7 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { findListener, type Host } from '../../src/node/links/libp2p-host.ts'
+import { findListeningPid, type Host } from '../../src/node/links/libp2p-host.ts'
 import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 import { StepClock } from '../store/support.ts'
 import { bareAddress, host, LOOPBACK, never, PROTOCOL, until } from './hosts.ts'
@@ -116,10 +116,10 @@ test('libp2p-host: the process that listens on a port is found, a free port has 
   await once(server, 'listening')
   const address = server.address()
   const port = typeof address === 'object' && address !== null ? address.port : 0
-  assert.equal(findListener(port), process.pid)
+  assert.equal(findListeningPid(port), process.pid)
   server.close()
   await once(server, 'close')
-  assert.equal(findListener(port), undefined)
+  assert.equal(findListeningPid(port), undefined)
 })
 
 test('libp2p-host: addresses are tried in order, and each failure is reported', async () => {
@@ -319,6 +319,7 @@ test('libp2p-host: disposing ends every channel and leaves nothing that keeps a 
   await peer[Symbol.asyncDispose]()
   await until(
     () =>
-      findListener(Number(/tcp\/(\d+)/.exec(own.listenAddresses()[0] ?? '')?.[1])) === undefined,
+      findListeningPid(Number(/tcp\/(\d+)/.exec(own.listenAddresses()[0] ?? '')?.[1])) ===
+      undefined,
   )
 })

@@ -7,7 +7,7 @@ import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { identityDirectory } from '../../src/node/process/identity.ts'
 import { joinCommand } from '../../src/node/program/join/join-command.ts'
-import type { NodeSystem } from '../../src/node/program/node-system.ts'
+import type { ProcessServices } from '../../src/node/program/node-system.ts'
 import { runNode } from '../../src/node/program/run-node.ts'
 import { readMembership } from '../../src/node/trust/membership-file.ts'
 import { temporaryDirectory } from '../store/support.ts'
@@ -19,14 +19,14 @@ export function machine(
     readonly input?: string
     readonly clock?: Clock
     readonly data?: string
-    readonly env?: NodeSystem['env']
+    readonly env?: ProcessServices['env']
   } = {},
 ) {
   const place = temporaryDirectory()
   t.after(() => place[Symbol.dispose]())
   const { data = join(place.path, 'data') } = options
   const printed: string[] = []
-  const system: NodeSystem = {
+  const system: ProcessServices = {
     env: options.env ?? {},
     io: {
       cwd: place.path,

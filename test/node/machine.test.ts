@@ -7,7 +7,7 @@ import { after, before, test } from 'node:test'
 import pino from 'pino'
 import { openHostEnvironment } from '../../src/build/host/host-environment.ts'
 import { probedProperty } from '../../src/build/probe/machine-property.ts'
-import type { OfferFacts } from '../../src/build/probe/machine-facts.ts'
+import type { BuildCapabilities } from '../../src/build/probe/machine-facts.ts'
 import { MachineFactsSender } from '../../src/node/worker/machine-facts-sender.ts'
 import { findChanges } from '../../src/node/worker/machine-changes.ts'
 import { Machine, type MachineOptions } from '../../src/node/worker/machine.ts'
@@ -18,7 +18,7 @@ import { Builds } from '../build/builds.ts'
 import { FACTS as SAMPLE } from '../build/probe/sample-facts.ts'
 import { ManualClock } from './manual-clock.ts'
 
-const FACTS: OfferFacts = {
+const FACTS: BuildCapabilities = {
   ...SAMPLE,
   systems: [{ system: 'x86_64-linux', how: 'native', why: 'a program of it ran' }],
   otherSystems: [],
@@ -68,7 +68,7 @@ async function open(
     logs,
     data,
     count: () => ({ probes, changes }),
-    become: (next: Partial<OfferFacts>) => {
+    become: (next: Partial<BuildCapabilities>) => {
       facts = { ...facts, ...next }
     },
     hold: (promise: Promise<void>) => {

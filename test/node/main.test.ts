@@ -11,7 +11,7 @@ import { MeshError } from '../../src/base/errors.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { createLogger } from '../../src/node/process/logging.ts'
 import type { Daemon } from '../../src/node/program/node-system.ts'
-import type { NodeSystem, StartDaemon } from '../../src/node/program/node-system.ts'
+import type { ProcessServices, StartDaemon } from '../../src/node/program/node-system.ts'
 import { announceReady } from '../../src/node/program/commands/announce.ts'
 import { readCommandLine } from '../../src/node/config/command-line.ts'
 import { resolveConfig } from '../../src/node/config/resolve-config.ts'
@@ -70,7 +70,7 @@ function smallSystem(startDaemon: StartDaemon, options: { isTty?: boolean } = {}
   let signal: ((name: 'SIGTERM' | 'SIGINT') => void) | undefined
   let hangUp: (() => void) | undefined
   let crash: ((error: unknown) => void) | undefined
-  const system: NodeSystem = {
+  const system: ProcessServices = {
     env: {},
     io: {
       cwd: '/',

@@ -14,12 +14,12 @@ import { systemRandom } from '../../src/base/random.ts'
 import { Client } from '../../src/client/api/client.ts'
 import { COMMANDS } from '../../src/cli/dispatch/command-table.ts'
 import { readArguments } from '../../src/client/invocation/command.ts'
-import { makeToken } from '../../src/client/api/make-token.ts'
+import { requestJoinToken } from '../../src/client/api/make-token.ts'
 import type { Context, Output } from '../../src/client/invocation/context.ts'
 import { joinByToken } from '../../src/client/remote/member.ts'
 import type { Login } from '../../src/client/remote/login-file.ts'
-import { MemberRoute } from '../../src/client/remote/member-route.ts'
-import { SocketRoute } from '../../src/client/remote/route.ts'
+import { SignedHttpsTransport } from '../../src/client/remote/member-route.ts'
+import { UnixSocketTransport } from '../../src/client/remote/route.ts'
 import { loadConfig } from './load-config.ts'
 import { startDaemon } from '../../src/node/daemon.ts'
 import type { Daemon } from '../../src/node/program/node-system.ts'
@@ -112,7 +112,7 @@ export async function ownClient(
 ): Promise<Client> {
   return closing(
     t,
-    await SocketRoute.open(systemClock(), async () => ({
+    await UnixSocketTransport.open(systemClock(), async () => ({
       path: ready.socket,
       connection: connect(ready.socket),
     })),
@@ -128,7 +128,7 @@ export async function tokenFrom(
 ): Promise<string> {
   const order = { roles: [...roles], tags: [], ttlMs: 60_000, uses: 1, ...more }
   const client = await ownClient(t, root)
-  return (await makeToken(client, order)).token
+  return (await requestJoinToken(client, order)).token
 }
 
 /** Joins over HTTPS as a new member, and returns its login. */
@@ -144,7 +144,7 @@ export async function memberOf(
 
 /** Returns a client that signs its calls as the member. */
 export async function memberClient(t: TestContext, login: Login): Promise<Client> {
-  return closing(t, await MemberRoute.open(contextOf(), login, new URL(login.url)))
+  return closing(t, await SignedHttpsTransport.open(contextOf(), login, new URL(login.url)))
 }
 
 function closing(t: TestContext, route: ConstructorParameters<typeof Client>[1]): Client {

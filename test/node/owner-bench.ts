@@ -5,15 +5,15 @@ import type { z } from 'zod'
 import { MeshError } from '../../src/base/errors.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { MachineRegistry } from '../../src/node/power/machine-registry.ts'
-import { singleRoot } from '../../src/node/coordinator/fleet/roots.ts'
+import { singleRootCluster } from '../../src/node/coordinator/fleet/roots.ts'
 import { fileDocument } from '../../src/node/state/documents.ts'
 import { AuditLog } from '../../src/node/trust/audit-log.ts'
 import { ImageApi } from '../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../src/node/coordinator/journal/journal.ts'
 import { openCacheIndex } from '../../src/node/caches/cache-index.ts'
 import { CoordinatorApi } from '../../src/node/coordinator/routes/coordinator-api.ts'
-import { Driver } from '../../src/node/coordinator/driver/driver.ts'
-import { SubtreeSurvey } from '../../src/node/coordinator/children/survey.ts'
+import { SchedulerDriver } from '../../src/node/coordinator/driver/driver.ts'
+import { SubtreeQueries } from '../../src/node/coordinator/children/survey.ts'
 import { SecretStore } from '../../src/node/trust/secret-store.ts'
 import { LogTickets } from '../../src/node/trust/log-tickets.ts'
 import type { MembersApi } from '../../src/node/coordinator/fleet/members-api.ts'
@@ -42,7 +42,7 @@ export class Bench implements AsyncDisposable {
   readonly #stack = new AsyncDisposableStack()
   #seq = 0
   readonly #directory: string
-  #owner: Driver | undefined
+  #owner: SchedulerDriver | undefined
   #api: CoordinatorApi | undefined
   #journal: AsyncDisposable | undefined
   #actions: AsyncDisposable | undefined
@@ -79,7 +79,7 @@ export class Bench implements AsyncDisposable {
       addresses: [],
       http: null,
     })
-    const owner = new Driver({
+    const owner = new SchedulerDriver({
       clock,
       log,
       journal,
@@ -99,7 +99,7 @@ export class Bench implements AsyncDisposable {
     })
     await owner.start()
     this.#owner = owner
-    const survey = new SubtreeSurvey({
+    const survey = new SubtreeQueries({
       clock,
       driver: owner,
       self,
@@ -145,7 +145,7 @@ export class Bench implements AsyncDisposable {
         throw new MeshError('MESH0120', 'this coordinator has no caches')
       },
       roots: {
-        ...singleRoot(self, '1'),
+        ...singleRootCluster(self, '1'),
         settings: () => undefined,
         confirmRestore: () => Promise.reject(new MeshError('MESH0604', 'nothing was restored')),
       },
@@ -183,7 +183,7 @@ export class Bench implements AsyncDisposable {
     return false
   }
 
-  get owner(): Driver {
+  get owner(): SchedulerDriver {
     assert(this.#owner !== undefined)
     return this.#owner
   }

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { MeshError } from '../../src/base/errors.ts'
-import { createParents, type Parents } from '../../src/node/links/parents.ts'
+import { createParentConnector, type ParentConnector } from '../../src/node/links/parents.ts'
 import { openPeerLink, type PeerLink } from '../../src/node/links/peer-link.ts'
 import { WORK_FRAME_BYTES_MAX } from '../../src/wire/codec/frame-channel.ts'
 import { WORK_PROTOCOL } from '../../src/wire/work/work-messages.ts'
@@ -24,10 +24,10 @@ class World {
   /** When each try was made, and where. */
   readonly tries: [number, string][] = []
   readonly links: PeerLink[] = []
-  readonly parents: Parents
+  readonly parents: ParentConnector
 
   constructor(addresses: readonly string[]) {
-    this.parents = createParents(
+    this.parents = createParentConnector(
       {
         clock: this.clock,
         random,
@@ -191,7 +191,7 @@ test('parents: the link comes back after the parent was killed and started again
   const first = await startParent(32, '/ip4/127.0.31.32/tcp/0')
   const links: PeerLink[] = []
   const clock = systemClock()
-  await using parents = createParents(
+  await using parents = createParentConnector(
     {
       clock,
       random,

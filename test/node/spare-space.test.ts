@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../src/base/errors.ts'
-import { startError } from '../../src/node/process/spare-space.ts'
+import { explainDiskStartupError } from '../../src/node/process/spare-space.ts'
 
 const withCode = (code: string): Error =>
   Object.assign(new Error(`${code}: told by a call`), { code })
@@ -12,7 +12,7 @@ const ofDatabase = (text: string): Error =>
 
 test('spare-space: a full, read-only, inaccessible or failing disk is not reported as an internal error', async () => {
   const told = async (error: Error): Promise<string | undefined> => {
-    const found = await startError(error, import.meta.dirname)
+    const found = await explainDiskStartupError(error, import.meta.dirname)
     return found instanceof MeshError ? found.code : undefined
   }
   for (const error of ['ENOSPC', 'EDQUOT'].map(withCode))
@@ -25,5 +25,5 @@ test('spare-space: a full, read-only, inaccessible or failing disk is not report
     assert.equal(await told(ofDatabase(text)), 'MESH0104')
   assert.equal(await told(new Error('undefined is not a function')), undefined)
   const known = new MeshError('MESH0105', 'taken', { cause: withCode('EACCES') })
-  assert.equal(await startError(known, '/'), known)
+  assert.equal(await explainDiskStartupError(known, '/'), known)
 })

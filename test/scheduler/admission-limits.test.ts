@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import {
   UNFINISHED_REQUESTS_MAX,
   UNFINISHED_WEIGHT_MAX,
-  weightOf,
+  graphMemoryWeight,
   admissionRefusalOf,
 } from '../../src/scheduler/state/admission-limits.ts'
 import { FINISHED_STEPS_MAX } from '../../src/scheduler/work/requests.ts'
@@ -61,7 +61,11 @@ test("admission-limits: arguments, variables, inputs and variants count towards 
     derivation('a', { urls: [text] }),
   ]
   for (const each of heavy)
-    assert.equal(weightOf(requestWire('r', [plain, each]).graph), 1 + 11, JSON.stringify(each))
+    assert.equal(
+      graphMemoryWeight(requestWire('r', [plain, each]).graph),
+      1 + 11,
+      JSON.stringify(each),
+    )
 })
 
 test('admission-limits: finished requests are evicted when their total size exceeds the limit', () => {

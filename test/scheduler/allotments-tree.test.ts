@@ -1,8 +1,8 @@
 /** Tests CPU allotments with relays: a machine's direct parent decides, and considers jobs that wait upstream. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
-import { FEATURE_TREE } from '../../src/wire/work/work-messages.ts'
+import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import { FEATURE_LEASE_RELAYING } from '../../src/wire/work/work-messages.ts'
 import type { DesiredNodeState, Effect, Event } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { derivation, environment, GIB, peerOf } from './samples.ts'
@@ -126,7 +126,7 @@ class Middle {
       type: 'orders',
       peerId: peerOf('root'),
       sentAtMs: this.#world.nowMs,
-      message: desiredMessage(
+      message: desiredStateMessage(
         desired,
         this.#toldSeq,
         { peerId: peerOf('root'), name: 'root' },
@@ -152,7 +152,7 @@ function upOf(name: string): Event {
   return {
     type: 'node-up',
     record: { peerId: peerOf(name), name, roles: ['worker'], addresses: [], http: null },
-    version: { mesh: '0', protocols: [], features: [FEATURE_TREE] },
+    version: { mesh: '0', protocols: [], features: [FEATURE_LEASE_RELAYING] },
     boot: '1',
   }
 }

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { isLive } from '../../src/scheduler/state/model.ts'
+import { isAttemptLive } from '../../src/scheduler/state/model.ts'
 import { derivation, GIB } from './samples.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
 
@@ -154,7 +154,7 @@ test('allotments: under random load, each job stays within its CPU range and the
           if (ends && oldest !== undefined) node.build(oldest)
           let sum = 0
           for (const attempt of node.entry.attempts) {
-            if (!isLive(attempt)) continue
+            if (!isAttemptLive(attempt)) continue
             const needs = [...attempt.job.waiters][0]?.derivation.needs.cpus
             assert(needs !== undefined)
             assert(attempt.allotted >= needs.min && attempt.allotted <= needs.max)

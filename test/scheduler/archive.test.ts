@@ -1,13 +1,18 @@
 /** Archived jobs of a build look and behave like the others. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { jobEntries } from '../../src/node/coordinator/blobs/last-copies.ts'
+import { jobOutputsAndLogs } from '../../src/node/coordinator/blobs/last-copies.ts'
 import { compressInMemory } from '../../src/node/coordinator/driver/pack.ts'
 import { Timeline } from '../../src/node/coordinator/driver/timeline.ts'
 import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { listJobs } from '../../src/node/coordinator/queries/lists.ts'
 import { NameResolver } from '../../src/node/coordinator/queries/name-resolver.ts'
-import { jobView, outputsOf, requestView, whyView } from '../../src/scheduler/explain/views.ts'
+import {
+  jobView,
+  outputsOf,
+  requestView,
+  waitExplanationView,
+} from '../../src/scheduler/explain/views.ts'
 import { readSteps } from '../../src/scheduler/state/archive.ts'
 import { graphOf } from '../../src/scheduler/state/make-request.ts'
 import { addPart, report, slotJob, slotsOn, slotWorker } from './direct-world.ts'
@@ -48,7 +53,7 @@ test('lists, the graph, the timeline and compaction see archived jobs, and leave
     outputsOf(request),
     requestView(world.scheduler, request, 'root', world.moment),
     [...readSteps(request)].map(({ ending }) => [ending?.kind, ending?.attempt?.id]),
-    [...jobEntries(state)],
+    [...jobOutputsAndLogs(state)],
     new Map(new Timeline(state).view('', world.moment).bars.map((bar) => [bar.id, bar])),
     world.facts.map(compactionFilterOf(state)),
   ]
@@ -68,7 +73,7 @@ test('an archived job is found by its id, a prefix, its name and its attempt', (
   const shown = (id: string) =>
     [
       jobView(scheduler, find.step(id), moment),
-      whyView(scheduler, find.step(id), moment, undefined),
+      waitExplanationView(scheduler, find.step(id), moment, undefined),
     ] as const
   const before = shown('n5')
   const [{ id, attempts }] = before

@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict'
 import { derivedId } from '../../src/base/random.ts'
 import { fingerprintOfUserland } from '../../src/scheduler/match/userlands.ts'
-import type { ReportedJob } from '../../src/scheduler/state/events.ts'
+import type { ReportedDirectJob } from '../../src/scheduler/state/events.ts'
 import type { Attempt } from '../../src/scheduler/state/model.ts'
 import { actionDigest, makeAction } from '../../src/wire/jobs/action.ts'
 import { jobKey, resolveDerivation, type Derivation } from '../../src/wire/jobs/derivation.ts'
-import { ACTION_VARIABLE } from '../../src/wire/jobs/remote-action.ts'
+import { ACTION_DIGEST_ENV_VAR } from '../../src/wire/jobs/remote-action.ts'
 import { FEATURE_SLOTS, type AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import {
   derivation,
@@ -25,7 +25,7 @@ export const slotWorker = (world: World, name: string, cpus: number): WorldNode 
 
 export const bazelAction = (name: string): Derivation => ({
   ...derivation(name),
-  env: { [ACTION_VARIABLE]: '1' },
+  env: { [ACTION_DIGEST_ENV_VAR]: '1' },
 })
 
 export const sessionId = (build: string): string => derivedId('s', build, 16)
@@ -67,7 +67,7 @@ export function slotJob(
   slot: Attempt,
   job: Derivation,
   state: 'running' | 'built' | AttemptOutcome,
-): ReportedJob {
+): ReportedDirectJob {
   const resolved = resolveDerivation(job, () => undefined)
   assert(resolved !== undefined)
   const action = makeAction(resolved, slot, fingerprintOfUserland(slot.system, slot.userland))
@@ -85,6 +85,6 @@ export function slotJob(
   }
 }
 
-export function report({ world, peerId }: WorldNode, ...jobs: readonly ReportedJob[]): void {
+export function report({ world, peerId }: WorldNode, ...jobs: readonly ReportedDirectJob[]): void {
   world.apply({ type: 'slot-report', peerId, jobs })
 }

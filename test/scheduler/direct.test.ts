@@ -1,12 +1,16 @@
 /** Sessions, slots and the reports of direct jobs in the scheduler. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { DirectFeed } from '../../src/node/coordinator/driver/direct-feed.ts'
-import { requestView, schedulerTotals, whyView } from '../../src/scheduler/explain/views.ts'
+import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-feed.ts'
+import {
+  requestView,
+  schedulerTotals,
+  waitExplanationView,
+} from '../../src/scheduler/explain/views.ts'
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
-import { BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'
-import { shapeOf } from '../../src/wire/jobs/direct.ts'
-import { SLOT_VARIABLE } from '../../src/wire/work/slot-leases.ts'
+import { TRUSTED_BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'
+import { slotKindOf } from '../../src/wire/jobs/direct.ts'
+import { SLOT_TERMS_ENV_VAR } from '../../src/wire/work/slot-leases.ts'
 import { FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
 import {
   addPart,
@@ -36,7 +40,7 @@ function begin(jobs = [a], cpus = 2) {
 }
 
 const updateOf = (world: World, build = 'ann') =>
-  new DirectFeed(world.scheduler, world.request(build)).take(world.nowMs)[0]
+  new DirectJobUpdates(world.scheduler, world.request(build)).take(world.nowMs)[0]
 const viewOf = (world: World, build = 'ann') =>
   requestView(world.scheduler, world.request(build), 'root', world.moment)
 const buildsOn = (node: WorldNode) => node.names.filter((name) => name !== 'mesh-slot')
@@ -62,7 +66,7 @@ test('after a cache miss, a direct job is allowed to run and gets a slot, and it
   assert.deepEqual(updateOf(world)?.cleared, ['a'])
   assert.deepEqual(
     updateOf(world)?.pools?.map(({ shape, slots }) => [shape, slots]),
-    [[shapeOf(a), [slot.id]]],
+    [[slotKindOf(a), [slot.id]]],
   )
   assert.deepEqual(schedulerTotals(world.scheduler).jobs, { waiting: 1, running: 0 })
   report(node, slotJob(slot, a, 'running'))
@@ -78,7 +82,7 @@ test('after a cache miss, a direct job is allowed to run and gets a slot, and it
 
 test('a session gets no more slots than its client has jobs, sized as the client expects', () => {
   const world = new World()
-  const features = [`tag:${BUILDER_TAG}`]
+  const features = [`tag:${TRUSTED_BUILDER_TAG}`]
   const node = world.node('w', {
     features: [FEATURE_SLOTS],
     environments: [environment({ features })],
@@ -90,7 +94,7 @@ test('a session gets no more slots than its client has jobs, sized as the client
     { sessionJobs: 2 },
   )
   assert.equal(slotsOn(node).length, 2)
-  assert.equal(updateOf(world)?.pools?.[0]?.shape, shapeOf(a))
+  assert.equal(updateOf(world)?.pools?.[0]?.shape, slotKindOf(a))
 })
 
 test('a report counts only from the worker of the slot, with the right key, action and result', () => {
@@ -107,7 +111,7 @@ test('a report counts only from the worker of the slot, with the right key, acti
 })
 
 test('a submitted derivation cannot impersonate a slot', () => {
-  const { graph } = requestWire('r', [{ ...a, env: { [SLOT_VARIABLE]: '{}' } }])
+  const { graph } = requestWire('r', [{ ...a, env: { [SLOT_TERMS_ENV_VAR]: '{}' } }])
   assert.throws(() => checkGraph(graph), /reserved/)
 })
 
@@ -151,7 +155,7 @@ test('a job that the client returns to the root does not wait for a slot whose l
   report(node, slotJob(slot, b, 'running'))
   world.pass(2_000)
   assert.match(
-    whyView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
+    waitExplanationView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
     /may have started/,
   )
   report(node, { ...slotJob(slot, b, 'running'), isLast: true })
@@ -270,7 +274,7 @@ test("a drain revokes a node's slots, and the waiting jobs report the reason and
   assert.equal(runningCount(), 0)
   assert.match(viewOf(world).why?.text ?? '', /drain/)
   assert.match(
-    whyView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
+    waitExplanationView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
     /^a waits.*drain/,
   )
   assert.equal(world.step('bob', 'b').failure?.code, 'MESH0302')

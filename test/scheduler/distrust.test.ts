@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobsRestartedByRevocation } from '../../src/scheduler/explain/revocation-view.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
-import { SKEW_MS } from '../../src/wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../src/wire/trust/handshake.ts'
 import { derivation, fileEntry } from './samples.ts'
 import { finish, listed, make, makeOf, makerOf, revoke } from './revocations.ts'
 import { liveOf, missing, World } from './world.ts'
@@ -138,8 +138,8 @@ test('distrust: results from before the revocation time stay valid in requests a
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('r', longChain)
   make(world, bad, 'a')
-  // The node's clock may be behind by up to `SKEW_MS`.
-  world.pass(SKEW_MS + 1_000)
+  // The node's clock may be behind by up to `CLOCK_SKEW_MS_MAX`.
+  world.pass(CLOCK_SKEW_MS_MAX + 1_000)
   const sinceWall = world.moment.wallMs
   make(world, bad, 'b')
   make(world, good, 'c')

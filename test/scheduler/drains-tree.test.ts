@@ -1,9 +1,9 @@
 /** Tests that drains and quarantine apply to nodes below a relay. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import type { Grant } from '../../src/scheduler/state/events.ts'
-import { FEATURE_TREE, FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
+import { FEATURE_LEASE_RELAYING, FEATURE_SLOTS } from '../../src/wire/work/work-messages.ts'
 import { derivation, peerOf } from './samples.ts'
 import { broken, World, type WorldNode } from './world.ts'
 import { addPart, RETURNED, slotJob, slotWorker } from './direct-world.ts'
@@ -25,7 +25,7 @@ class Tree {
     this.top.apply({
       type: 'node-up',
       record: { peerId: MIDDLE, name: 'middle', roles: ['worker'], addresses: [], http: null },
-      version: { mesh: '0', protocols: [], features: [FEATURE_TREE, FEATURE_SLOTS] },
+      version: { mesh: '0', protocols: [], features: [FEATURE_LEASE_RELAYING, FEATURE_SLOTS] },
       boot: '1',
     })
     this.middle.apply({ type: 'uplink-up', peerId: TOP, boot: '1' })
@@ -42,7 +42,10 @@ class Tree {
       assert(desired !== undefined)
       for (const grant of desired.grants) this.grants.set(grant.attempt.id, grant)
       const self = { peerId: TOP, name: 'top' }
-      const orders = desiredMessage(desired, this.#down, self, () => ({ hints: [], peers: [] }))
+      const orders = desiredStateMessage(desired, this.#down, self, () => ({
+        hints: [],
+        peers: [],
+      }))
       this.middle.apply({
         type: 'orders',
         peerId: TOP,

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { DrainRequest } from '../../src/wire/api/api.ts'
-import type { DesiredMessage, DrainWire } from '../../src/wire/work/work-messages.ts'
+import type { DesiredStateMessage, DrainWire } from '../../src/wire/work/work-messages.ts'
 import { isSelected, parseSelector } from '../../src/scheduler/match/selector.ts'
 import { drainView, nodeStatusView } from '../../src/scheduler/explain/node-status-view.ts'
 import { derivation, environment, peerOf } from './samples.ts'
@@ -19,7 +19,14 @@ function undrain(world: World, selector: string): void {
 /** Delivers message `seq` with these drains from the already connected parent. */
 function hearDrains(world: World, seq: number, drains: DrainWire[]): void {
   const nothing = { grants: [], limits: [], cancel: [], ack: [], tools: [] }
-  const message: DesiredMessage = { type: 'desired', seq, ackSeq: 0, epoch: 1, ...nothing, drains }
+  const message: DesiredStateMessage = {
+    type: 'desired',
+    seq,
+    ackSeq: 0,
+    epoch: 1,
+    ...nothing,
+    drains,
+  }
   world.apply({ type: 'orders', peerId: peerOf('parent'), message, sentAtMs: world.nowMs })
 }
 

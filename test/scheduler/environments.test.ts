@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
-  classOf,
+  jobClassIdOf,
   requirementFromWire,
   requirementToWire,
 } from '../../src/scheduler/match/requirement-wire.ts'
@@ -284,7 +284,7 @@ test('environments: requirements without images keep their old key, and those wi
   )
   for (const name of ['plain', 'boxed']) {
     const wire = RequirementWire.parse(requirementToWire(of(name)))
-    assert.equal(classOf(requirementFromWire(wire)), classOf(of(name)), name)
+    assert.equal(jobClassIdOf(requirementFromWire(wire)), jobClassIdOf(of(name)), name)
   }
   assert.deepEqual(of('boxed').places, [
     { system: ARM, image: true },

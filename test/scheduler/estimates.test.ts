@@ -9,16 +9,16 @@ import {
   ESTIMATE_KEYS_MAX,
   Estimates,
   type Estimate,
-  type Outcome,
+  type RunMeasurement,
 } from '../../src/scheduler/state/estimates.ts'
-import { snapshotOf } from '../../src/scheduler/state/run-statistics.ts'
+import { snapshotRunStatistics } from '../../src/scheduler/state/run-statistics.ts'
 import { State } from '../../src/scheduler/state/state.ts'
 import { derivation, GIB } from './samples.ts'
 import { World } from './world.ts'
 
 const MIB = 2 ** 20
 
-function ran(durationMs: number, more: Partial<Outcome> = {}): Outcome {
+function ran(durationMs: number, more: Partial<RunMeasurement> = {}): RunMeasurement {
   return { kind: 'done', durationMs, memoryBytes: 0, diskBytes: 0, cpuShare: 1, ...more }
 }
 
@@ -27,7 +27,7 @@ const numbers = fc.oneof(
   fc.constantFrom(Number.NaN, Infinity, -Infinity, -1, 0, 2 ** 60),
   fc.integer({ min: 0, max: 10_000_000 }),
 )
-const outcomes: fc.Arbitrary<Outcome> = fc.record({
+const outcomes: fc.Arbitrary<RunMeasurement> = fc.record({
   kind: fc.constantFrom('done', 'memory', 'limit'),
   durationMs: numbers,
   memoryBytes: numbers,
@@ -204,7 +204,7 @@ test('estimates: replaying the journal or a snapshot restores the same estimates
   const restored = new State()
   // Retained journal records precede the snapshot, and must not be counted twice.
   for (const fact of world.facts) restored.evolve(fact)
-  const snapshot = [...snapshotOf(world.scheduler.state, wallMs)]
+  const snapshot = [...snapshotRunStatistics(world.scheduler.state, wallMs)]
   for (const fact of snapshot)
     restored.evolve(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'))
   assert.deepEqual(learntOf(restored, wallMs), expected)
@@ -220,7 +220,7 @@ test('estimates: a large snapshot is split into small journal records', () => {
     state.estimates.learn([derivation(`d${at}`)], ran(at))
     state.usage.charge([`u${at}`], 1_000, 5)
   }
-  const facts = [...snapshotOf(state, 5)]
+  const facts = [...snapshotRunStatistics(state, 5)]
   assert(facts.length > 8)
   const restored = new State()
   for (const fact of facts)

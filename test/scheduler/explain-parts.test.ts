@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import type { RequirementVerdict, WhyNode } from '../../src/wire/api/api.ts'
+import type { RequirementVerdict, NodeMatchVerdicts } from '../../src/wire/api/api.ts'
 import { expectedStart, type EtaNode } from '../../src/scheduler/explain/eta.ts'
-import { groupsOf, mergeGroups } from '../../src/scheduler/explain/groups.ts'
+import { groupNodesByMismatch, mergeGroups } from '../../src/scheduler/explain/groups.ts'
 import { formatRoughDuration, progressText } from '../../src/scheduler/explain/duration-text.ts'
 import { GIB } from './samples.ts'
 
@@ -94,7 +94,7 @@ test('eta: displayed estimates are rounded, and omitted if unknown', () => {
   assert.equal(progressText(9_000, 12_000), '9s of ~12s')
 })
 
-function row(node: string, system: string, memoryGib: number, state = 'ready'): WhyNode {
+function row(node: string, system: string, memoryGib: number, state = 'ready'): NodeMatchVerdicts {
   const verdict = (
     requirement: string,
     have: string,
@@ -136,7 +136,7 @@ test('groups: similar nodes share a column, titled by their common name pattern'
     row('alpha', 'aarch64-linux', 64),
     row('beta', 'aarch64-linux', 64),
   ]
-  const groups = groupsOf(nodes)
+  const groups = groupNodesByMismatch(nodes)
   assert.deepEqual(
     groups.map(({ title, count }) => `${title} ${count}`),
     ['ci-* 37', 'ci-lost 1', 'x86_64 2', 'aarch64 2'],
@@ -155,7 +155,7 @@ test('groups: similar nodes share a column, titled by their common name pattern'
 })
 
 test('groups: 10,000 distinct nodes yield a bounded number of groups that count every node', () => {
-  const nodes = Array.from({ length: 10_000 }, (_, at): WhyNode => {
+  const nodes = Array.from({ length: 10_000 }, (_, at): NodeMatchVerdicts => {
     const node = row(`n${at}`, 'x86_64-linux', 64)
     return {
       ...node,
@@ -170,7 +170,7 @@ test('groups: 10,000 distinct nodes yield a bounded number of groups that count 
       ],
     }
   })
-  const groups = groupsOf(nodes)
+  const groups = groupNodesByMismatch(nodes)
   assert.equal(groups.length, 64)
   assert.equal(
     groups.reduce((sum, { count }) => sum + count, 0),
@@ -179,8 +179,11 @@ test('groups: 10,000 distinct nodes yield a bounded number of groups that count 
 })
 
 test('groups: similar groups from several responses are merged', () => {
-  const left = groupsOf([row('ci-1', 'x86_64-linux', 64), row('ci-2', 'x86_64-linux', 64)])
-  const right = groupsOf([
+  const left = groupNodesByMismatch([
+    row('ci-1', 'x86_64-linux', 64),
+    row('ci-2', 'x86_64-linux', 64),
+  ])
+  const right = groupNodesByMismatch([
     row('ci-3', 'x86_64-linux', 64),
     row('ci-4', 'x86_64-linux', 64),
     row('arm', 'aarch64-linux', 64),

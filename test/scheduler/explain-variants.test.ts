@@ -1,8 +1,8 @@
 /** Tests each reason why a job may wait, with its class, summary and suggested fixes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { whyView, reasonOf } from '../../src/scheduler/explain/views.ts'
-import type { WhyResponse } from '../../src/wire/api/api.ts'
+import { waitExplanationView, waitReasonOf } from '../../src/scheduler/explain/views.ts'
+import type { JobWaitExplanation } from '../../src/wire/api/api.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { derivation, environment, fileEntry, GIB, peerOf, requestId, sha } from './samples.ts'
 import { teach } from './teach.ts'
@@ -11,8 +11,8 @@ import { requirementOf } from '../../src/scheduler/match/requirements.ts'
 
 const MIB = 2 ** 20
 
-function why(world: World, name: string, request = name, node?: string): WhyResponse {
-  return whyView(world.scheduler, world.step(request, name), world.moment, node)
+function why(world: World, name: string, request = name, node?: string): JobWaitExplanation {
+  return waitExplanationView(world.scheduler, world.step(request, name), world.moment, node)
 }
 const submit = (
   world: World,
@@ -277,7 +277,7 @@ test('why: the brief form counts busy nodes and matching offline nodes', () => {
   for (let at = 0; at < 5; at++) submit(world, `running-${at}`)
   submit(world, 'a')
   assert.equal(
-    reasonOf(world.scheduler, world.step('a', 'a'), world.nowMs)?.brief,
+    waitReasonOf(world.scheduler, world.step('a', 'a'), world.nowMs)?.brief,
     '5/5 building, 1/2 offline could build this',
   )
 })
@@ -368,15 +368,18 @@ test('why: listing thousands of waiting jobs evaluates each class once, and agai
   const before = explainer.judgedCount
   const classes = new Set<string | undefined>()
   for (const step of world.request('many').steps.values())
-    classes.add(reasonOf(world.scheduler, step, world.nowMs)?.class)
+    classes.add(waitReasonOf(world.scheduler, step, world.nowMs)?.class)
   assert.deepEqual([...classes], ['unsatisfiable'])
   assert.ok(explainer.judgedCount - before <= 2, `${explainer.judgedCount - before}`)
   world.node('riscv', { cpus: 1, environments: [environment({ system: 'riscv64-linux' })] }).take()
   assert.equal(
-    reasonOf(world.scheduler, world.step('many', 'd0'), world.nowMs)?.class,
+    waitReasonOf(world.scheduler, world.step('many', 'd0'), world.nowMs)?.class,
     'unsatisfiable',
   )
-  assert.equal(reasonOf(world.scheduler, world.step('many', 'd2999'), world.nowMs)?.class, 'busy')
+  assert.equal(
+    waitReasonOf(world.scheduler, world.step('many', 'd2999'), world.nowMs)?.class,
+    'busy',
+  )
 })
 
 test('why: subtree responses are merged, and unresponsive subtrees are named', () => {
@@ -445,7 +448,7 @@ test('why: a node reserved for a large job is reported for that job and for the 
     (step) => step.job?.phase === 'waiting',
   )
   assert.ok(behind !== undefined)
-  const reason = reasonOf(world.scheduler, behind, world.nowMs)
+  const reason = waitReasonOf(world.scheduler, behind, world.nowMs)
   assert.match(reason?.class ?? '', /^(?:reserved|busy|share)$/)
 })
 
@@ -454,7 +457,7 @@ test('why: a job waits for a sleeping node instead of failing', () => {
   const node = world.node('gpu-1')
   node.entry.state = 'sleeping'
   submit(world, 'a')
-  assert.equal(reasonOf(world.scheduler, world.step('a', 'a'), world.nowMs)?.class, 'power')
+  assert.equal(waitReasonOf(world.scheduler, world.step('a', 'a'), world.nowMs)?.class, 'power')
   assert.equal(why(world, 'a').nodes[0]?.verdicts.at(-1)?.brief, 'off')
   assert.deepEqual(why(world, 'a').fixes, ['start gpu-1'])
 })

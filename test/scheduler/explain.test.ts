@@ -2,17 +2,22 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ERRORS } from '../../src/base/errors.ts'
-import { jobView, nodeView, reasonOf, whyView } from '../../src/scheduler/explain/views.ts'
-import type { WhyResponse } from '../../src/wire/api/api.ts'
+import {
+  jobView,
+  nodeView,
+  waitReasonOf,
+  waitExplanationView,
+} from '../../src/scheduler/explain/views.ts'
+import type { JobWaitExplanation } from '../../src/wire/api/api.ts'
 import { derivation, environment, GIB } from './samples.ts'
 import { broken, failed, World } from './world.ts'
 
 function why(world: World, request: string, name: string) {
-  return reasonOf(world.scheduler, world.step(request, name), world.nowMs)
+  return waitReasonOf(world.scheduler, world.step(request, name), world.nowMs)
 }
 
-function explain(world: World, request: string, name: string, node?: string): WhyResponse {
-  return whyView(world.scheduler, world.step(request, name), world.moment, node)
+function explain(world: World, request: string, name: string, node?: string): JobWaitExplanation {
+  return waitExplanationView(world.scheduler, world.step(request, name), world.moment, node)
 }
 
 test('scheduler: without workers the reason says that none has joined', () => {

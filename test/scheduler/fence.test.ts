@@ -1,14 +1,14 @@
 /** Tests that a node accepts commands from a parent restored from backup, but not from a stale process. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { Fence } from '../../src/scheduler/tree/fence.ts'
+import { StaleParentFence } from '../../src/scheduler/tree/fence.ts'
 import { derivation } from './samples.ts'
 import { TreeWorld } from './tree-world.ts'
 
 const peerId = 'root'
 
 test('fence: a parent process that predates the current one is rejected', () => {
-  const fence = new Fence()
+  const fence = new StaleParentFence()
   assert(fence.admits(fence.meet({ peerId, boot: 'old' }, 0), 5))
   assert(fence.admits(fence.meet({ peerId, boot: 'new', upMs: 100 }, 1_000), 6))
   // A process is stale if it was seen earlier, or if its uptime shows that it started earlier.
@@ -20,7 +20,7 @@ test('fence: a parent process that predates the current one is rejected', () => 
 
 test('fence: a process that started later is accepted with any epoch, and fences older ones', () => {
   for (const upMs of [500, undefined]) {
-    const fence = new Fence()
+    const fence = new StaleParentFence()
     assert(fence.admits(fence.meet({ peerId, boot: 'first' }, 0), 2))
     assert(fence.admits(fence.meet({ peerId, boot: 'before' }, 1_000), 9))
     const restored = fence.meet({ peerId, boot: 'restored', upMs }, 2_000)

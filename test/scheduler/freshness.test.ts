@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { HostFilesWire } from '../../src/wire/jobs/host-files.ts'
-import { Ledger } from '../../src/scheduler/state/ledger.ts'
+import { SchedulerContext } from '../../src/scheduler/state/ledger.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
-import { Freshness } from '../../src/scheduler/work/freshness.ts'
+import { CacheFreshnessChecker } from '../../src/scheduler/work/freshness.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import { derivation, environment, sha } from './samples.ts'
 import { World } from './world.ts'
@@ -18,7 +18,7 @@ function verdict(
   workers: Record<string, Worker>,
   isRestart = false,
 ) {
-  const ledger = new Ledger({ selfId: 'root' })
+  const ledger = new SchedulerContext({ selfId: 'root' })
   if (isRestart) ledger.recoveringUntilMs = 1
   for (const [peerId, worker] of Object.entries(workers)) {
     const node: Partial<NodeEntry> = { connected: true, environments: [environment({})], ...worker }
@@ -31,7 +31,7 @@ function verdict(
     endedAtWallMs: 1500,
     usage: { wallMs: 500 },
   })
-  return new Freshness(ledger).judge(result)
+  return new CacheFreshnessChecker(ledger).judge(result)
 }
 
 const has = (digest: typeof OLD, sinceWallMs = 0): Worker => ({

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { Deadlines, IndexedHeap } from '../../src/base/indexed-heap.ts'
+import { DeadlineQueue, IndexedHeap } from '../../src/base/indexed-heap.ts'
 
 interface Member {
   heapAt: number
@@ -46,7 +46,7 @@ test('indexed-heap: the order matches a sorted list under random inserts, update
 })
 
 test('indexed-heap: due deadlines are returned earliest first, and can be rescheduled', () => {
-  const deadlines = new Deadlines<string>()
+  const deadlines = new DeadlineQueue<string>()
   deadlines.set('a', 30)
   deadlines.set('b', 10)
   deadlines.set('c', 20)

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../src/wire/work/work-messages.ts'
 import { DISCONNECT_GRACE_MS } from '../../src/scheduler/nodes/occupancy.ts'
-import { RECOVERY_MS } from '../../src/scheduler/scheduler.ts'
+import { RESTART_GRACE_MS } from '../../src/scheduler/scheduler.ts'
 import { derivation } from './samples.ts'
 import { liveOf, World } from './world.ts'
 
@@ -78,7 +78,7 @@ test('scheduler: jobs move elsewhere if their node does not reconnect after a co
   const other = world.node('n2')
   world.restart()
   other.up()
-  world.pass(RECOVERY_MS - 1_000)
+  world.pass(RESTART_GRACE_MS - 1_000)
   assert.deepEqual(other.names, [])
   world.pass(2_000)
   assert.deepEqual(other.names, ['a'])
@@ -223,7 +223,7 @@ test('scheduler: running attempts are adopted after a coordinator restart', () =
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
   node.take()
   world.restart()
-  world.pass(RECOVERY_MS / 2)
+  world.pass(RESTART_GRACE_MS / 2)
   node.up()
   assert.equal(world.grantCount, 1)
   assert.equal(node.entry.allocated.cpus, 1)
@@ -252,7 +252,7 @@ test('scheduler: no job is granted twice during the recovery period after a rest
   away.take()
   world.restart()
   const other = world.node('n2')
-  world.pass(RECOVERY_MS - 1_000)
+  world.pass(RESTART_GRACE_MS - 1_000)
   assert.deepEqual(other.names, [])
   world.pass(7_000)
   assert.deepEqual(other.names, ['a'], 'then it counts as lost')

@@ -1,7 +1,7 @@
 /** Random operator actions mixed with builds, failures, refusals and restarts. Checks counters, replay and completion. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { isLive, type Request } from '../../src/scheduler/state/model.ts'
+import { isAttemptLive, type Request } from '../../src/scheduler/state/model.ts'
 import { Dice } from '../sim/dice.ts'
 import { derivation, requestId, type DerivationOptions } from './samples.ts'
 import { broken, World, type WorldNode } from './world.ts'
@@ -29,7 +29,7 @@ function durable(world: World): unknown {
         failure?.code,
         outputs,
         job?.id,
-        job?.attempts.map((attempt) => [isLive(attempt), attempt.cause]),
+        job?.attempts.map((attempt) => [isAttemptLive(attempt), attempt.cause]),
       ]),
     })),
     drains: [...state.nodeFacts.drains.values()].map(({ selector, deadlineWall }) => [
@@ -182,7 +182,9 @@ class Play {
       const { entry } = node
       if (drains.of(entry) === undefined) continue
       assert(['draining', 'drained'].includes(entry.state), `seed ${this.#seed}: ${entry.state}`)
-      const unbegun = [...entry.attempts].filter((attempt) => isLive(attempt) && !attempt.confirmed)
+      const unbegun = [...entry.attempts].filter(
+        (attempt) => isAttemptLive(attempt) && !attempt.confirmed,
+      )
       assert.deepEqual(unbegun, [], `seed ${this.#seed}: ${node.name} was granted something`)
     }
     let cpus = 0

@@ -1,7 +1,7 @@
 /** Tests the cost of incremental matching, and recovery from missed change notifications. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { NodeProfiles } from '../../src/scheduler/nodes/profiles.ts'
+import { NodePlacementIndex } from '../../src/scheduler/nodes/profiles.ts'
 import { derivation, type DerivationOptions } from './samples.ts'
 import { World } from './world.ts'
 
@@ -11,7 +11,7 @@ test('matcher: if all change notifications are lost, a periodic scan starts the 
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
   node.take()
   // Drop all further notifications of node changes.
-  context.mock.method(NodeProfiles.prototype, 'takeNews', () => new Map())
+  context.mock.method(NodePlacementIndex.prototype, 'takeNews', () => new Map())
   node.build()
   node.take()
   assert.deepEqual(node.names, [])

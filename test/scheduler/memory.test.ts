@@ -1,7 +1,7 @@
 /** Tests retries and estimates after a job runs out of memory. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { whyView } from '../../src/scheduler/explain/views.ts'
+import { waitExplanationView } from '../../src/scheduler/explain/views.ts'
 import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import { derivation, GIB } from './samples.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
@@ -152,7 +152,12 @@ test('memory: a learned memory requirement applies only to the same derivation, 
   assert.equal(other.state, 'done')
   world.submit('again', recipe('big'))
   world.pass(5_000)
-  const { nodes } = whyView(world.scheduler, world.step('again', 'run-sh'), world.moment, undefined)
+  const { nodes } = waitExplanationView(
+    world.scheduler,
+    world.step('again', 'run-sh'),
+    world.moment,
+    undefined,
+  )
   const verdicts = nodes.find(({ node }) => node === 'small')?.verdicts ?? []
   assert.deepEqual(
     verdicts.filter(({ ok }) => !ok).map(({ want, have }) => [want, have]),

@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { EXIT } from '../../src/base/errors.ts'
 import { derivedId } from '../../src/base/random.ts'
 import { requestView } from '../../src/scheduler/explain/views.ts'
-import { checkNames } from '../../src/scheduler/state/destination.ts'
+import { checkNoRedefinitions } from '../../src/scheduler/state/destination.ts'
 import { Estimates } from '../../src/scheduler/state/estimates.ts'
 import type { Request } from '../../src/scheduler/state/model.ts'
 import { FINISHED_OPEN_REQUESTS_MAX } from '../../src/scheduler/work/requests.ts'
@@ -18,7 +18,7 @@ import { DERIVATIONS_MAX, type Derivation } from '../../src/wire/jobs/derivation
 import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { derivation, environment, requestId, requestWire, type RequestOptions } from './samples.ts'
 import { World } from './world.ts'
-import { ACTION_VARIABLE } from '../../src/wire/jobs/remote-action.ts'
+import { ACTION_DIGEST_ENV_VAR } from '../../src/wire/jobs/remote-action.ts'
 
 const job = (name: string): Derivation => derivation(name, { args: [name] })
 
@@ -84,9 +84,9 @@ test('open request: repeated parts and derivations are ignored, and a conflictin
   world.node('n1')
   world.buildAll()
   assert.deepEqual([viewOf(world).counts.built, world.grantCount], [2, 2])
-  checkNames(request, requestWire('x', [job('a')]).graph)
+  checkNoRedefinitions(request, requestWire('x', [job('a')]).graph)
   const other = requestWire('x', [derivation('a', { args: ['other'] })]).graph
-  assert.throws(() => checkNames(request, other), { code: 'MESH0604' })
+  assert.throws(() => checkNoRedefinitions(request, other), { code: 'MESH0604' })
 })
 
 test('open request: a part starts a new request if its target is closed, was never open or belongs to another user', () => {
@@ -259,7 +259,7 @@ test('open request: endpoints share one request per build tool invocation, and t
     name: string,
     { title = 'bazel one', user = 'ann' } = {},
   ): Request | undefined => {
-    const wire = requestWire(name, [{ ...job(name), env: { [ACTION_VARIABLE]: name } }], {
+    const wire = requestWire(name, [{ ...job(name), env: { [ACTION_DIGEST_ENV_VAR]: name } }], {
       partOf: `of${name}`,
     })
     const { peerId } = nodes.get(node) ?? assert.fail()

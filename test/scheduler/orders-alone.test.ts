@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { forwardNodeCommands } from '../../src/node/coordinator/uplink/forward-node-commands.ts'
 import type { OperatorAction } from '../../src/scheduler/state/events.ts'
 import { DrainRequest, UndrainRequest } from '../../src/wire/api/api.ts'
-import { NodeSlotsRequest } from '../../src/wire/machines/slots.ts'
+import { NodeCpuOverrideRequest } from '../../src/wire/machines/slots.ts'
 import { HEARTBEAT_MS } from '../../src/wire/work/work-messages.ts'
 import { log } from '../store/support.ts'
 import { TreeWorld, type TreeNode } from './tree-world.ts'
@@ -31,7 +31,7 @@ function leverOf(path: string, body: string): OperatorAction {
     case '/api/nodes/undrain':
       return { kind: 'undrain', ...UndrainRequest.parse(order) }
     case '/api/nodes/slots':
-      return { kind: 'slots', order: NodeSlotsRequest.parse(order) }
+      return { kind: 'slots', order: NodeCpuOverrideRequest.parse(order) }
     default:
       return assert.fail(path)
   }

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { canStart } from '../../src/scheduler/match/match.ts'
-import { isLive, type Job } from '../../src/scheduler/state/model.ts'
+import { isAttemptLive, type Job } from '../../src/scheduler/state/model.ts'
 import { acceptsLeases } from '../../src/scheduler/nodes/kinds.ts'
 import { Dice } from '../sim/dice.ts'
 import { derivation, GIB } from './samples.ts'
@@ -170,7 +170,7 @@ class Chaos {
   }
 
   #checkJob(job: Job): void {
-    const live = job.attempts.filter(isLive)
+    const live = job.attempts.filter(isAttemptLive)
     assert(live.length <= 2, `${this.#label}: ${job.id} has ${live.length} live attempts`)
     assert.equal(job.phase === 'leased', live.length > 0, this.#label)
     if (live.length < 2) return

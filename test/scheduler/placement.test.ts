@@ -4,7 +4,10 @@ import { test } from 'node:test'
 import { canStart } from '../../src/scheduler/match/match.ts'
 import type { Job } from '../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
-import { HOLD_MS_MAX, LOCALITY_WAIT_MS_MAX } from '../../src/scheduler/plan/delay-scheduling.ts'
+import {
+  FASTER_NODE_WAIT_MS_MAX,
+  LOCALITY_WAIT_MS_MAX,
+} from '../../src/scheduler/plan/delay-scheduling.ts'
 import type { PlacementState } from '../../src/scheduler/plan/placement.ts'
 import { acceptsLeases } from '../../src/scheduler/nodes/kinds.ts'
 import { derivation, environment, fileEntry, GIB, peerOf, requestId, sha } from './samples.ts'
@@ -124,7 +127,7 @@ test('placement: a job never waits for a fast node longer than it would run on t
   assert(heldMs < 40_000)
   assert.equal(nodeOf(world, 'held'), 'slow')
   assert.equal(fast.names.length, 1)
-  assert(HOLD_MS_MAX >= 60_000)
+  assert(FASTER_NODE_WAIT_MS_MAX >= 60_000)
 })
 
 test('placement: the wait for a fast node accounts for jobs granted in the same pass', () => {

@@ -1,10 +1,10 @@
 /** Tests nodes whose policy offers only part of the machine to builds. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { isLive, type WaitReason } from '../../src/scheduler/state/model.ts'
+import { isAttemptLive, type WaitReason } from '../../src/scheduler/state/model.ts'
 import { derivation, GIB } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
-import { reasonOf } from '../../src/scheduler/explain/views.ts'
+import { waitReasonOf } from '../../src/scheduler/explain/views.ts'
 
 const WHOLE = { cpus: 4, memoryBytes: 16 * GIB }
 
@@ -28,7 +28,7 @@ function give(
 }
 
 function why(world: World, name: string): WaitReason | undefined {
-  return reasonOf(world.scheduler, world.step('r', name), world.nowMs)
+  return waitReasonOf(world.scheduler, world.step('r', name), world.nowMs)
 }
 
 const job = (name: string, min: number, max: number) =>
@@ -75,7 +75,7 @@ test('policies: a job is unsatisfiable if the machine is disabled or too small a
   give(node, 1)
   world.submit('s', [job('huge', 8, 8)])
   world.pass(5_000)
-  const huge = reasonOf(world.scheduler, world.step('s', 'huge'), world.nowMs)
+  const huge = waitReasonOf(world.scheduler, world.step('s', 'huge'), world.nowMs)
   assert.equal(huge?.class, 'unsatisfiable')
   assert.match(huge?.text ?? '', /4 in all/)
 })
@@ -95,7 +95,7 @@ test('policies: a running job shrinks but is never stopped when the policy withd
   world.pass(60_000)
   assert.deepEqual(node.attempts, [attempt])
   const [live] = world.step('r', 'wide').job?.attempts ?? []
-  assert.ok(live !== undefined && isLive(live))
+  assert.ok(live !== undefined && isAttemptLive(live))
   give(node, 4)
   world.pass(3_000)
   assert.equal(node.allotments.get(attempt), 4)

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { REWINDS_MAX } from '../../src/scheduler/state/model.ts'
-import { whyView } from '../../src/scheduler/explain/views.ts'
+import { waitExplanationView } from '../../src/scheduler/explain/views.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { derivation, environment, peerOf } from './samples.ts'
 import { missing, World, type WorldNode } from './world.ts'
@@ -18,7 +18,7 @@ function holds(world: World, name: string, ...nodes: readonly WorldNode[]): void
 }
 
 const why = (world: World, name: string) =>
-  whyView(world.scheduler, world.step('r', name), world.moment, undefined)
+  waitExplanationView(world.scheduler, world.step('r', name), world.moment, undefined)
 
 /** Builds `a` on n1 and then drains n1, so that only n2 could run `b`. */
 function apart(options: { readonly isOpen: boolean }): {

@@ -1,12 +1,12 @@
 /** Tests nodes whose local checks refuse to start a job. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { verdictsOf } from '../../src/scheduler/match/match.ts'
+import { runMatchChecks } from '../../src/scheduler/match/match.ts'
 import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import { derivation } from './samples.ts'
 import { World } from './world.ts'
 import { requirementOf } from '../../src/scheduler/match/requirements.ts'
-import { reasonOf } from '../../src/scheduler/explain/views.ts'
+import { waitReasonOf } from '../../src/scheduler/explain/views.ts'
 
 const refused = (
   scope: 'job' | 'name' | 'all',
@@ -97,7 +97,7 @@ test('refusals: a job refused by all nodes shows their reasons, and is retried w
   }
   const step = world.step('r', 'a')
   assert.equal(step.job?.attempts.length, 2)
-  const reason = reasonOf(world.scheduler, step, world.nowMs)
+  const reason = waitReasonOf(world.scheduler, step, world.nowMs)
   assert.equal(reason?.class, 'refused')
   assert.match(reason?.text ?? '', /all 2 matching nodes refuse it: n\d \(no license\)/)
   world.pass(200_000)
@@ -164,7 +164,7 @@ test("refusals: mesh why shows a refusal with the node's reason", () => {
   node.take()
   node.finish(refused('job', { reason: 'on battery' }))
   const step = world.step('r', 'a')
-  const verdicts = verdictsOf(requirementOf([step]), node.entry, step.job)
+  const verdicts = runMatchChecks(requirementOf([step]), node.entry, step.job)
   assert.deepEqual(
     verdicts
       .filter(({ ok }) => !ok)

@@ -1,13 +1,13 @@
 /** Tests how relays forward leases, outcomes and acknowledgements. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import {
   HEARTBEAT_MS,
   WorkMessage,
-  type DesiredMessage,
+  type DesiredStateMessage,
   type FinishedAttempt,
   type Lease,
   type SyncMessage,
@@ -136,7 +136,7 @@ test('relays: if two children report the same attempt, the one connected to the 
 
 /** Delivers a grant from the parent, regardless of free capacity. */
 function grant(node: TreeNode, parent: TreeNode, lease: Lease): void {
-  const message: DesiredMessage = {
+  const message: DesiredStateMessage = {
     type: 'desired',
     seq: 10_000,
     ackSeq: 1,
@@ -247,7 +247,7 @@ test("relays: a parent's message without an ancestor list can be forwarded", () 
   const version = { mesh: '0', protocols: [] }
   scheduler.apply({ type: 'node-up', record, version, boot: '1' }, moment)
   scheduler.apply({ type: 'uplink-up', peerId: peerOf('old'), boot: '1' }, moment)
-  const message: DesiredMessage = {
+  const message: DesiredStateMessage = {
     type: 'desired',
     seq: 1,
     ackSeq: 0,
@@ -262,7 +262,7 @@ test("relays: a parent's message without an ancestor list can be forwarded", () 
   const desired = scheduler.desiredOf(record.peerId, scheduler.state.factSeq, 1)
   assert(desired !== undefined)
   const self = { peerId: peerOf('m'), name: 'm' }
-  const told = desiredMessage(desired, 1, self, () => ({ hints: [], peers: [] }))
+  const told = desiredStateMessage(desired, 1, self, () => ({ hints: [], peers: [] }))
   encodeObject(WorkMessage, told)
   assert.deepEqual(
     told.ancestors?.map(({ peerId }) => peerId),

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { BIG_JOB_CPU_FRACTION } from '../../src/scheduler/plan/claims.ts'
-import { isLive } from '../../src/scheduler/state/model.ts'
+import { CRITICAL_JOB_CPU_FRACTION } from '../../src/scheduler/plan/claims.ts'
+import { isAttemptLive } from '../../src/scheduler/state/model.ts'
 import { derivation, GIB } from './samples.ts'
 import { MalleableWorld } from './malleable-world.ts'
 import { teach } from './teach.ts'
@@ -40,7 +40,7 @@ function busyWorld(count = 40): { world: World; node: WorldNode } {
 
 test('repartition: a big job keeps most of its machine while less critical small jobs wait', () => {
   const { world, node } = busyWorld()
-  assert.equal(has(world, 'r', 'wide'), 8 * BIG_JOB_CPU_FRACTION)
+  assert.equal(has(world, 'r', 'wide'), 8 * CRITICAL_JOB_CPU_FRACTION)
   assert.equal(node.running.size, 3, 'the others have a part of it all the same')
   endOne(node)
   world.pass(2_000)
@@ -242,7 +242,8 @@ test('repartition: under random load, the node stays within capacity and all job
         const [oldest] = node.attempts
         if (ends && oldest !== undefined) node.build(oldest)
         let sum = 0
-        for (const attempt of node.entry.attempts) if (isLive(attempt)) sum += attempt.allotted
+        for (const attempt of node.entry.attempts)
+          if (isAttemptLive(attempt)) sum += attempt.allotted
         assert(sum <= cpus, `${sum} of ${cpus}`)
         assert.equal(node.entry.allocated.cpus, sum)
       }

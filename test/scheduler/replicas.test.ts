@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { REPAIRS_MAX, REPLICATION_WAIT_MS_MAX } from '../../src/scheduler/plan/copies.ts'
+import { REPLICA_REPAIRS_MAX, REPLICATION_WAIT_MS_MAX } from '../../src/scheduler/plan/copies.ts'
 import { STORE_OFFLINE_GRACE_MS } from '../../src/scheduler/nodes/stores.ts'
-import { requestView, whyView } from '../../src/scheduler/explain/views.ts'
+import { requestView, waitExplanationView } from '../../src/scheduler/explain/views.ts'
 import { decodeObject, encodeObject } from '../../src/wire/codec/cbor.ts'
 import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { blobOf } from '../../src/wire/core/tree.ts'
@@ -91,7 +91,7 @@ test('scheduler: without a second replica, a request finishes after a minute wit
   world.copied('no room for it')
   assert.deepEqual(world.copies, [], 'not at once again')
   assert.match(
-    whyView(world.scheduler, world.step('r', 'a'), world.moment, undefined).summary,
+    waitExplanationView(world.scheduler, world.step('r', 'a'), world.moment, undefined).summary,
     /kept by w1; its request waits for a second copy; s1 has no copy yet: no room for it/,
   )
   world.pass(1_000)
@@ -301,7 +301,7 @@ test('scheduler: an old journal without replica counts replays and triggers no c
 test('scheduler: at the repair queue limit, the oldest requests are dropped', () => {
   const world = new World()
   const node = world.node('w1', BUILDER)
-  for (let at = 0; at <= REPAIRS_MAX; at += 1) build(world, node, `r${at}`)
+  for (let at = 0; at <= REPLICA_REPAIRS_MAX; at += 1) build(world, node, `r${at}`)
   world.node('s1', STORE)
   while (world.copies.length > 0) world.copied()
   assert.deepEqual([stored(world, 'r0'), stored(world, 'r1').length], [['w1'], 2])

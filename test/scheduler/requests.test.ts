@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import type { AttemptOutcome } from '../../src/wire/work/work-messages.ts'
 import { requestView } from '../../src/scheduler/explain/views.ts'
 import { limitsOf } from '../../src/scheduler/desired.ts'
-import { WAIT_MS_MAX } from '../../src/scheduler/plan/waiting.ts'
+import { QUEUE_WAIT_MS_MAX } from '../../src/scheduler/plan/waiting.ts'
 import { collectGarbage } from '../support/collect-garbage.ts'
 import { derivation, environment, fileEntry, GIB, requestId, resultOf } from './samples.ts'
 import { broken, failed, liveOf, missing, World } from './world.ts'
@@ -629,7 +629,7 @@ test("scheduler: a shared job's wait limit counts from each request's own submis
 test('scheduler: a job fails after waiting a day for a node', () => {
   const world = new World()
   const request = world.submit('r', [derivation('a')])
-  world.nowMs += WAIT_MS_MAX - 10_000
+  world.nowMs += QUEUE_WAIT_MS_MAX - 10_000
   world.apply({ type: 'tick' })
   assert.equal(request.state, 'active')
   world.nowMs += 20_000

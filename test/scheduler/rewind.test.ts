@@ -1,8 +1,8 @@
 /** Tests rebuilding lost outputs: the number of rebuilds is limited, and changed outputs are reported. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { SWEEP_MS } from '../../src/scheduler/plan/sweep.ts'
-import { RECOVERY_MS } from '../../src/scheduler/scheduler.ts'
+import { SWEEP_INTERVAL_MS } from '../../src/scheduler/plan/sweep.ts'
+import { RESTART_GRACE_MS } from '../../src/scheduler/scheduler.ts'
 import { REWINDS_MAX } from '../../src/scheduler/state/model.ts'
 import { derivation } from './samples.ts'
 import { liveOf, missing, World, type WorldNode } from './world.ts'
@@ -46,11 +46,11 @@ test('scheduler: after a coordinator restart, a job waits for the only holder of
     if (isBack) {
       maker.state = 'ready'
       maker.up()
-      world.pass(SWEEP_MS)
+      world.pass(SWEEP_INTERVAL_MS)
       world.buildAll()
       assert.deepEqual([world.request('r').state, world.step('r', 'a').rewinds], ['done', 0])
     } else {
-      world.pass(RECOVERY_MS)
+      world.pass(RESTART_GRACE_MS)
       lose(other, 'b', 'in0')
       assert.deepEqual(other.names, ['a'])
     }

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { Ledger } from '../../src/scheduler/state/ledger.ts'
+import { SchedulerContext } from '../../src/scheduler/state/ledger.ts'
 import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
-import { FairShares, type ShareOptions } from '../../src/scheduler/queue/shares.ts'
+import { FairShares, type FairShareOptions } from '../../src/scheduler/queue/shares.ts'
 import { HALF_LIFE_MS_DEFAULT, USERS_MAX, UsageTable } from '../../src/scheduler/state/usage.ts'
 import { derivation, LINUX, peerOf, requestWire, sha } from './samples.ts'
 
@@ -12,12 +12,12 @@ const HOUR_MS = 3600 * 1000
 
 /** A ledger and its shares, driven directly by journal records. */
 class Told {
-  readonly ledger: Ledger
+  readonly ledger: SchedulerContext
   readonly shares: FairShares
   wallMs = 1_000_000_000
 
-  constructor(shares?: ShareOptions) {
-    this.ledger = new Ledger({ selfId: peerOf('root'), halfLifeMs: shares?.halfLifeMs })
+  constructor(shares?: FairShareOptions) {
+    this.ledger = new SchedulerContext({ selfId: peerOf('root'), halfLifeMs: shares?.halfLifeMs })
     this.shares = new FairShares(this.ledger, shares)
     this.#now()
   }

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { isLive } from '../../src/scheduler/state/model.ts'
-import { slotsView } from '../../src/scheduler/explain/slots-view.ts'
+import { isAttemptLive } from '../../src/scheduler/state/model.ts'
+import { cpuOverridesView } from '../../src/scheduler/explain/slots-view.ts'
 import { jobView } from '../../src/scheduler/explain/views.ts'
-import { SLOTS_OVERRIDES_MAX } from '../../src/wire/work/work-messages.ts'
+import { NODE_CPU_OVERRIDES_MAX } from '../../src/wire/work/work-messages.ts'
 import { derivation, requestId } from './samples.ts'
 import { liveOf, World, type WorldNode } from './world.ts'
 
@@ -78,7 +78,7 @@ test('slots: a CPU override is sent only once synced, and survives a restart wit
   world.restart()
   own.up()
   assert.deepEqual(told(own), { slots: { cpus: 2, leftMs: 50_000 } })
-  const [view] = slotsView(world.scheduler, world.moment).nodes
+  const [view] = cpuOverridesView(world.scheduler, world.moment).nodes
   assert.deepEqual([view?.cpus, view?.by, view?.nodes[0]?.name], [2, ANN, 'root'])
 })
 
@@ -89,8 +89,8 @@ test('slots: CPU overrides are idempotent and limited in number', () => {
   setNode(world, 'a', 2)
   setNode(world, 'b', null)
   assert.equal(world.facts.length, length)
-  for (let at = 0; at < SLOTS_OVERRIDES_MAX + 5; at += 1) setNode(world, `n${at}`, 1)
-  assert.equal(world.scheduler.state.nodeFacts.slots.size, SLOTS_OVERRIDES_MAX)
+  for (let at = 0; at < NODE_CPU_OVERRIDES_MAX + 5; at += 1) setNode(world, `n${at}`, 1)
+  assert.equal(world.scheduler.state.nodeFacts.slots.size, NODE_CPU_OVERRIDES_MAX)
 })
 
 test('slots: an override below the current load shrinks jobs, and neither stops nor starts any', () => {
@@ -214,7 +214,7 @@ test('slots: under random overrides, jobs and nodes stay within their limits and
           if (ends && oldest !== undefined) node.build(oldest)
           let sum = 0
           for (const attempt of node.entry.attempts) {
-            if (!isLive(attempt)) continue
+            if (!isAttemptLive(attempt)) continue
             const { allotted } = attempt
             const [step] = attempt.job.waiters
             assert(step !== undefined)

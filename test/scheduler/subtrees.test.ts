@@ -1,7 +1,7 @@
 /** Tests granting jobs to relays according to the capacity that they offer. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { classOf } from '../../src/scheduler/match/requirement-wire.ts'
+import { jobClassIdOf } from '../../src/scheduler/match/requirement-wire.ts'
 import type { SyncMessage } from '../../src/wire/work/work-messages.ts'
 import { derivation, environment, GIB } from './samples.ts'
 import { teach } from './teach.ts'
@@ -34,7 +34,7 @@ function offer(world: World, node: WorldNode, seq: number, name: string, offered
       cpus: { total: 64, busy: 0 },
       offers: [
         {
-          class: classOf(requirement),
+          class: jobClassIdOf(requirement),
           environment: 0,
           count: offered.count,
           speed: offered.speed ?? 1,

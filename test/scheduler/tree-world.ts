@@ -1,6 +1,6 @@
 /** A tree of production schedulers with a manual clock and fake workers. Messages arrive immediately and in order. */
 import assert from 'node:assert/strict'
-import { desiredMessage } from '../../src/node/coordinator/children/desired-message.ts'
+import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import {
   parentRejectionOf,
   UplinkSession,
@@ -16,10 +16,10 @@ import type { Environment } from '../../src/wire/jobs/environment.ts'
 import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
 import {
-  FEATURE_TREE,
+  FEATURE_LEASE_RELAYING,
   HEARTBEAT_MS,
   type AttemptOutcome,
-  type DesiredMessage,
+  type DesiredStateMessage,
   type FinishedAttempt,
   type Lease,
   type SyncMessage,
@@ -185,7 +185,7 @@ export class TreeNode {
     parent.apply({
       type: 'node-up',
       record: this.#record,
-      version: { mesh: '0', protocols: [], features: [FEATURE_TREE] },
+      version: { mesh: '0', protocols: [], features: [FEATURE_LEASE_RELAYING] },
       boot: String(this.#boot),
     })
     this.apply({ type: 'uplink-up', peerId: parent.peerId, boot: String(parent.#boot) })
@@ -336,7 +336,7 @@ export class TreeNode {
     const desired = this.scheduler.desiredOf(peerId, this.#syncedSeq, seq)
     if (desired === undefined) return
     this.#told.set(peerId, seq)
-    const message = desiredMessage(desired, seq, this, () => ({ hints: [], peers: [] }))
+    const message = desiredStateMessage(desired, seq, this, () => ({ hints: [], peers: [] }))
     if (peerId === this.peerId) this.#build(message)
     else {
       const child = this.world.nodes.find((node) => node.peerId === peerId)
@@ -345,13 +345,13 @@ export class TreeNode {
     }
   }
 
-  #obey(message: DesiredMessage): void {
+  #obey(message: DesiredStateMessage): void {
     const heard = this.#up?.session.take(message, this.world.nowMs)
     if (heard?.kind === 'orders') this.apply(heard.event)
   }
 
   /** Applies the desired state as the node's worker. */
-  #build(message: DesiredMessage): void {
+  #build(message: DesiredStateMessage): void {
     this.#ownAckSeq = message.seq
     let hasChanged = false
     for (const lease of message.grants) {

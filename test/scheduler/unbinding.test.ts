@@ -1,7 +1,7 @@
 /** Tests that a request is unbound from a userland that no node offers and that none of its results use. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { whyView, reasonOf } from '../../src/scheduler/explain/views.ts'
+import { waitExplanationView, waitReasonOf } from '../../src/scheduler/explain/views.ts'
 import { revoke } from './revocations.ts'
 import { derivation, environment, sha } from './samples.ts'
 import { TreeWorld } from './tree-world.ts'
@@ -177,9 +177,9 @@ test('unbinding: a request about to be unbound from its userland gets no rebind 
   world.nowMs += 1_000
   world.apply({ type: 'tick' })
   const step = world.step('r', 'a')
-  const reason = reasonOf(world.scheduler, step, world.nowMs)
+  const reason = waitReasonOf(world.scheduler, step, world.nowMs)
   assert.match(reason?.text ?? '', /nothing was built with it yet, so another will be used/)
-  const why = whyView(world.scheduler, step, world.moment, undefined)
+  const why = waitExplanationView(world.scheduler, step, world.moment, undefined)
   assert.deepEqual([why.class, why.closest, why.fixes], ['retry', null, []])
   world.pass(SWEEP_MS)
   assert.deepEqual(two.names, ['a'])

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { derivation, environment, sha } from './samples.ts'
 import { World, type WorldNode } from './world.ts'
-import { reasonOf } from '../../src/scheduler/explain/views.ts'
+import { waitReasonOf } from '../../src/scheduler/explain/views.ts'
 
 const debian = environment({ base: 'debian' })
 const fedora = environment({ base: 'fedora' })
@@ -37,7 +37,7 @@ test("scheduler: the wait reason says when a request's userland is gone", () => 
     .map((name) => world.step('r', name))
     .find((step) => step.job?.phase === 'waiting' && step.job.notBeforeMs === 0)
   assert(waiting !== undefined)
-  const reason = reasonOf(world.scheduler, waiting, world.nowMs)
+  const reason = waitReasonOf(world.scheduler, waiting, world.nowMs)
   assert.equal(reason?.class, 'rebind')
   assert.match(reason?.text ?? '', /userland/)
 })

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EXIT } from '../../src/base/errors.ts'
 import { DISCONNECT_GRACE_MS } from '../../src/scheduler/nodes/occupancy.ts'
-import { requestView, reasonOf } from '../../src/scheduler/explain/views.ts'
+import { requestView, waitReasonOf } from '../../src/scheduler/explain/views.ts'
 import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { derivation, environment, peerOf } from './samples.ts'
 import { broken, failed, liveOf, missing, World, type WorldNode } from './world.ts'
@@ -132,7 +132,7 @@ test('verify: a node never votes twice, and the wait reason says that another no
   one.build()
   world.pass(60_000)
   assert.deepEqual(one.names, [])
-  const reason = reasonOf(world.scheduler, world.step('r', 'a'), world.nowMs)
+  const reason = waitReasonOf(world.scheduler, world.step('r', 'a'), world.nowMs)
   assert.equal(reason?.class, 'votes')
   assert.match(reason?.text ?? '', /verify = 2: .* n1 has; .* only n1 can/)
   const two = world.node('n2')

@@ -16,7 +16,12 @@ import type {
   FinishedAttempt,
   SyncMessage,
 } from '../../src/wire/work/work-messages.ts'
-import { isLive, type Attempt, type Request, type Step } from '../../src/scheduler/state/model.ts'
+import {
+  isAttemptLive,
+  type Attempt,
+  type Request,
+  type Step,
+} from '../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import type {
   OutputCopy,
@@ -24,7 +29,7 @@ import type {
   Effect,
   Event,
   Grant,
-  Moment,
+  EventTime,
 } from '../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
 import {
@@ -79,7 +84,7 @@ export class World {
     })
   }
 
-  get moment(): Moment {
+  get moment(): EventTime {
     return { nowMs: this.nowMs, wallMs: 1_000_000_000 + this.nowMs, ownBlobBytes: 0 }
   }
 
@@ -509,5 +514,5 @@ export function missing(grant: Grant, ...variables: readonly string[]): AttemptO
 }
 
 export function liveOf(step: Step): Attempt[] {
-  return step.job?.attempts.filter(isLive) ?? []
+  return step.job?.attempts.filter(isAttemptLive) ?? []
 }

@@ -2,11 +2,11 @@
 import type { Digest } from '../../src/wire/core/digest.ts'
 import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import type { Userland } from '../../src/wire/jobs/environment.ts'
-import { isPrivate } from '../../src/scheduler/state/credentials.ts'
+import { hasPrivateResult } from '../../src/scheduler/state/credentials.ts'
 import {
   isStepUnfinished,
-  isLive,
-  runnerOf,
+  isAttemptLive,
+  executingNodeOf,
   type OpenRequestState,
   type Job,
   type Request,
@@ -69,7 +69,7 @@ function checkLeases(sim: Simulation, { openJobs, leases }: Scheduler['state']):
   for (const jobs of openJobs.values())
     for (const job of jobs)
       for (const attempt of job.attempts) {
-        if (!isLive(attempt) || attempt.inSlot !== undefined) continue
+        if (!isAttemptLive(attempt) || attempt.inSlot !== undefined) continue
         extra -= 1
         sim.check(
           leases.get(attempt.node.peerId)?.has(attempt) === true,
@@ -169,13 +169,13 @@ export class StoringWatch {
 }
 
 function checkJob(sim: Simulation, scheduler: Scheduler, job: Job): void {
-  const live = job.attempts.filter(isLive)
+  const live = job.attempts.filter(isAttemptLive)
   // The request that wanted verification may have left since the builds started.
   sim.check(
     live.length <= (sim.isCompared ? VOTES_MAX : 1),
     `${job.id} has ${live.length} live attempts`,
   )
-  const builders = live.map((attempt) => runnerOf(attempt).peerId)
+  const builders = live.map((attempt) => executingNodeOf(attempt).peerId)
   sim.check(new Set(builders).size === builders.length, `${job.id} runs twice on one node`)
   sim.check(
     new Set(job.votes.map(({ node }) => node.peerId)).size === job.votes.length,
@@ -207,7 +207,8 @@ function checkJob(sim: Simulation, scheduler: Scheduler, job: Job): void {
       `${step.id} is ${step.phase} and waits at ${job.id}`,
     )
     sim.check(
-      namesOf(step) === job.credentials.join() && isPrivate(step.derivation) === job.isPrivate,
+      namesOf(step) === job.credentials.join() &&
+        hasPrivateResult(step.derivation) === job.isPrivate,
       `${step.id} uses the secrets (${namesOf(step)}) and waits at ${job.id}, which is given (${job.credentials.join()})`,
     )
   }
@@ -223,7 +224,7 @@ const namesOf = ({ derivation }: Step): string =>
 /** Checks that each private step was built for its own request, and was not a cache hit. */
 export function checkSecrets(sim: Simulation, request: Request): void {
   for (const { phase, derivation, cached, action, job, earlier } of request.steps.values())
-    if (phase === 'done' && isPrivate(derivation))
+    if (phase === 'done' && hasPrivateResult(derivation))
       sim.check(
         !cached &&
           [job, ...earlier].some((run) =>
@@ -392,7 +393,7 @@ function durableState(scheduler: Scheduler): Record<string, string> {
     const phase = job.phase === 'lookup' ? 'waiting' : job.phase
     const attempts = job.attempts.map((attempt) => [
       attempt.id,
-      isLive(attempt) ? 'live' : attempt.state,
+      isAttemptLive(attempt) ? 'live' : attempt.state,
       attempt.error,
     ])
     const waiters = [...job.waiters].map((step) => step.id)

@@ -1,7 +1,7 @@
 /** Checks that no step waits for a node beyond its request's limit, even if its job is shared. */
 import type { Scheduler } from '../../src/scheduler/scheduler.ts'
 import { holdOfStep, type Step } from '../../src/scheduler/state/model.ts'
-import { SWEEP_MS } from '../../src/scheduler/plan/sweep.ts'
+import { SWEEP_INTERVAL_MS } from '../../src/scheduler/plan/sweep.ts'
 import { isBeyondAll } from './workload.ts'
 
 interface World {
@@ -10,7 +10,7 @@ interface World {
 }
 
 /** An expired wait is detected only by the next sweep. */
-const LATE_MS_MAX = SWEEP_MS + 1_000
+const LATE_MS_MAX = SWEEP_INTERVAL_MS + 1_000
 /** Time after a coordinator start during which no-wait requests still wait for nodes to reconnect. */
 const RETURNING_MS_MAX = 31_000
 

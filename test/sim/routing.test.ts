@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import type { Random } from '../../src/base/random.ts'
 import { Announcer } from '../../src/gossip/announcer.ts'
 import { rendezvous, REPLICAS } from '../gossip/rendezvous.ts'
-import type { BlobDirectory } from '../../src/gossip/directory.ts'
+import type { IndexNodeResolver } from '../../src/gossip/directory.ts'
 import { BlobLookups } from '../../src/gossip/blob-lookups.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import { ANNOUNCEMENT_TTL_MS } from '../../src/wire/core/announcement.ts'
@@ -38,7 +38,7 @@ class World {
   readonly nodes: Node[]
   readonly tables = new Map<string, ProviderTable>()
   readonly away = new Set<string>()
-  directory: BlobDirectory
+  directory: IndexNodeResolver
   /** `announced` counts digests; `wasted` counts requests to nodes that lacked the blob. */
   counts = { announcements: 0, announced: 0, questions: 0, wasted: 0 }
 

@@ -12,12 +12,12 @@ import type {
   OutputCopy,
   Effect,
   Event,
-  Moment,
+  EventTime,
   LastSeenNode,
 } from '../../src/scheduler/state/events.ts'
 import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { Scheduler } from '../../src/scheduler/scheduler.ts'
-import { snapshotOf } from '../../src/scheduler/state/run-statistics.ts'
+import { snapshotRunStatistics } from '../../src/scheduler/state/run-statistics.ts'
 import { seenBy } from '../scheduler/samples.ts'
 import type { Connection } from './connection.ts'
 import { checkDesired, checkState, DurableIndex, StoringWatch } from './invariants.ts'
@@ -116,7 +116,7 @@ export class SimOwner {
       if (!revoked.has(revocation.node.peerId)) this.apply({ ...revocation, rebuild: false })
   }
 
-  #moment(): Moment {
+  #moment(): EventTime {
     return { nowMs: this.#sim.clock.nowMs(), wallMs: this.#sim.clock.wallMs(), ownBlobBytes: 0 }
   }
 
@@ -132,7 +132,7 @@ export class SimOwner {
     return {
       count: this.allFacts.length,
       isNeeded: compactionFilterOf(state),
-      learnt: [...snapshotOf(state, this.#sim.clock.wallMs())],
+      learnt: [...snapshotRunStatistics(state, this.#sim.clock.wallMs())],
     }
   }
 

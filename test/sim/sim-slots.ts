@@ -1,6 +1,6 @@
 /** Direct jobs in a simulation: the slots of a worker, and the client that sends jobs to them. */
-import { DirectFeed } from '../../src/node/coordinator/driver/direct-feed.ts'
-import type { ReportedJob } from '../../src/scheduler/state/events.ts'
+import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-feed.ts'
+import type { ReportedDirectJob } from '../../src/scheduler/state/events.ts'
 import type { Attempt } from '../../src/scheduler/state/model.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import type { SlotPool } from '../../src/wire/jobs/direct.ts'
@@ -26,7 +26,7 @@ export function directPlans(dice: Dice): Plan[] {
 
 export class SimSlot {
   /** The running job and unacknowledged finished jobs, by name. */
-  readonly jobs = new Map<string, ReportedJob>()
+  readonly jobs = new Map<string, ReportedDirectJob>()
   readonly #sim: Simulation
   readonly #worker: SimWorker
   readonly #lease: SimLease
@@ -136,7 +136,7 @@ export class SimSession {
       owner.applyDurably({ type: 'returned', request: id, session, names: [name] }, () =>
         this.#returned.delete(name),
       )
-    const [update] = new DirectFeed(owner.scheduler, request).take(this.#sim.clock.nowMs())
+    const [update] = new DirectJobUpdates(owner.scheduler, request).take(this.#sim.clock.nowMs())
     for (const name of update?.cleared ?? []) this.#cleared.add(name)
     for (const name of update?.withheld ?? []) this.#cleared.delete(name)
     for (const { derivation } of request.steps

@@ -1,10 +1,10 @@
 /**
  * A deterministic simulation of many nodes that download one blob. Each node has a rate-limited duplex link with
- * latency, on which its transfers are interleaved. All decisions are made by the production `SwarmCore`.
+ * latency, on which its transfers are interleaved. All decisions are made by the production `SwarmStateMachine`.
  */
 import assert from 'node:assert/strict'
 import { ChunkSet } from '../../src/store/swarm/chunk-set.ts'
-import { SwarmCore, type SwarmEffect } from '../../src/store/swarm/swarm-core.ts'
+import { SwarmStateMachine, type SwarmEffect } from '../../src/store/swarm/swarm-core.ts'
 import { Dice } from './dice.ts'
 
 const FRAME_BYTES = 64 * 1024
@@ -38,7 +38,7 @@ interface Transfer {
 
 class SimNode {
   readonly id: number
-  readonly core: SwarmCore
+  readonly core: SwarmStateMachine
   /** Queue of pending uploads for each peer. */
   readonly uploads = new Map<number, Transfer[]>()
   /** Progress of the current chunk, by peer and request id. */
@@ -53,7 +53,7 @@ class SimNode {
   /** Chunks in arrival order. */
   readonly order: number[] = []
 
-  constructor(id: number, core: SwarmCore) {
+  constructor(id: number, core: SwarmStateMachine) {
     this.id = id
     this.core = core
   }
@@ -91,7 +91,9 @@ export class SwarmWorld {
     for (let id = 0; id <= plan.nodes; id++) {
       const have = id === 0 ? ChunkSet.full(chunks) : new ChunkSet(chunks)
       if (id > 0) for (const chunk of plan.holds?.(id) ?? []) have.add(chunk)
-      this.nodes.push(new SimNode(id, new SwarmCore({ random }, { lengths: this.#lengths, have })))
+      this.nodes.push(
+        new SimNode(id, new SwarmStateMachine({ random }, { lengths: this.#lengths, have })),
+      )
     }
   }
 

@@ -8,7 +8,7 @@ import { openCacheIndex, type CacheIndex } from '../../src/node/caches/cache-ind
 import { fileDocument } from '../../src/node/state/documents.ts'
 import { signEntries, blobsReferencedBy } from '../../src/store/caches/built-in.ts'
 import { CACHE_DB_OPTIONS, openLevel } from '../../src/store/open-level.ts'
-import { isWithdrawn, mergeWithdrawals } from '../../src/store/results/withdrawals.ts'
+import { isResultWithdrawn, mergeWithdrawals } from '../../src/store/results/withdrawals.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { BlobRefWire, digestBytes, sha256 } from '../../src/wire/core/digest.ts'
 import {
@@ -18,7 +18,7 @@ import {
   signResult,
   type ActionResult,
 } from '../../src/wire/jobs/result.ts'
-import { SKEW_MS } from '../../src/wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../src/wire/trust/handshake.ts'
 import type { Revocation } from '../../src/wire/trust/trust-fact.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 import { until } from './chunk-support.ts'
@@ -218,9 +218,9 @@ test('action cache: too many invalidations are merged into longer periods, witho
   assert.equal(marks.length, 128)
   const { result } = built('a')
   for (const endedAtWallMs of times) {
-    assert(isWithdrawn(marks, { ...result, endedAtWallMs }, 0))
+    assert(isResultWithdrawn(marks, { ...result, endedAtWallMs }, 0))
     assert(
-      !isWithdrawn(
+      !isResultWithdrawn(
         marks,
         { ...result, endedAtWallMs, builder: { ...result.builder, name: 'w2' } },
         0,
@@ -240,7 +240,13 @@ test('action cache: a revocation hides the results since its date, at every repl
   await copy(root, keeper)
   mesh.revocations.push({
     ...{ v: 1, mesh: OWNER.peerId, issuer: OWNER.peerId, atWallMs: 1, type: 'revocation' },
-    ...{ holder: BUILDER.peerId, name: 'w1', by: 'ann', reason: '', sinceWallMs: 10 + SKEW_MS },
+    ...{
+      holder: BUILDER.peerId,
+      name: 'w1',
+      by: 'ann',
+      reason: '',
+      sinceWallMs: 10 + CLOCK_SKEW_MS_MAX,
+    },
   })
   for (const index of [root, keeper]) {
     assert.deepEqual(await hits(index), ['before'])

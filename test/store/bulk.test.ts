@@ -11,7 +11,7 @@ import { BulkConnection } from '../../src/store/bulk/bulk-connection.ts'
 import { BulkThread } from '../../src/store/bulk/bulk-thread.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
 import { Compressor } from '../../src/store/bulk/compression.ts'
-import { FRAME, frameOf, FrameReader } from '../../src/store/bulk/frames.ts'
+import { FRAME_TYPE, frameOf, FrameReader } from '../../src/store/bulk/frames.ts'
 import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { until } from './chunk-support.ts'
 import { never, StepClock, temporaryDirectory } from './support.ts'
@@ -143,9 +143,9 @@ test('bulk: requests to an unresponsive peer fail long before the idle timeout',
 
 test('bulk: frames parse identically however the stream is split, and an oversized frame is rejected', () => {
   const frames = [
-    frameOf(FRAME.data, 1, TEXT.subarray(0, 40)),
-    frameOf(FRAME.cancel, 2),
-    frameOf(FRAME.wait, 0),
+    frameOf(FRAME_TYPE.data, 1, TEXT.subarray(0, 40)),
+    frameOf(FRAME_TYPE.cancel, 2),
+    frameOf(FRAME_TYPE.wait, 0),
   ]
   const stream = Buffer.concat(frames)
   for (let size = 1; size <= stream.byteLength; size++) {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { isCleared } from '../../src/store/caches/entry-rules.ts'
+import { isCacheEntryCleared } from '../../src/store/caches/entry-rules.ts'
 import { openEntryTable } from '../../src/store/caches/entry-table.ts'
 import type { CatalogCache } from '../../src/wire/caches/cache-catalog.ts'
 import type { CacheEntry } from '../../src/wire/caches/cache-messages.ts'
@@ -121,7 +121,7 @@ test("cache entries: a stale replica cannot bring back a user's entries after th
   const before = [entry('a', 'bad'), entry('b', 'good', { writer: 'anna/local' })]
   await table.merge(before, known())
   const cleared = { ...CACHE, cleared: [{ writer: 'ann', version: 2 }] }
-  await table.removeWhere(cleared.id, (one) => isCleared(one, cleared), never)
+  await table.removeWhere(cleared.id, (one) => isCacheEntryCleared(one, cleared), never)
   await table.merge([...before, entry('c', 'later', { version: 2 })], known(cleared))
   assert.deepEqual(has('a', 'b', 'c'), ['b', 'c'])
 })

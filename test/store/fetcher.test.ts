@@ -6,7 +6,7 @@ import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openCasLink } from '../../src/store/cas-link.ts'
-import { CompleteTrees } from '../../src/store/fetch/complete-trees.ts'
+import { CompleteTreeCache } from '../../src/store/fetch/complete-trees.ts'
 import {
   openFetcher,
   type Fetcher,
@@ -619,7 +619,7 @@ test('fetcher: gives up on a tree that the store keeps losing', async () => {
 test('fetcher: a complete directory of 50 files is not checked again until blobs are evicted', async (t) => {
   const store = openMemoryBlobStore()
   const clock = systemClock()
-  const complete = new CompleteTrees(clock)
+  const complete = new CompleteTreeCache(clock)
   const fetcher = openFetcher({ store, clock, log, random, complete })
   const dirOf = async (tree: TreeEntry[]): Promise<Entry> => ({
     kind: 'dir',

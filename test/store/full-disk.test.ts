@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
 import { openBlobIndex } from '../../src/store/blob-index.ts'
-import { spaceOf } from '../../src/io/fs/disk-space.ts'
+import { diskSpaceOfStatfs } from '../../src/io/fs/disk-space.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, inPieces, readAll, refOf } from '../contract/blob-store.ts'
@@ -34,7 +34,7 @@ function onSmallDisk(sizeBytes: number, what: string, run: (path: string) => Pro
 
 /** Fills the disk until only `leftBytes` are free. */
 function fillUp(path: string, leftBytes: number): void {
-  const { freeBytes } = spaceOf(statfsSync(path))
+  const { freeBytes } = diskSpaceOfStatfs(statfsSync(path))
   writeFileSync(join(path, 'filler'), Buffer.alloc(freeBytes - leftBytes))
 }
 

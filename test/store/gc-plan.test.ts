@@ -3,12 +3,12 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import {
-  bucketOf,
+  roundLastUseTime,
   EVICTION_GRACE_MS,
-  classOf,
+  retentionClassOf,
   isEvictable,
   planGc,
-  RECENT_MS,
+  RECENTLY_USED_MS,
   GcHistogram,
   type GcPlan,
   type GcRules,
@@ -24,14 +24,18 @@ interface Blob {
   readonly isLeased: boolean
 }
 
-const rulesOf = (takesRecent: boolean): GcRules => ({ nowMs, recentMs: RECENT_MS, takesRecent })
+const rulesOf = (takesRecent: boolean): GcRules => ({
+  nowMs,
+  recentMs: RECENTLY_USED_MS,
+  takesRecent,
+})
 const usedAt = ({ ageMs }: Blob): number => nowMs - ageMs
 
 function planOf(blobs: readonly Blob[], freeBytes: number, takesRecent: boolean): GcPlan {
   const tally = new GcHistogram(rulesOf(takesRecent))
   for (const blob of blobs)
     tally.add(
-      classOf({ ...blob, usedAtMs: usedAt(blob) }, tally.rules),
+      retentionClassOf({ ...blob, usedAtMs: usedAt(blob) }, tally.rules),
       blob.sizeBytes,
       usedAt(blob),
     )
@@ -42,8 +46,8 @@ function planOf(blobs: readonly Blob[], freeBytes: number, takesRecent: boolean)
 function removed(blobs: readonly Blob[], plan: GcPlan): Blob[] {
   let partBytes = plan.partBytes
   return blobs.filter((blob) => {
-    const bucketMs = bucketOf(usedAt(blob), nowMs)
-    const blobClass = classOf({ ...blob, usedAtMs: usedAt(blob) }, plan.rules)
+    const bucketMs = roundLastUseTime(usedAt(blob), nowMs)
+    const blobClass = retentionClassOf({ ...blob, usedAtMs: usedAt(blob) }, plan.rules)
     if (!isEvictable(blobClass, usedAt(blob), plan.rules)) return false
     if (bucketMs > plan.allBeforeMs || (bucketMs === plan.allBeforeMs && partBytes <= 0))
       return false
@@ -75,7 +79,7 @@ test('gc-plan: frees the requested bytes if possible, oldest first, and never ev
           (one) =>
             !one.isPinned &&
             !one.isLeased &&
-            one.ageMs >= (takesRecent ? EVICTION_GRACE_MS : RECENT_MS),
+            one.ageMs >= (takesRecent ? EVICTION_GRACE_MS : RECENTLY_USED_MS),
         )
         assert(gone.every((one) => may.includes(one)))
         // Either enough bytes are freed, or all candidates are evicted and the shortfall is reported.
@@ -86,9 +90,9 @@ test('gc-plan: frees the requested bytes if possible, oldest first, and never ev
         if (freeBytes > 0 && gone.length > 0 && plan.shortBytes === 0)
           assert(bytes(gone) - freeBytes <= Math.max(...gone.map(({ sizeBytes }) => sizeBytes)))
         // No surviving candidate is in an older time bucket than an evicted blob.
-        const youngest = Math.max(...gone.map((one) => bucketOf(usedAt(one), nowMs)))
+        const youngest = Math.max(...gone.map((one) => roundLastUseTime(usedAt(one), nowMs)))
         for (const one of may)
-          if (!gone.includes(one)) assert(bucketOf(usedAt(one), nowMs) >= youngest)
+          if (!gone.includes(one)) assert(roundLastUseTime(usedAt(one), nowMs) >= youngest)
       },
     ),
   )
@@ -113,7 +117,7 @@ test('gc-plan: every blob is in one retention class, and the classes add up to t
 })
 
 test('gc-plan: an unlimited target evicts every evictable blob', () => {
-  const ages = [0, EVICTION_GRACE_MS, RECENT_MS, RECENT_MS + 1, 400 * DAY_MS]
+  const ages = [0, EVICTION_GRACE_MS, RECENTLY_USED_MS, RECENTLY_USED_MS + 1, 400 * DAY_MS]
   const blobs = ages.map((ageMs) => ({ sizeBytes: 0, ageMs, isPinned: false, isLeased: false }))
   assert.equal(removed(blobs, planOf(blobs, Infinity, false)).length, 3)
   assert.equal(removed(blobs, planOf(blobs, Infinity, true)).length, 4)

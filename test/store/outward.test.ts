@@ -18,7 +18,7 @@ import { systemClock } from '../../src/base/clock.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { noProxyNetworks } from '../../src/store/no-proxy-networks.ts'
 import { openRedirectingAgent } from '../../src/store/external-http.ts'
-import { GuardedHttp } from '../../src/store/registry/guarded-http.ts'
+import { SsrfSafeHttpClient } from '../../src/store/registry/guarded-http.ts'
 import { Repository } from '../../src/store/registry/repository.ts'
 import { lacks } from '../support/needs.ts'
 import { never, random, temporaryDirectory } from './support.ts'
@@ -134,7 +134,7 @@ test(
         const origin = `https://source.invalid:${await portOf(t, registry)}`
         process.env['https_proxy'] = proxyUrl
         t.after(() => delete process.env['https_proxy'])
-        await using http = new GuardedHttp({ isListed: () => true })
+        await using http = new SsrfSafeHttpClient({ isListed: () => true })
         const deps = { clock: systemClock(), random, http }
         const repository = new Repository(deps, { origin, name: 'app', login: undefined }, never)
         refusals.push('HTTP/1.1 403 Forbidden\r\n\r\n', '', 'HTTP/1.1 503 Busy\r\n\r\n')

@@ -5,8 +5,8 @@ import { test, type TestContext } from 'node:test'
 import fc from 'fast-check'
 import type { Clock } from '../../src/base/clock.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
-import { challengeOf } from '../../src/store/registry/challenge.ts'
-import { GuardedHttp, type GuardedHttpDeps } from '../../src/store/registry/guarded-http.ts'
+import { parseAuthChallenge } from '../../src/store/registry/challenge.ts'
+import { SsrfSafeHttpClient, type SsrfSafeHttpDeps } from '../../src/store/registry/guarded-http.ts'
 import { isPublicAddress } from '../../src/store/registry/public-address.ts'
 import { Repository } from '../../src/store/registry/repository.ts'
 import { resolveImage } from '../../src/store/registry/resolve-image.ts'
@@ -20,7 +20,7 @@ const LOGIN = 'robot:open-sesame'
 /** A test fixture whose servers are allowlisted by default, and whose clock records pauses instead of waiting. */
 class Bench {
   readonly pausesMs: number[] = []
-  readonly http: GuardedHttp
+  readonly http: SsrfSafeHttpClient
   readonly #t: TestContext
   readonly #listed = new Set<string>()
   readonly #clock: Clock = {
@@ -33,9 +33,9 @@ class Bench {
     },
   }
 
-  constructor(t: TestContext, deps: Pick<GuardedHttpDeps, 'resolve'> = {}) {
+  constructor(t: TestContext, deps: Pick<SsrfSafeHttpDeps, 'resolve'> = {}) {
     this.#t = t
-    this.http = new GuardedHttp({ ...deps, isListed: (origin) => this.#listed.has(origin) })
+    this.http = new SsrfSafeHttpClient({ ...deps, isListed: (origin) => this.#listed.has(origin) })
     t.after(() => this.http[Symbol.asyncDispose]())
   }
 
@@ -82,7 +82,7 @@ test('registry: addresses of the machine and of its networks are not public', ()
 })
 
 test('registry: parses Bearer and Basic authentication challenges', () => {
-  const challenge = challengeOf(
+  const challenge = parseAuthChallenge(
     'Basic realm="r", Bearer realm="https://auth.test/t?a=1",service=reg,scope="repository:a/b:pull"',
     'a/b',
   )
@@ -90,9 +90,11 @@ test('registry: parses Bearer and Basic authentication challenges', () => {
     challenge?.scheme === 'bearer' && decodeURIComponent(challenge.url.href),
     'https://auth.test/t?a=1&service=reg&scope=repository:a/b:pull',
   )
-  assert.deepEqual(challengeOf('basic realm="r"', 'a'), { scheme: 'basic' })
-  assert.equal(challengeOf('Negotiate', 'a'), undefined)
-  fc.assert(fc.property(fc.string(), (text) => void challengeOf(`Bearer realm=${text}`, 'a')))
+  assert.deepEqual(parseAuthChallenge('basic realm="r"', 'a'), { scheme: 'basic' })
+  assert.equal(parseAuthChallenge('Negotiate', 'a'), undefined)
+  fc.assert(
+    fc.property(fc.string(), (text) => void parseAuthChallenge(`Bearer realm=${text}`, 'a')),
+  )
 })
 
 test('registry: no redirect, token service or DNS name can reach a private server that is not on the allowlist', async (t) => {

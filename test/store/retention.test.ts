@@ -4,10 +4,10 @@ import { existsSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { Leases } from '../../src/store/retention/leases.ts'
+import { BlobLeases } from '../../src/store/retention/leases.ts'
 import { SetDigest } from '../../src/wire/core/set-digest.ts'
 import type { RetainedEntry } from '../../src/store/retention/retained-entry.ts'
-import { Marker, Marks } from '../../src/store/retention/marks.ts'
+import { GcTreeMarker, GcMarkSet } from '../../src/store/retention/marks.ts'
 import { Pins, type Pin } from '../../src/store/retention/pins.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree, type Tree } from '../../src/wire/core/tree.ts'
@@ -27,7 +27,7 @@ const file = (name: string | number): RetainedEntry => ({
   size: 1,
   kind: 'file',
 })
-const held = (leases: Leases): Digest[] =>
+const held = (leases: BlobLeases): Digest[] =>
   [...leases.entries()].map(({ digest }) => digest).toSorted()
 const sorted = (...names: (string | number)[]): Digest[] => names.map(digestOf).toSorted()
 
@@ -84,7 +84,7 @@ test('leases: expiry follows the monotonic clock and ignores wall clock jumps', 
     }
   }
   const clock = new JumpingClock()
-  const leases = new Leases({ clock, onAdded: () => undefined })
+  const leases = new BlobLeases({ clock, onAdded: () => undefined })
   assert(leases.hold('owner', [file('a')], 10_000))
   clock.jumpMs = 10 ** 15
   assert.deepEqual(held(leases), sorted('a'))
@@ -98,7 +98,7 @@ test('leases: expiry follows the monotonic clock and ignores wall clock jumps', 
 
 test('leases: a set of leased blobs can be replaced, updated, renewed by its digest, and dropped', () => {
   const clock = new StepClock()
-  const leases = new Leases({ clock, onAdded: () => undefined })
+  const leases = new BlobLeases({ clock, onAdded: () => undefined })
   leases.hold('owner', [file('a'), file('b'), file('b')], 1_000)
   leases.hold('other', [file('a')], 5_000)
   leases.change(
@@ -129,7 +129,7 @@ test('leases: the digest of a set of leased blobs does not depend on the order o
     fc.property(
       fc.array(fc.tuple(fc.boolean(), fc.nat({ max: 20 })), { maxLength: 50 }),
       (changes) => {
-        const leases = new Leases({ clock, onAdded: () => undefined })
+        const leases = new BlobLeases({ clock, onAdded: () => undefined })
         const model = new Set<Digest>()
         leases.hold('owner', [], 1_000)
         for (const [isAdded, at] of changes) {
@@ -150,7 +150,7 @@ test('leases: the digest of a set of leased blobs does not depend on the order o
 
 test('leases: an update beyond the entry limit is rejected, and the previous set is kept', () => {
   const clock = new StepClock()
-  const leases = new Leases({ clock, onAdded: () => undefined }, { entriesMax: 3 })
+  const leases = new BlobLeases({ clock, onAdded: () => undefined }, { entriesMax: 3 })
   assert.equal(leases.hold('a', [file(1), file(2)], 1_000), true)
   assert.equal(leases.hold('b', [file(3), file(4)], 1_000), false)
   assert.equal(leases.change('a', { add: [file(3), file(4)], remove: [] }, 1_000), false)
@@ -162,7 +162,7 @@ test('leases: an update beyond the entry limit is rejected, and the previous set
 })
 
 test("marks: the garbage collector's mark set contains exactly the added digests as it grows", () => {
-  const marks = new Marks()
+  const marks = new GcMarkSet()
   const names = Array.from({ length: 20_000 }, (_, at) => digestOf(at))
   for (const digest of names) assert.equal(marks.add(digest), true)
   for (const digest of names) assert.equal(marks.add(digest), false)
@@ -194,7 +194,7 @@ test('marks: a directory is marked recursively, tolerating missing and invalid t
   ])
   blobs.set(digestOf('no tree'), Buffer.from('no tree'))
   const read: Digest[] = []
-  const marker = new Marker({
+  const marker = new GcTreeMarker({
     async read(digest) {
       read.push(digest)
       return blobs.get(digest)

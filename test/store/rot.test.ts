@@ -12,7 +12,7 @@ import { casRoutes } from '../../src/store/http-routes.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { sliceVerifiedStream } from '../../src/store/verified-blob.ts'
-import { VERIFIES_HEADER, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
+import { CLIENT_VERIFIES_HEADER, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree } from '../../src/wire/core/tree.ts'
 import { bytesOf, readAll, refOf, text } from '../contract/blob-store.ts'
 import { log, never, random, serve, StepClock, temporaryDirectory } from './support.ts'
@@ -165,7 +165,9 @@ test('rot: the download of a large corrupt blob never completes', async (context
   const routes = casRoutes({ store, actions: { find: async () => undefined }, log })
   const url = await serve(context, (request, response) => void routes(request, response))
   await assert.rejects(async () => {
-    const answer = await fetch(`${url}/cas/${ref.digest}`, { headers: { [VERIFIES_HEADER]: '1' } })
+    const answer = await fetch(`${url}/cas/${ref.digest}`, {
+      headers: { [CLIENT_VERIFIES_HEADER]: '1' },
+    })
     await answer.arrayBuffer()
   })
   assert.equal(await store.has(ref.digest), false)

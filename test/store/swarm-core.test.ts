@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { ChunkSet } from '../../src/store/swarm/chunk-set.ts'
-import { SwarmCore, type SwarmEffect } from '../../src/store/swarm/swarm-core.ts'
+import { SwarmStateMachine, type SwarmEffect } from '../../src/store/swarm/swarm-core.ts'
 import { random } from './support.ts'
 
 const CHUNKS = 40
@@ -20,9 +20,9 @@ const but = (...missing: number[]): ChunkSet => {
   return set
 }
 
-function coreWith(have: ChunkSet): SwarmCore {
+function coreWith(have: ChunkSet): SwarmStateMachine {
   const lengths = Array.from({ length: CHUNKS }, () => CHUNK_BYTES)
-  return new SwarmCore({ random }, { lengths, have })
+  return new SwarmStateMachine({ random }, { lengths, have })
 }
 
 const asks = (effects: readonly SwarmEffect[]): Extract<SwarmEffect, { type: 'ask' }>[] =>

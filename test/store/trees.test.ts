@@ -13,7 +13,7 @@ import { openHttpSource } from '../../src/store/http-source.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { ListingSender } from '../../src/store/trees/listing-sender.ts'
 import {
-  BASES_HEADER,
+  BASE_TREES_HEADER,
   decodeCasFrame,
   encodeBatchRequest,
   LISTINGS_BYTES_MAX,
@@ -172,7 +172,7 @@ test('trees: a malformed list of already held trees is rejected, and file digest
   ] as const) {
     const { statusCode, body } = await request(`${url}/cas/batch`, {
       method: 'POST',
-      headers: { [BASES_HEADER]: bases },
+      headers: { [BASE_TREES_HEADER]: bases },
       body: encodeBatchRequest([digest]),
     })
     assert.equal(statusCode, status)

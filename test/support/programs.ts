@@ -77,12 +77,12 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   const { bundle } = await import('../../scripts/bundle.ts')
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
-  const { HELPER } = await import('../../src/build/sandbox/helper-program.ts')
+  const { SANDBOX_HELPER } = await import('../../src/build/sandbox/helper-program.ts')
   const { TRACER } = await import('../../src/compile/trace/tracer.ts')
   // Without a compiler, daemons run without the helper, as they would in production.
   const compiler = findCompiler(process.arch)
   if (compiler !== undefined) {
-    for (const program of [HELPER, TRACER])
+    for (const program of [SANDBOX_HELPER, TRACER])
       await compileProgram(program, join(directory, 'dist/build/sandbox'), process.arch, {
         isStrict: true,
       })

@@ -1,7 +1,7 @@
 /** Tests splitting API responses into rows and reassembling them. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { responseFromRows, rowsOf } from '../../src/views/rows.ts'
+import { responseFromRows, responseToRows } from '../../src/views/rows.ts'
 
 test('rows: any response survives a round trip', () => {
   const answers: unknown[] = [
@@ -22,15 +22,15 @@ test('rows: any response survives a round trip', () => {
     { words: ['a', 'b'], numbers: [[1], [2]] },
     { list: [{ id: 'a/b' }] },
   ]
-  for (const answer of answers) assert.deepEqual(responseFromRows(rowsOf(answer)), answer)
+  for (const answer of answers) assert.deepEqual(responseFromRows(responseToRows(answer)), answer)
 })
 
 test('rows: list entries are keyed by their identifying field', () => {
-  const rows = rowsOf({
+  const rows = responseToRows({
     v: 1,
     nodes: [{ name: 'ci-a', peerId: 'p1' }],
     waiting: [{ text: 'no room', count: 2 }],
   })
   assert.deepEqual([...rows.keys()], ['v', 'nodes', 'nodes/p1', 'waiting', 'waiting/no room'])
-  assert.deepEqual([...rowsOf([{ id: 'r-1', name: 'x' }]).keys()], ['', '/r-1'])
+  assert.deepEqual([...responseToRows([{ id: 'r-1', name: 'x' }]).keys()], ['', '/r-1'])
 })

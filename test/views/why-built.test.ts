@@ -1,7 +1,11 @@
 /** Why a job was built and not taken from the cache. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { earlierGraph, previousRequestOf, whyBuilt } from '../../src/views/why-built.ts'
+import {
+  readPreviousGraph,
+  previousRequestOf,
+  explainCacheMisses,
+} from '../../src/views/why-built.ts'
 import type { AttemptView, JobView } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
@@ -21,7 +25,7 @@ const graph = (...derivations: readonly Derivation[]) => ({ derivations })
 test('why-built: names changed inputs, rebuilt dependencies and new jobs', () => {
   const lib = (text: string) => derivation('lib', { sources: [text] })
   const app = derivation('app', { after: ['lib'] })
-  const reasons = whyBuilt({
+  const reasons = explainCacheMisses({
     jobs: [job('lib'), job('app'), job('docs', true), job('new')],
     graph: graph(lib('two'), app, derivation('docs'), derivation('new')),
     earlier: graph(lib('one'), app, derivation('docs')),
@@ -38,7 +42,11 @@ test('why-built: names changed inputs, rebuilt dependencies and new jobs', () =>
 
 test('why-built: explains changed fields and variables, uncached jobs and unknown causes', () => {
   const reason = (before: Derivation | undefined, now: Derivation): string | undefined =>
-    whyBuilt({ jobs: [job('a')], graph: graph(now), earlier: before && graph(before) }).get('a')
+    explainCacheMisses({
+      jobs: [job('a')],
+      graph: graph(now),
+      earlier: before && graph(before),
+    }).get('a')
   const a = (options: DerivationOptions = {}, env: Record<string, string> = {}): Derivation => ({
     ...derivation('a', options),
     env,
@@ -77,7 +85,7 @@ test("why-built: falls back to the same user's latest request if another user's 
   const request = at('r-5', 'carl', '5')
   const all = [at('r-4', 'ann', '4'), at('r-3', 'carl', '3'), at('r-2', 'carl', '2')]
   const earlier = (readable: readonly string[], listed = all): Promise<string | undefined> =>
-    earlierGraph(request, listed, async (id) =>
+    readPreviousGraph(request, listed, async (id) =>
       readable.includes(id) ? `graph of ${id}` : undefined,
     )
   assert.equal(await earlier(['r-4', 'r-3']), 'graph of r-4')

@@ -8,12 +8,19 @@ import { openTlsIdentity } from '../../src/node/blobs/tls-identity.ts'
 import { openApi, type ApiBackend } from '../../src/node/api/http-server.ts'
 import { LiveQueries } from '../../src/node/api/live/live.ts'
 import { openPublicServer } from '../../src/node/api/public-server.ts'
-import { openWebAccess } from '../../src/node/api/web/access.ts'
+import { openWebAuthenticator } from '../../src/node/api/web/access.ts'
 import { WebListener } from '../../src/node/api/web/listener.ts'
 import { BrowserSessions } from '../../src/node/api/web/sessions.ts'
 import { parseApiResponse } from '../../src/wire/work/api-response.ts'
-import { eventsOf, encodeEventLines } from '../../src/node/coordinator/driver/event-feed.ts'
-import { Principals, type Caller, type Principal } from '../../src/node/trust/principals.ts'
+import {
+  streamRequestEvents,
+  encodeEventLines,
+} from '../../src/node/coordinator/driver/event-feed.ts'
+import {
+  CallerAuthenticator,
+  type Caller,
+  type Principal,
+} from '../../src/node/trust/principals.ts'
 import { permissionsOfCertificate } from '../../src/node/trust/peer-permissions.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { verifyCertificateSignature } from '../../src/wire/trust/certificate.ts'
@@ -49,14 +56,17 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const random = systemRandom()
   const log = pino({ level: 'silent' })
   const certificate = certify({ holder: ROOT.peerId, name: 'root', roles: [...ROLES] })
-  const principals = new Principals({
+  const principals = new CallerAuthenticator({
     ...{ clock, random, signer: ROOT, name: 'root', book: new TrustStore(FIRST.peerId) },
     certificate: () => certificate,
     standingOf: () => undefined,
     own: () => permissionsOfCertificate(verifyCertificateSignature(certificate)),
   })
   const sessions = await BrowserSessions.open({ clock, random, log, principals }, place.path)
-  const access = await openWebAccess({ principals, sessions, random }, { directory: place.path })
+  const access = await openWebAuthenticator(
+    { principals, sessions, random },
+    { directory: place.path },
+  )
   const tls = await openTlsIdentity(
     { clock, random },
     { directory: place.path, peerId: ROOT.peerId },
@@ -82,7 +92,10 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
       ownerName: 'root',
       turn: () => Promise.resolve(),
     }
-    for await (const news of eventsOf(deps, bench.api.findRequest(id), { signal, isBrief: false }))
+    for await (const news of streamRequestEvents(deps, bench.api.findRequest(id), {
+      signal,
+      isBrief: false,
+    }))
       yield encodeEventLines(news)
   }
   const live = new LiveQueries({

@@ -1,22 +1,27 @@
 /** Tests the layout of the dashboard's charts. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { focusOf, layOutGraph } from '../../src/web/parts/graph-layout.ts'
-import { PAINT_ORDER, KINDS, layOut, type StreamBar } from '../../src/web/parts/stream-layout.ts'
+import { initialScrollTarget, layOutGraph } from '../../src/web/parts/graph-layout.ts'
+import {
+  PAINT_ORDER,
+  TIMELINE_BAR_KINDS,
+  layOutTimeline,
+  type TimelineRun,
+} from '../../src/web/parts/stream-layout.ts'
 import type { JobView } from '../../src/wire/api/api.ts'
 
 const bar = (
   id: string,
   fromMs: number,
   toMs: number | null,
-  more: Partial<StreamBar> = {},
-): StreamBar => ({
+  more: Partial<TimelineRun> = {},
+): TimelineRun => ({
   ...{ id, group: 'ci-a', name: id, job: id, fromMs, toMs, phases: {} },
   ...{ state: toMs === null ? 'building' : 'done', ...more },
 })
 
 test('timeline: concurrent runs get separate rows, and an idle machine gets one row', () => {
-  const { groups, byRow } = layOut(
+  const { groups, byRow } = layOutTimeline(
     [
       bar('a', 0, 1_000),
       bar('b', 500, 2_000),
@@ -37,13 +42,13 @@ test('timeline: concurrent runs get separate rows, and an idle machine gets one 
 })
 
 test('timeline: failed runs are drawn on top, and build phases above uploads', () => {
-  assert.deepEqual(PAINT_ORDER.toSorted(), KINDS.toSorted())
+  assert.deepEqual(PAINT_ORDER.toSorted(), TIMELINE_BAR_KINDS.toSorted())
   assert.equal(PAINT_ORDER.at(-1), 'failed')
   assert(PAINT_ORDER.indexOf('build') > PAINT_ORDER.indexOf('upload'))
 })
 
 test('timeline: a run is drawn by phase, and a lease that never started is not drawn', () => {
-  const { pieces } = layOut(
+  const { pieces } = layOutTimeline(
     [
       bar('a', 0, 100, { phases: { fetch: 10, build: 50, upload: 20 } }),
       bar('b', 0, 50, { state: 'cancelled' }),
@@ -98,7 +103,7 @@ test('graph: the view centers on a failed job, else a running job, else the midd
     )
   const rowOf = (states: readonly JobView['state'][]): number => {
     const layout = layoutOf(states)
-    const { y } = focusOf(layout)
+    const { y } = initialScrollTarget(layout)
     return layout.boxes.findIndex((box) => box.y < y && y < box.y + 26)
   }
   assert.equal(rowOf(['done', 'running', 'waiting', 'failed', 'waiting']), 3)

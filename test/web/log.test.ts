@@ -1,8 +1,8 @@
 /** Tests the dashboard's log view: lines, colors and search. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { runsOf } from '../../src/web/log/ansi.ts'
-import { errorsIn, findIgnoringCase } from '../../src/web/log/find.ts'
+import { parseAnsiStyles } from '../../src/web/log/ansi.ts'
+import { findErrorLines, findIgnoringCase } from '../../src/web/log/find.ts'
 import { LogLines } from '../../src/web/log/log-lines.ts'
 import { encodeLogRecord, type LogStream } from '../../src/wire/logs/log-record.ts'
 
@@ -74,12 +74,12 @@ test('log: search finds lines in all storage blocks', () => {
   assert.deepEqual(found('[59999]'), [59_999])
   assert.deepEqual(found('ERROR: broken'), [44_444])
   assert.equal(found('compiling').length, 59_999)
-  assert.deepEqual([...errorsIn(lines)].flat(), [44_444])
+  assert.deepEqual([...findErrorLines(lines)].flat(), [44_444])
 })
 
 test('log: the search for the first error prefers definite errors to lines that only resemble one', () => {
   const first = (...texts: readonly string[]) =>
-    [...errorsIn(logOf(record('stderr', texts.join('\n'))))].flat()[0]
+    [...findErrorLines(logOf(record('stderr', texts.join('\n'))))].flat()[0]
   assert.equal(first('checking for error_at_line... no', 'cc -Werror a.c', 'a.c:1: error: x'), 2)
   assert.equal(first('ok', 'cp: cannot stat x: No such file or directory'), 1)
   assert.equal(first('ld: a.o: undefined reference to `f`'), 0)
@@ -89,7 +89,7 @@ test('log: the search for the first error prefers definite errors to lines that 
 
 test('log: ANSI colors are kept, and other control sequences are removed', () => {
   const runs = (text: string): [string, string][] =>
-    runsOf(text).map(({ text: part, classes }) => [part, classes])
+    parseAnsiStyles(text).map(({ text: part, classes }) => [part, classes])
   assert.deepEqual(runs('\x1b[1;31merror:\x1b[0m no'), [
     ['error:', 'fg1 bold'],
     [' no', ''],

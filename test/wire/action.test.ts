@@ -15,7 +15,7 @@ import {
   dependenciesOf,
   GraphJson,
   GraphWire,
-  hostsOf,
+  hostSystemsOf,
   jobKey,
   resolveDerivation,
   type Derivation,
@@ -221,8 +221,8 @@ test('derivation: resolves only when all inputs are known, including the inputs 
 })
 
 test("derivation: hosts default to the derivation's system and the hosts of its variants", () => {
-  assert.deepEqual(hostsOf(DERIVATION), ['x86_64-linux', 'aarch64-linux'])
-  assert.deepEqual(hostsOf({ ...DERIVATION, hosts: [], system: 'riscv64-linux' }), [
+  assert.deepEqual(hostSystemsOf(DERIVATION), ['x86_64-linux', 'aarch64-linux'])
+  assert.deepEqual(hostSystemsOf({ ...DERIVATION, hosts: [], system: 'riscv64-linux' }), [
     'riscv64-linux',
     'aarch64-linux',
   ])

@@ -5,8 +5,8 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 import {
   EnvironmentJson,
   fingerprintOf,
-  toolOf,
-  userlandFor,
+  toolDigestOf,
+  restrictUserlandTo,
 } from '../../src/wire/jobs/environment.ts'
 
 const flex = sha256('flex')
@@ -27,8 +27,8 @@ test('environment: the fingerprint depends on the system, the base userland and 
 
 test('environment: the fingerprint is unknown until all used tools are probed', () => {
   assert.equal(fingerprintOf(environment, ['bison']), undefined)
-  assert.equal(userlandFor(environment, ['flex', 'bison']), undefined)
-  assert.deepEqual(userlandFor(environment, ['m4']), {
+  assert.equal(restrictUserlandTo(environment, ['flex', 'bison']), undefined)
+  assert.deepEqual(restrictUserlandTo(environment, ['m4']), {
     base: environment.base,
     tools: { m4: null },
   })
@@ -36,7 +36,7 @@ test('environment: the fingerprint is unknown until all used tools are probed', 
 
 test('environment: Object.prototype properties are not mistaken for tools', () => {
   for (const name of ['constructor', 'toString', '__proto__', 'hasOwnProperty']) {
-    assert.equal(toolOf(environment, name), undefined)
+    assert.equal(toolDigestOf(environment, name), undefined)
     assert.equal(fingerprintOf(environment, [name]), undefined)
   }
 })

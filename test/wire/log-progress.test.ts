@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { LogProgress } from '../../src/wire/logs/log-progress.ts'
+import { LogResumeTracker } from '../../src/wire/logs/log-progress.ts'
 import {
   encodeLogPosition,
   encodeLogRecord,
@@ -42,7 +42,7 @@ for (const view of VIEWS)
         fc.array(fc.nat(150), { maxLength: 6 }),
         fc.integer({ min: 1, max: 40 }),
         (log, breaks, pieceBytes) => {
-          const progress = new LogProgress({ offsetBytes: 0, view })
+          const progress = new LogResumeTracker({ offsetBytes: 0, view })
           const decoder = new LogDecoder()
           const read: LogRecord[] = []
           for (const breakAt of [...breaks, Infinity]) {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { ShellQuery, Submission } from '../../src/wire/api/api.ts'
+import { SandboxShellQuery, Submission } from '../../src/wire/api/api.ts'
 import {
   DATA_BYTES_MAX,
   decodeBatchRequest,
@@ -22,9 +22,9 @@ import {
   LEASE_MS,
   HEARTBEAT_MS,
   Lease,
-  RUNNING_MAX,
+  RUNNING_ATTEMPTS_MAX,
   WorkMessage,
-  type Call,
+  type NodeRpcCall,
 } from '../../src/wire/work/work-messages.ts'
 import { signResult } from '../../src/wire/jobs/result.ts'
 import { environment, peerOf, requestWire, derivation } from '../scheduler/samples.ts'
@@ -66,7 +66,7 @@ const sync: WorkMessage = {
     },
   ],
 }
-const calls: Call[] = [
+const calls: NodeRpcCall[] = [
   {
     method: 'submit',
     request: requestWire('r', [
@@ -135,7 +135,7 @@ test('work-messages: lists, numbers and texts beyond their bounds are refused', 
     { note: 'x'.repeat(1025) },
     { note: 'a\0' },
     { state: 'lost' },
-    { running: Array.from({ length: RUNNING_MAX + 1 }, () => run) },
+    { running: Array.from({ length: RUNNING_ATTEMPTS_MAX + 1 }, () => run) },
     { running: [{ ...run, attempt: '../x' }] },
     { capacity: { cpus: Number.MAX_SAFE_INTEGER + 1, memoryBytes: 0, diskBytes: 0 } },
     { environments: [{}] },
@@ -195,9 +195,9 @@ test('api: a submission requires only a graph', () => {
 })
 
 test("api: a shell's argv must be a JSON list of strings", () => {
-  assert.deepEqual(ShellQuery.parse({ pid: '1', argv: '["sh","-c"]' }).argv, ['sh', '-c'])
+  assert.deepEqual(SandboxShellQuery.parse({ pid: '1', argv: '["sh","-c"]' }).argv, ['sh', '-c'])
   for (const argv of ['', '[', 'sh', '{}', '[1]'])
-    assert.throws(() => parseWith(ShellQuery, { pid: '1', argv }, 'query'), refused, argv)
+    assert.throws(() => parseWith(SandboxShellQuery, { pid: '1', argv }, 'query'), refused, argv)
 })
 
 // ---- /mesh/cas/1

@@ -1,8 +1,8 @@
 /** Tests the aliases of system names. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { ELF_KINDS } from '../../src/build/probe/trial-program.ts'
-import { nodeSelector } from '../../src/client/options/node-selector.ts'
+import { PROBE_ELF_TARGETS } from '../../src/build/probe/trial-program.ts'
+import { normalizeNodeSelector } from '../../src/client/options/node-selector.ts'
 import {
   AnySystem,
   isHostSystem,
@@ -29,7 +29,7 @@ test('systems: aliases map to the canonical name', () => {
 
 test('systems: canonical names are unchanged, because job keys contain them', () => {
   for (const system of KNOWN_SYSTEMS) assert.equal(normalizeSystemName(system), system)
-  for (const system of ELF_KINDS.keys()) assert(KNOWN_SYSTEMS.includes(system), system)
+  for (const system of PROBE_ELF_TARGETS.keys()) assert(KNOWN_SYSTEMS.includes(system), system)
 })
 
 test('systems: unknown names are not canonicalized, but some are valid hosts or targets', () => {
@@ -57,9 +57,9 @@ test('systems: unknown names are not canonicalized, but some are valid hosts or 
 
 test('systems: node selectors accept system aliases', () => {
   assert.equal(
-    nodeSelector('system=amd64,role=worker, system = arm64'),
+    normalizeNodeSelector('system=amd64,role=worker, system = arm64'),
     'system=x86_64-linux,role=worker, system =aarch64-linux',
   )
   for (const same of ['ci-*', 'system=aarch64-*', 'name=arm64', 'xsystem=amd64'])
-    assert.equal(nodeSelector(same), same)
+    assert.equal(normalizeNodeSelector(same), same)
 })

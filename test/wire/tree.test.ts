@@ -9,7 +9,7 @@ import {
   compareNames,
   decodeTree,
   encodeTree,
-  isSegment,
+  isPathSegment,
   sameEntry,
   TREE_ENTRIES_MAX,
   type Entry,
@@ -188,7 +188,7 @@ test('tree: entries are compared by value', () => {
   )
 })
 
-const segment = fc.string({ unit: 'binary', minLength: 1, maxLength: 60 }).filter(isSegment)
+const segment = fc.string({ unit: 'binary', minLength: 1, maxLength: 60 }).filter(isPathSegment)
 const anyTree = fc.uniqueArray(
   fc.record({ name: segment, entry: anyEntry }, { noNullPrototype: true }),
   { selector: ({ name }) => name, maxLength: 20 },

@@ -63,22 +63,22 @@ export interface BlobPinner {
   ): boolean
 }
 
-export interface RecordsDeps {
+export interface AttemptRecordsDeps {
   readonly clock: Clock
   readonly log: Pick<Logger, 'warn'>
   readonly leases: BlobPinner
   readonly onAdded?: (record: AttemptRecord) => void
 }
 
-export interface RecordsOptions {
+export interface AttemptRecordsOptions {
   readonly path: string
   readonly keepMs: number
   readonly keepBytes: number
 }
 
 export class AttemptRecords {
-  readonly #deps: RecordsDeps
-  readonly #options: RecordsOptions
+  readonly #deps: AttemptRecordsDeps
+  readonly #options: AttemptRecordsOptions
   /** Records by attempt ID, oldest first. */
   readonly #records = new Map<string, AttemptRecord>()
   /** Removal reasons by attempt ID. */
@@ -91,13 +91,16 @@ export class AttemptRecords {
   #file: number | undefined
   #writing: Promise<void> = Promise.resolve()
 
-  private constructor(deps: RecordsDeps, options: RecordsOptions) {
+  private constructor(deps: AttemptRecordsDeps, options: AttemptRecordsOptions) {
     this.#deps = deps
     this.#options = options
   }
 
   /** Loads the records file, skipping unreadable lines. */
-  static async open(deps: RecordsDeps, options: RecordsOptions): Promise<AttemptRecords> {
+  static async open(
+    deps: AttemptRecordsDeps,
+    options: AttemptRecordsOptions,
+  ): Promise<AttemptRecords> {
     const records = new AttemptRecords(deps, options)
     await records.#read()
     return records
@@ -258,7 +261,7 @@ export class AttemptRecords {
 }
 
 /** Returns the default size limit for logs: a small fraction of the disk and of the store's quota. */
-export async function defaultKeepBytes(
+export async function defaultLogRetentionBytes(
   directory: string,
   quotaBytes: number | undefined,
 ): Promise<number> {

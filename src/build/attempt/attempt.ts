@@ -2,12 +2,12 @@
 import { appendFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
-import type { Phases } from '../../wire/work/journal-records.ts'
+import type { PhaseDurations } from '../../wire/work/journal-records.ts'
 import { encodeLogRecord } from '../../wire/logs/log-record.ts'
 import type { AttemptMeasurements } from '../../wire/jobs/result.ts'
 import type { Lease, Limits, RunningAttempt } from '../../wire/work/work-messages.ts'
 import type { Build, BuildSpec } from '../executor/executor.ts'
-import type { InputMeter } from './input-meter.ts'
+import type { InputDownloadMeter } from './input-meter.ts'
 
 /** A live log: the spool file and how much of it is written. */
 export interface LiveLog {
@@ -27,11 +27,11 @@ export class Attempt {
   readonly #onPhase: () => void
   readonly #listeners = new Set<() => void>()
   #phase: RunningAttempt['phase'] = 'leased'
-  #phases: Phases = {}
+  #phases: PhaseDurations = {}
   #phaseSinceMs: number
   #waitsFor: string | undefined
   /** Download progress; set while the inputs are being fetched. */
-  inputMeter: InputMeter | undefined
+  inputMeter: InputDownloadMeter | undefined
   #logBytes = 0
   #isOver = false
   build: Build | undefined
@@ -65,7 +65,7 @@ export class Attempt {
   get phase(): RunningAttempt['phase'] {
     return this.#phase
   }
-  get phases(): Phases {
+  get phases(): PhaseDurations {
     return this.#phases
   }
   get logPath(): string {

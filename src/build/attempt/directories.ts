@@ -13,7 +13,7 @@ import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { makeWritableDirectory } from './attempt-directory.ts'
 import { buildUserIds, WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
-import { SparePool } from '../executor/spares.ts'
+import { ReusableResourcePool } from '../executor/spares.ts'
 
 /** Maximum delay before a small directory is cleaned up. The delay lets the result be reported first. */
 const LATER_MS = 100
@@ -49,7 +49,7 @@ export class AttemptDirectories implements AsyncDisposable {
   readonly #workers: FileWorkers
   readonly #directory: string
   readonly #owner = buildUserIds()
-  readonly #spares: SparePool<Spare>
+  readonly #spares: ReusableResourcePool<Spare>
   /** The reused subdirectories of each running hermetic attempt, by attempt path. */
   readonly #inUse = new Map<string, readonly Prepared[]>()
   #keptCount = 0
@@ -62,7 +62,7 @@ export class AttemptDirectories implements AsyncDisposable {
     this.#clock = deps.clock
     this.#workers = deps.workers ?? inlineFileWorkers()
     this.#directory = directory
-    this.#spares = new SparePool(deps, ({ path }) => removeTree(path))
+    this.#spares = new ReusableResourcePool(deps, ({ path }) => removeTree(path))
   }
 
   /** Creates an attempt directory. For a hermetic attempt it may already contain empty writable directories. */

@@ -1,11 +1,11 @@
 /** Tracks the download progress of an attempt's inputs. Only slow downloads are reported. */
 import type { Clock } from '../../base/clock.ts'
-import type { FetchMeter } from '../../store/fetcher.ts'
+import type { FetchProgressListener } from '../../store/fetcher.ts'
 import type { InputFetchProgress } from '../../wire/work/work-messages.ts'
 
 const SOON_MS = 2_000
 
-export class InputMeter implements FetchMeter {
+export class InputDownloadMeter implements FetchProgressListener {
   readonly #clock: Clock
   readonly #sinceMs: number
   #bytes = 0

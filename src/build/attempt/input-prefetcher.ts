@@ -4,13 +4,13 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { decodeAction, type Action } from '../../wire/jobs/action.ts'
-import { SLOT_VARIABLE } from '../../wire/work/slot-leases.ts'
+import { SLOT_TERMS_ENV_VAR } from '../../wire/work/slot-leases.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { RunnableSystem } from '../probe/systems.ts'
 import type { ClosureCache } from './closure-cache.ts'
 import { materializeInputs, obtainInputs, type InputDownloader } from './inputs.ts'
-import { openStoreBuild, actionWithStorePaths } from './store-build.ts'
+import { parseNixAction, actionWithStorePaths } from './store-build.ts'
 
 /** Maximum number of leases remembered as already prefetched. */
 const BROUGHT_MAX = 256
@@ -65,12 +65,12 @@ export class InputPrefetcher {
   async #bring(lease: Lease): Promise<void> {
     const action = this.actionOf(lease)
     // Skip slot leases: their image only selects the environment, and each direct job names its own image.
-    if (SLOT_VARIABLE in action.env) return
+    if (SLOT_TERMS_ENV_VAR in action.env) return
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending
     await obtainInputs(obtain, action, { name: lease.name, hints: lease, signal })
     // Materialized trees stay cached for a while after they are released.
-    const placed = actionWithStorePaths(action, await openStoreBuild(closures, action))
+    const placed = actionWithStorePaths(action, await parseNixAction(closures, action))
     const laid = await materializeInputs({ trees, systems }, placed, lease.host ?? action.system)
     laid[Symbol.dispose]()
   }

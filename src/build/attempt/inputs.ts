@@ -3,8 +3,8 @@ import { basename } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
-import type { FetchMeter } from '../../store/fetcher.ts'
-import { entriesByName, type Action } from '../../wire/jobs/action.ts'
+import type { FetchProgressListener } from '../../store/fetcher.ts'
+import { namedInputsOfAction, type Action } from '../../wire/jobs/action.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BytesMoved } from '../../wire/work/journal-records.ts'
@@ -17,7 +17,7 @@ import { imageRoot } from '../inputs/image-root.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
 import type { RunnableSystem } from '../probe/systems.ts'
 import { ACTION_INPUTS, isRemoteAction } from '../../wire/jobs/remote-action.ts'
-import { BUILTIN_STORE } from '../../wire/jobs/derivation.ts'
+import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 
 /** Maximum number of peer groups that one attempt downloads from concurrently. */
 const HOLDERS_AT_ONCE = 8
@@ -28,12 +28,12 @@ export type InputDownloader = (
   options: {
     readonly peers: readonly PeerRecord[]
     readonly signal: AbortSignal
-    readonly meter?: FetchMeter | undefined
+    readonly meter?: FetchProgressListener | undefined
   },
 ) => Promise<BytesMoved>
 
 /** Inputs that no peer and no mirror has. */
-export class MissingInputs extends Error {
+export class MissingInputsError extends Error {
   readonly inputs: readonly Digest[]
   constructor(inputs: readonly Digest[], message: string) {
     super(message)
@@ -53,7 +53,7 @@ interface Holders {
 /** Groups the input blobs by the peers that have them. A directory with no known peer gets its own group. */
 function byHolders(action: Action, { hints, peers }: Pick<Lease, 'hints' | 'peers'>): Holders[] {
   const placesOf = new Map(hints)
-  const inputs = entriesByName(action).flatMap(([path, entry]) => {
+  const inputs = namedInputsOfAction(action).flatMap(([path, entry]) => {
     const digest = blobOf(entry)?.digest
     return digest === undefined ? [] : [{ path, entry, digest, places: placesOf.get(digest) ?? [] }]
   })
@@ -66,7 +66,7 @@ function byHolders(action: Action, { hints, peers }: Pick<Lease, 'hints' | 'peer
   }))
 }
 
-/** Downloads the action's inputs. Throws `MissingInputs`, which lists all unavailable ones and the job's `name`. */
+/** Downloads the action's inputs. Throws `MissingInputsError`, which lists all unavailable ones and the job's `name`. */
 export async function obtainInputs(
   obtain: InputDownloader,
   action: Action,
@@ -75,7 +75,7 @@ export async function obtainInputs(
     readonly hints?: Pick<Lease, 'hints' | 'peers'>
     readonly signal: AbortSignal
     readonly onMoved?: (bytes: BytesMoved) => void
-    readonly meter?: FetchMeter
+    readonly meter?: FetchProgressListener
   },
 ): Promise<void> {
   const { name, hints = { hints: [], peers: [] }, signal, meter } = options
@@ -95,7 +95,7 @@ export async function obtainInputs(
       }
     }),
   )
-  if (missing.length > 0) throw new MissingInputs(missing, message)
+  if (missing.length > 0) throw new MissingInputsError(missing, message)
 }
 
 /** Host paths of the materialized inputs, valid until this object is disposed. */
@@ -125,7 +125,7 @@ export async function materializeInputs(
   const pathOf = async (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> => {
     const materialised = await trees.acquire(
       entry,
-      action.argv[0] === BUILTIN_STORE ? 'object' : linked,
+      action.argv[0] === NIX_STORE_BUILDER ? 'object' : linked,
     )
     held.defer(() => materialised.release())
     return materialised.path

@@ -9,15 +9,15 @@ import type { Attempt } from './attempt.ts'
 import { invalidActionFailure } from './outcomes.ts'
 import type { ClosureCache } from './closure-cache.ts'
 import { storeOutputs, type Outputs } from './results.ts'
-import { obtainSource, type SourceEnd } from './source.ts'
-import { openStoreBuild, actionWithStorePaths, storeCommand } from './store-build.ts'
-import { isBuiltin } from '../../nix/download.ts'
-import { downloadObject } from './store-download.ts'
-import { fetchObjects } from './store-fetch.ts'
-import { storeObjects } from './store-objects.ts'
+import { obtainSource, type SourceDownloadResult } from './source.ts'
+import { parseNixAction, actionWithStorePaths, nixBuilderCommand } from './store-build.ts'
+import { hasBuiltinBuilder } from '../../nix/download.ts'
+import { runBuiltinDownload } from './store-download.ts'
+import { fetchNixObjects } from './store-fetch.ts'
+import { storeNixOutputs } from './store-objects.ts'
 import type { BuildSpec } from '../executor/executor.ts'
-import { CREDENTIALS_DIRECTORY, JOBS_FILE } from '../executor/executor-protocol.ts'
-import { OVERLAID_VARIABLE } from '../../wire/jobs/remote-action.ts'
+import { CREDENTIALS_DIRECTORY, CPU_COUNT_FILE } from '../executor/executor-protocol.ts'
+import { INPUTS_MOUNTED_ENV_VAR } from '../../wire/jobs/remote-action.ts'
 
 export interface JobContext {
   readonly clock: Clock
@@ -29,11 +29,11 @@ export interface JobContext {
     readonly proxies?: Readonly<Record<string, string>>
   }
   fetchInputs(): Promise<void>
-  runBuilder(builder: Builder): Promise<AttemptEnd>
+  runBuilder(builder: JobKindBuilder): Promise<AttemptEnd>
 }
 
 /** The parts of a build that depend on the kind of its job. */
-export interface Builder {
+export interface JobKindBuilder {
   /** The action with its inputs at the paths that the builder sees. */
   readonly action: Action
   command(
@@ -47,13 +47,13 @@ export type AttemptEnd =
   | { readonly kind: 'stored'; readonly outputs: Outputs; readonly usage: Usage }
   | { readonly kind: 'ended'; readonly outcome: AttemptOutcome; readonly usage: Usage | null }
 
-export const withoutOutputs = (
+export const attemptEndWithoutOutputs = (
   outcome: AttemptOutcome,
   usage: Usage | null = null,
 ): AttemptEnd => ({ kind: 'ended', outcome, usage })
 
-const endOfDownload = (end: SourceEnd): AttemptEnd =>
-  end.kind === 'stored' ? end : withoutOutputs(end)
+const endOfDownload = (end: SourceDownloadResult): AttemptEnd =>
+  end.kind === 'stored' ? end : attemptEndWithoutOutputs(end)
 
 export async function produceOutputs(
   context: JobContext,
@@ -65,18 +65,18 @@ export async function produceOutputs(
     return endOfDownload(await obtainSource(context, attempt, action, context.node.mirrors))
   }
   const refusal = invalidActionFailure(action)
-  if (refusal !== undefined) return withoutOutputs(refusal)
+  if (refusal !== undefined) return attemptEndWithoutOutputs(refusal)
   await context.fetchInputs()
-  const build = await openStoreBuild(context.closures, action)
+  const build = await parseNixAction(context.closures, action)
   if (build === undefined) return context.runBuilder(commandBuilder(context, attempt, action))
   if (build.kind === 'fetch')
-    return endOfDownload(await fetchObjects(context, attempt, action, build))
-  if (isBuiltin(build.derivation))
-    return endOfDownload(await downloadObject(context, attempt, build))
+    return endOfDownload(await fetchNixObjects(context, attempt, action, build))
+  if (hasBuiltinBuilder(build.derivation))
+    return endOfDownload(await runBuiltinDownload(context, attempt, build))
   return context.runBuilder({
     action: actionWithStorePaths(action, build),
-    command: ({ jobs }) => storeCommand(build, jobs, context.node.proxies),
-    storeOutputs: () => storeObjects(context.store, build, attempt.directory),
+    command: ({ jobs }) => nixBuilderCommand(build, jobs, context.node.proxies),
+    storeOutputs: () => storeNixOutputs(context.store, build, attempt.directory),
   })
 }
 
@@ -84,7 +84,7 @@ function commandBuilder(
   { store, node }: JobContext,
   { lease, directory }: Attempt,
   action: Action,
-): Builder {
+): JobKindBuilder {
   return {
     action,
     command: ({ jobs, overlay, credentials }) => ({
@@ -93,12 +93,12 @@ function commandBuilder(
         ...(action.network ? node.proxies : {}),
         ...action.env,
         MESH_JOBS: String(jobs),
-        MESH_JOBS_FILE: JOBS_FILE,
+        MESH_JOBS_FILE: CPU_COUNT_FILE,
         MESH_JOB: lease.job,
         MESH_NODE: node.name,
         MESH_SYSTEM: action.system,
         ...(lease.traceparent === undefined ? {} : { TRACEPARENT: lease.traceparent }),
-        ...(overlay === undefined ? {} : { [OVERLAID_VARIABLE]: '1' }),
+        ...(overlay === undefined ? {} : { [INPUTS_MOUNTED_ENV_VAR]: '1' }),
         ...(credentials === undefined ? {} : { CREDENTIALS_DIRECTORY }),
       },
       cwd: action.cwd,

@@ -9,7 +9,7 @@ import { mkdir, rename, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import { hasCode } from '../../base/errors.ts'
-import { quote } from '../../base/quote.ts'
+import { shellQuote } from '../../base/quote.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import { cidOf } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
@@ -143,7 +143,7 @@ function whyNot(path: Buffer, depth: number): Stats | string {
 }
 
 /** Quotes a word for the shell, replacing `/build` with the script's directory. */
-const placed = (text: string): string => splitAtBuildRoot(text).map(quote).join('"$here"')
+const placed = (text: string): string => splitAtBuildRoot(text).map(shellQuote).join('"$here"')
 
 /** Returns a script that downloads missing inputs and reruns the command in its own directory, unsandboxed. */
 function rerunScript(
@@ -176,7 +176,7 @@ function rerunScript(
   }
   lines.push(`cd ${placed(action.cwd)} || exit 1`)
   const variables = Object.entries(action.env).map(
-    ([variable, value]) => `  ${quote(variable)}=${placed(value)} \\`,
+    ([variable, value]) => `  ${shellQuote(variable)}=${placed(value)} \\`,
   )
   lines.push(
     'exec env -i MESH_RERUN=1 MESH_JOBS="${MESH_JOBS-1}" \\',

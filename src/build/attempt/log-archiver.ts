@@ -12,14 +12,14 @@ import { decodeAction } from '../../wire/jobs/action.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import { AttemptId } from '../../wire/core/names.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
-import { closeLog, tailOf } from '../logs/attempt-log.ts'
+import { closeLog, readLogTail } from '../logs/attempt-log.ts'
 import type { AttemptRecord, AttemptRecords } from './attempt-records.ts'
 import {
   DirectoryNotKeptError,
   prepareKeptDirectory,
   prepareKeptOutputs,
 } from './kept-directory.ts'
-import { lastLine } from '../logs/last-line.ts'
+import { outcomeLogLine } from '../logs/last-line.ts'
 import type { Attempt } from './attempt.ts'
 import type { FailedOutcome } from './outcomes.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
@@ -85,11 +85,11 @@ export class LogArchiver {
         ended.kind === 'failed' && kept !== null
           ? { ...ended, kept: { kind: 'dir', digest: kept.digest, size: kept.size } }
           : ended
-      const line = lastLine(outcome, messageOf(attempt.signal.reason)) ?? null
+      const line = outcomeLogLine(outcome, messageOf(attempt.signal.reason)) ?? null
       if (line === null || outcome.kind === 'returned' || outcome.kind === 'refused') return outcome
       const isWhole = outcome.kind === 'failed'
       attempt.logGrew(await closeLog(attempt.logPath, line, { atMs: attempt.builtForMs, isWhole }))
-      const logTail = isWhole ? await tailOf(attempt.logPath, LOG_TAIL_BYTES) : ''
+      const logTail = isWhole ? await readLogTail(attempt.logPath, LOG_TAIL_BYTES) : ''
       const log = await this.#keepLog(attempt)
       this.#note(attempt, { end: outcome.kind, lastLine: line, log, kept })
       if (outcome.kind === 'failed') return { ...outcome, log, logTail }

@@ -7,8 +7,8 @@ import type { AttemptMeasurements, Usage } from '../../wire/jobs/result.ts'
 import type { AttemptOutcome, Lease, Limits } from '../../wire/work/work-messages.ts'
 import type { BuildEnd, BuildOutcome } from '../executor/executor.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
-import { describeLimit } from '../executor/limit-failure.ts'
-import { MissingInputs } from './inputs.ts'
+import { describeExceededLimit } from '../executor/limit-failure.ts'
+import { MissingInputsError } from './inputs.ts'
 
 const MESSAGE_CHARS_MAX = 4096
 /** Exit code of a process killed by SIGKILL. */
@@ -51,7 +51,7 @@ export function invalidActionFailure({ image = [], vm }: Action): FailedOutcome 
  * Converts the end of a build to an outcome; undefined after exit code 0, when the outputs must still be checked.
  * Throws MESH0505 or MESH0503 for infrastructure failures.
  */
-export function outcomeOfEnd(
+export function outcomeOfBuildEnd(
   { end, memory }: Pick<BuildOutcome, 'end' | 'memory'>,
   of: {
     readonly lease: Lease
@@ -61,7 +61,7 @@ export function outcomeOfEnd(
   },
 ): AttemptOutcome | undefined {
   const { lease } = of
-  if (memory?.isOut === true && !(rulesOutExhaustion(end) && !hidesKill(end, memory)))
+  if (memory?.isOut === true && !(rulesOutResourceExhaustion(end) && !hidesKill(end, memory)))
     return failedOutcome('MESH0404', outOfMemory(lease, memory), exitCodeOf(end) || KILLED)
   switch (end.kind) {
     case 'cancelled':
@@ -80,7 +80,7 @@ export function outcomeOfEnd(
           'MESH0503',
           `the disk of ${of.node} is full, as far as one build may fill it: ${lease.name} took more than ${formatSize(end.value ?? 0)}; say how much it needs in needs.disk`,
         )
-      const { message, ...limit } = describeLimit(end, of.limits)
+      const { message, ...limit } = describeExceededLimit(end, of.limits)
       return { ...failedOutcome('MESH0402', message, 1), ...limit }
     }
     case 'exited':
@@ -97,7 +97,7 @@ function outOfMemory({ memoryLimitBytes }: Lease, { peakBytes }: MemoryUse): str
 }
 
 /** Returns the build's resource use. If sampling missed the memory peak, uses the RSS of the largest process. */
-export function measurementsOf(
+export function resourceUsageOf(
   { memory, diskBytes = 0 }: Pick<BuildOutcome, 'memory' | 'diskBytes'>,
   usage: Usage,
   speed: number | undefined,
@@ -114,7 +114,8 @@ export function measurementsOf(
 export function outcomeOfError(error: unknown, signal: AbortSignal): AttemptOutcome {
   if (signal.aborted) return cancelled(signal)
   const message = messageOf(error).slice(0, MESSAGE_CHARS_MAX).toWellFormed()
-  if (error instanceof MissingInputs) return { kind: 'missing', inputs: [...error.inputs], message }
+  if (error instanceof MissingInputsError)
+    return { kind: 'missing', inputs: [...error.inputs], message }
   const isFull = (error instanceof MeshError && error.code === 'MESH0503') || isDiskFull(error)
   return { kind: 'infrastructure', code: isFull ? 'MESH0503' : 'MESH0505', message }
 }
@@ -133,7 +134,7 @@ const hidesKill = (end: BuildEnd, { from }: MemoryUse): boolean =>
   end.kind === 'exited' && from === 'cgroup'
 
 /** Returns true if neither a full disk nor a lack of memory could have ended the build. */
-export function rulesOutExhaustion(end: BuildEnd): boolean {
+export function rulesOutResourceExhaustion(end: BuildEnd): boolean {
   return (
     end.kind === 'cancelled' || end.kind === 'limit' || (end.kind === 'exited' && end.code === 0)
   )

@@ -6,14 +6,14 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import type { Usage } from '../../wire/jobs/result.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
-import { fetchSource, type FetchEnd } from '../inputs/builtin-fetch.ts'
+import { fetchSource, type SourceFetchResult } from '../inputs/builtin-fetch.ts'
 import type { Attempt } from './attempt.ts'
 import { failedOutcome } from './outcomes.ts'
 import type { Outputs } from './results.ts'
 
 const MESSAGE_CHARS_MAX = 4096
 
-export type SourceEnd =
+export type SourceDownloadResult =
   | { readonly kind: 'stored'; readonly outputs: Outputs; readonly usage: Usage }
   | AttemptOutcome
 
@@ -22,14 +22,14 @@ export async function obtainSource(
   attempt: Attempt,
   action: Action,
   mirrors: readonly string[],
-): Promise<SourceEnd> {
+): Promise<SourceDownloadResult> {
   if (action.fetch === undefined) throw new MeshError('MESH0210', 'a fetch without a sha256')
   const { lease, directory, signal } = attempt
   const startedMs = clock.nowMs()
   const path = join(directory, 'source')
   const options = { urls: lease.urls, mirrors, sha256: action.fetch, path, signal }
   const end = await fetchSource({ clock }, options, (line) => attempt.logLine(line))
-  if (end.kind !== 'fetched') return outcomeOf(end)
+  if (end.kind !== 'fetched') return sourceDownloadOutcome(end)
   const ref = await store.putFile(path, { move: true })
   attempt.bytes.mirror += ref.size
   return {
@@ -39,10 +39,10 @@ export async function obtainSource(
   }
 }
 
-export function outcomeOf({
+export function sourceDownloadOutcome({
   kind,
   message,
-}: Exclude<FetchEnd, { kind: 'fetched' }>): AttemptOutcome {
+}: Exclude<SourceFetchResult, { kind: 'fetched' }>): AttemptOutcome {
   return kind === 'wrong'
     ? failedOutcome('MESH0407', message, 1)
     : {

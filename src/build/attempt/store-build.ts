@@ -6,26 +6,35 @@
  */
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import { filesOfBuilder } from '../../nix/builder-files.ts'
-import { closureOf, mergeClosures, TEXT_BYTES_MAX, type Closure } from '../../nix/closure.ts'
+import { builderInvocationOf } from '../../nix/builder-files.ts'
+import {
+  closureOf,
+  mergeClosures,
+  METADATA_FILE_BYTES_MAX,
+  type Closure,
+} from '../../nix/closure.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import { isDerivation, parseStorePath, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Action } from '../../wire/jobs/action.ts'
-import { BUILTIN_STORE, NARINFO_INPUT_NAME, DRV_INPUT_NAME } from '../../wire/jobs/derivation.ts'
+import {
+  NIX_STORE_BUILDER,
+  NARINFO_INPUT_NAME,
+  DRV_INPUT_NAME,
+} from '../../wire/jobs/derivation.ts'
 import type { BuildSpec } from '../executor/executor.ts'
 import type { ClosureCache } from './closure-cache.ts'
-import { parseObjects } from './store-fetch.ts'
-import type { GraphSource } from '../../nix/reference-graph.ts'
+import { parseNarInfoList } from './store-fetch.ts'
+import type { ReferenceGraphInputs } from '../../nix/reference-graph.ts'
 
-export interface StoreBuild extends GraphSource {
+export interface NixBuild extends ReferenceGraphInputs {
   readonly kind: 'build'
   readonly derivation: StoreDerivation
   readonly store: StoreDirectory
 }
 
 /** A job that fetches existing store objects instead of building them. */
-export interface StoreFetch {
+export interface NixFetchJob {
   readonly kind: 'fetch'
   readonly infos: readonly NarInfo[]
   readonly inputs: Closure
@@ -35,11 +44,11 @@ export interface StoreFetch {
  * Parses a Nix or Guix action whose inputs are in the local store; returns undefined for other actions. Throws
  * MESH0210, or MESH0405 for contradictory inputs.
  */
-export async function openStoreBuild(
+export async function parseNixAction(
   closures: ClosureCache,
   { argv, inputs }: Action,
-): Promise<StoreBuild | StoreFetch | undefined> {
-  if (argv[0] !== BUILTIN_STORE) return undefined
+): Promise<NixBuild | NixFetchJob | undefined> {
+  if (argv[0] !== NIX_STORE_BUILDER) return undefined
   let derivation: StoreDerivation | undefined
   let infos: readonly NarInfo[] | undefined
   const taken: Closure[] = []
@@ -47,9 +56,11 @@ export async function openStoreBuild(
     if (entry.kind === 'dir') {
       taken.push(await closures.read(entry))
     } else if (entry.kind === 'file') {
-      const text = Buffer.from(await closures.whole(entry, TEXT_BYTES_MAX)).toString('latin1')
+      const text = Buffer.from(await closures.whole(entry, METADATA_FILE_BYTES_MAX)).toString(
+        'latin1',
+      )
       if (basename(path) === DRV_INPUT_NAME) derivation = parseDerivation(text, DRV_INPUT_NAME)
-      if (basename(path) === NARINFO_INPUT_NAME) infos = parseObjects(text)
+      if (basename(path) === NARINFO_INPUT_NAME) infos = parseNarInfoList(text)
     }
   const known = mergeClosures(taken)
   if (infos !== undefined) return { kind: 'fetch', infos, inputs: known }
@@ -57,7 +68,7 @@ export async function openStoreBuild(
   if (derivation === undefined || store === undefined)
     throw new MeshError(
       'MESH0210',
-      `${BUILTIN_STORE} has no derivation in its input ${DRV_INPUT_NAME}`,
+      `${NIX_STORE_BUILDER} has no derivation in its input ${DRV_INPUT_NAME}`,
     )
   // If the derivation lists input sources, the builder sees only their closure.
   const { inputSources: seen } = derivation
@@ -76,7 +87,9 @@ async function outputsIn(closures: ClosureCache, objects: Closure): Promise<Map<
   const outputs = new Map<string, string[]>()
   for (const { path, entry } of objects.values()) {
     if (entry.kind !== 'file' || !isDerivation(path)) continue
-    const text = Buffer.from(await closures.whole(entry, TEXT_BYTES_MAX)).toString('latin1')
+    const text = Buffer.from(await closures.whole(entry, METADATA_FILE_BYTES_MAX)).toString(
+      'latin1',
+    )
     outputs.set(
       path,
       parseDerivation(text, path).outputs.map((output) => output.path),
@@ -88,7 +101,7 @@ async function outputsIn(closures: ClosureCache, objects: Closure): Promise<Map<
 /** Returns the action as its builder sees it: all objects at their store paths, in an otherwise empty root. */
 export const actionWithStorePaths = (
   action: Action,
-  build: StoreBuild | StoreFetch | undefined,
+  build: NixBuild | NixFetchJob | undefined,
 ): Action =>
   build === undefined
     ? action
@@ -102,12 +115,12 @@ export const actionWithStorePaths = (
       }
 
 /** Returns the builder's command for `cores` CPUs. Throws MESH0203 for values that cannot be passed to it. */
-export function storeCommand(
-  { derivation, inputs, outputsOf, store }: StoreBuild,
+export function nixBuilderCommand(
+  { derivation, inputs, outputsOf, store }: NixBuild,
   cores: number,
   proxies?: Readonly<Record<string, string>>,
 ): Pick<BuildSpec, 'argv' | 'env' | 'cwd' | 'store'> {
-  const { argv, env, directory, files } = filesOfBuilder(derivation, {
+  const { argv, env, directory, files } = builderInvocationOf(derivation, {
     inputs,
     outputsOf,
     store,

@@ -9,10 +9,10 @@ import type { Entry } from '../../wire/core/tree.ts'
 import { fetchNar } from '../inputs/fetch-nar.ts'
 import type { Attempt } from './attempt.ts'
 import { failedOutcome } from './outcomes.ts'
-import type { SourceEnd } from './source.ts'
+import type { SourceDownloadResult } from './source.ts'
 
 /** Parses narinfo records separated by blank lines. Throws MESH0210. */
-export function parseObjects(text: string): NarInfo[] {
+export function parseNarInfoList(text: string): NarInfo[] {
   return text.split(/\n\n+/).flatMap((part) => {
     if (part.trim() === '') return []
     const info = parseNarInfo(part)
@@ -24,12 +24,12 @@ export function parseObjects(text: string): NarInfo[] {
   })
 }
 
-export async function fetchObjects(
+export async function fetchNixObjects(
   { clock, store }: { readonly clock: Clock; readonly store: BlobStore },
   attempt: Attempt,
   action: Action,
   { infos, inputs }: { readonly infos: readonly NarInfo[]; readonly inputs: Closure },
-): Promise<SourceEnd> {
+): Promise<SourceDownloadResult> {
   const startedMs = clock.nowMs()
   const known = new Map(inputs)
   for (const info of infos) {

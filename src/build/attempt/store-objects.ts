@@ -6,22 +6,22 @@ import { isAttributeTrue } from '../../nix/attributes.ts'
 import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
 import { fixedOutput } from '../../nix/derivation-hash.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
-import { streamNar, narSumOf, type BlobStreamer } from '../../nix/nar.ts'
+import { streamNar, hashNar, type BlobStreamer } from '../../nix/nar.ts'
 import { encodeNix32 } from '../../nix/nix32.ts'
 import { findOutputViolation } from '../../nix/output-checks.ts'
-import { ReferenceScanner, WantedHashes } from '../../nix/references.ts'
+import { ReferenceScanner, CandidateHashSet } from '../../nix/references.ts'
 import { hashOf } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { pipeBlob } from '../../store/read-blob.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { failedOutcome, type FailedOutcome } from './outcomes.ts'
 import { storeOutput, type Outputs } from './results.ts'
-import type { StoreBuild } from './store-build.ts'
+import type { NixBuild } from './store-build.ts'
 
 /** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
-export async function storeObjects(
+export async function storeNixOutputs(
   blobs: BlobStore,
-  { derivation, inputs }: StoreBuild,
+  { derivation, inputs }: NixBuild,
   directory: string,
 ): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | FailedOutcome> {
   const made = new Set(await readdir(join(directory, 'out')))
@@ -36,7 +36,7 @@ export async function storeObjects(
       path,
     ]),
   )
-  const wanted = new WantedHashes(paths.keys())
+  const wanted = new CandidateHashSet(paths.keys())
   const pour: BlobStreamer = (ref, take) => pipeBlob(blobs, ref, take)
   const known = new Map(inputs)
   for (const { name, path } of derivation.outputs) {
@@ -44,7 +44,7 @@ export async function storeObjects(
     if (taken.kind === 'failed') return taken
     const { entry } = taken
     const scanner = new ReferenceScanner(wanted)
-    const nar = await narSumOf(entry, pour, (piece) => scanner.update(piece))
+    const nar = await hashNar(entry, pour, (piece) => scanner.update(piece))
     const found = isAttributeTrue(derivation, 'unsafeDiscardReferences', name)
       ? []
       : [...scanner.found]

@@ -9,7 +9,12 @@ import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
-import { counterValue, processesIn, type ControlFiles, type OpenCounters } from './control-files.ts'
+import {
+  counterValue,
+  processesIn,
+  type ControlFiles,
+  type CounterFileHandle,
+} from './control-files.ts'
 import {
   CGROUP_CONTROLS,
   type CgroupControl,
@@ -31,10 +36,10 @@ interface GroupLimits {
   readonly processesMax: number
 }
 
-export type GroupPaths = Readonly<Partial<Record<CgroupControl, CgroupLocation>>>
+export type CgroupPaths = Readonly<Partial<Record<CgroupControl, CgroupLocation>>>
 
-export class BuildGroup {
-  readonly at: GroupPaths
+export class BuildCgroup {
+  readonly at: CgroupPaths
   readonly #files: ControlFiles
   readonly paths: readonly string[]
   #isFrozen = false
@@ -48,10 +53,10 @@ export class BuildGroup {
   #cpuCounter: (() => number | undefined) | null | undefined
   #earlierCpuMs = 0
   /** Open counter files by path. They are read after each build, and closed when the cgroup is removed. */
-  readonly #counters = new Map<string, OpenCounters>()
+  readonly #counters = new Map<string, CounterFileHandle>()
 
   /** Wraps existing cgroups. Use `open` to create them. */
-  constructor(files: ControlFiles, at: GroupPaths) {
+  constructor(files: ControlFiles, at: CgroupPaths) {
     this.#files = files
     this.at = at
     this.paths = [...new Set(CGROUP_CONTROLS.flatMap((control) => at[control]?.path ?? []))]
@@ -62,7 +67,7 @@ export class BuildGroup {
     files: ControlFiles,
     places: ParentCgroups,
     { attempt, limits }: { readonly attempt: string; readonly limits: GroupLimits },
-  ): BuildGroup {
+  ): BuildCgroup {
     const name = nameOf(attempt)
     const made = new Map<string, boolean>()
     const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
@@ -77,7 +82,7 @@ export class BuildGroup {
         )
       if (made.get(path) === true) at[control] = { version: place.version, path }
     }
-    const group = new BuildGroup(files, at)
+    const group = new BuildCgroup(files, at)
     group.#limit(limits)
     return group
   }
@@ -275,7 +280,7 @@ function setFrozen(
  * Kills all processes in a build's cgroups. Without `cgroup.kill` (v1, or Linux before 5.14) the cgroup is frozen
  * first, because a fork bomb starts processes faster than they can be killed.
  */
-function killGroup(files: ControlFiles, { freeze, kill }: GroupPaths): void {
+function killGroup(files: ControlFiles, { freeze, kill }: CgroupPaths): void {
   if (kill === undefined) return
   if (kill.version === 2 && tryTo(() => files.write(join(kill.path, 'cgroup.kill'), '1'))) return
   const isStopped = freeze !== undefined && setFrozen(files, freeze, true)

@@ -18,7 +18,7 @@ import { hasCode } from '../../base/errors.ts'
 /** Size of the read buffer. The largest counter file, `memory.stat`, is 2 KiB. */
 const COUNTERS_BYTES_MAX = 16 * 1024
 
-export interface OpenCounters extends Disposable {
+export interface CounterFileHandle extends Disposable {
   /** Returns the file's current content, or undefined if it is no longer readable. */
   read(): string | undefined
 }
@@ -27,7 +27,7 @@ export interface ControlFiles {
   /** Returns undefined if the file is missing or unreadable. */
   read(path: string): string | undefined
   /** Opens a counter file for repeated reads. Returns undefined if it is missing or unreadable. */
-  open(path: string): OpenCounters | undefined
+  open(path: string): CounterFileHandle | undefined
   /** Writes a cgroup file. Throws the system error if the kernel rejects the value. */
   write(path: string, text: string): void
   /** Creates a cgroup. Throws EEXIST if it exists. */
@@ -59,7 +59,7 @@ export const kernelControlFiles: ControlFiles = {
 let shared: Buffer | undefined
 
 /** Keeps a counter file open, because opening it costs more than reading it. */
-function openCounters(path: string): OpenCounters | undefined {
+function openCounters(path: string): CounterFileHandle | undefined {
   const file = orUnknown(() => openSync(path, 'r'))
   if (file === undefined) return undefined
   const room = (shared ??= Buffer.allocUnsafeSlow(COUNTERS_BYTES_MAX))

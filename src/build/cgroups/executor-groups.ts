@@ -8,14 +8,14 @@ import { basename, dirname, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { liveStatOf, statOf } from '../../proc/process-stat.ts'
-import { BuildGroup, limitMemory, type GroupPaths } from './build-group.ts'
-import { MemoryWatch } from './memory-watch.ts'
+import { BuildCgroup, limitMemory, type CgroupPaths } from './build-group.ts'
+import { MemoryWatchdog } from './memory-watch.ts'
 import { kernelControlFiles, type ControlFiles } from './control-files.ts'
 import {
   CGROUP_CONTROLS,
   findParentCgroups,
-  pathsOf,
-  removeUnused,
+  parentCgroupPaths,
+  removeEmptyCgroups,
   type CgroupControl,
   type CgroupLocation,
   type ParentCgroups,
@@ -29,16 +29,16 @@ const RESERVE_BYTES = { least: 256 * 2 ** 20, most: 2 * 2 ** 30 } as const
 /** Memory withheld from builds when their limit is enforced only by polling, which reacts late. */
 const WATCHED_RESERVE_BYTES = 2 ** 30
 
-export interface ExecutorGroups {
+export interface ExecutorCgroups {
   readonly places: ParentCgroups
   readonly processesMax: number
   /** Enforces memory limits for builds whose cgroup cannot. */
-  readonly memoryWatch: MemoryWatch
+  readonly memoryWatch: MemoryWatchdog
   open(options: {
     readonly attempt: string
     readonly memoryBytes: number | undefined
     readonly processesMax: number | undefined
-  }): BuildGroup
+  }): BuildCgroup
   /** Kills the processes left by an earlier executor of this data directory. Returns the number of survivors. */
   endLeft(clock: Clock): Promise<number>
   /** Removes the executor's cgroups. All builds must have ended. */
@@ -46,10 +46,10 @@ export interface ExecutorGroups {
 }
 
 /** Creates the executor's cgroups. `directory` is the data directory, used by one executor at a time. */
-export function openGroups(
+export function openExecutorCgroups(
   directory: string,
   files: ControlFiles = kernelControlFiles,
-): ExecutorGroups {
+): ExecutorCgroups {
   const prefix = prefixOf(directory)
   const name = `${prefix}${process.pid}`
   const places = findParentCgroups(files, {
@@ -72,9 +72,9 @@ export function openGroups(
   return {
     places,
     processesMax,
-    memoryWatch: new MemoryWatch(memoryBut(() => WATCHED_RESERVE_BYTES)),
+    memoryWatch: new MemoryWatchdog(memoryBut(() => WATCHED_RESERVE_BYTES)),
     open: ({ attempt, memoryBytes, processesMax: own }) =>
-      BuildGroup.open(files, places, {
+      BuildCgroup.open(files, places, {
         attempt,
         limits: { memoryBytes, processesMax: own ?? processesMax },
       }),
@@ -86,18 +86,19 @@ export function openGroups(
         for (const build of new Set(
           Object.values(at).flatMap(({ path }) => files.groupsIn(path)),
         )) {
-          const group = new BuildGroup(files, below(files, at, build))
+          const group = new BuildCgroup(files, below(files, at, build))
           left += await group.kill(clock)
           await group.remove(clock)
         }
       }
-      const ours = new Set(pathsOf(places).map((path) => basename(path)))
+      const ours = new Set(parentCgroupPaths(places).map((path) => basename(path)))
       for (const each of [...mine, ...dead].filter((one) => !ours.has(one)))
-        for (const path of pathsOf(places)) removeUnused(files, join(dirname(path), each))
+        for (const path of parentCgroupPaths(places))
+          removeEmptyCgroups(files, join(dirname(path), each))
       return left
     },
     close() {
-      for (const path of pathsOf(places)) removeUnused(files, path)
+      for (const path of parentCgroupPaths(places)) removeEmptyCgroups(files, path)
     },
   }
 }
@@ -117,7 +118,7 @@ function findLeft(
   places: ParentCgroups,
   prefix: string,
 ): { mine: string[]; dead: string[] } {
-  const names = new Set(pathsOf(places).flatMap((path) => files.groupsIn(dirname(path))))
+  const names = new Set(parentCgroupPaths(places).flatMap((path) => files.groupsIn(dirname(path))))
   return {
     mine: [...names].filter((name) => name.startsWith(prefix)),
     dead: [...names].filter((name) => {
@@ -128,7 +129,7 @@ function findLeft(
 }
 
 /** Returns the siblings of this executor's cgroups that are called `name`. */
-function pathsNamed(files: ControlFiles, places: ParentCgroups, name: string): GroupPaths {
+function pathsNamed(files: ControlFiles, places: ParentCgroups, name: string): CgroupPaths {
   const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
   for (const control of CGROUP_CONTROLS) {
     const place = places.of[control]
@@ -138,7 +139,7 @@ function pathsNamed(files: ControlFiles, places: ParentCgroups, name: string): G
   return at
 }
 
-function below(files: ControlFiles, parent: GroupPaths, name: string): GroupPaths {
+function below(files: ControlFiles, parent: CgroupPaths, name: string): CgroupPaths {
   const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
   for (const control of CGROUP_CONTROLS) {
     const place = parent[control]

@@ -8,9 +8,9 @@
  */
 import { readFileSync } from 'node:fs'
 import type { Clock, Timer } from '../../base/clock.ts'
-import { memoryOfTree } from '../../proc/process-memory.ts'
-import type { BuildGroup } from './build-group.ts'
-import type { MemoryWatch } from './memory-watch.ts'
+import { processTreeMemory } from '../../proc/process-memory.ts'
+import type { BuildCgroup } from './build-group.ts'
+import type { MemoryWatchdog } from './memory-watch.ts'
 
 export interface MemoryUse {
   /** Highest sampled memory use; 0 if the build ended before the first sample. */
@@ -31,7 +31,7 @@ const SAMPLE_NEAR_MS = 100
 const SAMPLE_SHARE = 0.1
 
 export interface MemoryLimit {
-  readonly watch: MemoryWatch
+  readonly watch: MemoryWatchdog
   readonly limitBytes: number | undefined
   readonly onOver: () => void
 }
@@ -40,7 +40,7 @@ export class MemoryMeter {
   readonly limitBytes: number
   readonly #limit: MemoryLimit
   readonly #clock: Clock
-  readonly #group: BuildGroup
+  readonly #group: BuildCgroup
   readonly #killsBefore: number
   readonly #isGroup: boolean
   #pid: number | undefined
@@ -50,7 +50,7 @@ export class MemoryMeter {
   #isOver = false
   #hasExceeded = false
 
-  constructor(clock: Clock, group: BuildGroup, limit: MemoryLimit) {
+  constructor(clock: Clock, group: BuildCgroup, limit: MemoryLimit) {
     this.#limit = limit
     this.limitBytes = limit.limitBytes ?? Infinity
     this.#clock = clock
@@ -99,7 +99,7 @@ export class MemoryMeter {
       ? this.#group.memoryHeldBytes
       : this.#pid === undefined
         ? 0
-        : await memoryOfTree(this.#pid)
+        : await processTreeMemory(this.#pid)
     this.#peakBytes = Math.max(this.#peakBytes, bytes)
     if (this.#isOver) return
     const { watch } = this.#limit

@@ -10,7 +10,7 @@ interface Watched {
   exceed(): void
 }
 
-export class MemoryWatch {
+export class MemoryWatchdog {
   readonly #maxBytes: number
   readonly #held = new Map<Watched, number>()
 

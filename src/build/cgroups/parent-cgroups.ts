@@ -64,7 +64,7 @@ interface GroupOwner {
   readonly parentOf: (pid: number) => number | undefined
 }
 
-/** Creates or finds the parent cgroups of this data directory. `removeUnused` removes empty ones. */
+/** Creates or finds the parent cgroups of this data directory. `removeEmptyCgroups` removes empty ones. */
 export function findParentCgroups(files: ControlFiles, owner: GroupOwner): ParentCgroups {
   const of: Partial<Record<CgroupControl, CgroupLocation>> = {}
   const reasons: string[] = []
@@ -119,7 +119,7 @@ export function findParentCgroups(files: ControlFiles, owner: GroupOwner): Paren
 }
 
 /** Removes an executor's cgroup and its children, except those that still have processes. */
-export function removeUnused(files: ControlFiles, path: string): void {
+export function removeEmptyCgroups(files: ControlFiles, path: string): void {
   for (const group of [...files.groupsIn(path).map((name) => join(path, name)), path]) {
     try {
       files.remove(group)
@@ -129,7 +129,7 @@ export function removeUnused(files: ControlFiles, path: string): void {
   }
 }
 
-export function pathsOf({ of }: ParentCgroups): string[] {
+export function parentCgroupPaths({ of }: ParentCgroups): string[] {
   return [...new Set(CGROUP_CONTROLS.flatMap((control) => of[control]?.path ?? []))]
 }
 

@@ -6,7 +6,7 @@ import { mkdirSync, readdirSync, readFileSync, unlinkSync, writeFileSync } from 
 import { join } from 'node:path'
 import * as z from 'zod'
 import { hasCode } from '../../base/errors.ts'
-import type { GroupPaths } from '../cgroups/build-group.ts'
+import type { CgroupPaths } from '../cgroups/build-group.ts'
 import { CGROUP_CONTROLS } from '../cgroups/parent-cgroups.ts'
 import { bootId, liveStatOf } from '../../proc/process-stat.ts'
 
@@ -33,7 +33,7 @@ export function writeBuildRecord(
     readonly attempt: string
     readonly directory: string
     readonly pid: number
-    readonly groups: GroupPaths
+    readonly groups: CgroupPaths
   },
 ): void {
   const process = liveStatOf(build.pid)

@@ -2,17 +2,17 @@
 import type { Clock } from '../../base/clock.ts'
 import { systemRandom } from '../../base/random.ts'
 import type { CgroupSupport, ForbiddenSandboxMethods } from './executor-protocol.ts'
-import { openGroups } from '../cgroups/executor-groups.ts'
-import type { BuildGroup } from '../cgroups/build-group.ts'
+import { openExecutorCgroups } from '../cgroups/executor-groups.ts'
+import type { BuildCgroup } from '../cgroups/build-group.ts'
 import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
 import { BuildJobservers } from '../jobserver/build-jobs.ts'
-import { trialRunner } from '../jobserver/run-trial.ts'
-import { endAllOrphans } from './orphans.ts'
+import { createProbeRunner } from '../jobserver/run-trial.ts'
+import { killAllOrphans } from './orphans.ts'
 import { PipePool } from './pipe-pool.ts'
 import type { BuildDeps } from '../running/running-build.ts'
 import { readHostLayout } from '../sandbox/sandbox-layout.ts'
-import { probeSandbox, removeStale, sandboxDirectory } from '../sandbox/sandbox.ts'
-import { SparePool } from './spares.ts'
+import { probeSandbox, removeStaleSandboxFiles, sandboxDirectory } from '../sandbox/sandbox.ts'
+import { ReusableResourcePool } from './spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 
 export interface BuildRuntime extends AsyncDisposable {
@@ -35,23 +35,25 @@ export async function openBuildRuntime(
 ): Promise<BuildRuntime> {
   const { directory: data, forbid, spawner, onError } = options
   // Kill the builds left behind by a killed executor or daemon.
-  await endAllOrphans(clock, data)
-  const groups = openGroups(data)
+  await killAllOrphans(clock, data)
+  const groups = openExecutorCgroups(data)
   await groups.endLeft(clock)
-  await removeStale(data)
+  await removeStaleSandboxFiles(data)
   const directory = sandboxDirectory(data)
   const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout, spawner)
   const parts = { clock, spawner, layout, pipes }
   const sandbox = await probeSandbox(parts, { directory, forbid })
-  const spareGroups = new SparePool<BuildGroup>({ clock, onError }, (group) => group.remove(clock))
+  const spareGroups = new ReusableResourcePool<BuildCgroup>({ clock, onError }, (group) =>
+    group.remove(clock),
+  )
   const walls = { ...parts, sandbox }
   const jobs = new BuildJobservers({
     clock,
     random: systemRandom(),
     pipes,
     owner: layout,
-    runTrial: trialRunner(walls, directory),
+    runTrial: createProbeRunner(walls, directory),
     directory: pipes.directory,
     onError,
   })

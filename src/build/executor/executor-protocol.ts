@@ -7,12 +7,12 @@
 import * as z from 'zod'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { CREDENTIAL_BYTES_MAX, CREDENTIALS_MAX, LAYERS_MAX } from '../../wire/jobs/derivation.ts'
-import { STORES, type StoreDirectory } from '../../nix/store-path.ts'
+import { STORE_DIRECTORIES, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { Isolation } from '../../wire/jobs/environment.ts'
 import { CredentialName } from '../../wire/core/names.ts'
 import { Usage } from '../../wire/jobs/result.ts'
-import { isSegment } from '../../wire/core/tree.ts'
+import { isPathSegment } from '../../wire/core/tree.ts'
 import { CGROUP_CONTROLS, type CgroupControl } from '../cgroups/parent-cgroups.ts'
 import type { MemoryUse } from '../cgroups/memory-meter.ts'
 
@@ -134,7 +134,7 @@ export interface BuildSpec {
   readonly devices?: readonly string[] | undefined
   readonly network: boolean
   readonly limits: BuildLimits
-  /** Number of CPUs the build should use, if any. Written to `control/jobs`, which the build sees as JOBS_FILE. */
+  /** Number of CPUs the build should use, if any. Written to `control/jobs`, which the build sees as CPU_COUNT_FILE. */
   readonly jobs?: number | undefined
   /** Whether the build may run make. If false, the probe for make's version is skipped. */
   readonly mayRunMake?: boolean | undefined
@@ -153,7 +153,7 @@ export interface BuildSpec {
 }
 
 /** File from which a build reads its CPU count: a decimal number and a line feed, replaced atomically. */
-export const JOBS_FILE = '/build/control/jobs'
+export const CPU_COUNT_FILE = '/build/control/jobs'
 /** Directory of a build's credential files. As in systemd, the variable of the same name points to it. */
 export const CREDENTIALS_DIRECTORY = '/build/credentials'
 
@@ -201,7 +201,7 @@ const InnerPath = text.refine(
   (path) => /^(?:\/[^/]+)+$/.test(path) && !/\/\.{1,2}(?:\/|$)/.test(path),
   'not a canonical absolute path',
 )
-const FileName = text.refine(isSegment, 'not a file name')
+const FileName = text.refine(isPathSegment, 'not a file name')
 const Limits = z.object({
   timeoutMs: z.int().min(1),
   maxSilentMs: z.int().min(1),
@@ -218,7 +218,7 @@ const Spec: z.ZodType<BuildSpec> = z
     env: z.record(text.regex(/^[^=]+$/), text),
     cwd: InnerPath,
     store: z
-      .object({ directory: z.enum(STORES), files: z.record(FileName, z.string()) })
+      .object({ directory: z.enum(STORE_DIRECTORIES), files: z.record(FileName, z.string()) })
       .optional(),
     inputs: z.array(
       z.object({
@@ -290,7 +290,7 @@ function findProblem(spec: BuildSpec): string | undefined {
 }
 
 /** Returns why the executor cannot start the build, if there is a reason. `running` is keyed by attempt ID. */
-export function whyRefused(
+export function whyCannotStartBuild(
   spec: BuildSpec,
   { isClosing, running }: { isClosing: boolean; running: ReadonlyMap<string, unknown> },
 ): string | undefined {

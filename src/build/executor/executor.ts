@@ -41,11 +41,11 @@ export interface Build {
 }
 
 /** Isolates builds in one way or several: as plain processes, in a sandbox, or in virtual machines. */
-export interface Isolator {
+export interface IsolationBackend {
   start(spec: BuildSpec): Build
 }
 
-export interface Executor extends Isolator, AsyncDisposable {
+export interface Executor extends IsolationBackend, AsyncDisposable {
   readonly sandbox: SandboxChoice
   readonly controls: CgroupSupport
 }

@@ -9,7 +9,7 @@ interface LimitFailure extends Pick<Failed, 'limit' | 'exceeded'> {
   readonly message: string
 }
 
-export function describeLimit(
+export function describeExceededLimit(
   { limit, value = 0, line = '' }: Extract<BuildEnd, { kind: 'limit' }>,
   { timeoutMs, maxSilentMs, maxLogBytes }: Limits,
 ): LimitFailure {

@@ -7,7 +7,7 @@ import { openBuildRuntime, type BuildRuntime } from './build-runtime.ts'
 import {
   SANDBOX_METHODS,
   whyCannotIsolate,
-  whyRefused,
+  whyCannotStartBuild,
   type BuildSpec,
   type CgroupSupport,
   type SandboxChoice,
@@ -15,9 +15,9 @@ import {
 } from './executor-protocol.ts'
 import type { Build, Executor, ExecutorDeps } from './executor.ts'
 import { RefusedBuild } from './refused-build.ts'
-import { helperProgram } from '../sandbox/helper-program.ts'
+import { findSandboxHelper } from '../sandbox/helper-program.ts'
 import { RunningBuild } from '../running/running-build.ts'
-import { prepareDirectory } from '../sandbox/sandbox.ts'
+import { createSandboxDirectory } from '../sandbox/sandbox.ts'
 import { Spawner } from '../spawner/spawner.ts'
 
 /**
@@ -31,11 +31,11 @@ export async function openLocalExecutor(
   const isPlain = SANDBOX_METHODS.every((method) => method === 'none' || forbid.includes(method))
   if (forbid.includes('helper') && !isPlain) return undefined
   await using stack = new AsyncDisposableStack()
-  const home = await prepareDirectory(directory)
+  const home = await createSandboxDirectory(directory)
   let spawner: Spawner
   let program: string
   try {
-    program = await helperProgram(home)
+    program = await findSandboxHelper(home)
     spawner = new Spawner(program, home)
     stack.defer(() => spawner[Symbol.asyncDispose]())
     // On an old kernel the spawner dies before it responds.
@@ -80,7 +80,7 @@ class LocalExecutor implements Executor {
 
   start(spec: BuildSpec): Build {
     const refusal =
-      whyRefused(spec, { isClosing: this.#isClosing, running: this.#builds }) ??
+      whyCannotStartBuild(spec, { isClosing: this.#isClosing, running: this.#builds }) ??
       whyCannotIsolate(spec, this.sandbox)
     if (refusal !== undefined) return new RefusedBuild(`attempt ${spec.attempt}: ${refusal}`)
     const listeners: ((sizeBytes: number) => void)[] = []

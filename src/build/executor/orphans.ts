@@ -7,25 +7,25 @@
  */
 import { sleep, type Clock } from '../../base/clock.ts'
 import { readBuildRecords, removeBuildRecord, type BuildRecord } from './build-records.ts'
-import { BuildGroup } from '../cgroups/build-group.ts'
+import { BuildCgroup } from '../cgroups/build-group.ts'
 import { kernelControlFiles } from '../cgroups/control-files.ts'
 import { allProcesses, bootId, liveStatOf } from '../../proc/process-stat.ts'
-import { killLeftovers } from './leftovers.ts'
+import { killLeftoverProcesses } from './leftovers.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
 
 /** Maximum number of tries, 10 ms apart, to kill a build's processes. */
 const ROUNDS_MAX = 200
 
 /** Kills leftover processes of all attempts, before the executor starts. Returns the number of survivors. */
-export async function endAllOrphans(clock: Clock, dataDirectory: string): Promise<number> {
+export async function killAllOrphans(clock: Clock, dataDirectory: string): Promise<number> {
   let left = 0
   for (const record of readBuildRecords(dataDirectory))
     left += await endRecorded(clock, dataDirectory, record)
-  return left + (await killLeftovers(clock, dataDirectory, 'below'))
+  return left + (await killLeftoverProcesses(clock, dataDirectory, 'below'))
 }
 
 /** Kills the leftover processes of one attempt. Returns the number of survivors. */
-export async function endOrphans(
+export async function killAttemptOrphans(
   clock: Clock,
   dataDirectory: string,
   { attempt, directory }: { readonly attempt: string; readonly directory: string },
@@ -33,7 +33,7 @@ export async function endOrphans(
   let left = 0
   for (const record of readBuildRecords(dataDirectory))
     if (record.attempt === attempt) left += await endRecorded(clock, dataDirectory, record)
-  return left + (await killLeftovers(clock, directory, 'attempt'))
+  return left + (await killLeftoverProcesses(clock, directory, 'attempt'))
 }
 
 async function endRecorded(
@@ -43,7 +43,7 @@ async function endRecorded(
 ): Promise<number> {
   let left = 0
   if (record.boot === bootId()) {
-    const group = new BuildGroup(kernelControlFiles, record.groups)
+    const group = new BuildCgroup(kernelControlFiles, record.groups)
     left = (await group.kill(clock)) + (await killTree(clock, record))
     await group.remove(clock)
   }

@@ -15,7 +15,7 @@ import {
   decodeReport,
   encodeLine,
   LineDecoder,
-  whyRefused,
+  whyCannotStartBuild,
   type BuildLimits,
   type BuildOutcome,
   type BuildSpec,
@@ -26,7 +26,7 @@ import {
   type ForbiddenSandboxMethods,
 } from './executor-protocol.ts'
 import type { Build, Executor, ExecutorDeps, ExecutorLog } from './executor.ts'
-import { endOrphans } from './orphans.ts'
+import { killAttemptOrphans } from './orphans.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 const RESTART_FIRST_MS = 100
@@ -158,7 +158,7 @@ class ProcessExecutor implements Executor {
   start(spec: BuildSpec): Build {
     const build = new ActiveBuild(spec, (order) => this.#send(order))
     const { attempt } = spec
-    const refusal = whyRefused(spec, { isClosing: this.#isClosing, running: this.#builds })
+    const refusal = whyCannotStartBuild(spec, { isClosing: this.#isClosing, running: this.#builds })
     if (refusal !== undefined) {
       build.finish(
         ended(build, { kind: 'infrastructure', message: `attempt ${attempt}: ${refusal}` }),
@@ -252,7 +252,7 @@ class ProcessExecutor implements Executor {
     this.#child = undefined
     const lost = [...this.#builds.values()].filter((build) => build.isSent)
     for (const build of lost) {
-      const left = await endOrphans(this.#clock, this.#directory, build.spec)
+      const left = await killAttemptOrphans(this.#clock, this.#directory, build.spec)
       if (left > 0)
         this.#log.warn(
           { attempt: build.spec.attempt, left },

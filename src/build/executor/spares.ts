@@ -6,7 +6,7 @@ const SPARES_MAX = 64
 /** Sweep interval. A resource that is unused between two sweeps is discarded, so an idle node keeps none. */
 const LOOK_MS = 5_000
 
-export class SparePool<Part> implements AsyncDisposable {
+export class ReusableResourcePool<Part> implements AsyncDisposable {
   readonly #clock: Clock
   readonly #discard: (part: Part) => Promise<void>
   readonly #onError: (error: unknown) => void

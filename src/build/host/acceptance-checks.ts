@@ -8,7 +8,7 @@
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import { readText } from '../../base/text.ts'
+import { tryDecodeText } from '../../base/text.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import { REFUSAL_MS_MAX, type AttemptOutcome, type Lease } from '../../wire/work/work-messages.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
@@ -35,7 +35,7 @@ export interface AcceptanceChecks {
   ): Promise<RefusedOutcome | undefined>
 }
 
-export interface CheckDeps {
+export interface AcceptanceCheckDeps {
   readonly executor: Executor
   /** Receives the error of a check that is itself broken, or an empty string if the check worked. */
   readonly onNote: (note: string) => void
@@ -43,7 +43,7 @@ export interface CheckDeps {
 
 /** Returns checks that run the programs in `paths` in order, until one refuses. */
 export function acceptanceChecks(
-  { executor, onNote }: CheckDeps,
+  { executor, onNote }: AcceptanceCheckDeps,
   options: {
     readonly paths: readonly string[]
     readonly node: string
@@ -136,7 +136,7 @@ function answerOf(path: string, end: BuildEnd, output: Uint8Array, limitMs: numb
 
 /** Decodes a check's output. Invalid text is tolerated, because the refusal still applies. */
 function wordsOf(output: Uint8Array): string {
-  const read = readText(output)
+  const read = tryDecodeText(output)
   return 'text' in read ? read.text : Buffer.from(output).toString().replaceAll('\ufffd', '?')
 }
 

@@ -17,7 +17,7 @@ export function findDeviceGroup(devices: readonly string[] = []): number | undef
 }
 
 /** Returns the setpriv(1) option that grants access to `devices`. */
-export function groupsOption(devices: readonly string[] | undefined): string {
+export function setprivGroupsOption(devices: readonly string[] | undefined): string {
   const group = findDeviceGroup(devices)
   return group === undefined ? '--clear-groups' : `--groups=${group}`
 }

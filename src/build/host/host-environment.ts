@@ -10,10 +10,10 @@ import { digestBytes, sha256, type Digest } from '../../wire/core/digest.ts'
 import { BASE_TOOLS, type Environment, type Isolation } from '../../wire/jobs/environment.ts'
 import { ToolName } from '../../wire/core/names.ts'
 import type { SandboxChoice } from '../executor/executor-protocol.ts'
-import { FileHashes } from '../probe/file-hashes.ts'
+import { HostFileHashCache } from '../probe/file-hashes.ts'
 import { systemOfKernel } from '../probe/systems.ts'
 import { readUserland } from '../probe/userland.ts'
-import { buildPath, findTool } from '../../io/fs/tool-path.ts'
+import { hostPathForBuilds, findTool } from '../../io/fs/tool-path.ts'
 
 const LIBC_NAME = 'libc.so.6'
 
@@ -46,7 +46,7 @@ export async function openHostEnvironment(options: {
   readonly directory: string
   readonly sandbox: Walls | Promise<Walls>
 }): Promise<RefreshableHostEnvironment> {
-  const hashes = new FileHashes(join(options.directory, 'file-hashes.json'))
+  const hashes = new HostFileHashCache(join(options.directory, 'file-hashes.json'))
   let environments: readonly Environment[] = []
   const look = async (): Promise<void> => {
     const userland = readUserland()
@@ -80,12 +80,12 @@ export async function openHostEnvironment(options: {
   }
 }
 
-const toolPath = (name: string, path = buildPath()): string | undefined =>
+const toolPath = (name: string, path = hostPathForBuilds()): string | undefined =>
   findTool(ToolName.parse(name), path)
 
 /** Returns the directories in which packages install programs and libraries. */
 const placesOfPackages = (): string[] => [
-  ...buildPath().split(':'),
+  ...hostPathForBuilds().split(':'),
   '/etc/alternatives',
   ...libraryDirectories(systemOfKernel()),
 ]
@@ -113,7 +113,7 @@ async function fingerprint(
     version,
     system,
   }: { readonly id: string; readonly version: string; readonly system: string },
-  hashes: FileHashes,
+  hashes: HostFileHashCache,
 ): Promise<Digest> {
   const libcPath = libraryDirectories(system)
     .map((directory) => join(directory, LIBC_NAME))

@@ -4,13 +4,13 @@
  */
 import { extname, join } from 'node:path'
 import { Worker } from 'node:worker_threads'
-import { onDemand } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/on-demand.ts'
 
 /** Work units that the reference machine completes per measurement. Must not change between mesh versions. */
 const REFERENCE_PIECES = 500
 
 /** Returns the relative CPU speed, measured once per process. Rejects if the benchmark thread cannot start. */
-export const measureSpeed: () => Promise<number> = onDemand(measure).get
+export const measureCpuSpeed: () => Promise<number> = lazyResource(measure).get
 
 async function measure(): Promise<number> {
   const program = join(import.meta.dirname, `speed-thread${extname(import.meta.filename)}`)

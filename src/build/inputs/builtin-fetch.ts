@@ -20,7 +20,7 @@ const SOURCE_SILENCE_MS_MAX = 300_000
 
 class Silence extends Error {}
 
-export type FetchEnd =
+export type SourceFetchResult =
   | { readonly kind: 'fetched' }
   /** A server gave other bytes than declared: the derivation or the server is wrong, and a retry does not help. */
   | { readonly kind: 'wrong'; readonly message: string }
@@ -41,7 +41,7 @@ export async function fetchSource(
     readonly signal: AbortSignal
   },
   say: (line: string) => void,
-): Promise<FetchEnd> {
+): Promise<SourceFetchResult> {
   const urls = options.urls.flatMap((url) =>
     url.startsWith('mirror:///')
       ? options.mirrors.map(

@@ -12,19 +12,19 @@ const POOL_BYTES_MAX = 16 * 1024 ** 3
 const POOL_MS_MAX = 24 * 60 * 60_000
 const BESIDE_CORE = 'beside-core'
 
-export interface CopyPoolDeps {
+export interface WritableCopyPoolDeps {
   readonly clock: Clock
   readonly newPath: () => string
   readonly remove: (path: string) => void
 }
 
-export class CopyPool {
-  readonly #deps: CopyPoolDeps
+export class WritableCopyPool {
+  readonly #deps: WritableCopyPoolDeps
   #current:
     | { readonly path: string; readonly sinceMs: number; count: number; bytes: number }
     | undefined
 
-  constructor(deps: CopyPoolDeps) {
+  constructor(deps: WritableCopyPoolDeps) {
     this.#deps = deps
   }
 

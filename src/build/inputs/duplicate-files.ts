@@ -1,5 +1,5 @@
 /** Tracks identical files in a tree across patches, so that no two of them share an inode. */
-import { EqualFiles } from '../../files/equal-files.ts'
+import { DuplicateFileDetector } from '../../files/equal-files.ts'
 import type { FileEntry } from '../../files/threads/materialize-job.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
@@ -7,7 +7,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 const TWIN_COPIES_MAX = { count: 4_096, bytes: 16 * 1024 * 1024 }
 
 export class DuplicateFileTracker {
-  readonly #equal = new EqualFiles()
+  readonly #equal = new DuplicateFileDetector()
   readonly #digests = new Set<Digest>()
   readonly #copies = { count: 0, bytes: 0 }
 

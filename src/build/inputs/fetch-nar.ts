@@ -2,7 +2,7 @@
 import { Readable } from 'node:stream'
 import { request, type Dispatcher } from 'undici'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { narInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
+import { readNarInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
@@ -59,7 +59,7 @@ async function askCache(
   try {
     const hash = hashPartOfPath(path)
     const { body } = await request(new URL(`${hash}.narinfo`, cache), { dispatcher, signal })
-    const other = parseNarInfo(await narInfoText(body))
+    const other = parseNarInfo(await readNarInfoText(body))
     return other?.nar.sha256 === nar.sha256
       ? { ...other, url: new URL(other.url, cache).href }
       : undefined

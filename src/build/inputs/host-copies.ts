@@ -12,7 +12,7 @@ import type { Logger } from 'pino'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import type { CopyLocal } from '../../store/fetcher.ts'
+import type { LocalFileCopier } from '../../store/fetcher.ts'
 import type { FileWithPath } from '../../store/trees/tree-walk.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
@@ -33,13 +33,13 @@ const isPublicFile = (stat: Stats, { size }: BlobRef): boolean =>
   stat.isFile() && stat.size === size && (stat.mode & 0o444) === 0o444
 
 /** Returns the function that copies inputs from /usr, or undefined if builds do not see it, as on NixOS. */
-export function hostCopier(deps: Deps): CopyLocal | undefined {
+export function createHostInputCopier(deps: Deps): LocalFileCopier | undefined {
   if (!hostMounts().some(({ kind, from }) => kind === 'dir' && from === '/usr')) return undefined
-  const copies = new HostCopies(deps, '/usr')
+  const copies = new HostInputCopier(deps, '/usr')
   return (files, signal) => copies.copy(files, signal)
 }
 
-export class HostCopies {
+export class HostInputCopier {
   readonly #deps: Deps
   readonly #usr: string
   /** Copies in progress, shared because jobs that start together often need the same compiler. */

@@ -2,11 +2,11 @@
  * Images as root file systems of builds: for which systems this machine can run them, and how. An image uses nothing of
  * the host, so a machine that can execute a system's programs can run any image of that system.
  */
-import { STORE_FEATURE } from '../../wire/jobs/derivation.ts'
+import { NIX_BUILDS_FEATURE } from '../../wire/jobs/derivation.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 import type { Emulator, ImageRoot } from '../executor/executor-protocol.ts'
-import { QEMU_FORMATS } from '../probe/emulators.ts'
+import { QEMU_BINFMT_PATTERNS } from '../probe/emulators.ts'
 import type { RunnableSystem } from '../probe/systems.ts'
 
 /** Returns one image environment per runnable system. They do not depend on the host's userland. */
@@ -18,7 +18,7 @@ export function imageEnvironments(runnable: readonly RunnableSystem[]): Environm
     label: 'image',
     base: EMPTY_DIGEST,
     tools: {},
-    features: [...(how === 'emulated' ? [] : ['native']), STORE_FEATURE],
+    features: [...(how === 'emulated' ? [] : ['native']), NIX_BUILDS_FEATURE],
     ...(how === 'emulated' && native !== undefined ? { machine: native } : {}),
   }))
 }
@@ -35,7 +35,7 @@ export function imageRoot(layers: readonly string[], runnable: RunnableSystem): 
 
 /** Returns the emulator that the sandbox must register; undefined if none is needed or it is registered globally. */
 function emulatorOf({ system, registration, interpreter }: RunnableSystem): Emulator | undefined {
-  const format = QEMU_FORMATS.get(system)
+  const format = QEMU_BINFMT_PATTERNS.get(system)
   if (registration === undefined || interpreter === undefined || format === undefined)
     return undefined
   return {

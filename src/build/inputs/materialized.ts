@@ -23,16 +23,16 @@ import type {
   MaterializeSource,
 } from '../../files/threads/materialize-job.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { diskError } from '../../store/disk.ts'
+import { wrapDiskFullError } from '../../store/disk.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { decodeTree, entryIn, TREE_DEPTH_MAX, type Entry } from '../../wire/core/tree.ts'
-import { CopyPool } from './copy-pool.ts'
-import { coresOf, isCoreOf, type Subtree } from './tree-cores.ts'
+import { WritableCopyPool } from './copy-pool.ts'
+import { dominantSubtreesOf, isDominantSubtree, type Subtree } from './tree-cores.ts'
 import {
-  beginPatch,
-  changesBelow,
-  filesOf,
+  applyPatchRemovals,
+  patchTouchesDirectory,
+  changedFilesOf,
   sizeOfPatch,
   TreeDiffs,
   type Patch,
@@ -158,7 +158,7 @@ class Trees implements MaterializedTrees {
   readonly #entriesMax: number
   readonly #bytesMax: number
   readonly #writableBy: TreesOptions['writableBy']
-  readonly #pool: CopyPool
+  readonly #pool: WritableCopyPool
   /** Cached trees by `keyOf`, least recently used first. */
   readonly #kept = new Map<string, KeptTree>()
   /** Cached trees with a large subdirectory that a new tree could reuse, oldest first. */
@@ -175,7 +175,7 @@ class Trees implements MaterializedTrees {
 
   constructor(deps: TreesDeps, options: TreesOptions) {
     this.#writableBy = options.writableBy
-    this.#pool = new CopyPool({
+    this.#pool = new WritableCopyPool({
       clock: deps.clock,
       newPath: () => this.#newTemporary(),
       remove: (path) => this.#discard(path),
@@ -296,7 +296,7 @@ class Trees implements MaterializedTrees {
       return tree
     } catch (error) {
       await runJob(this.#workers, 'remove-tree', temporary)
-      throw diskError(error, this.#directory)
+      throw wrapDiskFullError(error, this.#directory)
     } finally {
       if (donor !== undefined) this.#discard(donor.tree.path)
     }
@@ -309,11 +309,14 @@ class Trees implements MaterializedTrees {
       // Another build may have taken the layer during the comparison.
       if (this.#patchable.get(key) !== layer || tree.useCount > 0) continue
       this.#unlist(key, tree)
-      const [removed, added] = [filesOf(patch.removed), filesOf(patch.added)]
+      const [removed, added] = [changedFilesOf(patch.removed), changedFilesOf(patch.added)]
       let isPatched = false
       try {
         equal.remove(removed)
-        await this.#layBatch(beginPatch(tree.path, patch), how, { equal, isBesideCore: false })
+        await this.#layBatch(applyPatchRemovals(tree.path, patch), how, {
+          equal,
+          isBesideCore: false,
+        })
         isPatched = equal.isExact
       } catch (error) {
         this.#log.debug({ err: error, path: tree.path }, 'tree was not patched')
@@ -323,7 +326,7 @@ class Trees implements MaterializedTrees {
         return undefined
       }
       const entryCount = tree.entryCount + patch.added.length - patch.removed.length
-      const cores = tree.cores.filter(({ path }) => !changesBelow(patch, path))
+      const cores = tree.cores.filter(({ path }) => !patchTouchesDirectory(patch, path))
       return {
         ...tree,
         equal,
@@ -409,11 +412,11 @@ class Trees implements MaterializedTrees {
       level = made.flatMap(({ below }) => below).filter((below) => below.path !== corePath)
     }
     if (donor === undefined || corePath === undefined)
-      return { ...sum, equal, cores: coresOf(subtrees) }
+      return { ...sum, equal, cores: dominantSubtreesOf(subtrees) }
     renameSync(join(donor.tree.path, donor.core.path), corePath)
     utimesSync(dirname(corePath), WRITABLE_TIME_SECONDS, WRITABLE_TIME_SECONDS)
     const moved = donor.tree.cores.slice(donor.tree.cores.indexOf(donor.core))
-    return { ...sum, equal, cores: moved.filter((core) => isCoreOf(sum, core)) }
+    return { ...sum, equal, cores: moved.filter((core) => isDominantSubtree(sum, core)) }
   }
 
   async #withListings(batch: MaterializeResult['below']): Promise<DirectoryToMaterialize[]> {
@@ -565,7 +568,7 @@ const bytesOf = (files: readonly FileEntry[]): number =>
   files.reduce((sum, { size }) => sum + size, 0)
 
 const fileBytesOf = (directories: readonly DirectoryToMaterialize[]): number =>
-  bytesOf(directories.flatMap(({ tree }) => filesOf(decodeTree(tree))))
+  bytesOf(directories.flatMap(({ tree }) => changedFilesOf(decodeTree(tree))))
 
 /** Removes `path` if it is an empty directory. Returns false if it still exists. */
 async function isGone(path: string): Promise<boolean> {

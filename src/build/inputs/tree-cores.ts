@@ -16,14 +16,16 @@ export interface Subtree {
   bytes: number
 }
 
-export const isCoreOf = (tree: { readonly entryCount: number }, { entryCount }: Subtree): boolean =>
-  entryCount >= CORE_ENTRIES_MIN && entryCount * 2 > tree.entryCount
+export const isDominantSubtree = (
+  tree: { readonly entryCount: number },
+  { entryCount }: Subtree,
+): boolean => entryCount >= CORE_ENTRIES_MIN && entryCount * 2 > tree.entryCount
 
 /**
  * Returns the directories that hold over half of a tree's entries, outermost first. `directories` lists parents before
  * children, with counts of their direct entries; this function makes the counts cumulative.
  */
-export function coresOf(directories: readonly Subtree[]): Subtree[] {
+export function dominantSubtreesOf(directories: readonly Subtree[]): Subtree[] {
   const [top, ...below] = directories
   if (top === undefined) return []
   const byPath = new Map(directories.map((directory) => [directory.path, directory]))
@@ -32,5 +34,5 @@ export function coresOf(directories: readonly Subtree[]): Subtree[] {
     parent.entryCount += entryCount
     parent.bytes += bytes
   }
-  return below.filter((directory) => isCoreOf(top, directory))
+  return below.filter((directory) => isDominantSubtree(top, directory))
 }

@@ -38,7 +38,7 @@ export interface Patch {
 
 export const sizeOfPatch = ({ removed, added }: Patch): number => removed.length + added.length
 
-export const filesOf = (changes: readonly Pick<Change, 'entry'>[]): FileEntry[] =>
+export const changedFilesOf = (changes: readonly Pick<Change, 'entry'>[]): FileEntry[] =>
   changes.map(({ entry }) => entry).filter((entry) => entry.kind === 'file')
 
 interface Pair {
@@ -99,7 +99,10 @@ export class TreeDiffs {
  * Deletes the removed entries, and returns each changed directory with a listing of its added entries, new directories
  * after their parents. Materializing these completes the patch and restores the directories' mtimes.
  */
-export function beginPatch(top: string, { removed, added }: Patch): DirectoryToMaterialize[] {
+export function applyPatchRemovals(
+  top: string,
+  { removed, added }: Patch,
+): DirectoryToMaterialize[] {
   const changed = new Map<string, TreeEntry[]>()
   for (const { path, entry } of removed.toReversed()) {
     if (entry.kind === 'dir') rmdirSync(top + path)
@@ -116,5 +119,5 @@ export function beginPatch(top: string, { removed, added }: Patch): DirectoryToM
 }
 
 /** Whether the patch changes anything in this directory, which is relative to the top. */
-export const changesBelow = ({ removed, added }: Patch, directory: string): boolean =>
+export const patchTouchesDirectory = ({ removed, added }: Patch, directory: string): boolean =>
   [...removed, ...added].some(({ path }) => path.startsWith(`/${directory}/`))

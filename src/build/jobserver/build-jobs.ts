@@ -11,15 +11,20 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { SOCKET_PATH_BYTES_MAX } from '../../jobserver/count-socket.ts'
 import { writeJobsFile } from '../../jobserver/jobs-file.ts'
-import { FIFO_NAME, Jobserver, SOCKET_NAME, type ServedBuild } from '../../jobserver/jobserver.ts'
+import {
+  FIFO_NAME,
+  Jobserver,
+  SOCKET_NAME,
+  type JobserverBuildOptions,
+} from '../../jobserver/jobserver.ts'
 import { TokenPool } from '../../jobserver/token-pool.ts'
 import { unsandboxedPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { PipePool } from '../executor/pipe-pool.ts'
 import { CONTROL_DIRECTORY } from '../sandbox/sandbox-layout.ts'
-import { SparePool } from '../executor/spares.ts'
-import { CpuUse } from './cpu-use.ts'
-import { MakeProbe, type RunTrial } from './make-probe.ts'
+import { ReusableResourcePool } from '../executor/spares.ts'
+import { CpuUsageSampler } from './cpu-use.ts'
+import { MakeVersionProbe, type ProbeRunner } from './make-probe.ts'
 import { CpuOveruseDetector } from './overuse.ts'
 
 /** Path of the control directory inside the sandbox. */
@@ -38,7 +43,7 @@ export interface BuildJobserversDeps {
   readonly pipes: PipePool
   /** The user that hermetic builds run as. */
   readonly owner: { readonly uid: number; readonly gid: number }
-  readonly runTrial: RunTrial
+  readonly runTrial: ProbeRunner
   /** Parent of the control directories of hermetic builds. */
   readonly directory: string
   readonly onError: (error: unknown) => void
@@ -64,8 +69,8 @@ interface Served {
 export class BuildJobservers implements AsyncDisposable {
   readonly #deps: BuildJobserversDeps
   readonly #pool: TokenPool
-  readonly #probe = new MakeProbe()
-  readonly #spares: SparePool<Spare>
+  readonly #probe = new MakeVersionProbe()
+  readonly #spares: ReusableResourcePool<Spare>
   /** The user that hermetic builds run as; undefined if that is this process's user. */
   readonly #owner: BuildJobserversDeps['owner'] | undefined
   #madeCount = 0
@@ -73,7 +78,7 @@ export class BuildJobservers implements AsyncDisposable {
   constructor(deps: BuildJobserversDeps) {
     this.#deps = deps
     this.#pool = new TokenPool(deps.clock, deps.onError)
-    this.#spares = new SparePool<Spare>(deps, discard)
+    this.#spares = new ReusableResourcePool<Spare>(deps, discard)
     this.#owner = deps.owner.uid === process.geteuid?.() ? undefined : deps.owner
   }
 
@@ -85,15 +90,15 @@ export class BuildJobservers implements AsyncDisposable {
     spec: BuildSpec,
     jobs: number,
     descriptors: readonly [number, number],
-  ): Promise<JobControl> {
+  ): Promise<BuildJobserverHandle> {
     const style = await this.#probe.styleFor(spec, this.#deps.runTrial)
-    let control: JobControl | undefined
+    let control: BuildJobserverHandle | undefined
     const build = { id: spec.attempt, jobs, jobsMost: spec.jobsMost, busy: () => control?.busy() }
     const served = await (spec.isolation === 'host'
       ? this.#plain({ ...build, directory: unsandboxedPath(spec, CONTROL_AT) })
       : this.#sealed(build))
     const { server, seenAt } = served
-    control = new JobControl(this.#deps.clock, {
+    control = new BuildJobserverHandle(this.#deps.clock, {
       served,
       jobs,
       env: server.variables(style, { directory: seenAt, descriptors }),
@@ -111,7 +116,7 @@ export class BuildJobservers implements AsyncDisposable {
    * Opens the jobserver of an unsandboxed build. Uses a temporary directory if the control directory's path is too long
    * for a socket, or has characters that make treats as separators.
    */
-  async #plain(build: ServedBuild): Promise<Served> {
+  async #plain(build: JobserverBuildOptions): Promise<Served> {
     writeJobsFile(build.directory, build.jobs)
     const isFit =
       Buffer.byteLength(join(build.directory, SOCKET_NAME)) <= SOCKET_PATH_BYTES_MAX &&
@@ -129,7 +134,7 @@ export class BuildJobservers implements AsyncDisposable {
     }
   }
 
-  async #sealed(build: Omit<ServedBuild, 'directory'>): Promise<Served> {
+  async #sealed(build: Omit<JobserverBuildOptions, 'directory'>): Promise<Served> {
     const spare = this.#spares.take()
     const directory = spare?.directory ?? join(this.#deps.directory, `control-${this.#madeCount++}`)
     try {
@@ -147,7 +152,10 @@ export class BuildJobservers implements AsyncDisposable {
     }
   }
 
-  #openServer(build: ServedBuild, owner?: BuildJobserversDeps['owner']): Promise<Jobserver> {
+  #openServer(
+    build: JobserverBuildOptions,
+    owner?: BuildJobserversDeps['owner'],
+  ): Promise<Jobserver> {
     const { clock, random, pipes } = this.#deps
     const makeFifo = (path: string): Promise<void> => pipes.name(path)
     return Jobserver.open({ clock, random, pool: this.#pool, makeFifo }, build, owner)
@@ -165,10 +173,10 @@ async function discard({
   await rm(directory, { recursive: true, force: true })
 }
 
-export type StartControl = Pick<JobControl, 'directory' | 'env' | 'inherited'>
+export type JobserverLaunchSettings = Pick<BuildJobserverHandle, 'directory' | 'env' | 'inherited'>
 
 /** The jobserver and CPU monitoring of one build, from before its start until all its processes have exited. */
-export class JobControl {
+export class BuildJobserverHandle {
   /** Default environment variables, which the derivation's own override. */
   readonly env: Readonly<Record<string, string>>
   /** The build's path of the FIFO that must be opened on the inherited descriptors, if it needs them. */
@@ -177,7 +185,7 @@ export class JobControl {
   readonly #served: Served
   readonly #overuse = new CpuOveruseDetector()
   #jobs: number
-  #use: CpuUse | undefined
+  #use: CpuUsageSampler | undefined
   #timer: Timer | undefined
 
   constructor(
@@ -211,7 +219,7 @@ export class JobControl {
     pid: number,
     { note, cpuMs }: { note: (line: string) => void; cpuMs: () => number | undefined },
   ): void {
-    const use = new CpuUse(this.#clock, pid, cpuMs)
+    const use = new CpuUsageSampler(this.#clock, pid, cpuMs)
     this.#use = use
     use.begin()
     const look = (): void => {

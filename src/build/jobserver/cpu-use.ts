@@ -19,7 +19,7 @@ export interface CpuLoadSample {
   readonly runnable: number
 }
 
-export class CpuUse {
+export class CpuUsageSampler {
   readonly #clock: Clock
   readonly #pid: number
   readonly #countedMs: () => number | undefined

@@ -2,23 +2,25 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
-import { makeStyleOf, type MakeStyle } from '../../jobserver/make-style.ts'
+import { jobserverStyleForMake, type JobserverStyle } from '../../jobserver/make-style.ts'
 
 const KNOWN_MAX = 256
 const PROBE_MS = 10_000
 const PROBE_LOG_BYTES = 64 * 1024
 
-export type TrialEnd =
+export type ProbeRunResult =
   | { readonly kind: 'exited'; readonly code: number; readonly stdout: string }
   | { readonly kind: 'absent' }
   | { readonly kind: 'failed' }
 
-export type RunTrial = (spec: Omit<BuildSpec, 'attempt' | 'directory'>) => Promise<TrialEnd>
+export type ProbeRunner = (
+  spec: Omit<BuildSpec, 'attempt' | 'directory'>,
+) => Promise<ProbeRunResult>
 
-export class MakeProbe {
-  readonly #known = new BoundedMap<string, Promise<MakeStyle>>(KNOWN_MAX)
+export class MakeVersionProbe {
+  readonly #known = new BoundedMap<string, Promise<JobserverStyle>>(KNOWN_MAX)
 
-  styleFor(spec: BuildSpec, run: RunTrial): Promise<MakeStyle> {
+  styleFor(spec: BuildSpec, run: ProbeRunner): Promise<JobserverStyle> {
     if (spec.mayRunMake === false) return Promise.resolve('none')
     const trial = trialOf(spec)
     const key = JSON.stringify(trial)
@@ -30,13 +32,13 @@ export class MakeProbe {
     return known
   }
 
-  async #probe(trial: Promise<TrialEnd>, key: string): Promise<MakeStyle> {
+  async #probe(trial: Promise<ProbeRunResult>, key: string): Promise<JobserverStyle> {
     const end = await trial.catch((error: unknown) => {
       this.#known.delete(key)
       throw error
     })
-    if (end.kind === 'absent') return makeStyleOf(undefined)
-    if (end.kind === 'exited') return makeStyleOf(end.code === 0 ? end.stdout : '')
+    if (end.kind === 'absent') return jobserverStyleForMake(undefined)
+    if (end.kind === 'exited') return jobserverStyleForMake(end.code === 0 ? end.stdout : '')
     // The probe failed. This build gets no jobserver flags for make, and the next build probes again.
     this.#known.delete(key)
     return 'none'

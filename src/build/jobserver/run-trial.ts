@@ -5,9 +5,9 @@ import { removeTree } from '../../files/threads/remove-job.ts'
 import { LogDecoder } from '../../wire/logs/log-record.ts'
 import type { BuildOutcome } from '../executor/executor.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
-import type { RunTrial, TrialEnd } from './make-probe.ts'
+import type { ProbeRunner, ProbeRunResult } from './make-probe.ts'
 
-export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
+export function createProbeRunner(deps: BuildDeps, directory: string): ProbeRunner {
   return async (spec) => {
     const attempt = await mkdtemp(join(directory, 'trial-'))
     try {
@@ -16,7 +16,7 @@ export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
         { ...spec, attempt: basename(attempt), directory: attempt },
         () => {},
       )
-      return await trialEndOf(await build.outcome, attempt)
+      return await readProbeResult(await build.outcome, attempt)
     } finally {
       await removeTree(attempt)
     }
@@ -24,10 +24,10 @@ export function trialRunner(deps: BuildDeps, directory: string): RunTrial {
 }
 
 /** Converts a probe's outcome, reading its stdout from the log in `directory`. */
-export async function trialEndOf(
+export async function readProbeResult(
   { end, logBytes }: BuildOutcome,
   directory: string,
-): Promise<TrialEnd> {
+): Promise<ProbeRunResult> {
   if (end.kind === 'builder-not-found') return { kind: 'absent' }
   if (end.kind !== 'exited') return { kind: 'failed' }
   if (logBytes === 0) return { kind: 'exited', code: end.code, stdout: '' }

@@ -49,7 +49,7 @@ async function wholeBytes(file: FileHandle): Promise<number> {
 }
 
 /** Returns the last `tailBytes` of stdout and stderr for a failure report, without NULs and invalid UTF-8. */
-export async function tailOf(path: string, tailBytes: number): Promise<string> {
+export async function readLogTail(path: string, tailBytes: number): Promise<string> {
   const kept: Uint8Array[] = []
   let file: FileHandle
   try {

@@ -3,7 +3,7 @@ import { cidOf } from '../../wire/core/digest.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 
 /** Returns the line without a newline, or undefined on success. `reason` is why the attempt was cancelled. */
-export function lastLine(outcome: AttemptOutcome, reason?: string): string | undefined {
+export function outcomeLogLine(outcome: AttemptOutcome, reason?: string): string | undefined {
   const text = textOf(outcome, reason)
   // Messages may quote multi-line text from builds and file system errors.
   return text?.replaceAll(/\s*[\r\n]+\s*/g, '; ').slice(0, LINE_CHARS_MAX)

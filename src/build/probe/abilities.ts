@@ -8,27 +8,32 @@ import { mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import type { Ability } from './machine-property.ts'
+import type { FeatureProbeResult } from './machine-property.ts'
 import { systemOfKernel } from './systems.ts'
-import { makeTrialProgram, ELF_KINDS, TRIAL_EXIT } from './trial-program.ts'
+import { generateProbeElf, PROBE_ELF_TARGETS, PROBE_SUCCESS_EXIT_CODE } from './trial-program.ts'
 import { tryProgram, type ProgramTrialResult } from './try-program.ts'
 
 export const NAMESPACES = ['user', 'mount', 'pid', 'net', 'ipc', 'uts', 'cgroup', 'time'] as const
 type Namespace = (typeof NAMESPACES)[number]
 
-export interface Abilities {
-  readonly namespaces: Readonly<Record<Namespace, Ability>>
-  readonly chroot: Ability
-  readonly overlay: { readonly asRoot: Ability; readonly inUserNamespace: Ability }
+export interface IsolationSupport {
+  readonly namespaces: Readonly<Record<Namespace, FeatureProbeResult>>
+  readonly chroot: FeatureProbeResult
+  readonly overlay: {
+    readonly asRoot: FeatureProbeResult
+    readonly inUserNamespace: FeatureProbeResult
+  }
 }
 
 const isRoot = (): boolean => process.geteuid?.() === 0
 
 /** Runs all probes in a temporary subdirectory of `directory`. */
-export async function probeAbilities({ directory = tmpdir() } = {}): Promise<Abilities> {
+export async function probeIsolationSupport({
+  directory = tmpdir(),
+} = {}): Promise<IsolationSupport> {
   const own = await mkdtemp(join(directory, 'mesh-abilities-'))
   try {
-    const entries: [Namespace, Ability][] = []
+    const entries: [Namespace, FeatureProbeResult][] = []
     for (const name of NAMESPACES) entries.push([name, await tryNamespace(name)])
     const namespaces = Object.fromEntries(entries)
     return {
@@ -46,9 +51,11 @@ export async function probeAbilities({ directory = tmpdir() } = {}): Promise<Abi
   }
 }
 
-function complete(found: Partial<Record<Namespace, Ability>>): Record<Namespace, Ability> {
+function complete(
+  found: Partial<Record<Namespace, FeatureProbeResult>>,
+): Record<Namespace, FeatureProbeResult> {
   const untried = { ok: false, why: 'was not tried' }
-  const of = (name: Namespace): Ability => found[name] ?? untried
+  const of = (name: Namespace): FeatureProbeResult => found[name] ?? untried
   return {
     user: of('user'),
     mount: of('mount'),
@@ -62,7 +69,7 @@ function complete(found: Partial<Record<Namespace, Ability>>): Record<Namespace,
 }
 
 /** Tries to create a namespace. Users other than root do so inside a new user namespace. */
-async function tryNamespace(name: Namespace): Promise<Ability> {
+async function tryNamespace(name: Namespace): Promise<FeatureProbeResult> {
   const flags = [
     ...(name === 'user' || !isRoot() ? ['--user', '--map-root-user'] : []),
     ...(name === 'user' ? [] : [`--${name}`]),
@@ -72,13 +79,13 @@ async function tryNamespace(name: Namespace): Promise<Ability> {
   return abilityOf(tried, 0, `unshare ${flags.join(' ')}`)
 }
 
-async function tryChroot(own: string): Promise<Ability> {
+async function tryChroot(own: string): Promise<FeatureProbeResult> {
   const root = join(own, 'root')
   await mkdir(root)
   const system = systemOfKernel()
-  const kind = ELF_KINDS.get(system)
+  const kind = PROBE_ELF_TARGETS.get(system)
   if (kind === undefined) return { ok: false, why: `no trial program for ${system}` }
-  await writeFile(join(root, 'trial'), makeTrialProgram(kind), { mode: 0o755 })
+  await writeFile(join(root, 'trial'), generateProbeElf(kind), { mode: 0o755 })
   const command = [
     ...(isRoot() ? [] : ['unshare', '--user', '--map-root-user', '--']),
     'chroot',
@@ -87,7 +94,7 @@ async function tryChroot(own: string): Promise<Ability> {
   ]
   const [program = 'chroot', ...args] = command
   const how = isRoot() ? 'chroot as root' : 'chroot in a user namespace'
-  return abilityOf(await tryProgram(program, args), TRIAL_EXIT, how)
+  return abilityOf(await tryProgram(program, args), PROBE_SUCCESS_EXIT_CODE, how)
 }
 
 /** Script that writes a file in an overlay, and checks that the lower layer is unchanged. */
@@ -95,7 +102,11 @@ const OVERLAY_TRIAL = `mount -t overlay -o "lowerdir=$1/low,upperdir=$1/up,workd
 echo above > "$1/all/file" || exit 3
 [ "$(cat "$1/low/file")" = below ] && [ "$(cat "$1/all/file")" = above ] || { echo "what was written above is seen below" >&2; exit 4; }`
 
-async function tryOverlay(own: string, name: string, flags: readonly string[]): Promise<Ability> {
+async function tryOverlay(
+  own: string,
+  name: string,
+  flags: readonly string[],
+): Promise<FeatureProbeResult> {
   const base = join(own, `overlay-${name}`)
   // The mount fails if this directory is itself on an overlay, as in many containers.
   for (const part of ['low', 'up', 'work', 'all'])
@@ -115,5 +126,9 @@ async function tryOverlay(own: string, name: string, flags: readonly string[]): 
   return abilityOf(tried, 0, `mount -t overlay${options === '' ? '' : ' -o userxattr'}`)
 }
 
-const abilityOf = ({ code, why }: ProgramTrialResult, right: number, how: string): Ability =>
+const abilityOf = (
+  { code, why }: ProgramTrialResult,
+  right: number,
+  how: string,
+): FeatureProbeResult =>
   code === right ? { ok: true, why: how } : { ok: false, why: `${how}: ${why}` }

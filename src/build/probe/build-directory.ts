@@ -6,7 +6,7 @@ import { mkdtemp } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import { oneLine, type Ability } from './machine-property.ts'
+import { oneLine, type FeatureProbeResult } from './machine-property.ts'
 import { tryProgram } from './try-program.ts'
 
 const PLACE_CHARS_MAX = 256
@@ -20,7 +20,7 @@ const TRIAL = `printf '#!/bin/sh\\n' > "$1/trial" && chmod 755 "$1/trial" || exi
 "$1/trial"`
 
 /** `data` is the data directory, which need not exist yet. */
-export async function probeBuildDirectory(data: string): Promise<Ability> {
+export async function probeBuildDirectory(data: string): Promise<FeatureProbeResult> {
   let own: string
   try {
     own = await makeDirectoryIn(data)
@@ -32,7 +32,7 @@ export async function probeBuildDirectory(data: string): Promise<Ability> {
   }
   try {
     const { code, why } = await tryProgram('/bin/sh', ['-c', TRIAL, 'sh', own])
-    if (code === 0) return passedExecProbe(dirname(own))
+    if (code === 0) return execAllowedResult(dirname(own))
     // A probe that could not be started, or timed out, says nothing about the file system.
     if (code !== NOT_EXECUTABLE) return { ok: true, why: `not tried: ${why}` }
     // The shell prints the file name before the reason.
@@ -45,7 +45,7 @@ export async function probeBuildDirectory(data: string): Promise<Ability> {
   }
 }
 
-export const passedExecProbe = (place: string): Ability => ({
+export const execAllowedResult = (place: string): FeatureProbeResult => ({
   ok: true,
   why: `a program ran in ${shown(place)}`,
 })

@@ -7,14 +7,14 @@
 import { mkdir, readFile, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import type { Ability } from './machine-property.ts'
+import type { FeatureProbeResult } from './machine-property.ts'
 
 export const CONTROLLERS = ['cpu', 'memory', 'pids', 'freezer'] as const
 type Controller = (typeof CONTROLLERS)[number]
 
 export interface CgroupProbeResult {
   readonly version: 'v1' | 'v2' | 'both' | 'none'
-  readonly controllers: Readonly<Record<Controller, Ability>>
+  readonly controllers: Readonly<Record<Controller, FeatureProbeResult>>
 }
 
 /** For each cgroup version and controller, a limit file and its value for "unlimited". */
@@ -45,7 +45,7 @@ interface Hierarchy {
 export async function probeCgroups(root = '/'): Promise<CgroupProbeResult> {
   const all = await hierarchiesOf(root)
   const has = (version: 1 | 2): boolean => all.some((each) => each.version === version)
-  const of = (controller: Controller): Promise<Ability> => tryController(controller, all)
+  const of = (controller: Controller): Promise<FeatureProbeResult> => tryController(controller, all)
   return {
     version: has(1) ? (has(2) ? 'both' : 'v1') : has(2) ? 'v2' : 'none',
     controllers: {
@@ -91,7 +91,10 @@ async function hierarchiesOf(root: string): Promise<Hierarchy[]> {
   })
 }
 
-async function tryController(controller: Controller, all: readonly Hierarchy[]): Promise<Ability> {
+async function tryController(
+  controller: Controller,
+  all: readonly Hierarchy[],
+): Promise<FeatureProbeResult> {
   const reasons: string[] = []
   for (const { version, controllers, path, isTop } of all) {
     if (version === 1 && !controllers.includes(controller)) continue

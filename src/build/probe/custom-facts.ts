@@ -7,7 +7,7 @@
  */
 import { mkdir, mkdtemp } from 'node:fs/promises'
 import { join } from 'node:path'
-import { readText } from '../../base/text.ts'
+import { tryDecodeText } from '../../base/text.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import { Feature } from '../../wire/core/names.ts'
 import type { BuildEnd, Executor } from '../executor/executor.ts'
@@ -117,7 +117,7 @@ export async function collectCustomFacts(
           limitMs,
           signal,
         })
-        const read = readText(output)
+        const read = tryDecodeText(output)
         const problem =
           problemOf(end, limitMs) || ('text' in read ? '' : `printed: ${read.problem}`)
         return problem === '' && 'text' in read

@@ -1,7 +1,7 @@
 /**
  * User-mode emulators (qemu-user) and their registration with binfmt_misc.
  *
- * Since Linux 6.7, a user namespace can mount a private binfmt_misc and write `registrationOf(...)` to `register`. Its
+ * Since Linux 6.7, a user namespace can mount a private binfmt_misc and write `binfmtRegistrationLine(...)` to `register`. Its
  * registrations are invisible outside, and replace the machine's inside. Sources: Linux's
  * Documentation/admin-guide/binfmt-misc.rst, and qemu's scripts/qemu-binfmt-conf.sh.
  */
@@ -9,10 +9,10 @@ import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
-import { ELF_KINDS, type ElfKind } from './trial-program.ts'
+import { PROBE_ELF_TARGETS, type ProbeElfTarget } from './trial-program.ts'
 
 /** The binfmt_misc pattern for one system's executables, and the emulators that can run them. */
-export interface QemuFormat {
+export interface QemuBinfmtPattern {
   /** The first 20 bytes of an executable and their bit mask, escaped for `register`: `\x7f\x45…`. */
   readonly magic: string
   readonly mask: string
@@ -30,8 +30,8 @@ const QEMU_NAMES: Readonly<Record<string, string>> = {
   's390x-linux': 's390x',
 }
 
-export const QEMU_FORMATS: ReadonlyMap<string, QemuFormat> = new Map(
-  [...ELF_KINDS].map(([system, kind]) => {
+export const QEMU_BINFMT_PATTERNS: ReadonlyMap<string, QemuBinfmtPattern> = new Map(
+  [...PROBE_ELF_TARGETS].map(([system, kind]) => {
     const name = QEMU_NAMES[system] ?? system
     const { magic, mask } = headOf(kind)
     return [
@@ -46,7 +46,7 @@ export const QEMU_FORMATS: ReadonlyMap<string, QemuFormat> = new Map(
 )
 
 /** Returns an ELF header pattern that matches fixed and position-independent executables of any OS ABI. */
-function headOf({ bits, isBigEndian, machine }: ElfKind): { magic: Buffer; mask: Buffer } {
+function headOf({ bits, isBigEndian, machine }: ProbeElfTarget): { magic: Buffer; mask: Buffer } {
   const magic = Buffer.alloc(20)
   magic.set([0x7f, 0x45, 0x4c, 0x46, bits === 64 ? 2 : 1, isBigEndian ? 2 : 1, 1])
   const mask = Buffer.alloc(20, 0xff)
@@ -70,11 +70,11 @@ export const EMULATOR_FLAGS = ['OPF', 'F'] as const
 export type EmulatorFlags = (typeof EMULATOR_FLAGS)[number]
 
 /** Returns the line to write to `register`. Throws for an unknown system, or a path with a colon or newline. */
-export function registrationOf(
+export function binfmtRegistrationLine(
   system: string,
   emulator: { readonly path: string; readonly flags: EmulatorFlags },
 ): string {
-  const format = QEMU_FORMATS.get(system)
+  const format = QEMU_BINFMT_PATTERNS.get(system)
   if (format === undefined) throw new Error(`no format of programs is known for ${system}`)
   if (/[:\n]/.test(emulator.path)) throw new Error(`a path with a colon: ${emulator.path}`)
   return `:mesh-${system}:M::${format.magic}:${format.mask}:${emulator.path}:${emulator.flags}`
@@ -82,7 +82,7 @@ export function registrationOf(
 
 /** Returns the path of the installed qemu-user emulator for `system`, if any. */
 export function findEmulator(system: string, searchPath?: string): string | undefined {
-  for (const name of QEMU_FORMATS.get(system)?.programs ?? []) {
+  for (const name of QEMU_BINFMT_PATTERNS.get(system)?.programs ?? []) {
     const path = findTool(name, searchPath)
     if (path !== undefined) return path
   }

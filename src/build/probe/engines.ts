@@ -2,10 +2,10 @@
 import { homedir } from 'node:os'
 import { hasCode } from '../../base/errors.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
-import type { Ability } from './machine-property.ts'
+import type { FeatureProbeResult } from './machine-property.ts'
 import { tryProgram } from './try-program.ts'
 
-export interface ContainerEngine extends Ability {
+export interface ContainerEngine extends FeatureProbeResult {
   readonly name: string
   /** The version that the engine reports; empty if it does not respond. */
   readonly version: string
@@ -26,7 +26,9 @@ const QUESTIONS: readonly (readonly [name: string, args: readonly string[]])[] =
 ]
 
 /** Probes the installed engines, and returns them in a fixed order. */
-export async function probeEngines(searchPath?: string): Promise<readonly ContainerEngine[]> {
+export async function probeContainerEngines(
+  searchPath?: string,
+): Promise<readonly ContainerEngine[]> {
   const found = await Promise.all(
     QUESTIONS.map(async ([name, args]): Promise<ContainerEngine[]> => {
       const program = findTool(name, searchPath)

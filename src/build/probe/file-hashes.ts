@@ -16,7 +16,7 @@ const CacheFile = z.object({
   entries: z.array(z.tuple([z.string(), z.string(), DigestHex])).max(CACHE_ENTRIES_MAX),
 })
 
-export class FileHashes {
+export class HostFileHashCache {
   readonly #path: string
   readonly #entries = new BoundedMap<string, { readonly stamp: string; readonly digest: Digest }>(
     CACHE_ENTRIES_MAX,

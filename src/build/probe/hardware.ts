@@ -11,12 +11,12 @@ const MODEL_CHARS_MAX = 128
 /** Maximum number of CPU flags. A current CPU has about 150. */
 const FLAGS_MAX = 512
 
-export interface Processor {
+export interface CpuDescription {
   readonly model: MachineProperty<string>
   readonly flags: MachineProperty<readonly string[]>
 }
 
-export function readProcessor(root = '/'): Processor {
+export function readCpuDescription(root = '/'): CpuDescription {
   const text = ifAccessible(() => readFileSync(join(root, 'proc/cpuinfo'), 'utf8'))
   const wordsOf = (key: string): string | undefined =>
     new RegExp(`^(?:${key})\\s*:\\s*(.*)$`, 'm').exec(text ?? '')?.[1]
@@ -35,7 +35,7 @@ export function readProcessor(root = '/'): Processor {
 }
 
 /** Returns the disk space of the file system of `directory`, which need not exist yet. */
-export async function readDisk(directory: string): Promise<MachineProperty<DiskSpace>> {
+export async function probeDiskSpace(directory: string): Promise<MachineProperty<DiskSpace>> {
   for (let path = directory; ; path = dirname(path)) {
     try {
       return probedProperty(await diskSpace(path), `statfs ${path}`)

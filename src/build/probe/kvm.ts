@@ -2,20 +2,20 @@
 import { access } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
-import { groupsOption } from '../host/device-group.ts'
-import type { Ability } from './machine-property.ts'
+import { setprivGroupsOption } from '../host/device-group.ts'
+import type { FeatureProbeResult } from './machine-property.ts'
 import { tryProgram, type ProgramTrialResult } from './try-program.ts'
 
 /** Whether this process can make a virtual machine, and whether a build in a sandbox can. */
-export interface Kvm {
-  readonly host: Ability
-  readonly sandbox: Ability
+export interface KvmSupport {
+  readonly host: FeatureProbeResult
+  readonly sandbox: FeatureProbeResult
 }
 
 /** Probes KVM as this user and as the build user `uid`, if that differs. Setting `uid` requires root. */
 export async function probeKvm(
   options: { readonly device?: string; readonly uid?: number | undefined } = {},
-): Promise<Kvm> {
+): Promise<KvmSupport> {
   const { device = '/dev/kvm', uid } = options
   try {
     await access(device)
@@ -23,7 +23,7 @@ export async function probeKvm(
     if (!hasCode(error, 'ENOENT', 'ENOTDIR', 'EACCES')) throw error
     return refused(`there is no ${device}`)
   }
-  const abilityOf = ({ code, why }: Outcome): Ability =>
+  const abilityOf = ({ code, why }: Outcome): FeatureProbeResult =>
     code === 0
       ? { ok: true, why: `${device}: a virtual machine was made` }
       : { ok: false, why: `${device}: ${why}` }
@@ -40,7 +40,10 @@ export async function probeKvm(
   return refused(`${device} ${[untried, ...reasons].join('; ')}`)
 }
 
-const refused = (why: string): Kvm => ({ host: { ok: false, why }, sandbox: { ok: false, why } })
+const refused = (why: string): KvmSupport => ({
+  host: { ok: false, why },
+  sandbox: { ok: false, why },
+})
 
 type Outcome = Pick<ProgramTrialResult, 'code' | 'why'>
 
@@ -64,7 +67,7 @@ async function tryAsBoth(
     '-c',
     AS_BOTH,
     `${uid}`,
-    groupsOption([device]),
+    setprivGroupsOption([device]),
     program,
     ...args,
   ])

@@ -6,7 +6,7 @@ import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { probedProperty, type MachineProperty } from './machine-property.ts'
 
 /** Returns the CPU count allowed by the affinity mask and all cgroup quotas, rounded up. Tests override `root`. */
-export function cpusOf(root = '/'): MachineProperty<number> {
+export function probeCpuCount(root = '/'): MachineProperty<number> {
   let cpus = probedProperty(availableParallelism(), 'CPUs that this process may run on')
   for (const directory of groupDirectories(root, 'cpu')) {
     const both = readLimit(directory, 'cpu.max')
@@ -25,7 +25,7 @@ export function cpusOf(root = '/'): MachineProperty<number> {
   return cpus
 }
 
-export function memoryBytesOf(root = '/'): MachineProperty<number> {
+export function probeMemoryBytes(root = '/'): MachineProperty<number> {
   let bytes = probedProperty(totalmem(), 'memory of the machine')
   for (const directory of groupDirectories(root, 'memory')) {
     const files = ['memory.max', 'memory.limit_in_bytes']
@@ -38,7 +38,7 @@ export function memoryBytesOf(root = '/'): MachineProperty<number> {
   return bytes
 }
 
-export function swapBytesOf(root = '/'): MachineProperty<number> {
+export function probeSwapBytes(root = '/'): MachineProperty<number> {
   const text = ifAccessible(() => readFileSync(join(root, 'proc/meminfo'), 'utf8'))
   const kib = /^SwapTotal: +(\d+) kB$/m.exec(text ?? '')?.[1]
   return probedProperty(

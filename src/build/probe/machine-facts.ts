@@ -1,22 +1,22 @@
 /**
  * The single source of machine facts for the daemon and for `mesh-node guess-env`, `calibrate` and `init`.
  *
- * `probeOffer` finds what a node needs to know to accept builds; `probeMachine` adds details for display. Each runs
+ * `probeBuildCapabilities` finds what a node needs to know to accept builds; `probeMachine` adds details for display. Each runs
  * programs for a few hundred milliseconds and leaves no files behind.
  */
 import { machine, release } from 'node:os'
 import type { DiskSpace } from '../../io/fs/disk-space.ts'
 import type { SandboxChoice } from '../executor/executor-protocol.ts'
 import { buildUserIds } from '../sandbox/sandbox-layout.ts'
-import { probeAbilities, type Abilities } from './abilities.ts'
-import { probeBuildDirectory, passedExecProbe } from './build-directory.ts'
+import { probeIsolationSupport, type IsolationSupport } from './abilities.ts'
+import { probeBuildDirectory, execAllowedResult } from './build-directory.ts'
 import { probeCgroups, type CgroupProbeResult } from './cgroups.ts'
-import { probeEngines, type ContainerEngine } from './engines.ts'
-import { readDisk, readProcessor } from './hardware.ts'
-import type { Ability, MachineProperty } from './machine-property.ts'
-import { probeKvm, type Kvm } from './kvm.ts'
-import { cpusOf, memoryBytesOf, swapBytesOf } from './limits.ts'
-import { otherNodes } from './other-nodes.ts'
+import { probeContainerEngines, type ContainerEngine } from './engines.ts'
+import { probeDiskSpace, readCpuDescription } from './hardware.ts'
+import type { FeatureProbeResult, MachineProperty } from './machine-property.ts'
+import { probeKvm, type KvmSupport } from './kvm.ts'
+import { probeCpuCount, probeMemoryBytes, probeSwapBytes } from './limits.ts'
+import { findColocatedNodes } from './other-nodes.ts'
 import {
   probeAllSystems,
   systemOfKernel,
@@ -25,7 +25,7 @@ import {
 } from './systems.ts'
 import { readUserland, type Platform } from './userland.ts'
 
-export interface OfferFacts {
+export interface BuildCapabilities {
   readonly kernel: { readonly system: string; readonly release: string }
   /** The system that `cc` compiles for. Defaults to the kernel's if it cannot be detected. */
   readonly userland: { readonly system: string; readonly platform: Platform; readonly how: string }
@@ -34,16 +34,16 @@ export interface OfferFacts {
   /** Disk space of the data directory's file system. */
   readonly disk: MachineProperty<DiskSpace>
   /** Whether programs can be executed in the data directory, as builds do. */
-  readonly buildPlace: Ability
+  readonly buildPlace: FeatureProbeResult
   /** Data directories of other nodes that run builds on this machine. */
   readonly otherNodes: readonly string[]
   /** The systems whose test program ran here, native ones first. `otherSystems` lists the rest. */
   readonly systems: readonly RunnableSystem[]
   readonly otherSystems: readonly UnrunnableSystem[]
-  readonly kvm: Kvm
+  readonly kvm: KvmSupport
 }
 
-export interface MachineFacts extends OfferFacts, Abilities {
+export interface MachineFacts extends BuildCapabilities, IsolationSupport {
   readonly v: 1
   readonly swapBytes: MachineProperty<number>
   readonly cpuModel: MachineProperty<string>
@@ -67,25 +67,29 @@ export interface ProbeOptions {
   readonly systems?: readonly string[] | undefined
 }
 
-export async function probeOffer({ data, directory, systems }: ProbeOptions): Promise<OfferFacts> {
+export async function probeBuildCapabilities({
+  data,
+  directory,
+  systems,
+}: ProbeOptions): Promise<BuildCapabilities> {
   const place = directory === undefined ? {} : { directory }
   const kernel = { system: systemOfKernel(machine()), release: release() }
   const { uid } = buildUserIds()
   const [{ runnable, others }, disk, kvm] = await Promise.all([
     probeAllSystems({ ...place, systems }),
-    readDisk(data),
+    probeDiskSpace(data),
     probeKvm({ uid: uid === process.geteuid?.() ? undefined : uid }),
   ])
   const hasRunThere = directory === data && runnable.some(({ how }) => how === 'native')
-  const buildPlace = hasRunThere ? passedExecProbe(data) : await probeBuildDirectory(data)
+  const buildPlace = hasRunThere ? execAllowedResult(data) : await probeBuildDirectory(data)
   const userland = readUserland()
   return {
     kernel,
     userland: { ...userland, system: userland.system ?? kernel.system },
     // Exclude the probe's own executor, which runs in `directory`.
-    otherNodes: otherNodes(data).filter((other) => other !== directory),
-    cpus: cpusOf(),
-    memoryBytes: memoryBytesOf(),
+    otherNodes: findColocatedNodes(data).filter((other) => other !== directory),
+    cpus: probeCpuCount(),
+    memoryBytes: probeMemoryBytes(),
     disk,
     buildPlace,
     systems: runnable,
@@ -100,17 +104,17 @@ export async function probeMachine(
   const { method, reasons } = options.sandbox
   const place = options.directory === undefined ? {} : { directory: options.directory }
   const [offer, abilities, cgroups, engines] = await Promise.all([
-    probeOffer(options),
-    probeAbilities(place),
+    probeBuildCapabilities(options),
+    probeIsolationSupport(place),
     probeCgroups(),
-    probeEngines(),
+    probeContainerEngines(),
   ])
-  const processor = readProcessor()
+  const processor = readCpuDescription()
   return {
     v: 1,
     ...offer,
     ...abilities,
-    swapBytes: swapBytesOf(),
+    swapBytes: probeSwapBytes(),
     cpuModel: processor.model,
     cpuFlags: processor.flags,
     cgroups,

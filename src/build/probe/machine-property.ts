@@ -10,7 +10,7 @@ export interface MachineProperty<T> {
 }
 
 /** The result of probing whether a feature works on this machine. */
-export interface Ability {
+export interface FeatureProbeResult {
   readonly ok: boolean
   /** How the feature was verified, or the exact error if it failed. */
   readonly why: string

@@ -8,9 +8,9 @@ import type { Environment } from '../../wire/jobs/environment.ts'
 import { formatSize } from '../../base/units.ts'
 import { PROBED_FEATURES, isReservedFeature, type CustomFacts } from './custom-facts.ts'
 import type { MachineProperty } from './machine-property.ts'
-import type { OfferFacts } from './machine-facts.ts'
+import type { BuildCapabilities } from './machine-facts.ts'
 import type { RunnableSystem } from './systems.ts'
-import { vmEnvironments, type VmOffer } from './vm-offer.ts'
+import { vmEnvironments, type GuestVmSupport } from './vm-offer.ts'
 
 /** The relevant settings of the configuration's [worker] section. */
 export interface DeclaredResources {
@@ -40,7 +40,7 @@ export interface OfferedResources {
 const FEATURES_MAX = 64
 
 export function offeredResourcesOf(options: {
-  readonly facts: OfferFacts
+  readonly facts: BuildCapabilities
   readonly declared: DeclaredResources
   readonly custom: CustomFacts
   /** The host and image environments, with no probed feature other than `native` yet. */
@@ -50,7 +50,7 @@ export function offeredResourcesOf(options: {
   /** The notice that explains a missing sandbox. */
   readonly noWalls?: string | undefined
   /** VM support for each guest system, the machine's own system first. */
-  readonly vms?: readonly VmOffer[] | undefined
+  readonly vms?: readonly GuestVmSupport[] | undefined
 }): OfferedResources {
   const { facts, declared, custom, isSecure, noWalls, vms = [] } = options
   const environments = [
@@ -139,7 +139,7 @@ function capped(
 
 function probedFeatures(
   { system, isolation, machine, features, vm }: Environment,
-  facts: OfferFacts,
+  facts: BuildCapabilities,
   { isSecure }: { readonly isSecure: boolean },
 ): string[] {
   const isEmulated = ({ system: other, how }: RunnableSystem): boolean =>
@@ -157,7 +157,7 @@ function probedFeatures(
 /** Returns why a probed feature is unavailable, or undefined if some environment has it. */
 function whyNot(
   name: string,
-  { facts, isSecure }: { readonly facts: OfferFacts; readonly isSecure: boolean },
+  { facts, isSecure }: { readonly facts: BuildCapabilities; readonly isSecure: boolean },
 ): string | undefined {
   const feature = PROBED_FEATURES.find((candidate) => candidate === name)
   switch (feature) {

@@ -5,7 +5,7 @@
 import { existsSync, readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import * as z from 'zod'
-import { allPids, readProcess, statOf, type ProcessStat } from '../../proc/process-stat.ts'
+import { allPids, readUnlessExited, statOf, type ProcessStat } from '../../proc/process-stat.ts'
 import { LOCK_FILE } from '../../wire/machines/node-file.ts'
 
 const SPAWNER = 'mesh-sandbox'
@@ -15,10 +15,10 @@ const EXECUTOR = /\/executor-process\.[jt]s$/
 const Options = z.object({ directory: z.string() })
 
 /** Returns the data directories of visible nodes other than `data`. Another user's node may show as `process 71`. */
-export function otherNodes(data: string, proc = '/proc'): string[] {
+export function findColocatedNodes(data: string, proc = '/proc'): string[] {
   const lines = new Map(
     allPids(proc).map((pid) => {
-      const line = readProcess(() => readFileSync(`${proc}/${pid}/cmdline`, 'utf8')) ?? ''
+      const line = readUnlessExited(() => readFileSync(`${proc}/${pid}/cmdline`, 'utf8')) ?? ''
       return [pid, line.split('\0', 3)]
     }),
   )
@@ -29,16 +29,16 @@ export function otherNodes(data: string, proc = '/proc'): string[] {
     // Processes below a spawner are builds.
     return stat === undefined || isSpawner(stat.parent) ? [] : (homeOf(stat, proc) ?? [])
   })
-  const own = readProcess(() => realpathSync(data)) ?? data
+  const own = readUnlessExited(() => realpathSync(data)) ?? data
   return [...new Set(directories)].filter(
-    (directory) => (readProcess(() => realpathSync(directory)) ?? directory) !== own,
+    (directory) => (readUnlessExited(() => realpathSync(directory)) ?? directory) !== own,
   )
 }
 
 /** Returns a spawner's data directory; undefined for this process's spawner, or one that only probes the machine. */
 function homeOf({ pid, parent }: ProcessStat, proc: string): string | undefined {
   if (parent === process.pid) return undefined
-  const home = readProcess(() => readlinkSync(`${proc}/${pid}/cwd`))
+  const home = readUnlessExited(() => readlinkSync(`${proc}/${pid}/cwd`))
   if (home === undefined) return `process ${parent}`
   const data = dirname(home)
   return basename(home) === SPAWNER_HOME && existsSync(join(data, LOCK_FILE)) ? data : undefined

@@ -3,11 +3,11 @@ import { mkdtemp } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import type { Ability } from './machine-property.ts'
-import { probeAllSystems, tryInRoot, type RunnableSystem } from './systems.ts'
-import { readUserland, resolveIn, type Platform } from './userland.ts'
+import type { FeatureProbeResult } from './machine-property.ts'
+import { probeAllSystems, tryInChroot, type RunnableSystem } from './systems.ts'
+import { readUserland, resolveInRootfs, type Platform } from './userland.ts'
 
-export interface RootFacts {
+export interface RootfsFacts {
   readonly v: 1
   readonly root: string
   /** Null if the system cannot be detected. */
@@ -18,7 +18,7 @@ export interface RootFacts {
   /** How this machine would run the root's programs. */
   readonly runs: RunnableSystem['how'] | 'no'
   /** Whether the root's shell ran under chroot. */
-  readonly entered: Ability
+  readonly entered: FeatureProbeResult
   /** The WANTED_TOOLS that the root's shell finds; empty if the shell did not run. */
   readonly tools: readonly string[]
 }
@@ -29,10 +29,10 @@ for tool in ${WANTED_TOOLS}; do command -v "$tool" >/dev/null && echo "$tool"; d
 exit 0`
 const SHELLS = ['/bin/sh', '/usr/bin/sh', '/bin/busybox']
 
-export async function probeRoot(root: string, directory = tmpdir()): Promise<RootFacts> {
+export async function probeRootfs(root: string, directory = tmpdir()): Promise<RootfsFacts> {
   const { system, platform, how } = readUserland(root)
   const facts = { v: 1, root, system: system ?? null, platform, how } as const
-  const no = (why: string): RootFacts => ({
+  const no = (why: string): RootfsFacts => ({
     ...facts,
     runs: 'no',
     entered: { ok: false, why },
@@ -43,7 +43,7 @@ export async function probeRoot(root: string, directory = tmpdir()): Promise<Roo
   const found = runnable.find((candidate) => candidate.system === system)
   if (found === undefined)
     return no(others.find((other) => other.system === system)?.why ?? `no probe knows ${system}`)
-  const shell = SHELLS.find((path) => resolveIn(root, path) !== undefined)
+  const shell = SHELLS.find((path) => resolveInRootfs(root, path) !== undefined)
   if (shell === undefined)
     return {
       ...facts,
@@ -55,7 +55,7 @@ export async function probeRoot(root: string, directory = tmpdir()): Promise<Roo
   try {
     const command = shell.endsWith('busybox') ? [shell, 'sh'] : [shell]
     const { registration } = found
-    const tried = await tryInRoot(root, [...command, '-c', SCRIPT], {
+    const tried = await tryInChroot(root, [...command, '-c', SCRIPT], {
       binfmt: own,
       ...(registration === undefined ? {} : { registration }),
     })

@@ -13,10 +13,15 @@ import {
   findEmulator,
   readBinfmtEntries,
   binfmtEntryFor,
-  registrationOf,
+  binfmtRegistrationLine,
   type BinfmtEntry,
 } from './emulators.ts'
-import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT, type ElfKind } from './trial-program.ts'
+import {
+  PROBE_ELF_TARGETS,
+  generateProbeElf,
+  PROBE_SUCCESS_EXIT_CODE,
+  type ProbeElfTarget,
+} from './trial-program.ts'
 import { tryProgram, type ProgramTrialResult } from './try-program.ts'
 
 /** A system (such as `aarch64-linux`) whose test program ran on this machine. */
@@ -39,7 +44,7 @@ export interface UnrunnableSystem {
   readonly why: string
 }
 
-export interface SystemsProbe {
+export interface SystemsProbeResult {
   readonly runnable: readonly RunnableSystem[]
   readonly others: readonly UnrunnableSystem[]
 }
@@ -82,14 +87,16 @@ export async function probeSystems(
 }
 
 /** Probes every system that has a test program. Native systems are listed first. */
-export async function probeAllSystems(options: ProbeSystemsOptions = {}): Promise<SystemsProbe> {
+export async function probeAllSystems(
+  options: ProbeSystemsOptions = {},
+): Promise<SystemsProbeResult> {
   const registered = readBinfmtEntries(options.root)
   const directory = mkdtempSync(join(options.directory ?? tmpdir(), 'mesh-systems-'))
   try {
     mkdirSync(join(directory, 'binfmt'))
     const trials = new Trials(directory, registered, options.searchPath)
     const { systems } = options
-    const kinds = [...ELF_KINDS].filter(([system]) => {
+    const kinds = [...PROBE_ELF_TARGETS].filter(([system]) => {
       // Always probe the kernel's system, and a 32-bit system's 64-bit sibling, which decides native or compat.
       const names = [system, COMPAT[system] ?? system]
       return (
@@ -155,8 +162,8 @@ class Trials {
     this.#own = new Set([kernel, COMPAT[kernel] ?? kernel, wide ?? kernel])
   }
 
-  prepare(system: string, kind: ElfKind): Trial {
-    const program = makeTrialProgram(kind)
+  prepare(system: string, kind: ProbeElfTarget): Trial {
+    const program = generateProbeElf(kind)
     const root = join(this.#directory, system)
     mkdirSync(root)
     writeFileSync(join(root, 'trial'), program, { mode: 0o755 })
@@ -175,7 +182,7 @@ class Trials {
       .map((trial) => {
         const isOwn = this.isOwn(trial)
         const path = isOwn ? undefined : findEmulator(trial.system, this.#searchPath)
-        const line = path === undefined ? '' : registrationOf(trial.system, { path, flags })
+        const line = path === undefined ? '' : binfmtRegistrationLine(trial.system, { path, flags })
         return { ...trial, isOwn, path, line }
       })
       .filter(({ isOwn, path }) => isOwn || path !== undefined || this.#registered === undefined)
@@ -188,10 +195,10 @@ class Trials {
     ])
     const codes = stdout.split('\n').slice(0, -1).map(Number)
     return trials.flatMap(({ system, isOwn, path, line, entry }, at) => {
-      if (codes[at] === TRIAL_EXIT)
+      if (codes[at] === PROBE_SUCCESS_EXIT_CODE)
         return [isOwn ? this.#ran(system) : registeredForAll(system, entry)]
       if (at < codes.length) this.#unregistered.add(system)
-      const isRun = path !== undefined && codes[trials.length + at] === TRIAL_EXIT
+      const isRun = path !== undefined && codes[trials.length + at] === PROBE_SUCCESS_EXIT_CODE
       return isRun ? [registeredHere(system, path, line)] : []
     })
   }
@@ -204,7 +211,7 @@ class Trials {
       const emulated = await this.#emulated(system, root)
       if ('how' in emulated) return emulated
       // If the kernel rejects a program, a shell runs it as a script, which exits with some other code.
-      const isRefused = tried.code !== undefined && tried.code !== TRIAL_EXIT + 1
+      const isRefused = tried.code !== undefined && tried.code !== PROBE_SUCCESS_EXIT_CODE + 1
       return {
         system,
         why: isRefused ? 'the kernel does not run programs of it' : problemOf(tried),
@@ -232,7 +239,7 @@ class Trials {
 
   /** Runs the test program in a root without any host files, like an image. */
   async #inOwnRoot(root: string): Promise<ProgramTrialResult> {
-    return tryInRoot(root, ['/trial'], { binfmt: this.#binfmt })
+    return tryInChroot(root, ['/trial'], { binfmt: this.#binfmt })
   }
 
   async #emulated(system: string, root: string): Promise<RunnableSystem | UnrunnableSystem> {
@@ -241,8 +248,8 @@ class Trials {
       return { system, why: 'neither registered with the kernel nor is qemu-user-static installed' }
     let why = ''
     for (const flags of EMULATOR_FLAGS) {
-      const registration = registrationOf(system, { path, flags })
-      const tried = await tryInRoot(root, ['/trial'], { binfmt: this.#binfmt, registration })
+      const registration = binfmtRegistrationLine(system, { path, flags })
+      const tried = await tryInChroot(root, ['/trial'], { binfmt: this.#binfmt, registration })
       if (isRight(tried)) return registeredHere(system, path, registration)
       why ||= `${path} is installed, but: ${problemOf(tried)}`
     }
@@ -287,7 +294,7 @@ shift 2
 exec chroot "$@"`
 
 /** Runs `argv` chrooted to `root`, with a private emulator `registration` if given. The root is not write-protected. */
-export async function tryInRoot(
+export async function tryInChroot(
   root: string,
   argv: readonly string[],
   { binfmt, registration }: { readonly binfmt: string; readonly registration?: string },
@@ -309,8 +316,8 @@ export async function tryInRoot(
 const isRefused = ({ code, why }: ProgramTrialResult): boolean =>
   code !== 0 && why.startsWith('unshare:')
 
-const isRight = ({ code }: ProgramTrialResult): boolean => code === TRIAL_EXIT
+const isRight = ({ code }: ProgramTrialResult): boolean => code === PROBE_SUCCESS_EXIT_CODE
 
 function problemOf({ code, why }: ProgramTrialResult): string {
-  return code === TRIAL_EXIT + 1 ? 'it hands programs a wrong list of arguments' : why
+  return code === PROBE_SUCCESS_EXIT_CODE + 1 ? 'it hands programs a wrong list of arguments' : why
 }

@@ -6,7 +6,7 @@
  */
 
 /** The ELF header fields and machine code of one system's test program. */
-export interface ElfKind {
+export interface ProbeElfTarget {
   readonly bits: 32 | 64
   readonly isBigEndian: boolean
   /** The ELF header's `e_machine` value. */
@@ -17,10 +17,10 @@ export interface ElfKind {
 }
 
 /** The exit code of a test program that ran correctly. */
-export const TRIAL_EXIT = 42
+export const PROBE_SUCCESS_EXIT_CODE = 42
 
 /** Systems that can be tried. The names are those of `src/formats/elf.ts`. */
-export const ELF_KINDS: ReadonlyMap<string, ElfKind> = new Map([
+export const PROBE_ELF_TARGETS: ReadonlyMap<string, ProbeElfTarget> = new Map([
   // pop edi; add edi, 41; mov eax, 60; syscall
   ['x86_64-linux', kind(64, 62, '5f 83c729 b83c000000 0f05')],
   // pop ebx; add ebx, 41; mov eax, 1; int 0x80
@@ -42,7 +42,7 @@ function kind(
   machine: number,
   code: string,
   { flags = 0, isBigEndian = false } = {},
-): ElfKind {
+): ProbeElfTarget {
   return { bits, machine, code, flags, isBigEndian }
 }
 
@@ -53,7 +53,13 @@ const TYPE_EXECUTABLE = 2
 const TYPE_LOAD = 1
 const READ_AND_EXECUTE = 5
 
-export function makeTrialProgram({ bits, isBigEndian, machine, flags, code }: ElfKind): Buffer {
+export function generateProbeElf({
+  bits,
+  isBigEndian,
+  machine,
+  flags,
+  code,
+}: ProbeElfTarget): Buffer {
   const text = Buffer.from(code.replaceAll(' ', ''), 'hex')
   const is64 = bits === 64
   const headBytes = is64 ? 64 : 52

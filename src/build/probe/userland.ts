@@ -73,7 +73,7 @@ function platformOf(text: string): Platform {
 
 function findRelease(root: string): { path: string; text: string } | undefined {
   for (const path of RELEASE_FILES) {
-    const place = resolveIn(root, path)
+    const place = resolveInRootfs(root, path)
     if (place === undefined) continue
     const text = ifAccessible(() => readFileSync(join(root, place), 'utf8'))
     if (text !== undefined) return { path, text: text.slice(0, RELEASE_BYTES_MAX) }
@@ -115,18 +115,18 @@ function libcOf(root: string): Witness | undefined {
 }
 
 function systemAt(root: string, path: string): string | undefined {
-  const place = resolveIn(root, path)
+  const place = resolveInRootfs(root, path)
   return place === undefined ? undefined : readElf(join(root, place))?.system
 }
 
 function namesIn(root: string, path: string): string[] {
-  const place = resolveIn(root, path)
+  const place = resolveInRootfs(root, path)
   if (place === undefined) return []
   return (ifAccessible(() => readdirSync(join(root, place))) ?? []).toSorted()
 }
 
 /** Resolves symlinks in `path` without ever leaving `root`. Returns undefined if the target does not exist. */
-export function resolveIn(root: string, path: string): string | undefined {
+export function resolveInRootfs(root: string, path: string): string | undefined {
   let open = posix.normalize(`/${path}`).split('/').filter(Boolean)
   let done = '/'
   let links = 0

@@ -1,10 +1,10 @@
 /** Converts a worker's VM support to environments and display text. Pure. */
-import { STORE_FEATURE } from '../../wire/jobs/derivation.ts'
+import { NIX_BUILDS_FEATURE } from '../../wire/jobs/derivation.ts'
 import { EMPTY_DIGEST } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
 
 /** A worker's VM support for one guest system. */
-export interface VmOffer {
+export interface GuestVmSupport {
   readonly system: string
   /** Absent if no VM of this system can run. */
   readonly vm?: Environment['vm']
@@ -16,7 +16,7 @@ export interface VmOffer {
 
 /** Returns the VM environments: an image for each system, and the host's userland (`own`) if its system matches. */
 export function vmEnvironments(
-  offers: readonly VmOffer[],
+  offers: readonly GuestVmSupport[],
   own: readonly Environment[],
 ): Environment[] {
   return offers.flatMap(({ system, vm }): Environment[] => {
@@ -26,7 +26,7 @@ export function vmEnvironments(
       label: 'image',
       base: EMPTY_DIGEST,
       tools: {},
-      features: [STORE_FEATURE],
+      features: [NIX_BUILDS_FEATURE],
     }
     return [
       ...own.filter((one) => one.system === system && one.isolation === 'namespace'),
@@ -35,5 +35,5 @@ export function vmEnvironments(
   })
 }
 
-export const vmText = ({ vm }: Pick<VmOffer, 'vm'>): string =>
+export const formatVmSupport = ({ vm }: Pick<GuestVmSupport, 'vm'>): string =>
   vm === undefined ? 'no' : vm.isAccelerated ? 'accelerated' : 'emulated'

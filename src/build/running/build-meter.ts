@@ -6,24 +6,24 @@ import { writeFileSync } from 'node:fs'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { removeBuildRecord, writeBuildRecord } from '../executor/build-records.ts'
-import { BuildWatch } from './build-watch.ts'
+import { BuildLimitPoller } from './build-watch.ts'
 import type {
   BuildEnd,
   BuildLimits,
   BuildOutcome,
   BuildSpec,
 } from '../executor/executor-protocol.ts'
-import type { BuildGroup } from '../cgroups/build-group.ts'
-import type { ExecutorGroups } from '../cgroups/executor-groups.ts'
+import type { BuildCgroup } from '../cgroups/build-group.ts'
+import type { ExecutorCgroups } from '../cgroups/executor-groups.ts'
 import { MemoryMeter } from '../cgroups/memory-meter.ts'
-import type { SparePool } from '../executor/spares.ts'
+import type { ReusableResourcePool } from '../executor/spares.ts'
 import { descendantsOf } from '../../proc/process-tree.ts'
 
 interface BuildMeterDeps {
   readonly clock: Clock
-  readonly groups: ExecutorGroups
+  readonly groups: ExecutorCgroups
   /** Pool of reusable cgroups. If absent, each build gets new ones. */
-  readonly spareGroups?: SparePool<BuildGroup> | undefined
+  readonly spareGroups?: ReusableResourcePool<BuildCgroup> | undefined
   /** Directory for build records. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string | undefined
 }
@@ -33,13 +33,13 @@ type Measured = Pick<BuildOutcome, 'memory' | 'diskBytes'> & {
   readonly reached?: BuildEnd | undefined
 }
 
-export class BuildMeter {
+export class BuildResourceMonitor {
   /** The build's cgroups, which may have no controllers on this machine. */
-  readonly group: BuildGroup
+  readonly group: BuildCgroup
   readonly #deps: BuildMeterDeps
   readonly #spec: BuildSpec
   readonly #meter: MemoryMeter
-  readonly #watch: BuildWatch
+  readonly #watch: BuildLimitPoller
   #measured: Measured | undefined
   /** Whether all processes of the build start in its cgroups and die with its first process. */
   #isContained = false
@@ -63,7 +63,7 @@ export class BuildMeter {
       limitBytes: memoryBytes,
       onOver: () => onEnd({ kind: 'signalled', signal: 'SIGKILL' }),
     })
-    this.#watch = new BuildWatch(
+    this.#watch = new BuildLimitPoller(
       { clock, group: this.group },
       directory,
       () => ({

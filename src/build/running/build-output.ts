@@ -12,8 +12,8 @@ import type { SecretPatterns } from '../credentials/secret-patterns.ts'
 import type { BuildEnd } from '../executor/executor-protocol.ts'
 import { LogSpool } from '../logs/log-spool.ts'
 import type { Pipe, PipePool } from '../executor/pipe-pool.ts'
-import { OutputOrder, type OutputPiece, type OutputStream } from './output-order.ts'
-import { watchWrites } from './write-watch.ts'
+import { OutputInterleaver, type OutputPiece, type OutputStream } from './output-order.ts'
+import { watchPipeWrites } from './write-watch.ts'
 
 /** How long to keep reading after the build ends. A process that escaped from it may hold the pipes open. */
 const DRAIN_MS = 1000
@@ -39,11 +39,11 @@ export interface OutputListener {
   readonly onEnd: (end: BuildEnd) => void
 }
 
-export class BuildOutput implements AsyncDisposable {
+export class BuildOutputLogger implements AsyncDisposable {
   readonly #deps: OutputDeps
   readonly #spool: LogSpool
   readonly #listener: OutputListener
-  readonly #order = new OutputOrder()
+  readonly #order = new OutputInterleaver()
   readonly #censors: Readonly<Record<OutputStream, OutputRedactor>> | undefined
   #pipes: readonly Pipe[] = []
   /** Watches writes to the pipes. If that is unsupported, output is logged in the order it is read. */
@@ -81,13 +81,13 @@ export class BuildOutput implements AsyncDisposable {
     deps: OutputDeps,
     { path, sizeBytesMax }: { readonly path: string; readonly sizeBytesMax: number },
     listener: OutputListener,
-  ): Promise<BuildOutput> {
+  ): Promise<BuildOutputLogger> {
     const { clock } = deps
     const openedAtMs = clock.nowMs()
     const { onGrowth } = listener
     const elapsedMs = (): number => clock.nowMs() - openedAtMs
     const spool = await LogSpool.open(path, { elapsedMs, onGrowth })
-    return new BuildOutput(deps, spool, sizeBytesMax, listener)
+    return new BuildOutputLogger(deps, spool, sizeBytesMax, listener)
   }
 
   get sizeBytes(): number {
@@ -112,7 +112,7 @@ export class BuildOutput implements AsyncDisposable {
     const { pipes } = this.#deps
     const [out, err] = [await pipes.take(), await pipes.take()]
     this.#pipes = [out, err]
-    this.#writes = watchWrites([out.writer, err.writer], (at) => {
+    this.#writes = watchPipeWrites([out.writer, err.writer], (at) => {
       this.#order.wrote(STREAMS[at] ?? 'stdout')
       this.#newsCount += 1
     })

@@ -3,16 +3,16 @@ import type { ChildProcess } from 'node:child_process'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Usage } from '../../wire/jobs/result.ts'
 import type { BuildEnd, BuildSpec } from '../executor/executor-protocol.ts'
-import type { BuildGroup } from '../cgroups/build-group.ts'
-import type { StartControl } from '../jobserver/build-jobs.ts'
+import type { BuildCgroup } from '../cgroups/build-group.ts'
+import type { JobserverLaunchSettings } from '../jobserver/build-jobs.ts'
 
 /** How a build ended, and the resource usage that its process reported. */
-export interface BuildRun {
+export interface BuildExitSummary {
   readonly end: BuildEnd
   readonly usage: Pick<Usage, 'cpuMs' | 'maxRssBytes'>
 }
 
-export const NO_USAGE: BuildRun['usage'] = { cpuMs: 0, maxRssBytes: 0 }
+export const NO_USAGE: BuildExitSummary['usage'] = { cpuMs: 0, maxRssBytes: 0 }
 
 export interface ProcessEnd {
   readonly code: number | null
@@ -33,16 +33,16 @@ export interface BuildProcess {
   /** Whether the process is PID 1 of the build's namespace. Otherwise PID 1, if any, is its child. */
   readonly isInit?: boolean
   /** Interprets the exit of a build that mesh did not kill. */
-  judge(ended: ProcessEnd, stderrTail: string): BuildRun
+  judge(ended: ProcessEnd, stderrTail: string): BuildExitSummary
 }
 
 export interface StartOptions {
-  readonly control: StartControl | undefined
-  readonly group: BuildGroup | undefined
+  readonly control: JobserverLaunchSettings | undefined
+  readonly group: BuildCgroup | undefined
 }
 
 /** Starts the process of one build and logs its output. */
-export interface BuildLaunch extends AsyncDisposable {
+export interface BuildLauncher extends AsyncDisposable {
   readonly sizeBytes: number
   readonly stderrTail: string
   limit(sizeBytesMax: number): void

@@ -6,21 +6,21 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import type { BuildGroup } from '../cgroups/build-group.ts'
+import type { BuildCgroup } from '../cgroups/build-group.ts'
 import { childrenOf } from '../../proc/process-tree.ts'
-import { killLeftovers } from '../executor/leftovers.ts'
+import { killLeftoverProcesses } from '../executor/leftovers.ts'
 import { killProcess } from '../../proc/signal-processes.ts'
 import { signalTree } from '../../proc/signal-processes.ts'
 
 /** Interval at which a kill is repeated until the build has exited. */
 const KILL_AGAIN_MS = 100
 
-export class BuildSignals {
+export class BuildSignalSender {
   readonly #clock: Clock
   readonly #spec: Pick<BuildSpec, 'isolation' | 'directory'>
   readonly #pid: number
   readonly #isInit: boolean
-  readonly #group: BuildGroup | undefined
+  readonly #group: BuildCgroup | undefined
   #isStopped = false
   #isOver = false
   #again: Timer | undefined
@@ -32,7 +32,7 @@ export class BuildSignals {
     first: {
       readonly pid: number
       readonly isInit: boolean
-      readonly group: BuildGroup | undefined
+      readonly group: BuildCgroup | undefined
     },
   ) {
     this.#clock = clock
@@ -88,6 +88,6 @@ export class BuildSignals {
     const inGroup = (await this.#group?.kill(this.#clock)) ?? 0
     // If the build was in its cgroup from the start, no process can have escaped.
     if (!isPlain || this.#group?.holdsAll === true) return inGroup
-    return inGroup + (await killLeftovers(this.#clock, this.#spec.directory, 'attempt'))
+    return inGroup + (await killLeftoverProcesses(this.#clock, this.#spec.directory, 'attempt'))
   }
 }

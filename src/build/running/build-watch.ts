@@ -3,7 +3,7 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { attemptStartCtimeMs, readDiskUse, type DiskUse } from './disk-use.ts'
 import type { BuildEnd } from '../executor/executor-protocol.ts'
-import type { BuildGroup } from '../cgroups/build-group.ts'
+import type { BuildCgroup } from '../cgroups/build-group.ts'
 
 const LOOK_MS = 1000
 /** Maximum fraction of time spent on scanning directories, however many files there are. */
@@ -15,10 +15,10 @@ interface WatchedLimits {
   readonly diskBytes?: number | undefined
 }
 
-export class BuildWatch {
+export class BuildLimitPoller {
   readonly #clock: Clock
   readonly #directory: string
-  readonly #group: Pick<BuildGroup, 'refused'>
+  readonly #group: Pick<BuildCgroup, 'refused'>
   readonly #limits: () => WatchedLimits
   readonly #onEnd: (end: BuildEnd) => void
   readonly #beganAtMs: number
@@ -28,7 +28,7 @@ export class BuildWatch {
 
   /** `limits` is called at each poll, and `onEnd` with the limit that was reached. */
   constructor(
-    deps: { readonly clock: Clock; readonly group: Pick<BuildGroup, 'refused'> },
+    deps: { readonly clock: Clock; readonly group: Pick<BuildCgroup, 'refused'> },
     directory: string,
     limits: () => WatchedLimits,
     onEnd: (end: BuildEnd) => void,

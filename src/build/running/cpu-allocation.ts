@@ -3,13 +3,13 @@ import { join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { writeJobsFile } from '../../jobserver/jobs-file.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import type { BuildGroup } from '../cgroups/build-group.ts'
+import type { BuildCgroup } from '../cgroups/build-group.ts'
 import {
   JOBSERVER_FDS,
   SCRIPT_JOBSERVER_FDS,
   type BuildJobservers,
-  type JobControl,
-  type StartControl,
+  type BuildJobserverHandle,
+  type JobserverLaunchSettings,
 } from '../jobserver/build-jobs.ts'
 import { CONTROL_DIRECTORY } from '../sandbox/sandbox-layout.ts'
 
@@ -19,8 +19,8 @@ export class BuildCpuAllocation {
   #isHard: boolean
   /** The CPU count last written to `control/jobs`, which the build reads. */
   #told: number | undefined
-  #group: BuildGroup | undefined
-  #control: JobControl | undefined
+  #group: BuildCgroup | undefined
+  #control: BuildJobserverHandle | undefined
 
   constructor(directory: string, jobs: number, { isHard }: { readonly isHard: boolean }) {
     this.#directory = directory
@@ -29,7 +29,7 @@ export class BuildCpuAllocation {
   }
 
   /** The jobserver settings for starting the build; undefined if it has no jobserver. */
-  get control(): StartControl | undefined {
+  get control(): JobserverLaunchSettings | undefined {
     return this.#control
   }
 
@@ -56,7 +56,7 @@ export class BuildCpuAllocation {
   }
 
   /** Applies the CPU count to `group`, now and at each later change. */
-  limit(group: BuildGroup): void {
+  limit(group: BuildCgroup): void {
     this.#group = group
     group.setCpus(this.#jobs, { hard: this.#isHard })
   }

@@ -2,11 +2,11 @@
 import { realpathSync, statSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { STORES } from '../../nix/store-path.ts'
+import { STORE_DIRECTORIES } from '../../nix/store-path.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { helperProgram } from '../sandbox/helper-program.ts'
+import { findSandboxHelper } from '../sandbox/helper-program.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
-import { prepareDirectory } from '../sandbox/sandbox.ts'
+import { createSandboxDirectory } from '../sandbox/sandbox.ts'
 import { spawnPiped } from '../../io/process/spawn-piped.ts'
 
 export interface HostFilesScan {
@@ -18,7 +18,7 @@ export interface HostFilesScan {
   readonly unwatchedCount: number
 }
 
-export interface WatcherListener {
+export interface HostFileChangeListener {
   /** Reports a changed file, at most once between two scans. A scan in progress may have missed the change. */
   changed(path: string): void
   scanned(scan: HostFilesScan): void
@@ -33,13 +33,16 @@ export interface FileWatcher extends Disposable {
 /** Starts the watcher process. `data` is the data directory. Rejects if the helper program is unavailable. */
 export async function startFileWatcher(
   { data, ignored }: { readonly data: string; readonly ignored: readonly string[] },
-  listener: WatcherListener,
+  listener: HostFileChangeListener,
 ): Promise<FileWatcher> {
-  const program = await helperProgram(await prepareDirectory(data))
+  const program = await findSandboxHelper(await createSandboxDirectory(data))
   const mounts = hostMounts()
   // Nix and Guix store objects are immutable, so their paths in the mount table identify them.
   const roots = mounts
-    .filter(({ kind, from }) => kind !== 'link' && !STORES.some((store) => from.startsWith(store)))
+    .filter(
+      ({ kind, from }) =>
+        kind !== 'link' && !STORE_DIRECTORIES.some((store) => from.startsWith(store)),
+    )
     .map(({ from }) => from)
   const skipped = [data, ...ignored].map((path) => ifAccessible(() => realpathSync(path)) ?? path)
   const args = [

@@ -9,11 +9,11 @@ import type { BuildSpec, SandboxChoice } from '../executor/executor-protocol.ts'
 import type { PipePool } from '../executor/pipe-pool.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { Spawner } from '../spawner/spawner.ts'
-import { BuildOutput, type OutputListener } from './build-output.ts'
-import type { BuildLaunch, BuildProcess, StartOptions } from './build-process.ts'
+import { BuildOutputLogger, type OutputListener } from './build-output.ts'
+import type { BuildLauncher, BuildProcess, StartOptions } from './build-process.ts'
 import { startUnsandboxed } from './plain-process.ts'
 import { startSandboxed } from './sealed-process.ts'
-import { SpawnedLaunch, startSpawned } from './spawned-launch.ts'
+import { SpawnerBuildLauncher, startViaSpawner } from './spawned-launch.ts'
 
 interface LaunchDeps {
   readonly clock: Clock
@@ -24,32 +24,32 @@ interface LaunchDeps {
 }
 
 /** Opens the build's log and returns its launcher. The attempt directory must exist. */
-export async function openLaunch(
+export async function openBuildLauncher(
   deps: LaunchDeps,
   spec: BuildSpec,
   listener: OutputListener,
-): Promise<BuildLaunch> {
+): Promise<BuildLauncher> {
   const { clock, pipes, layout } = deps
   const spawner = deps.spawner?.()
   const { credentials, directory, limits } = spec
   const log = { path: join(directory, 'log'), sizeBytesMax: limits.maxLogBytes }
   if (spawner !== undefined && credentials === undefined)
-    return new SpawnedLaunch({ clock, spawner, layout }, spec, { log, listener })
+    return new SpawnerBuildLauncher({ clock, spawner, layout }, spec, { log, listener })
   const patterns =
     credentials && new SecretPatterns(credentials.map(({ value }) => Buffer.from(value, 'base64')))
-  const output = await BuildOutput.open({ clock, pipes, patterns }, log, listener)
+  const output = await BuildOutputLogger.open({ clock, pipes, patterns }, log, listener)
   return new ReadLaunch({ ...deps, spawner }, spec, output)
 }
 
 type ReadDeps = Pick<LaunchDeps, 'sandbox' | 'layout'> & { readonly spawner: Spawner | undefined }
 
 /** A launcher for which this process reads and logs the build's output. */
-class ReadLaunch implements BuildLaunch {
+class ReadLaunch implements BuildLauncher {
   readonly #deps: ReadDeps
   readonly #spec: BuildSpec
-  readonly #output: BuildOutput
+  readonly #output: BuildOutputLogger
 
-  constructor(deps: ReadDeps, spec: BuildSpec, output: BuildOutput) {
+  constructor(deps: ReadDeps, spec: BuildSpec, output: BuildOutputLogger) {
     this.#deps = deps
     this.#spec = spec
     this.#output = output
@@ -86,7 +86,7 @@ class ReadLaunch implements BuildLaunch {
       const build = spawner.open(this.#spec.attempt, undefined)
       const paths = output.map((fd) => `/proc/${process.pid}/fd/${fd}`)
       try {
-        return await startSpawned(build, this.#spec, { ...options, layout, outputs: paths })
+        return await startViaSpawner(build, this.#spec, { ...options, layout, outputs: paths })
       } finally {
         if (!build.isStarted) build.close()
       }

@@ -22,7 +22,7 @@ export interface OutputPiece {
   readonly bytes: Buffer
 }
 
-export class OutputOrder {
+export class OutputInterleaver {
   readonly #pending = { stdout: new Pending(), stderr: new Pending() }
   #writes: OutputStream[] = []
 

@@ -6,9 +6,9 @@ import { existsSync } from 'node:fs'
 import { findProgram } from '../../io/fs/find-program.ts'
 import { unsandboxedPath } from '../attempt/attempt-directory.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { DIRECTORY_VARIABLE } from '../executor/leftovers.ts'
+import { ATTEMPT_DIRECTORY_ENV } from '../executor/leftovers.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
-import { buildPath } from '../../io/fs/tool-path.ts'
+import { hostPathForBuilds } from '../../io/fs/tool-path.ts'
 
 const ENV = '/usr/bin/env'
 const SHELL = '/bin/sh'
@@ -32,13 +32,13 @@ export function unsandboxedBuildOf(
   jobEnv: UnsandboxedBuild['env'] = {},
 ): UnsandboxedBuild {
   const [builder = '', ...args] = spec.argv
-  const env: Record<string, string> = { [DIRECTORY_VARIABLE]: spec.directory, ...jobEnv }
+  const env: Record<string, string> = { [ATTEMPT_DIRECTORY_ENV]: spec.directory, ...jobEnv }
   for (const [name, value] of Object.entries(spec.env))
     env[name] = unsandboxedPath(spec, value).replaceAll(
       ':/build/in/',
       () => `:${spec.directory}/in/`,
     )
-  if (env['PATH'] === BUILD_PATH) env['PATH'] = buildPath()
+  if (env['PATH'] === BUILD_PATH) env['PATH'] = hostPathForBuilds()
   return {
     builder: unsandboxedPath(spec, builder),
     args,
@@ -48,15 +48,15 @@ export function unsandboxedBuildOf(
 }
 
 /** Resolves the builder's path. Throws ENOENT or EACCES if it is not executable. */
-export const programOf = ({ builder, env, cwd }: UnsandboxedBuild): string =>
-  findProgram(builder, { path: env['PATH'] ?? buildPath(), cwd })
+export const resolveBuilderPath = ({ builder, env, cwd }: UnsandboxedBuild): string =>
+  findProgram(builder, { path: env['PATH'] ?? hostPathForBuilds(), cwd })
 
 /** Wraps the builder in a script that waits to join its cgroups; undefined if impossible. Throws ENOENT or EACCES. */
-export function gatedCommand(
+export function cgroupWaitCommand(
   build: UnsandboxedBuild,
 ): { readonly command: string; readonly args: readonly string[] } | undefined {
   if (!existsSync(ENV) || !existsSync(SHELL)) return undefined
-  const program = programOf(build)
+  const program = resolveBuilderPath(build)
   // `env` would parse such a path as a variable assignment.
   if (program.includes('=')) return undefined
   const variables = Object.entries(build.env).map(([name, value]) => `${name}=${value}`)

@@ -5,8 +5,8 @@
 import { spawn } from 'node:child_process'
 import { closeSync, constants, openSync } from 'node:fs'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { JOBSERVER_FDS, type StartControl } from '../jobserver/build-jobs.ts'
-import { gatedCommand, unsandboxedBuildOf } from './plain-command.ts'
+import { JOBSERVER_FDS, type JobserverLaunchSettings } from '../jobserver/build-jobs.ts'
+import { cgroupWaitCommand, unsandboxedBuildOf } from './plain-command.ts'
 import { waitForProcessEnd, NO_USAGE, type BuildProcess } from './build-process.ts'
 
 /** Spawns the build. A spawn error is either thrown or reported through `ended`. */
@@ -15,12 +15,12 @@ export function startUnsandboxed(
   options: {
     /** Descriptors for stdout and stderr; the caller closes them. */
     readonly output: readonly [number, number]
-    readonly control: StartControl | undefined
+    readonly control: JobserverLaunchSettings | undefined
   },
 ): BuildProcess {
   const { output, control } = options
   const plain = unsandboxedBuildOf(spec, control?.env)
-  const gated = gatedCommand(plain)
+  const gated = cgroupWaitCommand(plain)
   const stdio: (number | 'ignore' | 'pipe')[] = ['ignore', ...output]
   if (gated !== undefined) stdio.push('pipe')
   const fifo = control?.inherited

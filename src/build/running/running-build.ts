@@ -16,25 +16,25 @@ import {
   type BuildSpec,
   type SandboxChoice,
 } from '../executor/executor-protocol.ts'
-import type { BuildGroup } from '../cgroups/build-group.ts'
-import type { ExecutorGroups } from '../cgroups/executor-groups.ts'
+import type { BuildCgroup } from '../cgroups/build-group.ts'
+import type { ExecutorCgroups } from '../cgroups/executor-groups.ts'
 import type { BuildJobservers } from '../jobserver/build-jobs.ts'
 import type { PipePool } from '../executor/pipe-pool.ts'
 import {
   NO_USAGE,
   startFailure,
-  type BuildLaunch,
+  type BuildLauncher,
   type BuildProcess,
-  type BuildRun,
+  type BuildExitSummary,
 } from './build-process.ts'
-import { BuildSignals } from './build-signals.ts'
+import { BuildSignalSender } from './build-signals.ts'
 import { FatalLineScanner } from './fatal-lines.ts'
-import { openLaunch } from './open-launch.ts'
+import { openBuildLauncher } from './open-launch.ts'
 import { BuildCpuAllocation } from './cpu-allocation.ts'
 import { TimeLimits } from './time-limits.ts'
-import { BuildMeter } from './build-meter.ts'
+import { BuildResourceMonitor } from './build-meter.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
-import type { SparePool } from '../executor/spares.ts'
+import type { ReusableResourcePool } from '../executor/spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
 
 /** Grace period after which a VM launcher that was asked to stop is killed. */
@@ -49,8 +49,8 @@ export interface BuildDeps {
   readonly spawner?: (() => Spawner) | undefined
   readonly jobs?: BuildJobservers
   /** Absent if builds need no measuring or limits. */
-  readonly groups?: ExecutorGroups
-  readonly spareGroups?: SparePool<BuildGroup>
+  readonly groups?: ExecutorCgroups
+  readonly spareGroups?: ReusableResourcePool<BuildCgroup>
   /** Directory for the records of running builds. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string
 }
@@ -65,11 +65,11 @@ export class RunningBuild {
   /** Undefined if the spec has no CPU count. */
   readonly #processors: BuildCpuAllocation | undefined
   #limits: BuildLimits
-  #output: BuildLaunch | undefined
+  #output: BuildLauncher | undefined
   readonly #fatalLines: FatalLineScanner
-  #meter: BuildMeter | undefined
+  #meter: BuildResourceMonitor | undefined
   /** Set while the build's first process runs. */
-  #signals: BuildSignals | undefined
+  #signals: BuildSignalSender | undefined
   /** Whether the build should be paused. May be set before its process starts. */
   #isFrozen = false
   #killedBy: BuildEnd | undefined
@@ -127,7 +127,7 @@ export class RunningBuild {
   }
 
   async #run(): Promise<BuildOutcome> {
-    let ran: BuildRun
+    let ran: BuildExitSummary
     try {
       ran = await this.#runLogged()
     } catch (error) {
@@ -146,9 +146,9 @@ export class RunningBuild {
   }
 
   /** Runs the build, and always closes its log and jobserver afterwards. */
-  async #runLogged(): Promise<BuildRun> {
+  async #runLogged(): Promise<BuildExitSummary> {
     const { credentials, isolation } = this.#spec
-    await using output = await openLaunch(this.#deps, this.#spec, {
+    await using output = await openBuildLauncher(this.#deps, this.#spec, {
       onOutput: () => this.#time.heard(),
       onGrowth: (sizeBytes) => {
         this.#onLog(sizeBytes)
@@ -169,7 +169,7 @@ export class RunningBuild {
     }
   }
 
-  async #prepare(output: BuildLaunch): Promise<void> {
+  async #prepare(output: BuildLauncher): Promise<void> {
     const { layout, sandbox, jobs } = this.#deps
     const isPlain = this.#spec.isolation === 'host'
     makeAttemptDirectory(this.#spec, isPlain ? undefined : layout)
@@ -184,7 +184,7 @@ export class RunningBuild {
     if (problem !== undefined) output.note(`note: ${problem}\n`)
   }
 
-  async #execute(output: BuildLaunch): Promise<BuildRun> {
+  async #execute(output: BuildLauncher): Promise<BuildExitSummary> {
     this.#meter = this.#openMeter()
     let started: BuildProcess | undefined
     try {
@@ -214,13 +214,17 @@ export class RunningBuild {
     return { end: this.#killedBy ?? end, usage }
   }
 
-  #openMeter(): BuildMeter | undefined {
+  #openMeter(): BuildResourceMonitor | undefined {
     const { clock, groups, spareGroups, dataDirectory } = this.#deps
     if (groups === undefined) return undefined
-    const meter = new BuildMeter({ clock, groups, spareGroups, dataDirectory }, this.#spec, {
-      limits: () => this.#limits,
-      onEnd: (end) => this.#kill(end),
-    })
+    const meter = new BuildResourceMonitor(
+      { clock, groups, spareGroups, dataDirectory },
+      this.#spec,
+      {
+        limits: () => this.#limits,
+        onEnd: (end) => this.#kill(end),
+      },
+    )
     this.#processors?.limit(meter.group)
     return meter
   }
@@ -239,9 +243,13 @@ export class RunningBuild {
   }
 
   /** Starts supervising the process, and applies changes that were requested before it existed. */
-  #begin(pid: number, { isInit = false }: BuildProcess, output: BuildLaunch): void {
+  #begin(pid: number, { isInit = false }: BuildProcess, output: BuildLauncher): void {
     const { clock } = this.#deps
-    this.#signals = new BuildSignals(clock, this.#spec, { pid, isInit, group: this.#meter?.group })
+    this.#signals = new BuildSignalSender(clock, this.#spec, {
+      pid,
+      isInit,
+      group: this.#meter?.group,
+    })
     this.#processors?.begin(pid, (line) => output.note(line))
     this.#tellJobs()
     if (this.#isFrozen) this.freeze(true)

@@ -7,7 +7,7 @@ import { closeSync, openSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
 import type { BuildEnd, BuildSpec, SandboxChoice } from '../executor/executor-protocol.ts'
-import type { StartControl } from '../jobserver/build-jobs.ts'
+import type { JobserverLaunchSettings } from '../jobserver/build-jobs.ts'
 import { parseReport, sandboxCommand } from '../sandbox/sandbox-command.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
@@ -27,7 +27,7 @@ export async function startSandboxed(
   options: {
     /** Descriptors for stdout and stderr; the caller closes them. */
     readonly output: readonly [number, number]
-    readonly control: StartControl | undefined
+    readonly control: JobserverLaunchSettings | undefined
   },
 ): Promise<BuildProcess> {
   const { output, control } = options

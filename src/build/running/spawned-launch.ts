@@ -1,7 +1,7 @@
 /** Launches a build through the spawner, which also writes its log. */
 import type { Clock } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
-import { unsandboxedBuildOf, programOf } from './plain-command.ts'
+import { unsandboxedBuildOf, resolveBuilderPath } from './plain-command.ts'
 import { signalName } from '../sandbox/sandbox-command.ts'
 import {
   commonMountsOf,
@@ -15,9 +15,9 @@ import {
   encodeSandboxSpec,
   encodeSandboxMounts,
 } from '../sandbox/helper-command.ts'
-import type { SpawnedBuild, SpawnedEnd, Spawner } from '../spawner/spawner.ts'
+import type { SpawnedBuild, SpawnedProcessExit, Spawner } from '../spawner/spawner.ts'
 import type { OutputListener } from './build-output.ts'
-import type { BuildLaunch, BuildProcess, StartOptions } from './build-process.ts'
+import type { BuildLauncher, BuildProcess, StartOptions } from './build-process.ts'
 import { interpretSandboxReport } from './sealed-process.ts'
 
 /** How long to keep reading after the build ends. A process that escaped from it may hold the pipes open. */
@@ -25,7 +25,7 @@ const DRAIN_MS = 1000
 /** Output arguments that make the spawner create both pipes and log their content itself. */
 const OWN_LOG = ['-', '-']
 
-export class SpawnedLaunch implements BuildLaunch {
+export class SpawnerBuildLauncher implements BuildLauncher {
   readonly #deps: { readonly clock: Clock; readonly layout: HostLayout }
   readonly #spec: BuildSpec
   readonly #build: SpawnedBuild
@@ -68,7 +68,7 @@ export class SpawnedLaunch implements BuildLaunch {
 
   async start(options: StartOptions): Promise<BuildProcess> {
     const { layout } = this.#deps
-    return await startSpawned(this.#build, this.#spec, { ...options, layout, outputs: OWN_LOG })
+    return await startViaSpawner(this.#build, this.#spec, { ...options, layout, outputs: OWN_LOG })
   }
 
   async drain(): Promise<void> {
@@ -87,7 +87,7 @@ export class SpawnedLaunch implements BuildLaunch {
 }
 
 /** Starts the build's process through the spawner. Throws a system error if an unsandboxed builder cannot start. */
-export async function startSpawned(
+export async function startViaSpawner(
   build: SpawnedBuild,
   spec: BuildSpec,
   options: StartOptions & {
@@ -105,7 +105,7 @@ export async function startSpawned(
     for (const [, path = ''] of end.report.matchAll(/^outside (.*)$/gm)) group?.missed(path)
     return end
   })
-  let last: SpawnedEnd | undefined
+  let last: SpawnedProcessExit | undefined
   return {
     pid,
     isGrouped: true,
@@ -166,6 +166,6 @@ function plainWords(spec: BuildSpec, control: StartOptions['control']): string[]
   const plain = unsandboxedBuildOf(spec, control?.env)
   const words = ['plain', 'cwd', plain.cwd]
   if (control?.inherited !== undefined) words.push('jobserver', control.inherited)
-  words.push(...encodeArgvAndEnv([programOf(plain), ...plain.args], plain.env), 'end')
+  words.push(...encodeArgvAndEnv([resolveBuilderPath(plain), ...plain.args], plain.env), 'end')
   return words
 }

@@ -10,7 +10,7 @@ import { watch, type FSWatcher } from 'node:fs'
  * Calls `onWrite` with the index of each descriptor that is written to. The descriptors may be closed after this call.
  * Returns undefined if the kernel has no watches left.
  */
-export function watchWrites(
+export function watchPipeWrites(
   descriptors: readonly number[],
   onWrite: (at: number) => void,
 ): Disposable | undefined {

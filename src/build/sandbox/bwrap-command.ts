@@ -1,12 +1,12 @@
 /** Builds the bubblewrap command. It reads its arguments from descriptor 5, and then runs the build's script. */
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
-import { INNER_ID, type HostLayout, type SandboxMount } from './sandbox-layout.ts'
+import { SANDBOX_UID, type HostLayout, type SandboxMount } from './sandbox-layout.ts'
 import {
-  credentialsInput,
+  credentialsScript,
   CREDENTIALS_INITIAL_MODE,
   writeCredentialsCommand,
 } from './credentials-script.ts'
-import { runScript, dropPrivilegesArgs } from './run-script.ts'
+import { builderWrapperScript, dropPrivilegesArgs } from './run-script.ts'
 import type { SandboxContents, SandboxCommand } from './sandbox-types.ts'
 
 export function bwrapCommand(
@@ -16,7 +16,7 @@ export function bwrapCommand(
   { places, inherited }: SandboxContents,
 ): SandboxCommand {
   const asRoot = layout.uid !== process.geteuid?.()
-  const credentials = credentialsInput(spec, asRoot ? layout : undefined)
+  const credentials = credentialsScript(spec, asRoot ? layout : undefined)
   const args = [
     '--die-with-parent',
     '--new-session',
@@ -36,9 +36,9 @@ export function bwrapCommand(
       '--unshare-user',
       '--disable-userns',
       '--uid',
-      `${INNER_ID}`,
+      `${SANDBOX_UID}`,
       '--gid',
-      `${INNER_ID}`,
+      `${SANDBOX_UID}`,
       '--cap-drop',
       'ALL',
     )
@@ -71,7 +71,7 @@ export function bwrapCommand(
     ],
     input: credentials,
     files: [
-      { name: 'run.sh', content: runScript(spec, inherited), fd: 4 },
+      { name: 'run.sh', content: builderWrapperScript(spec, inherited), fd: 4 },
       { name: 'bwrap.args', content: args.map((arg) => `${arg}\0`).join(''), fd: 5 },
     ],
   }

@@ -13,7 +13,7 @@ export const writeCredentialsCommand = (directory: string): string =>
   `( cd ${directory} && exec /bin/sh <&3 ) || { echo 'failed write the credentials' >&3; exit 125; }`
 
 /** Returns the script for descriptor 3; empty without credentials. Pass `owner` if the shell runs as root. */
-export function credentialsInput(
+export function credentialsScript(
   { credentials = [] }: BuildSpec,
   owner: Pick<HostLayout, 'uid' | 'gid'> | undefined,
 ): string {

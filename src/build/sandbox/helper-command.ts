@@ -7,14 +7,14 @@ import type { BuildSpec, ImageRoot } from '../executor/executor-protocol.ts'
 import {
   IMAGE_CHANGES_DIRECTORY,
   OVERLAY_SCRATCH,
-  STORE_GROUPS,
+  NIX_BUILD_GIDS,
   type HostLayout,
   type SandboxMount,
 } from './sandbox-layout.ts'
 import { findDeviceGroup } from '../host/device-group.ts'
 import type { SandboxContents, SandboxCommand } from './sandbox-types.ts'
 
-export function helperCommand(
+export function sandboxHelperCommand(
   program: string,
   layout: HostLayout,
   spec: BuildSpec,
@@ -48,7 +48,7 @@ export function encodeSandboxSpec(
   for (const { name, value } of spec.credentials ?? [])
     words.push('credential', `${name}=${Buffer.from(value, 'base64').toString('hex')}`)
   if (spec.store !== undefined) {
-    const group = STORE_GROUPS[spec.store.directory]
+    const group = NIX_BUILD_GIDS[spec.store.directory]
     words.push(
       'fixed-addresses',
       'host',

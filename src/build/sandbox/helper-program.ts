@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import { findProgram, type CProgram } from '../../install/c-program.ts'
 
 /** Source files that the helper shares with the init program of VMs. */
-export const COMMON_SOURCES = [
+export const SHARED_C_SOURCES = [
   'report.c',
   'spec.c',
   'root-files.c',
@@ -13,11 +13,11 @@ export const COMMON_SOURCES = [
 
 export const HELPER_SOURCE = join(import.meta.dirname, 'mesh-sandbox.c')
 
-export const HELPER: CProgram = {
+export const SANDBOX_HELPER: CProgram = {
   name: 'mesh-sandbox',
   sources: [
     'sandbox/mesh-sandbox.c',
-    ...COMMON_SOURCES,
+    ...SHARED_C_SOURCES,
     ...[
       'new-root.c',
       'spare-namespaces.c',
@@ -30,4 +30,5 @@ export const HELPER: CProgram = {
 }
 
 /** Returns the sandbox helper's path: the packaged binary, or one compiled into `directory` if needed. */
-export const helperProgram = (directory: string): Promise<string> => findProgram(HELPER, directory)
+export const findSandboxHelper = (directory: string): Promise<string> =>
+  findProgram(SANDBOX_HELPER, directory)

@@ -5,12 +5,12 @@
  * and reports in the same format, but less precisely: signal N appears as exit code 128+N, and memory use is missing.
  */
 import { constants } from 'node:os'
-import { quote } from '../../base/quote.ts'
+import { shellQuote } from '../../base/quote.ts'
 import type { BuildEnd, BuildSpec, SandboxChoice } from '../executor/executor-protocol.ts'
-import type { StartControl } from '../jobserver/build-jobs.ts'
+import type { JobserverLaunchSettings } from '../jobserver/build-jobs.ts'
 import { sandboxMountsOf, type HostLayout } from './sandbox-layout.ts'
 import { bwrapCommand } from './bwrap-command.ts'
-import { helperCommand } from './helper-command.ts'
+import { sandboxHelperCommand } from './helper-command.ts'
 import type { SandboxCommand } from './sandbox-types.ts'
 import { unshareCommand } from './unshare-command.ts'
 
@@ -19,7 +19,7 @@ export function sandboxCommand(
   sandbox: SandboxChoice,
   layout: HostLayout,
   spec: BuildSpec,
-  control?: Omit<StartControl, 'env'>,
+  control?: Omit<JobserverLaunchSettings, 'env'>,
 ): SandboxCommand {
   const inside = {
     places: sandboxMountsOf(layout, spec, control?.directory),
@@ -27,7 +27,7 @@ export function sandboxCommand(
   }
   switch (sandbox.method) {
     case 'helper':
-      return helperCommand(sandbox.program, layout, spec, inside)
+      return sandboxHelperCommand(sandbox.program, layout, spec, inside)
     case 'bwrap':
       return bwrapCommand(sandbox.program, layout, spec, inside)
     case 'unshare':
@@ -46,13 +46,13 @@ export function shellCommand(
 ): { readonly program: string; readonly input: string } {
   const inside = { places: sandboxMountsOf(layout, spec), inherited: undefined }
   const how = { parentPid, isTerminal: true }
-  const { command, input } = helperCommand(sandbox.program, layout, spec, inside, how)
+  const { command, input } = sandboxHelperCommand(sandbox.program, layout, spec, inside, how)
   return { program: command, input }
 }
 
 /** Returns a script that runs the builder's command line. */
-export function shellScript(argv: readonly string[]): string {
-  return `exec ${argv.map(quote).join(' ')}\n`
+export function rerunBuilderScript(argv: readonly string[]): string {
+  return `exec ${argv.map(shellQuote).join(' ')}\n`
 }
 
 export interface SandboxReport {

@@ -14,11 +14,11 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { STORES, type StoreDirectory } from '../../nix/store-path.ts'
+import { STORE_DIRECTORIES, type StoreDirectory } from '../../nix/store-path.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { toolConfigPaths } from '../host/tool-config.ts'
-import { shellFor } from './store-shell.ts'
-import { systemProfile } from '../../io/fs/tool-path.ts'
+import { binShMountsFor } from './store-shell.ts'
+import { findNixSystemProfile } from '../../io/fs/tool-path.ts'
 
 /** A mount or symlink in the sandbox. Lists have links last, so that no mount can follow a link. */
 export interface SandboxMount {
@@ -48,14 +48,14 @@ export interface HostLayout {
 }
 
 /** The uid and gid that a build sees inside its sandbox. */
-export const INNER_ID = 1000
+export const SANDBOX_UID = 1000
 /** Candidate host IDs for builds when the daemon is root, best first: an otherwise unused ID, then `nobody`. */
 const OUTER_IDS = [0x35000000, 65534] as const
 
 /** The gid that Nix and Guix builds see inside their sandbox. */
-export const STORE_GROUPS: Readonly<Record<StoreDirectory, number>> = {
+export const NIX_BUILD_GIDS: Readonly<Record<StoreDirectory, number>> = {
   '/nix/store': 100,
-  '/gnu/store': INNER_ID,
+  '/gnu/store': SANDBOX_UID,
 }
 
 const TOOLS = [
@@ -82,8 +82,8 @@ const NETWORK = [
   '/etc/ca-certificates',
 ]
 const ETC = {
-  passwd: `root:x:0:0:root:/build/home:/bin/sh\nbuild:x:${INNER_ID}:${INNER_ID}:build:/build/home:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n`,
-  group: `root:x:0:\nbuild:x:${INNER_ID}:\nnogroup:x:65534:\n`,
+  passwd: `root:x:0:0:root:/build/home:/bin/sh\nbuild:x:${SANDBOX_UID}:${SANDBOX_UID}:build:/build/home:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n`,
+  group: `root:x:0:\nbuild:x:${SANDBOX_UID}:\nnogroup:x:65534:\n`,
   hosts: '127.0.0.1 localhost mesh\n::1 localhost\n',
   'nsswitch.conf':
     'passwd: files\ngroup: files\nshadow: files\nhosts: files dns\nservices: files\nprotocols: files\n',
@@ -93,13 +93,13 @@ const NOBODY = 'nobody:x:65534:65534:Nobody:/:/noshell\n'
 /** Files of /etc, byte for byte as the daemons of Nix and Guix write them for their builders. */
 const STORE_ETC: Readonly<Record<StoreDirectory, Readonly<Record<string, string>>>> = {
   '/nix/store': {
-    passwd: `root:x:0:0:Nix build user:/build:/noshell\nnixbld:x:${INNER_ID}:${STORE_GROUPS['/nix/store']}:Nix build user:/build:/noshell\n${NOBODY}`,
-    group: `root:x:0:\nnixbld:!:${STORE_GROUPS['/nix/store']}:\nnogroup:x:65534:\n`,
+    passwd: `root:x:0:0:Nix build user:/build:/noshell\nnixbld:x:${SANDBOX_UID}:${NIX_BUILD_GIDS['/nix/store']}:Nix build user:/build:/noshell\n${NOBODY}`,
+    group: `root:x:0:\nnixbld:!:${NIX_BUILD_GIDS['/nix/store']}:\nnogroup:x:65534:\n`,
     hosts: STORE_HOSTS,
   },
   '/gnu/store': {
-    passwd: `nixbld:x:${INNER_ID}:${STORE_GROUPS['/gnu/store']}:Nix build user:/:/noshell\n${NOBODY}`,
-    group: `nixbld:!:${STORE_GROUPS['/gnu/store']}:\n`,
+    passwd: `nixbld:x:${SANDBOX_UID}:${NIX_BUILD_GIDS['/gnu/store']}:Nix build user:/:/noshell\n${NOBODY}`,
+    group: `nixbld:!:${NIX_BUILD_GIDS['/gnu/store']}:\n`,
     hosts: STORE_HOSTS,
   },
 }
@@ -135,7 +135,7 @@ export const hostMounts = (): SandboxMount[] => [...nameMounts(), ...toolMounts(
 const nameMounts = (): SandboxMount[] => NAMES.flatMap((path) => hostTarget(path))
 
 function toolMounts(): SandboxMount[] {
-  const profile = systemProfile()
+  const profile = findNixSystemProfile()
   return [
     ...(profile === undefined ? TOOLS.flatMap((path) => hostPlace(path)) : profilePlaces(profile)),
     ...toolConfigPaths().flatMap((path) => hostTarget(path)),
@@ -175,7 +175,7 @@ export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
   const places: SandboxMount[] = []
   if (spec.store !== undefined) {
     places.push(...layout.storeEtc[spec.store.directory], deviceAt('/dev/tty'))
-    if (spec.store.directory === '/nix/store') places.push(...shellFor(spec.argv[0] ?? ''))
+    if (spec.store.directory === '/nix/store') places.push(...binShMountsFor(spec.argv[0] ?? ''))
   } else if (spec.image === undefined) places.push(...layout.etc, ...layout.tools)
   else places.push(...layout.etc.map(besideImage))
   places.push(...layout.devices)
@@ -248,7 +248,7 @@ const besideImage = (place: SandboxMount): SandboxMount => ({
 /** Returns the mounts for NixOS and Guix System: the store, and the system profile at /usr and /bin. */
 function profilePlaces(profile: string): SandboxMount[] {
   const stores: SandboxMount[] = []
-  for (const path of STORES) stores.push(...hostPlace(path))
+  for (const path of STORE_DIRECTORIES) stores.push(...hostPlace(path))
   return [
     { kind: 'dir', from: realpathSync(profile), at: '/usr' },
     { kind: 'link', from: 'usr/bin', at: '/bin' },

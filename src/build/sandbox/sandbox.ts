@@ -15,9 +15,13 @@ import {
   type SandboxChoice,
   type ForbiddenSandboxMethods,
 } from '../executor/executor-protocol.ts'
-import { HELPER_SOURCE, helperProgram } from './helper-program.ts'
+import { HELPER_SOURCE, findSandboxHelper } from './helper-program.ts'
 import { systemOfKernel } from '../probe/systems.ts'
-import { ELF_KINDS, makeTrialProgram, TRIAL_EXIT } from '../probe/trial-program.ts'
+import {
+  PROBE_ELF_TARGETS,
+  generateProbeElf,
+  PROBE_SUCCESS_EXIT_CODE,
+} from '../probe/trial-program.ts'
 import { RunningBuild, type BuildDeps } from '../running/running-build.ts'
 import { BUILD_PATH } from '../../wire/jobs/action.ts'
 import { findTool } from '../../io/fs/tool-path.ts'
@@ -34,15 +38,15 @@ if chmod 4755 /build/out/out 2>/dev/null; then exit ${UNFILTERED_EXIT}; fi`
 export const sandboxDirectory = (dataDirectory: string): string => join(dataDirectory, 'sandbox')
 
 /** Creates the sandbox directory, accessible only to this user. */
-export async function prepareDirectory(dataDirectory: string): Promise<string> {
+export async function createSandboxDirectory(dataDirectory: string): Promise<string> {
   const directory = sandboxDirectory(dataDirectory)
   await mkdir(directory, { recursive: true, mode: 0o700 })
   return directory
 }
 
 /** Removes what a killed executor left of its temporary files. Only one executor works in a data directory. */
-export async function removeStale(dataDirectory: string): Promise<void> {
-  const directory = await prepareDirectory(dataDirectory)
+export async function removeStaleSandboxFiles(dataDirectory: string): Promise<void> {
+  const directory = await createSandboxDirectory(dataDirectory)
   for (const name of await readdir(directory))
     if (/^(?:pipes|trial|compile|etc)-/.test(name)) await removeTree(join(directory, name))
 }
@@ -59,7 +63,7 @@ export async function probeSandbox(
       continue
     }
     try {
-      const program = method === 'helper' ? await helperProgram(directory) : findTool(method)
+      const program = method === 'helper' ? await findSandboxHelper(directory) : findTool(method)
       if (program === undefined) {
         reasons.push(`${method}: ${method} is not installed`)
         continue
@@ -85,19 +89,19 @@ export async function probeSandbox(
 /** Runs a test program in a minimal image. Returns the error, or undefined on success. */
 async function problemOfImages(deps: TrialDeps, directory: string): Promise<string | undefined> {
   if (deps.sandbox.method !== 'helper') return `the sandbox ${deps.sandbox.method} has no images`
-  const kind = ELF_KINDS.get(systemOfKernel())
+  const kind = PROBE_ELF_TARGETS.get(systemOfKernel())
   if (kind === undefined) return `no trial program for ${systemOfKernel()}`
   const attempt = await mkdtemp(join(directory, 'trial-'))
   const layer = await mkdtemp(join(directory, 'trial-'))
   try {
     await chmod(layer, 0o755)
-    await writeFile(join(layer, 'trial'), makeTrialProgram(kind), { mode: 0o755 })
+    await writeFile(join(layer, 'trial'), generateProbeElf(kind), { mode: 0o755 })
     const { end } = await runTrial(deps, attempt, {
       isolation: 'image',
       image: { layers: [layer] },
       argv: ['/trial'],
     })
-    if (end.kind === 'exited' && end.code === TRIAL_EXIT) return undefined
+    if (end.kind === 'exited' && end.code === PROBE_SUCCESS_EXIT_CODE) return undefined
     return 'message' in end ? end.message : `the trial ended as ${JSON.stringify(end)}`
   } finally {
     await removeTree(attempt)

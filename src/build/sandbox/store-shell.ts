@@ -5,7 +5,7 @@
 import { realpathSync } from 'node:fs'
 import { readElf } from '../../formats/elf.ts'
 import { LibraryResolver } from '../../formats/libraries.ts'
-import { STORES } from '../../nix/store-path.ts'
+import { STORE_DIRECTORIES } from '../../nix/store-path.ts'
 
 /** A file mount or symlink in the sandbox. */
 interface Place {
@@ -20,10 +20,10 @@ const SHELLS = /(?:^|[/-])(?:(?:ba|da|a|k|mk|z)?sh|busybox)$/
 const FILES_MAX = 32
 
 const isInStore = (path: string): boolean =>
-  STORES.some((directory) => path.startsWith(`${directory}/`))
+  STORE_DIRECTORIES.some((directory) => path.startsWith(`${directory}/`))
 
 /** Returns the mounts that provide `/bin/sh` and its dependencies to a build with this builder. */
-export function shellFor(builder: string): readonly Place[] {
+export function binShMountsFor(builder: string): readonly Place[] {
   return isInStore(builder) && SHELLS.test(builder)
     ? [{ kind: 'link', from: builder, at: PLACE }]
     : ownShell()

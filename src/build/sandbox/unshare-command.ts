@@ -3,15 +3,15 @@
  * script runs the build.
  */
 import { join } from 'node:path'
-import { quote } from '../../base/quote.ts'
+import { shellQuote } from '../../base/quote.ts'
 import { CREDENTIALS_DIRECTORY, type BuildSpec } from '../executor/executor-protocol.ts'
 import type { HostLayout, SandboxMount } from './sandbox-layout.ts'
 import {
-  credentialsInput,
+  credentialsScript,
   CREDENTIALS_INITIAL_MODE,
   writeCredentialsCommand,
 } from './credentials-script.ts'
-import { runScript, dropPrivilegesArgs } from './run-script.ts'
+import { builderWrapperScript, dropPrivilegesArgs } from './run-script.ts'
 import type { SandboxContents, SandboxCommand } from './sandbox-types.ts'
 
 export function unshareCommand(
@@ -29,10 +29,10 @@ export function unshareCommand(
     mounts.filter(({ at }) => inputs.has(at)),
   ]
   const inner = (path: string): string => join(layout.root, path)
-  const credentials = credentialsInput(spec, asRoot ? layout : undefined)
+  const credentials = credentialsScript(spec, asRoot ? layout : undefined)
   const script = [
     `fail() { printf 'failed %s\\n' "$*" >&3; exit 125; }`,
-    `mount -n -t tmpfs -o nosuid,nodev,mode=0755 mesh ${quote(layout.root)} || fail mount a tmpfs`,
+    `mount -n -t tmpfs -o nosuid,nodev,mode=0755 mesh ${shellQuote(layout.root)} || fail mount a tmpfs`,
     'umask 022',
     ...rounds.flatMap((round, at) => [
       ...makeDirectories(
@@ -40,12 +40,12 @@ export function unshareCommand(
       ),
       ...round
         .filter(isFile)
-        .map((place) => `: > ${quote(inner(place.at))} || fail make ${quote(place.at)}`),
+        .map((place) => `: > ${shellQuote(inner(place.at))} || fail make ${shellQuote(place.at)}`),
       round.length === 0
         ? ':'
-        : `mount -n -a -T ${quote(join(spec.directory, `fstab-${at}`))} || fail mount the ${at === 0 ? 'tools' : 'inputs'}`,
+        : `mount -n -a -T ${shellQuote(join(spec.directory, `fstab-${at}`))} || fail mount the ${at === 0 ? 'tools' : 'inputs'}`,
     ]),
-    `cd ${quote(layout.root)} && mkdir -p proc dev/shm dev/pts old || fail make /proc`,
+    `cd ${shellQuote(layout.root)} && mkdir -p proc dev/shm dev/pts old || fail make /proc`,
     'mount -n -t proc -o nosuid,nodev,noexec proc proc || fail mount /proc',
     'mount -n -t tmpfs -o nosuid,nodev,mode=1777 shm dev/shm || fail mount /dev/shm',
     'mount -n -t devpts -o nosuid,noexec,newinstance,ptmxmode=0666,mode=0620 devpts dev/pts || fail mount /dev/pts',
@@ -54,7 +54,7 @@ export function unshareCommand(
       .filter((place) => place.kind === 'link')
       .map(
         ({ from, at }) =>
-          `mkdir -p .${quote(parentOf(at))} && ln -s -- ${quote(from)} .${quote(at)} || fail link ${quote(at)}`,
+          `mkdir -p .${shellQuote(parentOf(at))} && ln -s -- ${shellQuote(from)} .${shellQuote(at)} || fail link ${shellQuote(at)}`,
       ),
     'pivot_root . old && cd / || fail pivot_root',
     'umount -l /old && rmdir /old && mount -n -o remount,bind,ro,nosuid,nodev / || fail detach the old root',
@@ -62,8 +62,8 @@ export function unshareCommand(
     'hostname mesh 2>/dev/null',
     ...(spec.network ? [] : ['ip link set lo up 2>/dev/null']),
     'ulimit -c 0',
-    `cd ${quote(spec.cwd)} || fail chdir`,
-    dropPrivilegesArgs(layout, spec, asRoot).map(quote).join(' '),
+    `cd ${shellQuote(spec.cwd)} || fail chdir`,
+    dropPrivilegesArgs(layout, spec, asRoot).map(shellQuote).join(' '),
     'exit $?',
   ]
   const namespaces = [
@@ -95,7 +95,7 @@ export function unshareCommand(
     args,
     input: credentials,
     files: [
-      { name: 'run.sh', content: runScript(spec, inherited), fd: 4 },
+      { name: 'run.sh', content: builderWrapperScript(spec, inherited), fd: 4 },
       { name: 'setup.sh', content: `${script.join('\n')}\n` },
       ...rounds.map((round, at) => ({
         name: `fstab-${at}`,
@@ -119,7 +119,7 @@ function* makeDirectories(paths: readonly string[]): Generator<string> {
   for (let at = 0; at < unique.length; at += 200)
     yield `mkdir -p -- ${unique
       .slice(at, at + 200)
-      .map(quote)
+      .map(shellQuote)
       .join(' ')} || fail make directories`
 }
 

@@ -1,15 +1,20 @@
 /** Recognises the lease of a slot, and derives the leases of its jobs from it. Pure. */
 import { derivedId } from '../../base/random.ts'
 import { ACTION_INLINE_BYTES_MAX } from '../../wire/jobs/action-limits.ts'
-import { encodeAction, entriesOfAction, makeAction, type Action } from '../../wire/jobs/action.ts'
+import {
+  encodeAction,
+  inputEntriesOfAction,
+  makeAction,
+  type Action,
+} from '../../wire/jobs/action.ts'
 import { jobKey, resolveDerivation, type Derivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { SLOT_VARIABLE, SlotTerms } from '../../wire/work/slot-leases.ts'
+import { SLOT_TERMS_ENV_VAR, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import { traceparentOf } from '../../wire/core/traceparent.ts'
 import { Limits, type Lease } from '../../wire/work/work-messages.ts'
 
-export interface SentJob {
+export interface IncomingDirectJob {
   readonly derivation: Derivation
   /** Nodes that probably have the inputs. */
   readonly peers: readonly PeerRecord[]
@@ -21,7 +26,7 @@ export interface SentJob {
 
 export interface SlotLease {
   readonly lease: Lease
-  readonly terms: SlotTerms
+  readonly terms: SlotLeaseTerms
   readonly fingerprint: Digest
 }
 
@@ -29,10 +34,10 @@ export interface SlotLease {
 export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): SlotLease | undefined {
   try {
     const { env, vm, fingerprint } = decode(lease)
-    const json = env[SLOT_VARIABLE]
+    const json = env[SLOT_TERMS_ENV_VAR]
     // An older root lets users set the variable that marks a slot. That must not let a job escape its VM.
     if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
-    return { lease, fingerprint, terms: SlotTerms.parse(JSON.parse(json)) }
+    return { lease, fingerprint, terms: SlotLeaseTerms.parse(JSON.parse(json)) }
   } catch {
     return undefined
   }
@@ -41,7 +46,7 @@ export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): Slo
 /** Derives a job's lease from its slot's. Returns undefined if the derivation yields no valid action. */
 export function jobLeaseOf(
   { lease, terms, fingerprint }: SlotLease,
-  { derivation, peers }: SentJob,
+  { derivation, peers }: IncomingDirectJob,
   attempt: string,
 ): Lease | undefined {
   const resolved = resolveDerivation(derivation, () => undefined)
@@ -59,7 +64,7 @@ export function jobLeaseOf(
     action: bytes,
     jobKey: jobKey(resolved),
     limits: Limits.parse(derivation.run),
-    hints: entriesOfAction(action).flatMap((entry): Lease['hints'] =>
+    hints: inputEntriesOfAction(action).flatMap((entry): Lease['hints'] =>
       entry.kind === 'symlink' ? [] : [[entry.digest, places]],
     ),
     peers: [...peers],

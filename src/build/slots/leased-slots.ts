@@ -2,28 +2,28 @@
 import type { Logger } from 'pino'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { shapeOf } from '../../wire/jobs/direct.ts'
-import type { SlotJob, SlotTerms } from '../../wire/work/slot-leases.ts'
+import { slotKindOf } from '../../wire/jobs/direct.ts'
+import type { SlotJob, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'
-import type { SentJob, SlotLease } from './job-lease.ts'
+import type { IncomingDirectJob, SlotLease } from './job-lease.ts'
 import { SlotPool } from './slot-pool.ts'
-import { SlotReporter, type SendReport } from './slot-reporter.ts'
+import { SlotReporter, type SlotReportSender } from './slot-reporter.ts'
 import { Slot, type SlotDeps } from './slot.ts'
 
 /** How long a job that arrives before its slot's lease waits for that lease. */
 const LEASE_WAIT_MS = 1_000
 
 /** The origin of a direct job. The node `holder` must be authenticated, and vouches for `user`. */
-export type DirectJobSender = Pick<SlotTerms, 'holder' | 'user' | 'session'>
+export type DirectJobSender = Pick<SlotLeaseTerms, 'holder' | 'user' | 'session'>
 
 export interface JobRunner {
-  run(job: SentJob): Promise<SlotJob | undefined>
+  run(job: IncomingDirectJob): Promise<SlotJob | undefined>
 }
 
 interface LeasedSlotsDeps extends Pick<SlotDeps, 'clock' | 'start' | 'hasUserland'> {
   readonly log: Logger
-  readonly send: SendReport
+  readonly send: SlotReportSender
   readonly cancel: (attempts: readonly string[]) => void
 }
 
@@ -82,7 +82,7 @@ export class LeasedSlots implements Disposable {
 
   /** The sender's slots for this derivation; undefined if it has no lease for it. */
   async poolFor(sender: DirectJobSender, derivation: Derivation): Promise<JobRunner | undefined> {
-    const shape = shapeOf(derivation)
+    const shape = slotKindOf(derivation)
     if (shape === undefined || this.#isDraining) return undefined
     const key = keyOf(sender, shape)
     if (!this.#pools.has(key)) {

@@ -1,7 +1,7 @@
 /** One session's slots on this worker for jobs with equal requirements, and the queue that they share. */
 import type { Clock } from '../../base/clock.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
-import type { SentJob } from './job-lease.ts'
+import type { IncomingDirectJob } from './job-lease.ts'
 import type { Slot } from './slot.ts'
 
 /** Maximum queued jobs; further ones are rejected. A client sends two per slot, possibly before the leases arrive. */
@@ -20,7 +20,7 @@ export class SlotPool {
   }
 
   /** Queues and runs a job. Returns its report, or undefined if it did not start. */
-  async run(job: SentJob): Promise<SlotJob | undefined> {
+  async run(job: IncomingDirectJob): Promise<SlotJob | undefined> {
     if (job.dropped.aborted || this.#queue.size >= QUEUED_MAX) return undefined
     return await new Promise((resolve) => {
       const start = (slot: Slot | undefined): void => {

@@ -21,12 +21,12 @@ const RUNNING_MAX = 768
 
 type Answer = z.infer<typeof SlotReportResponse>
 /** Sends job statuses to the root. Throws if the root does not accept the report. */
-export type SendReport = (jobs: SlotJob[]) => Promise<Answer>
+export type SlotReportSender = (jobs: SlotJob[]) => Promise<Answer>
 
 interface SlotReporterDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly send: SendReport
+  readonly send: SlotReportSender
   readonly running: () => SlotJob[]
   readonly onAnswer: (cancel: readonly string[], sentAtMs: number) => void
 }

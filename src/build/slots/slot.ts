@@ -1,12 +1,12 @@
 /** A leased slot. To the scheduler it is one running attempt, in which the jobs of a session run sequentially. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { derivedId } from '../../base/random.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Userland } from '../../wire/jobs/environment.ts'
-import type { SlotJob, SlotTerms } from '../../wire/work/slot-leases.ts'
+import type { SlotJob, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import {
   LEASE_MS,
   type AttemptOutcome,
@@ -15,7 +15,7 @@ import {
 } from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'
 import { outcomeOfError } from '../attempt/outcomes.ts'
-import { jobLeaseOf, type SentJob, type SlotLease } from './job-lease.ts'
+import { jobLeaseOf, type IncomingDirectJob, type SlotLease } from './job-lease.ts'
 import type { SlotReporter } from './slot-reporter.ts'
 
 /** Idle time after which a slot is released. The client's node may need time to connect before the first job. */
@@ -41,7 +41,7 @@ export interface SlotDeps {
 
 export class Slot {
   readonly attempt: Attempt
-  readonly terms: SlotTerms
+  readonly terms: SlotLeaseTerms
   readonly #deps: SlotDeps
   readonly #lease: SlotLease
   readonly #recalled = Promise.withResolvers<string>()
@@ -106,7 +106,7 @@ export class Slot {
   }
 
   /** Runs a job in the slot, which must be idle. Returns its report, or undefined if the job is invalid. */
-  async run(job: SentJob): Promise<SlotJob | undefined> {
+  async run(job: IncomingDirectJob): Promise<SlotJob | undefined> {
     const { clock, reporter, start, onIdle } = this.#deps
     const { id: slot, cpus } = this.attempt
     const startedAtWall = clock.wallMs()
@@ -142,7 +142,7 @@ export class Slot {
     await this.#job?.finished
     reporter.flush()
     try {
-      await orAborted(this.reported, signal)
+      await raceWithAbort(this.reported, signal)
       return { kind: 'returned', message }
     } catch (error) {
       await withTimeoutFallback(clock, this.reported, { limitMs: LAST_REPORT_MS, late: undefined })

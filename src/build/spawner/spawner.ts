@@ -11,7 +11,7 @@ import { SEARCH_PATH } from '../../io/fs/tool-path.ts'
 
 const STDERR_CHARS_MAX = 2000
 
-export interface SpawnedLog {
+export interface SpawnerLogOptions {
   readonly path: string
   readonly sizeBytesMax: number
   /** Called with the log's new size. `isOutput` is false if only mesh's own notes were added. */
@@ -22,7 +22,7 @@ export interface SpawnedLog {
   readonly onBroken: (code: string) => void
 }
 
-export interface SpawnedEnd {
+export interface SpawnedProcessExit {
   readonly code: number | null
   readonly signal?: number
   readonly report: string
@@ -33,10 +33,10 @@ export interface SpawnedEnd {
 /** The daemon's handle to one build that the spawner runs. It lives until the build's log is complete. */
 export class SpawnedBuild {
   readonly #name: string
-  readonly #log: SpawnedLog | undefined
+  readonly #log: SpawnerLogOptions | undefined
   readonly #order: (...words: readonly string[]) => void
   readonly #started = Promise.withResolvers<number | undefined>()
-  readonly #over = Promise.withResolvers<SpawnedEnd>()
+  readonly #over = Promise.withResolvers<SpawnedProcessExit>()
   readonly #closed = Promise.withResolvers<void>()
   #report = ''
   #sizeBytesMax: number
@@ -46,7 +46,7 @@ export class SpawnedBuild {
 
   constructor(
     name: string,
-    log: SpawnedLog | undefined,
+    log: SpawnerLogOptions | undefined,
     order: (...words: readonly string[]) => void,
   ) {
     this.#name = name
@@ -57,7 +57,7 @@ export class SpawnedBuild {
   }
 
   /** Resolves when the first process has exited and the sandbox's report is complete. */
-  get over(): Promise<SpawnedEnd> {
+  get over(): Promise<SpawnedProcessExit> {
     return this.#over.promise
   }
   get isClosed(): boolean {
@@ -186,7 +186,7 @@ export class Spawner implements AsyncDisposable {
   }
 
   /** Registers a build under a unique name. Its log timestamps are relative to this call. */
-  open(name: string, log: SpawnedLog | undefined): SpawnedBuild {
+  open(name: string, log: SpawnerLogOptions | undefined): SpawnedBuild {
     const build = new SpawnedBuild(name, log, (...words) => this.#send(words))
     if (this.#problem === undefined) this.#builds.set(name, build)
     else build.lose(this.#problem)

@@ -3,11 +3,11 @@ import { chmod, readFile, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { buffer } from 'node:stream/consumers'
 import { formatSize } from '../../base/units.ts'
-import { cpioOf, fileEntry, MODE } from '../../formats/cpio.ts'
+import { cpioOf, fileEntry, CPIO_FILE_MODES } from '../../formats/cpio.ts'
 import { KERNEL_BYTES_MAX } from '../../formats/kernel-image.ts'
 import { Hasher, type Digest } from '../../wire/core/digest.ts'
 import { BadKernelError, type KernelFiles } from './kernel-files.ts'
-import { loadOrder, moduleIndex, readModules, readUnpacked } from './kernel-modules.ts'
+import { loadOrder, moduleIndex, readModules, readDecompressedFile } from './kernel-modules.ts'
 
 /** Limits on the kernel modules that a guest loads at boot. */
 const BOOT_MODULES_MAX = 64
@@ -50,13 +50,13 @@ export async function writeBootFiles(
   const drivers: Buffer[] = []
   let roomBytes = BOOT_MODULE_BYTES_MAX
   for (const { path } of loadOrder(modules, BOOT_MODULES, BOOT_MODULES_MAX)) {
-    const bytes = await readUnpacked(place, path, roomBytes)
+    const bytes = await readDecompressedFile(place, path, roomBytes)
     if (bytes !== undefined) drivers.push(bytes)
     roomBytes -= bytes?.byteLength ?? 0
   }
   const initrd = cpioOf([
-    fileEntry('init', await readFile(init), MODE.program),
-    { path: 'modules', mode: MODE.directory, sizeBytes: 0, content: [] },
+    fileEntry('init', await readFile(init), CPIO_FILE_MODES.program),
+    { path: 'modules', mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] },
     ...drivers.map((bytes, at) => fileEntry(`modules/${at}.ko`, bytes)),
   ])
   const index = Buffer.from(moduleIndex(modules))

@@ -4,18 +4,24 @@ import { join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { takeOwnership } from '../attempt/attempt-directory.ts'
 import type { BuildLimits } from '../executor/executor-protocol.ts'
-import type { Build, BuildEnd, BuildOutcome, BuildSpec, Isolator } from '../executor/executor.ts'
+import type {
+  Build,
+  BuildEnd,
+  BuildOutcome,
+  BuildSpec,
+  IsolationBackend,
+} from '../executor/executor.ts'
 import { guestOutcome } from './guest-report.ts'
-import { diskOf } from './guest-size.ts'
+import { guestDiskSizeOf } from './guest-size.ts'
 import { BadKernelError } from './kernel-files.ts'
-import { LaunchFailed, takeReport } from './launches.ts'
+import { VmLaunchError, consumeLauncherReport } from './launches.ts'
 
 /** The build spec of QEMU's launcher. The files that it names are kept until it is disposed. */
-export interface Launcher extends Disposable {
+export interface PreparedVmLaunch extends Disposable {
   readonly spec: BuildSpec
 }
 
-type Prepare = (signal: AbortSignal) => Promise<Launcher>
+type Prepare = (signal: AbortSignal) => Promise<PreparedVmLaunch>
 
 export class GuestBuild implements Build {
   readonly outcome: Promise<BuildOutcome>
@@ -26,7 +32,7 @@ export class GuestBuild implements Build {
   readonly #listeners: ((sizeBytes: number) => void)[] = []
   #launcher: Build | undefined
 
-  constructor(sandbox: Isolator, spec: BuildSpec, prepare: Prepare) {
+  constructor(sandbox: IsolationBackend, spec: BuildSpec, prepare: Prepare) {
     this.#spec = spec
     this.outcome = this.#run(sandbox, prepare).catch((error: unknown) => this.#failed(error))
   }
@@ -58,7 +64,7 @@ export class GuestBuild implements Build {
     for (const listener of this.#listeners) listener(sizeBytes)
   }
 
-  async #run(sandbox: Isolator, prepare: Prepare): Promise<BuildOutcome> {
+  async #run(sandbox: IsolationBackend, prepare: Prepare): Promise<BuildOutcome> {
     const { directory, guest, store } = this.#spec
     using launcher = await prepare(this.#abort.signal)
     this.#abort.signal.throwIfAborted()
@@ -67,15 +73,15 @@ export class GuestBuild implements Build {
     for (const give of this.#orders.values()) give(build)
     const outcome = await build.outcome
     if (store !== undefined) await takeOwnership(join(directory, 'out'), { ownerRuns: true })
-    return guestOutcome(outcome, await takeReport(directory), {
+    return guestOutcome(outcome, await consumeLauncherReport(directory), {
       isOwnKernel: guest?.kernel.kind === 'own',
-      diskLimitBytes: diskOf(this.#spec).limitBytes,
+      diskLimitBytes: guestDiskSizeOf(this.#spec).limitBytes,
     })
   }
 
   /** Returns the outcome of a failed launch, and writes the boot log as the build's log. */
   async #failed(failure: unknown): Promise<BuildOutcome> {
-    const log = failure instanceof LaunchFailed ? failure.log : new Uint8Array()
+    const log = failure instanceof VmLaunchError ? failure.log : new Uint8Array()
     const path = join(this.#spec.directory, 'log')
     const logBytes = await writeFile(path, log, { flag: 'wx', mode: 0o600 }).then(
       () => log.byteLength,
@@ -87,7 +93,7 @@ export class GuestBuild implements Build {
 
   #endOf(error: unknown): BuildEnd {
     if (this.#abort.signal.aborted) return { kind: 'cancelled' }
-    if (error instanceof LaunchFailed && error.end.kind === 'crashed') return error.end
+    if (error instanceof VmLaunchError && error.end.kind === 'crashed') return error.end
     if (error instanceof BadKernelError && this.#spec.guest?.kernel.kind === 'tree')
       return { kind: 'crashed', message: `its kernel cannot be booted: ${error.message}` }
     return { kind: 'infrastructure', message: messageOf(error) }

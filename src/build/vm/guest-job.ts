@@ -4,18 +4,18 @@
  */
 import { join } from 'node:path'
 import { FIFO_NAME } from '../../jobserver/jobserver.ts'
-import { jobserverVariables, type MakeStyle } from '../../jobserver/make-style.ts'
+import { jobserverVariables, type JobserverStyle } from '../../jobserver/make-style.ts'
 import type { BuildInput, BuildSpec } from '../executor/executor.ts'
 import { JOBSERVER_FDS } from '../jobserver/build-jobs.ts'
 import { encodeSandboxSpec } from '../sandbox/helper-command.ts'
 import {
   CONTROL_DIRECTORY,
-  INNER_ID,
+  SANDBOX_UID,
   sandboxMountsOf,
   type HostLayout,
   type SandboxMount,
 } from '../sandbox/sandbox-layout.ts'
-import type { Disk, GuestSize } from './guest-size.ts'
+import type { GuestDiskSize, GuestSize } from './guest-size.ts'
 import { LAUNCHER_PATHS } from './qemu-command.ts'
 
 /** Paths in the guest. The first three must match guest/mesh-init.c. */
@@ -34,7 +34,8 @@ export interface GuestJob {
   readonly files: ReadonlyMap<string, string>
 }
 
-export const guestUidOf = ({ guest }: BuildSpec): number => (guest?.isRoot === true ? 0 : INNER_ID)
+export const guestUidOf = ({ guest }: BuildSpec): number =>
+  guest?.isRoot === true ? 0 : SANDBOX_UID
 
 export function guestJobOf(
   host: HostLayout,
@@ -43,7 +44,7 @@ export function guestJobOf(
     shape,
     disk,
     style,
-  }: { readonly shape: GuestSize; readonly disk: Disk; readonly style: MakeStyle },
+  }: { readonly shape: GuestSize; readonly disk: GuestDiskSize; readonly style: JobserverStyle },
 ): GuestJob {
   const share = new Share()
   const owner = guestUidOf(spec)

@@ -18,7 +18,7 @@ const DISK_FACTOR = 1.15
 const DISK_MARGIN_BYTES = 64 * MIB
 
 /** Returns the host memory that a guest needs, including QEMU, its launcher and their page tables. */
-export const hostBytesOf = ({ memoryBytes }: GuestSize): number =>
+export const hostMemoryForGuest = ({ memoryBytes }: GuestSize): number =>
   Math.ceil(memoryBytes * (1 + 1 / 64)) + 384 * MIB
 /** Host disk use per byte of output. Outputs briefly exist twice: in the guest's disk, and unpacked. */
 export const HOST_BYTES_PER_DISK_BYTE = 1 + DISK_FACTOR
@@ -54,14 +54,14 @@ function rounded(bytes: number, round: (steps: number) => number): number {
   return round(bytes / stepBytes) * stepBytes
 }
 
-export interface Disk {
+export interface GuestDiskSize {
   readonly limitBytes: number
   readonly sizeBytes: number
 }
 
-export function diskOf({
+export function guestDiskSizeOf({
   diskLimitBytes = DISK_BYTES_MAX,
-}: Pick<BuildSpec, 'diskLimitBytes'>): Disk {
+}: Pick<BuildSpec, 'diskLimitBytes'>): GuestDiskSize {
   const limitBytes = Math.min(diskLimitBytes, DISK_BYTES_MAX)
   return {
     limitBytes,

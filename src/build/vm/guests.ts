@@ -1,19 +1,19 @@
 /** Prepares virtual machines: keeps the boot files of kernels and the snapshots of booted guests, and makes the launcher of a build. */
 import { chown, lstat, mkdir, mkdtemp, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { formatSize } from '../../base/units.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import type { MakeStyle } from '../../jobserver/make-style.ts'
+import type { JobserverStyle } from '../../jobserver/make-style.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { Build, BuildInput, BuildSpec, Isolator } from '../executor/executor.ts'
-import { MakeProbe, type RunTrial } from '../jobserver/make-probe.ts'
-import { trialEndOf } from '../jobserver/run-trial.ts'
+import type { Build, BuildInput, BuildSpec, IsolationBackend } from '../executor/executor.ts'
+import { MakeVersionProbe, type ProbeRunner } from '../jobserver/make-probe.ts'
+import { readProbeResult } from '../jobserver/run-trial.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import { BOOT_FILES, writeBootFiles } from './boot-files.ts'
-import { GuestBuild, type Launcher } from './guest-build.ts'
+import { GuestBuild, type PreparedVmLaunch } from './guest-build.ts'
 import { guestJobOf, guestUidOf } from './guest-job.ts'
-import { diskOf, guestSizeOf, type GuestSize } from './guest-size.ts'
+import { guestDiskSizeOf, guestSizeOf, type GuestSize } from './guest-size.ts'
 import { BadKernelError, findKernel, type KernelFiles } from './kernel-files.ts'
 import {
   bootInputs,
@@ -21,7 +21,7 @@ import {
   launcherSpec,
   runBuildToOutcome,
   runLauncher,
-  STEP_LIMITS,
+  VM_SETUP_LIMITS,
 } from './launches.ts'
 import {
   LAUNCHER_PATHS,
@@ -30,7 +30,7 @@ import {
   SNAPSHOT_FILES,
   type Hypervisor,
 } from './qemu-command.ts'
-import { SharedDirectories, type SharedDirectoryRef } from './shared-directories.ts'
+import { RefCountedDirectoryCache, type CachedDirectoryRef } from './shared-directories.ts'
 
 /** Maximum number of cached kernels, at about 20 MiB of disk each. */
 const KERNELS_MAX = 8
@@ -39,49 +39,49 @@ const SNAPSHOTS_MAX = 8
 /** A snapshot's size limit is this value plus `SNAPSHOT_SHARE_MAX` of its guest's memory. */
 const SNAPSHOT_BYTES_MAX = 1024 * 1024 * 1024
 const SNAPSHOT_SHARE_MAX = 0.05
-const PROBE_LIMITS = { ...STEP_LIMITS, timeoutMs: 60_000 }
+const PROBE_LIMITS = { ...VM_SETUP_LIMITS, timeoutMs: 60_000 }
 /** Disk limit of a guest that only runs a probe. */
-export const TRIAL_DISK_BYTES = 16 * 1024 * 1024
+export const PROBE_VM_DISK_BYTES = 16 * 1024 * 1024
 
-export interface Kernel {
+export interface CachedGuestKernel {
   readonly files: KernelFiles
   readonly digest: Digest
   /** Per-kernel probe cache, because an untrusted kernel could misreport an image's version of make. */
-  readonly makeProbe: MakeProbe
+  readonly makeProbe: MakeVersionProbe
 }
 
 /** A kernel with its boot files, and the root directory that has its modules. */
 export interface BootKernel {
-  readonly held: SharedDirectoryRef<Kernel>
+  readonly held: CachedDirectoryRef<CachedGuestKernel>
   readonly root: string
 }
 
-export interface GuestHost extends Hypervisor {
+export interface VmRuntimeConfig extends Hypervisor {
   readonly ownKernel: BootKernel | undefined
 }
 
-export interface GuestsDeps {
-  readonly sandbox: Isolator
+export interface VmProvisionerDeps {
+  readonly sandbox: IsolationBackend
   readonly layout: HostLayout
   /** The resources that the worker has for all its builds. */
   readonly capacity: () => GuestSize
 }
 
-export class Guests implements AsyncDisposable {
-  readonly #deps: GuestsDeps
+export class VmProvisioner implements AsyncDisposable {
+  readonly #deps: VmProvisionerDeps
   readonly #directory: string
-  readonly #kernels: SharedDirectories<Kernel>
-  readonly #snapshots: SharedDirectories<void>
+  readonly #kernels: RefCountedDirectoryCache<CachedGuestKernel>
+  readonly #snapshots: RefCountedDirectoryCache<void>
 
   /** `directory` must be empty and used by nothing else. */
-  constructor(deps: GuestsDeps, directory: string) {
+  constructor(deps: VmProvisionerDeps, directory: string) {
     this.#deps = deps
     this.#directory = directory
-    this.#kernels = new SharedDirectories(directory, 'kernel', KERNELS_MAX)
-    this.#snapshots = new SharedDirectories(directory, 'snapshot', SNAPSHOTS_MAX)
+    this.#kernels = new RefCountedDirectoryCache(directory, 'kernel', KERNELS_MAX)
+    this.#snapshots = new RefCountedDirectoryCache(directory, 'snapshot', SNAPSHOTS_MAX)
   }
 
-  start(host: GuestHost, spec: BuildSpec): Build {
+  start(host: VmRuntimeConfig, spec: BuildSpec): Build {
     return new GuestBuild(this.#deps.sandbox, spec, (signal) =>
       this.launcherOf(host, spec, { isShell: false, signal }),
     )
@@ -97,7 +97,7 @@ export class Guests implements AsyncDisposable {
     }: { readonly key: string; readonly root: string; readonly files?: KernelFiles },
     signal: AbortSignal,
   ): Promise<BootKernel> {
-    const make = async (path: string, making: AbortSignal): Promise<Kernel> => {
+    const make = async (path: string, making: AbortSignal): Promise<CachedGuestKernel> => {
       const found = files ?? (await findKernel(root))
       if (found === undefined) throw new BadKernelError('the image has no /boot/vmlinuz-VERSION')
       if (found.system !== guest.system)
@@ -105,21 +105,21 @@ export class Guests implements AsyncDisposable {
           `/${found.image} is for ${found.system}, and the build for ${guest.system}`,
         )
       const digest = await writeBootFiles(path, { root, files: found, init }, making)
-      return { files: found, digest, makeProbe: new MakeProbe() }
+      return { files: found, digest, makeProbe: new MakeVersionProbe() }
     }
     return { root, held: await this.#kernels.take(`${guest.system} ${key}`, make, signal) }
   }
 
-  /** Prepares the sandboxed QEMU run for a VM build. Throws `BadKernelError` or `LaunchFailed`. */
+  /** Prepares the sandboxed QEMU run for a VM build. Throws `BadKernelError` or `VmLaunchError`. */
   async launcherOf(
-    host: GuestHost,
+    host: VmRuntimeConfig,
     spec: BuildSpec,
     { isShell, signal }: { readonly isShell: boolean; readonly signal: AbortSignal },
-  ): Promise<Launcher> {
+  ): Promise<PreparedVmLaunch> {
     using stack = new DisposableStack()
     const kernel = await this.#kernelOf(host, spec, signal)
     stack.use(kernel.held)
-    const [shape, disk] = [guestSizeOf(spec, this.#deps.capacity()), diskOf(spec)]
+    const [shape, disk] = [guestSizeOf(spec, this.#deps.capacity()), guestDiskSizeOf(spec)]
     const isOwnKernel = spec.guest?.kernel.kind === 'own'
     const snapshot = host.hasSnapshots
       ? stack.use(await this.#snapshotOf(host, { kernel, shape, isOwnKernel }, signal))
@@ -160,7 +160,7 @@ export class Guests implements AsyncDisposable {
     await this.#kernels[Symbol.asyncDispose]()
   }
 
-  #kernelOf(host: GuestHost, { guest }: BuildSpec, signal: AbortSignal): Promise<BootKernel> {
+  #kernelOf(host: VmRuntimeConfig, { guest }: BuildSpec, signal: AbortSignal): Promise<BootKernel> {
     if (guest?.kernel.kind === 'tree')
       return this.kernelIn(host, { key: guest.kernel.digest, root: guest.kernel.path }, signal)
     const { ownKernel } = host
@@ -174,7 +174,7 @@ export class Guests implements AsyncDisposable {
     host: Hypervisor,
     of: { readonly kernel: BootKernel; readonly shape: GuestSize; readonly isOwnKernel: boolean },
     signal: AbortSignal,
-  ): Promise<SharedDirectoryRef<void>> {
+  ): Promise<CachedDirectoryRef<void>> {
     const { kernel, shape, isOwnKernel } = of
     const boot = async (directory: string, booting: AbortSignal): Promise<void> => {
       using files = kernel.held.share()
@@ -210,25 +210,28 @@ export class Guests implements AsyncDisposable {
 
   /** Detects the version of make. The probe runs in a VM too, because the job supplies that make. */
   async #makeStyle(
-    host: GuestHost,
+    host: VmRuntimeConfig,
     spec: BuildSpec,
     { held }: BootKernel,
     signal: AbortSignal,
-  ): Promise<MakeStyle> {
+  ): Promise<JobserverStyle> {
     const { jobs, memoryLimitBytes, guest, store } = spec
     if (jobs === undefined || store !== undefined) return 'none'
-    const guests: Isolator = { start: (trial) => this.start(host, trial) }
-    const ask: RunTrial = (trial) =>
+    const guests: IsolationBackend = { start: (trial) => this.start(host, trial) }
+    const ask: ProbeRunner = (trial) =>
       this.inTrial(async (place) => {
         const whole = {
           ...{ ...trial, ...place, jobs, memoryLimitBytes, guest, mayRunMake: false },
-          ...{ limits: PROBE_LIMITS, diskLimitBytes: TRIAL_DISK_BYTES },
+          ...{ limits: PROBE_LIMITS, diskLimitBytes: PROBE_VM_DISK_BYTES },
         }
-        return await trialEndOf(await runBuildToOutcome(guests, whole, signal), place.directory)
+        return await readProbeResult(
+          await runBuildToOutcome(guests, whole, signal),
+          place.directory,
+        )
       })
     for (;;)
       try {
-        return await orAborted(held.value.makeProbe.styleFor(spec, ask), signal)
+        return await raceWithAbort(held.value.makeProbe.styleFor(spec, ask), signal)
       } catch (error) {
         // Retry if another build started the shared probe and was then cancelled.
         if (signal.aborted || !(error instanceof Error && error.name === 'AbortError')) throw error

@@ -19,7 +19,7 @@ export interface KernelFiles {
 }
 
 /** Resolves a path in an untrusted tree. Returns undefined if it is missing or a symlink leads outside `root`. */
-export async function resolveIn(root: string, path: string): Promise<string | undefined> {
+export async function resolveInsideRoot(root: string, path: string): Promise<string | undefined> {
   try {
     const inner = relative(await realpath(root), await realpath(join(root, path)))
     return inner === '..' || inner.startsWith('../') ? undefined : inner
@@ -30,7 +30,7 @@ export async function resolveIn(root: string, path: string): Promise<string | un
 }
 
 async function pathsIn(root: string, path: string): Promise<string[]> {
-  const inner = await resolveIn(root, path)
+  const inner = await resolveInsideRoot(root, path)
   if (inner === undefined || !(await stat(join(root, inner))).isDirectory()) return []
   return (await readdir(join(root, inner))).map((name) => join(inner, name))
 }
@@ -60,12 +60,12 @@ export async function findKernel(
     (a, b) => b.rank - a.rank || b.version.localeCompare(a.version, 'en', { numeric: true }),
   )
   for (const { path, version } of candidates) {
-    const image = await resolveIn(root, path)
+    const image = await resolveInsideRoot(root, path)
     if (image === undefined || !(await stat(join(root, image))).isFile()) continue
     // Alpine's kernel file name has only the flavour, so fall back to the only module directory.
     const directory =
       modules.get(version) ?? (modules.size === 1 ? modules.get(onlyVersion) : undefined)
-    const inner = directory && (await resolveIn(root, directory))
+    const inner = directory && (await resolveInsideRoot(root, directory))
     const hasModules = inner !== undefined && (await stat(join(root, inner))).isDirectory()
     const system = await systemOf(root, image)
     return { image, version, modules: hasModules ? inner : undefined, system }

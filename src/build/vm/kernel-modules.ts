@@ -5,7 +5,7 @@ import { basename, join, relative } from 'node:path'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { openArchive } from '../../formats/open-archive.ts'
-import { BadKernelError, resolveIn } from './kernel-files.ts'
+import { BadKernelError, resolveInsideRoot } from './kernel-files.ts'
 
 const MODULES_MAX = 20_000
 const FILE_BYTES_MAX = 128 * 1024 * 1024
@@ -33,12 +33,12 @@ const plain = (name: string): string => name.replaceAll('-', '_')
 const nameOf = (path: string): string => plain(basename(path).replace(MODULE_FILE, ''))
 
 /** The bytes of a file below `directory`, decompressed; undefined where there is none. Throws BadKernelError. */
-export async function readUnpacked(
+export async function readDecompressedFile(
   directory: string,
   path: string,
   sizeBytesMax = FILE_BYTES_MAX,
 ): Promise<Buffer | undefined> {
-  const inner = await resolveIn(directory, path)
+  const inner = await resolveInsideRoot(directory, path)
   if (inner === undefined || !(await stat(join(directory, inner))).isFile()) return undefined
   const pieces: Uint8Array[] = []
   let sizeBytes = 0
@@ -60,8 +60,8 @@ export async function readUnpacked(
 
 /** Reads depmod's lists, or each module file if a merely unpacked package has none. Throws BadKernelError. */
 export async function readModules(directory: string, signal: AbortSignal): Promise<KernelModules> {
-  const dependencies = await readUnpacked(directory, 'modules.dep', LIST_BYTES_MAX)
-  const aliases = await readUnpacked(directory, 'modules.alias', LIST_BYTES_MAX)
+  const dependencies = await readDecompressedFile(directory, 'modules.dep', LIST_BYTES_MAX)
+  const aliases = await readDecompressedFile(directory, 'modules.alias', LIST_BYTES_MAX)
   if (dependencies !== undefined && aliases !== undefined)
     return listedModules(String(dependencies), String(aliases))
   const paths = (await readdir(directory, { recursive: true, withFileTypes: true }))
@@ -72,7 +72,7 @@ export async function readModules(directory: string, signal: AbortSignal): Promi
   let [moduleBytes, modinfoBytes, aliasCount] = [0, 0, 0]
   for (const path of paths.toSorted()) {
     signal.throwIfAborted()
-    const bytes = (await readUnpacked(directory, path)) ?? Buffer.alloc(0)
+    const bytes = (await readDecompressedFile(directory, path)) ?? Buffer.alloc(0)
     const modinfo = modinfoOf(bytes)
     const valuesOf = (field: RegExp): string[] =>
       [...modinfo.matchAll(field)].map(([, value = '']) => value)

@@ -8,20 +8,20 @@ import type {
   BuildInput,
   BuildOutcome,
   BuildSpec,
-  Isolator,
+  IsolationBackend,
 } from '../executor/executor.ts'
 import { BOOT_FILES } from './boot-files.ts'
 import { launchFailure, REPORT_FILE } from './guest-report.ts'
-import { hostBytesOf, type GuestSize } from './guest-size.ts'
-import { LAUNCHER_PATHS, BOOT_SECONDS, type Hypervisor } from './qemu-command.ts'
+import { hostMemoryForGuest, type GuestSize } from './guest-size.ts'
+import { LAUNCHER_PATHS, BOOT_TIMEOUT_SECONDS, type Hypervisor } from './qemu-command.ts'
 
 const REPORT_BYTES_MAX = 256 * 1024
 /** Backstop timeout of a launcher run. The launcher itself times out earlier, and prints the console. */
-const STEP_MS = 2 * BOOT_SECONDS * 1000
-export const STEP_LIMITS = { timeoutMs: STEP_MS, maxSilentMs: STEP_MS, maxLogBytes: 64 * 1024 }
+const STEP_MS = 2 * BOOT_TIMEOUT_SECONDS * 1000
+export const VM_SETUP_LIMITS = { timeoutMs: STEP_MS, maxSilentMs: STEP_MS, maxLogBytes: 64 * 1024 }
 
 /** A preparatory launcher run, such as the boot for a snapshot, has failed. `log` holds its log records. */
-export class LaunchFailed extends Error {
+export class VmLaunchError extends Error {
   readonly end: BuildEnd
   readonly log: Uint8Array
 
@@ -52,15 +52,15 @@ export function launcherSpec(hypervisor: Hypervisor, shape: GuestSize, launch: L
     cwd: '/build/work',
     devices: hypervisor.isAccelerated ? ['/dev/kvm'] : [],
     network: false,
-    limits: STEP_LIMITS,
-    memoryLimitBytes: hostBytesOf(shape),
+    limits: VM_SETUP_LIMITS,
+    memoryLimitBytes: hostMemoryForGuest(shape),
     ...launch,
     inputs: [fileInput(LAUNCHER_PATHS.launcher, hypervisor.launcher), ...launch.inputs],
   }
 }
 
 /** Reads the report, and removes it and the stop file. Both are untrusted, since a guest may have escaped QEMU. */
-export async function takeReport(directory: string): Promise<string> {
+export async function consumeLauncherReport(directory: string): Promise<string> {
   const path = join(directory, REPORT_FILE)
   const flags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK
   await using file = await open(path, flags).catch(() => undefined)
@@ -70,19 +70,19 @@ export async function takeReport(directory: string): Promise<string> {
   return read?.buffer.toString('utf8', 0, read.bytesRead) ?? ''
 }
 
-/** Runs QEMU's launcher for a preparatory step, such as taking a snapshot. Throws `LaunchFailed`. */
+/** Runs QEMU's launcher for a preparatory step, such as taking a snapshot. Throws `VmLaunchError`. */
 export async function runLauncher(
-  sandbox: Isolator,
+  sandbox: IsolationBackend,
   spec: BuildSpec,
   { isOwnKernel, signal }: { readonly isOwnKernel: boolean; readonly signal: AbortSignal },
 ): Promise<void> {
   const { end } = await runBuildToOutcome(sandbox, spec, signal)
-  const failure = launchFailure(end, await takeReport(spec.directory), { isOwnKernel })
-  if (failure !== undefined) throw new LaunchFailed(failure, await readAttemptLog(spec.directory))
+  const failure = launchFailure(end, await consumeLauncherReport(spec.directory), { isOwnKernel })
+  if (failure !== undefined) throw new VmLaunchError(failure, await readAttemptLog(spec.directory))
 }
 
 export async function runBuildToOutcome(
-  isolator: Isolator,
+  isolator: IsolationBackend,
   spec: BuildSpec,
   signal: AbortSignal,
 ): Promise<BuildOutcome> {

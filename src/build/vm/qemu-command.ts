@@ -1,6 +1,6 @@
 /** Builds the command lines of host/mesh-vm.c, including QEMU's arguments and QMP steps. Pure. */
 import type { GuestSystem } from './guest-systems.ts'
-import type { Disk, GuestSize } from './guest-size.ts'
+import type { GuestDiskSize, GuestSize } from './guest-size.ts'
 
 /** Where the launcher finds its files in its sandbox. */
 export const LAUNCHER_PATHS = {
@@ -16,7 +16,7 @@ export const SNAPSHOT_FILES = ['memory', 'state'] as const
 /** The descriptors that host/qemu.c passes to QEMU. */
 const FD = { memory: 10, disk: 11, monitor: 12, share: 13 }
 /** How long a guest may be silent. An emulated one boots in 5 to 10 s on an idle machine. */
-export const BOOT_SECONDS = 180
+export const BOOT_TIMEOUT_SECONDS = 180
 const SILENT_SECONDS = 60
 /** Linux enables nested virtualisation on x86 by default, which would expose much more of KVM to a guest. */
 const HOST_WITHOUT_NESTING = 'host,vmx=off,svm=off'
@@ -38,8 +38,8 @@ export interface Hypervisor {
   readonly hasSnapshots: boolean
 }
 
-export interface GuestRun {
-  readonly disk: Disk
+export interface GuestRunOptions {
+  readonly disk: GuestDiskSize
   readonly owner: number
   readonly network: boolean
   readonly isShell: boolean
@@ -58,7 +58,7 @@ const WITHOUT_MEMORY = send('migrate-set-capabilities', {
 const MIGRATED = ['event', '"status": "completed"']
 
 /** Returns the command that starts QEMU without a kernel, to check that it supports the machine type. */
-export const checkCommand = (hypervisor: Hypervisor, shape: GuestSize): string[] =>
+export const qemuProbeCommand = (hypervisor: Hypervisor, shape: GuestSize): string[] =>
   commandOf(hypervisor, { memory: shape.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
     ...machineOf(hypervisor, shape),
     '-S',
@@ -76,7 +76,11 @@ export function bootCommand(hypervisor: Hypervisor, shape: GuestSize): string[] 
 }
 
 /** Runs a job. QEMU cannot save a guest with a shared file system, so the devices of the job are plugged in afterwards. */
-export function jobCommand(hypervisor: Hypervisor, shape: GuestSize, run: GuestRun): string[] {
+export function jobCommand(
+  hypervisor: Hypervisor,
+  shape: GuestSize,
+  run: GuestRunOptions,
+): string[] {
   const { hasSnapshots, mke2fs } = hypervisor
   const { disk, owner, network, isShell } = run
   const options = {
@@ -147,7 +151,7 @@ const isEmulatedX86 = ({ guest, isAccelerated }: Hypervisor): boolean =>
 
 const bootOptions = (hypervisor: Hypervisor, { memoryBytes }: GuestSize): Options => ({
   memory: memoryBytes,
-  patience: BOOT_SECONDS,
+  patience: BOOT_TIMEOUT_SECONDS,
   ...(isEmulatedX86(hypervisor) && { counter: 'yes' }),
 })
 

@@ -1,15 +1,15 @@
 /** A reference-counted LRU cache of directories. Concurrent users of a key share one creation. */
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
 
 /** A reference that keeps a directory from being evicted until it is disposed. */
-export interface SharedDirectoryRef<T> extends Disposable {
+export interface CachedDirectoryRef<T> extends Disposable {
   readonly path: string
   readonly value: T
   /** Returns another reference to the same directory. */
-  share(): SharedDirectoryRef<T>
+  share(): CachedDirectoryRef<T>
 }
 
 interface Entry<T> {
@@ -20,7 +20,7 @@ interface Entry<T> {
   userCount: number
 }
 
-export class SharedDirectories<T> implements AsyncDisposable {
+export class RefCountedDirectoryCache<T> implements AsyncDisposable {
   readonly #prefix: string
   readonly #keptMax: number
   /** Entries by key, least recently used first. */
@@ -39,12 +39,12 @@ export class SharedDirectories<T> implements AsyncDisposable {
     key: string,
     make: (path: string, signal: AbortSignal) => Promise<T>,
     signal: AbortSignal,
-  ): Promise<SharedDirectoryRef<T>> {
+  ): Promise<CachedDirectoryRef<T>> {
     const entry = this.#entries.get(key) ?? this.#begin(make)
     this.#entries.delete(key)
     this.#entries.set(key, entry)
     using _ = this.#use(entry)
-    return this.#held(entry, await orAborted(entry.made, signal))
+    return this.#held(entry, await raceWithAbort(entry.made, signal))
   }
 
   /** Removes all unreferenced directories. */
@@ -63,9 +63,9 @@ export class SharedDirectories<T> implements AsyncDisposable {
     return use
   }
 
-  #held(entry: Entry<T>, value: T): SharedDirectoryRef<T> {
+  #held(entry: Entry<T>, value: T): CachedDirectoryRef<T> {
     const use = this.#use(entry)
-    const share = (): SharedDirectoryRef<T> => this.#held(entry, value)
+    const share = (): CachedDirectoryRef<T> => this.#held(entry, value)
     return { path: entry.path, value, share, [Symbol.dispose]: () => use[Symbol.dispose]() }
   }
 

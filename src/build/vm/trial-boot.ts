@@ -2,52 +2,52 @@
 import { dirname } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { LogDecoder } from '../../wire/logs/log-record.ts'
-import type { Isolator } from '../executor/executor.ts'
-import type { Ability } from '../probe/machine-property.ts'
-import type { VmOffer } from '../probe/vm-offer.ts'
+import type { IsolationBackend } from '../executor/executor.ts'
+import type { FeatureProbeResult } from '../probe/machine-property.ts'
+import type { GuestVmSupport } from '../probe/vm-offer.ts'
 import type { VmPrerequisites } from '../probe/vm-prerequisites.ts'
 import { findProgram } from '../../install/c-program.ts'
-import { TRIAL_DISK_BYTES, type GuestHost, type Guests } from './guests.ts'
+import { PROBE_VM_DISK_BYTES, type VmRuntimeConfig, type VmProvisioner } from './guests.ts'
 import {
-  LaunchFailed,
+  VmLaunchError,
   launcherSpec,
   readAttemptLog,
   runBuildToOutcome,
   runLauncher,
-  STEP_LIMITS,
+  VM_SETUP_LIMITS,
 } from './launches.ts'
-import { checkCommand } from './qemu-command.ts'
-import { uniformCpus } from './uniform-cpus.ts'
-import { GUEST_INIT, LAUNCHER } from './vm-programs.ts'
+import { qemuProbeCommand } from './qemu-command.ts'
+import { selectSameTypeCpus } from './uniform-cpus.ts'
+import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from './vm-programs.ts'
 
 const SMALLEST = { cpus: 1, memoryBytes: 512 * 1024 * 1024 }
 
 interface TrialDeps {
-  readonly guests: Guests
-  readonly sandbox: Isolator
+  readonly guests: VmProvisioner
+  readonly sandbox: IsolationBackend
   /** Directory into which the VM launcher and the guest's init are compiled. */
   readonly directory: string
   /** Whether builds in the sandbox may use KVM. */
-  readonly kvm: Ability
+  readonly kvm: FeatureProbeResult
 }
 
 /** The result of a test boot. The caller must dispose of the kernel reference that `host` holds. */
-export interface Trial extends Pick<VmOffer, 'why' | 'hasFailed'> {
-  readonly host: GuestHost | undefined
+export interface TestBootResult extends Pick<GuestVmSupport, 'why' | 'hasFailed'> {
+  readonly host: VmRuntimeConfig | undefined
 }
 
 /** Finds the fastest working mode: KVM over emulation, and snapshots over booting each job. Throws only on abort. */
-export async function tryGuests(
+export async function probeVmSupport(
   deps: TrialDeps,
   parts: VmPrerequisites,
   signal: AbortSignal,
-): Promise<Trial> {
+): Promise<TestBootResult> {
   const { guest, qemu, mke2fs, kernel, lack, stamp } = parts
   if (qemu === undefined || mke2fs === undefined || lack !== undefined)
     return { host: undefined, why: lack ?? '' }
   const isNative = guest.arch === process.arch
   const programs = await Promise.all([
-    findProgram(LAUNCHER, deps.directory),
+    findProgram(VM_LAUNCHER_PROGRAM, deps.directory),
     findProgram(GUEST_INIT, deps.directory, guest.arch),
   ]).catch((error: unknown) => messageOf(error).split('\n')[0])
   if (typeof programs !== 'object') {
@@ -75,7 +75,7 @@ export async function tryGuests(
         init,
         stamp,
         isAccelerated,
-        hostCpus: isAccelerated ? uniformCpus() : [],
+        hostCpus: isAccelerated ? selectSameTypeCpus() : [],
         hasSnapshots,
         ownKernel,
       }
@@ -96,23 +96,23 @@ export async function tryGuests(
   return { host: undefined, why: `the trial failed ${problems.at(-1)}`, hasFailed: true }
 }
 
-function triedText({ ownKernel }: GuestHost): string {
+function triedText({ ownKernel }: VmRuntimeConfig): string {
   if (ownKernel === undefined)
     return 'QEMU has started; jobs need a kernel of their own (needs.kernel)'
   return `a guest has booted ${ownKernel.held.value.files.version || ownKernel.held.value.files.image}`
 }
 
-/** Runs a test build whose builder is the guest's init program. Throws LaunchFailed. */
+/** Runs a test build whose builder is the guest's init program. Throws VmLaunchError. */
 function tryHost(
   { guests, sandbox }: TrialDeps,
-  host: GuestHost,
+  host: VmRuntimeConfig,
   signal: AbortSignal,
 ): Promise<undefined> {
   return guests.inTrial(async (place) => {
     if (host.ownKernel === undefined) {
       const spec = launcherSpec(host, SMALLEST, {
         ...place,
-        argv: checkCommand(host, SMALLEST),
+        argv: qemuProbeCommand(host, SMALLEST),
         inputs: [],
       })
       await runLauncher(sandbox, spec, { isOwnKernel: true, signal })
@@ -134,19 +134,19 @@ function tryHost(
         cwd: '/build/work',
         inputs: [],
         network: false,
-        limits: STEP_LIMITS,
-        diskLimitBytes: TRIAL_DISK_BYTES,
+        limits: VM_SETUP_LIMITS,
+        diskLimitBytes: PROBE_VM_DISK_BYTES,
       },
       signal,
     )
     if (end.kind === 'exited' && end.code === 0) return undefined
-    throw new LaunchFailed(end, await readAttemptLog(place.directory))
+    throw new VmLaunchError(end, await readAttemptLog(place.directory))
   })
 }
 
 /** Formats a failed test boot with the most relevant console line, because its log is not kept. */
 function problemOf(error: unknown): string {
-  const records = error instanceof LaunchFailed ? new LogDecoder().push(error.log) : []
+  const records = error instanceof VmLaunchError ? new LogDecoder().push(error.log) : []
   const lines = Buffer.concat(records.map(({ bytes }) => bytes))
     .toString()
     .trim()

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
 /** Returns the allowed CPUs of the type with the highest total capacity; none if there is only one type. */
-export function uniformCpus(root = '/'): number[] {
+export function selectSameTypeCpus(root = '/'): number[] {
   const read = (path: string): string =>
     ifAccessible(() => readFileSync(join(root, path), 'utf8')) ?? ''
   const ofCpu = (cpu: number, name: string): string =>

@@ -2,34 +2,34 @@
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
-import type { Build, BuildSpec, Executor, Isolator } from '../executor/executor.ts'
+import type { Build, BuildSpec, Executor, IsolationBackend } from '../executor/executor.ts'
 import { RefusedBuild } from '../executor/refused-build.ts'
-import type { Ability } from '../probe/machine-property.ts'
-import type { VmOffer } from '../probe/vm-offer.ts'
+import type { FeatureProbeResult } from '../probe/machine-property.ts'
+import type { GuestVmSupport } from '../probe/vm-offer.ts'
 import type { VmPrerequisites } from '../probe/vm-prerequisites.ts'
 import { readHostLayout } from '../sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from '../sandbox/sandbox.ts'
-import type { Launcher } from './guest-build.ts'
+import type { PreparedVmLaunch } from './guest-build.ts'
 import type { GuestSize } from './guest-size.ts'
-import { Guests, type GuestHost } from './guests.ts'
-import { tryGuests } from './trial-boot.ts'
+import { VmProvisioner, type VmRuntimeConfig } from './guests.ts'
+import { probeVmSupport } from './trial-boot.ts'
 
 interface VmExecutorDeps {
   readonly executor: Pick<Executor, 'start' | 'sandbox'>
   readonly capacity: () => GuestSize
 }
 
-export class VmExecutor implements Isolator, AsyncDisposable {
+export class VmExecutor implements IsolationBackend, AsyncDisposable {
   readonly #executor: VmExecutorDeps['executor']
   readonly #data: string
-  readonly #guests: Guests
-  readonly #hosts = new Map<string, GuestHost>()
+  readonly #guests: VmProvisioner
+  readonly #hosts = new Map<string, VmRuntimeConfig>()
 
   private constructor({ executor, capacity }: VmExecutorDeps, data: string) {
     this.#executor = executor
     this.#data = data
     const layout = readHostLayout(sandboxDirectory(data))
-    this.#guests = new Guests({ sandbox: executor, layout, capacity }, join(data, 'vm'))
+    this.#guests = new VmProvisioner({ sandbox: executor, layout, capacity }, join(data, 'vm'))
   }
 
   /** Opens the executor and removes old snapshots from `data`. VMs stay disabled until `offer` is called. */
@@ -44,13 +44,17 @@ export class VmExecutor implements Isolator, AsyncDisposable {
   }
 
   /** Tests VMs of one system, and enables them with the configuration that worked. Throws only on abort. */
-  async offer(parts: VmPrerequisites, kvm: Ability, signal: AbortSignal): Promise<VmOffer> {
+  async offer(
+    parts: VmPrerequisites,
+    kvm: FeatureProbeResult,
+    signal: AbortSignal,
+  ): Promise<GuestVmSupport> {
     const { system } = parts.guest
     const { method, reasons } = this.#executor.sandbox
     if (method === 'none') return { system, why: `QEMU needs a sandbox: ${reasons.at(-1)}` }
     const directory = sandboxDirectory(this.#data)
     const deps = { guests: this.#guests, sandbox: this.#executor, directory, kvm }
-    const { host, ...told } = await tryGuests(deps, parts, signal)
+    const { host, ...told } = await probeVmSupport(deps, parts, signal)
     this.#forget(system)
     if (host === undefined) return { system, ...told }
     this.#hosts.set(system, host)
@@ -66,7 +70,7 @@ export class VmExecutor implements Isolator, AsyncDisposable {
   }
 
   /** Prepares a launcher for an interactive shell in a VM. */
-  async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> {
+  async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<PreparedVmLaunch> {
     const host = this.#hosts.get(spec.guest?.system ?? '')
     if (host === undefined) throw new Error(noGuests(spec))
     return await this.#guests.launcherOf(host, spec, { isShell: true, signal })

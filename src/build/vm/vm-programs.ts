@@ -1,8 +1,8 @@
 /** The C programs that VMs need: QEMU's launcher on the host, and the guest's init. */
 import type { CProgram } from '../../install/c-program.ts'
-import { COMMON_SOURCES } from '../sandbox/helper-program.ts'
+import { SHARED_C_SOURCES } from '../sandbox/helper-program.ts'
 
-export const LAUNCHER: CProgram = {
+export const VM_LAUNCHER_PROGRAM: CProgram = {
   name: 'mesh-vm',
   sources: [
     'vm/host/mesh-vm.c',
@@ -24,6 +24,6 @@ export const GUEST_INIT: CProgram = {
     'vm/guest/build-root.c',
     'vm/guest/send-outputs.c',
     'vm/channels.h',
-    ...COMMON_SOURCES,
+    ...SHARED_C_SOURCES,
   ],
 }

@@ -1,7 +1,7 @@
 /** Queries about named caches, with a clear error if the root is too old to support them. */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { CacheDetail, CacheName, type Span } from '../../wire/caches/caches.ts'
+import { CacheDetail, CacheName, type TrafficTimeRange } from '../../wire/caches/caches.ts'
 import type { Client } from '../../client/api/client.ts'
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 
@@ -27,5 +27,9 @@ export async function requireCacheSupport<T>(client: Client, asked: Promise<T>):
   }
 }
 
-export const fetchCache = (client: Client, name: string, span: Span): Promise<CacheDetail> =>
+export const fetchCache = (
+  client: Client,
+  name: string,
+  span: TrafficTimeRange,
+): Promise<CacheDetail> =>
   requireCacheSupport(client, client.json(CacheDetail, `/api/caches/${name}?span=${span}`))

@@ -3,35 +3,35 @@ import { dirname } from 'node:path'
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { NodeView, Status } from '../../wire/api/api.ts'
-import { SPAN_DEFAULT } from '../../wire/caches/caches.ts'
+import { TIME_RANGE_DEFAULT } from '../../wire/caches/caches.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { findNodeFile, findSocket } from '../../client/remote/find-socket.ts'
+import { readNodeInfoFile, findSocket } from '../../client/remote/find-socket.ts'
 import { fetchCache } from './cache-queries.ts'
-import { isPlainHttp, originOf, parseOrigin } from './origin.ts'
-import type { SetupTool } from './tool-settings.ts'
+import { isPlainHttp, parseOriginOrThrow, parseOrigin } from './origin.ts'
+import type { CacheClientTool } from './tool-settings.ts'
 
 /**
  * Returns `--url` (which needs no daemon), else an online endpoint, else the local node's URL. Returns undefined for Go
  * with the local node, which uses the socket. Throws MESH0604 if the tool can reach no node.
  */
-export async function findOrigin(
+export async function findCacheServerUrl(
   context: Context,
   args: Arguments,
-  { tool, name }: { readonly tool: SetupTool; readonly name: string },
+  { tool, name }: { readonly tool: CacheClientTool; readonly name: string },
 ): Promise<string | undefined> {
   const fits = (origin: string): boolean => tool !== 'ccache' || isPlainHttp(origin)
   const given = args.text('url')
   if (given !== undefined) {
-    const origin = originOf('--url', given)
+    const origin = parseOriginOrThrow('--url', given)
     if (fits(origin)) return origin
     throw new MeshError('MESH0002', `--url ${given}: ccache does not speak TLS`, {
       hints: FOR_CCACHE,
     })
   }
   using client = await openClient(context, args)
-  const { nodes } = await fetchCache(client, name, SPAN_DEFAULT)
+  const { nodes } = await fetchCache(client, name, TIME_RANGE_DEFAULT)
   const endpoint = nodes
     .filter(({ isOnline, isEndpoint }) => isOnline && isEndpoint)
     .flatMap(({ url, plainUrl }) => [url, plainUrl])
@@ -66,7 +66,7 @@ const FOR_CCACHE = [
 /** Returns the local node's plain HTTP origin, which every node serves to its own machine. */
 async function ownOrigin(client: Client, args: Arguments): Promise<string | undefined> {
   const socket = await findSocket(client.context, args)
-  const file = await findNodeFile(dirname(socket))
+  const file = await readNodeInfoFile(dirname(socket))
   if (file?.socket === socket) return parseOrigin(file.http)
   // Query the node for its ID, because this user may not be able to read its data directory.
   const { peerId } = await client.json(Status, '/api/status')

@@ -12,7 +12,7 @@ export function parseOrigin(text: string): string | undefined {
 }
 
 /** Parses an origin. Throws MESH0002, naming `source`, the option or variable that the text came from. */
-export function originOf(source: string, text: string): string {
+export function parseOriginOrThrow(source: string, text: string): string {
   const origin = parseOrigin(text)
   if (origin !== undefined) return origin
   // Do not echo a URL that may contain a token.

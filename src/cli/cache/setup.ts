@@ -3,19 +3,19 @@ import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { cacheNameOf } from './cache-queries.ts'
-import { findOrigin } from './find-origin.ts'
-import { goSettings, SETUP_TOOLS, TOKEN_VARIABLE, TOOL_SETTINGS } from './tool-settings.ts'
+import { findCacheServerUrl } from './find-origin.ts'
+import { goSettings, CACHE_CLIENT_TOOLS, TOKEN_VARIABLE, TOOL_SETTINGS } from './tool-settings.ts'
 
 export async function setup(context: Context, args: Arguments): Promise<number> {
-  const tool = SETUP_TOOLS.find((known) => known === args.operand(0))
+  const tool = CACHE_CLIENT_TOOLS.find((known) => known === args.operand(0))
   if (tool === undefined)
     throw new MeshError(
       'MESH0002',
-      `mesh cache setup ${args.operand(0)}: expected one of ${SETUP_TOOLS.join(', ')}`,
+      `mesh cache setup ${args.operand(0)}: expected one of ${CACHE_CLIENT_TOOLS.join(', ')}`,
     )
   const name = cacheNameOf(args.operand(1))
   const mayWrite = args.flag('write')
-  const origin = await findOrigin(context, args, { tool, name })
+  const origin = await findCacheServerUrl(context, args, { tool, name })
   const settings =
     origin === undefined
       ? goSettings(name, origin)

@@ -1,15 +1,15 @@
 /** The `mesh token` subcommands for named cache tokens. */
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { formatLimit, parseDuration } from '../../base/units.ts'
+import { formatTimeLimit, parseDuration } from '../../base/units.ts'
 import {
-  BINARY_CACHE,
+  NIX_CACHE_NAME,
   CACHE_TOKEN_MS_DEFAULT,
   CACHE_TOKEN_MS_MAX,
   CACHE_TOKEN_PREFIX,
   CacheTokenResponse,
   CacheTokenView,
-  SPAN_DEFAULT,
+  TIME_RANGE_DEFAULT,
   WriterName,
   type CreateCacheTokenRequest,
 } from '../../wire/caches/caches.ts'
@@ -17,12 +17,12 @@ import { sha256 } from '../../wire/core/digest.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { within } from '../../client/options/within.ts'
+import { valueIfInRange } from '../../client/options/within.ts'
 import {
   cacheTokenColumns,
   cacheTokenCreatedLine,
   cacheTokenRevokedLines,
-  unconfirmedLines,
+  unconfirmedNodesWarning,
 } from '../views/cache-views.ts'
 import { printList } from '../views/print-list.ts'
 import { viewOptions } from '../views/query-views.ts'
@@ -49,8 +49,8 @@ export async function makeCacheToken(
     ttlMs:
       args.parsed(
         'ttl',
-        (text) => within(parseDuration(text), 1000, CACHE_TOKEN_MS_MAX),
-        `a time from 1s to ${formatLimit(CACHE_TOKEN_MS_MAX)} such as 90d`,
+        (text) => valueIfInRange(parseDuration(text), 1000, CACHE_TOKEN_MS_MAX),
+        `a time from 1s to ${formatTimeLimit(CACHE_TOKEN_MS_MAX)} such as 90d`,
       ) ?? CACHE_TOKEN_MS_DEFAULT,
     digest: sha256(pass),
   }
@@ -58,7 +58,7 @@ export async function makeCacheToken(
   const { token, unconfirmed } = await requireCacheSupport(
     client,
     client.send(CacheTokenResponse, 'POST', PATH, order).catch((error: unknown) => {
-      if (cache !== BINARY_CACHE || !hasCode(error, 'MESH0601')) throw error
+      if (cache !== NIX_CACHE_NAME || !hasCode(error, 'MESH0601')) throw error
       throw new MeshError('MESH0604', 'the root is too old to make tokens for the Nix cache', {
         hints: ['upgrade the root and the endpoints'],
       })
@@ -69,7 +69,7 @@ export async function makeCacheToken(
     await printLines(context.stdout, [pass])
     await printLines(context.stderr, [
       ...(args.flag('quiet') ? [] : [cacheTokenCreatedLine(token)]),
-      ...unconfirmedLines(unconfirmed, 'it refuses this token'),
+      ...unconfirmedNodesWarning(unconfirmed, 'it refuses this token'),
     ])
   }
   return 0
@@ -91,7 +91,8 @@ export async function listCacheTokens(
   const all = await requireCacheSupport(client, fetchCacheTokens(client))
   const tokens = all.filter((token) => token.cache === name)
   // Fail on a misspelled cache name instead of printing an empty list.
-  if (tokens.length === 0 && name !== BINARY_CACHE) await fetchCache(client, name, SPAN_DEFAULT)
+  if (tokens.length === 0 && name !== NIX_CACHE_NAME)
+    await fetchCache(client, name, TIME_RANGE_DEFAULT)
   return printList(context, args, tokens, {
     empty: `you can see no token of the cache ${name}: mesh token pass --cache ${name}`,
     columns: cacheTokenColumns(viewOptions(context)),
@@ -114,7 +115,7 @@ export async function revokeCacheToken(
     await printLines(context.stdout, cacheTokenRevokedLines(token))
     await printLines(
       context.stderr,
-      unconfirmedLines(unconfirmed, 'it may still accept this token'),
+      unconfirmedNodesWarning(unconfirmed, 'it may still accept this token'),
     )
   }
   return 0

@@ -1,10 +1,10 @@
 /** Generates each build tool's settings for a named cache. They never contain the token, so they can be committed. */
 import { quoteIfNeeded } from '../../base/quote.ts'
-import { CACHE_PATH, TOOLS, type Tool } from '../../wire/caches/caches.ts'
+import { CACHE_PATH, CACHE_CLIENT_KINDS, type CacheClientKind } from '../../wire/caches/caches.ts'
 import { isPlainHttp } from './origin.ts'
 
-export type SetupTool = Exclude<Tool, 'other'>
-export const SETUP_TOOLS = TOOLS.filter((tool) => tool !== 'other')
+export type CacheClientTool = Exclude<CacheClientKind, 'other'>
+export const CACHE_CLIENT_TOOLS = CACHE_CLIENT_KINDS.filter((tool) => tool !== 'other')
 
 export const TOKEN_VARIABLE = 'MESH_CACHE_TOKEN'
 const TOKEN = `"$${TOKEN_VARIABLE}"`
@@ -47,7 +47,7 @@ export const goSettings = (name: string, origin: string | undefined): Settings =
     ),
   })
 
-export const TOOL_SETTINGS: Readonly<Record<SetupTool, (target: Target) => Settings>> = {
+export const TOOL_SETTINGS: Readonly<Record<CacheClientTool, (target: Target) => Settings>> = {
   bazel(target) {
     const { protocol, hostname, port } = new URL(target.origin)
     const grpc =

@@ -8,7 +8,7 @@ import { AuditEntry, AUDIT_ENTRIES_MAX } from '../../wire/trust/audit-entries.ts
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { dateTime, momentOption } from '../../client/options/moment.ts'
+import { dateTime, parseTimeOption } from '../../client/options/moment.ts'
 import { viewOptions, type ViewOptions } from '../views/query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
@@ -43,7 +43,7 @@ function queryOf({ clock }: Context, args: Arguments): URLSearchParams {
   const query = new URLSearchParams()
   const user = args.text('user')
   if (user !== undefined) query.set('user', user)
-  const since = momentOption(args, 'since', { nowWallMs: clock.wallMs(), side: 'past' })
+  const since = parseTimeOption(args, 'since', { nowWallMs: clock.wallMs(), side: 'past' })
   if (since !== undefined) query.set('sinceWallMs', String(since))
   const isCount = (text: string): boolean => /^\d{1,5}$/.test(text) && Number(text) >= 1
   const limit = args.parsed(

@@ -1,8 +1,8 @@
 /** `mesh autoscale`: shows and configures automatic power management of machines. */
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { formatLimit, parseDuration, plural } from '../../base/units.ts'
-import { hoursText, parseHours } from '../../base/week-hours.ts'
-import { MACHINES_MAX, AutoscaleRequest, ScaleView } from '../../wire/machines/machines.ts'
+import { formatTimeLimit, parseDuration, plural } from '../../base/units.ts'
+import { formatTimeWindow, parseTimeWindow } from '../../base/week-hours.ts'
+import { MACHINES_MAX, AutoscaleRequest, AutoscaleView } from '../../wire/machines/machines.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -33,8 +33,8 @@ export async function autoscale(context: Context, args: Arguments): Promise<numb
   using client = await openClient(context, args)
   const view =
     Object.keys(order).length === 0
-      ? await client.json(ScaleView, '/api/autoscale')
-      : await client.send(ScaleView, 'POST', '/api/autoscale', order)
+      ? await client.json(AutoscaleView, '/api/autoscale')
+      : await client.send(AutoscaleView, 'POST', '/api/autoscale', order)
   if (args.flag('json')) {
     await printJson(context.stdout, view)
     return EXIT.ok
@@ -55,8 +55,8 @@ export async function autoscale(context: Context, args: Arguments): Promise<numb
 
 function hoursOf(written: string): string | null | undefined {
   if (written === 'none') return null
-  const hours = parseHours(written)
-  return hours && hoursText(hours)
+  const hours = parseTimeWindow(written)
+  return hours && formatTimeWindow(hours)
 }
 
 /** Returns a duration parser that yields undefined for values the root would reject. */
@@ -68,13 +68,13 @@ const timeFor =
 const countOf = (text: string): number | undefined =>
   /^\d{1,6}$/.test(text) ? AutoscaleRequest.shape.awake.safeParse(Number(text)).data : undefined
 
-function switchedOf({ wake, sleep }: ScaleView['machines'][number]): string {
+function switchedOf({ wake, sleep }: AutoscaleView['machines'][number]): string {
   if (wake && sleep) return 'on and off'
   return wake ? 'on' : sleep ? 'off' : 'no'
 }
 
 /** Formats the default rule, followed by the rules for specific hours. */
-function rulesOf({ hours, holds, ...always }: ScaleView): string[] {
+function rulesOf({ hours, holds, ...always }: AutoscaleView): string[] {
   return [
     wordsOf({ ...always, awake: always.awake || undefined }).join(', '),
     ...hours.map((one) => {
@@ -84,12 +84,12 @@ function rulesOf({ hours, holds, ...always }: ScaleView): string[] {
   ]
 }
 
-function wordsOf({ idleMs, waitMs, awake }: Partial<ScaleView['hours'][number]>): string[] {
+function wordsOf({ idleMs, waitMs, awake }: Partial<AutoscaleView['hours'][number]>): string[] {
   return [
-    ...(idleMs === undefined ? [] : [`off after ${formatLimit(idleMs)} without work`]),
+    ...(idleMs === undefined ? [] : [`off after ${formatTimeLimit(idleMs)} without work`]),
     ...(waitMs === undefined
       ? []
-      : [`on when jobs would wait ${formatLimit(waitMs)} longer without it`]),
+      : [`on when jobs would wait ${formatTimeLimit(waitMs)} longer without it`]),
     ...(awake === undefined ? [] : [awakeOf(awake)]),
   ]
 }

@@ -3,7 +3,7 @@ import { open, readFile, rename, rm, stat } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
-import { textOf } from '../../base/text.ts'
+import { decodeTextOrThrow } from '../../base/text.ts'
 import { formatSize } from '../../base/units.ts'
 import { syncDirectory } from '../../io/fs/replace-file.ts'
 import { BACKUP_PATH } from '../../wire/trust/roots.ts'
@@ -48,7 +48,7 @@ async function encryptionOf(
   try {
     for (const recipient of recipients) encrypter.addRecipient(recipient.trim())
     if (passphraseFile !== undefined) {
-      const passphrase = textOf(
+      const passphrase = decodeTextOrThrow(
         await readFile(resolve(cwd, passphraseFile)),
         passphraseFile,
       ).replace(/\r?\n$/, '')

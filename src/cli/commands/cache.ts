@@ -1,34 +1,34 @@
 /** `mesh cache`: named caches, which Bazel, ccache, sccache, Gradle, Turborepo, Nx and Go share. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { formatLimit, formatSize, parseDuration, parseSize } from '../../base/units.ts'
+import { formatTimeLimit, formatSize, parseDuration, parseSize } from '../../base/units.ts'
 import {
-  AGE_MS_MAX,
-  AgeMs,
+  EVICTION_AGE_MS_MAX,
+  EvictionAgeMs,
   CacheChangeResponse,
   CacheView,
   ClearCacheRequest,
   QUOTA_BYTES_MAX,
   QUOTA_BYTES_MIN,
   QuotaBytes,
-  Span,
-  SPAN_DEFAULT,
-  SPANS,
+  TrafficTimeRange,
+  TIME_RANGE_DEFAULT,
+  TRAFFIC_TIME_RANGES,
   type CacheSettingsRequest,
 } from '../../wire/caches/caches.ts'
 import { cacheNameOf, fetchCache, requireCacheSupport } from '../cache/cache-queries.ts'
 import { openClient } from '../../client/api/client.ts'
-import type { Arguments, CommandRun } from '../../client/invocation/command.ts'
+import type { Arguments, CommandHandler } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import {
   cacheColumns,
   cacheLines,
-  clearedLines,
-  createdLines,
+  cacheClearedLines,
+  cacheCreatedLines,
   problemLines,
-  removedLines,
-  setLines,
-  unconfirmedLines,
+  cacheRemovedLines,
+  cacheUpdatedLines,
+  unconfirmedNodesWarning,
 } from '../views/cache-views.ts'
 import { printList } from '../views/print-list.ts'
 import { viewOptions } from '../views/query-views.ts'
@@ -36,7 +36,7 @@ import { viewOptions } from '../views/query-views.ts'
 interface Verb {
   readonly operands: readonly string[]
   readonly options: readonly string[]
-  readonly run: CommandRun
+  readonly run: CommandHandler
 }
 
 const VERBS: ReadonlyMap<string, Verb> = new Map<string, Verb>([
@@ -59,7 +59,8 @@ const VERBS: ReadonlyMap<string, Verb> = new Map<string, Verb>([
     {
       operands: ['NAME'],
       options: ['url'],
-      run: async (...call) => (await import('../cache/go/program.ts')).serveGo(...call),
+      run: async (...call) =>
+        (await import('../cache/go/program.ts')).serveGoCacheProtocol(...call),
     },
   ],
 ])
@@ -93,11 +94,11 @@ async function show(context: Context, args: Arguments): Promise<number> {
   const name = cacheNameOf(args.operand(0))
   const span = args.parsed(
     'span',
-    (text) => Span.safeParse(text).data,
-    `one of ${SPANS.join(', ')}`,
+    (text) => TrafficTimeRange.safeParse(text).data,
+    `one of ${TRAFFIC_TIME_RANGES.join(', ')}`,
   )
   using client = await openClient(context, args)
-  const detail = await fetchCache(client, name, span ?? SPAN_DEFAULT)
+  const detail = await fetchCache(client, name, span ?? TIME_RANGE_DEFAULT)
   if (args.flag('json')) await printJson(context.stdout, detail)
   else await printLines(context.stdout, cacheLines(detail, viewOptions(context)))
   return 0
@@ -108,7 +109,7 @@ function create(context: Context, args: Arguments): Promise<number> {
   return change(context, args, {
     action: '',
     body: limitsOf(args),
-    linesOf: createdLines,
+    linesOf: cacheCreatedLines,
     meanwhile,
   })
 }
@@ -120,7 +121,7 @@ function set(context: Context, args: Arguments): Promise<number> {
   return change(context, args, {
     action: '/set',
     body: limitsOf(args),
-    linesOf: setLines,
+    linesOf: cacheUpdatedLines,
     meanwhile,
   })
 }
@@ -136,7 +137,7 @@ function clear(context: Context, args: Arguments): Promise<number> {
   return change(context, args, {
     action: '/clear',
     body: body ?? {},
-    linesOf: clearedLines,
+    linesOf: cacheClearedLines,
     meanwhile: STILL_SERVES,
   })
 }
@@ -145,7 +146,7 @@ function remove(context: Context, args: Arguments): Promise<number> {
   return change(context, args, {
     action: '/remove',
     body: {},
-    linesOf: removedLines,
+    linesOf: cacheRemovedLines,
     meanwhile: STILL_SERVES,
   })
 }
@@ -159,8 +160,8 @@ function limitsOf(args: Arguments): CacheSettingsRequest {
     ),
     ageMs: args.parsed(
       'max-age',
-      (text) => AgeMs.safeParse(parseDuration(text)).data,
-      `a time from 1s to ${formatLimit(AGE_MS_MAX)} such as 14d`,
+      (text) => EvictionAgeMs.safeParse(parseDuration(text)).data,
+      `a time from 1s to ${formatTimeLimit(EVICTION_AGE_MS_MAX)} such as 14d`,
     ),
   }
 }
@@ -189,7 +190,7 @@ async function change(
   else {
     await printLines(context.stderr, [
       ...problemLines(changed.problems, context.stderr.style),
-      ...unconfirmedLines(changed.unconfirmed, meanwhile),
+      ...unconfirmedNodesWarning(changed.unconfirmed, meanwhile),
     ])
     await printLines(context.stdout, linesOf(changed))
   }

@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
-import { readCommand } from '../../compile/cc/command/compile-command.ts'
+import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
 import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
 import { compile } from '../../compile/cc/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
@@ -10,7 +10,7 @@ import { settingsOf } from '../../compile/local/settings.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { isLauncher } from '../../compile/cc/launchers.ts'
+import { isCompilerWrapper } from '../../compile/cc/launchers.ts'
 
 const CACHE = /(?:^|\/)s?ccache$/
 const STATS_ROWS_MAX = 10
@@ -24,9 +24,9 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
     })
   // Drop a ccache or sccache prefix, since mesh's cache replaces it.
   const words = CACHE.test(given[0] ?? '') ? given.slice(1) : given
-  if (isLauncher(words[0] ?? '', context.env)) return await context.become(words)
+  if (isCompilerWrapper(words[0] ?? '', context.env)) return await context.become(words)
   const expanded = expandResponseFiles(words, context.cwd)
-  const command = expanded && readCommand(expanded.words, context.cwd)
+  const command = expanded && parseCompileCommand(expanded.words, context.cwd)
   if (expanded === undefined || command === undefined) return await context.become(given)
   return await compile(context, args, { command, words, responseFiles: expanded.files })
 }

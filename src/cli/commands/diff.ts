@@ -11,7 +11,11 @@ import {
 } from '../../client/outputs/compare-builds.ts'
 import type { Comparison, Difference } from '../../client/outputs/compare-outputs.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { agreeLines, differLines, failedLines } from '../views/diff-view.ts'
+import {
+  identicalBuildsLines,
+  differingBuildsLines,
+  failedComparisonLines,
+} from '../views/diff-view.ts'
 import { resolveJob } from '../../client/api/resolve-job.ts'
 import { entryCid } from '../../client/api/entry-cid.ts'
 
@@ -21,13 +25,13 @@ export async function diff(context: Context, args: Arguments): Promise<number> {
   const isJson = args.flag('json')
   if (answer.agree) {
     if (isJson) await printJson(context.stdout, diffJson(answer, undefined))
-    else await printLines(context.stdout, agreeLines(answer))
+    else await printLines(context.stdout, identicalBuildsLines(answer))
     return EXIT.ok
   }
   const pair = differingPair(answer)
   if (pair === undefined) {
     if (isJson) await printJson(context.stdout, diffJson(answer, undefined))
-    else await printLines(context.stdout, failedLines(answer))
+    else await printLines(context.stdout, failedComparisonLines(answer))
     return EXIT.notReproducible
   }
   const comparison = await compareBuildPair(client, pair)
@@ -35,7 +39,11 @@ export async function diff(context: Context, args: Arguments): Promise<number> {
   else
     await printLines(
       context.stdout,
-      differLines(answer, { first: pair.first.node, second: pair.second.node }, comparison),
+      differingBuildsLines(
+        answer,
+        { first: pair.first.node, second: pair.second.node },
+        comparison,
+      ),
     )
   return EXIT.notReproducible
 }

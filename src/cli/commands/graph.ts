@@ -7,7 +7,7 @@ import { GraphJson, type InputRef } from '../../wire/jobs/derivation.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { checkSystems } from '../graph-file/check-systems.ts'
+import { rejectUnknownSystems } from '../graph-file/check-systems.ts'
 import { GraphDescription } from '../graph-file/description.ts'
 import { parseDescription } from '../graph-file/parse-description.ts'
 import type { PlannedLayer } from '../graph-file/image-plan.ts'
@@ -55,7 +55,7 @@ async function ofFile(context: Context, args: Arguments): Promise<Drawn> {
     attributes: args.all('attr'),
     system: thisSystem(),
   })
-  checkSystems(file.located, plan)
+  rejectUnknownSystems(file.located, plan)
   return draw(plan.wanted, plan.derivations)
 }
 

@@ -3,7 +3,7 @@ import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
 import * as z from 'zod'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { closestWords } from '../../base/nearest.ts'
 import { parseCid } from '../../wire/core/digest.ts'
 import { imagePath } from '../../wire/images/image-pull.ts'
 import { registryReferenceOf } from '../../wire/images/image-reference.ts'
@@ -11,21 +11,26 @@ import { ImageView } from '../../wire/images/images.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { imageLines, imageShowLines } from '../image/image-views.ts'
+import { imageLines, imageDetailLines } from '../image/image-views.ts'
 import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { describeImage } from '../../files/image/describe.ts'
-import type { ImageSink, ReadImage } from '../../files/image/image-tar-reader.ts'
+import type { ImageSink, ImportedImage } from '../../files/image/image-tar-reader.ts'
 import {
   checkImageName,
-  nameImage,
-  readerOf,
-  systemOption,
+  registerNamedImage,
+  localFirstBlobReader,
+  parseSystemOption,
   waitForImageReplica,
 } from '../image/name-image.ts'
 import { pullFromRegistry } from '../../client/submit/obtain-image.ts'
 import { FileProgress } from '../../client/submit/image-progress.ts'
-import type { WantedImage } from '../image/choose-image.ts'
-import { archiveAt, isLayout, readArchive, readLayout } from '../image/read-archive.ts'
+import type { ImageSelector } from '../image/choose-image.ts'
+import {
+  streamArchiveFile,
+  isImageLayoutDirectory,
+  readArchive,
+  readImageLayout,
+} from '../image/read-archive.ts'
 import { Spool } from '../../files/image/spool.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
 import { viewOptions } from '../views/query-views.ts'
@@ -39,7 +44,7 @@ export function image(context: Context, args: Arguments): Promise<number> {
   const [verb = '', ...operands] = args.operands
   if (!isVerb(verb))
     throw new MeshError('MESH0002', `there is no command "mesh image ${verb}"`, {
-      hints: [`did you mean "mesh image ${nearestOf(verb, Object.keys(VERBS), 1)[0]}"?`],
+      hints: [`did you mean "mesh image ${closestWords(verb, Object.keys(VERBS), 1)[0]}"?`],
     })
   return VERBS[verb](context, args.withOperands(operands))
 }
@@ -53,7 +58,7 @@ async function capture(context: Context, args: Arguments): Promise<number> {
 async function put(context: Context, args: Arguments): Promise<number> {
   const [name = '', path = ''] = operandsOf(args, 'put', ['NAME', 'PATH'])
   checkImageName(name)
-  const system = systemOption(args.text('system'))
+  const system = parseSystemOption(args.text('system'))
   using client = await openClient(context, args)
   using spool = new Spool()
   const upload = new Upload()
@@ -61,7 +66,7 @@ async function put(context: Context, args: Arguments): Promise<number> {
   const progress = new FileProgress(context, 'read')
   const to = { upload, leftOut, progress, spool }
   const wanted = { reference: name, system, defaultSystem: thisSystem() }
-  let read: ReadImage
+  let read: ImportedImage
   try {
     read = await readImage({ context, client, args }, to, path, wanted)
   } finally {
@@ -70,11 +75,11 @@ async function put(context: Context, args: Arguments): Promise<number> {
   const { entry, env = {}, warnings } = read
   for (const warning of warnings) await context.stderr.write(`warning: ${warning}\n`)
   const described = {
-    ...(await describeImage(readerOf(upload, client), entry, system, read.system)),
+    ...(await describeImage(localFirstBlobReader(upload, client), entry, system, read.system)),
     ...(Object.keys(env).length === 0 ? {} : { env }),
   }
   await upload.send(client, (text) => void context.stderr.write(`${text}\n`))
-  const view = await nameImage({ client, context }, name, described)
+  const view = await registerNamedImage({ client, context }, name, described)
   const { line } = leftOut
   if (line !== undefined) await context.stderr.write(`${line}\n`)
   if (args.flag('json'))
@@ -92,16 +97,16 @@ async function readImage(
   }: { readonly context: Context; readonly client: Client; readonly args: Arguments },
   to: ImageSink & { readonly upload: Upload },
   path: string,
-  wanted: WantedImage,
-): Promise<ReadImage> {
+  wanted: ImageSelector,
+): Promise<ImportedImage> {
   if (path === '-') return readArchive(to, context.stdin, wanted)
   const full = resolve(context.cwd, path)
   const isDirectory = isDirectoryAt(full)
   if (isDirectory === undefined && parseCid(path) !== undefined)
     return { entry: await entryOfCid(client, path), warnings: [] }
   if (isDirectory === undefined) throw new MeshError('MESH0205', `${full} does not exist`)
-  if (!isDirectory) return readArchive(to, archiveAt(full), wanted)
-  if (isLayout(full)) return readLayout(to, full, wanted)
+  if (!isDirectory) return readArchive(to, streamArchiveFile(full), wanted)
+  if (isImageLayoutDirectory(full)) return readImageLayout(to, full, wanted)
   const { sink } = to.upload
   const counting = {
     ...sink,
@@ -134,7 +139,7 @@ async function pull(context: Context, args: Arguments): Promise<number> {
       'MESH0002',
       `${JSON.stringify(reference)}: expected HOST/NAME:TAG or HOST/NAME@sha256:DIGEST, with host and name in lower case`,
     )
-  const system = systemOption(args.text('system'))
+  const system = parseSystemOption(args.text('system'))
   using client = await openClient(context, args)
   const { image: pulled, warnings } = await pullFromRegistry(
     client,
@@ -149,7 +154,7 @@ async function pull(context: Context, args: Arguments): Promise<number> {
     )
   const view = await waitForImageReplica({ client, context }, pulled)
   if (args.flag('json')) await printJson(context.stdout, { ...view, warnings })
-  else await printLines(context.stdout, imageShowLines(view))
+  else await printLines(context.stdout, imageDetailLines(view))
   return EXIT.ok
 }
 
@@ -164,12 +169,12 @@ async function ls(context: Context, args: Arguments): Promise<number> {
 
 async function show(context: Context, args: Arguments): Promise<number> {
   const [name = ''] = operandsOf(args, 'show', ['NAME'])
-  const system = systemOption(args.text('system'))
+  const system = parseSystemOption(args.text('system'))
   using client = await openClient(context, args)
   const query = system === undefined ? '' : `?system=${system}`
   const view = await client.json(ImageView, imagePath(name) + query)
   if (args.flag('json')) await printJson(context.stdout, view)
-  else await printLines(context.stdout, imageShowLines(view))
+  else await printLines(context.stdout, imageDetailLines(view))
   return EXIT.ok
 }
 

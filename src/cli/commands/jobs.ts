@@ -1,7 +1,7 @@
 /** `mesh jobs` and `mesh requests`: filtered lists, job details, and aliases of the operator actions. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { JobState, JobView, LIST_MAX, RequestView } from '../../wire/api/api.ts'
+import { JobState, JobView, LIST_ROWS_MAX, RequestView } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -9,7 +9,7 @@ import { applyListFilters, filterQuery, nodeFilterOf } from '../../client/option
 import { checkNameExists } from '../../client/api/not-found.ts'
 import {
   jobLines,
-  jobShowLines,
+  jobDetailLines,
   jobStateWord,
   requestLines,
   requestStateWord,
@@ -56,9 +56,9 @@ export async function jobs(context: Context, args: Arguments): Promise<number> {
       answer.map(({ id }) => id),
     )
   else await printLines(context.stdout, jobLines(answer, viewOptions(context)))
-  if (rows.length === LIST_MAX && args.text('limit') === undefined)
+  if (rows.length === LIST_ROWS_MAX && args.text('limit') === undefined)
     await printLines(context.stderr, [
-      `mesh: the list stops at ${LIST_MAX} jobs; narrow it with --state, --name or --node`,
+      `mesh: the list stops at ${LIST_ROWS_MAX} jobs; narrow it with --state, --name or --node`,
     ])
   return 0
 }
@@ -100,6 +100,6 @@ async function show(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const job = await resolveJob(client, args.operand(0))
   if (args.flag('json')) await printJson(context.stdout, job)
-  else await printLines(context.stdout, jobShowLines(job, viewOptions(context)))
+  else await printLines(context.stdout, jobDetailLines(job, viewOptions(context)))
   return 0
 }

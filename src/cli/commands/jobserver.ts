@@ -12,7 +12,11 @@ import { promisify } from 'node:util'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { writeJobsFile, JOBS_FILE_NAME } from '../../jobserver/jobs-file.ts'
 import { FIFO_NAME, Jobserver } from '../../jobserver/jobserver.ts'
-import { makeStyleOf, withoutJobserver, type MakeStyle } from '../../jobserver/make-style.ts'
+import {
+  jobserverStyleForMake,
+  withoutJobserver,
+  type JobserverStyle,
+} from '../../jobserver/make-style.ts'
 import { TokenPool } from '../../jobserver/token-pool.ts'
 import { LOCAL_CPUS_MAX } from '../../wire/machines/local-build.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -137,13 +141,13 @@ function environment(
 }
 
 /** Detects which jobserver protocol the make in PATH supports. */
-async function probeMake({ env }: Context): Promise<MakeStyle> {
+async function probeMake({ env }: Context): Promise<JobserverStyle> {
   try {
     const options = { env: { PATH: env['PATH'], LC_ALL: 'C' }, timeout: PROBE_MS }
     const { stdout } = await promisify(execFile)('make', ['--version'], options)
-    return makeStyleOf(stdout)
+    return jobserverStyleForMake(stdout)
   } catch (error) {
-    return makeStyleOf(hasCode(error, 'ENOENT') ? undefined : '')
+    return jobserverStyleForMake(hasCode(error, 'ENOENT') ? undefined : '')
   }
 }
 

@@ -1,7 +1,7 @@
 /** `mesh login` and `mesh logout`: membership in a mesh without a local daemon. */
 import { hostname } from 'node:os'
 import { MeshError } from '../../base/errors.ts'
-import { textOf } from '../../base/text.ts'
+import { decodeTextOrThrow } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { NodeName } from '../../wire/core/names.ts'
 import { SEED_BYTES } from '../../wire/core/signature.ts'
@@ -65,7 +65,7 @@ const takenLines = (wanted: string, name: string): string[] => [
 ]
 
 async function askToken({ stdin, stderr }: Context): Promise<string> {
-  if (!stdin.isTTY) return textOf(await collectBytes(stdin, TOKEN_BYTES_MAX), 'stdin')
+  if (!stdin.isTTY) return decodeTextOrThrow(await collectBytes(stdin, TOKEN_BYTES_MAX), 'stdin')
   await stderr.write('The token that "mesh token create --role client" printed: ')
   const { createInterface } = await import('node:readline')
   const lines = createInterface({ input: stdin })

@@ -2,16 +2,16 @@
 import { EXIT, MeshError } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
-import { LogView, patternProblem, TAIL_LINES_MAX } from '../../wire/logs/log-view.ts'
+import { LogView, regexSyntaxErrorOf, TAIL_LINES_MAX } from '../../wire/logs/log-view.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { buildStartMs, logPrinter, type LogSubject } from '../views/log-printer.ts'
+import { buildStartMs, logPrinter, type LogJobAndAttempt } from '../views/log-printer.ts'
 import { warnIfRootUnreachable } from '../../client/api/lost-root.ts'
-import { momentOption } from '../../client/options/moment.ts'
+import { parseTimeOption } from '../../client/options/moment.ts'
 import { readLog } from '../../client/api/read-log.ts'
 import { refersToRequest, resolveJob, resolveJobs } from '../../client/api/resolve-job.ts'
-import { paint, printable, printableLine } from '../../client/text/style.ts'
+import { paint, stripControlSequences, printableLine } from '../../client/text/style.ts'
 
 /** Maximum number of logs that `--failed` prints. */
 const FAILED_MAX = 1_000
@@ -69,9 +69,9 @@ function parseWanted(args: Arguments, nowWall: number): Wanted {
     (text) => LogView.shape.tail.safeParse(wholeNumber(text)).data,
     `a number from 1 to ${TAIL_LINES_MAX}`,
   )
-  const sinceWall = momentOption(args, 'since', { nowWallMs: nowWall, side: 'past' })
+  const sinceWall = parseTimeOption(args, 'since', { nowWallMs: nowWall, side: 'past' })
   const grep = args.text('grep')
-  const problem = grep === undefined ? undefined : patternProblem(grep)
+  const problem = grep === undefined ? undefined : regexSyntaxErrorOf(grep)
   if (problem !== undefined)
     throw new MeshError('MESH0002', `mesh logs: --grep ${JSON.stringify(grep)}: ${problem}`)
   const view: LogView = {
@@ -112,7 +112,7 @@ function attemptOf(
 
 async function show(
   { client, context, args, signal }: Reading,
-  subject: LogSubject,
+  subject: LogJobAndAttempt,
   { view, sinceWall }: Wanted,
 ): Promise<void> {
   const { job, attempt } = subject
@@ -199,13 +199,13 @@ async function failedLogs(reading: Reading, text: string, wanted: Wanted): Promi
   return EXIT.ok
 }
 
-async function printHead({ stdout }: Context, { job, attempt }: LogSubject): Promise<void> {
+async function printHead({ stdout }: Context, { job, attempt }: LogJobAndAttempt): Promise<void> {
   const whose = `${job.request}/${job.name}  ${job.id}`
   const where =
     attempt === undefined
       ? 'never begun'
       : `attempt ${attempt.n}  ${attempt.node}  ${attempt.arch}-${attempt.platform}  ${attempt.environment}  ${attempt.state}`
   const why = attempt?.error ?? ''
-  const line = `==> ${whose}  ${where}${why === '' ? '' : `: ${printableLine(printable(why))}`} <==`
+  const line = `==> ${whose}  ${where}${why === '' ? '' : `: ${printableLine(stripControlSequences(why))}`} <==`
   await stdout.write(`${paint(stdout.style, 'strong', line)}\n`)
 }

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { imageNameOf } from '../../wire/images/image-reference.ts'
-import { formatDuration, listSome } from '../../base/units.ts'
+import { formatDuration, formatTruncatedList } from '../../base/units.ts'
 import {
   macOf,
   MachineView,
@@ -111,7 +111,7 @@ async function show(context: Context, args: Arguments, view: MachineView): Promi
       [
         'by itself',
         wake || sleep
-          ? listSome([...(wake ? ['on'] : []), ...(sleep ? ['off'] : [])])
+          ? formatTruncatedList([...(wake ? ['on'] : []), ...(sleep ? ['off'] : [])])
           : 'no: mesh autoscale',
       ],
       ['starts in', wakeMs === null ? undefined : `about ${formatDuration(wakeMs)}`],

@@ -2,7 +2,7 @@
 import { resolve } from 'node:path'
 import * as z from 'zod'
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { closestWords } from '../../base/nearest.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { parseCid } from '../../wire/core/digest.ts'
 import { MirrorTest, MirrorView, type MirrorTestQuery } from '../../wire/blobs/mirrors.ts'
@@ -19,7 +19,7 @@ export function mirror(context: Context, args: Arguments): Promise<number> {
   const verb = args.operand(0)
   if (!isVerb(verb))
     throw new MeshError('MESH0002', `there is no command "mesh mirror ${verb}"`, {
-      hints: [`did you mean "mesh mirror ${nearestOf(verb, Object.keys(VERBS), 1)[0]}"?`],
+      hints: [`did you mean "mesh mirror ${closestWords(verb, Object.keys(VERBS), 1)[0]}"?`],
     })
   return VERBS[verb](context, args)
 }

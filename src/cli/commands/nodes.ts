@@ -1,7 +1,7 @@
 /** `mesh nodes`: all nodes as a table, or one of them in full. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { closestWords } from '../../base/nearest.ts'
 import {
   ForgetNodeResponse,
   JobView,
@@ -9,11 +9,11 @@ import {
   type ForgetNodeRequest,
 } from '../../wire/api/api.ts'
 import {
-  CheckProgress,
-  type NodeCheckRequest,
-  type NodeCheck,
+  RemovalCheckProgress,
+  type RemovalCheckRequest,
+  type NodeRemovalCheck,
 } from '../../wire/caches/hand-over.ts'
-import { lossesOf } from '../../views/node-check.ts'
+import { describeDataAtRisk } from '../../views/node-check.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import {
@@ -22,7 +22,7 @@ import {
   printLines,
   type Context,
 } from '../../client/invocation/context.ts'
-import { findNodes, nodeLines, nodeShowLines } from '../views/node-views.ts'
+import { findNodes, nodeLines, nodeDetailLines } from '../views/node-views.ts'
 import { viewOptions } from '../views/query-views.ts'
 import { revoke } from './revoke.ts'
 
@@ -55,7 +55,7 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
   if (found.length === 0)
     throw new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, {
       hints: [
-        `the nearest: ${nearestOf(
+        `the nearest: ${closestWords(
           name,
           all.map((node) => node.name),
           2,
@@ -76,7 +76,7 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
       context.stdout,
       found.flatMap((node, at) => [
         ...(at === 0 ? [] : ['']),
-        ...nodeShowLines(node, found.length === 1 ? running : undefined, viewOptions(context)),
+        ...nodeDetailLines(node, found.length === 1 ? running : undefined, viewOptions(context)),
       ]),
     )
   return 0
@@ -85,17 +85,17 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
 /** Checks whether removing the node would lose data, and exits with 1 if so. */
 async function check(context: Context, args: Arguments, name: string): Promise<number> {
   using client = await openClient(context, args)
-  const order: NodeCheckRequest = { name, handsOver: args.flag('hand-over') }
-  let found: NodeCheck | undefined
+  const order: RemovalCheckRequest = { name, handsOver: args.flag('hand-over') }
+  let found: NodeRemovalCheck | undefined
   while (found === undefined)
-    ({ check: found } = await client.send(CheckProgress, 'POST', '/api/nodes/check', order))
+    ({ check: found } = await client.send(RemovalCheckProgress, 'POST', '/api/nodes/check', order))
   const { node, isSafe, problems } = found
   if (args.flag('json')) await printJson(context.stdout, found)
   else if (isSafe) await printLines(context.stdout, [`${node} can be thrown away`])
   else
     await printLines(context.stdout, [
       `${node} cannot be thrown away`,
-      ...lossesOf(found).map((loss) => `  only here: ${loss}`),
+      ...describeDataAtRisk(found).map((loss) => `  only here: ${loss}`),
       ...problems.map((problem) => `  problem: ${problem}`),
       ...(problems.length === 0 ? [`copy the data now: mesh nodes check ${name} --hand-over`] : []),
     ])

@@ -15,11 +15,11 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { entryCid, entryOfCid } from '../../client/api/entry-cid.ts'
 import { checkWritable, namedOutputsOf } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
-import { requestWithOutputs } from '../../client/api/request-outputs.ts'
+import { fetchRequestWithOutputs } from '../../client/api/request-outputs.ts'
 import { formatSize } from '../../base/units.ts'
 import { table } from '../../client/text/table.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
-import { announce, Upload } from '../../client/upload/upload.ts'
+import { announceEntry, Upload } from '../../client/upload/upload.ts'
 import { digestMismatchError } from '../../client/api/digest-mismatch.ts'
 
 export async function put(context: Context, args: Arguments): Promise<number> {
@@ -34,7 +34,7 @@ export async function put(context: Context, args: Arguments): Promise<number> {
     await upload.send(client)
     return found
   }, note)
-  await announce(client, entry)
+  await announceEntry(client, entry)
   if (args.flag('json')) await printJson(context.stdout, describe(entry))
   else await context.stdout.write(`${entryCid(entry)}\n`)
   return 0
@@ -65,7 +65,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
     if (args.flag('json')) await printJson(context.stdout, { path, ...describe(entry) })
     return 0
   }
-  const request = await requestWithOutputs(client, args.operand(0))
+  const request = await fetchRequestWithOutputs(client, args.operand(0))
   const places = namedOutputsOf(request.outputs)
   const { failed, cancelled, running, waiting } = request.counts
   if (failed + cancelled + running + waiting > 0)

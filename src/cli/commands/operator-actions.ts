@@ -12,23 +12,23 @@ import {
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { operatorTarget } from '../../client/api/operator-target.ts'
+import { resolveOperatorTarget } from '../../client/api/operator-target.ts'
 import {
   drainLines,
   drainListLines,
-  actionLine,
+  operatorActionLine,
   undrainedLine,
   type OperatorActionName,
 } from '../views/operator-views.ts'
-import { momentOption } from '../../client/options/moment.ts'
-import { nodeSelector } from '../../client/options/node-selector.ts'
+import { parseTimeOption } from '../../client/options/moment.ts'
+import { normalizeNodeSelector } from '../../client/options/node-selector.ts'
 import { viewOptions } from '../views/query-views.ts'
 
 const PRIORITY_BOOSTED = 100
 
 export async function drain(context: Context, args: Arguments): Promise<number> {
   const [named] = args.operands
-  const selector = named === undefined ? undefined : nodeSelector(named)
+  const selector = named === undefined ? undefined : normalizeNodeSelector(named)
   const isList = args.flag('list')
   if (isList === (selector !== undefined))
     throw new MeshError(
@@ -37,7 +37,7 @@ export async function drain(context: Context, args: Arguments): Promise<number> 
       { hints: ['mesh drain --help', 'what is drained now: mesh drain --list'] },
     )
   const nowWallMs = context.clock.wallMs()
-  const deadlineWallMs = momentOption(args, 'deadline', { nowWallMs, side: 'future' })
+  const deadlineWallMs = parseTimeOption(args, 'deadline', { nowWallMs, side: 'future' })
   using client = await openClient(context, args)
   if (selector === undefined) {
     const drains = await client.json(z.array(DrainView), '/api/drains', { isShown: true })
@@ -57,7 +57,7 @@ export async function drain(context: Context, args: Arguments): Promise<number> 
 }
 
 export async function undrain(context: Context, args: Arguments): Promise<number> {
-  const selector = nodeSelector(args.operand(0))
+  const selector = normalizeNodeSelector(args.operand(0))
   using client = await openClient(context, args)
   const undrained = await client.send(
     UndrainResponse,
@@ -103,7 +103,7 @@ async function pull(
   body: Readonly<Record<string, unknown>>,
 ): Promise<number> {
   using client = await openClient(context, args)
-  const { kind, id } = await operatorTarget(client, args.operand(0))
+  const { kind, id } = await resolveOperatorTarget(client, args.operand(0))
   const [View, path] =
     kind === 'job'
       ? [JobView, `/api/jobs/${encodeURIComponent(id)}`]
@@ -112,6 +112,6 @@ async function pull(
   const before = lever === 'release' ? await client.json<Pulled>(View, path) : undefined
   const view = await client.send<Pulled>(View, 'POST', `${path}/${lever}`, body)
   if (args.flag('json')) await printJson(context.stdout, view)
-  else await printLines(context.stdout, [actionLine(lever, view, before)])
+  else await printLines(context.stdout, [operatorActionLine(lever, view, before)])
   return 0
 }

@@ -5,16 +5,20 @@ import { readDashboard } from '../../install/dashboard-files.ts'
 import { isBuild } from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { reportPage, freezeReportAt, type Report } from '../../views/report.ts'
-import { RECENT_REQUESTS_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
+import {
+  RECENT_REQUESTS_PATH,
+  readPreviousGraph,
+  explainCacheMisses,
+} from '../../views/why-built.ts'
 import { RequestView, type JobView } from '../../wire/api/api.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
-import { fetchReport } from '../../client/api/fetch-report.ts'
+import { fetchBuildReport } from '../../client/api/fetch-report.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 import { fetchJobs } from '../../client/api/resolve-job.ts'
-import { writeResult } from '../../client/outputs/write-result.ts'
+import { writeFileOrStdout } from '../../client/outputs/write-result.ts'
 
 export async function report(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
@@ -22,7 +26,7 @@ export async function report(context: Context, args: Arguments): Promise<number>
   const request = await client.json(RequestView, path)
   const [jobs, build, files] = await Promise.all([
     fetchJobs(client, { request: request.id }),
-    fetchReport(client, request),
+    fetchBuildReport(client, request),
     readDashboard(),
   ])
   const told = {
@@ -38,7 +42,7 @@ export async function report(context: Context, args: Arguments): Promise<number>
     script: files.script.toString(),
     style: files.style.toString(),
   })
-  const file = await writeResult(context, args.text('out') ?? `${request.id}.html`, page)
+  const file = await writeFileOrStdout(context, args.text('out') ?? `${request.id}.html`, page)
   if (file === undefined) return 0
   if (args.flag('json'))
     await printJson(context.stdout, { v: 1, request: request.id, file: file.path })
@@ -60,8 +64,11 @@ async function ofGraph(
     graphOf(request.id),
     client.json(z.array(RequestView), RECENT_REQUESTS_PATH),
   ])
-  const earlier = await earlierGraph(request, listed, (id) =>
+  const earlier = await readPreviousGraph(request, listed, (id) =>
     ignoreNotFound(graphOf(id), 'MESH0603'),
   )
-  return { needs: [...dependencyMapOf(graph)], reasons: [...whyBuilt({ jobs, graph, earlier })] }
+  return {
+    needs: [...dependencyMapOf(graph)],
+    reasons: [...explainCacheMisses({ jobs, graph, earlier })],
+  }
 }

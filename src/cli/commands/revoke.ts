@@ -4,12 +4,12 @@ import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { revokedLines } from '../views/member-views.ts'
-import { momentOption } from '../../client/options/moment.ts'
+import { parseTimeOption } from '../../client/options/moment.ts'
 
 export async function revoke(context: Context, args: Arguments, name: string): Promise<number> {
   const nowWallMs = context.clock.wallMs()
   const sinceWallMs =
-    args.text('since') === 'ever' ? 0 : momentOption(args, 'since', { nowWallMs, side: 'past' })
+    args.text('since') === 'ever' ? 0 : parseTimeOption(args, 'since', { nowWallMs, side: 'past' })
   const order: RevokeRequest = {
     reason: args.text('reason') ?? '',
     // Without `--since`, earlier results stay valid.

@@ -18,7 +18,7 @@ import {
   type Derivation,
 } from '../../wire/jobs/derivation.ts'
 import { DerivationName, VariableName } from '../../wire/core/names.ts'
-import { SYSTEM_FORM, normalizeSystemName } from '../../wire/core/systems.ts'
+import { SYSTEM_FORMAT_HINT, normalizeSystemName } from '../../wire/core/systems.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -26,12 +26,12 @@ import { composeTree, segmentsOf } from '../../client/upload/compose-tree.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { ingestPath } from '../graph-file/ingest-plan.ts'
 import { withImageLayers } from '../image/image-layers.ts'
-import { imageOf } from '../../client/submit/obtain-image.ts'
+import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import { errorJson } from '../../base/error-report.ts'
-import { errorLines, reportOf } from '../../client/invocation/report-error.ts'
+import { errorLines, toClientErrorReport } from '../../client/invocation/report-error.ts'
 import { checkWritable } from '../../client/outputs/output-directory.ts'
-import { ProjectFiles } from '../../compile/cc/project-files.ts'
-import { commandFiles, isBelow, missingInputHint } from '../run/run-inputs.ts'
+import { ProjectInputFinder } from '../../compile/cc/project-files.ts'
+import { inferInputFiles, isPathUnder, missingInputHint } from '../run/run-inputs.ts'
 import { downloadRunOutputs } from '../run/run-outputs.ts'
 import { escapedVariableName, RUN_SCRIPT } from '../run/run-script.ts'
 import { submitGraph, thisSystem } from '../../client/submit/submission.ts'
@@ -42,7 +42,7 @@ import { Upload } from '../../client/upload/upload.ts'
 import { resultJson } from '../submit/follow.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
 import { warnIfRootUnreachable } from '../../client/api/lost-root.ts'
-import { CommandOutput } from '../run/run-log.ts'
+import { CommandOutputStreamer } from '../run/run-log.ts'
 import {
   EXIT_INTERRUPTED,
   followRun,
@@ -50,8 +50,8 @@ import {
   type RunDeps,
   type SubmittedRun,
 } from '../run/run-follow.ts'
-import { virtualMachineOf } from '../run/run-vm.ts'
-import { withProgram } from '../run/run-program.ts'
+import { parseVmOptions } from '../run/run-vm.ts'
+import { withRequiredProgram } from '../run/run-program.ts'
 
 /** Exit codes for failures outside the command, following `docker run`, `env` and shells. */
 const EXIT_MESH_FAILED = 125
@@ -67,7 +67,7 @@ export async function run(context: Context, args: Arguments): Promise<number> {
   try {
     return await runOn(client, context, args)
   } catch (error) {
-    const report = reportOf(error)
+    const report = toClientErrorReport(error)
     if (args.flag('json')) await printJson(context.stdout, errorJson(report))
     else await printLines(context.stderr, errorLines(report, context.stderr.style))
     return EXIT_MESH_FAILED
@@ -85,7 +85,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
     })
   if (outputs.length > 0) await checkWritable(context.cwd)
   for (const path of outputs) await checkWritable(dirname(join(context.cwd, path)))
-  const project = new ProjectFiles(context.cwd)
+  const project = new ProjectInputFinder(context.cwd)
   const inputs = [
     // A path that is both input and output may be missing on the first run.
     ...args
@@ -93,14 +93,16 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       .map((path) => relativePath('-i', path))
       .filter((path) => !outputs.includes(path) || existsSync(join(context.cwd, path))),
     // An output of an earlier run never becomes an input implicitly.
-    ...commandFiles(context.cwd, args.operands, args.all('input'), project).filter(
+    ...inferInputFiles(context.cwd, args.operands, args.all('input'), project).filter(
       (path) => !outputs.includes(path),
     ),
   ]
   const names = args.all('image')
   const system = systemOf(args)
-  const images = await Promise.all(names.map((name) => imageOf(client, name, { system })))
-  const vm = await virtualMachineOf(client, args, system)
+  const images = await Promise.all(
+    names.map((name) => resolveOrPullImage(client, name, { system })),
+  )
+  const vm = await parseVmOptions(client, args, system)
   const say = (text: string): void =>
     void context.stderr.write(
       `${paint(context.stderr.style, 'dim', `mesh: ${printableLine(text)}`)}\n`,
@@ -121,7 +123,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       const plain = describe(args, outputs, sent, { isUncached })
       const described = vm === undefined ? plain : inVirtualMachine(plain, vm)
       const placed = withImageLayers(described, images, args.text('system') === undefined)
-      const whole = withProgram(placed, program, found)
+      const whole = withRequiredProgram(placed, program, found)
       const derivation = requiresProgram ? whole : { ...whole, tools: [] }
       if (requiresProgram) for (const text of upload.leftOut) say(text)
       const { name } = derivation
@@ -139,7 +141,7 @@ async function runOn(client: Client, context: Context, args: Arguments): Promise
       )
       return { id, derivation }
     }, notice)
-  const output = new CommandOutput(client, context)
+  const output = new CommandOutputStreamer(client, context)
   const deps = { client, context, output, say, notice }
   const execute = async (caching: Caching): Promise<readonly [FinishedRun, number]> => {
     // If no worker has the program, run anyway, so that the worker's shell produces the usual message and exit code.
@@ -194,7 +196,7 @@ async function packInputs(
 ): Promise<Entry | undefined> {
   // A path below another input is sent as part of that input.
   const wanted = [...new Set(paths)].filter(
-    (path, _, all) => !all.some((other) => other !== path && isBelow(path, other)),
+    (path, _, all) => !all.some((other) => other !== path && isPathUnder(path, other)),
   )
   if (wanted.includes('')) return ingestPath(upload, context.cwd, '.')
   const entries = new Map<string, Entry>()
@@ -203,7 +205,7 @@ async function packInputs(
 }
 
 const systemOf = (args: Arguments): string =>
-  args.parsed('system', normalizeSystemName, SYSTEM_FORM) ?? thisSystem()
+  args.parsed('system', normalizeSystemName, SYSTEM_FORMAT_HINT) ?? thisSystem()
 
 function describe(
   args: Arguments,

@@ -1,14 +1,14 @@
 /** `mesh secret`: manages secrets, which builds receive outside of derivations and the store. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { readText } from '../../base/text.ts'
+import { tryDecodeText } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { CREDENTIAL_BYTES_MAX } from '../../wire/jobs/derivation.ts'
 import { SecretView, type PutSecretRequest } from '../../wire/trust/secrets.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { hiddenInput } from '../terminal/hidden-input.ts'
+import { readSecretInput } from '../terminal/hidden-input.ts'
 import { printList } from '../views/print-list.ts'
 import { formatAge, viewOptions } from '../views/query-views.ts'
 
@@ -39,8 +39,10 @@ async function set(context: Context, args: Arguments, name: string): Promise<num
     })
   const { stdin } = context
   const prompt = `type or paste ${name}, which is not shown, and end it with ^D`
-  const given = stdin.isTTY ? hiddenInput(context, prompt, CREDENTIAL_BYTES_MAX) : stdin
-  const { value, note } = secretOf(await collectBytes(given, CREDENTIAL_BYTES_MAX, 'a secret'))
+  const given = stdin.isTTY ? readSecretInput(context, prompt, CREDENTIAL_BYTES_MAX) : stdin
+  const { value, note } = normalizeSecretValue(
+    await collectBytes(given, CREDENTIAL_BYTES_MAX, 'a secret'),
+  )
   if (note !== '') await printLines(context.stderr, [`note: ${note}`])
   if (value.byteLength === 0) throw new MeshError('MESH0002', `${name} is empty: nothing on stdin`)
   const order: PutSecretRequest = {
@@ -80,8 +82,11 @@ async function list(context: Context, args: Arguments): Promise<number> {
  * Normalizes a secret written by an editor or shell: removes a byte-order mark and converts CRLF. A single line loses
  * its trailing newline, while a multi-line key keeps it. Binary values (with control characters) are unchanged.
  */
-export function secretOf(given: Uint8Array): { readonly value: Uint8Array; readonly note: string } {
-  const read = readText(given)
+export function normalizeSecretValue(given: Uint8Array): {
+  readonly value: Uint8Array
+  readonly note: string
+} {
+  const read = tryDecodeText(given)
   const isUtf8 = 'text' in read
   const text = isUtf8 ? read.text : Buffer.from(given).toString('latin1').replaceAll('\r\n', '\n')
   // oxlint-disable-next-line no-control-regex

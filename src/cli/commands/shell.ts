@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process'
 import { Readable } from 'node:stream'
 import { EXIT, hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { ShellReady } from '../../wire/api/api.ts'
+import { SandboxShellLaunch } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { linesOf, openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -38,7 +38,7 @@ export async function shell(context: Context, args: Arguments): Promise<number> 
   try {
     // The daemon keeps the sandbox's files while this stream is open.
     for await (const line of linesOf(client.stream(path, leaving.signal)))
-      return await enter(context, parseWith(ShellReady, JSON.parse(line), 'shell'), argv)
+      return await enter(context, parseWith(SandboxShellLaunch, JSON.parse(line), 'shell'), argv)
     throw new MeshError('MESH0505', 'the daemon gave no shell')
   } finally {
     leaving.abort()
@@ -47,7 +47,7 @@ export async function shell(context: Context, args: Arguments): Promise<number> 
 
 async function enter(
   context: Context,
-  ready: ShellReady,
+  ready: SandboxShellLaunch,
   argv: readonly string[],
 ): Promise<number> {
   const uid = process.geteuid?.() ?? 0

@@ -2,17 +2,21 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { JobView, NodeView } from '../../wire/api/api.ts'
-import { SLOTS_MAX, SlotsView, type NodeSlotsRequest } from '../../wire/machines/slots.ts'
+import {
+  CPU_OVERRIDE_MAX,
+  CpuOverridesView,
+  type NodeCpuOverrideRequest,
+} from '../../wire/machines/slots.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import { checkNameExists } from '../../client/api/not-found.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { momentOption } from '../../client/options/moment.ts'
-import { nodeSelector } from '../../client/options/node-selector.ts'
+import { parseTimeOption } from '../../client/options/moment.ts'
+import { normalizeNodeSelector } from '../../client/options/node-selector.ts'
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 import { refersToRequest, resolveJobs } from '../../client/api/resolve-job.ts'
 import { viewOptions } from '../views/query-views.ts'
-import { jobSlotsLine, nodeSlotsLines, slotsLines } from '../views/slots-views.ts'
+import { jobCpuOverrideLine, nodeCpuOverrideLines, cpuOverrideLines } from '../views/slots-views.ts'
 
 type Target =
   | { readonly kind: 'nodes'; readonly selector: string }
@@ -21,7 +25,7 @@ type Target =
 export async function slots(context: Context, args: Arguments): Promise<number> {
   const [target, text] = args.operands
   const nowWallMs = context.clock.wallMs()
-  const untilWallMs = momentOption(args, 'until', { nowWallMs, side: 'future' })
+  const untilWallMs = parseTimeOption(args, 'until', { nowWallMs, side: 'future' })
   if (untilWallMs === nowWallMs) throw new MeshError('MESH0002', 'mesh slots: --until is now')
   const forMs = untilWallMs === undefined ? undefined : untilWallMs - nowWallMs
   const reason = args.text('reason')
@@ -50,14 +54,21 @@ export async function slots(context: Context, args: Arguments): Promise<number> 
       { cpus },
     )
     if (args.flag('json')) await printJson(context.stdout, job)
-    else await printLines(context.stdout, [jobSlotsLine(job)])
+    else await printLines(context.stdout, [jobCpuOverrideLine(job)])
     return 0
   }
   const { selector } = meant
-  const order: NodeSlotsRequest = { selector, cpus, forMs: forMs ?? null, reason: reason ?? '' }
-  const view = await client.send(SlotsView, 'POST', '/api/nodes/slots', order, { isShown: true })
+  const order: NodeCpuOverrideRequest = {
+    selector,
+    cpus,
+    forMs: forMs ?? null,
+    reason: reason ?? '',
+  }
+  const view = await client.send(CpuOverridesView, 'POST', '/api/nodes/slots', order, {
+    isShown: true,
+  })
   if (args.flag('json')) await printJson(context.stdout, view)
-  else await printLines(context.stdout, nodeSlotsLines(selector, view, viewOptions(context)))
+  else await printLines(context.stdout, nodeCpuOverrideLines(selector, view, viewOptions(context)))
   return 0
 }
 
@@ -68,8 +79,8 @@ async function show(
   client: Client,
   target: string | undefined,
 ): Promise<number> {
-  const all = await client.json(SlotsView, '/api/slots', { isShown: true })
-  const view: SlotsView =
+  const all = await client.json(CpuOverridesView, '/api/slots', { isShown: true })
+  const view: CpuOverridesView =
     target === undefined
       ? all
       : {
@@ -85,7 +96,7 @@ async function show(
   if (target !== undefined && view.nodes.length + view.jobs.length === 0)
     await checkNameExists(targetOf(client, target))
   if (args.flag('json')) await printJson(context.stdout, view)
-  else await printLines(context.stdout, slotsLines(view, viewOptions(context)))
+  else await printLines(context.stdout, cpuOverrideLines(view, viewOptions(context)))
   return 0
 }
 
@@ -93,10 +104,10 @@ async function show(
 function cpusOf(text: string): number | null {
   if (text === 'auto') return null
   const cpus = /^\d{1,4}$/.test(text) ? Number(text) : Number.NaN
-  if (cpus <= SLOTS_MAX) return cpus
+  if (cpus <= CPU_OVERRIDE_MAX) return cpus
   throw new MeshError(
     'MESH0002',
-    `mesh slots: "${text}": expected a number of CPUs from 0 to ${SLOTS_MAX}, or auto`,
+    `mesh slots: "${text}": expected a number of CPUs from 0 to ${CPU_OVERRIDE_MAX}, or auto`,
     { hints: ['mesh slots --help'] },
   )
 }
@@ -106,7 +117,7 @@ async function targetOf(client: Client, text: string): Promise<Target> {
   if (text.startsWith('j-') || text.startsWith('r-') || text.includes('/'))
     return { kind: 'job', id: jobIdOf(text, await resolveJobs(client, text)) }
   if (/[*=,]/.test(text) || text.startsWith('12D3KooW'))
-    return { kind: 'nodes', selector: nodeSelector(text) }
+    return { kind: 'nodes', selector: normalizeNodeSelector(text) }
   const isNode = (await client.json(z.array(NodeView), '/api/nodes')).some(
     ({ name }) => name === text,
   )

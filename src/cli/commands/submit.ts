@@ -10,7 +10,7 @@ import {
   type Submission,
 } from '../../wire/api/api.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { VERIFY_MAX, type Graph, type RunLimits } from '../../wire/jobs/derivation.ts'
+import { VERIFICATION_BUILDS_MAX, type Graph, type RunLimits } from '../../wire/jobs/derivation.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient, type Client } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -21,16 +21,16 @@ import { warnIfUnsatisfiable } from '../submit/warn-unsatisfiable.ts'
 import {
   fetchOrRebuildOutputs,
   writeRequestResult,
-  follow,
+  followWithProgress,
   resultJson,
   type FollowContext,
 } from '../submit/follow.ts'
-import { OutputsNotice } from '../progress/outputs-notice.ts'
+import { OutputDownloadNotifier } from '../progress/outputs-notice.ts'
 import { isQuiet, openProgress } from '../progress/progress.ts'
 import { submitGraph, warnIfNoResponse } from '../../client/submit/submission.ts'
 import { parseDuration } from '../../base/units.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
-import { TreeSizes } from '../../client/upload/tree-size.ts'
+import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
 
 const OUT_DEFAULT = 'result'
@@ -40,7 +40,7 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const priority =
     args.parsed('priority', parsePriority, 'a number from 0 to 100') ?? PRIORITY_DEFAULT
   const waitLimitMs = args.parsed('wait-limit', parseWaitLimit, 'a time up to 30d, such as 24h')
-  const verify = args.parsed('verify', parseVerify, `a number from 1 to ${VERIFY_MAX}`)
+  const verify = args.parsed('verify', parseVerify, `a number from 1 to ${VERIFICATION_BUILDS_MAX}`)
   if (waitLimitMs !== undefined && args.flag('no-wait'))
     throw new MeshError('MESH0002', 'mesh submit: --no-wait and --wait-limit contradict each other')
   if (args.flag('detach') && args.flag('follow'))
@@ -90,9 +90,9 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   })
   if (args.flag('detach')) await outlook
   const [first] = isAwaited
-    ? await Promise.all([follow(following, accepted.id), outlook])
+    ? await Promise.all([followWithProgress(following, accepted.id), outlook])
     : [undefined]
-  using notice = first && new OutputsNotice(context.clock, progress)
+  using notice = first && new OutputDownloadNotifier(context.clock, progress)
   const ended = first === undefined ? undefined : await fetchOrRebuildOutputs(following, first)
   if (ended === undefined) {
     if (!args.flag('detach')) {
@@ -142,7 +142,7 @@ async function sendParts(
     leftCount = laterCount
     const { progress } = following
     progress.notice(`${laterCount} derivations are too many for this request, and follow after it`)
-    const part = await follow(following, accepted.id)
+    const part = await followWithProgress(following, accepted.id)
     if (part?.state === 'done') continue
     if (part === undefined) progress.notice(`${laterCount} derivations were not submitted`)
     return { accepted, isAwaited: part !== undefined }
@@ -155,7 +155,7 @@ function parsePriority(text: string): number | undefined {
 
 function parseVerify(text: string): number | undefined {
   const count = /^\d$/.test(text) ? Number(text) : 0
-  return count >= 1 && count <= VERIFY_MAX ? count : undefined
+  return count >= 1 && count <= VERIFICATION_BUILDS_MAX ? count : undefined
 }
 
 /** Overrides run options on every derivation. */
@@ -219,7 +219,7 @@ async function withTreeSizes(
   upload: Upload,
   { graph }: Submission,
 ): Promise<DryRun['derivations']> {
-  const sizes = new TreeSizes(upload)
+  const sizes = new TreeSizeCalculator(upload)
   const inputsOf = new Map(graph.derivations.map(({ name, inputs }) => [name, inputs]))
   return await Promise.all(
     derivations.map(async (derivation) => {

@@ -3,15 +3,15 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
 import { ephemeralTag, verifyCertificateSignature, Tag } from '../../wire/trust/certificate.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
-import { verifyProofSignature, PASS_PREFIX } from '../../wire/trust/proof.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
+import { verifyProofSignature, BEARER_TOKEN_PREFIX } from '../../wire/trust/proof.ts'
 import {
   TOKEN_TTL_MS_DEFAULT,
   TOKEN_TTL_MS_MAX,
   TOKEN_USES_MAX,
-  PASS_MS_DEFAULT,
-  PASS_MS_MAX,
-  CreatePassResponse,
+  BEARER_TOKEN_MS_DEFAULT,
+  BEARER_TOKEN_MS_MAX,
+  CreateBearerTokenResponse,
   TokenView,
   type CreateTokenRequest,
 } from '../../wire/api/members.ts'
@@ -26,8 +26,8 @@ import { openClient } from '../../client/api/client.ts'
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { makeToken } from '../../client/api/make-token.ts'
-import { within } from '../../client/options/within.ts'
+import { requestJoinToken } from '../../client/api/make-token.ts'
+import { valueIfInRange } from '../../client/options/within.ts'
 import { table } from '../../client/text/table.ts'
 import { cacheTokenColumns } from '../views/cache-views.ts'
 import { tokenLines, tokenCreatedLines } from '../views/member-views.ts'
@@ -114,7 +114,7 @@ async function create(context: Context, args: Arguments): Promise<number> {
   const ephemeralMs =
     args.parsed(
       'forget-after',
-      (text) => within(parseDuration(text), EPHEMERAL_MS_MIN, EPHEMERAL_MS_MAX),
+      (text) => valueIfInRange(parseDuration(text), EPHEMERAL_MS_MIN, EPHEMERAL_MS_MAX),
       'a time from 1m to 14d such as 2h',
     ) ?? (args.flag('ephemeral') ? EPHEMERAL_MS_DEFAULT : undefined)
   const tags = tagsOf(args.all('tag'))
@@ -125,18 +125,19 @@ async function create(context: Context, args: Arguments): Promise<number> {
     ttlMs:
       args.parsed(
         'ttl',
-        (text) => within(parseDuration(text), 1000, TOKEN_TTL_MS_MAX),
+        (text) => valueIfInRange(parseDuration(text), 1000, TOKEN_TTL_MS_MAX),
         'a time from 1s to 366d such as 24h',
       ) ?? TOKEN_TTL_MS_DEFAULT,
     uses:
       args.parsed(
         'uses',
-        (text) => within(/^\d{1,6}$/.test(text) ? Number(text) : undefined, 1, TOKEN_USES_MAX),
+        (text) =>
+          valueIfInRange(/^\d{1,6}$/.test(text) ? Number(text) : undefined, 1, TOKEN_USES_MAX),
         `a number from 1 to ${TOKEN_USES_MAX}`,
       ) ?? 1,
   }
   using client = await openClient(context, args)
-  const made = await makeToken(client, order)
+  const made = await requestJoinToken(client, order)
   if (args.flag('json')) await printJson(context.stdout, made)
   else if (args.flag('quiet')) await printLines(context.stdout, [made.token])
   else {
@@ -166,15 +167,15 @@ async function pass(context: Context, args: Arguments): Promise<number> {
   const ttlMs =
     args.parsed(
       'ttl',
-      (text) => within(parseDuration(text), 1000, PASS_MS_MAX),
+      (text) => valueIfInRange(parseDuration(text), 1000, BEARER_TOKEN_MS_MAX),
       'a time from 1s to 30d such as 24h',
-    ) ?? PASS_MS_DEFAULT
+    ) ?? BEARER_TOKEN_MS_DEFAULT
   using client = await openClient(context, args)
   const made =
     (await client.pass(ttlMs)) ??
-    (await client.send(CreatePassResponse, 'POST', '/api/passes', { ttlMs })).pass
+    (await client.send(CreateBearerTokenResponse, 'POST', '/api/passes', { ttlMs })).pass
   const { certificate, notAfterWallMs } = verifyProofSignature(
-    Buffer.from(made.slice(PASS_PREFIX.length), 'base64url'),
+    Buffer.from(made.slice(BEARER_TOKEN_PREFIX.length), 'base64url'),
   )
   const endWallMs = Math.min(
     notAfterWallMs,
@@ -183,7 +184,7 @@ async function pass(context: Context, args: Arguments): Promise<number> {
   const expiresAt = new Date(endWallMs).toISOString()
   if (args.flag('json')) await printJson(context.stdout, { v: 1, pass: made, expiresAt })
   else await printLines(context.stdout, [made])
-  if (endWallMs + SKEW_MS < notAfterWallMs)
+  if (endWallMs + CLOCK_SKEW_MS_MAX < notAfterWallMs)
     await printLines(context.stderr, [
       `warning: this token ends early, at ${expiresAt}, with the certificate in it; see trust.certificate-life at the root`,
     ])

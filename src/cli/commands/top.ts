@@ -7,7 +7,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { timeOfDay } from '../../client/options/moment.ts'
 import { openScreen } from '../terminal/screen.ts'
-import { HISTORY_MAX, topLines, type TopOptions } from '../views/top-view.ts'
+import { CPU_HISTORY_SAMPLES_MAX, topLines, type TopOptions } from '../views/top-view.ts'
 
 const REFRESH_MS = 1000
 const FOOTER = 'q quits'
@@ -48,7 +48,7 @@ async function follow(context: Context, client: Client, first: TopSnapshot): Pro
   const add = (answer: TopSnapshot): void => {
     shown = answer
     history.push(answer.totals.cpus.busy)
-    if (history.length > HISTORY_MAX) history.shift()
+    if (history.length > CPU_HISTORY_SAMPLES_MAX) history.shift()
   }
   const options = (): TopOptions => ({
     style: stdout.style,

@@ -8,7 +8,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { fetchJobs } from '../../client/api/resolve-job.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { traceEvents } from '../views/trace-events.ts'
-import { writeResult } from '../../client/outputs/write-result.ts'
+import { writeFileOrStdout } from '../../client/outputs/write-result.ts'
 
 const VIEWER = 'https://ui.perfetto.dev'
 
@@ -27,7 +27,11 @@ export async function trace(context: Context, args: Arguments): Promise<number> 
     needs: dependencyMapOf(graph),
   })
   const text = `${JSON.stringify({ displayTimeUnit: 'ms', traceEvents: events })}\n`
-  const file = await writeResult(context, args.text('out') ?? `${request.id}.trace.json`, text)
+  const file = await writeFileOrStdout(
+    context,
+    args.text('out') ?? `${request.id}.trace.json`,
+    text,
+  )
   if (file === undefined) return 0
   const ran = jobs.filter(({ attempts }) => attempts.length > 0).length
   const nodes = new Set(jobs.flatMap(({ attempts }) => attempts.map(({ node }) => node))).size

@@ -3,13 +3,13 @@ import { resolve } from 'node:path'
 import { EXIT } from '../../base/errors.ts'
 import { RequestView } from '../../wire/api/api.ts'
 import { FOLLOW_RECONNECT_TIMEOUT_MS, openClient } from '../../client/api/client.ts'
-import { fetchReport } from '../../client/api/fetch-report.ts'
+import { fetchBuildReport } from '../../client/api/fetch-report.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printLines, type Context } from '../../client/invocation/context.ts'
-import { fetchOrRebuildOutputs, writeRequestResult, follow } from '../submit/follow.ts'
+import { fetchOrRebuildOutputs, writeRequestResult, followWithProgress } from '../submit/follow.ts'
 import { checkWritable } from '../../client/outputs/output-directory.ts'
-import { OutputsNotice } from '../progress/outputs-notice.ts'
+import { OutputDownloadNotifier } from '../progress/outputs-notice.ts'
 import { hasTextProgress, openProgress } from '../progress/progress.ts'
 
 const EXIT_INTERRUPTED = 130
@@ -23,11 +23,11 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
   const { id } = await client.json(RequestView, path)
   const progress = openProgress(context, args.text('progress'), 'leave')
   const following = { client, context, progress }
-  const first = await follow(following, id, () => {
+  const first = await followWithProgress(following, id, () => {
     progress.notice(`${id} continues; mesh cancel ${id} ends it`)
     context.leave(EXIT_INTERRUPTED)
   })
-  using notice = new OutputsNotice(context.clock, progress)
+  using notice = new OutputDownloadNotifier(context.clock, progress)
   const ended =
     first === undefined || out === undefined ? first : await fetchOrRebuildOutputs(following, first)
   if (ended === undefined) {
@@ -38,7 +38,7 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
     ...(out === undefined ? {} : { out }),
     read: notice.counting(client.blob),
   })
-  const report = hasTextProgress(context, args) ? await fetchReport(client, ended) : undefined
+  const report = hasTextProgress(context, args) ? await fetchBuildReport(client, ended) : undefined
   if (report !== undefined) {
     const options = { style: context.stderr.style, width: context.stderr.columns() }
     const stats = { ...report, name: ended.name, requests: [] }

@@ -1,11 +1,11 @@
 /** `mesh why`: the daemon's explanation of one waiting job. */
 import { MeshError } from '../../base/errors.ts'
-import { WhyResponse, type JobView } from '../../wire/api/api.ts'
+import { JobWaitExplanation, type JobView } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { refersToRequest, resolveJobs } from '../../client/api/resolve-job.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { closestWords } from '../../base/nearest.ts'
 import { plural } from '../../base/units.ts'
 import { fetchCancelReason } from '../views/why-cancelled.ts'
 import { whyLines } from '../views/why-view.ts'
@@ -24,11 +24,11 @@ export async function why(context: Context, args: Arguments): Promise<number> {
   const node = args.operands[1]
   const path = `/api/jobs/${job.id}/why`
   const shown = await client.json(
-    WhyResponse,
+    JobWaitExplanation,
     node === undefined ? path : `${path}?node=${encodeURIComponent(node)}`,
   )
   if (node !== undefined && shown.nodes.length === 0)
-    throw unknownNode(node, await client.json(WhyResponse, path))
+    throw unknownNode(node, await client.json(JobWaitExplanation, path))
   if (args.flag('json')) {
     await printJson(context.stdout, shown)
     return 0
@@ -57,8 +57,8 @@ export async function why(context: Context, args: Arguments): Promise<number> {
 const rank = ({ why: reason }: JobView): number =>
   reason?.class === 'unsatisfiable' ? 0 : reason?.class === 'inputs' ? 2 : 1
 
-function unknownNode(name: string, { nodes }: WhyResponse): MeshError {
-  const names = nearestOf(
+function unknownNode(name: string, { nodes }: JobWaitExplanation): MeshError {
+  const names = closestWords(
     name,
     nodes.map(({ node }) => node),
     2,

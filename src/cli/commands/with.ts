@@ -7,9 +7,9 @@ import { RequestView, Status } from '../../wire/api/api.ts'
 import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
 import { openClient } from '../../client/api/client.ts'
 import { BuildLog, type BuildStats } from '../../compile/build/build-log.ts'
-import { BUILD_VARIABLE, identityOfLeader } from '../../compile/build/identity.ts'
+import { BUILD_PID_ENV, buildIdentityOfProcess } from '../../compile/build/identity.ts'
 import { jobCountFor, withJobCount } from '../../compile/build/job-count.ts'
-import { makeLaunchers } from '../../compile/cc/launchers.ts'
+import { writeCompilerWrappers } from '../../compile/cc/launchers.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { statsLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -36,16 +36,16 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
       (text) => (/^[1-9]\d*$/.test(text) ? Number(text) : undefined),
       'a number above 0',
     ) ?? jobCountFor(settings.isLocal ? 0 : await meshCpus(context, args, settings.hasFallback))
-  const launchers = makeLaunchers(context, settings.directory)
+  const launchers = writeCompilerWrappers(context, settings.directory)
   const { words, env } = withJobCount(args.operands, context.env, jobs)
   const { code, problem } = await runCommand({
     words,
     cwd,
-    env: { ...env, ...routeOf(context, args), ...launchers, [BUILD_VARIABLE]: String(pid) },
+    env: { ...env, ...routeOf(context, args), ...launchers, [BUILD_PID_ENV]: String(pid) },
     hasTerminal: stdout.isTty || stderr.isTty,
   })
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
-  const { id } = identityOfLeader(liveStatOf(pid) ?? { pid, startTicks: 0 })
+  const { id } = buildIdentityOfProcess(liveStatOf(pid) ?? { pid, startTicks: 0 })
   const log = new BuildLog(settings.directory, id)
   const stats = log.stats()
   const isInterrupted = INTERRUPTED.has(code)

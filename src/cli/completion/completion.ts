@@ -1,7 +1,7 @@
 /** `mesh completion`: prints a shell's completion script, and computes completions for that script. */
 import { ERRORS, MeshError } from '../../base/errors.ts'
 import { expandHome } from '../../base/home-path.ts'
-import { Arguments, type CommandRun } from '../../client/invocation/command.ts'
+import { Arguments, type CommandHandler } from '../../client/invocation/command.ts'
 import { printLines, type Context } from '../../client/invocation/context.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { TOPICS } from '../help/topics.ts'
@@ -12,12 +12,12 @@ import {
   type CompletionChoices,
 } from './choices.ts'
 import type { CompletionItem } from './known-names.ts'
-import { SCRIPTS } from './scripts.ts'
+import { COMPLETION_SCRIPTS } from './scripts.ts'
 
 const FILES = ['FILE', 'PATH', 'DIR', 'ARG']
 const PROGRAMS = ['CMD', 'COMPILER', 'TOOL']
 
-export function completionOf(table: CommandTable): CommandRun {
+export function createCompletionCommand(table: CommandTable): CommandHandler {
   return async (context, args) => {
     const [shell = '', ...words] = args.operands
     if (shell === 'words') {
@@ -26,7 +26,7 @@ export function completionOf(table: CommandTable): CommandRun {
     }
     if (words.length > 0)
       throw new MeshError('MESH0002', `mesh completion ${shell} takes nothing else`)
-    const script = SCRIPTS.get(shell)
+    const script = COMPLETION_SCRIPTS.get(shell)
     if (script === undefined)
       throw new MeshError('MESH0002', `mesh completion ${shell}: expected bash, zsh or fish`)
     await context.stdout.write(script)

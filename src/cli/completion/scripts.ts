@@ -78,7 +78,7 @@ end
 complete -c mesh -f -a '(__mesh_words)'
 `
 
-export const SCRIPTS: ReadonlyMap<string, string> = new Map([
+export const COMPLETION_SCRIPTS: ReadonlyMap<string, string> = new Map([
   ['bash', BASH],
   ['zsh', ZSH],
   ['fish', FISH],

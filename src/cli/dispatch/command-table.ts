@@ -1247,9 +1247,9 @@ export const COMMANDS: readonly CommandSpec[] = [
     options: [],
     exit: '0 ok, 2 bad usage.',
     load: async () =>
-      (await import('../completion/completion.ts')).completionOf({
+      (await import('../completion/completion.ts')).createCompletionCommand({
         commands: COMMANDS,
-        synonyms: SYNONYMS,
+        synonyms: COMMAND_SYNONYMS,
       }),
   },
   {
@@ -1266,7 +1266,7 @@ export const COMMANDS: readonly CommandSpec[] = [
 ]
 
 /** Command aliases familiar from other tools. */
-export const SYNONYMS: Readonly<Record<string, string>> = {
+export const COMMAND_SYNONYMS: Readonly<Record<string, string>> = {
   attach: 'wait',
   build: 'submit',
   exec: 'run',
@@ -1280,7 +1280,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   watch: 'wait',
 }
 
-export const GROUPS: readonly (readonly [title: string, names: readonly string[]])[] = [
+export const COMMAND_GROUPS: readonly (readonly [title: string, names: readonly string[]])[] = [
   [
     'Build',
     ['submit', 'wait', 'run', 'make', 'with', 'cc', 'jobserver', 'nix-serve', 'cancel', 'graph'],

@@ -5,8 +5,8 @@
  * Imports only what `mesh version` needs; commands load the rest lazily.
  */
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { nearest } from '../../base/nearest.ts'
-import { COMMANDS, GROUPS, SYNONYMS } from './command-table.ts'
+import { spellingSuggestions } from '../../base/nearest.ts'
+import { COMMANDS, COMMAND_GROUPS, COMMAND_SYNONYMS } from './command-table.ts'
 import {
   GLOBAL_OPTIONS,
   helpOf,
@@ -21,7 +21,7 @@ import {
   type Context,
 } from '../../client/invocation/context.ts'
 import { errorJson } from '../../base/error-report.ts'
-import { errorLines, reportOf } from '../../client/invocation/report-error.ts'
+import { errorLines, toClientErrorReport } from '../../client/invocation/report-error.ts'
 
 /** Runs a command line and returns the exit code. `argv` excludes the program name. */
 export async function runCommandLine(context: Context, argv: readonly string[]): Promise<number> {
@@ -38,21 +38,21 @@ export async function printCommandError(
   argv: readonly string[],
   error: unknown,
 ): Promise<number> {
-  const report = reportOf(error)
+  const report = toClientErrorReport(error)
   if (wantsJson(argv)) await printJson(context.stdout, errorJson(report))
   else await printLines(context.stderr, errorLines(report, context.stderr.style))
   return report.exit
 }
 
 /** Returns the specification of the command in `argv`, or undefined for an unknown command. */
-export function specOf(argv: readonly string[]): CommandSpec | undefined {
+export function findCommandSpec(argv: readonly string[]): CommandSpec | undefined {
   const name = nameAt(argv, commandIndex(argv))
   return COMMANDS.find((command) => command.name === name)
 }
 
 function nameAt(argv: readonly string[], at: number | undefined): string | undefined {
   const word = at === undefined ? undefined : argv[at]
-  return word !== undefined && Object.hasOwn(SYNONYMS, word) ? SYNONYMS[word] : word
+  return word !== undefined && Object.hasOwn(COMMAND_SYNONYMS, word) ? COMMAND_SYNONYMS[word] : word
 }
 
 async function findAndRun(context: Context, given: readonly string[]): Promise<number> {
@@ -106,7 +106,7 @@ async function hintsFor(name: string): Promise<string[]> {
       'for a tool that wants one program as its compiler, use mesh with -- COMMAND: docs/compilers.md',
     ]
   const names = COMMANDS.map((command) => command.name)
-  const [close] = nearest(name, names)
+  const [close] = spellingSuggestions(name, names)
   return [close === undefined ? 'mesh --help' : `did you mean "mesh ${close}"?`]
 }
 
@@ -126,7 +126,7 @@ function overview(): string[] {
     'Usage: mesh COMMAND [options]',
     '',
     'The client of a content-addressed distributed build mesh.',
-    ...GROUPS.flatMap(([title, names]) => [
+    ...COMMAND_GROUPS.flatMap(([title, names]) => [
       '',
       `${title}:`,
       ...names.map((name) => {

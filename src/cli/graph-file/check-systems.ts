@@ -1,14 +1,14 @@
 /** Rejects derivations whose `system` no machine can have. A job with a mistyped system would wait for a day. */
-import { hostsOf } from '../../wire/jobs/derivation.ts'
+import { hostSystemsOf } from '../../wire/jobs/derivation.ts'
 import { isHostSystem, isKnownSystem, KNOWN_SYSTEMS } from '../../wire/core/systems.ts'
-import { errorAt, type ParsedFile, type Path } from './parsed-file.ts'
+import { errorAt, type ParsedFile, type KeyPath } from './parsed-file.ts'
 import type { Plan } from './plan.ts'
 
 /** Throws MESH0203 if a derivation names an unknown system. The plan must be otherwise valid. */
-export function checkSystems(located: ParsedFile, { derivations }: Plan): void {
+export function rejectUnknownSystems(located: ParsedFile, { derivations }: Plan): void {
   for (const derivation of derivations) {
     const { name, system, hosts, variants } = derivation
-    const refuse = (wrong: string, path: Path): never => {
+    const refuse = (wrong: string, path: KeyPath): never => {
       const position = located.positions.find('value', ['derivation', name, ...path])
       const message = `[derivation.${name}]: no machine is of "${wrong}"; known are ${KNOWN_SYSTEMS.join(', ')}`
       throw errorAt(located, position, 'MESH0203', message, [
@@ -20,6 +20,6 @@ export function checkSystems(located: ParsedFile, { derivations }: Plan): void {
     const ofWhen = variants.flatMap((one) => [one.host, one.machine ?? one.host])
     const other = ofWhen.find((one) => !isHostSystem(one))
     if (other !== undefined) refuse(other, ['when'])
-    if (!hostsOf(derivation).some(isKnownSystem)) refuse(hosts[0] ?? system, ['system'])
+    if (!hostSystemsOf(derivation).some(isKnownSystem)) refuse(hosts[0] ?? system, ['system'])
   }
 }

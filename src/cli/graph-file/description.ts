@@ -6,9 +6,9 @@ import {
   CREDENTIALS_MAX,
   OUTPUTS_MAX,
   VARIANTS_MAX,
-  FATAL_TEXTS_MAX,
-  FatalText,
-  VERIFY_MAX,
+  FATAL_LOG_STRINGS_MAX,
+  FatalLogString,
+  VERIFICATION_BUILDS_MAX,
 } from '../../wire/jobs/derivation.ts'
 import { isDigest, parseCid } from '../../wire/core/digest.ts'
 import {
@@ -22,8 +22,8 @@ import {
   VariableName,
 } from '../../wire/core/names.ts'
 import { AnySystem } from '../../wire/core/systems.ts'
-import { ImageNeed, IsolationNeed, Layer } from './image-description.ts'
-import { nearest } from '../../base/nearest.ts'
+import { ImageRequirement, IsolationRequirement, Layer } from './image-description.ts'
+import { spellingSuggestions } from '../../base/nearest.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 
 /** Maps common wrong keys to the correct key, for suggestions. */
@@ -57,7 +57,7 @@ function strict<Shape extends z.core.$ZodLooseShape>(shape: Shape) {
       const place = placeOf((Object.hasOwn(SYNONYMS, key) && SYNONYMS[key]) || key, known)
       if (place !== undefined) return `did you mean ${place}?`
       const synonyms = Object.keys(SYNONYMS).filter((word) => known.includes(SYNONYMS[word] ?? ''))
-      const [close] = nearest(key, [...known, ...synonyms])
+      const [close] = spellingSuggestions(key, [...known, ...synonyms])
       return close === undefined
         ? `known are ${known.join(', ')}`
         : `did you mean "${SYNONYMS[close] !== undefined && !known.includes(close) ? SYNONYMS[close] : close}"?`
@@ -199,8 +199,8 @@ const Needs = strict({
   tools: z.array(ToolName).max(256).optional(),
   /** Systems of the machines that may run the build. */
   host: z.array(AnySystem).max(16).optional(),
-  image: ImageNeed.optional(),
-  isolation: IsolationNeed.optional(),
+  image: ImageRequirement.optional(),
+  isolation: IsolationRequirement.optional(),
   /** The image that provides the virtual machine's kernel. */
   kernel: Layer.optional(),
 })
@@ -214,10 +214,10 @@ const Run = strict({
   'max-output': size
     .refine((bytes) => bytes >= 1 && bytes <= 2 ** 50, 'expected 1 byte to 1 PiB')
     .optional(),
-  fatal: z.array(FatalText).max(FATAL_TEXTS_MAX).optional(),
+  fatal: z.array(FatalLogString).max(FATAL_LOG_STRINGS_MAX).optional(),
   retries: z.int().min(0).max(20).optional(),
   network: z.boolean().optional(),
-  verify: z.int().min(1).max(VERIFY_MAX).optional(),
+  verify: z.int().min(1).max(VERIFICATION_BUILDS_MAX).optional(),
   /** Names of secrets stored in the mesh. */
   credentials: z
     .array(CredentialName)
@@ -259,7 +259,7 @@ const DerivationDescription = strict({
         machine: AnySystem.optional(),
         system: AnySystem.optional(),
         /** Overrides the derivation's image. An empty list selects the host's own tools. */
-        image: ImageNeed.optional(),
+        image: ImageRequirement.optional(),
         args: args.optional(),
         env: env.optional(),
         inputs: inputs.optional(),
@@ -273,7 +273,7 @@ export type DerivationDescription = z.infer<typeof DerivationDescription>
 
 const SOURCE_PREFIX = 'sources.'
 /** The name of the derivation that fetches a source. */
-export const sourceDerivation = (name: string): string => SOURCE_PREFIX + name
+export const sourceDerivationName = (name: string): string => SOURCE_PREFIX + name
 
 export const GraphDescription = strict({
   $schema: z.string().optional(),
@@ -284,7 +284,7 @@ export const GraphDescription = strict({
       z
         .string()
         .refine(
-          (name) => DerivationName.safeParse(sourceDerivation(name)).success,
+          (name) => DerivationName.safeParse(sourceDerivationName(name)).success,
           'a name has 1-120 of A-Z a-z 0-9 _ . + -',
         ),
       Source,

@@ -3,7 +3,7 @@ import { Console } from 'node:console'
 import { existsSync, readFileSync } from 'node:fs'
 import { registerHooks, stripTypeScriptTypes } from 'node:module'
 import { fileURLToPath } from 'node:url'
-import { textOf } from '../../base/text.ts'
+import { decodeTextOrThrow } from '../../base/text.ts'
 
 const API_MODULE = '@buildmesh/mesh/api'
 /** Matches a statement that only an ECMAScript module has, and one that only a CommonJS module needs. */
@@ -12,7 +12,7 @@ const MODULE_SYNTAX =
 const COMMONJS_SYNTAX = /^\s*(?:module\.)?exports\b/m
 
 /** Installs the hooks until the result is disposed of. The console writes to stderr meanwhile: stdout is for results. */
-export function hookGenerator(): Disposable {
+export function installGraphModuleHooks(): Disposable {
   // A generator imports the API of the mesh that runs it, even if no mesh package is installed beside the generator.
   const api = new URL(import.meta.url.endsWith('.ts') ? '../api.ts' : '../api.js', import.meta.url)
     .href
@@ -37,7 +37,9 @@ export function hookGenerator(): Disposable {
       if (path === undefined) return next(url, context)
       const loaded = next(url, { ...context, ...formatOf(path) })
       const { source } = loaded
-      return source instanceof Uint8Array ? { ...loaded, source: textOf(source, path) } : loaded
+      return source instanceof Uint8Array
+        ? { ...loaded, source: decodeTextOrThrow(source, path) }
+        : loaded
     },
   })
   const own = globalThis.console
@@ -69,7 +71,7 @@ const ownModule = (url: string): string | undefined =>
  * modules, so package.json is not decisive.
  */
 function formatOf(path: string): { readonly format?: string } {
-  const text = textOf(readFileSync(path), path)
+  const text = decodeTextOrThrow(readFileSync(path), path)
   if (!MODULE_SYNTAX.test(text) || COMMONJS_SYNTAX.test(text)) return {}
   return { format: path.endsWith('ts') ? 'module-typescript' : 'module' }
 }

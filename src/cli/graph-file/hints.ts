@@ -4,7 +4,7 @@ import type { Plan } from './plan.ts'
 const SHELL = /(?:^|\/)(?:(?:ba|da|z|k|mk|fi|tc)?sh|busybox)$/
 const MAKEFILE = /^(?:GNUm|M|m)akefile$/
 
-export function hintsOf({ derivations }: Plan): string[] {
+export function graphLintHints({ derivations }: Plan): string[] {
   return derivations.flatMap(({ name, builder, args, env, inputs, outputs, variants }) => {
     const hints: string[] = []
     const variables = [...outputs, ...Object.keys(inputs)]

@@ -6,8 +6,8 @@ import { ImageReference } from '../../wire/images/image-reference.ts'
 import { text } from '../../wire/core/names.ts'
 
 /** The minimum isolation level. */
-export const IsolationNeed = z.enum(['host', 'namespace', 'image', 'vm'])
-export type IsolationNeed = z.infer<typeof IsolationNeed>
+export const IsolationRequirement = z.enum(['host', 'namespace', 'image', 'vm'])
+export type IsolationRequirement = z.infer<typeof IsolationRequirement>
 
 const EXPECTED =
   'expected the name of an image, {path = "./rootfs"}, {cid = "bafyrei…"}, {output = "rootfs"}, or a list of those'
@@ -26,5 +26,7 @@ type LayerObject = z.infer<typeof LayerObject>
 export const Layer = z.union([ImageReference, LayerObject], { error: EXPECTED })
 export type Layer = z.infer<typeof Layer>
 
-export const ImageNeed = z.union([Layer, z.array(Layer).max(LAYERS_MAX)], { error: EXPECTED })
-export type ImageNeed = z.infer<typeof ImageNeed>
+export const ImageRequirement = z.union([Layer, z.array(Layer).max(LAYERS_MAX)], {
+  error: EXPECTED,
+})
+export type ImageRequirement = z.infer<typeof ImageRequirement>

@@ -11,30 +11,30 @@ import type { Entry } from '../../wire/core/tree.ts'
 import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
 import type { Upload } from '../../client/upload/upload.ts'
-import type { ImageNeed, IsolationNeed, Layer } from './image-description.ts'
-import type { Path } from './parsed-file.ts'
+import type { ImageRequirement, IsolationRequirement, Layer } from './image-description.ts'
+import type { KeyPath } from './parsed-file.ts'
 
 export type PlannedLayer =
   | {
       readonly kind: 'output'
       readonly derivation: string
       readonly output: string
-      readonly path: Path
+      readonly path: KeyPath
     }
-  | { readonly kind: 'image'; readonly name: string; readonly path: Path }
+  | { readonly kind: 'image'; readonly name: string; readonly path: KeyPath }
   | {
       readonly kind: 'tree'
       readonly at: { readonly path: string } | { readonly cid: string }
-      readonly path: Path
+      readonly path: KeyPath
     }
 
 /** Converts `needs.image` to planned layers. `reference` parses `DERIVATION.OUTPUT`. */
 export function planLayers(
-  need: ImageNeed,
-  path: Path,
+  need: ImageRequirement,
+  path: KeyPath,
   reference: (text: string) => { readonly derivation: string; readonly output: string },
 ): PlannedLayer[] {
-  const layer = (given: Layer, at: Path): PlannedLayer => {
+  const layer = (given: Layer, at: KeyPath): PlannedLayer => {
     if (typeof given === 'string') return { kind: 'image', name: given, path: at }
     if ('output' in given)
       return { kind: 'output', ...reference(given.output), path: [...at, 'output'] }
@@ -46,7 +46,7 @@ export function planLayers(
 }
 
 export interface IsolationSettings {
-  readonly isolation: IsolationNeed | undefined
+  readonly isolation: IsolationRequirement | undefined
   readonly sealed: boolean | undefined
   readonly image: readonly PlannedLayer[] | undefined
   readonly variantImages: readonly (readonly PlannedLayer[] | undefined)[]
@@ -96,7 +96,7 @@ export function resolveIsolation({
 const everyVariantHasOne = (images: IsolationSettings['variantImages']): boolean =>
   images.length > 0 && images.every((layers) => layers !== undefined && layers.length > 0)
 
-export interface LayerContext {
+export interface LayerResolutionContext {
   /** Base directory for relative paths. */
   readonly directory: string
   readonly upload: Upload
@@ -107,7 +107,7 @@ export interface LayerContext {
 
 /** Resolves a layer to an input, plus a named image's system and environment. `host` selects the registry platform. */
 export async function readLayer(
-  context: LayerContext,
+  context: LayerResolutionContext,
   layer: PlannedLayer,
   host: string | undefined,
 ): Promise<
@@ -126,7 +126,10 @@ export async function readLayer(
   return { ref: { kind: 'entry', entry }, system: undefined }
 }
 
-async function readPath({ directory, upload }: LayerContext, path: string): Promise<Entry> {
+async function readPath(
+  { directory, upload }: LayerResolutionContext,
+  path: string,
+): Promise<Entry> {
   const full = resolve(directory, path)
   try {
     if (!statSync(full).isDirectory())

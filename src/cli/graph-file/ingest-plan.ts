@@ -5,14 +5,19 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import { matchesAny } from '../../files/path-globs.ts'
 import { FileChangedError } from '../../files/file-errors.ts'
-import { hostsOf, inVirtualMachine, type Graph, type InputRef } from '../../wire/jobs/derivation.ts'
+import {
+  hostSystemsOf,
+  inVirtualMachine,
+  type Graph,
+  type InputRef,
+} from '../../wire/jobs/derivation.ts'
 import { TREE_ENTRIES_MAX, type Entry } from '../../wire/core/tree.ts'
 import { composeTree } from '../../client/upload/compose-tree.ts'
 import { envOfLayers, withImageEnv } from '../image/image-env.ts'
 import type { Upload } from '../../client/upload/upload.ts'
-import { checkSystems } from './check-systems.ts'
+import { rejectUnknownSystems } from './check-systems.ts'
 import type { Input } from './description.ts'
-import { readLayer, type LayerContext, type PlannedLayer } from './image-plan.ts'
+import { readLayer, type LayerResolutionContext, type PlannedLayer } from './image-plan.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 import type { Plan, PlannedInput, PlannedInputs } from './plan.ts'
 
@@ -24,7 +29,7 @@ export interface IngestContext {
   /** Resolves a CID to an entry, querying the daemon for its size. */
   readonly entryOfCid: (cid: string) => Promise<Entry>
   /** Looks up an image by name. Throws MESH0601 with suggestions. */
-  readonly imageOf: LayerContext['imageOf']
+  readonly imageOf: LayerResolutionContext['imageOf']
 }
 
 /** Converts a plan to a graph. Throws MESH0203, MESH0205 or MESH0207, with the input's source line. */
@@ -83,7 +88,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
   const derivations: Graph['derivations'] = []
   for (const derivation of plan.derivations) {
     const { image, inputs, vm, ...rest } = derivation
-    const hosts = hostsOf(derivation)
+    const hosts = hostSystemsOf(derivation)
     const variants = []
     const variantEnvs = []
     for (const { image: own, ...variant } of derivation.variants) {
@@ -120,7 +125,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
       vm ? inVirtualMachine(whole, { isRoot: vm.isRoot, ...(kernel && { kernel }) }) : whole,
     )
   }
-  checkSystems(context.located, plan)
+  rejectUnknownSystems(context.located, plan)
   return { v: 1, name, derivations, wanted: [...plan.wanted] }
 }
 

@@ -1,8 +1,8 @@
 /** A JSON (RFC 8259) parser that tracks source positions and rejects duplicate keys. */
 import { describeLookalike } from '../../base/odd-characters.ts'
-import type { Outline } from '../../formats/outline.ts'
+import type { KeyPositionIndex } from '../../formats/outline.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
-import { outlineOf } from './size-limits.ts'
+import { scanWithinLimits } from './size-limits.ts'
 
 /** Matches any JSON token except a string. */
 const TOKEN = /[{}[\]:,]|(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.])/y
@@ -13,11 +13,11 @@ const BLANK = /[ \t\r\n]*/y
 
 /** Parses JSON, keeping source positions. Throws MESH0201 or MESH0210. */
 export function parseJsonText(name: string, text: string): ParsedFile {
-  const file = { name, positions: outlineOf(name, text, 'json'), lines: text.split(/\r?\n/) }
+  const file = { name, positions: scanWithinLimits(name, text, 'json'), lines: text.split(/\r?\n/) }
   return { ...file, value: new Parser(file, text).document() }
 }
 
-type File = Pick<ParsedFile, 'name' | 'lines'> & { readonly positions: Outline }
+type File = Pick<ParsedFile, 'name' | 'lines'> & { readonly positions: KeyPositionIndex }
 
 class Parser {
   readonly #file: File
@@ -36,7 +36,7 @@ class Parser {
     return value
   }
 
-  /** Parses a value recursively. `outlineOf` has already limited the nesting depth. */
+  /** Parses a value recursively. `scanWithinLimits` has already limited the nesting depth. */
   #value(): unknown {
     const start = this.#start()
     const token = this.#token('a value')

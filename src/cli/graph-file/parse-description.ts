@@ -2,18 +2,18 @@
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
 import { quoteWithEscapes } from '../../base/odd-characters.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { describeSchemaIssue } from '../../wire/jobs/expectation.ts'
 import { GraphDescription } from './description.ts'
-import { errorAt, type ParsedFile, type Path } from './parsed-file.ts'
+import { errorAt, type ParsedFile, type KeyPath } from './parsed-file.ts'
 import { expandShorthands } from './shorthands.ts'
-import { checkCounts } from './size-limits.ts'
+import { checkGraphSizeLimits } from './size-limits.ts'
 
 const VALUE_LENGTH_MAX = 60
 
 /** Validates a parsed derivation file against the schema. Throws MESH0202, MESH0203, MESH0210 or MESH0211. */
 export function parseDescription(located: ParsedFile): GraphDescription {
-  checkCounts(located)
+  checkGraphSizeLimits(located)
   refusePrototypeKeys(located)
   const parsed = GraphDescription.safeParse(expandShorthands(located))
   if (parsed.success) return parsed.data
@@ -74,13 +74,13 @@ function shown(value: unknown): string {
         ? undefined
         : JSON.stringify(value)
   if (json === undefined) return ''
-  return ` = ${shortened(json, VALUE_LENGTH_MAX)}`
+  return ` = ${truncateText(json, VALUE_LENGTH_MAX)}`
 }
 
-const dotted = (path: Path): string =>
+const dotted = (path: KeyPath): string =>
   path.map((part) => (/^[\w-]+$/.test(String(part)) ? part : JSON.stringify(part))).join('.')
 
-function valueAt(value: unknown, path: Path): unknown {
+function valueAt(value: unknown, path: KeyPath): unknown {
   let at = value
   for (const part of path) {
     if (typeof at !== 'object' || at === null || !Object.hasOwn(at, part)) return undefined
@@ -97,7 +97,7 @@ function refusePrototypeKeys(located: ParsedFile): void {
   throw errorAt(located, position, 'MESH0203', 'the name "__proto__" is reserved')
 }
 
-function prototypeKeyIn(value: unknown): Path | undefined {
+function prototypeKeyIn(value: unknown): KeyPath | undefined {
   if (typeof value !== 'object' || value === null) return undefined
   for (const key of Array.isArray(value) ? value.keys() : Object.keys(value)) {
     const below = key === '__proto__' ? [] : prototypeKeyIn(Reflect.get(value, key))

@@ -1,16 +1,16 @@
 /** A parsed file with the source position of each value, so that errors can show the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
-import type { Outline, Position } from '../../formats/outline.ts'
+import { truncateText } from '../../base/shortened.ts'
+import type { KeyPositionIndex, Position } from '../../formats/outline.ts'
 import { displayWidth } from '../../client/text/style.ts'
 
-export type Path = readonly (string | number)[]
+export type KeyPath = readonly (string | number)[]
 
 export interface ParsedFile {
   /** The file's name as the user gave it. */
   readonly name: string
   readonly value: unknown
-  readonly positions: Pick<Outline, 'find'>
+  readonly positions: Pick<KeyPositionIndex, 'find'>
   /** The source lines; empty if the value was not parsed from text. */
   readonly lines: readonly string[]
 }
@@ -54,7 +54,7 @@ export function errorAt(
   message: string,
   hints: readonly string[] = [],
 ): MeshError {
-  return new MeshError(code, shortened(message) + excerpt(located.lines, position), {
+  return new MeshError(code, truncateText(message) + excerpt(located.lines, position), {
     where: formatPosition(located, position),
     hints,
   })

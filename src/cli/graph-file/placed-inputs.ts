@@ -6,7 +6,7 @@
  */
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 
-export interface PlacedInput {
+export interface WorkdirInput {
   readonly name: string
   /** The environment variable that holds the input's path. */
   readonly variable: string
@@ -15,7 +15,7 @@ export interface PlacedInput {
 }
 
 /** Variable prefix for inputs whose names are not valid variable names. These variables are hidden from the builder. */
-export const HIDDEN_INPUT_PREFIX = 'mesh_input_'
+export const INTERNAL_INPUT_ENV_PREFIX = 'mesh_input_'
 
 /**
  * Script that links or copies inputs into the working directory. Arguments: each input's kind, name and variable, then
@@ -32,7 +32,7 @@ while [ "$1" != -- ]; do
       cp -RPp "$mesh_from" "./$2" 2>/dev/null || { chmod -R u+w "./$2"; rm -rf "./$2"; cp -RP "$mesh_from" "./$2"; }
       [ -L "./$2" ] || chmod -R u+w "./$2"
     fi || { echo "mesh: the input $2 could not be placed" >&2; exit 125; }
-    case $3 in ${HIDDEN_INPUT_PREFIX}*) unset "$3" ;; *) eval "export $3=\\"\\$PWD/\\$2\\"" ;; esac
+    case $3 in ${INTERNAL_INPUT_ENV_PREFIX}*) unset "$3" ;; *) eval "export $3=\\"\\$PWD/\\$2\\"" ;; esac
   fi
   shift 3
 done
@@ -41,9 +41,9 @@ PATH=$mesh_path
 exec "$@"`
 
 /** Wraps the builder in the script that places the inputs. */
-export function withPlacedInputs(
+export function withWorkdirInputs(
   { builder, args, tools, env }: Pick<Derivation, 'builder' | 'args' | 'tools' | 'env'>,
-  inputs: readonly PlacedInput[],
+  inputs: readonly WorkdirInput[],
 ): Pick<Derivation, 'builder' | 'args' | 'tools'> {
   if (inputs.length === 0) return { builder, args, tools }
   const words = inputs

@@ -3,23 +3,23 @@
  * unneeded derivations. Reads no files; `ingest-plan.ts` does that.
  */
 import type { MeshError } from '../../base/errors.ts'
-import { inputsOf, type WithInputs } from '../../wire/jobs/derivation-inputs.ts'
+import { inputsOf, type DerivationWithInputs } from '../../wire/jobs/derivation-inputs.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
 import { isDigest } from '../../wire/core/digest.ts'
 import { InputName, VariableName } from '../../wire/core/names.ts'
-import { derivationOfSource } from '../../wire/jobs/source-derivation.ts'
+import { makeDownloadDerivation } from '../../wire/jobs/source-derivation.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
-import { nearest } from '../../base/nearest.ts'
+import { spellingSuggestions } from '../../base/nearest.ts'
 import {
-  sourceDerivation,
+  sourceDerivationName,
   type DerivationDescription,
   type GraphDescription,
   type Input,
 } from './description.ts'
-import type { ImageNeed } from './image-description.ts'
+import type { ImageRequirement } from './image-description.ts'
 import { planLayers, resolveIsolation, type PlannedLayer } from './image-plan.ts'
-import { errorAt, formatPosition, type ParsedFile, type Path } from './parsed-file.ts'
-import { HIDDEN_INPUT_PREFIX, withPlacedInputs, type PlacedInput } from './placed-inputs.ts'
+import { errorAt, formatPosition, type ParsedFile, type KeyPath } from './parsed-file.ts'
+import { INTERNAL_INPUT_ENV_PREFIX, withWorkdirInputs, type WorkdirInput } from './placed-inputs.ts'
 
 /** An input: the output of another derivation, or something that is yet to be ingested. */
 export type PlannedInput =
@@ -27,9 +27,9 @@ export type PlannedInput =
       readonly kind: 'output'
       readonly derivation: string
       readonly output: string
-      readonly path: Path
+      readonly path: KeyPath
     }
-  | { readonly kind: 'local'; readonly input: Input; readonly path: Path }
+  | { readonly kind: 'local'; readonly input: Input; readonly path: KeyPath }
 export type PlannedInputs = Readonly<Record<string, PlannedInput>>
 
 interface PlannedDerivation extends Omit<Derivation, 'inputs' | 'image' | 'variants' | 'vm'> {
@@ -63,7 +63,7 @@ export function planGraph(
 ): Plan {
   const all = new Map<string, PlannedDerivation>()
   for (const [name, source] of Object.entries(description.sources ?? {}))
-    all.set(sourceDerivation(name), planSource(located, name, source))
+    all.set(sourceDerivationName(name), planSource(located, name, source))
   for (const [name, derivation] of Object.entries(description.derivation ?? {}))
     all.set(name, new DerivationPlan(located, description, name).plan(derivation, options.system))
   if (all.size === 0) throw errorAt(located, undefined, 'MESH0203', 'the file has no derivation')
@@ -89,7 +89,7 @@ type OutputInput = Extract<PlannedInput, { kind: 'output' }>
 export function outputsUsedBy<
   I extends { readonly kind: string },
   L extends { readonly kind: string },
->(derivation: WithInputs<I, L>): Extract<I | L, { kind: 'output' }>[] {
+>(derivation: DerivationWithInputs<I, L>): Extract<I | L, { kind: 'output' }>[] {
   const isOutput = (input: I | L): input is Extract<I | L, { kind: 'output' }> =>
     input.kind === 'output'
   return inputsOf(derivation).filter(isOutput)
@@ -103,7 +103,7 @@ function planSource(
   if (!isDigest(sha256))
     throw errorAt(located, undefined, 'MESH0203', `sources.${name}.sha256 is no digest`)
   return {
-    ...derivationOfSource(sourceDerivation(name), { urls, sha256 }),
+    ...makeDownloadDerivation(sourceDerivationName(name), { urls, sha256 }),
     where: formatPosition(located, located.positions.find('key', ['sources', name])),
     vm: undefined,
   }
@@ -123,12 +123,12 @@ class DerivationPlan {
 
   plan(own: DerivationDescription, thisSystem: string): PlannedDerivation {
     const { defaults = {} } = this.#description
-    const path: Path = ['derivation', this.#name]
+    const path: KeyPath = ['derivation', this.#name]
     const system = own.system ?? defaults.system ?? thisSystem
     const needs = { ...defaults.needs, ...own.needs }
     const run = { timeout: defaults.timeout, ...defaults.run, ...own.run }
     const outputs = own.outputs ?? ['out']
-    const placed: PlacedInput[] = []
+    const placed: WorkdirInput[] = []
     const inputs = this.#inputs([...path, 'inputs'], own.inputs ?? {}, placed)
     const variants = (own.when ?? []).flatMap((when, at) =>
       when.system !== undefined && when.system !== system
@@ -152,7 +152,7 @@ class DerivationPlan {
           [...path, 'when'],
           `two blocks of "when" are for the host ${JSON.stringify(host)}${machine === undefined ? '' : ` on machines of ${machine}`}`,
         )
-    const imageParent: Path = own.needs?.image === undefined ? ['defaults'] : path
+    const imageParent: KeyPath = own.needs?.image === undefined ? ['defaults'] : path
     const image =
       needs.image === undefined
         ? undefined
@@ -167,7 +167,7 @@ class DerivationPlan {
             `an input and an output are both named ${JSON.stringify(name)}, and would be the same variable`,
           )
     const env = { ...defaults.env, ...own.env }
-    const { builder, args, tools } = withPlacedInputs(
+    const { builder, args, tools } = withWorkdirInputs(
       {
         builder: own.builder,
         args: own.args ?? [],
@@ -219,7 +219,7 @@ class DerivationPlan {
     const { defaults = {} } = this.#description
     const { isolation, kernel } = { ...defaults.needs, ...own.needs }
     const isRoot = own.run?.root ?? defaults.run?.root ?? false
-    const parentOf = (value: unknown): Path =>
+    const parentOf = (value: unknown): KeyPath =>
       value === undefined ? ['defaults'] : ['derivation', this.#name]
     const kernelPath = [...parentOf(own.needs?.kernel), 'needs', 'kernel']
     if (isolation === 'vm') {
@@ -253,7 +253,7 @@ class DerivationPlan {
         ? [own.needs?.[name], defaults.needs?.[name]]
         : [own[name], defaults[name]]
       if (ownValue === undefined && defaultValue === undefined) continue
-      const parent: Path = ownValue === undefined ? ['defaults'] : ['derivation', this.#name]
+      const parent: KeyPath = ownValue === undefined ? ['defaults'] : ['derivation', this.#name]
       const path = isNeed ? [...parent, 'needs', name] : [...parent, name]
       const line = this.#located.positions.find('key', path)?.line
       if (line !== undefined) lines[name] = line
@@ -264,7 +264,7 @@ class DerivationPlan {
   /** Returns the value of `network` or its alias `run.network`. */
   #network(
     { network, run }: Pick<DerivationDescription, 'network' | 'run'>,
-    path: Path,
+    path: KeyPath,
   ): boolean | undefined {
     if (network !== undefined && run?.network !== undefined && network !== run.network)
       throw this.#bad(
@@ -274,7 +274,7 @@ class DerivationPlan {
     return network ?? run?.network
   }
 
-  #layers(path: Path, need: ImageNeed): readonly PlannedLayer[] {
+  #layers(path: KeyPath, need: ImageRequirement): readonly PlannedLayer[] {
     return planLayers(need, path, (text) => this.#reference(text))
   }
 
@@ -293,7 +293,8 @@ class DerivationPlan {
     })
     if (!('problem' in walls)) return walls
     const { key, problem } = walls
-    const parent: Path = own.needs?.[key] === undefined ? ['defaults'] : ['derivation', this.#name]
+    const parent: KeyPath =
+      own.needs?.[key] === undefined ? ['defaults'] : ['derivation', this.#name]
     const path = [...parent, 'needs', key]
     const isWritten = this.#located.positions.find('key', path) !== undefined
     throw this.#bad(isWritten ? path : ['derivation', this.#name], problem)
@@ -301,9 +302,9 @@ class DerivationPlan {
 
   /** Plans the inputs, and appends those that belong in the working directory to `placed`. */
   #inputs(
-    path: Path,
+    path: KeyPath,
     inputs: Readonly<Record<string, Input>>,
-    placed: PlacedInput[],
+    placed: WorkdirInput[],
   ): PlannedInputs {
     return Object.fromEntries(
       Object.entries(inputs).map(([name, input]) => {
@@ -320,14 +321,15 @@ class DerivationPlan {
             `the input ${JSON.stringify(name)} has to be writable in all places of the derivation, or in none`,
           )
         const variable =
-          known?.variable ?? (isVariable ? name : `${HIDDEN_INPUT_PREFIX}${placed.length + 1}`)
+          known?.variable ??
+          (isVariable ? name : `${INTERNAL_INPUT_ENV_PREFIX}${placed.length + 1}`)
         if (known === undefined) placed.push({ name, variable, isWritable: writable })
         return [variable, planned]
       }),
     )
   }
 
-  #input(path: Path, input: Input): PlannedInput {
+  #input(path: KeyPath, input: Input): PlannedInput {
     if (input.source !== undefined) {
       const sources = this.#description.sources ?? {}
       if (!Object.hasOwn(sources, input.source))
@@ -340,7 +342,7 @@ class DerivationPlan {
         )
       return {
         kind: 'output',
-        derivation: sourceDerivation(input.source),
+        derivation: sourceDerivationName(input.source),
         output: 'out',
         path: [...path, 'source'],
       }
@@ -360,7 +362,7 @@ class DerivationPlan {
       : { derivation, output: reference.slice(dot + 1) }
   }
 
-  #bad(path: Path, message: string): MeshError {
+  #bad(path: KeyPath, message: string): MeshError {
     return errorAt(
       this.#located,
       this.#located.positions.find('key', path),
@@ -380,12 +382,12 @@ function cpusOf(cpus: number | { min?: number | undefined; max: number } | undef
 
 function unknownName(
   located: ParsedFile,
-  path: Path,
+  path: KeyPath,
   what: string,
   name: string,
   known: Iterable<string>,
 ): MeshError {
-  const [close] = nearest(name, known)
+  const [close] = spellingSuggestions(name, known)
   return errorAt(
     located,
     located.positions.find('value', path),

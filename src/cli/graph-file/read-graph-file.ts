@@ -3,10 +3,10 @@ import { readFile, stat } from 'node:fs/promises'
 import { basename, dirname, extname, resolve } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { hasCode, isMeshError, MeshError, messageOf } from '../../base/errors.ts'
-import { textOf } from '../../base/text.ts'
+import { decodeTextOrThrow } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { hookGenerator } from './generator-hooks.ts'
+import { installGraphModuleHooks } from './generator-hooks.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 
 const FILE_BYTES_MAX = 64 * 1024 * 1024
@@ -20,7 +20,7 @@ export interface GraphFile {
 }
 
 export const readStdin = async ({ stdin }: Pick<Context, 'stdin'>): Promise<string> =>
-  textOf(await collectBytes(stdin, FILE_BYTES_MAX, 'a derivation file'), 'stdin')
+  decodeTextOrThrow(await collectBytes(stdin, FILE_BYTES_MAX, 'a derivation file'), 'stdin')
 
 export const graphOfStdin = async (
   { cwd }: Pick<Context, 'cwd'>,
@@ -52,7 +52,7 @@ export async function readGraphFile(
     throw new MeshError('MESH0203', 'a derivation file is TOML, JSON or TypeScript, not YAML', {
       where: file,
     })
-  return { located: await parseText(file, textOf(await readFile(path), file)), ...rest }
+  return { located: await parseText(file, decodeTextOrThrow(await readFile(path), file)), ...rest }
 }
 
 /** Parses JSON or TOML, loading the parser lazily. A leading brace means JSON regardless of the file name. */
@@ -78,7 +78,7 @@ async function check(path: string, file: string): Promise<void> {
 
 /** Imports a generator and awaits its default export, calling it if it is a function. The generator is not sandboxed. */
 async function importModule(path: string, file: string): Promise<ParsedFile> {
-  using _ = hookGenerator()
+  using _ = installGraphModuleHooks()
   try {
     const module: unknown = await import(pathToFileURL(path).href)
     const exported: unknown =

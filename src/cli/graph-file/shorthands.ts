@@ -3,10 +3,13 @@
  * in `env`, and a number written as a string.
  */
 
-import type { ParsedFile, Path } from './parsed-file.ts'
+import type { ParsedFile, KeyPath } from './parsed-file.ts'
 
 /** Normalizes a value. `at` is the value's location in the file. */
-type Reading = (value: unknown, at: { readonly file: ParsedFile; readonly path: Path }) => unknown
+type Reading = (
+  value: unknown,
+  at: { readonly file: ParsedFile; readonly path: KeyPath },
+) => unknown
 
 const WHOLE = /^\d{1,9}$/
 

@@ -1,5 +1,5 @@
 /** Refuses a derivation file that is over a limit, before its values are built or checked. */
-import { DEPTH_MAX, Outline, type OutlineOptions } from '../../formats/outline.ts'
+import { DEPTH_MAX, KeyPositionIndex, type KeyPositionIndexOptions } from '../../formats/outline.ts'
 import { DERIVATIONS_MAX, INPUTS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.ts'
 import { KEYS_MAX } from '../../wire/codec/parse-first.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
@@ -12,8 +12,15 @@ const KEYS_OF_ONE = [
 ] as const
 
 /** Scans the file's structure, stopping at the first derivation over the limit. Throws MESH0201 or MESH0210. */
-export function outlineOf(name: string, text: string, format: OutlineOptions['format']): Outline {
-  const outline = new Outline(text, { format, limit: { tables: TABLES, max: DERIVATIONS_MAX } })
+export function scanWithinLimits(
+  name: string,
+  text: string,
+  format: KeyPositionIndexOptions['format'],
+): KeyPositionIndex {
+  const outline = new KeyPositionIndex(text, {
+    format,
+    limit: { tables: TABLES, max: DERIVATIONS_MAX },
+  })
   if (outline.excess === undefined) return outline
   const { of, position } = outline.excess
   const file = { name, lines: text.split(/\r?\n/, position.line) }
@@ -23,7 +30,7 @@ export function outlineOf(name: string, text: string, format: OutlineOptions['fo
 }
 
 /** Checks the limits on the parsed value, since a generator has no text to scan. Throws MESH0210 or MESH0211. */
-export function checkCounts(located: ParsedFile): void {
+export function checkGraphSizeLimits(located: ParsedFile): void {
   const derivations = tableIn(located.value, 'derivation')
   const names = Object.keys(derivations)
   const count = names.length + Object.keys(tableIn(located.value, 'sources')).length

@@ -1,14 +1,14 @@
 /** Parses derivation files written in TOML. */
-import { TomlSyntaxError, tomlValue } from '../../formats/toml-value.ts'
+import { TomlSyntaxError, parseTomlValue } from '../../formats/toml-value.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
-import { outlineOf } from './size-limits.ts'
+import { scanWithinLimits } from './size-limits.ts'
 
 /** Parses TOML, keeping source positions. Throws MESH0201 or MESH0210. */
 export function parseToml(name: string, text: string): ParsedFile {
-  const positions = outlineOf(name, text, 'toml')
+  const positions = scanWithinLimits(name, text, 'toml')
   const lines = text.split(/\r?\n/)
   try {
-    return { name, value: tomlValue(text), positions, lines }
+    return { name, value: parseTomlValue(text), positions, lines }
   } catch (error) {
     if (!(error instanceof TomlSyntaxError)) throw error
     throw errorAt({ name, lines }, error, 'MESH0201', error.message)

@@ -1,6 +1,6 @@
 /** `mesh explain` and the generator of docs/errors.md, both based on the error table in base/errors.ts. */
 import { ERRORS, isErrorCode, MeshError, type ErrorCode } from '../../base/errors.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { closestWords } from '../../base/nearest.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { wrap } from '../../client/text/wrap.ts'
@@ -36,7 +36,7 @@ export async function explain(context: Context, args: Arguments): Promise<number
   if (!isErrorCode(code))
     throw new MeshError('MESH0601', `there is no error code ${JSON.stringify(asked)}`, {
       hints: [
-        `the nearest: ${nearestOf(code, codes(), 2).join(', ')}`,
+        `the nearest: ${closestWords(code, codes(), 2).join(', ')}`,
         `topics: ${Object.keys(TOPICS).join(', ')}`,
       ],
     })

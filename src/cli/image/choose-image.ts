@@ -5,7 +5,7 @@ import { platformText, systemOf, type ContainerImage } from '../../files/oci/man
 
 const LISTED_MAX = 20
 
-export interface WantedImage {
+export interface ImageSelector {
   /** The name under which the image will be stored. */
   readonly reference: string
   readonly system: string | undefined
@@ -19,7 +19,7 @@ export interface WantedImage {
  */
 export function chooseImage(
   found: readonly ContainerImage[],
-  { reference, system, defaultSystem }: WantedImage,
+  { reference, system, defaultSystem }: ImageSelector,
 ): { readonly image: ContainerImage; readonly warnings: readonly string[] } {
   const { text, tag, digest } = parseReference(reference)
   const isNamed = (name: string): boolean =>

@@ -4,7 +4,7 @@
  * The client writes them into the derivation, so they are part of its key and work on workers of any version.
  */
 import { MeshError } from '../../base/errors.ts'
-import { hostsOf, type Derivation } from '../../wire/jobs/derivation.ts'
+import { hostSystemsOf, type Derivation } from '../../wire/jobs/derivation.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 
 type Env = Derivation['env']
@@ -45,7 +45,7 @@ export function withImageEnv(
     env: { ...below(images.variants?.[at] ?? images.env, variant.inputs), ...variant.env },
   }))
   const env = below(images.env)
-  for (const named of Object.keys(env).length === 0 ? [] : hostsOf(derivation)) {
+  for (const named of Object.keys(env).length === 0 ? [] : hostSystemsOf(derivation)) {
     const host = named === 'any' ? images.system : named
     if (host === undefined)
       throw new MeshError(

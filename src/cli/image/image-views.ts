@@ -32,7 +32,7 @@ export function imageLines(images: readonly ImageView[], options: ViewOptions): 
   )
 }
 
-export function imageShowLines(view: ImageView): string[] {
+export function imageDetailLines(view: ImageView): string[] {
   const name = view.reference ?? view.name
   const { pulled } = view
   const rows: readonly (readonly [string, string])[] = [

@@ -4,7 +4,7 @@ import { MeshError } from '../../base/errors.ts'
 import { imagePath } from '../../wire/images/image-pull.ts'
 import { ImageReference } from '../../wire/images/image-reference.ts'
 import { Status } from '../../wire/api/api.ts'
-import { SYSTEM_FORM, normalizeSystemName } from '../../wire/core/systems.ts'
+import { SYSTEM_FORMAT_HINT, normalizeSystemName } from '../../wire/core/systems.ts'
 import { ImageView, type PutImageRequest } from '../../wire/images/images.ts'
 import type { ImageDescription } from '../../files/image/describe.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
@@ -17,16 +17,16 @@ const STORED_MS = 600_000
 const ASK_MS = 300
 
 /** Returns a blob reader that prefers locally ingested blobs and falls back to the mesh. */
-export const readerOf =
+export const localFirstBlobReader =
   (upload: Upload, client: Pick<Client, 'blob'>): ReadBlob =>
   (ref) =>
     upload.find(ref.digest)?.open() ?? client.blob(ref)
 
 /** Parses `--system`. Throws MESH0002 for an invalid system. */
-export function systemOption(text: string | undefined): string | undefined {
+export function parseSystemOption(text: string | undefined): string | undefined {
   const system = text === undefined ? undefined : normalizeSystemName(text)
   if (text === undefined || system !== undefined) return system
-  throw new MeshError('MESH0002', `--system ${text}: expected ${SYSTEM_FORM}`)
+  throw new MeshError('MESH0002', `--system ${text}: expected ${SYSTEM_FORMAT_HINT}`)
 }
 
 /** Throws MESH0002 for an invalid image name. */
@@ -43,7 +43,7 @@ interface Way {
   readonly context: Context
 }
 
-export async function nameImage(way: Way, name: string, image: Named): Promise<ImageView> {
+export async function registerNamedImage(way: Way, name: string, image: Named): Promise<ImageView> {
   const { client, context } = way
   const status = await client.json(Status, '/api/status')
   const order: PutImageRequest = { ...image, from: { peerId: status.peerId, name: status.name } }

@@ -6,20 +6,20 @@ import {
   ImageTarReader,
   segmentsOf,
   type ImageSink,
-  type ReadImage,
+  type ImportedImage,
   type ReadLimits,
 } from '../../files/image/image-tar-reader.ts'
-import { chooseImage, type WantedImage } from './choose-image.ts'
+import { chooseImage, type ImageSelector } from './choose-image.ts'
 import { openArchive } from '../../formats/open-archive.ts'
-import { savedImages, type OpenFile } from './saved-images.ts'
+import { savedImages, type ImageFileOpener } from './saved-images.ts'
 
 /** Reads an archive of plain files, or a saved container image, whose layers are then flattened. */
 export async function readArchive(
   to: ImageSink,
   source: AsyncIterable<Uint8Array>,
-  wanted: WantedImage,
+  wanted: ImageSelector,
   limits: ReadLimits = {},
-): Promise<ReadImage> {
+): Promise<ImportedImage> {
   const reader = new ImageTarReader(to, limits)
   const warnings: string[] = []
   const root = await reader.read(openArchive(source), { warn: (text) => warnings.push(text) })
@@ -32,21 +32,21 @@ export async function readArchive(
 }
 
 /** Whether the directory is an OCI layout, an unpacked `docker save`, or what skopeo writes to `dir:`. */
-export function isLayout(directory: string): boolean {
+export function isImageLayoutDirectory(directory: string): boolean {
   const has = (name: string): boolean => isFile(join(directory, name))
   return has('oci-layout') || (has('manifest.json') && (has('repositories') || has('version')))
 }
 
-export function readLayout(
+export function readImageLayout(
   to: ImageSink,
   directory: string,
-  wanted: WantedImage,
-): Promise<ReadImage> {
+  wanted: ImageSelector,
+): Promise<ImportedImage> {
   return unpackSaved(
     new ImageTarReader(to),
     (path) => {
       const full = join(directory, ...segmentsOf(path))
-      return isFile(full) ? archiveAt(full) : undefined
+      return isFile(full) ? streamArchiveFile(full) : undefined
     },
     wanted,
   )
@@ -54,9 +54,9 @@ export function readLayout(
 
 async function unpackSaved(
   reader: ImageTarReader,
-  open: OpenFile,
-  wanted: WantedImage,
-): Promise<ReadImage> {
+  open: ImageFileOpener,
+  wanted: ImageSelector,
+): Promise<ImportedImage> {
   const { image, warnings } = chooseImage(await savedImages(open, wanted.system), wanted)
   const read = await reader.unpack(image)
   return { ...read, warnings: [...warnings, ...read.warnings] }
@@ -64,6 +64,6 @@ async function unpackSaved(
 
 const isFile = (path: string): boolean => existsSync(path) && statSync(path).isFile()
 
-export async function* archiveAt(path: string): AsyncGenerator<Uint8Array> {
+export async function* streamArchiveFile(path: string): AsyncGenerator<Uint8Array> {
   yield* createReadStream(path)
 }

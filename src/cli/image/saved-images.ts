@@ -8,21 +8,25 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { readDocument, type Content } from '../../files/oci/content.ts'
+import { readDocument, type OciBlob } from '../../files/oci/content.ts'
 import {
-  imageOfParts,
+  imageFromConfigAndLayers,
   findImagesInManifest,
-  listOf,
+  nullableListSchema,
   type ContainerImage,
   type ContentSource,
   type Descriptor,
 } from '../../files/oci/manifests.ts'
 
 /** Returns a lazy stream of the file at `path`, or undefined if the file does not exist. */
-export type OpenFile = (path: string) => AsyncIterable<Uint8Array> | undefined
+export type ImageFileOpener = (path: string) => AsyncIterable<Uint8Array> | undefined
 
-const DockerManifest = listOf(
-  z.object({ Config: z.string(), RepoTags: listOf(z.string()), Layers: listOf(z.string()) }),
+const DockerManifest = nullableListSchema(
+  z.object({
+    Config: z.string(),
+    RepoTags: nullableListSchema(z.string()),
+    Layers: nullableListSchema(z.string()),
+  }),
 )
 
 /** Matches paths that contain their file's digest. Other layer names cannot be used for verification. */
@@ -31,7 +35,7 @@ const CONFIG_PATH = /^(?:sha256:)?([0-9a-f]{64})(?:\.json)?$/
 
 /** Lists the saved images, possibly with duplicates. Throws MESH0207, MESH0210 or MESH0211. */
 export async function savedImages(
-  open: OpenFile,
+  open: ImageFileOpener,
   system: string | undefined,
 ): Promise<ContainerImage[]> {
   const source = sourceIn(open)
@@ -48,7 +52,7 @@ export async function savedImages(
         config: hex === undefined ? config : { ...config, digest: `sha256:${hex}` },
         layers: Layers.map((path) => fileAt(open, path, 'the layer')),
       }
-      images.push(await imageOfParts(parts, { names: RepoTags, digests: [] }))
+      images.push(await imageFromConfigAndLayers(parts, { names: RepoTags, digests: [] }))
     }
     if (open('index.json') === undefined) return images
   }
@@ -58,7 +62,7 @@ export async function savedImages(
   ]
 }
 
-function fileAt(open: OpenFile, path: string, kind: string): Content {
+function fileAt(open: ImageFileOpener, path: string, kind: string): OciBlob {
   const [, algorithm, hex] = BLOB_PATH.exec(path) ?? []
   const what = `${kind} ${JSON.stringify(path)}`
   return {
@@ -68,7 +72,7 @@ function fileAt(open: OpenFile, path: string, kind: string): Content {
   }
 }
 
-function sourceIn(open: OpenFile): ContentSource {
+function sourceIn(open: ImageFileOpener): ContentSource {
   const find = ({ digest }: Descriptor): AsyncIterable<Uint8Array> | undefined => {
     const [algorithm, hex = ''] = digest.split(':')
     return open(`blobs/${algorithm}/${hex}`) ?? open(hex) ?? open(`${hex}.manifest.json`)

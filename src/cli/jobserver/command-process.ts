@@ -2,10 +2,10 @@
 import { spawn } from 'node:child_process'
 import { closeSync, constants as fileConstants, openSync } from 'node:fs'
 import { constants } from 'node:os'
-import { envCommand } from '../../base/env-command.ts'
+import { escapeForEnvCommand } from '../../base/env-command.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
-import { DESCRIPTORS_VARIABLE, inheritedDescriptors } from './inherited-descriptors.ts'
+import { INHERITED_FDS_ENV, inheritedDescriptors } from './inherited-descriptors.ts'
 
 /** Exit codes as used by `env` and shells. */
 const EXIT_NOT_FOUND = 127
@@ -59,10 +59,10 @@ export async function runCommand(
   }
   // Spawn after installing the handlers, or an early signal would kill this process and orphan the child.
   const variables = Object.entries(env).flatMap(([name, value]) =>
-    value === undefined || name === DESCRIPTORS_VARIABLE ? [] : [`${name}=${value}`],
+    value === undefined || name === INHERITED_FDS_ENV ? [] : [`${name}=${value}`],
   )
   const script = env['MESH_NOHUP'] === '1' ? `trap '' HUP; ${LIMITED}` : LIMITED
-  const args = ['-c', script, 'sh', ...variables, ...envCommand(words)]
+  const args = ['-c', script, 'sh', ...variables, ...escapeForEnvCommand(words)]
   const child = spawn('/bin/sh', args, { stdio, env: {}, cwd })
   for (const fd of opened.values()) closeSync(fd)
   return await new Promise((resolve) => {

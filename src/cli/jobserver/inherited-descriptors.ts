@@ -4,9 +4,9 @@
  */
 import type { Context } from '../../client/invocation/context.ts'
 
-export const DESCRIPTORS_VARIABLE = 'MESH_DESCRIPTORS'
+export const INHERITED_FDS_ENV = 'MESH_DESCRIPTORS'
 
 export function inheritedDescriptors(env: Context['env']): number[] {
-  const [pid, ...descriptors] = (env[DESCRIPTORS_VARIABLE] ?? '').split(' ').map(Number)
+  const [pid, ...descriptors] = (env[INHERITED_FDS_ENV] ?? '').split(' ').map(Number)
   return pid === process.pid ? descriptors.filter((fd) => fd > 2) : []
 }

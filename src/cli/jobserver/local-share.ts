@@ -9,7 +9,11 @@ import { sleep } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { Problem } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { LOCAL_BUILDS_PATH, LocalShare, type LocalBuild } from '../../wire/machines/local-build.ts'
+import {
+  LOCAL_BUILDS_PATH,
+  LocalBuildCpuGrant,
+  type LocalBuild,
+} from '../../wire/machines/local-build.ts'
 import type { Context } from '../../client/invocation/context.ts'
 
 const RETRY = { firstMs: 500, maxMs: 10_000 } as const
@@ -17,7 +21,7 @@ const RETRY = { firstMs: 500, maxMs: 10_000 } as const
 const LINE_CHARS_MAX = 1024
 const CLOSED = 'the daemon closed the connection'
 
-export interface ShareSource {
+export interface CpuShareWatchOptions {
   /** Finds the daemon's socket; called again for each reconnect. Throws MESH0101. */
   readonly locate: () => Promise<string>
   readonly onShare: (cpus: number) => void
@@ -30,7 +34,7 @@ export interface ShareSource {
 export async function watchCpuShare(
   { clock, random }: Pick<Context, 'clock' | 'random'>,
   build: LocalBuild,
-  source: ShareSource,
+  source: CpuShareWatchOptions,
 ): Promise<number> {
   const first = await connect(await source.locate(), build, source)
   void keep()
@@ -59,7 +63,7 @@ export async function watchCpuShare(
 function connect(
   socketPath: string,
   build: LocalBuild,
-  { onShare, signal }: ShareSource,
+  { onShare, signal }: CpuShareWatchOptions,
 ): Promise<{ readonly cpus: number; readonly lost: Promise<string> }> {
   return new Promise((resolve, reject) => {
     const lost = Promise.withResolvers<string>()
@@ -84,7 +88,7 @@ function connect(
         if (response.statusCode !== 200) return
         try {
           for (let end = text.indexOf('\n'); end !== -1; end = text.indexOf('\n')) {
-            const { cpus } = parseWith(LocalShare, JSON.parse(text.slice(0, end)), 'share')
+            const { cpus } = parseWith(LocalBuildCpuGrant, JSON.parse(text.slice(0, end)), 'share')
             text = text.slice(end + 1)
             if (isFirst) resolve({ cpus, lost: lost.promise })
             else onShare(cpus)

@@ -3,16 +3,16 @@ import { failedCountOf, failureNote, isBuild } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api/api.ts'
-import { lastDrawn } from '../../client/text/redrawn-lines.ts'
+import { applyCarriageReturns } from '../../client/text/redrawn-lines.ts'
 import {
   displayWidth,
   padEnd,
   padStart,
   paint,
-  printable,
+  stripControlSequences,
   printableLine,
-  rule,
-  symbol,
+  horizontalRule,
+  statusSymbol,
   truncate,
   type Style,
   type SymbolName,
@@ -28,7 +28,7 @@ const NAME_WIDTH_MIN = 12
 /** Width reserved next to a running job's name for its symbol, phase, time and most of its node's name. */
 const BESIDE_NAME_WIDTH = 40
 const FETCHED_WIDTH = 8
-export const REGION_LINES_MAX = 8
+export const LIVE_DISPLAY_LINES_MAX = 8
 /** Number of lines always in the live region: separator, counts and key help. */
 const REGION_FIXED_LINES = 3
 const FAILURES_SHOWN_MAX = 20
@@ -39,7 +39,7 @@ export function transitionLine(style: Style, transition: Transition): string {
     case 'accepted': {
       const { request } = transition
       const size = plural(request.counts.total, isBuild(request) ? 'job' : 'derivation')
-      return `${symbol(style, 'running')} request ${request.id}  ${printableLine(request.name)}  ${size}${request.isOpen === true ? ' so far' : ''}`
+      return `${statusSymbol(style, 'running')} request ${request.id}  ${printableLine(request.name)}  ${size}${request.isOpen === true ? ' so far' : ''}`
     }
     case 'started': {
       const { job, attempt } = transition
@@ -105,7 +105,7 @@ export function transitionLine(style: Style, transition: Transition): string {
       )
     }
     case 'notice':
-      return `${paint(style, 'warn', symbol(style, 'notice'))} ${printableLine(transition.text)}`
+      return `${paint(style, 'warn', statusSymbol(style, 'notice'))} ${printableLine(transition.text)}`
   }
 }
 
@@ -118,7 +118,7 @@ function jobLine(
   rest: string,
   tone?: Tone,
 ): string {
-  const head = `${symbol(style, sign)} ${padEnd(word, 6)}`
+  const head = `${statusSymbol(style, sign)} ${padEnd(word, 6)}`
   return `${tone === undefined ? head : paint(style, tone, head)} ${padEnd(shortName(name), NAME_WIDTH)} ${padStart(time, 6)}  ${rest}`.trimEnd()
 }
 
@@ -133,7 +133,7 @@ export function logTailLines(style: Style, failure: Failure, linesMax: number): 
   const lines = failure.logTail
     .replace(/[\r\n]+$/, '')
     .split('\n')
-    .map((line) => printable(lastDrawn(line), style))
+    .map((line) => stripControlSequences(applyCarriageReturns(line), style))
   if (lines.length === 1 && lines[0] === '') return []
   // Reset colours so that they do not leak from the log into later output.
   const reset = style.colour ? '\x1b[0m' : ''
@@ -144,7 +144,7 @@ export function logTailLines(style: Style, failure: Failure, linesMax: number): 
 export function failureLines(style: Style, failures: readonly Failure[]): string[] {
   const shown = failures.slice(0, FAILURES_SHOWN_MAX).flatMap((failure) => [
     '',
-    `${paint(style, 'bad', `${symbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${shortName(failure.name)}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${printable(failure.message)}`,
+    `${paint(style, 'bad', `${statusSymbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${shortName(failure.name)}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${stripControlSequences(failure.message)}`,
     ...(failure.kept === undefined
       ? []
       : [`   what it left is kept: mesh get ${printableLine(failure.kept)} -o DIR`]),
@@ -158,7 +158,7 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
 }
 
 /** Returns the output of `--progress quiet`, which is empty if the request succeeded. */
-export function quietLines(style: Style, request: RequestView): string[] {
+export function quietModeLines(style: Style, request: RequestView): string[] {
   const { id, state, failures } = request
   if (state === 'done') return []
   const more = failedCountOf(request) - 1
@@ -259,7 +259,7 @@ function runningJobs(state: ProgressState): JobView[] {
     .toSorted((a, b) => (startOf(a) < startOf(b) ? -1 : startOf(a) > startOf(b) ? 1 : 0))
 }
 
-export interface RegionOptions {
+export interface LiveDisplayOptions {
   readonly style: Style
   /** Terminal width. Lines are kept shorter so that they never wrap. */
   readonly width: number
@@ -271,20 +271,27 @@ export interface RegionOptions {
   readonly onInterrupt?: 'cancel' | 'leave'
 }
 
-/** Formats the live region at the bottom of the terminal, at most REGION_LINES_MAX lines. */
-export function regionLines(
+/** Formats the live region at the bottom of the terminal, at most LIVE_DISPLAY_LINES_MAX lines. */
+export function liveDisplayLines(
   state: ProgressState,
-  { style, width, height = Infinity, nowWallMs, hasKeys, onInterrupt = 'cancel' }: RegionOptions,
+  {
+    style,
+    width,
+    height = Infinity,
+    nowWallMs,
+    hasKeys,
+    onInterrupt = 'cancel',
+  }: LiveDisplayOptions,
 ): string[] {
   const { request } = state
   if (request === undefined) return []
   const { counts } = request
   const room = width - 1
   const elapsed = formatDuration(nowWallMs - Date.parse(request.submittedAt))
-  const left = ` ${request.id}  ${fractionOf(request)}  ${symbol(style, 'done')}${counts.built} built ${symbol(style, 'cached')}${counts.cached} cached ${symbol(style, 'failed')}${counts.failed} failed  run ${counts.running}  wait ${counts.waiting}`
+  const left = ` ${request.id}  ${fractionOf(request)}  ${statusSymbol(style, 'done')}${counts.built} built ${statusSymbol(style, 'cached')}${counts.cached} cached ${statusSymbol(style, 'failed')}${counts.failed} failed  run ${counts.running}  wait ${counts.waiting}`
   const besideElapsed = Math.min(room, 80) - elapsed.length - 1
   const lines = [
-    rule(style, Math.min(room, 80)),
+    horizontalRule(style, Math.min(room, 80)),
     `${padEnd(truncate(style, left, besideElapsed), besideElapsed)} ${elapsed}`,
   ]
   const waiting = [...state.jobs.values()].filter(
@@ -296,7 +303,7 @@ export function regionLines(
   )
   const shown = [...runningJobs(state), ...waiting].slice(
     0,
-    Math.max(0, Math.min(REGION_LINES_MAX, height - 1) - REGION_FIXED_LINES),
+    Math.max(0, Math.min(LIVE_DISPLAY_LINES_MAX, height - 1) - REGION_FIXED_LINES),
   )
   const longest = shown.reduce(
     (most, { name }) => Math.max(most, displayWidth(shortName(name))),
@@ -308,15 +315,15 @@ export function regionLines(
     const name = padEnd(truncate(style, shortName(job.name), nameWidth), nameWidth)
     lines.push(
       job.state === 'waiting' || attempt === undefined
-        ? ` ${symbol(style, 'waiting')} ${name} waiting  ${printableLine(job.why?.text ?? '')}`
-        : ` ${symbol(style, job.paused === undefined ? 'running' : 'waiting')} ${name} ${padEnd(phaseOf(job, attempt), 7)} ${padStart(formatDuration(nowWallMs - Date.parse(attempt.startedAt)), 6)}  ${printableLine([attempt.node, job.paused ?? fetchedOf(style, attempt)].filter(Boolean).join(': '))}`,
+        ? ` ${statusSymbol(style, 'waiting')} ${name} waiting  ${printableLine(job.why?.text ?? '')}`
+        : ` ${statusSymbol(style, job.paused === undefined ? 'running' : 'waiting')} ${name} ${padEnd(phaseOf(job, attempt), 7)} ${padStart(formatDuration(nowWallMs - Date.parse(attempt.startedAt)), 6)}  ${printableLine([attempt.node, job.paused ?? fetchedOf(style, attempt)].filter(Boolean).join(': '))}`,
     )
   }
   if (request.isOpen === true && finished(request) === counts.total)
-    lines.push(` ${symbol(style, 'waiting')} the build may add more jobs`)
+    lines.push(` ${statusSymbol(style, 'waiting')} the build may add more jobs`)
   else if (!isBuild(request) && counts.total === counts.built + counts.cached)
     lines.push(
-      ` ${symbol(style, 'running')} ${padEnd('the outputs', nameWidth)} copied to store nodes, ${request.replicas ?? 0} of 2`,
+      ` ${statusSymbol(style, 'running')} ${padEnd('the outputs', nameWidth)} copied to store nodes, ${request.replicas ?? 0} of 2`,
     )
   lines.push(` ${hasKeys ? '[d] detach (it goes on)  ' : ''}[Ctrl-C] ${onInterrupt}`)
   return lines.slice(0, Math.max(0, height - 1)).map((line) => truncate(style, line, room))

@@ -5,9 +5,9 @@ import type { ReadBlob } from '../../files/materialize.ts'
 import type { Progress } from './progress.ts'
 
 /** Interval between "writing outputs" progress messages, and the delay before the first. */
-export const NOTICE_MS = 10_000
+export const DOWNLOAD_NOTICE_INTERVAL_MS = 10_000
 
-export class OutputsNotice implements Disposable {
+export class OutputDownloadNotifier implements Disposable {
   readonly #clock: Clock
   readonly #progress: Pick<Progress, 'notice'>
   #bytes = 0
@@ -20,7 +20,7 @@ export class OutputsNotice implements Disposable {
   }
 
   #arm(): Timer {
-    return this.#clock.setTimer(NOTICE_MS, () => {
+    return this.#clock.setTimer(DOWNLOAD_NOTICE_INTERVAL_MS, () => {
       this.#progress.notice(`downloading the outputs: ${formatSize(this.#bytes)} written`)
       this.#timer = this.#arm()
     })

@@ -10,11 +10,11 @@ import {
   failureLines,
   heartbeatLine,
   logTailLines,
-  regionLines,
+  liveDisplayLines,
   summaryLines,
   transitionLine,
 } from './lines.ts'
-import { ProgressState, timeOf, type Transition } from './state.ts'
+import { ProgressState, transitionTimeOf, type Transition } from './state.ts'
 
 const MODES = ['auto', 'tty', 'plain', 'json', 'quiet'] as const
 
@@ -137,7 +137,9 @@ class PlainProgress implements Progress {
 
   #print(transition: Transition, at: string): void {
     const { stderr } = this.#context
-    const lines = [`${timeOf(transition, at)} ${transitionLine(stderr.style, transition)}`]
+    const lines = [
+      `${transitionTimeOf(transition, at)} ${transitionLine(stderr.style, transition)}`,
+    ]
     if (transition.kind === 'failed') {
       const log = logTailLines(stderr.style, transition.failure, PLAIN_LOG_LINES)
       lines.push(
@@ -225,7 +227,7 @@ class TtyProgress implements Progress {
 
   #scrolled(transition: Transition, at: string): string[] {
     const { style } = this.#context.stderr
-    const time = new Date(timeOf(transition, at)).toTimeString().slice(0, 8)
+    const time = new Date(transitionTimeOf(transition, at)).toTimeString().slice(0, 8)
     const lines = [`${time} ${transitionLine(style, transition)}`]
     if (transition.kind === 'failed')
       lines.push(...logTailLines(style, transition.failure, TTY_LOG_LINES))
@@ -257,7 +259,7 @@ class TtyProgress implements Progress {
 
   #region(): readonly string[] {
     const { stderr, stdin, clock } = this.#context
-    return regionLines(this.#state, {
+    return liveDisplayLines(this.#state, {
       style: stderr.style,
       width: this.#width(),
       height: stderr.rows(),

@@ -5,7 +5,7 @@
 import { isBuild } from '../../views/build.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Event, Failure, JobView, RequestView } from '../../wire/api/api.ts'
-import { isSameReason } from './same-reason.ts'
+import { isSameWaitReason } from './same-reason.ts'
 
 /** A state change, displayed as one line. */
 export type Transition =
@@ -120,7 +120,7 @@ export class ProgressState {
       job.state === 'waiting' &&
       job.why !== undefined &&
       TOLD_REASONS.has(job.why.class) &&
-      !isSameReason(before?.why, job.why)
+      !isSameWaitReason(before?.why, job.why)
     )
       transitions.push({ kind: 'waiting', job, reason: job.why.text })
     // Do not print jobs of a build that ended before the client attached; there may be thousands.
@@ -134,7 +134,7 @@ export class ProgressState {
 }
 
 /** Returns when the transition happened: its own timestamp if that is earlier, otherwise `eventAt`. */
-export function timeOf(transition: Transition, eventAt: string): string {
+export function transitionTimeOf(transition: Transition, eventAt: string): string {
   const known = knownTimeOf(transition)
   return known !== null && known !== undefined && Date.parse(known) < Date.parse(eventAt)
     ? known

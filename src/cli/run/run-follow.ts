@@ -5,9 +5,9 @@ import { RequestView, type JobView } from '../../wire/api/api.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Client } from '../../client/api/client.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import type { CommandOutput } from './run-log.ts'
+import type { CommandOutputStreamer } from './run-log.ts'
 import { isProgramMissing } from './run-program.ts'
-import { isSameReason } from '../progress/same-reason.ts'
+import { isSameWaitReason } from '../progress/same-reason.ts'
 import {
   cancelOnInterrupt,
   followRequest,
@@ -21,7 +21,7 @@ const LONG_WAIT_MS = 5_000
 export interface RunDeps {
   readonly client: Client
   readonly context: Context
-  readonly output: CommandOutput
+  readonly output: CommandOutputStreamer
   /** Prints a message from mesh to stderr. */
   readonly say: (text: string) => void
   /** Prints a message from mesh to stderr, but only if that is a terminal. */
@@ -85,7 +85,7 @@ export async function followRun(
       if (state !== 'waiting') {
         longWait?.cancel()
         longWait = undefined
-      } else if (why !== undefined && why.class !== 'lookup' && !isSameReason(lastReason, why))
+      } else if (why !== undefined && why.class !== 'lookup' && !isSameWaitReason(lastReason, why))
         await explainWait(why)
     },
     onNotice: notice,

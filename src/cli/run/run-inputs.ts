@@ -5,9 +5,9 @@
 import { readdirSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, normalize } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
-import { quote } from '../../base/quote.ts'
+import { shellQuote } from '../../base/quote.ts'
 import { segmentsOf } from '../../client/upload/compose-tree.ts'
-import { ProjectFiles } from '../../compile/cc/project-files.ts'
+import { ProjectInputFinder } from '../../compile/cc/project-files.ts'
 
 const BUILD_TOOL = /^(?:make|ninja|cargo|cmake|npm|meson|go|mvn|gradle)$/
 /** Matches the "file not found" messages of compilers, interpreters and shells. */
@@ -15,11 +15,11 @@ const MISSING =
   /No such file or directory|file not found|No module named|Cannot find (?:module|package)|Can't locate |cannot load such file/
 
 /** Returns the files under `cwd` that the command uses. Throws MESH0002 if the header scan fails and `given` is empty. */
-export function commandFiles(
+export function inferInputFiles(
   cwd: string,
   words: readonly string[],
   given: readonly string[] = [],
-  project = new ProjectFiles(cwd),
+  project = new ProjectInputFinder(cwd),
 ): string[] {
   return reachedFiles(cwd, words, given, project).filter((path) => !path.startsWith('../'))
 }
@@ -29,7 +29,7 @@ function reachedFiles(
   cwd: string,
   words: readonly string[],
   given: readonly string[],
-  project = new ProjectFiles(cwd),
+  project = new ProjectInputFinder(cwd),
 ): string[] {
   const named = namedFiles(cwd, words)
   try {
@@ -77,13 +77,13 @@ export function missingInputHint(
   [program = '', ...words]: readonly string[],
   { inputs, stderr }: { readonly inputs: readonly string[]; readonly stderr: string },
 ): string | undefined {
-  const isSent = (path: string): boolean => inputs.some((input) => isBelow(path, input))
+  const isSent = (path: string): boolean => inputs.some((input) => isPathUnder(path, input))
   const directory = words.find((word) => {
     const path = segmentsOf(word)?.join('/')
     return path !== undefined && !isSent(path) && statOf(cwd, path)?.isDirectory()
   })
   if (directory !== undefined)
-    return `the directory ${directory} was not sent: mesh run -i ${quote(directory)} -- ${program} …`
+    return `the directory ${directory} was not sent: mesh run -i ${shellQuote(directory)} -- ${program} …`
   if (inputs.length === 0 && BUILD_TOOL.test(program))
     return `no file of this directory was sent: mesh run -i . -- ${program} …`
   if (!MISSING.test(stderr)) return undefined
@@ -94,7 +94,7 @@ export function missingInputHint(
     (file) => !isSent(file) && missed.includes(file),
   )
   if (output !== undefined)
-    return `${output} is an output, and so was not sent: mesh run -i ${quote(output)} -o ${quote(output)} -- ${program} …`
+    return `${output} is an output, and so was not sent: mesh run -i ${shellQuote(output)} -o ${shellQuote(output)} -- ${program} …`
   const above = fileAbove(cwd, [program, ...words], inputs)
   if (above !== undefined)
     return `${above} was not sent: only files below the working directory are. Run the command from ${/^(?:\.\.\/)+/.exec(above)?.[0]}`
@@ -105,8 +105,8 @@ export function missingInputHint(
     )
   return beside === undefined
     ? undefined
-    : `only files that the command names were sent, not what is beside them: mesh run -i ${quote(beside)} -- ${program} …`
+    : `only files that the command names were sent, not what is beside them: mesh run -i ${shellQuote(beside)} -- ${program} …`
 }
 
-export const isBelow = (path: string, above: string): boolean =>
+export const isPathUnder = (path: string, above: string): boolean =>
   above === '' || path === above || path.startsWith(`${above}/`)

@@ -23,7 +23,7 @@ const beginOf = (attempt: number | undefined): Place => ({
 })
 
 /** Streams the command's output. After a retry, skips as many bytes as earlier attempts have printed. */
-export class CommandOutput {
+export class CommandOutputStreamer {
   readonly #client: Client
   readonly #context: Context
   readonly #shownBytes = { stdout: 0, stderr: 0 }

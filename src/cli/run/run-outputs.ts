@@ -7,7 +7,7 @@ import { randomId, type Random } from '../../base/random.ts'
 import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { sameEntry, type Entry } from '../../wire/core/tree.ts'
 import { readTree } from '../../client/api/read-tree.ts'
-import { isBelow } from './run-inputs.ts'
+import { isPathUnder } from './run-inputs.ts'
 
 const IF_THERE = { throwIfNoEntry: false } as const
 
@@ -52,7 +52,7 @@ const temporaryName = ({ random }: Deps): string => `.${randomId(random, 'mesh')
  */
 async function merge(deps: Deps, named: readonly string[], place: Place): Promise<void> {
   const { made, from, sent, to } = place
-  const isNamed = named.some((path) => isBelow(path, to))
+  const isNamed = named.some((path) => isPathUnder(path, to))
   if (sent !== undefined && sameEntry(sent, made)) {
     if (!isNamed) return
     if (made.kind === 'symlink')

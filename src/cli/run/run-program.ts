@@ -7,7 +7,7 @@ import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { ToolName } from '../../wire/core/names.ts'
 import { programNameOf } from '../../wire/jobs/tool-search.ts'
 import type { Client } from '../../client/api/client.ts'
-import { CARRIED_PATH } from './run-script.ts'
+import { ORIGINAL_PATH_ENV } from './run-script.ts'
 
 const LOCAL_BIN = '/usr/local/bin'
 const DEFAULT_DIRECTORIES = BUILD_PATH.split(':')
@@ -16,7 +16,7 @@ const DEFAULT_DIRECTORIES = BUILD_PATH.split(':')
  * Adds the program as a required tool, unless it comes from the inputs or an image. `found` is its path in the user's
  * PATH. If that is below /usr, its directory goes first in the job's PATH; /usr/local/bin otherwise goes last.
  */
-export function withProgram(
+export function withRequiredProgram(
   derivation: Derivation,
   program: string,
   found: string | undefined,
@@ -27,9 +27,9 @@ export function withProgram(
     return derivation
   const { env } = derivation
   const path = env['PATH'] ?? defaultPath(program.startsWith('/') ? undefined : found)
-  // Workers search the derivation's PATH for the program. The script restores the command's PATH from CARRIED_PATH.
+  // Workers search the derivation's PATH for the program. The script restores the command's PATH from ORIGINAL_PATH_ENV.
   const searched = program.startsWith('/')
-    ? { PATH: dirname(program), [CARRIED_PATH]: path }
+    ? { PATH: dirname(program), [ORIGINAL_PATH_ENV]: path }
     : { PATH: path }
   return { ...derivation, tools: [name], env: { ...env, ...searched } }
 }

@@ -5,7 +5,7 @@ export const escapedVariableName = (variable: string): string =>
   variable === 'out' || variable === 'inputs' ? `mesh_own_${variable}` : variable
 
 /** Variable that holds the command's PATH if it differs from the derivation's. */
-export const CARRIED_PATH = 'mesh_own_PATH'
+export const ORIGINAL_PATH_ENV = 'mesh_own_PATH'
 
 /**
  * The wrapper script. Arguments: the number of outputs, their paths (outermost first), then the command.
@@ -21,7 +21,7 @@ export const CARRIED_PATH = 'mesh_own_PATH'
  * If no outputs are declared, the script prints a line naming the files newer than `$mesh_since`, which are not
  * downloaded. It skips the search in an empty directory, saving three processes.
  */
-export const RUN_SCRIPT = `mesh_path=\${${CARRIED_PATH}-$PATH} mesh_since=$out.since mesh_is_new= mesh_made=
+export const RUN_SCRIPT = `mesh_path=\${${ORIGINAL_PATH_ENV}-$PATH} mesh_since=$out.since mesh_is_new= mesh_made=
 PATH=$mesh_path:/usr/bin:/bin
 if [ -n "\${inputs-}" ] && [ -z "\${MESH_RERUN-}" ]; then
   cp -RPp "$inputs/." . 2>/dev/null || { mesh_is_new=1; chmod -R u+w . && cp -RP "$inputs/." .; } || exit 125
@@ -42,7 +42,7 @@ done
 ( (
   [ -z "\${mesh_own_out+is}" ] || export out="$mesh_own_out"
   [ -z "\${mesh_own_inputs+is}" ] || export inputs="$mesh_own_inputs"
-  unset mesh_own_out mesh_own_inputs ${CARRIED_PATH}
+  unset mesh_own_out mesh_own_inputs ${ORIGINAL_PATH_ENV}
   PATH=$mesh_path
   exec "$@" 2>&3 3>&-
 ); exit $? ) 3>&2 2>/dev/null || exit

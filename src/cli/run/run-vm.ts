@@ -2,11 +2,11 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Client } from '../../client/api/client.ts'
-import { imageOf } from '../../client/submit/obtain-image.ts'
+import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 
 /** Returns the VM settings, or undefined without `--isolation vm`. Throws MESH0002, or MESH0601 for an unknown kernel. */
-export async function virtualMachineOf(
+export async function parseVmOptions(
   client: Client,
   args: Arguments,
   system: string,
@@ -29,6 +29,6 @@ export async function virtualMachineOf(
       '--isolation vm is always hermetic, which contradicts --unsealed',
     )
   if (name === undefined) return { isRoot }
-  const { digest, size } = await imageOf(client, name, { system })
+  const { digest, size } = await resolveOrPullImage(client, name, { system })
   return { isRoot, kernel: { kind: 'entry', entry: { kind: 'dir', digest, size } } }
 }

@@ -1,19 +1,19 @@
 /** Asks the daemon which objects the mesh or a binary cache has. */
 import { MeshError } from '../../base/errors.ts'
 import { parseNarInfo } from '../../nix/narinfo.ts'
-import type { FindObjects, FoundObject } from '../../nix/object-plan.ts'
+import type { LocateStoreObjects, StoreObjectLocation } from '../../nix/object-plan.ts'
 import {
-  FoundObjects,
+  NixPathQueryResponse,
   OBJECTS_PER_QUERY_MAX,
-  type PathsQuery,
+  type NixPathQuery,
 } from '../../wire/jobs/store-objects.ts'
 import type { Client } from '../../client/api/client.ts'
 
-export function findObjectsBy(client: Client): FindObjects {
+export function createNixObjectFinder(client: Client): LocateStoreObjects {
   return async (paths) => {
-    const found = new Map<string, FoundObject>()
+    const found = new Map<string, StoreObjectLocation>()
     for (let at = 0; at < paths.length; at += OBJECTS_PER_QUERY_MAX) {
-      const query: PathsQuery = { paths: paths.slice(at, at + OBJECTS_PER_QUERY_MAX) }
+      const query: NixPathQuery = { paths: paths.slice(at, at + OBJECTS_PER_QUERY_MAX) }
       const { objects } = await ask(client, query)
       for (const object of objects) {
         const { path } = object
@@ -28,9 +28,9 @@ export function findObjectsBy(client: Client): FindObjects {
   }
 }
 
-async function ask(client: Client, query: PathsQuery): Promise<FoundObjects> {
+async function ask(client: Client, query: NixPathQuery): Promise<NixPathQueryResponse> {
   try {
-    return await client.send(FoundObjects, 'POST', '/api/nix/objects', query)
+    return await client.send(NixPathQueryResponse, 'POST', '/api/nix/objects', query)
   } catch (error) {
     // An older daemon lacks this endpoint, so everything is built.
     if (error instanceof MeshError && error.code === 'MESH0601') return { objects: [] }

@@ -14,7 +14,7 @@ export interface ListedDerivations {
 }
 
 /** Returns undefined if the text is not a derivation list. A non-empty `attributes` filters the list. */
-export function listedDerivations(
+export function parseDerivationList(
   text: string,
   attributes: readonly string[],
 ): ListedDerivations | undefined {

@@ -5,8 +5,8 @@ import { MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
 import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
-import { blobStreamerOf, narSumOf } from '../../nix/nar.ts'
-import { ReferenceScanner, WantedHashes } from '../../nix/references.ts'
+import { blobStreamerOf, hashNar } from '../../nix/nar.ts'
+import { ReferenceScanner, CandidateHashSet } from '../../nix/references.ts'
 import { hashOf, isBaseName, isDerivation } from '../../nix/store-path.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Upload } from '../../client/upload/upload.ts'
@@ -15,10 +15,10 @@ import { parseDerivation } from '../../nix/derivation-text.ts'
 
 interface Names {
   readonly names: ReadonlyMap<string, string>
-  readonly wanted: WantedHashes
+  readonly wanted: CandidateHashSet
 }
 
-export class LocalObjects {
+export class LocalNixStoreReader {
   readonly #upload: Upload
   readonly #known = new Map<string, StoreObject>()
   /** For each scanned store directory, the names of all objects keyed by hash. */
@@ -56,7 +56,7 @@ export class LocalObjects {
     const entry = await ingest(this.#upload.sink, root + path)
     const { names, wanted } = this.#namesIn(root + dirname(path))
     const scanner = new ReferenceScanner(wanted)
-    const nar = await narSumOf(entry, blobStreamerOf(this.#readBack), (piece) =>
+    const nar = await hashNar(entry, blobStreamerOf(this.#readBack), (piece) =>
       scanner.update(piece),
     )
     if (entry.kind === 'file' && isDerivation(path)) {
@@ -81,7 +81,7 @@ export class LocalObjects {
         .filter(isBaseName)
         .map((name) => [hashOf(basename(name)), name]),
     )
-    const found = { names, wanted: new WantedHashes(names.keys()) }
+    const found = { names, wanted: new CandidateHashSet(names.keys()) }
     this.#names.set(directory, found)
     return found
   }

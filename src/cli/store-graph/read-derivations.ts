@@ -1,12 +1,12 @@
 /** Reads local Nix or Guix `.drv` files in dependency order. */
 import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { TEXT_BYTES_MAX } from '../../nix/closure.ts'
+import { METADATA_FILE_BYTES_MAX } from '../../nix/closure.ts'
 import { DerivationHashes, derivationPath } from '../../nix/derivation-hash.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
-import { nameOf, parseStorePath, STORES } from '../../nix/store-path.ts'
+import { nameOf, parseStorePath, STORE_DIRECTORIES } from '../../nix/store-path.ts'
 
-export interface StoreFile {
+export interface DrvFileLocation {
   /** Local prefix of store paths; usually empty. */
   readonly root: string
   /** The store path, such as `/nix/store/HASH-NAME.drv`. */
@@ -16,14 +16,14 @@ export interface StoreFile {
 }
 
 /** Resolves a `.drv` file to its store path. Throws MESH0205 if the file does not exist. */
-export function findDerivation(file: string): StoreFile {
+export function findDerivation(file: string): DrvFileLocation {
   const real = existing(file, () => realpathSync(file))
-  for (const store of STORES) {
+  for (const store of STORE_DIRECTORIES) {
     const at = real.lastIndexOf(`${store}/`)
     if (at !== -1 && parseStorePath(real.slice(at)) !== undefined)
       return { root: real.slice(0, at), path: real.slice(at) }
   }
-  const text = readText(real)
+  const text = readDrvFile(real)
   const derivation = parseDerivation(text, file)
   return { root: '', path: pathOfCopy(derivation, text), copy: real }
 }
@@ -39,12 +39,12 @@ function pathOfCopy(derivation: StoreDerivation, text: string): string {
 }
 
 /** Reads a `.drv` file. Throws MESH0211 if it is too large. */
-export function readText(path: string): string {
+export function readDrvFile(path: string): string {
   const { size } = statSync(path)
-  if (size <= TEXT_BYTES_MAX) return readFileSync(path, 'latin1')
+  if (size <= METADATA_FILE_BYTES_MAX) return readFileSync(path, 'latin1')
   throw new MeshError(
     'MESH0211',
-    `the derivation has ${size} bytes, the limit is ${TEXT_BYTES_MAX}`,
+    `the derivation has ${size} bytes, the limit is ${METADATA_FILE_BYTES_MAX}`,
     { where: path },
   )
 }
@@ -70,12 +70,12 @@ interface Opened {
  * MESH0201, MESH0203, MESH0204 or MESH0205.
  */
 export function* readDerivations(
-  files: readonly StoreFile[],
+  files: readonly DrvFileLocation[],
 ): Generator<readonly [path: string, derivation: StoreDerivation]> {
   const hashes = new DerivationHashes()
   const known = new Set<string>()
   const open = (path: string, at: string): Opened => {
-    const text = existing(at, () => readText(at))
+    const text = existing(at, () => readDrvFile(at))
     return { path, text, derivation: parseDerivation(text, at), seen: 0 }
   }
   for (const { root, path: wanted, copy } of files) {

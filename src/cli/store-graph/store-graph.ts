@@ -7,15 +7,15 @@ import { MeshError } from '../../base/errors.ts'
 import { isAttributeTrue } from '../../nix/attributes.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
 import {
-  EMPTY_ROOT,
+  EMPTY_IMAGE_TREE,
   inputNameOfPath,
-  meshDerivation,
+  toMeshDerivation,
   nameOfDerivation,
-  recipeOf,
-  STORE_RUN_LIMITS,
+  drvTextForWorker,
+  NIX_BUILD_TIME_LIMITS,
   outputVariableOf,
 } from '../../nix/mesh-derivation.ts'
-import { ObjectPlan, type FindObjects } from '../../nix/object-plan.ts'
+import { StoreObjectFetchPlan, type LocateStoreObjects } from '../../nix/object-plan.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import {
   DERIVATIONS_MAX,
@@ -28,8 +28,8 @@ import type { Entry } from '../../wire/core/tree.ts'
 import { API_BODY_BYTES_MAX } from '../../wire/work/work-messages.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import type { GraphPart } from '../../client/upload/graph-source.ts'
-import { LocalObjects } from './local-objects.ts'
-import { readDerivations, type StoreFile } from './read-derivations.ts'
+import { LocalNixStoreReader } from './local-objects.ts'
+import { readDerivations, type DrvFileLocation } from './read-derivations.ts'
 
 /** A compact summary of a derivation, since 50,000 may be in memory. */
 interface Known {
@@ -43,9 +43,9 @@ interface Known {
 /** Maximum JSON size of one request's derivations, leaving space for the rest of the request body. */
 const PART_BYTES_MAX = API_BODY_BYTES_MAX - 1024 * 1024
 
-export interface StoreGraphDeps {
+export interface DrvGraphDeps {
   readonly upload: Upload
-  readonly find: FindObjects
+  readonly find: LocateStoreObjects
   readonly partBytesMax?: number
 }
 
@@ -54,9 +54,9 @@ export interface StoreGraphDeps {
  * oversized graph is returned in parts, dependencies first; the next call finds the built outputs. Throws the errors of
  * `readDerivations`, and MESH0205 for missing sources.
  */
-export async function storeGraph(
-  { upload, find, partBytesMax = PART_BYTES_MAX }: StoreGraphDeps,
-  files: readonly StoreFile[],
+export async function graphFromDrvFiles(
+  { upload, find, partBytesMax = PART_BYTES_MAX }: DrvGraphDeps,
+  files: readonly DrvFileLocation[],
   wanted: ReadonlyMap<string, string>,
 ): Promise<GraphPart> {
   const copies = new Map(files.map(({ path, copy }) => [path, copy]))
@@ -71,15 +71,15 @@ export async function storeGraph(
       sources: derivation.inputSources,
     })
   const taken = new Set(wanted.values())
-  const plan = new ObjectPlan(find, taken)
+  const plan = new StoreObjectFetchPlan(find, taken)
   const needed = await toBuild(known, plan, [...wanted.keys()])
   const names = new Map<string, string>()
-  const objects = new LocalObjects(upload)
+  const objects = new LocalNixStoreReader(upload)
   const derivations: Derivation[] = []
   let sizeBytes = 0
   for (const [path, { file, inputs: made, sources }] of known) {
     if (!needed.has(path)) continue
-    const name = wanted.get(path) ?? nameFor(path, taken)
+    const name = wanted.get(path) ?? uniqueDerivationName(path, taken)
     const inputs: Record<string, InputRef> = {}
     const seen = [...sources]
     for (const source of sources)
@@ -103,12 +103,12 @@ export async function storeGraph(
       }
     const derivation = parseDerivation(readFileSync(file, 'latin1'), file)
     refuseOpen(path, derivation)
-    const recipe = addBytes(upload, recipeOf(derivation, seen))
-    const whole = meshDerivation(derivation, {
+    const recipe = addBytes(upload, drvTextForWorker(derivation, seen))
+    const whole = toMeshDerivation(derivation, {
       name,
       recipe,
       inputs,
-      run: STORE_RUN_LIMITS,
+      run: NIX_BUILD_TIME_LIMITS,
       where: path,
     })
     sizeBytes += JSON.stringify(whole).length
@@ -131,7 +131,7 @@ export async function storeGraph(
     )
     names.set(path, name)
   }
-  upload.addBytes(sha256(EMPTY_ROOT), EMPTY_ROOT)
+  upload.addBytes(sha256(EMPTY_IMAGE_TREE), EMPTY_IMAGE_TREE)
   for (const [digest, bytes] of plan.blobs) upload.addBytes(digest, bytes)
   const [name = '', ...others] = wanted.values()
   const graph: Graph = {
@@ -177,7 +177,7 @@ function refuseOpen(path: string, derivation: StoreDerivation): void {
 /** Returns the derivations whose needed outputs are not available. Queries one graph level at a time. */
 async function toBuild(
   known: ReadonlyMap<string, Known>,
-  plan: ObjectPlan,
+  plan: StoreObjectFetchPlan,
   wanted: readonly string[],
 ): Promise<ReadonlySet<string>> {
   const built = new Set<string>()
@@ -206,7 +206,7 @@ function missing(path: string): never {
 }
 
 /** Returns a derivation's readable name, with a hash suffix if the name is taken. */
-export function nameFor(path: string, taken: Set<string>): string {
+export function uniqueDerivationName(path: string, taken: Set<string>): string {
   const plain = nameOfDerivation(path)
   const hash = hashPartOfPath(path)
   const name = taken.has(plain) ? `${plain}-${hash.slice(0, 8)}` : plain

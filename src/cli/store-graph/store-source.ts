@@ -7,12 +7,12 @@ import { DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
-import { findObjectsBy } from './find-objects.ts'
-import { findDerivation, readText } from './read-derivations.ts'
-import { nameFor, storeGraph } from './store-graph.ts'
+import { createNixObjectFinder } from './find-objects.ts'
+import { findDerivation, readDrvFile } from './read-derivations.ts'
+import { uniqueDerivationName, graphFromDrvFiles } from './store-graph.ts'
 
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
-export function openDerivations(
+export function openDrvGraphSource(
   paths: readonly string[],
   hints: readonly string[] = [],
 ): GraphSource {
@@ -23,11 +23,11 @@ export function openDerivations(
   if (size > DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
   const files = paths.map(findDerivation)
   const taken = new Set<string>()
-  const wanted = new Map(files.map(({ path }) => [path, nameFor(path, taken)]))
+  const wanted = new Map(files.map(({ path }) => [path, uniqueDerivationName(path, taken)]))
   /** Maps each output's file name to the name of its store object. */
   const objects = new Map<string, string>()
   for (const { root, path, copy = root + path } of files)
-    for (const output of parseDerivation(readText(copy), copy).outputs)
+    for (const output of parseDerivation(readDrvFile(copy), copy).outputs)
       objects.set(
         outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
         basename(output.path),
@@ -35,7 +35,8 @@ export function openDerivations(
   return {
     places: [...objects.keys()],
     hints,
-    graph: (client, upload) => storeGraph({ upload, find: findObjectsBy(client) }, files, wanted),
+    graph: (client, upload) =>
+      graphFromDrvFiles({ upload, find: createNixObjectFinder(client) }, files, wanted),
     // Extract the store object itself from the output, which holds its whole closure.
     async placed({ name, entry }, read) {
       if (entry.kind !== 'dir') throw new MeshError('MESH0210', `the output ${name} is no closure`)

@@ -14,10 +14,10 @@ import type { ReadBlob } from '../../files/materialize.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { readKeys } from '../terminal/keys.ts'
 import { namedOutputsOf, writeOutputDirectory } from '../../client/outputs/output-directory.ts'
-import { quietLines } from '../progress/lines.ts'
+import { quietModeLines } from '../progress/lines.ts'
 import { isQuiet, NO_PROGRESS, type Progress } from '../progress/progress.ts'
 import { cancelOnInterrupt, followRequest } from '../../client/submit/submission.ts'
-import { differencesOf } from './report-differences.ts'
+import { diffUnreproducibleOutputs } from './report-differences.ts'
 import { printableLine } from '../../client/text/style.ts'
 
 /** Maximum number of times that lost outputs are rebuilt. */
@@ -54,7 +54,7 @@ export async function fetchOrRebuildOutputs(
         `/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`,
       )
     }
-    const again = await follow(following, request.id)
+    const again = await followWithProgress(following, request.id)
     if (again === undefined) return undefined
     request = again
   }
@@ -84,7 +84,7 @@ async function lostOutputs(
 }
 
 /** Returns the finished request, or undefined if the user detaches. Ctrl-C cancels it unless `onInterrupt` is given. */
-export async function follow(
+export async function followWithProgress(
   { client, context, progress }: FollowContext,
   id: string,
   onInterrupt?: () => void,
@@ -153,7 +153,7 @@ export async function writeRequestResult(
       resolve(context.cwd, out),
       places,
     )
-  const differences = await differencesOf(client, ended.failures)
+  const differences = await diffUnreproducibleOutputs(client, ended.failures)
   progress.finish(ended)
   const { style } = context.stderr
   if (!isQuiet(context, args))
@@ -162,7 +162,7 @@ export async function writeRequestResult(
       differences.flatMap(({ lines }) => lines),
     )
   // With --json, the failures are already in the JSON on stdout.
-  else if (!args.flag('json')) await printLines(context.stderr, quietLines(style, ended))
+  else if (!args.flag('json')) await printLines(context.stderr, quietModeLines(style, ended))
   if (args.flag('json')) {
     const told = new Map(differences.map(({ job, paths }) => [job, paths]))
     const failures = ended.failures.map((failure) => {

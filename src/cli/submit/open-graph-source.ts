@@ -4,12 +4,12 @@ import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { entryOfCid } from '../../client/api/entry-cid.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { hintsOf } from '../graph-file/hints.ts'
+import { graphLintHints } from '../graph-file/hints.ts'
 import { ingestPlan } from '../graph-file/ingest-plan.ts'
 import { parseDescription } from '../graph-file/parse-description.ts'
 import { planGraph } from '../graph-file/plan.ts'
 import { graphOfStdin, readGraphFile, readStdin } from '../graph-file/read-graph-file.ts'
-import { imageOf } from '../../client/submit/obtain-image.ts'
+import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
@@ -21,16 +21,16 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
       hints: ['one FILE may hold many derivations, or submit each by itself'],
     })
   if (files.length > 0) {
-    const { openDerivations } = await import('../store-graph/store-source.ts')
-    return openDerivations(files.map((file) => resolve(context.cwd, file)))
+    const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
+    return openDrvGraphSource(files.map((file) => resolve(context.cwd, file)))
   }
   const text = args.operand(0) === '-' ? await readStdin(context) : undefined
   if (text !== undefined) {
-    const { listedDerivations } = await import('../store-graph/listed-derivations.ts')
-    const listed = listedDerivations(text, args.all('attr'))
+    const { parseDerivationList } = await import('../store-graph/listed-derivations.ts')
+    const listed = parseDerivationList(text, args.all('attr'))
     if (listed !== undefined) {
-      const { openDerivations } = await import('../store-graph/store-source.ts')
-      return openDerivations(listed.paths, listed.problems)
+      const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
+      return openDrvGraphSource(listed.paths, listed.problems)
     }
   }
   const file =
@@ -46,7 +46,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
     places: plan.derivations
       .filter(({ name }) => wanted.has(name))
       .flatMap(({ name, outputs }) => outputs.map((output) => outputFileName(name, output))),
-    hints: hintsOf(plan),
+    hints: graphLintHints(plan),
     graph: async (client, upload) => ({
       graph: await ingestPlan(
         {
@@ -54,7 +54,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
           directory: file.directory,
           upload,
           entryOfCid: (cid) => entryOfCid(client, cid),
-          imageOf: (name, system = thisSystem()) => imageOf(client, name, { system }),
+          imageOf: (name, system = thisSystem()) => resolveOrPullImage(client, name, { system }),
         },
         plan,
         file.name,

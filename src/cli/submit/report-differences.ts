@@ -17,7 +17,7 @@ export interface DifferenceReport {
 }
 
 /** Compares the outputs of non-reproducible jobs. Read errors become notes, since the request has already failed. */
-export async function differencesOf(
+export async function diffUnreproducibleOutputs(
   client: Client,
   failures: readonly Failure[],
 ): Promise<DifferenceReport[]> {

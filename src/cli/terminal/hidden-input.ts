@@ -8,7 +8,7 @@ const ERASE_KEYS = ['\x7f', '\b']
 const ERASE_LINE_KEY = '\x15'
 
 /** Disables echo, prints `prompt`, and reads until Ctrl-D. Input is truncated to `bytesMax + 1` bytes. */
-export async function* hiddenInput(
+export async function* readSecretInput(
   context: Pick<Context, 'stdin' | 'stderr' | 'clock'>,
   prompt: string,
   bytesMax: number,

@@ -1,11 +1,11 @@
 /** The output of `mesh cache`, and of `mesh token` for cache tokens. Pure. */
-import { formatLimit, formatSize, listSome, plural } from '../../base/units.ts'
+import { formatTimeLimit, formatSize, formatTruncatedList, plural } from '../../base/units.ts'
 import {
   cacheRoleText,
-  entriesText,
+  entryCountText,
   hitPercent,
   hitPercents,
-  SPAN_TEXTS,
+  TIME_RANGE_LABELS,
   urlsOf,
 } from '../../views/cache-traffic.ts'
 import type {
@@ -14,11 +14,11 @@ import type {
   CacheNodeView,
   CacheTokenView,
   CacheView,
-  Series,
+  TrafficSeries,
   Traffic,
 } from '../../wire/caches/caches.ts'
 import { bar, sparkline } from '../../client/text/bars.ts'
-import { paint, printableLine, symbol, type Style } from '../../client/text/style.ts'
+import { paint, printableLine, statusSymbol, type Style } from '../../client/text/style.ts'
 import { table, type Column } from '../../client/text/table.ts'
 import { formatTimeLeft } from './member-views.ts'
 import { formatAge, type ViewOptions } from './query-views.ts'
@@ -47,15 +47,15 @@ export const cacheColumns = (style: Style): Column<CacheView>[] => [
   number('SIZE', ({ bytes }) => formatSize(bytes)),
   number('QUOTA', ({ quotaBytes }) => formatSize(quotaBytes)),
   number('ENTRIES', ({ entries }) => entries),
-  { ...number('MAX AGE', ({ ageMs }) => formatLimit(ageMs)), spare: 2 },
+  { ...number('MAX AGE', ({ ageMs }) => formatTimeLimit(ageMs)), spare: 2 },
   number('LOOKUPS/24H', ({ traffic }) => traffic.hits + traffic.misses),
   number('HIT RATE', ({ traffic }) => rateText(traffic)),
 ]
 
 const limitsText = ({ quotaBytes, ageMs }: CacheView): string =>
-  `up to ${formatSize(quotaBytes)}, and keeps an entry for ${formatLimit(ageMs)} after its last use`
+  `up to ${formatSize(quotaBytes)}, and keeps an entry for ${formatTimeLimit(ageMs)} after its last use`
 
-export function createdLines({ cache }: CacheChangeResponse): string[] {
+export function cacheCreatedLines({ cache }: CacheChangeResponse): string[] {
   const name = printableLine(cache.name)
   return [
     `created the cache ${name}: it holds ${limitsText(cache)}`,
@@ -70,34 +70,36 @@ export function createdLines({ cache }: CacheChangeResponse): string[] {
   ]
 }
 
-export const setLines = ({ cache }: CacheChangeResponse): string[] => [
+export const cacheUpdatedLines = ({ cache }: CacheChangeResponse): string[] => [
   `the cache ${printableLine(cache.name)} holds ${limitsText(cache)}`,
 ]
 
 const amountText = ({ entries, bytes }: Pick<CacheView, 'entries' | 'bytes'>): string =>
-  `${entriesText(entries)} (${formatSize(bytes)})`
+  `${entryCountText(entries)} (${formatSize(bytes)})`
 
-export function clearedLines({ cache, removed }: CacheChangeResponse): string[] {
+export function cacheClearedLines({ cache, removed }: CacheChangeResponse): string[] {
   const what = removed === undefined ? 'the entries' : amountText(removed)
   const whose = removed?.writer === undefined ? '' : ` that ${printableLine(removed.writer)} wrote`
   return [`removed ${what}${whose} from the cache ${printableLine(cache.name)}`]
 }
 
-export const removedLines = ({ cache, removed }: CacheChangeResponse): string[] => [
+export const cacheRemovedLines = ({ cache, removed }: CacheChangeResponse): string[] => [
   `removed the cache ${printableLine(cache.name)} with ${amountText(removed ?? cache)}`,
 ]
 
 /** Formats a warning about nodes that did not confirm a change. `meanwhile` describes their behaviour until then. */
-export function unconfirmedLines(nodes: readonly string[], meanwhile: string): string[] {
+export function unconfirmedNodesWarning(nodes: readonly string[], meanwhile: string): string[] {
   if (nodes.length === 0) return []
-  const names = printableLine(listSome(nodes, ROWS_MAX))
+  const names = printableLine(formatTruncatedList(nodes, ROWS_MAX))
   return [
     `note: ${names} did not confirm this. Until a node reaches the root or another cache node again, ${meanwhile}`,
   ]
 }
 
 export const problemLines = (problems: readonly string[], style: Style): string[] =>
-  problems.map((text) => `${paint(style, 'warn', symbol(style, 'notice'))} ${printableLine(text)}`)
+  problems.map(
+    (text) => `${paint(style, 'warn', statusSymbol(style, 'notice'))} ${printableLine(text)}`,
+  )
 
 export function cacheLines(cache: CacheDetail, options: ViewOptions): string[] {
   const { style } = options
@@ -105,12 +107,12 @@ export function cacheLines(cache: CacheDetail, options: ViewOptions): string[] {
   const name = printableLine(cache.name)
   const { traffic } = history.all
   const lookups = traffic.hits + traffic.misses
-  const span = `in the last ${SPAN_TEXTS[history.span]}`
+  const span = `in the last ${TIME_RANGE_LABELS[history.span]}`
   const refused = traffic.refused === 0 ? '' : `, ${traffic.refused} refused`
   const sections = [
     [
-      `${paint(style, 'strong', name)}  created ${formatAge(cache.createdAt, options)} ago by ${printableLine(cache.by)}, max age ${formatLimit(cache.ageMs)}`,
-      `  size      ${bar(style, bytes, quotaBytes, CHART_COLUMNS)}  ${formatSize(bytes)} of ${formatSize(quotaBytes)}, ${entriesText(cache.entries)}`,
+      `${paint(style, 'strong', name)}  created ${formatAge(cache.createdAt, options)} ago by ${printableLine(cache.by)}, max age ${formatTimeLimit(cache.ageMs)}`,
+      `  size      ${bar(style, bytes, quotaBytes, CHART_COLUMNS)}  ${formatSize(bytes)} of ${formatSize(quotaBytes)}, ${entryCountText(cache.entries)}`,
       ...(history.tools.length === 0
         ? [`  no tool has used it ${span}: mesh cache setup TOOL ${name}`]
         : [
@@ -145,7 +147,7 @@ const chart = (style: Style, values: readonly (number | null)[], top: number): s
     .map((value) => (value === null ? (style.unicode ? '·' : ',') : sparkline(style, [value], top)))
     .join('')
 
-const rateChart = (style: Style, { hits, misses }: Series, columns: number): string =>
+const rateChart = (style: Style, { hits, misses }: TrafficSeries, columns: number): string =>
   chart(style, hitPercents({ hits: sumsOf(hits, columns), misses: sumsOf(misses, columns) }), 100)
 
 function historyLines(
@@ -159,14 +161,14 @@ function historyLines(
   const sizes = groupsOf(bytes, CHART_COLUMNS).map((group) => group.at(-1) ?? null)
   const [lookupsMax, bytesMax] = [Math.max(0, ...lookups), Math.max(0, ...sizes.map(Number))]
   const columnMs = stepMs * Math.ceil(all.hits.length / CHART_COLUMNS)
-  const axis = `${`${SPAN_TEXTS[span]} ago`.padEnd(lookups.length - 'now'.length)}now`
+  const axis = `${`${TIME_RANGE_LABELS[span]} ago`.padEnd(lookups.length - 'now'.length)}now`
   return [
     `  hit rate  ${rateChart(style, all, CHART_COLUMNS)}  0 to 100%`,
     `  lookups   ${chart(
       style,
       lookups.map((count) => count || null),
       lookupsMax,
-    )}  up to ${lookupsMax} in ${formatLimit(columnMs)}`,
+    )}  up to ${lookupsMax} in ${formatTimeLimit(columnMs)}`,
     `  size      ${chart(style, sizes, bytesMax)}  up to ${formatSize(bytesMax)}`,
     `            ${paint(style, 'dim', axis)}`,
   ]
@@ -185,8 +187,12 @@ function firstRows<Row>(
   ]
 }
 
-function seriesLines(header: string, rows: readonly Series[], options: ViewOptions): string[] {
-  return firstRows<Series>(
+function seriesLines(
+  header: string,
+  rows: readonly TrafficSeries[],
+  options: ViewOptions,
+): string[] {
+  return firstRows<TrafficSeries>(
     [
       { header, cell: ({ name }) => name },
       number('HIT RATE', ({ traffic }) => rateText(traffic)),
@@ -250,7 +256,7 @@ export const cacheTokenColumns = (options: ViewOptions): Column<CacheTokenView>[
 
 /** Formats the stderr note that accompanies a new token. */
 export function cacheTokenCreatedLine(token: CacheTokenView): string {
-  const life = formatLimit(Date.parse(token.expiresAt) - Date.parse(token.createdAt))
+  const life = formatTimeLimit(Date.parse(token.expiresAt) - Date.parse(token.createdAt))
   return printableLine(
     `note: this token ${token.mayWrite ? 'reads and writes' : 'reads'} the cache ${token.cache} for ${life}, and is shown only once. To revoke it: mesh token revoke ${token.id}`,
   )

@@ -17,13 +17,13 @@ const FOUND: Readonly<Record<NonNullable<JobDiff['found']>, string>> = {
   other: 'it was built more than once',
 }
 
-export function agreeLines({ name, job, votes }: JobDiff): string[] {
+export function identicalBuildsLines({ name, job, votes }: JobDiff): string[] {
   const nodes = votes.map(({ node }) => printableLine(node)).join(', ')
   return [`${printableLine(name)} (${job}): the outputs of ${nodes} are equal`]
 }
 
 /** Formats a comparison in which at least one build failed. */
-export function failedLines({ name, job, votes }: JobDiff): string[] {
+export function failedComparisonLines({ name, job, votes }: JobDiff): string[] {
   return [
     `${printableLine(name)} (${job}): it succeeds on some nodes and fails on others`,
     ...votes.map(({ node, error, n }) => {
@@ -33,7 +33,7 @@ export function failedLines({ name, job, votes }: JobDiff): string[] {
   ]
 }
 
-export function differLines(
+export function differingBuildsLines(
   { name, job, found }: JobDiff,
   nodes: ComparedNodes,
   { differences, count }: Comparison,

@@ -3,17 +3,17 @@ import { StringDecoder } from 'node:string_decoder'
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
 import type { LogStream } from '../../wire/logs/log-record.ts'
 import { printJson, type Context } from '../../client/invocation/context.ts'
-import type { ReadRecord } from '../../client/api/read-log.ts'
+import type { LogRecordWithOffset } from '../../client/api/read-log.ts'
 import { EscapeFilter, type EscapePolicy } from '../../client/text/escape-filter.ts'
-import { RedrawnLines } from '../../client/text/redrawn-lines.ts'
+import { CarriageReturnSplitter } from '../../client/text/redrawn-lines.ts'
 
 export interface LogPrinter {
-  print(record: ReadRecord): Promise<void>
+  print(record: LogRecordWithOffset): Promise<void>
   end(): Promise<void>
 }
 
 /** The job and attempt that a log belongs to. The attempt is undefined for a cache hit. */
-export interface LogSubject {
+export interface LogJobAndAttempt {
   readonly job: JobView
   readonly attempt: AttemptView | undefined
 }
@@ -27,7 +27,7 @@ export interface PrinterOptions {
 
 export function logPrinter(
   context: Pick<Context, 'stdout'>,
-  subject: LogSubject,
+  subject: LogJobAndAttempt,
   { isJson, hasTimes, isRaw }: PrinterOptions,
 ): LogPrinter {
   if (isJson) return new JsonPrinter(context, subject)
@@ -50,7 +50,7 @@ class JsonPrinter implements LogPrinter {
   /** A character may begin in one record and end in the next one of its stream. */
   readonly #decoders = new Map<LogStream, StringDecoder>()
 
-  constructor(context: Pick<Context, 'stdout'>, { job, attempt }: LogSubject) {
+  constructor(context: Pick<Context, 'stdout'>, { job, attempt }: LogJobAndAttempt) {
     this.#context = context
     this.#startMs = buildStartMs(attempt)
     this.#head = {
@@ -68,7 +68,7 @@ class JsonPrinter implements LogPrinter {
     }
   }
 
-  async print({ atMs, stream, bytes, endBytes }: ReadRecord): Promise<void> {
+  async print({ atMs, stream, bytes, endBytes }: LogRecordWithOffset): Promise<void> {
     const decoder = this.#decoders.get(stream) ?? new StringDecoder()
     this.#decoders.set(stream, decoder)
     await printJson(this.#context.stdout, {
@@ -105,7 +105,7 @@ class TextPrinter implements LogPrinter {
     this.#startMs = startMs
   }
 
-  async print(record: ReadRecord): Promise<void> {
+  async print(record: LogRecordWithOffset): Promise<void> {
     const { stream } = record
     const bytes =
       stream === 'mesh'
@@ -132,7 +132,7 @@ class TextPrinter implements LogPrinter {
   /** Prefixes each line with a timestamp. A line that spans records gets the time of the first. */
   #addTimed(
     pieces: Uint8Array[],
-    { atMs, stream }: ReadRecord,
+    { atMs, stream }: LogRecordWithOffset,
     bytes: Buffer,
     startMs: number | undefined,
   ): void {
@@ -154,7 +154,7 @@ class TextPrinter implements LogPrinter {
     const known = this.#filters.get(stream)
     if (known !== undefined) return known
     const escapes = new EscapeFilter(policy)
-    const redrawn = new RedrawnLines()
+    const redrawn = new CarriageReturnSplitter()
     const filter = policy.isTerminal
       ? escapes
       : { push: (bytes: Uint8Array) => redrawn.push(escapes.push(bytes)) }

@@ -1,9 +1,9 @@
 /** What `mesh token`, `mesh members` and `mesh whoami` print. Pure. */
-import { formatDuration, formatLimit, plural } from '../../base/units.ts'
+import { formatDuration, formatTimeLimit, plural } from '../../base/units.ts'
 import type { MemberView, RevokeResponse, TokenView, WhoAmI } from '../../wire/api/members.ts'
 import {
   OPERATIONS,
-  ROLE_TEXTS,
+  ROLE_DESCRIPTIONS,
   hasPermission,
   type OperationName,
 } from '../../wire/trust/roles.ts'
@@ -12,7 +12,7 @@ import { dateTime } from '../../client/options/moment.ts'
 import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 
 /** Formats a new token's join command and the mesh id to verify. `code` is an optional QR code. */
 export function tokenCreatedLines(
@@ -22,7 +22,7 @@ export function tokenCreatedLines(
 ): string[] {
   const { roles, token, mesh, uses, tags, id, install } = made
   const times = uses.max === 1 ? 'works once' : `works ${uses.max} times`
-  const life = formatLimit(Date.parse(made.expiresAt) - options.nowWallMs)
+  const life = formatTimeLimit(Date.parse(made.expiresAt) - options.nowWallMs)
   const isNode = roles.some((role) => role !== 'client' && role !== 'operator')
   const who = isNode ? `a machine as ${roles.join(', ')}` : `a person as ${roles.join(', ')}`
   const tagged =
@@ -114,7 +114,7 @@ export function whoAmILines({ user, root, mesh, roles, tags }: WhoAmI): string[]
   )
   return [
     `${printableLine(user)} in mesh ${mesh ?? '(none)'}, whose root is ${printableLine(root)}`,
-    ...roles.map((role) => `  ${role.padEnd(8)}  ${ROLE_TEXTS[role]}`),
+    ...roles.map((role) => `  ${role.padEnd(8)}  ${ROLE_DESCRIPTIONS[role]}`),
     ...(tags.length === 0 ? [] : [`  ${'tags'.padEnd(8)}  ${tags.join(', ')}`]),
     `may (${plural(can?.length ?? 0, 'thing')}):`,
     ...(can ?? []).map((name) => `  ${OPERATIONS[name].text}`),
@@ -172,7 +172,7 @@ export function revokedLines(
     ...(sinceWallMs !== undefined
       ? []
       : [
-          `its results stay valid, but those of the last ${SKEW_MS / 60_000} minutes are no longer cache hits`,
+          `its results stay valid, but those of the last ${CLOCK_SKEW_MS_MAX / 60_000} minutes are no longer cache hits`,
           `if it may have been compromised: mesh nodes revoke ${name} --since DATE`,
         ]),
   ]

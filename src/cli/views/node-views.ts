@@ -1,14 +1,14 @@
 /** What `mesh nodes` and `mesh nodes show` print: the tree of nodes with their states and reasons. Pure. */
 import type { JobView, NodeView } from '../../wire/api/api.ts'
-import type { PolicyView } from '../../wire/machines/policy.ts'
+import type { SharingPolicyView } from '../../wire/machines/policy.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table, type Column } from '../../client/text/table.ts'
 import { environmentTexts, systemsText } from './environment-view.ts'
-import { attemptTime, formatAge, type ViewOptions } from './query-views.ts'
+import { formatAttemptDuration, formatAge, type ViewOptions } from './query-views.ts'
 
 /** Sort order of node states, with problems first. */
-export const STATE_ORDER: Readonly<Record<NodeView['state'], number>> = {
+export const NODE_STATE_SORT_ORDER: Readonly<Record<NodeView['state'], number>> = {
   broken: 0,
   lost: 1,
   quarantined: 2,
@@ -118,7 +118,7 @@ function nodeNote(node: NodeView, options: ViewOptions): string {
   // An online node's own note may already include the drain reason.
   const isTwice = drain !== undefined && !isLostOrBroken(node) && node.note.includes(drain.reason)
   if (node.note !== '' && !isTwice) parts.unshift(node.note)
-  if (!isLostOrBroken(node)) parts.push(...restrictionNote(node.policy))
+  if (!isLostOrBroken(node)) parts.push(...cpuRestrictionNote(node.policy))
   if (node.forgottenAfterMs !== undefined) parts.push(ephemeralNote(node, options))
   return parts.join('; ')
 }
@@ -130,11 +130,11 @@ function ephemeralNote(node: NodeView, { nowWallMs }: ViewOptions): string {
 }
 
 /** Formats a CPU policy, such as `2 of 16 cpus: ann is at the machine (tty2, idle 4 s); until 18:00`. */
-const policyText = ({ cpus, of, reason }: PolicyView): string =>
+const policyText = ({ cpus, of, reason }: SharingPolicyView): string =>
   `${cpus} of ${plural(of, 'cpu')}: ${reason}`
 
 /** Returns a note if the policy offers fewer than all CPUs to builds. */
-export const restrictionNote = (policy: PolicyView | undefined): string[] =>
+export const cpuRestrictionNote = (policy: SharingPolicyView | undefined): string[] =>
   policy === undefined || policy.cpus >= policy.of ? [] : [policyText(policy)]
 
 function inTime(iso: string, { nowWallMs }: ViewOptions): string {
@@ -143,7 +143,7 @@ function inTime(iso: string, { nowWallMs }: ViewOptions): string {
 }
 
 const byProblem = (a: NodeView, b: NodeView): number =>
-  STATE_ORDER[a.state] - STATE_ORDER[b.state] || (a.name < b.name ? -1 : 1)
+  NODE_STATE_SORT_ORDER[a.state] - NODE_STATE_SORT_ORDER[b.state] || (a.name < b.name ? -1 : 1)
 
 /** Orders nodes depth-first. Nodes with an unlisted parent or in a cycle appear at the top level. */
 function inTree(nodes: readonly NodeView[]): Placed[] {
@@ -166,7 +166,7 @@ function inTree(nodes: readonly NodeView[]): Placed[] {
       node,
       depth: Math.min(depth, DEPTH_MAX),
       title:
-        (names.get(node.name) ?? 0) > 1 ? `${node.name} (${shortPeer(node.peerId)})` : node.name,
+        (names.get(node.name) ?? 0) > 1 ? `${node.name} (${shortPeerId(node.peerId)})` : node.name,
     })
     for (const child of children.get(node.name) ?? []) visit(child, depth + 1)
   }
@@ -176,7 +176,7 @@ function inTree(nodes: readonly NodeView[]): Placed[] {
 }
 
 /** Abbreviates a peer id, to distinguish nodes with the same name. */
-export const shortPeer = (peerId: string): string =>
+export const shortPeerId = (peerId: string): string =>
   peerId.startsWith(PEER_PREFIX)
     ? peerId.slice(PEER_PREFIX.length, PEER_PREFIX.length + PEER_CHARACTERS)
     : peerId.slice(0, PEER_CHARACTERS)
@@ -192,7 +192,7 @@ export function findNodes(nodes: readonly NodeView[], text: string): NodeView[] 
 }
 
 /** Formats a node's details and running jobs. `jobs` is undefined if they are unknown. */
-export function nodeShowLines(
+export function nodeDetailLines(
   node: NodeView,
   jobs: readonly JobView[] | undefined,
   options: ViewOptions,
@@ -251,7 +251,7 @@ function runningLines(
         {
           header: 'TIME',
           align: 'right',
-          cell: (job) => attemptTime(job.attempts.at(-1), options),
+          cell: (job) => formatAttemptDuration(job.attempts.at(-1), options),
         },
         { header: 'NAME', cell: ({ name: derivation }) => derivation },
       ],

@@ -1,9 +1,9 @@
 /** The output of operator actions (drain, hold, …): what changed, what still runs, and how to undo it. Pure. */
 import type { DrainView, JobView, RequestView, UndrainResponse } from '../../wire/api/api.ts'
-import { quote } from '../../base/quote.ts'
+import { shellQuote } from '../../base/quote.ts'
 import { formatDuration, plural } from '../../base/units.ts'
-import { momentText } from '../../client/options/moment.ts'
-import { shortPeer } from './node-views.ts'
+import { formatPointInTime } from '../../client/options/moment.ts'
+import { shortPeerId } from './node-views.ts'
 import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
@@ -23,7 +23,7 @@ export function drainLines(drain: DrainView, options: ViewOptions): string[] {
     drain.deadline === null
       ? 'Running jobs may finish; --deadline TIME sets a limit.'
       : `Jobs still running ${atTime(drain.deadline, options)} are preempted and restarted elsewhere.`,
-    `End it: mesh undrain ${quoted(selector)}`,
+    `End it: mesh undrain ${shellQuoteIfNeeded(selector)}`,
   ]
 }
 
@@ -34,7 +34,9 @@ function drainedNodeLines(drain: DrainView, options: ViewOptions): string[] {
       {
         header: 'NODE',
         cell: ({ name, peerId }) =>
-          names.indexOf(name) === names.lastIndexOf(name) ? name : `${name} (${shortPeer(peerId)})`,
+          names.indexOf(name) === names.lastIndexOf(name)
+            ? name
+            : `${name} (${shortPeerId(peerId)})`,
       },
       { header: 'STATE', cell: ({ state }) => state },
       { header: 'STILL RUNNING', cell: runningText },
@@ -82,16 +84,16 @@ export function drainListLines(drains: readonly DrainView[], options: ViewOption
 
 export function undrainedLine(selector: string, { drains, nodes }: UndrainResponse): string {
   if (drains.length === 0 && nodes.length === 0)
-    return `nothing was drained by ${quoted(selector)}; mesh drain --list shows what is`
+    return `nothing was drained by ${shellQuoteIfNeeded(selector)}; mesh drain --list shows what is`
   if (nodes.length === 0)
-    return `${plural(drains.length, 'drain')} ended: nodes that match ${quoted(selector)} take jobs again`
+    return `${plural(drains.length, 'drain')} ended: nodes that match ${shellQuoteIfNeeded(selector)} take jobs again`
   return `${nodes.map(printableLine).join(', ')} ${nodes.length === 1 ? 'takes' : 'take'} jobs again`
 }
 
 export type OperatorActionName = 'boost' | 'hold' | 'release' | 'retry' | 'cancel'
 
 /** Describes the effect of an operator action. Only `release` needs the earlier state, `before`. */
-export function actionLine(
+export function operatorActionLine(
   lever: OperatorActionName,
   view: JobView | RequestView,
   before?: Pick<JobView, 'held'>,
@@ -133,7 +135,8 @@ function atTime(iso: string, { nowWallMs }: ViewOptions): string {
   const leftMs = Date.parse(iso) - nowWallMs
   return leftMs <= 0
     ? 'now'
-    : `in ${formatDuration(leftMs)} (${momentText(Date.parse(iso), nowWallMs)})`
+    : `in ${formatDuration(leftMs)} (${formatPointInTime(Date.parse(iso), nowWallMs)})`
 }
 
-export const quoted = (word: string): string => (/^[\w.,=+@:-]+$/.test(word) ? word : quote(word))
+export const shellQuoteIfNeeded = (word: string): string =>
+  /^[\w.,=+@:-]+$/.test(word) ? word : shellQuote(word)

@@ -10,12 +10,12 @@ import {
   type RequestView,
   type Status,
 } from '../../wire/api/api.ts'
-import type { SlotsOverride } from '../../wire/machines/slots.ts'
+import type { CpuCountOverride } from '../../wire/machines/slots.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { paint, printableLine, type Style } from '../../client/text/style.ts'
 import { table, type Column, type TableOptions } from '../../client/text/table.ts'
 import type { ReplicationStatus } from '../../wire/blobs/copies.ts'
-import { bucketText } from './bucket-text.ts'
+import { formatBucketStatus } from './bucket-text.ts'
 import { withoutAddress } from '../../base/connect-reason.ts'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 
@@ -33,7 +33,7 @@ export const viewOptions = ({ stdout, clock }: Context): ViewOptions => ({
 })
 
 /** Returns a job's short name on a terminal, and its full name otherwise. */
-export const jobNameIn = ({ width }: TableOptions, name: string): string =>
+export const jobDisplayName = ({ width }: TableOptions, name: string): string =>
   width === undefined ? name : shortName(name)
 
 const last = (job: JobView): AttemptView | undefined => decisiveAttempt(job.attempts)
@@ -45,8 +45,8 @@ export function jobLines(jobs: readonly JobView[], options: ViewOptions): string
       { header: 'REQUEST', spare: 1, cell: ({ request }) => request },
       { header: 'STATE', cell: jobStateWord },
       { header: 'NODE', cell: (job) => (job.cached ? '' : (last(job)?.node ?? '')) },
-      { header: 'TIME', align: 'right', cell: (job) => attemptTime(last(job), options) },
-      { header: 'NAME', cell: ({ name }) => jobNameIn(options, name) },
+      { header: 'TIME', align: 'right', cell: (job) => formatAttemptDuration(last(job), options) },
+      { header: 'NAME', cell: ({ name }) => jobDisplayName(options, name) },
       { header: 'NOTE', cell: jobNote },
     ],
     jobs,
@@ -57,17 +57,20 @@ export function jobLines(jobs: readonly JobView[], options: ViewOptions): string
 export const jobStateWord = (job: JobView): string =>
   job.cached ? 'cached' : job.held !== undefined && job.state === 'waiting' ? 'held' : job.state
 
-const slotsText = ({ cpus, by, at }: SlotsOverride, options: ViewOptions): string =>
+const slotsText = ({ cpus, by, at }: CpuCountOverride, options: ViewOptions): string =>
   `${plural(cpus, 'CPU')}, set by ${by} ${formatAge(at, options)} ago`
 
 /** Formats an attempt's duration, up to now if it is still running. */
-export function attemptTime(attempt: AttemptView | undefined, { nowWallMs }: ViewOptions): string {
+export function formatAttemptDuration(
+  attempt: AttemptView | undefined,
+  { nowWallMs }: ViewOptions,
+): string {
   if (attempt === undefined) return ''
   const end = attempt.endedAt === null ? nowWallMs : Date.parse(attempt.endedAt)
   return formatDuration(end - Date.parse(attempt.startedAt))
 }
 
-export function jobShowLines(job: JobView, options: ViewOptions): string[] {
+export function jobDetailLines(job: JobView, options: ViewOptions): string[] {
   const note = jobNote(job)
   const facts: [string, string][] = [
     ['state', `${jobStateWord(job)}${note === '' ? '' : `: ${note}`}`],
@@ -97,7 +100,11 @@ export function jobShowLines(job: JobView, options: ViewOptions): string[] {
               { header: 'ATTEMPT', align: 'right', cell: ({ n }) => String(n) },
               { header: 'STATE', cell: ({ state }) => state },
               { header: 'NODE', cell: ({ node }) => node },
-              { header: 'TIME', align: 'right', cell: (one) => attemptTime(one, options) },
+              {
+                header: 'TIME',
+                align: 'right',
+                cell: (one) => formatAttemptDuration(one, options),
+              },
               {
                 header: 'EXIT',
                 align: 'right',
@@ -194,7 +201,7 @@ export function statusLines(status: Status, style: Style): string[] {
         ]),
     `  store    ${plural(status.store.blobs, 'blob')}, ${formatSize(status.store.bytes)}; ${formatSize(status.store.freeBytes)} free on the disk`,
     ...(status.copies === undefined ? [] : [`  copies   ${copiesText(status.copies)}`]),
-    ...(status.bucket === undefined ? [] : [`  bucket   ${bucketText(status.bucket)}`]),
+    ...(status.bucket === undefined ? [] : [`  bucket   ${formatBucketStatus(status.bucket)}`]),
   ]
   for (const { address, connected, error, hints } of status.parents) {
     const reason = error === null ? '' : `: ${printableLine(withoutAddress(error, address))}`

@@ -1,14 +1,21 @@
 /** What `mesh slots` prints. Pure. */
 import { formatDuration, plural } from '../../base/units.ts'
 import type { JobView } from '../../wire/api/api.ts'
-import type { JobSlotsView, NodeSlotsView, SlotsView } from '../../wire/machines/slots.ts'
-import { quoted } from './operator-views.ts'
-import { momentText } from '../../client/options/moment.ts'
+import type {
+  JobCpuOverrideView,
+  NodeCpuOverrideView,
+  CpuOverridesView,
+} from '../../wire/machines/slots.ts'
+import { shellQuoteIfNeeded } from './operator-views.ts'
+import { formatPointInTime } from '../../client/options/moment.ts'
 import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
-export function slotsLines({ nodes, jobs }: SlotsView, options: ViewOptions): string[] {
+export function cpuOverrideLines(
+  { nodes, jobs }: CpuOverridesView,
+  options: ViewOptions,
+): string[] {
   const blocks = [
     ...(nodes.length === 0 ? [] : [nodeTable(nodes, options)]),
     ...(jobs.length === 0 ? [] : [jobTable(jobs, options)]),
@@ -18,7 +25,7 @@ export function slotsLines({ nodes, jobs }: SlotsView, options: ViewOptions): st
   return blocks.flatMap((block, at) => (at === 0 ? block : ['', ...block]))
 }
 
-const nodeTable = (nodes: readonly NodeSlotsView[], options: ViewOptions): string[] =>
+const nodeTable = (nodes: readonly NodeCpuOverrideView[], options: ViewOptions): string[] =>
   table(
     [
       { header: 'NODES', cell: ({ selector }) => selector },
@@ -33,7 +40,7 @@ const nodeTable = (nodes: readonly NodeSlotsView[], options: ViewOptions): strin
     options,
   )
 
-const jobTable = (jobs: readonly JobSlotsView[], options: ViewOptions): string[] =>
+const jobTable = (jobs: readonly JobCpuOverrideView[], options: ViewOptions): string[] =>
   table(
     [
       { header: 'JOB', cell: ({ job }) => job },
@@ -49,12 +56,12 @@ const jobTable = (jobs: readonly JobSlotsView[], options: ViewOptions): string[]
   )
 
 /** Formats the result of setting or clearing the CPU count for a node selector. */
-export function nodeSlotsLines(
+export function nodeCpuOverrideLines(
   selector: string,
-  { nodes: [order] }: SlotsView,
+  { nodes: [order] }: CpuOverridesView,
   options: ViewOptions,
 ): string[] {
-  const name = quoted(printableLine(selector))
+  const name = shellQuoteIfNeeded(printableLine(selector))
   if (order === undefined) return [`${name}: its nodes offer their default number of CPUs again`]
   const until = order.until === null ? '' : ` ${untilText(order.until, options)}`
   const { nodes } = order
@@ -74,7 +81,7 @@ export function nodeSlotsLines(
   ]
 }
 
-export function jobSlotsLine(job: JobView): string {
+export function jobCpuOverrideLine(job: JobView): string {
   const title = `${printableLine(job.name)} (${job.id})`
   const has = job.attempts.at(-1)?.cpus
   const now =
@@ -84,12 +91,12 @@ export function jobSlotsLine(job: JobView): string {
     : `${title} is to have ${plural(job.slots.cpus, 'CPU')}${now}`
 }
 
-const nowText = ({ name, busy, cpus }: NodeSlotsView['nodes'][number]): string =>
+const nowText = ({ name, busy, cpus }: NodeCpuOverrideView['nodes'][number]): string =>
   `${name} ${busy}/${cpus}`
 
 function untilText(until: string, { nowWallMs }: ViewOptions): string {
   const leftMs = Date.parse(until) - nowWallMs
   return leftMs <= 0
     ? 'until now'
-    : `for ${formatDuration(leftMs)} (${momentText(Date.parse(until), nowWallMs)})`
+    : `for ${formatDuration(leftMs)} (${formatPointInTime(Date.parse(until), nowWallMs)})`
 }

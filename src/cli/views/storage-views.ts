@@ -1,8 +1,14 @@
 /** Formats the output of `mesh du`, `mesh gc` and `mesh pin`. */
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
 import { cidOf } from '../../wire/core/digest.ts'
-import type { GcReport, Pin, Space, Storage, StorageClass } from '../../wire/blobs/storage.ts'
-import { bucketText } from './bucket-text.ts'
+import type {
+  GcReport,
+  Pin,
+  DiskUsageView,
+  Storage,
+  StorageClass,
+} from '../../wire/blobs/storage.ts'
+import { formatBucketStatus } from './bucket-text.ts'
 import type { ViewOptions } from './query-views.ts'
 import { paint, padStart, printableLine, type Style } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
@@ -40,14 +46,14 @@ export function storageLines(storage: Storage, style: Style): string[] {
   const held = `${plural(bucket.pins, 'pin')} and ${plural(bucket.images, 'image')} hold ${formatSize(bucket.heldBytes)}`
   return [
     ...lines,
-    `${paint(style, 'strong', 'bucket')}  ${bucketText(bucket)}`,
+    `${paint(style, 'strong', 'bucket')}  ${formatBucketStatus(bucket)}`,
     `  ${held}; ${plural(bucket.requests, 'request')} since this node started`,
     ...bucket.problems.map((problem) => `${paint(style, 'warn', '!')} ${printableLine(problem)}`),
   ]
 }
 
 /** Why the store is full: the disk, or else the quota. */
-function whyFull({ quotaBytes, usedBytes, freeBytes, floorBytes }: Space): string {
+function whyFull({ quotaBytes, usedBytes, freeBytes, floorBytes }: DiskUsageView): string {
   return quotaBytes === null || freeBytes < floorBytes
     ? `this node takes no new jobs until well over ${formatSize(floorBytes)} are free on its disk`
     : `the store has ${formatSize(usedBytes)} of the ${formatSize(quotaBytes)} that its quota allows, and this node takes no new jobs until it has less`
@@ -65,7 +71,13 @@ function isClass(name: string): name is StorageClass {
   return Object.hasOwn(MEANINGS, name)
 }
 
-function spaceText({ usedBytes, reservedBytes, quotaBytes, freeBytes, floorBytes }: Space): string {
+function spaceText({
+  usedBytes,
+  reservedBytes,
+  quotaBytes,
+  freeBytes,
+  floorBytes,
+}: DiskUsageView): string {
   const of = quotaBytes === null ? '' : ` of ${formatSize(quotaBytes)}`
   const coming = reservedBytes === 0 ? '' : `, ${formatSize(reservedBytes)} incoming`
   return `${formatSize(usedBytes)}${of} used${coming}; ${formatSize(freeBytes)} free on the disk, ${formatSize(floorBytes)} of it kept free`

@@ -4,17 +4,22 @@
  * Sections are in order of importance: problems, nodes, running jobs, wait reasons, usage by user. When rows are short,
  * the longest sections are truncated first and say how much they omit.
  */
-import { BLOCKING_WAIT_CLASSES, type TopSnapshot } from '../../wire/api/api.ts'
+import { BLOCKING_WAIT_REASONS, type TopSnapshot } from '../../wire/api/api.ts'
 import { formatDuration, plural } from '../../base/units.ts'
-import { timeOfDay, zoneAt } from '../../client/options/moment.ts'
-import { isLostOrBroken, restrictionNote, shortPeer, STATE_ORDER } from './node-views.ts'
-import { jobNameIn } from './query-views.ts'
+import { timeOfDay, timeZoneNameAt } from '../../client/options/moment.ts'
+import {
+  isLostOrBroken,
+  cpuRestrictionNote,
+  shortPeerId,
+  NODE_STATE_SORT_ORDER,
+} from './node-views.ts'
+import { jobDisplayName } from './query-views.ts'
 import { bar, sparkline } from '../../client/text/bars.ts'
 import { paint, printableLine, truncate, type Style } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 
 /** Number of CPU usage samples kept for the chart. */
-export const HISTORY_MAX = 60
+export const CPU_HISTORY_SAMPLES_MAX = 60
 const BAR_WIDTH = 16
 
 export interface TopOptions {
@@ -23,7 +28,7 @@ export interface TopOptions {
   readonly width: number | undefined
   /** Terminal height; undefined shows all rows. */
   readonly height: number | undefined
-  /** Up to HISTORY_MAX samples of the busy CPU count, oldest first. */
+  /** Up to CPU_HISTORY_SAMPLES_MAX samples of the busy CPU count, oldest first. */
   readonly history: readonly number[]
   /** The error of the last refresh, if the displayed data is stale. */
   readonly stale: string | undefined
@@ -76,7 +81,7 @@ function headLines({ at, name, totals }: TopSnapshot, { style, history }: TopOpt
       : `  ${perSecond.started.toFixed(1)} started/s, ${perSecond.ended.toFixed(1)} ended/s`
   const chart = sparkline(style, history, cpus.total)
   return [
-    `mesh top  ${printableLine(name)}  ${timeOfDay(Date.parse(at))} ${zoneAt(Date.parse(at))}  ${plural(nodes, 'node')}: ${states.map(([state, count]) => `${count} ${state}`).join(', ')}`,
+    `mesh top  ${printableLine(name)}  ${timeOfDay(Date.parse(at))} ${timeZoneNameAt(Date.parse(at))}  ${plural(nodes, 'node')}: ${states.map(([state, count]) => `${count} ${state}`).join(', ')}`,
     `cpus   ${bar(style, cpus.busy, cpus.total, BAR_WIDTH)} ${cpus.busy}/${cpus.total}${chart === '' ? '' : `  ${chart}`}`,
     `queue  ${jobs.running} running, ${jobs.waiting} waiting, ${plural(requests.active, 'active request')}${rate}`,
   ]
@@ -91,7 +96,7 @@ function problemLines({ nodes, waiting }: TopSnapshot): string[] {
         `${printableLine(name)} is ${state}${note === '' ? '' : `: ${printableLine(note)}`}`,
     ),
     ...waiting
-      .filter((reason) => BLOCKING_WAIT_CLASSES.has(reason.class))
+      .filter((reason) => BLOCKING_WAIT_REASONS.has(reason.class))
       .map(
         ({ count, oldestMs, text }) =>
           `${plural(count, 'job')} cannot start (${formatDuration(oldestMs)}): ${printableLine(text)}`,
@@ -107,7 +112,9 @@ function nodeSection({ nodes }: TopSnapshot, options: TopOptions): string[] {
       {
         header: 'NODE',
         cell: ({ name, peerId }) =>
-          names.indexOf(name) === names.lastIndexOf(name) ? name : `${name} (${shortPeer(peerId)})`,
+          names.indexOf(name) === names.lastIndexOf(name)
+            ? name
+            : `${name} (${shortPeerId(peerId)})`,
       },
       { header: 'STATE', cell: ({ state }) => state },
       {
@@ -127,13 +134,13 @@ function nodeSection({ nodes }: TopSnapshot, options: TopOptions): string[] {
         cell: ({ state, note, policy }) =>
           [
             ...(note === '' ? [] : [note]),
-            ...(isLostOrBroken({ state }) ? [] : restrictionNote(policy)),
+            ...(isLostOrBroken({ state }) ? [] : cpuRestrictionNote(policy)),
           ].join('; '),
       },
     ],
     nodes.toSorted(
       (a, b) =>
-        STATE_ORDER[a.state] - STATE_ORDER[b.state] ||
+        NODE_STATE_SORT_ORDER[a.state] - NODE_STATE_SORT_ORDER[b.state] ||
         b.busy - a.busy ||
         (a.name < b.name ? -1 : 1),
     ),
@@ -145,7 +152,7 @@ function runningSection({ running }: TopSnapshot, options: TopOptions): string[]
   return table(
     [
       { header: 'RUNNING', cell: ({ job }) => job },
-      { header: 'NAME', cell: ({ name }) => jobNameIn(options, name) },
+      { header: 'NAME', cell: ({ name }) => jobDisplayName(options, name) },
       { header: 'PHASE', spare: 1, cell: ({ phase }) => phase },
       { header: 'TIME', align: 'right', cell: ({ forMs }) => formatDuration(forMs) },
       {

@@ -4,10 +4,10 @@
  */
 import type { AttemptView, JobView } from '../../wire/api/api.ts'
 import {
-  PHASES,
+  ATTEMPT_PHASES,
   assignSpanRows,
   spansOf,
-  WAITING,
+  WAITING_SPAN_GROUP,
   type Span,
   type TimelineInput,
 } from '../../views/spans.ts'
@@ -30,7 +30,9 @@ interface TraceEvent {
 
 export function traceEvents(traced: TimelineInput): TraceEvent[] {
   const { spans, waits } = spansOf(traced)
-  const groups = [...new Set([...(waits.length === 0 ? [] : [WAITING]), ...spans.map(groupOf)])]
+  const groups = [
+    ...new Set([...(waits.length === 0 ? [] : [WAITING_SPAN_GROUP]), ...spans.map(groupOf)]),
+  ]
   const events: TraceEvent[] = groups.map((name, at) => ({
     ph: 'M',
     name: 'process_name',
@@ -51,7 +53,7 @@ export function traceEvents(traced: TimelineInput): TraceEvent[] {
     const event: TraceEvent = {
       ...{ ph: 'X', name: job.name, ...place, ts },
       dur: Math.max(1, micros(toMs) - ts),
-      cat: attempt === undefined ? WAITING : attempt.state,
+      cat: attempt === undefined ? WAITING_SPAN_GROUP : attempt.state,
       args: detailsOf(job, attempt),
     }
     events.push(event, ...phasesOf(attempt, event))
@@ -80,7 +82,7 @@ function phasesOf(attempt: AttemptView | undefined, around: TraceEvent): TraceEv
   if (attempt === undefined || attempt.endedAt === null) return []
   let ts = around.ts ?? 0
   const endTs = ts + (around.dur ?? 0)
-  return PHASES.flatMap((phase) => {
+  return ATTEMPT_PHASES.flatMap((phase) => {
     const dur = Math.min((attempt.phases[phase] ?? 0) * 1000, endTs - ts)
     if (dur <= 0) return []
     const event: TraceEvent = { ph: 'X', name: phase, pid: around.pid, tid: around.tid, ts, dur }

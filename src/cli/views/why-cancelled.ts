@@ -1,7 +1,7 @@
 /** Explains why a job was cancelled: by a user, or because another job of its request failed. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { RequestView, type WhyResponse } from '../../wire/api/api.ts'
+import { RequestView, type JobWaitExplanation } from '../../wire/api/api.ts'
 import { AuditEntry, AUDIT_ENTRIES_MAX } from '../../wire/trust/audit-entries.ts'
 import type { Client } from '../../client/api/client.ts'
 import { dateTime } from '../../client/options/moment.ts'
@@ -9,7 +9,7 @@ import { printableLine } from '../../client/text/style.ts'
 
 export async function fetchCancelReason(
   client: Client,
-  { job, request: id }: Pick<WhyResponse, 'job' | 'request'>,
+  { job, request: id }: Pick<JobWaitExplanation, 'job' | 'request'>,
 ): Promise<string> {
   const request = await client.json(RequestView, `/api/requests/${encodeURIComponent(id)}`)
   return cancelReason(job, request, await deedsSince(client, Date.parse(request.submittedAt)))

@@ -1,6 +1,6 @@
 /** The table of `mesh why` for a terminal. Pure. */
-import { whyTable, type Cell } from '../../views/why-table.ts'
-import type { WhyResponse } from '../../wire/api/api.ts'
+import { buildNodeMatchTable, type Cell } from '../../views/why-table.ts'
+import type { JobWaitExplanation } from '../../wire/api/api.ts'
 import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
 
 /** Width to use when the output is not a terminal. */
@@ -8,17 +8,17 @@ const WIDTH_DEFAULT = 80
 const INDENT = '  '
 const BETWEEN = '  '
 
-export interface MatrixOptions {
+export interface RequirementTableOptions {
   readonly style: Style
   readonly width?: number | undefined
 }
 
 /** Formats the table of requirements by node. Columns that do not fit continue in further blocks below. */
-export function matrixLines(
-  why: WhyResponse,
-  { style, width = WIDTH_DEFAULT }: MatrixOptions,
+export function requirementTableLines(
+  why: JobWaitExplanation,
+  { style, width = WIDTH_DEFAULT }: RequirementTableOptions,
 ): string[] {
-  const { columns, rows } = whyTable(why)
+  const { columns, rows } = buildNodeMatchTable(why)
   const labels = ['requirement', ...rows.map(({ label }) => printableLine(label))]
   const labelWidth = Math.max(...labels.map(displayWidth))
   const drawn = columns.map((title, at): Drawn => {

@@ -1,12 +1,12 @@
 /** What `mesh why` prints: the reason, every requirement against every node, and what can be done. Pure. */
-import type { WhyResponse } from '../../wire/api/api.ts'
-import { formatDuration, formatLimit } from '../../base/units.ts'
-import { dateTime, zoneAt } from '../../client/options/moment.ts'
+import type { JobWaitExplanation } from '../../wire/api/api.ts'
+import { formatDuration, formatTimeLimit } from '../../base/units.ts'
+import { dateTime, timeZoneNameAt } from '../../client/options/moment.ts'
 import { displayWidth, padEnd, paint, printableLine, type Style } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 import { wrap } from '../../client/text/wrap.ts'
 import { labelOf } from '../../views/why-table.ts'
-import { matrixLines } from './why-matrix.ts'
+import { requirementTableLines } from './why-matrix.ts'
 
 export interface WhyViewOptions {
   readonly style: Style
@@ -22,7 +22,7 @@ const NODELESS: readonly string[] = ['inputs', 'lookup', 'held', 'retry', 'recov
 /** Wait reasons that are normal queueing and clear on their own. */
 const ORDERLY: readonly string[] = ['busy', 'share', 'faster', 'reserved', 'locality']
 
-export function whyLines(why: WhyResponse, options: WhyViewOptions): string[] {
+export function whyLines(why: JobWaitExplanation, options: WhyViewOptions): string[] {
   const { style, width, onlyNode } = options
   const sentence = (text: string, indent = ''): string[] =>
     width === undefined ? [text] : wrap(text, width, indent)
@@ -32,7 +32,7 @@ export function whyLines(why: WhyResponse, options: WhyViewOptions): string[] {
     lines.push('', ...why.nodes.flatMap((node) => nodeLines(node, options)))
     lines.push(...why.nodes.map((node) => verdictLine(node)))
   } else if (isWaiting && why.nodes.length > 0 && showsMatrix(why)) {
-    lines.push('', ...matrixLines(why, options), '')
+    lines.push('', ...requirementTableLines(why, options), '')
     for (const note of why.notes ?? [])
       lines.push(...sentence(`  * ${printableLine(note)}`, '    '))
     if (typeof why.closest === 'string')
@@ -53,7 +53,7 @@ export function whyLines(why: WhyResponse, options: WhyViewOptions): string[] {
 }
 
 /** Formats the first line, such as `kernel-arm (j-4fz8) has waited 3m 12s: no node matches its requirements.` */
-function headline(why: WhyResponse): string {
+function headline(why: JobWaitExplanation): string {
   const summary = printableLine(why.summary)
   if (why.state !== 'waiting') return `${summary} (${why.job})`
   // Strip the job name from the daemon's summary, to avoid repeating it.
@@ -72,11 +72,14 @@ function headline(why: WhyResponse): string {
 /** Converts `3m12s` to `3m 12s`. */
 const spaced = (duration: string): string => duration.replaceAll(/([a-z])(?=\d)/g, '$1 ')
 
-const showsMatrix = (why: WhyResponse): boolean =>
+const showsMatrix = (why: JobWaitExplanation): boolean =>
   !NODELESS.includes(why.class ?? '') || typeof why.closest === 'string'
 
 /** Formats every requirement for one node, including the default requirements. */
-function nodeLines(node: WhyResponse['nodes'][number], { style, width }: WhyViewOptions): string[] {
+function nodeLines(
+  node: JobWaitExplanation['nodes'][number],
+  { style, width }: WhyViewOptions,
+): string[] {
   return table(
     [
       {
@@ -102,7 +105,7 @@ function nodeLines(node: WhyResponse['nodes'][number], { style, width }: WhyView
   ).map((line) => `  ${line}`)
 }
 
-function verdictLine({ node, verdicts }: WhyResponse['nodes'][number]): string {
+function verdictLine({ node, verdicts }: JobWaitExplanation['nodes'][number]): string {
   const failing = verdicts.filter(({ ok }) => !ok)
   const name = printableLine(node)
   if (failing.length === 0) return `${name} matches, and has free capacity for it now.`
@@ -121,7 +124,7 @@ function verdictLine({ node, verdicts }: WhyResponse['nodes'][number]): string {
 }
 
 /** Formats suggestions with their commands alongside, or below them on a narrow terminal. */
-function adviceLines(why: WhyResponse, width: number | undefined): string[] {
+function adviceLines(why: JobWaitExplanation, width: number | undefined): string[] {
   const advice = why.advice ?? why.fixes.map((text) => ({ text, how: '' }))
   if (advice.length === 0) return []
   const rows = advice.map(({ text, how }) => ({
@@ -144,10 +147,15 @@ function adviceLines(why: WhyResponse, width: number | undefined): string[] {
 }
 
 /** Says when the job will hit its wait limit, for reasons that may never clear on their own. */
-function endLine({ class: reason, failsAt, waitLimitMs, asOf }: WhyResponse): string | undefined {
+function endLine({
+  class: reason,
+  failsAt,
+  waitLimitMs,
+  asOf,
+}: JobWaitExplanation): string | undefined {
   if (typeof failsAt !== 'string' || reason === null) return undefined
   if (NODELESS.includes(reason) || ORDERLY.includes(reason)) return undefined
-  const limit = waitLimitMs === undefined ? '' : ` (wait limit ${formatLimit(waitLimitMs)})`
+  const limit = waitLimitMs === undefined ? '' : ` (wait limit ${formatTimeLimit(waitLimitMs)})`
   const hint = reason === 'unsatisfiable' ? ' To fail at once next time: mesh submit --no-wait' : ''
   return `It fails automatically on ${weekday(failsAt, asOf)}${limit}.${hint}`
 }
@@ -158,5 +166,5 @@ function weekday(iso: string, asOf: string): string {
   const at = Date.parse(iso)
   const [date, time] = dateTime(at).split(' ')
   const isNear = at - Date.parse(asOf) < 6 * 24 * 3_600_000
-  return `${isNear ? DAYS[new Date(at).getDay()] : date} ${time} ${zoneAt(at)}`
+  return `${isNear ? DAYS[new Date(at).getDay()] : date} ${time} ${timeZoneNameAt(at)}`
 }

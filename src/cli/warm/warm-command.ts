@@ -6,7 +6,7 @@ import { systemClock } from '../../base/clock.ts'
 import { systemRandom } from '../../base/random.ts'
 import { drained } from '../../io/async/drained.ts'
 import type { Context, Output } from '../../client/invocation/context.ts'
-import { runCommandLine, specOf, printCommandError } from '../dispatch/run-command-line.ts'
+import { runCommandLine, findCommandSpec, printCommandError } from '../dispatch/run-command-line.ts'
 import { styleOf } from '../../client/text/style.ts'
 import { NoticeThrottle } from './notice-throttle.ts'
 
@@ -26,14 +26,14 @@ interface Call {
 }
 
 /** The error that stops a command's remaining work after it exits or its caller disconnects. */
-export class CommandExited extends Error {}
+export class CommandExitedError extends Error {}
 
 /** The currently executing command, used to attribute uncaught errors. */
-export const currentCommand = new AsyncLocalStorage<WarmCommand>()
+export const currentCommand = new AsyncLocalStorage<ResidentCommandRunner>()
 
 const toldLines = new NoticeThrottle()
 
-export class WarmCommand {
+export class ResidentCommandRunner {
   #call: Call | undefined
   readonly #socket: Socket
   readonly #isFull: boolean
@@ -54,7 +54,7 @@ export class WarmCommand {
 
   /** Aborts the command because its caller has disconnected. */
   abandon(): void {
-    this.#gone.abort(new CommandExited('the caller is gone'))
+    this.#gone.abort(new CommandExitedError('the caller is gone'))
   }
 
   /** Reports an uncaught error and ends the command. */
@@ -105,7 +105,7 @@ export class WarmCommand {
     try {
       for (const listener of this.#interrupts) listener()
     } catch (error) {
-      if (!(error instanceof CommandExited)) throw error
+      if (!(error instanceof CommandExitedError)) throw error
     }
   }
 
@@ -140,11 +140,11 @@ export class WarmCommand {
           this.#send('H', program)
           this.abandon()
         }
-        throw new CommandExited('the caller runs it')
+        throw new CommandExitedError('the caller runs it')
       },
       leave: (code) => {
         this.#end('X', code)
-        throw new CommandExited('the command has left')
+        throw new CommandExitedError('the command has left')
       },
     }
   }
@@ -183,7 +183,7 @@ export class WarmCommand {
 /** Returns whether the command needs its own process because it uses state outside its `Context`. */
 function needsProcess({ argv, isTty: [, , stderr] }: Call): boolean {
   if (argv.some((arg) => OF_CALLER.test(arg))) return true
-  const process = specOf(argv)?.process
+  const process = findCommandSpec(argv)?.process
   return process === 'always' || (process === 'for progress' && stderr)
 }
 

@@ -9,7 +9,7 @@ import { connect, createServer, type Socket } from 'node:net'
 import { dirname, join } from 'node:path'
 import { systemClock } from '../../base/clock.ts'
 import { EXIT, messageOf } from '../../base/errors.ts'
-import { CommandExited, currentCommand, WarmCommand } from './warm-command.ts'
+import { CommandExitedError, currentCommand, ResidentCommandRunner } from './warm-command.ts'
 import { watchSources } from './watch-sources.ts'
 
 const IDLE_MS = 5 * 60_000
@@ -20,7 +20,7 @@ const COMMANDS_MAX = 4_096
 
 const [, program = '', path = '', purpose] = process.argv
 const clock = systemClock()
-const commands = new Set<WarmCommand>()
+const commands = new Set<ResidentCommandRunner>()
 const idleMs = process.env['FAKEROOTKEY'] === undefined ? IDLE_MS : FAKEROOT_IDLE_MS
 let end = clock.setTimer(idleMs, leave)
 
@@ -51,7 +51,7 @@ const holdsPlace = (): boolean => inodeOf(path) === inode
 
 function serve(socket: Socket): void {
   end.cancel()
-  const command = new WarmCommand(socket, {
+  const command = new ResidentCommandRunner(socket, {
     isFull: mayBeOutdated || commands.size >= COMMANDS_MAX,
   })
   commands.add(command)
@@ -88,7 +88,7 @@ async function tidy(): Promise<boolean> {
 /** Fails the command that threw, and retires this process because its state may be corrupt. Other commands finish. */
 function onUncaught(error: unknown): void {
   // Ignore the aborted background work of a command that has already exited.
-  if (error instanceof CommandExited) return
+  if (error instanceof CommandExitedError) return
   const command = currentCommand.getStore()
   if (command === undefined) {
     console.error(error)

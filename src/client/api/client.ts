@@ -11,13 +11,13 @@ import type { z } from 'zod'
 import { backoffMs } from '../../base/backoff.ts'
 import { idleDeadline, sleep } from '../../base/clock.ts'
 import { EXIT, hasCode, isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
-import { VERIFIES_HEADER, type Digest } from '../../wire/core/digest.ts'
-import { Event, PARTIAL_VIEW_HEADER, PREFER_BRIEF, Problem } from '../../wire/api/api.ts'
+import { CLIENT_VERIFIES_HEADER, type Digest } from '../../wire/core/digest.ts'
+import { Event, PARTIAL_VIEW_HEADER, PREFER_RETURN_MINIMAL, Problem } from '../../wire/api/api.ts'
 import type { Arguments } from '../invocation/command.ts'
 import { printLines, type Context } from '../invocation/context.ts'
-import { findRoute } from '../remote/find-route.ts'
+import { selectDaemonTransport } from '../remote/find-route.ts'
 import { UnknownDaemonError } from '../invocation/report-error.ts'
-import type { OutgoingCall, Route } from '../remote/route.ts'
+import type { OutgoingCall, DaemonTransport } from '../remote/route.ts'
 
 const ANSWER_BYTES_MAX = 256 * 1024 * 1024
 /** A daemon that neither accepts nor sends a byte for this long counts as hung. */
@@ -65,11 +65,15 @@ export interface RequestOptions {
 
 export class Client implements Disposable {
   readonly context: Context
-  readonly #route: Route
+  readonly #route: DaemonTransport
   readonly #patienceMs: number
 
   /** Takes ownership of `route`. */
-  constructor(context: Context, route: Route, { patienceMs }: { readonly patienceMs: number }) {
+  constructor(
+    context: Context,
+    route: DaemonTransport,
+    { patienceMs }: { readonly patienceMs: number },
+  ) {
     this.context = context
     this.#route = route
     this.#patienceMs = patienceMs
@@ -270,8 +274,8 @@ export class Client implements Disposable {
         ...(contentType === undefined ? {} : { 'content-type': contentType }),
         ...(contentRange === undefined ? {} : { 'content-range': contentRange }),
         ...(length === undefined ? {} : { 'content-length': length }),
-        ...(options.isBrief === true ? { prefer: PREFER_BRIEF } : {}),
-        ...(path.startsWith('/cas/') ? { [VERIFIES_HEADER]: '1' } : {}),
+        ...(options.isBrief === true ? { prefer: PREFER_RETURN_MINIMAL } : {}),
+        ...(path.startsWith('/cas/') ? { [CLIENT_VERIFIES_HEADER]: '1' } : {}),
         ...(options.isFresh === true ? { 'cache-control': 'no-cache' } : {}),
       },
       signal,
@@ -293,13 +297,13 @@ export class Client implements Disposable {
 /** Matches a resource path whose name or id is empty. */
 const NAMELESS = /^\/api\/\w+\/(?:[/?]|$)/
 
-/** Connects to the node selected by the arguments and environment. Throws the errors of `findRoute`. */
+/** Connects to the node selected by the arguments and environment. Throws the errors of `selectDaemonTransport`. */
 export async function openClient(
   context: Context,
   args: Arguments,
   options: { readonly patienceMs: number } = { patienceMs: PATIENCE_MS },
 ): Promise<Client> {
-  return new Client(context, await findRoute(context, args), options)
+  return new Client(context, await selectDaemonTransport(context, args), options)
 }
 
 /** Returns whether the error is retryable: a broken connection, or a daemon that is stopping or overloaded. */

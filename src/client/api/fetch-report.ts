@@ -6,7 +6,7 @@ import type { Client } from './client.ts'
 import { ignoreNotFound } from './not-found.ts'
 
 /** Fetches the report of a make, ninja or Bazel run. Returns undefined if the request has none. */
-export async function fetchReport(
+export async function fetchBuildReport(
   client: Client,
   request: RequestView,
 ): Promise<BuildReport | undefined> {

@@ -5,7 +5,10 @@ import type { Client } from './client.ts'
 
 export type NewToken = Omit<CreateTokenResponse, 'sealed'> & { readonly token: string }
 
-export async function makeToken(client: Client, order: CreateTokenRequest): Promise<NewToken> {
+export async function requestJoinToken(
+  client: Client,
+  order: CreateTokenRequest,
+): Promise<NewToken> {
   const keys = makeBoxKeys()
   const key = Buffer.from(keys.publicKey).toString('base64url')
   const { sealed, ...made } = await client.send(

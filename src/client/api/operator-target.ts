@@ -13,7 +13,7 @@ export type OperatorTarget =
  * Resolves an id or id prefix, REQUEST/NAME, or a name (the newest job with that name, else the newest request).
  * Rejects text that matches both a job name and an id prefix. Throws MESH0601 or MESH0602.
  */
-export async function operatorTarget(client: Client, text: string): Promise<OperatorTarget> {
+export async function resolveOperatorTarget(client: Client, text: string): Promise<OperatorTarget> {
   if (text.includes('/')) return { kind: 'job', id: (await resolveJob(client, text)).id }
   if (text.startsWith('j-')) return { kind: 'job', id: text }
   if (text.startsWith('r-')) return { kind: 'request', id: text }

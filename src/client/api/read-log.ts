@@ -2,7 +2,7 @@
 import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { LOG_RECORD_HEAD_BYTES, LogDecoder, type LogRecord } from '../../wire/logs/log-record.ts'
-import { LogProgress } from '../../wire/logs/log-progress.ts'
+import { LogResumeTracker } from '../../wire/logs/log-progress.ts'
 import type { LogView } from '../../wire/logs/log-view.ts'
 import type { Client } from './client.ts'
 import type { Context } from '../invocation/context.ts'
@@ -24,7 +24,7 @@ export interface LogRequest {
   readonly signal: AbortSignal
 }
 
-export interface ReadRecord extends LogRecord {
+export interface LogRecordWithOffset extends LogRecord {
   /** Log offset just after this record; null if the log is filtered. */
   readonly endBytes: number | null
 }
@@ -33,8 +33,8 @@ export async function* readLog(
   client: Pick<Client, 'stream'>,
   context: Pick<Context, 'clock'>,
   { job, attempt, offsetBytes = 0, view, follow, signal }: LogRequest,
-): AsyncIterable<ReadRecord> {
-  const progress = new LogProgress({ offsetBytes, view: view ?? {} })
+): AsyncIterable<LogRecordWithOffset> {
+  const progress = new LogResumeTracker({ offsetBytes, view: view ?? {} })
   const decoder = new LogDecoder()
   let endBytes = offsetBytes
   let lost: unknown

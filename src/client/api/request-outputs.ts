@@ -4,7 +4,7 @@ import { RequestView } from '../../wire/api/api.ts'
 import type { Client } from './client.ts'
 
 /** Fetches a request. Throws MESH0601 if it has no outputs, or MESH0603 if the user may not read them. */
-export async function requestWithOutputs(client: Client, name: string): Promise<RequestView> {
+export async function fetchRequestWithOutputs(client: Client, name: string): Promise<RequestView> {
   const path = `/api/requests/${encodeURIComponent(name)}?outputs=1`
   const request = await client.json(RequestView, path)
   if (Object.keys(request.outputs).length === 0)

@@ -1,9 +1,9 @@
 /** Resolves a user's reference to jobs: an id or id prefix, an attempt, a request, REQUEST/NAME, or a name. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { listSome } from '../../base/units.ts'
+import { formatTruncatedList } from '../../base/units.ts'
 import { hashedNameGlob, shortName } from '../../views/short-name.ts'
-import { JobView, LIST_MAX } from '../../wire/api/api.ts'
+import { JobView, LIST_ROWS_MAX } from '../../wire/api/api.ts'
 import type { Client } from './client.ts'
 import { ignoreNotFound } from './not-found.ts'
 
@@ -23,7 +23,7 @@ export async function fetchJobs(
   const jobs = await ask()
   if (only.request === undefined) return jobs
   let page = jobs
-  for (let last = page[LIST_MAX - 1]; last !== undefined; last = page[LIST_MAX - 1]) {
+  for (let last = page[LIST_ROWS_MAX - 1]; last !== undefined; last = page[LIST_ROWS_MAX - 1]) {
     // Page by request id, because the name may now refer to a newer request.
     query.set('request', last.request)
     query.set('after', last.id)
@@ -71,7 +71,7 @@ async function byShortName(
   const newest = all.filter((job) => job.request === all[0]?.request)
   if (newest.length <= 1) return newest
   const ids = newest.map(({ id, state }) => `${id} (${state})`)
-  throw new MeshError('MESH0602', `"${name}" may be any of ${listSome(ids, NAMED_MAX)}`)
+  throw new MeshError('MESH0602', `"${name}" may be any of ${formatTruncatedList(ids, NAMED_MAX)}`)
 }
 
 export const refersToRequest = (text: string, [job]: readonly [JobView, ...JobView[]]): boolean =>

@@ -5,7 +5,7 @@
 import { splitCommandLine } from '../../base/command-line.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Context } from './context.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { closestWords } from '../../base/nearest.ts'
 
 export interface OptionSpec {
   readonly name: string
@@ -42,11 +42,11 @@ export interface CommandSpec {
    */
   readonly process?: 'always' | 'for progress'
   /** Loads the implementation lazily, to keep startup fast. */
-  readonly load: () => Promise<CommandRun>
+  readonly load: () => Promise<CommandHandler>
 }
 
 /** A command's implementation, which resolves to the exit code. */
-export type CommandRun = (context: Context, args: Arguments) => Promise<number>
+export type CommandHandler = (context: Context, args: Arguments) => Promise<number>
 
 /** Options of every command that talks to a daemon. */
 export const GLOBAL_OPTIONS: readonly OptionSpec[] = [
@@ -153,7 +153,7 @@ export function readArguments(spec: CommandSpec, args: readonly string[]): Argum
         if (kind === 'needs a value') return wrong(`${rawName} ${kind}: ${formOf(name)?.value}`)
         if (kind === 'takes no value') return wrong(`${rawName} ${kind}`)
         const names = options.map((option) => option.name)
-        const [first, second] = nearestOf(name, names, 2)
+        const [first, second] = closestWords(name, names, 2)
         const text = `unknown option ${rawName}; the nearest are --${first} and --${second}`
         return spec.operands.startsWith('-- ')
           ? wrong(
@@ -193,9 +193,10 @@ const OPTION_TEXT_COLUMN = 25
 
 /** Returns a command's help text, at most 24 lines. */
 export function helpOf(spec: CommandSpec): string[] {
+  const words = spec.takesAll === true ? ['[options]', spec.name] : [spec.name, '[options]']
   const examplesWidth = Math.max(...spec.examples.map(([command]) => command.length)) + 2
   return [
-    `Usage: mesh ${[spec.name, '[options]', spec.operands].join(' ').trimEnd()}`,
+    `Usage: mesh ${[...words, spec.operands].join(' ').trimEnd()}`,
     '',
     spec.sentence,
     '',

@@ -1,7 +1,7 @@
 /** The context of a command: streams, environment and clock. Created by main.ts or by tests. */
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
-import { fold } from '../../base/fold.ts'
+import { wordWrapLines } from '../../base/fold.ts'
 import { displayWidth, type Style } from '../text/style.ts'
 
 export interface Output {
@@ -49,7 +49,7 @@ export async function printLines(output: Output, lines: readonly string[]): Prom
 
 /** Prints tabular lines, word-wrapped to the terminal width. */
 export const printWrapped = (output: Output, lines: readonly string[]): Promise<void> =>
-  printLines(output, fold(lines, output.columns(), displayWidth))
+  printLines(output, wordWrapLines(lines, output.columns(), displayWidth))
 
 export function printJson(output: Output, value: unknown): Promise<void> {
   return output.write(`${JSON.stringify(value)}\n`)

@@ -1,11 +1,11 @@
 /** How `mesh` reports errors: its own, and those of a newer daemon. */
 import {
   errorLines as baseErrorLines,
-  reportOf as baseReportOf,
+  toErrorReport as baseReportOf,
   type ErrorReport,
-  type SystemErrors,
+  type SystemErrorCodeMap,
 } from '../../base/error-report.ts'
-import { paint, printable, type Style } from '../text/style.ts'
+import { paint, stripControlSequences, type Style } from '../text/style.ts'
 
 /** An error from a newer daemon with a code unknown to this version. It is displayed unchanged. */
 export class UnknownDaemonError extends Error {
@@ -33,7 +33,7 @@ export class UnknownDaemonError extends Error {
 }
 
 /** File system errors count as usage errors, because the paths come from the command line. */
-const FILE_ERRORS: SystemErrors = {
+const FILE_ERRORS: SystemErrorCodeMap = {
   ENOENT: 'MESH0002',
   EACCES: 'MESH0002',
   EPERM: 'MESH0002',
@@ -45,7 +45,7 @@ const FILE_ERRORS: SystemErrors = {
   ELOOP: 'MESH0002',
 }
 
-export function reportOf(error: unknown): ErrorReport {
+export function toClientErrorReport(error: unknown): ErrorReport {
   if (!(error instanceof UnknownDaemonError)) return baseReportOf(error, FILE_ERRORS)
   const { code, message, where, hints, exit } = error
   return { code, message, ...(where === undefined ? {} : { where }), hints, exit }
@@ -55,6 +55,6 @@ export function errorLines(report: ErrorReport, style: Style): string[] {
   return baseErrorLines(report, {
     code: (text) => paint(style, 'bad', text),
     help: (text) => paint(style, 'strong', text),
-    text: printable,
+    text: stripControlSequences,
   })
 }

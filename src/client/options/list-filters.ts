@@ -1,7 +1,7 @@
 /** Turns the filter options of list commands into an API query. The coordinator applies the filters. */
 import { MeshError } from '../../base/errors.ts'
-import { nearestOf } from '../../base/nearest.ts'
-import { LIST_MAX } from '../../wire/api/api.ts'
+import { closestWords } from '../../base/nearest.ts'
+import { LIST_ROWS_MAX } from '../../wire/api/api.ts'
 import type { Arguments } from '../invocation/command.ts'
 
 /** Aliases that expand to several states. */
@@ -52,7 +52,7 @@ export function nodeFilterOf(args: Arguments): string | undefined {
 }
 
 function limitOf(args: Arguments): number | undefined {
-  return args.parsed('limit', parseLimit, `a number from 1 to ${LIST_MAX}`)
+  return args.parsed('limit', parseLimit, `a number from 1 to ${LIST_ROWS_MAX}`)
 }
 
 function statesOf(args: Arguments, states: readonly string[]): string[] | undefined {
@@ -63,7 +63,7 @@ function statesOf(args: Arguments, states: readonly string[]): string[] | undefi
     if (states.includes(word)) return [word]
     throw new MeshError(
       'MESH0002',
-      `--state ${text}: there is no state ${JSON.stringify(word)}; the nearest are ${nearestOf(word, [...states, ...Object.keys(GROUPS)], 2).join(' and ')}`,
+      `--state ${text}: there is no state ${JSON.stringify(word)}; the nearest are ${closestWords(word, [...states, ...Object.keys(GROUPS)], 2).join(' and ')}`,
       { hints: [`all: ${[...states, ...Object.keys(GROUPS)].join(', ')}`] },
     )
   })
@@ -72,5 +72,5 @@ function statesOf(args: Arguments, states: readonly string[]): string[] | undefi
 
 function parseLimit(text: string): number | undefined {
   const limit = /^\d{1,5}$/.test(text) ? Number(text) : 0
-  return limit >= 1 && limit <= LIST_MAX ? limit : undefined
+  return limit >= 1 && limit <= LIST_ROWS_MAX ? limit : undefined
 }

@@ -1,7 +1,7 @@
 /** Reads and prints points in time in the time zone of this machine. Used by every --since and --until. */
 import { MeshError } from '../../base/errors.ts'
 import { parseDuration } from '../../base/units.ts'
-import { clockText, parseClock } from '../../base/week-hours.ts'
+import { formatTimeOfDay, parseTimeOfDay } from '../../base/week-hours.ts'
 import type { Arguments } from '../invocation/command.ts'
 
 export type TimeDirection = 'past' | 'future'
@@ -22,7 +22,7 @@ const EXPECTED: Readonly<Record<TimeDirection, string>> = {
 }
 
 /** Parses a time or duration. A bare time of day means its nearest occurrence on `side`; a bare date means midnight. */
-export function readMoment(text: string, nowWallMs: number, side: TimeDirection): Read {
+export function parsePointInTime(text: string, nowWallMs: number, side: TimeDirection): Read {
   const words = text.trim().replaceAll(/\s+/g, ' ')
   const direction = side === 'past' ? -1 : 1
   if (/^\d+$/.test(words))
@@ -71,8 +71,8 @@ export function readMoment(text: string, nowWallMs: number, side: TimeDirection)
 
 /** Converts 12-hour times (`6pm` to `18:00`) and leaves other text unchanged. */
 function withoutHalfDay(text: string): string {
-  const minute = /[ap]m$/i.test(text) ? parseClock(text) : undefined
-  return minute === undefined ? text : clockText(minute)
+  const minute = /[ap]m$/i.test(text) ? parseTimeOfDay(text) : undefined
+  return minute === undefined ? text : formatTimeOfDay(minute)
 }
 
 function onSide(atWallMs: number, nowWallMs: number, side: TimeDirection): Read {
@@ -90,14 +90,14 @@ function offsetMs(zone: string): number {
 }
 
 /** Parses option `--name` as a time in ms since the epoch. Throws MESH0002. */
-export function momentOption(
+export function parseTimeOption(
   args: Arguments,
   name: string,
   { nowWallMs, side }: { readonly nowWallMs: number; readonly side: TimeDirection },
 ): number | undefined {
   const text = args.text(name)
   if (text === undefined) return undefined
-  const read = readMoment(text, nowWallMs, side)
+  const read = parsePointInTime(text, nowWallMs, side)
   if ('atWallMs' in read) return read.atWallMs
   throw new MeshError('MESH0002', `--${name} ${JSON.stringify(text)}: ${read.problem}`)
 }
@@ -118,14 +118,14 @@ export const dateTime = (wallMs: number, { hasSeconds = false } = {}): string =>
   `${dateOf(new Date(wallMs))} ${timeOfDay(wallMs).slice(0, hasSeconds ? 8 : 5)}`
 
 /** Returns the time zone name, such as `CET`, `UTC` or `GMT+5:30`. */
-export const zoneAt = (wallMs: number): string =>
+export const timeZoneNameAt = (wallMs: number): string =>
   new Intl.DateTimeFormat('en-GB', { timeZoneName: 'short' })
     .formatToParts(wallMs)
     .find(({ type }) => type === 'timeZoneName')?.value ?? ''
 
 /** Formats a time as `18:00 CET`, with the date unless it is today. */
-export function momentText(wallMs: number, nowWallMs: number): string {
+export function formatPointInTime(wallMs: number, nowWallMs: number): string {
   const text = dateTime(wallMs)
   const isToday = dateOf(new Date(wallMs)) === dateOf(new Date(nowWallMs))
-  return `${isToday ? text.slice(-5) : text} ${zoneAt(wallMs)}`
+  return `${isToday ? text.slice(-5) : text} ${timeZoneNameAt(wallMs)}`
 }

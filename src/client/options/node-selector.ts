@@ -2,7 +2,7 @@
 import { normalizeSystemName } from '../../wire/core/systems.ts'
 
 /** Replaces system aliases with canonical names. Other terms, including patterns, are unchanged. */
-export const nodeSelector = (text: string): string =>
+export const normalizeNodeSelector = (text: string): string =>
   text.replaceAll(
     /(^|,)(\s*system\s*=)([^,]+)/g,
     (_, before: string, key: string, name: string) =>

@@ -5,7 +5,12 @@ import type { Entry } from '../../wire/core/tree.ts'
 import type { Client } from '../api/client.ts'
 import { readTree } from '../api/read-tree.ts'
 import { digestMismatchError } from '../api/digest-mismatch.ts'
-import { compareOutputs, type Comparison, type Outputs, type Reader } from './compare-outputs.ts'
+import {
+  compareOutputs,
+  type Comparison,
+  type Outputs,
+  type OutputContentReader,
+} from './compare-outputs.ts'
 
 type Vote = JobDiff['votes'][number] & { readonly outputs: Outputs }
 export interface BuildPair {
@@ -34,7 +39,7 @@ export function compareBuildPair(
   { first, second }: BuildPair,
 ): Promise<Comparison> {
   const roots = new Set<Entry>([...Object.values(first.outputs), ...Object.values(second.outputs)])
-  const reader: Reader = {
+  const reader: OutputContentReader = {
     // Only the locations of root trees are indexed, so fetch their contents along with them.
     tree: (entry) => readTree(client.blob, { ...entry, isTree: roots.has(entry) }),
     async bytes(entry) {

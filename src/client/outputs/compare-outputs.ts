@@ -37,7 +37,7 @@ export interface Comparison {
   readonly count: number
 }
 
-export interface Reader {
+export interface OutputContentReader {
   tree(entry: Extract<Entry, { kind: 'dir' }>): Promise<Tree>
   /** Reads a whole file of at most BYTES_COMPARED_MAX bytes. */
   bytes(entry: Extract<Entry, { kind: 'file' }>): Promise<Uint8Array>
@@ -50,7 +50,7 @@ interface Pair {
 }
 
 export async function compareOutputs(
-  reader: Reader,
+  reader: OutputContentReader,
   first: Outputs,
   second: Outputs,
 ): Promise<Comparison> {
@@ -94,7 +94,7 @@ function differenceOf({ first, second }: Pair): Difference['what'] | 'inside' | 
 }
 
 /** Pairs the children of two directories by name. */
-async function below(reader: Reader, { path, first, second }: Pair): Promise<Pair[]> {
+async function below(reader: OutputContentReader, { path, first, second }: Pair): Promise<Pair[]> {
   if (first?.kind !== 'dir' || second?.kind !== 'dir') return []
   const [a, b] = await Promise.all([reader.tree(first), reader.tree(second)])
   const of = (tree: Tree): Map<string, Entry> =>
@@ -109,7 +109,7 @@ async function below(reader: Reader, { path, first, second }: Pair): Promise<Pai
 }
 
 async function firstBytes(
-  reader: Reader,
+  reader: OutputContentReader,
   { first, second }: Pair,
 ): Promise<Difference['bytes'] | undefined> {
   if (first?.kind !== 'file' || second?.kind !== 'file') return undefined

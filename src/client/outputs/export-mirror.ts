@@ -14,7 +14,7 @@ import { hasCode, isDiskFull, MeshError, messageOf } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { formatSize, plural } from '../../base/units.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
-import { checkedBytes } from '../../files/checked-bytes.ts'
+import { verifyBlobStream } from '../../files/checked-bytes.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -36,7 +36,7 @@ import { blobOf, decodeTree, TREE_DEPTH_MAX, type Entry } from '../../wire/core/
 import type { Client } from '../api/client.ts'
 import { entryOfCid } from '../api/entry-cid.ts'
 import type { Context } from '../invocation/context.ts'
-import { requestWithOutputs } from '../api/request-outputs.ts'
+import { fetchRequestWithOutputs } from '../api/request-outputs.ts'
 import { fetchJobs } from '../api/resolve-job.ts'
 import { digestMismatchError } from '../api/digest-mismatch.ts'
 
@@ -150,7 +150,7 @@ class Export {
   async rootsOf(name: string): Promise<Entry[]> {
     const { client } = this.#deps
     if (parseCid(name) !== undefined) return [await entryOfCid(client, name)]
-    const request = await requestWithOutputs(client, name)
+    const request = await fetchRequestWithOutputs(client, name)
     const entries = Object.values(request.outputs).flatMap((outputs) => Object.values(outputs))
     for (const job of await fetchJobs(client, { request: request.id }))
       await this.#writeResults(job)
@@ -227,7 +227,7 @@ class Export {
   }
 
   async #writeBlob(ref: BlobRef, path: string): Promise<void> {
-    await this.#publish(path, checkedBytes(this.#deps.client.blob(ref), ref))
+    await this.#publish(path, verifyBlobStream(this.#deps.client.blob(ref), ref))
     this.#count(ref.size)
   }
 

@@ -16,7 +16,7 @@ import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { DerivationName, OutputName } from '../../wire/core/names.ts'
 import { EntryJson, sameEntry, type Entry } from '../../wire/core/tree.ts'
 
-export const MARKER_FILE = '.mesh-outputs.json'
+export const OUTPUT_MANIFEST_FILE = '.mesh-outputs.json'
 const MARKER_BYTES_MAX = 64 * 1024 * 1024
 /** How long another submit may take to write its outputs into the same directory. */
 const OTHER_WRITER_MS = 10 * 60_000
@@ -171,7 +171,7 @@ async function readPlace(
 }
 
 async function readMarker(directory: string): Promise<Written> {
-  const path = join(directory, MARKER_FILE)
+  const path = join(directory, OUTPUT_MANIFEST_FILE)
   let bytes: Buffer
   try {
     bytes = await readFile(path)
@@ -190,7 +190,7 @@ async function writeMarker(directory: string, outputs: Written, beside: string):
   const marker: z.infer<typeof Marker> = { v: 1, outputs: Object.fromEntries(outputs) }
   try {
     await writeFile(beside, `${JSON.stringify(marker, null, 2)}\n`, { flag: 'wx', flush: true })
-    await rename(beside, join(directory, MARKER_FILE))
+    await rename(beside, join(directory, OUTPUT_MANIFEST_FILE))
   } catch (error) {
     await rm(beside, { force: true })
     throw error

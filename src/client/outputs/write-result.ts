@@ -7,7 +7,7 @@ import type { Context } from '../invocation/context.ts'
 import { checkWritable } from './output-directory.ts'
 
 /** Writes the file, creating parent directories. Writes `-` to stdout and returns undefined. Throws MESH0209. */
-export async function writeResult(
+export async function writeFileOrStdout(
   { cwd, stdout }: Pick<Context, 'cwd' | 'stdout'>,
   name: string,
   text: string,

@@ -7,7 +7,7 @@ import type { Arguments } from '../invocation/command.ts'
 import { printLines, type Context } from '../invocation/context.ts'
 import { connectToDaemon } from './find-socket.ts'
 import { nodeFilterOf } from '../options/list-filters.ts'
-import { SocketRoute, type Route } from './route.ts'
+import { UnixSocketTransport, type DaemonTransport } from './route.ts'
 
 /**
  * Options and variables that select a node, in order of precedence. `here`: a daemon on this machine; `there`: a URL;
@@ -25,8 +25,11 @@ const VARIABLES = [
   { name: 'MESH_DATA', kind: 'here' },
 ] as const
 
-/** Chooses the node and transport. Throws MESH0101, MESH0102, or the errors of `MemberRoute.open`. */
-export async function findRoute(context: Context, args: Arguments): Promise<Route> {
+/** Chooses the node and transport. Throws MESH0101, MESH0102, or the errors of `SignedHttpsTransport.open`. */
+export async function selectDaemonTransport(
+  context: Context,
+  args: Arguments,
+): Promise<DaemonTransport> {
   const { env } = context
   const flag = FLAGS.find(
     ({ name }) => args.flag(name) && (name !== 'node' || nodeFilterOf(args) === undefined),
@@ -51,7 +54,7 @@ export async function findRoute(context: Context, args: Arguments): Promise<Rout
     case 'member':
       return elsewhere(context, undefined)
     case 'here':
-      return SocketRoute.open(context.clock, () => connectToDaemon(context, args))
+      return UnixSocketTransport.open(context.clock, () => connectToDaemon(context, args))
     case undefined:
       return found(context, args)
   }
@@ -60,9 +63,9 @@ export async function findRoute(context: Context, args: Arguments): Promise<Rout
 /** Error codes for a local daemon that is not running or not accessible to this user. */
 const NONE_HERE: readonly string[] = ['MESH0101', 'MESH0102']
 
-async function found(context: Context, args: Arguments): Promise<Route> {
+async function found(context: Context, args: Arguments): Promise<DaemonTransport> {
   try {
-    return await SocketRoute.open(context.clock, () => connectToDaemon(context, args))
+    return await UnixSocketTransport.open(context.clock, () => connectToDaemon(context, args))
   } catch (error) {
     if (!(error instanceof MeshError) || !NONE_HERE.includes(error.code)) throw error
     const { readLogin } = await import('./login-file.ts')
@@ -72,13 +75,13 @@ async function found(context: Context, args: Arguments): Promise<Route> {
 }
 
 /** Connects to a remote node, by default the login's. Imports lazily, since most commands use the local daemon. */
-async function elsewhere(context: Context, url: URL | undefined): Promise<Route> {
-  const [{ findMember }, { MemberRoute }] = await Promise.all([
+async function elsewhere(context: Context, url: URL | undefined): Promise<DaemonTransport> {
+  const [{ loadClientIdentity }, { SignedHttpsTransport }] = await Promise.all([
     import('./member.ts'),
     import('./member-route.ts'),
   ])
-  const login = await findMember(context)
-  return MemberRoute.open(context, login, url)
+  const login = await loadClientIdentity(context)
+  return SignedHttpsTransport.open(context, login, url)
 }
 
 /** A port alone means this machine. `URL` would read it as the IPv4 address with that number. */

@@ -150,7 +150,7 @@ async function socketOf(directory: string, attempts: Attempt[]): Promise<string 
 }
 
 /** Reads a data directory's node.json. Returns undefined if it is missing, unreadable or invalid. */
-export async function findNodeFile(directory: string): Promise<NodeFile | undefined> {
+export async function readNodeInfoFile(directory: string): Promise<NodeFile | undefined> {
   return readFile(join(directory, NODE_FILE)).then(parseNodeFile, () => undefined)
 }
 

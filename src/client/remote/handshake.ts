@@ -26,7 +26,7 @@ import { WORK_VERSION } from '../../wire/work/work-messages.ts'
 import { packageVersion } from '../invocation/version.ts'
 import type { TlsAgent } from './tls-agent.ts'
 
-export const TOKEN_HINTS = [
+export const LOGIN_HINTS = [
   'an operator makes a token: mesh token create --role client',
   'then here: mesh login TOKEN   (or set MESH_TOKEN)',
 ]
@@ -46,7 +46,11 @@ interface Talk {
  * Exchanges a join token for a certificate. Sends the secret only after the server proves that it is the token's root.
  * Throws MESH0112 for any other server, or the root's error.
  */
-export async function join(talk: Talk, token: JoinToken, name: string): Promise<JoinResponse> {
+export async function redeemJoinToken(
+  talk: Talk,
+  token: JoinToken,
+  name: string,
+): Promise<JoinResponse> {
   const { host } = talk.url
   // An anonymous handshake is rejected, but the signed rejection identifies the server.
   const { speaker } = await greet(talk, {})
@@ -98,7 +102,7 @@ function refused(
   message: string,
 ): MeshError {
   const said = answer.code === 'MESH0113' ? { ...answer, hints: [] } : answer
-  return refusalError(said, host, { message, hints: TOKEN_HINTS })
+  return refusalError(said, host, { message, hints: LOGIN_HINTS })
 }
 
 async function greet(

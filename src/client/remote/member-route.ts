@@ -9,23 +9,23 @@ import {
   type Certificate,
 } from '../../wire/trust/certificate.ts'
 import {
-  READ_ONLY_SUBJECT,
+  READ_ONLY_PROOF_SCOPE,
   CALL_PROOF_TTL_MS,
-  PASS_PREFIX,
-  PROOF_SCHEME,
+  BEARER_TOKEN_PREFIX,
+  PROOF_AUTH_SCHEME,
   READ_PROOF_HEADER,
-  signProof,
-  subjectOfCall,
-  type Proof,
+  signCallerProof,
+  signingDigestOfCall,
+  type CallerProof,
 } from '../../wire/trust/proof.ts'
 import { httpsUrlOf } from '../../wire/trust/join-token.ts'
 import { verifyJoinResponse } from '../../wire/trust/trust-store.ts'
 import { printLines, type Context } from '../invocation/context.ts'
-import type { HttpTarget, OutgoingCall, Route } from './route.ts'
-import { TOKEN_HINTS } from './handshake.ts'
+import type { HttpTarget, OutgoingCall, DaemonTransport } from './route.ts'
+import { LOGIN_HINTS } from './handshake.ts'
 import { writeLogin, type Login } from './login-file.ts'
 import { connectToFirstNode, type NodeConnection, type MemberIdentity } from './node-connection.ts'
-import { fetchRenewal, storeRenewal } from './renew-login.ts'
+import { fetchRenewedCertificate, saveRenewedCertificate } from './renew-login.ts'
 
 const NONCE_BYTES = 8
 
@@ -44,7 +44,7 @@ const RENEW_GAP_MS = 60_000
 /** A failed renewal is reported if the certificate expires within this time. */
 const WARNING_MS = 7 * 24 * 3600_000
 
-export class MemberRoute implements Route {
+export class SignedHttpsTransport implements DaemonTransport {
   readonly isHere = false
   readonly #context: Context
   readonly #lifetime = new AbortController()
@@ -73,7 +73,11 @@ export class MemberRoute implements Route {
    * Connects to `url`, or by default to the login's node or leading root. Throws MESH0120 if no node responds, MESH0112
    * if the server is not a node of the mesh, or the node's rejection.
    */
-  static async open(context: Context, login: Login, url: URL | undefined): Promise<MemberRoute> {
+  static async open(
+    context: Context,
+    login: Login,
+    url: URL | undefined,
+  ): Promise<SignedHttpsTransport> {
     const { clock, env } = context
     const signer = signerOfSeed(login.seed)
     const { book, says } = openLogin(login, signer.peerId, clock.wallMs())
@@ -87,7 +91,7 @@ export class MemberRoute implements Route {
     if (areNew && url === undefined && !env['MESH_TOKEN'])
       // Ignore write errors: the old login keeps working while its node is up.
       await writeLogin(env, { ...login, url: met.url.origin, roots }).catch(() => undefined)
-    return new MemberRoute(context, { login, signer, says }, visitor, met)
+    return new SignedHttpsTransport(context, { login, signer, says }, visitor, met)
   }
 
   /** Switches to a newly elected leader and closes the old connections, which would otherwise hang. */
@@ -126,7 +130,7 @@ export class MemberRoute implements Route {
     const { clock, stderr } = this.#context
     const { signer, says: before } = this.#member
     try {
-      const login = await fetchRenewal(this.#context, this.#member.login, (asked) =>
+      const login = await fetchRenewedCertificate(this.#context, this.#member.login, (asked) =>
         this.#aim(asked),
       )
       const { book } = this.#visitor
@@ -138,7 +142,7 @@ export class MemberRoute implements Route {
       }
       this.#visitor = { ...this.#visitor, certificate: login.certificate }
       this.#question = undefined
-      await storeRenewal(this.#context, login)
+      await saveRenewedCertificate(this.#context, login)
     } catch (error) {
       if (before.notAfterWallMs - clock.wallMs() > WARNING_MS) return
       const end = new Date(before.notAfterWallMs).toISOString()
@@ -158,7 +162,7 @@ export class MemberRoute implements Route {
     const isOrder = method !== 'GET'
     const proof = isOrder
       ? this.#prove(
-          subject?.() ?? subjectOfCall({ verb: method, path, body: text }),
+          subject?.() ?? signingDigestOfCall({ verb: method, path, body: text }),
           CALL_PROOF_TTL_MS,
         )
       : this.#questionProof()
@@ -167,7 +171,7 @@ export class MemberRoute implements Route {
       host: url.hostname,
       headers: {
         host: url.host,
-        authorization: `${PROOF_SCHEME} ${proof}`,
+        authorization: `${PROOF_AUTH_SCHEME} ${proof}`,
         ...(isOrder ? { [READ_PROOF_HEADER]: this.#questionProof() } : {}),
       },
     }
@@ -176,15 +180,15 @@ export class MemberRoute implements Route {
   /** Does nothing, because the server keeps its certificate across restarts. */
   async lookAgain(): Promise<void> {}
 
-  pass(lifeMs: number, subject: Proof['subject']): string {
-    return `${PASS_PREFIX}${this.#prove(subject, lifeMs)}`
+  pass(lifeMs: number, subject: CallerProof['subject']): string {
+    return `${BEARER_TOKEN_PREFIX}${this.#prove(subject, lifeMs)}`
   }
 
   /** Signs a bearer token for this member, limited to the call with digest `subject` unless that is null. */
-  #prove(subject: Proof['subject'], lifeMs: number): string {
+  #prove(subject: CallerProof['subject'], lifeMs: number): string {
     const { clock, random } = this.#context
     const { login, signer, says } = this.#member
-    const proof: Proof = {
+    const proof: CallerProof = {
       v: 1,
       holder: signer.peerId,
       certificate: login.certificate,
@@ -193,13 +197,16 @@ export class MemberRoute implements Route {
       nonce: new Uint8Array(random.bytes(NONCE_BYTES)),
       notAfterWallMs: clock.wallMs() + lifeMs,
     }
-    return Buffer.from(signProof(proof, signer)).toString('base64url')
+    return Buffer.from(signCallerProof(proof, signer)).toString('base64url')
   }
 
   #questionProof(): string {
     const nowMs = this.#context.clock.nowMs()
     if (this.#question === undefined || nowMs - this.#question.madeAtMs > CALL_PROOF_TTL_MS / 2)
-      this.#question = { proof: this.#prove(READ_ONLY_SUBJECT, CALL_PROOF_TTL_MS), madeAtMs: nowMs }
+      this.#question = {
+        proof: this.#prove(READ_ONLY_PROOF_SCOPE, CALL_PROOF_TTL_MS),
+        madeAtMs: nowMs,
+      }
     return this.#question.proof
   }
 
@@ -220,7 +227,7 @@ function openLogin(
     if (!hasCode(error, 'MESH0114')) throw error
     const { name } = verifyCertificateSignature(login.certificate)
     const freeing = `to keep your name, an operator frees it first: mesh nodes revoke ${name}, then mesh nodes forget ${name}`
-    throw new MeshError('MESH0114', messageOf(error), { hints: [...TOKEN_HINTS, freeing] })
+    throw new MeshError('MESH0114', messageOf(error), { hints: [...LOGIN_HINTS, freeing] })
   }
 }
 

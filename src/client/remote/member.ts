@@ -9,13 +9,13 @@ import { sha256 } from '../../wire/core/digest.ts'
 import { signerOfSeed } from '../../wire/core/signature.ts'
 import { decodeJoinToken, httpsUrlOf, type JoinToken } from '../../wire/trust/join-token.ts'
 import type { Context } from '../invocation/context.ts'
-import { join, TOKEN_HINTS } from './handshake.ts'
+import { redeemJoinToken, LOGIN_HINTS } from './handshake.ts'
 import { readLogin, type Login } from './login-file.ts'
 import { toUnreachableError } from './node-connection.ts'
 import { TlsAgent } from './tls-agent.ts'
 
 /** Returns the identity from MESH_TOKEN or the login file. Throws MESH0603 if neither exists, or a join error. */
-export async function findMember(context: Context): Promise<Login> {
+export async function loadClientIdentity(context: Context): Promise<Login> {
   const { env } = context
   const text = env['MESH_TOKEN']
   if (text) {
@@ -30,7 +30,7 @@ export async function findMember(context: Context): Promise<Login> {
   throw new MeshError(
     'MESH0603',
     'a remote node requires authentication, and you are not logged in',
-    { hints: TOKEN_HINTS },
+    { hints: LOGIN_HINTS },
   )
 }
 
@@ -65,7 +65,11 @@ export async function joinByToken(
     const url = new URL(place)
     const agent = new TlsAgent(context, url)
     try {
-      const joined = await join({ clock, agent, url, signer: signerOfSeed(seed) }, token, name)
+      const joined = await redeemJoinToken(
+        { clock, agent, url, signer: signerOfSeed(seed) },
+        token,
+        name,
+      )
       const { certificate, successions } = joined
       return { v: 1, url: url.origin, roots, seed, certificate, successions }
     } catch (error) {

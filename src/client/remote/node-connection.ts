@@ -2,7 +2,7 @@
 import type { Clock } from '../../base/clock.ts'
 import { connectErrorText } from '../../base/connect-reason.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
@@ -49,7 +49,7 @@ export async function connectToFirstNode(
       if (fits(roots)) return { url, agent, roots }
       throw new MeshError('MESH0120', `${url.host} is not the leader`)
     })
-    return (met = await orAborted(Promise.any(meetings), signal))
+    return (met = await raceWithAbort(Promise.any(meetings), signal))
   } catch (error) {
     if (!(error instanceof AggregateError)) throw error
     throw error.errors.find((one) => !hasCode(one, 'MESH0120', 'MESH0112')) ?? error.errors[0]

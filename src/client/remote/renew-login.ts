@@ -15,7 +15,7 @@ const PATH = '/api/renewals'
 const ANSWER_MS = 5_000
 
 /** Requests a new certificate. Throws connection errors or the root's error (MESH0601 if the root is too old). */
-export async function fetchRenewal(
+export async function fetchRenewedCertificate(
   { clock }: Context,
   login: Login,
   aim: (asked: OutgoingCall) => HttpTarget,
@@ -45,7 +45,7 @@ export async function fetchRenewal(
 }
 
 /** Saves the renewed certificate, unless the identity came from MESH_TOKEN or the login has changed since. */
-export async function storeRenewal(
+export async function saveRenewedCertificate(
   { env }: Context,
   { seed, certificate, successions }: Login,
 ): Promise<void> {

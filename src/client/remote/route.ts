@@ -31,7 +31,7 @@ export interface HttpTarget {
   readonly headers: Readonly<Record<string, string>>
 }
 
-export interface Route extends Disposable {
+export interface DaemonTransport extends Disposable {
   /** Whether the daemon is on this machine. */
   readonly isHere: boolean
   aim(asked: OutgoingCall): Promise<HttpTarget>
@@ -44,7 +44,7 @@ export interface Route extends Disposable {
 }
 
 /** The unix socket transport to a local daemon. The socket's file mode controls access. */
-export class SocketRoute implements Route {
+export class UnixSocketTransport implements DaemonTransport {
   readonly isHere = true
   readonly #agent = new Agent({ keepAlive: true, maxSockets: SOCKETS_MAX })
   readonly #longAgent = new Agent({ keepAlive: true, maxSockets: LONG_SOCKETS_MAX })
@@ -67,8 +67,11 @@ export class SocketRoute implements Route {
       agent.createConnection = () => this.#connect()
   }
 
-  static async open(clock: Clock, reach: () => Promise<DaemonConnection>): Promise<SocketRoute> {
-    return new SocketRoute(clock, reach, await reach())
+  static async open(
+    clock: Clock,
+    reach: () => Promise<DaemonConnection>,
+  ): Promise<UnixSocketTransport> {
+    return new UnixSocketTransport(clock, reach, await reach())
   }
 
   #connect(): Socket {

@@ -3,7 +3,7 @@ import { formatSize, plural } from '../../base/units.ts'
 import {
   obtainImage,
   pullImage,
-  type ImageCalls,
+  type ImageApiClient,
   type ObtainedImage,
   type ImagePullRequest,
   type PullProgress,
@@ -14,7 +14,7 @@ import { printableLine } from '../text/style.ts'
 import { ProgressLine } from './image-progress.ts'
 
 /** Resolves an image name, pulling the image if needed. Throws MESH0601 with suggestions, or a pull error. */
-export async function imageOf(
+export async function resolveOrPullImage(
   client: Client,
   name: string,
   order: ImagePullRequest,
@@ -40,7 +40,7 @@ export function pullFromRegistry(
 async function shown(
   client: Client,
   name: string,
-  obtain: (calls: ImageCalls) => Promise<ObtainedImage>,
+  obtain: (calls: ImageApiClient) => Promise<ObtainedImage>,
 ): Promise<ObtainedImage> {
   const line = new ProgressLine(client.context)
   let obtained: ObtainedImage

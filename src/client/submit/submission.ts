@@ -6,7 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
 import { RequestView, type Event, type Submission } from '../../wire/api/api.ts'
-import { subjectOfRequest } from '../../wire/work/journal-records.ts'
+import { signingDigestOfRequest } from '../../wire/work/journal-records.ts'
 import { normalizeSystemName } from '../../wire/core/systems.ts'
 import { Traceparent } from '../../wire/core/traceparent.ts'
 import { API_BODY_BYTES_MAX } from '../../wire/work/work-messages.ts'
@@ -40,7 +40,7 @@ export async function submitGraph(
   // Acceptance can stall, for example when the root's disk is full and it cannot journal the request.
   using _ = warnIfNoResponse(context.clock, onNotice, 'the request is not accepted yet')
   return await client.send(RequestView, 'PUT', `/api/requests/${id}`, traced, {
-    subject: () => subjectOfRequest({ id, ...submission }),
+    subject: () => signingDigestOfRequest({ id, ...submission }),
   })
 }
 

@@ -5,7 +5,7 @@
 const RETURN = 0x0d
 const NEWLINE = 0x0a
 
-export class RedrawnLines {
+export class CarriageReturnSplitter {
   /** The last byte was a carriage return, which may be the first half of a Windows line end. */
   #isReturned = false
   #isLineStart = true
@@ -32,5 +32,5 @@ export class RedrawnLines {
 }
 
 /** The last state of a redrawn line, as a terminal would show it. */
-export const lastDrawn = (line: string): string =>
+export const applyCarriageReturns = (line: string): string =>
   line.split('\r').findLast((drawn) => drawn !== '') ?? ''

@@ -29,10 +29,10 @@ const SYMBOLS = {
 export type SymbolName = keyof typeof SYMBOLS
 
 /** Returns a status symbol. Callers must also print a word, and never rely on a symbol or colour alone. */
-export const symbol = (style: Style, name: SymbolName): string =>
+export const statusSymbol = (style: Style, name: SymbolName): string =>
   SYMBOLS[name][style.unicode ? 0 : 1]
 
-export const rule = (style: Style, width: number): string =>
+export const horizontalRule = (style: Style, width: number): string =>
   (style.unicode ? '─' : '-').repeat(Math.max(0, width))
 
 /** Returns whether to use colour, following https://no-color.org and https://bixense.com/clicolors. */
@@ -74,7 +74,7 @@ const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u
 const COLOUR_ESCAPE = /^\x1b\[[0-9;:]*m$/
 
 /** Strips control sequences, keeping newlines, tabs and optionally colours. */
-export function printable(
+export function stripControlSequences(
   text: string,
   options: { readonly colour: boolean } = { colour: false },
 ): string {
@@ -90,7 +90,7 @@ export function printable(
 
 /** Strips control sequences and collapses whitespace to a single line. */
 export const printableLine = (text: string): string =>
-  printable(text).replaceAll(/\s+/g, ' ').trim()
+  stripControlSequences(text).replaceAll(/\s+/g, ' ').trim()
 
 /** Returns the width of `text` in terminal columns, ignoring escape sequences. */
 export function displayWidth(text: string): number {

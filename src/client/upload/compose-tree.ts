@@ -1,6 +1,6 @@
 /** Builds one tree from entries at relative paths, for the inputs of `mesh run` and a derivation's `files`. */
 import { MeshError } from '../../base/errors.ts'
-import { isSegment, type Entry } from '../../wire/core/tree.ts'
+import { isPathSegment, type Entry } from '../../wire/core/tree.ts'
 import { encodeFolder, type Folder } from '../../files/folder.ts'
 import type { Upload } from './upload.ts'
 
@@ -8,7 +8,7 @@ import type { Upload } from './upload.ts'
 export function segmentsOf(path: string): string[] | undefined {
   if (path.startsWith('/')) return undefined
   const segments = path.split('/').filter((segment) => segment !== '' && segment !== '.')
-  return segments.every(isSegment) ? segments : undefined
+  return segments.every(isPathSegment) ? segments : undefined
 }
 
 /**

@@ -3,7 +3,7 @@ import { decodeTree, type Entry } from '../../wire/core/tree.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Upload } from './upload.ts'
 
-export class TreeSizes {
+export class TreeSizeCalculator {
   readonly #upload: Pick<Upload, 'find'>
   readonly #known = new Map<Digest, number>()
 

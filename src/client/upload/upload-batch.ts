@@ -1,7 +1,7 @@
 /** Uploads small blobs to a node, many per request, reading them as they are sent. */
 import type { IngestedBlob } from '../../files/ingest.ts'
 import { BATCH_BYTES_MAX, BATCH_CONTENT_TYPE, BatchUploadResponse } from '../../wire/api/api.ts'
-import { BATCH_HEAD_BYTES, batchHead } from '../../wire/blobs/blob-batch.ts'
+import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
 import type { Client } from '../api/client.ts'
 
 /** Minimum number of bytes to buffer for each socket write. */
@@ -42,7 +42,7 @@ async function* bodyOf(blobs: readonly IngestedBlob[]): AsyncGenerator<Uint8Arra
   let pieces: Uint8Array[] = []
   let pieceBytes = 0
   for (const { ref, open } of blobs) {
-    pieces.push(batchHead(ref))
+    pieces.push(encodeBlobHeader(ref))
     for await (const bytes of open()) pieces.push(bytes)
     pieceBytes += BATCH_HEAD_BYTES + ref.size
     if (pieceBytes < PIECE_BYTES) continue

@@ -118,7 +118,7 @@ export class Upload {
  * Announces an entry so that other nodes can find it by CID; by default only large files are announced. Does nothing on
  * an older daemon that lacks this endpoint.
  */
-export async function announce(client: Client, entry: Entry): Promise<void> {
+export async function announceEntry(client: Client, entry: Entry): Promise<void> {
   const root = blobOf(entry)
   if (root !== undefined)
     await ignoreNotFound(client.send(Digests, 'POST', '/api/blobs/announce', [root]))

@@ -1,34 +1,34 @@
 /** The per-process state of one build: its connection, open request and report. */
 import type { Timer } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { onDemand } from '../../base/on-demand.ts'
-import { checkedBytes } from '../../files/checked-bytes.ts'
+import { lazyResource } from '../../base/on-demand.ts'
+import { verifyBlobStream } from '../../files/checked-bytes.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import { Status } from '../../wire/api/api.ts'
-import { HIT_JOBS_MAX, Hits } from '../../wire/jobs/cache-hits.ts'
+import { CACHE_LOOKUP_JOBS_MAX, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
-import { imageOf } from '../../client/submit/obtain-image.ts'
+import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
-import type { Derivations, DerivationWithBlobs, Job } from '../job/derivation.ts'
+import type { CompileDerivationBuilder, DerivationWithBlobs, Job } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { decodeResult } from '../job/result.ts'
 import type { Settings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
-import { CompileTimes } from './compile-times.ts'
-import { Dispatcher, type MeshState, type Placement } from './dispatcher.ts'
+import { CompileTimeEstimator } from './compile-times.ts'
+import { Dispatcher, type CompileCapacity, type DispatchedCompileResult } from './dispatcher.ts'
 import { hasBuildEnded, type BuildIdentity } from './identity.ts'
-import { InvalidationStamp } from './invalidation-stamp.ts'
-import type { LocalCpus } from './local-cpus.ts'
-import { MeshJobs } from './mesh-jobs.ts'
-import { NewCompilers } from './new-compilers.ts'
+import { InvalidationStampFetcher } from './invalidation-stamp.ts'
+import type { LocalCompileLimiter } from './local-cpus.ts'
+import { RemoteCompileQueue } from './mesh-jobs.ts'
+import { CompilerUploadTracker } from './new-compilers.ts'
 import type { PlannedCompile } from '../job/planned-compile.ts'
 
 const TICK_MS = 500
@@ -68,34 +68,36 @@ interface Deps {
   readonly context: Context
   readonly args: Arguments
   readonly settings: Settings
-  readonly cpus: LocalCpus
-  readonly derivations: Derivations
+  readonly cpus: LocalCompileLimiter
+  readonly derivations: CompileDerivationBuilder
   readonly isResident: boolean
   readonly onEnd: () => void
 }
 
 interface Connection {
   readonly client: Client
-  readonly request: MeshJobs
-  readonly lookUp: (derivation: Derivation) => Promise<Hits['outputs'][number] | undefined>
+  readonly request: RemoteCompileQueue
+  readonly lookUp: (
+    derivation: Derivation,
+  ) => Promise<CacheLookupResponse['outputs'][number] | undefined>
   /** Looks up a job in the action cache without fetching its outputs. */
   readonly peek: Connection['lookUp']
 }
 
 export class Build {
   readonly log: BuildLog
-  readonly stamp: InvalidationStamp
+  readonly stamp: InvalidationStampFetcher
   readonly #deps: Deps
   readonly #identity: BuildIdentity
   readonly #dispatcher: Dispatcher<RemoteCompileResult, LocalCompileResult>
-  readonly #times: CompileTimes
+  readonly #times: CompileTimeEstimator
   /** Jobs that compare a worker's compiler with the local compiler, keyed by command line and compiler. */
   readonly #checks = new Map<string, Promise<void>>()
   /** Start times of the unfinished jobs that verify a worker's compiler. */
   readonly #checking = new Map<string, number>()
-  readonly #newCompilers = new NewCompilers()
+  readonly #newCompilers = new CompilerUploadTracker()
   readonly #images = new Map<string, Promise<Entry>>()
-  readonly #connected = onDemand(() => this.#connect())
+  readonly #connected = lazyResource(() => this.#connect())
   #connection: Connection | undefined
   #status: Status | undefined
   #down: { readonly error: unknown; readonly untilMs: number } | undefined
@@ -113,8 +115,8 @@ export class Build {
     this.log = new BuildLog(settings.directory, identity.id)
     this.log.begin(identity.name)
     const cache = new LocalCache(context, settings)
-    this.#times = new CompileTimes(cache)
-    this.stamp = new InvalidationStamp({
+    this.#times = new CompileTimeEstimator(cache)
+    this.stamp = new InvalidationStampFetcher({
       clock: context.clock,
       cache,
       connect: settings.isLocal
@@ -156,7 +158,7 @@ export class Build {
     const image =
       this.#images.get(name) ??
       this.#connected.get().then(async ({ client }): Promise<Entry> => {
-        const { digest, size } = await imageOf(client, name, { system: thisSystem() })
+        const { digest, size } = await resolveOrPullImage(client, name, { system: thisSystem() })
         return { kind: 'dir', digest, size }
       })
     this.#images.set(name, image)
@@ -168,7 +170,7 @@ export class Build {
     plan: PlannedCompile,
     runHere: (stop: AbortSignal) => Promise<LocalCompileResult>,
     signal: AbortSignal,
-  ): Promise<Placement<RemoteCompileResult, LocalCompileResult>> {
+  ): Promise<DispatchedCompileResult<RemoteCompileResult, LocalCompileResult>> {
     const { job, object } = plan
     const send = async (stop: AbortSignal): Promise<RemoteCompileResult> => {
       // Read the cache invalidation stamp before the job runs, so that a later invalidation applies to its result.
@@ -196,7 +198,7 @@ export class Build {
     return Boolean(await peek(this.#deps.derivations.of(job, 'lookup').derivation))
   }
 
-  #meshState(): MeshState {
+  #meshState(): CompileCapacity {
     const { context, settings } = this.#deps
     const [checkedAtMs = Infinity] = this.#checking.values()
     // A local daemon that is a worker already gives the mesh this machine's CPUs.
@@ -278,7 +280,7 @@ export class Build {
     const [, inline] = blobs?.find(([digest]) => digest === out.digest) ?? []
     const given = Buffer.from(inline ?? '', 'base64')
     if (sha256(given) === out.digest) return { ...result, bytes: given }
-    const bytes = await collectBytes(checkedBytes(client.blob(out), out), RESULT_BYTES_MAX)
+    const bytes = await collectBytes(verifyBlobStream(client.blob(out), out), RESULT_BYTES_MAX)
     return { ...result, bytes: Buffer.from(bytes.buffer) }
   }
 
@@ -316,7 +318,7 @@ export class Build {
 
   async #connect(): Promise<Connection> {
     const client = await openClient(this.#deps.context, this.#deps.args)
-    const request = new MeshJobs(client, {
+    const request = new RemoteCompileQueue(client, {
       ...this.#identity,
       isResident: this.#deps.isResident,
       report: () => this.log.stats(),
@@ -324,9 +326,14 @@ export class Build {
     })
     const lookUp = (indexOnly: boolean): Connection['lookUp'] =>
       batched(
-        HIT_JOBS_MAX,
+        CACHE_LOOKUP_JOBS_MAX,
         async (derivations: readonly Derivation[]) =>
-          (await client.send(Hits, 'POST', '/api/cache-hits', { derivations, indexOnly })).outputs,
+          (
+            await client.send(CacheLookupResponse, 'POST', '/api/cache-hits', {
+              derivations,
+              indexOnly,
+            })
+          ).outputs,
       )
     this.#connection = { client, request, lookUp: lookUp(false), peek: lookUp(true) }
     const endIfIdle = (): void => {

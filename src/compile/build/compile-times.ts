@@ -8,7 +8,7 @@ const WEIGHT = 0.25
 /** A sample counts as at most this multiple of its average, so that one upload of a compiler is soon forgotten. */
 const OUTLIER = 4
 
-export interface Estimate {
+export interface CompileTimeEstimate {
   readonly localMs: number
   /** The run time on a worker, without transfers and queueing. */
   readonly workerMs: number
@@ -21,7 +21,7 @@ type Store = Pick<LocalCache, 'get' | 'set'>
 const averaged = (average: number, sample: number): number =>
   average + WEIGHT * (Math.min(sample, average * OUTLIER) - average)
 
-export class CompileTimes {
+export class CompileTimeEstimator {
   readonly #store: Store
   #overheadMs: number
   #typicalMs: number
@@ -42,7 +42,7 @@ export class CompileTimes {
     return this.#overheadMs
   }
 
-  of(object: string): Estimate {
+  of(object: string): CompileTimeEstimate {
     const [local, worker] = this.#read(sha256(object))
     const localMs = local ?? (worker === undefined ? this.#typicalMs : worker / this.#ratio)
     return {

@@ -4,8 +4,8 @@
  * loser is stopped. No compile has a time limit: a busy mesh is waited for.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { CompileTimes, Estimate } from './compile-times.ts'
-import type { LocalCpus } from './local-cpus.ts'
+import type { CompileTimeEstimator, CompileTimeEstimate } from './compile-times.ts'
+import type { LocalCompileLimiter } from './local-cpus.ts'
 
 /** Minimum limit on jobs in flight: enough to keep workers busy and to batch cache lookups. */
 const WINDOW_MIN = 64
@@ -44,18 +44,19 @@ export interface CompileTask<R, L> {
   readonly isCached: () => Promise<boolean>
 }
 
-export type Placement<R, L> =
+export type DispatchedCompileResult<R, L> =
   | { readonly where: 'mesh'; readonly result: R }
   | { readonly where: 'here'; readonly result: L; readonly wasSent: boolean }
 
-interface Ticket<R, L> extends CompileTask<R, L>, PromiseWithResolvers<Placement<R, L>> {
+interface Ticket<R, L>
+  extends CompileTask<R, L>, PromiseWithResolvers<DispatchedCompileResult<R, L>> {
   readonly stop: AbortController
-  estimate?: Estimate
+  estimate?: CompileTimeEstimate
   sent?: { readonly atMs: number; readonly expectedMs: number }
   local?: { readonly atMs: number; readonly ended: Promise<void> }
 }
 
-export interface MeshState {
+export interface CompileCapacity {
   /** Total number of CPUs in the mesh; undefined until reported. */
   readonly cpus: number | undefined
   /** Maximum number of local CPUs that may be used now. */
@@ -68,9 +69,9 @@ export interface MeshState {
 
 interface Deps {
   readonly clock: Clock
-  readonly cpus: LocalCpus
-  readonly times: CompileTimes
-  readonly state: () => MeshState
+  readonly cpus: LocalCompileLimiter
+  readonly times: CompileTimeEstimator
+  readonly state: () => CompileCapacity
   /** Called when the last compile is interrupted. */
   readonly onAbandoned: () => void
 }
@@ -94,11 +95,14 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     this.#startMs = deps.clock.nowMs()
   }
 
-  async place(candidate: CompileTask<R, L>, signal: AbortSignal): Promise<Placement<R, L>> {
+  async place(
+    candidate: CompileTask<R, L>,
+    signal: AbortSignal,
+  ): Promise<DispatchedCompileResult<R, L>> {
     signal.throwIfAborted()
     const ticket: Ticket<R, L> = {
       ...candidate,
-      ...Promise.withResolvers<Placement<R, L>>(),
+      ...Promise.withResolvers<DispatchedCompileResult<R, L>>(),
       stop: new AbortController(),
     }
     const leave = (): void => {
@@ -150,30 +154,30 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   }
 
   /** Whether the local CPUs are expected to start all waiting compiles before a mesh that lacks the compiler could. */
-  #endsBeforeUpload({ isCold, idleCpusMax }: MeshState): boolean {
+  #endsBeforeUpload({ isCold, idleCpusMax }: CompileCapacity): boolean {
     if (!isCold || idleCpusMax === 0 || this.#sent.size > 0 || this.#expectsHits()) return false
     let ms = this.#deps.clock.nowMs() - this.#startMs
     for (const ticket of this.#waiting) ms += this.#estimateOf(ticket).localMs / idleCpusMax
     return ms < UPLOAD_MS
   }
 
-  #estimateOf(ticket: Ticket<R, L>): Estimate {
+  #estimateOf(ticket: Ticket<R, L>): CompileTimeEstimate {
     return (ticket.estimate ??= this.#deps.times.of(ticket.object))
   }
 
   /** The expected time until the mesh has compiled a job that is sent now. */
-  #remoteMs(ticket: Ticket<R, L>, { cpus = Infinity }: MeshState): number {
+  #remoteMs(ticket: Ticket<R, L>, { cpus = Infinity }: CompileCapacity): number {
     const rounds = Math.max(1, (this.#sent.size + 1) / Math.max(1, cpus))
     return this.#deps.times.overheadMs + rounds * this.#estimateOf(ticket).workerMs
   }
 
-  #isSoonerHere(ticket: Ticket<R, L>, state: MeshState): boolean {
+  #isSoonerHere(ticket: Ticket<R, L>, state: CompileCapacity): boolean {
     const { localMs, isLocalMeasured } = this.#estimateOf(ticket)
     if (this.#expectsHits()) return isLocalMeasured && localMs < this.#deps.times.overheadMs
     return state.isStalled || state.isCold || localMs < this.#remoteMs(ticket, state)
   }
 
-  #race(state: MeshState): void {
+  #race(state: CompileCapacity): void {
     const nowMs = this.#deps.clock.nowMs()
     const isQuiet = nowMs - this.#activeAtMs >= QUIET_MS
     const mayStart = this.#here.size < state.idleCpusMax && !this.#expectsHits()
@@ -206,7 +210,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     if (this.#here.has(ticket) && ticket.sent === undefined) this.#send(ticket, this.#deps.state())
   }
 
-  #startHere(ticket: Ticket<R, L>, { idleCpusMax, isCold }: MeshState): boolean {
+  #startHere(ticket: Ticket<R, L>, { idleCpusMax, isCold }: CompileCapacity): boolean {
     const { clock, cpus, times } = this.#deps
     // At a cold start, mesh's own processes make the machine look busy.
     const cpu = isCold ? cpus.acquireFree(idleCpusMax) : cpus.acquireIdle(idleCpusMax)
@@ -233,7 +237,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     return true
   }
 
-  #send(ticket: Ticket<R, L>, state: MeshState): void {
+  #send(ticket: Ticket<R, L>, state: CompileCapacity): void {
     const { clock, times } = this.#deps
     const atMs = clock.nowMs()
     const isTimed = state.idleCpusMax > 0

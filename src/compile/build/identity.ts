@@ -4,11 +4,11 @@ import { hostname } from 'node:os'
 import { basename } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { derivedId } from '../../base/random.ts'
-import { bootId, liveStatOf, readProcess, type ProcessStat } from '../../proc/process-stat.ts'
+import { bootId, liveStatOf, readUnlessExited, type ProcessStat } from '../../proc/process-stat.ts'
 import type { Context } from '../../client/invocation/context.ts'
 
 /** Environment variable that `mesh with` sets to its own pid. */
-export const BUILD_VARIABLE = 'MESH_BUILD'
+export const BUILD_PID_ENV = 'MESH_BUILD'
 const BUILD_TOOL = /^(?:[bg]?make|ninja(?:-build)?|samu|scons|waf|cargo|b2)$/
 const MAY_TAKE_VALUE = /^-(?!j\d)[^=]*$/
 const DEPTH_MAX = 64
@@ -29,8 +29,12 @@ export interface BuildIdentity {
 const known = new BoundedMap<string, BuildIdentity | undefined>(KNOWN_MAX)
 let machine: string | undefined
 
-export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid'>): BuildIdentity {
-  const declared = Number(env[BUILD_VARIABLE])
+export function findEnclosingBuild({
+  env,
+  cwd,
+  pid,
+}: Pick<Context, 'env' | 'cwd' | 'pid'>): BuildIdentity {
+  const declared = Number(env[BUILD_PID_ENV])
   const wrapper = declared > 0 ? liveStatOf(declared) : undefined
   if (wrapper !== undefined) return wrapperIdentity(wrapper)
   const self = liveStatOf(pid)
@@ -42,9 +46,10 @@ export function identityOf({ env, cwd, pid }: Pick<Context, 'env' | 'cwd' | 'pid
   return { id: idOf(leader), name: `${basename(cwd)}: cc`, leader, isBuildTool: false }
 }
 
-export function identityOfLeader(leader: BuildIdentity['leader']): BuildIdentity {
+export function buildIdentityOfProcess(leader: BuildIdentity['leader']): BuildIdentity {
   const { pid } = leader
-  const words = readProcess(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))?.split('\0') ?? []
+  const words =
+    readUnlessExited(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))?.split('\0') ?? []
   const start = words.findIndex((word) => word === '--' || BUILD_TOOL.test(basename(word)))
   const [program = 'build', ...rest] = words.slice(
     words[start] === '--' ? start + 1 : Math.max(0, start),
@@ -53,7 +58,7 @@ export function identityOfLeader(leader: BuildIdentity['leader']): BuildIdentity
   const targets = rest.filter(
     (word, at) => /^[A-Za-z][\w./-]*$/.test(word) && !MAY_TAKE_VALUE.test(rest[at - 1] ?? ''),
   )
-  const directory = readProcess(() => readlinkSync(`/proc/${pid}/cwd`)) ?? ''
+  const directory = readUnlessExited(() => readlinkSync(`/proc/${pid}/cwd`)) ?? ''
   const name = `${basename(directory)}: ${[basename(program), ...targets].join(' ')}`
   return {
     id: idOf(leader),
@@ -69,7 +74,7 @@ export const hasBuildEnded = ({ leader }: BuildIdentity): boolean =>
 /** Returns the identity of a `mesh with` process, cached because every compile of the build needs it. */
 function wrapperIdentity(wrapper: ProcessStat): BuildIdentity {
   const key = `wrapper ${wrapper.pid} ${wrapper.startTicks}`
-  const identity = known.get(key) ?? identityOfLeader(wrapper)
+  const identity = known.get(key) ?? buildIdentityOfProcess(wrapper)
   known.setNewest(key, identity)
   return identity
 }
@@ -80,7 +85,7 @@ function toolAbove(pid: number, depth: number): BuildIdentity | undefined {
   return remembered(stat, () => {
     const outer = toolAbove(stat.parent, depth + 1)
     if (outer !== undefined) return outer
-    return BUILD_TOOL.test(stat.name) ? identityOfLeader(stat) : undefined
+    return BUILD_TOOL.test(stat.name) ? buildIdentityOfProcess(stat) : undefined
   })
 }
 
@@ -96,6 +101,6 @@ function remembered(
 }
 
 function idOf({ pid, startTicks }: BuildIdentity['leader']): string {
-  machine ??= `${hostname()} ${bootId()} ${readProcess(() => readlinkSync('/proc/self/ns/pid'))}`
+  machine ??= `${hostname()} ${bootId()} ${readUnlessExited(() => readlinkSync('/proc/self/ns/pid'))}`
   return derivedId('r', `${machine} ${pid} ${startTicks}`)
 }

@@ -1,6 +1,6 @@
 /** Fetches the stamp that changes whenever the mesh invalidates results. Uses the last known one when offline. */
 import type { Clock } from '../../base/clock.ts'
-import { CacheStamp } from '../../wire/api/api.ts'
+import { CacheValidityStamp } from '../../wire/api/api.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Client } from '../../client/api/client.ts'
 import type { LocalCache } from '../job/local-cache.ts'
@@ -18,7 +18,7 @@ interface Deps {
   readonly connect: (() => Promise<Client>) | undefined
 }
 
-export class InvalidationStamp implements Disposable {
+export class InvalidationStampFetcher implements Disposable {
   readonly #deps: Deps
   readonly #lifetime = new AbortController()
   #first: string | undefined
@@ -66,7 +66,7 @@ export class InvalidationStamp implements Disposable {
     if (connect === undefined) return undefined
     using client = await connect()
     const { signal } = this.#lifetime
-    const answer = await client.json(CacheStamp, '/api/cache-stamp', { signal })
+    const answer = await client.json(CacheValidityStamp, '/api/cache-stamp', { signal })
     if (answer.invalidations === null) return undefined
     // Older roots send only `stamp`, which also changes on revocations and other events.
     const stamp = answer.invalidations ?? answer.stamp

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 
-export class LocalCpus {
+export class LocalCompileLimiter {
   readonly #total: number
   readonly #runnable: () => number
   readonly #waiting = new Set<() => void>()

@@ -5,17 +5,17 @@ import { MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
-import type { DirectPort, JobOutcome, Job, JobPort, Part } from '../../jobs/port.ts'
+import type { DirectJobApi, JobOutcome, Job, JobApi, Part } from '../../jobs/port.ts'
 import {
   PRIORITY_DEFAULT,
   RequestView,
   Status,
   type Event,
-  type WaitClass,
+  type WaitReasonKind,
 } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { DirectOutcome } from '../../wire/api/direct-jobs.ts'
+import { DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 import type { Client } from '../../client/api/client.ts'
 import { submitGraph } from '../../client/submit/submission.ts'
 import { uploadBatches } from '../../client/upload/upload-batch.ts'
@@ -32,9 +32,9 @@ const FAIL_OVER_MS = 15_000
 /** Maximum number of digests remembered as uploaded. The set is cleared when it overflows. */
 const UPLOADED_MAX = 500_000
 /** Wait reasons that do not clear when another job finishes. Sleep is not listed: a waiting job may wake the machine. */
-const NOT_SOON: ReadonlySet<WaitClass> = new Set(['away', 'drain', 'quarantined', 'refused'])
+const NOT_SOON: ReadonlySet<WaitReasonKind> = new Set(['away', 'drain', 'quarantined', 'refused'])
 /** Wait reasons that mean the workers are busy with other requests. */
-const CROWDED: ReadonlySet<WaitClass> = new Set(['busy', 'share', 'reserved', 'power'])
+const CROWDED: ReadonlySet<WaitReasonKind> = new Set(['busy', 'share', 'reserved', 'power'])
 
 const noRoot = (): MeshError => new MeshError('MESH0120', 'the root cannot be reached')
 
@@ -47,13 +47,13 @@ interface Owner {
   onRequest(id: string): void
 }
 
-export class MeshJobs {
+export class RemoteCompileQueue {
   readonly queue: JobQueue
   /** True while none of the build's jobs runs because the workers are busy with other requests. */
   isCrowded = false
   readonly #client: Client
   readonly #owner: Owner
-  readonly #port: JobPort
+  readonly #port: JobApi
   readonly #uploaded = new Set<Digest>()
   readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly DerivationWithBlobs[]) =>
     this.#send(jobs),
@@ -215,9 +215,9 @@ export class MeshJobs {
   }
 }
 
-const directPortOf = (client: Client): DirectPort => ({
+const directPortOf = (client: Client): DirectJobApi => ({
   run: (job, signal) =>
-    client.json(DirectOutcome, '/api/direct-jobs', {
+    client.json(DirectJobOutcome, '/api/direct-jobs', {
       ...{
         method: 'POST',
         contentType: 'application/json',

@@ -6,7 +6,7 @@ const KNOWN_MAX = 64
 /** The compilers that any build of this process has found on the mesh. */
 const known = new BoundedMap<string, true>(KNOWN_MAX)
 
-export class NewCompilers {
+export class CompilerUploadTracker {
   readonly #keys = new Set<string>()
 
   get size(): number {

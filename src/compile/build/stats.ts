@@ -1,6 +1,6 @@
 /** The statistics of a build for a terminal: `mesh cc --stats`, and the summary of `mesh with`. Pure. */
-import { formatDuration, listSome, plural } from '../../base/units.ts'
-import { reportOutcomes, percentOf, unitOf } from '../../views/build.ts'
+import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
+import { reportedOutcomeCounts, percentOf, jobNounOf } from '../../views/build.ts'
 import type { ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { bar } from '../../client/text/bars.ts'
 import { printableLine, type Style } from '../../client/text/style.ts'
@@ -25,7 +25,7 @@ export function statsLines(
   const where = requests.length === 0 ? '' : ` (${requests.join(', ')})`
   const sections = [
     [
-      `${printableLine(name)}: ${plural(compileCountOf(stats), unitOf(stats))}${where}`,
+      `${printableLine(name)}: ${plural(compileCountOf(stats), jobNounOf(stats))}${where}`,
       ...chartOf(stats, options.style),
     ],
     reasonLines('CACHE MISS', misses, options, { rowsMax, command }),
@@ -44,14 +44,14 @@ export function statsLines(
           slowest.slice(0, rowsMax),
           options,
         ),
-    failed.length === 0 ? [] : [`failed: ${printableLine(listSome(failed))}`],
+    failed.length === 0 ? [] : [`failed: ${printableLine(formatTruncatedList(failed))}`],
   ].filter((lines) => lines.length > 0)
   return sections.flatMap((lines, at) => (at === 0 ? lines : ['', ...lines]))
 }
 
 function chartOf(stats: BuildStats, style: Style): string[] {
   const total = compileCountOf(stats)
-  return reportOutcomes(stats).map(({ label, count }) => {
+  return reportedOutcomeCounts(stats).map(({ label, count }) => {
     const figures = `${String(count).padStart(String(total).length)} ${percentOf(count, total).padStart(4)}`
     return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
   })

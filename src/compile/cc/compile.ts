@@ -14,17 +14,22 @@ import {
   type RemoteCompileResult,
 } from '../build/build.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
-import { identityOf, type BuildIdentity } from '../build/identity.ts'
-import { LocalCpus } from '../build/local-cpus.ts'
+import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
+import { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
-import { deliver, NotRelocatable, print, resultOfLocal } from './job/deliver.ts'
-import { Derivations } from '../job/derivation.ts'
+import {
+  writeCompileOutputs,
+  PathDependentResultError,
+  printCompilerOutput,
+  packLocalCompileResult,
+} from './job/deliver.ts'
+import { CompileDerivationBuilder } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import { missReason } from './job/miss-reason.ts'
 import { Planner, type PlanRequest, type Plan } from './job/plan.ts'
 import { decodeResult, encodeResult, type Result } from '../job/result.ts'
-import { mismatchOf } from './job/verify.ts'
+import { findTraceMismatch } from './job/verify.ts'
 import { parseTrace } from '../trace/trace.ts'
 import { runTraced } from '../trace/tracer.ts'
 import { settingsOf, type Settings } from '../local/settings.ts'
@@ -43,8 +48,8 @@ const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
 const ROUTE_OPTIONS = ['node', 'socket', 'data']
 
-const cpus = new LocalCpus()
-const derivations = new Derivations()
+const cpus = new LocalCompileLimiter()
+const derivations = new CompileDerivationBuilder()
 const builds = new Map<string, Build>()
 let planner: Planner | undefined
 
@@ -53,7 +58,7 @@ type Call = Pick<PlanRequest, 'command' | 'words' | 'responseFiles'>
 /** Runs one compiler command, and resolves to its exit status. */
 export async function compile(context: Context, args: Arguments, call: Call): Promise<number> {
   const settings = settingsOf(context.env)
-  const identity = identityOf(context)
+  const identity = findEnclosingBuild(context)
   const build = buildOf(context, args, { settings, identity })
   using _ = build.enter()
   const isResident = context.gone !== undefined
@@ -139,7 +144,7 @@ class Run {
         try {
           return await this.#run(await this.#plan(attempt === 0 ? build.presumedSinceMs : Infinity))
         } catch (error) {
-          if (error instanceof NotRelocatable) this.#mayRelocate = false
+          if (error instanceof PathDependentResultError) this.#mayRelocate = false
           else if (!(error instanceof InputsChanged)) throw error
         }
       }
@@ -205,12 +210,12 @@ class Run {
   async #deliverIfValid(plan: Plan, result: Result): Promise<string | undefined> {
     const { context } = this.#deps
     const trace = parseTrace(result.trace)
-    const mismatch = mismatchOf(
+    const mismatch = findTraceMismatch(
       plan,
       { trace, outputs: result.files, isHermetic: true },
       context.env,
     )
-    if (mismatch === undefined) await deliver(context, plan, result, trace)
+    if (mismatch === undefined) await writeCompileOutputs(context, plan, result, trace)
     return mismatch
   }
 
@@ -236,7 +241,10 @@ class Run {
     // Retry locally, because the failure may come from a header that was not uploaded.
     if (settings.hasFallback)
       return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
-    await print(context, plan, { stdout: Buffer.alloc(0), stderr: Buffer.from(failure.logTail) })
+    await printCompilerOutput(context, plan, {
+      stdout: Buffer.alloc(0),
+      stderr: Buffer.from(failure.logTail),
+    })
     await context.stderr.write(`mesh cc: ${failure.message}; the whole log: mesh logs ${job}\n`)
     return this.record({ outcome: 'failed' }, Number(/^exit (\d+)/.exec(failure.message)?.[1] ?? 1))
   }
@@ -274,19 +282,19 @@ class Run {
    * any. The outputs are read before the call returns, so the build tool may then change them.
    */
   async #store(plan: Plan, compiled: LocalCompileResult): Promise<string | undefined> {
-    const result = compiled.code === 0 ? resultOfLocal(plan, compiled) : undefined
+    const result = compiled.code === 0 ? packLocalCompileResult(plan, compiled) : undefined
     if (result === undefined) return undefined
     const after = await this.#plan().catch(() => undefined)
     if (after?.key !== plan.key || after.changedAtMs > compiled.startWallMs) return undefined
     const observed = { trace: parseTrace(compiled.trace), outputs: result.files, isHermetic: false }
-    const mismatch = mismatchOf(after, observed, this.#deps.context.env)
+    const mismatch = findTraceMismatch(after, observed, this.#deps.context.env)
     if (mismatch === undefined)
       storeResult(this.#cache, plan.key, encodeResult(result), LOCAL_RESULT_STAMP)
     return mismatch
   }
 
   async #finish(plan: Plan, compiled: LocalCompileResult, reason: string): Promise<number> {
-    await print(this.#deps.context, plan, compiled)
+    await printCompilerOutput(this.#deps.context, plan, compiled)
     if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
     return this.record({ outcome: 'local', ms: compiled.ms, local: reason })
   }

@@ -14,7 +14,7 @@ import {
 } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { quote } from '../../base/quote.ts'
+import { shellQuote } from '../../base/quote.ts'
 import { derivedId, randomId } from '../../base/random.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
@@ -40,7 +40,10 @@ const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
 const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
 
 /** Writes the launchers and returns the environment variables that make a build use them. Throws MESH0503. */
-export function makeLaunchers(context: Context, cacheDirectory: string): Record<string, string> {
+export function writeCompilerWrappers(
+  context: Context,
+  cacheDirectory: string,
+): Record<string, string> {
   const { PATH = '/usr/bin:/bin' } = context.env
   const home = join(cacheDirectory, LAUNCHERS)
   const directories = PATH.split(':').filter((one) => one.startsWith('/') && !one.startsWith(home))
@@ -77,7 +80,7 @@ export function makeLaunchers(context: Context, cacheDirectory: string): Record<
 }
 
 /** Whether a command's program is a launcher, which calls `mesh cc` itself. */
-export function isLauncher(program: string, { PATH = '' }: Context['env']): boolean {
+export function isCompilerWrapper(program: string, { PATH = '' }: Context['env']): boolean {
   const marker = `/${LAUNCHERS}/path-`
   if (program.includes('/')) return program.includes(marker)
   return PATH.includes(marker) && findOnPath(program, PATH)?.includes(marker) === true
@@ -119,8 +122,8 @@ function scriptOf(compiler: string): string {
   const mesh = hasClient() ? [CLIENT, process.execPath, MAIN] : [MESH]
   // A build directory that has recorded the launcher keeps working after mesh has been removed.
   return `#!/bin/sh
-[ -x ${quote(mesh[0] ?? '')} ] || exec ${quote(compiler)} "$@"
-exec ${[...mesh, 'cc', compiler].map(quote).join(' ')} "$@"
+[ -x ${shellQuote(mesh[0] ?? '')} ] || exec ${shellQuote(compiler)} "$@"
+exec ${[...mesh, 'cc', compiler].map(shellQuote).join(' ')} "$@"
 `
 }
 

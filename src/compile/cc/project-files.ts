@@ -13,7 +13,7 @@ import { LocalOnly } from '../local/local-only.ts'
 import { isInside } from './job/relocation.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
 import { findInputs, type Inputs } from './inputs/find-inputs.ts'
-import { lastParsed } from './inputs/parsed-sources.ts'
+import { cachedParsedSource } from './inputs/parsed-sources.ts'
 
 const C_SOURCE = /\.(?:[chmCHSM]|cc|hh|mm|cu|inl?|[ch]pp|[ch]xx|[ch]\+\+)$/
 const HEADER = /\.(?:[hH]|hh|[hit]pp|hxx|h\+\+|tcc|in[cl]|def)$/
@@ -22,7 +22,7 @@ const LISTED_MAX = 100_000
 const SYSTEM_HEADERS = '/usr/include'
 
 /** Finds the project files that compiles read. Each file is read only once, so use one instance per submission. */
-export class ProjectFiles {
+export class ProjectInputFinder {
   readonly #top: string
   /** The index follows symlinks, because a job receives copies of their targets. */
   readonly #index = new FileIndex(systemClock(), { followsLinks: true })
@@ -112,7 +112,7 @@ export class ProjectFiles {
       )
     for (const path of absoluteDirectories)
       this.warnings.add(`the job does not have the absolute path ${path}`)
-    const once = files.filter((file) => lastParsed(file)?.directives.mayBeOnce === true)
+    const once = files.filter((file) => cachedParsedSource(file)?.directives.mayBeOnce === true)
     for (const [first, second] of Map.groupBy(once, ({ digest }) => digest).values())
       if (first !== undefined && second !== undefined && first.inode !== second.inode)
         this.warnings.add(

@@ -6,17 +6,17 @@ import { LibraryResolver } from '../../formats/libraries.ts'
 import { interpreterOf } from '../../io/fs/find-program.ts'
 import { LocalOnly } from '../local/local-only.ts'
 
-export interface ProgramFiles {
+export interface RuntimeDependencies {
   readonly paths: readonly string[]
   /** `LD_LIBRARY_PATH`, where a library is outside the loader's own directories. The cache of ld.so is not sent. */
   readonly env: Readonly<Record<string, string>>
 }
 
 /** Returns the programs with their interpreters and shared libraries. Throws LocalOnly. */
-export function programFiles(
+export function findRuntimeDependencies(
   programs: readonly string[],
   env: Readonly<Record<string, string | undefined>>,
-): ProgramFiles {
+): RuntimeDependencies {
   const libraries = new LibraryResolver()
   const preferred = (env['LD_LIBRARY_PATH'] ?? '').split(':').filter((one) => one.startsWith('/'))
   const directories = new Set<string>()

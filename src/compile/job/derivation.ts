@@ -15,12 +15,12 @@ import type { Entry } from '../../wire/core/tree.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
 import type { Folder } from '../../files/folder.ts'
 import { Upload } from '../../client/upload/upload.ts'
-import { Listings } from './listings.ts'
-import { STDERR, STDOUT, TRACE } from './result.ts'
+import { DirectoryListingCache } from './listings.ts'
+import { STDERR_FILE, STDOUT_FILE, TRACE_FILE } from './result.ts'
 
 /** Location of /tmp inputs in the image. The sandbox mounts its own /tmp, so the script copies them there. */
 const TMP_IN_IMAGE = '/.mesh-tmp'
-export const TRACER_IN_IMAGE = '/.mesh-trace.so'
+export const TRACER_PATH_IN_IMAGE = '/.mesh-trace.so'
 const LAYERS_KNOWN_MAX = 256
 
 /**
@@ -30,14 +30,14 @@ const LAYERS_KNOWN_MAX = 256
  */
 const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
 cd "$mesh_cwd" || exit 125
-: >${TRACE}.log
-LD_PRELOAD=${TRACER_IN_IMAGE} MESH_TRACE=${TRACE}.log "$@" >${STDOUT} 2>${STDERR} || { code=$?; cat ${STDOUT}; cat ${STDERR} >&2; exit $code; }
-LC_ALL=C sort -u ${TRACE}.log >${TRACE} || exit 125
+: >${TRACE_FILE}.log
+LD_PRELOAD=${TRACER_PATH_IN_IMAGE} MESH_TRACE=${TRACE_FILE}.log "$@" >${STDOUT_FILE} 2>${STDERR_FILE} || { code=$?; cat ${STDOUT_FILE}; cat ${STDERR_FILE} >&2; exit $code; }
+LC_ALL=C sort -u ${TRACE_FILE}.log >${TRACE_FILE} || exit 125
 IFS='
 '
 set -f -- $mesh_outputs
 count=$#
-set +f -- "$@" ${STDOUT} ${STDERR} ${TRACE}
+set +f -- "$@" ${STDOUT_FILE} ${STDERR_FILE} ${TRACE_FILE}
 for place; do
   for file in "$place"/* "$place"/.*; do
     [ -f "$file" ] && [ "$file" -nt /bin/sh ] && set -- "$@" "$file"
@@ -98,10 +98,10 @@ interface Tree {
   readonly blobs: readonly IngestedBlob[]
 }
 
-export class Derivations {
+export class CompileDerivationBuilder {
   /** Encoded trees, keyed by the digest of the layer's text. */
   readonly #trees = new BoundedMap<Digest, Tree>(LAYERS_KNOWN_MAX)
-  readonly #listings = new Listings()
+  readonly #listings = new DirectoryListingCache()
 
   /** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
   of(job: Job, output: string): DerivationWithBlobs {
@@ -147,7 +147,7 @@ export class Derivations {
   }
 }
 
-function treeOf({ entries }: Layer, listings: Listings): Tree {
+function treeOf({ entries }: Layer, listings: DirectoryListingCache): Tree {
   const upload = new Upload()
   const root: Folder = new Map()
   const folders = new Map([['', root]])

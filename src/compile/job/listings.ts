@@ -1,6 +1,6 @@
 /** Encodes each directory of headers once, however many compiles have it with the same files. */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { encodeInSteps, type Folder, type ListingSink } from '../../files/folder.ts'
+import { encodeFolderIncrementally, type Folder, type ListingSink } from '../../files/folder.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
@@ -13,7 +13,7 @@ function textOf(entry: Entry): string {
   return `${entry.kind === 'file' ? entry.executable : '/'}${entry.digest}`
 }
 
-export class Listings {
+export class DirectoryListingCache {
   readonly #known = new BoundedMap<
     Digest,
     { readonly entry: Directory; readonly bytes: Uint8Array }
@@ -35,7 +35,7 @@ export class Listings {
       listing = { entry: { kind: 'dir', digest, size: bytes.byteLength }, bytes }
     }
     // Subdirectories are already encoded, so the generator needs to be advanced only once.
-    if (listing === undefined) encodeInSteps({ addBytes }, entries, path, depth).next()
+    if (listing === undefined) encodeFolderIncrementally({ addBytes }, entries, path, depth).next()
     if (listing === undefined) throw new Error(`${path} was not encoded`)
     this.#known.setNewest(key, listing)
     sink.addBytes(listing.entry.digest, listing.bytes)

@@ -11,12 +11,12 @@ export interface Result {
   readonly files: ReadonlyMap<string, Buffer>
 }
 
-export const STDOUT = '/build/work/stdout'
-export const STDERR = '/build/work/stderr'
-export const TRACE = '/build/work/trace'
+export const STDOUT_FILE = '/build/work/stdout'
+export const STDERR_FILE = '/build/work/stderr'
+export const TRACE_FILE = '/build/work/trace'
 
 export function encodeResult({ stdout, stderr, trace, files }: Result): Buffer {
-  const all = [[STDOUT, stdout], [STDERR, stderr], [TRACE, trace], ...files] as const
+  const all = [[STDOUT_FILE, stdout], [STDERR_FILE, stderr], [TRACE_FILE, trace], ...files] as const
   const total = all.reduce((sum, [, bytes]) => sum + bytes.byteLength, 0)
   const lines = [...all.map(([path, bytes]) => `${bytes.byteLength} ${path}`), `${total} total`]
   return Buffer.concat([Buffer.from(`${lines.join('\n')}\n\n`), ...all.map(([, bytes]) => bytes)])
@@ -33,7 +33,7 @@ export function decodeResult(bytes: Buffer): Result | undefined {
     if (path === undefined) return undefined
     files.set(path, bytes.subarray(at, (at += Number(size))))
   }
-  const [stdout, stderr, trace] = [STDOUT, STDERR, TRACE].map((path) => {
+  const [stdout, stderr, trace] = [STDOUT_FILE, STDERR_FILE, TRACE_FILE].map((path) => {
     const part = files.get(path)
     files.delete(path)
     return part

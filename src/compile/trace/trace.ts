@@ -44,7 +44,10 @@ export function parseTrace(log: Buffer): Trace {
 }
 
 /** The variables that tell the tracer which process is the driver, and where its compile begins. */
-export function traceVariables(words: readonly string[], source: string): Record<string, string> {
+export function tracerEnvironment(
+  words: readonly string[],
+  source: string,
+): Record<string, string> {
   const responseFile = words.includes('-c') ? undefined : words.find((word) => word.startsWith('@'))
   return { MESH_TRACE_DRIVER: responseFile ?? '-c', MESH_TRACE_SOURCE: source }
 }

@@ -7,7 +7,7 @@ import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { runCompiler, type CompilerOutput } from '../local/run-compiler.ts'
-import { traceVariables } from './trace.ts'
+import { tracerEnvironment } from './trace.ts'
 
 export const TRACER: CProgram = {
   name: 'mesh-trace.so',
@@ -49,7 +49,7 @@ export async function runTraced(
   }
   const env = {
     ...where.env,
-    ...traceVariables(words, source),
+    ...tracerEnvironment(words, source),
     TMPDIR: directory,
     MESH_TRACE: join(directory, 'log'),
     LD_PRELOAD: `${join(directory, TRACER.name)} ${where.env['LD_PRELOAD'] ?? ''}`,

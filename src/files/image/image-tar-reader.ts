@@ -11,14 +11,19 @@ import { readTar, type TarItem } from '../../formats/tar-reader.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { IMAGE_ENTRIES_MAX } from '../../wire/images/images.ts'
-import { isSegment, TARGET_BYTES_MAX, TREE_DEPTH_MAX, type Entry } from '../../wire/core/tree.ts'
-import { encodeInSteps, type Folder, type ListingSink } from '../folder.ts'
+import {
+  isPathSegment,
+  SYMLINK_TARGET_BYTES_MAX,
+  TREE_DEPTH_MAX,
+  type Entry,
+} from '../../wire/core/tree.ts'
+import { encodeFolderIncrementally, type Folder, type ListingSink } from '../folder.ts'
 import type { IngestedBlob } from '../ingest.ts'
 import { systemOf, type ContainerImage } from '../oci/manifests.ts'
 import { parseEnv } from '../oci/parse-env.ts'
 import { readLayers } from '../oci/read-layers.ts'
 import { isInRuntimeDirectory, type SkippedFiles } from './skipped-files.ts'
-import { overlay, resolveLayerPath } from './overlay.ts'
+import { applyImageLayer, resolveLayerPath } from './overlay.ts'
 import type { Spool } from './spool.ts'
 
 /** Number of entries between yields to the event loop. */
@@ -39,7 +44,7 @@ export interface ReadLimits extends ArchiveOptions {
   readonly pathBytesMax?: number
 }
 
-export interface ReadImage {
+export interface ImportedImage {
   readonly entry: Entry
   readonly warnings: readonly string[]
   /** Environment variables from a container image's config. */
@@ -137,11 +142,11 @@ export class ImageTarReader {
   }
 
   /** Merges an image's layers into one tree. Throws MESH0207, MESH0210 and MESH0211. */
-  async unpack(image: ContainerImage): Promise<ReadImage> {
+  async unpack(image: ContainerImage): Promise<ImportedImage> {
     const { env, warnings } = parseEnv(image.env)
     let root: Folder = new Map()
     await readLayers(image, this.#limits, async (tar) => {
-      root = overlay(root, await this.read(tar, { lower: root }))
+      root = applyImageLayer(root, await this.read(tar, { lower: root }))
     })
     if (root.size === 0) throw new MeshError('MESH0207', 'the image is empty')
     const system = systemOf({ ...image.platform, variant: undefined })
@@ -151,7 +156,7 @@ export class ImageTarReader {
   /** Encodes the tree and uploads its blobs, omitting files that upper layers replaced. */
   async finish(root: Folder): Promise<Entry> {
     const { upload } = this.#to
-    const steps = encodeInSteps(upload, root)
+    const steps = encodeFolderIncrementally(upload, root)
     for (let count = 0; ;) {
       const step = steps.next()
       if (step.done === true) return step.value
@@ -174,7 +179,7 @@ function find(root: Folder | undefined, segments: readonly string[]): Entry | Fo
 /** Splits an archive path. Throws MESH0207 for `..` and other paths that a tree cannot contain. */
 export function segmentsOf(path: string): string[] {
   const segments = path.split('/').filter((segment) => segment !== '' && segment !== '.')
-  if (segments.length > TREE_DEPTH_MAX || !segments.every(isSegment))
+  if (segments.length > TREE_DEPTH_MAX || !segments.every(isPathSegment))
     throw new MeshError(
       'MESH0207',
       `the archive has the path ${JSON.stringify(path.slice(0, 200))}, which no image may have`,
@@ -206,7 +211,11 @@ function folderAt(
 }
 
 function targetOf({ path, target }: TarItem): string {
-  if (target === '' || Buffer.byteLength(target) > TARGET_BYTES_MAX || target.includes('\0'))
+  if (
+    target === '' ||
+    Buffer.byteLength(target) > SYMLINK_TARGET_BYTES_MAX ||
+    target.includes('\0')
+  )
     throw new MeshError(
       'MESH0207',
       `the link ${JSON.stringify(path)} has no target that a tree holds`,

@@ -8,7 +8,7 @@ const WHITEOUT = '.wh.'
 const OPAQUE = '.wh..wh..opq'
 
 /** Applies `upper` to `lower`. `.wh.NAME` deletes NAME; the opaque marker hides a directory's lower contents. */
-export function overlay(lower: Folder, upper: Folder): Folder {
+export function applyImageLayer(lower: Folder, upper: Folder): Folder {
   const merged: Folder = upper.has(OPAQUE) ? new Map() : new Map(lower)
   for (const name of upper.keys())
     if (name.startsWith(WHITEOUT)) merged.delete(name.slice(WHITEOUT.length))
@@ -16,7 +16,7 @@ export function overlay(lower: Folder, upper: Folder): Folder {
     if (name.startsWith(WHITEOUT)) continue
     const under = merged.get(name)
     const folder = under instanceof Map ? under : new Map()
-    merged.set(name, entry instanceof Map ? overlay(folder, entry) : entry)
+    merged.set(name, entry instanceof Map ? applyImageLayer(folder, entry) : entry)
   }
   return merged
 }

@@ -3,7 +3,7 @@ import { accessSync, constants, type BigIntStats } from 'node:fs'
 import { MeshError } from '../../base/errors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { ingest, type IngestSink } from '../ingest.ts'
-import { kindOf } from '../file-errors.ts'
+import { describeFileType } from '../file-errors.ts'
 import type { WalkedFile } from '../walk.ts'
 import { isInRuntimeDirectory, type SkippedFiles } from './skipped-files.ts'
 
@@ -37,7 +37,7 @@ const isHeld = (stat: BigIntStats): boolean =>
   stat.isFile() || stat.isDirectory() || stat.isSymbolicLink()
 
 function reasonOf(stat: BigIntStats): 'socket' | 'pipe' | 'device' | 'special' {
-  const kind = kindOf(stat)
+  const kind = describeFileType(stat)
   return kind === 'socket' || kind === 'pipe' || kind === 'device' ? kind : 'special'
 }
 

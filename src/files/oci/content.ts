@@ -12,28 +12,28 @@ export const OciDigest = z
   .string()
   .regex(/^(?:sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$/, 'expected a sha256 or sha512 digest')
 
-export interface ExpectedContent {
+export interface ExpectedOciBlob {
   /** Description for error messages, e.g. `the layer sha256:…`. */
   readonly what: string
   readonly digest?: string | undefined
   readonly size?: number | undefined
 }
 
-export interface Content extends ExpectedContent {
+export interface OciBlob extends ExpectedOciBlob {
   /** Streams the unverified bytes. Throws MESH0207 if they are missing. */
   open(): AsyncIterable<Uint8Array>
 }
 
 /** Hashes a stream while it is read. Its reader may stop early: `finish` reads the rest. */
-export class DigestCheck implements AsyncIterable<Uint8Array> {
-  readonly #expected: ExpectedContent
+export class DigestVerifyingStream implements AsyncIterable<Uint8Array> {
+  readonly #expected: ExpectedOciBlob
   readonly #algorithm: string
   readonly #hash: Hash
   readonly #pieces: AsyncGenerator<Uint8Array>
   #sizeBytes = 0
   #failure: { readonly error: unknown } | undefined
 
-  constructor(source: AsyncIterable<Uint8Array>, expected: ExpectedContent) {
+  constructor(source: AsyncIterable<Uint8Array>, expected: ExpectedOciBlob) {
     this.#expected = expected
     this.#algorithm = expected.digest?.split(':')[0] ?? 'sha256'
     this.#hash = createHash(this.#algorithm)
@@ -82,9 +82,9 @@ export class DigestCheck implements AsyncIterable<Uint8Array> {
 
 /** Reads and verifies a JSON document. Throws MESH0207, or MESH0211 if it is too large. */
 export async function readDocument(
-  content: Content,
+  content: OciBlob,
 ): Promise<{ readonly value: unknown; readonly digest: string }> {
-  const check = new DigestCheck(content.open(), content)
+  const check = new DigestVerifyingStream(content.open(), content)
   const bytes = await collectBytes(check, DOCUMENT_BYTES_MAX).catch((error: unknown) => {
     if (!hasCode(error, 'MESH0211')) throw error
     const limit = formatSize(DOCUMENT_BYTES_MAX)

@@ -6,7 +6,7 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { normalizeSystemName } from '../../wire/core/systems.ts'
-import { OciDigest, readDocument, type Content } from './content.ts'
+import { OciDigest, readDocument, type OciBlob } from './content.ts'
 
 /** Maximum number of layers per image, and of entries per index. */
 const PARTS_MAX = 1_000
@@ -14,7 +14,7 @@ const PARTS_MAX = 1_000
 const MANIFESTS_MAX = 1_000
 
 /** Go writes `null` for an empty list. */
-export const listOf = <T>(item: z.ZodType<T>): z.ZodType<T[]> =>
+export const nullableListSchema = <T>(item: z.ZodType<T>): z.ZodType<T[]> =>
   z
     .array(item)
     .max(PARTS_MAX)
@@ -37,11 +37,11 @@ const Descriptor = z.object({
 })
 export type Descriptor = z.infer<typeof Descriptor>
 
-const Index = z.object({ manifests: listOf(Descriptor) })
-const Manifest = z.object({ config: Descriptor, layers: listOf(Descriptor) })
+const Index = z.object({ manifests: nullableListSchema(Descriptor) })
+const Manifest = z.object({ config: Descriptor, layers: nullableListSchema(Descriptor) })
 const Config = Platform.extend({
-  config: z.object({ Env: listOf(z.string()) }).nullish(),
-  rootfs: z.object({ diff_ids: listOf(OciDigest) }),
+  config: z.object({ Env: nullableListSchema(z.string()) }).nullish(),
+  rootfs: z.object({ diff_ids: nullableListSchema(OciDigest) }),
 })
 
 const CONFIG_TYPE = /^application\/vnd\.(?:oci\.image\.config|docker\.container\.image)\.v1\+json$/
@@ -71,7 +71,7 @@ export interface ContainerImage extends Origin {
   /** Environment variables as `NAME=VALUE`. */
   readonly env: readonly string[]
   /** The unread layers, lowest first. */
-  readonly layers: readonly Content[]
+  readonly layers: readonly OciBlob[]
   /** Digests of the uncompressed layers. */
   readonly diffIds: readonly string[]
 }
@@ -85,8 +85,8 @@ export const systemOf = (platform: Platform): string | undefined =>
   normalizeSystemName(platformText(platform).replace(/\/v1$/, ''))
 
 /** Reads the config. Throws MESH0207, and MESH0210 for a config without the digests of its layers. */
-export async function imageOfParts(
-  parts: { readonly config: Content; readonly layers: readonly Content[] },
+export async function imageFromConfigAndLayers(
+  parts: { readonly config: OciBlob; readonly layers: readonly OciBlob[] },
   origin: Origin,
 ): Promise<ContainerImage> {
   const { value, digest } = await readDocument(parts.config)
@@ -107,11 +107,11 @@ export async function imageOfParts(
  */
 export function findImagesInManifest(
   source: ContentSource,
-  top: Content,
+  top: OciBlob,
   system: string | undefined,
 ): Promise<ContainerImage[]> {
   let manifestCount = 0
-  const contentOf = (descriptor: Descriptor, kind: ContentKind): Content => ({
+  const contentOf = (descriptor: Descriptor, kind: ContentKind): OciBlob => ({
     what: `the ${kind} ${descriptor.digest}`,
     digest: descriptor.digest,
     size: descriptor.size,
@@ -120,7 +120,7 @@ export function findImagesInManifest(
   const isWanted = ({ platform }: Pick<Descriptor, 'platform'>): boolean =>
     system !== undefined && systemOf(platform ?? { os: '', architecture: '' }) === system
 
-  async function visit(content: Content, above: Origin): Promise<ContainerImage[]> {
+  async function visit(content: OciBlob, above: Origin): Promise<ContainerImage[]> {
     if (++manifestCount > MANIFESTS_MAX)
       throw new MeshError('MESH0211', `the image has more than ${MANIFESTS_MAX} manifests`)
     const { value, digest } = await readDocument(content)
@@ -130,7 +130,12 @@ export function findImagesInManifest(
       if (config.mediaType !== undefined && !CONFIG_TYPE.test(config.mediaType)) return []
       if (mayBeMissing(origin) && !source.has(config)) return []
       const parts = layers.map((layer) => contentOf(layer, 'layer'))
-      return [await imageOfParts({ config: contentOf(config, 'config'), layers: parts }, origin)]
+      return [
+        await imageFromConfigAndLayers(
+          { config: contentOf(config, 'config'), layers: parts },
+          origin,
+        ),
+      ]
     }
     const entries = parseWith(Index, value, content.what).manifests.filter(isImage)
     const hasWanted = entries.some(isWanted)

@@ -1,7 +1,7 @@
 /** Reads the layers of an image, each once, and checks them before and after decompression. */
 import { MeshError } from '../../base/errors.ts'
 import { openArchive, type ArchiveOptions } from '../../formats/open-archive.ts'
-import { DigestCheck } from './content.ts'
+import { DigestVerifyingStream } from './content.ts'
 import type { ContainerImage } from './manifests.ts'
 
 /**
@@ -19,9 +19,12 @@ export async function readLayers(
       `the image is damaged: its manifest has ${layers.length} layers, and its config has ${diffIds.length}`,
     )
   for (const [at, layer] of layers.entries()) {
-    const packed = new DigestCheck(layer.open(), layer)
+    const packed = new DigestVerifyingStream(layer.open(), layer)
     const what = `the content of ${layer.what}`
-    const tar = new DigestCheck(openArchive(packed, options), { what, digest: diffIds[at] })
+    const tar = new DigestVerifyingStream(openArchive(packed, options), {
+      what,
+      digest: diffIds[at],
+    })
     try {
       await take(tar)
     } catch (error) {

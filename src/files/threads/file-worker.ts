@@ -1,13 +1,13 @@
 /** The entry point of a file thread (see file-workers.ts): runs any number of file jobs, interleaved in slices. */
 import { parentPort } from 'node:worker_threads'
-import { JOBS, type Job, type JobName, type JobResumeValue } from './jobs.ts'
+import { FILE_JOBS, type Job, type JobName, type JobResumeValue } from './jobs.ts'
 import {
-  failureOf,
+  serializeError,
   transferListOf,
   type FileJobResponse,
   type BeginJobCommand,
   type FileThreadCommand,
-  type Report,
+  type FileThreadReply,
 } from './messages.ts'
 
 class ActiveJob<N extends JobName> {
@@ -21,7 +21,7 @@ class ActiveJob<N extends JobName> {
   #isEnded = false
 
   constructor({ name, input }: BeginJobCommand<N>, answer: (answer: FileJobResponse<N>) => void) {
-    this.#job = JOBS[name](input)
+    this.#job = FILE_JOBS[name](input)
     this.#answer = answer
   }
 
@@ -65,7 +65,7 @@ class ActiveJob<N extends JobName> {
         this.#takeNext()
       }
     } catch (error) {
-      this.#end({ kind: 'failed', failure: failureOf(error) })
+      this.#end({ kind: 'failed', failure: serializeError(error) })
     }
   }
 
@@ -106,7 +106,7 @@ async function stop(id: number): Promise<void> {
   report({ id, answer: { kind: 'stopped' } })
 }
 
-function report<N extends JobName>(message: Report<N>): void {
+function report<N extends JobName>(message: FileThreadReply<N>): void {
   const { answer } = message
   port?.postMessage(message, answer.kind === 'part' ? transferListOf(answer.part) : [])
 }

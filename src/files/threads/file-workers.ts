@@ -11,22 +11,22 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import {
-  JOBS,
-  type Input,
+  FILE_JOBS,
+  type FileJobInput,
   type Job,
   type JobName,
-  type Part,
-  type Result,
+  type FileJobYield,
+  type FileJobResult,
   type JobResumeValue,
 } from './jobs.ts'
 import {
-  errorOf,
+  deserializeError,
   transferListOf,
   type FileJobResponse,
   type BeginJobCommand,
   type FileThreadCommand,
-  type Report,
-  type Step,
+  type FileThreadReply,
+  type FileJobStep,
 } from './messages.ts'
 
 const THREADS = 2
@@ -42,25 +42,25 @@ export interface RunningJob<N extends JobName> {
    * Starts or resumes the job, and returns its next yielded value or its result. Overlapping calls resolve in order.
    * Rejects with the job's error.
    */
-  next(...sent: [] | [JobResumeValue<N>]): Promise<Step<N>>
+  next(...sent: [] | [JobResumeValue<N>]): Promise<FileJobStep<N>>
   /** Aborts the job and waits until it has released its resources. Does nothing if it has ended. */
   stop(): Promise<void>
 }
 
 export interface FileWorkers extends AsyncDisposable {
   /** `sizeBytes` is how much the job reads or writes, where that is known. */
-  start<N extends JobName>(name: N, input: Input<N>, sizeBytes?: number): RunningJob<N>
+  start<N extends JobName>(name: N, input: FileJobInput<N>, sizeBytes?: number): RunningJob<N>
 }
 
 /** Names of the file jobs that yield no intermediate values. */
-type PlainJobName = { [N in JobName]: [Part<N>] extends [never] ? N : never }[JobName]
+type PlainJobName = { [N in JobName]: [FileJobYield<N>] extends [never] ? N : never }[JobName]
 
 export async function runJob<N extends PlainJobName>(
   workers: Pick<FileWorkers, 'start'>,
   name: N,
-  input: Input<N>,
+  input: FileJobInput<N>,
   sizeBytes?: number,
-): Promise<Result<N>> {
+): Promise<FileJobResult<N>> {
   const step = await workers.start(name, input, sizeBytes).next()
   if (step.kind === 'result') return step.result
   throw new Error(`the job ${name} has no parts`)
@@ -69,7 +69,7 @@ export async function runJob<N extends PlainJobName>(
 /** Runs jobs on the calling thread, yielding to the event loop between steps. */
 export function inlineFileWorkers(): FileWorkers {
   return {
-    start: (name, input) => new InlineJob(JOBS[name](input)),
+    start: (name, input) => new InlineJob(FILE_JOBS[name](input)),
     [Symbol.asyncDispose]: async () => undefined,
   }
 }
@@ -84,13 +84,13 @@ class InlineJob<N extends JobName> implements RunningJob<N> {
     this.#job = job
   }
 
-  next(...[sent]: [] | [JobResumeValue<N>]): Promise<Step<N>> {
+  next(...[sent]: [] | [JobResumeValue<N>]): Promise<FileJobStep<N>> {
     const step = this.#last.then(() => this.#advance(sent))
     this.#last = Promise.allSettled([step])
     return step
   }
 
-  async #advance(sent: JobResumeValue<N> | undefined): Promise<Step<N>> {
+  async #advance(sent: JobResumeValue<N> | undefined): Promise<FileJobStep<N>> {
     if (this.#isStopped) throw new Error('the job was stopped')
     let step = this.#job.next(sent)
     for (;;) {
@@ -161,7 +161,7 @@ class ThreadPool implements FileWorkers {
     this.#options = options
   }
 
-  start<N extends JobName>(name: N, input: Input<N>, sizeBytes = Infinity): RunningJob<N> {
+  start<N extends JobName>(name: N, input: FileJobInput<N>, sizeBytes = Infinity): RunningJob<N> {
     if (this.#isClosed) throw new MeshError('MESH0108', 'the node is stopping')
     const isInline = this.#needsNewThread && this.#takeInline(sizeBytes)
     return (isInline ? this.#here : this.#pick()).start(name, input)
@@ -231,7 +231,9 @@ class Thread {
     this.#worker = new Worker(program, { name: 'files', execArgv: [] })
     this.#worker.unref()
     let cause = new MeshError('MESH0505', 'a thread for files ended')
-    this.#worker.on('message', ({ id, answer }: Report) => this.#jobs.get(id)?.settle(answer))
+    this.#worker.on('message', ({ id, answer }: FileThreadReply) =>
+      this.#jobs.get(id)?.settle(answer),
+    )
     this.#worker.on('error', (error) => {
       cause = new MeshError('MESH0505', `a thread for files failed: ${messageOf(error)}`, {
         cause: error,
@@ -254,7 +256,7 @@ class Thread {
     return isUsed
   }
 
-  start<N extends JobName>(name: N, input: Input<N>): RunningJob<N> {
+  start<N extends JobName>(name: N, input: FileJobInput<N>): RunningJob<N> {
     const id = ++this.#lastId
     const job = new ThreadJob<N>({
       begin: { kind: 'begin', id, name, input },
@@ -289,7 +291,7 @@ interface ThreadJobOptions<N extends JobName> {
 class ThreadJob<N extends JobName> implements RunningJob<N>, ActiveJob {
   readonly #options: ThreadJobOptions<N>
   /** Pending `next` calls, oldest first. */
-  readonly #waiting: PromiseWithResolvers<Step<N>>[] = []
+  readonly #waiting: PromiseWithResolvers<FileJobStep<N>>[] = []
   readonly #end = Promise.withResolvers<void>()
   #isBegun = false
   #isEnded = false
@@ -298,9 +300,9 @@ class ThreadJob<N extends JobName> implements RunningJob<N>, ActiveJob {
     this.#options = options
   }
 
-  next(...[sent]: [] | [JobResumeValue<N>]): Promise<Step<N>> {
+  next(...[sent]: [] | [JobResumeValue<N>]): Promise<FileJobStep<N>> {
     if (this.#isEnded) return Promise.reject(new Error('the job has ended'))
-    const step = Promise.withResolvers<Step<N>>()
+    const step = Promise.withResolvers<FileJobStep<N>>()
     this.#waiting.push(step)
     const { begin, post } = this.#options
     if (this.#isBegun) post({ kind: 'next', id: begin.id, sent }, transferListOf(sent))
@@ -319,7 +321,7 @@ class ThreadJob<N extends JobName> implements RunningJob<N>, ActiveJob {
         this.fail(new Error('the job has ended'))
         return
       case 'failed':
-        this.fail(errorOf(answer.failure))
+        this.fail(deserializeError(answer.failure))
         return
       case 'stopped':
         this.fail(new Error('the job was stopped'))

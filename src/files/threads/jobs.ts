@@ -31,8 +31,8 @@ import {
   type BlobFileAttributes,
   type ImportedFile,
   type FileImportOptions,
-  type WritePiece,
-  type WrittenPiece,
+  type BufferToWrite,
+  type RecycledBuffer,
 } from './write-jobs.ts'
 
 interface JobType<I, R, P = never, S = undefined> {
@@ -53,8 +53,8 @@ interface JobTypes {
   'write-file': JobType<
     BlobFileAttributes & { readonly path: string },
     BlobRef,
-    WrittenPiece,
-    WritePiece
+    RecycledBuffer,
+    BufferToWrite
   >
   'take-file': JobType<FileImportOptions & { readonly path: string }, ImportedFile>
   'take-tree': JobType<
@@ -71,19 +71,19 @@ interface JobTypes {
   'remove-tree': JobType<string, void>
 }
 export type JobName = keyof JobTypes
-export type Input<N extends JobName> = JobTypes[N]['input']
-export type Result<N extends JobName> = JobTypes[N]['result']
-export type Part<N extends JobName> = JobTypes[N]['part']
+export type FileJobInput<N extends JobName> = JobTypes[N]['input']
+export type FileJobResult<N extends JobName> = JobTypes[N]['result']
+export type FileJobYield<N extends JobName> = JobTypes[N]['part']
 export type JobResumeValue<N extends JobName> = JobTypes[N]['sent']
 
 export type Job<N extends JobName> = Generator<
-  Part<N> | Promise<void> | undefined,
-  Result<N>,
+  FileJobYield<N> | Promise<void> | undefined,
+  FileJobResult<N>,
   JobResumeValue<N> | undefined
 >
 
-export const JOBS: {
-  readonly [N in JobName]: (input: Input<N>) => Job<N>
+export const FILE_JOBS: {
+  readonly [N in JobName]: (input: FileJobInput<N>) => Job<N>
 } = {
   'hash-file': hashFileJob,
   'hash-ranges': hashRangesJob,

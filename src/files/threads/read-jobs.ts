@@ -13,7 +13,7 @@ import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import {
   assertFileUnchanged,
   openFile,
-  readSmall,
+  readSmallFileSync,
   statRegularFile,
   SMALL_FILE_BYTES,
   type FileIdentity,
@@ -95,7 +95,7 @@ export function* hashPieces(
   onPiece: (bytes: Uint8Array) => void = () => undefined,
 ): Generator<undefined, Digest> {
   if (sizeBytes <= SMALL_FILE_BYTES) {
-    const bytes = readSmall(file, sizeBytes)
+    const bytes = readSmallFileSync(file, sizeBytes)
     onPiece(bytes)
     return sha256(bytes)
   }

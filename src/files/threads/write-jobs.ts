@@ -21,7 +21,7 @@ import { Hasher, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { writeAllAt } from '../../io/fs/file-io.ts'
 import {
-  identityOf,
+  fileIdentityOf,
   assertFileUnchanged,
   openFile,
   statRegularFile,
@@ -44,25 +44,25 @@ export interface BlobFileAttributes {
 }
 
 /** A piece of a stream: the first `length` bytes of a transferred buffer. */
-export interface WritePiece {
+export interface BufferToWrite {
   readonly buffer: ArrayBuffer
   readonly length: number
   readonly isLast: boolean
 }
 /** Returns a buffer to the sender for reuse. */
-export interface WrittenPiece {
+export interface RecycledBuffer {
   readonly buffer?: ArrayBuffer
 }
 
 /** Writes and hashes a new file from the pieces sent to the job. Each yielded part requests the next piece. */
 export function* writeFileJob(
   input: BlobFileAttributes & { readonly path: string },
-): Generator<WrittenPiece | Promise<void>, BlobRef, WritePiece | undefined> {
+): Generator<RecycledBuffer | Promise<void>, BlobRef, BufferToWrite | undefined> {
   const file = openSync(input.path, 'wx', input.mode)
   try {
     const hasher = new Hasher()
     let size = 0
-    let written: WrittenPiece = {}
+    let written: RecycledBuffer = {}
     for (;;) {
       const piece = yield written
       if (piece === undefined) throw new Error('a piece of a file was not sent')
@@ -199,7 +199,7 @@ class Taker {
     readonly identity: FileIdentity
   } {
     finish(file, this.#options)
-    return { path, identity: identityOf(fstatSync(file, { bigint: true })) }
+    return { path, identity: fileIdentityOf(fstatSync(file, { bigint: true })) }
   }
 }
 

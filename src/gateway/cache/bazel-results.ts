@@ -7,17 +7,17 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { Message } from '../grpc/protobuf.ts'
-import { blobsNamedBy } from '../reapi/named-blobs.ts'
-import { readStored } from '../reapi/stored-blobs.ts'
-import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
+import { listReferencedBlobs } from '../reapi/named-blobs.ts'
+import { readStoredMessage } from '../reapi/stored-blobs.ts'
+import { assertWriteAllowed, receiveValue, type NamedCacheHandle } from './open-cache.ts'
 import type { CacheValue } from '../../wire/caches/cache-messages.ts'
 
 /**
  * The blobs that a result names; undefined if the cache lacks one of them. The result is in the store, and `prefix` is the
  * part of the client's URL between the cache and `ac/`.
  */
-export async function outputsOf(
-  { store, cache }: { readonly store: Pick<BlobStore, 'read'>; readonly cache: OpenCache },
+export async function findResultBlobs(
+  { store, cache }: { readonly store: Pick<BlobStore, 'read'>; readonly cache: NamedCacheHandle },
   result: BlobRef,
   prefix = '',
 ): Promise<BlobRef[] | undefined> {
@@ -29,12 +29,12 @@ export async function outputsOf(
   }
   const read = async (ref: BlobRef): Promise<Uint8Array> => {
     const isHere = ref === result || (await hasAll([ref], true))
-    const bytes = isHere ? await readStored(store, ref) : undefined
+    const bytes = isHere ? await readStoredMessage(store, ref) : undefined
     if (bytes === undefined) throw new MeshError('MESH0501', `the cache lacks ${ref.digest}`)
     return bytes
   }
   try {
-    const outputs = await blobsNamedBy(new Message(await read(result)), read)
+    const outputs = await listReferencedBlobs(new Message(await read(result)), read)
     return (await hasAll(outputs, false)) ? outputs : undefined
   } catch (error) {
     if (hasCode(error, 'MESH0501')) return undefined
@@ -46,7 +46,7 @@ export const casKey = (digest: Digest): string => `cas/${digest}`
 
 /** Writes a result to the cache, together with the blobs `refs`, which must be in the store. */
 export async function putResult(
-  deps: { readonly store: BlobStore; readonly cache: OpenCache },
+  deps: { readonly store: BlobStore; readonly cache: NamedCacheHandle },
   key: string,
   {
     bytes,
@@ -59,7 +59,7 @@ export async function putResult(
 ): Promise<void> {
   const { cache } = deps
   await countFailedWrite(cache, async () => {
-    for (const { size } of refs) checkWrite(cache, size)
+    for (const { size } of refs) assertWriteAllowed(cache, size)
     const result = await receiveValue(deps, bytes, undefined)
     const blobs = refs.filter(({ digest }) => digest !== EMPTY_DIGEST)
     await cache.put([
@@ -71,7 +71,10 @@ export async function putResult(
   })
 }
 
-export async function countFailedWrite<T>(cache: OpenCache, write: () => Promise<T>): Promise<T> {
+export async function countFailedWrite<T>(
+  cache: NamedCacheHandle,
+  write: () => Promise<T>,
+): Promise<T> {
   try {
     return await write()
   } catch (error) {

@@ -1,13 +1,13 @@
 /** The differences between HTTP cache clients: how each is recognised, its keys, and the statuses it tolerates. */
 import type { IncomingHttpHeaders } from 'node:http'
-import { KEPT_HEADER_CHARS_MAX, type CacheValue } from '../../wire/caches/cache-messages.ts'
-import type { Tool } from '../../wire/caches/caches.ts'
+import { STORED_HEADER_CHARS_MAX, type CacheValue } from '../../wire/caches/cache-messages.ts'
+import type { CacheClientKind } from '../../wire/caches/caches.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 
 const TURBO = /(?:^|\/)v8\/artifacts(?:\/|$)/
 /** Headers stored with Turborepo artifacts: the build duration, and a signature that the client verifies. */
 const TURBO_HEADERS = ['x-artifact-duration', 'x-artifact-tag'] as const
-const BY_PATH: readonly (readonly [RegExp, Tool])[] = [
+const BY_PATH: readonly (readonly [RegExp, CacheClientKind])[] = [
   [TURBO, 'turbo'],
   [/(?:^|\/)v1\/cache\/[^/]+$/, 'nx'],
   [/^go\//, 'go'],
@@ -17,7 +17,7 @@ const BY_PATH: readonly (readonly [RegExp, Tool])[] = [
     'sccache',
   ],
 ]
-const BY_AGENT: readonly (readonly [RegExp, Tool])[] = [
+const BY_AGENT: readonly (readonly [RegExp, CacheClientKind])[] = [
   [/^ccache\b/i, 'ccache'],
   [/^bazel\b/i, 'bazel'],
   [/^gradle\b/i, 'gradle'],
@@ -25,12 +25,12 @@ const BY_AGENT: readonly (readonly [RegExp, Tool])[] = [
 ]
 
 /** Identifies the client tool from its user agent and the URL path after the cache name. */
-export const toolOf = (path: string, agent = ''): Tool =>
+export const detectCacheClient = (path: string, agent = ''): CacheClientKind =>
   (BY_AGENT.find(([form]) => form.test(agent)) ?? BY_PATH.find(([form]) => form.test(path)))?.[1] ??
   'other'
 
 /** Returns the cache key. The query is ignored, except for Turborepo's team, because its hashes have only 64 bits. */
-export function keyOf(path: string, query: string, tool: Tool): string {
+export function cacheKeyOfUrl(path: string, query: string, tool: CacheClientKind): string {
   if (tool !== 'turbo') return path
   const asked = new URLSearchParams(query)
   return `${path}?${asked.get('teamId') ?? asked.get('slug') ?? ''}`
@@ -44,15 +44,15 @@ export function bazelKeyOf(
   return isDigest(hex) ? { prefix, kind, digest: hex } : undefined
 }
 
-export function keptHeadersOf(
+export function headersToStore(
   headers: IncomingHttpHeaders,
-  tool: Tool,
+  tool: CacheClientKind,
 ): Pick<CacheValue, 'headers'> {
   if (tool !== 'turbo') return {}
   return {
     headers: TURBO_HEADERS.flatMap((name): [string, string][] => {
       const value = headers[name]
-      return typeof value === 'string' && value.length <= KEPT_HEADER_CHARS_MAX
+      return typeof value === 'string' && value.length <= STORED_HEADER_CHARS_MAX
         ? [[name, value]]
         : []
     }),
@@ -60,7 +60,7 @@ export function keptHeadersOf(
 }
 
 /** Returns the stored headers that are safe to send. Another node may have stored arbitrary ones. */
-export const sentHeadersOf = ({ headers = [] }: CacheValue): Record<string, string> =>
+export const headersToSend = ({ headers = [] }: CacheValue): Record<string, string> =>
   Object.fromEntries(
     headers.filter(
       ([name, value]) => TURBO_HEADERS.some((kept) => kept === name) && /^[ -~]*$/.test(value),
@@ -68,7 +68,7 @@ export const sentHeadersOf = ({ headers = [] }: CacheValue): Record<string, stri
   )
 
 /** Nx fails its build on a refused write, unless the status is 403. */
-export const refusedWriteStatus = (status: number, tool: Tool): number =>
+export const refusedWriteStatus = (status: number, tool: CacheClientKind): number =>
   tool === 'nx' && status !== 401 ? 403 : status
 
 export interface StaticResponse {
@@ -101,4 +101,4 @@ export function staticResponseOf(method: string, path: string): StaticResponse |
 }
 
 /** sccache reads and writes this key at its start, to learn whether it may write. */
-export const isProbe = (path: string): boolean => path.endsWith('.sccache_check')
+export const isSccacheWriteProbe = (path: string): boolean => path.endsWith('.sccache_check')

@@ -16,8 +16,8 @@ import {
 import { DigestHex, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { ClientEncoding } from '../reapi/client-encoding.ts'
-import { outputsOf, putResult } from './bazel-results.ts'
-import type { OpenCache } from './open-cache.ts'
+import { findResultBlobs, putResult } from './bazel-results.ts'
+import type { NamedCacheHandle } from './open-cache.ts'
 
 /** Maximum number of background writes. Beyond it, a client waits for its write. */
 const WRITES_MAX = 256
@@ -33,16 +33,16 @@ const Stored = z.object({
   traits: z.object({ text: z.string(), hasHostKernel: z.boolean(), hasMovableImage: z.boolean() }),
 })
 type Stored = z.infer<typeof Stored>
-export type Origin = Omit<Stored, 'hosts'>
+export type ResultProvenance = Omit<Stored, 'hosts'>
 
-export function originOf(
+export function resultProvenanceOf(
   {
     derivation,
     hasMovableImage,
   }: { readonly derivation: Derivation; readonly hasMovableImage: boolean },
   output: BlobRef,
   text: ClientEncoding,
-): Origin {
+): ResultProvenance {
   const { vm } = derivation
   const forms =
     vm === undefined ? [derivation, inVirtualMachine(derivation, { isRoot: false })] : [derivation]
@@ -57,7 +57,7 @@ export function originOf(
   }
 }
 
-export interface ExecutedResultsDeps {
+export interface ExecutionResultCacheDeps {
   readonly log: Logger
   readonly store: BlobStore
   /** Verified results that are neither revoked nor withdrawn, the newest first. */
@@ -75,25 +75,25 @@ interface Reader {
 }
 
 /** Returns the cache key of an executed result. It contains a space, so no URL can address it. */
-export const executedKey = (action: Digest): string => `executed ${action}`
+export const executionResultKey = (action: Digest): string => `executed ${action}`
 
-export class ExecutedResults {
-  readonly #deps: ExecutedResultsDeps
+export class ExecutionResultCache {
+  readonly #deps: ExecutionResultCacheDeps
   readonly #writes = new Set<Promise<void>>()
   #isClosed = false
 
-  constructor(deps: ExecutedResultsDeps) {
+  constructor(deps: ExecutionResultCacheDeps) {
     this.#deps = deps
   }
 
   /** Caches an executed action's result, if the client may write to the cache. Throws MESH0108 after `close`. */
   async add(
-    cache: OpenCache | undefined,
+    cache: NamedCacheHandle | undefined,
     action: Digest,
     result: {
       readonly bytes: Uint8Array
       readonly refs: readonly BlobRef[]
-      readonly origin?: Origin
+      readonly origin?: ResultProvenance
     },
   ): Promise<void> {
     const { store, log, hosts } = this.#deps
@@ -106,7 +106,7 @@ export class ExecutedResults {
         name,
         JSON.stringify(value),
       ])
-      await putResult({ store, cache }, executedKey(action), { ...result, headers })
+      await putResult({ store, cache }, executionResultKey(action), { ...result, headers })
     }
     const written = write()
       .catch((error: unknown) =>
@@ -127,16 +127,16 @@ export class ExecutedResults {
   }
 
   /** The blob with the `ActionResult`, which is in the store afterwards. Any failure is a miss. */
-  find(cache: OpenCache, action: Digest, reader: Reader): Promise<BlobRef | undefined> {
+  find(cache: NamedCacheHandle, action: Digest, reader: Reader): Promise<BlobRef | undefined> {
     return this.#find(cache, action, reader).catch(() => undefined)
   }
 
   async #find(
-    cache: OpenCache,
+    cache: NamedCacheHandle,
     action: Digest,
     { text, mayExecute }: Reader,
   ): Promise<BlobRef | undefined> {
-    const [value] = await cache.find([executedKey(action)], { isRead: true })
+    const [value] = await cache.find([executionResultKey(action)], { isRead: true })
     if (value?.headers === undefined) return undefined
     const stored = Stored.parse(
       Object.fromEntries(value.headers.map(([name, json]) => [name, JSON.parse(json)])),
@@ -145,7 +145,7 @@ export class ExecutedResults {
     // The image name may have been repointed. Report a miss, so that Execute resolves it and renews the entry.
     if (mayExecute && stored.traits.hasMovableImage) return undefined
     if (!(await this.#isCurrent(stored))) return undefined
-    return (await outputsOf({ store: this.#deps.store, cache }, value.blob)) && value.blob
+    return (await findResultBlobs({ store: this.#deps.store, cache }, value.blob)) && value.blob
   }
 
   async #isCurrent({ jobs, output, hosts: before, traits }: Stored): Promise<boolean> {

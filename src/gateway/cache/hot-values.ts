@@ -10,7 +10,7 @@ const HOT_MS = 30_000
 /** Estimated memory overhead per entry. */
 const OVERHEAD_BYTES = 512
 
-export class HotValues {
+export class SmallBlobMemoryCache {
   readonly #clock: Clock
   readonly #values = new Map<Digest, Uint8Array>()
   #sizeBytes = 0

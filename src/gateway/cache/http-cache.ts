@@ -12,22 +12,22 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { pipeBlobReader } from '../../store/read-blob.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import type { CacheValue } from '../../wire/caches/cache-messages.ts'
-import { CACHE_PATH, type Tool } from '../../wire/caches/caches.ts'
+import { CACHE_PATH, type CacheClientKind } from '../../wire/caches/caches.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import { outputsOf } from './bazel-results.ts'
+import { findResultBlobs } from './bazel-results.ts'
 import {
   bazelKeyOf,
   staticResponseOf,
-  isProbe,
-  keptHeadersOf,
-  keyOf,
+  isSccacheWriteProbe,
+  headersToStore,
+  cacheKeyOfUrl,
   refusedWriteStatus,
-  sentHeadersOf,
-  toolOf,
+  headersToSend,
+  detectCacheClient,
 } from './dialects.ts'
-import { HotValues } from './hot-values.ts'
-import { checkWrite, receiveValue, type OpenCache } from './open-cache.ts'
-import { executedKey, type ExecutedResults } from './executed-results.ts'
+import { SmallBlobMemoryCache } from './hot-values.ts'
+import { assertWriteAllowed, receiveValue, type NamedCacheHandle } from './open-cache.ts'
+import { executionResultKey, type ExecutionResultCache } from './executed-results.ts'
 
 const KEY_CHARS_MAX = 1_024
 /** Maximum concurrent uploads; further ones are refused. */
@@ -55,21 +55,21 @@ const STATUS: Partial<Record<ErrorCode, number>> = {
 }
 
 /** Opens a cache for the client of one request. Throws MESH0607 for unknown credentials, MESH0603 and MESH0601. */
-export type CacheOpener = (name: string) => Promise<OpenCache>
+export type CacheOpener = (name: string) => Promise<NamedCacheHandle>
 
 interface Exchange {
   readonly request: IncomingMessage
   readonly response: ServerResponse
   readonly path: string
   readonly key: string
-  readonly tool: Tool
+  readonly tool: CacheClientKind
 }
 
 export class HttpCache {
   readonly #store: BlobStore
   readonly #log: Logger
-  readonly #executed: ExecutedResults
-  readonly #hot: HotValues
+  readonly #executed: ExecutionResultCache
+  readonly #hot: SmallBlobMemoryCache
   #uploadCount = 0
 
   constructor(
@@ -82,10 +82,10 @@ export class HttpCache {
       readonly store: BlobStore
       readonly log: Logger
     },
-    executed: ExecutedResults,
+    executed: ExecutionResultCache,
   ) {
     this.#executed = executed
-    this.#hot = new HotValues(clock)
+    this.#hot = new SmallBlobMemoryCache(clock)
     this.#store = store
     this.#log = log
   }
@@ -99,8 +99,8 @@ export class HttpCache {
     const { method = '', url = '', headers } = request
     const [, name = '', path = '', query = ''] =
       /^([^/?]*)\/*([^?]*)\??(.*)$/s.exec(url.slice(CACHE_PATH.length)) ?? []
-    const tool = toolOf(path, headers['user-agent'])
-    const exchange = { request, response, path, key: keyOf(path, query, tool), tool }
+    const tool = detectCacheClient(path, headers['user-agent'])
+    const exchange = { request, response, path, key: cacheKeyOfUrl(path, query, tool), tool }
     try {
       const fixed = staticResponseOf(method, path)
       if (fixed !== undefined) send(response, fixed.status, fixed.type, fixed.body)
@@ -123,10 +123,11 @@ export class HttpCache {
     }
   }
 
-  async #read(cache: OpenCache, exchange: Exchange): Promise<void> {
+  async #read(cache: NamedCacheHandle, exchange: Exchange): Promise<void> {
     const { request, response, path, key, tool } = exchange
     const bazel = bazelKeyOf(key)
-    const isCounted = request.method === 'GET' && bazel?.kind !== 'cas' && !isProbe(path)
+    const isCounted =
+      request.method === 'GET' && bazel?.kind !== 'cas' && !isSccacheWriteProbe(path)
     let isHit = false
     try {
       checkKey(key)
@@ -144,7 +145,7 @@ export class HttpCache {
         (await this.#sendValue(
           cache,
           value,
-          blob && bazel ? { ...exchange, key: executedKey(bazel.digest) } : exchange,
+          blob && bazel ? { ...exchange, key: executionResultKey(bazel.digest) } : exchange,
         ))
       if (!isHit) send(response, 404, 'text/plain', 'not in the cache\n')
       else if (request.method === 'GET') cache.count(tool, { readBytes: value?.blob.size ?? 0 })
@@ -154,9 +155,9 @@ export class HttpCache {
   }
 
   /** Checks that the cache has all blobs of a result. A value that is not an `ActionResult` passes. */
-  async #isWholeResult(cache: OpenCache, blob: BlobRef, prefix: string): Promise<boolean> {
+  async #isWholeResult(cache: NamedCacheHandle, blob: BlobRef, prefix: string): Promise<boolean> {
     try {
-      return (await outputsOf({ store: this.#store, cache }, blob, prefix)) !== undefined
+      return (await findResultBlobs({ store: this.#store, cache }, blob, prefix)) !== undefined
     } catch (error) {
       if (hasCode(error, 'MESH0210', 'MESH0211')) return true
       throw error
@@ -165,13 +166,13 @@ export class HttpCache {
 
   /** Sends a value. Returns false, without sending anything, if no node has an intact copy. */
   async #sendValue(
-    cache: OpenCache,
+    cache: NamedCacheHandle,
     value: CacheValue,
     { request, response, key }: Exchange,
   ): Promise<boolean> {
     const { digest, size } = value.blob
     const headers = {
-      ...sentHeadersOf(value),
+      ...headersToSend(value),
       ...NEVER_A_PAGE,
       'content-length': size,
       etag: `"${digest}"`,
@@ -199,16 +200,19 @@ export class HttpCache {
     return true
   }
 
-  async #write(cache: OpenCache, { request, response, path, key, tool }: Exchange): Promise<void> {
-    if (isProbe(path)) {
-      checkWrite(cache, 0)
+  async #write(
+    cache: NamedCacheHandle,
+    { request, response, path, key, tool }: Exchange,
+  ): Promise<void> {
+    if (isSccacheWriteProbe(path)) {
+      assertWriteAllowed(cache, 0)
       return send(response, 200, 'application/json', '{}')
     }
     const bazel = bazelKeyOf(key)
     const digest = bazel?.kind === 'cas' ? bazel.digest : undefined
     this.#uploadCount += 1
     try {
-      checkWrite(cache, Number(request.headers['content-length'] ?? 0))
+      assertWriteAllowed(cache, Number(request.headers['content-length'] ?? 0))
       checkKey(key)
       if (request.headers['content-range'] !== undefined)
         throw new MeshError('MESH0210', 'a value is written whole, without content-range')
@@ -217,7 +221,7 @@ export class HttpCache {
       // Keep the connection open if the upload is rejected midway.
       const body = request.iterator({ destroyOnReturn: false })
       const blob = await receiveValue({ store: this.#store, cache }, body, digest)
-      await cache.put([[key, { blob, ...keptHeadersOf(request.headers, tool) }]])
+      await cache.put([[key, { blob, ...headersToStore(request.headers, tool) }]])
       cache.count(tool, { writes: digest === undefined ? 1 : 0, writtenBytes: blob.size })
     } catch (error) {
       cache.count(tool, { refused: 1 })

@@ -4,7 +4,7 @@ import { formatSize } from '../../base/units.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { checkDigest } from '../../store/check-digest.ts'
 import type { CacheValue } from '../../wire/caches/cache-messages.ts'
-import type { Tool, Traffic } from '../../wire/caches/caches.ts'
+import type { CacheClientKind, Traffic } from '../../wire/caches/caches.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
 export interface CacheRights {
@@ -14,7 +14,7 @@ export interface CacheRights {
   readonly valueBytesMax: number
 }
 
-export interface OpenCache extends CacheRights {
+export interface NamedCacheHandle extends CacheRights {
   /**
    * Looks up keys and marks them as used. `isRead` also fetches their blobs into the local store; a value that does not
    * arrive in time is a miss. Throws if the cache is unreachable.
@@ -23,13 +23,13 @@ export interface OpenCache extends CacheRights {
     keys: readonly string[],
     how: { readonly isRead: boolean },
   ): Promise<(CacheValue | undefined)[]>
-  /** Writes entries. Their blobs must be in the local store, and `checkWrite` must have passed. */
+  /** Writes entries. Their blobs must be in the local store, and `assertWriteAllowed` must have passed. */
   put(values: readonly (readonly [key: string, value: CacheValue])[]): Promise<void>
-  count(tool: Tool, traffic: Partial<Traffic>): void
+  count(tool: CacheClientKind, traffic: Partial<Traffic>): void
 }
 
 /** Throws MESH0603 for a client that may only read, and MESH0211 for a value that is too large. */
-export function checkWrite(cache: CacheRights, sizeBytes: number): void {
+export function assertWriteAllowed(cache: CacheRights, sizeBytes: number): void {
   const { name, user, mayWrite, valueBytesMax } = cache
   if (!mayWrite)
     throw new MeshError('MESH0603', `${user} may only read the cache ${name}`, {
@@ -47,7 +47,7 @@ export function checkWrite(cache: CacheRights, sizeBytes: number): void {
  * digest could otherwise read any blob of the mesh through its cache. Throws MESH0502 if they do not have `digest`.
  */
 export function receiveValue(
-  { store, cache }: { readonly store: Pick<BlobStore, 'put'>; readonly cache: OpenCache },
+  { store, cache }: { readonly store: Pick<BlobStore, 'put'>; readonly cache: NamedCacheHandle },
   source: Uint8Array | AsyncIterable<Uint8Array>,
   digest: Digest | undefined,
 ): Promise<BlobRef> {
@@ -56,7 +56,7 @@ export function receiveValue(
     let size = 0
     for await (const bytes of source instanceof Uint8Array ? [source] : source) {
       size += bytes.byteLength
-      checkWrite(cache, size)
+      assertWriteAllowed(cache, size)
       hasher?.update(bytes)
       yield bytes
     }

@@ -56,7 +56,7 @@ export const bool = (no: number): Field<boolean> => ({
 })
 
 /** A nested message field, written from encoded bytes. Reads as undefined if absent, which differs from empty. */
-export const part = (no: number): Field<Message | undefined, Uint8Array | undefined> => ({
+export const submessage = (no: number): Field<Message | undefined, Uint8Array | undefined> => ({
   no,
   read(values) {
     const value = values.at(-1)
@@ -75,7 +75,7 @@ export const texts = (no: number): Field<string[], readonly string[]> => ({
   },
 })
 
-export const parts = (no: number): Field<Message[], readonly Uint8Array[]> => ({
+export const submessages = (no: number): Field<Message[], readonly Uint8Array[]> => ({
   no,
   read: (values) => values.map((value) => new Message(bytesOf(value))),
   write(writer, all) {
@@ -96,7 +96,7 @@ export const ints = (no: number): Field<undefined, readonly number[]> => ({
 export const asText = ({ no }: Field<Uint8Array>): Field<string> => text(no)
 
 /** Decodes the messages of a long repeated field one by one, so that they need not all be in memory. */
-export const lazily = (
+export const lazyRepeatedField = (
   field: Field<Message[], readonly Uint8Array[]>,
 ): Field<IteratorObject<Message>, readonly Uint8Array[]> => ({
   ...field,

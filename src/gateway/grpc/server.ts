@@ -7,7 +7,7 @@ import {
 } from 'node:http2'
 import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { drained } from '../../io/async/drained.ts'
 import { GrpcError, grpcErrorOf, STATUS } from './status.ts'
 
@@ -111,7 +111,7 @@ async function answer(
 /** Encodes and shortens an error message. An oversized trailer would close the connection with all its calls. */
 function trailerOf(message: string): string {
   for (let chars = TRAILER_CHARS_MAX; ; chars >>= 1) {
-    const encoded = encodeURIComponent(shortened(message, chars).toWellFormed())
+    const encoded = encodeURIComponent(truncateText(message, chars).toWellFormed())
     if (encoded.length <= TRAILER_CHARS_MAX) return encoded
   }
 }

@@ -4,7 +4,7 @@ import type { Call, Method } from './server.ts'
 import { GrpcError, STATUS } from './status.ts'
 
 /** The first message of a call. Throws where there is none. */
-export async function requestOf(call: Call): Promise<Message> {
+export async function readUnaryRequest(call: Call): Promise<Message> {
   for await (const message of call.messages) return new Message(message)
   throw new GrpcError(STATUS.invalidArgument, 'the call has no message')
 }
@@ -12,5 +12,5 @@ export async function requestOf(call: Call): Promise<Message> {
 /** Wraps a handler with one request and one response as a `Method`. */
 export const unary = (answer: (request: Message, call: Call) => Promise<Uint8Array>): Method =>
   async function* answered(call) {
-    yield await answer(await requestOf(call), call)
+    yield await answer(await readUnaryRequest(call), call)
   }

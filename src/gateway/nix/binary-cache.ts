@@ -10,16 +10,16 @@ import type { Logger } from 'pino'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { StoreObject } from '../../nix/closure.ts'
-import { cacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
-import { baseOf, hashPartOfPath, type StoreDirectory } from '../../nix/store-path.ts'
+import { printNixCacheInfo, fingerprintOf, nixHash, printNarInfo } from '../../nix/narinfo.ts'
+import { storeBaseNameOf, hashPartOfPath, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
-import type { CacheKeys } from './cache-key.ts'
-import { send, sendArchive } from './responses.ts'
+import type { NarinfoSigningKeys } from './cache-key.ts'
+import { sendTextResponse, sendArchive } from './responses.ts'
 import { archiveDigestOf } from './uploads.ts'
-import type { StoreObjects } from './store-objects.ts'
+import type { NixObjectStore } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
-import type { UploadInfo } from '../../wire/jobs/store-objects.ts'
+import type { UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
 
 /** Makes Nix query this cache before the public one, whose priority is 40. */
 const PRIORITY = 30
@@ -29,8 +29,8 @@ const CACHES: readonly (readonly [prefix: string, store: StoreDirectory])[] = [
 ]
 
 interface Deps {
-  readonly objects: StoreObjects
-  readonly keys: CacheKeys
+  readonly objects: NixObjectStore
+  readonly keys: NarinfoSigningKeys
   readonly log: Logger
 }
 
@@ -53,7 +53,7 @@ export function binaryCache(
       // Respond if possible: a load balancer treats a closed connection as a dead node. A miss lets Nix continue.
       const isMiss = path.endsWith('.narinfo') || hasCode(error, 'MESH0501', 'MESH0504')
       if (!response.headersSent && !response.destroyed)
-        send(response, request, isMiss ? 404 : 503, `${messageOf(error)}\n`)
+        sendTextResponse(response, request, isMiss ? 404 : 503, `${messageOf(error)}\n`)
       else {
         if (!response.destroyed) deps.log.debug({ err: error, path }, 'answer was cut off')
         response.destroy()
@@ -76,20 +76,20 @@ async function answer(
   { name, store, signal }: Asked,
 ): Promise<void> {
   if (request.method !== 'GET' && request.method !== 'HEAD') {
-    send(response, request, 405, 'this is read, or filled by PUT below /nix/\n', {
+    sendTextResponse(response, request, 405, 'this is read, or filled by PUT below /nix/\n', {
       allow: 'GET, HEAD',
     })
     return
   }
   if (name === 'nix-cache-info') {
-    send(response, request, 200, cacheInfo(store, PRIORITY), {
+    sendTextResponse(response, request, 200, printNixCacheInfo(store, PRIORITY), {
       'content-type': 'text/x-nix-cache-info',
     })
     return
   }
   if (name === 'public-key') {
     const key = store === '/nix/store' ? deps.keys.nix : await deps.keys.guix()
-    send(response, request, 200, `${key.publicKey}\n`)
+    sendTextResponse(response, request, 200, `${key.publicKey}\n`)
     return
   }
   const uploaded = archiveDigestOf(name)
@@ -108,7 +108,7 @@ async function answer(
   const isMeant =
     found?.path.startsWith(`${store}/`) === true &&
     (sum === undefined || nixHash(found.nar) === sum)
-  if (found === undefined || !isMeant) return send(response, request, 404, 'not here\n')
+  if (found === undefined || !isMeant) return sendTextResponse(response, request, 404, 'not here\n')
   if (kind === 'narinfo') {
     const text =
       store === '/nix/store'
@@ -118,13 +118,13 @@ async function answer(
             here ? await deps.objects.uploadInfo(here) : upstream && uploadInfoOf(upstream),
           )
         : guixInfoOf(await deps.keys.guix(), found)
-    return send(response, request, 200, text, { 'content-type': 'text/x-nix-narinfo' })
+    return sendTextResponse(response, request, 200, text, { 'content-type': 'text/x-nix-narinfo' })
   }
   const object = here ?? (upstream && (await deps.objects.bring(upstream)))
   if (object === undefined) return
   if (kind === 'ls') {
     const listing = await deps.objects.listing(object, signal)
-    return send(response, request, 200, JSON.stringify(listing), {
+    return sendTextResponse(response, request, 200, JSON.stringify(listing), {
       'content-type': 'application/json',
     })
   }
@@ -147,7 +147,7 @@ function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): stri
     `StorePath: ${path}`,
     `NarHash: sha256:${nixHash(nar)}`,
     `NarSize: ${nar.sizeBytes}`,
-    `References: ${references.map(baseOf).join(' ')}`,
+    `References: ${references.map(storeBaseNameOf).join(' ')}`,
     '',
   ].join('\n')
   const rest = [
@@ -161,9 +161,9 @@ function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): stri
 
 /** Formats a narinfo for Nix. Existing signatures stay valid, because they do not cover the URL. */
 function infoOf(
-  { nix }: CacheKeys,
+  { nix }: NarinfoSigningKeys,
   { path, nar, references }: Described,
-  { signatures, ...origin }: UploadInfo = { signatures: [] },
+  { signatures, ...origin }: UploadedNarinfoFields = { signatures: [] },
 ): string {
   return printNarInfo({
     path,
@@ -178,13 +178,13 @@ function infoOf(
 
 /** Serves an archive exactly as it was uploaded, because the uploader remembers its URL. */
 async function sendUploaded(
-  objects: StoreObjects,
+  objects: NixObjectStore,
   digest: Digest,
   { request, response }: { readonly request: IncomingMessage; readonly response: ServerResponse },
 ): Promise<void> {
   const signal = abortOnDisconnect(response)
   const size = await objects.obtainArchive(digest, signal)
-  if (size === undefined) send(response, request, 404, 'not here\n')
+  if (size === undefined) sendTextResponse(response, request, 404, 'not here\n')
   else
     await sendArchive(response, request, {
       sizeBytes: size,

@@ -2,8 +2,8 @@
 import { readFile } from 'node:fs/promises'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { onDemand } from '../../base/on-demand.ts'
-import { publicKeyIn, signText } from '../../nix/narinfo.ts'
+import { lazyResource } from '../../base/on-demand.ts'
+import { publicKeyFromSecret, signText } from '../../nix/narinfo.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import { publicKeyOf, signBytes, type Signer } from '../../wire/core/signature.ts'
 
@@ -16,7 +16,7 @@ interface NixKey {
   readonly sign: (text: string) => string
 }
 
-export interface CacheKeys {
+export interface NarinfoSigningKeys {
   /** The Nix key: either shared by several nodes, or this node's own. */
   readonly nix: NixKey
   /** Lazily loads a derived key for Guix, which uses another signature scheme. */
@@ -27,7 +27,7 @@ export interface CacheKeys {
 export async function readNixKey(file: string): Promise<NixKey> {
   try {
     const secretKey = await readFile(file, 'latin1')
-    return { publicKey: publicKeyIn(secretKey), sign: (text) => signText(text, secretKey) }
+    return { publicKey: publicKeyFromSecret(secretKey), sign: (text) => signText(text, secretKey) }
   } catch (error) {
     throw new MeshError('MESH0104', `there is no secret key of Nix: ${messageOf(error)}`, {
       where: file,
@@ -49,11 +49,11 @@ function ownKey(node: string, signer: Signer): NixKey {
   }
 }
 
-export function cacheKeys(
+export function narinfoSigningKeys(
   node: string,
   { signer, seed }: { readonly signer: Signer; readonly seed: Uint8Array },
   nix: NixKey = ownKey(node, signer),
-): CacheKeys {
+): NarinfoSigningKeys {
   const signatures = new BoundedMap<string, string>(SIGNATURES_MAX)
   return {
     nix: {
@@ -66,7 +66,7 @@ export function cacheKeys(
         return signed
       },
     },
-    guix: onDemand(
+    guix: lazyResource(
       async () => new (await import('../../nix/guix-signature.ts')).GuixSigner(node, seed),
     ).get,
   }

@@ -7,11 +7,11 @@
 import type { Logger } from 'pino'
 import * as z from 'zod'
 import { hashPartOfPath, isDerivation } from '../../nix/store-path.ts'
-import type { OldFormat } from '../../store/caches/migration.ts'
+import type { LegacyDatabaseFormat } from '../../store/caches/migration.ts'
 import type { InlineValue, SignedEntries } from '../../store/caches/signed-entries.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { digestBytes, digestFromBytes, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { IndexedPath, type UploadInfo } from '../../wire/jobs/store-objects.ts'
+import { NixPathIndexEntry, type UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
 
 export interface IndexedObject {
   /** Store path of an object or a derivation. */
@@ -19,7 +19,7 @@ export interface IndexedObject {
   /** The listing of a closure that contains the object. For a derivation, its build log. */
   readonly closure: BlobRef
   /** Signatures, deriver and content address. Set only in the extra entry of an upload (upload-records.ts). */
-  readonly upload?: UploadInfo | undefined
+  readonly upload?: UploadedNarinfoFields | undefined
   /** For a log, the users whose requests waited for that build. */
   readonly users?: readonly string[] | undefined
   /** The public key of each user in `users`, or null if unknown. */
@@ -30,7 +30,7 @@ export interface IndexedObject {
 const keyOf = (hash: string): Digest => digestFromBytes(Buffer.alloc(32, hash))
 const valueOf = (object: IndexedObject): InlineValue => ({
   key: keyOf(hashPartOfPath(object.path)),
-  inline: encodeObject(IndexedPath, object),
+  inline: encodeObject(NixPathIndexEntry, object),
 })
 
 export class ObjectIndex implements AsyncDisposable {
@@ -50,7 +50,7 @@ export class ObjectIndex implements AsyncDisposable {
     for (const entry of await this.#entries
       .find({ keys })
       .catch((error: unknown) => this.#failed(error))) {
-      const object = decodeObject(IndexedPath, entry.inline, 'indexed object')
+      const object = decodeObject(NixPathIndexEntry, entry.inline, 'indexed object')
       // Only the root decides who may read the log of a derivation.
       if (this.#entries.isOwn(entry) ? !found.has(entry.key) : !isDerivation(object.path))
         found.set(entry.key, object)
@@ -75,10 +75,10 @@ export class ObjectIndex implements AsyncDisposable {
   }
 }
 
-const Numbered = IndexedPath.extend({ sequence: z.int().min(0) })
+const Numbered = NixPathIndexEntry.extend({ sequence: z.int().min(0) })
 
 /** The index of version 0.1: row `o` + hash has the object, with its number in the order of arrival. */
-export const LEGACY_OBJECT_INDEX: OldFormat = {
+export const LEGACY_OBJECT_INDEX: LegacyDatabaseFormat = {
   prefix: 'o',
   rowsFor: ({ keys = [] }) =>
     keys.map((key) => `o${Buffer.from(digestBytes(key)).toString('latin1')}`),

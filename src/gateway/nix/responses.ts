@@ -19,7 +19,7 @@ export async function sendArchive(
   const [, first] = /^bytes=(\d+)-$/.exec(request.headers.range ?? '') ?? []
   const start = Number(first ?? 0)
   if (start >= sizeBytes) {
-    send(response, request, 416, 'the range begins beyond the end\n', {
+    sendTextResponse(response, request, 416, 'the range begins beyond the end\n', {
       'content-range': `bytes */${sizeBytes}`,
     })
     return
@@ -45,7 +45,7 @@ export async function sendArchive(
   response.end()
 }
 
-export function send(
+export function sendTextResponse(
   response: ServerResponse,
   request: IncomingMessage,
   status: number,

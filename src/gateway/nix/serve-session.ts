@@ -5,19 +5,19 @@
  */
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import type { Clock } from '../../base/clock.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { ByteReader } from '../../nix/byte-reader.ts'
 import type { StoreDerivation } from '../../nix/derivation-text.ts'
 import {
-  meshDerivation,
+  toMeshDerivation,
   nameOfDerivation,
-  recipeOf,
-  STORE_RUN_LIMITS,
-  EMPTY_ROOT,
+  drvTextForWorker,
+  NIX_BUILD_TIME_LIMITS,
+  EMPTY_IMAGE_TREE,
 } from '../../nix/mesh-derivation.ts'
-import { ObjectPlan } from '../../nix/object-plan.ts'
-import { narNumber, narString } from '../../nix/nar.ts'
+import { StoreObjectFetchPlan } from '../../nix/object-plan.ts'
+import { encodeNarNumber, encodeNarString } from '../../nix/nar.ts'
 import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import { nixHash } from '../../nix/narinfo.ts'
 import { parseHash } from '../../nix/hash-text.ts'
@@ -26,7 +26,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
 import { isDigest, refOfBytes } from '../../wire/core/digest.ts'
-import type { UploadReporter, LocatedStoreObject, StoreObjects } from './store-objects.ts'
+import type { UploadReporter, LocatedStoreObject, NixObjectStore } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 
 const CLIENT_MAGIC = 0x390c9deb
@@ -54,7 +54,7 @@ const STATUS = {
 
 export interface ServeDeps {
   readonly clock: Clock
-  readonly objects: StoreObjects
+  readonly objects: NixObjectStore
   readonly store: BlobStore
   /** Builds the graph's wanted derivations, streaming their log to `onLog`. */
   readonly build: (
@@ -80,7 +80,7 @@ export async function serveNix(deps: ServeDeps, client: Client): Promise<void> {
   const reader = new ByteReader(client.input)
   if ((await reader.number()) !== CLIENT_MAGIC)
     throw new MeshError('MESH0210', 'the client does not speak the protocol of nix-store --serve')
-  await client.write(Buffer.concat([narNumber(SERVER_MAGIC), narNumber(VERSION)]))
+  await client.write(Buffer.concat([encodeNarNumber(SERVER_MAGIC), encodeNarNumber(VERSION)]))
   const minor = Math.min((await reader.number()) & 0xff, VERSION & 0xff)
   const session = new Session(deps, client, { reader, minor })
   while (!(await reader.isAtEnd())) await session.answer(await reader.number())
@@ -136,11 +136,12 @@ class Session {
     const found = await this.#findAll(await this.#strings())
     const parts: Buffer[] = []
     for (const { path, nar, references } of found.values()) {
-      parts.push(narString(path), narString(''), list(references))
-      parts.push(narNumber(nar.sizeBytes), narNumber(nar.sizeBytes))
-      if (this.#minor >= 4) parts.push(narString(`sha256:${nixHash(nar)}`), narString(''), list([]))
+      parts.push(encodeNarString(path), encodeNarString(''), list(references))
+      parts.push(encodeNarNumber(nar.sizeBytes), encodeNarNumber(nar.sizeBytes))
+      if (this.#minor >= 4)
+        parts.push(encodeNarString(`sha256:${nixHash(nar)}`), encodeNarString(''), list([]))
     }
-    await this.#send(...parts, narString(''))
+    await this.#send(...parts, encodeNarString(''))
   }
 
   async #queryClosure(): Promise<void> {
@@ -187,7 +188,7 @@ class Session {
       ? {}
       : { upload: uploadInfoOf({ signatures, deriver, contentAddress }) }
     await objects.upload({ ...object, ...described }, this.#deps.announce, this.#client.signal)
-    await this.#send(narNumber(1))
+    await this.#send(encodeNarNumber(1))
   }
 
   async #findAll(paths: readonly string[]): Promise<Map<string, LocatedStoreObject>> {
@@ -215,7 +216,7 @@ class Session {
     let message = ''
     try {
       const made = await this.#prepare(path, derivation, {
-        ...STORE_RUN_LIMITS,
+        ...NIX_BUILD_TIME_LIMITS,
         ...(maxSilentS === 0 ? {} : { maxSilentMs: maxSilentS * 1000 }),
         ...(timeoutS === 0 ? {} : { timeoutMs: timeoutS * 1000 }),
         ...(maxLogBytes === 0 ? {} : { maxLogBytes: Math.max(1024, maxLogBytes) }),
@@ -233,9 +234,14 @@ class Session {
       status = STATUS.misc
       message = messageOf(error)
     }
-    const parts = [narNumber(status), narString(message)]
+    const parts = [encodeNarNumber(status), encodeNarString(message)]
     if (this.#minor >= 3)
-      parts.push(narNumber(1), narNumber(0), narNumber(startedS), narNumber(this.#wallS))
+      parts.push(
+        encodeNarNumber(1),
+        encodeNarNumber(0),
+        encodeNarNumber(startedS),
+        encodeNarNumber(this.#wallS),
+      )
     await this.#send(...parts)
   }
 
@@ -261,19 +267,19 @@ class Session {
     run: Derivation['run'],
   ): Promise<Graph> {
     const { store, objects } = this.#deps
-    const recipe = recipeOf(derivation, derivation.inputSources)
+    const recipe = drvTextForWorker(derivation, derivation.inputSources)
     const ref = refOfBytes(recipe)
     await store.put(recipe, ref)
-    await store.put(EMPTY_ROOT)
+    await store.put(EMPTY_IMAGE_TREE)
     const name = nameOfDerivation(path)
-    const plan = new ObjectPlan(
+    const plan = new StoreObjectFetchPlan(
       (paths) => objects.locate(paths, this.#client.signal),
       new Set([name]),
     )
     const available = await plan.available(derivation.inputSources)
     const missing = derivation.inputSources.find((source) => !available.has(source))
     if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)
-    const main = meshDerivation(derivation, {
+    const main = toMeshDerivation(derivation, {
       name,
       recipe: { kind: 'file', ...ref, executable: false },
       inputs: plan.inputsFor(derivation.inputSources),
@@ -329,12 +335,12 @@ function storePath(text: string): string {
   if (parseStorePath(text) !== undefined) return text
   throw new MeshError(
     'MESH0210',
-    `${JSON.stringify(shortened(text, SHOWN_CHARS_MAX))} is in no store`,
+    `${JSON.stringify(truncateText(text, SHOWN_CHARS_MAX))} is in no store`,
   )
 }
 
 const list = (items: readonly string[]): Buffer =>
-  Buffer.concat([narNumber(items.length), ...items.map(narString)])
+  Buffer.concat([encodeNarNumber(items.length), ...items.map(encodeNarString)])
 
 function statusOf(code: string): number {
   switch (code) {

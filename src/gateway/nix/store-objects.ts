@@ -4,10 +4,10 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { sameLists } from '../../base/same-lists.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { encodeClosure, readClosure, type Closure, type StoreObject } from '../../nix/closure.ts'
-import { listingOf, type Listing } from '../../nix/listing.ts'
+import { narListingOf, type NarListing } from '../../nix/listing.ts'
 import { streamNar, type BlobStreamer, type ChunkConsumer } from '../../nix/nar.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
-import type { FoundObject } from '../../nix/object-plan.ts'
+import type { StoreObjectLocation } from '../../nix/object-plan.ts'
 import { isDerivation, hashPartOfPath, hashOf, parseStorePath } from '../../nix/store-path.ts'
 import type { BlobReader, BlobStore } from '../../store/blob-store.ts'
 import { pipeBlobReader } from '../../store/read-blob.ts'
@@ -16,14 +16,14 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import {
   OBJECTS_PER_QUERY_MAX,
-  type NewObjectsResponse,
-  type UploadInfo,
+  type RegisterNixObjectsResponse,
+  type UploadedNarinfoFields,
   type UploadReport,
 } from '../../wire/jobs/store-objects.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { IndexedObject, ObjectIndex } from './object-index.ts'
-import type { Upstreams } from './upstreams.ts'
-import { recordHashOf, uploadInfoOf, uploadRecord } from './upload-records.ts'
+import type { UpstreamCacheClient } from './upstreams.ts'
+import { uploadRecordKeyOf, uploadInfoOf, uploadRecord } from './upload-records.ts'
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 
@@ -36,11 +36,11 @@ const CHECK_MS = 20_000
 const RECORD_MS = 2_000
 const PAUSE_MS = 5_000
 
-export interface StoreObjectsDeps {
+export interface NixObjectStoreDeps {
   readonly clock: Clock
   readonly index: ObjectIndex
   readonly store: BlobStore
-  readonly upstreams: Upstreams
+  readonly upstreams: UpstreamCacheClient
   /** Queries the coordinator's index for these store path hashes. */
   readonly ask: (hashes: readonly string[]) => Promise<readonly IndexedObject[]>
   /** Brings one blob into the store. Throws MESH0501. */
@@ -58,7 +58,7 @@ export interface StoreObjectsDeps {
 }
 
 /** Reports uploads to the coordinator in the name of their client. */
-export type UploadReporter = (uploads: UploadReport) => Promise<NewObjectsResponse>
+export type UploadReporter = (uploads: UploadReport) => Promise<RegisterNixObjectsResponse>
 
 export interface StoredClosure {
   readonly entry: Extract<Entry, { kind: 'dir' }>
@@ -70,7 +70,7 @@ export interface LocatedStoreObject extends StoreObject {
 }
 
 export interface UploadedObject extends StoreObject {
-  readonly upload?: UploadInfo
+  readonly upload?: UploadedNarinfoFields
 }
 
 interface Question {
@@ -78,8 +78,8 @@ interface Question {
   readonly answer: Promise<ReadonlyMap<string, IndexedObject>>
 }
 
-export class StoreObjects {
-  readonly #deps: StoreObjectsDeps
+export class NixObjectStore {
+  readonly #deps: NixObjectStoreDeps
   readonly #known = new BoundedMap<string, LocatedStoreObject>(KNOWN_MAX)
   /** Objects whose content no node could supply. Builds avoid them until they are uploaded, built or fetched again. */
   readonly #lost = new BoundedMap<string, true>(KNOWN_MAX)
@@ -88,7 +88,7 @@ export class StoreObjects {
   #question: Question | undefined
   #pausedUntilMs = Number.NEGATIVE_INFINITY
 
-  constructor(deps: StoreObjectsDeps) {
+  constructor(deps: NixObjectStoreDeps) {
     this.#deps = deps
   }
 
@@ -99,7 +99,10 @@ export class StoreObjects {
     if (known !== undefined && (await this.sizeOf(known.place.entry.digest)) !== undefined)
       return known
     this.#known.delete(hash)
-    const indexed = placeOf(hash, byHash(await this.#deps.index.find([hash, recordHashOf(hash)])))
+    const indexed = placeOf(
+      hash,
+      byHash(await this.#deps.index.find([hash, uploadRecordKeyOf(hash)])),
+    )
     if (indexed !== undefined && (await this.load(indexed.closure, signal)) !== undefined)
       return this.#known.get(hash)
     const told = placeOf(hash, await this.#ask(hash))
@@ -109,15 +112,15 @@ export class StoreObjects {
   }
 
   /** The signatures, deriver and content address with which these contents were uploaded. */
-  async uploadInfo(object: StoreObject): Promise<UploadInfo | undefined> {
+  async uploadInfo(object: StoreObject): Promise<UploadedNarinfoFields | undefined> {
     const { clock, index } = this.#deps
     const hash = hashPartOfPath(object.path)
-    const infoIn = (record: IndexedObject | undefined): UploadInfo | undefined =>
+    const infoIn = (record: IndexedObject | undefined): UploadedNarinfoFields | undefined =>
       record &&
       record.closure.digest === encodeClosure(new Map([[object.path, object]])).entry.digest
         ? record.upload
         : undefined
-    const own = infoIn((await index.find([recordHashOf(hash)]))[0])
+    const own = infoIn((await index.find([uploadRecordKeyOf(hash)]))[0])
     if (own !== undefined || clock.nowMs() < this.#pausedUntilMs) return own
     const told = await withTimeoutFallback(
       clock,
@@ -125,7 +128,7 @@ export class StoreObjects {
       { limitMs: RECORD_MS, late: undefined },
     )
     if (told === undefined) this.#pausedUntilMs = clock.nowMs() + PAUSE_MS
-    return infoIn(told?.get(recordHashOf(hash)))
+    return infoIn(told?.get(uploadRecordKeyOf(hash)))
   }
 
   /** Fetches an archive that was uploaded to any endpoint, and returns its size. Throws MESH0501. */
@@ -206,8 +209,8 @@ export class StoreObjects {
   async locate(
     paths: readonly string[],
     signal: AbortSignal,
-  ): Promise<ReadonlyMap<string, FoundObject>> {
-    const found = new Map<string, FoundObject>()
+  ): Promise<ReadonlyMap<string, StoreObjectLocation>> {
+    const found = new Map<string, StoreObjectLocation>()
     await mapLimited(paths, LOOKUPS_AT_ONCE, async (path) => {
       const base = parseStorePath(path)?.base
       if (base === undefined) return
@@ -255,7 +258,7 @@ export class StoreObjects {
       })
       this.#question = { hashes, answer }
     }
-    this.#question.hashes.add(hash).add(recordHashOf(hash))
+    this.#question.hashes.add(hash).add(uploadRecordKeyOf(hash))
     return this.#question.answer
   }
 
@@ -389,8 +392,8 @@ export class StoreObjects {
   }
 
   /** Lists an object's files, fetching only its directories. Throws MESH0501. */
-  listing({ entry }: StoreObject, signal: AbortSignal): Promise<Listing> {
-    return listingOf(entry, this.pourer(signal))
+  listing({ entry }: StoreObject, signal: AbortSignal): Promise<NarListing> {
+    return narListingOf(entry, this.pourer(signal))
   }
 
   /** Downloads an object's content into the local store. Throws MESH0501. */
@@ -420,6 +423,6 @@ function placeOf(
 ): IndexedObject | undefined {
   const indexed = found.get(hash)
   return indexed === undefined || isDerivation(indexed.path)
-    ? found.get(recordHashOf(hash))
+    ? found.get(uploadRecordKeyOf(hash))
     : indexed
 }

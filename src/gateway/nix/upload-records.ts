@@ -6,20 +6,20 @@
 import { encodeNix32 } from '../../nix/nix32.ts'
 import type { NarInfo } from '../../nix/narinfo.ts'
 import { sha256, type BlobRef } from '../../wire/core/digest.ts'
-import { UPLOAD_SIGNATURES_MAX, UploadInfo } from '../../wire/jobs/store-objects.ts'
+import { UPLOAD_SIGNATURES_MAX, UploadedNarinfoFields } from '../../wire/jobs/store-objects.ts'
 import type { IndexedObject } from './object-index.ts'
 
 /** Returns the index key of a store path's upload metadata, given the path's hash. */
-export const recordHashOf = (hash: string): string =>
+export const uploadRecordKeyOf = (hash: string): string =>
   encodeNix32(Buffer.from(sha256(`upload ${hash}`), 'hex').subarray(0, 20))
 
 /** Returns the index entry of an upload. `closure` contains only that object, so its digest identifies the content. */
 export const uploadRecord = (
   hash: string,
   { digest, size }: BlobRef,
-  upload: UploadInfo,
+  upload: UploadedNarinfoFields,
 ): IndexedObject => ({
-  path: `/nix/store/${recordHashOf(hash)}-upload`,
+  path: `/nix/store/${uploadRecordKeyOf(hash)}-upload`,
   closure: { digest, size },
   upload,
 })
@@ -27,8 +27,8 @@ export const uploadRecord = (
 /** Leaves out malformed fields, for which Nix would refuse the whole narinfo. */
 export function uploadInfoOf(
   info: Pick<NarInfo, 'signatures' | 'deriver' | 'contentAddress'>,
-): UploadInfo {
-  const { shape } = UploadInfo
+): UploadedNarinfoFields {
+  const { shape } = UploadedNarinfoFields
   const deriver = shape.deriver.safeParse(info.deriver).data
   const contentAddress = shape.contentAddress.safeParse(info.contentAddress).data
   const signatures = info.signatures.filter(
@@ -42,7 +42,10 @@ export function uploadInfoOf(
 }
 
 /** A later upload of a path adds signatures, and changes nothing else. */
-export const withSignatures = (first: UploadInfo | undefined, later: UploadInfo): UploadInfo => ({
+export const mergeUploadSignatures = (
+  first: UploadedNarinfoFields | undefined,
+  later: UploadedNarinfoFields,
+): UploadedNarinfoFields => ({
   ...first,
   signatures: [...new Set([...(first?.signatures ?? []), ...later.signatures])].slice(
     0,

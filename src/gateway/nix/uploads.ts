@@ -2,14 +2,14 @@
 import { Readable } from 'node:stream'
 import { MeshError } from '../../base/errors.ts'
 import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
-import { narInfoText, parseNarInfo } from '../../nix/narinfo.ts'
+import { readNarInfoText, parseNarInfo } from '../../nix/narinfo.ts'
 import { decodeNix32 } from '../../nix/nix32.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { readerOf } from '../../store/read-blob.ts'
+import { blobReadFunctionOf } from '../../store/read-blob.ts'
 import { decompressArchive } from '../../store/decompress-archive.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
-import type { StoreObjects, UploadedObject } from './store-objects.ts'
+import type { NixObjectStore, UploadedObject } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 
 /** The digest of the file that a name such as `nar/….nar.xz` stands for. */
@@ -21,7 +21,7 @@ export function archiveDigestOf(name: string): Digest | undefined {
 
 /** Handles one uploaded file. Returns the object for a narinfo. Throws MESH0210, MESH0501 or MESH0502. */
 export async function receiveNixUpload(
-  { store, objects }: { readonly store: BlobStore; readonly objects: StoreObjects },
+  { store, objects }: { readonly store: BlobStore; readonly objects: NixObjectStore },
   { name, body }: { readonly name: string; readonly body: Readable },
   signal: AbortSignal,
 ): Promise<UploadedObject | undefined> {
@@ -34,7 +34,7 @@ export async function receiveNixUpload(
   const [, hash] = /^([0-9a-z]{32})\.(?:narinfo|ls)$/.exec(name) ?? []
   if (hash === undefined)
     throw new MeshError('MESH0210', `${name} is neither an archive nor a narinfo`)
-  const text = await narInfoText(body)
+  const text = await readNarInfoText(body)
   // Ignore uploaded listings; this cache generates its own.
   if (name.endsWith('.ls')) return undefined
   const info = parseNarInfo(text)
@@ -50,7 +50,9 @@ export async function receiveNixUpload(
   const size = file && (await objects.obtainArchive(file, signal))
   if (file === undefined || size === undefined)
     throw new MeshError('MESH0501', `${name} needs ${url}, which was not uploaded before it`)
-  const packed = Readable.from(readerOf(store)({ digest: file, size }), { objectMode: false })
+  const packed = Readable.from(blobReadFunctionOf(store)({ digest: file, size }), {
+    objectMode: false,
+  })
   const entry = await readVerifiedNar(
     decompressArchive(packed, compression),
     blobStoreSink(store),

@@ -4,7 +4,7 @@ import { request, type Dispatcher } from 'undici'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { isSigned, narInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
+import { isSigned, readNarInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import { openRedirectingAgent } from '../../store/external-http.ts'
 
@@ -36,7 +36,7 @@ interface Known {
   readonly atMs: number
 }
 
-export class Upstreams implements AsyncDisposable {
+export class UpstreamCacheClient implements AsyncDisposable {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #urls: readonly string[]
@@ -150,7 +150,7 @@ export class Upstreams implements AsyncDisposable {
 
   async #askOne({ url, dispatcher }: Cache, hash: string): Promise<NarInfo | undefined> {
     const { statusCode, body } = await request(new URL(`${hash}.narinfo`, url), { dispatcher })
-    const text = await narInfoText(body)
+    const text = await readNarInfoText(body)
     // Some caches respond with 403 for a missing object.
     if (statusCode === 404 || statusCode === 403) return undefined
     if (statusCode !== 200) throw new Error(`HTTP status ${statusCode}`)
@@ -169,8 +169,8 @@ export class Upstreams implements AsyncDisposable {
 
   async #isSignedByGuix(text: string): Promise<boolean> {
     if (this.#guixKeys.size === 0) return false
-    const { signerOfText } = await import('../../nix/guix-signature.ts')
-    return this.#guixKeys.has(signerOfText(text) ?? '')
+    const { verifyGuixSignature } = await import('../../nix/guix-signature.ts')
+    return this.#guixKeys.has(verifyGuixSignature(text) ?? '')
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

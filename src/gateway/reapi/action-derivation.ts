@@ -1,7 +1,7 @@
 /** Converts a Remote Execution API action to a derivation. Equal actions become one job, regardless of the client. */
-import { envCommand } from '../../base/env-command.ts'
+import { escapeForEnvCommand } from '../../base/env-command.ts'
 import { MeshError } from '../../base/errors.ts'
-import { quote } from '../../base/quote.ts'
+import { shellQuote } from '../../base/quote.ts'
 import {
   ARGS_MAX,
   DEFAULT_LIMITS,
@@ -15,14 +15,14 @@ import type { ImageView } from '../../wire/images/images.ts'
 import { Message } from '../grpc/protobuf.ts'
 import type { DeclaredOutputs } from './action-result.ts'
 import { ACTION_SCRIPT, outputArguments } from './action-script.ts'
-import type { Blobs } from './blob-methods.ts'
-import { MissingBlobs, type InputRoots } from './input-roots.ts'
-import { parseRef, refOf } from './messages.ts'
-import { imageIn, kernelIn, platformRequirements } from './platform.ts'
-import { readStored } from './stored-blobs.ts'
+import type { CasBackend } from './blob-methods.ts'
+import { MissingBlobsError, type InputRootConverter } from './input-roots.ts'
+import { parseRef, blobRefOfDigest } from './messages.ts'
+import { containerImageOf, kernelImageOf, platformRequirements } from './platform.ts'
+import { readStoredMessage } from './stored-blobs.ts'
 import { outputGroupsOf, segmentsOf, workingTree } from './working-tree.ts'
-import { unsupported } from './node-properties.ts'
-import { ACTION_VARIABLE } from '../../wire/jobs/remote-action.ts'
+import { unsupportedPropertiesError } from './node-properties.ts'
+import { ACTION_DIGEST_ENV_VAR } from '../../wire/jobs/remote-action.ts'
 import * as proto from './fields.ts'
 
 /** Maximum arguments for environment, command and outputs. Beyond it, the first two go into a script file. */
@@ -46,7 +46,7 @@ const OLDER_WHERE = 'exec_properties of action '
 /** Returns the action that a derivation came from, to resume its operation after a restart. */
 export function actionOf({ env, where = '' }: Derivation): BlobRef | undefined {
   const older = where.startsWith(OLDER_WHERE) ? where.slice(OLDER_WHERE.length) : undefined
-  const [hash, size] = (env[ACTION_VARIABLE] ?? older)?.split('/') ?? []
+  const [hash, size] = (env[ACTION_DIGEST_ENV_VAR] ?? older)?.split('/') ?? []
   return hash === undefined ? undefined : parseRef(hash, Number(size))
 }
 
@@ -58,13 +58,13 @@ export interface ActionDerivation extends DeclaredOutputs {
   readonly hasMovableImage: boolean
 }
 
-interface Deps extends Pick<Blobs, 'store'> {
-  readonly roots: InputRoots
+interface Deps extends Pick<CasBackend, 'store'> {
+  readonly roots: InputRootConverter
   /** Default system for actions that specify none. */
   readonly system: string
 }
 
-/** Converts the action `ref`. Throws MissingBlobs, or MESH0210 for an invalid or unsupported action. */
+/** Converts the action `ref`. Throws MissingBlobsError, or MESH0210 for an invalid or unsupported action. */
 export async function derivationOf(
   deps: Deps,
   ref: BlobRef,
@@ -87,7 +87,7 @@ export async function derivationOf(
 ): Promise<ActionDerivation> {
   const { roots, system } = deps
   const action = await readMessage(deps, ref)
-  const command = await readMessage(deps, refOf(action.get(proto.ACTION.commandDigest)))
+  const command = await readMessage(deps, blobRefOfDigest(action.get(proto.ACTION.commandDigest)))
   const read = (text: string): string => roots.text.read(text)
   const directory = segmentsOf(read(command.get(proto.COMMAND.workingDirectory))).join('/')
   const paths = command.get(proto.COMMAND.outputPaths)
@@ -96,7 +96,7 @@ export async function derivationOf(
   const typed = [...command.get(proto.COMMAND.outputFiles).map(read), ...directories]
   const outputs = [...new Set(isTyped ? typed : paths.map(read))].toSorted()
   checkCommand(command)
-  const root = await roots.entryOf(refOf(action.get(proto.ACTION.inputRootDigest)))
+  const root = await roots.entryOf(blobRefOfDigest(action.get(proto.ACTION.inputRootDigest)))
   const inputs = await workingTree(roots, root, {
     directory,
     outputs,
@@ -113,20 +113,20 @@ export async function derivationOf(
   const platform = [action.get(proto.ACTION.platform), command.get(proto.COMMAND.platform)].find(
     (one) => one !== undefined && one.encoded.byteLength > 0,
   )
-  const imageName = imageIn(platform)
+  const imageName = containerImageOf(platform)
   const image =
     imageName === undefined
       ? undefined
       : await imageNamed(imageName, platformRequirements(platform, system).system)
   const words = [
     ...Object.entries(image?.env ?? {}).map(([variable, value]) => `${variable}=${value}`),
-    ...[...environment, ...envCommand(command.get(proto.COMMAND.arguments))].map(read),
+    ...[...environment, ...escapeForEnvCommand(command.get(proto.COMMAND.arguments))].map(read),
   ]
   const isLong = words.length + kept.length > WORDS_MAX
   const isForAny = image === undefined || image.system === 'any'
   const timeoutMs = millisecondsOf(action.get(proto.ACTION.timeout)) || TIMEOUT_MS
   const asked = platformRequirements(platform, isForAny ? system : image.system)
-  const kernelName = kernelIn(platform)
+  const kernelName = kernelImageOf(platform)
   const kernel =
     kernelName === undefined ? {} : { kernel: inputOf(await imageNamed(kernelName, asked.system)) }
   const wanted = asked.vm ? inVirtualMachine(asked, { ...asked.vm, ...kernel }) : asked
@@ -164,7 +164,7 @@ export async function derivationOf(
       ...wanted,
       env: {
         ...wanted.env,
-        [ACTION_VARIABLE]: `${ref.digest}/${ref.size}`,
+        [ACTION_DIGEST_ENV_VAR]: `${ref.digest}/${ref.size}`,
         ...(isCacheable ? {} : { [UNSHARED_VARIABLE]: name }),
       },
       ...(image === undefined ? {} : { image: [inputOf(image)] }),
@@ -190,7 +190,7 @@ const inputOf = ({ digest, size }: BlobRef): InputRef => ({
 /** Throws MESH0210 if the command is invalid or uses an unsupported feature. */
 function checkCommand(command: Message): void {
   const properties = command.get(proto.COMMAND.outputNodeProperties)
-  if (properties.length > 0) throw unsupported('output_node_properties', properties)
+  if (properties.length > 0) throw unsupportedPropertiesError('output_node_properties', properties)
   if (command.get(proto.COMMAND.arguments).length === 0)
     throw new MeshError('MESH0210', 'arguments of the command is empty: it has no program to run')
   for (const variable of command.get(proto.COMMAND.environmentVariables)) {
@@ -205,13 +205,13 @@ function checkCommand(command: Message): void {
 
 /** A script that runs these words with `env -i`. */
 async function scriptOf({ store }: Deps, words: readonly string[]): Promise<Entry> {
-  const bytes = Buffer.from(`exec env -i -- ${words.map(quote).join(' ')}\n`)
+  const bytes = Buffer.from(`exec env -i -- ${words.map(shellQuote).join(' ')}\n`)
   return { kind: 'file', ...(await store.put(bytes)), executable: false }
 }
 
 async function readMessage({ store }: Deps, ref: BlobRef): Promise<Message> {
-  const bytes = await readStored(store, ref)
-  if (bytes === undefined) throw new MissingBlobs([ref])
+  const bytes = await readStoredMessage(store, ref)
+  if (bytes === undefined) throw new MissingBlobsError([ref])
   return new Message(bytes)
 }
 

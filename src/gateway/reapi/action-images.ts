@@ -4,12 +4,12 @@ import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import {
   obtainImage,
-  type ImageCalls,
+  type ImageApiClient,
   type ImagePullRequest,
 } from '../../wire/images/image-pull.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
-import type { Requests } from '../requests.ts'
+import type { GatewayRequestApi } from '../requests.ts'
 
 /** Pull errors that the root has already retried if useful. They get a status that clients do not silently retry. */
 const FINAL_CODES = [
@@ -22,13 +22,16 @@ const FINAL_CODES = [
   'MESH0610',
 ]
 
-export class ActionImages {
+export class ActionImageResolver {
   /** Pending image lookups, at most one per running operation. */
   readonly #asking = new Map<string, Promise<ImageView>>()
 
   /** Resolves an image name. Throws MESH0210 if it is unknown, and FAILED_PRECONDITION if its pull failed. */
   obtain(
-    { user, requests }: { readonly user: string; readonly requests: Pick<Requests, 'ask'> },
+    {
+      user,
+      requests,
+    }: { readonly user: string; readonly requests: Pick<GatewayRequestApi, 'ask'> },
     name: string,
     order: ImagePullRequest,
   ): Promise<ImageView> {
@@ -41,11 +44,11 @@ export class ActionImages {
 }
 
 async function ask(
-  requests: Pick<Requests, 'ask'>,
+  requests: Pick<GatewayRequestApi, 'ask'>,
   name: string,
   order: ImagePullRequest,
 ): Promise<ImageView> {
-  const calls: ImageCalls = {
+  const calls: ImageApiClient = {
     ask: async (schema, path, body) =>
       parseWith(
         schema,

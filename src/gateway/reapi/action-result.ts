@@ -4,7 +4,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
 import { OUTPUT_STREAM_FILES, INPUT_ROOT_PATH } from './action-script.ts'
-import type { DirEntry, InputRoots } from './input-roots.ts'
+import type { DirEntry, InputRootConverter } from './input-roots.ts'
 import { digestMessage } from './messages.ts'
 import type { EncodedActionResult } from './local-result-cache.ts'
 import { outputGroupsOf, segmentsOf } from './working-tree.ts'
@@ -41,13 +41,13 @@ export interface DeclaredOutputs {
   readonly inputs: DirEntry
 }
 
-export class ActionResults {
+export class ActionResultBuilder {
   readonly #store: BlobStore
-  readonly #roots: InputRoots
+  readonly #roots: InputRootConverter
   /** Listings of synthetic directories that are not in the store. */
   readonly #made = new WeakMap<DirEntry, Tree>()
 
-  constructor(store: BlobStore, roots: InputRoots) {
+  constructor(store: BlobStore, roots: InputRootConverter) {
     this.#store = store
     this.#roots = roots
   }

@@ -1,5 +1,5 @@
 /** The shell script by which an action of the Remote Execution API runs on a worker. */
-import { OVERLAID_VARIABLE } from '../../wire/jobs/remote-action.ts'
+import { INPUTS_MOUNTED_ENV_VAR } from '../../wire/jobs/remote-action.ts'
 import type { OutputGroup } from './working-tree.ts'
 
 /** Maximum bytes of each output stream that are copied to the log. The result has all of them. */
@@ -29,7 +29,7 @@ export const outputArguments = (places: readonly OutputGroup[]): string[] =>
  * directories are small, so the script empties the others.
  */
 export const ACTION_SCRIPT = `top=\${out%/*}
-[ -n "\${${OVERLAID_VARIABLE}-}" ] || { cp -RP "$inputs/"* "$top" && chmod -R u+w "$top"; } || exit 125
+[ -n "\${${INPUTS_MOUNTED_ENV_VAR}-}" ] || { cp -RP "$inputs/"* "$top" && chmod -R u+w "$top"; } || exit 125
 cd "$top/work/$1" || exit 125
 count=$2
 shift 2
@@ -68,7 +68,7 @@ keep() {
 }
 copied=
 for pass in copy move; do keep "$@"; done
-[ "$code" = 0 ] || [ -n "\${${OVERLAID_VARIABLE}-}" ] || {
+[ "$code" = 0 ] || [ -n "\${${INPUTS_MOUNTED_ENV_VAR}-}" ] || {
   cd / && chmod -R u+w "$top/work" && rm -rf "$top/work"
   [ "$top" != /build/out ] || find /build/tmp /build/home /build/work -mindepth 1 -delete
 } 2>/dev/null

@@ -7,25 +7,31 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import { openVerified } from '../../store/verified-blob.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { lazily, encodeWithoutCopy, encode, Message, set } from '../grpc/protobuf.ts'
+import { lazyRepeatedField, encodeWithoutCopy, encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
-import { requestOf, unary } from '../grpc/unary.ts'
-import { CompressedBlobs } from './compressed-blobs.ts'
-import { API, digestMessage, INSTANCE, refOf, withSha256 } from './messages.ts'
-import { blobToRead } from './resource-name.ts'
+import { readUnaryRequest, unary } from '../grpc/unary.ts'
+import { ZstdBlobCodec } from './compressed-blobs.ts'
+import {
+  REAPI_PACKAGE,
+  digestMessage,
+  INSTANCE_NAME_FIELD,
+  blobRefOfDigest,
+  requireSha256,
+} from './messages.ts'
+import { parseReadResourceName } from './resource-name.ts'
 import { DIRECTORY_BYTES_MAX, findMissingBlobs } from './stored-blobs.ts'
-import { queryWrite, write } from './stream-uploads.ts'
+import { queryWriteStatus, byteStreamWrite } from './stream-uploads.ts'
 import * as proto from './fields.ts'
 
 /** Maximum total size of a batch. Clients accept messages of up to 4 MiB. */
-export const BLOBS_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
+export const CAS_BATCH_BYTES_MAX = 4 * 1024 * 1024 - 64 * 1024
 const AT_ONCE = 64
 const DIRECTORIES_PER_MESSAGE = 500
 /** Maximum chunk size of a streamed response, below the message limit of clients. */
 const PIECE_BYTES_MAX = 1024 * 1024
 
-export interface Blobs {
+export interface CasBackend {
   readonly store: BlobStore
   /** Fetches a blob from any node; returns false if none has it. `isDue` bypasses a recently cached miss of the index. Throws MESH0501. */
   obtain(
@@ -45,23 +51,23 @@ export interface Blobs {
 }
 
 /** The blobs that one client may read and write. */
-export interface ClientBlobs extends Pick<Blobs, 'obtain' | 'gather'> {
+export interface ClientCasAccess extends Pick<CasBackend, 'obtain' | 'gather'> {
   readonly store: Pick<BlobStore, 'sizeOf' | 'missing' | 'open' | 'put'>
 }
 
-type ReadBlobs = Pick<ClientBlobs, 'store' | 'obtain' | 'gather'>
+type ReadBlobs = Pick<ClientCasAccess, 'store' | 'obtain' | 'gather'>
 
-interface Packing extends ClientBlobs {
-  readonly compressed: CompressedBlobs
+interface Packing extends ClientCasAccess {
+  readonly compressed: ZstdBlobCodec
 }
 
 /** Returns the gRPC methods for blobs. `blobsOf` selects the blobs for a call's instance name. */
 export function blobMethods(
-  blobsOf: (call: Call, instance: string) => Promise<ClientBlobs>,
+  blobsOf: (call: Call, instance: string) => Promise<ClientCasAccess>,
   uploads: Uploads,
 ): [path: string, Method][] {
-  const cas = `/${API}.ContentAddressableStorage`
-  const compressed = new CompressedBlobs()
+  const cas = `/${REAPI_PACKAGE}.ContentAddressableStorage`
+  const compressed = new ZstdBlobCodec()
   const packingOf: PackingOf = async (call, instance) => ({
     ...(await blobsOf(call, instance)),
     compressed,
@@ -70,7 +76,7 @@ export function blobMethods(
     answer: (blobs: Packing, request: Message, signal: AbortSignal) => Promise<Uint8Array>,
   ): Method =>
     unary(async (request, call) =>
-      answer(await packingOf(call, request.get(INSTANCE)), request, call.signal),
+      answer(await packingOf(call, request.get(INSTANCE_NAME_FIELD)), request, call.signal),
     )
   return [
     [`${cas}/FindMissingBlobs`, batch(findMissing)],
@@ -80,21 +86,21 @@ export function blobMethods(
     ['/google.bytestream.ByteStream/Read', (call) => read(packingOf, call)],
     [
       '/google.bytestream.ByteStream/Write',
-      (call) => write({ uploads, compressed, blobsOf }, call),
+      (call) => byteStreamWrite({ uploads, compressed, blobsOf }, call),
     ],
     [
       '/google.bytestream.ByteStream/QueryWriteStatus',
-      unary((request, call) => queryWrite({ uploads, compressed, blobsOf }, request, call)),
+      unary((request, call) => queryWriteStatus({ uploads, compressed, blobsOf }, request, call)),
     ],
   ]
 }
 
 type PackingOf = (call: Call, instance: string) => Promise<Packing>
 
-async function findMissing(blobs: ClientBlobs, request: Message): Promise<Uint8Array> {
-  const refs = withSha256(request, proto.FIND_MISSING_BLOBS_REQUEST)
-    .get(lazily(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests))
-    .map(refOf)
+async function findMissing(blobs: ClientCasAccess, request: Message): Promise<Uint8Array> {
+  const refs = requireSha256(request, proto.FIND_MISSING_BLOBS_REQUEST)
+    .get(lazyRepeatedField(proto.FIND_MISSING_BLOBS_REQUEST.blobDigests))
+    .map(blobRefOfDigest)
     .toArray()
   const absent = await findUnavailableBlobs(blobs, refs)
   return encode(
@@ -126,12 +132,12 @@ async function updateBatch(
   signal: AbortSignal,
 ): Promise<Uint8Array> {
   const responses = await mapLimited(
-    withSha256(request, proto.BATCH_UPDATE_BLOBS_REQUEST).get(
+    requireSha256(request, proto.BATCH_UPDATE_BLOBS_REQUEST).get(
       proto.BATCH_UPDATE_BLOBS_REQUEST.requests,
     ),
     AT_ONCE,
     async (one) => {
-      const ref = refOf(one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest))
+      const ref = blobRefOfDigest(one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.digest))
       let status: Uint8Array = OK
       try {
         const compressor = one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.compressor)
@@ -162,19 +168,19 @@ async function readBatch(
   request: Message,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
-  const refs = withSha256(request, proto.BATCH_READ_BLOBS_REQUEST)
+  const refs = requireSha256(request, proto.BATCH_READ_BLOBS_REQUEST)
     .get(proto.BATCH_READ_BLOBS_REQUEST.digests)
-    .map(refOf)
+    .map(blobRefOfDigest)
   const sizeBytes = refs.reduce((sum, { size }) => sum + size, 0)
-  if (sizeBytes > BLOBS_BYTES_MAX)
+  if (sizeBytes > CAS_BATCH_BYTES_MAX)
     throw new GrpcError(
       STATUS.invalidArgument,
-      `the blobs have ${sizeBytes} bytes, at most ${BLOBS_BYTES_MAX} are read at once`,
+      `the blobs have ${sizeBytes} bytes, at most ${CAS_BATCH_BYTES_MAX} are read at once`,
     )
   const responses = await mapLimited(refs, AT_ONCE, async (ref) => {
     const digest = set(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.digest, digestMessage(ref))
     try {
-      const data = await readWhole(blobs, ref, signal)
+      const data = await readWholeBlob(blobs, ref, signal)
       return encode(
         digest,
         set(proto.BATCH_READ_BLOBS_RESPONSE_RESPONSE.data, data),
@@ -191,7 +197,7 @@ async function readBatch(
 }
 
 /** Reads a small blob, fetching it if needed. Throws if no node has it. */
-export async function readWhole(
+export async function readWholeBlob(
   blobs: ReadBlobs,
   ref: BlobRef,
   signal: AbortSignal,
@@ -224,8 +230,8 @@ async function* damageAsAbsence(reader: AsyncIterable<Uint8Array>): AsyncGenerat
 
 /** Implements GetTree. A page token is the number of directories before that page. */
 async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8Array> {
-  const request = withSha256(await requestOf(call), proto.GET_TREE_REQUEST)
-  const blobs = await packingOf(call, request.get(INSTANCE))
+  const request = requireSha256(await readUnaryRequest(call), proto.GET_TREE_REQUEST)
+  const blobs = await packingOf(call, request.get(INSTANCE_NAME_FIELD))
   const [asked, token] = [
     request.get(proto.GET_TREE_REQUEST.pageSize),
     request.get(proto.GET_TREE_REQUEST.pageToken),
@@ -241,12 +247,12 @@ async function* getTree(packingOf: PackingOf, call: Call): AsyncGenerator<Uint8A
   let count = 0
   for await (const bytes of directoriesBelow(
     blobs,
-    refOf(request.get(proto.GET_TREE_REQUEST.rootDigest)),
+    blobRefOfDigest(request.get(proto.GET_TREE_REQUEST.rootDigest)),
     call.signal,
   )) {
     if (
       page.length === pageSize ||
-      (page.length > 0 && pageBytes + bytes.byteLength > BLOBS_BYTES_MAX)
+      (page.length > 0 && pageBytes + bytes.byteLength > CAS_BATCH_BYTES_MAX)
     ) {
       yield encode(
         set(proto.GET_TREE_RESPONSE.directories, page),
@@ -270,25 +276,25 @@ async function* directoriesBelow(
 ): AsyncGenerator<Uint8Array> {
   const found = new Map([[root.digest, root]])
   for (const ref of found.values()) {
-    const bytes = await readWhole(blobs, ref, signal).catch((error: unknown) => {
+    const bytes = await readWholeBlob(blobs, ref, signal).catch((error: unknown) => {
       if (ref === root || grpcErrorOf(error).status !== STATUS.notFound) throw error
     })
     if (bytes === undefined) continue
     yield bytes
     for (const node of new Message(bytes).get(proto.DIRECTORY.directories)) {
-      const child = refOf(node.get(proto.DIRECTORY_NODE.digest))
+      const child = blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest))
       if (!found.has(child.digest)) found.set(child.digest, child)
     }
   }
 }
 
 async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly Uint8Array[]> {
-  const request = await requestOf(call)
+  const request = await readUnaryRequest(call)
   const {
     instance,
     blob: ref,
     isCompressed,
-  } = blobToRead(request.get(proto.READ_REQUEST.resourceName))
+  } = parseReadResourceName(request.get(proto.READ_REQUEST.resourceName))
   const blobs = await packingOf(call, instance)
   const [offset, limit] = [
     request.get(proto.READ_REQUEST.readOffset),

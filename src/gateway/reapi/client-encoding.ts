@@ -8,7 +8,7 @@ export interface ClientEncoding {
   write(text: string): string
 }
 
-export const UNICODE: ClientEncoding = {
+export const UTF8_CLIENT_ENCODING: ClientEncoding = {
   name: 'unicode',
   read: (text) => text,
   write: (text) => text,
@@ -18,7 +18,7 @@ const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 const IS_ASCII = /^[\0-\x7f]*$/
 const IS_LATIN = /^[\0-\xff]*$/
 
-export const BYTES_AS_LATIN: ClientEncoding = {
+export const LEGACY_BAZEL_ENCODING: ClientEncoding = {
   name: 'latin',
   read(text) {
     if (IS_ASCII.test(text) || !IS_LATIN.test(text)) return text
@@ -41,5 +41,5 @@ export function clientEncodingOf({
 }): ClientEncoding {
   const [, major = 0, minor = 0] = (/^(\d+)\.(\d+)/.exec(version) ?? []).map(Number)
   const isFixed = major > 5 || (major === 5 && minor >= 2)
-  return tool === 'bazel' && !isFixed ? BYTES_AS_LATIN : UNICODE
+  return tool === 'bazel' && !isFixed ? LEGACY_BAZEL_ENCODING : UTF8_CLIENT_ENCODING
 }

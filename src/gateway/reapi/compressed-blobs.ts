@@ -3,7 +3,7 @@ import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { constants, createZstdCompress } from 'node:zlib'
 import { unzstd } from '../../formats/unzstd.ts'
-import { ByteWindow } from '../../store/byte-window.ts'
+import { WeightedSemaphore } from '../../store/byte-window.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 
@@ -15,8 +15,8 @@ const COMPRESSED_AT_ONCE = 32
 const GROWTH_BYTES_MAX = 64 * 1024
 const GROWTH_SHARE_MAX = 0.02
 
-export class CompressedBlobs {
-  readonly #room = new ByteWindow({ bytesMax: COMPRESSED_AT_ONCE })
+export class ZstdBlobCodec {
+  readonly #room = new WeightedSemaphore({ bytesMax: COMPRESSED_AT_ONCE })
 
   /** Decompresses an upload. Throws INVALID_ARGUMENT if it is not zstd, or too long for the blob. */
   async *unpacked(

@@ -17,16 +17,16 @@ import type { RequestView } from '../../wire/api/api.ts'
 import { GraphJson, type Derivation } from '../../wire/jobs/derivation.ts'
 import { isDigest, type BlobRef } from '../../wire/core/digest.ts'
 import { DerivationName } from '../../wire/core/names.ts'
-import { derivationOfSource } from '../../wire/jobs/source-derivation.ts'
+import { makeDownloadDerivation } from '../../wire/jobs/source-derivation.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { unary } from '../grpc/unary.ts'
-import { eventsOf, type Requests } from '../requests.ts'
-import { digestMessage, SHA256, withSha256 } from './messages.ts'
-import { RootDeadline } from '../../jobs/root-deadline.ts'
-import { ROOT_PATIENCE } from './job-port.ts'
+import { eventsOf, type GatewayRequestApi } from '../requests.ts'
+import { digestMessage, SHA256, requireSha256 } from './messages.ts'
+import { RootOutageTimeout } from '../../jobs/root-deadline.ts'
+import { ROOT_WAIT_POLICY } from './job-port.ts'
 import * as proto from './fields.ts'
 
 const ASSETS = 'build.bazel.remote.asset.v1'
@@ -57,14 +57,17 @@ export interface DownloadDeps {
   /** Downloads one of the URLs to `path`. Returns an error message if all fail. */
   fetch(urls: readonly string[], path: string, signal: AbortSignal): Promise<string | undefined>
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
-  readonly clientOf: (call: Call) => { readonly requests: Requests; readonly isRemote: boolean }
+  readonly clientOf: (call: Call) => {
+    readonly requests: GatewayRequestApi
+    readonly isRemote: boolean
+  }
 }
 
 export const downloadMethods = (deps: DownloadDeps): [path: string, Method][] => [
   [
     `/${ASSETS}.Fetch/FetchBlob`,
     unary(async (request, call) => {
-      const urls = withSha256(request, proto.FETCH_BLOB_REQUEST)
+      const urls = requireSha256(request, proto.FETCH_BLOB_REQUEST)
         .get(proto.FETCH_BLOB_REQUEST.uris)
         .slice(0, URLS_MAX)
       const ref = await download(deps, { urls, checksums: checksumsIn(request) }, call)
@@ -132,7 +135,7 @@ async function download(
   const name = DerivationName.safeParse(last).data ?? 'download'
   const refusals: string[] = []
   for (const sha256 of digests) {
-    const source = derivationOfSource(name, { urls: [...urls], sha256 })
+    const source = makeDownloadDerivation(name, { urls: [...urls], sha256 })
     const { outputs, failures } = await build(deps, requests, source, call.signal)
     const made = outputs[name]?.['out']
     if (made?.kind === 'file') {
@@ -175,7 +178,7 @@ async function hashOf(path: string, algorithm: string): Promise<string> {
 /** Submits a request with the single derivation `source`, and waits for it to end. */
 async function build(
   { clock, random }: DownloadDeps,
-  requests: Requests,
+  requests: GatewayRequestApi,
   source: Derivation,
   called: AbortSignal,
 ): Promise<RequestView> {
@@ -187,7 +190,7 @@ async function build(
     takesCopy: true,
   })
   const abort = new AbortController()
-  using deadline = new RootDeadline(clock, abort, ROOT_PATIENCE)
+  using deadline = new RootOutageTimeout(clock, abort, ROOT_WAIT_POLICY)
   const signal = AbortSignal.any([called, abort.signal])
   const cancel = (): void => void requests.cancel(id).catch(() => undefined)
   signal.addEventListener('abort', cancel, { once: true })

@@ -7,21 +7,21 @@ import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { entryIn, type Entry, type Tree } from '../../wire/core/tree.ts'
 import { encode, set } from '../grpc/protobuf.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
-import type { ActionResults, FinishedAction, DeclaredOutputs } from './action-result.ts'
-import type { Blobs } from './blob-methods.ts'
+import type { ActionResultBuilder, FinishedAction, DeclaredOutputs } from './action-result.ts'
+import type { CasBackend } from './blob-methods.ts'
 import { metadataOf } from './executed-metadata.ts'
-import { MissingBlobs, type InputRoots } from './input-roots.ts'
+import { MissingBlobsError, type InputRootConverter } from './input-roots.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import type { EncodedActionResult } from './local-result-cache.ts'
 import { anyMessage } from './messages.ts'
-import { rewordForPlatform } from './platform.ts'
+import { withPlatformPropertyNames } from './platform.ts'
 import * as proto from './fields.ts'
 
 /** Timeout and retry interval for fetching the outputs of a failed action. */
 const KEPT_MS = 3_000
 const RETRY_MS = 100
 
-export interface ResponseDeps extends Blobs {
+export interface ResponseDeps extends CasBackend {
   readonly clock: Clock
   /** Called with the blobs that an `ActionResult` refers to, and the output tree that contains them. */
   onOutputs(tree: BlobRef, refs: readonly BlobRef[]): void
@@ -30,8 +30,8 @@ export interface ResponseDeps extends Blobs {
 }
 
 interface Deps extends ResponseDeps {
-  readonly roots: InputRoots
-  readonly results: ActionResults
+  readonly roots: InputRootConverter
+  readonly results: ActionResultBuilder
 }
 
 interface Finished {
@@ -97,7 +97,7 @@ async function failed(
   const out = entryIn(kept, 'out')
   const left = out?.kind === 'dir' ? out : undefined
   if (code !== 'MESH0401') {
-    const message = `${code}: ${rewordForPlatform(failure.message)}; see: mesh why ${job}`
+    const message = `${code}: ${withPlatformPropertyNames(failure.message)}; see: mesh why ${job}`
     return { left, logTail, work: entryIn(kept, 'work'), status: statusOf(failure), message }
   }
   if (left !== undefined) return { left }
@@ -147,7 +147,7 @@ const statusMessage = (status: number, message: string, ...details: Uint8Array[]
 
 /** The response for an action that could not be submitted or followed. */
 export function errorResponse(error: unknown): Uint8Array {
-  if (error instanceof MissingBlobs) return missingResponse(error.refs)
+  if (error instanceof MissingBlobsError) return missingResponse(error.refs)
   const { status, message } = grpcErrorOf(error)
   return encode(set(proto.EXECUTE_RESPONSE.status, statusMessage(status, message)))
 }

@@ -9,7 +9,7 @@ import assert from 'node:assert/strict'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { PRIORITY_DEFAULT, RequestView } from '../../wire/api/api.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
@@ -22,20 +22,30 @@ import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
-import type { Requests } from '../requests.ts'
+import type { GatewayRequestApi } from '../requests.ts'
 import { actionOf, derivationOf, type ActionDerivation } from './action-derivation.ts'
-import { ActionImages } from './action-images.ts'
-import { ActionResults } from './action-result.ts'
-import { BYTES_AS_LATIN, UNICODE, type ClientEncoding } from './client-encoding.ts'
+import { ActionImageResolver } from './action-images.ts'
+import { ActionResultBuilder } from './action-result.ts'
+import {
+  LEGACY_BAZEL_ENCODING,
+  UTF8_CLIENT_ENCODING,
+  type ClientEncoding,
+} from './client-encoding.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
-import { InputRoots, MissingBlobs } from './input-roots.ts'
-import { Invocations, type Connection, type Invocation } from './invocations.ts'
-import { portOf, ROOT_PATIENCE } from './job-port.ts'
+import { InputRootConverter, MissingBlobsError } from './input-roots.ts'
+import { InvocationTracker, type Connection, type Invocation } from './invocations.ts'
+import { inProcessJobApi, ROOT_WAIT_POLICY } from './job-port.ts'
 import { LocalResultCache, type EncodedActionResult } from './local-result-cache.ts'
-import { anyMessage, API, digestMessage, INSTANCE, refOf } from './messages.ts'
-import { callerOf, type Caller } from './request-metadata.ts'
-import { originOf, type ExecutedResults } from '../cache/executed-results.ts'
-import type { OpenCache } from '../cache/open-cache.ts'
+import {
+  anyMessage,
+  REAPI_PACKAGE,
+  digestMessage,
+  INSTANCE_NAME_FIELD,
+  blobRefOfDigest,
+} from './messages.ts'
+import { parseClientMetadata, type ClientMetadata } from './request-metadata.ts'
+import { resultProvenanceOf, type ExecutionResultCache } from '../cache/executed-results.ts'
+import type { NamedCacheHandle } from '../cache/open-cache.ts'
 import { CacheName } from '../../wire/caches/caches.ts'
 import * as proto from './fields.ts'
 
@@ -51,7 +61,7 @@ const ENDED_MAX = 1_000
 
 export interface ExecutionDeps extends ResponseDeps {
   readonly random: Random
-  readonly executed: Pick<ExecutedResults, 'add' | 'find'>
+  readonly executed: Pick<ExecutionResultCache, 'add' | 'find'>
   readonly endpointId: string | undefined
   /** Shares watcher counts between endpoints, since a client may reattach to its operation at another one. */
   readonly watchers: {
@@ -67,25 +77,25 @@ export interface ExecutionDeps extends ResponseDeps {
 /** The caller of a method, after its rights were checked. */
 export interface Client {
   readonly user: string
-  readonly requests: Requests
+  readonly requests: GatewayRequestApi
   readonly headers: Call['headers']
   readonly connection: Connection
   readonly isRemote: boolean
   /** Opens the named cache for an instance name; undefined if there is no such cache. */
-  readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
+  readonly cacheNamed: (instance: string) => Promise<NamedCacheHandle | undefined>
 }
 
 interface Operation {
   readonly speaker: Speaker
   /** The operation's name. It is final, and sent to the client, only once the job has been submitted. */
   name: string
-  readonly caller: Caller
+  readonly caller: ClientMetadata
   readonly invocation: Invocation | undefined
   /** The user who owns the operation's request. */
   readonly user: string
   readonly action: BlobRef
   /** The named cache that gets the result. */
-  cache?: OpenCache | undefined
+  cache?: NamedCacheHandle | undefined
   stage: (typeof proto.EXECUTION_STAGE)[keyof typeof proto.EXECUTION_STAGE]
   response: Uint8Array | undefined
   /** Number of clients that are waiting for the operation. */
@@ -106,16 +116,16 @@ interface Finished {
 /** The input and result converters for clients that use one text encoding. */
 interface Speaker {
   readonly text: ClientEncoding
-  readonly roots: InputRoots
-  readonly results: ActionResults
+  readonly roots: InputRootConverter
+  readonly results: ActionResultBuilder
 }
 
-export class Executions {
+export class ExecutionService {
   readonly #deps: ExecutionDeps
   readonly #speakers: ReadonlyMap<ClientEncoding, Speaker>
   readonly known: LocalResultCache
-  readonly #invocations: Invocations
-  readonly #images = new ActionImages()
+  readonly #invocations: InvocationTracker
+  readonly #images = new ActionImageResolver()
   readonly #operations = new Map<string, Operation>()
   /** Names of finished operations, oldest first. */
   readonly #ended = new BoundedMap<string, true>(ENDED_MAX, (name) => this.#operations.delete(name))
@@ -123,19 +133,19 @@ export class Executions {
   constructor(deps: ExecutionDeps) {
     this.#deps = deps
     this.#speakers = new Map(
-      [UNICODE, BYTES_AS_LATIN].map((text) => {
-        const roots = new InputRoots(deps.store, text)
-        return [text, { text, roots, results: new ActionResults(deps.store, roots) }]
+      [UTF8_CLIENT_ENCODING, LEGACY_BAZEL_ENCODING].map((text) => {
+        const roots = new InputRootConverter(deps.store, text)
+        return [text, { text, roots, results: new ActionResultBuilder(deps.store, roots) }]
       }),
     )
     this.known = new LocalResultCache(deps)
-    this.#invocations = new Invocations(deps)
+    this.#invocations = new InvocationTracker(deps)
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
   /** Records a cache lookup, which keeps its invocation active. Returns a function that counts it as a hit. */
   lookedUp({ user, headers, connection }: Client): () => void {
-    const invocation = this.#invocations.of(user, callerOf(headers), connection)
+    const invocation = this.#invocations.of(user, parseClientMetadata(headers), connection)
     return () => invocation?.countHit()
   }
 
@@ -144,19 +154,19 @@ export class Executions {
     const { user, requests, headers, connection } = client
     const { random, clock } = this.#deps
     const id = randomId(random, 'r')
-    const caller = callerOf(headers)
+    const caller = parseClientMetadata(headers)
     const invocation = this.#invocations.of(user, caller, connection)
     return this.#start(
       {
         name: id,
         user,
-        action: refOf(request.get(proto.EXECUTE_REQUEST.actionDigest)),
+        action: blobRefOfDigest(request.get(proto.EXECUTE_REQUEST.actionDigest)),
         caller,
         invocation,
       },
       async (operation) => {
         const queuedMs = clock.wallMs()
-        operation.cache = await writableCache(client, request.get(INSTANCE))
+        operation.cache = await writableCache(client, request.get(INSTANCE_NAME_FIELD))
         const isFresh = request.get(proto.EXECUTE_REQUEST.skipCacheLookup)
         const action = await this.#derive(operation, requests, {
           // Make the name unique: a request runs each name once, but a client may resend an action.
@@ -177,8 +187,12 @@ export class Executions {
         }
         const queue =
           invocation?.queueFor(requests, kind) ??
-          new JobQueue(this.#deps, portOf(requests), { ...kind, id, patience: ROOT_PATIENCE })
-        const ending = await queue.run(this.#jobOf(operation, action), portOf(requests))
+          new JobQueue(this.#deps, inProcessJobApi(requests), {
+            ...kind,
+            id,
+            patience: ROOT_WAIT_POLICY,
+          })
+        const ending = await queue.run(this.#jobOf(operation, action), inProcessJobApi(requests))
         return { action, ending, queuedMs, isDerivedHere: true }
       },
     )
@@ -204,7 +218,7 @@ export class Executions {
       throw new GrpcError(STATUS.notFound, `there is no operation ${JSON.stringify(name)}`)
     if (known !== undefined) return known
     const request = parseWith(RequestView, parseApiResponse(await requests.ask(path)), 'request')
-    const caller = callerOf(headers)
+    const caller = parseClientMetadata(headers)
     const isShared =
       request.isOpen === true && request.user === user && request.name === caller.invocation
     const invocation = isShared ? this.#invocations.of(user, caller, connection) : undefined
@@ -219,9 +233,17 @@ export class Executions {
       const queue =
         shared?.has(derivation.name) === false
           ? shared
-          : new JobQueue(this.#deps, portOf(requests), { ...kind, id, patience: ROOT_PATIENCE })
+          : new JobQueue(this.#deps, inProcessJobApi(requests), {
+              ...kind,
+              id,
+              patience: ROOT_WAIT_POLICY,
+            })
       this.#setStage(operation, proto.EXECUTION_STAGE.queued)
-      const ending = await queue.resume(this.#jobOf(operation, action), portOf(requests), request)
+      const ending = await queue.resume(
+        this.#jobOf(operation, action),
+        inProcessJobApi(requests),
+        request,
+      )
       return { action, ending, queuedMs: Date.parse(request.submittedAt), isDerivedHere: false }
     }
     return (
@@ -280,7 +302,7 @@ export class Executions {
     for (const listener of operation.listeners) listener()
   }
 
-  #speakerOf({ text }: Caller): Speaker {
+  #speakerOf({ text }: ClientMetadata): Speaker {
     const speaker = this.#speakers.get(text)
     assert(speaker !== undefined)
     return speaker
@@ -289,7 +311,7 @@ export class Executions {
   /** Converts the action to a derivation. Inputs at other endpoints are fetched one directory level per round. */
   async #derive(
     { action, speaker, caller, user, abort }: Operation,
-    requests: Requests,
+    requests: GatewayRequestApi,
     options: { readonly name: string; readonly isFresh: boolean },
   ): Promise<ActionDerivation> {
     for (let round = 0; ; round++)
@@ -298,13 +320,13 @@ export class Executions {
           ...options,
           hasDirectories: caller.makesDirectories,
           imageNamed: (name, system) =>
-            orAborted(
+            raceWithAbort(
               this.#images.obtain({ user, requests }, name, { system, build: caller.invocation }),
               abort.signal,
             ),
         })
       } catch (error) {
-        const mayGather = error instanceof MissingBlobs && round < TREE_DEPTH_MAX
+        const mayGather = error instanceof MissingBlobsError && round < TREE_DEPTH_MAX
         if (!mayGather || !(await this.#deps.gather(error.refs))) throw error
       }
   }
@@ -316,7 +338,7 @@ export class Executions {
     if (user === client.user) abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
     else if (job === undefined)
       parseApiResponse(await client.requests.cancel(encodeURIComponent(id)))
-    else await cancelJob(portOf(client.requests), id, job)
+    else await cancelJob(inProcessJobApi(client.requests), id, job)
   }
 
   /** Streams an operation's state until it ends. Only its own user's watches keep it from being cancelled. */
@@ -415,7 +437,7 @@ export class Executions {
     const { derivation, isCacheable } = derived
     const output = ending.outputs?.['out']
     if (!isCacheable || output?.kind !== 'dir') return
-    const result = { ...built, origin: originOf(derived, output, text) }
+    const result = { ...built, origin: resultProvenanceOf(derived, output, text) }
     await this.#deps.executed.add(cache, action.digest, result)
     // Do not remember results of named images by action digest: the name may later refer to another image.
     if (!isDerivedHere || derivation.image !== undefined || derivation.vm?.kernel !== undefined)
@@ -430,7 +452,7 @@ export class Executions {
 async function writableCache(
   { cacheNamed }: Client,
   instance: string,
-): Promise<OpenCache | undefined> {
+): Promise<NamedCacheHandle | undefined> {
   if (!CacheName.safeParse(instance).success) return undefined
   const cache = await cacheNamed(instance).catch(() => undefined)
   return cache?.mayWrite === true ? cache : undefined
@@ -454,11 +476,14 @@ export function operationMessage({ name, action, stage, response }: Operation): 
   )
   return encode(
     set(proto.OPERATION.name, name),
-    set(proto.OPERATION.metadata, anyMessage(`${API}.ExecuteOperationMetadata`, metadata)),
+    set(
+      proto.OPERATION.metadata,
+      anyMessage(`${REAPI_PACKAGE}.ExecuteOperationMetadata`, metadata),
+    ),
     set(proto.OPERATION.done, response !== undefined),
     set(
       proto.OPERATION.response,
-      response === undefined ? undefined : anyMessage(`${API}.ExecuteResponse`, response),
+      response === undefined ? undefined : anyMessage(`${REAPI_PACKAGE}.ExecuteResponse`, response),
     ),
   )
 }

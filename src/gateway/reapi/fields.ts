@@ -4,116 +4,116 @@ import * as pb from '../grpc/protobuf.ts'
 // Package build.bazel.remote.execution.v2.
 export const DIGEST = { hash: pb.text(1), sizeBytes: pb.int(2) }
 export const ACTION = {
-  commandDigest: pb.part(1), inputRootDigest: pb.part(2), timeout: pb.part(6), doNotCache: pb.bool(7), salt: pb.bytes(9),
-  platform: pb.part(10),
+  commandDigest: pb.submessage(1), inputRootDigest: pb.submessage(2), timeout: pb.submessage(6), doNotCache: pb.bool(7), salt: pb.bytes(9),
+  platform: pb.submessage(10),
 }
 export const COMMAND = {
-  arguments: pb.texts(1), environmentVariables: pb.parts(2), outputFiles: pb.texts(3), outputDirectories: pb.texts(4),
-  outputPaths: pb.texts(7), platform: pb.part(5), workingDirectory: pb.text(6), outputNodeProperties: pb.texts(8),
+  arguments: pb.texts(1), environmentVariables: pb.submessages(2), outputFiles: pb.texts(3), outputDirectories: pb.texts(4),
+  outputPaths: pb.texts(7), platform: pb.submessage(5), workingDirectory: pb.text(6), outputNodeProperties: pb.texts(8),
   outputDirectoryFormat: pb.int(9),
 }
 export const COMMAND_OUTPUT_DIRECTORY_FORMAT = { treeOnly: 0, directoryOnly: 1, treeAndDirectory: 2 } as const
 export const COMMAND_ENVIRONMENT_VARIABLE = { name: pb.text(1), value: pb.text(2) }
-export const PLATFORM = { properties: pb.parts(1) }
+export const PLATFORM = { properties: pb.submessages(1) }
 export const PLATFORM_PROPERTY = { name: pb.text(1), value: pb.text(2) }
 export const DIRECTORY = {
-  files: pb.parts(1), directories: pb.parts(2), symlinks: pb.parts(3), nodeProperties: pb.part(5),
+  files: pb.submessages(1), directories: pb.submessages(2), symlinks: pb.submessages(3), nodeProperties: pb.submessage(5),
 }
-export const FILE_NODE = { name: pb.text(1), digest: pb.part(2), isExecutable: pb.bool(4), nodeProperties: pb.part(6) }
-export const DIRECTORY_NODE = { name: pb.text(1), digest: pb.part(2) }
-export const SYMLINK_NODE = { name: pb.text(1), target: pb.text(2), nodeProperties: pb.part(4) }
-export const NODE_PROPERTIES = { properties: pb.parts(1), mtime: pb.part(2), unixMode: pb.part(3) }
+export const FILE_NODE = { name: pb.text(1), digest: pb.submessage(2), isExecutable: pb.bool(4), nodeProperties: pb.submessage(6) }
+export const DIRECTORY_NODE = { name: pb.text(1), digest: pb.submessage(2) }
+export const SYMLINK_NODE = { name: pb.text(1), target: pb.text(2), nodeProperties: pb.submessage(4) }
+export const NODE_PROPERTIES = { properties: pb.submessages(1), mtime: pb.submessage(2), unixMode: pb.submessage(3) }
 export const NODE_PROPERTY = { name: pb.text(1), value: pb.text(2) }
-export const TREE = { root: pb.part(1), children: pb.parts(2) }
+export const TREE = { root: pb.submessage(1), children: pb.submessages(2) }
 export const ACTION_RESULT = {
-  outputFiles: pb.parts(2), outputFileSymlinks: pb.parts(10), outputSymlinks: pb.parts(12), outputDirectories: pb.parts(3),
-  outputDirectorySymlinks: pb.parts(11), exitCode: pb.int(4), stdoutRaw: pb.bytes(5), stdoutDigest: pb.part(6),
-  stderrRaw: pb.bytes(7), stderrDigest: pb.part(8), executionMetadata: pb.part(9),
+  outputFiles: pb.submessages(2), outputFileSymlinks: pb.submessages(10), outputSymlinks: pb.submessages(12), outputDirectories: pb.submessages(3),
+  outputDirectorySymlinks: pb.submessages(11), exitCode: pb.int(4), stdoutRaw: pb.bytes(5), stdoutDigest: pb.submessage(6),
+  stderrRaw: pb.bytes(7), stderrDigest: pb.submessage(8), executionMetadata: pb.submessage(9),
 }
 export const OUTPUT_FILE = {
-  path: pb.text(1), digest: pb.part(2), isExecutable: pb.bool(4), contents: pb.bytes(5), nodeProperties: pb.part(7),
+  path: pb.text(1), digest: pb.submessage(2), isExecutable: pb.bool(4), contents: pb.bytes(5), nodeProperties: pb.submessage(7),
 }
 export const OUTPUT_DIRECTORY = {
-  path: pb.text(1), treeDigest: pb.part(3), isTopologicallySorted: pb.bool(4), rootDirectoryDigest: pb.part(5),
+  path: pb.text(1), treeDigest: pb.submessage(3), isTopologicallySorted: pb.bool(4), rootDirectoryDigest: pb.submessage(5),
 }
-export const OUTPUT_SYMLINK = { path: pb.text(1), target: pb.text(2), nodeProperties: pb.part(4) }
+export const OUTPUT_SYMLINK = { path: pb.text(1), target: pb.text(2), nodeProperties: pb.submessage(4) }
 export const EXECUTED_ACTION_METADATA = {
-  worker: pb.text(1), queuedTimestamp: pb.part(2), workerStartTimestamp: pb.part(3), workerCompletedTimestamp: pb.part(4),
-  inputFetchStartTimestamp: pb.part(5), inputFetchCompletedTimestamp: pb.part(6), executionStartTimestamp: pb.part(7),
-  executionCompletedTimestamp: pb.part(8), virtualExecutionDuration: pb.part(12), outputUploadStartTimestamp: pb.part(9),
-  outputUploadCompletedTimestamp: pb.part(10), auxiliaryMetadata: pb.parts(11),
+  worker: pb.text(1), queuedTimestamp: pb.submessage(2), workerStartTimestamp: pb.submessage(3), workerCompletedTimestamp: pb.submessage(4),
+  inputFetchStartTimestamp: pb.submessage(5), inputFetchCompletedTimestamp: pb.submessage(6), executionStartTimestamp: pb.submessage(7),
+  executionCompletedTimestamp: pb.submessage(8), virtualExecutionDuration: pb.submessage(12), outputUploadStartTimestamp: pb.submessage(9),
+  outputUploadCompletedTimestamp: pb.submessage(10), auxiliaryMetadata: pb.submessages(11),
 }
 export const EXECUTE_REQUEST = {
-  instanceName: pb.text(1), skipCacheLookup: pb.bool(3), actionDigest: pb.part(6), executionPolicy: pb.part(7),
-  resultsCachePolicy: pb.part(8), digestFunction: pb.int(9), inlineStdout: pb.bool(10), inlineStderr: pb.bool(11),
+  instanceName: pb.text(1), skipCacheLookup: pb.bool(3), actionDigest: pb.submessage(6), executionPolicy: pb.submessage(7),
+  resultsCachePolicy: pb.submessage(8), digestFunction: pb.int(9), inlineStdout: pb.bool(10), inlineStderr: pb.bool(11),
   inlineOutputFiles: pb.texts(12),
 }
 export const EXECUTION_POLICY = { priority: pb.int(1) }
 export const EXECUTE_RESPONSE = {
-  result: pb.part(1), cachedResult: pb.bool(2), status: pb.part(3), serverLogs: pb.parts(4), message: pb.text(5),
+  result: pb.submessage(1), cachedResult: pb.bool(2), status: pb.submessage(3), serverLogs: pb.submessages(4), message: pb.text(5),
 }
 export const EXECUTE_OPERATION_METADATA = {
-  stage: pb.int(1), actionDigest: pb.part(2), stdoutStreamName: pb.text(3), stderrStreamName: pb.text(4),
-  partialExecutionMetadata: pb.part(5), digestFunction: pb.int(6),
+  stage: pb.int(1), actionDigest: pb.submessage(2), stdoutStreamName: pb.text(3), stderrStreamName: pb.text(4),
+  partialExecutionMetadata: pb.submessage(5), digestFunction: pb.int(6),
 }
 export const EXECUTION_STAGE = { unknown: 0, cacheCheck: 1, queued: 2, executing: 3, completed: 4 } as const
 export const GET_ACTION_RESULT_REQUEST = {
-  instanceName: pb.text(1), actionDigest: pb.part(2), inlineStdout: pb.bool(3), inlineStderr: pb.bool(4),
+  instanceName: pb.text(1), actionDigest: pb.submessage(2), inlineStdout: pb.bool(3), inlineStderr: pb.bool(4),
   inlineOutputFiles: pb.texts(5), digestFunction: pb.int(6),
 }
 export const UPDATE_ACTION_RESULT_REQUEST = {
-  instanceName: pb.text(1), actionDigest: pb.part(2), actionResult: pb.part(3), resultsCachePolicy: pb.part(4),
+  instanceName: pb.text(1), actionDigest: pb.submessage(2), actionResult: pb.submessage(3), resultsCachePolicy: pb.submessage(4),
   digestFunction: pb.int(5),
 }
-export const FIND_MISSING_BLOBS_REQUEST = { instanceName: pb.text(1), blobDigests: pb.parts(2), digestFunction: pb.int(3) }
-export const FIND_MISSING_BLOBS_RESPONSE = { missingBlobDigests: pb.parts(2) }
-export const BATCH_UPDATE_BLOBS_REQUEST = { instanceName: pb.text(1), requests: pb.parts(2), digestFunction: pb.int(5) }
-export const BATCH_UPDATE_BLOBS_REQUEST_REQUEST = { digest: pb.part(1), data: pb.bytes(2), compressor: pb.int(3) }
-export const BATCH_UPDATE_BLOBS_RESPONSE = { responses: pb.parts(1) }
-export const BATCH_UPDATE_BLOBS_RESPONSE_RESPONSE = { digest: pb.part(1), status: pb.part(2) }
+export const FIND_MISSING_BLOBS_REQUEST = { instanceName: pb.text(1), blobDigests: pb.submessages(2), digestFunction: pb.int(3) }
+export const FIND_MISSING_BLOBS_RESPONSE = { missingBlobDigests: pb.submessages(2) }
+export const BATCH_UPDATE_BLOBS_REQUEST = { instanceName: pb.text(1), requests: pb.submessages(2), digestFunction: pb.int(5) }
+export const BATCH_UPDATE_BLOBS_REQUEST_REQUEST = { digest: pb.submessage(1), data: pb.bytes(2), compressor: pb.int(3) }
+export const BATCH_UPDATE_BLOBS_RESPONSE = { responses: pb.submessages(1) }
+export const BATCH_UPDATE_BLOBS_RESPONSE_RESPONSE = { digest: pb.submessage(1), status: pb.submessage(2) }
 export const BATCH_READ_BLOBS_REQUEST = {
-  instanceName: pb.text(1), digests: pb.parts(2), acceptableCompressors: pb.ints(3), digestFunction: pb.int(4),
+  instanceName: pb.text(1), digests: pb.submessages(2), acceptableCompressors: pb.ints(3), digestFunction: pb.int(4),
 }
-export const BATCH_READ_BLOBS_RESPONSE = { responses: pb.parts(1) }
-export const BATCH_READ_BLOBS_RESPONSE_RESPONSE = { digest: pb.part(1), data: pb.bytes(2), compressor: pb.int(4), status: pb.part(3) }
+export const BATCH_READ_BLOBS_RESPONSE = { responses: pb.submessages(1) }
+export const BATCH_READ_BLOBS_RESPONSE_RESPONSE = { digest: pb.submessage(1), data: pb.bytes(2), compressor: pb.int(4), status: pb.submessage(3) }
 export const GET_TREE_REQUEST = {
-  instanceName: pb.text(1), rootDigest: pb.part(2), pageSize: pb.int(3), pageToken: pb.text(4), digestFunction: pb.int(5),
+  instanceName: pb.text(1), rootDigest: pb.submessage(2), pageSize: pb.int(3), pageToken: pb.text(4), digestFunction: pb.int(5),
 }
-export const GET_TREE_RESPONSE = { directories: pb.parts(1), nextPageToken: pb.text(2) }
+export const GET_TREE_RESPONSE = { directories: pb.submessages(1), nextPageToken: pb.text(2) }
 export const COMPRESSOR = { identity: 0, zstd: 1, deflate: 2, brotli: 3 } as const
 export const DIGEST_FUNCTION = {
   unknown: 0, sha256: 1, sha1: 2, md5: 3, vso: 4, sha384: 5, sha512: 6, murmur3: 7, sha256tree: 8, blake3: 9, gitsha1: 10,
 } as const
 export const SERVER_CAPABILITIES = {
-  cacheCapabilities: pb.part(1), executionCapabilities: pb.part(2), deprecatedApiVersion: pb.part(3),
-  lowApiVersion: pb.part(4), highApiVersion: pb.part(5),
+  cacheCapabilities: pb.submessage(1), executionCapabilities: pb.submessage(2), deprecatedApiVersion: pb.submessage(3),
+  lowApiVersion: pb.submessage(4), highApiVersion: pb.submessage(5),
 }
 export const CACHE_CAPABILITIES = {
-  digestFunctions: pb.ints(1), actionCacheUpdateCapabilities: pb.part(2), cachePriorityCapabilities: pb.part(3),
+  digestFunctions: pb.ints(1), actionCacheUpdateCapabilities: pb.submessage(2), cachePriorityCapabilities: pb.submessage(3),
   maxBatchTotalSizeBytes: pb.int(4), symlinkAbsolutePathStrategy: pb.int(5), supportedCompressors: pb.ints(6),
   supportedBatchUpdateCompressors: pb.ints(7), maxCasBlobSizeBytes: pb.int(8), splitBlobSupport: pb.bool(9),
-  spliceBlobSupport: pb.bool(10), fastCdc2020Params: pb.part(11), repMaxCdcParams: pb.part(12),
+  spliceBlobSupport: pb.bool(10), fastCdc2020Params: pb.submessage(11), repMaxCdcParams: pb.submessage(12),
 }
 export const ACTION_CACHE_UPDATE_CAPABILITIES = { updateEnabled: pb.bool(1) }
-export const PRIORITY_CAPABILITIES = { priorities: pb.parts(1) }
+export const PRIORITY_CAPABILITIES = { priorities: pb.submessages(1) }
 export const PRIORITY_CAPABILITIES_PRIORITY_RANGE = { minPriority: pb.int(1), maxPriority: pb.int(2) }
 export const EXECUTION_CAPABILITIES = {
-  digestFunction: pb.int(1), execEnabled: pb.bool(2), executionPriorityCapabilities: pb.part(3),
+  digestFunction: pb.int(1), execEnabled: pb.bool(2), executionPriorityCapabilities: pb.submessage(3),
   supportedNodeProperties: pb.texts(4), digestFunctions: pb.ints(5),
 }
 export const REQUEST_METADATA = {
-  toolDetails: pb.part(1), actionId: pb.text(2), toolInvocationId: pb.text(3), correlatedInvocationsId: pb.text(4),
+  toolDetails: pb.submessage(1), actionId: pb.text(2), toolInvocationId: pb.text(3), correlatedInvocationsId: pb.text(4),
   actionMnemonic: pb.text(5), targetId: pb.text(6), configurationId: pb.text(7),
 }
 export const TOOL_DETAILS = { toolName: pb.text(1), toolVersion: pb.text(2) }
 
 // Package build.bazel.remote.asset.v1.
 export const FETCH_BLOB_REQUEST = {
-  instanceName: pb.text(1), timeout: pb.part(2), oldestContentAccepted: pb.part(3), uris: pb.texts(4),
-  qualifiers: pb.parts(5), digestFunction: pb.int(6),
+  instanceName: pb.text(1), timeout: pb.submessage(2), oldestContentAccepted: pb.submessage(3), uris: pb.texts(4),
+  qualifiers: pb.submessages(5), digestFunction: pb.int(6),
 }
 export const FETCH_BLOB_RESPONSE = {
-  status: pb.part(1), uri: pb.text(2), qualifiers: pb.parts(3), expiresAt: pb.part(4), blobDigest: pb.part(5),
+  status: pb.submessage(1), uri: pb.text(2), qualifiers: pb.submessages(3), expiresAt: pb.submessage(4), blobDigest: pb.submessage(5),
   digestFunction: pb.int(6),
 }
 export const QUALIFIER = { name: pb.text(1), value: pb.text(2) }
@@ -133,7 +133,7 @@ export const QUERY_WRITE_STATUS_RESPONSE = { committedSize: pb.int(1), complete:
 
 // Package google.longrunning.
 export const OPERATION = {
-  name: pb.text(1), metadata: pb.part(2), done: pb.bool(3), error: pb.part(4), response: pb.part(5),
+  name: pb.text(1), metadata: pb.submessage(2), done: pb.bool(3), error: pb.submessage(4), response: pb.submessage(5),
 }
 export const GET_OPERATION_REQUEST = { name: pb.text(1) }
 
@@ -144,6 +144,6 @@ export const TIMESTAMP = { seconds: pb.int(1), nanos: pb.int(2) }
 export const UINT32_VALUE = { value: pb.int(1) }
 
 // Package google.rpc.
-export const STATUS = { code: pb.int(1), message: pb.text(2), details: pb.parts(3) }
-export const PRECONDITION_FAILURE = { violations: pb.parts(1) }
+export const STATUS = { code: pb.int(1), message: pb.text(2), details: pb.submessages(3) }
+export const PRECONDITION_FAILURE = { violations: pb.submessages(1) }
 export const PRECONDITION_FAILURE_VIOLATION = { type: pb.text(1), subject: pb.text(2), description: pb.text(3) }

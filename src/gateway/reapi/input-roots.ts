@@ -14,9 +14,9 @@ import {
   type TreeEntry,
 } from '../../wire/core/tree.ts'
 import { Message } from '../grpc/protobuf.ts'
-import { UNICODE, type ClientEncoding } from './client-encoding.ts'
-import { refOf } from './messages.ts'
-import { DIRECTORY_BYTES_MAX, findMissingBlobs, readStored } from './stored-blobs.ts'
+import { UTF8_CLIENT_ENCODING, type ClientEncoding } from './client-encoding.ts'
+import { blobRefOfDigest } from './messages.ts'
+import { DIRECTORY_BYTES_MAX, findMissingBlobs, readStoredMessage } from './stored-blobs.ts'
 import { checkNodeProperties } from './node-properties.ts'
 import * as proto from './fields.ts'
 
@@ -27,7 +27,7 @@ const AT_ONCE = 16
 export type DirEntry = Extract<Entry, { kind: 'dir' }>
 
 /** Thrown if the store lacks blobs that an action needs. The client then uploads them again. */
-export class MissingBlobs extends Error {
+export class MissingBlobsError extends Error {
   readonly refs: readonly BlobRef[]
   constructor(refs: readonly BlobRef[]) {
     super(
@@ -58,20 +58,20 @@ interface Made {
   readonly missing: readonly BlobRef[]
 }
 
-export class InputRoots {
+export class InputRootConverter {
   readonly #store: BlobStore
   readonly text: ClientEncoding
   readonly #known = new BoundedMap<Digest, Promise<Made>>(KNOWN_MAX)
 
-  constructor(store: BlobStore, text = UNICODE) {
+  constructor(store: BlobStore, text = UTF8_CLIENT_ENCODING) {
     this.#store = store
     this.text = text
   }
 
-  /** Converts a directory recursively. Throws MissingBlobs with all missing blobs, or MESH0210. */
+  /** Converts a directory recursively. Throws MissingBlobsError with all missing blobs, or MESH0210. */
   async entryOf(root: BlobRef): Promise<DirEntry> {
     const { entry, missing } = await this.#make(root)
-    if (missing.length > 0) throw new MissingBlobs(missing)
+    if (missing.length > 0) throw new MissingBlobsError(missing)
     return entry
   }
 
@@ -90,7 +90,7 @@ export class InputRoots {
 
   async listing({ digest }: DirEntry): Promise<Tree> {
     const bytes = await this.#store.read(digest, DIRECTORY_BYTES_MAX)
-    if (bytes === undefined) throw new MissingBlobs([{ digest, size: 0 }])
+    if (bytes === undefined) throw new MissingBlobsError([{ digest, size: 0 }])
     return decodeTree(bytes)
   }
 
@@ -111,7 +111,7 @@ export class InputRoots {
   }
 
   async #convert(ref: BlobRef): Promise<Made> {
-    const bytes = await readStored(this.#store, ref)
+    const bytes = await readStoredMessage(this.#store, ref)
     if (bytes === undefined) return { entry: { kind: 'dir', ...ref }, missing: [ref] }
     const directory = new Message(bytes)
     checkNodeProperties(directory.get(proto.DIRECTORY.nodeProperties), {
@@ -122,7 +122,7 @@ export class InputRoots {
     const { text } = this
     const files = directory.get(proto.DIRECTORY.files).map((node): TreeEntry => {
       const executable = node.get(proto.FILE_NODE.isExecutable)
-      const file = refOf(node.get(proto.FILE_NODE.digest))
+      const file = blobRefOfDigest(node.get(proto.FILE_NODE.digest))
       const name = text.read(node.get(proto.FILE_NODE.name))
       checkNodeProperties(node.get(proto.FILE_NODE.nodeProperties), {
         name,
@@ -145,7 +145,7 @@ export class InputRoots {
       directory.get(proto.DIRECTORY.directories),
       AT_ONCE,
       async (node): Promise<TreeEntry> => {
-        const made = await this.#make(refOf(node.get(proto.DIRECTORY_NODE.digest)))
+        const made = await this.#make(blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest)))
         missing.push(...made.missing)
         return { name: text.read(node.get(proto.DIRECTORY_NODE.name)), entry: made.entry }
       },

@@ -4,16 +4,16 @@
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { JobQueue, type BuildGroup, type QueueOptions } from '../../jobs/job-queue.ts'
+import { JobQueue, type EnclosingBuild, type QueueOptions } from '../../jobs/job-queue.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import {
   REPORT_SLOWEST_MAX,
   REPORT_TEXT_MAX,
   type BuildReport,
 } from '../../wire/jobs/build-report.ts'
-import type { Requests } from '../requests.ts'
-import { portOf, ROOT_PATIENCE } from './job-port.ts'
-import type { Caller } from './request-metadata.ts'
+import type { GatewayRequestApi } from '../requests.ts'
+import { inProcessJobApi, ROOT_WAIT_POLICY } from './job-port.ts'
+import type { ClientMetadata } from './request-metadata.ts'
 
 /** An invocation without an unfinished action ends after this time without a call. It may be busy with local actions. */
 const QUIET_MS = 30_000
@@ -33,7 +33,7 @@ export interface Connection {
   once(event: 'close', listener: () => void): unknown
 }
 
-export class Invocations {
+export class InvocationTracker {
   readonly #deps: Deps
   readonly #active = new Map<string, Invocation>()
   /** Connections that already have a close listener, which all their invocations share. */
@@ -44,7 +44,11 @@ export class Invocations {
   }
 
   /** Returns a call's invocation and resets its idle timer. Undefined if the client names none. */
-  of(user: string, { invocation: title }: Caller, connection: Connection): Invocation | undefined {
+  of(
+    user: string,
+    { invocation: title }: ClientMetadata,
+    connection: Connection,
+  ): Invocation | undefined {
     if (title === undefined) return undefined
     const key = `${user}\n${title}`
     let invocation = this.#active.get(key)
@@ -64,10 +68,10 @@ export class Invocations {
   }
 }
 
-export class Invocation implements BuildGroup {
+export class Invocation implements EnclosingBuild {
   readonly #deps: Deps
   readonly title: string
-  readonly share: BuildGroup['share']
+  readonly share: EnclosingBuild['share']
   readonly #onEnd: () => void
   /** One queue per combination of priority and `replacesCached`, which are fixed for a request. */
   readonly #queues = new Map<string, JobQueue>()
@@ -120,15 +124,15 @@ export class Invocation implements BuildGroup {
 
   /** Returns the queue for `kind`. `id` resumes a request from before a restart of this node. */
   queueFor(
-    requests: Requests,
+    requests: GatewayRequestApi,
     kind: Pick<QueueOptions, 'priority' | 'replacesCached'>,
     id?: string,
   ): JobQueue {
     const key = `${kind.priority} ${kind.replacesCached}`
     const queue =
       this.#queues.get(key) ??
-      new JobQueue(this.#deps, portOf(requests), {
-        patience: ROOT_PATIENCE,
+      new JobQueue(this.#deps, inProcessJobApi(requests), {
+        patience: ROOT_WAIT_POLICY,
         ...kind,
         id: id ?? randomId(this.#deps.random, 'r'),
         group: this,

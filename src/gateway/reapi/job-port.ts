@@ -1,15 +1,15 @@
 /** Connects the job queue to this node's API, with the credentials of one gRPC call. */
-import type { JobPort } from '../../jobs/port.ts'
+import type { JobApi } from '../../jobs/port.ts'
 import type { RootWaitPolicy } from '../../jobs/root-deadline.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { RequestView } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
-import { eventsOf, type Requests } from '../requests.ts'
+import { eventsOf, type GatewayRequestApi } from '../requests.ts'
 
 const ROOT_MS = 5 * 60_000
 
-export const ROOT_PATIENCE: RootWaitPolicy = {
+export const ROOT_WAIT_POLICY: RootWaitPolicy = {
   waitMs: () => ROOT_MS,
   error: () =>
     new GrpcError(
@@ -18,7 +18,7 @@ export const ROOT_PATIENCE: RootWaitPolicy = {
     ),
 }
 
-export const portOf = (requests: Requests): JobPort => ({
+export const inProcessJobApi = (requests: GatewayRequestApi): JobApi => ({
   async submit(id, part) {
     if (part.partOf !== undefined)
       return parseWith(

@@ -8,7 +8,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { ClientEncoding } from './client-encoding.ts'
 import { findMissingBlobs } from './stored-blobs.ts'
-import type { Origin } from '../cache/executed-results.ts'
+import type { ResultProvenance } from '../cache/executed-results.ts'
 
 const RESULTS_BYTES_MAX = 64 * 1024 * 1024
 /** Estimated memory per blob reference. */
@@ -23,7 +23,7 @@ export interface EncodedActionResult {
   readonly bytes: Uint8Array
   readonly refs: readonly BlobRef[]
   /** Set for a result that the mesh has built. */
-  readonly origin?: Origin
+  readonly origin?: ResultProvenance
 }
 
 interface Teller {

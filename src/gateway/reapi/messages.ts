@@ -4,18 +4,18 @@ import { EMPTY_DIGEST, isDigest, type BlobRef } from '../../wire/core/digest.ts'
 import { encode, set, type Field, type Message } from '../grpc/protobuf.ts'
 import * as proto from './fields.ts'
 
-export const API = 'build.bazel.remote.execution.v2'
-export const OPERATIONS = 'google.longrunning.Operations'
+export const REAPI_PACKAGE = 'build.bazel.remote.execution.v2'
+export const OPERATIONS_SERVICE = 'google.longrunning.Operations'
 /** The one digest function of the mesh. */
 export const SHA256 = proto.DIGEST_FUNCTION.sha256
 
 /** The instance name is the first field of each request that has one. */
-export const INSTANCE = proto.EXECUTE_REQUEST.instanceName
+export const INSTANCE_NAME_FIELD = proto.EXECUTE_REQUEST.instanceName
 
 const EMPTY: BlobRef = { digest: EMPTY_DIGEST, size: 0 }
 
 /** Returns `request`, or throws MESH0210 if it names another digest function, whose hashes may look like SHA-256. */
-export function withSha256(
+export function requireSha256(
   request: Message,
   fields: { readonly digestFunction: Field<number> },
 ): Message {
@@ -27,7 +27,7 @@ export function withSha256(
 }
 
 /** Converts a `Digest` message. An absent digest stands for the empty blob. Throws MESH0210. */
-export function refOf(digest: Message | undefined): BlobRef {
+export function blobRefOfDigest(digest: Message | undefined): BlobRef {
   const [hash, size] = [
     digest?.get(proto.DIGEST.hash) ?? '',
     digest?.get(proto.DIGEST.sizeBytes) ?? 0,

@@ -1,11 +1,11 @@
 /** Lists the blobs that an `ActionResult` references, including the contents of its directories. */
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { Message } from '../grpc/protobuf.ts'
-import { refOf } from './messages.ts'
+import { blobRefOfDigest } from './messages.ts'
 import * as proto from './fields.ts'
 
 /** Returns the referenced blobs. `read` must throw for a missing blob. */
-export async function blobsNamedBy(
+export async function listReferencedBlobs(
   result: Message,
   read: (ref: BlobRef) => Promise<Uint8Array>,
 ): Promise<BlobRef[]> {
@@ -16,20 +16,21 @@ export async function blobsNamedBy(
   const refs = [
     ...result
       .get(proto.ACTION_RESULT.outputFiles)
-      .map((file) => refOf(file.get(proto.OUTPUT_FILE.digest))),
-    ...printed.filter((digest) => digest !== undefined).map(refOf),
+      .map((file) => blobRefOfDigest(file.get(proto.OUTPUT_FILE.digest))),
+    ...printed.filter((digest) => digest !== undefined).map(blobRefOfDigest),
   ]
   for (const output of result.get(proto.ACTION_RESULT.outputDirectories)) {
     const top = output.get(proto.OUTPUT_DIRECTORY.rootDirectoryDigest)
-    if (top !== undefined) for (const ref of await blobsBelow(refOf(top), read)) refs.push(ref)
-    const ref = refOf(output.get(proto.OUTPUT_DIRECTORY.treeDigest))
+    if (top !== undefined)
+      for (const ref of await blobsBelow(blobRefOfDigest(top), read)) refs.push(ref)
+    const ref = blobRefOfDigest(output.get(proto.OUTPUT_DIRECTORY.treeDigest))
     const tree = new Message(await read(ref))
     const root = tree.get(proto.TREE.root)
     const directories = [...(root === undefined ? [] : [root]), ...tree.get(proto.TREE.children)]
     refs.push(ref)
     for (const directory of directories)
       for (const file of directory.get(proto.DIRECTORY.files))
-        refs.push(refOf(file.get(proto.FILE_NODE.digest)))
+        refs.push(blobRefOfDigest(file.get(proto.FILE_NODE.digest)))
   }
   return refs
 }
@@ -44,9 +45,9 @@ async function blobsBelow(
   for (const ref of directories.values()) {
     const directory = new Message(await read(ref))
     for (const file of directory.get(proto.DIRECTORY.files))
-      files.push(refOf(file.get(proto.FILE_NODE.digest)))
+      files.push(blobRefOfDigest(file.get(proto.FILE_NODE.digest)))
     for (const node of directory.get(proto.DIRECTORY.directories)) {
-      const child = refOf(node.get(proto.DIRECTORY_NODE.digest))
+      const child = blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest))
       directories.set(child.digest, child)
     }
   }

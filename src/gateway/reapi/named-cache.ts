@@ -2,15 +2,15 @@
 import type { BlobStore } from '../../store/blob-store.ts'
 import { checkDigest } from '../../store/check-digest.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { casKey, countFailedWrite, outputsOf } from '../cache/bazel-results.ts'
-import { checkWrite, receiveValue, type OpenCache } from '../cache/open-cache.ts'
-import type { ClientBlobs } from './blob-methods.ts'
+import { casKey, countFailedWrite, findResultBlobs } from '../cache/bazel-results.ts'
+import { assertWriteAllowed, receiveValue, type NamedCacheHandle } from '../cache/open-cache.ts'
+import type { ClientCasAccess } from './blob-methods.ts'
 import type { EncodedActionResult } from './local-result-cache.ts'
-import { readStored } from './stored-blobs.ts'
+import { readStoredMessage } from './stored-blobs.ts'
 
 interface Deps {
   readonly store: BlobStore
-  readonly cache: OpenCache
+  readonly cache: NamedCacheHandle
 }
 
 /** Returns the `ActionResult` that was uploaded to the cache. Any failure is a miss. */
@@ -21,15 +21,15 @@ export async function findResult(
   const { store, cache } = deps
   const find = async (): Promise<EncodedActionResult | undefined> => {
     const [value] = await cache.find([`ac/${action}`], { isRead: true })
-    const refs = value && (await outputsOf(deps, value.blob))
-    const bytes = value && refs && (await readStored(store, value.blob))
+    const refs = value && (await findResultBlobs(deps, value.blob))
+    const bytes = value && refs && (await readStoredMessage(store, value.blob))
     return refs && bytes && { bytes, refs }
   }
   return find().catch(() => undefined)
 }
 
 /** Returns a view of only the cache's blobs, for one call of a client with no other permissions. */
-export function blobsOfCache(deps: Deps): ClientBlobs {
+export function cacheScopedCas(deps: Deps): ClientCasAccess {
   const { store, cache } = deps
   const sizes = new Map<Digest, number | undefined>()
   const look = async (digests: readonly Digest[], isRead: boolean): Promise<void> => {
@@ -57,7 +57,7 @@ export function blobsOfCache(deps: Deps): ClientBlobs {
       },
       put: (source, expected) =>
         countFailedWrite(cache, async () => {
-          checkWrite(cache, expected?.size ?? 0)
+          assertWriteAllowed(cache, expected?.size ?? 0)
           const blob = await receiveValue(deps, source, expected?.digest)
           checkDigest(blob, expected)
           await cache.put([[casKey(blob.digest), { blob }]])

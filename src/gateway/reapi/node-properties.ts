@@ -20,10 +20,13 @@ export function checkNodeProperties(
     properties.get(proto.NODE_PROPERTIES.unixMode)?.get(proto.UINT32_VALUE.value) ?? mode
   if ((unixMode & 0o7777) !== mode) asked.push('unix_mode')
   const refused = asked.filter((property) => !HINTS.includes(property))
-  if (refused.length > 0) throw unsupported(`node_properties of ${name}`, refused)
+  if (refused.length > 0) throw unsupportedPropertiesError(`node_properties of ${name}`, refused)
 }
 
-export const unsupported = (field: string, properties: readonly string[]): MeshError =>
+export const unsupportedPropertiesError = (
+  field: string,
+  properties: readonly string[],
+): MeshError =>
   new MeshError(
     'MESH0210',
     `${field} has ${properties.join(', ')}; this server supports no node properties, so configure the client to leave them out`,

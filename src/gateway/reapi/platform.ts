@@ -3,7 +3,7 @@
  * ones, since the action would otherwise wait forever for a matching node.
  */
 import { MeshError } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { parseSize } from '../../base/units.ts'
 import { DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
 import { Feature } from '../../wire/core/names.ts'
@@ -116,16 +116,16 @@ const isReuseHint = (name: string): boolean =>
   )
 
 /** Rewrites the derivation keys in an error message in terms of platform properties. */
-export const rewordForPlatform = (message: string): string =>
+export const withPlatformPropertyNames = (message: string): string =>
   message
     .replaceAll(/\bneeds\.(cpus|memory|disk|features)\b/g, 'the platform property $1')
     .replaceAll(/\brun\.timeout\b/g, 'the time limit of the action')
 
 /** The name of the image in which the action is to run. */
-export const imageIn = (platform: Message | undefined): string | undefined =>
+export const containerImageOf = (platform: Message | undefined): string | undefined =>
   nameIn(platform, IMAGE)
 /** Returns the name of the image that supplies the kernel of the action's VM. */
-export const kernelIn = (platform: Message | undefined): string | undefined =>
+export const kernelImageOf = (platform: Message | undefined): string | undefined =>
   nameIn(platform, KERNEL)
 
 function nameIn(platform: Message | undefined, key: string): string | undefined {
@@ -139,7 +139,7 @@ function nameIn(platform: Message | undefined, key: string): string | undefined 
   return property?.get(proto.PLATFORM_PROPERTY.value).replace(/^docker:\/\//, '')
 }
 
-const shown = (text: string): string => JSON.stringify(shortened(text, 200))
+const shown = (text: string): string => JSON.stringify(truncateText(text, 200))
 
 /** Returns the requirements of a platform. Throws MESH0210 for an unknown property or invalid value. */
 export function platformRequirements(platform: Message | undefined, system: string): Wanted {

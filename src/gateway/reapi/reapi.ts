@@ -1,23 +1,35 @@
 /** The node's Remote Execution API server, for Bazel and compatible clients. */
 import assert from 'node:assert/strict'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import type { OpenCache } from '../cache/open-cache.ts'
+import type { NamedCacheHandle } from '../cache/open-cache.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call, Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
-import { requestOf, unary } from '../grpc/unary.ts'
-import { findUnavailableBlobs, BLOBS_BYTES_MAX, blobMethods, readWhole } from './blob-methods.ts'
+import { readUnaryRequest, unary } from '../grpc/unary.ts'
+import {
+  findUnavailableBlobs,
+  CAS_BATCH_BYTES_MAX,
+  blobMethods,
+  readWholeBlob,
+} from './blob-methods.ts'
 import { downloadMethods, type DownloadDeps } from './downloads.ts'
-import { Executions, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
-import { API, INSTANCE, OPERATIONS, refOf, SHA256, withSha256 } from './messages.ts'
-import { blobsNamedBy } from './named-blobs.ts'
-import { callerOf } from './request-metadata.ts'
-import { blobsOfCache, findResult } from './named-cache.ts'
+import { ExecutionService, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
+import {
+  REAPI_PACKAGE,
+  INSTANCE_NAME_FIELD,
+  OPERATIONS_SERVICE,
+  blobRefOfDigest,
+  SHA256,
+  requireSha256,
+} from './messages.ts'
+import { listReferencedBlobs } from './named-blobs.ts'
+import { parseClientMetadata } from './request-metadata.ts'
+import { cacheScopedCas, findResult } from './named-cache.ts'
 import { CACHE_METHODS, METHOD_RIGHTS } from './method-rights.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import { putResult } from '../cache/bazel-results.ts'
-import { readStored } from './stored-blobs.ts'
+import { readStoredMessage } from './stored-blobs.ts'
 import type { ClientEncoding } from './client-encoding.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import * as proto from './fields.ts'
@@ -35,7 +47,7 @@ interface Admitted {
   /** Why the caller's token cannot be verified right now. It might grant more permissions. */
   readonly unverified?: MeshError
   /** Opens a named cache; for a member, undefined if there is none. Throws if the caller may not read it. */
-  readonly cacheNamed: (instance: string) => Promise<OpenCache | undefined>
+  readonly cacheNamed: (instance: string) => Promise<NamedCacheHandle | undefined>
 }
 
 export interface ReapiDeps extends ExecutionDeps, Pick<DownloadDeps, 'fetch'> {
@@ -46,7 +58,7 @@ export interface ReapiDeps extends ExecutionDeps, Pick<DownloadDeps, 'fetch'> {
 
 export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
   const { store, uploads } = deps
-  const executions = new Executions(deps)
+  const executions = new ExecutionService(deps)
   const callers = new WeakMap<Call, Admitted>()
   const admittedOf = (call: Call): Admitted => {
     const admitted = callers.get(call)
@@ -61,25 +73,25 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
   const nameIn = (request: Message): string => request.get(proto.GET_OPERATION_REQUEST.name)
   const methods: [string, Method][] = [
     [
-      `/${API}.Capabilities/GetCapabilities`,
+      `/${REAPI_PACKAGE}.Capabilities/GetCapabilities`,
       unary(async (request, call) => {
         const { client, unverified, cacheNamed } = admittedOf(call)
-        await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
+        await cacheNamed(request.get(INSTANCE_NAME_FIELD)).catch(unlessDenied)
         return capabilities({ mayExecute: (client ?? unverified) !== undefined })
       }),
     ],
     [
-      `/${API}.ActionCache/GetActionResult`,
+      `/${REAPI_PACKAGE}.ActionCache/GetActionResult`,
       unary(async (request, call) => {
-        const { digest } = refOf(
-          withSha256(request, proto.GET_ACTION_RESULT_REQUEST).get(
+        const { digest } = blobRefOfDigest(
+          requireSha256(request, proto.GET_ACTION_RESULT_REQUEST).get(
             proto.GET_ACTION_RESULT_REQUEST.actionDigest,
           ),
         )
         const { client, cacheNamed } = admittedOf(call)
-        const cache = await cacheNamed(request.get(INSTANCE)).catch(unlessDenied)
+        const cache = await cacheNamed(request.get(INSTANCE_NAME_FIELD)).catch(unlessDenied)
         const countHit = client && executions.lookedUp(client)
-        const { text } = callerOf(call.headers)
+        const { text } = parseClientMetadata(call.headers)
         const built = await builtResult(deps, executions, digest, {
           cache,
           text,
@@ -94,22 +106,22 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
       }),
     ],
     [
-      `/${API}.ActionCache/UpdateActionResult`,
+      `/${REAPI_PACKAGE}.ActionCache/UpdateActionResult`,
       unary(async (request, call) => {
-        const { digest } = refOf(
-          withSha256(request, proto.UPDATE_ACTION_RESULT_REQUEST).get(
+        const { digest } = blobRefOfDigest(
+          requireSha256(request, proto.UPDATE_ACTION_RESULT_REQUEST).get(
             proto.UPDATE_ACTION_RESULT_REQUEST.actionDigest,
           ),
         )
         const result =
           request.get(proto.UPDATE_ACTION_RESULT_REQUEST.actionResult) ?? new Message(encode())
         const { client, cacheNamed } = admittedOf(call)
-        const cache = await cacheNamed(request.get(INSTANCE))
+        const cache = await cacheNamed(request.get(INSTANCE_NAME_FIELD))
         // Members upload outputs to the store. Cache-only clients have already put them in the cache.
         const refs =
           client === undefined
             ? []
-            : await blobsNamedBy(result, (ref) => readWhole(deps, ref, call.signal))
+            : await listReferencedBlobs(result, (ref) => readWholeBlob(deps, ref, call.signal))
         if ((await findUnavailableBlobs(deps, refs)).length > 0)
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
         // Copy the bytes: a subarray would keep the connection's whole read buffer in memory.
@@ -120,35 +132,35 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           executions.known.add(
             digest,
             { bytes, refs },
-            { text: callerOf(call.headers).text, user: clientOf(call).user },
+            { text: parseClientMetadata(call.headers).text, user: clientOf(call).user },
           )
         return bytes
       }),
     ],
     [
-      `/${API}.Execution/Execute`,
+      `/${REAPI_PACKAGE}.Execution/Execute`,
       async function* execute(call) {
-        const request = withSha256(await requestOf(call), proto.EXECUTE_REQUEST)
+        const request = requireSha256(await readUnaryRequest(call), proto.EXECUTE_REQUEST)
         const client = clientOf(call)
         yield* executions.watch(executions.begin(request, client), call.signal, client)
       },
     ],
     [
-      `/${API}.Execution/WaitExecution`,
+      `/${REAPI_PACKAGE}.Execution/WaitExecution`,
       async function* wait(call) {
         const client = clientOf(call)
-        const operation = await executions.find(nameIn(await requestOf(call)), client)
+        const operation = await executions.find(nameIn(await readUnaryRequest(call)), client)
         yield* executions.watch(operation, call.signal, client)
       },
     ],
     [
-      `/${OPERATIONS}/GetOperation`,
+      `/${OPERATIONS_SERVICE}/GetOperation`,
       unary(async (request, call) =>
         operationMessage(await executions.find(nameIn(request), clientOf(call))),
       ),
     ],
     [
-      `/${OPERATIONS}/CancelOperation`,
+      `/${OPERATIONS_SERVICE}/CancelOperation`,
       unary(async (request, call) => {
         await executions.cancel(nameIn(request), clientOf(call))
         return encode()
@@ -159,7 +171,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
       if (client !== undefined) return deps
       const cache = await cacheNamed(instance)
       assert(cache !== undefined)
-      return blobsOfCache({ store, cache })
+      return cacheScopedCas({ store, cache })
     }, uploads),
     ...downloadMethods({ ...deps, clientOf }),
   ]
@@ -188,14 +200,14 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
 /** Looks up an executed result in the named cache and then, for members, in this node's memory. */
 async function builtResult(
   { store, executed }: ReapiDeps,
-  { known }: Executions,
+  { known }: ExecutionService,
   action: Digest,
   {
     cache,
     text,
     user,
   }: {
-    readonly cache: OpenCache | undefined
+    readonly cache: NamedCacheHandle | undefined
     readonly text: ClientEncoding
     readonly user: string | undefined
   },
@@ -207,7 +219,7 @@ async function builtResult(
   }
   const blob =
     cache && (await executed.find(cache, action, { text, mayExecute: user !== undefined }))
-  return (blob && (await readStored(store, blob))) ?? (await remembered())
+  return (blob && (await readStoredMessage(store, blob))) ?? (await remembered())
 }
 
 /** Ignores cache outages, which must not fail a build, but rethrows authentication and permission errors. */
@@ -230,7 +242,7 @@ function capabilities({ mayExecute }: { readonly mayExecute: boolean }): Uint8Ar
       encode(set(proto.ACTION_CACHE_UPDATE_CAPABILITIES.updateEnabled, true)),
     ),
     set(proto.CACHE_CAPABILITIES.cachePriorityCapabilities, priority),
-    set(proto.CACHE_CAPABILITIES.maxBatchTotalSizeBytes, BLOBS_BYTES_MAX),
+    set(proto.CACHE_CAPABILITIES.maxBatchTotalSizeBytes, CAS_BATCH_BYTES_MAX),
     set(proto.CACHE_CAPABILITIES.symlinkAbsolutePathStrategy, SYMLINKS_ALLOWED),
     set(proto.CACHE_CAPABILITIES.supportedCompressors, [proto.COMPRESSOR.zstd]),
     set(proto.CACHE_CAPABILITIES.supportedBatchUpdateCompressors, [proto.COMPRESSOR.zstd]),

@@ -3,10 +3,10 @@ import type { IncomingHttpHeaders } from 'node:http2'
 import { DerivationName } from '../../wire/core/names.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { clientEncodingOf, type ClientEncoding } from './client-encoding.ts'
-import { API } from './messages.ts'
+import { REAPI_PACKAGE } from './messages.ts'
 import * as proto from './fields.ts'
 
-const HEADER = `${API}.requestmetadata-bin`
+const HEADER = `${REAPI_PACKAGE}.requestmetadata-bin`
 const LABEL = /^\/\/.*$/s
 const HEADER_CHARS_MAX = 8 * 1024
 const NAME_CHARS_MAX = 256
@@ -20,7 +20,7 @@ const TREXE = /^trexe\b/
 /** Maximum length of a job name's prefix. With its unique suffix, the name must fit in 128 characters. */
 const JOB_CHARS_MAX = 116
 
-export interface Caller {
+export interface ClientMetadata {
   /** The name of the derivation: `CppCompile`. */
   readonly derivation: string
   /** The name of the request: `//app:main (CppCompile)`. */
@@ -36,7 +36,7 @@ export interface Caller {
   readonly cancelsByCall: boolean
 }
 
-export function callerOf(headers: IncomingHttpHeaders): Caller {
+export function parseClientMetadata(headers: IncomingHttpHeaders): ClientMetadata {
   const { tool, version, mnemonic, target, invocation } = metadataIn(headers)
   const writing = clientEncodingOf({ tool, version })
   const kind = DerivationName.safeParse(mnemonic).data

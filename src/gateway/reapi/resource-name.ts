@@ -35,5 +35,5 @@ function parse(name: string, form: RegExp): NamedBlob {
   return { instance, blob: parseRef(hash, Number(size)), isCompressed: compressor !== undefined }
 }
 
-export const blobToRead = (name: string): NamedBlob => parse(name, READ)
-export const blobToWrite = (name: string): NamedBlob => parse(name, WRITE)
+export const parseReadResourceName = (name: string): NamedBlob => parse(name, READ)
+export const parseWriteResourceName = (name: string): NamedBlob => parse(name, WRITE)

@@ -37,7 +37,7 @@ export async function findMissingBlobs(
 }
 
 /** Reads a stored message. Returns undefined if it is not in the store. */
-export async function readStored(
+export async function readStoredMessage(
   store: Pick<BlobStore, 'read'>,
   { digest }: BlobRef,
 ): Promise<Uint8Array | undefined> {

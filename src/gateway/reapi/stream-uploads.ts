@@ -9,8 +9,8 @@ import { sha256 } from '../../wire/core/digest.ts'
 import { encode, Message, set } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
-import type { CompressedBlobs } from './compressed-blobs.ts'
-import { blobToWrite } from './resource-name.ts'
+import type { ZstdBlobCodec } from './compressed-blobs.ts'
+import { parseWriteResourceName } from './resource-name.ts'
 import { isStored } from './stored-blobs.ts'
 import * as proto from './fields.ts'
 
@@ -19,7 +19,7 @@ const RESUMED_BYTES_MIN = 1024 * 1024
 
 interface Deps {
   readonly uploads: Uploads
-  readonly compressed: CompressedBlobs
+  readonly compressed: ZstdBlobCodec
   readonly blobsOf: (
     call: Call,
     instance: string,
@@ -30,7 +30,7 @@ interface Deps {
 const idOf = (call: Call, resource: string): string =>
   sha256(`${call.headers.authorization} ${resource}`)
 
-export async function* write(
+export async function* byteStreamWrite(
   { uploads, compressed, blobsOf }: Deps,
   call: Call,
 ): AsyncGenerator<Uint8Array> {
@@ -42,7 +42,7 @@ export async function* write(
   const first = await next()
   if (first === undefined) throw new GrpcError(STATUS.invalidArgument, 'the upload has no message')
   const name = first.get(proto.WRITE_REQUEST.resourceName)
-  const { instance, blob: ref, isCompressed } = blobToWrite(name)
+  const { instance, blob: ref, isCompressed } = parseWriteResourceName(name)
   const { store } = await blobsOf(call, instance)
   if (await isStored(store, ref)) {
     // For a compressed upload, -1 means that the blob already exists.
@@ -102,13 +102,13 @@ async function* dataOf(
   }
 }
 
-export async function queryWrite(
+export async function queryWriteStatus(
   { uploads, blobsOf }: Deps,
   request: Message,
   call: Call,
 ): Promise<Uint8Array> {
   const name = request.get(proto.QUERY_WRITE_STATUS_REQUEST.resourceName)
-  const { instance, blob: ref } = blobToWrite(name)
+  const { instance, blob: ref } = parseWriteResourceName(name)
   const { store } = await blobsOf(call, instance)
   const receivedBytes = await uploads.receivedOf(idOf(call, name))
   const isComplete = await isStored(store, ref)

@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import type { TreeEntry } from '../../wire/core/tree.ts'
-import type { DirEntry, InputRoots } from './input-roots.ts'
+import type { DirEntry, InputRootConverter } from './input-roots.ts'
 
 /** A tree of directories that must exist. An output is a leaf. */
 type Places = Map<string, Places>
@@ -48,7 +48,7 @@ export function outputGroupsOf(outputs: readonly string[]): OutputGroup[] {
  * created as directories.
  */
 export async function workingTree(
-  roots: InputRoots,
+  roots: InputRootConverter,
   inputs: DirEntry,
   {
     directory,
@@ -87,7 +87,7 @@ function addPlace(places: Places, segments: readonly string[]): Places {
 }
 
 async function layOut(
-  roots: InputRoots,
+  roots: InputRootConverter,
   inputs: DirEntry | undefined,
   places: Places,
 ): Promise<DirEntry> {

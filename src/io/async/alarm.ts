@@ -1,7 +1,7 @@
 /** A condition variable with timeouts. */
 import type { Clock } from '../../base/clock.ts'
 
-export class Alarm {
+export class ConditionVariable {
   readonly #clock: Clock
   readonly #sleepers = new Set<() => void>()
 

@@ -1,5 +1,5 @@
 /** Coalesces calls: runs a task once on the next turn of the event loop, however often it was requested. */
-export class OncePerTurn {
+export class CoalescedTask {
   readonly #work: () => void
   #asked: NodeJS.Immediate | undefined
 

@@ -14,14 +14,14 @@ export interface DiskSpace {
  */
 export async function diskSpace(path: string): Promise<DiskSpace> {
   const stats = await statfs(path)
-  return spaceOf(stats)
+  return diskSpaceOfStatfs(stats)
 }
 
 /** Synchronous `diskSpace`, which is cheaper for frequent callers. */
-export const diskSpaceSync = (path: string): DiskSpace => spaceOf(statfsSync(path))
+export const diskSpaceSync = (path: string): DiskSpace => diskSpaceOfStatfs(statfsSync(path))
 
 /** `frsize` is missing in older versions of Node, and 0 on some file systems: blocks are then counted in units of `bsize`. */
-export function spaceOf({
+export function diskSpaceOfStatfs({
   blocks,
   bavail,
   bsize,

@@ -13,12 +13,12 @@ export const SEARCH_PATH = [
 ].join(':')
 
 /** Returns the system profile directory on NixOS or Guix System; undefined elsewhere. */
-export const systemProfile = (): string | undefined =>
+export const findNixSystemProfile = (): string | undefined =>
   PROFILES.find((profile) => existsSync(`${profile}/bin/sh`))
 
 /** Returns the host directories that back a build's default PATH. */
-export function buildPath(): string {
-  const profile = systemProfile()
+export function hostPathForBuilds(): string {
+  const profile = findNixSystemProfile()
   return profile === undefined ? BUILD_PATH : `${profile}/bin`
 }
 

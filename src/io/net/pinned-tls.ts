@@ -7,7 +7,7 @@ import type { OnReadOpts } from 'node:net'
 import { connect, type SecureContext, type TLSSocket } from 'node:tls'
 import type { Digest } from '../../wire/core/digest.ts'
 
-/** Opens a connection. The caller must check `certificateFault` before sending anything. */
+/** Opens a connection. The caller must check `certificatePinMismatch` before sending anything. */
 export function connectPinned(options: {
   readonly host: string
   readonly port: number
@@ -22,7 +22,7 @@ export function connectPinned(options: {
     ALPNProtocols: ['http/1.1'],
     ...rest,
     minVersion: 'TLSv1.3',
-    // The certificate is checked by `certificateFault`, not against CAs.
+    // The certificate is checked by `certificatePinMismatch`, not against CAs.
     rejectUnauthorized: false,
     ...(session === undefined ? {} : { session }),
   })
@@ -31,7 +31,7 @@ export function connectPinned(options: {
 }
 
 /** Returns an error message unless the peer presented the expected certificate. */
-export function certificateFault(socket: TLSSocket, expected: Digest): string | undefined {
+export function certificatePinMismatch(socket: TLSSocket, expected: Digest): string | undefined {
   const raw = socket.getPeerX509Certificate()?.raw
   const observed = raw === undefined ? 'none' : hash('sha256', raw)
   if (observed === expected) return undefined

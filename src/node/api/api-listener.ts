@@ -3,52 +3,55 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
+import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { casRoutes } from '../../store/http-routes.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { subjectOfRequest } from '../../wire/work/journal-records.ts'
+import { signingDigestOfRequest } from '../../wire/work/journal-records.ts'
 import type { Status } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
-import { NewObjectsResponse, type NewObjects } from '../../wire/jobs/store-objects.ts'
-import { CreatePassRequest } from '../../wire/api/members.ts'
-import { PASS_PREFIX, subjectOfCall } from '../../wire/trust/proof.ts'
+import {
+  RegisterNixObjectsResponse,
+  type RegisterNixObjectsRequest,
+} from '../../wire/jobs/store-objects.ts'
+import { CreateBearerTokenRequest } from '../../wire/api/members.ts'
+import { BEARER_TOKEN_PREFIX, signingDigestOfCall } from '../../wire/trust/proof.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
-import { fetchHits, type HitDeps } from '../caches/job-hits.ts'
+import { fetchCacheHits, type FetchCacheHitsDeps } from '../caches/job-hits.ts'
 import type { Config } from '../config/config.ts'
 import { mirrorViews } from '../blobs/mirrors.ts'
 import { testMirrors } from '../blobs/test-mirror.ts'
 import { diskSpace } from '../../io/fs/disk-space.ts'
 import { permissionDeniedError } from '../trust/denied.ts'
 import type { LocalCoordinator } from '../coordinator/local-coordinator.ts'
-import type { Caller, Principals, ProofPurpose } from '../trust/principals.ts'
+import type { Caller, CallerAuthenticator, SignedCallKind } from '../trust/principals.ts'
 import type { NodeWorker } from '../worker/node-worker.ts'
 import { checkAccess } from './api-access.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import type { ApiBackend, IncomingApiRequest } from './http-server.ts'
-import type { Logs } from '../logs/logs.ts'
+import type { BuildLogService } from '../logs/logs.ts'
 import { LiveQueries } from './live/live.ts'
-import { pinsOf, storageOf } from './storage.ts'
+import { pinsOf, storageReportOf } from './storage.ts'
 import type { BrowserSessions } from './web/sessions.ts'
 import { openShell } from './shell.ts'
 import { statusOf } from './status.ts'
-import { requestFrom } from './submission.ts'
-import { memberOf } from '../../scheduler/state/admission-limits.ts'
-import type { WebAccess } from './web/access.ts'
+import { requestFromSubmission } from './submission.ts'
+import { memberOfUser } from '../../scheduler/state/admission-limits.ts'
+import type { WebAuthenticator } from './web/access.ts'
 import { DISK_SPACE_HINT } from '../../views/problems.ts'
 import type { StoreSpaceMonitor } from '../worker/store-space-monitor.ts'
 import { RequestBodyLimiter } from './request-body-limiter.ts'
 import type { DirectJobs } from '../direct/direct-jobs.ts'
 
-export interface ApiBackendDeps extends HitDeps {
+export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -61,17 +64,17 @@ export interface ApiBackendDeps extends HitDeps {
   readonly storeDirectory: string
   readonly chunks: ChunkIndex
   readonly actions: ActionCache
-  readonly storeObjects: StoreObjects
-  readonly blobs: Blobs
+  readonly storeObjects: NixObjectStore
+  readonly blobs: BlobTransfers
   readonly bucket: BucketSaver | undefined
-  readonly logs: Logs
+  readonly logs: BuildLogService
   readonly direct: DirectJobs
   readonly worker: NodeWorker | undefined
   readonly room: Pick<StoreSpaceMonitor, 'now'>
-  readonly principals: Principals
+  readonly principals: CallerAuthenticator
   /** Renews this node's certificate if it expires within `neededMs`. */
   readonly renew: (neededMs: number) => Promise<void>
-  readonly web: WebAccess
+  readonly web: WebAuthenticator
   readonly sessions: BrowserSessions
   /** Streams a backup; undefined except at a root. */
   readonly backup: (() => AsyncIterable<Uint8Array>) | undefined
@@ -90,7 +93,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
   const askerOf = (
     { request, by }: IncomingApiRequest,
     subject: Digest,
-    purpose: ProofPurpose,
+    purpose: SignedCallKind,
   ): Caller => {
     switch (by) {
       case 'own':
@@ -133,7 +136,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
   const own = new Map<string, (by: Caller) => unknown>([
     ['/api/status', status],
     ['/api/mirrors', mirrors],
-    ['/api/storage', () => storageOf(storage)],
+    ['/api/storage', () => storageReportOf(storage)],
     ['/api/pins', () => pinsOf(storage)],
   ])
   const live = new LiveQueries({
@@ -155,8 +158,12 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     body: unknown,
     from: IncomingApiRequest,
   ): Promise<{ readonly by: Caller; readonly shown: string | undefined }> => {
-    const draft = requestFrom(id, body, { entry: self(), user: '', wallMs: clock.wallMs() })
-    const by = askerOf(from, subjectOfRequest(draft), 'submission')
+    const draft = requestFromSubmission(id, body, {
+      entry: self(),
+      user: '',
+      wallMs: clock.wallMs(),
+    })
+    const by = askerOf(from, signingDigestOfRequest(draft), 'submission')
     const principal = principalOf(by)
     if (!hasPermission(principal.roles, 'submit')) throw permissionDeniedError(principal, 'submit')
     return {
@@ -171,7 +178,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       ),
     }
   }
-  const obtain: Blobs['obtainBlob'] = (digest, options, signal) =>
+  const obtain: BlobTransfers['obtainBlob'] = (digest, options, signal) =>
     blobs.obtainBlob(digest, options, signal)
   return {
     store,
@@ -194,11 +201,11 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     }),
     async admit({ request, by }) {
       if (by === 'own') return
-      await bodies.admit(by === 'tcp' ? memberOf(web.admit(request)) : by, request)
+      await bodies.admit(by === 'tcp' ? memberOfUser(web.admit(request)) : by, request)
     },
     askerOf(from, { verb, path, body, ...route }) {
       const purpose = verb === 'GET' || verb === 'HEAD' ? 'question' : 'order'
-      const asker = askerOf(from, subjectOfCall({ verb, path, body }), purpose)
+      const asker = askerOf(from, signingDigestOfCall({ verb, path, body }), purpose)
       const isStore = from.by !== 'tcp' || config.roles.includes('store')
       if (from.by !== 'own')
         checkAccess(route, principalOf(asker), { name: config.name, door: from.by, isStore })
@@ -224,7 +231,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       run: (job, signal) => parts.direct.run(job, principalOf(by).user, signal),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
-    hits: (query, by, signal) => fetchHits(parts, query, principalOf(by), ending(signal)),
+    hits: (query, by, signal) => fetchCacheHits(parts, query, principalOf(by), ending(signal)),
     async invite(by, body) {
       const proxied = config.http === undefined ? undefined : config.httpUrl
       return {
@@ -234,13 +241,13 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       }
     },
     async pass(by, body) {
-      const { ttlMs } = parseWith(CreatePassRequest, body, 'bearer token')
+      const { ttlMs } = parseWith(CreateBearerTokenRequest, body, 'bearer token')
       // The token expires with its embedded certificate. The client warns if that is earlier than requested.
       await parts
         .renew(ttlMs)
         .catch((error: unknown) => log.debug({ err: error }, 'the certificate was not renewed'))
       const proof = Buffer.from(principals.prove(by, null, ttlMs)).toString('base64url')
-      return { pass: `${PASS_PREFIX}${proof}` }
+      return { pass: `${BEARER_TOKEN_PREFIX}${proof}` }
     },
     events: (id, by, signal, isBrief) =>
       coordinator.events(id, by, { via: undefined, hops: 0, signal: ending(signal), isBrief }),
@@ -268,12 +275,15 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       return here.map(({ digest }) => digest)
     },
     async announce(uploads, by) {
-      const body = JSON.stringify({ ...uploads, node: self().peerId } satisfies NewObjects)
+      const body = JSON.stringify({
+        ...uploads,
+        node: self().peerId,
+      } satisfies RegisterNixObjectsRequest)
       const path = '/api/object-places'
       const answer = await coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
       // An older coordinator lacks this route; the uploaded store objects are then known only to this node.
       return parseWith(
-        NewObjectsResponse,
+        RegisterNixObjectsResponse,
         answer.status === 404 ? {} : parseApiResponse(answer),
         'uploads',
       )

@@ -10,7 +10,7 @@ const ONLY_TLS_1_3 = '\x02\x03\x04'
 const ONLY_HTTP_1_1 = '\x00\x09\x08http/1.1'
 
 /** Returns whether the bytes include the connection's whole first TLS record (at most 64 KiB). */
-export const hasFirstRecord = (bytes: Buffer): boolean =>
+export const hasFirstTlsRecord = (bytes: Buffer): boolean =>
   bytes.byteLength >= RECORD_HEAD_BYTES &&
   bytes.byteLength >= RECORD_HEAD_BYTES + bytes.readUInt16BE(3)
 
@@ -35,7 +35,7 @@ function extensionsOf(bytes: Buffer): Map<number, string> {
 }
 
 /** Returns the ALPN protocol of a client that offers only one. */
-export const protocolOf = (bytes: Buffer): string =>
+export const alpnProtocolOf = (bytes: Buffer): string =>
   extensionsOf(bytes).get(EXTENSION.alpn)?.slice(3) ?? ''
 
 export function isMemberHello(bytes: Buffer): boolean {

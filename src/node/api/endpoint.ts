@@ -7,24 +7,24 @@ import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { networkOf } from '../../base/network-of.ts'
+import { addressPrefixOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { HttpCache } from '../../gateway/cache/http-cache.ts'
-import type { OpenCache } from '../../gateway/cache/open-cache.ts'
+import type { NamedCacheHandle } from '../../gateway/cache/open-cache.ts'
 import { archiveDigestOf } from '../../gateway/nix/uploads.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { OIDC_TOKEN_CHARS_MAX } from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
-import { BINARY_CACHE, CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches/caches.ts'
+import { NIX_CACHE_NAME, CACHE_TOKEN_PREFIX, CacheName } from '../../wire/caches/caches.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { isLocalConnection, isSecureConnection } from '../blobs/gate.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
 import type { EndpointConfig } from '../config/endpoint-settings.ts'
-import { problemOf } from '../process/problem.ts'
+import { problemDocumentOf } from '../process/problem.ts'
 import { isPeerSameUserOrRoot } from './local-peer.ts'
-import { bearerTokenIn, type WebAccess } from './web/access.ts'
+import { bearerTokenIn, type WebAuthenticator } from './web/access.ts'
 import { pathOf } from './web/listener.ts'
-import { ExecutedResults } from '../../gateway/cache/executed-results.ts'
+import { ExecutionResultCache } from '../../gateway/cache/executed-results.ts'
 import { trackWorkerHostDigests } from './worker-hosts.ts'
 
 /** Rate limit per user and node. Over the limit, reads miss and writes are refused. */
@@ -43,13 +43,13 @@ interface EndpointDeps {
   readonly store: BlobStore
   readonly caches: LazyCaches
   readonly askStamp: () => Promise<unknown>
-  readonly web: Pick<WebAccess, 'callerOf' | 'admit'>
+  readonly web: Pick<WebAuthenticator, 'callerOf' | 'admit'>
   /** Serves reads of the blob store and the binary caches. */
   readonly cas: (request: IncomingMessage, response: ServerResponse) => Promise<boolean>
 }
 
 export class Endpoint {
-  readonly executed: ExecutedResults
+  readonly executed: ExecutionResultCache
   readonly #deps: EndpointDeps
   readonly #config: EndpointConfig | undefined
   readonly #http: HttpCache
@@ -59,7 +59,7 @@ export class Endpoint {
   constructor(deps: EndpointDeps, config: EndpointConfig | undefined) {
     this.#deps = deps
     this.#config = config
-    this.executed = new ExecutedResults({
+    this.executed = new ExecutionResultCache({
       ...deps,
       resultsOf: (keys) => deps.caches.index.actions.resultsOf(keys),
       hosts: trackWorkerHostDigests(deps.clock, deps.askStamp),
@@ -139,7 +139,7 @@ export class Endpoint {
   }
 
   /** Opens a named cache for the credential. Throws MESH0605 when rate limited, and the errors of `Caches.open`. */
-  async open(name: string, credential: Credential, socket: Socket): Promise<OpenCache> {
+  async open(name: string, credential: Credential, socket: Socket): Promise<NamedCacheHandle> {
     const caches = await this.#deps.caches.get()
     const cache = await this.#guarded(credential, socket, () => caches.open(name, credential))
     if (this.#requests.take(cache.user, this.#deps.clock.nowMs()) === 0) return cache
@@ -154,7 +154,7 @@ export class Endpoint {
     instance: string,
     credential: Credential,
     socket: Socket,
-  ): Promise<OpenCache | undefined> {
+  ): Promise<NamedCacheHandle | undefined> {
     const { catalog } = this.#deps.caches
     if (instance === '' || !CacheName.safeParse(instance).success) return undefined
     if (catalog.current?.byName.has(instance) !== true) await catalog.refresh(INSTANCE_MS)
@@ -181,7 +181,7 @@ export class Endpoint {
   /** Runs a credential check. After too many invalid tokens, an address may only use already known tokens. */
   async #guarded<T>(credential: Credential, socket: Socket, check: () => Promise<T>): Promise<T> {
     const { clock, caches } = this.#deps
-    const network = networkOf(socket.remoteAddress ?? '')
+    const network = addressPrefixOf(socket.remoteAddress ?? '')
     if (
       this.#failures.waitMs(network, clock.nowMs()) > 0 &&
       !(await caches.get()).access.knows(credential)
@@ -203,7 +203,7 @@ export class Endpoint {
     try {
       await this.#admitToBinaryCache(request)
     } catch (error) {
-      const problem = problemOf(error)
+      const problem = problemDocumentOf(error)
       const challenge = problem.status === 401 ? { 'www-authenticate': 'Basic realm="mesh"' } : {}
       response.writeHead(problem.status, {
         'content-type': 'application/problem+json',
@@ -223,11 +223,11 @@ export class Endpoint {
     const credential = this.credentialIn(headers)
     const identity = credential && (await (await caches.get()).access.identify(credential))
     if (
-      identity?.mayRead(BINARY_CACHE) !== true ||
-      caches.catalog.current?.byName.has(BINARY_CACHE)
+      identity?.mayRead(NIX_CACHE_NAME) !== true ||
+      caches.catalog.current?.byName.has(NIX_CACHE_NAME)
     )
       throw new MeshError('MESH0607', 'the binary cache needs a token as the password in netrc', {
-        hints: [`make one that only reads: mesh token pass --cache ${BINARY_CACHE}`],
+        hints: [`make one that only reads: mesh token pass --cache ${NIX_CACHE_NAME}`],
       })
     // An uploaded archive's URL is a digest, which would allow reading any blob. No narinfo uses such a URL.
     if (archiveDigestOf(pathOf(request).replace(/^\/\w+\//, '')) !== undefined)

@@ -7,8 +7,8 @@ import type { z } from 'zod'
 import { MeshError, hasCode } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { drained } from '../../io/async/drained.ts'
-import type { NewObjectsResponse, UploadReport } from '../../wire/jobs/store-objects.ts'
-import type { Requests } from '../../gateway/requests.ts'
+import type { RegisterNixObjectsResponse, UploadReport } from '../../wire/jobs/store-objects.ts'
+import type { GatewayRequestApi } from '../../gateway/requests.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {
   BATCH_CONTENT_TYPE,
@@ -17,12 +17,12 @@ import {
   RESUMABLE_UPLOAD_BYTES_MIN,
   Entries,
   PARTIAL_VIEW_HEADER,
-  PREFER_BRIEF,
+  PREFER_RETURN_MINIMAL,
   type Status,
 } from '../../wire/api/api.ts'
-import type { DirectPort } from '../../jobs/port.ts'
+import type { DirectJobApi } from '../../jobs/port.ts'
 import { DirectJob, ReleaseSlotsRequest } from '../../wire/api/direct-jobs.ts'
-import { HitQuery, type Hits } from '../../wire/jobs/cache-hits.ts'
+import { CacheLookupRequest, type CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Permission } from '../routes/route.ts'
 import { FORWARDED_ROUTE_PATTERN, permissionOf } from './api-access.ts'
@@ -34,14 +34,14 @@ import { parseLogQuery } from '../routes/log-query.ts'
 import { BACKUP_PATH } from '../../wire/trust/roots.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { LogOptions } from '../logs/logs.ts'
-import { problemOf } from '../process/problem.ts'
+import { problemDocumentOf } from '../process/problem.ts'
 import { Uploads } from '../../store/uploads.ts'
 import { addStorageRoutes, type StorageDeps } from './storage.ts'
-import { withSmallOutputs } from './small-outputs.ts'
+import { inlineSmallOutputs } from './small-outputs.ts'
 import { storeBatch } from './blob-batch.ts'
 import { addLocalBuildRoutes } from './local-builds.ts'
 import { addNixRoutes, type NixEndpoint } from './nix.ts'
-import { logText } from './web/log-text.ts'
+import { logAsPlainText } from './web/log-text.ts'
 import { LOG_PATH_PREFIX } from './web/pages.ts'
 import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
 
@@ -68,9 +68,9 @@ export interface ApiBackend {
   /** Like `submit`, but does not return the request's view. */
   accept(id: string, body: unknown, from: IncomingApiRequest): Promise<void>
   /** Returns the cache hits whose outputs this node could fetch. Throws MESH0505 if no keeper is connected. */
-  hits(query: HitQuery, by: Caller, signal: AbortSignal): Promise<Hits>
+  hits(query: CacheLookupRequest, by: Caller, signal: AbortSignal): Promise<CacheLookupResponse>
   /** Returns the interface through which the caller's direct jobs are sent to slots on workers. */
-  direct(by: Caller): DirectPort
+  direct(by: Caller): DirectJobApi
   /** Creates a code that logs a browser in as the caller. */
   invite(
     by: Caller,
@@ -107,7 +107,7 @@ export interface ApiBackend {
   /** Announces blobs, including the contents of trees, to the mesh. Returns the digests that this node has. */
   announceBlobs(refs: readonly BlobRef[]): Promise<Digest[]>
   /** Reports a client's uploaded store objects to the coordinator. */
-  announce(uploads: UploadReport, by: Caller): Promise<NewObjectsResponse>
+  announce(uploads: UploadReport, by: Caller): Promise<RegisterNixObjectsResponse>
   readonly storage: StorageDeps
   nix(): NixEndpoint
   /** Returns the registry of local builds that share this node's CPUs; undefined without a worker. */
@@ -140,11 +140,11 @@ interface Asked {
 }
 
 /** Returns the request API that the Nix and Bazel gateways use on behalf of a caller. */
-export const gatewayRequestsOf = (
+export const gatewayRequestApi = (
   backend: ApiBackend,
   from: IncomingApiRequest,
   by: Caller,
-): Requests => ({
+): GatewayRequestApi => ({
   submit: (id, submission) => backend.accept(id, submission, from),
   submitPart: (id, submission) => backend.submit(id, submission, from),
   cancel: (id) =>
@@ -236,7 +236,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   addNixRoutes(
     app,
     () => backend.nix(),
-    (request) => gatewayRequestsOf(backend, incoming(request), askerOf(request)),
+    (request) => gatewayRequestApi(backend, incoming(request), askerOf(request)),
   )
   app.get('/api/mirrors', async () => backend.mirrors())
   app.post('/api/sessions', async (request) => backend.invite(askerOf(request), request.body))
@@ -256,14 +256,14 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   app.post('/api/cache-hits', async (request, reply) =>
     backend.hits(
-      parseWith(HitQuery, request.body, 'cache lookup'),
+      parseWith(CacheLookupRequest, request.body, 'cache lookup'),
       askerOf(request),
       abortOnDisconnect(reply.raw),
     ),
   )
   app.post('/api/direct-jobs', async (request, reply) => {
     const job = parseWith(DirectJob, request.body, 'direct job')
-    return withSmallOutputs(
+    return inlineSmallOutputs(
       backend.store,
       await backend.direct(askerOf(request)).run(job, abortOnDisconnect(reply.raw)),
     )
@@ -351,7 +351,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   app.get<{ Params: { id: string } }>('/api/requests/:id/events', (request, reply) => {
     const signal = abortOnDisconnect(reply.raw)
-    const isBrief = request.headers['prefer'] === PREFER_BRIEF
+    const isBrief = request.headers['prefer'] === PREFER_RETURN_MINIMAL
     const events = backend.events(request.params.id, askerOf(request), signal, isBrief)
     void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
   })
@@ -388,7 +388,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const log = backend.readLog(request.params.id, {
       ...{ attempt, offsetBytes: 0, follow: true, by, signal },
     })
-    void streamTo(reply, 'text/plain; charset=utf-8', logText(log), backend.log)
+    void streamTo(reply, 'text/plain; charset=utf-8', logAsPlainText(log), backend.log)
   })
   app.route({
     method: ['GET', 'POST'],
@@ -501,7 +501,7 @@ function withCode(error: unknown, request: IncomingMessage): unknown {
 }
 
 function sendProblem(reply: FastifyReply, error: unknown, log: Logger): void {
-  const problem = problemOf(error)
+  const problem = problemDocumentOf(error)
   if (problem.code === 'MESH0001') log.error({ err: error }, 'request failed')
   void reply
     .code(problem.status)

@@ -1,10 +1,10 @@
 /** Opens a node's API lazily, at its first request: the router costs time and memory, and most workers get none. */
 import type { RequestListener } from 'node:http'
-import { onDemand } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/on-demand.ts'
 import type { Api, ApiBackend, ListenerName } from './http-server.ts'
 
 export function lazyApi(backend: ApiBackend): Api {
-  const opening = onDemand(async () => (await import('./http-server.ts')).openApi(backend))
+  const opening = lazyResource(async () => (await import('./http-server.ts')).openApi(backend))
   const listener =
     (name: ListenerName): RequestListener =>
     (request, response) => {

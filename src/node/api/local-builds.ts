@@ -2,7 +2,11 @@
 import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { LOCAL_BUILDS_PATH, LocalBuild, type LocalShare } from '../../wire/machines/local-build.ts'
+import {
+  LOCAL_BUILDS_PATH,
+  LocalBuild,
+  type LocalBuildCpuGrant,
+} from '../../wire/machines/local-build.ts'
 import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
 
 /** Registers the routes. Without a worker, `takers` returns undefined and builds get all the CPUs they request. */
@@ -42,7 +46,7 @@ class ShareStream {
     if (this.#isWriting || this.#told === cpus || this.#response.destroyed) return
     this.#told = cpus
     this.#isWriting = true
-    const line: LocalShare = { cpus }
+    const line: LocalBuildCpuGrant = { cpus }
     this.#response.write(`${JSON.stringify(line)}\n`, () => {
       this.#isWriting = false
       if (this.#latest !== undefined) this.tell(this.#latest)

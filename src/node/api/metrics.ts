@@ -1,11 +1,11 @@
 /** A node's Prometheus metrics. They use base units and labels of bounded cardinality. */
 import { collectDefaultMetrics, Counter, Gauge, Registry } from 'prom-client'
-import type { DurationHistogram, JobTally } from '../coordinator/driver/job-tally.ts'
+import type { DurationHistogram, JobMetrics } from '../coordinator/driver/job-tally.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
 import type { ReplicationStatus, CopyReason } from '../../wire/blobs/copies.ts'
 import type { CopyCounts } from '../blobs/replicator.ts'
 import type { BucketState } from '../../wire/blobs/bucket.ts'
-import type { CacheView, Tool, Traffic } from '../../wire/caches/caches.ts'
+import type { CacheView, CacheClientKind, Traffic } from '../../wire/caches/caches.ts'
 import type { PullStats } from '../../store/mirror/pull-through.ts'
 
 export interface MetricsSource {
@@ -19,7 +19,7 @@ export interface MetricsSource {
         readonly activeRequests: number
       }
     | undefined
-  tally(): JobTally
+  tally(): JobMetrics
   waiting(): TopSnapshot['waiting']
   store(): { readonly count: number; readonly bytes: number; readonly diskFreeBytes: number }
   /** Returns the bytes transferred, and the number of corrupt blobs received. */
@@ -47,7 +47,7 @@ export interface MetricsSource {
   copyCounts(): ReadonlyMap<CopyReason, CopyCounts>
   /** Returns the named caches; empty on all nodes but the root. */
   caches(): readonly CacheView[]
-  cacheTraffic(): Promise<ReadonlyMap<string, ReadonlyMap<Tool, Traffic>>>
+  cacheTraffic(): Promise<ReadonlyMap<string, ReadonlyMap<CacheClientKind, Traffic>>>
 }
 
 /** Registers the metrics, whose values are read from `source` at each scrape. */

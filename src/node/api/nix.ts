@@ -6,18 +6,22 @@ import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { writeAndFlush } from '../../io/async/drained.ts'
 import { serveNix, type ServeDeps } from '../../gateway/nix/serve-session.ts'
 import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
-import { eventsOf, type Requests } from '../../gateway/requests.ts'
+import { eventsOf, type GatewayRequestApi } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
-import { ObjectLocations, PathsQuery, type FoundObjects } from '../../wire/jobs/store-objects.ts'
-import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
+import {
+  ObjectLocations,
+  NixPathQuery,
+  type NixPathQueryResponse,
+} from '../../wire/jobs/store-objects.ts'
+import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { BLOCKING_WAIT_CLASSES } from '../../wire/api/api.ts'
+import { BLOCKING_WAIT_REASONS } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
 import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
-import { problemOf } from '../process/problem.ts'
+import { problemDocumentOf } from '../process/problem.ts'
 import { hashPartOfPath, isDerivation, parseStorePath } from '../../nix/store-path.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
@@ -31,16 +35,16 @@ export interface NixEndpoint {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
-  readonly objects: StoreObjects
+  readonly objects: NixObjectStore
 }
 
 export function addNixRoutes(
   app: FastifyInstance,
   endpoint: () => NixEndpoint,
-  requestsOf: (request: FastifyRequest) => Requests,
+  requestsOf: (request: FastifyRequest) => GatewayRequestApi,
 ): void {
-  app.post('/api/nix/objects', async (request, reply): Promise<FoundObjects> => {
-    const { paths } = parseWith(PathsQuery, request.body, 'question for store objects')
+  app.post('/api/nix/objects', async (request, reply): Promise<NixPathQueryResponse> => {
+    const { paths } = parseWith(NixPathQuery, request.body, 'question for store objects')
     const found = await endpoint().objects.locate(paths, abortOnDisconnect(reply.raw))
     return {
       objects: [...found.values()].map((object) =>
@@ -82,7 +86,7 @@ export function addNixRoutes(
       } catch (error) {
         if (!hasCode(error, 'MESH0502')) throw error
         // The client sent corrupt data. Respond with 400, since Nix would retry after a 500.
-        const problem = { ...problemOf(error), status: 400 }
+        const problem = { ...problemDocumentOf(error), status: 400 }
         return reply.code(400).type('application/problem+json').send(JSON.stringify(problem))
       }
       return reply.code(201).send()
@@ -130,7 +134,7 @@ export function addNixRoutes(
 }
 
 /** Returns a derivation's build log. Throws MESH0601 if there is none, and MESH0603 if the user may not read it. */
-async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
+async function logOf(requests: GatewayRequestApi, derivation: string): Promise<BlobRef> {
   const hashes = parseStorePath(derivation) === undefined ? [] : [hashPartOfPath(derivation)]
   const answer = await requests.ask('/api/objects', JSON.stringify({ hashes }))
   const { objects, withheld = [] } = parseWith(
@@ -150,7 +154,7 @@ async function logOf(requests: Requests, derivation: string): Promise<BlobRef> {
 /** Submits each build as a request, cancelled if its client disconnects. Jobs shared with other requests continue. */
 function buildBy(
   { clock, random }: Pick<NixEndpoint, 'clock' | 'random'>,
-  requests: Requests,
+  requests: GatewayRequestApi,
 ): ServeDeps['build'] {
   return async (graph, onLog, signal) => {
     const id = randomId(random, 'r')
@@ -165,7 +169,7 @@ function buildBy(
         if (
           event.type === 'job' &&
           why &&
-          BLOCKING_WAIT_CLASSES.has(why.class) &&
+          BLOCKING_WAIT_REASONS.has(why.class) &&
           why.text !== reason
         ) {
           reason = why.text

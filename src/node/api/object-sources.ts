@@ -1,22 +1,22 @@
 /** Blob sources of the Nix binary cache. An endpoint first tries other endpoints and keepers, without the root. */
-import type { StoreObjectsDeps } from '../../gateway/nix/store-objects.ts'
+import type { NixObjectStoreDeps } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 
 interface Deps {
   readonly store: BlobStore
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly endpointLinks: EndpointLinks
 }
 
 type Sources = Pick<
-  StoreObjectsDeps,
+  NixObjectStoreDeps,
   'obtain' | 'obtainBlob' | 'announce' | 'sizeAtEndpoints' | 'mayFetchLater'
 >
 
-export function objectSources(
+export function binaryCacheBlobSources(
   { store, blobs, endpointLinks }: Deps,
   { isEndpoint }: { readonly isEndpoint: boolean },
 ): Sources {

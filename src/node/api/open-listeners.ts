@@ -7,7 +7,7 @@ import type { Socket } from 'node:net'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { memoizeLast } from '../../base/memoize-last.ts'
-import { onDemand } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/on-demand.ts'
 import type { Random } from '../../base/random.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { EndpointUrls } from '../../wire/caches/cache-catalog.ts'
@@ -18,7 +18,7 @@ import { isLoopback, type HostPort } from '../config/config-values.ts'
 import { Uploads } from '../../store/uploads.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
-import type { Members } from '../trust/open-members.ts'
+import type { MembershipServices } from '../trust/open-members.ts'
 import { apiBackendOf, type ApiBackendDeps } from './api-listener.ts'
 import { lazyApi } from './lazy-api.ts'
 import { PublicCertificate, type LoadedCertificate } from './public-certificate.ts'
@@ -29,12 +29,12 @@ import {
   type PublicServer,
 } from './public-server.ts'
 import { listenOnSocket } from './unix-socket.ts'
-import { openWebAccess } from './web/access.ts'
+import { openWebAuthenticator } from './web/access.ts'
 import { WebListener } from './web/listener.ts'
-import type { ProgramFiles } from './web/program-file.ts'
+import type { MeshExecutables } from './web/program-file.ts'
 import { BrowserSessions } from './web/sessions.ts'
 import { SharedLogins } from './web/shared-logins.ts'
-import { OutputTrees } from './output-trees.ts'
+import { OutputTreeIndex } from './output-trees.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 
@@ -44,11 +44,11 @@ export interface ListenersDeps extends Pick<PublicServerDeps, 'cas' | 'bulk'> {
   readonly log: Logger
   readonly signer: Signer
   readonly plane: DataPlane
-  readonly members: Members
+  readonly members: MembershipServices
   /** Returns the addresses at which other machines can reach this node. */
   readonly ownHosts: () => readonly string[]
   /** The mesh program files, served to machines that install it. */
-  readonly programs: ProgramFiles
+  readonly programs: MeshExecutables
   readonly store: BlobStore
   readonly endpointLinks: EndpointLinks
 }
@@ -82,13 +82,13 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   const { clock, random, log, plane, members, endpointLinks } = deps
   await using stack = new AsyncDisposableStack()
   const uploads = stack.use(new Uploads(deps))
-  const outputs = new OutputTrees(deps.clock, endpointLinks)
+  const outputs = new OutputTreeIndex(deps.clock, endpointLinks)
   let opened: ListenerParts | undefined
   /** The Remote Execution API server, loaded on first use. */
   let reapi: (() => Promise<(socket: Socket) => void>) | undefined
   const ready = Promise.withResolvers<ListenerParts>()
   /** Loaded on the first cache or Remote Execution API call, which waits until the node has started. */
-  const { get: endpoint, ifOpen: openedEndpoint } = onDemand(async () => {
+  const { get: endpoint, ifOpen: openedEndpoint } = lazyResource(async () => {
     const [{ Endpoint }, { caches, coordinator }] = await Promise.all([
       import('./endpoint.ts'),
       ready.promise,
@@ -107,7 +107,10 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     config.data,
   )
   stack.defer(() => sessions.written())
-  const access = await openWebAccess({ principals, sessions, random }, { directory: config.data })
+  const access = await openWebAuthenticator(
+    { principals, sessions, random },
+    { directory: config.data },
+  )
   const web = new WebListener({
     clock,
     log,
@@ -214,7 +217,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
         listenerProblems,
       })
       const api = closing.use(lazyApi(backend))
-      reapi = onDemand(async () =>
+      reapi = lazyResource(async () =>
         (await import('./reapi.ts')).openReapi(backend, await endpoint(), {
           ...parts,
           uploads,

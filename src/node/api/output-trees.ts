@@ -19,7 +19,7 @@ const RETRY_MS = 250
 
 type Placed = [file: Digest, tree: BlobRef]
 
-export class OutputTrees {
+export class OutputTreeIndex {
   readonly #links: EndpointLinks
   readonly #trees = new BoundedMap<Digest, BlobRef>(FILES_MAX)
   readonly #learntAtMs = new WeakMap<BlobRef, number>()

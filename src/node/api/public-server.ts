@@ -8,13 +8,13 @@ import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { READ_ONLY_MESSAGE } from '../../store/http-routes.ts'
 import { CACHE_PATH } from '../../wire/caches/caches.ts'
-import { openOwnHosts } from '../links/own-hosts.ts'
+import { cachedReachableHosts } from '../links/own-hosts.ts'
 import type { HostPort } from '../config/config-values.ts'
 import { isSecureConnection, type BlobAccessGate } from '../blobs/gate.ts'
 import type { TlsIdentity } from '../blobs/tls-identity.ts'
 import { LISTENER_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
 import { pathOf, type WebListener } from './web/listener.ts'
-import { isBuildLog } from './web/pages.ts'
+import { isBuildLogPath } from './web/pages.ts'
 import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
 import type { LoadedCertificate } from './public-certificate.ts'
 
@@ -68,7 +68,7 @@ export async function openPublicServer(
     readonly publicTls?: (() => LoadedCertificate) | undefined
   },
 ): Promise<PublicServer> {
-  const { clock, log, http2, ownHosts = openOwnHosts(endpoint) } = endpoint
+  const { clock, log, http2, ownHosts = cachedReachableHosts(endpoint) } = endpoint
   const { listen, tls, publicTls } = options
   const listener = (request: IncomingMessage, response: ServerResponse): void => {
     answer(endpoint, request, response).catch((error: unknown) => {
@@ -210,7 +210,7 @@ async function isOtherUserOfEndpoint(
 const isBinaryCacheRead = (request: IncomingMessage): boolean =>
   request.method !== 'PUT' &&
   /^\/(?:nix|guix)\//.test(pathOf(request)) &&
-  !isBuildLog(pathOf(request))
+  !isBuildLogPath(pathOf(request))
 
 /** Checks the Host header to prevent DNS rebinding. TLS connections and public blob reads may use any name. */
 function isForUs(

@@ -9,11 +9,11 @@ import { reapiMethods, type ReapiDeps } from '../../gateway/reapi/reapi.ts'
 import { fetchSource } from '../../build/inputs/builtin-fetch.ts'
 import { systemOfKernel } from '../../build/probe/systems.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
-import { CacheStamp, NodeView } from '../../wire/api/api.ts'
+import { CacheValidityStamp, NodeView } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Uploads } from '../../store/uploads.ts'
 import type { Endpoint } from './endpoint.ts'
-import { gatewayRequestsOf, type ApiBackend, type IncomingApiRequest } from './http-server.ts'
+import { gatewayRequestApi, type ApiBackend, type IncomingApiRequest } from './http-server.ts'
 import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
 import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
@@ -21,7 +21,7 @@ import { findMissingBlobs } from '../../gateway/reapi/stored-blobs.ts'
 import type { Connection } from '../../gateway/reapi/invocations.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
-import type { OutputTrees } from './output-trees.ts'
+import type { OutputTreeIndex } from './output-trees.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
@@ -30,7 +30,7 @@ const PROXY: Connection = { destroyed: false, once: () => undefined }
 
 interface ReapiParts extends Pick<ApiBackendDeps, 'self' | 'signal'> {
   readonly uploads: Uploads
-  readonly outputs: OutputTrees
+  readonly outputs: OutputTreeIndex
   readonly endpointLinks: EndpointLinks
 }
 
@@ -44,7 +44,7 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
     backend.answer({ verb: 'GET', path, body: '', by })
   const answer = await ask('/api/cache-stamp')
   if (answer.status !== 404)
-    return parseWith(CacheStamp, parseApiResponse(answer), 'cache stamp').stamp
+    return parseWith(CacheValidityStamp, parseApiResponse(answer), 'cache stamp').stamp
   // An older root sends no cache version, so derive the version from its nodes' userlands.
   const nodes = parseWith(z.array(NodeView), parseApiResponse(await ask('/api/nodes')), 'nodes')
   const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
@@ -99,7 +99,7 @@ export function openReapi(
       client: {
         cacheNamed,
         user: by.principal?.user ?? '',
-        requests: gatewayRequestsOf(backend, from, by),
+        requests: gatewayRequestApi(backend, from, by),
         headers,
         connection: isForwarded({ headers }) ? PROXY : session,
         isRemote: endpoint.isEnabled,

@@ -1,13 +1,17 @@
 /** The backend of `mesh shell`: each shell lives as long as the connection of the client that opened it. */
 import { MeshError } from '../../base/errors.ts'
 import type { HostEnvironment } from '../../build/host/host-environment.ts'
-import type { Shells } from '../../build/shells.ts'
+import type { DebugShellManager } from '../../build/shells.ts'
 import { decodeAction } from '../../wire/jobs/action.ts'
-import { ShellQuery, ShellTarget, type ShellReady } from '../../wire/api/api.ts'
+import {
+  SandboxShellQuery,
+  SandboxShellTarget,
+  type SandboxShellLaunch,
+} from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 
 export interface ShellEndpointDeps {
-  readonly shells: Shells | undefined
+  readonly shells: DebugShellManager | undefined
   readonly environments: () => HostEnvironment['environments']
   readonly node: string
   /** Sends a GET to the coordinator. Throws on an error response. */
@@ -21,11 +25,11 @@ export async function* openShell(
   query: unknown,
   signal: AbortSignal,
 ): AsyncIterable<string> {
-  const { pid, argv, attempt } = parseWith(ShellQuery, query, 'question for a shell')
+  const { pid, argv, attempt } = parseWith(SandboxShellQuery, query, 'question for a shell')
   if (shells === undefined)
     throw new MeshError('MESH0604', `${node} has no worker: ask a node that builds`)
   const path = `/api/jobs/${encodeURIComponent(job)}/shell-target?attempt=${attempt}`
-  const target = parseWith(ShellTarget, await ask(path), 'place of a job')
+  const target = parseWith(SandboxShellTarget, await ask(path), 'place of a job')
   const action = decodeAction(Buffer.from(target.action, 'base64'))
   const env = {
     MESH_JOB: target.job,
@@ -39,7 +43,7 @@ export async function* openShell(
     { action, host: target.host, env, argv, parentPid: pid },
     signal,
   )
-  const ready: ShellReady = {
+  const ready: SandboxShellLaunch = {
     ...shell.command,
     uid: process.geteuid?.() ?? 0,
     name: target.name,
@@ -55,7 +59,7 @@ export async function* openShell(
 
 /** Returns a warning if the job used host tools that differ from this node's. */
 function differenceOf(
-  { ran }: ShellTarget,
+  { ran }: SandboxShellTarget,
   environments: HostEnvironment['environments'],
 ): string | null {
   if (ran === null || ran.base === null) return null

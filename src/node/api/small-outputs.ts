@@ -2,14 +2,14 @@
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
+import type { DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 
 const INLINE_BYTES_MAX = 512 * 1024
 
-export async function withSmallOutputs(
+export async function inlineSmallOutputs(
   store: BlobStore,
-  outcome: DirectOutcome,
-): Promise<DirectOutcome> {
+  outcome: DirectJobOutcome,
+): Promise<DirectJobOutcome> {
   if (outcome.kind !== 'built') return outcome
   const blobs: [Digest, string][] = []
   let bytes = 0

@@ -1,9 +1,9 @@
 /** The data of `mesh status`: this node's own state, and the coordinator's counts. */
 import * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { formatDuration, plural } from '../../base/units.ts'
-import { BLOCKING_WAIT_CLASSES, Status, TopSnapshot } from '../../wire/api/api.ts'
+import { BLOCKING_WAIT_REASONS, Status, TopSnapshot } from '../../wire/api/api.ts'
 import { LOST_NODES_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -14,7 +14,7 @@ import type { Caller } from '../trust/principals.ts'
 const OWNER_MS = 5_000
 
 /** The coordinator's response to `GET /api/totals`. */
-export const Totals = z.object({
+export const CoordinatorTotals = z.object({
   nodes: Status.shape.nodes,
   cpus: Status.shape.cpus,
   jobs: Status.shape.jobs,
@@ -33,7 +33,7 @@ export const Totals = z.object({
 const Waiting = TopSnapshot.pick({ waiting: true })
 
 /** Totals reported while the coordinator is unreachable. */
-const NOTHING: Omit<z.infer<typeof Totals>, 'root' | 'isRecovering'> = {
+const NOTHING: Omit<z.infer<typeof CoordinatorTotals>, 'root' | 'isRecovering'> = {
   nodes: { ready: 0, draining: 0, full: 0, lost: 0, sleeping: 0, waking: 0, broken: 0 },
   cpus: { total: 0, busy: 0 },
   jobs: { waiting: 0, running: 0 },
@@ -65,12 +65,15 @@ export async function statusOf(
   using limit = deadline(clock, OWNER_MS, () => new Error(silence))
   const ask = async <T>(path: string, schema: z.ZodType<T>): Promise<T | undefined> => {
     const asked = coordinator.answer({ verb: 'GET', path, body: '', by: own.by, hops: 0 })
-    const answer = await orAborted(asked, limit.signal).catch((error: unknown) => {
+    const answer = await raceWithAbort(asked, limit.signal).catch((error: unknown) => {
       if (!limit.signal.aborted) throw error
     })
     return answer?.status === 200 ? parseWith(schema, JSON.parse(answer.body), path) : undefined
   }
-  const [totals, top] = await Promise.all([ask('/api/totals', Totals), ask('/api/top', Waiting)])
+  const [totals, top] = await Promise.all([
+    ask('/api/totals', CoordinatorTotals),
+    ask('/api/top', Waiting),
+  ])
   const { nodes, cpus, jobs, activeRequests } = totals ?? NOTHING
   const { lost = 0, broken = 0 } = nodes
   const bucket = totals?.bucket ?? own.bucket
@@ -105,7 +108,7 @@ export async function statusOf(
       ...amiss(totals?.brokenMachines ?? broken, 'machine', 'broken: mesh machine ls'),
       ...amiss(totals?.isRecovering === true ? 0 : lost, 'node', LOST_NODES_HINT),
       ...(top?.waiting ?? [])
-        .filter((reason) => BLOCKING_WAIT_CLASSES.has(reason.class))
+        .filter((reason) => BLOCKING_WAIT_REASONS.has(reason.class))
         .map(
           ({ count, oldestMs, text }) =>
             `${plural(count, 'job')} cannot start, for ${formatDuration(oldestMs)}: ${text}: ${WAITING_JOBS_HINT}`,

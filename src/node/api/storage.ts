@@ -4,7 +4,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { Space as StoreSpace } from '../../store/retention/space.ts'
+import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Pin as StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
@@ -15,7 +15,7 @@ import {
   UnpinRequest,
   type GcReport,
   type Pin,
-  type Space,
+  type DiskUsageView,
   type Storage,
 } from '../../wire/blobs/storage.ts'
 
@@ -34,7 +34,7 @@ export interface StorageDeps {
 }
 
 export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void {
-  app.get('/api/storage', () => storageOf(deps))
+  app.get('/api/storage', () => storageReportOf(deps))
   app.post('/api/gc', (request) =>
     collect(deps, parseWith(GcRequest, request.body ?? {}, 'gc request')),
   )
@@ -69,7 +69,7 @@ export const pinsOf = ({ store, bucket }: Pick<StorageDeps, 'store' | 'bucket'>)
     ...(bucket?.pins ?? []).filter(({ digest }) => store.pins.find(digest) === undefined),
   ].toSorted((a, b) => (a.atWall < b.atWall ? 1 : -1))
 
-export async function storageOf({
+export async function storageReportOf({
   store,
   node,
   directory,
@@ -127,6 +127,6 @@ async function pin(
   return made
 }
 
-function spaceOf({ quotaBytes, ...space }: StoreSpace): Space {
+function spaceOf({ quotaBytes, ...space }: StoreSpace): DiskUsageView {
   return { ...space, quotaBytes: quotaBytes ?? null }
 }

@@ -7,7 +7,7 @@ import { RequestId } from '../../wire/core/names.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 
 /** Builds the request. Throws MESH0202-0211 for an invalid submission. */
-export function requestFrom(
+export function requestFromSubmission(
   id: string,
   body: unknown,
   by: { readonly entry: PeerRecord; readonly user: string; readonly wallMs: number },

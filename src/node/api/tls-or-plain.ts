@@ -15,8 +15,8 @@ import {
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { memoizeLast } from '../../base/memoize-last.ts'
-import { networkOf } from '../../base/network-of.ts'
-import { hasFirstRecord, isMemberHello, protocolOf } from './client-hello.ts'
+import { addressPrefixOf } from '../../base/network-of.ts'
+import { hasFirstTlsRecord, isMemberHello, alpnProtocolOf } from './client-hello.ts'
 import { ignoreResponseErrors } from './response-errors.ts'
 
 /** Content type of the first record of TLS (RFC 8446, 5.1). */
@@ -95,7 +95,7 @@ export async function openListener(
   )
   let hasTlsFailed = false
   const shakeHands = (raw: Socket, hello: Buffer): void => {
-    if (deps.bulk?.(raw, protocolOf(hello)) === true) return
+    if (deps.bulk?.(raw, alpnProtocolOf(hello)) === true) return
     try {
       const { tls, publicTls } = options
       const server =
@@ -110,7 +110,7 @@ export async function openListener(
   const sockets = new Set<Socket>()
   const counts = new Map<string, number>()
   const server = createServer({ noDelay: true }, (socket) => {
-    const network = networkOf(socket.remoteAddress ?? '')
+    const network = addressPrefixOf(socket.remoteAddress ?? '')
     const count = counts.get(network) ?? 0
     if (count >= limits.perAddressMax) {
       socket.destroy()
@@ -134,7 +134,7 @@ export async function openListener(
     let first = Buffer.alloc(0)
     socket.on('data', function onFirst(bytes: Buffer) {
       first = Buffer.concat([first, bytes])
-      if (first[0] === TLS_HANDSHAKE && !hasFirstRecord(first)) return
+      if (first[0] === TLS_HANDSHAKE && !hasFirstTlsRecord(first)) return
       socket.off('data', onFirst).pause()
       socket.unshift(first)
       if (first[0] === TLS_HANDSHAKE) shakeHands(socket, first)

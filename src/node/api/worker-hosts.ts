@@ -1,7 +1,7 @@
 /** Tracks the digests of the workers' userlands and kernels, used to validate results built without an image. */
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { CacheStamp } from '../../wire/api/api.ts'
+import { CacheValidityStamp } from '../../wire/api/api.ts'
 
 /** Time for which the root's response is cached. */
 const FRESH_MS = 500
@@ -18,7 +18,7 @@ export function trackWorkerHostDigests(
   let answered: Promise<void> | undefined
   const refresh = async (): Promise<void> => {
     dueMs = Number.POSITIVE_INFINITY
-    const answer = CacheStamp.safeParse(await askStamp().catch(() => undefined)).data
+    const answer = CacheValidityStamp.safeParse(await askStamp().catch(() => undefined)).data
     // An older root sends only a cache version. Ignore a temporary coordinator, which knows only some workers.
     if (answer !== undefined && answer.invalidations !== null)
       known = answer.hosts === undefined ? [answer.stamp] : (answer.hosts ?? known)

@@ -6,10 +6,10 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { Announcer } from '../../gossip/announcer.ts'
-import { singleIndex, type BlobDirectory } from '../../gossip/directory.ts'
+import { singleIndexResolver, type IndexNodeResolver } from '../../gossip/directory.ts'
 import { BlobLookups } from '../../gossip/blob-lookups.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
-import type { AnnouncementAck, Announcement } from '../../wire/core/announcement.ts'
+import type { BlobAnnouncementAck, BlobAnnouncement } from '../../wire/core/announcement.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -18,7 +18,7 @@ import type { BlobLocations, LocateBlobsRequest } from '../../wire/work/work-mes
 /** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */
 export interface BlobIndex {
   locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations>
-  announce(announcement: Announcement, signal: AbortSignal): Promise<AnnouncementAck>
+  announce(announcement: BlobAnnouncement, signal: AbortSignal): Promise<BlobAnnouncementAck>
 }
 
 export interface LocateQuery {
@@ -41,7 +41,7 @@ interface BlobIndexClientDeps {
 /** Placeholder blob for a query that only lists the store nodes. */
 const NOTHING = { digest: EMPTY_DIGEST, size: 0 }
 const STORES_MS = 10_000
-const NO_INDEX: BlobDirectory = { indexNodes: [], indexNodesOf: () => [] }
+const NO_INDEX: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
 
 export class BlobIndexClient implements Disposable {
   /** Must be notified of every blob that this node stores or loses. */
@@ -78,7 +78,7 @@ export class BlobIndexClient implements Disposable {
   /** Must be called each time the index becomes reachable. */
   reached(indexNode: string): void {
     if (this.#directory.indexNodes[0] !== indexNode) {
-      this.#directory = singleIndex(indexNode)
+      this.#directory = singleIndexResolver(indexNode)
       this.announcer.use(this.#directory)
     }
     this.announcer.reached(indexNode)

@@ -13,7 +13,7 @@ import type { BulkThread } from '../../store/bulk/bulk-thread.ts'
 import { openCasLink, type CasLink } from '../../store/cas-link.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import { hedgedQuery } from '../../store/fetch/hedge.ts'
-import { CompleteTrees } from '../../store/fetch/complete-trees.ts'
+import { CompleteTreeCache } from '../../store/fetch/complete-trees.ts'
 import { SourceHealth } from '../../store/fetch/source-health.ts'
 import {
   SOURCE_LACKS_BLOB,
@@ -22,10 +22,10 @@ import {
 } from '../../store/fetch/source-queue.ts'
 import {
   openFetcher,
-  type CopyLocal,
+  type LocalFileCopier,
   type FetchedBytes,
   type Fetcher,
-  type FetchMeter,
+  type FetchProgressListener,
   type FetchRelay,
 } from '../../store/fetcher.ts'
 import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
@@ -42,11 +42,11 @@ import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work/work-messages.ts'
 import { BlobIndexClient, type BlobIndex } from './blob-index-client.ts'
-import { noRoute, type ChannelKind } from './peer-routes.ts'
+import { noRouteError, type ChannelKind } from './peer-routes.ts'
 import { firstReachableSource, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
-import { ReadMeter } from './read-meter.ts'
+import { ByteCountingStore } from './read-meter.ts'
 import { StoreRelay } from './store-relay.ts'
-import { createOfferHandlers } from './offer-handlers.ts'
+import { createUploadHandlers } from './offer-handlers.ts'
 
 const ENTRIES_AT_ONCE = 8
 
@@ -55,7 +55,7 @@ const FAIL_WITHOUT_ROUTE: FetchRelay = {
   found: [],
   async find(others) {
     if (others.length === 0 || (await firstReachableSource(others)) !== undefined) return []
-    throw noRoute(others.map(({ name }) => name).join(', '))
+    throw noRouteError(others.map(({ name }) => name).join(', '))
   },
 }
 
@@ -67,7 +67,7 @@ interface SizeQuery {
   readonly signal: AbortSignal
 }
 
-export interface BlobsDeps extends Omit<PeerSourcesDeps, 'wrap'> {
+export interface BlobTransfersDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
@@ -86,14 +86,14 @@ export interface ChunkTransferDeps {
   readonly chunks: Pick<ChunkIndex, 'listOf' | 'encodedListOf'>
 }
 
-export class Blobs implements AsyncDisposable {
+export class BlobTransfers implements AsyncDisposable {
   /** The store as served to other nodes; counts the bytes sent. */
-  readonly served: ReadMeter
+  readonly served: ByteCountingStore
   readonly listings: ListingSender
   readonly fetcher: Fetcher
-  readonly completeTrees: CompleteTrees
+  readonly completeTrees: CompleteTreeCache
   readonly index: BlobIndexClient
-  readonly #deps: BlobsDeps
+  readonly #deps: BlobTransfersDeps
   readonly #peers: PeerSources
   readonly mirrors: readonly HttpSource[]
   /** Fallback sources, tried after all nodes: the bucket and the mirrors. */
@@ -104,7 +104,7 @@ export class Blobs implements AsyncDisposable {
   readonly #isStore: boolean
 
   constructor(
-    deps: BlobsDeps,
+    deps: BlobTransfersDeps,
     options: {
       readonly selfId: string
       readonly isStore: boolean
@@ -115,7 +115,7 @@ export class Blobs implements AsyncDisposable {
     this.#isStore = options.isStore
     const wrap = (channel: FrameChannel): CasLink => this.#wrap(channel)
     this.#peers = new PeerSources({ ...this.#deps, wrap }, options.selfId)
-    this.served = new ReadMeter(deps.bucket?.served ?? deps.store)
+    this.served = new ByteCountingStore(deps.bucket?.served ?? deps.store)
     this.listings = new ListingSender(deps.store, (byteCount) => {
       this.served.bytes += byteCount
     })
@@ -135,7 +135,7 @@ export class Blobs implements AsyncDisposable {
         server: this.#swarms,
         find: (record) => deps.peers.find(record),
       })
-    this.completeTrees = new CompleteTrees(deps.clock)
+    this.completeTrees = new CompleteTreeCache(deps.clock)
     this.fetcher = openFetcher(
       {
         complete: this.completeTrees,
@@ -192,8 +192,8 @@ export class Blobs implements AsyncDisposable {
     options: {
       readonly peers: readonly PeerRecord[]
       readonly signal: AbortSignal
-      readonly meter?: FetchMeter | undefined
-      readonly copyLocal?: CopyLocal | undefined
+      readonly meter?: FetchProgressListener | undefined
+      readonly copyLocal?: LocalFileCopier | undefined
     },
   ): Promise<FetchedBytes> {
     const { signal, peers, meter, copyLocal } = options
@@ -213,8 +213,8 @@ export class Blobs implements AsyncDisposable {
       readonly hints: readonly BlobSource[]
       readonly relay: StoreRelay
       readonly signal: AbortSignal
-      readonly meter?: FetchMeter | undefined
-      readonly copyLocal?: CopyLocal | undefined
+      readonly meter?: FetchProgressListener | undefined
+      readonly copyLocal?: LocalFileCopier | undefined
     },
   ): Promise<FetchedBytes> {
     const { hints, relay, signal, meter, copyLocal } = options
@@ -458,7 +458,7 @@ export class Blobs implements AsyncDisposable {
         encodedListOf,
         // Only store nodes accept uploads: no other role holds blobs on behalf of other nodes.
         ...(this.#isStore
-          ? createOfferHandlers({
+          ? createUploadHandlers({
               fetcher: this.fetcher,
               swarms: this.#swarms,
               encodedListOf,

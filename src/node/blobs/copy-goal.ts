@@ -6,7 +6,7 @@ import type { FailedCopy } from './copy-routes.ts'
 export const COPY_BATCH_DELAY_MS = 1_000
 
 /** Summary of the blob copies that are still missing. See `ReplicationStatus` for the fields. */
-export interface Shortfall {
+export interface MissingCopies {
   readonly waiting: number
   readonly unavailable?: number
   readonly problem?: string | undefined
@@ -20,20 +20,20 @@ export interface ReplicationGoal {
   readonly roundMs?: number | undefined
   /** Compares the present state with the wanted one, and copies the difference. Returns false to be retried. */
   repair(signal: AbortSignal): Promise<boolean>
-  shortfall(): Shortfall
+  shortfall(): MissingCopies
 }
 
-export interface GoalHandle extends AsyncDisposable {
+export interface ReplicationGoalHandle extends AsyncDisposable {
   /** Schedules a call of `ReplicationGoal.repair`. Call this when the set of wanted copies has changed. */
   wake(): void
 }
 
-export const shortfallOf = (missing: readonly FailedCopy[]): Shortfall => ({
+export const countMissingCopies = (missing: readonly FailedCopy[]): MissingCopies => ({
   waiting: missing.length,
   problem: missing[0]?.problem,
 })
 
-export const sumOfShortfalls = (all: readonly Shortfall[]): Shortfall => ({
+export const sumMissingCopies = (all: readonly MissingCopies[]): MissingCopies => ({
   waiting: all.reduce((sum, { waiting }) => sum + waiting, 0),
   unavailable: all.reduce((sum, { unavailable = 0 }) => sum + unavailable, 0),
   problem: all.find(({ problem }) => problem !== undefined)?.problem,

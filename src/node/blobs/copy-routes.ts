@@ -5,12 +5,12 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { Blobs } from './blobs.ts'
+import type { BlobTransfers } from './blobs.ts'
 
 const ALONE_AT_ONCE = 8
 
-export const NO_STORE = 'no other store node is connected'
-export const MISSING_LOCALLY = 'this node does not have all of its blobs'
+export const NO_STORE_NODE_MESSAGE = 'no other store node is connected'
+export const MISSING_LOCALLY_MESSAGE = 'this node does not have all of its blobs'
 
 export interface FailedCopy {
   readonly entry: Entry
@@ -20,7 +20,7 @@ export interface FailedCopy {
 }
 
 /** Tries once to copy the entries and returns the failed ones. A rejection means that all entries failed. */
-export type CopyRoute = (
+export type CopyBlobsFunction = (
   entries: readonly Entry[],
   signal: AbortSignal,
 ) => Promise<readonly FailedCopy[]>
@@ -29,16 +29,19 @@ export const failedCopiesOf = (entries: readonly Entry[], problem: string): Fail
   entries.map((entry) => ({ entry, problem }))
 
 /** Uploads to the first store node that accepts the entries; a store node may be full or unreachable. */
-export function pushRoute(
+export function uploadCopier(
   {
     store,
     blobs,
-  }: { readonly store: Pick<BlobStore, 'missing' | 'read'>; readonly blobs: Pick<Blobs, 'push'> },
+  }: {
+    readonly store: Pick<BlobStore, 'missing' | 'read'>
+    readonly blobs: Pick<BlobTransfers, 'push'>
+  },
   storesOf: (signal: AbortSignal) => Promise<readonly PeerRecord[]>,
-): CopyRoute {
+): CopyBlobsFunction {
   return async (entries, signal) => {
     const lacking = new Set(await findIncompleteEntries(store, entries))
-    const absent = failedCopiesOf([...lacking], MISSING_LOCALLY)
+    const absent = failedCopiesOf([...lacking], MISSING_LOCALLY_MESSAGE)
     const whole = entries.filter((entry) => !lacking.has(entry))
     if (whole.length === 0) return absent
     let problem: string | undefined
@@ -50,13 +53,16 @@ export function pushRoute(
         signal.throwIfAborted()
         problem ??= `${to.name}: ${messageOf(error)}`
       }
-    return [...absent, ...failedCopiesOf(whole, problem ?? NO_STORE)]
+    return [...absent, ...failedCopiesOf(whole, problem ?? NO_STORE_NODE_MESSAGE)]
   }
 }
 
 /** Downloads from `peers`, or else from any holder. A lost blob fails only the entries that contain it. */
-export function pullRoute(blobs: Pick<Blobs, 'obtain'>, peers: readonly PeerRecord[]): CopyRoute {
-  const route: CopyRoute = async (entries, signal) => {
+export function downloadCopier(
+  blobs: Pick<BlobTransfers, 'obtain'>,
+  peers: readonly PeerRecord[],
+): CopyBlobsFunction {
+  const route: CopyBlobsFunction = async (entries, signal) => {
     try {
       await blobs.obtain(entries, { peers, signal })
       return []

@@ -6,14 +6,14 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
-import type { PeerAccess } from '../../store/pinned-connector.ts'
+import type { PeerTlsCredentials } from '../../store/pinned-connector.ts'
 import type { TokenHolder } from '../../wire/trust/access-token.ts'
 import type { UnsignedPeerRecord, PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { loopbackId } from '../process/loopback-id.ts'
 import { BlobAccessGate } from './gate.ts'
-import { openRecordSigner } from './own-record.ts'
+import { openPeerRecordSigner } from './own-record.ts'
 import { PeerRegistry } from './peer-registry.ts'
 import { openTlsIdentity, type TlsIdentity } from './tls-identity.ts'
 import { AccessTokenSource } from './tokens.ts'
@@ -46,7 +46,7 @@ export async function openDataPlane(
   const directory = identityDirectory(options.dataDirectory)
   const [tls, signRecord, loopback] = await Promise.all([
     openTlsIdentity({ clock, random }, { directory, peerId }),
-    openRecordSigner({ clock, signer }, { directory }),
+    openPeerRecordSigner({ clock, signer }, { directory }),
     loopbackId(),
   ])
   const tokens = new AccessTokenSource(
@@ -61,7 +61,7 @@ export async function openDataPlane(
     sign: (facts) => signRecord({ ...facts, peerId, tls: tls.digest, loopback }),
     find: (record) => book.find(record),
     openHttp({ name, tls: certificate }, url) {
-      const token: PeerAccess['token'] = (how) => tokens.current(how)
+      const token: PeerTlsCredentials['token'] = (how) => tokens.current(how)
       const access =
         certificate === undefined || !url.startsWith('https:')
           ? {}

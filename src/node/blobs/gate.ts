@@ -7,11 +7,11 @@ import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { verifyAccessToken, type AccessToken } from '../../wire/trust/access-token.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission, OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
 import { isLoopback } from '../config/config-values.ts'
 import type { AccessTokenSource } from './tokens.ts'
@@ -101,7 +101,7 @@ export class BlobAccessGate {
     const reason = 'this node does not know the token issuer yet: no coordinator has answered'
     using limit = deadline(this.#clock, FIRST_MS, () => new MeshError('MESH0603', reason))
     try {
-      await orAborted(this.#tokens.first, limit.signal)
+      await raceWithAbort(this.#tokens.first, limit.signal)
     } finally {
       this.#starting = undefined
     }
@@ -117,7 +117,7 @@ export class BlobAccessGate {
         'MESH0603',
         `the token is from ${issuer}, this node takes those of ${expected}`,
       )
-    if (this.#clock.wallMs() > notAfterWallMs + SKEW_MS)
+    if (this.#clock.wallMs() > notAfterWallMs + CLOCK_SKEW_MS_MAX)
       throw new MeshError(
         'MESH0603',
         `the token expired at ${new Date(notAfterWallMs).toISOString()}, by the clock of its issuer`,

@@ -1,11 +1,15 @@
 /** Handles the coordinator's calls to retain blobs and to verify them. */
 import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { Leases } from '../../store/retention/leases.ts'
+import type { BlobLeases } from '../../store/retention/leases.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { blobOf, decodeTree, type Entry } from '../../wire/core/tree.ts'
-import type { Call, CheckEntriesResponse, CallStatus } from '../../wire/work/work-messages.ts'
+import type {
+  NodeRpcCall,
+  CheckEntriesResponse,
+  CallStatus,
+} from '../../wire/work/work-messages.ts'
 
 /** How long blobs are retained if the coordinator does not renew its request. */
 const KEEP_MS = 2 * 3600_000
@@ -14,9 +18,9 @@ export type RetentionStore = Pick<FsBlobStore, 'open' | 'read' | 'suspect' | 'le
 
 /** Updates the set of blobs retained for the coordinator whose peer ID is `owner`. */
 export function keepBlobs(
-  leases: Pick<Leases, 'hold' | 'renew' | 'change'>,
+  leases: Pick<BlobLeases, 'hold' | 'renew' | 'change'>,
   owner: string,
-  { base, add, remove }: Extract<Call, { method: 'keep' }>,
+  { base, add, remove }: Extract<NodeRpcCall, { method: 'keep' }>,
 ): CallStatus {
   const isKept =
     base === null

@@ -8,13 +8,13 @@ import { awaitWithTimeout } from '../../store/stall-limit.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { BlobLocations } from '../../wire/work/work-messages.ts'
-import type { Blobs } from './blobs.ts'
+import type { BlobTransfers } from './blobs.ts'
 
 /** Timeout for locating a blob on peers; after it, peers are skipped. */
 const LOCATE_MS = 2_000
 
 export function mirrorViews(
-  { mirrors, health }: Pick<Blobs, 'mirrors' | 'health'>,
+  { mirrors, health }: Pick<BlobTransfers, 'mirrors' | 'health'>,
   clock: Clock,
 ): MirrorView[] {
   return mirrors.map((mirror) => {
@@ -35,13 +35,13 @@ const rounded = (value: number | undefined): number | null =>
   value === undefined ? null : Math.round(value)
 
 /** Opens the pull-through cache of a `mirror` node, which tries the local store, then peers, then upstream mirrors. */
-export function openMirrorRole(
+export function openPullThroughCache(
   deps: {
     readonly clock: Clock
     readonly log: Logger
     readonly store: BlobStore
     readonly reserve: (sizeBytes: number) => Promise<Disposable>
-    readonly blobs: Pick<Blobs, 'mirrors' | 'health' | 'sourcesOf' | 'obtain'>
+    readonly blobs: Pick<BlobTransfers, 'mirrors' | 'health' | 'sourcesOf' | 'obtain'>
     readonly locate: (refs: BlobRef[], signal: AbortSignal) => Promise<Pick<BlobLocations, 'peers'>>
   },
   options: { readonly directory: string },

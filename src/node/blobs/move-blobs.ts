@@ -1,12 +1,12 @@
 /** Handles the coordinator's calls to pull blobs from peers or push them to a store node. */
 import { messageOf } from '../../base/errors.ts'
-import type { Call, CallStatus } from '../../wire/work/work-messages.ts'
-import type { Blobs } from './blobs.ts'
+import type { NodeRpcCall, CallStatus } from '../../wire/work/work-messages.ts'
+import type { BlobTransfers } from './blobs.ts'
 
 /** Runs the transfer. Reports a failure in the response, and throws only when aborted. */
-export async function moveBlobs(
-  blobs: Blobs,
-  call: Extract<Call, { method: 'pull' | 'push' }>,
+export async function runBlobTransfer(
+  blobs: BlobTransfers,
+  call: Extract<NodeRpcCall, { method: 'pull' | 'push' }>,
   signal: AbortSignal,
 ): Promise<CallStatus> {
   try {

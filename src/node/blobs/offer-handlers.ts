@@ -19,7 +19,7 @@ interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
   readonly announce: (root: BlobRef) => void
 }
 
-export function createOfferHandlers(
+export function createUploadHandlers(
   deps: Deps,
 ): Pick<CasLinkOptions, 'onOffer' | 'onForward' | 'encodedListOf'> {
   const { fetcher, swarms } = deps

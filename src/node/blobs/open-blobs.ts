@@ -13,12 +13,12 @@ import type { Config } from '../config/config.ts'
 import type { DataPlane } from './data-plane.ts'
 import type { BlobIndex } from './blob-index-client.ts'
 import type { Host } from '../links/libp2p-host.ts'
-import { openMirrorRole } from './mirrors.ts'
-import { Blobs, type BlobsDeps } from './blobs.ts'
-import { pushRoute } from './copy-routes.ts'
+import { openPullThroughCache } from './mirrors.ts'
+import { BlobTransfers, type BlobTransfersDeps } from './blobs.ts'
+import { uploadCopier } from './copy-routes.ts'
 import { Replicator } from './replicator.ts'
 
-export interface OpenBlobsDeps {
+export interface BlobServicesDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -29,23 +29,23 @@ export interface OpenBlobsDeps {
   readonly self: () => PeerRecord
   readonly index: BlobIndex
   readonly isKeeper: (peerId: string) => boolean
-  readonly bucket: BlobsDeps['bucket']
+  readonly bucket: BlobTransfersDeps['bucket']
 }
 
-export interface NodeBlobs {
+export interface BlobServices {
   readonly chunks: ChunkIndex
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly replicator: Replicator
   /** The pull-through cache, if the node has the `mirror` role. */
-  readonly mirror: ReturnType<typeof openMirrorRole> | undefined
+  readonly mirror: ReturnType<typeof openPullThroughCache> | undefined
 }
 
 /** Opens the blob services and registers them on `stack` for disposal. */
-export async function openBlobs(
-  deps: OpenBlobsDeps,
+export async function openBlobServices(
+  deps: BlobServicesDeps,
   config: Config,
   stack: AsyncDisposableStack,
-): Promise<NodeBlobs> {
+): Promise<BlobServices> {
   const { clock, random, log, store, workers, host, peers, index } = deps
   const at = (name: string): string => join(config.data, name)
   const chunks = stack.use(
@@ -60,7 +60,7 @@ export async function openBlobs(
   )
   stack.use(store.onSpace(({ state }) => (state === 'full' ? partials.trim(0) : undefined)))
   const blobs = stack.use(
-    new Blobs(
+    new BlobTransfers(
       {
         clock,
         random,
@@ -82,7 +82,7 @@ export async function openBlobs(
     ),
   )
   const rankOf = ({ peerId }: PeerRecord): number => (deps.isKeeper(peerId) ? 0 : 1)
-  const toStore = pushRoute({ store, blobs }, async (signal) =>
+  const toStore = uploadCopier({ store, blobs }, async (signal) =>
     (await blobs.index.stores(signal)).toSorted((a, b) => rankOf(a) - rankOf(b)),
   )
   const replicator = stack.use(
@@ -90,7 +90,7 @@ export async function openBlobs(
   )
   if (!config.roles.includes('mirror')) return { chunks, blobs, replicator, mirror: undefined }
   const mirror = stack.use(
-    openMirrorRole(
+    openPullThroughCache(
       {
         clock,
         log: log.child({ component: 'mirror' }),

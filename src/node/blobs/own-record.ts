@@ -21,7 +21,7 @@ const SEQS_PER_START = 10_000
 const LastSeq = z.coerce.number().pipe(z.int().min(0)).catch(0)
 
 /** Returns a signer that reuses the last record if its input is unchanged. `directory` is the identity directory. */
-export async function openRecordSigner(
+export async function openPeerRecordSigner(
   deps: { readonly clock: Clock; readonly signer: Signer },
   options: { readonly directory: string },
 ): Promise<(facts: UnsignedPeerRecord) => PeerRecord> {

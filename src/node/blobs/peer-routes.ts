@@ -116,7 +116,7 @@ export class PeerRoutes {
     const dial = this.#dial(peer, CAS, this.#signal).then((channel) => channel.close())
     if (!isBlocked) return dial
     dial.catch(() => undefined)
-    throw noRoute(peer.name)
+    throw noRouteError(peer.name)
   }
 
   #dial(
@@ -146,7 +146,7 @@ export class PeerRoutes {
       if ((await this.#contact(peer, 'dial')) !== false) route.callBack = undefined
     }
     const ended = ask()
-    const decided = awaitWithTimeout(clock, ended, CALL_BACK_MS, () => noRoute(peer.name))
+    const decided = awaitWithTimeout(clock, ended, CALL_BACK_MS, () => noRouteError(peer.name))
     route.callBack = { ended, decided: decided.catch(() => undefined) }
     return route.callBack
   }
@@ -175,7 +175,7 @@ export class PeerRoutes {
   /** Contacts the peer through the coordinator. Returns undefined if undelivered, e.g. by a version 0.1 node. */
   async #contact(peer: PeerRecord, wish: 'echo' | 'dial'): Promise<boolean | undefined> {
     const { clock, index } = this.#deps
-    using limit = deadline(clock, CONTACT_MS, () => noRoute(peer.name), this.#signal)
+    using limit = deadline(clock, CONTACT_MS, () => noRouteError(peer.name), this.#signal)
     const question = { refs: [], entries: [], failed: [], contact: { peerId: peer.peerId, wish } }
     try {
       return (await index.locate(question, limit.signal)).isContacted
@@ -199,7 +199,7 @@ export class PeerRoutes {
   }
 }
 
-export const noRoute = (name: string): MeshError =>
+export const noRouteError = (name: string): MeshError =>
   new MeshError('MESH0120', `there is no route between this node and ${name}`, {
     hints: ['open a port on one of them, or start a node with role store that both can dial'],
   })

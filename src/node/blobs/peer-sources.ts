@@ -1,7 +1,7 @@
 /** Blob sources for other nodes: HTTP endpoints and bidirectional CAS links. Each is opened lazily and reused. */
 import type { Logger } from 'pino'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
 import type { CasLink } from '../../store/cas-link.ts'
 import { lazySource } from '../../store/cas/lazy-source.ts'
@@ -10,7 +10,7 @@ import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { DataPlane } from './data-plane.ts'
-import { noRoute, PeerRoutes, type ChannelKind, type PeerRoutesDeps } from './peer-routes.ts'
+import { noRouteError, PeerRoutes, type ChannelKind, type PeerRoutesDeps } from './peer-routes.ts'
 
 /** Maximum number of open HTTP sources, and of open CAS links; the oldest is closed. */
 const SOURCES_MAX = 256
@@ -88,7 +88,7 @@ export class PeerSources implements AsyncDisposable {
     const peer = this.#verified(to)
     const link = this.#link(peer, signal)
     if ((await Promise.race([link, this.#routes.isLinkBlocked(peer)])) === true)
-      throw noRoute(peer.name)
+      throw noRouteError(peer.name)
     return link
   }
 
@@ -102,7 +102,7 @@ export class PeerSources implements AsyncDisposable {
       (channel) => channel.close(),
       () => undefined,
     )
-    throw noRoute(peer.name)
+    throw noRouteError(peer.name)
   }
 
   /** Dials a peer that cannot dial this node. Throws MESH0210 and MESH0120. */
@@ -190,7 +190,7 @@ export class PeerSources implements AsyncDisposable {
       opening = this.#openLink(peer).finally(() => this.#opening.delete(peer.peerId))
       this.#opening.set(peer.peerId, opening)
     }
-    return orAborted(opening, signal)
+    return raceWithAbort(opening, signal)
   }
 
   async #openLink(peer: PeerRecord): Promise<CasLink> {

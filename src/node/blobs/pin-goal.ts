@@ -4,15 +4,20 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { asEntry, findIncompleteEntries } from '../../store/incomplete-entries.ts'
-import type { Blobs } from './blobs.ts'
+import { retainedToBlobEntry, findIncompleteEntries } from '../../store/incomplete-entries.ts'
+import type { BlobTransfers } from './blobs.ts'
 import {
   COPY_BATCH_DELAY_MS,
-  shortfallOf,
+  countMissingCopies,
   type ReplicationGoal,
-  type Shortfall,
+  type MissingCopies,
 } from './copy-goal.ts'
-import { NO_STORE, MISSING_LOCALLY, pullRoute, type FailedCopy } from './copy-routes.ts'
+import {
+  NO_STORE_NODE_MESSAGE,
+  MISSING_LOCALLY_MESSAGE,
+  downloadCopier,
+  type FailedCopy,
+} from './copy-routes.ts'
 import type { Replicator } from './replicator.ts'
 
 /** Interval between completeness checks of pinned trees. Changes of pins or store nodes also trigger a check. */
@@ -23,11 +28,11 @@ const IMAGE_LABEL = /^image \S+ for \S+$/
 interface PinGoalDeps {
   readonly clock: Clock
   readonly store: FsBlobStore
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly replicator: Replicator
 }
 
-export class PinGoal implements ReplicationGoal, AsyncDisposable {
+export class PinReplicationGoal implements ReplicationGoal, AsyncDisposable {
   readonly reason = 'pin'
   readonly gatherMs = COPY_BATCH_DELAY_MS
   readonly roundMs = 60_000
@@ -55,7 +60,7 @@ export class PinGoal implements ReplicationGoal, AsyncDisposable {
     const entries = store.pins
       .list()
       .filter(({ label }) => !IMAGE_LABEL.test(label))
-      .map(asEntry)
+      .map(retainedToBlobEntry)
     const stores = entries.length === 0 ? [] : await blobs.index.stores(signal).catch(() => [])
     const state = [
       ...stores.map(({ peerId }) => peerId),
@@ -65,20 +70,22 @@ export class PinGoal implements ReplicationGoal, AsyncDisposable {
     this.#walked = { state, atMs: clock.nowMs() }
     const lacking = await findIncompleteEntries(store, entries)
     const notHere = await replicator.copy(
-      { reason, entries: lacking, route: pullRoute(blobs, []) },
+      { reason, entries: lacking, route: downloadCopier(blobs, []) },
       signal,
     )
     const notThere = stores.length === 0 ? [] : await replicator.copy({ reason, entries }, signal)
     this.#missing = [
       ...notHere,
-      ...notThere.filter(({ problem }) => problem !== NO_STORE && problem !== MISSING_LOCALLY),
+      ...notThere.filter(
+        ({ problem }) => problem !== NO_STORE_NODE_MESSAGE && problem !== MISSING_LOCALLY_MESSAGE,
+      ),
     ]
     if (this.#missing.length > 0) this.#walked = undefined
     return this.#missing.length === 0
   }
 
-  shortfall(): Shortfall {
-    return shortfallOf(this.#missing)
+  shortfall(): MissingCopies {
+    return countMissingCopies(this.#missing)
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -9,7 +9,7 @@ import type {
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
-export class ReadMeter implements BlobStore {
+export class ByteCountingStore implements BlobStore {
   readonly #store: BlobStore
   bytes = 0
 

@@ -7,9 +7,9 @@ import type { Logger } from 'pino'
 import { deadline, sleep, type Clock, type Timer } from '../../base/clock.ts'
 import { copyRetryMs } from '../../base/copy-retry.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { shortened } from '../../base/shortened.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { truncateText } from '../../base/shortened.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import {
   COPY_PROBLEM_CHARS_MAX,
   COPY_REASONS,
@@ -20,19 +20,19 @@ import {
 import type { Entry } from '../../wire/core/tree.ts'
 import { CopyBacklog } from './copy-backlog.ts'
 import {
-  shortfallOf,
-  sumOfShortfalls,
+  countMissingCopies,
+  sumMissingCopies,
   type ReplicationGoal,
-  type Shortfall,
-  type GoalHandle,
+  type MissingCopies,
+  type ReplicationGoalHandle,
 } from './copy-goal.ts'
 import { CopyQueue } from './copy-queue.ts'
 import {
   failedCopiesOf,
-  NO_STORE,
-  MISSING_LOCALLY,
+  NO_STORE_NODE_MESSAGE,
+  MISSING_LOCALLY_MESSAGE,
   type FailedCopy,
-  type CopyRoute,
+  type CopyBlobsFunction,
 } from './copy-routes.ts'
 import { transferTimeoutMs } from './transfer-limit.ts'
 
@@ -49,7 +49,7 @@ export interface CopyRequest {
   readonly reason: CopyReason
   readonly entries: readonly Entry[]
   /** How to copy the entries. By default they are uploaded from this node to another store node. */
-  readonly route?: CopyRoute
+  readonly route?: CopyBlobsFunction
 }
 
 /** Replication statistics, counted in files and directories. */
@@ -62,7 +62,7 @@ export interface CopyCounts {
 interface ReplicatorDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly toStore: CopyRoute
+  readonly toStore: CopyBlobsFunction
 }
 
 export class Replicator implements Disposable {
@@ -70,11 +70,11 @@ export class Replicator implements Disposable {
   readonly #name: string
   readonly #queue = new CopyQueue()
   readonly #counts = new Map<CopyReason, CopyCounts>()
-  readonly #goals = new Map<ReplicationGoal, GoalHandle>()
-  readonly #backlogs = new Map<CopyReason, readonly [CopyBacklog, GoalHandle]>()
+  readonly #goals = new Map<ReplicationGoal, ReplicationGoalHandle>()
+  readonly #backlogs = new Map<CopyReason, readonly [CopyBacklog, ReplicationGoalHandle]>()
   /** The calls of `ensure` that wait for their next try. */
-  readonly #retrying = new Set<readonly [CopyReason, Shortfall]>()
-  readonly #nodesChanged: Alarm
+  readonly #retrying = new Set<readonly [CopyReason, MissingCopies]>()
+  readonly #nodesChanged: ConditionVariable
   #changeCount = 0
   #changeTimer: Timer | undefined
   readonly #lifetime = new AbortController()
@@ -82,7 +82,7 @@ export class Replicator implements Disposable {
   constructor(deps: ReplicatorDeps, name: string) {
     this.#deps = deps
     this.#name = name
-    this.#nodesChanged = new Alarm(deps.clock)
+    this.#nodesChanged = new ConditionVariable(deps.clock)
   }
 
   /** Tries once to copy the entries, and returns those that failed. Never rejects. */
@@ -100,7 +100,7 @@ export class Replicator implements Disposable {
         .catch((error: unknown) => failedCopiesOf(batch, messageOf(error)))
       counts.queued -= batch.length
       counts.copied += batch.length - failed.length
-      counts.failed += failed.filter(({ problem }) => problem !== NO_STORE).length
+      counts.failed += failed.filter(({ problem }) => problem !== NO_STORE_NODE_MESSAGE).length
       missing.push(...failed)
     }
     if (missing[0] !== undefined)
@@ -112,16 +112,16 @@ export class Replicator implements Disposable {
   }
 
   async #transfer(
-    route: CopyRoute,
+    route: CopyBlobsFunction,
     entries: readonly Entry[],
     signal: AbortSignal,
-  ): ReturnType<CopyRoute> {
+  ): ReturnType<CopyBlobsFunction> {
     const hasTree = entries.some(({ kind }) => kind === 'dir')
     const limitMs = transferTimeoutMs(hasTree ? COPY_TREE_MS : COPY_MS, entries)
     const late = (): Error =>
       new MeshError('MESH0505', `not copied within ${Math.floor(limitMs / 60_000)} min`)
     using limit = deadline(this.#deps.clock, limitMs, late, signal)
-    return await orAborted(route(entries, limit.signal), limit.signal)
+    return await raceWithAbort(route(entries, limit.signal), limit.signal)
   }
 
   /** Like `copy`, but retries until the signal aborts. Entries that this node would upload and lacks are not retried. */
@@ -131,10 +131,10 @@ export class Replicator implements Disposable {
     for (let { entries } = want, failureCount = 1; ; failureCount++) {
       const changeCount = this.#changeCount
       const missing = await this.copy({ ...want, entries }, signal)
-      absent = absent.concat(missing.filter(({ problem }) => problem === MISSING_LOCALLY))
-      const failed = missing.filter(({ problem }) => problem !== MISSING_LOCALLY)
+      absent = absent.concat(missing.filter(({ problem }) => problem === MISSING_LOCALLY_MESSAGE))
+      const failed = missing.filter(({ problem }) => problem !== MISSING_LOCALLY_MESSAGE)
       if (failed.length === 0) return absent
-      const retry = [want.reason, shortfallOf(failed)] as const
+      const retry = [want.reason, countMissingCopies(failed)] as const
       this.#retrying.add(retry)
       const hasChanged = (): boolean => this.#changeCount !== changeCount
       if (await this.#nodesChanged.until(hasChanged, copyRetryMs(failureCount), both))
@@ -151,7 +151,7 @@ export class Replicator implements Disposable {
     if (backlog.add(entries)) watched.wake()
   }
 
-  #openBacklog(reason: CopyReason): readonly [CopyBacklog, GoalHandle] {
+  #openBacklog(reason: CopyReason): readonly [CopyBacklog, ReplicationGoalHandle] {
     const backlog = new CopyBacklog(reason, (entries, signal) =>
       this.copy({ reason, entries }, signal),
     )
@@ -161,11 +161,11 @@ export class Replicator implements Disposable {
   }
 
   /** Calls `goal.repair` now, and again on `wake`, on node changes, after a failure, and periodically. */
-  watch(goal: ReplicationGoal): GoalHandle {
+  watch(goal: ReplicationGoal): ReplicationGoalHandle {
     const { clock } = this.#deps
     const ended = new AbortController()
     const signal = AbortSignal.any([ended.signal, this.#lifetime.signal])
-    const alarm = new Alarm(clock)
+    const alarm = new ConditionVariable(clock)
     let isDue = false
     const run = async (): Promise<void> => {
       for (let failureCount = 0; !signal.aborted;) {
@@ -180,7 +180,7 @@ export class Replicator implements Disposable {
     }
     // Defer the first run: `watch` may be called from the goal's constructor.
     const running = Promise.resolve().then(run)
-    const watched: GoalHandle = {
+    const watched: ReplicationGoalHandle = {
       wake() {
         isDue = true
         alarm.ring()
@@ -236,7 +236,7 @@ export class Replicator implements Disposable {
           waiting,
           unavailable = 0,
           problem,
-        } = sumOfShortfalls((byReason.get(reason) ?? []).map(([, shortfall]) => shortfall))
+        } = sumMissingCopies((byReason.get(reason) ?? []).map(([, shortfall]) => shortfall))
         return {
           // `waiting` already includes queued entries, so take the maximum instead of the sum.
           waiting: Math.max(waiting, this.#counts.get(reason)?.queued ?? 0),
@@ -248,7 +248,7 @@ export class Replicator implements Disposable {
   }
 
   #describe(reason: CopyReason, problem: string): string {
-    return shortened(
+    return truncateText(
       `${this.#name} (${reason}): ${problem}`,
       COPY_PROBLEM_CHARS_MAX - 1,
     ).toWellFormed()

@@ -5,9 +5,9 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { asEntry } from '../../store/incomplete-entries.ts'
-import { shortfallOf, type ReplicationGoal, type Shortfall } from './copy-goal.ts'
-import { NO_STORE, type FailedCopy } from './copy-routes.ts'
+import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
+import { countMissingCopies, type ReplicationGoal, type MissingCopies } from './copy-goal.ts'
+import { NO_STORE_NODE_MESSAGE, type FailedCopy } from './copy-routes.ts'
 import type { Replicator } from './replicator.ts'
 
 /** How many entries are moved before the free space is checked again. */
@@ -26,7 +26,7 @@ interface SpaceGoalDeps {
   readonly onProblem: (problem: string, isStuck: boolean) => void
 }
 
-export class SpaceGoal implements ReplicationGoal, AsyncDisposable {
+export class DiskOffloadGoal implements ReplicationGoal, AsyncDisposable {
   readonly reason = 'space'
   readonly #deps: SpaceGoalDeps
   readonly #stack = new AsyncDisposableStack()
@@ -71,7 +71,7 @@ export class SpaceGoal implements ReplicationGoal, AsyncDisposable {
     // Copy each entry separately, since a store node may have space for only some.
     const results = await Promise.all(
       kept.map((entry) =>
-        replicator.copy({ reason: this.reason, entries: [asEntry(entry)] }, signal),
+        replicator.copy({ reason: this.reason, entries: [retainedToBlobEntry(entry)] }, signal),
       ),
     )
     signal.throwIfAborted()
@@ -86,13 +86,13 @@ export class SpaceGoal implements ReplicationGoal, AsyncDisposable {
     }
     const { problem } = this.shortfall()
     if (problem === undefined) return 'what it holds is in use or pinned'
-    return problem === NO_STORE
+    return problem === NO_STORE_NODE_MESSAGE
       ? 'no store node is there to take what requests need'
       : `no store node takes what requests need: ${problem}`
   }
 
-  shortfall(): Shortfall {
-    return shortfallOf(this.#missing)
+  shortfall(): MissingCopies {
+    return countMissingCopies(this.#missing)
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -3,12 +3,12 @@
  * to the store node, and this node reads each blob from there as soon as it arrives.
  */
 import type { Logger } from 'pino'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
 import { lazySource } from '../../store/cas/lazy-source.ts'
 import type { SourceHealth } from '../../store/fetch/source-health.ts'
 import type { FetchRelay } from '../../store/fetcher.ts'
-import { FEATURE_FORWARD, FORWARD_HOLDERS_MAX } from '../../wire/blobs/cas-messages.ts'
+import { FEATURE_PROXY_FETCH, PROXY_FETCH_SOURCES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { isChunked } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -90,7 +90,7 @@ export class StoreRelay implements FetchRelay, Disposable {
       this.found = []
     })
     if (chosen === undefined || holders.length === 0) return { early: [], done }
-    this.found = [this.#through(chosen, holders.slice(0, FORWARD_HOLDERS_MAX), done)]
+    this.found = [this.#through(chosen, holders.slice(0, PROXY_FETCH_SOURCES_MAX), done)]
     return { early: this.found, done }
   }
 
@@ -124,13 +124,13 @@ export class StoreRelay implements FetchRelay, Disposable {
       signal: AbortSignal,
     ): Promise<BlobSource> => {
       const link = await peers.linkTo(store, signal)
-      if (!(await link.supports(FEATURE_FORWARD))) return copied()
+      if (!(await link.supports(FEATURE_PROXY_FETCH))) return copied()
       await link.offer(refs, { from, signal })
       return link.source
     }
     const holding = (refs: readonly BlobRef[], signal: AbortSignal): Promise<BlobSource> =>
-      orAborted(Promise.any([copied(), forwarded(refs, signal)]).catch(copied), signal)
-    const whole = lazySource(name, (signal) => orAborted(copied(), signal))
+      raceWithAbort(Promise.any([copied(), forwarded(refs, signal)]).catch(copied), signal)
+    const whole = lazySource(name, (signal) => raceWithAbort(copied(), signal))
     const source: BlobSource = {
       ...whole,
       async fetch(ref, range) {
@@ -140,7 +140,7 @@ export class StoreRelay implements FetchRelay, Disposable {
       async sizeOf(digest, { signal }) {
         const ask = async (): Promise<number | undefined> => {
           const link = await peers.linkTo(store, signal)
-          return (await link.supports(FEATURE_FORWARD))
+          return (await link.supports(FEATURE_PROXY_FETCH))
             ? link.forwardedSizeOf(digest, { from, signal })
             : undefined
         }

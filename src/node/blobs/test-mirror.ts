@@ -8,7 +8,7 @@ import { messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { formatSize, plural } from '../../base/units.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { CONNECT_MS } from '../../store/blob-source.ts'
+import { SOURCE_CONNECT_TIMEOUT_MS } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { openRedirectingAgent, withoutPassword } from '../../store/external-http.ts'
 import { digestFromBytes, Hasher, type Digest } from '../../wire/core/digest.ts'
@@ -76,7 +76,7 @@ async function testMirror(deps: Deps, query: Query, signal: AbortSignal): Promis
     () => new Error(`the test took longer than ${TEST_MS / 1000} s`),
     signal,
   )
-  const outward = openRedirectingAgent(query.url, { connectMs: CONNECT_MS })
+  const outward = openRedirectingAgent(query.url, { connectMs: SOURCE_CONNECT_TIMEOUT_MS })
   const trial = new Trial({ ...deps, outward }, query, limit.signal)
   try {
     await trial.run()

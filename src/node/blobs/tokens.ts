@@ -5,11 +5,15 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { verifyAccessToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import {
+  verifyAccessToken,
+  ACCESS_TOKEN_TTL_MS,
+  type TokenHolder,
+} from '../../wire/trust/access-token.ts'
 
 /** Token age at which renewal starts, leaving two thirds of the lifetime to survive a parent's outage. */
-const RENEW_MS = TOKEN_MS / 3
+const RENEW_MS = ACCESS_TOKEN_TTL_MS / 3
 const ASK_MS_MAX = 10_000
 /** Minimum age at which a rejected token is replaced. If a fresh token is rejected, the next would be too. */
 const FRESH_MS = 10_000
@@ -78,7 +82,7 @@ export class AccessTokenSource {
     if (held !== undefined && held.text !== options.refused) return held.text
     if (held !== undefined && this.#ageMs(held) < FRESH_MS)
       throw new MeshError('MESH0603', 'it does not accept the newest token of this node')
-    return (await orAborted(this.#renewed(), options.signal)).text
+    return (await raceWithAbort(this.#renewed(), options.signal)).text
   }
 
   #ageMs({ sinceMs }: Held): number {
@@ -99,7 +103,7 @@ export class AccessTokenSource {
       ASK_MS_MAX,
       () => new MeshError('MESH0120', `no token came within ${ASK_MS_MAX / 1000} s`),
     )
-    const text = await orAborted(this.#ask(this.#self, limit.signal), limit.signal)
+    const text = await raceWithAbort(this.#ask(this.#self, limit.signal), limit.signal)
     const { holder, certificate, issuer } = verifyAccessToken(text)
     if (holder !== this.#self.holder || certificate !== this.#self.certificate)
       throw new MeshError('MESH0210', `the token that came is for another node, ${holder}`)

@@ -3,25 +3,29 @@ import type { Logger } from 'pino'
 import { backoffMs } from '../../base/backoff.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
-import { isSweepable, freeBucketSpace, sweep } from '../../store/bucket/bucket-collector.ts'
+import {
+  isPackDeletable,
+  freeBucketSpace,
+  deleteMarkedPacks,
+} from '../../store/bucket/bucket-collector.ts'
 import { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import { werePacksLost } from '../../store/bucket/collect-plan.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { BATCH_ENTRIES_MAX, type BucketState, type ContentRef } from '../../wire/blobs/bucket.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
-import type { OpenReplica } from '../caches/open-replica.ts'
+import type { CacheReplica } from '../caches/open-replica.ts'
 import { bucketState } from './bucket-state.ts'
 import { CacheSaver } from './cache-saver.ts'
-import { gatherBlobs, type GathererDeps } from './gatherer.ts'
-import { HoldController } from './hold-controller.ts'
+import { gatherBlobs, type GatherBlobsDeps } from './gatherer.ts'
+import { BucketHoldController } from './hold-controller.ts'
 import type { OpenBucket } from './open-bucket.ts'
-import { RootLink } from './root-link.ts'
+import { BucketWorkPoller } from './root-link.ts'
 
 const ROUND_MS = 1_000
 /** Maximum age of the bucket listing before a write and when idle, multiplied by the requests that a listing takes. */
@@ -41,7 +45,7 @@ export interface BucketSaverDeps {
   readonly log: Logger
   readonly bucket: OpenBucket
   readonly store: FsBlobStore
-  readonly blobs: Pick<Blobs, 'fromBucket'>
+  readonly blobs: Pick<BlobTransfers, 'fromBucket'>
   readonly caches: LazyCaches
   readonly self: { readonly name: string; readonly peerId: string }
   /** Sends an API request to the root as this node. */
@@ -68,11 +72,11 @@ export class BucketSaver implements AsyncDisposable {
   readonly #deps: BucketSaverDeps
   readonly #lifetime = new AbortController()
   readonly #pace = new TokenBuckets(SMALL_PACKS)
-  readonly #gatherer: GathererDeps
+  readonly #gatherer: GatherBlobsDeps
   readonly #writer: BucketWriter
-  readonly #holds: HoldController
+  readonly #holds: BucketHoldController
   readonly #caches: CacheSaver
-  readonly #root: RootLink
+  readonly #root: BucketWorkPoller
   #running: Promise<unknown> | undefined
   /** The error of the last bucket maintenance run, if it failed. */
   #failure: unknown
@@ -87,7 +91,7 @@ export class BucketSaver implements AsyncDisposable {
     const { bucket, store, caches, self } = deps
     const { signal } = this.#lifetime
     this.#deps = deps
-    this.#root = new RootLink({
+    this.#root = new BucketWorkPoller({
       ...{ ...deps, signal, selfId: self.peerId, quota: bucket.quota },
       report: () => ({
         state: this.state(),
@@ -107,7 +111,7 @@ export class BucketSaver implements AsyncDisposable {
     }
     this.#writer = new BucketWriter({ ...deps, ...bucket, obtain: (refs) => this.#obtain(refs) })
     const parts = { ...deps, ...bucket, ...this.#gatherer, writer: this.#writer }
-    this.#holds = new HoldController({
+    this.#holds = new BucketHoldController({
       ...parts,
       pins: store.pins,
       images: () => this.#root.images,
@@ -155,7 +159,7 @@ export class BucketSaver implements AsyncDisposable {
    */
   settle(unsaved: Unsaved | undefined, limit: AbortSignal): Promise<BucketContents> {
     const signal = AbortSignal.any([limit, this.#lifetime.signal])
-    return orAborted(
+    return raceWithAbort(
       this.#inTurn(() => this.#settle(unsaved, signal)),
       signal,
     )
@@ -188,7 +192,7 @@ export class BucketSaver implements AsyncDisposable {
   }
 
   async #cachedOutputs(
-    replica: OpenReplica | undefined,
+    replica: CacheReplica | undefined,
     signal: AbortSignal,
   ): Promise<ContentRef[]> {
     const outputs = replica === undefined ? [] : await this.#caches.outputsOf(replica, signal)
@@ -220,7 +224,7 @@ export class BucketSaver implements AsyncDisposable {
   }
 
   /** Saves everything again if objects were deleted or the endpoint now points to another server. */
-  async #noteLosses(replica: OpenReplica | undefined): Promise<void> {
+  async #noteLosses(replica: CacheReplica | undefined): Promise<void> {
     const {
       clock,
       log,
@@ -285,8 +289,8 @@ export class BucketSaver implements AsyncDisposable {
     const isBehind = (): boolean =>
       replica !== undefined && this.#root.savesCaches && this.#caches.isBehind(replica)
     this.#areCachesBehind = isBehind()
-    if (view.doomed.values().some((pack) => isSweepable(view, pack)))
-      await sweep(bucket, [], signal)
+    if (view.doomed.values().some((pack) => isPackDeletable(view, pack)))
+      await deleteMarkedPacks(bucket, [], signal)
     let hasMore = await this.#holds.round(signal)
     const { batch } = this.#root
     if (batch !== undefined)

@@ -1,11 +1,11 @@
 /** Describes a store node's bucket for `mesh status` and `mesh du`. */
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { formatSize, plural } from '../../base/units.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
-import { heldBytesOf, usedBytesOf } from '../../store/bucket/collect-plan.ts'
+import { protectedBytesOf, usedBytesOf } from '../../store/bucket/collect-plan.ts'
 import { PROBLEM_CHARS_MAX, type BucketState } from '../../wire/blobs/bucket.ts'
-import type { HoldController } from './hold-controller.ts'
+import type { BucketHoldController } from './hold-controller.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
 /** Damage and oversized blobs are reported for this long after they were found. */
@@ -14,7 +14,7 @@ const REPORTED_MS = 24 * 3600_000
 interface Facts {
   readonly node: string
   readonly nowMs: number
-  readonly holds: HoldController
+  readonly holds: BucketHoldController
   readonly failure: unknown
   readonly tooLarge: BucketWriter['tooLarge']
   /** Number of items waiting to be saved, excluding pins and images. */
@@ -32,13 +32,13 @@ export function bucketState(bucket: OpenBucket, facts: Facts): BucketState {
     objects: view.objectCount,
     usedBytes: usedBytesOf(view),
     quotaBytes: quota.ownBytes,
-    heldBytes: heldBytesOf(view),
+    heldBytes: protectedBytesOf(view),
     pins: holds.held('pin').length,
     images: holds.held('image').length,
     waiting: waiting + holds.unsaved.length,
     requests: objects.requestCount,
     problems: problemsOf(bucket, facts).map((problem) =>
-      shortened(`${node}: ${problem}`, PROBLEM_CHARS_MAX - 1).toWellFormed(),
+      truncateText(`${node}: ${problem}`, PROBLEM_CHARS_MAX - 1).toWellFormed(),
     ),
   }
 }

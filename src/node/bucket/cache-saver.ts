@@ -6,7 +6,7 @@ import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import { blobsReferencedBy, type ReferencedBlob } from '../../store/caches/built-in.ts'
 import { CACHE_ITEMS_MAX, type CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import type { OpenReplica } from '../caches/open-replica.ts'
+import type { CacheReplica } from '../caches/open-replica.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
 /** An entry's last-use time is saved again after this long, or after `USE_SHARE` of the cache's maximum age if sooner. */
@@ -33,12 +33,12 @@ export class CacheSaver {
     this.#saved = `saved ${Buffer.from(deps.objects.url).toString('latin1')}`
   }
 
-  isBehind({ table }: OpenReplica): boolean {
+  isBehind({ table }: CacheReplica): boolean {
     return table.head > table.markOf(this.#saved)
   }
 
   /** Saves the change log again from its start, after the bucket has lost packs. Surviving entries are skipped. */
-  rewind({ table }: OpenReplica): Promise<void> {
+  rewind({ table }: CacheReplica): Promise<void> {
     return table.setMark(this.#saved, 0)
   }
 
@@ -46,7 +46,7 @@ export class CacheSaver {
    * Returns the outputs and logs of cached results, and the indexed Nix paths. Uses the local index, since the root may
    * be offline or have forgotten the jobs.
    */
-  async outputsOf({ table }: OpenReplica, signal: AbortSignal): Promise<ReferencedBlob[]> {
+  async outputsOf({ table }: CacheReplica, signal: AbortSignal): Promise<ReferencedBlob[]> {
     const count = (await table.caches()).reduce((sum, id) => sum + table.usageOf(id).entries, 0)
     const outputs: ReferencedBlob[] = []
     const { head } = table
@@ -64,7 +64,7 @@ export class CacheSaver {
     return outputs
   }
 
-  async restore({ table, replica }: OpenReplica, signal: AbortSignal): Promise<void> {
+  async restore({ table, replica }: CacheReplica, signal: AbortSignal): Promise<void> {
     for (;;) {
       signal.throwIfAborted()
       const next = await this.#deps.index.entriesAfter(table.markOf(MERGED))
@@ -75,7 +75,7 @@ export class CacheSaver {
   }
 
   /** Saves one batch of changes. Returns true if there are more. */
-  async save({ table, fromPeers }: OpenReplica, signal: AbortSignal): Promise<boolean> {
+  async save({ table, fromPeers }: CacheReplica, signal: AbortSignal): Promise<boolean> {
     const { index, writer, isAtHand, ageMsOf } = this.#deps
     const changes = await table.changes(table.markOf(this.#saved), CACHE_ITEMS_MAX)
     const isLasting = writer.lasting()

@@ -7,7 +7,7 @@ import type { Pin, Pins } from '../../store/retention/pins.ts'
 import { pinIdOf } from '../../wire/caches/bucket-format.ts'
 
 /** Removes the pins in `older` that have a tombstone in the bucket. Pins newer than the listing must stay. */
-export function followUnpins(
+export function applyRemoteUnpins(
   {
     view,
     pins,

@@ -11,7 +11,7 @@ import { decodeTree } from '../../wire/core/tree.ts'
 const TREE_BLOBS_MAX = 500_000
 const BLOBS_PER_TURN = 256
 
-export interface GathererDeps {
+export interface GatherBlobsDeps {
   /** The local store, falling back to the bucket. */
   readonly served: Pick<BlobStore, 'read'>
   /** Returns whether the store or the bucket has the blob, without reading it. */
@@ -22,7 +22,7 @@ export interface GathererDeps {
 
 /** Yields each entry with its blobs, or with undefined if any blob is unavailable. */
 export async function* gatherBlobs(
-  deps: GathererDeps,
+  deps: GatherBlobsDeps,
   entries: readonly ContentRef[],
 ): AsyncGenerator<readonly [ContentRef, BlobRef[] | undefined]> {
   const lacking: ContentRef[] = []
@@ -36,7 +36,7 @@ export async function* gatherBlobs(
 }
 
 /** Lists a tree's blobs breadth-first, like the fetcher, so that each fetch batch is one contiguous range of a pack. */
-async function blobsOf(deps: GathererDeps, root: ContentRef): Promise<BlobRef[] | undefined> {
+async function blobsOf(deps: GatherBlobsDeps, root: ContentRef): Promise<BlobRef[] | undefined> {
   const refs: BlobRef[] = []
   // Tracked per kind, since a file can have the same digest as a directory listing.
   const seen = { file: new Set<Digest>(), dir: new Set<Digest>() }
@@ -58,7 +58,7 @@ async function blobsOf(deps: GathererDeps, root: ContentRef): Promise<BlobRef[] 
 }
 
 async function childrenOf(
-  { served }: GathererDeps,
+  { served }: GatherBlobsDeps,
   digest: Digest,
 ): Promise<ContentRef[] | undefined> {
   try {

@@ -10,12 +10,12 @@ import type { ListedHold } from '../../store/bucket/bucket-view.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import type { Pin as StoredPin, Pins } from '../../store/retention/pins.ts'
 import { objectId, pinIdOf, tombstoneKey, type Hold } from '../../wire/caches/bucket-format.ts'
-import type { BucketWork } from '../../wire/blobs/bucket.ts'
+import type { BucketPollResponse } from '../../wire/blobs/bucket.ts'
 import { cidOf, type Digest } from '../../wire/core/digest.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
-import { followUnpins } from './follow-unpins.ts'
-import { gatherBlobs, type GathererDeps } from './gatherer.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
+import { applyRemoteUnpins } from './follow-unpins.ts'
+import { gatherBlobs, type GatherBlobsDeps } from './gatherer.ts'
 import type { OpenBucket } from './open-bucket.ts'
 
 const RETRY = { firstMs: 10_000, maxMs: 600_000 }
@@ -30,14 +30,14 @@ export const isImagePin = ({ label }: Pin): boolean => IMAGE_LABEL.test(label)
 
 type Wanted = Omit<Hold, 'packs'>
 
-interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GathererDeps {
+interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GatherBlobsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly writer: BucketWriter
   readonly pins: Pick<Pins, 'list' | 'find' | 'add' | 'remove'>
   /** Returns the named images, or undefined unless the root has chosen this node to save them. */
-  readonly images: () => BucketWork['images']
-  readonly lost: () => BucketWork['lost']
+  readonly images: () => BucketPollResponse['images']
+  readonly lost: () => BucketPollResponse['lost']
   readonly refresh: (signal: AbortSignal) => Promise<void>
 }
 
@@ -49,7 +49,7 @@ interface Failure {
 
 const nameOf = ({ reason, digest }: Wanted): string => `${reason} ${digest}`
 
-export class HoldController {
+export class BucketHoldController {
   readonly #deps: HoldKeeperDeps
   readonly #failures = new Map<string, Failure>()
   /** Keys of holds that this node has deleted but that are still in the cached listing. */
@@ -114,12 +114,12 @@ export class HoldController {
     const older = this.#ownPins
     if (due().length > 0 || older.some((pin) => !this.#listedPins.has(pin))) await refresh(signal)
     for (const pin of older) this.#listedPins.add(pin)
-    followUnpins(this.#deps, older)
+    applyRemoteUnpins(this.#deps, older)
     let count = 0
     for (let [next] = due(); next !== undefined; [next] = due()) {
       if (count++ === HOLDS_PER_ROUND) return true
       await this.#save(next, signal)
-      followUnpins(this.#deps, older)
+      applyRemoteUnpins(this.#deps, older)
     }
     const names = new Set(this.unsaved.map(nameOf))
     for (const name of this.#failures.keys()) if (!names.has(name)) this.#failures.delete(name)
@@ -182,8 +182,8 @@ export class HoldController {
     const atWallMs = Date.parse(atWall)
     return (
       lost !== undefined &&
-      atWallMs > lost.fromWallMs - SKEW_MS &&
-      atWallMs < lost.toWallMs + SKEW_MS
+      atWallMs > lost.fromWallMs - CLOCK_SKEW_MS_MAX &&
+      atWallMs < lost.toWallMs + CLOCK_SKEW_MS_MAX
     )
   }
 

@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BucketQuota } from '../../store/bucket/bucket-quota.ts'
@@ -14,7 +14,7 @@ import type { ObjectStore } from '../../store/bucket/object-store.ts'
 import { openPackIndex, type PackIndex } from '../../store/bucket/pack-index.ts'
 import { Presigner } from '../../store/bucket/presigner.ts'
 import { S3Store } from '../../store/bucket/s3-store.ts'
-import { withBucket } from '../../store/bucket/with-bucket.ts'
+import { withBucketFallback } from '../../store/bucket/with-bucket.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { BucketConfig } from '../config/bucket-settings.ts'
 import type { Config } from '../config/config.ts'
@@ -34,7 +34,7 @@ export interface OpenBucket {
   readonly presigner: Presigner
   /** Whether the S3 server is on loopback, which makes presigned URLs useless on other machines. */
   readonly isLocal: boolean
-  readonly alarm: Alarm
+  readonly alarm: ConditionVariable
 }
 
 /** Opens the bucket and registers it on `stack` for disposal. Throws MESH0104 if the node lacks the `store` role. */
@@ -58,7 +58,7 @@ export async function openBucket(
   const lifetime = new AbortController()
   stack.defer(() => lifetime.abort(new MeshError('MESH0108', 'the node is stopping')))
   const { signal } = lifetime
-  const alarm = new Alarm(clock)
+  const alarm = new ConditionVariable(clock)
   const view = new BucketView({ clock, log, objects, index })
   const onFailure = (): void => alarm.ring()
   const reader = new BucketReader({ clock, objects, index, view, onFailure, signal })
@@ -67,7 +67,7 @@ export async function openBucket(
     quota: new BucketQuota(quotaBytes),
     ...{ log, objects, index, view, reader, alarm },
     source: bucketSource(reader, bucket.url),
-    served: withBucket(store, reader, signal),
+    served: withBucketFallback(store, reader, signal),
     presigner: new Presigner({ objects, reader, isHere: (digest) => store.isListed(digest) }),
     isLocal: host === 'localhost' || isLoopback(host),
   }

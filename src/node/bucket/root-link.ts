@@ -2,12 +2,12 @@
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import type { BucketQuota } from '../../store/bucket/bucket-quota.ts'
 import {
   CopyToNodeResponse,
-  BucketWork,
+  BucketPollResponse,
   type CopyToNodeRequest,
   type BucketPollRequest,
   type ContentRef,
@@ -33,11 +33,11 @@ interface RootLinkDeps {
   readonly signal: AbortSignal
 }
 
-export class RootLink {
-  batch: BucketWork['batch']
+export class BucketWorkPoller {
+  batch: BucketPollResponse['batch']
   /** The images to save. Undefined while the root is unreachable, since it may have chosen another node. */
-  images: BucketWork['images']
-  lost: BucketWork['lost']
+  images: BucketPollResponse['images']
+  lost: BucketPollResponse['lost']
   /** Whether this node saves cache entries. Always true while the root is unreachable, since clients keep writing. */
   savesCaches = false
   /** Whether the root is too old to support buckets. */
@@ -45,12 +45,12 @@ export class RootLink {
   /** The bucket's data loss counter, as sent in the last report that the root acknowledged. */
   reportedLosses = 0
   readonly #deps: RootLinkDeps
-  readonly #alarm: Alarm
+  readonly #alarm: ConditionVariable
   #done: BucketPollRequest['done']
 
   constructor(deps: RootLinkDeps) {
     this.#deps = deps
-    this.#alarm = new Alarm(deps.clock)
+    this.#alarm = new ConditionVariable(deps.clock)
   }
 
   /** Marks the current batch as done, to be reported to the root. */
@@ -93,7 +93,7 @@ export class RootLink {
       ...(done && { done }),
     }
     const work = parseWith(
-      BucketWork,
+      BucketPollResponse,
       await this.#ask('/api/bucket-turn', turn),
       'work of a bucket',
     )
@@ -128,6 +128,6 @@ export class RootLink {
   #ask(path: string, body: object): Promise<unknown> {
     const { ask, signal } = this.#deps
     signal.throwIfAborted()
-    return orAborted(ask(path, JSON.stringify(body)), signal)
+    return raceWithAbort(ask(path, JSON.stringify(body)), signal)
   }
 }

@@ -2,17 +2,21 @@
 import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { GRANT, OidcGrantResponse, type Grant } from '../../wire/caches/cache-catalog.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import {
+  SIGNED_GRANT_FORMAT,
+  OidcGrantResponse,
+  type OidcAccessGrant,
+} from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
 import { CACHE_TOKEN_PREFIX } from '../../wire/caches/caches.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
-import type { Principal, Principals } from '../trust/principals.ts'
+import type { Principal, CallerAuthenticator } from '../trust/principals.ts'
 import type { PeerPermissions } from '../trust/peer-permissions.ts'
-import type { CatalogFollower } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './catalog-follower.ts'
 
 /** Maximum number of cached grants, and of cached verified bearer tokens. */
 const KNOWN_MAX = 10_000
@@ -31,7 +35,7 @@ export interface CacheIdentity {
 }
 
 /** A node that forwards a request on behalf of its client. */
-export interface Forwarder {
+export interface ForwardingNode {
   readonly peerId: string
   readonly name: string
   readonly standing: PeerPermissions
@@ -39,13 +43,13 @@ export interface Forwarder {
 
 interface AccessDeps {
   readonly clock: Clock
-  readonly catalog: Pick<CatalogFollower, 'current' | 'confirmed' | 'refresh' | 'openSigned'>
-  readonly principals: Pick<Principals, 'identify' | 'local' | 'shared'>
+  readonly catalog: Pick<CacheCatalogPoller, 'current' | 'confirmed' | 'refresh' | 'openSigned'>
+  readonly principals: Pick<CallerAuthenticator, 'identify' | 'local' | 'shared'>
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
 interface Exchange {
-  readonly grant: Promise<Grant>
+  readonly grant: Promise<OidcAccessGrant>
   failedAtMs?: number
 }
 
@@ -62,7 +66,7 @@ export class CacheAccess {
   }
 
   /** Authenticates a credential. Throws MESH0607 if it is invalid, or MESH0120 if the root is needed but unreachable. */
-  async identify(credential: Credential, from?: Forwarder): Promise<CacheIdentity> {
+  async identify(credential: Credential, from?: ForwardingNode): Promise<CacheIdentity> {
     await this.#deps.catalog.confirmed()
     switch (credential.kind) {
       case 'socket':
@@ -85,7 +89,10 @@ export class CacheAccess {
     return this.#deps.catalog.current?.tokens.has(digest) === true
   }
 
-  #atSocket(isShared: boolean, from: Forwarder | undefined): Pick<Principal, 'user' | 'roles'> {
+  #atSocket(
+    isShared: boolean,
+    from: ForwardingNode | undefined,
+  ): Pick<Principal, 'user' | 'roles'> {
     const { principals } = this.#deps
     if (from === undefined) return isShared ? principals.shared : principals.local
     const { roles, certificate } = from.standing
@@ -95,7 +102,7 @@ export class CacheAccess {
     }
   }
 
-  #ofPass(proof: Uint8Array, from: Forwarder | undefined): CacheIdentity {
+  #ofPass(proof: Uint8Array, from: ForwardingNode | undefined): CacheIdentity {
     const { clock, principals } = this.#deps
     const digest = sha256(Buffer.concat([proof, Buffer.from(from?.peerId ?? '')]))
     const known = this.#passes.get(digest)
@@ -167,17 +174,17 @@ export class CacheAccess {
     return exchange
   }
 
-  async #askRoot(token: string, digest: Digest): Promise<Grant> {
+  async #askRoot(token: string, digest: Digest): Promise<OidcAccessGrant> {
     const { clock, catalog, ask } = this.#deps
     using limit = deadline(clock, GRANT_MS_MAX, () => new Error('the root is slow'))
     try {
-      const answer = await orAborted(
+      const answer = await raceWithAbort(
         ask('/api/oidc-grants', JSON.stringify({ token })),
         limit.signal,
       )
       const signed = Buffer.from(parseWith(OidcGrantResponse, answer, 'grant').grant, 'base64')
-      const grant = catalog.openSigned(GRANT, signed)
-      if (grant.token !== digest || clock.wallMs() > grant.notAfterWallMs + SKEW_MS)
+      const grant = catalog.openSigned(SIGNED_GRANT_FORMAT, signed)
+      if (grant.token !== digest || clock.wallMs() > grant.notAfterWallMs + CLOCK_SKEW_MS_MAX)
         throw new Error('the grant is for another token, or has expired')
       return grant
     } catch (error) {

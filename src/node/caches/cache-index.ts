@@ -3,22 +3,22 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { ObjectIndex, LEGACY_OBJECT_INDEX } from '../../gateway/nix/object-index.ts'
-import { CacheScope, type ScopeCatalog } from '../../store/caches/cache-scope.ts'
+import { LocalCacheSet, type LocalCacheCatalog } from '../../store/caches/cache-scope.ts'
 import { openEntryTable, type EntryTable } from '../../store/caches/entry-table.ts'
 import { startMigration } from '../../store/caches/migration.ts'
 import { Replica } from '../../store/caches/replica.ts'
 import { SignedEntries } from '../../store/caches/signed-entries.ts'
 import { ActionCache, type Revocations } from '../../store/results/action-cache.ts'
-import { OLD_RESULTS } from '../../store/results/old-format.ts'
+import { LEGACY_ACTION_CACHE_FORMAT } from '../../store/results/old-format.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { Document } from '../state/documents.ts'
 import { KeeperLookups } from './keeper-lookups.ts'
-import { ResultState } from './result-state.ts'
+import { DurableActionCacheState } from './result-state.ts'
 
 export interface CacheIndex extends AsyncDisposable {
   readonly table: EntryTable
   readonly replica: Replica
-  readonly scope: CacheScope
+  readonly scope: LocalCacheSet
   readonly keepers: KeeperLookups
   readonly actions: ActionCache
   readonly objects: ObjectIndex
@@ -29,7 +29,7 @@ interface CacheIndexDeps {
   readonly log: Logger
   readonly signer: Signer
   readonly book?: Revocations
-  readonly catalog?: { readonly current: ScopeCatalog | undefined }
+  readonly catalog?: { readonly current: LocalCacheCatalog | undefined }
   /** Durable record of invalidated results. Set only on the root. */
   readonly withdrawals?: Document | undefined
 }
@@ -43,11 +43,11 @@ export async function openCacheIndex(
   const table = stack.use(
     await openEntryTable({ clock, log }, { directory: join(data, 'caches/index') }),
   )
-  const scope = new CacheScope(() => catalog?.current, {
+  const scope = new LocalCacheSet(() => catalog?.current, {
     selfId: signer.peerId,
     isRoot: withdrawals !== undefined,
   })
-  const state = new ResultState(withdrawals)
+  const state = new DurableActionCacheState(withdrawals)
   // Another leader may have replaced these entries, so they are invalid until a keeper sends them again.
   if (state.isOutdated(table.id, wasRestored))
     await table.invalidate(Object.values(scope.own).map(({ id }) => id))
@@ -58,7 +58,7 @@ export async function openCacheIndex(
   const actions = new ActionCache({ ...deps, book, state })
   const paths = new SignedEntries(deps, 'paths')
   for (const [entries, name, format] of [
-    [actions.entries, 'actions', OLD_RESULTS],
+    [actions.entries, 'actions', LEGACY_ACTION_CACHE_FORMAT],
     [paths, 'objects', LEGACY_OBJECT_INDEX],
   ] as const)
     stack.use(await startMigration({ log, entries }, { directory: join(data, name), format }))

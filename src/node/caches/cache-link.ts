@@ -2,7 +2,7 @@
 import type * as z from 'zod'
 import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { CacheCall, CacheFrame } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
@@ -84,7 +84,7 @@ export async function serveCalls(
       return { type: 'answer', id, answer: await answer(asked, ended.signal) }
     } catch (error) {
       const code = error instanceof MeshError ? error.code : 'MESH0505'
-      const message = shortened(messageOf(error), MESSAGE_CHARS_MAX).toWellFormed()
+      const message = truncateText(messageOf(error), MESSAGE_CHARS_MAX).toWellFormed()
       return { type: 'error', id, code, message }
     }
   }

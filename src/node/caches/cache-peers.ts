@@ -4,7 +4,7 @@ import { backoffMs } from '../../base/backoff.ts'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import type { CatalogNode } from '../../wire/caches/cache-catalog.ts'
 import {
   CACHE_FRAME_BYTES_MAX,
@@ -14,7 +14,7 @@ import {
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { CACHE_PROTOCOL } from '../../wire/work/work-messages.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { DataPlane } from '../blobs/data-plane.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { CacheLink } from './cache-link.ts'
@@ -45,21 +45,21 @@ export interface CachePeersDeps {
   readonly log: Logger
   readonly host: Pick<Host, 'open'>
   readonly plane: Pick<DataPlane, 'find'>
-  readonly blobs: Pick<Blobs, 'fetcher' | 'sourcesOf' | 'fromBucket'>
+  readonly blobs: Pick<BlobTransfers, 'fetcher' | 'sourcesOf' | 'fromBucket'>
   readonly onLink: (peer: CachePeer) => void
 }
 
 export class CachePeers implements Disposable {
   readonly #deps: CachePeersDeps
   readonly #wanted = new Map<string, Wanted>()
-  readonly #redial: Alarm
-  readonly #dialled: Alarm
+  readonly #redial: ConditionVariable
+  readonly #dialled: ConditionVariable
   readonly #lifetime = new AbortController()
 
   constructor(deps: CachePeersDeps) {
     this.#deps = deps
-    this.#redial = new Alarm(deps.clock)
-    this.#dialled = new Alarm(deps.clock)
+    this.#redial = new ConditionVariable(deps.clock)
+    this.#dialled = new ConditionVariable(deps.clock)
   }
 
   /** Connects to these nodes, and to no others. */

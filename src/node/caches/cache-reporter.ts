@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import {
-  COUNTS_REPORTED_MAX,
+  TRAFFIC_COUNTS_MAX,
   type CacheReport,
   type TrafficCount,
   type ReplicaState,
@@ -11,8 +11,8 @@ import {
 import {
   addTraffic,
   noTraffic,
-  OTHER_USERS,
-  type Tool,
+  OTHER_USERS_LABEL,
+  type CacheClientKind,
   type Traffic,
 } from '../../wire/caches/caches.ts'
 
@@ -22,7 +22,7 @@ const REPLICA_GAP_MS = 1_000
 const GAP_MS = 5_000
 const RETRY_MS = 10_000
 /** Maximum number of per-user rows. Further users are merged into one row per cache and tool. */
-const USERS_MAX = COUNTS_REPORTED_MAX / 5
+const USERS_MAX = TRAFFIC_COUNTS_MAX / 5
 
 interface ReporterDeps {
   readonly clock: Clock
@@ -33,7 +33,7 @@ interface ReporterDeps {
 
 export class CacheReporter implements Disposable {
   /** Traffic since the start, by cache and tool. */
-  readonly totals = new Map<string, Map<Tool, Traffic>>()
+  readonly totals = new Map<string, Map<CacheClientKind, Traffic>>()
   readonly #deps: ReporterDeps
   readonly #selfId: string
   #counts = new Map<string, TrafficCount>()
@@ -49,7 +49,7 @@ export class CacheReporter implements Disposable {
   }
 
   count(of: Omit<TrafficCount, 'traffic'>, traffic: Partial<Traffic>): void {
-    const tools = this.totals.get(of.cache) ?? new Map<Tool, Traffic>()
+    const tools = this.totals.get(of.cache) ?? new Map<CacheClientKind, Traffic>()
     this.totals.set(
       of.cache,
       tools.set(of.tool, addTraffic(tools.get(of.tool) ?? noTraffic(), traffic)),
@@ -62,9 +62,9 @@ export class CacheReporter implements Disposable {
     const key = `${cache} ${tool} ${user}`
     const known = this.#counts.get(key)
     if (known !== undefined) addTraffic(known.traffic, traffic)
-    else if (this.#counts.size >= USERS_MAX && user !== OTHER_USERS)
-      this.#add({ cache, tool, user: OTHER_USERS }, traffic)
-    else if (this.#counts.size < COUNTS_REPORTED_MAX)
+    else if (this.#counts.size >= USERS_MAX && user !== OTHER_USERS_LABEL)
+      this.#add({ cache, tool, user: OTHER_USERS_LABEL }, traffic)
+    else if (this.#counts.size < TRAFFIC_COUNTS_MAX)
       this.#counts.set(key, { cache, tool, user, traffic: addTraffic(noTraffic(), traffic) })
   }
 

@@ -2,11 +2,15 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { onDemand } from '../../base/on-demand.ts'
-import { checkWrite, type CacheRights, type OpenCache } from '../../gateway/cache/open-cache.ts'
+import { lazyResource } from '../../base/on-demand.ts'
+import {
+  assertWriteAllowed,
+  type CacheRights,
+  type NamedCacheHandle,
+} from '../../gateway/cache/open-cache.ts'
 import { isBuiltIn } from '../../store/caches/built-in.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { queryOfJobs } from '../../store/results/action-cache.ts'
+import { cacheQueryForJobs } from '../../store/results/action-cache.ts'
 import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import {
   ChangesResponse,
@@ -27,17 +31,17 @@ import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
-import type { Principals } from '../trust/principals.ts'
+import type { CallerAuthenticator } from '../trust/principals.ts'
 import type { PeerPermissions } from '../trust/peer-permissions.ts'
-import { CacheAccess, type CacheIdentity, type Forwarder } from './cache-access.ts'
+import { CacheAccess, type CacheIdentity, type ForwardingNode } from './cache-access.ts'
 import type { CacheIndex } from './cache-index.ts'
 import { serveCalls } from './cache-link.ts'
 import { CachePeers, type CachePeersDeps, type CachePeer } from './cache-peers.ts'
 import { CacheReporter } from './cache-reporter.ts'
-import type { CatalogFollower } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './catalog-follower.ts'
 import { REPLICA_LOAD_WAIT_MS } from './keeper-lookups.ts'
 import type { KeeperBlobFetcherDeps } from './keeper-blob-fetcher.ts'
-import { openReplica, type OpenReplica } from './open-replica.ts'
+import { openCacheReplica, type CacheReplica } from './open-replica.ts'
 import { RemoteIndex } from './remote-index.ts'
 import type { EndpointLinks } from './endpoint-links.ts'
 import { EndpointResponse } from '../../wire/caches/endpoint-messages.ts'
@@ -45,15 +49,15 @@ import { EndpointResponse } from '../../wire/caches/endpoint-messages.ts'
 /** Maximum number of replicas that a node outside the catalog connects to; keepers are preferred. */
 const CONTACTS_MAX = 4
 
-export interface CachesDeps
+export interface CacheServiceDeps
   extends Omit<CachePeersDeps, 'onLink'>, Pick<KeeperBlobFetcherDeps, 'replicator' | 'bucket'> {
   readonly blobs: CachePeersDeps['blobs'] & KeeperBlobFetcherDeps['blobs']
   readonly clock: Clock
   readonly log: Logger
   readonly store: FsBlobStore
-  readonly catalog: CatalogFollower
+  readonly catalog: CacheCatalogPoller
   readonly cacheIndex: CacheIndex
-  readonly principals: Principals
+  readonly principals: CallerAuthenticator
   readonly endpointLinks: EndpointLinks
   /** The roles of a connected node; undefined once it is revoked. */
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
@@ -62,15 +66,15 @@ export interface CachesDeps
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
-export class Caches implements AsyncDisposable {
+export class CacheService implements AsyncDisposable {
   readonly access: CacheAccess
   readonly peers: CachePeers
   readonly reporter: CacheReporter
-  readonly #deps: CachesDeps
+  readonly #deps: CacheServiceDeps
   readonly remote: RemoteIndex
-  readonly #replica = onDemand(() => this.#openReplica())
+  readonly #replica = lazyResource(() => this.#openReplica())
 
-  constructor(deps: CachesDeps) {
+  constructor(deps: CacheServiceDeps) {
     this.#deps = deps
     this.access = new CacheAccess(deps)
     this.peers = new CachePeers({
@@ -87,16 +91,16 @@ export class Caches implements AsyncDisposable {
     this.remote = new RemoteIndex({ ...deps, peers: this.peers })
   }
 
-  async #openReplica(): Promise<OpenReplica> {
+  async #openReplica(): Promise<CacheReplica> {
     const { peers } = this
     const onChange = (): void => this.reporter.due()
-    const open = openReplica({ ...this.#deps, peers, onChange })
+    const open = openCacheReplica({ ...this.#deps, peers, onChange })
     for (const peer of peers.connected) open.onLink(peer)
     return open
   }
 
   /** Returns the replica, if the root has assigned this node a copy of the index. */
-  async indexed(): Promise<OpenReplica | undefined> {
+  async indexed(): Promise<CacheReplica | undefined> {
     return this.#deps.catalog.self?.hasIndex === true ? this.#replica.ifOpen() : undefined
   }
 
@@ -134,7 +138,7 @@ export class Caches implements AsyncDisposable {
   }
 
   /** Opens a cache for a client. Throws MESH0603 (no read access), MESH0601 (no such cache) or an `identify` error. */
-  async open(name: string, credential: Credential): Promise<OpenCache> {
+  async open(name: string, credential: Credential): Promise<NamedCacheHandle> {
     const { catalog } = this.#deps
     const identity = await this.access.identify(credential)
     const cache = await this.#readable(name, identity)
@@ -179,12 +183,12 @@ export class Caches implements AsyncDisposable {
     name: string,
     values: readonly KeyedValue[],
     credential: Credential,
-    from?: Forwarder,
+    from?: ForwardingNode,
   ): Promise<void> {
     const { replica, replication } = await this.#replica.get()
     const identity = await this.access.identify(credential, from)
     const cache = await this.#readable(name, identity)
-    checkWrite(rightsOf(cache, identity), 0)
+    assertWriteAllowed(rightsOf(cache, identity), 0)
     await replica.put(cache, values, {
       writer: identity.user,
       version: this.#deps.catalog.current?.version ?? 0,
@@ -220,7 +224,7 @@ export class Caches implements AsyncDisposable {
     if (isForNamed ? catalog.self?.hasIndex !== true : !scope.isReplica())
       throw new MeshError('MESH0604', `${self().name} has no index of the caches`)
     if (call.method === 'results') {
-      const query = queryOfJobs(call.jobs.map(sha256))
+      const query = cacheQueryForJobs(call.jobs.map(sha256))
       return encodeObject(EntriesResponse, {
         entries: await this.#builtIn(scope.root?.results.id ?? '', query),
       })
@@ -246,7 +250,7 @@ export class Caches implements AsyncDisposable {
     }
     const refs = call.values.map(({ blob }) => blob)
     for (const { digest, size } of refs) {
-      checkWrite(rightsOf(cache, identity), size)
+      assertWriteAllowed(rightsOf(cache, identity), size)
       if (((await store.sizeOf(digest)) ?? size) !== size)
         throw new MeshError('MESH0210', `the value ${digest} does not have ${size} bytes`)
     }

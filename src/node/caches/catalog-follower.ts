@@ -7,11 +7,11 @@ import { dirname } from 'node:path'
 import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import { replaceFileAsync } from '../../io/fs/replace-file.ts'
 import {
-  CATALOG,
+  SIGNED_CATALOG_FORMAT,
   CatalogSyncResponse,
   type Catalog,
   type CatalogCache,
@@ -23,7 +23,7 @@ import {
 } from '../../wire/caches/cache-catalog.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { verifySignedObject, type StatementKind } from '../../wire/core/signed-object.ts'
+import { verifySignedObject, type SignedObjectFormat } from '../../wire/core/signed-object.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 
@@ -37,7 +37,7 @@ const REFRESH_GAP_MS = 200
 const FIRST_SYNC_MS = 3_000
 
 /** A catalog, indexed for look-ups. */
-export interface KnownCatalog {
+export interface IndexedCacheCatalog {
   readonly signed: Uint8Array
   readonly root: string
   readonly version: number
@@ -57,17 +57,17 @@ interface FollowerDeps {
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
-export class CatalogFollower implements AsyncDisposable {
+export class CacheCatalogPoller implements AsyncDisposable {
   /** Whether the root has sent a catalog newer than the copy on disk. Every root restart issues a new catalog. */
   hasSynced = false
   readonly #deps: FollowerDeps
   readonly #file: string
   readonly #selfId: string
   readonly #lifetime = new AbortController()
-  readonly #alarm: Alarm
-  readonly #synced: Alarm
+  readonly #alarm: ConditionVariable
+  readonly #synced: ConditionVariable
   #unconfirmedUntilMs = -Infinity
-  #current: KnownCatalog | undefined
+  #current: IndexedCacheCatalog | undefined
   #endpoint: () => EndpointUrls | undefined = () => undefined
   #onChange: () => Promise<void> = async () => undefined
   #isFollowing = false
@@ -81,12 +81,12 @@ export class CatalogFollower implements AsyncDisposable {
     this.#deps = deps
     this.#file = options.file
     this.#selfId = options.selfId
-    this.#alarm = new Alarm(deps.clock)
-    this.#synced = new Alarm(deps.clock)
+    this.#alarm = new ConditionVariable(deps.clock)
+    this.#synced = new ConditionVariable(deps.clock)
     this.#current = this.#read()
   }
 
-  get current(): KnownCatalog | undefined {
+  get current(): IndexedCacheCatalog | undefined {
     return this.#current
   }
 
@@ -148,7 +148,7 @@ export class CatalogFollower implements AsyncDisposable {
     try {
       const gapMs = this.#askedAtMs + REFRESH_GAP_MS - clock.nowMs()
       if (gapMs > 0) await sleep(clock, gapMs, limit.signal)
-      await orAborted(this.#sync({ mayWait: false }), limit.signal)
+      await raceWithAbort(this.#sync({ mayWait: false }), limit.signal)
       return true
     } catch {
       return false
@@ -160,7 +160,7 @@ export class CatalogFollower implements AsyncDisposable {
     while (!signal.aborted) {
       let againMs: number
       try {
-        againMs = await orAborted(this.#sync({ mayWait: this.#isWaiting }), signal)
+        againMs = await raceWithAbort(this.#sync({ mayWait: this.#isWaiting }), signal)
       } catch (error) {
         this.#deps.log.debug({ reason: messageOf(error) }, 'the catalog of caches was not read')
         againMs = hasCode(error, 'MESH0601') ? OLD_ROOT_MS : RETRY_MS
@@ -199,7 +199,7 @@ export class CatalogFollower implements AsyncDisposable {
 
   /** Applies a catalog received from any node, if it is newer. Throws if the root did not sign it. */
   async take(signed: Uint8Array): Promise<void> {
-    const catalog = indexed(signed, this.openSigned(CATALOG, signed))
+    const catalog = indexed(signed, this.openSigned(SIGNED_CATALOG_FORMAT, signed))
     if (catalog.version <= (this.#current?.version ?? 0) || this.#lifetime.signal.aborted) return
     // A standalone node without caches does not write the catalog to disk.
     const isKept = [catalog, this.#current].some(
@@ -217,7 +217,7 @@ export class CatalogFollower implements AsyncDisposable {
   }
 
   /** Verifies and decodes a statement signed by the root. Throws MESH0210, MESH0603 and `TrustStore.admit` errors. */
-  openSigned<T extends SignedByRoot>(kind: StatementKind<T>, signed: Uint8Array): T {
+  openSigned<T extends SignedByRoot>(kind: SignedObjectFormat<T>, signed: Uint8Array): T {
     const { book, clock } = this.#deps
     const said = verifySignedObject(kind, signed)
     const { certificate, root } = said
@@ -233,11 +233,11 @@ export class CatalogFollower implements AsyncDisposable {
   }
 
   /** Reads the catalog from disk. Ignores certificate expiry, which may have happened while this node was down. */
-  #read(): KnownCatalog | undefined {
+  #read(): IndexedCacheCatalog | undefined {
     const { book, log } = this.#deps
     try {
       const signed = readFileSync(this.#file)
-      const catalog = verifySignedObject(CATALOG, signed)
+      const catalog = verifySignedObject(SIGNED_CATALOG_FORMAT, signed)
       const mesh = catalog.certificate && readCertificate(catalog.certificate).mesh
       return book === undefined || mesh === book.mesh ? indexed(signed, catalog) : undefined
     } catch (error) {
@@ -252,7 +252,7 @@ export class CatalogFollower implements AsyncDisposable {
   }
 }
 
-function indexed(signed: Uint8Array, catalog: Catalog): KnownCatalog {
+function indexed(signed: Uint8Array, catalog: Catalog): IndexedCacheCatalog {
   const { root, version, rulesVersion, caches, tokens, nodes } = catalog
   return {
     ...{ signed, root, version, rulesVersion },

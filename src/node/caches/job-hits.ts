@@ -2,39 +2,39 @@
  * Finds cache hits without the root. Results that depend on a worker's userland are excluded, since only the root knows
  * whether any worker still has that userland.
  */
-import { isPrivate } from '../../scheduler/state/credentials.ts'
+import { hasPrivateResult } from '../../scheduler/state/credentials.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { findIncompleteEntries } from '../../store/incomplete-entries.ts'
-import type { HitQuery, Hits } from '../../wire/jobs/cache-hits.ts'
+import type { CacheLookupRequest, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import {
   jobKey,
   resolveDerivation,
   type Derivation,
   type ResolvedDerivation,
 } from '../../wire/jobs/derivation.ts'
-import { needsRoot } from '../../wire/jobs/direct.ts'
+import { needsRootScheduling } from '../../wire/jobs/direct.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { Principal } from '../trust/principals.ts'
 import { requiresVm } from '../trust/vm-policy.ts'
 import type { LazyCaches } from './lazy-caches.ts'
 
-export interface HitDeps {
+export interface FetchCacheHitsDeps {
   readonly store: FsBlobStore
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly caches: LazyCaches
   readonly book: TrustStore | undefined
 }
 
 /** Fetches the outputs of the hits from the keepers. A result whose outputs they lack is a miss. */
-export async function fetchHits(
-  deps: HitDeps,
-  { derivations, indexOnly }: HitQuery,
+export async function fetchCacheHits(
+  deps: FetchCacheHitsDeps,
+  { derivations, indexOnly }: CacheLookupRequest,
   by: Principal,
   signal: AbortSignal,
-): Promise<Hits> {
+): Promise<CacheLookupResponse> {
   const hits = await hitsOf(deps, derivations, by)
   if (indexOnly === true) return { outputs: hits.map((hit) => hit?.outputs ?? null) }
   const wanted = await findIncompleteEntries(
@@ -51,7 +51,7 @@ export async function fetchHits(
 
 /** Fetches the outputs from other cache nodes, and returns the outputs that are still incomplete. */
 async function fetchOutputs(
-  { caches, store, blobs }: HitDeps,
+  { caches, store, blobs }: FetchCacheHitsDeps,
   wanted: readonly Entry[],
   signal: AbortSignal,
 ): Promise<Entry[]> {
@@ -72,7 +72,7 @@ async function fetchOutputs(
 
 /** Returns a cache hit or undefined for each derivation, without checking that the outputs still exist. */
 async function hitsOf(
-  { caches, book }: HitDeps,
+  { caches, book }: FetchCacheHitsDeps,
   derivations: readonly Derivation[],
   { user, tags }: Pick<Principal, 'user' | 'tags'>,
 ): Promise<(ActionResult | undefined)[]> {
@@ -97,7 +97,7 @@ async function hitsOf(
 }
 
 function cacheableJob(derivation: Derivation): ResolvedDerivation | undefined {
-  return needsRoot(derivation) || isPrivate(derivation)
+  return needsRootScheduling(derivation) || hasPrivateResult(derivation)
     ? undefined
     : resolveDerivation(derivation, () => undefined)
 }

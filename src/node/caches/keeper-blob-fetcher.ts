@@ -1,21 +1,30 @@
 /** Downloads the blobs that a keeper lacks for a batch of entries: values of named caches, and outputs of results. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { RECENT_MS } from '../../store/retention/gc-plan.ts'
-import { asEntry, findIncompleteEntries, type BlobEntry } from '../../store/incomplete-entries.ts'
+import { RECENTLY_USED_MS } from '../../store/retention/gc-plan.ts'
+import {
+  retainedToBlobEntry,
+  findIncompleteEntries,
+  type BlobEntry,
+} from '../../store/incomplete-entries.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import type { Blobs } from '../blobs/blobs.ts'
-import type { Shortfall } from '../blobs/copy-goal.ts'
-import { failedCopiesOf, pullRoute, type FailedCopy, type CopyRoute } from '../blobs/copy-routes.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
+import type { MissingCopies } from '../blobs/copy-goal.ts'
+import {
+  failedCopiesOf,
+  downloadCopier,
+  type FailedCopy,
+  type CopyBlobsFunction,
+} from '../blobs/copy-routes.ts'
 import type { Replicator } from '../blobs/replicator.ts'
 import type { CachePeers } from './cache-peers.ts'
 import { CopySpaceBudget } from './copy-space-budget.ts'
-import type { CopyPass } from './keeper-goal.ts'
+import type { BlobFetchPass } from './keeper-goal.ts'
 
 const NO_SOURCE = 'no connected node has it'
 const NO_ROOM = 'the store has no space for more copies; see mesh du there, and raise store.quota'
@@ -37,8 +46,8 @@ export interface KeeperBlobFetcherDeps {
   readonly store: FsBlobStore
   readonly replicator: Replicator
   readonly peers: Pick<CachePeers, 'gather'>
-  readonly blobs: Pick<Blobs, 'obtain'> & {
-    readonly index: Pick<Blobs['index'], 'locate' | 'recordsOf'>
+  readonly blobs: Pick<BlobTransfers, 'obtain'> & {
+    readonly index: Pick<BlobTransfers['index'], 'locate' | 'recordsOf'>
   }
   readonly bucket?: { readonly source: Pick<BlobSource, 'lacksAll'> } | undefined
 }
@@ -55,13 +64,13 @@ export class KeeperBlobFetcher {
   /** Fetches cache values from peers, without the root. The cache quotas bound the disk space used. */
   async fetchValues(
     values: readonly BlobRef[],
-    pass: CopyPass,
+    pass: BlobFetchPass,
     signal: AbortSignal,
-  ): Promise<Shortfall> {
+  ): Promise<MissingCopies> {
     const { replicator, peers, store } = this.#deps
     if (this.#skips(pass)) return { waiting: 0 }
     const lacking = await this.#storeFor(pass).missing(values)
-    const route: CopyRoute = async (entries) => {
+    const route: CopyBlobsFunction = async (entries) => {
       const refs = entries.filter((entry) => entry.kind !== 'symlink')
       await peers.gather(refs)
       return failedCopiesOf(
@@ -69,16 +78,16 @@ export class KeeperBlobFetcher {
         NO_SOURCE,
       )
     }
-    const entries = lacking.map((ref) => asEntry({ ...ref, kind: 'file' }))
+    const entries = lacking.map((ref) => retainedToBlobEntry({ ...ref, kind: 'file' }))
     return tally(await replicator.copy({ reason: 'cache', entries, route }, signal), pass)
   }
 
   /** Fetches outputs from other cache nodes (no root needed), then from holders in the blob index or from the builder. */
   async fetchOutputs(
     outputs: readonly WantedOutput[],
-    pass: CopyPass,
+    pass: BlobFetchPass,
     signal: AbortSignal,
-  ): Promise<Shortfall> {
+  ): Promise<MissingCopies> {
     if (this.#skips(pass)) return { waiting: 0 }
     // Key by kind too, since a file can have the same digest as a directory listing.
     const distinct = [
@@ -110,7 +119,7 @@ export class KeeperBlobFetcher {
         [from],
       )
     })
-    await orAborted(gathering, signal)
+    await raceWithAbort(gathering, signal)
     for (const entry of lacking) if (this.#isInBucket(entry)) missing.delete(entry)
     await mapLimited(
       await this.#byHolders(rest(), pass, signal),
@@ -122,7 +131,7 @@ export class KeeperBlobFetcher {
 
   async #byHolders(
     outputs: readonly WantedOutput[],
-    pass: CopyPass,
+    pass: BlobFetchPass,
     signal: AbortSignal,
   ): Promise<{ some: WantedOutput[]; from: PeerRecord[] }[]> {
     const { clock, blobs } = this.#deps
@@ -162,7 +171,7 @@ export class KeeperBlobFetcher {
   async #pull(
     outputs: readonly WantedOutput[],
     from: readonly PeerRecord[],
-    { kind }: CopyPass,
+    { kind }: BlobFetchPass,
     signal: AbortSignal,
   ): Promise<FailedCopy[]> {
     const { replicator, blobs } = this.#deps
@@ -176,14 +185,14 @@ export class KeeperBlobFetcher {
       else refused.push(entry)
     }
     const failed = await replicator.copy(
-      { reason: 'output', entries, route: pullRoute(blobs, from) },
+      { reason: 'output', entries, route: downloadCopier(blobs, from) },
       signal,
     )
     return [...failed, ...failedCopiesOf(refused, NO_ROOM)]
   }
 
   #isRecent({ usedAtWallMs }: WantedOutput): boolean {
-    return this.#deps.clock.wallMs() - usedAtWallMs < RECENT_MS
+    return this.#deps.clock.wallMs() - usedAtWallMs < RECENTLY_USED_MS
   }
 
   #isInBucket(ref: BlobRef): boolean {
@@ -191,11 +200,11 @@ export class KeeperBlobFetcher {
     return source !== undefined && (ref.size === 0 || source.lacksAll?.([ref]) === false)
   }
 
-  #skips({ kind }: CopyPass): boolean {
+  #skips({ kind }: BlobFetchPass): boolean {
     return kind === 'audit' && this.#room.bytesBelow('audit') <= 0
   }
 
-  #storeFor({ kind }: CopyPass): Pick<FsBlobStore, 'missing' | 'read'> {
+  #storeFor({ kind }: BlobFetchPass): Pick<FsBlobStore, 'missing' | 'read'> {
     const { store } = this.#deps
     if (kind === 'new') return store
     return {
@@ -211,7 +220,7 @@ function* groupsOf(outputs: readonly WantedOutput[]): Generator<WantedOutput[]> 
   for (let at = 0; at < dir.length; at += TREES_AT_ONCE) yield dir.slice(at, at + TREES_AT_ONCE)
 }
 
-function tally(missing: readonly FailedCopy[], { failedForMs }: CopyPass): Shortfall {
+function tally(missing: readonly FailedCopy[], { failedForMs }: BlobFetchPass): MissingCopies {
   const failed = missing.filter(
     ({ problem, isNotGiven = false }) =>
       problem !== NO_SOURCE && !(isNotGiven && failedForMs >= NOT_GIVEN_MS),

@@ -5,11 +5,15 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import { copyRetryMs } from '../../base/copy-retry.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { CopyReason } from '../../wire/blobs/copies.ts'
-import { sumOfShortfalls, type Shortfall, type GoalHandle } from '../blobs/copy-goal.ts'
+import {
+  sumMissingCopies,
+  type MissingCopies,
+  type ReplicationGoalHandle,
+} from '../blobs/copy-goal.ts'
 import type { Replicator } from '../blobs/replicator.ts'
 
 const BATCH = 256
@@ -20,14 +24,14 @@ const UNAVAILABLE_MS = 3600_000
 const FIRST_AUDIT_MS = 600_000
 const AUDIT_MS = 24 * 3600_000
 
-export interface CopyPass {
+export interface BlobFetchPass {
   /** Why the entries are copied. Only `new` marks local blobs as recently used, as another node may have used them. */
   readonly kind: 'new' | 'retry' | 'audit'
   /** The time since the first failure. */
   readonly failedForMs: number
 }
 
-export interface KeeperGoalSpec {
+export interface KeeperBlobSyncOptions {
   readonly reason: CopyReason
   /** Name of the persisted log position up to which no blobs are pending. */
   readonly mark: string
@@ -35,9 +39,9 @@ export interface KeeperGoalSpec {
   /** Downloads the blobs of these entries that the store lacks. */
   readonly fetch: (
     entries: readonly CacheEntry[],
-    pass: CopyPass,
+    pass: BlobFetchPass,
     signal: AbortSignal,
-  ) => Promise<Shortfall>
+  ) => Promise<MissingCopies>
 }
 
 interface KeeperGoalDeps {
@@ -54,30 +58,30 @@ interface Gap {
   readonly after: number
   readonly upTo: number
   readonly sinceMs: number
-  shortfall: Shortfall
+  shortfall: MissingCopies
   failureCount: number
   /** Earliest retry time of this log range. Set to half the backoff, so that it has passed by the next repair run. */
   dueAtMs: number
 }
 
-export class KeeperGoal implements AsyncDisposable {
+export class KeeperBlobSync implements AsyncDisposable {
   readonly #deps: KeeperGoalDeps
-  readonly #kind: KeeperGoalSpec
-  readonly #following: GoalHandle
-  readonly #repairing: GoalHandle
-  readonly #advanced: Alarm
+  readonly #kind: KeeperBlobSyncOptions
+  readonly #following: ReplicationGoalHandle
+  readonly #repairing: ReplicationGoalHandle
+  readonly #advanced: ConditionVariable
   /** Log position up to which every entry has been tried at least once. */
   #position: number
   #gaps: Gap[] = []
   #auditAtMs: number
   #changeCount = 0
 
-  constructor(deps: KeeperGoalDeps, kind: KeeperGoalSpec) {
+  constructor(deps: KeeperGoalDeps, kind: KeeperBlobSyncOptions) {
     const { clock, table, replicator, isKeeper } = deps
     const { reason } = kind
     this.#deps = deps
     this.#kind = kind
-    this.#advanced = new Alarm(clock)
+    this.#advanced = new ConditionVariable(clock)
     this.#position = table.markOf(kind.mark)
     this.#auditAtMs = clock.nowMs() + FIRST_AUDIT_MS
     this.#following = replicator.watch({
@@ -96,8 +100,8 @@ export class KeeperGoal implements AsyncDisposable {
     })
   }
 
-  get shortfall(): Shortfall {
-    return sumOfShortfalls(this.#gaps.map(({ shortfall }) => shortfall))
+  get shortfall(): MissingCopies {
+    return sumMissingCopies(this.#gaps.map(({ shortfall }) => shortfall))
   }
 
   /** Change log position up to which this node has all blobs, except blobs that no connected node has. */
@@ -142,7 +146,11 @@ export class KeeperGoal implements AsyncDisposable {
   }
 
   /** Fetches the blobs for one batch of change log entries, and returns the log position after the batch. */
-  async #tryBatch(after: number, kind: CopyPass['kind'], signal: AbortSignal): Promise<number> {
+  async #tryBatch(
+    after: number,
+    kind: BlobFetchPass['kind'],
+    signal: AbortSignal,
+  ): Promise<number> {
     const { clock, table } = this.#deps
     const { entries, upTo } = await table.changes(after, BATCH)
     const shortfall = await this.#kind.fetch(entries, { kind, failedForMs: 0 }, signal)
@@ -157,7 +165,7 @@ export class KeeperGoal implements AsyncDisposable {
       sinceMs: clock.nowMs(),
       failureCount: 1,
       dueAtMs: clock.nowMs() + copyRetryMs(1) / 2,
-      shortfall: last === undefined ? shortfall : sumOfShortfalls([last.shortfall, shortfall]),
+      shortfall: last === undefined ? shortfall : sumMissingCopies([last.shortfall, shortfall]),
     })
     this.#repairing.wake()
     return upTo
@@ -181,10 +189,10 @@ export class KeeperGoal implements AsyncDisposable {
   async #retry(gap: Gap, signal: AbortSignal): Promise<void> {
     const { clock, table, isPeerOffline } = this.#deps
     const failedForMs = clock.nowMs() - gap.sinceMs
-    let sum: Shortfall = { waiting: 0 }
+    let sum: MissingCopies = { waiting: 0 }
     for (let at = gap.after; at < gap.upTo;) {
       const { entries, upTo } = await table.changes(at, Math.min(BATCH, gap.upTo - at))
-      sum = sumOfShortfalls([
+      sum = sumMissingCopies([
         sum,
         await this.#kind.fetch(entries, { kind: 'retry', failedForMs }, signal),
       ])

@@ -5,9 +5,9 @@
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { Alarm } from '../../io/async/alarm.ts'
-import type { CacheScope } from '../../store/caches/cache-scope.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
+import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { Replica } from '../../store/caches/replica.ts'
 import type { RemoteReplicas } from '../../store/caches/signed-entries.ts'
@@ -40,12 +40,12 @@ interface LookupDeps {
   readonly log: Logger
   readonly table: EntryTable
   readonly replica: Replica
-  readonly scope: CacheScope
+  readonly scope: LocalCacheSet
 }
 
 export class KeeperLookups implements RemoteReplicas {
   /** Must be signalled when `isAlone` may have changed. */
-  readonly changed: Alarm
+  readonly changed: ConditionVariable
   /** Connections to other cache replicas; undefined until the node's network is up. */
   links: ReplicaLinks | undefined
   readonly #deps: LookupDeps
@@ -56,7 +56,7 @@ export class KeeperLookups implements RemoteReplicas {
   constructor(deps: LookupDeps) {
     const { clock, scope, table } = deps
     this.#deps = deps
-    this.changed = new Alarm(clock)
+    this.changed = new ConditionVariable(clock)
     this.#isComplete = scope.isRoot && !table.isRefilling
     this.#waitsUntilMs = scope.isRoot ? clock.nowMs() + FIRST_KEEPER_MS : 0
   }
@@ -85,7 +85,7 @@ export class KeeperLookups implements RemoteReplicas {
     const ask = async ({ node, link }: CachePeer, batch: EntryQuery): Promise<CacheEntry[]> => {
       try {
         const answer = link.call({ method: 'entries', cache, ...batch }, EntriesResponse, ANSWER_MS)
-        return (await orAborted(answer, limit.signal)).entries
+        return (await raceWithAbort(answer, limit.signal)).entries
       } catch (error) {
         log.debug(
           { node: node.record.name, reason: messageOf(error) },

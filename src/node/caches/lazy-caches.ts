@@ -1,32 +1,35 @@
 /** Lazily opens a node's cache service, which most nodes never need. */
-import { onDemand } from '../../base/on-demand.ts'
+import { lazyResource } from '../../base/on-demand.ts'
 import type { EndpointUrls } from '../../wire/caches/cache-catalog.ts'
 import { CACHE_FRAME_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import { CACHE_PROTOCOL } from '../../wire/work/work-messages.ts'
 import type { Host } from '../links/libp2p-host.ts'
-import type { Caches, CachesDeps } from './caches.ts'
+import type { CacheService, CacheServiceDeps } from './caches.ts'
 
 /** Maximum number of streams per peer. A peer uses one, but may open another before the old one has closed. */
 const STREAMS_MAX = 4
 
 export interface LazyCaches extends AsyncDisposable {
-  readonly catalog: CachesDeps['catalog']
-  readonly index: CachesDeps['cacheIndex']
-  readonly get: () => Promise<Caches>
-  readonly ifOpen: () => Promise<Caches | undefined>
+  readonly catalog: CacheServiceDeps['catalog']
+  readonly index: CacheServiceDeps['cacheIndex']
+  readonly get: () => Promise<CacheService>
+  readonly ifOpen: () => Promise<CacheService | undefined>
 }
 
 /** Sets up lazy opening of the caches, and starts following the root's catalog if this node may need it. */
 export async function openLazyCaches(
-  deps: CachesDeps & { readonly host: Host; readonly endpoint: () => EndpointUrls | undefined },
+  deps: CacheServiceDeps & {
+    readonly host: Host
+    readonly endpoint: () => EndpointUrls | undefined
+  },
   options: { readonly isStore: boolean; readonly hasBucket: boolean },
 ): Promise<LazyCaches> {
   const { log, host, catalog, endpoint } = deps
   const { table, scope, keepers } = deps.cacheIndex
-  let opened: Caches | undefined
-  const { get, ifOpen } = onDemand(async () => {
-    const caches = (opened = new (await import('./caches.ts')).Caches(deps))
+  let opened: CacheService | undefined
+  const { get, ifOpen } = lazyResource(async () => {
+    const caches = (opened = new (await import('./caches.ts')).CacheService(deps))
     // An index that cannot be opened now is tried again with each call.
     await caches
       .apply()

@@ -1,13 +1,13 @@
 /** Registers a keeper's replication goals. Values and outputs have separate goals, since writes wait for values. */
-import type { Alarm } from '../../io/async/alarm.ts'
+import type { ConditionVariable } from '../../io/async/alarm.ts'
 import { blobsReferencedBy } from '../../store/caches/built-in.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
-import { asEntry } from '../../store/incomplete-entries.ts'
+import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { COPY_BATCH_DELAY_MS } from '../blobs/copy-goal.ts'
 import type { CachePeers } from './cache-peers.ts'
-import type { CatalogFollower } from './catalog-follower.ts'
-import { KeeperGoal } from './keeper-goal.ts'
+import type { CacheCatalogPoller } from './catalog-follower.ts'
+import { KeeperBlobSync } from './keeper-goal.ts'
 import {
   KeeperBlobFetcher,
   type KeeperBlobFetcherDeps,
@@ -27,9 +27,9 @@ export interface Keeper extends AsyncDisposable {
 interface KeeperDeps extends KeeperBlobFetcherDeps {
   readonly table: EntryTable
   readonly peers: CachePeers
-  readonly catalog: Pick<CatalogFollower, 'self' | 'current'>
+  readonly catalog: Pick<CacheCatalogPoller, 'self' | 'current'>
   /** Signalled when the change log grows. */
-  readonly grown: Alarm
+  readonly grown: ConditionVariable
   readonly onChange: () => void
 }
 
@@ -43,7 +43,7 @@ export function openKeeper(deps: KeeperDeps): Keeper {
     isKeeper: () => catalog.self?.isKeeper === true,
     isPeerOffline: () => peers.unreached.length > 0,
   }
-  const values = new KeeperGoal(common, {
+  const values = new KeeperBlobSync(common, {
     reason: 'cache',
     mark: 'copied',
     gatherMs: () => (hasNamedCaches() ? undefined : COPY_BATCH_DELAY_MS),
@@ -54,7 +54,7 @@ export function openKeeper(deps: KeeperDeps): Keeper {
         signal,
       ),
   })
-  const outputs = new KeeperGoal(common, {
+  const outputs = new KeeperBlobSync(common, {
     reason: 'output',
     mark: 'outputs copied',
     gatherMs: () => COPY_BATCH_DELAY_MS,
@@ -86,5 +86,9 @@ export function openKeeper(deps: KeeperDeps): Keeper {
 function outputsOf(entry: CacheEntry): WantedOutput[] {
   if (entry.inline === undefined) return []
   const { blobs, builder } = blobsReferencedBy(entry)
-  return blobs.map((blob) => ({ entry: asEntry(blob), builder, usedAtWallMs: entry.usedAtWallMs }))
+  return blobs.map((blob) => ({
+    entry: retainedToBlobEntry(blob),
+    builder,
+    usedAtWallMs: entry.usedAtWallMs,
+  }))
 }

@@ -1,7 +1,7 @@
 /** Starts replication, blob copying and sweeping on a node that has a cache index replica, or a stale one to remove. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { messageOf } from '../../base/errors.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { Replica } from '../../store/caches/replica.ts'
@@ -14,9 +14,9 @@ import {
 } from '../../wire/caches/cache-catalog.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { CachePeers, CachePeer } from './cache-peers.ts'
-import type { CatalogFollower } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './catalog-follower.ts'
 import type { CacheIndex } from './cache-index.ts'
 import { withTransferTimeout } from './transfer-timeout.ts'
 import { Replication } from './replication.ts'
@@ -30,7 +30,7 @@ const PROBLEM_CHARS_MAX = 1_000
 const STORE_FULL =
   'its store is full; see mesh du there, and raise store.quota or lower the quotas of the caches'
 
-export interface OpenReplica extends AsyncDisposable {
+export interface CacheReplica extends AsyncDisposable {
   readonly table: EntryTable
   readonly replica: Replica
   readonly replication: Replication
@@ -50,19 +50,19 @@ export interface OpenReplica extends AsyncDisposable {
   state(): Promise<ReplicaState>
 }
 
-export function openReplica(
+export function openCacheReplica(
   deps: KeeperBlobFetcherDeps & {
     readonly clock: Clock
     readonly log: Logger
     readonly store: FsBlobStore
-    readonly catalog: CatalogFollower
+    readonly catalog: CacheCatalogPoller
     readonly cacheIndex: CacheIndex
     readonly peers: CachePeers
-    readonly blobs: Pick<Blobs, 'fromBucket'>
+    readonly blobs: Pick<BlobTransfers, 'fromBucket'>
     /** Called when `state` may have changed. */
     readonly onChange: () => void
   },
-): OpenReplica {
+): CacheReplica {
   const { clock, log, store, catalog, peers, blobs } = deps
   const { table, replica, scope, actions } = deps.cacheIndex
   const lifetime = new AbortController()
@@ -140,7 +140,7 @@ export function openReplica(
         unreached: peers.unreached.flatMap(({ hasIndex, record }) =>
           hasIndex ? [record.peerId] : [],
         ),
-        ...(problem && { problem: shortened(problem, PROBLEM_CHARS_MAX).toWellFormed() }),
+        ...(problem && { problem: truncateText(problem, PROBLEM_CHARS_MAX).toWellFormed() }),
       }
     },
     async [Symbol.asyncDispose]() {

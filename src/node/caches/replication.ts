@@ -6,8 +6,8 @@
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { Alarm } from '../../io/async/alarm.ts'
-import type { CacheScope } from '../../store/caches/cache-scope.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
+import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
 import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import {
@@ -17,7 +17,7 @@ import {
   type CacheEntry,
 } from '../../wire/caches/cache-messages.ts'
 import type { CachePeer } from './cache-peers.ts'
-import type { CatalogFollower } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './catalog-follower.ts'
 import type { Keeper } from './open-keeper.ts'
 
 /** Maximum duration of a long poll for changes. The response doubles as a keep-alive. */
@@ -43,10 +43,10 @@ interface ReplicationDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly table: EntryTable
-  readonly scope: CacheScope
+  readonly scope: LocalCacheSet
   readonly replica: Replica
   readonly copier: Keeper
-  readonly catalog: Pick<CatalogFollower, 'current' | 'self' | 'take'>
+  readonly catalog: Pick<CacheCatalogPoller, 'current' | 'self' | 'take'>
   readonly onChange: () => void
   /** Called when the log of a node was read to its end. */
   readonly onCaughtUp: () => Promise<void>
@@ -56,7 +56,7 @@ export class Replication {
   readonly #deps: ReplicationDeps
   /** The replicas that read this node's log, keyed by the abort signal of their stream. */
   readonly #followers = new Map<AbortSignal, Follower>()
-  readonly #confirmed: Alarm
+  readonly #confirmed: ConditionVariable
   /** Nodes whose log was read to its end on the current link, with this node's own position at that time. */
   readonly #caughtUp = new Map<string, number>()
   /** The position up to which a write waits for confirmations. */
@@ -64,7 +64,7 @@ export class Replication {
 
   constructor(deps: ReplicationDeps) {
     this.#deps = deps
-    this.#confirmed = new Alarm(deps.clock)
+    this.#confirmed = new ConditionVariable(deps.clock)
   }
 
   /** The connected nodes whose entries and values this node has fully copied. */

@@ -2,7 +2,7 @@
 import * as z from 'zod'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
-import { Withdrawals, type Withdrawal } from '../../store/results/withdrawals.ts'
+import { ResultWithdrawals, type ResultWithdrawal } from '../../store/results/withdrawals.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import { DigestBytes, isDigest, type Digest } from '../../wire/core/digest.ts'
@@ -14,7 +14,7 @@ const REPLACED_MAX = 1_000
 const Stored = z.object({
   /** The id of the replica to which a leader wrote last; 0 if none has. */
   replica: z.int(),
-  withdrawals: Withdrawals,
+  withdrawals: ResultWithdrawals,
   /** For each action, the time up to which its results were replaced. */
   replaced: z
     .array(z.tuple([DigestBytes, z.int()]))
@@ -22,7 +22,7 @@ const Stored = z.object({
     .optional(),
 })
 
-export class ResultState {
+export class DurableActionCacheState {
   readonly #document: Document | undefined
   #stored: z.infer<typeof Stored> = { replica: 0, withdrawals: [] }
   readonly replaced = new BoundedMap<Digest, number>(REPLACED_MAX)
@@ -42,12 +42,12 @@ export class ResultState {
     for (const [key, wallMs] of this.#stored.replaced ?? []) this.replaced.set(key, wallMs)
   }
 
-  get withdrawals(): Withdrawal[] {
+  get withdrawals(): ResultWithdrawal[] {
     return this.#stored.withdrawals
   }
 
   /** Replaces the list of withdrawn results. The list takes effect even if persisting it fails. */
-  setWithdrawals(withdrawals: Withdrawal[]): Promise<void> {
+  setWithdrawals(withdrawals: ResultWithdrawal[]): Promise<void> {
     this.#stored = { ...this.#stored, withdrawals }
     return this.#write()
   }

@@ -4,14 +4,14 @@
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { Alarm } from '../../io/async/alarm.ts'
-import type { CacheScope } from '../../store/caches/cache-scope.ts'
-import { isCleared } from '../../store/caches/entry-rules.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
+import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
+import { isCacheEntryCleared } from '../../store/caches/entry-rules.ts'
 import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { CatalogFollower } from './catalog-follower.ts'
+import type { CacheCatalogPoller } from './catalog-follower.ts'
 
 const SWEEP_MS = 60_000
 /** Number of values evicted per batch. Large, because the store walks all pins and leases for each batch. */
@@ -21,22 +21,22 @@ interface SweeperDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly table: EntryTable
-  readonly scope: CacheScope
+  readonly scope: LocalCacheSet
   readonly replica: Pick<Replica, 'trim'>
   readonly store: Pick<FsBlobStore, 'evict' | 'has' | 'onShortage'>
-  readonly catalog: Pick<CatalogFollower, 'current' | 'self'>
+  readonly catalog: Pick<CacheCatalogPoller, 'current' | 'self'>
   /** Called when entries were removed. */
   readonly onChange: () => void
 }
 
 export class CacheSweeper {
   readonly #deps: SweeperDeps
-  readonly #alarm: Alarm
+  readonly #alarm: ConditionVariable
   #isDue = false
 
   constructor(deps: SweeperDeps) {
     this.#deps = deps
-    this.#alarm = new Alarm(deps.clock)
+    this.#alarm = new ConditionVariable(deps.clock)
   }
 
   /** Triggers a sweep. Call this when the catalog has changed. */
@@ -91,7 +91,7 @@ export class CacheSweeper {
         await (self?.hasIndex === true ? table.setMark(swept, 0) : table.removeMarks())
       } else {
         if (cache.cleared.some(({ version }) => version > table.markOf(swept))) {
-          await table.removeWhere(id, (entry) => isCleared(entry, cache), signal)
+          await table.removeWhere(id, (entry) => isCacheEntryCleared(entry, cache), signal)
           await table.setMark(swept, current.version)
         }
         await replica.trim(cache)

@@ -1,7 +1,7 @@
 /** Limits how long a cache client waits for values from another node. The transfer continues after the timeout. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 
@@ -25,5 +25,5 @@ export async function withTransferTimeout<T>(
       `the value did not come from another node within ${formatDuration(limitMs)}`,
     )
   using limit = deadline(clock, limitMs, late)
-  return await orAborted(transfer, limit.signal)
+  return await raceWithAbort(transfer, limit.signal)
 }

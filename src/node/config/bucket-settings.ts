@@ -4,7 +4,7 @@ import { formatSize, parseSize } from '../../base/units.ts'
 import type { S3Credentials, S3Location } from '../../store/bucket/s3-store.ts'
 import { QUOTA_BYTES_DEFAULT } from '../../wire/blobs/bucket.ts'
 import type { Env } from './config-io.ts'
-import { isOrigin, isPath, PATH_FORM } from './config-values.ts'
+import { isOrigin, isPath, PATH_FORMAT_HINT } from './config-values.ts'
 
 const QUOTA_BYTES_MIN = 1024 * 1024
 const BUCKET_URL = /^s3:\/\/([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:\/[\w-][\w.-]*)*)\/?$/
@@ -25,7 +25,7 @@ export const BucketSettings = z.strictObject({
   region: written((text) => /^[\w-]{1,64}$/.test(text), 'a region such as "eu-central-1"')
     .default('us-east-1')
     .describe('region of the bucket'),
-  'key-file': written(isPath, PATH_FORM)
+  'key-file': written(isPath, PATH_FORMAT_HINT)
     .optional()
     .describe('file with its access key (default: AWS_ACCESS_KEY_ID)'),
   quota: written(
@@ -72,7 +72,7 @@ export function bucketConfigOf(settings: BucketSettings, env: Env): BucketConfig
 }
 
 /** Returns an error message if the bucket settings are inconsistent with each other. */
-export function bucketProblemOf(settings: BucketSettings, env: Env): string | undefined {
+export function findBucketConfigError(settings: BucketSettings, env: Env): string | undefined {
   if (settings.url === undefined)
     return settings.endpoint === undefined && settings['key-file'] === undefined
       ? undefined

@@ -2,7 +2,7 @@
 import type { z } from 'zod'
 import { splitCommandLine, type OptionSyntax } from '../../base/command-line.ts'
 import { MeshError } from '../../base/errors.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { closestWords } from '../../base/nearest.ts'
 import { parseBoolean } from './config-values.ts'
 import { SETTINGS } from './setting-table.ts'
 import { configSchema } from './settings.ts'
@@ -57,7 +57,7 @@ export function readCommandLine(
           flag?.value === undefined ? `${rawName} ${kind}` : `${rawName} needs ${flag.value}`,
         )
       const names = forms.map((form) => form.name)
-      const near = nearestOf(name, names, 2).map((one) => `--${one}`)
+      const near = closestWords(name, names, 2).map((one) => `--${one}`)
       return new MeshError('MESH0104', `unknown flag ${rawName}`, {
         hints: [`nearest: ${near.join(', ')}`, 'all flags: mesh-node --help'],
       })
@@ -96,7 +96,7 @@ export function checkCommandLine(
   if (settings === 'all') return
   const stray = [...flags.keys()].find((flag) => !settings.includes(flag))
   if (stray === undefined) return
-  const near = nearestOf(stray, [...settings, ...known.own.map(({ name }) => name)], 1)
+  const near = closestWords(stray, [...settings, ...known.own.map(({ name }) => name)], 1)
   throw new MeshError('MESH0002', `mesh-node ${command} has no flag --${stray}`, {
     hints: [`nearest: --${near.join()}`, help],
   })

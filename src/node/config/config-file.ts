@@ -1,8 +1,8 @@
 /** A parsed TOML configuration file that keeps source positions, so that errors can quote the line. */
 import { MeshError, type ErrorCode } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
-import { DEPTH_MAX, Outline, type Path, type Position } from '../../formats/outline.ts'
-import { TomlSyntaxError, tomlValue } from '../../formats/toml-value.ts'
+import { truncateText } from '../../base/shortened.ts'
+import { DEPTH_MAX, KeyPositionIndex, type Path, type Position } from '../../formats/outline.ts'
+import { TomlSyntaxError, parseTomlValue } from '../../formats/toml-value.ts'
 
 const EXCERPT_COLUMNS_MAX = 160
 
@@ -10,13 +10,13 @@ export class ConfigFile {
   readonly path: string
   readonly value: unknown
   readonly #lines: readonly string[]
-  readonly #outline: Outline
+  readonly #outline: KeyPositionIndex
 
   /** Parses the TOML text. Throws MESH0201 for a syntax error. */
   constructor(path: string, text: string) {
     this.path = path
     this.#lines = text.split(/\r?\n/)
-    this.#outline = new Outline(text, { format: 'toml' })
+    this.#outline = new KeyPositionIndex(text, { format: 'toml' })
     const { excess } = this.#outline
     if (excess !== undefined)
       throw this.#error('MESH0201', excess.position, `nested deeper than ${DEPTH_MAX}`, [])
@@ -25,7 +25,7 @@ export class ConfigFile {
 
   #valueOf(text: string): unknown {
     try {
-      return tomlValue(text)
+      return parseTomlValue(text)
     } catch (error) {
       if (!(error instanceof TomlSyntaxError)) throw error
       throw this.#error('MESH0201', error, error.message, [])
@@ -56,7 +56,7 @@ export class ConfigFile {
     message: string,
     hints: readonly string[],
   ): MeshError {
-    return new MeshError(code, shortened(message) + this.#excerpt(position), {
+    return new MeshError(code, truncateText(message) + this.#excerpt(position), {
       where: this.#where(position),
       hints,
     })

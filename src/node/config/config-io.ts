@@ -6,7 +6,7 @@
 import { closeSync, openSync, readSync } from 'node:fs'
 import { homedir, hostname } from 'node:os'
 import { hasCode } from '../../base/errors.ts'
-import { textOf } from '../../base/text.ts'
+import { decodeTextOrThrow } from '../../base/text.ts'
 
 const FILE_BYTES_MAX = 1024 * 1024
 
@@ -39,7 +39,7 @@ const PROXY_VARIABLES = ['http_proxy', 'https_proxy', 'HTTP_PROXY', 'HTTPS_PROXY
  * Returns a copy of the environment, and removes the service manager's variables from `process.env`. Also rewrites
  * HOST:PORT proxies there as URLs: curl accepts the short form, but our HTTP client does not.
  */
-export function takeEnvironment(): Env {
+export function captureEnvironment(): Env {
   const env = { ...process.env }
   for (const name of PRIVATE_VARIABLES) delete process.env[name]
   for (const name of PROXY_VARIABLES)
@@ -51,7 +51,7 @@ const FOR_BUILDS = ['http_proxy', 'https_proxy', 'ftp_proxy', 'all_proxy', 'no_p
   (name) => [name, name.toUpperCase()],
 )
 
-export function proxiesIn(env: Env): Record<string, string> {
+export function proxyVariablesIn(env: Env): Record<string, string> {
   const proxies: Record<string, string> = {}
   for (const name of FOR_BUILDS) {
     const value = env[name]
@@ -86,7 +86,7 @@ function readSmallFile(path: string): string | undefined {
     for (let count = -1; count !== 0 && length < buffer.length; length += count)
       count = readSync(file, buffer, length, buffer.length - length, null)
     if (length > FILE_BYTES_MAX) throw new Error(`${path} has more than ${FILE_BYTES_MAX} bytes`)
-    return textOf(buffer.subarray(0, length), path)
+    return decodeTextOrThrow(buffer.subarray(0, length), path)
   } finally {
     closeSync(file)
   }

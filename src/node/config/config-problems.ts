@@ -1,17 +1,17 @@
 /** Turns configuration errors into user-facing messages with a source location and a suggestion. */
 import type { z } from 'zod'
 import type { MeshError } from '../../base/errors.ts'
-import { nearest } from '../../base/nearest.ts'
+import { spellingSuggestions } from '../../base/nearest.ts'
 import { describeSchemaIssue } from '../../wire/jobs/expectation.ts'
 import type { ConfigFile } from './config-file.ts'
 import { IMAGE_KEYS } from './image-settings.ts'
 import { POLICY_KEYS } from './policy-settings.ts'
 import { SETTINGS } from './setting-table.ts'
 import { Settings } from './settings.ts'
-import { GROUP_KEYS, ShareSettings } from './share-settings.ts'
+import { SHARE_GROUP_KEYS, ShareSettings } from './share-settings.ts'
 
 /** Converts a schema issue into errors that point at lines of the file. */
-export function fileProblems(file: ConfigFile, issue: z.core.$ZodIssue): MeshError[] {
+export function configFileErrors(file: ConfigFile, issue: z.core.$ZodIssue): MeshError[] {
   if (issue.code !== 'unrecognized_keys')
     return [
       file.errorAt('value', issue.path, `${issue.path.join('.')}: ${describeSettingIssue(issue)}`),
@@ -35,7 +35,8 @@ const tableOf = (path: readonly PropertyKey[]): string =>
   path.filter((part) => typeof part === 'string').join('.')
 
 function knownKeys(section: PropertyKey, path: readonly PropertyKey[]): readonly string[] {
-  if (section === 'shares') return path.length > 1 ? GROUP_KEYS : Object.keys(ShareSettings.shape)
+  if (section === 'shares')
+    return path.length > 1 ? SHARE_GROUP_KEYS : Object.keys(ShareSettings.shape)
   if (section === 'worker' && path[1] === 'image') return IMAGE_KEYS
   if (section === 'worker' && path.length > 1) return POLICY_KEYS[String(path[1])] ?? []
   if (section === 'worker') return Object.keys(Settings.shape.worker.unwrap().shape)
@@ -44,7 +45,7 @@ function knownKeys(section: PropertyKey, path: readonly PropertyKey[]): readonly
 
 function hintFor(key: string, known: readonly string[]): string {
   const elsewhere = SETTINGS.find((spec) => spec.key === key || spec.flag === key)
-  const [near] = nearest(key, known)
+  const [near] = spellingSuggestions(key, known)
   if (near !== undefined) return `did you mean ${JSON.stringify(near)}?`
   if (elsewhere !== undefined)
     return `did you mean ${JSON.stringify(elsewhere.key)} in [${elsewhere.section}]?`

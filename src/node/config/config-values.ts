@@ -25,7 +25,7 @@ export function parseHostPort(written: string): HostPort | undefined {
 }
 
 /** Expands a bare port such as `7420` to a loopback address. Returns other input unchanged. */
-export const withLoopback = (text: string): string =>
+export const expandBarePort = (text: string): string =>
   /^\d{1,5}$/.test(text) ? `127.0.0.1:${text}` : text
 
 function parsePlace(text: string): TcpAddress | undefined {
@@ -134,4 +134,4 @@ export const parseAbsolutePath = (path: string | undefined): string | undefined 
 
 /** Rejects paths that start with `~USER` or `$VARIABLE`, which only a shell would expand. */
 export const isPath = (path: string): boolean => /^[^~$\0][^\0]*$/.test(path)
-export const PATH_FORM = 'a path, with neither ~USER nor $VARIABLE at its start'
+export const PATH_FORMAT_HINT = 'a path, with neither ~USER nor $VARIABLE at its start'

@@ -3,7 +3,7 @@ import { parseDuration, parseSize } from '../../base/units.ts'
 import type { Role } from '../../wire/trust/roles.ts'
 import type { PolicySettings } from './policy.ts'
 import { bucketConfigOf, type BucketConfig } from './bucket-settings.ts'
-import { proxiesIn, type ConfigIo, type Env } from './config-io.ts'
+import { proxyVariablesIn, type ConfigIo, type Env } from './config-io.ts'
 import {
   parseHostPort,
   parsePercent,
@@ -14,7 +14,7 @@ import {
 import { endpointConfigOf, type EndpointConfig } from './endpoint-settings.ts'
 import { haConfigOf, type HaConfig } from './ha-settings.ts'
 import type { DeclaredImage } from './image-settings.ts'
-import type { FilledSettings } from './machine-defaults.ts'
+import type { SettingsWithDefaults } from './machine-defaults.ts'
 import type { SettingValues } from './mesh-wide.ts'
 import { policyConfigOf } from './policy-settings.ts'
 import { registryConfigOf, type RegistryConfig } from './registry-settings.ts'
@@ -108,7 +108,7 @@ export interface Config {
     | undefined
 }
 
-function bootOf({ listen, loaders }: FilledSettings['boot']): Config['boot'] {
+function bootOf({ listen, loaders }: SettingsWithDefaults['boot']): Config['boot'] {
   if (listen === undefined) return undefined
   const { host = listen, port = BOOT_PORT } = parseHostPort(listen) ?? {}
   return { address: host, port, loaders }
@@ -137,7 +137,7 @@ export function configOf(
     log,
     traces,
     shutdown,
-  }: FilledSettings,
+  }: SettingsWithDefaults,
   env: Env,
   io: ConfigIo,
 ): Omit<Config, 'meshWide'> {
@@ -149,7 +149,7 @@ export function configOf(
     listen: node.listen.flatMap(listenMultiaddrs),
     ...(http.listen === 'none' ? {} : { http: checked(parseHostPort(http.listen)) }),
     httpOpen: http.open,
-    proxies: proxiesIn(env),
+    proxies: proxyVariablesIn(env),
     httpUrl: http.url && new URL(http.url).origin,
     endpoint: endpointConfigOf(endpoint),
     ha: haConfigOf(ha),

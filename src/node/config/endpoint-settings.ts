@@ -1,8 +1,11 @@
 /** The section `[endpoint]` of the configuration: whether the HTTP port serves caches and remote execution to other machines. */
 import * as z from 'zod'
-import { isPath, PATH_FORM } from './config-values.ts'
+import { isPath, PATH_FORMAT_HINT } from './config-values.ts'
 
-const File = z.string(`expected ${PATH_FORM}`).max(4096).refine(isPath, `expected ${PATH_FORM}`)
+const File = z
+  .string(`expected ${PATH_FORMAT_HINT}`)
+  .max(4096)
+  .refine(isPath, `expected ${PATH_FORMAT_HINT}`)
 const Switch = z.boolean('expected true or false').default(false)
 
 export const EndpointSettings = z.strictObject({
@@ -28,7 +31,7 @@ export function endpointConfigOf(
 }
 
 /** Returns an error message if the endpoint settings are inconsistent with each other. */
-export function endpointProblemOf(
+export function findEndpointConfigError(
   settings: z.infer<typeof EndpointSettings>,
   { hasHttp }: { readonly hasHttp: boolean },
 ): string | undefined {

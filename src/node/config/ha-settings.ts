@@ -2,15 +2,15 @@
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { ETCD_URLS_MAX } from '../../wire/trust/roots.ts'
-import { isOrigin, isPath, PATH_FORM } from './config-values.ts'
+import { isOrigin, isPath, PATH_FORMAT_HINT } from './config-values.ts'
 
-export const PREFIX_DEFAULT = '/mesh'
+export const ETCD_PREFIX_DEFAULT = '/mesh'
 const ETCD_PORT = 2379
 
 const File = z
-  .string(`expected ${PATH_FORM}`)
+  .string(`expected ${PATH_FORMAT_HINT}`)
   .max(4096)
-  .refine(isPath, `expected ${PATH_FORM}`)
+  .refine(isPath, `expected ${PATH_FORMAT_HINT}`)
   .optional()
 const withScheme = (text: string, scheme = 'http'): string =>
   text.includes('://') ? text : `${scheme}://${text}`
@@ -34,7 +34,7 @@ export const HaSettings = z.strictObject({
     .string()
     .regex(/^[!-~]{0,255}[!-.0-~]\/?$/, 'expected a prefix of printable ASCII such as "/mesh"')
     .optional()
-    .describe(`prefix of the keys in etcd (default: ${PREFIX_DEFAULT})`),
+    .describe(`prefix of the keys in etcd (default: ${ETCD_PREFIX_DEFAULT})`),
   ca: File.describe("CA of etcd's certificates (PEM)"),
   cert: File.describe('client certificate for etcd (PEM)'),
   key: File.describe('private key of that certificate (PEM)'),
@@ -66,7 +66,7 @@ export const HaSettings = z.strictObject({
 })
 
 /** Credentials for etcd. All fields except `user` are file paths. */
-export interface EtcdAccess {
+export interface EtcdCredentials {
   readonly ca?: string | undefined
   readonly cert?: string | undefined
   readonly key?: string | undefined
@@ -78,7 +78,7 @@ export interface HaConfig {
   /** Origins of the etcd members. If these or the prefix are unset, the values from the previous start apply. */
   readonly urls: readonly string[]
   readonly prefix: string | undefined
-  readonly access: EtcdAccess
+  readonly access: EtcdCredentials
   readonly leaseSeconds: number
   readonly compactsHistory: boolean
   readonly address: string | undefined

@@ -7,7 +7,7 @@ import { parseAbsolutePath } from './config-values.ts'
 import type { Settings } from './settings.ts'
 
 /** Settings with the machine-dependent defaults applied. `allow` may still be unset. */
-export type FilledSettings = Settings & {
+export type SettingsWithDefaults = Settings & {
   readonly node: { readonly data: string; readonly name: string; readonly roles: readonly Role[] }
 }
 
@@ -16,7 +16,7 @@ export function applyMachineDefaults(
   env: Env,
   io: ConfigIo,
   options: { readonly dataBase: string },
-): FilledSettings {
+): SettingsWithDefaults {
   const { node } = settings
   const sharedSocket = node['shared-socket'] ?? sharedSocketOfService(env)
   const roles: readonly Role[] =

@@ -3,11 +3,11 @@ import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { CacheName, CACHES_MAX, WriterName } from '../../wire/caches/caches.ts'
 import { isHttpUrl, isLoopback } from './config-values.ts'
-import { missingClaimOf } from './public-issuers.ts'
+import { missingOidcClaimOf } from './public-issuers.ts'
 
 const RULES_MAX = 256
 const PATTERNS_MAX = 64
-export const VALID_MS_MAX = 24 * 3600_000
+export const OIDC_VALIDITY_MS_MAX = 24 * 3600_000
 
 /** Requires HTTPS except on loopback, since the issuer's server determines which tokens are trusted. */
 export function isIssuerUrl(text: string): boolean {
@@ -52,7 +52,7 @@ const Rule = z.strictObject({
     .string()
     .max(64)
     .refine(
-      (text) => (parseDuration(text) ?? Infinity) <= VALID_MS_MAX,
+      (text) => (parseDuration(text) ?? Infinity) <= OIDC_VALIDITY_MS_MAX,
       'expected a duration up to 24h such as "6h"',
     )
     .default('6h')
@@ -72,7 +72,7 @@ const patternsOf = (claims: z.infer<typeof Rule>['claims']): OidcRule['claims'] 
 
 /** Schema that rejects a rule which grants permissions to every repository of a public CI service. */
 const ClosedRule = Rule.superRefine(({ name, issuer, claims, read, write, submit }, context) => {
-  const claim = missingClaimOf(issuer, patternsOf(claims))
+  const claim = missingOidcClaimOf(issuer, patternsOf(claims))
   if (claim === undefined || (!submit && read.length + write.length === 0)) return
   context.addIssue({
     code: 'custom',

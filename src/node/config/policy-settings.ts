@@ -1,11 +1,11 @@
 /** Settings that limit how much of a machine builds may use: `[worker]`, `[worker.owner]` and `[[worker.window]]`. */
 import * as z from 'zod'
 import { formatDuration, parseDuration, parseSize, formatExactSize } from '../../base/units.ts'
-import { POLICIES, type PolicySettings, type PolicyWindow } from './policy.ts'
+import { WORKER_POLICIES, type PolicySettings, type PolicyWindow } from './policy.ts'
 import {
-  clockText,
+  formatTimeOfDay,
   MINUTES_PER_DAY,
-  parseClock,
+  parseTimeOfDay,
   parseDays,
   WEEKDAYS,
 } from '../../base/week-hours.ts'
@@ -36,9 +36,9 @@ const cpus = z
   .max(CPUS_MAX)
 
 export const PolicyName = z
-  .enum(POLICIES)
+  .enum(WORKER_POLICIES)
   .default('dedicated')
-  .describe(`how much of the machine is for builds: ${POLICIES.join(', ')}`)
+  .describe(`how much of the machine is for builds: ${WORKER_POLICIES.join(', ')}`)
 
 export const WorkstationSettings = z.strictObject({
   cpus: cpus.default(1).describe('CPUs for builds while the workstation is in use or busy'),
@@ -63,16 +63,16 @@ const WindowSettings = z
       (text) => parseDays(text) !== undefined,
       'days such as "mon-fri", "sat,sun" or "daily"',
     ).describe('days on which it begins'),
-    from: time((text) => (parseClock(text) ?? MINUTES_PER_DAY) < MINUTES_PER_DAY).describe(
+    from: time((text) => (parseTimeOfDay(text) ?? MINUTES_PER_DAY) < MINUTES_PER_DAY).describe(
       'local start time',
     ),
-    to: time((text) => parseClock(text) !== undefined).describe(
+    to: time((text) => parseTimeOfDay(text) !== undefined).describe(
       'local end time; on the next day if it is not after from',
     ),
     cpus: cpus.optional().describe('maximum CPUs for builds in these hours'),
-    policy: z.enum(POLICIES).optional().describe('the policy of these hours'),
+    policy: z.enum(WORKER_POLICIES).optional().describe('the policy of these hours'),
   })
-  .refine(({ from, to }) => parseClock(from) !== parseClock(to), {
+  .refine(({ from, to }) => parseTimeOfDay(from) !== parseTimeOfDay(to), {
     error: 'it begins and ends at one time; a whole day is from = "00:00", to = "24:00"',
     path: ['to'],
   })
@@ -108,8 +108,8 @@ export function policyConfigOf(worker: {
     },
     windows: worker.window.map(({ days, from, to, cpus: most, policy }) => ({
       days: checked(parseDays(days)),
-      from: checked(parseClock(from)),
-      to: checked(parseClock(to)),
+      from: checked(parseTimeOfDay(from)),
+      to: checked(parseTimeOfDay(to)),
       cpus: most,
       policy,
     })),
@@ -134,8 +134,8 @@ function shownWindow({ days, from, to, cpus: most, policy }: PolicyWindow): stri
     '',
     '[[worker.window]]',
     `days = ${JSON.stringify(days.map((day) => WEEKDAYS[day]).join(','))}`,
-    `from = ${JSON.stringify(clockText(from))}`,
-    `to = ${JSON.stringify(clockText(to))}`,
+    `from = ${JSON.stringify(formatTimeOfDay(from))}`,
+    `to = ${JSON.stringify(formatTimeOfDay(to))}`,
     ...(most === undefined ? [] : [`cpus = ${most}`]),
     ...(policy === undefined ? [] : [`policy = ${JSON.stringify(policy)}`]),
   ]

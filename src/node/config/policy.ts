@@ -4,11 +4,11 @@
  * Capacity drops quickly and rises slowly (as in FASTBuild's worker modes: up in 5 s, down twice as fast), so a
  * returning user does not wait and short load spikes cause no flapping. The measurements exclude mesh's own builds.
  */
-import type { MachineReading } from './reading.ts'
+import type { MachineLoadSample } from './reading.ts'
 import { windowAt, type LocalTime, type TimeWindow } from '../../base/week-hours.ts'
 
-export const POLICIES = ['dedicated', 'proportional', 'when-idle', 'disabled'] as const
-export type PolicyName = (typeof POLICIES)[number]
+export const WORKER_POLICIES = ['dedicated', 'proportional', 'when-idle', 'disabled'] as const
+export type PolicyName = (typeof WORKER_POLICIES)[number]
 
 export interface PolicyWindow extends TimeWindow {
   /** Maximum number of CPUs for builds. */
@@ -56,7 +56,7 @@ type Cause =
   | 'memory'
   | 'unknown'
 
-export interface PolicyDecision {
+export interface WorkerPolicyDecision {
   readonly policy: PolicyName
   /** Number of CPUs for builds, from 0 to the machine's total. */
   readonly cpus: number
@@ -66,7 +66,7 @@ export interface PolicyDecision {
   readonly reason: string
 }
 
-export interface PolicyState {
+export interface WorkerPolicyState {
   /** Smoothed number of CPUs used by other processes; undefined if unknown. */
   readonly foreignCpus: number | undefined
   /** Whole number of CPUs that other processes leave free. */
@@ -79,16 +79,16 @@ export interface PolicyState {
   readonly memoryBytes: number | undefined
 }
 
-export interface PolicyInput {
+export interface WorkerPolicyInput {
   readonly settings: PolicySettings
   readonly machine: MachineResources
-  readonly reading: MachineReading
+  readonly reading: MachineLoadSample
   readonly localTime: LocalTime
   readonly override: CpuOverride | undefined
   readonly nowMs: number
 }
 
-export const INITIAL_POLICY_STATE: PolicyState = {
+export const INITIAL_POLICY_STATE: WorkerPolicyState = {
   foreignCpus: undefined,
   level: undefined,
   levelAtMs: Number.NEGATIVE_INFINITY,
@@ -98,9 +98,9 @@ export const INITIAL_POLICY_STATE: PolicyState = {
   memoryBytes: undefined,
 }
 
-/** Minimum time after a change before builds may get more CPUs. `LOWER_DELAY_MS` applies to reductions. */
-export const RAISE_DELAY_MS = 5000
-export const LOWER_DELAY_MS = 2500
+/** Minimum time after a change before builds may get more CPUs. `CPU_DECREASE_DELAY_MS` applies to reductions. */
+export const CPU_INCREASE_DELAY_MS = 5000
+export const CPU_DECREASE_DELAY_MS = 2500
 /** CPU usage by other processes at which the machine becomes busy. It stays busy down to `QUIET_SHARE`. */
 const BUSY_SHARE = 0.2
 const QUIET_SHARE = 0.15
@@ -116,10 +116,10 @@ const MEMORY_STEP = 1 / 16
 const LESS_BELOW = 0.5
 const MORE_FROM = 0.9
 
-export function evaluatePolicy(
-  before: PolicyState,
-  input: PolicyInput,
-): { readonly state: PolicyState; readonly decision: PolicyDecision } {
+export function evaluateWorkerPolicy(
+  before: WorkerPolicyState,
+  input: WorkerPolicyInput,
+): { readonly state: WorkerPolicyState; readonly decision: WorkerPolicyDecision } {
   const state = observe(before, input)
   const decision = decide(state, input)
   const { settings, override } = input
@@ -130,7 +130,7 @@ export function evaluatePolicy(
   return { state: { ...state, memoryBytes }, decision: { ...decision, memoryBytes } }
 }
 
-function observe(before: PolicyState, input: PolicyInput): PolicyState {
+function observe(before: WorkerPolicyState, input: WorkerPolicyInput): WorkerPolicyState {
   const { reading, machine, settings, nowMs } = input
   const foreignCpus = smoothed(before, reading.foreignCpus, nowMs)
   const quietMs = Math.min(QUIET_MS, settings.owner.idleAfterMs)
@@ -154,34 +154,36 @@ function observe(before: PolicyState, input: PolicyInput): PolicyState {
 
 /** Smooths the load exponentially, following increases twice as fast as decreases. */
 function smoothed(
-  { foreignCpus: before, steppedAtMs }: PolicyState,
-  seen: MachineReading['foreignCpus'],
+  { foreignCpus: before, steppedAtMs }: WorkerPolicyState,
+  seen: MachineLoadSample['foreignCpus'],
   nowMs: number,
 ): number | undefined {
   if (seen === 'soon') return before
   if (seen === undefined || before === undefined) return seen
-  const settleMs = seen > before ? LOWER_DELAY_MS : RAISE_DELAY_MS
+  const settleMs = seen > before ? CPU_DECREASE_DELAY_MS : CPU_INCREASE_DELAY_MS
   return before + (seen - before) * (1 - Math.exp(-Math.max(0, nowMs - steppedAtMs) / settleMs))
 }
 
 /** Converts `left`, the CPUs unused by other processes, into a whole number of CPUs for builds, with hysteresis. */
 function levelled(
-  { level: before, levelAtMs }: PolicyState,
+  { level: before, levelAtMs }: WorkerPolicyState,
   left: number | undefined,
-  { machine, nowMs }: PolicyInput,
-): Pick<PolicyState, 'level' | 'levelAtMs'> {
+  { machine, nowMs }: WorkerPolicyInput,
+): Pick<WorkerPolicyState, 'level' | 'levelAtMs'> {
   if (left === undefined) return { level: undefined, levelAtMs }
   const fit = (level: number): number => Math.min(machine.cpus, Math.max(0, level))
   if (before === undefined) return { level: fit(Math.round(left)), levelAtMs: nowMs }
-  const isLess = left < before - LESS_BELOW && nowMs - levelAtMs >= LOWER_DELAY_MS
+  const isLess = left < before - LESS_BELOW && nowMs - levelAtMs >= CPU_DECREASE_DELAY_MS
   const isMore =
-    left >= before + MORE_FROM && before < machine.cpus && nowMs - levelAtMs >= RAISE_DELAY_MS
+    left >= before + MORE_FROM &&
+    before < machine.cpus &&
+    nowMs - levelAtMs >= CPU_INCREASE_DELAY_MS
   if (isLess) return { level: fit(Math.round(left)), levelAtMs: nowMs }
   if (isMore) return { level: fit(Math.floor(left + 1 - MORE_FROM)), levelAtMs: nowMs }
   return { level: fit(before), levelAtMs }
 }
 
-function decide(state: PolicyState, input: PolicyInput): PolicyDecision {
+function decide(state: WorkerPolicyState, input: WorkerPolicyInput): WorkerPolicyDecision {
   const { settings, machine, localTime, override } = input
   const at = windowAt(settings.windows, localTime)
   const window = at === undefined ? undefined : settings.windows[at]
@@ -200,9 +202,9 @@ function decide(state: PolicyState, input: PolicyInput): PolicyDecision {
   return { ...whole, cpus: cap, cause: 'window', reason: 'the limit of these hours' }
 }
 
-type Given = Pick<PolicyDecision, 'cpus' | 'cause' | 'reason'>
+type Given = Pick<WorkerPolicyDecision, 'cpus' | 'cause' | 'reason'>
 
-function byPolicy(policy: PolicyName, state: PolicyState, input: PolicyInput): Given {
+function byPolicy(policy: PolicyName, state: WorkerPolicyState, input: WorkerPolicyInput): Given {
   const { machine } = input
   switch (policy) {
     case 'disabled':
@@ -216,11 +218,11 @@ function byPolicy(policy: PolicyName, state: PolicyState, input: PolicyInput): G
   }
 }
 
-const leastOf = ({ settings, machine }: PolicyInput): number =>
+const leastOf = ({ settings, machine }: WorkerPolicyInput): number =>
   Math.min(machine.cpus, settings.owner.cpus)
 
 /** Returns the battery or memory pressure limit, which applies to both load-based policies. */
-function restrictionOf(state: PolicyState, input: PolicyInput): Given | undefined {
+function restrictionOf(state: WorkerPolicyState, input: WorkerPolicyInput): Given | undefined {
   const cpus = leastOf(input)
   if (input.reading.isOnBattery === true && !input.settings.owner.isBatteryFine)
     return { cpus, cause: 'battery', reason: 'the machine runs on its battery' }
@@ -229,7 +231,10 @@ function restrictionOf(state: PolicyState, input: PolicyInput): Given | undefine
   return undefined
 }
 
-function whenIdle({ foreignCpus, busyUntilMs }: PolicyState, input: PolicyInput): Given {
+function whenIdle(
+  { foreignCpus, busyUntilMs }: WorkerPolicyState,
+  input: WorkerPolicyInput,
+): Given {
   const { machine, reading, settings, nowMs } = input
   const { presence } = reading
   const cpus = leastOf(input)
@@ -264,7 +269,7 @@ function whenIdle({ foreignCpus, busyUntilMs }: PolicyState, input: PolicyInput)
   return { cpus: machine.cpus, cause: 'all', reason: 'no interactive user' }
 }
 
-function proportional({ level, foreignCpus }: PolicyState, input: PolicyInput): Given {
+function proportional({ level, foreignCpus }: WorkerPolicyState, input: WorkerPolicyInput): Given {
   const { machine, reading } = input
   const least = leastOf(input)
   if (level === undefined)
@@ -283,8 +288,8 @@ function proportional({ level, foreignCpus }: PolicyState, input: PolicyInput): 
 
 /** Returns the memory for builds: free memory, capped by `[worker.owner]` when restricted. Ignores small changes. */
 function memoryOf(
-  { memoryBytes: before }: PolicyState,
-  { machine, reading }: PolicyInput,
+  { memoryBytes: before }: WorkerPolicyState,
+  { machine, reading }: WorkerPolicyInput,
   cause: Cause,
   { owner }: PolicySettings,
 ): number {

@@ -14,7 +14,7 @@ const OWNED = /^(?:sub|repository|(?:job_)?workflow_ref|project_path|namespace_p
 const ANY_OWNER = /^(?:repo:|project_path:)?\*(?:[/:*]|$)/
 
 /** Returns the claim that a rule must add if it would match other people's repositories, or else undefined. */
-export function missingClaimOf(
+export function missingOidcClaimOf(
   issuer: string,
   claims: Readonly<Record<string, readonly string[]>>,
 ): string | undefined {

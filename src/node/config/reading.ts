@@ -14,7 +14,7 @@ export type UserPresence =
   /** No source of user activity is available. */
   | { readonly kind: 'unknown' }
 
-export interface MachineReading {
+export interface MachineLoadSample {
   readonly presence: UserPresence
   /** Total number of CPUs on the machine; undefined if unknown. */
   readonly cpus: number | undefined
@@ -29,7 +29,7 @@ export interface MachineReading {
   readonly missing: readonly string[]
 }
 
-export const EMPTY_READING: MachineReading = {
+export const EMPTY_LOAD_SAMPLE: MachineLoadSample = {
   presence: { kind: 'unknown' },
   cpus: undefined,
   foreignCpus: undefined,

@@ -6,14 +6,14 @@
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { expandHome } from '../../base/home-path.ts'
-import { bucketProblemOf } from './bucket-settings.ts'
+import { findBucketConfigError } from './bucket-settings.ts'
 import type { CommandLine } from './command-line.ts'
 import { readConfigFile } from './read-config-file.ts'
 import type { ConfigIo, Env } from './config-io.ts'
-import { fileProblems, describeSettingIssue } from './config-problems.ts'
+import { configFileErrors, describeSettingIssue } from './config-problems.ts'
 import { configOf, type Config } from './config.ts'
 import { parseBoolean } from './config-values.ts'
-import { endpointProblemOf } from './endpoint-settings.ts'
+import { findEndpointConfigError } from './endpoint-settings.ts'
 import { applyMachineDefaults } from './machine-defaults.ts'
 import { meshWideValuesOf } from './mesh-wide.ts'
 import { SETTINGS, type SettingSpec } from './setting-table.ts'
@@ -26,7 +26,7 @@ interface ShownSetting extends SettingSpec {
   readonly source: string
 }
 
-export interface Resolution {
+export interface ResolvedConfig {
   /** The resolved configuration; undefined if any setting is invalid. */
   readonly config: Config | undefined
   readonly settings: readonly ShownSetting[]
@@ -36,7 +36,7 @@ export interface Resolution {
 
 /** Returns whether a setting such as `node.name` was set by a flag, a variable or the file. */
 export const isExplicitlySet = (
-  { settings }: Pick<Resolution, 'settings'>,
+  { settings }: Pick<ResolvedConfig, 'settings'>,
   name: string,
 ): boolean =>
   settings.some(({ section, key, source }) => `${section}.${key}` === name && source !== 'default')
@@ -45,13 +45,13 @@ export const isExplicitlySet = (
 const ONCE = { jitless: true }
 
 /** Resolves all settings and collects all problems. Throws MESH0201, or MESH0104 if the file cannot be read. */
-export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): Resolution {
+export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): ResolvedConfig {
   const file = readConfigFile(flags, env, io)
   const fromFile = Settings.safeParse(withLists(withHome(file?.value ?? {}, io.home)), ONCE)
   const problems =
     file === undefined || fromFile.success
       ? []
-      : fromFile.error.issues.flatMap((issue) => fileProblems(file, issue))
+      : fromFile.error.issues.flatMap((issue) => configFileErrors(file, issue))
 
   const overrides = new Map<string, Override>()
   for (const spec of SETTINGS) {
@@ -77,10 +77,10 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
   const found = { file: file?.path, problems, settings: [] }
   if (!parsed.success || !fromFile.success) return { ...found, config: undefined }
 
-  const misfit = endpointProblemOf(parsed.data.endpoint, {
+  const misfit = findEndpointConfigError(parsed.data.endpoint, {
     hasHttp: parsed.data.http.listen !== 'none',
   })
-  for (const problem of [misfit, bucketProblemOf(parsed.data.bucket, env)])
+  for (const problem of [misfit, findBucketConfigError(parsed.data.bucket, env)])
     if (problem !== undefined) problems.push(new MeshError('MESH0104', problem))
 
   const sourceOf = ({ section, key }: SettingSpec): string =>

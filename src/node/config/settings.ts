@@ -8,7 +8,7 @@ import * as z from 'zod'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { ROLES, Role } from '../../wire/trust/roles.ts'
 import { Feature, NodeName, PeerId } from '../../wire/core/names.ts'
-import { AnySystem, KNOWN_SYSTEMS, SYSTEM_FORM } from '../../wire/core/systems.ts'
+import { AnySystem, KNOWN_SYSTEMS, SYSTEM_FORMAT_HINT } from '../../wire/core/systems.ts'
 import {
   isHttpUrl,
   isOrigin,
@@ -18,8 +18,8 @@ import {
   parseHostPort,
   parseListenAddress,
   parsePercent,
-  PATH_FORM,
-  withLoopback,
+  PATH_FORMAT_HINT,
+  expandBarePort,
 } from './config-values.ts'
 import { BucketSettings } from './bucket-settings.ts'
 import { EndpointSettings } from './endpoint-settings.ts'
@@ -50,7 +50,11 @@ const written = (isRight: (value: string) => boolean, form: string) =>
 
 /** Schema for an address. A bare port is expanded to loopback here, so that it is also displayed that way. */
 const address = (isRight: (value: string) => boolean, form: string) =>
-  z.string(`expected ${form}`).max(4096).overwrite(withLoopback).refine(isRight, `expected ${form}`)
+  z
+    .string(`expected ${form}`)
+    .max(4096)
+    .overwrite(expandBarePort)
+    .refine(isRight, `expected ${form}`)
 
 const isBootAddress = (text: string): boolean => {
   const { host = text } = parseHostPort(text) ?? {}
@@ -65,7 +69,7 @@ const isCheckPath = (path: string): boolean =>
 export const Settings = z.strictObject({
   node: z
     .strictObject({
-      data: written(isPath, PATH_FORM).optional().describe('data directory of this node'),
+      data: written(isPath, PATH_FORMAT_HINT).optional().describe('data directory of this node'),
       name: NodeName.optional().describe('name of this node in the mesh (default: host name)'),
       roles: z
         .array(Role)
@@ -106,7 +110,7 @@ export const Settings = z.strictObject({
         .max(ALLOWED_PEERS_MAX)
         .optional()
         .describe('peer to admit without a certificate, or any'),
-      'join-token-file': written(isPath, PATH_FORM)
+      'join-token-file': written(isPath, PATH_FORMAT_HINT)
         .optional()
         .describe('file with a join token for the first start'),
       'shared-socket': written(
@@ -177,7 +181,7 @@ export const Settings = z.strictObject({
         // job.
         .refine(
           (systems) => systems.some((system) => KNOWN_SYSTEMS.includes(system)),
-          `expected ${SYSTEM_FORM}`,
+          `expected ${SYSTEM_FORMAT_HINT}`,
         )
         .optional()
         .describe('system to build for (default: all that run here)'),
@@ -244,7 +248,7 @@ export const Settings = z.strictObject({
         .max(ADDRESSES_MAX)
         .default([])
         .describe("public key of such a cache; the public caches' keys are built in"),
-      'secret-key-file': written(isPath, PATH_FORM)
+      'secret-key-file': written(isPath, PATH_FORMAT_HINT)
         .optional()
         .describe('secret key of Nix to sign objects with, for all nodes that have it'),
     })
@@ -289,7 +293,7 @@ export const Settings = z.strictObject({
       listen: written(isBootAddress, 'an IPv4 address of this machine, such as "10.0.0.1"')
         .optional()
         .describe('serve network boot (PXE) on this address'),
-      loaders: written(isPath, PATH_FORM)
+      loaders: written(isPath, PATH_FORMAT_HINT)
         .default('/usr/lib/ipxe')
         .describe('directory with iPXE, for network cards without it'),
     })

@@ -61,4 +61,4 @@ export function shareConfigOf({ 'half-life': halfLife, group }: ShareSettings): 
   return { halfLifeMs, groups: group }
 }
 
-export const GROUP_KEYS: readonly string[] = Object.keys(ShareGroup.shape)
+export const SHARE_GROUP_KEYS: readonly string[] = Object.keys(ShareGroup.shape)

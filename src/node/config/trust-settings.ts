@@ -1,11 +1,11 @@
 /** The `[trust]` configuration section: the policy that the root publishes to all members. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
-import { VERIFY_MAX } from '../../wire/jobs/derivation.ts'
+import { VERIFICATION_BUILDS_MAX } from '../../wire/jobs/derivation.ts'
 import { Tag, TAGS_MAX } from '../../wire/trust/certificate.ts'
 import {
   MemberPattern,
-  VM_MEMBERS_MAX,
+  VM_POLICY_MEMBERS_MAX,
   type Policy,
   type VmPolicy,
 } from '../../wire/trust/trust-fact.ts'
@@ -32,7 +32,7 @@ export const TrustSettings = z.strictObject({
     .describe('keep caches only on nodes with one of these tags'),
   'vm-members': z
     .array(MemberPattern)
-    .max(VM_MEMBERS_MAX)
+    .max(VM_POLICY_MEMBERS_MAX)
     .default([])
     .describe('run the jobs of this member only in VMs; * is any text'),
   'vm-tags': z
@@ -41,9 +41,9 @@ export const TrustSettings = z.strictObject({
     .default([])
     .describe('run the jobs of members with this tag only in VMs'),
   agree: z
-    .int({ error: `expected a whole number from 1 to ${VERIFY_MAX}` })
+    .int({ error: `expected a whole number from 1 to ${VERIFICATION_BUILDS_MAX}` })
     .min(1)
-    .max(VERIFY_MAX)
+    .max(VERIFICATION_BUILDS_MAX)
     .default(1)
     .describe('accept a result only when N workers agree on it'),
   'open-logs': z

@@ -1,30 +1,30 @@
 /** The coordinator that runs on this node: the scheduler and its driver, the child nodes, and the blob index. */
 import type { Logger } from 'pino'
-import { exactMs, threadCpuMs, type Clock } from '../../base/clock.ts'
+import { preciseNowMs, threadCpuMs, type Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { MeshError } from '../../base/errors.ts'
 import { systemOfKernel } from '../../build/probe/systems.ts'
-import type { ShareOptions } from '../../scheduler/queue/shares.ts'
+import type { FairShareOptions } from '../../scheduler/queue/shares.ts'
 import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
 import { schedulerTotals } from '../../scheduler/explain/views.ts'
 import type { ImageJournalRecord } from '../../scheduler/state/images.ts'
 import type { Step } from '../../scheduler/state/model.ts'
-import { isTrusted, type ActionCache } from '../../store/results/action-cache.ts'
+import { isResultTrusted, type ActionCache } from '../../store/results/action-cache.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
 import { sumReplicationStatus, type ReplicationStatus } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import type { AnnouncementAck, Announcement } from '../../wire/core/announcement.ts'
-import { mintToken, TOKEN_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
+import type { BlobAnnouncementAck, BlobAnnouncement } from '../../wire/core/announcement.ts'
+import { mintToken, ACCESS_TOKEN_TTL_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
 import type { SignedResult } from '../../wire/jobs/result.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import { subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
+import { signingDigestOfCall, signingDigestOfEventStream } from '../../wire/trust/proof.ts'
 import type { HandOverResponse, HandOverCall } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { LocalPowerControl } from '../power/power-controller.ts'
 import {
-  type Call,
+  type NodeRpcCall,
   type ApiResponse,
   type BlobLocations,
   type SubmitResponse as OwnerAnswer,
@@ -38,53 +38,53 @@ import {
   type ForwardedCallContext,
   type EventStreamOptions,
 } from './calls/coordinator.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { CachesApi } from './caches/caches-api.ts'
-import { Children } from './children/children.ts'
-import { Departures } from './fleet/departures.ts'
+import { ChildConnections } from './children/children.ts'
+import { NodeShutdownTracker } from './fleet/departures.ts'
 import { EphemeralMembers } from './fleet/ephemeral-members.ts'
-import { eventsOf, encodeEventLines } from './driver/event-feed.ts'
-import { resultEventsOf } from './driver/result-feed.ts'
+import { streamRequestEvents, encodeEventLines } from './driver/event-feed.ts'
+import { streamJobResults } from './driver/result-feed.ts'
 import type { DurableState, Journal } from '../state/durable-state.ts'
 import { ImageApi } from './fleet/image-api.ts'
-import { BucketFeed } from './blobs/bucket-feed.ts'
+import { BucketUploadDispatcher } from './blobs/bucket-feed.ts'
 import { ImageReplicationGoal } from './blobs/image-goal.ts'
 import { LocalBlobIndex } from './blobs/local-blob-index.ts'
-import { openPulls, type Pulls } from './pulls/open-pulls.ts'
+import { openImagePullServices, type ImagePullServices } from './pulls/open-pulls.ts'
 import { mayUseSecret } from './pulls/registry-access.ts'
 import type { RegistryConfig } from '../config/registry-settings.ts'
-import { KnownNodes } from './journal/known-nodes.ts'
-import { LeaseSets } from './blobs/lease-sets.ts'
+import { KnownNodesFile } from './journal/known-nodes.ts'
+import { BlobRetentionLeases } from './blobs/lease-sets.ts'
 import type { Replicator } from '../blobs/replicator.ts'
-import type { GoalHandle } from '../blobs/copy-goal.ts'
-import { BlobEffects, type BlobEffectsDeps } from './blobs/blob-effects.ts'
-import { BlobCopier, type BlobCopierDeps } from './blobs/blob-copier.ts'
-import { saveLastCopies, wantedEntries } from './blobs/last-copies.ts'
-import { SubtreeSurvey } from './children/survey.ts'
+import type { ReplicationGoalHandle } from '../blobs/copy-goal.ts'
+import { BlobEffectRunner, type BlobEffectRunnerDeps } from './blobs/blob-effects.ts'
+import { RemoteBlobCopier, type RemoteBlobCopierDeps } from './blobs/blob-copier.ts'
+import { saveLastCopies, blobsToPreserve } from './blobs/last-copies.ts'
+import { SubtreeQueries } from './children/survey.ts'
 import { problemResponse } from '../process/problem.ts'
 import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
 import { MemberRateLimits } from './calls/member-rate-limits.ts'
-import { BuilderRules } from './routes/builder-rules.ts'
-import type { StoreObjects } from '../../gateway/nix/store-objects.ts'
-import { UploadedObjects } from './blobs/uploaded-objects.ts'
-import { BuiltObjects } from './blobs/built-objects.ts'
-import { NodeCalls } from './children/node-calls.ts'
+import { WorkerTrustChecker } from './routes/builder-rules.ts'
+import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
+import { UploadedStorePathIndex } from './blobs/uploaded-objects.ts'
+import { BuiltStorePathIndex } from './blobs/built-objects.ts'
+import { DescendantRpcClient } from './children/node-calls.ts'
 import { attachOwnNode, type LocalHandshake } from './children/own-child.ts'
-import { Driver } from './driver/driver.ts'
-import { SharedResults } from './blobs/shared-results.ts'
-import { RequestSources } from './blobs/request-sources.ts'
+import { SchedulerDriver } from './driver/driver.ts'
+import { ActionCacheExchange } from './blobs/shared-results.ts'
+import { RequestSourceReplicator } from './blobs/request-sources.ts'
 import { Submissions } from './routes/submissions.ts'
 import type { TraceExport } from './driver/trace-export.ts'
 import { CoordinatorApi } from './routes/coordinator-api.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
-import { checkRecord } from '../trust/link-rules.ts'
+import { authorizePeerRecord } from '../trust/link-rules.ts'
 import type { MembersApi } from './fleet/members-api.ts'
 import type { RootsApi } from './fleet/roots.ts'
-import type { Members } from '../trust/open-members.ts'
+import type { MembershipServices } from '../trust/open-members.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { DuplicateRootDetector } from '../trust/duplicate-root.ts'
 import type { PeerPermissions } from '../trust/peer-permissions.ts'
-import type { OwnNode } from '../worker/own-node.ts'
+import type { LocalWorkerLink } from '../worker/own-node.ts'
 import { graphOf } from '../../scheduler/state/make-request.ts'
 import { readSteps } from '../../scheduler/state/archive.ts'
 
@@ -95,15 +95,15 @@ export interface LocalCoordinatorDeps {
   readonly state: DurableState
   readonly actions: ActionCache
   readonly objects: ObjectIndex
-  readonly storeObjects: StoreObjects
-  readonly blobs: Blobs
+  readonly storeObjects: NixObjectStore
+  readonly blobs: BlobTransfers
   readonly replicator: Replicator
   readonly store: FsBlobStore
   /** Scratch directory on the store's disk, emptied at startup. */
   readonly temporary: string
   readonly registries: RegistryConfig
   readonly signer: Signer
-  readonly ownNode: OwnNode
+  readonly ownNode: LocalWorkerLink
   readonly self: () => PeerRecord
   /** Called when a child reports finished jobs. */
   readonly onWork: (peerId: string, jobCount: number) => void
@@ -116,8 +116,8 @@ export interface LocalCoordinatorDeps {
   readonly takesChildren: boolean
   /** Fraction of finished jobs to rebuild on idle nodes, from 0 to 1. */
   readonly auditShare: number
-  readonly shares: ShareOptions
-  readonly members: Members
+  readonly shares: FairShareOptions
+  readonly members: MembershipServices
   readonly membersApi: MembersApi
   readonly rootsApi: RootsApi
   /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
@@ -144,7 +144,7 @@ export async function openLocalCoordinator(
 ): Promise<LocalCoordinator> {
   const { state, log } = deps
   const journal = await state.openJournal()
-  const knownNodes = new KnownNodes(
+  const knownNodes = new KnownNodesFile(
     state.documents('known-nodes'),
     log.child({ component: 'owner' }),
   )
@@ -156,29 +156,29 @@ export async function openLocalCoordinator(
 }
 
 class LocalCoordinator implements Coordinator {
-  readonly driver: Driver
-  readonly calls: NodeCalls
-  readonly pulls: Pulls
-  readonly bucket: BucketFeed
-  readonly departures: Departures
+  readonly driver: SchedulerDriver
+  readonly calls: DescendantRpcClient
+  readonly pulls: ImagePullServices
+  readonly bucket: BucketUploadDispatcher
+  readonly departures: NodeShutdownTracker
   readonly #deps: LocalCoordinatorDeps
   readonly #journal: Journal
-  readonly #knownNodes: KnownNodes
+  readonly #knownNodes: KnownNodesFile
   #keptAtMs = 0
   readonly #hello: LocalHandshake
   readonly #locator: LocalBlobIndex
-  readonly #rules: BuilderRules
+  readonly #rules: WorkerTrustChecker
   readonly #submissions: Submissions
-  readonly #results: SharedResults
-  readonly #objects: BuiltObjects
-  readonly #sources: RequestSources
-  readonly #effects: BlobEffects
-  readonly #leaseSets: LeaseSets
+  readonly #results: ActionCacheExchange
+  readonly #objects: BuiltStorePathIndex
+  readonly #sources: RequestSourceReplicator
+  readonly #effects: BlobEffectRunner
+  readonly #leaseSets: BlobRetentionLeases
   readonly #imageKeeper: ImageReplicationGoal
-  #imageWatch: GoalHandle | undefined
-  readonly #children: Children
+  #imageWatch: ReplicationGoalHandle | undefined
+  readonly #children: ChildConnections
   readonly #api: CoordinatorApi
-  readonly #survey: SubtreeSurvey
+  readonly #survey: SubtreeQueries
   readonly #askers: MemberRateLimits
   /** Removes departed ephemeral members; undefined except at the root. */
   readonly #ephemeral: EphemeralMembers | undefined
@@ -188,7 +188,7 @@ class LocalCoordinator implements Coordinator {
 
   constructor(
     deps: LocalCoordinatorDeps,
-    { journal, knownNodes }: { readonly journal: Journal; readonly knownNodes: KnownNodes },
+    { journal, knownNodes }: { readonly journal: Journal; readonly knownNodes: KnownNodesFile },
     hello: LocalHandshake,
   ) {
     const { clock, random, log, actions, blobs, signer, self } = deps
@@ -196,13 +196,17 @@ class LocalCoordinator implements Coordinator {
     this.#journal = journal
     this.#knownNodes = knownNodes
     this.#hello = hello
-    this.#askers = new MemberRateLimits({ clock: deps.clock, exactMs, threadMs: threadCpuMs })
-    this.driver = new Driver({
+    this.#askers = new MemberRateLimits({
+      clock: deps.clock,
+      exactMs: preciseNowMs,
+      threadMs: threadCpuMs,
+    })
+    this.driver = new SchedulerDriver({
       clock,
       log: log.child({ component: 'owner' }),
       journal,
       actions,
-      isTrusted: (result) => isTrusted(deps.members.trust.book, result),
+      isTrusted: (result) => isResultTrusted(deps.members.trust.book, result),
       mayBuild: (peerId) => this.#rules.mayBuild(peerId),
       signer,
       ownBlobBytes: () => blobs.movedBytes,
@@ -229,13 +233,13 @@ class LocalCoordinator implements Coordinator {
         this.bucket.offer(result, { isNew: true })
       },
     })
-    this.calls = new NodeCalls({
+    this.calls = new DescendantRpcClient({
       ...deps,
       log: log.child({ component: 'children' }),
       driver: this.driver,
       children: () => this.#children,
     })
-    this.departures = new Departures({
+    this.departures = new NodeShutdownTracker({
       ...deps,
       driver: this.driver,
       calls: this.calls,
@@ -245,7 +249,7 @@ class LocalCoordinator implements Coordinator {
       onStoreLeaving: () => naming.onChange(),
       signal: this.#lifetime.signal,
     })
-    this.#rules = new BuilderRules({
+    this.#rules = new WorkerTrustChecker({
       clock,
       members: deps.members,
       selfId: signer.peerId,
@@ -263,12 +267,12 @@ class LocalCoordinator implements Coordinator {
         if (!request.takesCopy) this.#sources.want(request)
       },
     })
-    this.#results = new SharedResults({
+    this.#results = new ActionCacheExchange({
       driver: this.driver,
       actions,
       mayBuild: (peerId) => this.#rules.mayBuild(peerId),
     })
-    this.#objects = new BuiltObjects({ objects: deps.objects, driver: this.driver })
+    this.#objects = new BuiltStorePathIndex({ objects: deps.objects, driver: this.driver })
     const { registrar } = deps.members.trust
     this.#ephemeral = registrar && new EphemeralMembers({ clock, driver: this.driver, registrar })
     this.#locator = new LocalBlobIndex({
@@ -282,28 +286,28 @@ class LocalCoordinator implements Coordinator {
       callDown: (peerId, call, signal) => this.calls.move(peerId, call, signal),
       tell: (peerId, digests) => void this.calls.tellAppeared(peerId, digests),
     })
-    const holders: BlobCopierDeps = {
+    const holders: RemoteBlobCopierDeps = {
       recordOf: (peerId) => this.calls.recordOf(peerId),
       providersOf: (digest) => this.#locator.providersOf(digest),
       onCopied: (entry, peerId) => this.#locator.add(entry, peerId),
       carry: (peerId, call, limit) => this.calls.carry(peerId, call, limit),
     }
-    const check: BlobEffectsDeps['check'] = (peerId, entries, limit) =>
+    const check: BlobEffectRunnerDeps['check'] = (peerId, entries, limit) =>
       this.calls.check(peerId, entries, limit)
     const { replicator } = deps
-    const copying = { ...holders, check, replicator, carrier: new BlobCopier(holders) }
-    this.#sources = new RequestSources({
+    const copying = { ...holders, check, replicator, carrier: new RemoteBlobCopier(holders) }
+    this.#sources = new RequestSourceReplicator({
       driver: this.driver,
       replicator,
       // The submitter is waiting, so use a timeout to move on from an unresponsive store node.
-      carrier: new BlobCopier({
+      carrier: new RemoteBlobCopier({
         ...holders,
         carry: (peerId, call, limit) => this.calls.move(peerId, call, limit),
       }),
       isStore: (peerId) => this.calls.recordOf(peerId)?.roles.includes('store') === true,
       signal: this.#lifetime.signal,
     })
-    this.#effects = new BlobEffects({
+    this.#effects = new BlobEffectRunner({
       ...{ clock, ...copying },
       log: log.child({ component: 'replicator' }),
       apply: (event) => this.driver.apply(event),
@@ -311,7 +315,7 @@ class LocalCoordinator implements Coordinator {
         !this.bucket.isKnown ||
         this.driver.moment().nowMs < this.driver.scheduler.recoveringUntilMs,
     })
-    this.bucket = new BucketFeed({
+    this.bucket = new BucketUploadDispatcher({
       ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
       state: this.driver.scheduler.state,
       isRoot: !deps.hasParents,
@@ -320,7 +324,7 @@ class LocalCoordinator implements Coordinator {
       hasCaches: () => deps.caches().list().length > 0,
       signal: this.#lifetime.signal,
     })
-    this.#leaseSets = new LeaseSets({
+    this.#leaseSets = new BlobRetentionLeases({
       clock,
       log: log.child({ component: 'lease-sets' }),
       state: this.driver.scheduler.state,
@@ -340,7 +344,7 @@ class LocalCoordinator implements Coordinator {
       onKept: holders.onCopied,
       hold: (peerId, hold, limit) => this.calls.holdImages(peerId, hold, limit),
     })
-    this.#children = new Children({
+    this.#children = new ChildConnections({
       driver: this.driver,
       locator: this.#locator,
       log: log.child({ component: 'children' }),
@@ -354,10 +358,14 @@ class LocalCoordinator implements Coordinator {
       standingOf: (peerId) => this.#standingOf(peerId),
       policy: () => this.#rules.policy,
       judge: (record, by) =>
-        checkRecord(record, { book: deps.members.trust.book, by, nowWallMs: clock.wallMs() }),
+        authorizePeerRecord(record, {
+          book: deps.members.trust.book,
+          by,
+          nowWallMs: clock.wallMs(),
+        }),
     })
     deps.members.doorkeeper.onArrival((arrival) => this.#children.checkArrival(arrival))
-    this.#survey = new SubtreeSurvey({
+    this.#survey = new SubtreeQueries({
       clock,
       driver: this.driver,
       self,
@@ -380,7 +388,7 @@ class LocalCoordinator implements Coordinator {
       mayUseSecret: (secret, user) => mayUseSecret(secrets, secret, user),
       system: systemOfKernel(),
     })
-    this.pulls = openPulls(
+    this.pulls = openImagePullServices(
       { ...deps, ...naming, log: log.child({ component: 'images' }), api: images, secrets, audit },
       deps.registries,
     )
@@ -396,7 +404,7 @@ class LocalCoordinator implements Coordinator {
       copies: () => this.copies(),
       departures: this.departures,
       objects: this.#objects,
-      uploads: new UploadedObjects({
+      uploads: new UploadedStorePathIndex({
         ...this.#deps,
         audit: this.#deps.members.audit,
         recordOf: (peerId) => this.calls.recordOf(peerId),
@@ -416,7 +424,7 @@ class LocalCoordinator implements Coordinator {
       saveOutputs: (node, resting) => {
         const { scheduler } = this.driver
         const lasting = {
-          wanted: () => wantedEntries(scheduler.state),
+          wanted: () => blobsToPreserve(scheduler.state),
           stores: () => scheduler.stores().filter(({ peerId }) => !resting.has(peerId)),
           providersOf: (digest: Digest) =>
             copying
@@ -503,7 +511,7 @@ class LocalCoordinator implements Coordinator {
 
   async answer({ verb, path, body, by, hops }: ApiCall): Promise<ApiResponse> {
     try {
-      const subject = subjectOfCall({ verb, path, body })
+      const subject = signingDigestOfCall({ verb, path, body })
       const principal = this.#deps.members.principals.judge(
         by,
         subject,
@@ -522,7 +530,7 @@ class LocalCoordinator implements Coordinator {
     { signal, isBrief = false, via, onPlaces }: EventStreamOptions,
   ): AsyncIterable<string> {
     const { clock, self, members } = this.#deps
-    const subject = subjectOfEvents(request)
+    const subject = signingDigestOfEventStream(request)
     const principal = members.principals.judge(by, subject, 'question')
     this.#api.checkEvents(request, principal)
     const both = AbortSignal.any([signal, this.#lifetime.signal])
@@ -535,8 +543,8 @@ class LocalCoordinator implements Coordinator {
     const found = this.#api.findRequest(request)
     const events =
       isBrief && found.inParts !== undefined
-        ? resultEventsOf(deps, found, found.inParts, both)
-        : eventsOf(deps, found, { signal: both, isBrief })
+        ? streamJobResults(deps, found, found.inParts, both)
+        : streamRequestEvents(deps, found, { signal: both, isBrief })
     for await (const gathered of events) {
       const last = gathered.at(-1)
       const places = last && via !== undefined ? this.#locator.outputPlaces(last, via) : undefined
@@ -550,10 +558,10 @@ class LocalCoordinator implements Coordinator {
   }
 
   announce(
-    announcement: Announcement,
+    announcement: BlobAnnouncement,
     from: string,
     signal: AbortSignal,
-  ): Promise<AnnouncementAck> {
+  ): Promise<BlobAnnouncementAck> {
     return this.#locator.announce(announcement, from, signal)
   }
 
@@ -568,7 +576,7 @@ class LocalCoordinator implements Coordinator {
     const { holder, certificate } = to
     const by = via === undefined ? {} : { via }
     const token = { holder, certificate, roles: [...roles], ...by }
-    return mintToken(token, clock.wallMs() + TOKEN_MS, signer)
+    return mintToken(token, clock.wallMs() + ACCESS_TOKEN_TTL_MS, signer)
   }
 
   async certify({ holder, certificate }: CertifiedMember): Promise<Uint8Array<ArrayBuffer>> {
@@ -614,7 +622,10 @@ class LocalCoordinator implements Coordinator {
   }
 
   /** Handles a parent's query about this node's subtree. */
-  survey(call: Extract<Call, { method: 'survey' }>, signal: AbortSignal): Promise<ApiResponse> {
+  survey(
+    call: Extract<NodeRpcCall, { method: 'survey' }>,
+    signal: AbortSignal,
+  ): Promise<ApiResponse> {
     return this.#survey.answer(call, signal)
   }
 

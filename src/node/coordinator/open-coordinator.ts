@@ -7,8 +7,8 @@ import type { Handshake } from '../../wire/trust/handshake.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Config } from '../config/config.ts'
 import type { Host } from '../links/libp2p-host.ts'
-import { Links, PROTOCOLS, type LinkRules } from '../links/links.ts'
-import { isListening, probe } from '../links/probe.ts'
+import { Links, PROTOCOLS, type LinkAuthorizer } from '../links/links.ts'
+import { isListening, probeHandshake } from '../links/probe.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
 import type { Coordinator } from './calls/coordinator.ts'
@@ -19,7 +19,12 @@ import {
   type LocalCoordinatorDeps,
 } from './local-coordinator.ts'
 import { TraceExport } from './driver/trace-export.ts'
-import { rootsApiOf, RootListBroadcaster, singleRoot, type Roots } from './fleet/roots.ts'
+import {
+  rootsApiOf,
+  RootListBroadcaster,
+  singleRootCluster,
+  type RootCluster,
+} from './fleet/roots.ts'
 import { openTreeCoordinator } from './tree-coordinator.ts'
 import { RootFinder } from './uplink/root-finder.ts'
 
@@ -41,7 +46,7 @@ export interface OpenCoordinatorDeps extends Omit<
   readonly host: Host
   readonly seed: Uint8Array
   /** The group of replicated roots; set only at the leader of a mesh with several roots. */
-  readonly roots: Roots | undefined
+  readonly roots: RootCluster | undefined
   /** Called on connecting to a parent, since the coordinator may have changed. */
   readonly onParent: () => void
   readonly version: string
@@ -98,7 +103,7 @@ export async function openCoordinator(
     {
       ...deps,
       traces,
-      rootsApi: rootsApiOf(deps.roots ?? singleRoot(self, version), {
+      rootsApi: rootsApiOf(deps.roots ?? singleRootCluster(self, version), {
         members,
         beforeMove: async () => teller?.flush(),
         onResumed: async () => cachesApi?.tokens.resume(),
@@ -122,7 +127,7 @@ export async function openCoordinator(
   })
   stack.use(followRevocations(trust, local.driver))
   const teller = deps.roots && new RootListBroadcaster(clock, deps.roots)
-  const onLink: LinkRules['onLink'] = (link, how) => {
+  const onLink: LinkAuthorizer['onLink'] = (link, how) => {
     members.rules.onLink(link, how)
     teller?.add(link)
   }
@@ -165,7 +170,11 @@ function openFinder(
   const termAt = async (address: string, root: string): Promise<number | undefined> => {
     const greet = (peerId: string): Handshake | undefined =>
       peerId === root ? members.doorkeeper.greet() : undefined
-    const { answer } = await probe({ clock, log }, address, { seed, limitMs: PROBE_MS, greet })
+    const { answer } = await probeHandshake({ clock, log }, address, {
+      seed,
+      limitMs: PROBE_MS,
+      greet,
+    })
     return answer?.type === 'welcome' ? answer.roots?.term : undefined
   }
   return new RootFinder(

@@ -10,27 +10,31 @@ import { MeshError, messageOf, hasCode } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { TokenHolder } from '../../wire/trust/access-token.ts'
-import { AnnouncementAck, type Announcement } from '../../wire/core/announcement.ts'
+import { BlobAnnouncementAck, type BlobAnnouncement } from '../../wire/core/announcement.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { subjectOfRequest, type RequestWire } from '../../wire/work/journal-records.ts'
+import { signingDigestOfRequest, type RequestWire } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { LocalPowerControl } from '../power/power-controller.ts'
 import { decodeUnverifiedResult, type SignedResult } from '../../wire/jobs/result.ts'
-import { verifyProofSignature, subjectOfCall, subjectOfEvents } from '../../wire/trust/proof.ts'
+import {
+  verifyProofSignature,
+  signingDigestOfCall,
+  signingDigestOfEventStream,
+} from '../../wire/trust/proof.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import {
   ApiResponse,
   CertifyResponse as CertifiedAnswer,
-  Call,
+  NodeRpcCall,
   CheckEntriesResponse,
   CallStatus,
-  FEATURE_ANNOUNCE,
-  FEATURE_TOKEN,
-  FEATURE_TREE,
+  FEATURE_BLOB_ANNOUNCEMENTS,
+  FEATURE_ACCESS_TOKENS,
+  FEATURE_LEASE_RELAYING,
   BlobLocations,
   SubmitResponse as OwnerAnswer,
-  Results,
+  CachedResultsResponse,
   AccessTokenResponse,
   type LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
@@ -42,14 +46,18 @@ import {
   type ForwardedCallContext,
   type EventStreamOptions,
 } from './calls/coordinator.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import { checkBlobs, keepBlobs, type RetentionStore } from '../blobs/keep-and-check.ts'
-import { moveBlobs } from '../blobs/move-blobs.ts'
+import { runBlobTransfer } from '../blobs/move-blobs.ts'
 import { problemResponse } from '../process/problem.ts'
 import { requireParentCall } from '../trust/link-rules.ts'
 import { usesSecrets } from '../trust/secret-store.ts'
 import { forwardedSecretError } from './routes/secrets-api.ts'
-import { SUBMISSION_PROOF_MS, type Caller, type Principals } from '../trust/principals.ts'
+import {
+  SUBMISSION_SIGNATURE_TTL_MS,
+  type Caller,
+  type CallerAuthenticator,
+} from '../trust/principals.ts'
 import { forwardNodeCommands } from './uplink/forward-node-commands.ts'
 import { syncImagePins } from './blobs/image-pins.ts'
 import { HandOverResponse } from '../../wire/caches/hand-over.ts'
@@ -57,8 +65,8 @@ import type { ParentStatus } from '../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { checkMayControlRequest } from './routes/api-rules.ts'
 import { openOutbox, type Outbox } from './uplink/outbox.ts'
-import { joinLists } from './queries/join-lists.ts'
-import { isRefusal, OutgoingRequests } from './uplink/outgoing-requests.ts'
+import { mergeListResponses } from './queries/join-lists.ts'
+import { isPermanentRejection, OutgoingRequests } from './uplink/outgoing-requests.ts'
 import { hasEndEvent, encodeEventLines } from './driver/event-feed.ts'
 import { decodePathSegment, urlOfPath } from './calls/api-path.ts'
 import type { LocalCoordinator } from './local-coordinator.ts'
@@ -69,7 +77,7 @@ import {
 } from './uplink/root-outage.ts'
 import type { RootFinder } from './uplink/root-finder.ts'
 import { UnreportedResults } from './uplink/unreported-results.ts'
-import { rootUnreachableError, viewOfWaiting } from './uplink/waiting-requests.ts'
+import { rootUnreachableError, queuedRequestView } from './uplink/waiting-requests.ts'
 import { Uplink } from './uplink/uplink.ts'
 
 /** Timeout of a call to the coordinator. */
@@ -82,7 +90,7 @@ export interface TreeCoordinatorDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly store: RetentionStore
   /** The local scheduler, which coordinates this node's own requests and relays leases. */
   readonly local: LocalCoordinator
@@ -97,7 +105,7 @@ export interface TreeCoordinatorDeps {
   readonly onParent: () => void
   readonly finder: Pick<RootFinder, 'start' | 'take'>
   readonly power: LocalPowerControl
-  readonly principals: Principals
+  readonly principals: CallerAuthenticator
   /** Returns whether this node's roles permit the operation. */
   readonly may: (operation: OperationName) => boolean
 }
@@ -207,7 +215,7 @@ class TreeCoordinator implements Coordinator {
   }
 
   async #serveParent(
-    any: Call,
+    any: NodeRpcCall,
     { signal, peerId: parentId }: { readonly signal: AbortSignal; readonly peerId: string },
   ): Promise<Uint8Array<ArrayBuffer>> {
     const { store, blobs, self } = this.#deps
@@ -227,7 +235,7 @@ class TreeCoordinator implements Coordinator {
         )
       case 'pull':
       case 'push':
-        return encodeObject(CallStatus, await moveBlobs(blobs, call, signal))
+        return encodeObject(CallStatus, await runBlobTransfer(blobs, call, signal))
       case 'power':
         if (call.programs === undefined) this.#deps.power.look()
         else await this.#deps.power.checkPrograms(call.programs)
@@ -244,7 +252,7 @@ class TreeCoordinator implements Coordinator {
         return encodeObject(ApiResponse, await this.#local.survey(call, signal))
       case 'down': {
         if (call.to !== self().peerId) return this.#local.calls.passDown(call, signal)
-        const inner = decodeObject(Call, call.call, 'call that was passed down')
+        const inner = decodeObject(NodeRpcCall, call.call, 'call that was passed down')
         if (inner.method === 'down') throw new MeshError('MESH0603', 'a call that goes down twice')
         return this.#serveParent(inner, { signal, peerId: parentId })
       }
@@ -297,8 +305,8 @@ class TreeCoordinator implements Coordinator {
 
   /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */
   async submit(asked: RequestWire, by: Caller): Promise<string | undefined> {
-    const subject = subjectOfRequest(asked)
-    const proof = this.#deps.principals.prove(by, subject, SUBMISSION_PROOF_MS)
+    const subject = signingDigestOfRequest(asked)
+    const proof = this.#deps.principals.prove(by, subject, SUBMISSION_SIGNATURE_TTL_MS)
     const request = { ...asked, proof }
     return this.#answersFor(request) ? this.#local.submit(request) : this.#outgoing.send(request)
   }
@@ -316,7 +324,7 @@ class TreeCoordinator implements Coordinator {
   /** Offers unreported results to the parent. Never throws. */
   async #share(): Promise<void> {
     const link = this.#uplink.link()
-    if (link?.remote.features.includes(FEATURE_TREE) !== true) return
+    if (link?.remote.features.includes(FEATURE_LEASE_RELAYING) !== true) return
     const { clock, log } = this.#deps
     using limit = deadline(
       clock,
@@ -376,7 +384,7 @@ class TreeCoordinator implements Coordinator {
       return problemResponse(forwardedSecretError('ROOT'))
     const above = await this.#askUp(call)
     if (!isList || above.status !== 200 || this.#local.requestCount === 0) return above
-    return joinLists(call.path, above, await this.#local.answer(call))
+    return mergeListResponses(call.path, above, await this.#local.answer(call))
   }
 
   /** Shows or cancels a request that is, or was, queued in the outbox. Throws MESH0603 if not permitted. */
@@ -411,7 +419,7 @@ class TreeCoordinator implements Coordinator {
     const local = { ...answer, part }
     if (!isList || this.waiting.size === 0) return local
     const kept = [...this.waiting.values()].map((request) => this.#view(request))
-    return joinLists(call.path, { status: 200, body: JSON.stringify(kept), part }, local)
+    return mergeListResponses(call.path, { status: 200, body: JSON.stringify(kept), part }, local)
   }
 
   async #askUp({ verb, path, body, by, hops }: ApiCall): Promise<ApiResponse> {
@@ -424,8 +432,8 @@ class TreeCoordinator implements Coordinator {
         }),
     )
     try {
-      const proof = this.#deps.principals.prove(by, subjectOfCall({ verb, path, body }))
-      const call: Call = { method: 'api', verb, path, body, proof, hops }
+      const proof = this.#deps.principals.prove(by, signingDigestOfCall({ verb, path, body }))
+      const call: NodeRpcCall = { method: 'api', verb, path, body, proof, hops }
       return await this.#link().call(call, ApiResponse, { signal: limit.signal })
     } catch (error) {
       return problemResponse(error)
@@ -434,7 +442,7 @@ class TreeCoordinator implements Coordinator {
 
   #view(request: RequestWire): RequestView {
     const notice = `${rootUnreachableError(this.#uplink.status()).message}; the request is kept and sent when the root is back`
-    return viewOfWaiting(request, { nowWallMs: this.#deps.clock.wallMs(), notice })
+    return queuedRequestView(request, { nowWallMs: this.#deps.clock.wallMs(), notice })
   }
 
   async *events(id: string, by: Caller, from: EventStreamOptions): AsyncIterable<string> {
@@ -471,7 +479,7 @@ class TreeCoordinator implements Coordinator {
         if (link === undefined) throw rootUnreachableError(this.#uplink.status())
         if (!link.isHeard) throw parentUnresponsiveError(link)
         using heard = abortWhenUnresponsive(clock, link, signal)
-        const proof = principals.prove(by, subjectOfEvents(id))
+        const proof = principals.prove(by, signingDigestOfEventStream(id))
         for await (const { status, body, places } of link.stream(
           { method: 'events', request: id, proof, hops, ...(isBrief === true ? { isBrief } : {}) },
           ApiResponse,
@@ -490,7 +498,7 @@ class TreeCoordinator implements Coordinator {
         }
       } catch (error) {
         signal.throwIfAborted()
-        if (isRefusal(error)) throw error
+        if (isPermanentRejection(error)) throw error
         const reason = messageOf(error)
         if (!hasCode(error, 'MESH0120'))
           this.#deps.log.info({ request: id, reason }, 'events broke off')
@@ -516,17 +524,19 @@ class TreeCoordinator implements Coordinator {
 
   /** Forwards an announcement to the parent, and indexes it locally in case the root becomes unreachable. */
   async announce(
-    announcement: Announcement,
+    announcement: BlobAnnouncement,
     from: string,
     signal: AbortSignal,
-  ): Promise<AnnouncementAck> {
+  ): Promise<BlobAnnouncementAck> {
     const here = await this.#local.announce(announcement, from, signal)
     const link = this.#uplink.link()
     if (link === undefined) return here
-    if (!link.remote.features.includes(FEATURE_ANNOUNCE))
+    if (!link.remote.features.includes(FEATURE_BLOB_ANNOUNCEMENTS))
       throw new MeshError('MESH0121', `${link.remote.record.name} keeps no index: upgrade it`)
     const of = from === this.#deps.self().peerId ? {} : { of: from }
-    return link.call({ method: 'announce', ...announcement, ...of }, AnnouncementAck, { signal })
+    return link.call({ method: 'announce', ...announcement, ...of }, BlobAnnouncementAck, {
+      signal,
+    })
   }
 
   async token(
@@ -536,7 +546,7 @@ class TreeCoordinator implements Coordinator {
     const link = this.#uplink.link()
     const { signal } = from
     if (link === undefined && this.#uplink.isCutOff) return this.#local.token(to, from)
-    if (link?.remote.features.includes(FEATURE_TOKEN) === false)
+    if (link?.remote.features.includes(FEATURE_ACCESS_TOKENS) === false)
       throw new MeshError('MESH0121', `${link.remote.record.name} gives no tokens: upgrade it`)
     const { holder, certificate } = to
     if (holder !== this.#deps.self().peerId) await this.#uplink.untilKnownAbove(holder, signal)
@@ -566,7 +576,7 @@ class TreeCoordinator implements Coordinator {
   ): Promise<readonly SignedResult[]> {
     const link = this.#uplink.link()
     const mayAsk = this.#deps.may('readResults')
-    if (!mayAsk || link?.remote.features.includes(FEATURE_TREE) !== true) return []
+    if (!mayAsk || link?.remote.features.includes(FEATURE_LEASE_RELAYING) !== true) return []
     using limit = deadline(
       this.#deps.clock,
       RESULTS_MS,
@@ -574,8 +584,8 @@ class TreeCoordinator implements Coordinator {
       signal,
     )
     try {
-      const call: Call = { method: 'results', keys: [...keys] }
-      return (await link.call(call, Results, { signal: limit.signal })).results
+      const call: NodeRpcCall = { method: 'results', keys: [...keys] }
+      return (await link.call(call, CachedResultsResponse, { signal: limit.signal })).results
     } catch (error) {
       this.#deps.log.debug({ reason: messageOf(error) }, 'no action cache entries from the parent')
       return []

@@ -2,19 +2,19 @@
 import type { Logger } from 'pino'
 import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { lossesOf } from '../../views/node-check.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { describeDataAtRisk } from '../../views/node-check.ts'
 import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import {
   HandOverPlan,
   EncodedHandOverResponse,
   type HandOverResponse,
   type HandOverCall,
-  type NodeCheck,
+  type NodeRemovalCheck,
   type HandOverPlanRequest,
 } from '../../wire/caches/hand-over.ts'
-import { OfferReceiver, type OfferReceiverDeps } from './offer-receiver.ts'
-import { HandOverPass, markCheckUnsafe, type HandOverPassDeps } from './pass.ts'
+import { HandOverReceiver, type HandOverReceiverDeps } from './offer-receiver.ts'
+import { HandOverPass, markUnsafeToRemove, type HandOverPassDeps } from './pass.ts'
 import type { HandOverPassOptions } from './successors.ts'
 
 const PLAN_MS = 10_000
@@ -28,13 +28,13 @@ const SAFE_PASSES_MAX = 3
 const ANSWER_MS = 8_000
 const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: false }
 
-export interface HandOverDeps extends HandOverPassDeps, OfferReceiverDeps {
+export interface HandOverDeps extends HandOverPassDeps, HandOverReceiverDeps {
   readonly log: Logger
   readonly isOnlyRoot: boolean
 }
 
 interface Passed {
-  readonly check: NodeCheck
+  readonly check: NodeRemovalCheck
   readonly copiedBlobs: number
   /** Number of available successors; undefined if the root is offline. */
   readonly successorCount: number | undefined
@@ -42,7 +42,7 @@ interface Passed {
 
 export class HandOver {
   readonly #deps: HandOverDeps
-  readonly #taker: OfferReceiver
+  readonly #taker: HandOverReceiver
   /** Running scans for data that only this node has, keyed by whether they also copy that data. */
   readonly #checks = new Map<boolean, Promise<Passed>>()
   #isLeaving = false
@@ -51,7 +51,7 @@ export class HandOver {
 
   constructor(deps: HandOverDeps) {
     this.#deps = deps
-    this.#taker = new OfferReceiver(deps)
+    this.#taker = new HandOverReceiver(deps)
   }
 
   async answer(call: HandOverCall): Promise<HandOverResponse> {
@@ -74,9 +74,9 @@ export class HandOver {
     this.#checks.set(options.copies, running)
     using limit = deadline(clock, ANSWER_MS, () => new Error('the check goes on'))
     try {
-      const { check } = await orAborted(running, limit.signal)
+      const { check } = await raceWithAbort(running, limit.signal)
       const state = 'the node is the only root, and has the CA key and the members; see mesh backup'
-      return { check: isOnlyRoot ? markCheckUnsafe(check, state) : check }
+      return { check: isOnlyRoot ? markUnsafeToRemove(check, state) : check }
     } catch (error) {
       if (limit.signal.aborted) return {}
       throw error
@@ -122,7 +122,7 @@ export class HandOver {
     if (check.isSafe) return log.info({ copiedBlobs }, 'hand-over finished')
     // No warning for a standalone node, which always keeps its data.
     log[isOnlyRoot && successorCount === 0 ? 'info' : 'warn'](
-      { copiedBlobs, left: lossesOf(check), problems: check.problems },
+      { copiedBlobs, left: describeDataAtRisk(check), problems: check.problems },
       'data was not handed over; keep the data directory',
     )
   }
@@ -143,7 +143,7 @@ export class HandOver {
     if (plan === undefined && !this.#isLeaving) throw new MeshError('MESH0120', problem)
     const successorCount = plan?.successors.length
     return {
-      check: check.isSafe || (successorCount ?? 0) > 0 ? check : markCheckUnsafe(check, problem),
+      check: check.isSafe || (successorCount ?? 0) > 0 ? check : markUnsafeToRemove(check, problem),
       copiedBlobs: pass.copiedBlobs,
       successorCount,
     }
@@ -167,7 +167,7 @@ export class HandOver {
     using limit = deadline(clock, PLAN_MS, () => new Error('it did not answer in time'), signal)
     const order: HandOverPlanRequest = { node: self().peerId, isLeaving: this.#isLeaving, prefix }
     try {
-      const answer = await orAborted(
+      const answer = await raceWithAbort(
         ask('/api/hand-over-plan', JSON.stringify(order)),
         limit.signal,
       )

@@ -1,19 +1,19 @@
 /** A successor's side of a hand-over: reports which of the offered data it lacks, and takes that data. */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
-import { Alarm } from '../../io/async/alarm.ts'
-import { isLive, mergeCacheEntries } from '../../store/caches/entry-rules.ts'
+import { truncateText } from '../../base/shortened.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
+import { isCacheEntryLive, mergeCacheEntries } from '../../store/caches/entry-rules.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { asEntry, findIncompleteEntries } from '../../store/incomplete-entries.ts'
+import { retainedToBlobEntry, findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import { PROBLEM_CHARS_MAX } from '../../wire/blobs/bucket.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import type { HandOverOfferResponse, Offer } from '../../wire/caches/hand-over.ts'
+import type { HandOverOfferResponse, HandOverOffer } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
-import type { Blobs } from '../blobs/blobs.ts'
-import { pullRoute } from '../blobs/copy-routes.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
+import { downloadCopier } from '../blobs/copy-routes.ts'
 import type { Replicator } from '../blobs/replicator.ts'
 import { isImagePin } from '../bucket/hold-controller.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
@@ -21,27 +21,27 @@ import type { LazyCaches } from '../caches/lazy-caches.ts'
 /** Maximum time that an offer waits for its download, which then continues in the background. */
 const ANSWER_MS = 8_000
 
-export interface OfferReceiverDeps {
+export interface HandOverReceiverDeps {
   readonly clock: Clock
   readonly store: FsBlobStore
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly replicator: Replicator
   readonly caches: LazyCaches
   readonly signal: AbortSignal
 }
 
-export class OfferReceiver {
-  readonly #deps: OfferReceiverDeps
+export class HandOverReceiver {
+  readonly #deps: HandOverReceiverDeps
   /** One running download for each offering node. */
   readonly #pulls = new Map<string, { problem?: string }>()
-  readonly #pulled: Alarm
+  readonly #pulled: ConditionVariable
 
-  constructor(deps: OfferReceiverDeps) {
+  constructor(deps: HandOverReceiverDeps) {
     this.#deps = deps
-    this.#pulled = new Alarm(deps.clock)
+    this.#pulled = new ConditionVariable(deps.clock)
   }
 
-  async answer(from: PeerRecord, offer: Offer): Promise<HandOverOfferResponse> {
+  async answer(from: PeerRecord, offer: HandOverOffer): Promise<HandOverOfferResponse> {
     const { takes, blobs = [], entries, pin, countsBucket = false } = offer
     const store = countsBucket ? this.#deps.blobs.served : this.#deps.store
     const pull = takes && blobs.length > 0 ? await this.#pull(from, blobs) : { isBusy: false }
@@ -66,12 +66,13 @@ export class OfferReceiver {
     const pull = this.#pulls.get(peerId) ?? {}
     const download = async (): Promise<void> => {
       this.#pulls.set(peerId, pull)
-      const entries = refs.map((ref) => asEntry({ ...ref, kind: 'file' }))
+      const entries = refs.map((ref) => retainedToBlobEntry({ ...ref, kind: 'file' }))
       const [missing] = await replicator.copy(
-        { reason: 'hand-over', entries, route: pullRoute(blobs, [from]) },
+        { reason: 'hand-over', entries, route: downloadCopier(blobs, [from]) },
         signal,
       )
-      if (missing) pull.problem = shortened(missing.problem, PROBLEM_CHARS_MAX - 1).toWellFormed()
+      if (missing)
+        pull.problem = truncateText(missing.problem, PROBLEM_CHARS_MAX - 1).toWellFormed()
       this.#pulls.delete(peerId)
       this.#pulled.ring()
     }
@@ -80,9 +81,9 @@ export class OfferReceiver {
     return { ...pull, isBusy: !isDone }
   }
 
-  async #hasPin(pin: Pin, { takes }: Pick<Offer, 'takes'>): Promise<boolean> {
+  async #hasPin(pin: Pin, { takes }: Pick<HandOverOffer, 'takes'>): Promise<boolean> {
     const { store } = this.#deps
-    if ((await findIncompleteEntries(store, [asEntry(pin)])).length > 0) return false
+    if ((await findIncompleteEntries(store, [retainedToBlobEntry(pin)])).length > 0) return false
     const known = store.pins.find(pin.digest)
     if (known && !isImagePin(known) && (known.kind === 'dir' || pin.kind === 'file')) return true
     if (takes) store.pins.add(pin)
@@ -92,7 +93,7 @@ export class OfferReceiver {
   async #compare(
     from: PeerRecord,
     entries: readonly CacheEntry[],
-    { takes }: Pick<Offer, 'takes'>,
+    { takes }: Pick<HandOverOffer, 'takes'>,
   ): Promise<Pick<HandOverOfferResponse, 'entries' | 'position' | 'log'>> {
     const { clock, caches } = this.#deps
     const { catalog } = caches
@@ -109,7 +110,7 @@ export class OfferReceiver {
       const cache = caches.index.scope.shared(entry.cache)
       if (cache === undefined) return true
       // An entry that is absent after a merge was evicted by the quota.
-      if (takes || !isLive(entry, cache, clock.wallMs())) return false
+      if (takes || !isCacheEntryLive(entry, cache, clock.wallMs())) return false
       const known = open.table.find(entry.cache, entry.key)
       return (
         known === undefined || mergeCacheEntries(known, { ...entry, usedAtWallMs: 0 }) !== known

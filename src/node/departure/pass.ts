@@ -3,9 +3,9 @@
  * `mesh nodes check` only counts that data; a hand-over copies it first, and counts the rest.
  */
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { listReachableBlobs } from '../../store/reachable-blobs.ts'
-import { asEntry } from '../../store/incomplete-entries.ts'
+import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
 import { PROBLEM_CHARS_MAX, PROBLEMS_MAX, type ContentRef } from '../../wire/blobs/bucket.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -13,7 +13,7 @@ import {
   REPORT_ITEMS_MAX,
   OFFERED_BLOBS_MAX,
   type HandOverPlan,
-  type NodeCheck,
+  type NodeRemovalCheck,
   type Successor,
 } from '../../wire/caches/hand-over.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
@@ -60,7 +60,7 @@ export class HandOverPass {
   }
 
   /** Runs the pass, starting with data that cannot be rebuilt. After an abort, reports all unconfirmed data. */
-  async run(): Promise<NodeCheck> {
+  async run(): Promise<NodeRemovalCheck> {
     const { store, caches, self, recentOutputs } = this.#deps
     const { images, sources, isCut, successors } = this.#plan
     const isHere = ({ digest, size }: ContentRef): boolean => size > 0 && store.isListed(digest)
@@ -162,7 +162,7 @@ export class HandOverPass {
   async #blobsOf(root: ContentRef): Promise<BlobRef[]> {
     const { store } = this.#deps
     try {
-      const refs = await listReachableBlobs(store, [asEntry(root)])
+      const refs = await listReachableBlobs(store, [retainedToBlobEntry(root)])
       return refs.filter(({ digest, size }) => size > 0 && store.isListed(digest))
     } catch (error) {
       if (hasCode(error, 'MESH0210', 'MESH0211', 'MESH0501', 'MESH0502')) return []
@@ -210,7 +210,7 @@ export class HandOverPass {
     return this.#isComplete
   }
 
-  #report(): NodeCheck {
+  #report(): NodeRemovalCheck {
     const { blobs, bytes, images, pins } = this.#lone
     const caches = [...this.#loneEntries].map(([name, entries]) => ({ name, entries }))
     const isSafe = this.#isComplete && blobs + images.length + pins.length + caches.length === 0
@@ -227,14 +227,17 @@ export class HandOverPass {
       pins: pins.slice(0, REPORT_ITEMS_MAX),
       caches: caches.slice(0, REPORT_ITEMS_MAX),
     }
-    return isSafe ? check : markCheckUnsafe(check, ...problems)
+    return isSafe ? check : markUnsafeToRemove(check, ...problems)
   }
 }
 
-export const markCheckUnsafe = (check: NodeCheck, ...problems: readonly string[]): NodeCheck => ({
+export const markUnsafeToRemove = (
+  check: NodeRemovalCheck,
+  ...problems: readonly string[]
+): NodeRemovalCheck => ({
   ...check,
   isSafe: false,
   problems: [...problems, ...check.problems]
     .slice(0, PROBLEMS_MAX)
-    .map((problem) => shortened(problem, PROBLEM_CHARS_MAX - 1).toWellFormed()),
+    .map((problem) => truncateText(problem, PROBLEM_CHARS_MAX - 1).toWellFormed()),
 })

@@ -1,6 +1,6 @@
 /** Sequences a planned stop: one hand-over while running builds finish, and another for their outputs. */
 import { deadline, type Clock } from '../../base/clock.ts'
-import type { OwnNode } from '../worker/own-node.ts'
+import type { LocalWorkerLink } from '../worker/own-node.ts'
 import type { HandOver } from './hand-over.ts'
 
 /** Maximum wait for an offline root to accept results. The root may need this worker's capacity in order to start. */
@@ -12,7 +12,7 @@ const LAST_PASS_MS = 2_000
 
 interface PlannedStopDeps {
   readonly clock: Clock
-  readonly ownNode: OwnNode
+  readonly ownNode: LocalWorkerLink
   readonly handOver: Pick<HandOver, 'leave' | 'report'>
   readonly running: () => number
   /** Whether the node is a worker without the store role. */

@@ -1,12 +1,12 @@
 /** Asks the store nodes that stay which data they lack, and copies that data to them. One instance serves one pass. */
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { asEntry } from '../../store/incomplete-entries.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
 import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import {
   HandOverOfferResponse,
-  Offer,
+  HandOverOffer,
   OFFERED_BLOBS_MAX,
   EncodedHandOverResponse,
   type HandOverOfferRequest,
@@ -14,10 +14,13 @@ import {
 } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf } from '../../wire/core/tree.ts'
-import { pushRoute } from '../blobs/copy-routes.ts'
-import type { OfferReceiverDeps } from './offer-receiver.ts'
+import { uploadCopier } from '../blobs/copy-routes.ts'
+import type { HandOverReceiverDeps } from './offer-receiver.ts'
 
-export interface SuccessorsDeps extends Pick<OfferReceiverDeps, 'store' | 'blobs' | 'replicator'> {
+export interface SuccessorsDeps extends Pick<
+  HandOverReceiverDeps,
+  'store' | 'blobs' | 'replicator'
+> {
   readonly self: () => PeerRecord
   /** Sends an API request to the root as this node. */
   readonly ask: (path: string, body: string) => Promise<unknown>
@@ -46,17 +49,17 @@ export class Successors {
   }
 
   /** Offers data to a successor through the root. Returns the data that the successor lacks, or undefined on failure. */
-  async offer(to: Successor, offer: Offer): Promise<HandOverOfferResponse | undefined> {
+  async offer(to: Successor, offer: HandOverOffer): Promise<HandOverOfferResponse | undefined> {
     const { ask, self } = this.#deps
     const { signal } = this.#options
     if (signal.aborted || this.#failed.has(to) || this.#old.has(to)) return undefined
     const order: HandOverOfferRequest = {
       node: self().peerId,
       to: to.record.peerId,
-      offer: Buffer.from(encodeObject(Offer, offer)).toString('base64'),
+      offer: Buffer.from(encodeObject(HandOverOffer, offer)).toString('base64'),
     }
     try {
-      const answer = await orAborted(ask('/api/hand-over-offer', JSON.stringify(order)), signal)
+      const answer = await raceWithAbort(ask('/api/hand-over-offer', JSON.stringify(order)), signal)
       const { packed } = parseWith(EncodedHandOverResponse, answer, 'answer to an offer')
       const lacking = decodeObject(
         HandOverOfferResponse,
@@ -80,7 +83,7 @@ export class Successors {
   async place(
     refs: readonly BlobRef[],
     nodes: readonly Successor[],
-    { countsBucket }: Pick<Offer, 'countsBucket'>,
+    { countsBucket }: Pick<HandOverOffer, 'countsBucket'>,
   ): Promise<BlobRef[]> {
     const left: BlobRef[] = []
     for (let at = 0; at < refs.length; at += OFFERED_BLOBS_MAX) {
@@ -96,7 +99,7 @@ export class Successors {
   async #lacking(
     to: Successor,
     refs: BlobRef[],
-    how: Pick<Offer, 'takes' | 'countsBucket'>,
+    how: Pick<HandOverOffer, 'takes' | 'countsBucket'>,
   ): Promise<BlobRef[]> {
     let blobs = refs
     while (blobs.length > 0) {
@@ -122,8 +125,8 @@ export class Successors {
   }
 
   async #upload({ record }: Successor, refs: readonly BlobRef[]): Promise<BlobRef[]> {
-    const entries = refs.map((ref) => asEntry({ ...ref, kind: 'file' }))
-    const route = pushRoute(this.#deps, async () => [record])
+    const entries = refs.map((ref) => retainedToBlobEntry({ ...ref, kind: 'file' }))
+    const route = uploadCopier(this.#deps, async () => [record])
     const missing = await this.#deps.replicator.copy(
       { reason: 'hand-over', entries, route },
       this.#options.signal,

@@ -1,16 +1,16 @@
 /** Direct jobs on a node: sends its clients' jobs to workers, runs other nodes' jobs, and relays job connections. */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
 import { jobKey, resolveDerivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { DirectJob, DirectOutcome } from '../../wire/api/direct-jobs.ts'
+import type { DirectJob, DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { JobRoutes, type JobRoutesDeps } from './job-routes.ts'
-import { serveJobs, type JobServerDeps } from './job-server.ts'
-import { workerResponseOf, outcomeOf } from './outcomes.ts'
+import { DirectJobTransport, type DirectJobTransportDeps } from './job-routes.ts'
+import { serveDirectJobs, type ServeDirectJobsDeps } from './job-server.ts'
+import { workerResponseOf, outcomeFromWorkerResponse } from './outcomes.ts'
 import { WorkerLink, type OutgoingJob } from './worker-link.ts'
 
 /** Maximum number of workers with an open stream; jobs for further workers count as lost. */
@@ -27,16 +27,16 @@ export interface DirectJobs {
    * Runs the job in a slot of its worker. An abort cancels the job, and throws the signal's reason. Throws MESH0210 for a
    * malformed record.
    */
-  run(job: DirectJob, user: string, signal: AbortSignal): Promise<DirectOutcome>
+  run(job: DirectJob, user: string, signal: AbortSignal): Promise<DirectJobOutcome>
   /** Ends the session's slots on the workers that got its jobs. Never rejects. */
   release(session: string, user: string): Promise<void>
 }
 
-interface DirectDeps extends JobRoutesDeps, Pick<JobServerDeps, 'isRevoked'> {
+interface DirectDeps extends DirectJobTransportDeps, Pick<ServeDirectJobsDeps, 'isRevoked'> {
   readonly store: BlobStore
   readonly self: () => PeerRecord
   /** The local worker's slots; undefined on a node without a worker. */
-  readonly slots: JobServerDeps['slots'] | undefined
+  readonly slots: ServeDirectJobsDeps['slots'] | undefined
 }
 
 /** Registers the job stream protocols. The streams close when the libp2p host does. */
@@ -45,25 +45,25 @@ export async function openDirectJobs(
   { isStore }: { readonly isStore: boolean },
 ): Promise<DirectJobs> {
   const { slots, host } = deps
-  const routes = new JobRoutes(deps)
+  const routes = new DirectJobTransport(deps)
   if (isStore) await routes.forward()
   if (slots !== undefined)
     await routes.accept((channel, neighbour) => {
       const onJob = (blobCount: number): void =>
         host.worked(neighbour, 1 + blobCount / BLOBS_PER_JOB)
-      return serveJobs({ ...deps, slots, onJob }, channel)
+      return serveDirectJobs({ ...deps, slots, onJob }, channel)
     })
   return new Holder(deps, routes)
 }
 
 class Holder implements DirectJobs {
   readonly #deps: DirectDeps
-  readonly #routes: JobRoutes
+  readonly #routes: DirectJobTransport
   readonly #links = new Map<string, WorkerLink>()
   readonly #opening = new Map<string, Promise<WorkerLink | undefined>>()
   readonly #redialAtMs = new BoundedMap<string, number>(WORKER_LINKS_MAX)
 
-  constructor(deps: DirectDeps, routes: JobRoutes) {
+  constructor(deps: DirectDeps, routes: DirectJobTransport) {
     this.#deps = deps
     this.#routes = routes
   }
@@ -72,14 +72,16 @@ class Holder implements DirectJobs {
     { session, worker, derivation }: DirectJob,
     user: string,
     signal: AbortSignal,
-  ): Promise<DirectOutcome> {
+  ): Promise<DirectJobOutcome> {
     const { signer, isRevoked } = this.#deps
     const record = decodeObject(PeerRecord, Buffer.from(worker, 'base64'), 'record of a worker')
     const resolved = resolveDerivation(derivation, () => undefined)
     if (resolved === undefined || isRevoked(record.peerId)) return { kind: 'bounced' }
     const job = { session, user, derivation, resolved }
-    if (record.peerId === signer.peerId) return await orAborted(this.#runHere(job, signal), signal)
-    const link = this.#links.get(record.peerId) ?? (await orAborted(this.#connect(record), signal))
+    if (record.peerId === signer.peerId)
+      return await raceWithAbort(this.#runHere(job, signal), signal)
+    const link =
+      this.#links.get(record.peerId) ?? (await raceWithAbort(this.#connect(record), signal))
     return (await link?.run(job, signal)) ?? { kind: 'lost', mayHaveStarted: false }
   }
 
@@ -96,11 +98,11 @@ class Holder implements DirectJobs {
   async #runHere(
     { session, user, derivation, resolved }: OutgoingJob,
     signal: AbortSignal,
-  ): Promise<DirectOutcome> {
+  ): Promise<DirectJobOutcome> {
     const { peerId } = this.#deps.signer
     const pool = await this.#deps.slots?.poolFor({ holder: peerId, session, user }, derivation)
     const done = await pool?.run({ derivation, peers: [], dropped: signal, cancelled: signal })
-    return outcomeOf(workerResponseOf(0, done), {
+    return outcomeFromWorkerResponse(workerResponseOf(0, done), {
       name: derivation.name,
       key: jobKey(resolved),
       worker: peerId,

@@ -2,7 +2,7 @@
 import { isBelowUsr } from '../../build/inputs/host-copies.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { treeOrNone } from '../../store/trees/tree-or-none.ts'
+import { tryDecodeTree } from '../../store/trees/tree-or-none.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -22,7 +22,7 @@ type Store = Pick<BlobStore, 'read' | 'put'>
 const shortOf = (digest: Digest): number => Number.parseInt(digest.slice(0, 7), 16)
 
 /** The blobs that a worker probably has, because earlier jobs on this stream used them. */
-export class SeenBlobs {
+export class SentBlobTracker {
   readonly #seen = new Set<number>()
 
   /** Records the blob, and returns whether it is new. */
@@ -43,9 +43,9 @@ export class InlineBlobs {
   readonly digests: Digest[] = []
   readonly omitted: BlobRef[] = []
   readonly #store: Store
-  readonly #seen: SeenBlobs
+  readonly #seen: SentBlobTracker
 
-  constructor(store: Store, seen = new SeenBlobs()) {
+  constructor(store: Store, seen = new SentBlobTracker()) {
     this.#store = store
     this.#seen = seen
   }
@@ -75,7 +75,7 @@ export class InlineBlobs {
     for (const { ref, path } of directories) {
       const listing = this.#seen.add(ref.digest) ? await this.#take(ref, budget) : undefined
       const hasOwnFiles = isInstalled?.(`${path}/file`) !== true
-      for (const { name, entry } of (listing && treeOrNone(listing)) ?? [])
+      for (const { name, entry } of (listing && tryDecodeTree(listing)) ?? [])
         if (entry.kind === 'dir') directories.push({ ref: entry, path: `${path}/${name}` })
         else if (entry.kind === 'file' && hasOwnFiles) files.push(entry)
     }

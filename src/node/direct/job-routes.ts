@@ -11,8 +11,8 @@ import {
 } from '../../wire/work/job-messages.ts'
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import type { Blobs } from '../blobs/blobs.ts'
-import { noRoute } from '../blobs/peer-routes.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
+import { noRouteError } from '../blobs/peer-routes.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { acceptTunnel, openTunnel } from './tunnel.ts'
 
@@ -23,19 +23,19 @@ const STREAMS_MAX = 4
 const TUNNELS_MAX = 64
 const FRAMES = { frameBytesMax: JOB_FRAME_BYTES_MAX }
 
-export interface JobRoutesDeps {
+export interface DirectJobTransportDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly host: Host
   readonly signer: Signer
-  readonly blobs: Pick<Blobs, 'openChannel' | 'index'>
+  readonly blobs: Pick<BlobTransfers, 'openChannel' | 'index'>
   readonly signal: AbortSignal
 }
 
-export class JobRoutes {
-  readonly #deps: JobRoutesDeps
+export class DirectJobTransport {
+  readonly #deps: DirectJobTransportDeps
 
-  constructor(deps: JobRoutesDeps) {
+  constructor(deps: DirectJobTransportDeps) {
     this.#deps = deps
   }
 
@@ -65,7 +65,7 @@ export class JobRoutes {
       } catch (error) {
         note(error)
       }
-    throw noRoute(worker.name)
+    throw noRouteError(worker.name)
   }
 
   /** Accepts job streams on a worker. `neighbour` is the connected peer: the client's node, or a store node. */

@@ -16,7 +16,7 @@ import { workerResponseOf } from './outcomes.ts'
 /** Maximum total size of the unanswered jobs on one stream; further jobs are returned to the sender. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024
 
-export interface JobServerDeps {
+export interface ServeDirectJobsDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly store: BlobStore
@@ -34,11 +34,11 @@ interface Call {
 }
 
 /** Resolves when the stream has ended. Queued jobs are dropped then; running ones finish and are reported to the root. */
-export const serveJobs = (deps: JobServerDeps, channel: FrameChannel): Promise<void> =>
+export const serveDirectJobs = (deps: ServeDirectJobsDeps, channel: FrameChannel): Promise<void> =>
   new JobServer(deps, channel).serve()
 
 class JobServer {
-  readonly #deps: JobServerDeps
+  readonly #deps: ServeDirectJobsDeps
   readonly #channel: FrameChannel
   readonly #stream: MessageStream
   readonly #calls = new Map<number, Call>()
@@ -47,7 +47,7 @@ class JobServer {
   /** Pending blob writes. A job omits blobs sent with earlier jobs, so it must wait for their writes too. */
   #storing: Promise<unknown> = Promise.resolve()
 
-  constructor(deps: JobServerDeps, channel: FrameChannel) {
+  constructor(deps: ServeDirectJobsDeps, channel: FrameChannel) {
     this.#deps = deps
     this.#channel = channel
     this.#stream = new MessageStream({ ...deps, channel, isBusy: () => this.#calls.size > 0 })

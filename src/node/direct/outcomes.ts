@@ -1,7 +1,7 @@
 /** Converts a slot's finished job to the worker's response, and that response to the client's outcome. Pure. */
 import { MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
+import type { DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 import type { WorkerResponse } from '../../wire/work/job-messages.ts'
 import { verifySignedResult } from '../../wire/jobs/result.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
@@ -26,10 +26,10 @@ export function workerResponseOf(id: number, job: SlotJob | undefined): WorkerRe
 }
 
 /** Verifies a response from the authenticated `worker`. Throws MESH0210 for another job's or node's result. */
-export function outcomeOf(
+export function outcomeFromWorkerResponse(
   answer: WorkerResponse,
   { name, key, worker }: { readonly name: string; readonly key: Digest; readonly worker: string },
-): DirectOutcome {
+): DirectJobOutcome {
   if (answer.type !== 'built') return { kind: answer.type }
   const { jobKey, builder, outputs, usage, exitCode, endedAtWallMs } = verifySignedResult(
     answer.result,

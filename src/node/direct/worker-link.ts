@@ -2,13 +2,13 @@
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { DirectOutcome } from '../../wire/api/direct-jobs.ts'
+import type { DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 import {
   SlotHolderMessage,
   JOB_CALLS_MAX,
@@ -17,9 +17,9 @@ import {
 } from '../../wire/work/job-messages.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf } from '../../wire/core/tree.ts'
-import { InlineBlobs, SeenBlobs, storeInlineBlobs } from './inline-blobs.ts'
+import { InlineBlobs, SentBlobTracker, storeInlineBlobs } from './inline-blobs.ts'
 import { MessageStream } from './message-stream.ts'
-import { outcomeOf } from './outcomes.ts'
+import { outcomeFromWorkerResponse } from './outcomes.ts'
 
 /** Time that an idle stream stays open for the next build. */
 const LINK_IDLE_MS = 3_600_000
@@ -53,7 +53,7 @@ export class WorkerLink {
   readonly #deps: WorkerLinkDeps
   readonly #channel: FrameChannel
   readonly #stream: MessageStream
-  readonly #seen = new SeenBlobs()
+  readonly #seen = new SentBlobTracker()
   readonly #calls = new Map<number, (answer: WorkerResponse | undefined) => void>()
   readonly #sessions = new BoundedMap<string, true>(SESSIONS_MAX)
   /** Serializes the packing and sending of jobs, since each omits the blobs sent with earlier jobs. */
@@ -72,13 +72,13 @@ export class WorkerLink {
   }
 
   /** Sends a job to the worker and returns its outcome. Throws only on abort. */
-  async run(job: OutgoingJob, signal: AbortSignal): Promise<DirectOutcome> {
+  async run(job: OutgoingJob, signal: AbortSignal): Promise<DirectJobOutcome> {
     const cargo = new InlineBlobs(this.#deps.store, this.#seen)
     const sending = this.#turn.then(() => this.#send(job, cargo, signal))
     this.#turn = sending.then(() => this.#stream.sent).catch(() => undefined)
     try {
-      const call = await orAborted(sending, signal)
-      const answer = call && (await orAborted(call.answer, signal))
+      const call = await raceWithAbort(sending, signal)
+      const answer = call && (await raceWithAbort(call.answer, signal))
       if (answer === undefined) return { kind: 'lost', mayHaveStarted: call !== undefined }
       if (answer.type === 'bounced') this.#seen.forget(cargo.digests)
       return await this.#accept(job, answer)
@@ -151,8 +151,8 @@ export class WorkerLink {
   async #accept(
     { derivation: { name }, resolved }: OutgoingJob,
     answer: WorkerResponse,
-  ): Promise<DirectOutcome> {
-    const outcome = outcomeOf(answer, {
+  ): Promise<DirectJobOutcome> {
+    const outcome = outcomeFromWorkerResponse(answer, {
       name,
       key: jobKey(resolved),
       worker: this.#channel.remotePeer,

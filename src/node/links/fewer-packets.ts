@@ -28,7 +28,7 @@ function withSend(connection: MessageStream, send: MessageStream['send']): Messa
 }
 
 /** Wraps the raw connection (below encryption) to write the pieces of a small message together. */
-export function withJoinedWrites(connection: MessageStream): MessageStream {
+export function withCoalescedWrites(connection: MessageStream): MessageStream {
   return withSend(connection, (data) =>
     connection.send(data.byteLength > JOINED_BYTES_MAX ? data : data.subarray()),
   )

@@ -17,7 +17,7 @@ import {
   HANDSHAKE_BYTES_MAX,
   HandshakeResponse,
 } from '../../wire/trust/handshake.ts'
-import { withJoinedWrites } from './fewer-packets.ts'
+import { withCoalescedWrites } from './fewer-packets.ts'
 
 /** The remote end of a connection, authenticated by Noise. */
 export interface RemoteEnd {
@@ -69,7 +69,7 @@ export class HandshakeEncrypter implements ConnectionEncrypter {
   ): Promise<SecuredConnection> {
     const { noise, lpStream: framed, greeter, onRefused, onConnection } = this.#deps
     onConnection?.(connection)
-    const secured = await noise.secureOutbound(withJoinedWrites(connection), options)
+    const secured = await noise.secureOutbound(withCoalescedWrites(connection), options)
     const words = framed(secured.connection, { maxDataLength: HANDSHAKE_RESPONSE_BYTES_MAX })
     const to = endOf(connection, secured)
     try {
@@ -89,7 +89,7 @@ export class HandshakeEncrypter implements ConnectionEncrypter {
   ): Promise<SecuredConnection> {
     const { noise, lpStream: framed, greeter, sleep, onWelcome, onConnection } = this.#deps
     onConnection?.(connection)
-    const secured = await noise.secureInbound(withJoinedWrites(connection), options)
+    const secured = await noise.secureInbound(withCoalescedWrites(connection), options)
     const words = framed(secured.connection, { maxDataLength: HANDSHAKE_BYTES_MAX })
     const greeting = (await words.read(options)).subarray()
     const answer = await greeter.answer(

@@ -4,7 +4,7 @@
  * A handshake costs this node milliseconds and the dialer almost nothing, so handshakes are rate-limited per address.
  * Accepted peers are refunded, so a whole site can reconnect at once.
  */
-import { networkOf } from '../../base/network-of.ts'
+import { addressPrefixOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 
 /** Handshake rate limit per address. The burst allows for many nodes behind one NAT. */
@@ -23,7 +23,7 @@ export class HandshakeLimiter<C extends object> {
 
   /** Returns whether the connection may start a handshake. Calls `drop` with any connection evicted to admit it. */
   admit(connection: C, address: string, nowMs: number, drop: (oldest: C) => void): boolean {
-    const network = networkOf(address)
+    const network = addressPrefixOf(address)
     if (this.#handshakes.waitMs(network, nowMs) > 0) return false
     const [oldest] = this.#open
     if (this.#open.size >= PENDING_HANDSHAKES_MAX && oldest !== undefined) {

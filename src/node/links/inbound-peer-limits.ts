@@ -11,9 +11,9 @@ import type {
   StreamMuxerFactory,
 } from '@libp2p/interface'
 import type { Logger } from 'pino'
-import { exactMs, sleep, threadCpuMs, type Clock } from '../../base/clock.ts'
+import { preciseNowMs, sleep, threadCpuMs, type Clock } from '../../base/clock.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { TimeShares } from './time-shares.ts'
+import { PeerTimeBudgets } from './time-shares.ts'
 import { HandshakeLimiter } from './handshake-limiter.ts'
 import type { FrameReadHooks } from './frame-stream.ts'
 import { PacedMuxer, type PacedMuxerDeps } from './paced-muxer.ts'
@@ -21,7 +21,7 @@ import { PacedMuxer, type PacedMuxerDeps } from './paced-muxer.ts'
 /** How long a rate-limited connection is held before a second admission check. This slows peers that dial in a loop. */
 const HELD_MS = 2_000
 /** Maximum number of connections delayed by the rate limit; further ones are rejected immediately. */
-export const HELD_CONNECTIONS_MAX = 1_000
+export const DELAYED_CONNECTIONS_MAX = 1_000
 /** Maximum number of inbound connections per peer. The oldest, which may be silently dead, is closed. */
 const CONNECTIONS_PER_PEER_MAX = 8
 /** Main thread time budget per peer, in milliseconds: 10% of the thread, with a burst of one second. */
@@ -34,7 +34,7 @@ const MS_PER_BYTE = 1.5 / 2 ** 20
 export class InboundPeerLimits {
   readonly #clock: Clock
   readonly #log: Logger
-  readonly #shares: TimeShares
+  readonly #shares: PeerTimeBudgets
   readonly #arrivals = new HandshakeLimiter<MessageStream>()
   #heldCount = 0
   readonly #streams = new Map<string, number>()
@@ -46,8 +46,8 @@ export class InboundPeerLimits {
   ) {
     this.#clock = clock
     this.#log = log
-    this.#shares = new TimeShares(
-      { clock, exactMs, threadMs: threadCpuMs },
+    this.#shares = new PeerTimeBudgets(
+      { clock, exactMs: preciseNowMs, threadMs: threadCpuMs },
       PEER_SHARE,
       options.weightOf,
     )
@@ -63,7 +63,7 @@ export class InboundPeerLimits {
   }
 
   async #hold(): Promise<void> {
-    if (this.#heldCount >= HELD_CONNECTIONS_MAX) return
+    if (this.#heldCount >= DELAYED_CONNECTIONS_MAX) return
     this.#heldCount += 1
     await sleep(this.#clock, HELD_MS)
     this.#heldCount -= 1

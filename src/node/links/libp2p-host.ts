@@ -2,7 +2,7 @@
  * The only user of libp2p: listens, dials, admits peers, and turns streams into frame channels.
  *
  * libp2p gives authenticated, encrypted, multiplexed connections and nothing else: no discovery, no
- * identify, no monitor. Its import costs most of a second, so openHost loads it and nothing else does.
+ * identify, no monitor. Its import costs most of a second, so openLibp2pHost loads it and nothing else does.
  */
 import { existsSync, readdirSync, readFileSync, readlinkSync } from 'node:fs'
 import type { Connection, Libp2p, Listener, PeerId, Stream } from '@libp2p/interface'
@@ -20,7 +20,7 @@ import { withFewerWindowUpdates } from './fewer-packets.ts'
 import { frameStream } from './frame-stream.ts'
 import { HandshakeEncrypter, type HandshakeHandler } from './handshake-encrypter.ts'
 import { PENDING_HANDSHAKES_MAX } from './handshake-limiter.ts'
-import { InboundPeerLimits, HELD_CONNECTIONS_MAX } from './inbound-peer-limits.ts'
+import { InboundPeerLimits, DELAYED_CONNECTIONS_MAX } from './inbound-peer-limits.ts'
 import { AddressLossMonitor, ownAddresses } from './lost-addresses.ts'
 
 /** How long the listen addresses are cached. */
@@ -75,7 +75,7 @@ export interface Host extends AsyncDisposable {
   beat(): void
 }
 
-export interface HostOptions {
+export interface Libp2pHostOptions {
   /** 32-byte seed of the Ed25519 key that is the node's identity. */
   readonly privateKeySeed: Uint8Array
   /** Multiaddrs to listen on; empty for a node that only dials. */
@@ -101,7 +101,7 @@ const rawKeyOf = (seed: Uint8Array): Uint8Array =>
   new Uint8Array(Buffer.concat([seed, publicKeyBytes(signerOfSeed(seed).peerId)]))
 
 /** Throws MESH0103 when an address is taken, MESH0104 for one that cannot be listened on. */
-export async function openHost(deps: HostDeps, options: HostOptions): Promise<Host> {
+export async function openLibp2pHost(deps: HostDeps, options: Libp2pHostOptions): Promise<Host> {
   const [
     { createLibp2p },
     { tcp },
@@ -167,7 +167,7 @@ export async function openHost(deps: HostDeps, options: HostOptions): Promise<Ho
     connectionManager: {
       maxConnections: options.connectionsMax,
       // Set above the limits in `InboundPeerLimits`: libp2p would reject the newest connections and keep the stalled ones.
-      maxIncomingPendingConnections: 2 * (PENDING_HANDSHAKES_MAX + HELD_CONNECTIONS_MAX),
+      maxIncomingPendingConnections: 2 * (PENDING_HANDSHAKES_MAX + DELAYED_CONNECTIONS_MAX),
       inboundConnectionThreshold: INBOUND_PER_HOST_PER_SECOND_MAX,
     },
   })
@@ -574,7 +574,7 @@ function listenError(error: unknown, addresses: readonly string[]): unknown {
       where: address,
       cause: error,
     })
-  const pid = findListener(Number(port))
+  const pid = findListeningPid(Number(port))
   const holder = pid === undefined ? 'another process' : `process ${pid}`
   return new MeshError(
     'MESH0103',
@@ -598,7 +598,7 @@ function linkAt(path: string): string | undefined {
 }
 
 /** Returns the PID of the process that listens on a TCP port, if /proc reveals it to this user. */
-export function findListener(port: number): number | undefined {
+export function findListeningPid(port: number): number | undefined {
   const LISTEN = '0A'
   const inodes = new Set<string>()
   for (const table of ['/proc/net/tcp', '/proc/net/tcp6']) {

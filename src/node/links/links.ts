@@ -13,14 +13,14 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import {
   CACHE_PROTOCOL,
   CAS_PROTOCOL,
-  FEATURE_ANNOUNCE,
-  FEATURE_CALL_BACK,
+  FEATURE_BLOB_ANNOUNCEMENTS,
+  FEATURE_DIAL_BACK,
   FEATURE_IMAGES,
-  FEATURE_KEEP,
-  FEATURE_REFUSE,
+  FEATURE_BLOB_RETENTION,
+  FEATURE_JOB_REFUSAL,
   FEATURE_SLOTS,
-  FEATURE_TOKEN,
-  FEATURE_TREE,
+  FEATURE_ACCESS_TOKENS,
+  FEATURE_LEASE_RELAYING,
   FEATURE_VM,
   LOG_PROTOCOL,
   WORK_PROTOCOL,
@@ -40,11 +40,11 @@ export interface LinksDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly host: Host
-  readonly rules: LinkRules
+  readonly rules: LinkAuthorizer
 }
 
 /** Authorization checks for peers and their messages. */
-export interface LinkRules {
+export interface LinkAuthorizer {
   /** Throws MESH0123 for a node that may not be the parent of this one. */
   readonly checkParent: (remote: HelloMessage) => void
   /** Throws if a child claims more than it is permitted. */
@@ -73,14 +73,14 @@ export class Links {
     this.#hello = () => ({
       type: 'hello',
       features: [
-        FEATURE_TOKEN,
-        FEATURE_ANNOUNCE,
-        FEATURE_KEEP,
-        FEATURE_TREE,
-        FEATURE_REFUSE,
+        FEATURE_ACCESS_TOKENS,
+        FEATURE_BLOB_ANNOUNCEMENTS,
+        FEATURE_BLOB_RETENTION,
+        FEATURE_LEASE_RELAYING,
+        FEATURE_JOB_REFUSAL,
         FEATURE_IMAGES,
         FEATURE_VM,
-        FEATURE_CALL_BACK,
+        FEATURE_DIAL_BACK,
         FEATURE_SLOTS,
       ],
       mesh: own.mesh,

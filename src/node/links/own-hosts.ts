@@ -25,14 +25,14 @@ export function isExternalHost(host: string): boolean {
     : !LINK_LOCAL.check(host, family === 4 ? 'ipv4' : 'ipv6')
 }
 
-export interface Network {
+export interface LocalNetworkInfo {
   readonly interfaces: Readonly<Partial<Record<string, readonly NetworkInterfaceInfo[]>>>
   /** Names of the interfaces of the default routes, the preferred one first. */
   readonly defaults: readonly string[]
 }
 
 /** Returns the externally usable addresses: IPv4 before IPv6, and the default route's first within each family. */
-export function hostsOf({ interfaces, defaults }: Network): string[] {
+export function reachableHostsOf({ interfaces, defaults }: LocalNetworkInfo): string[] {
   const rankOf = (name: string): number => defaults.indexOf(name) + 1 || defaults.length + 1
   const found = Object.entries(interfaces).flatMap(([name, addresses = []]) =>
     addresses
@@ -46,14 +46,18 @@ export function hostsOf({ interfaces, defaults }: Network): string[] {
     .map(({ address }) => address)
 }
 
-/** Returns a function that evaluates `hostsOf` for the current network, cached for a few seconds. */
-export function openOwnHosts({ clock }: { readonly clock: Clock }): () => readonly string[] {
+/** Returns a function that evaluates `reachableHostsOf` for the current network, cached for a few seconds. */
+export function cachedReachableHosts({
+  clock,
+}: {
+  readonly clock: Clock
+}): () => readonly string[] {
   let hosts: readonly string[] = []
   let lookedAtMs = Number.NEGATIVE_INFINITY
   return () => {
     if (clock.nowMs() - lookedAtMs >= FRESH_MS) {
       lookedAtMs = clock.nowMs()
-      hosts = hostsOf({ interfaces: networkInterfaces(), defaults: defaultInterfaces() })
+      hosts = reachableHostsOf({ interfaces: networkInterfaces(), defaults: defaultInterfaces() })
     }
     return hosts
   }

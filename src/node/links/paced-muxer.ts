@@ -8,7 +8,7 @@ import type {
   StreamMuxer,
   StreamMuxerFactory,
 } from '@libp2p/interface'
-import type { TimeShares } from './time-shares.ts'
+import type { PeerTimeBudgets } from './time-shares.ts'
 
 /** Bytes processed per event loop turn for a peer that has exceeded its budget. */
 const PIECE_BYTES = 4 * 1024
@@ -18,7 +18,7 @@ const DEAF_MS_MAX = 60_000
 export interface PacedMuxerDeps {
   readonly nowMs: () => number
   readonly muxer: StreamMuxerFactory
-  readonly shares: TimeShares
+  readonly shares: PeerTimeBudgets
   /** Creates a libp2p message event. Injected so that this file does not load libp2p. */
   readonly makeEvent: (data: StreamMessageEvent['data']) => StreamMessageEvent
 }

@@ -21,7 +21,7 @@ export interface ParentStatus {
   readonly hints: readonly string[]
 }
 
-export interface Parents extends AsyncDisposable {
+export interface ParentConnector extends AsyncDisposable {
   /** Returns the current link, or undefined while disconnected. */
   link(): PeerLink | undefined
   status(): ParentStatus[]
@@ -49,13 +49,13 @@ interface ParentsOptions {
   readonly onLink: (link: PeerLink) => void
 }
 
-export function createParents(deps: ParentsDeps, options: ParentsOptions): Parents {
+export function createParentConnector(deps: ParentsDeps, options: ParentsOptions): ParentConnector {
   return new ParentSupervisor(deps, options)
 }
 
 type Failure = Pick<ParentStatus, 'error' | 'code' | 'hints'>
 
-class ParentSupervisor implements Parents {
+class ParentSupervisor implements ParentConnector {
   readonly #deps: ParentsDeps
   readonly #options: ParentsOptions
   readonly #log: Logger

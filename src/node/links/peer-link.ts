@@ -13,8 +13,8 @@ import { withLastFlag } from '../../base/with-last.ts'
 import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import {
   WorkMessage,
-  type Call,
-  type DesiredMessage,
+  type NodeRpcCall,
+  type DesiredStateMessage,
   type HelloMessage,
   type SyncMessage,
 } from '../../wire/work/work-messages.ts'
@@ -47,12 +47,16 @@ export interface PeerLink {
    */
   requestSync(make: () => SyncMessage | undefined): void
   /** Like `requestSync`, for a `desired` message. */
-  requestDesired(make: () => DesiredMessage | undefined): void
+  requestDesired(make: () => DesiredStateMessage | undefined): void
   /** Makes a unary call. Throws the peer's `MeshError`, MESH0505 if the link closes, or MESH0303 if busy. */
-  call<T>(call: Call, answer: z.ZodType<T>, options: { readonly signal: AbortSignal }): Promise<T>
+  call<T>(
+    call: NodeRpcCall,
+    answer: z.ZodType<T>,
+    options: { readonly signal: AbortSignal },
+  ): Promise<T>
   /** Makes a streaming call; throws like `call`. Breaking out of the loop or aborting cancels the call at the peer. */
   stream<T>(
-    call: Call,
+    call: NodeRpcCall,
     answer: z.ZodType<T>,
     options: { readonly signal: AbortSignal },
   ): AsyncIterable<T>
@@ -66,10 +70,10 @@ export interface PeerLink {
 
 export interface LinkHandlers {
   readonly onSync?: (message: SyncMessage) => void
-  readonly onDesired?: (message: DesiredMessage) => void
+  readonly onDesired?: (message: DesiredStateMessage) => void
   /** Handles a call, returning dag-cbor in the method's response schema. `signal` aborts if the caller cancels. */
   readonly onCall: (
-    call: Call,
+    call: NodeRpcCall,
     options: { readonly signal: AbortSignal; readonly peerId: string },
   ) => Promise<Uint8Array<ArrayBuffer>> | AsyncIterable<Uint8Array<ArrayBuffer>>
 }
@@ -163,7 +167,7 @@ class Link implements PeerLink {
   #silenceTimer: Timer | undefined
 
   #makeSync: (() => SyncMessage | undefined) | undefined
-  #makeDesired: (() => DesiredMessage | undefined) | undefined
+  #makeDesired: (() => DesiredStateMessage | undefined) | undefined
   #isStating = false
 
   #nextCall = 1
@@ -196,13 +200,13 @@ class Link implements PeerLink {
     this.#state()
   }
 
-  requestDesired(make: () => DesiredMessage | undefined): void {
+  requestDesired(make: () => DesiredStateMessage | undefined): void {
     this.#makeDesired = make
     this.#state()
   }
 
   async call<T>(
-    call: Call,
+    call: NodeRpcCall,
     answer: z.ZodType<T>,
     options: { readonly signal: AbortSignal },
   ): Promise<T> {
@@ -218,7 +222,7 @@ class Link implements PeerLink {
   }
 
   async *stream<T>(
-    call: Call,
+    call: NodeRpcCall,
     answer: z.ZodType<T>,
     { signal }: { readonly signal: AbortSignal },
   ): AsyncGenerator<T, undefined> {
@@ -300,7 +304,7 @@ class Link implements PeerLink {
     }
   }
 
-  async #serve(id: number, call: Call, handlers: LinkHandlers): Promise<void> {
+  async #serve(id: number, call: NodeRpcCall, handlers: LinkHandlers): Promise<void> {
     if (this.#served.size >= SERVED_MAX) {
       const busy = new MeshError(
         'MESH0303',

@@ -5,7 +5,7 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Handshake, HandshakeResponse } from '../../wire/trust/handshake.ts'
 import { WORK_PROTOCOL } from '../../wire/work/work-messages.ts'
-import { openHost } from './libp2p-host.ts'
+import { openLibp2pHost } from './libp2p-host.ts'
 
 /** TCP connect timeout, needed because a powered-off machine never responds. */
 const CONNECT_MS = 1_000
@@ -28,7 +28,7 @@ export function isListening(address: string): Promise<boolean> {
  * Performs a handshake on a temporary connection. Returns the remote peer ID, and its response if `greet` returns a
  * handshake for that ID.
  */
-export async function probe(
+export async function probeHandshake(
   { clock, log }: { readonly clock: Clock; readonly log: Logger },
   address: string,
   {
@@ -45,7 +45,7 @@ export async function probe(
   const hangUp = (): never => {
     throw new MeshError('MESH0108', 'this was only a probe')
   }
-  await using host = await openHost(
+  await using host = await openLibp2pHost(
     { clock, log: log.child({}, { level: 'error' }) },
     {
       privateKeySeed: seed,

@@ -13,7 +13,7 @@ const PAUSE_MS_MAX = 5_000
 /** Maximum wall time charged beyond an event loop turn's CPU time, so that no peer pays for a stalled machine. */
 const WAITED_MS_MAX = 50
 
-export interface TimeSharesDeps {
+export interface PeerTimeBudgetsDeps {
   readonly clock: Clock
   /** High-resolution clock, since most event loop turns take less than a millisecond. */
   readonly exactMs: () => number
@@ -28,15 +28,15 @@ export interface TimeBudget {
   readonly burst: number
 }
 
-export class TimeShares {
-  readonly #deps: TimeSharesDeps
+export class PeerTimeBudgets {
+  readonly #deps: PeerTimeBudgetsDeps
   readonly #buckets: TokenBuckets
   readonly #weightOf: (key: string) => number
   #isCounting = false
 
   /** `weightOf` returns the multiplier for a key's budget. */
   constructor(
-    deps: TimeSharesDeps,
+    deps: PeerTimeBudgetsDeps,
     share: TimeBudget,
     weightOf: (key: string) => number = () => 1,
   ) {

@@ -15,7 +15,7 @@ import {
 } from '../../wire/logs/log-record.ts'
 import type { LogView } from '../../wire/logs/log-view.ts'
 import { LogLineSplitter, type LogLine } from './log-lines.ts'
-import type { LineSearch, LineSearches } from './line-search.ts'
+import type { LineSearch, LineSearchPool } from './line-search.ts'
 
 /** Maximum lines and bytes returned by one search, which then reports the offset at which to continue. */
 const FOUND_LINES_MAX = 100_000
@@ -25,12 +25,12 @@ const TAIL_BYTES_MAX = 16 * 1024 * 1024
 const SEARCH_MS_MAX = 20_000
 const PIECE_BYTES_MAX = 128 * 1024
 
-export interface ViewDeps {
-  readonly searches: Pick<LineSearches, 'open'>
+export interface LogFilterDeps {
+  readonly searches: Pick<LineSearchPool, 'open'>
   readonly nowMs: () => number
 }
 
-export interface ViewOptions {
+export interface LogFilterOptions {
   readonly view: LogView
   readonly offsetBytes: number
   readonly sizeBytes: number
@@ -40,9 +40,9 @@ export interface ViewOptions {
 
 /** Yields the filtered log in chunks of up to 128 KiB. `source` starts at `offsetBytes`; the tail ends at `sizeBytes`. */
 export async function* applyLogView(
-  { searches, nowMs }: ViewDeps,
+  { searches, nowMs }: LogFilterDeps,
   source: AsyncIterable<Uint8Array>,
-  { view, offsetBytes, sizeBytes, reader }: ViewOptions,
+  { view, offsetBytes, sizeBytes, reader }: LogFilterOptions,
 ): AsyncIterable<Uint8Array> {
   const { grep, ignoreCase, tail } = view
   await using search =

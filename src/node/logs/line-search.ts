@@ -24,7 +24,7 @@ interface Waiting {
   readonly begin: () => void
 }
 
-export class LineSearches {
+export class LineSearchPool {
   readonly #clock: Clock
   /** Name of the user of each running search. */
   readonly #running: string[] = []

@@ -6,8 +6,8 @@ import type { LiveLog } from '../../build/attempt/attempt.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { isUnfiltered, type LogView } from '../../wire/logs/log-view.ts'
-import { tailStart } from './tail-start.ts'
-import { applyLogView, type ViewDeps } from './apply-log-view.ts'
+import { findTailOffset } from './tail-start.ts'
+import { applyLogView, type LogFilterDeps } from './apply-log-view.ts'
 
 const READ_BYTES = 64 * 1024
 
@@ -24,7 +24,7 @@ export interface MissingLog {
   readonly absent: string
 }
 
-export interface LocalLogsDeps extends ViewDeps {
+export interface LocalLogsDeps extends LogFilterDeps {
   readonly store: Pick<BlobStore, 'open'>
   readonly worker:
     | {
@@ -56,7 +56,7 @@ export class LocalLogs {
           const { buffer, bytesRead } = await file.read(Buffer.alloc(length), 0, length, from)
           return buffer.subarray(0, bytesRead)
         }
-        const offsetBytes = await tailStart(readAt, { ...options, sizeBytes })
+        const offsetBytes = await findTailOffset(readAt, { ...options, sizeBytes })
         const from = { ...options, offsetBytes }
         return this.#viewed(readLive(live, file, from), from, sizeBytes)
       }
@@ -90,7 +90,7 @@ export class LocalLogs {
       if (part !== undefined) for await (const piece of part) pieces.push(piece)
       return Buffer.concat(pieces)
     }
-    const offsetBytes = await tailStart(readAt, { ...options, sizeBytes: ref.size })
+    const offsetBytes = await findTailOffset(readAt, { ...options, sizeBytes: ref.size })
     const bytes = await store.open(ref.digest, { offsetBytes, isVerified: true })
     if (bytes === undefined) return undefined
     return this.#viewed(bytes, { offsetBytes, view, reader }, ref.size)

@@ -11,21 +11,21 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import type { Worker } from '../../build/worker.ts'
-import { memberOf } from '../../scheduler/state/admission-limits.ts'
+import { memberOfUser } from '../../scheduler/state/admission-limits.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import { LOG_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { LogProgress } from '../../wire/logs/log-progress.ts'
+import { LogResumeTracker } from '../../wire/logs/log-progress.ts'
 import { encodeLogRecord, lostLogText } from '../../wire/logs/log-record.ts'
-import { LogRequest, LogTarget } from '../../wire/logs/log-messages.ts'
+import { LogRequest, LogLocation } from '../../wire/logs/log-messages.ts'
 import { isUnfiltered, type LogView } from '../../wire/logs/log-view.ts'
 import { LOG_PROTOCOL } from '../../wire/work/work-messages.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { LogTickets } from '../trust/log-tickets.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { Host } from '../links/libp2p-host.ts'
-import { LineSearches } from './line-search.ts'
+import { LineSearchPool } from './line-search.ts'
 import { LocalLogs } from './local-logs.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 
@@ -50,11 +50,11 @@ const END_ABSENT = 2
 
 type Answer = { readonly bytes: Uint8Array } | { readonly end: 'complete' | 'absent'; why: string }
 
-export interface LogsDeps {
+export interface BuildLogServiceDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly store: BlobStore
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly host: Host
   readonly worker: Worker | undefined
   readonly selfId: string
@@ -78,18 +78,18 @@ interface Reading extends LogOptions {
   readonly reader: string
 }
 
-export class Logs {
-  readonly #deps: LogsDeps
+export class BuildLogService {
+  readonly #deps: BuildLogServiceDeps
   readonly #local: LocalLogs
   readonly #sent = new TokenBuckets(SENT_BYTES)
 
-  constructor(deps: LogsDeps) {
+  constructor(deps: BuildLogServiceDeps) {
     this.#deps = deps
     const { clock, store, worker } = deps
     this.#local = new LocalLogs({
       store,
       worker,
-      searches: new LineSearches({ clock }),
+      searches: new LineSearchPool({ clock }),
       nowMs: () => clock.nowMs(),
     })
   }
@@ -98,9 +98,9 @@ export class Logs {
   async *read(job: string, options: LogOptions): AsyncIterable<Uint8Array> {
     const { clock } = this.#deps
     const { signal } = options
-    const reader = memberOf(options.by.principal?.user ?? '')
+    const reader = memberOfUser(options.by.principal?.user ?? '')
     let reading: Reading = { ...options, view: options.view ?? {}, reader }
-    const progress = new LogProgress(reading)
+    const progress = new LogResumeTracker(reading)
     let missedSinceMs: number | undefined
     while (!signal.aborted) {
       const target = await this.#awaitTarget(job, reading)
@@ -139,7 +139,7 @@ export class Logs {
   }
 
   /** Locates the log, waiting for an attempt with `follow`. Returns undefined if the reader disconnects. */
-  async #awaitTarget(job: string, reading: Reading): Promise<LogTarget | undefined> {
+  async #awaitTarget(job: string, reading: Reading): Promise<LogLocation | undefined> {
     for (;;) {
       try {
         return await this.#locate(job, reading)
@@ -157,14 +157,18 @@ export class Logs {
   }
 
   /** Gets the log's location from the coordinator. Throws MESH0601 while the job has no attempt. */
-  async #locate(job: string, { attempt, by }: Reading): Promise<LogTarget> {
+  async #locate(job: string, { attempt, by }: Reading): Promise<LogLocation> {
     const path = `/api/jobs/${encodeURIComponent(job)}/log-target?attempt=${attempt}`
     const { coordinator } = this.#deps
-    return parseWith(LogTarget, await queryCoordinator({ coordinator, by }, path), 'place of a log')
+    return parseWith(
+      LogLocation,
+      await queryCoordinator({ coordinator, by }, path),
+      'place of a log',
+    )
   }
 
   /** Reads the log from the local store, else from the attempt's node, else from any holder of the blob. */
-  async *#answers(target: LogTarget, reading: Reading): AsyncIterable<Answer> {
+  async *#answers(target: LogLocation, reading: Reading): AsyncIterable<Answer> {
     const { blob, peerId } = target
     const stored = blob === undefined ? undefined : await this.#local.stored(blob, reading)
     if (stored !== undefined) {
@@ -207,7 +211,7 @@ export class Logs {
   }
 
   async *#fromNode(
-    { peerId, attempt, ticket }: Pick<LogTarget, 'peerId' | 'attempt' | 'ticket'>,
+    { peerId, attempt, ticket }: Pick<LogLocation, 'peerId' | 'attempt' | 'ticket'>,
     { offsetBytes, follow, view, reader, signal }: Omit<Reading, 'by' | 'attempt'>,
   ): AsyncIterable<Answer> {
     if (peerId === this.#deps.selfId) {
@@ -340,14 +344,14 @@ function noteRecord(text: string): Uint8Array {
   return encodeLogRecord({ stream: 'mesh', atMs: 0, bytes: Buffer.from(`${text}\n`) })
 }
 
-function patienceFor({ isLive, attempt }: LogTarget, { follow }: LogOptions): number {
+function patienceFor({ isLive, attempt }: LogLocation, { follow }: LogOptions): number {
   // A cache hit's log is not in transit, so waiting would not help.
   if (attempt === '') return 0
   return isLive && follow ? PATIENCE_MS : PATIENCE_ENDED_MS
 }
 
 /** Returns the note shown in place of the missing rest of a log. */
-function goneText({ ended, isLive }: LogTarget, why: string, offsetBytes: number): string {
+function goneText({ ended, isLive }: LogLocation, why: string, offsetBytes: number): string {
   const end = isLive
     ? 'the attempt had not ended when its node was last heard of'
     : (ended ?? 'the attempt has ended')

@@ -21,7 +21,7 @@ const PIECE_BYTES_MAX = 64 * 1024 * 1024
  * Returns an offset at or after `offsetBytes` that yields the same last lines. `readAt` may only return a short read at
  * the end of the log.
  */
-export async function tailStart(
+export async function findTailOffset(
   readAt: (offsetBytes: number, lengthBytes: number) => Promise<Buffer>,
   {
     view,

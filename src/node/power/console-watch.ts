@@ -1,7 +1,7 @@
 /** Watches the console of a booting machine for fatal errors. */
 import type { Clock } from '../../base/clock.ts'
 import type { PowerTarget } from './driver.ts'
-import { parsePower } from './power-address.ts'
+import { parsePowerAddress } from './power-address.ts'
 import { scriptInvocation } from './program-drivers.ts'
 import { runProgram, type ProgramInvocation } from './run-program.ts'
 
@@ -46,7 +46,7 @@ export function openConsole(
   target: PowerTarget,
   deps: WatchDeps,
 ): Promise<string | undefined> {
-  const place = parsePower(power)
+  const place = parsePowerAddress(power)
   const address = place.kind === 'script' ? place.address : 'host' in place ? place.host : ''
   return watchConsole(scriptInvocation(program, 'console', { address, target }), deps)
 }

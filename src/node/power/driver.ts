@@ -3,7 +3,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 
 /** A power operation. `shutdown` is graceful, `off` cuts the power, and `network` selects PXE for the next boot. */
-export type PowerVerb = 'on' | 'off' | 'shutdown' | 'interrupt' | 'network'
+export type PowerOperation = 'on' | 'off' | 'shutdown' | 'interrupt' | 'network'
 
 export interface PowerTarget {
   readonly user: string | undefined
@@ -11,7 +11,7 @@ export interface PowerTarget {
   readonly outlet: string | undefined
 }
 
-export interface DriverDeps {
+export interface PowerDriverDeps {
   readonly clock: Clock
   readonly signal: AbortSignal
   /** Search path for programs. */
@@ -22,12 +22,12 @@ export interface DriverDeps {
 
 /** Controls one machine's power. A new driver is opened for each command. */
 export interface PowerDriver {
-  readonly verbs: readonly PowerVerb[]
+  readonly verbs: readonly PowerOperation[]
   /** Whether the driver can report the power state. */
   readonly hasStatus: boolean
   /** Returns the power state, or undefined if it is unknown. */
   isOn(): Promise<boolean | undefined>
-  send(verb: PowerVerb): Promise<void>
+  send(verb: PowerOperation): Promise<void>
 }
 
 /** Thrown when a power controller is busy and has given a retry delay. */

@@ -11,7 +11,7 @@ const RETRY_AFTER_MS_MAX = 60_000
 /** How long a machine may take to show its new state. */
 const SWITCH_MS = 30_000
 /** Time allowed for a graceful shutdown before the power is cut. */
-export const SHUTDOWN_MS = 90_000
+export const GRACEFUL_SHUTDOWN_MS = 90_000
 const LOOK_MS = 1_000
 
 export interface PowerCommandDeps {
@@ -84,8 +84,9 @@ async function tryOnce(
   let note = ''
   if (!isMeantOn && !isForced && before === true && driver.verbs.includes('shutdown')) {
     await driver.send('shutdown')
-    if (await isSeen(driver, false, SHUTDOWN_MS, deps)) return { isOn: false, note: 'shut down' }
-    note = `its system did not shut down in ${SHUTDOWN_MS / 1000} s`
+    if (await isSeen(driver, false, GRACEFUL_SHUTDOWN_MS, deps))
+      return { isOn: false, note: 'shut down' }
+    note = `its system did not shut down in ${GRACEFUL_SHUTDOWN_MS / 1000} s`
   }
   await send(driver, action)
   if (!driver.hasStatus) return { isOn: isMeantOn ? null : false, note }

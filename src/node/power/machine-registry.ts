@@ -18,10 +18,10 @@ import {
   type PowerReport,
   type AutoscaleRequest,
   type ScalePolicy,
-  type StoredCommand,
+  type StoredPowerCommand,
   type StoredMachine,
 } from '../../wire/machines/machines.ts'
-import { parsePower, controllerKeyOf } from './power-address.ts'
+import { parsePowerAddress, controllerKeyOf } from './power-address.ts'
 import { updateScalePolicy } from './scale-policy.ts'
 import type { Document } from '../state/documents.ts'
 
@@ -39,13 +39,13 @@ export interface MachineRegistryDeps {
 
 /** A command that is ready to be sent to the node that controls the machine. */
 export interface DuePowerCommand {
-  readonly command: StoredCommand
+  readonly command: StoredPowerCommand
   readonly machine: StoredMachine
   /** Whether this repeats an interrupted attempt whose outcome is unknown. */
   readonly isAgain: boolean
 }
 
-export interface RequestedPowerAction extends Partial<Pick<StoredCommand, 'start' | 'entry'>> {
+export interface RequestedPowerAction extends Partial<Pick<StoredPowerCommand, 'start' | 'entry'>> {
   readonly action: PowerAction
 }
 
@@ -54,7 +54,7 @@ export class MachineRegistry {
   readonly #document: Document
   readonly #machines: Map<string, StoredMachine>
   /** Commands by ID, oldest first. */
-  readonly #commands: Map<string, StoredCommand>
+  readonly #commands: Map<string, StoredPowerCommand>
   /** When each machine's last command ended, by machine name. */
   readonly #endedAtMs = new Map<string, number>()
   readonly #openedAtMs: number
@@ -81,7 +81,7 @@ export class MachineRegistry {
     return [...this.#machines.values()].toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }
   /** All commands, newest first. */
-  get commands(): readonly StoredCommand[] {
+  get commands(): readonly StoredPowerCommand[] {
     return [...this.#commands.values()].toReversed()
   }
 
@@ -109,7 +109,7 @@ export class MachineRegistry {
   }
 
   /** Returns the machine's running or next command. */
-  nextOf(name: string): StoredCommand | undefined {
+  nextOf(name: string): StoredPowerCommand | undefined {
     for (const command of this.#commands.values())
       if (command.machine === name && isOpen(command)) return command
     return undefined
@@ -121,7 +121,7 @@ export class MachineRegistry {
   }
 
   /** Marks a command as failed because it could not be dispatched. */
-  async fail(command: StoredCommand, note: string): Promise<void> {
+  async fail(command: StoredPowerCommand, note: string): Promise<void> {
     this.#end(command, 'failed', note)
     await this.#write()
   }
@@ -130,7 +130,7 @@ export class MachineRegistry {
     const before = this.#machines.get(name)
     if (before === undefined && this.#machines.size >= MACHINES_MAX)
       throw new MeshError('MESH0211', `${MACHINES_MAX} machines are known, and that is the limit`)
-    const address = parsePower(order.power)
+    const address = parsePowerAddress(order.power)
     const macs = new Set([...order.macs, ...(address.kind === 'wol' ? [address.mac] : [])])
     const { isOn = null, wokenWallMs = null, drain = null, wakeMs = null } = before ?? {}
     const { image = null, once = null } = before ?? {}
@@ -184,7 +184,7 @@ export class MachineRegistry {
     { machines, force }: Pick<PowerRequest, 'machines' | 'force'>,
     by: string,
     wantedOf: (machine: StoredMachine) => RequestedPowerAction,
-  ): Promise<StoredCommand[]> {
+  ): Promise<StoredPowerCommand[]> {
     const meant = machines.map((name) => this.find(name))
     const broken = meant.find(
       (machine) => machine.broken !== null && wantedOf(machine).action !== 'status',
@@ -211,8 +211,8 @@ export class MachineRegistry {
       start = null,
       entry = null,
       ...how
-    }: RequestedPowerAction & Pick<StoredCommand, 'isForced' | 'by'>,
-  ): StoredCommand[] {
+    }: RequestedPowerAction & Pick<StoredPowerCommand, 'isForced' | 'by'>,
+  ): StoredPowerCommand[] {
     const switches =
       action === 'cycle'
         ? (['off', 'on'] as const)
@@ -233,7 +233,7 @@ export class MachineRegistry {
     const { clock, random } = this.#deps
     let after: string | null = null
     return switches.map((verb) => {
-      const command: StoredCommand = {
+      const command: StoredPowerCommand = {
         ...{ id: randomId(random, 'p', 8), machine, action: verb, ...how, after, start },
         entry: verb === 'boot' ? entry : null,
         ...{ state: 'waiting', boot: null, note: '', atWallMs: clock.wallMs(), endedWallMs: null },
@@ -250,10 +250,10 @@ export class MachineRegistry {
    */
   async take(
     { boot, running, ended }: Pick<PowerReport, 'boot' | 'running' | 'ended'>,
-    isMine: (command: StoredCommand) => boolean,
-    isReady: (command: StoredCommand) => boolean,
+    isMine: (command: StoredPowerCommand) => boolean,
+    isReady: (command: StoredPowerCommand) => boolean,
   ): Promise<{ readonly due: DuePowerCommand[]; readonly againMs: number | null }> {
-    const mine = (command: StoredCommand | undefined): StoredMachine | undefined =>
+    const mine = (command: StoredPowerCommand | undefined): StoredMachine | undefined =>
       command !== undefined && isMine(command) ? this.#machines.get(command.machine) : undefined
     for (const outcome of ended) {
       const command = this.#commands.get(outcome.id)
@@ -262,7 +262,7 @@ export class MachineRegistry {
       this.#end(command, outcome.isDone ? 'done' : 'failed', outcome.note)
       this.#learn(machine, command, outcome)
     }
-    const isHeld = (command: StoredCommand): boolean =>
+    const isHeld = (command: StoredPowerCommand): boolean =>
       command.state === 'running' && (running.includes(command.id) || mine(command) === undefined)
     const busy = new Set<string>()
     for (const command of this.#commands.values())
@@ -280,7 +280,7 @@ export class MachineRegistry {
       const place = this.#placeOf(command)
       if (quietMs > 0 || busy.has(place) || !isReady(command)) continue
       busy.add(place)
-      const begun: StoredCommand = { ...command, state: 'running', boot }
+      const begun: StoredPowerCommand = { ...command, state: 'running', boot }
       this.#commands.set(command.id, begun)
       // If the same process does not report the command as running, our response was lost and it never started.
       const isAgain = command.state === 'running' && command.boot !== boot
@@ -290,13 +290,13 @@ export class MachineRegistry {
     return { due, againMs: Number.isFinite(againMs) ? againMs : null }
   }
 
-  #placeOf({ machine }: StoredCommand): string {
+  #placeOf({ machine }: StoredPowerCommand): string {
     const { power } = this.#machines.get(machine) ?? {}
-    return power === undefined ? '' : controllerKeyOf(parsePower(power))
+    return power === undefined ? '' : controllerKeyOf(parsePowerAddress(power))
   }
 
   /** Drops a command that has expired or whose preceding power-off failed. Returns whether it was dropped. */
-  #isOver(command: StoredCommand): boolean {
+  #isOver(command: StoredPowerCommand): boolean {
     const before = this.#commands.get(command.after ?? '')
     const isLate = command.atWallMs + COMMAND_MS < this.#deps.clock.wallMs()
     if (command.state !== 'waiting') {
@@ -312,14 +312,14 @@ export class MachineRegistry {
   }
 
   /** Returns the remaining pause before the command may run. Controllers lose commands that come too fast. */
-  #quietMs({ machine, action }: StoredCommand): number {
+  #quietMs({ machine, action }: StoredPowerCommand): number {
     if (action === 'status') return 0
     return this.endedAtMs(machine) + QUIET_MS - this.#deps.clock.nowMs()
   }
 
   #learn(
     machine: StoredMachine,
-    { action, entry }: StoredCommand,
+    { action, entry }: StoredPowerCommand,
     { isDone, isBroken, isOn, note }: Omit<PowerReport['ended'][number], 'id'>,
   ): void {
     if (action === 'status') {
@@ -350,7 +350,7 @@ export class MachineRegistry {
         this.#end(command, 'dropped', why)
   }
 
-  #end(command: StoredCommand, state: 'done' | 'failed' | 'dropped', note: string): void {
+  #end(command: StoredPowerCommand, state: 'done' | 'failed' | 'dropped', note: string): void {
     const endedWallMs = this.#deps.clock.wallMs()
     this.#commands.set(command.id, { ...command, state, endedWallMs, note })
     const ended = [...this.#commands.values()].filter((one) => !isOpen(one))
@@ -370,4 +370,5 @@ export class MachineRegistry {
   }
 }
 
-const isOpen = ({ state }: StoredCommand): boolean => state === 'waiting' || state === 'running'
+const isOpen = ({ state }: StoredPowerCommand): boolean =>
+  state === 'waiting' || state === 'running'

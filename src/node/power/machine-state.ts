@@ -1,11 +1,15 @@
 /** Derives the displayed state of a power-managed machine and of its offline node. */
-import type { MachineView, StoredCommand, StoredMachine } from '../../wire/machines/machines.ts'
+import type {
+  MachineView,
+  StoredPowerCommand,
+  StoredMachine,
+} from '../../wire/machines/machines.ts'
 import type { OfflineState } from '../../scheduler/state/events.ts'
 import { formatRoughDuration } from '../../scheduler/explain/duration-text.ts'
 import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 
 /** Name of the machine property that lists MAC addresses, separated by spaces. */
-export const MACS_FACT = 'mac'
+export const MAC_ADDRESSES_PROPERTY = 'mac'
 
 interface Named {
   readonly name: string
@@ -14,14 +18,15 @@ interface Named {
 }
 
 /** Returns a lookup from a machine to its node, by name or else by MAC address. Online nodes are preferred. */
-export function nodesOnMachines<Node>(
+export function machineToNodeLookup<Node>(
   nodes: Iterable<Node>,
   named: (node: Node) => Named,
 ): (machine: Pick<StoredMachine, 'name' | 'macs'>) => Node | undefined {
   const known = new Map<string, Node>()
   for (const node of nodes) {
     const { name, facts, isThere } = named(node)
-    const cards = facts?.find((fact) => fact.name === MACS_FACT)?.value.split(' ') ?? []
+    const cards =
+      facts?.find((fact) => fact.name === MAC_ADDRESSES_PROPERTY)?.value.split(' ') ?? []
     // A reinstalled machine is a new node, so several nodes can share a key.
     for (const key of [name, ...cards]) if (isThere || !known.has(key)) known.set(key, node)
   }
@@ -45,13 +50,13 @@ export function stateOfMachine(
 /** Returns whether the machine is booting, or has a pending command to power on or provision it. */
 export const isStarting = (
   { wokenWallMs }: Pick<StoredMachine, 'wokenWallMs'>,
-  next: StoredCommand | undefined,
+  next: StoredPowerCommand | undefined,
 ): boolean => wokenWallMs !== null || next?.action === 'on' || next?.action === 'provision'
 
 /** Returns why a machine's node is offline, or `lost` if the machine's power state does not explain it. */
 export function stateOfOfflineNode(
   machine: StoredMachine,
-  next: StoredCommand | undefined,
+  next: StoredPowerCommand | undefined,
   wallMs: number,
 ): { readonly state: OfflineState; readonly note: string } {
   const { name, broken, isOn, wokenWallMs, wakeMs, wake } = machine

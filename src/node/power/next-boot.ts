@@ -4,7 +4,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { listSome } from '../../base/units.ts'
+import { formatTruncatedList } from '../../base/units.ts'
 import { runProgram, type ProgramExit, type ProgramInvocation } from './run-program.ts'
 
 type ProgramDeps = Parameters<typeof runProgram>[1]
@@ -49,7 +49,7 @@ export async function setNextBoot(
   const others =
     titles.length === 0
       ? 'it has none of systemd-boot, GRUB and efibootmgr, or the node does not run as root'
-      : `it has ${listSome(titles, TITLES_MAX)}`
+      : `it has ${formatTruncatedList(titles, TITLES_MAX)}`
   throw new MeshError(
     'MESH0601',
     `the machine knows no boot entry ${JSON.stringify(wanted)}: ${others}`,

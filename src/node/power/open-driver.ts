@@ -1,13 +1,13 @@
 /** Selects the power driver for a machine's power address. */
-import type { DriverDeps, PowerDriver, PowerTarget } from './driver.ts'
-import { parsePower } from './power-address.ts'
+import type { PowerDriverDeps, PowerDriver, PowerTarget } from './driver.ts'
+import { parsePowerAddress } from './power-address.ts'
 import { fenceAgentDriver, ipmiDriver, scriptDriver, virshDriver } from './program-drivers.ts'
 import { redfishDriver } from './redfish.ts'
 import { wakeOnLan } from './wake-on-lan.ts'
 
 /** Opens the driver for `power`. Throws MESH0002 for an invalid address. */
-export function openDriver(power: string, target: PowerTarget, deps: DriverDeps): PowerDriver {
-  const address = parsePower(power)
+export function openDriver(power: string, target: PowerTarget, deps: PowerDriverDeps): PowerDriver {
+  const address = parsePowerAddress(power)
   switch (address.kind) {
     case 'ipmi':
       return ipmiDriver(address, target, deps)

@@ -70,7 +70,7 @@ const KINDS: Readonly<
 }
 
 /** Parses a power address. Throws MESH0002 if it is invalid. */
-export function parsePower(text: string): PowerAddress {
+export function parsePowerAddress(text: string): PowerAddress {
   const [kind = ''] = text.split(':', 1)
   const known = Object.entries(KINDS).find(([name]) => name === kind)?.[1]
   const address = known?.read(text.slice(kind.length + 1).trim())

@@ -7,12 +7,12 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { onDemand, type OnDemand } from '../../base/on-demand.ts'
+import { lazyResource, type LazyResource } from '../../base/on-demand.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import {
-  JOIN_TOKEN,
-  PowerWork,
+  JOIN_TOKEN_SECRET_NAME,
+  PowerPollResponse,
   type PowerReport,
   type PowerTask,
 } from '../../wire/machines/machines.ts'
@@ -65,7 +65,7 @@ export class PowerController implements AsyncDisposable {
   #asking: Promise<void> | undefined
   #isAskedAgain = false
   #isFinishing = false
-  #provisioner: OnDemand<Provisioner> | undefined
+  #provisioner: LazyResource<Provisioner> | undefined
   #again: Timer | undefined
 
   constructor(deps: PowerControllerDeps) {
@@ -75,7 +75,7 @@ export class PowerController implements AsyncDisposable {
 
   /** Registers the factory for the provisioner, which is opened on the first network boot. */
   useProvisioner(open: () => Promise<Provisioner>): void {
-    this.#provisioner = onDemand(open)
+    this.#provisioner = lazyResource(open)
   }
 
   /** Polls the root: reports results and fetches new commands. */
@@ -147,7 +147,7 @@ export class PowerController implements AsyncDisposable {
       let againMs: number | null = RETRY_MS
       try {
         const answer = await ask('/api/power-work', JSON.stringify(report))
-        const work = parseWith(PowerWork, answer, 'commands for machines')
+        const work = parseWith(PowerPollResponse, answer, 'commands for machines')
         againMs = work.againMs
         for (const { id } of ended) this.#ended.delete(id)
         for (const { machine } of consoles) this.#consoles.delete(machine)
@@ -259,7 +259,7 @@ function secretsIn({ sealed }: PowerTask, keys: ReturnType<typeof makeBoxKeys>):
   if (sealed === undefined) return {}
   const secrets = decryptSecrets(sealed, keys)
   const find = (isToken: boolean): string | undefined => {
-    const found = secrets.find(({ name }) => (name === JOIN_TOKEN) === isToken)
+    const found = secrets.find(({ name }) => (name === JOIN_TOKEN_SECRET_NAME) === isToken)
     return found && Buffer.from(found.value).toString().trim()
   }
   return { password: find(false), token: find(true) }

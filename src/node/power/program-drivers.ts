@@ -1,7 +1,7 @@
 /** Power drivers that run external programs: ipmitool, virsh, fence agents and Beaker-style scripts. */
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import type { DriverDeps, PowerDriver, PowerTarget, PowerVerb } from './driver.ts'
+import type { PowerDriverDeps, PowerDriver, PowerTarget, PowerOperation } from './driver.ts'
 import type { PowerAddress } from './power-address.ts'
 import { runProgram, type ProgramExit, type ProgramInvocation } from './run-program.ts'
 
@@ -9,11 +9,11 @@ type AddressOf<Kind extends PowerAddress['kind']> = Extract<PowerAddress, { kind
 type Opened<Kind extends PowerAddress['kind']> = (
   address: AddressOf<Kind>,
   target: PowerTarget,
-  deps: DriverDeps,
+  deps: PowerDriverDeps,
 ) => PowerDriver
 
 /** Runs a program and returns its output. On failure, throws MESH0606 with the last line of output. */
-async function mustRun(line: ProgramInvocation, deps: DriverDeps): Promise<string> {
+async function mustRun(line: ProgramInvocation, deps: PowerDriverDeps): Promise<string> {
   const { code, output } = await runProgram(line, deps)
   if (code !== 0) throw failure(line, { code, output })
   return output
@@ -124,7 +124,7 @@ export const scriptDriver: Opened<'script'> = ({ name, address }, target, deps) 
   verbs: ['on', 'off', 'interrupt'],
   hasStatus: false,
   isOn: () => Promise.resolve(undefined),
-  async send(verb: PowerVerb) {
+  async send(verb: PowerOperation) {
     await mustRun(scriptInvocation(join(deps.scripts, name), verb, { address, target }), deps)
   },
 })

@@ -5,11 +5,11 @@ import { Agent, buildConnector, request, type Dispatcher } from 'undici'
 import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { certificateFault } from '../../io/net/pinned-tls.ts'
+import { certificatePinMismatch } from '../../io/net/pinned-tls.ts'
 import { openRedirectingAgent } from '../../store/external-http.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { BusyError, type DriverDeps, type PowerTarget } from './driver.ts'
+import { BusyError, type PowerDriverDeps, type PowerTarget } from './driver.ts'
 import type { PowerAddress } from './power-address.ts'
 
 const CONNECT_MS = 10_000
@@ -39,7 +39,7 @@ type Ask = <T>(schema: z.ZodType<T>, path: string, order?: object, method?: stri
 export function redfishService(
   { url, pin }: Extract<PowerAddress, { kind: 'redfish' }>,
   { user = '', password = '' }: PowerTarget,
-  { clock, signal }: DriverDeps,
+  { clock, signal }: PowerDriverDeps,
 ): Ask {
   const { origin, hostname, port } = new URL(url)
   const authorization = `Basic ${Buffer.from(`${user}:${password}`).toString('base64')}`
@@ -118,7 +118,7 @@ function pinned(pin: Digest): Dispatcher {
       open(options, (...[error, socket]) => {
         if (error !== null) return done(error, null)
         const fault =
-          'getPeerX509Certificate' in socket ? certificateFault(socket, pin) : 'speaks no TLS'
+          'getPeerX509Certificate' in socket ? certificatePinMismatch(socket, pin) : 'speaks no TLS'
         if (fault === undefined) return done(null, socket)
         socket.destroy()
         done(new MeshError('MESH0604', `${options.hostname} ${fault}`), null)

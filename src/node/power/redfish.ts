@@ -1,8 +1,8 @@
 /** Power driver for Redfish (DSP0266): finds the machine's system resource and invokes its reset action. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { onDemand } from '../../base/on-demand.ts'
-import type { DriverDeps, PowerDriver, PowerTarget, PowerVerb } from './driver.ts'
+import { lazyResource } from '../../base/on-demand.ts'
+import type { PowerDriverDeps, PowerDriver, PowerTarget, PowerOperation } from './driver.ts'
 import type { PowerAddress } from './power-address.ts'
 import { redfishService } from './redfish-service.ts'
 
@@ -26,7 +26,7 @@ const FROM_NETWORK = {
   Boot: { BootSourceOverrideEnabled: 'Once', BootSourceOverrideTarget: 'Pxe' },
 }
 /** Redfish reset types for each operation. The first type that the machine supports is used. */
-const RESETS: Readonly<Record<Exclude<PowerVerb, 'network'>, readonly string[]>> = {
+const RESETS: Readonly<Record<Exclude<PowerOperation, 'network'>, readonly string[]>> = {
   on: ['On', 'ForceOn'],
   off: ['ForceOff'],
   shutdown: ['GracefulShutdown'],
@@ -36,7 +36,7 @@ const RESETS: Readonly<Record<Exclude<PowerVerb, 'network'>, readonly string[]>>
 export function redfishDriver(
   address: Extract<PowerAddress, { kind: 'redfish' }>,
   target: PowerTarget,
-  deps: DriverDeps,
+  deps: PowerDriverDeps,
 ): PowerDriver {
   const { origin } = new URL(address.url)
   const { outlet } = target
@@ -52,7 +52,7 @@ export function redfishDriver(
       hints: [`name one: --outlet ${names.join(' or ')}`],
     })
   }
-  const systemPath = onDemand(find).get
+  const systemPath = lazyResource(find).get
   const system = async (): Promise<z.infer<typeof System>> => ask(System, await systemPath())
   return {
     verbs: ['on', 'off', 'shutdown', 'interrupt', 'network'],

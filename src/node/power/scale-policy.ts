@@ -1,24 +1,24 @@
 /** Evaluates and updates the autoscaling policy, whose rules can vary by time of day. */
 import { MeshError } from '../../base/errors.ts'
 import {
-  hoursText,
-  parseHours,
+  formatTimeWindow,
+  parseTimeWindow,
   windowAt,
   type LocalTime,
   type TimeWindow,
 } from '../../base/week-hours.ts'
 import {
-  SCALE_HOURS_MAX,
+  AUTOSCALE_SCHEDULES_MAX,
   type AutoscaleRequest,
   type ScalePolicy,
-  type ScaleRule,
+  type AutoscaleThresholds,
 } from '../../wire/machines/machines.ts'
 
 /** Returns the rule in effect at `time`, and as `holds` the time window that it comes from, if any. */
 export function scaleRuleAt(
   { hours, ...always }: ScalePolicy,
   time: LocalTime,
-): { readonly rule: ScaleRule; readonly holds: string | null } {
+): { readonly rule: AutoscaleThresholds; readonly holds: string | null } {
   const at = windowAt(
     hours.map((one) => windowOf(one.hours)),
     time,
@@ -46,9 +46,9 @@ export function updateScalePolicy(
   }
   if (hours === undefined) return { ...scale, ...rule }
   if (hours === null) return { ...scale, ...rule, hours: [] }
-  const name = hoursText(windowOf(hours))
+  const name = formatTimeWindow(windowOf(hours))
   const known = scale.hours.find((one) => one.hours === name)
-  if (known === undefined && scale.hours.length >= SCALE_HOURS_MAX)
+  if (known === undefined && scale.hours.length >= AUTOSCALE_SCHEDULES_MAX)
     throw new MeshError(
       'MESH0604',
       `${scale.hours.length} hours have a rule of their own already`,
@@ -67,7 +67,7 @@ export function updateScalePolicy(
 }
 
 function windowOf(hours: string): TimeWindow {
-  const window = parseHours(hours)
+  const window = parseTimeWindow(hours)
   if (window === undefined) throw new Error(`the schema let wrong hours pass: ${hours}`)
   return window
 }

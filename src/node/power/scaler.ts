@@ -2,11 +2,11 @@
  * Autoscaling decisions: powers on machines that let waiting jobs start sooner, and powers off long-idle machines. No
  * I/O; the only state is how long each machine has been idle or wanted.
  */
-import { formatLimit, plural } from '../../base/units.ts'
-import type { UpcomingNode, QueuePressure } from '../../scheduler/explain/pressures.ts'
+import { formatTimeLimit, plural } from '../../base/units.ts'
+import type { BootingNode, ClassBacklog } from '../../scheduler/explain/pressures.ts'
 import { formatRoughDuration } from '../../scheduler/explain/duration-text.ts'
 import type { NodeEntry } from '../../scheduler/state/node-entry.ts'
-import type { MachineView, ScaleRule } from '../../wire/machines/machines.ts'
+import type { MachineView, AutoscaleThresholds } from '../../wire/machines/machines.ts'
 
 /** How long demand must persist before a machine is powered on, unless no other machine can run the jobs. */
 const SURE_MS = 8_000
@@ -42,8 +42,8 @@ export class Scaler {
   /** Decides for each machine whether to power it on, power it off or leave it. */
   look(
     machines: readonly ScalableMachine[],
-    pressures: readonly QueuePressure[],
-    rule: ScaleRule,
+    pressures: readonly ClassBacklog[],
+    rule: AutoscaleThresholds,
     nowMs: number,
   ): ScalerDecision[] {
     const wanted = wantedOf(machines, pressures, rule)
@@ -67,7 +67,7 @@ export class Scaler {
     machine: ScalableMachine,
     want: Want | undefined,
     context: {
-      readonly rule: ScaleRule
+      readonly rule: AutoscaleThresholds
       readonly awake: ReadonlyMap<string, number>
       readonly nowMs: number
     },
@@ -94,7 +94,7 @@ export class Scaler {
       awake,
       nowMs,
     }: {
-      readonly rule: ScaleRule
+      readonly rule: AutoscaleThresholds
       readonly awake: ReadonlyMap<string, number>
       readonly nowMs: number
     },
@@ -116,7 +116,7 @@ export class Scaler {
       }
     const idleMs = nowMs - sinceMs
     const limitMs = Math.max(rule.idleMs, IDLE_PER_WAKE * wakeMs)
-    const why = `idle for ${formatLimit(Math.floor(idleMs / 1000) * 1000)} of ${formatLimit(limitMs)}`
+    const why = `idle for ${formatTimeLimit(Math.floor(idleMs / 1000) * 1000)} of ${formatTimeLimit(limitMs)}`
     return { action: idleMs >= limitMs ? 'off' : null, why }
   }
 }
@@ -130,15 +130,15 @@ interface Want {
 /** Returns the machines that should be powered on, most efficient first. */
 function wantedOf(
   machines: readonly ScalableMachine[],
-  pressures: readonly QueuePressure[],
-  { waitMs, awake }: ScaleRule,
+  pressures: readonly ClassBacklog[],
+  { waitMs, awake }: AutoscaleThresholds,
 ): Map<string, Want> {
   const sleepers = machines
     .filter(({ state, held }) => state === 'off' && held === undefined)
     .toSorted(byWorth)
   const wanted = neverFewer(machines, sleepers, awake)
   if (sleepers.length === 0) return wanted
-  const coming: UpcomingNode[] = machines.flatMap(({ name, state, node, comesInMs, wakeMs }) =>
+  const coming: BootingNode[] = machines.flatMap(({ name, state, node, comesInMs, wakeMs }) =>
     state === 'waking' || wanted.has(name)
       ? [{ node, inMs: state === 'waking' ? comesInMs : wakeMs }]
       : [],

@@ -35,14 +35,17 @@ export async function openIdentity(
   return await openKey(deps, options, KEY_FILE)
 }
 
-/** Loads or creates the replacement identity, which `useNextIdentity` activates. */
-export const openNextIdentity = (
+/** Loads or creates the replacement identity, which `activateReplacementIdentity` activates. */
+export const openReplacementIdentity = (
   deps: { readonly random: Random },
   options: { readonly directory: string },
 ): Promise<Identity> => openKey(deps, options, NEXT_FILE)
 
 /** Atomically activates the replacement key, keeping a backup of the old key. */
-export async function useNextIdentity(directory: string, wallMs: number): Promise<void> {
+export async function activateReplacementIdentity(
+  directory: string,
+  wallMs: number,
+): Promise<void> {
   const path = join(identityDirectory(directory), KEY_FILE)
   await copyFile(path, `${path}.until-${wallMs}`)
   await rename(join(identityDirectory(directory), NEXT_FILE), path)
@@ -54,7 +57,7 @@ export async function writeIdentity(data: string, seed: Uint8Array): Promise<voi
   await writePrivate(identityDirectory(data), KEY_FILE, seed)
 }
 
-export const dropNextIdentity = (directory: string): Promise<void> =>
+export const dropReplacementIdentity = (directory: string): Promise<void> =>
   rm(join(identityDirectory(directory), NEXT_FILE), { force: true })
 
 async function openKey(

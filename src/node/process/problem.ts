@@ -3,7 +3,7 @@ import { ERRORS, EXIT, MeshError, messageOf, type ErrorCode } from '../../base/e
 import type { Problem } from '../../wire/api/api.ts'
 import type { ApiResponse } from '../../wire/work/work-messages.ts'
 
-export function problemOf(error: unknown): Problem {
+export function problemDocumentOf(error: unknown): Problem {
   if (!(error instanceof MeshError)) {
     return {
       status: 500,
@@ -24,7 +24,7 @@ export function problemOf(error: unknown): Problem {
 }
 
 export function problemResponse(error: unknown): ApiResponse {
-  const problem = problemOf(error)
+  const problem = problemDocumentOf(error)
   return { status: problem.status, body: JSON.stringify(problem) }
 }
 

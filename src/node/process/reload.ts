@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import type { Config } from '../config/config.ts'
-import type { Resolution } from '../config/resolve-config.ts'
+import type { ResolvedConfig } from '../config/resolve-config.ts'
 import type { ReloadOutcome } from './reload-outcome.ts'
 
 /** Settings that take effect without a restart, by section. */
@@ -26,23 +26,23 @@ type Ending = Pick<ReloadOutcome, 'problems' | 'later'>
 
 interface ReloadDeps {
   readonly log: Logger
-  readonly read: () => Resolution
+  readonly read: () => ResolvedConfig
   /** Called when the daemon is ready, and after each reload. */
   readonly tell: (outcome: Omit<ReloadOutcome, 'pid'>) => void
 }
 
 export class ConfigReloader {
   readonly #log: Logger
-  readonly #read: () => Resolution
+  readonly #read: () => ResolvedConfig
   readonly #tell: ReloadDeps['tell']
   #count = 0
-  #before: Resolution
+  #before: ResolvedConfig
   #apply: ((config: Config) => Promise<void>) | undefined
   #isAsked = false
   #isBusy = false
 
   /** `before` is the configuration that the daemon started with. */
-  constructor({ log, read, tell }: ReloadDeps, before: Resolution) {
+  constructor({ log, read, tell }: ReloadDeps, before: ResolvedConfig) {
     this.#log = log
     this.#read = read
     this.#tell = tell
@@ -107,7 +107,7 @@ export class ConfigReloader {
 }
 
 /** Returns the changed settings that need a restart. */
-function changedKeys(before: Resolution, after: Resolution): string[] {
+function changedKeys(before: ResolvedConfig, after: ResolvedConfig): string[] {
   const keys = after.settings
     .filter(({ section, key, toml }) => {
       if (LIVE[section]?.includes(key) === true) return false

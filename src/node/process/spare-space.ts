@@ -86,7 +86,7 @@ function causesOf(error: unknown): readonly unknown[] {
  * The error to report when a daemon could not start: a description of the problem if the disk of the data directory is
  * the cause, else `error` itself.
  */
-export async function startError(error: unknown, data: string): Promise<unknown> {
+export async function explainDiskStartupError(error: unknown, data: string): Promise<unknown> {
   const causes = causesOf(error)
   if (causes.some((cause) => cause instanceof MeshError)) return error
   const text = messageOf(causes.at(-1))

@@ -15,13 +15,13 @@ const BUSY_SHARE_MAX = 0.01
 const GROWTH_BYTES_MIN = 32 * 1024 * 1024
 const COLLECTED_BYTES_MAX = 256 * 1024 * 1024
 
-export interface Heap {
+export interface HeapControls {
   /** Returns the event loop utilization since the last call, from 0 to 1. */
   readonly busyShare: () => number
   readonly trim: () => void
 }
 
-export function trimHeapWhenIdle(clock: Clock, heap: Heap = ownHeap()): void {
+export function trimHeapWhenIdle(clock: Clock, heap: HeapControls = processHeapControls()): void {
   clock.setTimer(CHECK_MS, () => {
     if (heap.busyShare() <= BUSY_SHARE_MAX) heap.trim()
     trimHeapWhenIdle(clock, heap)
@@ -29,7 +29,7 @@ export function trimHeapWhenIdle(clock: Clock, heap: Heap = ownHeap()): void {
 }
 
 /** Returns the controls for this process's heap. The native addon is loaded at the first trim. */
-export function ownHeap(): Heap {
+export function processHeapControls(): HeapControls {
   let addon: Addon | undefined
   let leastBytes = heapBytes()
   let last = performance.eventLoopUtilization()

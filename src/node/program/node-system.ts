@@ -38,7 +38,7 @@ export type StartDaemon = (deps: DaemonDeps, config: Config) => Promise<Daemon>
 
 export type Signal = 'SIGTERM' | 'SIGINT'
 
-export interface NodeSystem {
+export interface ProcessServices {
   readonly env: Env
   readonly io: ConfigIo
   readonly clock: Clock

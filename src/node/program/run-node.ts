@@ -2,23 +2,23 @@
 import {
   errorJson,
   errorLines,
-  reportOf,
+  toErrorReport,
   type ErrorReport,
-  type SystemErrors,
+  type SystemErrorCodeMap,
 } from '../../base/error-report.ts'
 import { EXIT, MeshError } from '../../base/errors.ts'
-import { foldText } from '../../base/fold.ts'
-import { nearestOf } from '../../base/nearest.ts'
+import { wordWrapText } from '../../base/fold.ts'
+import { closestWords } from '../../base/nearest.ts'
 import { COMMANDS } from './commands/command-table.ts'
 import type { NodeCommand, CustomFlagsCommand } from './commands/node-command.ts'
 import { nodeHelp } from './commands/node-help.ts'
 import { readCommandLine, type CommandLine } from '../config/command-line.ts'
-import { resolveConfig, type Resolution } from '../config/resolve-config.ts'
-import type { NodeSystem } from './node-system.ts'
+import { resolveConfig, type ResolvedConfig } from '../config/resolve-config.ts'
+import type { ProcessServices } from './node-system.ts'
 import { packageVersion } from '../process/version.ts'
 
 /** System errors that are reported as configuration errors, since addresses and paths come from the configuration. */
-const SYSTEM_ERRORS: SystemErrors = {
+const SYSTEM_ERRORS: SystemErrorCodeMap = {
   EADDRINUSE: 'MESH0103',
   EADDRNOTAVAIL: 'MESH0104',
   EACCES: 'MESH0104',
@@ -28,14 +28,14 @@ const SYSTEM_ERRORS: SystemErrors = {
 const textOf = (report: ErrorReport): string => `${errorLines(report).join('\n')}\n`
 
 /** Resolves to the exit code of the process. */
-export async function runNode(argv: readonly string[], system: NodeSystem): Promise<number> {
+export async function runNode(argv: readonly string[], system: ProcessServices): Promise<number> {
   const own = COMMANDS.filter(hasOwnLine).find(({ name }) => name === argv[0])
   try {
     return own === undefined
       ? await runLine(readCommandLine(argv), system)
       : await own.run(argv, system)
   } catch (error) {
-    const report = reportOf(error, SYSTEM_ERRORS)
+    const report = toErrorReport(error, SYSTEM_ERRORS)
     system.err(textOf(report))
     if (own !== undefined && argv.includes('--json'))
       system.out(`${JSON.stringify(errorJson(report))}\n`)
@@ -46,9 +46,9 @@ export async function runNode(argv: readonly string[], system: NodeSystem): Prom
 const hasOwnLine = (command: NodeCommand): command is CustomFlagsCommand =>
   command.reads === 'its own line'
 
-async function runLine(line: CommandLine, system: NodeSystem): Promise<number> {
+async function runLine(line: CommandLine, system: ProcessServices): Promise<number> {
   if (line.flags.has('help')) {
-    system.out(foldText(nodeHelp(), system.columns))
+    system.out(wordWrapText(nodeHelp(), system.columns))
     return EXIT.ok
   }
   if (line.flags.has('version')) {
@@ -64,12 +64,12 @@ async function runLine(line: CommandLine, system: NodeSystem): Promise<number> {
         hints: [`mesh-node ${command.name} --help`],
       })
     case 'the configuration': {
-      const read = (): Resolution => resolveConfig(line, system.env, system.io)
+      const read = (): ResolvedConfig => resolveConfig(line, system.env, system.io)
       const resolution = read()
       if (resolution.config !== undefined)
         return command.run({ line, resolution, config: resolution.config, read }, system)
       for (const problem of resolution.problems)
-        system.err(textOf(reportOf(problem, SYSTEM_ERRORS)))
+        system.err(textOf(toErrorReport(problem, SYSTEM_ERRORS)))
       return resolution.problems[0]?.exit ?? EXIT.usage
     }
   }
@@ -79,7 +79,7 @@ function commandOf(name: string): NodeCommand {
   const command = COMMANDS.find((each) => each.name === name)
   if (command !== undefined) return command
   const names = COMMANDS.map((each) => each.name)
-  const [near] = nearestOf(name, names, 1)
+  const [near] = closestWords(name, names, 1)
   throw new MeshError('MESH0002', `there is no command ${JSON.stringify(name)}`, {
     hints: [`did you mean "mesh-node ${near}"?`, 'mesh-node --help'],
   })

@@ -5,11 +5,11 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { textOf } from '../../base/text.ts'
+import { decodeTextOrThrow } from '../../base/text.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { ROOTS_MAX, type EtcdLocation } from '../../wire/trust/roots.ts'
 import type { Config } from '../config/config.ts'
-import { PREFIX_DEFAULT } from '../config/ha-settings.ts'
+import { ETCD_PREFIX_DEFAULT } from '../config/ha-settings.ts'
 import { digestOfValue } from '../config/mesh-wide.ts'
 import {
   identityOf,
@@ -21,17 +21,27 @@ import {
 } from '../process/identity.ts'
 import { packageVersion } from '../process/version.ts'
 import type { Documents } from '../state/documents.ts'
-import { Restoration } from '../state/restoration.ts'
+import { RestoreTracker } from '../state/restoration.ts'
 import { readAuthority } from '../trust/authority-key.ts'
-import { ownSettings } from '../trust/own-settings.ts'
+import { requestedMeshSettings } from '../trust/own-settings.ts'
 import { Election, removedRootError } from './election.ts'
 import { EtcdClient, readSettingFile } from './etcd-client.ts'
-import { markerFile, readMarker, removeMarker, type EtcdMarker } from './etcd-marker.ts'
-import { EtcdSpace } from './etcd-space.ts'
+import {
+  etcdEnrollmentWriter,
+  readEtcdEnrollment,
+  removeEtcdEnrollment,
+  type EtcdEnrollment,
+} from './etcd-marker.ts'
+import { EtcdKeyspace } from './etcd-space.ts'
 import { writeSnapshot } from './etcd-state.ts'
 import { hasLocalState, moveLocalState, withLocalSnapshot } from './local-state.ts'
 import { rootAddressesOf } from './own-addresses.ts'
-import { FOUNDER_KEY, readRoots, UNREAD_ROOTS, type RootsState } from './roots-state.ts'
+import {
+  FOUNDING_ROOT_KEY,
+  readRoots,
+  INITIAL_ROOTS_STATE,
+  type RootsState,
+} from './roots-state.ts'
 import { sharedFiles } from './shared-identity.ts'
 import type { Term } from './term.ts'
 
@@ -48,10 +58,10 @@ interface CandidateDeps {
   readonly log: Logger
 }
 
-export interface Candidate extends AsyncDisposable {
+export interface ElectionCandidate extends AsyncDisposable {
   readonly identity: Identity
   readonly place: EtcdLocation
-  readonly space: EtcdSpace
+  readonly space: EtcdKeyspace
   readonly election: Election
   /** Finishes migrating local state to etcd. Call this after winning a term. */
   settle(term: Term): Promise<void>
@@ -64,21 +74,24 @@ export interface Candidate extends AsyncDisposable {
 }
 
 /** Enters the election. The caller must hold the data directory's lock. Throws MESH0104, MESH0112, MESH0117, MESH0211 and MESH0604. */
-export async function openCandidate(deps: CandidateDeps, config: Config): Promise<Candidate> {
+export async function openCandidate(
+  deps: CandidateDeps,
+  config: Config,
+): Promise<ElectionCandidate> {
   const { clock, random, log } = deps
   const { data, ha } = config
   const places = rootAddressesOf(clock, config)
-  const before = readMarker(data)
+  const before = readEtcdEnrollment(data)
   if (before?.isRemoved === true) throw removedRootError(config.name)
   const urls = [...(ha.urls.length > 0 ? ha.urls : (before?.urls ?? []))]
-  const place = { urls, prefix: ha.prefix ?? before?.prefix ?? PREFIX_DEFAULT }
+  const place = { urls, prefix: ha.prefix ?? before?.prefix ?? ETCD_PREFIX_DEFAULT }
   const identity = await identityFor(random, config)
   await using stack = new AsyncDisposableStack()
   const client = stack.use(new EtcdClient(clock, urls, ha.access))
-  const space = new EtcdSpace({ client, random }, { prefix: place.prefix, seed: identity.seed })
+  const space = new EtcdKeyspace({ client, random }, { prefix: place.prefix, seed: identity.seed })
   const state = await firstRead(clock, space, { isNeeded: before?.mayFound !== false })
   const instance = before?.instance ?? randomId(random, 'i')
-  const marker: EtcdMarker = {
+  const marker: EtcdEnrollment = {
     ...before,
     v: 1,
     ...place,
@@ -86,7 +99,7 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
     mayFound: before?.mayFound ?? true,
     isRestarting: false,
   }
-  const file = markerFile(data)
+  const file = etcdEnrollmentWriter(data)
   const store = (): Promise<void> => file.write(marker)
   if (state.removed.includes(instance)) {
     await file.write({ ...marker, isRemoved: true })
@@ -144,7 +157,7 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
       state,
     ),
   )
-  const remember = async (change: Partial<EtcdMarker> = {}): Promise<void> => {
+  const remember = async (change: Partial<EtcdEnrollment> = {}): Promise<void> => {
     const next = {
       ...marker,
       ...change,
@@ -164,22 +177,25 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
     async noteLoss(documents) {
       const fromWallMs = election.wentBackTo?.atWallMs
       if (fromWallMs !== undefined)
-        await new Restoration(documents('restored')).begin({ fromWallMs, toWallMs: clock.wallMs() })
+        await new RestoreTracker(documents('restored')).begin({
+          fromWallMs,
+          toWallMs: clock.wallMs(),
+        })
     },
     async leave() {
       await following[Symbol.asyncDispose]()
-      await removeMarker(data)
+      await removeEtcdEnrollment(data)
     },
     prepareRestart: () => remember({ isRestarting: true }),
     async settle(term) {
       checkFounder(election.state)
       await term.begin()
-      if (!term.rows.has(FOUNDER_KEY)) {
+      if (!term.rows.has(FOUNDING_ROOT_KEY)) {
         if (hasLocalState(data))
           await withLocalSnapshot(data, (local) =>
             writeSnapshot(term, { ...local, files: sharedFiles(local.files) }),
           )
-        await term.write([{ put: FOUNDER_KEY, value: Buffer.from(instance) }])
+        await term.write([{ put: FOUNDING_ROOT_KEY, value: Buffer.from(instance) }])
       }
       if (marker.mayFound) await finishMove()
     },
@@ -190,7 +206,7 @@ export async function openCandidate(deps: CandidateDeps, config: Config): Promis
 export async function settingDigests(
   config: Pick<Config, 'data' | 'meshWide'>,
 ): Promise<Record<string, string>> {
-  const own = Object.entries(await ownSettings(config))
+  const own = Object.entries(await requestedMeshSettings(config))
   return Object.fromEntries(own.map(([name, value]) => [name, digestOfValue(value)]))
 }
 
@@ -216,7 +232,7 @@ function follow(election: Election, remember: () => Promise<void>): AsyncDisposa
 
 async function firstRead(
   clock: Clock,
-  space: EtcdSpace,
+  space: EtcdKeyspace,
   { isNeeded }: { readonly isNeeded: boolean },
 ): Promise<RootsState> {
   const endMs = clock.nowMs() + FIRST_READ_MS
@@ -225,7 +241,7 @@ async function firstRead(
       return await readRoots(space)
     } catch (error) {
       if (!hasCode(error, 'MESH0117') || (isNeeded && clock.nowMs() > endMs)) throw error
-      if (!isNeeded) return UNREAD_ROOTS
+      if (!isNeeded) return INITIAL_ROOTS_STATE
       await sleep(clock, RETRY_MS)
     }
   }
@@ -234,7 +250,7 @@ async function firstRead(
 /** Returns the root's identity. Identically started roots, as in a StatefulSet, derive it from a shared key file. */
 async function identityFor(random: Random, { data, ha: { keyFile } }: Config): Promise<Identity> {
   if (keyFile === undefined) return openIdentity({ random }, { directory: data })
-  const text = textOf(readSettingFile(keyFile), keyFile).trim()
+  const text = decodeTextOrThrow(readSettingFile(keyFile), keyFile).trim()
   if (text.length < KEY_CHARS_MIN)
     throw new MeshError(
       'MESH0104',

@@ -7,22 +7,22 @@ import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import type * as m from './etcd-messages.ts'
-import type { Change, EtcdSpace } from './etcd-space.ts'
-import { LeaseGuard } from './lease-guard.ts'
-import { isBehind, NO_POSITION, type Position } from './position.ts'
+import type { EtcdMutation, EtcdKeyspace } from './etcd-space.ts'
+import { BackgroundLeaseRenewer } from './lease-guard.ts'
+import { isBehind, INITIAL_STATE_VERSION, type StateVersion } from './position.ts'
 import {
   ETCD_TIMEOUT_MS,
   putKnownRoot,
   LEADER_KEY,
   NEXT_LEADER_KEY,
-  POSITION_KEY,
+  STATE_VERSION_KEY,
   readRoots,
-  RESTARTING,
+  ROOT_RESTARTING_VALUE,
   ROOTS_PREFIX,
   type KnownRoot,
   type RootsState,
@@ -41,13 +41,13 @@ const RESTART_SECONDS = 20
 /** How long etcd must fail before it is reported, since brief failures are normal during etcd's own elections. */
 const UNTOLD_MS = 2_000
 /** Lease periods that a root which finds rolled-back state waits for a running leader to repair it. */
-export const REPAIR_LEASES = 2
+export const ROLLBACK_WAIT_LEASE_PERIODS = 2
 
 interface ElectionDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly space: EtcdSpace
+  readonly space: EtcdKeyspace
 }
 
 interface ElectionOptions {
@@ -56,7 +56,7 @@ interface ElectionOptions {
   /** Whether this root may win while etcd is empty, and then seed it with its local state. */
   readonly mayFound: boolean
   /** The latest state version that an earlier process of this root has seen. */
-  readonly seen?: Position | undefined
+  readonly seen?: StateVersion | undefined
   /** Whether to accept rolled-back state found at startup. Set if a user or service manager started the process. */
   readonly mayGoBack?: boolean
 }
@@ -65,26 +65,26 @@ export class Election implements AsyncDisposable {
   /** The election state as last read from etcd. */
   state: RootsState
   /** Signalled after each read of the election state from etcd. */
-  readonly changed: Alarm
+  readonly changed: ConditionVariable
   /** Resolves with the one term that this process can win. */
   readonly won: Promise<Term>
   /** Resolves with the reason why this root cannot go on. */
   readonly failed: Promise<unknown>
   /** The version of the rolled-back state on which this root won the election, if any. */
-  wentBackTo: Position | undefined
+  wentBackTo: StateVersion | undefined
   readonly #deps: ElectionDeps
   #options: ElectionOptions
   readonly #winning = Promise.withResolvers<Term>()
   readonly #lifetime = new AbortController()
   readonly #running: Promise<unknown>
   #term: Term | undefined
-  #seen: Position
+  #seen: StateVersion
   /** The list of roots in the latest state version that this root has seen. */
   #known: readonly KnownRoot[] = []
   #mayGoBack: boolean
   #behindSinceMs: number | undefined
   #lease: number | undefined
-  #guard: LeaseGuard | undefined
+  #guard: BackgroundLeaseRenewer | undefined
   #isLive = false
   #renewedAtMs = -Infinity
   readonly #failures = new Map<'tick' | 'write', { error: unknown; readonly sinceMs: number }>()
@@ -93,16 +93,16 @@ export class Election implements AsyncDisposable {
     this.#deps = deps
     this.#options = options
     this.state = state
-    this.#seen = options.seen ?? NO_POSITION
+    this.#seen = options.seen ?? INITIAL_STATE_VERSION
     this.#mayGoBack = options.mayGoBack ?? false
-    this.changed = new Alarm(deps.clock)
+    this.changed = new ConditionVariable(deps.clock)
     this.won = this.#winning.promise
     this.#running = this.#run().catch((error: unknown) => error)
     this.failed = this.#running.then((error) => error ?? new Promise(() => undefined))
   }
 
   /** The latest state version that this root has read or written. */
-  get seen(): Position {
+  get seen(): StateVersion {
     const written = this.#term?.position
     return written !== undefined && isBehind(this.#seen, written) ? written : this.#seen
   }
@@ -134,7 +134,7 @@ export class Election implements AsyncDisposable {
 
   async #run(): Promise<void> {
     const { signal } = this.#lifetime
-    const pause = new Alarm(this.#deps.clock)
+    const pause = new ConditionVariable(this.#deps.clock)
     while (!signal.aborted) {
       this.#guard?.beat()
       try {
@@ -196,7 +196,7 @@ export class Election implements AsyncDisposable {
     if (await this.#stand(await this.#register())) await this.#tick()
   }
 
-  #observe(state: RootsState, before: Position): void {
+  #observe(state: RootsState, before: StateVersion): void {
     const { clock, log } = this.#deps
     const { self } = this.#options
     this.state = state
@@ -222,7 +222,9 @@ export class Election implements AsyncDisposable {
     const hasState = this.state.founder !== undefined
     if (this.#behindSinceMs === undefined) return hasState || mayFound
     const waitedMs = this.#deps.clock.nowMs() - this.#behindSinceMs
-    return hasState && this.#mayGoBack && waitedMs >= REPAIR_LEASES * leaseSeconds * 1000
+    return (
+      hasState && this.#mayGoBack && waitedMs >= ROLLBACK_WAIT_LEASE_PERIODS * leaseSeconds * 1000
+    )
   }
 
   /** Stands for election. Returns true if this root created the leader key. */
@@ -236,10 +238,10 @@ export class Election implements AsyncDisposable {
       this.#lifetime.signal.aborted
     )
       return false
-    const conditions: m.Condition[] = [
+    const conditions: m.TxnCondition[] = [
       [LEADER_KEY, 'createdAt', 0],
       [NEXT_LEADER_KEY, 'createdAt', nextAt],
-      [POSITION_KEY, 'modifiedAt', positionAt],
+      [STATE_VERSION_KEY, 'modifiedAt', positionAt],
     ]
     const changes = [
       { put: LEADER_KEY, value: Buffer.from(name), lease },
@@ -299,7 +301,7 @@ export class Election implements AsyncDisposable {
 
   #win(lease: number): void {
     const { log, space } = this.#deps
-    this.#guard = new LeaseGuard(log, space.client, lease)
+    this.#guard = new BackgroundLeaseRenewer(log, space.client, lease)
     if (this.isBehind) this.wentBackTo = this.state.position
     this.#term = new Term(
       {
@@ -316,10 +318,10 @@ export class Election implements AsyncDisposable {
 
   /** Ends the term and reserves the next one for the root `name`. Throws MESH0117, or MESH0116 if already deposed. */
   async handOver(name: string): Promise<void> {
-    const changes = async (): Promise<Change[]> => [
+    const changes = async (): Promise<EtcdMutation[]> => [
       {
         put: `${ROOTS_PREFIX}/live/${this.#options.self.name}`,
-        value: Buffer.from(RESTARTING),
+        value: Buffer.from(ROOT_RESTARTING_VALUE),
         lease: await this.#grant(RESTART_SECONDS),
       },
       { put: NEXT_LEADER_KEY, value: Buffer.from(name), lease: await this.#grant(NEXT_SECONDS) },
@@ -327,7 +329,7 @@ export class Election implements AsyncDisposable {
     const late = (): Error =>
       new MeshError('MESH0117', this.problem ?? 'etcd has not stored the hand-over in time')
     using limit = deadline(this.#deps.clock, HAND_OVER_MS, late)
-    await orAborted((await this.won).resign(changes, limit.signal), limit.signal)
+    await raceWithAbort((await this.won).resign(changes, limit.signal), limit.signal)
   }
 
   /** Leaves the election. Another root can win at once. */

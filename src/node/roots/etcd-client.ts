@@ -4,10 +4,10 @@ import { connect, constants, type ClientHttp2Session, type IncomingHttpHeaders }
 import { getCACertificates, type SecureContextOptions } from 'node:tls'
 import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { textOf } from '../../base/text.ts'
+import { decodeTextOrThrow } from '../../base/text.ts'
 import { formatDuration } from '../../base/units.ts'
 import { encode, Message, set } from '../../gateway/grpc/protobuf.ts'
-import type { EtcdAccess } from '../config/ha-settings.ts'
+import type { EtcdCredentials } from '../config/ha-settings.ts'
 import * as proto from './etcd-fields.ts'
 
 const FRAME_HEAD_BYTES = 5
@@ -30,14 +30,14 @@ type Method = `${'KV' | 'Lease' | 'Auth'}/${string}`
 
 export class EtcdClient implements Disposable {
   readonly urls: readonly string[]
-  readonly access: EtcdAccess
+  readonly access: EtcdCredentials
   readonly #clock: Clock
   #at = 0
   #session: ClientHttp2Session | undefined
   #token: Promise<string> | undefined
 
   /** Throws MESH0104 if a credential file is unreadable. The files are reread for each connection. */
-  constructor(clock: Clock, urls: readonly string[], access: EtcdAccess) {
+  constructor(clock: Clock, urls: readonly string[], access: EtcdCredentials) {
     this.#clock = clock
     this.urls = urls
     this.access = access
@@ -133,7 +133,7 @@ export class EtcdClient implements Disposable {
     const { passwordFile } = this.access
     return passwordFile === undefined
       ? ''
-      : textOf(readSettingFile(passwordFile), passwordFile).replace(/\r?\n$/, '')
+      : decodeTextOrThrow(readSettingFile(passwordFile), passwordFile).replace(/\r?\n$/, '')
   }
 
   [Symbol.dispose](): void {

@@ -8,29 +8,29 @@ export const RANGE_REQUEST = {
   sortTarget: pb.int(6), serializable: pb.bool(7), keysOnly: pb.bool(8), countOnly: pb.bool(9), minModRevision: pb.int(10),
   maxModRevision: pb.int(11), minCreateRevision: pb.int(12), maxCreateRevision: pb.int(13),
 }
-export const RANGE_RESPONSE = { header: pb.part(1), kvs: pb.parts(2), more: pb.bool(3), count: pb.int(4) }
+export const RANGE_RESPONSE = { header: pb.submessage(1), kvs: pb.submessages(2), more: pb.bool(3), count: pb.int(4) }
 export const PUT_REQUEST = {
   key: pb.bytes(1), value: pb.bytes(2), lease: pb.int(3), prevKv: pb.bool(4), ignoreValue: pb.bool(5),
   ignoreLease: pb.bool(6),
 }
 export const DELETE_RANGE_REQUEST = { key: pb.bytes(1), rangeEnd: pb.bytes(2), prevKv: pb.bool(3) }
 export const REQUEST_OP = {
-  requestRange: pb.part(1), requestPut: pb.part(2), requestDeleteRange: pb.part(3), requestTxn: pb.part(4),
+  requestRange: pb.submessage(1), requestPut: pb.submessage(2), requestDeleteRange: pb.submessage(3), requestTxn: pb.submessage(4),
 }
 export const COMPARE = {
   result: pb.int(1), target: pb.int(2), key: pb.bytes(3), version: pb.int(4), createRevision: pb.int(5),
   modRevision: pb.int(6), value: pb.bytes(7), lease: pb.int(8), rangeEnd: pb.bytes(64),
 }
 export const COMPARE_COMPARE_TARGET = { version: 0, create: 1, mod: 2, value: 3, lease: 4 } as const
-export const TXN_REQUEST = { compare: pb.parts(1), success: pb.parts(2), failure: pb.parts(3) }
-export const TXN_RESPONSE = { header: pb.part(1), succeeded: pb.bool(2), responses: pb.parts(3) }
+export const TXN_REQUEST = { compare: pb.submessages(1), success: pb.submessages(2), failure: pb.submessages(3) }
+export const TXN_RESPONSE = { header: pb.submessage(1), succeeded: pb.bool(2), responses: pb.submessages(3) }
 export const COMPACTION_REQUEST = { revision: pb.int(1), physical: pb.bool(2) }
 export const LEASE_GRANT_REQUEST = { ttl: pb.int(1), id: pb.int(2) }
 export const LEASE_KEEP_ALIVE_REQUEST = { id: pb.int(1) }
-export const LEASE_KEEP_ALIVE_RESPONSE = { header: pb.part(1), id: pb.int(2), ttl: pb.int(3) }
+export const LEASE_KEEP_ALIVE_RESPONSE = { header: pb.submessage(1), id: pb.int(2), ttl: pb.int(3) }
 export const LEASE_REVOKE_REQUEST = { id: pb.int(1) }
 export const AUTHENTICATE_REQUEST = { name: pb.text(1), password: pb.text(2) }
-export const AUTHENTICATE_RESPONSE = { header: pb.part(1), token: pb.text(2) }
+export const AUTHENTICATE_RESPONSE = { header: pb.submessage(1), token: pb.text(2) }
 
 // Package mvccpb.
 export const KEY_VALUE = {

@@ -11,7 +11,7 @@
  */
 import { MeshError } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { prefixEndOf, type Change } from './etcd-space.ts'
+import { prefixEndOf, type EtcdMutation } from './etcd-space.ts'
 import type { StateRows, Term } from './term.ts'
 
 /** Maximum size of one part, below etcd's request limit of 1.5 MiB. */
@@ -178,7 +178,7 @@ export class EtcdLog {
   }
 }
 
-export const removalOf = (name: string): Change => ({
+export const deleteLogChange = (name: string): EtcdMutation => ({
   delete: `${name}/`,
   end: prefixEndOf(`${name}/`),
 })

@@ -13,7 +13,7 @@ import { EtcdLocation } from '../../wire/trust/roots.ts'
 import { Role, ROLES } from '../../wire/trust/roles.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { fileDocument } from '../state/documents.ts'
-import { Position } from './position.ts'
+import { StateVersion } from './position.ts'
 
 const FILE = 'etcd'
 
@@ -27,27 +27,30 @@ const Marker = EtcdLocation.extend({
   /** The name that the root has joined with, which replaces the host name. */
   name: NodeName.optional(),
   /** The latest state version that this root has seen; may lag by a few seconds. */
-  seen: Position.optional(),
+  seen: StateVersion.optional(),
   /** Whether the process re-executed itself after its term, so that no operator has approved the state it finds. */
   isRestarting: z.boolean().optional(),
   /** Whether this root was removed. Stored locally, so that a rollback of etcd does not undo the removal. */
   isRemoved: z.boolean().optional(),
 })
-export type EtcdMarker = z.infer<typeof Marker>
+export type EtcdEnrollment = z.infer<typeof Marker>
 
-export const hasMarker = (data: string): boolean => existsSync(join(identityDirectory(data), FILE))
+export const isEnrolledInEtcd = (data: string): boolean =>
+  existsSync(join(identityDirectory(data), FILE))
 
-export const readMarker = (data: string): EtcdMarker | undefined =>
+export const readEtcdEnrollment = (data: string): EtcdEnrollment | undefined =>
   readPrivateObject(Marker, join(identityDirectory(data), FILE), {
     holds: 'the address of etcd',
     without: 'then start the root with --etcd',
   })
 
 /** Returns a writer for the marker file. Writes are applied in call order. */
-export function markerFile(data: string): { write(marker: EtcdMarker): Promise<void> } {
+export function etcdEnrollmentWriter(data: string): {
+  write(marker: EtcdEnrollment): Promise<void>
+} {
   const document = fileDocument(identityDirectory(data), FILE)
   return { write: (marker) => document.write(() => encodeObject(Marker, marker)) }
 }
 
-export const removeMarker = (data: string): Promise<void> =>
+export const removeEtcdEnrollment = (data: string): Promise<void> =>
   rm(join(identityDirectory(data), FILE), { force: true })

@@ -12,16 +12,19 @@ const TARGETS = {
 } as const
 
 /** A transaction condition: the key was created or last modified at this revision. 0 means that it is absent. */
-export type Condition = readonly [key: string, field: keyof typeof TARGETS, revision: number]
+export type TxnCondition = readonly [key: string, field: keyof typeof TARGETS, revision: number]
 
-export const compareOf = (prefix: string, [key, field, revision]: Condition): Uint8Array =>
+export const encodeTxnCompare = (
+  prefix: string,
+  [key, field, revision]: TxnCondition,
+): Uint8Array =>
   encode(
     set(proto.COMPARE.target, TARGETS[field][0]),
     set(asText(proto.COMPARE.key), prefix + key),
     set(TARGETS[field][1], revision),
   )
 
-export const putOf = (key: string, value: Uint8Array, lease: number): Uint8Array =>
+export const encodeTxnPut = (key: string, value: Uint8Array, lease: number): Uint8Array =>
   encode(
     set(
       proto.REQUEST_OP.requestPut,
@@ -33,7 +36,7 @@ export const putOf = (key: string, value: Uint8Array, lease: number): Uint8Array
     ),
   )
 
-export const deleteOf = (key: string, end: string): Uint8Array =>
+export const encodeTxnDelete = (key: string, end: string): Uint8Array =>
   encode(
     set(
       proto.REQUEST_OP.requestDeleteRange,

@@ -15,7 +15,7 @@ const NONCE_BYTES = 12
 const TAG_BYTES = 16
 const ROWS_AT_ONCE = 2_000
 
-export interface Row {
+export interface EtcdKeyValue {
   readonly key: string
   readonly value: Buffer
   /** The revision at which the key was created. */
@@ -24,14 +24,14 @@ export interface Row {
   readonly lease: number
 }
 
-export type Change =
+export type EtcdMutation =
   | { readonly put: string; readonly value: Uint8Array; readonly lease?: number }
   | { readonly delete: string; readonly end?: string }
 
 /** Returns a key that sorts after every key with the given prefix. */
 export const prefixEndOf = (prefix: string): string => `${prefix}\x7f`
 
-export class EtcdSpace {
+export class EtcdKeyspace {
   readonly client: EtcdClient
   readonly prefix: string
   readonly #random: Random
@@ -51,8 +51,8 @@ export class EtcdSpace {
   async read(
     start: string,
     how: { readonly limitMs: number; readonly revision?: number },
-  ): Promise<{ rows: Row[]; revision: number }> {
-    const rows: Row[] = []
+  ): Promise<{ rows: EtcdKeyValue[]; revision: number }> {
+    const rows: EtcdKeyValue[] = []
     let { revision = 0 } = how
     for (let from = start; ; from = `${rows.at(-1)?.key}\0`) {
       const range = encode(
@@ -86,17 +86,24 @@ export class EtcdSpace {
 
   /** Makes the changes together if all conditions hold, and returns their revision if so. Throws MESH0117. */
   async write(
-    conditions: readonly m.Condition[],
-    changes: readonly Change[],
+    conditions: readonly m.TxnCondition[],
+    changes: readonly EtcdMutation[],
     limitMs: number,
   ): Promise<number | undefined> {
     const { prefix } = this
     const operations = changes.map((change) =>
       'put' in change
-        ? m.putOf(prefix + change.put, this.#encrypted(change.put, change.value), change.lease ?? 0)
-        : m.deleteOf(prefix + change.delete, change.end === undefined ? '' : prefix + change.end),
+        ? m.encodeTxnPut(
+            prefix + change.put,
+            this.#encrypted(change.put, change.value),
+            change.lease ?? 0,
+          )
+        : m.encodeTxnDelete(
+            prefix + change.delete,
+            change.end === undefined ? '' : prefix + change.end,
+          ),
     )
-    const compares = conditions.map((condition) => m.compareOf(prefix, condition))
+    const compares = conditions.map((condition) => m.encodeTxnCompare(prefix, condition))
     const txn = encode(
       set(proto.TXN_REQUEST.compare, compares),
       set(proto.TXN_REQUEST.success, operations),

@@ -2,12 +2,12 @@
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { decodeObject, encodeEach } from '../../wire/codec/cbor.ts'
+import { decodeObject, encodeIntoSharedBuffer } from '../../wire/codec/cbor.ts'
 import { JournalRecord, unknownRecordType } from '../../wire/work/journal-records.ts'
 import type { DurableState, Journal, Snapshot, Table } from '../state/durable-state.ts'
-import { EtcdLog, readEtcdLog, removalOf } from './etcd-log.ts'
-import type { EtcdSpace } from './etcd-space.ts'
-import { changeOf, EtcdTable, rowsOf } from './etcd-table.ts'
+import { EtcdLog, readEtcdLog, deleteLogChange } from './etcd-log.ts'
+import type { EtcdKeyspace } from './etcd-space.ts'
+import { encodeRowChange, EtcdTable, replayRowChanges } from './etcd-table.ts'
 import { readRoots, REMOVED_ROOTS_KEY, encodeRemovedRoots } from './roots-state.ts'
 import { ETCD_LOG_NAMES, readState, type StateRows, type Term } from './term.ts'
 
@@ -31,7 +31,7 @@ export function openEtcdState(
     removed,
   }: {
     readonly clock: Clock
-    readonly space: EtcdSpace
+    readonly space: EtcdKeyspace
     readonly removed: () => readonly string[]
   },
   term: Term,
@@ -54,17 +54,17 @@ export function openEtcdState(
 }
 
 /** Reads a consistent snapshot, which excludes the encryption key. Works on any root. */
-export async function snapshotOf(space: EtcdSpace): Promise<Snapshot> {
+export async function snapshotOf(space: EtcdKeyspace): Promise<Snapshot> {
   const { revision, removed } = await readRoots(space, READ_MS)
   return snapshotFromRows(await readState(space, revision), removed)
 }
 
 export function snapshotFromRows(state: StateRows, removed: readonly string[]): Snapshot {
-  const files = rowsOf(readEtcdLog(state, 'files').values)
+  const files = replayRowChanges(readEtcdLog(state, 'files').values)
   if (removed.length > 0) files.set(REMOVED_FILE, encodeRemovedRoots(removed))
   return {
     files,
-    members: rowsOf(readEtcdLog(state, 'members').values),
+    members: replayRowChanges(readEtcdLog(state, 'members').values),
     facts: readEtcdLog(state, 'journal').values,
   }
 }
@@ -75,13 +75,13 @@ export async function writeSnapshot(
   { files, members, facts }: Snapshot,
 ): Promise<void> {
   const changesOf = (rows: Table['rows']): Uint8Array[] =>
-    [...rows].map(([key, value]) => changeOf(key, value))
+    [...rows].map(([key, value]) => encodeRowChange(key, value))
   const contents = {
     journal: await Array.fromAsync(facts),
     members: changesOf(members),
     files: changesOf(files),
   }
-  await term.write(ETCD_LOG_NAMES.map(removalOf))
+  await term.write(ETCD_LOG_NAMES.map(deleteLogChange))
   for (const name of ETCD_LOG_NAMES) await new EtcdLog(term, name).append(contents[name])
   const removed = files.get(REMOVED_FILE)
   if (removed !== undefined) await term.write([{ put: REMOVED_ROOTS_KEY, value: removed }])
@@ -114,7 +114,7 @@ class EtcdJournal implements Journal {
   }
 
   async append(facts: readonly JournalRecord[]): Promise<void> {
-    if (facts.length > 0) await this.#log.append(encodeEach(JournalRecord, facts))
+    if (facts.length > 0) await this.#log.append(encodeIntoSharedBuffer(JournalRecord, facts))
   }
 
   async compact(
@@ -123,7 +123,7 @@ class EtcdJournal implements Journal {
   ): Promise<void> {
     await this.#log.rewrite(
       (value) => isNeeded(factOf(value)),
-      encodeEach(JournalRecord, [...more]),
+      encodeIntoSharedBuffer(JournalRecord, [...more]),
     )
     this.#largeBytes = Math.max(JOURNAL_BYTES_MIN, 3 * this.#log.sizeBytes)
   }

@@ -1,7 +1,7 @@
 /** A table as a log of its changes in etcd, which is rewritten when most of it is outdated. */
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { applyChanges, type RowChanges, type Table } from '../state/durable-state.ts'
 import type { EtcdLog } from './etcd-log.ts'
 
@@ -10,13 +10,13 @@ const TABLE_WRITE_MS = 5_000
 const REWRITE_BYTES_MIN = 1024 * 1024
 const HEAD_BYTES = 3
 
-export function changeOf(key: string, value: Uint8Array | null): Uint8Array {
+export function encodeRowChange(key: string, value: Uint8Array | null): Uint8Array {
   const head = Buffer.of(Number(value !== null), 0, 0)
   head.writeUInt16BE(Buffer.byteLength(key), 1)
   return Buffer.concat([head, Buffer.from(key), value ?? new Uint8Array()])
 }
 
-export function rowsOf(changes: readonly Uint8Array[]): Map<string, Uint8Array> {
+export function replayRowChanges(changes: readonly Uint8Array[]): Map<string, Uint8Array> {
   const rows = new Map<string, Uint8Array>()
   for (const { buffer, byteOffset, byteLength } of changes) {
     const change = Buffer.from(buffer, byteOffset, byteLength)
@@ -40,7 +40,7 @@ export class EtcdTable implements Table {
   constructor(clock: Clock, log: EtcdLog) {
     this.#clock = clock
     this.#log = log
-    this.rows = rowsOf(log.values())
+    this.rows = replayRowChanges(log.values())
   }
 
   /** Writes the row changes to etcd. Throws MESH0116 if leadership is lost, and MESH0117 if etcd fails. */
@@ -61,14 +61,14 @@ export class EtcdTable implements Table {
         },
       )
     using limit = deadline(this.#clock, TABLE_WRITE_MS, late)
-    await orAborted(this.#last, limit.signal)
+    await raceWithAbort(this.#last, limit.signal)
   }
 
   async #flush(changes: RowChanges): Promise<void> {
     const log = this.#log
     this.#waiting = undefined
     const encoded = (rows: RowChanges): Uint8Array[] =>
-      [...rows].map(([key, value]) => changeOf(key, value))
+      [...rows].map(([key, value]) => encodeRowChange(key, value))
     if (log.sizeBytes < this.#rewriteAtBytes) return log.append(encoded(changes))
     await log.rewrite(() => false, encoded(this.rows))
     this.#rewriteAtBytes = Math.max(REWRITE_BYTES_MIN, 3 * log.sizeBytes)

@@ -3,11 +3,11 @@ import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
 import type { RootList, RootsView } from '../../wire/trust/roots.ts'
-import type { Roots, RootsHealth } from '../coordinator/fleet/roots.ts'
-import type { Candidate } from './candidate.ts'
+import type { RootCluster, RootsHealth } from '../coordinator/fleet/roots.ts'
+import type { ElectionCandidate } from './candidate.ts'
 import type { Election } from './election.ts'
 import {
   putKnownRoot,
@@ -61,10 +61,10 @@ export const healthOf = (election: Election): RootsHealth => ({
   isCompactionRefused: false,
 })
 
-export class Leadership implements Roots {
-  readonly standby: Roots['standby']
+export class Leadership implements RootCluster {
+  readonly standby: RootCluster['standby']
   readonly #deps: { readonly clock: Clock; readonly log: Logger }
-  readonly #candidate: Candidate
+  readonly #candidate: ElectionCandidate
   readonly #term: Term
   readonly #name: string
   /** Why etcd refuses to compact its history. */
@@ -73,7 +73,7 @@ export class Leadership implements Roots {
 
   constructor(
     deps: { readonly clock: Clock; readonly log: Logger },
-    candidate: Candidate,
+    candidate: ElectionCandidate,
     { term, name }: { readonly term: Term; readonly name: string },
   ) {
     this.#deps = deps
@@ -156,7 +156,7 @@ export class Leadership implements Roots {
       put: REMOVED_ROOTS_KEY,
       value: encodeRemovedRoots([...election.state.removed, root.instance]),
     }
-    await orAborted(
+    await raceWithAbort(
       this.#term.write([putKnownRoot({ ...root, isRemoved: true }), removal]),
       limit.signal,
     )

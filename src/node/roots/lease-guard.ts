@@ -10,7 +10,7 @@ import type { EtcdClient } from './etcd-client.ts'
 /** Maximum time that the main thread may block before it counts as hung and the leader is replaced. */
 const LEADER_STALL_MS_MAX = 60_000
 
-export interface GuardData extends Pick<EtcdClient, 'urls' | 'access'> {
+export interface LeaseRenewerThreadData extends Pick<EtcdClient, 'urls' | 'access'> {
   /** Shared memory that holds the lease ID. */
   readonly lease: BigInt64Array
   /** Shared heartbeat counter, incremented by the main thread. */
@@ -18,14 +18,14 @@ export interface GuardData extends Pick<EtcdClient, 'urls' | 'access'> {
   readonly stallMsMax: number
 }
 
-export class LeaseGuard implements AsyncDisposable {
+export class BackgroundLeaseRenewer implements AsyncDisposable {
   readonly #beats = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT))
   readonly #lease = new BigInt64Array(new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT))
   readonly #thread: Worker
 
   constructor(log: Logger, { urls, access }: EtcdClient, lease: number) {
     this.follow(lease)
-    const workerData: GuardData = {
+    const workerData: LeaseRenewerThreadData = {
       urls,
       access,
       lease: this.#lease,

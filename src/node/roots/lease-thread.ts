@@ -4,13 +4,13 @@ import { sleep, systemClock } from '../../base/clock.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
 import { EtcdClient } from './etcd-client.ts'
-import type { GuardData } from './lease-guard.ts'
+import type { LeaseRenewerThreadData } from './lease-guard.ts'
 import * as proto from './etcd-fields.ts'
 
 const LOOK_MS = 500
 const RENEW_MS = 1_000
 
-const { urls, access, lease, beats, stallMsMax }: GuardData = workerData
+const { urls, access, lease, beats, stallMsMax }: LeaseRenewerThreadData = workerData
 using _ = keepAlive()
 const clock = systemClock()
 const client = new EtcdClient(clock, urls, access)

@@ -9,12 +9,17 @@ import type { Config } from '../config/config.ts'
 import { openNodeDirectory } from '../process/node-directory.ts'
 import { memberNameOf } from '../trust/member-registry.ts'
 import { openCandidate } from './candidate.ts'
-import { REPAIR_LEASES } from './election.ts'
-import { removalOf } from './etcd-log.ts'
-import { readMarker } from './etcd-marker.ts'
+import { ROLLBACK_WAIT_LEASE_PERIODS } from './election.ts'
+import { deleteLogChange } from './etcd-log.ts'
+import { readEtcdEnrollment } from './etcd-marker.ts'
 import { snapshotFromRows } from './etcd-state.ts'
 import { writeLocalState } from './local-state.ts'
-import { FOUNDER_KEY, POSITION_KEY, REMOVED_ROOTS_KEY, ROOTS_PREFIX } from './roots-state.ts'
+import {
+  FOUNDING_ROOT_KEY,
+  STATE_VERSION_KEY,
+  REMOVED_ROOTS_KEY,
+  ROOTS_PREFIX,
+} from './roots-state.ts'
 import { ETCD_LOG_NAMES } from './term.ts'
 
 /** Time to wait for the other roots to disappear: a killed root stays listed until its etcd lease expires. */
@@ -32,7 +37,7 @@ export async function leaveEtcd(
     temporary: tmpdir(),
     adviceWhenTaken: 'stop all roots first',
   })
-  if (readMarker(held.path)?.mayFound !== false)
+  if (readEtcdEnrollment(held.path)?.mayFound !== false)
     throw new MeshError('MESH0604', 'this root does not keep its state in etcd', { where: data })
   await using candidate = await openCandidate(deps, config)
   const { election, identity } = candidate
@@ -41,7 +46,8 @@ export async function leaveEtcd(
     election.state.leader?.name === name && election.state.live.has(name) && others().length === 0
   const leaseMs = ha.leaseSeconds * 1000
   await election.changed.until(isAlone, leaseMs + ALONE_MS)
-  if (election.isBehind) await election.changed.until(isAlone, REPAIR_LEASES * leaseMs)
+  if (election.isBehind)
+    await election.changed.until(isAlone, ROLLBACK_WAIT_LEASE_PERIODS * leaseMs)
   if (!isAlone()) {
     if (election.problem !== undefined) throw new MeshError('MESH0117', election.problem)
     const why =
@@ -56,8 +62,8 @@ export async function leaveEtcd(
   await writeLocalState(data, snapshot, (documents) => candidate.noteLoss(documents))
   await candidate.leave()
   const removals = [
-    ...[...ETCD_LOG_NAMES, `${ROOTS_PREFIX}/known`].map(removalOf),
-    ...[FOUNDER_KEY, POSITION_KEY, REMOVED_ROOTS_KEY].map((key) => ({ delete: key })),
+    ...[...ETCD_LOG_NAMES, `${ROOTS_PREFIX}/known`].map(deleteLogChange),
+    ...[FOUNDING_ROOT_KEY, STATE_VERSION_KEY, REMOVED_ROOTS_KEY].map((key) => ({ delete: key })),
   ]
   await term.resign(async () => removals, term.lost)
   return memberNameOf(snapshot.members, identity.peerId)

@@ -10,7 +10,12 @@ import { decodeObject } from '../../wire/codec/cbor.ts'
 import { JournalRecord } from '../../wire/work/journal-records.ts'
 import { openJournal, type LevelJournal } from '../coordinator/journal/journal.ts'
 import { identityDirectory } from '../process/identity.ts'
-import { DOCUMENTS, documentsIn, KNOWN_NODES_FILE, type Documents } from '../state/documents.ts'
+import {
+  DOCUMENTS,
+  fileBackedDocuments,
+  KNOWN_NODES_FILE,
+  type Documents,
+} from '../state/documents.ts'
 import type { DurableState, Snapshot, Table } from '../state/durable-state.ts'
 import { MEMBERS_DIRECTORY, openLevelMembers } from '../state/level-members.ts'
 
@@ -22,7 +27,7 @@ const APPENDED_AT_ONCE = 1_000
 export function localState(data: string, log?: Logger): DurableState {
   let members: Table | undefined
   let journal: LevelJournal | undefined
-  const documents = documentsIn(data)
+  const documents = fileBackedDocuments(data)
   return {
     documents,
     openMembers: async () => (members = await openLevelMembers(data)),

@@ -5,7 +5,7 @@ import { ROOT_ADDRESSES_MAX } from '../../wire/trust/roots.ts'
 import type { RootAddress } from '../../wire/trust/join-token.ts'
 import type { Config } from '../config/config.ts'
 import { parseListenAddress } from '../config/config-values.ts'
-import { openOwnHosts } from '../links/own-hosts.ts'
+import { cachedReachableHosts } from '../links/own-hosts.ts'
 
 /** Returns the addresses that this root advertises. Throws MESH0104 for unusable settings. */
 export function rootAddressesOf(clock: Clock, { listen, http, ha }: Config): RootAddress[] {
@@ -16,7 +16,7 @@ export function rootAddressesOf(clock: Clock, { listen, http, ha }: Config): Roo
   for (const { host, port } of addresses) {
     const isAny = host === '0.0.0.0' || host === '::'
     const own = (): string[] =>
-      openOwnHosts({ clock })().filter((one) => one.includes(':') === (host === '::'))
+      cachedReachableHosts({ clock })().filter((one) => one.includes(':') === (host === '::'))
     for (const one of ha.address === undefined
       ? isAny
         ? own().slice(0, 1)

@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 
-export const Position = z.object({
+export const StateVersion = z.object({
   /** ID of the root that first wrote the state to etcd, or empty. Versions with different founders are not comparable. */
   founder: z.string(),
   /** Term counter. It increases by one, so a root that wins on rolled-back state does not overtake the leader. */
@@ -16,12 +16,18 @@ export const Position = z.object({
   /** Time of the last write. Informational only; not used for ordering. */
   atWallMs: z.int().min(0),
 })
-export type Position = z.infer<typeof Position>
+export type StateVersion = z.infer<typeof StateVersion>
 
-export const NO_POSITION: Position = { founder: '', term: 0, announced: 0, count: 0, atWallMs: 0 }
+export const INITIAL_STATE_VERSION: StateVersion = {
+  founder: '',
+  term: 0,
+  announced: 0,
+  count: 0,
+  atWallMs: 0,
+}
 
 /** Whether the state at `stored` lacks writes that the state at `seen` had. */
-export function isBehind(stored: Position, seen: Position): boolean {
+export function isBehind(stored: StateVersion, seen: StateVersion): boolean {
   if (seen.founder === '') return false
   if (stored.founder !== seen.founder) return stored.founder === ''
   return (stored.term - seen.term || stored.count - seen.count) < 0

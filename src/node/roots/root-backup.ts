@@ -3,7 +3,7 @@ import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Identity } from '../process/identity.ts'
 import { packageVersion } from '../process/version.ts'
-import { backupOf } from '../state/backup-file.ts'
+import { encodeBackup } from '../state/backup-file.ts'
 import type { Snapshot } from '../state/durable-state.ts'
 import { memberNameOf } from '../trust/member-registry.ts'
 
@@ -18,5 +18,5 @@ export async function* rootBackup(
   const root = memberNameOf(snapshot.members, peerId)
   if (root === undefined) throw new MeshError('MESH0604', 'etcd has no state of this mesh')
   const head = { root, program: packageVersion(), at }
-  yield* backupOf(head, { ...snapshot, files: new Map([...snapshot.files, ['key', seed]]) })
+  yield* encodeBackup(head, { ...snapshot, files: new Map([...snapshot.files, ['key', seed]]) })
 }

@@ -13,16 +13,16 @@
  */
 import * as z from 'zod'
 import { RootInfo } from '../../wire/trust/roots.ts'
-import type { Change, EtcdSpace, Row } from './etcd-space.ts'
-import { NO_POSITION, Position } from './position.ts'
+import type { EtcdMutation, EtcdKeyspace, EtcdKeyValue } from './etcd-space.ts'
+import { INITIAL_STATE_VERSION, StateVersion } from './position.ts'
 
 export const ROOTS_PREFIX = 'roots'
-export const FOUNDER_KEY = `${ROOTS_PREFIX}/founder`
+export const FOUNDING_ROOT_KEY = `${ROOTS_PREFIX}/founder`
 export const LEADER_KEY = `${ROOTS_PREFIX}/leader`
 export const NEXT_LEADER_KEY = `${ROOTS_PREFIX}/next`
-export const POSITION_KEY = `${ROOTS_PREFIX}/position`
+export const STATE_VERSION_KEY = `${ROOTS_PREFIX}/position`
 export const REMOVED_ROOTS_KEY = `${ROOTS_PREFIX}/removed`
-export const RESTARTING = 'restarting'
+export const ROOT_RESTARTING_VALUE = 'restarting'
 /** Timeout for an etcd call, short enough to renew the lease at another etcd member in time. */
 export const ETCD_TIMEOUT_MS = 1_000
 /** Maximum number of removed roots remembered; the oldest is dropped. */
@@ -42,12 +42,12 @@ const Instances = z.array(z.string())
 
 export interface RootsState {
   readonly revision: number
-  readonly leader: (Row & { readonly name: string }) | undefined
+  readonly leader: (EtcdKeyValue & { readonly name: string }) | undefined
   readonly next: string | undefined
   /** The etcd revision that created the key naming the designated next leader; 0 if that key is absent. */
   readonly nextAt: number
   readonly founder: string | undefined
-  readonly position: Position
+  readonly position: StateVersion
   /** The etcd revision at which the state version was last written; 0 if no leader has written it. */
   readonly positionAt: number
   readonly removed: readonly string[]
@@ -57,13 +57,13 @@ export interface RootsState {
   readonly restarting: ReadonlySet<string>
 }
 
-export const UNREAD_ROOTS: RootsState = {
+export const INITIAL_ROOTS_STATE: RootsState = {
   revision: 0,
   leader: undefined,
   next: undefined,
   nextAt: 0,
   founder: undefined,
-  position: NO_POSITION,
+  position: INITIAL_STATE_VERSION,
   positionAt: 0,
   removed: [],
   known: [],
@@ -71,16 +71,19 @@ export const UNREAD_ROOTS: RootsState = {
   restarting: new Set(),
 }
 
-/** Reads the election keys from etcd. Throws the errors of `EtcdSpace.read`. */
-export async function readRoots(space: EtcdSpace, limitMs = ETCD_TIMEOUT_MS): Promise<RootsState> {
+/** Reads the election keys from etcd. Throws the errors of `EtcdKeyspace.read`. */
+export async function readRoots(
+  space: EtcdKeyspace,
+  limitMs = ETCD_TIMEOUT_MS,
+): Promise<RootsState> {
   const { rows, revision } = await space.read(`${ROOTS_PREFIX}/`, { limitMs })
-  const at = (key: string): Row | undefined => rows.find((row) => row.key === key)
-  const below = (kind: string): Row[] =>
+  const at = (key: string): EtcdKeyValue | undefined => rows.find((row) => row.key === key)
+  const below = (kind: string): EtcdKeyValue[] =>
     rows.filter(({ key }) => key.startsWith(`${ROOTS_PREFIX}/${kind}/`))
-  const namesOf = (some: readonly Row[]): Set<string> =>
+  const namesOf = (some: readonly EtcdKeyValue[]): Set<string> =>
     new Set(some.map(({ key }) => key.slice(key.lastIndexOf('/') + 1)))
-  const [leader, next, position] = [at(LEADER_KEY), at(NEXT_LEADER_KEY), at(POSITION_KEY)]
-  const founder = at(FOUNDER_KEY)?.value.toString()
+  const [leader, next, position] = [at(LEADER_KEY), at(NEXT_LEADER_KEY), at(STATE_VERSION_KEY)]
+  const founder = at(FOUNDING_ROOT_KEY)?.value.toString()
   const known = below('known').map((row) => parsed(Known, row))
   const removed = new Set([
     ...rows.flatMap((row) => (row.key === REMOVED_ROOTS_KEY ? parsed(Instances, row) : [])),
@@ -94,19 +97,22 @@ export async function readRoots(space: EtcdSpace, limitMs = ETCD_TIMEOUT_MS): Pr
     next: next?.lease === 0 ? undefined : next?.value.toString(),
     nextAt: next?.createdAt ?? 0,
     founder,
-    position: { ...(position ? parsed(Position, position) : NO_POSITION), founder: founder ?? '' },
+    position: {
+      ...(position ? parsed(StateVersion, position) : INITIAL_STATE_VERSION),
+      founder: founder ?? '',
+    },
     positionAt: position?.modifiedAt ?? 0,
     removed: [...removed],
     known,
     live: namesOf(live),
-    restarting: namesOf(live.filter(({ value }) => String(value) === RESTARTING)),
+    restarting: namesOf(live.filter(({ value }) => String(value) === ROOT_RESTARTING_VALUE)),
   }
 }
 
-const parsed = <T>(schema: z.ZodType<T>, { value }: Row): T =>
+const parsed = <T>(schema: z.ZodType<T>, { value }: EtcdKeyValue): T =>
   schema.parse(JSON.parse(String(value)))
 
-export const putKnownRoot = (root: KnownRoot): Change => ({
+export const putKnownRoot = (root: KnownRoot): EtcdMutation => ({
   put: `${ROOTS_PREFIX}/known/${root.name}`,
   value: Buffer.from(JSON.stringify(root)),
 })

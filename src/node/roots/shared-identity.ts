@@ -2,7 +2,7 @@
 import { writePrivate } from '../../io/fs/private-file.ts'
 import { identityDirectory } from '../process/identity.ts'
 import type { Table } from '../state/durable-state.ts'
-import { isLaterAuthority } from '../trust/authority-key.ts'
+import { isNewerCaKey } from '../trust/authority-key.ts'
 import { identityFilesIn } from './local-state.ts'
 
 const SHARED = ['authority', 'tls.pem', 'record-seq'] as const
@@ -21,7 +21,7 @@ export async function loadSharedIdentity(
   for (const name of names) {
     const [own, stored] = [local.get(name), files.rows.get(name)]
     if (stored === undefined || (own !== undefined && Buffer.compare(own, stored) === 0)) continue
-    if (name === 'authority' && own !== undefined && isLaterAuthority(own, stored))
+    if (name === 'authority' && own !== undefined && isNewerCaKey(own, stored))
       await files.write(new Map([[name, own]]))
     else await writePrivate(identityDirectory(data), name, stored)
   }

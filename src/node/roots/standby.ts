@@ -14,8 +14,8 @@ import { ignoreResponseErrors } from '../api/response-errors.ts'
 import { listenOnSocket } from '../api/unix-socket.ts'
 import type { Config } from '../config/config.ts'
 import type { NodeDirectory } from '../process/node-directory.ts'
-import { problemOf } from '../process/problem.ts'
-import type { Candidate } from './candidate.ts'
+import { problemDocumentOf } from '../process/problem.ts'
+import type { ElectionCandidate } from './candidate.ts'
 import { snapshotOf } from './etcd-state.ts'
 import { healthOf, rootsView } from './leadership.ts'
 import { rootBackup } from './root-backup.ts'
@@ -27,7 +27,7 @@ interface StandbyDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly directory: NodeDirectory
-  readonly candidate: Candidate
+  readonly candidate: ElectionCandidate
 }
 
 /** Opens a standby's socket and HTTP port. Throws MESH0103 and MESH0104 if it cannot listen. */
@@ -112,7 +112,7 @@ function sendJson(
 }
 
 function sendProblem(response: ServerResponse, error: unknown): void {
-  const problem = problemOf(error)
+  const problem = problemDocumentOf(error)
   if (response.headersSent) response.destroy()
   else sendJson(response, problem.status, problem, 'application/problem+json')
 }

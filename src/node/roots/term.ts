@@ -9,15 +9,15 @@ import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { Alarm } from '../../io/async/alarm.ts'
-import type { Change, EtcdSpace } from './etcd-space.ts'
-import { isBehind, type Position } from './position.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
+import type { EtcdMutation, EtcdKeyspace } from './etcd-space.ts'
+import { isBehind, type StateVersion } from './position.ts'
 import {
-  FOUNDER_KEY,
+  FOUNDING_ROOT_KEY,
   putKnownRoot,
   LEADER_KEY,
   NEXT_LEADER_KEY,
-  POSITION_KEY,
+  STATE_VERSION_KEY,
   readRoots,
   REMOVED_ROOTS_KEY,
   type KnownRoot,
@@ -34,9 +34,12 @@ const RETRY_MS = 200
 const TXN_CHANGES = 100
 const TXN_BYTES = 1024 * 1024
 
-/** Reads all state keys at `revision` (default: current). Throws the errors of `EtcdSpace.read`. */
-export async function readState(space: EtcdSpace, revision = 0): Promise<Map<string, Uint8Array>> {
-  const starts = [...ETCD_LOG_NAMES.map((name) => `${name}/`), FOUNDER_KEY, REMOVED_ROOTS_KEY]
+/** Reads all state keys at `revision` (default: current). Throws the errors of `EtcdKeyspace.read`. */
+export async function readState(
+  space: EtcdKeyspace,
+  revision = 0,
+): Promise<Map<string, Uint8Array>> {
+  const starts = [...ETCD_LOG_NAMES.map((name) => `${name}/`), FOUNDING_ROOT_KEY, REMOVED_ROOTS_KEY]
   const ranges = await Promise.all(
     starts.map((start) => space.read(start, { limitMs: READ_MS, revision })),
   )
@@ -46,7 +49,7 @@ export async function readState(space: EtcdSpace, revision = 0): Promise<Map<str
 interface TermDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly space: EtcdSpace
+  readonly space: EtcdKeyspace
   readonly lease: () => number | undefined
   /** Returns the roots as they were listed before etcd was rolled back. */
   readonly known: () => readonly KnownRoot[]
@@ -64,7 +67,7 @@ export class Term {
   readonly #ordinal: number
   readonly #lost = new AbortController()
   #rows = new Map<string, Uint8Array>()
-  #position: Position
+  #position: StateVersion
   /** The revisions that each write is conditional on. */
   #positionAt: number
   #leaderAt: number
@@ -76,7 +79,7 @@ export class Term {
   constructor(
     deps: TermDeps,
     won: RootsState,
-    { name, seen }: { readonly name: string; readonly seen: Position },
+    { name, seen }: { readonly name: string; readonly seen: StateVersion },
   ) {
     this.#deps = deps
     this.#name = name
@@ -98,7 +101,7 @@ export class Term {
   get rows(): StateRows {
     return this.#rows
   }
-  get position(): Position {
+  get position(): StateVersion {
     return this.#position
   }
 
@@ -118,7 +121,7 @@ export class Term {
   }
 
   /** Repeats the write until it is durable. Throws MESH0116 once the term is lost. */
-  write(changes: readonly Change[]): Promise<void> {
+  write(changes: readonly EtcdMutation[]): Promise<void> {
     return this.#inTurn(async () => {
       const next = this.#positionAfter(changes)
       let isFirst = true
@@ -136,7 +139,7 @@ export class Term {
    * Atomically releases the leader key and applies the changes, provided that etcd has all confirmed writes. Does not
    * retry, and does nothing if `signal` aborts while queued. Throws MESH0116 and MESH0117.
    */
-  resign(changes: () => Promise<readonly Change[]>, signal: AbortSignal): Promise<void> {
+  resign(changes: () => Promise<readonly EtcdMutation[]>, signal: AbortSignal): Promise<void> {
     return this.#inTurn(async () => {
       this.lost.throwIfAborted()
       await this.#reconcile()
@@ -144,7 +147,7 @@ export class Term {
       const last = [...(await changes()), { delete: LEADER_KEY }]
       // Advance the state version, so that this root recognizes any etcd snapshot from its own term as outdated.
       const next = this.#positionAfter(last)
-      if (!last.some((one) => 'delete' in one && one.delete === POSITION_KEY))
+      if (!last.some((one) => 'delete' in one && one.delete === STATE_VERSION_KEY))
         last.push(positionChange(next))
       if (!(await this.#commit(last))) throw changedMeanwhile()
       this.#position = next
@@ -180,16 +183,16 @@ export class Term {
       } catch (error) {
         if (!hasCode(error, 'MESH0117')) throw error
         onTry(error)
-        await new Alarm(clock).wait(RETRY_MS, this.lost)
+        await new ConditionVariable(clock).wait(RETRY_MS, this.lost)
       }
     }
   }
 
-  #positionAfter(changes: readonly Change[]): Position {
+  #positionAfter(changes: readonly EtcdMutation[]): StateVersion {
     const { term, count } = this.#position
     let { founder } = this.#position
     for (const change of changes)
-      if ('put' in change && change.put === FOUNDER_KEY)
+      if ('put' in change && change.put === FOUNDING_ROOT_KEY)
         founder = Buffer.from(change.value).toString()
     return {
       founder,
@@ -201,11 +204,11 @@ export class Term {
   }
 
   /** Attempts one conditional write, and returns whether the conditions held. */
-  async #commit(changes: readonly Change[]): Promise<boolean> {
+  async #commit(changes: readonly EtcdMutation[]): Promise<boolean> {
     const revision = await this.#deps.space.write(
       [
         [LEADER_KEY, 'createdAt', this.#leaderAt],
-        [POSITION_KEY, 'modifiedAt', this.#positionAt],
+        [STATE_VERSION_KEY, 'modifiedAt', this.#positionAt],
       ],
       changes,
       WRITE_MS,
@@ -214,7 +217,7 @@ export class Term {
     return revision !== undefined
   }
 
-  #apply(change: Change): void {
+  #apply(change: EtcdMutation): void {
     const rows = this.#rows
     if ('put' in change) {
       // Do not cache `known` entries: each root also writes its own, so the copy could be stale.
@@ -225,7 +228,7 @@ export class Term {
   }
 
   /** Repairs etcd if it differs from the leader's state. Returns true if the write of version `tried` took effect. */
-  async #reconcile(tried?: Position): Promise<boolean> {
+  async #reconcile(tried?: StateVersion): Promise<boolean> {
     const state = await readRoots(this.#deps.space)
     const hasBegun = this.#position.term === this.#ordinal
     if (hasBegun && this.isActive && isBehind(state.position, this.#position)) {
@@ -248,7 +251,10 @@ export class Term {
     const { log, space, known } = this.#deps
     const lease = this.#deps.lease()
     if (lease === undefined) throw changedMeanwhile()
-    const step = async (changes: readonly Change[], position = found.position): Promise<void> => {
+    const step = async (
+      changes: readonly EtcdMutation[],
+      position = found.position,
+    ): Promise<void> => {
       this.lost.throwIfAborted()
       if (!(await this.#commit([...changes, positionChange(position)]))) throw changedMeanwhile()
     }
@@ -271,8 +277,8 @@ export class Term {
   }
 }
 
-const positionChange = (position: Position): Change => ({
-  put: POSITION_KEY,
+const positionChange = (position: StateVersion): EtcdMutation => ({
+  put: STATE_VERSION_KEY,
   value: Buffer.from(JSON.stringify(position)),
 })
 
@@ -283,8 +289,9 @@ const changedMeanwhile = (): MeshError =>
   )
 
 /** Returns the writes that turn `stored` into `wanted`, ordered so that an interruption leaves the logs readable. */
-function changesBetween(stored: StateRows, wanted: StateRows): Change[] {
-  const rankOf = (key: string): number => (key === FOUNDER_KEY ? 2 : Number(key.includes('/head/')))
+function changesBetween(stored: StateRows, wanted: StateRows): EtcdMutation[] {
+  const rankOf = (key: string): number =>
+    key === FOUNDING_ROOT_KEY ? 2 : Number(key.includes('/head/'))
   const puts = [...wanted]
     .filter(([key, value]) => {
       const old = stored.get(key)
@@ -298,8 +305,8 @@ function changesBetween(stored: StateRows, wanted: StateRows): Change[] {
   return [...puts.map(([put, value]) => ({ put, value })), ...stale.map((key) => ({ delete: key }))]
 }
 
-function* transactionsOf(changes: readonly Change[]): Generator<Change[]> {
-  const some: Change[] = []
+function* transactionsOf(changes: readonly EtcdMutation[]): Generator<EtcdMutation[]> {
+  const some: EtcdMutation[] = []
   let bytes = 0
   for (const change of changes) {
     const size = 'put' in change ? change.value.byteLength : 0

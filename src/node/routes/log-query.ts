@@ -4,7 +4,7 @@ import { MeshError } from '../../base/errors.ts'
 import {
   LogView,
   PATTERN_CHARS_MAX,
-  patternProblem,
+  regexSyntaxErrorOf,
   TAIL_LINES_MAX,
 } from '../../wire/logs/log-view.ts'
 import { AttemptId } from '../../wire/core/names.ts'
@@ -36,7 +36,7 @@ export function parseLogQuery(query: unknown): ParsedLogQuery {
   const parsed = LogQuery.safeParse(query)
   if (!parsed.success) throw refused(parsed.error)
   const { attempt, offset, follow, stream, since, tail, grep, ignoreCase } = parsed.data
-  const problem = grep === undefined ? undefined : patternProblem(grep)
+  const problem = grep === undefined ? undefined : regexSyntaxErrorOf(grep)
   if (problem !== undefined)
     throw new MeshError('MESH0210', `grep: ${JSON.stringify(grep)} is no expression: ${problem}`)
   const view = LogView.safeParse({

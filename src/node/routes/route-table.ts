@@ -7,15 +7,15 @@ import { LogQuery } from './log-query.ts'
 import {
   BATCH_CONTENT_TYPE,
   JobState,
-  PREFER_BRIEF,
+  PREFER_RETURN_MINIMAL,
   RequestState,
-  ShellQuery,
+  SandboxShellQuery,
 } from '../../wire/api/api.ts'
-import { Span } from '../../wire/caches/caches.ts'
+import { TrafficTimeRange } from '../../wire/caches/caches.ts'
 import { AuditQuery } from '../../wire/trust/audit-entries.ts'
 import { HISTORY_MINUTES_MAX } from '../../wire/work/timeline.ts'
 import { TokenQuery } from '../../wire/api/members.ts'
-import type { Content, Permission, Route } from './route.ts'
+import type { BodyContentType, Permission, Route } from './route.ts'
 
 const BYTES = 'application/octet-stream'
 const CBOR = 'application/vnd.ipld.dag-cbor'
@@ -32,19 +32,19 @@ const attempt = text('The number of an attempt, from 1, or its id. The default i
 const get = (
   needs: Permission,
   summary: string,
-  response: Content,
+  response: BodyContentType,
   more: Partial<Route> = {},
 ): Route => ({ needs, summary, response, ...more })
 const post = (
   needs: Permission,
   summary: string,
-  body: Content | undefined,
-  response: Content,
+  body: BodyContentType | undefined,
+  response: BodyContentType,
   more: Partial<Route> = {},
 ): Route => ({ needs, summary, ...(body === undefined ? {} : { body }), response, ...more })
 
 /** Returns the operator action routes, which are the same for requests and jobs. */
-function actions(noun: 'request' | 'job', view: Content): Record<string, Route> {
+function actions(noun: 'request' | 'job', view: BodyContentType): Record<string, Route> {
   const action = (verb: string, summary: string, more: Partial<Route> = {}): [string, Route] => [
     `POST /api/${noun}s/{id}/${verb}`,
     post('steer', summary, undefined, view, { audit: verb, ...more }),
@@ -125,7 +125,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'GET /api/requests/{id}/events': get('read', 'Follow a request until it ends', 'Event lines', {
       headers: z.object({
         Prefer: z
-          .literal(PREFER_BRIEF)
+          .literal(PREFER_RETURN_MINIMAL)
           .optional()
           .describe(
             'Omit the events of jobs. A request in parts has `results` events instead, and no outputs in `end`.',
@@ -167,7 +167,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'GET /api/jobs/{id}/shell': get('machine', 'Prepare a shell in the sandbox of a job', 'ShellReady lines', {
       description:
         'The sandbox exists until the connection closes. `pid` is that of the client, and `argv` is a JSON array. The caller must be allowed to read the job.',
-      query: ShellQuery,
+      query: SandboxShellQuery,
     }),
     ...actions('job', 'JobView'),
     'POST /api/jobs/{id}/slots': post('steer', 'Set the CPUs of a job', 'JobSlotsOrder', 'JobView', { audit: 'slots' }),
@@ -320,7 +320,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'GET /api/caches': get('look', 'List named caches', 'CacheView[]'),
     'GET /api/caches/{id}': get('look', 'Get a cache with its traffic, writers and nodes', 'CacheDetail', {
       query: z.object({
-        span: Span.optional().describe('The period of the history; 1d by default.'),
+        span: TrafficTimeRange.optional().describe('The period of the history; 1d by default.'),
       }),
     }),
     'POST /api/caches/{id}': post('writeCaches', 'Create a cache', 'CacheOrder', 'CacheChanged', { audit: 'cache create' }),

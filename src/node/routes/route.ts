@@ -10,7 +10,7 @@ import type { OperationName } from '../../wire/trust/roles.ts'
 export type Permission = OperationName | 'read' | 'steer' | 'nothing' | 'public' | 'machine'
 
 /** A media type, or JSON by a schema of scripts/openapi-schemas.ts: `Name`, `Name[]`, or `Name lines` for a stream. */
-export type Content = string
+export type BodyContentType = string
 
 export interface Route {
   readonly summary: string
@@ -22,10 +22,10 @@ export interface Route {
   readonly isSecret?: true
   readonly query?: z.ZodObject
   readonly headers?: z.ZodObject
-  readonly body?: Content
+  readonly body?: BodyContentType
   readonly isBodyOptional?: true
   /** The response's content; absent if it has no body. */
-  readonly response?: Content
+  readonly response?: BodyContentType
   /** HTTP status on success; 200 by default. */
   readonly status?: number
   /** Descriptions of other statuses that have no problem document. */

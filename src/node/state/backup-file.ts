@@ -14,8 +14,12 @@ const KIND = { head: 1, file: 2, member: 3, fact: 4 } as const
 const RECORD_HEAD_BYTES = 7
 const RECORD_BYTES_MAX = 256 * 1024 ** 2
 
-export const BackupHead = z.object({ root: z.string(), program: z.string(), at: z.iso.datetime() })
-export type BackupHead = z.infer<typeof BackupHead>
+export const BackupHeader = z.object({
+  root: z.string(),
+  program: z.string(),
+  at: z.iso.datetime(),
+})
+export type BackupHeader = z.infer<typeof BackupHeader>
 
 interface BackupRecord {
   readonly kind: number
@@ -23,8 +27,8 @@ interface BackupRecord {
   readonly value: Uint8Array
 }
 
-export async function* backupOf(
-  head: BackupHead,
+export async function* encodeBackup(
+  head: BackupHeader,
   { files, members, facts }: Snapshot,
 ): AsyncGenerator<Uint8Array> {
   async function* records(): AsyncGenerator<Uint8Array> {
@@ -51,7 +55,7 @@ function recordOf(kind: number, name: string, value: Uint8Array): Uint8Array {
 /** Parses a backup. Throws MESH0210 and MESH0106, as may iterating its journal: the checksum is verified at the end. */
 export async function readBackup(
   source: AsyncIterable<Uint8Array>,
-): Promise<{ head: BackupHead; snapshot: Snapshot }> {
+): Promise<{ head: BackupHeader; snapshot: Snapshot }> {
   const records = recordsIn(through(afterFirstLine(source), createGunzip()))
   const [files, members] = [new Map<string, Uint8Array>(), new Map<string, Uint8Array>()]
   const first = await records.next()
@@ -66,9 +70,9 @@ export async function readBackup(
   return { head: headOf(first.value.value), snapshot: { files, members, facts: facts() } }
 }
 
-function headOf(bytes: Uint8Array): BackupHead {
+function headOf(bytes: Uint8Array): BackupHeader {
   try {
-    return BackupHead.parse(JSON.parse(Buffer.from(bytes).toString()))
+    return BackupHeader.parse(JSON.parse(Buffer.from(bytes).toString()))
   } catch {
     throw damaged('its head cannot be read')
   }

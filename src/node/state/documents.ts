@@ -33,7 +33,7 @@ export type Documents = (name: DocumentName) => Document
 export const KNOWN_NODES_FILE = 'known-nodes.json'
 
 /** Stores documents as files in a data directory. Reading throws MESH0104 if other users can read a private file. */
-export const documentsIn =
+export const fileBackedDocuments =
   (data: string): Documents =>
   (name) =>
     name === 'known-nodes'

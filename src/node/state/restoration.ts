@@ -6,15 +6,15 @@ import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import { RestoreGap } from '../../wire/trust/roots.ts'
+import { RestoreLossPeriod } from '../../wire/trust/roots.ts'
 import type { Document } from './documents.ts'
 
-const Stored = RestoreGap.extend({ v: z.literal(1), isConfirmed: z.boolean() })
+const Stored = RestoreLossPeriod.extend({ v: z.literal(1), isConfirmed: z.boolean() })
 
-export const CONFIRM_ADVICE =
+export const CONFIRM_RESTORE_HINT =
   'repeat the revocations of tokens, removals of secrets and clearings of caches from that time, then run: mesh root confirm-restore'
 
-export class Restoration {
+export class RestoreTracker {
   readonly #document: Document
   #stored: z.infer<typeof Stored> | undefined
 
@@ -28,7 +28,7 @@ export class Restoration {
   }
 
   /** The period whose changes were lost by the last restore. */
-  get lost(): RestoreGap | undefined {
+  get lost(): RestoreLossPeriod | undefined {
     return this.#stored && { fromWallMs: this.#stored.fromWallMs, toWallMs: this.#stored.toWallMs }
   }
 
@@ -41,7 +41,7 @@ export class Restoration {
   }
 
   /** Records a restore, merging it with any earlier one that is still unconfirmed. */
-  begin({ fromWallMs, toWallMs }: RestoreGap): Promise<void> {
+  begin({ fromWallMs, toWallMs }: RestoreLossPeriod): Promise<void> {
     const earlier = this.isPending ? this.lost : undefined
     return this.#write({
       v: 1,
@@ -69,7 +69,7 @@ export class Restoration {
       new Date(ms).toISOString(),
     )
     return [
-      `a restore has lost the changes from ${from} to ${to}, so older join and cache tokens are suspended; ${CONFIRM_ADVICE}`,
+      `a restore has lost the changes from ${from} to ${to}, so older join and cache tokens are suspended; ${CONFIRM_RESTORE_HINT}`,
     ]
   }
 }

@@ -8,7 +8,7 @@ import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { PeerId } from '../../wire/core/names.ts'
 import { SEED_BYTES, signerOfSeed, type Signer } from '../../wire/core/signature.ts'
 import { shortId } from '../../wire/trust/short-id.ts'
-import { signTrustFact, TrustFactBytes } from '../../wire/trust/trust-fact.ts'
+import { signCaStatement, CaStatementBytes } from '../../wire/trust/trust-fact.ts'
 import { openPrivateDirectory, readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 
 const FILE = 'authority'
@@ -21,7 +21,7 @@ const AuthorityFile = z.object({
   mesh: PeerId,
   seed: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
   /** The signed chain of rotations from the first CA key to this one. */
-  successions: z.array(TrustFactBytes).max(SUCCESSIONS_MAX),
+  successions: z.array(CaStatementBytes).max(SUCCESSIONS_MAX),
 })
 type AuthorityFile = z.infer<typeof AuthorityFile>
 
@@ -62,7 +62,7 @@ export async function rotateAuthority(
     throw new MeshError('MESH0211', `this mesh has had ${SUCCESSIONS_MAX} CA keys already`)
   const { signer } = keyOf(file)
   const seed = new Uint8Array(deps.random.bytes(SEED_BYTES))
-  const succession = signTrustFact(
+  const succession = signCaStatement(
     {
       type: 'succession',
       v: 1,
@@ -144,7 +144,7 @@ const follows = (later: AuthorityFile, earlier: AuthorityFile): boolean =>
   )
 
 /** Returns whether the key file `later` descends from `earlier` by rotation. */
-export const isLaterAuthority = (later: Uint8Array, earlier: Uint8Array): boolean =>
+export const isNewerCaKey = (later: Uint8Array, earlier: Uint8Array): boolean =>
   follows(
     decodeObject(AuthorityFile, later, 'the CA key'),
     decodeObject(AuthorityFile, earlier, 'the CA key'),

@@ -13,7 +13,7 @@ import { readPrivateObject, writePrivate } from '../../io/fs/private-file.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import { text } from '../../wire/core/names.ts'
 import { SEED_BYTES } from '../../wire/core/signature.ts'
-import { isListening, probe } from '../links/probe.ts'
+import { isListening, probeHandshake } from '../links/probe.ts'
 
 const FILE = 'addresses'
 const ADDRESSES_MAX = 16
@@ -97,7 +97,7 @@ export class DuplicateRootDetector {
     for (const address of this.#earlier.filter((_, at) => listening[at])) {
       // Probe with a throwaway key, and send no handshake.
       const seed = new Uint8Array(this.#deps.random.bytes(SEED_BYTES))
-      const { peerId } = await probe(this.#deps, address, { seed, limitMs: ANSWER_MS })
+      const { peerId } = await probeHandshake(this.#deps, address, { seed, limitMs: ANSWER_MS })
       if (peerId === this.#self.peerId) return address
     }
     return undefined

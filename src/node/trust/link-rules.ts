@@ -7,7 +7,7 @@ import type { Policy } from '../../wire/trust/trust-fact.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { hasPermission, type OperationName } from '../../wire/trust/roles.ts'
-import type { Call, SyncMessage } from '../../wire/work/work-messages.ts'
+import type { NodeRpcCall, SyncMessage } from '../../wire/work/work-messages.ts'
 import { effectiveTagsOf } from './policy.ts'
 import { permissionsOfCertificate, type PeerPermissions } from './peer-permissions.ts'
 
@@ -41,31 +41,35 @@ const CALLS = {
   down: { from: 'parent', needs: 'lead' },
   survey: { from: 'parent', needs: 'lead' },
   trust: { from: 'both' },
-} as const satisfies Record<Call['method'], CallRule>
+} as const satisfies Record<NodeRpcCall['method'], CallRule>
 
 type MethodFrom<End> = {
-  [Method in Call['method']]: (typeof CALLS)[Method]['from'] extends End ? Method : never
-}[Call['method']]
-type CallFrom<End> = Extract<Call, { method: MethodFrom<End> }>
+  [Method in NodeRpcCall['method']]: (typeof CALLS)[Method]['from'] extends End ? Method : never
+}[NodeRpcCall['method']]
+type CallFrom<End> = Extract<NodeRpcCall, { method: MethodFrom<End> }>
 export type ChildCall = CallFrom<'child'>
 
 /** Throws MESH0603 for a call that only a parent may send. */
-export function requireChildCall(call: Call): ChildCall {
+export function requireChildCall(call: NodeRpcCall): ChildCall {
   if (isFrom(call, 'child')) return call
   throw new MeshError('MESH0603', `only a parent may send ${call.method}`)
 }
 
 /** Throws MESH0603 for a call that only a child may send. */
-export function requireParentCall(call: Call): CallFrom<'parent'> {
+export function requireParentCall(call: NodeRpcCall): CallFrom<'parent'> {
   if (isFrom(call, 'parent')) return call
   throw new MeshError('MESH0603', `a parent does not ask for ${call.method}`)
 }
 
-const isFrom = <End extends CallRule['from']>(call: Call, end: End): call is CallFrom<End> =>
+const isFrom = <End extends CallRule['from']>(call: NodeRpcCall, end: End): call is CallFrom<End> =>
   CALLS[call.method].from === end
 
 /** Throws MESH0123 if the peer's roles do not permit the call. */
-export function checkCall(call: Call, { roles }: PeerPermissions, name: string): void {
+export function authorizePeerCall(
+  call: NodeRpcCall,
+  { roles }: PeerPermissions,
+  name: string,
+): void {
   const { needs }: CallRule = CALLS[call.method]
   // Every node may report that it has no descendants.
   const isEmpty = call.method === 'below' && call.added.length === 0
@@ -80,7 +84,7 @@ export function checkCall(call: Call, { roles }: PeerPermissions, name: string):
  * Validates a peer record and returns the node's permissions. A node without a certificate gets those of `by`, the peer
  * that reported it. Throws MESH0123 if the record claims more, and the errors of `TrustStore.admit`.
  */
-export function checkRecord(
+export function authorizePeerRecord(
   { peerId, name, roles, certificate }: PeerRecord,
   {
     book,

@@ -10,10 +10,10 @@ import type { Signer } from '../../wire/core/signature.ts'
 import {
   verifySignedObject,
   signObject,
-  type StatementKind,
+  type SignedObjectFormat,
 } from '../../wire/core/signed-object.ts'
 import { CERTIFICATE_BYTES_MAX, CertificateBytes, WallMs } from '../../wire/trust/certificate.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
@@ -32,7 +32,7 @@ const LogTicket = z.object({
 })
 type LogTicket = z.infer<typeof LogTicket>
 
-const KIND: StatementKind<LogTicket> = {
+const KIND: SignedObjectFormat<LogTicket> = {
   what: 'the ticket for a log',
   context: 'mesh log ticket v1',
   schema: LogTicket,
@@ -73,7 +73,7 @@ export class LogTickets {
   check(ticket: string, attempt: string, from: string): string {
     const said = verifySignedObject(KIND, Buffer.from(ticket, 'base64url'))
     const nowWallMs = this.#deps.clock.wallMs()
-    if (said.attempt !== attempt || nowWallMs > said.notAfterWallMs + SKEW_MS)
+    if (said.attempt !== attempt || nowWallMs > said.notAfterWallMs + CLOCK_SKEW_MS_MAX)
       throw new MeshError('MESH0603', 'the ticket is for another log, or has expired')
     if (!hasPermission(this.#rolesOf(said, from, nowWallMs), 'lead'))
       throw new MeshError('MESH0603', `${said.issuer} coordinates no jobs`)

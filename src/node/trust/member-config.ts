@@ -2,24 +2,24 @@
 import { MeshError } from '../../base/errors.ts'
 import { verifyCertificateSignature } from '../../wire/trust/certificate.ts'
 import type { Config } from '../config/config.ts'
-import { isExplicitlySet, type Resolution } from '../config/resolve-config.ts'
+import { isExplicitlySet, type ResolvedConfig } from '../config/resolve-config.ts'
 import { isLoopback, parseListenAddress } from '../config/config-values.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { readMembership } from './membership-file.ts'
 
 /** Applies the membership, if any. Throws MESH0107 if the node would listen externally but could admit no peers. */
 export async function memberConfig(
-  resolution: Pick<Resolution, 'settings'>,
+  resolution: Pick<ResolvedConfig, 'settings'>,
   config: Config,
 ): Promise<Config> {
-  const joined = await joinedConfig(resolution, config)
+  const joined = await configFromMembership(resolution, config)
   if (joined === undefined) checkExposure(config)
   return joined ?? config
 }
 
 /** Applies the membership, or returns undefined if there is none. Throws MESH0104 for roles beyond the certificate. */
-export async function joinedConfig(
-  resolution: Pick<Resolution, 'settings'>,
+export async function configFromMembership(
+  resolution: Pick<ResolvedConfig, 'settings'>,
   config: Config,
 ): Promise<Config | undefined> {
   const membership = await readMembership(identityDirectory(config.data))

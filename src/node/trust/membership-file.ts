@@ -6,7 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { PeerId, text } from '../../wire/core/names.ts'
 import { CertificateBytes, verifyCertificateSignature } from '../../wire/trust/certificate.ts'
-import { TrustFactBytes } from '../../wire/trust/trust-fact.ts'
+import { CaStatementBytes } from '../../wire/trust/trust-fact.ts'
 import { readPrivate, writePrivate } from '../../io/fs/private-file.ts'
 import { readPeerId } from '../process/identity.ts'
 
@@ -18,7 +18,7 @@ export const Membership = z.object({
   v: z.literal(1),
   mesh: PeerId,
   certificate: CertificateBytes,
-  successions: z.array(TrustFactBytes).max(64),
+  successions: z.array(CaStatementBytes).max(64),
   /** The root's multiaddrs at the time of joining, including its peer ID. */
   parents: z.array(text(512)).max(16),
 })
@@ -51,7 +51,7 @@ async function readFile(directory: string, file: string): Promise<Membership | u
 }
 
 /** Stores the membership for a key that the node is about to switch to. */
-export const writeNextMembership = (directory: string, membership: Membership): Promise<void> =>
+export const writePendingMembership = (directory: string, membership: Membership): Promise<void> =>
   writePrivate(directory, NEXT_FILE, encodeObject(Membership, membership))
 
 export const writeMembership = (directory: string, membership: Membership): Promise<void> =>

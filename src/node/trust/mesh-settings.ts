@@ -19,7 +19,7 @@ import {
 } from '../config/mesh-wide.ts'
 import type { Document } from '../state/documents.ts'
 import type { AuditLog } from './audit-log.ts'
-import { ownSettings } from './own-settings.ts'
+import { requestedMeshSettings } from './own-settings.ts'
 import type { Registrar } from './registrar.ts'
 
 /** The values that differ from their defaults, as JSON. */
@@ -109,7 +109,7 @@ export class MeshSettings {
     const isFirst = this.#stored === undefined
     // After an upgrade, the signed policies came from this root's own configuration.
     const isUpgrade = isFirst && roots === undefined && !isRestored
-    this.#own = await ownSettings(
+    this.#own = await requestedMeshSettings(
       { data: this.#data, meshWide },
       isUpgrade ? Object.keys(this.#values) : [],
     )
@@ -123,7 +123,7 @@ export class MeshSettings {
 
   async reload({ meshWide }: Pick<Config, 'meshWide'>): Promise<void> {
     const before = this.#own
-    this.#own = await ownSettings({ data: this.#data, meshWide })
+    this.#own = await requestedMeshSettings({ data: this.#data, meshWide })
     await this.update(differing(before, this.#own))
   }
 

@@ -1,10 +1,10 @@
 /** Tracks children too old to support the VM policy, which they would ignore when coordinating without the root. */
-import { listSome } from '../../base/units.ts'
+import { formatTruncatedList } from '../../base/units.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
 import { FEATURE_VM } from '../../wire/work/work-messages.ts'
 import type { PeerLink } from '../links/peer-link.ts'
 
-export class OlderChildren {
+export class ChildrenWithoutVmPolicy {
   readonly #links = new Set<PeerLink>()
 
   add(link: PeerLink): void {
@@ -20,7 +20,7 @@ export class OlderChildren {
       this.#links.size === 0
     )
       return []
-    const names = listSome([...this.#links].map(({ remote }) => remote.record.name))
+    const names = formatTruncatedList([...this.#links].map(({ remote }) => remote.record.name))
     return [
       `the VM policy is not enforced at or below ${names} while the root is offline, because that version of mesh has none: upgrade or revoke each of them`,
     ]

@@ -1,15 +1,15 @@
-/** Wires up a node's membership and authorization components around one shared `Trust`. */
+/** Wires up a node's membership and authorization components around one shared `NodeTrustState`. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
-import type { RootList, StandbyGrant } from '../../wire/trust/roots.ts'
+import type { RootList, StandbyRootCredentials } from '../../wire/trust/roots.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import { TrustSyncResponse, type HelloMessage } from '../../wire/work/work-messages.ts'
 import type { Config } from '../config/config.ts'
-import type { LinkRules } from '../links/links.ts'
+import type { LinkAuthorizer } from '../links/links.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { verifyCertificateSignature } from '../../wire/trust/certificate.ts'
@@ -19,27 +19,27 @@ import { AuditLog } from './audit-log.ts'
 import { SecretStore } from './secret-store.ts'
 import { admitsWithoutCertificate } from './admission.ts'
 import { PeerAuthorizer, type PeerAuthorizerOptions } from './peer-authorizer.ts'
-import { checkCall, checkRecord } from './link-rules.ts'
+import { authorizePeerCall, authorizePeerRecord } from './link-rules.ts'
 import { LogTickets } from './log-tickets.ts'
 import { MeshSettings, type RootSettings } from './mesh-settings.ts'
 import { TrustGossip } from './trust-gossip.ts'
-import { OlderChildren } from './older-children.ts'
-import { Principals } from './principals.ts'
+import { ChildrenWithoutVmPolicy } from './older-children.ts'
+import { CallerAuthenticator } from './principals.ts'
 import {
   permissionsOfCertificate,
   FULL_PERMISSIONS,
   type PeerPermissions,
 } from './peer-permissions.ts'
-import { openTrust, type Trust } from './trust.ts'
+import { openTrust, type NodeTrustState } from './trust.ts'
 
 type Bytes = Uint8Array<ArrayBuffer>
 
-export interface Members extends AsyncDisposable {
-  readonly trust: Trust
+export interface MembershipServices extends AsyncDisposable {
+  readonly trust: NodeTrustState
   readonly doorkeeper: PeerAuthorizer
-  readonly principals: Principals
+  readonly principals: CallerAuthenticator
   readonly tickets: LogTickets
-  readonly rules: LinkRules
+  readonly rules: LinkAuthorizer
   /** The secret store. Set only on the root, like `machines` and `settings`. */
   readonly secrets: SecretStore | undefined
   readonly machines: MachineRegistry | undefined
@@ -52,7 +52,7 @@ export interface Members extends AsyncDisposable {
   beat(certify: (certificate: Bytes) => Promise<Bytes>): void
 }
 
-export async function openMembers(
+export async function openMembershipServices(
   deps: {
     readonly clock: Clock
     readonly random: Random
@@ -61,7 +61,11 @@ export async function openMembers(
     readonly state: DurableState
     /** The root cluster; set only on the leader of several roots. */
     readonly roots?:
-      | { readonly standby: StandbyGrant; list(): RootList; settings(): readonly RootSettings[] }
+      | {
+          readonly standby: StandbyRootCredentials
+          list(): RootList
+          settings(): readonly RootSettings[]
+        }
       | undefined
   },
   config: Config,
@@ -72,7 +76,7 @@ export async function openMembers(
     /** Identifies this process run in handshakes. */
     readonly start: PeerAuthorizerOptions['start']
   },
-): Promise<Members> {
+): Promise<MembershipServices> {
   const { clock, random, log, signer, state, roots } = deps
   const { name, data, parents } = config
   const trust = await openTrust(deps, {
@@ -106,7 +110,7 @@ export async function openMembers(
     if (facts.some(({ fact }) => fact.type === 'policy' || fact.type === 'vm-policy'))
       settings?.update().catch(unapplied)
   })
-  const older = new OlderChildren()
+  const older = new ChildrenWithoutVmPolicy()
   const own = (): PeerPermissions =>
     trust.certificate === undefined ? FULL_PERMISSIONS : permissionsOfCertificate(trust.certificate)
   const hasJoined = trust.membership !== undefined
@@ -145,11 +149,11 @@ export async function openMembers(
   trust.onFacts((facts) => neighbours?.tell(facts.map(({ bytes }) => bytes)))
 
   const check = ({ record }: HelloMessage): PeerPermissions =>
-    checkRecord(record, { book, by: standing(record.peerId), nowWallMs: clock.wallMs() })
+    authorizePeerRecord(record, { book, by: standing(record.peerId), nowWallMs: clock.wallMs() })
   const guard = (handlers: LinkHandlers, link: PeerLink): LinkHandlers => ({
     ...handlers,
     onCall(call, how) {
-      checkCall(call, standing(link.peerId), link.remote.record.name)
+      authorizePeerCall(call, standing(link.peerId), link.remote.record.name)
       if (call.method !== 'trust') return handlers.onCall(call, how)
       const answer = neighbours?.answer(call) ?? Promise.resolve({ known: call.known, facts: [] })
       return answer.then((trusted) => encodeObject(TrustSyncResponse, trusted))
@@ -165,7 +169,7 @@ export async function openMembers(
   return {
     trust,
     doorkeeper,
-    principals: new Principals({ ...known, random, name, own }),
+    principals: new CallerAuthenticator({ ...known, random, name, own }),
     tickets: new LogTickets(known),
     rules: {
       checkParent(remote) {

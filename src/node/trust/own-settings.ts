@@ -14,7 +14,7 @@ const Names = z.array(text(128)).max(256)
  * Returns the requested values: the default for a setting removed from the configuration, and nothing for one never
  * set. `earlier` lists further previously configured names. Throws MESH0104 and MESH0109.
  */
-export async function ownSettings(
+export async function requestedMeshSettings(
   { data, meshWide }: Pick<Config, 'data' | 'meshWide'>,
   earlier: readonly string[] = [],
 ): Promise<SettingValues> {

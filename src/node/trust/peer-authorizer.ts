@@ -6,15 +6,15 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf, type ErrorCode } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { networkOf } from '../../base/network-of.ts'
+import { addressPrefixOf } from '../../base/network-of.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { RootList } from '../../wire/trust/roots.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import {
   refusalError,
-  SKEW_MS,
-  HANDSHAKE_SUCCESSIONS_MAX,
+  CLOCK_SKEW_MS_MAX,
+  HANDSHAKE_CA_ROTATIONS_MAX,
   type Handshake,
   type HandshakeResponse,
   type JoinResponse,
@@ -135,7 +135,7 @@ export class PeerAuthorizer implements HandshakeHandler {
     } catch (error) {
       const { peerId: peer, address } = from
       const host = /^\/ip[46]\/([^/]+)/.exec(address)?.[1] ?? address
-      if (this.#refusals.take(networkOf(host), clock.nowMs()) === 0)
+      if (this.#refusals.take(addressPrefixOf(host), clock.nowMs()) === 0)
         log.info({ peer, address, reason: messageOf(error) }, 'peer refused')
       if (this.#standings.has(peer)) this.#refused.setNewest(peer, messageOf(error))
       return refusalOf(error)
@@ -164,7 +164,7 @@ export class PeerAuthorizer implements HandshakeHandler {
       wallMs: this.#deps.clock.wallMs(),
       start: this.#options.start,
       ...(certificate === undefined ? {} : { certificate }),
-      successions: (this.#deps.book?.successions ?? []).slice(-HANDSHAKE_SUCCESSIONS_MAX),
+      successions: (this.#deps.book?.successions ?? []).slice(-HANDSHAKE_CA_ROTATIONS_MAX),
     }
   }
 
@@ -219,11 +219,11 @@ export class PeerAuthorizer implements HandshakeHandler {
       throw error
     }
     const aheadMs = wallMs - this.#deps.clock.wallMs()
-    if (Math.abs(aheadMs) > SKEW_MS) {
+    if (Math.abs(aheadMs) > CLOCK_SKEW_MS_MAX) {
       const name = standing.certificate?.name ?? from.peerId
       throw new MeshError(
         'MESH0122',
-        `the clock of ${name} is ${formatDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? 'ahead of' : 'behind'} that of ${this.#options.name}; certificates allow for ${formatDuration(SKEW_MS)}`,
+        `the clock of ${name} is ${formatDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? 'ahead of' : 'behind'} that of ${this.#options.name}; certificates allow for ${formatDuration(CLOCK_SKEW_MS_MAX)}`,
         { hints: ['set the clock that is wrong: timedatectl set-ntp true'] },
       )
     }

@@ -1,5 +1,5 @@
 /** Enforces the mesh's result policy by adding tag and verification requirements to requests. */
-import { BUILTIN_FETCH, BUILDER_TAG } from '../../wire/jobs/derivation.ts'
+import { BUILTIN_FETCH, TRUSTED_BUILDER_TAG } from '../../wire/jobs/derivation.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Policy } from '../../wire/trust/trust-fact.ts'
 
@@ -9,11 +9,11 @@ export const isTrustedBuilder = (policy: Rules, tags: readonly string[]): boolea
   policy?.builders.some((tag) => tags.includes(tag)) === true
 
 export const effectiveTagsOf = (policy: Rules, tags: readonly string[]): readonly string[] =>
-  isTrustedBuilder(policy, tags) ? [...tags, BUILDER_TAG] : tags
+  isTrustedBuilder(policy, tags) ? [...tags, TRUSTED_BUILDER_TAG] : tags
 
 /** Returns the root's own tags. The root always counts as a trusted builder. */
 export const rootBuilderTags = (policy: Rules): readonly string[] =>
-  (policy?.builders.length ?? 0) === 0 ? [] : [BUILDER_TAG]
+  (policy?.builders.length ?? 0) === 0 ? [] : [TRUSTED_BUILDER_TAG]
 
 /** Adds the policy's builder requirements to a request. Fetches are exempt, since their digest verifies them. */
 export function applyResultPolicy(request: RequestWire, policy: Rules): RequestWire {

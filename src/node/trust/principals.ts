@@ -9,20 +9,20 @@ import type { Certificate } from '../../wire/trust/certificate.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import {
-  READ_ONLY_SUBJECT,
+  READ_ONLY_PROOF_SCOPE,
   CALL_PROOF_TTL_MS,
   verifyProofSignature,
-  signProof,
+  signCallerProof,
   USER_CHARS_MAX,
-  type Proof,
+  type CallerProof,
 } from '../../wire/trust/proof.ts'
 import { hasPermission, type Role } from '../../wire/trust/roles.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
 /** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
-export const SUBMISSION_PROOF_MS = 30 * 24 * 3600_000
+export const SUBMISSION_SIGNATURE_TTL_MS = 30 * 24 * 3600_000
 /** Maximum number of commands remembered for replay protection; the oldest is evicted. */
 const SEEN_MAX = 100_000
 const SHARED_ROLES: readonly Role[] = ['client']
@@ -51,9 +51,9 @@ export interface Caller {
  * The kind of call that a signature is checked for. A command (`order`) is accepted only once; a submission has an ID
  * and may be repeated. A signature limited to queries (`question`) is valid for neither.
  */
-export type ProofPurpose = 'question' | 'order' | 'submission'
+export type SignedCallKind = 'question' | 'order' | 'submission'
 
-export interface PrincipalsDeps {
+export interface CallerAuthenticatorDeps {
   readonly clock: Clock
   readonly random: Random
   readonly signer: Signer
@@ -64,11 +64,11 @@ export interface PrincipalsDeps {
   readonly own: () => PeerPermissions
 }
 
-export class Principals {
-  readonly #deps: PrincipalsDeps
+export class CallerAuthenticator {
+  readonly #deps: CallerAuthenticatorDeps
   readonly #seen = new Map<Digest, number>()
 
-  constructor(deps: PrincipalsDeps) {
+  constructor(deps: CallerAuthenticatorDeps) {
     this.#deps = deps
   }
 
@@ -105,7 +105,7 @@ export class Principals {
     if (proof !== undefined) return this.passOn(proof, via)
     if (principal === undefined) throw new Error('nobody asks')
     const { clock, random, signer, certificate } = this.#deps
-    const said: Proof = {
+    const said: CallerProof = {
       v: 1,
       holder: signer.peerId,
       certificate: certificate() ?? null,
@@ -115,7 +115,7 @@ export class Principals {
       nonce: new Uint8Array(random.bytes(8)),
       notAfterWallMs: clock.wallMs() + lifeMs,
     }
-    return signProof(said, signer)
+    return signCallerProof(said, signer)
   }
 
   /**
@@ -128,24 +128,24 @@ export class Principals {
     const said = verifyProofSignature(proof)
     if (said.certificate !== null) return proof
     const { user, roles } = attenuated(this.#vouchedFor(said, via), said)
-    const vouched: Proof = {
+    const vouched: CallerProof = {
       ...said,
       holder: signer.peerId,
       user: user.slice(0, USER_CHARS_MAX),
       roles: [...roles],
     }
-    return signProof(vouched, signer)
+    return signCallerProof(vouched, signer)
   }
 
   /** Authenticates a call. Throws MESH0603 if the signature does not match, and the errors of `TrustStore.admit`. */
-  judge(asker: Caller, subject: Digest, purpose: ProofPurpose): Principal {
+  judge(asker: Caller, subject: Digest, purpose: SignedCallKind): Principal {
     if (asker.principal !== undefined) return asker.principal
     if (asker.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
     const { said, principal } = this.identify(asker.proof, asker.via)
     const isForThis =
       said.subject === null ||
       said.subject === subject ||
-      (said.subject === READ_ONLY_SUBJECT && purpose === 'question')
+      (said.subject === READ_ONLY_PROOF_SCOPE && purpose === 'question')
     if (!isForThis)
       throw new MeshError('MESH0603', `the signature of ${said.user} is for a different call`)
     if (purpose === 'order' && said.subject !== null) this.#takeOnce(asker.proof, said)
@@ -156,11 +156,11 @@ export class Principals {
   identify(
     proof: Uint8Array,
     via: string | undefined,
-  ): { readonly said: Proof; readonly principal: Principal } {
+  ): { readonly said: CallerProof; readonly principal: Principal } {
     const { clock, book } = this.#deps
     const said = verifyProofSignature(proof)
     const nowWallMs = clock.wallMs()
-    if (nowWallMs > said.notAfterWallMs + SKEW_MS)
+    if (nowWallMs > said.notAfterWallMs + CLOCK_SKEW_MS_MAX)
       throw new MeshError('MESH0603', `the signature of ${said.user} has expired`)
     const principal =
       said.certificate === null || book === undefined
@@ -170,7 +170,7 @@ export class Principals {
   }
 
   /** Returns the principal for a caller without a certificate: the forwarding child's roles, under that child's name. */
-  #vouchedFor({ user, holder }: Proof, via: string | undefined): Principal {
+  #vouchedFor({ user, holder }: CallerProof, via: string | undefined): Principal {
     const standing = via === undefined ? undefined : this.#deps.standingOf(via)
     if (standing === undefined)
       throw new MeshError('MESH0603', `${user} (${holder}) shows no certificate of this mesh`)
@@ -184,7 +184,7 @@ export class Principals {
   }
 
   /** Rejects a replayed command. */
-  #takeOnce(proof: Uint8Array, { user, notAfterWallMs }: Proof): void {
+  #takeOnce(proof: Uint8Array, { user, notAfterWallMs }: CallerProof): void {
     const nowWallMs = this.#deps.clock.wallMs()
     for (const [digest, untilWallMs] of this.#seen) {
       if (untilWallMs >= nowWallMs && this.#seen.size < SEEN_MAX) break
@@ -193,16 +193,16 @@ export class Principals {
     const digest = sha256(proof)
     if (this.#seen.has(digest))
       throw new MeshError('MESH0603', `this command of ${user} was already executed`)
-    this.#seen.set(digest, notAfterWallMs + SKEW_MS)
+    this.#seen.set(digest, notAfterWallMs + CLOCK_SKEW_MS_MAX)
   }
 }
 
-const attenuated = (principal: Principal, { roles }: Proof): Principal => ({
+const attenuated = (principal: Principal, { roles }: CallerProof): Principal => ({
   ...principal,
   roles: principal.roles.filter((role) => roles?.includes(role) ?? true),
 })
 
-function certified({ user }: Proof, { name, holder, roles, tags }: Certificate): Principal {
+function certified({ user }: CallerProof, { name, holder, roles, tags }: Certificate): Principal {
   // Only relays may name arbitrary sub-users, since each user name gets its own fair share.
   const isKnown = hasPermission(roles, 'relay')
     ? user === name || user.startsWith(`${name}/`)

@@ -13,7 +13,11 @@ import {
   signCertificate,
   type Certificate,
 } from '../../wire/trust/certificate.ts'
-import { SKEW_MS, type JoinResponse, type JoinRequest } from '../../wire/trust/handshake.ts'
+import {
+  CLOCK_SKEW_MS_MAX,
+  type JoinResponse,
+  type JoinRequest,
+} from '../../wire/trust/handshake.ts'
 import {
   MEMBERS_MAX,
   TOKENS_MAX,
@@ -25,22 +29,22 @@ import {
 import { ROLES, type Role } from '../../wire/trust/roles.ts'
 import {
   REVOCATIONS_MAX,
-  signTrustFact,
+  signCaStatement,
   type Policy,
   type VmPolicy,
   type Revocation,
-  type TrustFact,
+  type CaStatement,
 } from '../../wire/trust/trust-fact.ts'
-import { isInRestoreGap } from '../../wire/trust/roots.ts'
-import type { Restoration } from '../state/restoration.ts'
+import { wasLostInRestore } from '../../wire/trust/roots.ts'
+import type { RestoreTracker } from '../state/restoration.ts'
 import { belongsToPrincipal } from './denied.ts'
 import { outdatedCaKeyError, type AuthorityKey } from './authority-key.ts'
 import type { MemberRegistry } from './member-registry.ts'
-import { stateOf, unusableTokenError } from './token-state.ts'
+import { joinTokenStateOf, unusableTokenError } from './token-state.ts'
 
 const SECRET_BYTES = 16
 /** How far certificates are backdated, for members whose clocks are behind. */
-const BACKDATED_MS = SKEW_MS
+const BACKDATED_MS = CLOCK_SKEW_MS_MAX
 /** How long a member is remembered after its certificate expires, so that its results stay valid. */
 const FORGET_MS = 400 * 24 * 3600_000
 
@@ -50,7 +54,7 @@ export interface RegistrarDeps {
   readonly log: Logger
   readonly register: MemberRegistry
   readonly book: TrustStore
-  readonly restoration?: Pick<Restoration, 'lost' | 'suspends'>
+  readonly restoration?: Pick<RestoreTracker, 'lost' | 'suspends'>
   /** Returns the current CA key, which may be rotated while the node runs. */
   readonly authority: () => AuthorityKey
   /** Applies signed statements and gossips them to all members. Resolves after trying to persist them. */
@@ -165,7 +169,9 @@ export class Registrar {
     }
     const removedTokens: string[] = []
     if (register.tokens.size >= TOKENS_MAX) {
-      const old = [...register.tokens.values()].find((one) => stateOf(one, atWallMs) !== 'usable')
+      const old = [...register.tokens.values()].find(
+        (one) => joinTokenStateOf(one, atWallMs) !== 'usable',
+      )
       if (old === undefined)
         throw new MeshError(
           'MESH0211',
@@ -223,7 +229,7 @@ export class Registrar {
     const before = register.members.get(holder)
     const isByThis = before?.token === token.id
     const hadIt = isByThis || token.uses.some((use) => use.holder === holder)
-    const state = stateOf(token, nowWallMs)
+    const state = joinTokenStateOf(token, nowWallMs)
     if (state !== 'usable' && !(state === 'used' && hadIt))
       throw unusableTokenError(token, nowWallMs)
     if (!hadIt && this.#deps.restoration?.suspends(token) === true)
@@ -362,7 +368,9 @@ export class Registrar {
     { isNew = true } = {},
   ): Promise<void> {
     const { clock, log, register } = this.#deps
-    const usable = this.tokens.filter((token) => stateOf(token, clock.wallMs()) === 'usable')
+    const usable = this.tokens.filter(
+      (token) => joinTokenStateOf(token, clock.wallMs()) === 'usable',
+    )
     const lost = this.#deps.restoration?.lost
     const tokens = revocations.flatMap(({ holder, by, atWallMs }) => {
       // The name of a member that was forgotten may belong to another one by now.
@@ -371,7 +379,7 @@ export class Registrar {
       const known =
         member === undefined
           ? usable.filter(
-              (token) => isNew && isInRestoreGap(lost, atWallMs) && token.atWallMs <= atWallMs,
+              (token) => isNew && wasLostInRestore(lost, atWallMs) && token.atWallMs <= atWallMs,
             )
           : this.tokensOf(member, usable)
       return known.map((token) => ({ ...token, revokedBy: by }))
@@ -464,8 +472,8 @@ export class Registrar {
     return { v: 1, mesh, issuer: signer.peerId }
   }
 
-  #sign(fact: TrustFact): Uint8Array<ArrayBuffer> {
-    return signTrustFact(fact, this.#deps.authority().signer)
+  #sign(fact: CaStatement): Uint8Array<ArrayBuffer> {
+    return signCaStatement(fact, this.#deps.authority().signer)
   }
 
   #certified(

@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { formatDuration } from '../../base/units.ts'
 import type { StoredToken, TokenView } from '../../wire/api/members.ts'
 
-export function stateOf(
+export function joinTokenStateOf(
   { revokedBy, notAfterWallMs, useCount, usesMax }: StoredToken,
   nowWallMs: number,
 ): TokenView['state'] {
@@ -21,7 +21,7 @@ export function unusableTokenError(token: StoredToken, nowWallMs: number): MeshE
     expired: `expired ${formatDuration(nowWallMs - notAfterWallMs)} ago (made ${minuteOf(atWallMs)}, for ${formatDuration(notAfterWallMs - atWallMs)})`,
     used: `was used by "${latest?.name}" on ${minuteOf(latest?.atWallMs ?? 0)} (${usesMax === 1 ? 'single use' : `good for ${usesMax} uses`})`,
     usable: 'is usable',
-  }[stateOf(token, nowWallMs)]
+  }[joinTokenStateOf(token, nowWallMs)]
   return new MeshError('MESH0111', `this join token ${why}`, {
     hints: ['ask for a new one: mesh token create'],
   })

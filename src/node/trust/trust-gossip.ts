@@ -6,9 +6,9 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
-import { TRUST_FACTS_PER_MESSAGE_MAX, TRUST_FACTS_MAX } from '../../wire/trust/trust-fact.ts'
+import { CA_STATEMENT_BATCH_MAX, CA_STATEMENTS_MAX } from '../../wire/trust/trust-fact.ts'
 import { isSameSet } from '../../wire/core/set-digest.ts'
-import { TrustSyncResponse, type Call } from '../../wire/work/work-messages.ts'
+import { TrustSyncResponse, type NodeRpcCall } from '../../wire/work/work-messages.ts'
 import type { PeerLink } from '../links/peer-link.ts'
 
 const TELL_MS = 15_000
@@ -62,29 +62,27 @@ export class TrustGossip {
     known,
     facts,
     from,
-  }: Extract<Call, { method: 'trust' }>): Promise<TrustSyncResponse> {
+  }: Extract<NodeRpcCall, { method: 'trust' }>): Promise<TrustSyncResponse> {
     const { book, take } = this.#deps
     await take(facts)
     const own = book.fingerprint
-    const told = isSameSet(known, own)
-      ? []
-      : book.facts.slice(from, from + TRUST_FACTS_PER_MESSAGE_MAX)
+    const told = isSameSet(known, own) ? [] : book.facts.slice(from, from + CA_STATEMENT_BATCH_MAX)
     return { known: own, facts: told }
   }
 
   async #compare(link: PeerLink): Promise<void> {
     const { book } = this.#deps
-    for (let from = 0; from <= TRUST_FACTS_MAX; from += TRUST_FACTS_PER_MESSAGE_MAX) {
+    for (let from = 0; from <= CA_STATEMENTS_MAX; from += CA_STATEMENT_BATCH_MAX) {
       const theirs = await this.#ask(link, [], from)
       if (theirs === undefined || isSameSet(theirs.known, book.fingerprint)) return
-      if (theirs.facts.length < TRUST_FACTS_PER_MESSAGE_MAX) break
+      if (theirs.facts.length < CA_STATEMENT_BATCH_MAX) break
     }
     await this.#tell(link, book.facts)
   }
 
   async #tell(link: PeerLink, facts: readonly Bytes[]): Promise<void> {
-    for (let at = 0; at < facts.length; at += TRUST_FACTS_PER_MESSAGE_MAX)
-      if ((await this.#ask(link, facts.slice(at, at + TRUST_FACTS_PER_MESSAGE_MAX))) === undefined)
+    for (let at = 0; at < facts.length; at += CA_STATEMENT_BATCH_MAX)
+      if ((await this.#ask(link, facts.slice(at, at + CA_STATEMENT_BATCH_MAX))) === undefined)
         return
   }
 
@@ -97,7 +95,12 @@ export class TrustGossip {
     const { clock, log, book, take } = this.#deps
     using limit = deadline(clock, TELL_MS, () => new MeshError('MESH0120', 'no answer in time'))
     try {
-      const call: Call = { method: 'trust', known: book.fingerprint, facts: [...facts], from }
+      const call: NodeRpcCall = {
+        method: 'trust',
+        known: book.fingerprint,
+        facts: [...facts],
+        from,
+      }
       const answer = await link.call(call, TrustSyncResponse, { signal: limit.signal })
       await take(answer.facts)
       return answer

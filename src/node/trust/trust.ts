@@ -16,13 +16,17 @@ import {
   verifyCertificateSignature,
   type Certificate,
 } from '../../wire/trust/certificate.ts'
-import { TRUST_FACTS_MAX, TrustFactBytes, type TrustFact } from '../../wire/trust/trust-fact.ts'
+import {
+  CA_STATEMENTS_MAX,
+  CaStatementBytes,
+  type CaStatement,
+} from '../../wire/trust/trust-fact.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
 import { isExternalHost } from '../links/own-hosts.ts'
 import { identityDirectory } from '../process/identity.ts'
-import { documentsIn, type Document } from '../state/documents.ts'
+import { fileBackedDocuments, type Document } from '../state/documents.ts'
 import type { DurableState } from '../state/durable-state.ts'
-import { Restoration } from '../state/restoration.ts'
+import { RestoreTracker } from '../state/restoration.ts'
 import {
   makeAuthority,
   outdatedCaKeyError,
@@ -35,12 +39,12 @@ import { Registrar } from './registrar.ts'
 
 /** Maximum number of addresses kept per parent; the most recently reported come first. */
 const PARENT_ADDRESSES_MAX = 4
-const StoredFacts = z.array(TrustFactBytes).max(TRUST_FACTS_MAX)
+const StoredFacts = z.array(CaStatementBytes).max(CA_STATEMENTS_MAX)
 type Bytes = Uint8Array<ArrayBuffer>
 /** A CA-signed statement, in encoded and decoded form. */
 export interface SignedTrustStatement {
   readonly bytes: Bytes
-  readonly fact: TrustFact
+  readonly fact: CaStatement
 }
 
 export interface TrustDeps {
@@ -61,14 +65,14 @@ export interface TrustOptions {
 }
 
 /** Loads the trust state. Throws MESH0104 or MESH0109 for damaged files, MESH0105 if another process has them open. */
-export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise<Trust> {
+export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise<NodeTrustState> {
   const { identity, hasParents } = options
   const membership = await readMembership(identity)
   const authority =
     membership !== undefined || hasParents
       ? undefined
       : ((await readAuthority(identity)) ?? (await makeAuthority(deps, identity)))
-  const trust = new Trust(deps, options, { membership, authority })
+  const trust = new NodeTrustState(deps, options, { membership, authority })
   try {
     await trust.start()
   } catch (error) {
@@ -83,7 +87,7 @@ export async function checkCaKeyIsCurrent(data: string): Promise<void> {
   const key = await readAuthority(identityDirectory(data))
   if (key === undefined) return
   const book = new TrustStore(key.mesh)
-  takeKept(book, documentsIn(data)('trust-facts'), true)
+  takeKept(book, fileBackedDocuments(data)('trust-facts'), true)
   book.take(key.successions)
   if (book.authority !== key.signer.peerId) throw outdatedCaKeyError()
 }
@@ -104,7 +108,7 @@ const repairOf = (error: unknown): string =>
 
 const peerIdIn = (multiaddr: string): string => /\/p2p\/([^/]+)$/.exec(multiaddr)?.[1] ?? ''
 
-export class Trust implements AsyncDisposable {
+export class NodeTrustState implements AsyncDisposable {
   readonly #deps: TrustDeps
   readonly #options: TrustOptions
   readonly #book: TrustStore | undefined
@@ -113,7 +117,7 @@ export class Trust implements AsyncDisposable {
   #membership: Membership | undefined
   #authority: AuthorityKey | undefined
   #registrar: Registrar | undefined
-  #restoration: Restoration | undefined
+  #restoration: RestoreTracker | undefined
   #certificate: { readonly bytes: Bytes; readonly says: Certificate } | undefined
   readonly #facts: Document
   /** The most recent write of the signed statements; never rejects. */
@@ -167,7 +171,7 @@ export class Trust implements AsyncDisposable {
     const { clock, random, log, signer, state } = this.#deps
     const { certificateMs, name } = this.#options
     const register = loadMemberRegistry(this.#stack.use(await state.openMembers()))
-    this.#restoration = new Restoration(state.documents('restored'))
+    this.#restoration = new RestoreTracker(state.documents('restored'))
     this.#registrar = new Registrar(
       {
         clock,
@@ -200,7 +204,7 @@ export class Trust implements AsyncDisposable {
     return this.#registrar
   }
   /** The record of the last restore from backup; defined only on the root. */
-  get restoration(): Restoration | undefined {
+  get restoration(): RestoreTracker | undefined {
     return this.#restoration
   }
   get membership(): Membership | undefined {

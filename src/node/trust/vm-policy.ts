@@ -1,7 +1,7 @@
 /** Decides whose jobs run only in virtual machines, and rewrites their requests. Pure. */
 import { MeshError } from '../../base/errors.ts'
 import { matchesGlob } from '../../base/glob.ts'
-import { BUILTIN_FETCH, inVirtualMachine, VM_GUARD } from '../../wire/jobs/derivation.ts'
+import { BUILTIN_FETCH, inVirtualMachine, VM_COMPAT_MARKERS } from '../../wire/jobs/derivation.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { Certificate } from '../../wire/trust/certificate.ts'
 import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
@@ -10,7 +10,7 @@ import type { VmPolicy } from '../../wire/trust/trust-fact.ts'
 const CONFINED = 'vm:'
 
 /** Returns the VM-only user name that the root signs for an OIDC token, so that nodes need not know the OIDC rule. */
-export const confinedUser = (user: string): string => `${CONFINED}${user}`
+export const vmOnlyUserName = (user: string): string => `${CONFINED}${user}`
 
 /** Splits a user such as `relay/ann/local` into the members that vouch for it. A member cannot omit its own name. */
 export const memberNamesInUser = (user: string): string[] => user.split('/')
@@ -50,7 +50,9 @@ export function confineToVms(request: RequestWire): RequestWire {
 
 /** Throws MESH0210 if the request needs a VM but an older node stripped the VM settings in transit. */
 export function checkVmSettingsPresent({ graph, entry }: RequestWire): void {
-  const lost = graph.derivations.find(({ vm, env }) => vm === undefined && VM_GUARD.variable in env)
+  const lost = graph.derivations.find(
+    ({ vm, env }) => vm === undefined && VM_COMPAT_MARKERS.variable in env,
+  )
   if (lost !== undefined)
     throw new MeshError(
       'MESH0210',

@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { readerOf } from '../../store/read-blob.ts'
+import { blobReadFunctionOf } from '../../store/read-blob.ts'
 import { describeImage, type ImageDescription } from '../../files/image/describe.ts'
 import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
@@ -108,7 +108,7 @@ export class DeclaredImages implements AsyncDisposable {
       if (entry.kind !== 'dir') throw new MeshError('MESH0207', `${path} is no directory`)
       const { digest, size } = entry
       this.#held.use(store.leases.use([{ digest, size, kind: 'dir' }]))
-      const image = await describeImage(readerOf(store), entry, system)
+      const image = await describeImage(blobReadFunctionOf(store), entry, system)
       const stored = imageNameOf(name)
       const others = this.#ready.filter((ready) => ready.name !== stored)
       this.#ready = [...others, { name: stored, system: image.system, digest }]

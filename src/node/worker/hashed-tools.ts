@@ -10,14 +10,14 @@ const TOOLS_MAX = 4096
 /** Maximum number of PATH directories watched. Changes in others are found only by `refresh`. */
 const WATCHED_DIRECTORIES_MAX = 256
 
-export interface HashedToolsDeps {
+export interface HostToolDigestsDeps {
   readonly host: Pick<HostEnvironment, 'probeTool'>
   readonly log: Logger
   readonly onChange: () => void
 }
 
-export class HashedTools implements Disposable {
-  readonly #deps: HashedToolsDeps
+export class HostToolDigests implements Disposable {
+  readonly #deps: HostToolDigestsDeps
   #tools: ReadonlyMap<string, Digest | null> = new Map()
   /** Lookups of programs in a custom PATH, keyed by the alias that identifies each lookup. */
   readonly #searches = new Map<string, ToolSearch>()
@@ -30,7 +30,7 @@ export class HashedTools implements Disposable {
   #nextRefresh: Promise<void> | undefined
   #isDisposed = false
 
-  constructor(deps: HashedToolsDeps) {
+  constructor(deps: HostToolDigestsDeps) {
     this.#deps = deps
   }
 

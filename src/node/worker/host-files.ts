@@ -9,7 +9,7 @@ import { messageOf } from '../../base/errors.ts'
 import type {
   FileWatcher,
   HostFilesScan,
-  WatcherListener,
+  HostFileChangeListener,
 } from '../../build/running/file-watcher.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { HostFilesWire } from '../../wire/jobs/host-files.ts'
@@ -25,17 +25,17 @@ const UNWATCHED_RESCAN_MS = 30_000
 /** The wait before a watcher that was killed is started again. */
 const RESTART_MS = 1_000
 
-export interface HostFilesDeps {
+export interface HostFilesMonitorDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly startWatcher: (listener: WatcherListener) => Promise<FileWatcher>
+  readonly startWatcher: (listener: HostFileChangeListener) => Promise<FileWatcher>
   /** Hashes the programs of the machine again. The new state is reported after that, together with their digests. */
   readonly readPrograms: () => Promise<void>
   readonly onChange: () => void
 }
 
-export class HostFiles implements Disposable {
-  readonly #deps: HostFilesDeps
+export class HostFilesMonitor implements Disposable {
+  readonly #deps: HostFilesMonitorDeps
   #watcher: FileWatcher | undefined
   /** The last scan during which no file changed, and the time since which the files have had that state. */
   #last: (HostFilesScan & { readonly sinceWallMs: number }) | undefined
@@ -50,7 +50,7 @@ export class HostFiles implements Disposable {
   #failure: string | undefined
   #isDisposed = false
 
-  constructor(deps: HostFilesDeps) {
+  constructor(deps: HostFilesMonitorDeps) {
     this.#deps = deps
     this.#unknownSinceMs = deps.clock.nowMs()
   }

@@ -106,7 +106,7 @@ export class LocalBuildCpuPool implements LocalBuildCpus {
   #share(newcomer?: Taker): void {
     const takers = [...this.#takers]
     const before = takers.map(({ cpus }) => cpus)
-    const shares = sharesOf(
+    const shares = divideCpusAmongBuilds(
       this.#slots,
       this.#builds,
       takers.map(({ wanted }) => wanted),
@@ -119,7 +119,11 @@ export class LocalBuildCpuPool implements LocalBuildCpus {
 }
 
 /** Reserves one CPU per mesh build and divides the rest equally. Each share is between one and its `wanted` value. */
-export function sharesOf(slots: number, builds: number, wanted: readonly number[]): number[] {
+export function divideCpusAmongBuilds(
+  slots: number,
+  builds: number,
+  wanted: readonly number[],
+): number[] {
   const shares = wanted.map(() => 1)
   let left = Math.max(0, slots - builds - wanted.length)
   for (let isServed = true; isServed && left > 0;) {

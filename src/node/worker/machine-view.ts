@@ -1,23 +1,28 @@
 /** The machine properties that a node reports for `mesh nodes show`. */
 import { formatSize } from '../../base/units.ts'
 import type { CustomFacts } from '../../build/probe/custom-facts.ts'
-import type { OfferFacts } from '../../build/probe/machine-facts.ts'
+import type { BuildCapabilities } from '../../build/probe/machine-facts.ts'
 import type { OfferedResources } from '../../build/probe/offered.ts'
 import type { MachineProperty } from '../../build/probe/machine-property.ts'
-import { vmText, type VmOffer } from '../../build/probe/vm-offer.ts'
-import { MACS_FACT } from '../power/machine-state.ts'
-import { FACTS_MAX, VM_FACT, vmFactOf, type MachineFact } from '../../wire/machines/machine-fact.ts'
+import { formatVmSupport, type GuestVmSupport } from '../../build/probe/vm-offer.ts'
+import { MAC_ADDRESSES_PROPERTY } from '../power/machine-state.ts'
+import {
+  FACTS_MAX,
+  VM_SUPPORT_PROPERTY,
+  vmPropertyNameOf,
+  type MachineFact,
+} from '../../wire/machines/machine-fact.ts'
 
 const VALUE_CHARS_MAX = 256
 const HOW_CHARS_MAX = 512
 
 export function describeMachine(options: {
-  readonly facts: OfferFacts
+  readonly facts: BuildCapabilities
   readonly offered: OfferedResources
   readonly custom: CustomFacts
   readonly macs: readonly string[]
   /** Results of the VM test boots; undefined if the operator has not enabled VMs. */
-  readonly vms?: readonly VmOffer[] | undefined
+  readonly vms?: readonly GuestVmSupport[] | undefined
 }): MachineFact[] {
   const { facts, offered, custom, macs, vms } = options
   const { kernel, userland, kvm } = facts
@@ -44,12 +49,16 @@ export function describeMachine(options: {
     probed('userland', `${userland.system} ${userland.platform.label}`, userland.how),
     probed('kvm', kvm.host.ok ? (kvm.sandbox.ok ? 'yes' : 'host only') : 'no', kvm.sandbox.why),
     ...(vms === undefined
-      ? [probed(VM_FACT, 'no', 'it was started without --vm (worker.vm)')]
+      ? [probed(VM_SUPPORT_PROPERTY, 'no', 'it was started without --vm (worker.vm)')]
       : []),
-    ...(vms?.length === 0 ? [probed(VM_FACT, 'no', 'its trial boot has not ended yet')] : []),
-    ...(vms ?? []).map((offer) => probed(vmFactOf(offer.system), vmText(offer), offer.why)),
+    ...(vms?.length === 0
+      ? [probed(VM_SUPPORT_PROPERTY, 'no', 'its trial boot has not ended yet')]
+      : []),
+    ...(vms ?? []).map((offer) =>
+      probed(vmPropertyNameOf(offer.system), formatVmSupport(offer), offer.why),
+    ),
     ...offered.systems.map(({ system, how, why }) => probed(system, how, why)),
-    ...(macs.length === 0 ? [] : [probed(MACS_FACT, macs.join(' '), 'network cards')]),
+    ...(macs.length === 0 ? [] : [probed(MAC_ADDRESSES_PROPERTY, macs.join(' '), 'network cards')]),
     ...(offered.obstacle === undefined ? [] : [probed('builds', 'none', offered.obstacle)]),
     ...offered.notices.map((notice, at): MachineFact => ({
       name: `notice-${at + 1}`,

@@ -15,8 +15,8 @@ import {
 } from '../../build/host/host-environment.ts'
 import { imageEnvironments } from '../../build/inputs/image-root.ts'
 import { collectCustomFacts, type CustomFacts } from '../../build/probe/custom-facts.ts'
-import { probeOffer, type OfferFacts } from '../../build/probe/machine-facts.ts'
-import { otherNodes } from '../../build/probe/other-nodes.ts'
+import { probeBuildCapabilities, type BuildCapabilities } from '../../build/probe/machine-facts.ts'
+import { findColocatedNodes } from '../../build/probe/other-nodes.ts'
 import { noSandboxNotice } from '../../build/probe/no-sandbox.ts'
 import {
   offeredResourcesOf,
@@ -24,8 +24,8 @@ import {
   type OfferedResources,
 } from '../../build/probe/offered.ts'
 import type { RunnableSystem } from '../../build/probe/systems.ts'
-import type { Ability } from '../../build/probe/machine-property.ts'
-import type { VmOffer } from '../../build/probe/vm-offer.ts'
+import type { FeatureProbeResult } from '../../build/probe/machine-property.ts'
+import type { GuestVmSupport } from '../../build/probe/vm-offer.ts'
 import { diskSpaceSync } from '../../io/fs/disk-space.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
@@ -49,7 +49,7 @@ export interface MachineDeps {
 
 /** The results of the initial machine probe, which starts before the worker opens. */
 export interface InitialProbe {
-  readonly facts: Promise<OfferFacts>
+  readonly facts: Promise<BuildCapabilities>
   readonly userland: Promise<RefreshableHostEnvironment>
 }
 
@@ -58,7 +58,7 @@ export function startInitialProbe(
   { data, systems }: Config,
   executor: Promise<Executor>,
 ): InitialProbe {
-  const facts = probeOffer({ data, directory: data, systems })
+  const facts = probeBuildCapabilities({ data, directory: data, systems })
   const sandbox = executor.then((opened) => opened.sandbox)
   const userland = openHostEnvironment({ directory: data, sandbox })
   void Promise.allSettled([facts, sandbox, userland])
@@ -84,22 +84,22 @@ export function machineOptions(config: Config): Omit<MachineOptions, 'data' | 'f
 }
 
 /** Probes the machine; tests pass one with fixed results. */
-export type ProbeOffer = (options: {
+export type ProbeMachineResources = (options: {
   readonly data: string
   readonly directory: string
   readonly systems: readonly string[] | undefined
-}) => Promise<OfferFacts>
+}) => Promise<BuildCapabilities>
 
 export class Machine implements Disposable {
   readonly #deps: MachineDeps
-  readonly #probe: ProbeOffer
+  readonly #probe: ProbeMachineResources
   readonly #userland: RefreshableHostEnvironment
   readonly #end = new AbortController()
   #options: MachineOptions
-  #facts: OfferFacts
+  #facts: BuildCapabilities
   #custom: CustomFacts
   #offered: OfferedResources
-  #vms: readonly VmOffer[] = []
+  #vms: readonly GuestVmSupport[] = []
   /** Cached machine properties, which are read for each message to the parent. */
   #shown: readonly MachineFact[]
   #diskBytes: number
@@ -115,9 +115,9 @@ export class Machine implements Disposable {
     deps: MachineDeps,
     options: MachineOptions,
     found: {
-      probe: ProbeOffer
+      probe: ProbeMachineResources
       userland: RefreshableHostEnvironment
-      facts: OfferFacts
+      facts: BuildCapabilities
       custom: CustomFacts
     },
   ) {
@@ -136,7 +136,7 @@ export class Machine implements Disposable {
   static async open(
     deps: MachineDeps,
     options: MachineOptions,
-    probe: ProbeOffer = probeOffer,
+    probe: ProbeMachineResources = probeBuildCapabilities,
     openUserland: typeof openHostEnvironment = openHostEnvironment,
   ): Promise<Machine> {
     const { data, declared, firstLook } = options
@@ -176,7 +176,7 @@ export class Machine implements Disposable {
     return this.#offered.environments
   }
   /** Whether builds in the sandbox may use KVM. */
-  get kvm(): Ability {
+  get kvm(): FeatureProbeResult {
     return this.#facts.kvm.sandbox
   }
   /** Machine properties for `mesh nodes show`. */
@@ -189,7 +189,7 @@ export class Machine implements Disposable {
   }
 
   /** Updates the environments that this machine offers with the VM test results so far. */
-  offerVms(vms: readonly VmOffer[]): void {
+  offerVms(vms: readonly GuestVmSupport[]): void {
     this.#vms = vms
     this.#tellChanges()
     this.#shown = this.#show()
@@ -238,7 +238,7 @@ export class Machine implements Disposable {
     const nowMs = this.#deps.clock.nowMs()
     if (before.length === 0 || nowMs - this.#nodesAtMs < NODES_MS) return
     this.#nodesAtMs = nowMs
-    const there = otherNodes(this.#options.data)
+    const there = findColocatedNodes(this.#options.data)
     const remaining = before.filter((node) => there.includes(node))
     if (remaining.length === before.length) return
     this.#facts = { ...this.#facts, otherNodes: remaining }

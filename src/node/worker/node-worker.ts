@@ -10,39 +10,43 @@ import { formatSize, plural } from '../../base/units.ts'
 import type { CredentialProvider } from '../../build/attempt/credentials.ts'
 import {
   AttemptRecords,
-  defaultKeepBytes,
+  defaultLogRetentionBytes,
   type AttemptRecord,
 } from '../../build/attempt/attempt-records.ts'
 import { acceptanceChecks } from '../../build/host/acceptance-checks.ts'
 import type { Executor } from '../../build/executor/executor.ts'
 import { CGROUP_CONTROLS } from '../../build/cgroups/parent-cgroups.ts'
-import { hostCopier } from '../../build/inputs/host-copies.ts'
+import { createHostInputCopier } from '../../build/inputs/host-copies.ts'
 import { openMaterializedTrees, type MaterializedTrees } from '../../build/inputs/materialized.ts'
-import { measureSpeed } from '../../build/host/measure-speed.ts'
-import { Shells, type ShellDeps } from '../../build/shells.ts'
-import type { SendReport } from '../../build/slots/slot-reporter.ts'
+import { measureCpuSpeed } from '../../build/host/measure-speed.ts'
+import { DebugShellManager, type DebugShellDeps } from '../../build/shells.ts'
+import type { SlotReportSender } from '../../build/slots/slot-reporter.ts'
 import { Worker } from '../../build/worker.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { encodeObject, parseWith } from '../../wire/codec/cbor.ts'
-import { toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
+import { toolDigestOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
 import { SlotJobs, SlotReportResponse, type SlotJob } from '../../wire/work/slot-leases.ts'
 import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 import type { Signer } from '../../wire/core/signature.ts'
-import type { ApiResponse, DesiredMessage, SyncMessage } from '../../wire/work/work-messages.ts'
-import type { Blobs } from '../blobs/blobs.ts'
+import type {
+  ApiResponse,
+  DesiredStateMessage,
+  SyncMessage,
+} from '../../wire/work/work-messages.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import { waitForStoreSpace } from '../blobs/wait-for-space.ts'
 import type { Config } from '../config/config.ts'
 import { DeclaredImages } from './declared-images.ts'
-import { HashedTools } from './hashed-tools.ts'
+import { HostToolDigests } from './hashed-tools.ts'
 import { LocalBuildCpuPool, type LocalBuildCpus } from './local-build-cpus.ts'
 import { Machine, machineOptions, type InitialProbe } from './machine.ts'
 import { PolicyController } from './policy-controller.ts'
 import { openSensors } from './sensors/sensors.ts'
-import { Slots } from './slots.ts'
+import { WorkerCpuDivider } from './slots.ts'
 import { VirtualMachines } from './virtual-machines.ts'
-import { HostFiles } from './host-files.ts'
+import { HostFilesMonitor } from './host-files.ts'
 import { startFileWatcher } from '../../build/running/file-watcher.ts'
 import { buildUserIds } from '../../build/sandbox/sandbox-layout.ts'
 
@@ -50,7 +54,7 @@ export interface NodeWorkerDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly store: FsBlobStore
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly workers: FileWorkers
   readonly executor: Executor
   readonly firstLook: InitialProbe
@@ -96,7 +100,8 @@ export async function openNodeWorker(
     {
       path: join(config.data, 'attempts.ndjson'),
       keepMs: config.keepLogsMs,
-      keepBytes: config.keepLogsBytes ?? (await defaultKeepBytes(config.data, config.quotaBytes)),
+      keepBytes:
+        config.keepLogsBytes ?? (await defaultLogRetentionBytes(config.data, config.quotaBytes)),
     },
   )
   stack.defer(() => records.flush())
@@ -112,18 +117,18 @@ export async function openNodeWorker(
 export class NodeWorker implements AsyncDisposable {
   readonly builds: Worker
   /** Interactive shells in a job's environment, for users of this node. */
-  readonly shells: Shells
+  readonly shells: DebugShellManager
   /** Images declared in the configuration. The caller starts the import once the coordinator is available. */
   readonly images: DeclaredImages
   readonly #log: Logger
   readonly #executor: Executor
   readonly #machine: Machine
   readonly #vms: VirtualMachines
-  readonly #tools: HashedTools
-  readonly #hostFiles: HostFiles
+  readonly #tools: HostToolDigests
+  readonly #hostFiles: HostFilesMonitor
   readonly #takers: LocalBuildCpuPool
   readonly #policy: PolicyController
-  readonly #slots: Slots
+  readonly #slots: WorkerCpuDivider
   readonly #environmentsOf = memoizeLast(withToolsAndImages)
   /** Single-CPU speed relative to the reference machine; undefined until measured. */
   #speed: number | undefined
@@ -135,12 +140,12 @@ export class NodeWorker implements AsyncDisposable {
   constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Parts) {
     const { clock, log, store, blobs, workers, executor, signer, credentials } = deps
     const directory = join(config.data, 'build')
-    const copyLocal = hostCopier({ store, log })
+    const copyLocal = createHostInputCopier({ store, log })
     const offersHost = (): boolean =>
       machine.environments.some(({ isolation }) => isolation !== 'image')
-    const obtain: ShellDeps['obtain'] = (entries, options) =>
+    const obtain: DebugShellDeps['obtain'] = (entries, options) =>
       blobs.obtain(entries, { ...options, copyLocal: offersHost() ? copyLocal : undefined })
-    const hold: ShellDeps['hold'] = (entries) =>
+    const hold: DebugShellDeps['hold'] = (entries) =>
       store.leases.use(entries.filter((entry) => entry.kind !== 'symlink'))
     this.#log = log
     this.#executor = executor
@@ -148,8 +153,8 @@ export class NodeWorker implements AsyncDisposable {
     const vms = new VirtualMachines({ clock, log, executor, machine }, config)
     this.#vms = vms
     const onChange = (): void => this.#onChange()
-    this.#tools = new HashedTools({ host: machine, log, onChange })
-    this.#hostFiles = new HostFiles({
+    this.#tools = new HostToolDigests({ host: machine, log, onChange })
+    this.#hostFiles = new HostFilesMonitor({
       clock,
       log,
       startWatcher: (listener) =>
@@ -205,7 +210,7 @@ export class NodeWorker implements AsyncDisposable {
       },
       { name: config.name, directory, mirrors: config.mirrors, proxies: config.proxies },
     )
-    this.shells = new Shells(
+    this.shells = new DebugShellManager(
       { trees, executor, machine, vms, workers, obtain, hold },
       { data: config.data, directory },
     )
@@ -221,7 +226,7 @@ export class NodeWorker implements AsyncDisposable {
       },
       config.policy,
     )
-    this.#slots = new Slots({
+    this.#slots = new WorkerCpuDivider({
       keeper: this.#policy,
       takers,
       capacity: () => machine.capacity,
@@ -289,7 +294,7 @@ export class NodeWorker implements AsyncDisposable {
     return this.#takers
   }
 
-  take(message: DesiredMessage): void {
+  take(message: DesiredStateMessage): void {
     this.builds.take(message)
     this.#policy.setSlots(message.slots)
     if (message.tools.length > 0) void this.#tools.add(message.tools, message.searches)
@@ -356,7 +361,7 @@ export class NodeWorker implements AsyncDisposable {
    */
   async measure(): Promise<void> {
     try {
-      this.#speed = await measureSpeed()
+      this.#speed = await measureCpuSpeed()
       this.#log.info({ speed: this.#speed }, 'speed of a CPU was measured')
       this.#onChange()
     } catch (error) {
@@ -401,12 +406,13 @@ export class NodeWorker implements AsyncDisposable {
 }
 
 const includes = (own: Userland, { base, tools }: Userland): boolean =>
-  own.base === base && Object.entries(tools).every(([tool, digest]) => toolOf(own, tool) === digest)
+  own.base === base &&
+  Object.entries(tools).every(([tool, digest]) => toolDigestOf(own, tool) === digest)
 
 async function reportJobs(
   { order, signer }: NodeWorkerDeps,
   jobs: SlotJob[],
-): ReturnType<SendReport> {
+): ReturnType<SlotReportSender> {
   const report = {
     node: signer.peerId,
     jobs: Buffer.from(encodeObject(SlotJobs, jobs)).toString('base64'),
@@ -418,7 +424,7 @@ async function reportJobs(
 /** Adds the requested tool digests and the ready images to the environments. */
 function withToolsAndImages(
   environments: readonly Environment[],
-  tools: HashedTools['digests'],
+  tools: HostToolDigests['digests'],
   ready: DeclaredImages['ready'],
 ): Environment[] {
   return environments.map((environment) => {

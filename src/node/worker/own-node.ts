@@ -4,8 +4,8 @@
  */
 import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
-import { OncePerTurn } from '../../io/async/once-per-turn.ts'
-import type { DesiredMessage, Lease, SyncMessage } from '../../wire/work/work-messages.ts'
+import { CoalescedTask } from '../../io/async/once-per-turn.ts'
+import type { DesiredStateMessage, Lease, SyncMessage } from '../../wire/work/work-messages.ts'
 import { MachineFactsSender } from './machine-facts-sender.ts'
 import type { NodeWorker } from './node-worker.ts'
 import type { StoreSpaceMonitor } from './store-space-monitor.ts'
@@ -21,22 +21,22 @@ const NO_WORKER = {
   finished: [],
 }
 
-export interface OwnNodeDeps {
+export interface LocalWorkerLinkDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly worker: NodeWorker | undefined
   readonly room: StoreSpaceMonitor
 }
 
-export class OwnNode {
-  readonly #deps: OwnNodeDeps
+export class LocalWorkerLink {
+  readonly #deps: LocalWorkerLinkDeps
   readonly #facts = new MachineFactsSender()
   /** Sends at most one sync per event loop turn; undefined until `connect` is called. */
-  #telling: OncePerTurn | undefined
+  #telling: CoalescedTask | undefined
   #seq = 0
   #ackSeq = 0
 
-  constructor(deps: OwnNodeDeps) {
+  constructor(deps: LocalWorkerLinkDeps) {
     this.#deps = deps
     deps.worker?.follow(() => this.changed())
     deps.room.follow(() => this.changed())
@@ -44,7 +44,7 @@ export class OwnNode {
 
   /** Connects to the scheduler. `send` is called in the event loop turn after each change. */
   connect(send: (message: SyncMessage) => void): void {
-    this.#telling = new OncePerTurn(() => send(this.#make()))
+    this.#telling = new CoalescedTask(() => send(this.#make()))
     this.changed()
   }
 
@@ -77,7 +77,7 @@ export class OwnNode {
     }
   }
 
-  take(message: DesiredMessage): void {
+  take(message: DesiredStateMessage): void {
     this.#facts.heard(message.ackSeq)
     if (message.seq <= this.#ackSeq) return
     this.#deps.worker?.take(message)

@@ -5,24 +5,24 @@
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import type { PolicyWire } from '../../wire/machines/policy.ts'
+import type { SharingPolicyWire } from '../../wire/machines/policy.ts'
 import {
   INITIAL_POLICY_STATE,
-  evaluatePolicy,
-  type PolicyDecision,
+  evaluateWorkerPolicy,
+  type WorkerPolicyDecision,
   type MachineResources,
   type CpuOverride,
   type PolicySettings,
-  type PolicyState,
+  type WorkerPolicyState,
 } from '../config/policy.ts'
-import { EMPTY_READING, type MachineReading } from '../config/reading.ts'
+import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../config/reading.ts'
 import type { ReadSensors } from './sensors/sensors.ts'
 import {
-  localTimeIn,
-  nextChangeMs,
+  localTimeConverter,
+  nextWindowChangeMs,
   windowAt,
   WEEKDAYS,
-  type LocalTimeOf,
+  type LocalTimeConverter,
 } from '../../base/week-hours.ts'
 
 /** Sampling interval, short enough for builds to release CPUs within two seconds of a user's return. */
@@ -36,18 +36,18 @@ export interface PolicyControllerDeps {
   readonly read: ReadSensors
   /** Returns the maximum resources for builds. Called on each evaluation, since they can change. */
   readonly machine: () => MachineResources
-  readonly localTimeOf?: LocalTimeOf
+  readonly localTimeOf?: LocalTimeConverter
   /** Called when the resources for builds, or the reason for them, change. */
   readonly onChange: () => void
 }
 
 export class PolicyController implements Disposable {
   readonly #deps: PolicyControllerDeps
-  readonly #localTimeOf: LocalTimeOf
+  readonly #localTimeOf: LocalTimeConverter
   #settings: PolicySettings
-  #state: PolicyState = INITIAL_POLICY_STATE
-  #reading: MachineReading = EMPTY_READING
-  #decision: PolicyDecision
+  #state: WorkerPolicyState = INITIAL_POLICY_STATE
+  #reading: MachineLoadSample = EMPTY_LOAD_SAMPLE
+  #decision: WorkerPolicyDecision
   #override: CpuOverride | undefined
   #timer: Timer | undefined
   #isOver = false
@@ -57,7 +57,7 @@ export class PolicyController implements Disposable {
 
   constructor(deps: PolicyControllerDeps, settings: PolicySettings) {
     this.#deps = deps
-    this.#localTimeOf = deps.localTimeOf ?? localTimeIn()
+    this.#localTimeOf = deps.localTimeOf ?? localTimeConverter()
     this.#settings = settings
     // With no load sample yet, load-based policies start at their minimum.
     this.#decision = this.#step()
@@ -73,14 +73,14 @@ export class PolicyController implements Disposable {
     this.#timer?.cancel()
   }
 
-  get decision(): PolicyDecision {
+  get decision(): WorkerPolicyDecision {
     return this.#decision
   }
 
   /** Replaces the policy settings, e.g. after a configuration reload. */
   setPolicy(settings: PolicySettings): void {
     // Discard the last load sample, since the new policy may need other sensors.
-    if (settings.name !== this.#settings.name) this.#reading = EMPTY_READING
+    if (settings.name !== this.#settings.name) this.#reading = EMPTY_LOAD_SAMPLE
     this.#settings = settings
     this.#edge = undefined
     this.#apply()
@@ -109,7 +109,7 @@ export class PolicyController implements Disposable {
   }
 
   /** The policy status reported to the coordinator, with its end time if known. */
-  get note(): PolicyWire {
+  get note(): SharingPolicyWire {
     const { policy: name, cpus, reason, cause } = this.#decision
     const untilWall = this.#untilWall()
     const until =
@@ -133,7 +133,7 @@ export class PolicyController implements Disposable {
     try {
       this.#reading = await read(this.#decision.policy)
     } catch (error) {
-      this.#reading = { ...EMPTY_READING, missing: [messageOf(error)] }
+      this.#reading = { ...EMPTY_LOAD_SAMPLE, missing: [messageOf(error)] }
     }
     if (this.#isOver) return
     const missing = this.#reading.missing.join('; ')
@@ -144,12 +144,12 @@ export class PolicyController implements Disposable {
     this.#arm()
   }
 
-  #step(): PolicyDecision {
+  #step(): WorkerPolicyDecision {
     const { clock, machine } = this.#deps
     const nowMs = clock.nowMs()
     const { untilMs = null } = this.#override ?? {}
     if (untilMs !== null && untilMs <= nowMs) this.#override = undefined
-    const { state, decision } = evaluatePolicy(this.#state, {
+    const { state, decision } = evaluateWorkerPolicy(this.#state, {
       settings: this.#settings,
       machine: machine(),
       reading: this.#reading,
@@ -206,7 +206,7 @@ export class PolicyController implements Disposable {
     const edge = this.#edge
     const isOver = (edge?.atWallMs ?? Number.POSITIVE_INFINITY) <= wallMs
     if (edge === undefined || edge.window !== window || isOver)
-      this.#edge = { window, atWallMs: nextChangeMs(windows, wallMs, this.#localTimeOf) }
+      this.#edge = { window, atWallMs: nextWindowChangeMs(windows, wallMs, this.#localTimeOf) }
     return this.#edge?.atWallMs
   }
 

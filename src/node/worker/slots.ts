@@ -5,12 +5,12 @@
  * override limits both kinds.
  */
 import type { Worker } from '../../build/worker.ts'
-import type { PolicyWire } from '../../wire/machines/policy.ts'
+import type { SharingPolicyWire } from '../../wire/machines/policy.ts'
 import type { Resources } from '../../wire/work/work-messages.ts'
 import type { LocalBuildCpuPool } from './local-build-cpus.ts'
 import type { PolicyController } from './policy-controller.ts'
 
-export interface SlotsDeps {
+export interface WorkerCpuDividerDeps {
   readonly keeper: Pick<PolicyController, 'decision' | 'note'>
   readonly takers: LocalBuildCpuPool
   readonly capacity: () => Resources
@@ -18,12 +18,12 @@ export interface SlotsDeps {
   readonly onChange: () => void
 }
 
-export class Slots {
-  readonly #deps: SlotsDeps
+export class WorkerCpuDivider {
+  readonly #deps: WorkerCpuDividerDeps
   /** Resources left for mesh builds after the policy and local builds. */
   #limit: Pick<Resources, 'cpus' | 'memoryBytes'> | undefined
 
-  constructor(deps: SlotsDeps) {
+  constructor(deps: WorkerCpuDividerDeps) {
     this.#deps = deps
     deps.takers.follow(() => this.#divide())
     this.refresh()
@@ -40,7 +40,7 @@ export class Slots {
   }
 
   /** Human-readable explanation of `offered`. */
-  get note(): PolicyWire {
+  get note(): SharingPolicyWire {
     const { keeper, takers } = this.#deps
     const { note } = keeper
     if (takers.taken === 0) return note

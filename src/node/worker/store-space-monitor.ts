@@ -1,7 +1,7 @@
 /** Tracks whether this node's store has disk space for more jobs, with an explanation for users. */
 import { formatSize } from '../../base/units.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import type { Space } from '../../store/retention/space.ts'
+import type { StoreSpaceReport } from '../../store/retention/space.ts'
 
 /** Why blobs cannot be moved to store nodes to free space. */
 export interface StoreSpaceProblem {
@@ -64,7 +64,7 @@ export class StoreSpaceMonitor implements Disposable {
 }
 
 function roomOf(
-  space: Space,
+  space: StoreSpaceReport,
   directory: string,
   { problem, isStuck }: StoreSpaceProblem,
 ): StoreSpaceStatus {

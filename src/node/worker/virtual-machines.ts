@@ -5,11 +5,11 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import type { Build, BuildSpec, Executor, Isolator } from '../../build/executor/executor.ts'
+import type { Build, BuildSpec, Executor, IsolationBackend } from '../../build/executor/executor.ts'
 import { RefusedBuild } from '../../build/executor/refused-build.ts'
-import { vmText, type VmOffer } from '../../build/probe/vm-offer.ts'
+import { formatVmSupport, type GuestVmSupport } from '../../build/probe/vm-offer.ts'
 import { findVmPrerequisites } from '../../build/probe/vm-prerequisites.ts'
-import type { Launcher } from '../../build/vm/guest-build.ts'
+import type { PreparedVmLaunch } from '../../build/vm/guest-build.ts'
 import { VmExecutor } from '../../build/vm/vm-executor.ts'
 import type { Config } from '../config/config.ts'
 import type { Machine } from './machine.ts'
@@ -29,10 +29,10 @@ interface Tried {
   /** Fingerprint of the VM components and KVM availability at the time of the test. */
   readonly stamp: string
   readonly atMs: number
-  readonly offer: VmOffer
+  readonly offer: GuestVmSupport
 }
 
-export class VirtualMachines implements Isolator, AsyncDisposable {
+export class VirtualMachines implements IsolationBackend, AsyncDisposable {
   readonly #deps: VirtualMachinesDeps
   readonly #config: Pick<Config, 'data' | 'isolation' | 'vm'>
   readonly #lifetime = new AbortController()
@@ -58,7 +58,7 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
   }
 
   /** Returns a launcher for an interactive shell in the job's VM. Throws MESH0604. */
-  async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<Launcher> {
+  async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<PreparedVmLaunch> {
     try {
       if (this.#executor === undefined) throw new Error('this node was started without --vm')
       return await this.#executor.shellOf(spec, signal)
@@ -107,7 +107,7 @@ export class VirtualMachines implements Isolator, AsyncDisposable {
       this.#tried.set(system, { stamp, atMs: clock.nowMs(), offer })
       if (offer.why !== before?.offer.why)
         log.info(
-          { system, guests: vmText(offer), reason: offer.why },
+          { system, guests: formatVmSupport(offer), reason: offer.why },
           'virtual machines were tried',
         )
       machine.offerVms([...this.#tried.values()].map((tried) => tried.offer))

@@ -2,19 +2,19 @@
  * Caches, per job class, which nodes could run its jobs and which of those are online. Listing many jobs then costs one
  * computation per class.
  */
-import { listSome } from '../../base/units.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import { formatTruncatedList } from '../../base/units.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import { describeNodeMismatch, mayEverStart } from '../match/match.ts'
 import type { WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
-import type { WaitClass } from '../../wire/api/api.ts'
+import type { WaitReasonKind } from '../../wire/api/api.ts'
 
 /** What the closest node lacks, for a class that no node can ever run. */
 type Misfit = ReturnType<typeof describeNodeMismatch>
 
-export interface ClassView {
+export interface ClassNodeMatches {
   /** Nodes that match now, or may match once they are online, free or probed. */
   readonly possible: readonly NodeEntry[]
   /** The possible nodes that are connected and ready. */
@@ -37,23 +37,23 @@ export interface ClassView {
 /** Maximum number of cached classes; the cache is cleared when full. */
 const CLASSES_MAX = 4_096
 
-export class ClassViews {
-  readonly #ledger: Ledger
-  readonly #profiles: NodeProfiles
+export class ClassNodeMatchCache {
+  readonly #ledger: SchedulerContext
+  readonly #profiles: NodePlacementIndex
   /** The nodes that could ever satisfy each requirement, by requirement key. */
-  readonly #possible = new Map<string, Pick<ClassView, 'possible' | 'misfit'>>()
+  readonly #possible = new Map<string, Pick<ClassNodeMatches, 'possible' | 'misfit'>>()
   #version = -1
-  readonly #views = new Map<string, ClassView>()
+  readonly #views = new Map<string, ClassNodeMatches>()
   #turn = -1
   /** Number of classes evaluated so far. Tests use it to measure cost. */
   judgedCount = 0
 
-  constructor(ledger: Ledger, profiles: NodeProfiles) {
+  constructor(ledger: SchedulerContext, profiles: NodePlacementIndex) {
     this.#ledger = ledger
     this.#profiles = profiles
   }
 
-  of(requirement: Requirement): ClassView {
+  of(requirement: Requirement): ClassNodeMatches {
     // The cache is valid until the next scheduler event.
     if (this.#turn !== this.#ledger.turn || this.#views.size >= CLASSES_MAX) {
       this.#turn = this.#ledger.turn
@@ -73,7 +73,7 @@ export class ClassViews {
     }
     const present = possible.filter(isNodeReady)
     const counted = { possible, present, awayCount, workerCount }
-    const view: ClassView = {
+    const view: ClassNodeMatches = {
       ...counted,
       cpuCount,
       misfit,
@@ -86,7 +86,7 @@ export class ClassViews {
   }
 
   /** Returns the nodes that could ever satisfy the requirement. Cached until a node's capabilities change. */
-  #possibleFor(requirement: Requirement): Pick<ClassView, 'possible' | 'misfit'> {
+  #possibleFor(requirement: Requirement): Pick<ClassNodeMatches, 'possible' | 'misfit'> {
     const { nodes } = this.#ledger
     const profiles = this.#profiles
     if (this.#version !== profiles.version || this.#possible.size >= CLASSES_MAX) {
@@ -124,7 +124,7 @@ function briefOf({
   present,
   awayCount,
   workerCount,
-}: Pick<ClassView, 'possible' | 'present' | 'awayCount' | 'workerCount'>): string {
+}: Pick<ClassNodeMatches, 'possible' | 'present' | 'awayCount' | 'workerCount'>): string {
   if (possible.length === 0) return `0/${workerCount} could build this`
   const building = present.filter(({ allocated }) => allocated.cpus > 0).length
   const there = `${building}/${present.length} building`
@@ -138,13 +138,13 @@ function busyTextOf(present: readonly NodeEntry[]): string {
     policy?.cpus === 0 && bundle === undefined ? [`${record.name}: ${policy.reason}`] : [],
   )
   if (closed.length > 0 && closed.length === present.length)
-    return `no matching node offers CPUs to builds now (${listSome(closed)})`
+    return `no matching node offers CPUs to builds now (${formatTruncatedList(closed)})`
   const subtrees = present.filter(({ bundle }) => bundle !== undefined)
   const nodeCount = present.length - subtrees.length
   const nodes =
     nodeCount === 1 ? 'the 1 matching node is busy' : `all ${nodeCount} matching nodes are busy`
   if (subtrees.length === 0) return nodes
-  const below = `there is no free capacity below ${listSome(subtrees.map(({ record }) => record.name))}`
+  const below = `there is no free capacity below ${formatTruncatedList(subtrees.map(({ record }) => record.name))}`
   return nodeCount === 0 ? below : `${nodes}, and ${below}`
 }
 
@@ -159,9 +159,9 @@ function absenceReason(possible: readonly NodeEntry[]): WaitReason {
     possible.every(({ state }) => states.includes(state))
   const which =
     possible.length === 1 ? 'the 1 matching node is' : `all ${possible.length} matching nodes are`
-  const list = listSome(named)
-  const by = (wait: WaitClass, text: string): WaitReason => ({ class: wait, text })
-  const noted = listSome(possible.map(({ record, note }) => `${record.name}: ${note}`))
+  const list = formatTruncatedList(named)
+  const by = (wait: WaitReasonKind, text: string): WaitReason => ({ class: wait, text })
+  const noted = formatTruncatedList(possible.map(({ record, note }) => `${record.name}: ${note}`))
   if (all('draining', 'drained')) return by('drain', `${which} drained: ${noted}`)
   if (all('quarantined')) return by('quarantined', `${which} in quarantine: ${noted}`)
   if (all('sleeping', 'waking')) return by('power', `waiting for power: ${which} off: ${list}`)

@@ -1,5 +1,9 @@
 /** Selects the requirements that `mesh why` shows, and finds the node closest to matching. */
-import type { RequirementVerdict, WhyGroup, WhyNode } from '../../wire/api/api.ts'
+import type {
+  RequirementVerdict,
+  NodeGroupVerdicts,
+  NodeMatchVerdicts,
+} from '../../wire/api/api.ts'
 import { mismatchScoreOf } from './groups.ts'
 
 /** Whether the verdict is for an implicit requirement that the node meets. Such rows are hidden. */
@@ -36,8 +40,8 @@ export function shownRequirements(
  * node has no permanent mismatch.
  */
 export function describeClosestNode(
-  nodes: readonly WhyNode[],
-  groups: readonly WhyGroup[],
+  nodes: readonly NodeMatchVerdicts[],
+  groups: readonly NodeGroupVerdicts[],
 ): string | undefined {
   const rows: readonly {
     readonly title: string
@@ -61,7 +65,7 @@ export function describeClosestNode(
   return `${closest.title} fails ${failing.length} of ${shown.length} (${reasons.join('; ')}). This cannot change by waiting.`
 }
 
-const countOf = (groups: readonly WhyGroup[]): number =>
+const countOf = (groups: readonly NodeGroupVerdicts[]): number =>
   groups.reduce((sum, { count }) => sum + count, 0)
 
 /** Formats a permanent mismatch, e.g. `memory 32 GiB asked, 16 GiB total`. */

@@ -2,29 +2,34 @@
  * Implements `mesh why`: a step's wait reason, the node/requirement matrix, queue position, expected start and
  * suggested fixes.
  *
- * Read-only, and covers direct children only. The driver queries relays and adds their responses with `mergeWhy`.
+ * Read-only, and covers direct children only. The driver queries relays and adds their responses with `mergeRelayExplanations`.
  */
 import { plural } from '../../base/units.ts'
 import {
-  WHY_NODES_MAX,
+  EXPLAINED_NODES_MAX,
   type JobState,
-  type WhyResponse,
-  type WhyNode,
-  type WhyPart,
+  type JobWaitExplanation,
+  type NodeMatchVerdicts,
+  type SubtreeWaitExplanation,
 } from '../../wire/api/api.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { WaitReasons } from './reason.ts'
-import { isNodeReady, isWorker, type ClassViews, type ClassView } from './class-view.ts'
-import type { Queues } from '../queue/queue.ts'
+import {
+  isNodeReady,
+  isWorker,
+  type ClassNodeMatchCache,
+  type ClassNodeMatches,
+} from './class-view.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { QueueOrder } from './order.ts'
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { WaitingJobs } from '../plan/waiting.ts'
 import type { OutputReplication } from '../plan/copies.ts'
 import { cpuOverrideOfSteps } from '../state/cpu-range.ts'
-import type { Moment } from '../state/events.ts'
+import type { EventTime } from '../state/events.ts'
 import {
-  isLive,
-  runnerOf,
+  isAttemptLive,
+  executingNodeOf,
   waitingSinceOf,
   type Attempt,
   type Job,
@@ -32,11 +37,15 @@ import {
   type WaitReason,
 } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { groupsOf, mismatchScoreOf } from './groups.ts'
-import { completeWhy, mergeWhy, type WhyContext } from './merge.ts'
-import { rowOf } from './rows.ts'
+import { groupNodesByMismatch, mismatchScoreOf } from './groups.ts'
+import {
+  completeWaitExplanation,
+  mergeRelayExplanations,
+  type WaitExplanationContext,
+} from './merge.ts'
+import { nodeMatchRow } from './rows.ts'
 import { pauseReasonOf } from './pause.ts'
-import { pressuresOf, type QueuePressure } from './pressures.ts'
+import { classBacklogsOf, type ClassBacklog } from './pressures.ts'
 import { estimateStart, type StartEstimate } from './start.ts'
 import { formatRoughDuration } from './duration-text.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -45,8 +54,8 @@ import type { Sessions } from '../work/sessions.ts'
 interface Parts {
   readonly sessions: Sessions
   readonly reasons: WaitReasons
-  readonly views: ClassViews
-  readonly queues: Queues
+  readonly views: ClassNodeMatchCache
+  readonly queues: JobClassQueues
   readonly order: QueueOrder
   readonly ends: EndTimeEstimator
   readonly waiting: WaitingJobs
@@ -54,10 +63,10 @@ interface Parts {
 }
 
 export class Explainer {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -82,16 +91,21 @@ export class Explainer {
   }
 
   /** Evaluates the requirement against each directly attached worker. */
-  rowsOf(requirement: Requirement, job: Job | undefined, nowMs: number): WhyNode[] {
+  rowsOf(requirement: Requirement, job: Job | undefined, nowMs: number): NodeMatchVerdicts[] {
     return this.#workers()
       .filter(({ bundle }) => bundle === undefined)
       .map((node) => this.rowOf(requirement, node, job, nowMs))
   }
 
-  rowOf(requirement: Requirement, node: NodeEntry, job: Job | undefined, nowMs: number): WhyNode {
+  rowOf(
+    requirement: Requirement,
+    node: NodeEntry,
+    job: Job | undefined,
+    nowMs: number,
+  ): NodeMatchVerdicts {
     const obstacle =
       job?.phase === 'waiting' ? this.#parts.reasons.obstacleOf(job, requirement, node) : undefined
-    return rowOf(requirement, node, job, {
+    return nodeMatchRow(requirement, node, job, {
       nowMs,
       obstacle:
         obstacle === undefined
@@ -101,21 +115,25 @@ export class Explainer {
   }
 
   /** Returns this relay's response to a `why` query from its parent, covering its direct workers. */
-  partOf(requirement: Requirement, by: string, { nowMs, wallMs }: Moment): WhyPart {
+  partOf(
+    requirement: Requirement,
+    by: string,
+    { nowMs, wallMs }: EventTime,
+  ): SubtreeWaitExplanation {
     const rows = this.rowsOf(requirement, undefined, nowMs)
     return {
       by,
       asOf: new Date(wallMs).toISOString(),
-      nodes: closestFirst(rows).slice(0, WHY_NODES_MAX),
-      groups: groupsOf(rows),
+      nodes: closestFirst(rows).slice(0, EXPLAINED_NODES_MAX),
+      groups: groupNodesByMismatch(rows),
       count: rows.length,
       unknown: [],
     }
   }
 
   /** Returns the backlog of each job class that waits for capacity. */
-  pressures(nowMs: number): QueuePressure[] {
-    return pressuresOf(this.#ledger, this.#parts, nowMs)
+  pressures(nowMs: number): ClassBacklog[] {
+    return classBacklogsOf(this.#ledger, this.#parts, nowMs)
   }
 
   /** Returns the children that are relays, which must be queried about their subtrees. */
@@ -124,7 +142,7 @@ export class Explainer {
   }
 
   /** Explains the step's state from local data only. `onlyNode` is a node name or a peer id prefix. */
-  why(step: Step, state: JobState, moment: Moment, onlyNode?: string): WhyResponse {
+  why(step: Step, state: JobState, moment: EventTime, onlyNode?: string): JobWaitExplanation {
     const { nowMs, wallMs } = moment
     const reason = this.reasonOf(step, nowMs)
     const requirement = this.requirementOf(step)
@@ -150,7 +168,7 @@ export class Explainer {
         : undefined
     const { limitMs, untilMs } = this.#parts.waiting.patienceOf(step)
     const shown = onlyNode === undefined ? rows : rows.filter((row) => isNamed(row, onlyNode))
-    return completeWhy(
+    return completeWaitExplanation(
       {
         v: 1,
         job: step.id,
@@ -162,7 +180,7 @@ export class Explainer {
         ...(reason?.brief === undefined ? {} : { brief: reason.brief }),
         waitedMs: Math.round(waitedMs),
         nodes: shown,
-        groups: groupsOf(rows),
+        groups: groupNodesByMismatch(rows),
         nodeCount: rows.length,
         position: place === undefined ? null : { n: place.n, of: place.of },
         etaMs: start?.inMs ?? null,
@@ -180,26 +198,31 @@ export class Explainer {
 
   /** Merges the relays' responses into a result of `why`. `unknown` lists the relays that did not respond. */
   merge(
-    why: WhyResponse,
+    why: JobWaitExplanation,
     step: Step,
     answers: {
-      readonly parts: readonly WhyPart[]
+      readonly parts: readonly SubtreeWaitExplanation[]
       readonly unknown: readonly string[]
       readonly onlyNode?: string | undefined
     },
-  ): WhyResponse {
+  ): JobWaitExplanation {
     const unknown = new Set(answers.unknown)
     // An offline relay cannot be queried.
     for (const { connected, record } of this.speakers()) if (!connected) unknown.add(record.name)
-    return mergeWhy(why, answers.parts, [...unknown], this.#completion(step, answers.onlyNode))
+    return mergeRelayExplanations(
+      why,
+      answers.parts,
+      [...unknown],
+      this.#completion(step, answers.onlyNode),
+    )
   }
 
   /** Returns the nodes that could satisfy the requirement, and which of them are ready. */
-  viewOf(requirement: Requirement): ClassView {
+  viewOf(requirement: Requirement): ClassNodeMatches {
     return this.#parts.views.of(requirement)
   }
 
-  #completion(step: Step, onlyNode: string | undefined): WhyContext {
+  #completion(step: Step, onlyNode: string | undefined): WaitExplanationContext {
     const { possible } = this.#parts.views.of(this.requirementOf(step))
     return {
       step,
@@ -258,9 +281,9 @@ export class Explainer {
         return `${name} does not wait: it needs ${failedBelow(step)}, which failed`
       case 'blocked':
       case 'open': {
-        const attempt = step.job?.attempts.find(isLive)
+        const attempt = step.job?.attempts.find(isAttemptLive)
         if (attempt === undefined) return `${name} is about to start`
-        const where = `${attempt.state} on ${runnerOf(attempt).name}`
+        const where = `${attempt.state} on ${executingNodeOf(attempt).name}`
         const node = this.#ledger.nodes.get(attempt.node.peerId)
         if (node?.connected === false)
           return `${name} was ${where}, which is offline now: another node takes it unless that one is back soon`
@@ -293,7 +316,7 @@ function slotsText({ job }: Step, { allotted }: Attempt): string {
 }
 
 /** Returns how long the step has been queued or, for a blocked step, the time since submission. */
-function waitedOf(step: Step, { nowMs, wallMs }: Moment): number {
+function waitedOf(step: Step, { nowMs, wallMs }: EventTime): number {
   const { job, phase, request } = step
   if (phase === 'open' && job !== undefined) return Math.max(0, nowMs - waitingSinceOf(step, job))
   return phase === 'blocked' ? Math.max(0, wallMs - request.wire.submittedAtWall) : 0
@@ -304,8 +327,8 @@ function mayStartByItself(reason: WaitReason | undefined): boolean {
   return ['busy', 'share', 'faster', 'reserved'].includes(reason?.class ?? '')
 }
 
-const isNamed = ({ node, peerId = '' }: WhyNode, text: string): boolean =>
+const isNamed = ({ node, peerId = '' }: NodeMatchVerdicts, text: string): boolean =>
   node === text || (text.length >= 12 && peerId.startsWith(text))
 
-const closestFirst = (rows: readonly WhyNode[]): WhyNode[] =>
+const closestFirst = (rows: readonly NodeMatchVerdicts[]): NodeMatchVerdicts[] =>
   rows.toSorted((a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts))

@@ -1,7 +1,7 @@
 /** Suggests fixes for a waiting job, each with a graph file location or a command. */
-import { formatSize, listSome } from '../../base/units.ts'
-import type { RequirementVerdict, WaitClass, WhyGroup } from '../../wire/api/api.ts'
-import { ONLY_IMAGES, ONLY_VM } from '../match/match.ts'
+import { formatSize, formatTruncatedList } from '../../base/units.ts'
+import type { RequirementVerdict, WaitReasonKind, NodeGroupVerdicts } from '../../wire/api/api.ts'
+import { IMAGES_ONLY_LABEL, VM_ONLY_LABEL } from '../match/match.ts'
 import type { Step } from '../state/model.ts'
 
 export interface Fix {
@@ -12,15 +12,15 @@ export interface Fix {
 
 export interface FixContext {
   readonly step: Step
-  readonly class: WaitClass | null
+  readonly class: WaitReasonKind | null
   /** All nodes, grouped by the requirements that they pass and fail. */
-  readonly groups: readonly WhyGroup[]
+  readonly groups: readonly NodeGroupVerdicts[]
   /** Matching nodes that are unavailable, with the reason. */
   readonly away: readonly { readonly name: string; readonly state: string; readonly note: string }[]
   readonly hasOthersAhead: boolean
 }
 
-export function fixesOf(context: FixContext): Fix[] {
+export function suggestFixes(context: FixContext): Fix[] {
   const { step, away } = context
   const names = (...states: readonly string[]): string[] =>
     away.filter(({ state }) => states.includes(state)).map(({ name }) => name)
@@ -144,16 +144,16 @@ function relaxed(step: Step, verdict: RequirementVerdict, most: number): Fix | u
     case 'kernel':
       return { text: 'name an image with a kernel in needs.kernel', how: 'mesh image ls' }
     case 'isolation':
-      if (verdict.have === ONLY_VM)
+      if (verdict.have === VM_ONLY_LABEL)
         return { text: 'set needs.isolation = "vm"', how: placeOf(step, 'sealed') }
-      if (verdict.want === 'vm' && verdict.have !== ONLY_IMAGES)
+      if (verdict.want === 'vm' && verdict.have !== IMAGES_ONLY_LABEL)
         return {
           text: 'let a worker run virtual machines; it tells what it lacks:',
           how: 'mesh-node guess-env --vm',
         }
       // Do not suggest dropping the image: that would change the job itself.
       if (verdict.want.includes('image')) return undefined
-      if (verdict.have === ONLY_IMAGES)
+      if (verdict.have === IMAGES_ONLY_LABEL)
         return {
           text: 'name an image with programs of that system in needs.image',
           how: 'mesh image ls',
@@ -205,13 +205,16 @@ function awayFixes(names: (...states: readonly string[]) => string[], isFreeable
   const quarantined = names('quarantined')
   return [
     ...(off.length > 0
-      ? [{ text: `start ${off.length === 1 ? '' : 'one of '}${listSome(off)}`, how: '' }]
+      ? [{ text: `start ${off.length === 1 ? '' : 'one of '}${formatTruncatedList(off)}`, how: '' }]
       : []),
     ...(full.length > 0
       ? [
           isFreeable
-            ? { text: `free disk space on ${listSome(full)}`, how: 'mesh gc' }
-            : { text: `see what fills ${listSome(full)}, and what helps`, how: 'mesh du' },
+            ? { text: `free disk space on ${formatTruncatedList(full)}`, how: 'mesh gc' }
+            : {
+                text: `see what fills ${formatTruncatedList(full)}, and what helps`,
+                how: 'mesh du',
+              },
         ]
       : []),
     ...undrainFixes([...drained, ...quarantined]),

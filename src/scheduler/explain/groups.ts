@@ -4,18 +4,18 @@
  */
 import { formatSize } from '../../base/units.ts'
 import {
-  WHY_GROUPS_MAX,
+  EXPLAINED_NODE_GROUPS_MAX,
   type RequirementVerdict,
-  type WhyGroup,
-  type WhyNode,
+  type NodeGroupVerdicts,
+  type NodeMatchVerdicts,
 } from '../../wire/api/api.ts'
 
 /** Maximum number of node names listed per group. */
 const NAMES_MAX = 5
 
-/** Groups the nodes, closest match first. Groups beyond WHY_GROUPS_MAX are merged into the last one. */
-export function groupsOf(nodes: readonly WhyNode[]): WhyGroup[] {
-  const kinds = new Map<string, WhyNode[]>()
+/** Groups the nodes, closest match first. Groups beyond EXPLAINED_NODE_GROUPS_MAX are merged into the last one. */
+export function groupNodesByMismatch(nodes: readonly NodeMatchVerdicts[]): NodeGroupVerdicts[] {
+  const kinds = new Map<string, NodeMatchVerdicts[]>()
   for (const node of nodes) {
     const key = kindOf(node)
     const kind = kinds.get(key)
@@ -27,8 +27,8 @@ export function groupsOf(nodes: readonly WhyNode[]): WhyGroup[] {
       mismatchScoreOf(a[0]?.verdicts ?? []) - mismatchScoreOf(b[0]?.verdicts ?? []) ||
       b.length - a.length,
   )
-  const shown = sorted.slice(0, WHY_GROUPS_MAX - 1)
-  const rest = sorted.slice(WHY_GROUPS_MAX - 1).flat()
+  const shown = sorted.slice(0, EXPLAINED_NODE_GROUPS_MAX - 1)
+  const rest = sorted.slice(EXPLAINED_NODE_GROUPS_MAX - 1).flat()
   if (rest.length > 0) shown.push(rest)
   const titles = titlesOf(shown)
   return shown.map((kind, at) => ({
@@ -47,8 +47,8 @@ export function mismatchScoreOf(verdicts: readonly RequirementVerdict[]): number
 }
 
 /** Combines groups from several responses that have the same title and outcomes. */
-export function mergeGroups(groups: readonly WhyGroup[]): WhyGroup[] {
-  const kinds = new Map<string, WhyGroup>()
+export function mergeGroups(groups: readonly NodeGroupVerdicts[]): NodeGroupVerdicts[] {
+  const kinds = new Map<string, NodeGroupVerdicts>()
   for (const group of groups) {
     const key = `${group.title} ${kindOf(group)}`
     const before = kinds.get(key)
@@ -68,11 +68,11 @@ export function mergeGroups(groups: readonly WhyGroup[]): WhyGroup[] {
     .toSorted(
       (a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts) || b.count - a.count,
     )
-    .slice(0, WHY_GROUPS_MAX)
+    .slice(0, EXPLAINED_NODE_GROUPS_MAX)
 }
 
 interface Judged {
-  readonly cpus?: WhyNode['cpus']
+  readonly cpus?: NodeMatchVerdicts['cpus']
   readonly verdicts: readonly RequirementVerdict[]
 }
 
@@ -88,7 +88,7 @@ const kindOf = ({ verdicts }: Judged): string =>
     .join('\n')
 
 /** Merges several nodes into one column: differing amounts become their maximum, and CPU counts are summed. */
-function mergeAll(kind: readonly Judged[]): Required<Pick<WhyGroup, 'cpus' | 'verdicts'>> {
+function mergeAll(kind: readonly Judged[]): Required<Pick<NodeGroupVerdicts, 'cpus' | 'verdicts'>> {
   const cpus = { total: 0, busy: 0 }
   for (const one of kind) {
     cpus.total += one.cpus?.total ?? 0
@@ -133,7 +133,7 @@ function mergedBrief(
  * Titles each group by its common name prefix or architecture if that is unique among groups of several nodes, and
  * otherwise by its first node.
  */
-function titlesOf(kinds: readonly (readonly WhyNode[])[]): string[] {
+function titlesOf(kinds: readonly (readonly NodeMatchVerdicts[])[]): string[] {
   const several = kinds.map((kind) => (kind.length > 1 ? kind : []))
   const prefixes = several.map((kind) => prefixOf(kind.map(({ node }) => node)))
   const isOwn = (names: readonly (string | undefined)[], at: number): boolean =>
@@ -156,7 +156,7 @@ function prefixOf(names: readonly string[]): string | undefined {
 }
 
 /** Returns the architecture that all nodes of the group share, if any, e.g. `x86_64`. */
-function systemOf(kind: readonly WhyNode[]): string | undefined {
+function systemOf(kind: readonly NodeMatchVerdicts[]): string | undefined {
   const systems = new Set(
     kind.map(
       ({ verdicts }) => verdicts.find(({ requirement }) => requirement === 'system')?.have ?? '',

@@ -1,38 +1,38 @@
 /** Merges the coordinator's `mesh why` result with the relays' responses, and lists relays that did not respond. */
-import { listSome } from '../../base/units.ts'
+import { formatTruncatedList } from '../../base/units.ts'
 import {
-  WHY_NODES_MAX,
+  EXPLAINED_NODES_MAX,
   type RequirementVerdict,
-  type WhyResponse,
-  type WhyGroup,
-  type WhyNode,
-  type WhyPart,
+  type JobWaitExplanation,
+  type NodeGroupVerdicts,
+  type NodeMatchVerdicts,
+  type SubtreeWaitExplanation,
 } from '../../wire/api/api.ts'
 import { describeClosestNode, shownRequirements } from './closest.ts'
-import { fixesOf, fixText, type FixContext } from './fixes.ts'
-import { groupsOf, mismatchScoreOf, mergeGroups } from './groups.ts'
+import { suggestFixes, fixText, type FixContext } from './fixes.ts'
+import { groupNodesByMismatch, mismatchScoreOf, mergeGroups } from './groups.ts'
 
-/** The context that `completeWhy` needs in addition to the node rows. */
-export interface WhyContext extends Pick<FixContext, 'step' | 'away'> {
+/** The context that `completeWaitExplanation` needs in addition to the node rows. */
+export interface WaitExplanationContext extends Pick<FixContext, 'step' | 'away'> {
   readonly onlyNode: string | undefined
 }
 
 /** Merges the relays' responses into `why`. A relay's own row comes from its response and must not be in `why`. */
-export function mergeWhy(
-  why: WhyResponse,
-  parts: readonly WhyPart[],
+export function mergeRelayExplanations(
+  why: JobWaitExplanation,
+  parts: readonly SubtreeWaitExplanation[],
   unknown: readonly string[],
-  completion: WhyContext,
-): WhyResponse {
+  completion: WaitExplanationContext,
+): JobWaitExplanation {
   const { onlyNode } = completion
   const below = parts.flatMap((part) =>
     part.nodes
       .filter(({ node }) => onlyNode === undefined || node === onlyNode)
-      .map((node): WhyNode => ({ ...node, by: node.by ?? part.by })),
+      .map((node): NodeMatchVerdicts => ({ ...node, by: node.by ?? part.by })),
   )
   const groups = mergeGroups([...(why.groups ?? []), ...parts.flatMap((part) => part.groups)])
   const allUnknown = [...unknown, ...parts.flatMap((part) => part.unknown)]
-  return completeWhy(
+  return completeWaitExplanation(
     {
       ...why,
       ...judgedAnew(why, parts, allUnknown),
@@ -48,10 +48,10 @@ export function mergeWhy(
 
 /** Revises the wait reason using the relays' responses, since a matching node may exist in a subtree. */
 function judgedAnew(
-  why: WhyResponse,
-  parts: readonly WhyPart[],
+  why: JobWaitExplanation,
+  parts: readonly SubtreeWaitExplanation[],
   unknown: readonly string[],
-): Partial<Pick<WhyResponse, 'class' | 'summary'>> {
+): Partial<Pick<JobWaitExplanation, 'class' | 'summary'>> {
   const canAny = [...(why.groups ?? []), ...parts.flatMap(({ groups }) => groups)].some(
     ({ verdicts }) => mayMatch(verdicts),
   )
@@ -62,7 +62,7 @@ function judgedAnew(
     }
   if (why.class !== 'unsatisfiable') return {}
   const matching = parts.filter(({ groups }) => groups.some(({ verdicts }) => mayMatch(verdicts)))
-  const names = listSome(matching.map(({ by }) => by))
+  const names = formatTruncatedList(matching.map(({ by }) => by))
   if (matching.some(({ groups }) => groups.some(isThere)))
     return { class: 'busy', summary: `${why.name} waits: the nodes that match are below ${names}` }
   if (matching.length > 0)
@@ -73,49 +73,52 @@ function judgedAnew(
   if (unknown.length === 0) return {}
   return {
     class: 'subtree',
-    summary: `${why.name} waits: no node that has answered matches its requirements; what those below ${listSome(unknown)} have is not known`,
+    summary: `${why.name} waits: no node that has answered matches its requirements; what those below ${formatTruncatedList(unknown)} have is not known`,
   }
 }
 
 const mayMatch = (verdicts: readonly RequirementVerdict[]): boolean =>
   verdicts.every(({ ok, permanent }) => ok || !permanent)
 
-const isThere = ({ verdicts }: WhyGroup): boolean =>
+const isThere = ({ verdicts }: NodeGroupVerdicts): boolean =>
   mayMatch(verdicts) && verdicts.some(({ requirement, ok }) => requirement === 'state' && ok)
 
 /** Merges a relay's own response with those of its child relays. */
-export function mergeWhyParts(
-  own: WhyPart,
-  below: readonly WhyPart[],
+export function mergeSubtreeExplanations(
+  own: SubtreeWaitExplanation,
+  below: readonly SubtreeWaitExplanation[],
   unknown: readonly string[],
-): WhyPart {
+): SubtreeWaitExplanation {
   return {
     ...own,
     nodes: [
       ...own.nodes,
       ...below.flatMap((part) =>
-        part.nodes.map((node): WhyNode => ({ ...node, by: node.by ?? part.by })),
+        part.nodes.map((node): NodeMatchVerdicts => ({ ...node, by: node.by ?? part.by })),
       ),
     ]
       .toSorted((a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts))
-      .slice(0, WHY_NODES_MAX),
+      .slice(0, EXPLAINED_NODES_MAX),
     groups: mergeGroups([...own.groups, ...below.flatMap((part) => part.groups)]),
     count: own.count + sumOf(below),
     unknown: [...own.unknown, ...unknown, ...below.flatMap((part) => part.unknown)],
   }
 }
 
-const sumOf = (parts: readonly WhyPart[]): number =>
+const sumOf = (parts: readonly SubtreeWaitExplanation[]): number =>
   parts.reduce((sum, { count }) => sum + count, 0)
 
 /** Fills in the fields derived from the node rows: requirements to show, closest node and suggested fixes. */
-export function completeWhy(why: WhyResponse, { step, away }: WhyContext): WhyResponse {
-  const groups = why.groups ?? groupsOf(why.nodes)
+export function completeWaitExplanation(
+  why: JobWaitExplanation,
+  { step, away }: WaitExplanationContext,
+): JobWaitExplanation {
+  const groups = why.groups ?? groupNodesByMismatch(why.nodes)
   const canCross = step.derivation.hosts.length === 0
   const context = { step, groups, away, hasOthersAhead: (why.position?.n ?? 1) > 1 }
-  const advice = fixesOf({ ...context, class: why.class })
+  const advice = suggestFixes({ ...context, class: why.class })
   if (why.class === 'inputs' && isHopeless(why, groups))
-    advice.push(...fixesOf({ ...context, class: 'unsatisfiable' }))
+    advice.push(...suggestFixes({ ...context, class: 'unsatisfiable' }))
   const closest = isHopeless(why, groups) ? describeClosestNode(why.nodes, groups) : undefined
   const systems = new Set(
     canCross && closest !== undefined
@@ -126,7 +129,7 @@ export function completeWhy(why: WhyResponse, { step, away }: WhyContext): WhyRe
     ...why,
     nodes: why.nodes
       .toSorted((a, b) => mismatchScoreOf(a.verdicts) - mismatchScoreOf(b.verdicts))
-      .slice(0, WHY_NODES_MAX),
+      .slice(0, EXPLAINED_NODES_MAX),
     groups,
     rows: shownRequirements(groups),
     notes: [...systems].map(
@@ -139,7 +142,10 @@ export function completeWhy(why: WhyResponse, { step, away }: WhyContext): WhyRe
 }
 
 /** Whether no node could run the step, even once it is unblocked. */
-function isHopeless({ class: reason, unknown }: WhyResponse, groups: readonly WhyGroup[]): boolean {
+function isHopeless(
+  { class: reason, unknown }: JobWaitExplanation,
+  groups: readonly NodeGroupVerdicts[],
+): boolean {
   if (reason === 'unsatisfiable' || reason === 'rebind') return true
   if (reason !== 'inputs' && reason !== 'held') return false
   const isKnown = unknown.length === 0 && groups.length > 0

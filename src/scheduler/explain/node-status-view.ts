@@ -1,12 +1,12 @@
 /** API views of node status: running jobs, drains and quarantines. */
 import type { DrainView, NodeView } from '../../wire/api/api.ts'
-import type { Moment } from '../state/events.ts'
-import { isLive, type Attempt } from '../state/model.ts'
+import type { EventTime } from '../state/events.ts'
+import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ActiveDrain } from '../nodes/drains.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
-import { iso, nodeCpuOverrideView } from './cpu-override-view.ts'
-import { isSelected, readSelector } from '../match/selector.ts'
+import { isoTimestamp, nodeCpuOverrideView } from './cpu-override-view.ts'
+import { isSelected, tryParseSelector } from '../match/selector.ts'
 
 /** Maximum number of attempts listed per node. */
 const RUNNING_NAMED_MAX = 20
@@ -18,7 +18,7 @@ export type NodeStatusView = Pick<NodeView, 'speed' | 'running' | 'drain' | 'qua
 export function nodeStatusView(
   scheduler: ReadonlyScheduler,
   node: NodeEntry,
-  moment: Moment,
+  moment: EventTime,
 ): NodeStatusView {
   const drain = scheduler.drains.of(node)
   const quarantined = scheduler.quarantine.of(node)
@@ -33,7 +33,7 @@ export function nodeStatusView(
           drain: {
             by: drain.by,
             reason: drain.reason,
-            at: iso(drain.atWall),
+            at: isoTimestamp(drain.atWall),
             deadline: deadlineOf(drain, moment),
           },
         }),
@@ -42,7 +42,7 @@ export function nodeStatusView(
       : {
           quarantine: {
             reason: quarantined.reason,
-            until: iso(moment.wallMs + Math.max(0, quarantined.untilMs - moment.nowMs)),
+            until: isoTimestamp(moment.wallMs + Math.max(0, quarantined.untilMs - moment.nowMs)),
           },
         }),
   }
@@ -51,14 +51,14 @@ export function nodeStatusView(
 export function drainView(
   scheduler: ReadonlyScheduler,
   drain: ActiveDrain,
-  moment: Moment,
+  moment: EventTime,
 ): DrainView {
   return {
     id: drain.id,
     selector: drain.selector,
     reason: drain.reason,
     by: drain.by,
-    at: iso(drain.atWall),
+    at: isoTimestamp(drain.atWall),
     deadline: deadlineOf(drain, moment),
     nodes: nodesSelected(scheduler, drain.selector).map((node) => {
       const running = runningOn(node)
@@ -78,7 +78,7 @@ export function drainView(
 
 /** Returns up to NODES_NAMED_MAX directly attached nodes that match the selector. */
 export function nodesSelected({ nodes }: ReadonlyScheduler, selector: string): NodeEntry[] {
-  const terms = readSelector(selector)
+  const terms = tryParseSelector(selector)
   if (terms === undefined) return []
   return [...nodes.values()]
     .filter((node) => node.bundle === undefined && isSelected(terms, node))
@@ -89,7 +89,7 @@ export function nodesSelected({ nodes }: ReadonlyScheduler, selector: string): N
 function runningOn(node: NodeEntry): Attempt[] {
   return [...node.attempts]
     .flatMap((attempt) => [...(attempt.job.slot?.running ?? [attempt])])
-    .filter(isLive)
+    .filter(isAttemptLive)
     .toSorted((a, b) => a.startedAtWall - b.startedAtWall)
 }
 
@@ -97,14 +97,14 @@ function runningOn(node: NodeEntry): Attempt[] {
 export function runningCountOf(node: NodeEntry): number {
   let count = 0
   for (const attempt of node.attempts)
-    if (isLive(attempt)) count += attempt.job.slot?.running.size ?? 1
+    if (isAttemptLive(attempt)) count += attempt.job.slot?.running.size ?? 1
   for (const { finished } of node.relayed.values()) if (finished === undefined) count += 1
   return count
 }
 
 /** Counts slots with no reported job. Each may have started one since its worker's last report. */
 const silentSlotCountOf = ({ attempts }: NodeEntry): number =>
-  [...attempts].filter((one) => isLive(one) && one.job.slot?.running.size === 0).length
+  [...attempts].filter((one) => isAttemptLive(one) && one.job.slot?.running.size === 0).length
 
 function jobOf({ job }: Attempt): { job: string; name: string } {
   for (const step of [...job.waiters, ...job.shownBy])
@@ -112,6 +112,6 @@ function jobOf({ job }: Attempt): { job: string; name: string } {
   return { job: job.id, name: '' }
 }
 
-function deadlineOf({ endMs }: ActiveDrain, moment: Moment): string | null {
-  return Number.isFinite(endMs) ? iso(moment.wallMs + (endMs - moment.nowMs)) : null
+function deadlineOf({ endMs }: ActiveDrain, moment: EventTime): string | null {
+  return Number.isFinite(endMs) ? isoTimestamp(moment.wallMs + (endMs - moment.nowMs)) : null
 }

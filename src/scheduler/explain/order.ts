@@ -1,12 +1,17 @@
 /** Computes queue positions, and explains why placement deliberately delays a job. */
 import { plural } from '../../base/units.ts'
-import { compareItems, type Deferral, type QueueItem, type JobClass } from '../queue/classes.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Queues } from '../queue/queue.ts'
+import {
+  compareQueueItems,
+  type JobDeferral,
+  type QueueItem,
+  type JobClass,
+} from '../queue/classes.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { Reservations } from '../plan/reservations.ts'
 import type { CpuAllotments } from '../plan/allotments.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
-import type { ClassViews } from './class-view.ts'
+import type { ClassNodeMatchCache } from './class-view.ts'
 import type { FairShares } from '../queue/shares.ts'
 import { canStart } from '../match/match.ts'
 import type { Job, Step, WaitReason } from '../state/model.ts'
@@ -40,21 +45,21 @@ const LONG_QUEUE = 1_000
 const PLACES_OLD_MS = 1_000
 
 interface Parts {
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly reservations: Reservations
   readonly allotments: CpuAllotments
   readonly scores: FairShareScoreCache
-  readonly views: ClassViews
+  readonly views: ClassNodeMatchCache
   readonly shares: FairShares
 }
 
 export class QueueOrder {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly #sorted = new WeakMap<JobClass, Sorted>()
   #alike: Alike | undefined
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -142,11 +147,11 @@ export class QueueOrder {
       const share = home === item.home ? 1 : this.#shareOf(home, nodes)
       if (share === 0) continue
       for (const other of home.all())
-        if (other !== item && compareItems(other, item, score) < 0)
+        if (other !== item && compareQueueItems(other, item, score) < 0)
           ahead.push({ item: other, share })
     }
     return ahead
-      .toSorted((a, b) => compareItems(a.item, b.item, score))
+      .toSorted((a, b) => compareQueueItems(a.item, b.item, score))
       .map(({ item: other, share }) => ({ job: other.job, share }))
   }
 
@@ -189,7 +194,7 @@ export class QueueOrder {
     const { score } = this.#parts.scores
     const items = homes
       .flatMap((home) => [...home.all()])
-      .toSorted((a, b) => compareItems(a, b, score))
+      .toSorted((a, b) => compareQueueItems(a, b, score))
     const begun = new Set<JobClass>()
     const places = new Map<QueueItem, QueuePosition>()
     // The lowest-ranked item among users with less recent usage.
@@ -232,7 +237,7 @@ function later(a: QueueItem | undefined, b: QueueItem | undefined): QueueItem | 
   return compareRank(a.rank, b.rank) > 0 ? a : b
 }
 
-function asideReason({ kind, node, untilMs, atMs }: Deferral, nowMs: number): WaitReason {
+function asideReason({ kind, node, untilMs, atMs }: JobDeferral, nowMs: number): WaitReason {
   const { name } = node.record
   switch (kind) {
     case 'held-for':

@@ -1,5 +1,5 @@
 /** A node pauses its newest builds when it has more builds than available CPUs. Finished builds wait while the node's store is full. */
-import { runnerOf, type Attempt } from '../state/model.ts'
+import { executingNodeOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Returns why the node has paused the attempt, or undefined if it has not. */
@@ -11,7 +11,7 @@ export function pauseReasonOf(
   if (policy === undefined) return undefined
   // Exclude attempts that the node forwarded to its children.
   const building = [...attempts].filter(
-    (one) => one.state === 'building' && runnerOf(one).peerId === peerId,
+    (one) => one.state === 'building' && executingNodeOf(one).peerId === peerId,
   )
   return building.indexOf(attempt) >= policy.cpus ? policy.reason : undefined
 }

@@ -1,16 +1,16 @@
 /** Estimates how long each job class will wait, and how much additional machines would help. */
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
-import type { Queues } from '../queue/queue.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { WaitClass } from '../../wire/api/api.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { WaitReasonKind } from '../../wire/api/api.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import type { ClassViews } from './class-view.ts'
+import type { ClassNodeMatchCache } from './class-view.ts'
 import type { QueueOrder } from './order.ts'
 import type { WaitReasons } from './reason.ts'
 import { estimateStart } from './start.ts'
 
 /** Wait reasons that additional machines could resolve. */
-const FOR_ROOM: ReadonlySet<WaitClass | undefined> = new Set<WaitClass>([
+const FOR_ROOM: ReadonlySet<WaitReasonKind | undefined> = new Set<WaitReasonKind>([
   'busy',
   'power',
   'share',
@@ -21,12 +21,12 @@ const FOR_ROOM: ReadonlySet<WaitClass | undefined> = new Set<WaitClass>([
 ])
 
 /** A node that is expected to be ready in `inMs`. */
-export interface UpcomingNode {
+export interface BootingNode {
   readonly node: NodeEntry
   readonly inMs: number
 }
 
-export interface QueuePressure {
+export interface ClassBacklog {
   /** Derivation name of the last job in the class. */
   readonly name: string
   readonly count: number
@@ -37,21 +37,25 @@ export interface QueuePressure {
   readonly possible: readonly NodeEntry[]
   readonly hasPresent: boolean
   /** Estimates the last job's wait if the `coming` nodes are added; undefined with too few measurements. */
-  startMs(coming: readonly UpcomingNode[]): number | undefined
+  startMs(coming: readonly BootingNode[]): number | undefined
 }
 
 interface Parts {
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly order: QueueOrder
   readonly reasons: WaitReasons
-  readonly views: ClassViews
+  readonly views: ClassNodeMatchCache
   readonly ends: EndTimeEstimator
 }
 
 /** Returns the backlog of each class that waits for capacity. O(n log n) in waiting jobs, as is each `startMs` call. */
-export function pressuresOf(ledger: Ledger, parts: Parts, nowMs: number): QueuePressure[] {
+export function classBacklogsOf(
+  ledger: SchedulerContext,
+  parts: Parts,
+  nowMs: number,
+): ClassBacklog[] {
   const { queues, order, reasons, views, ends } = parts
-  const found: QueuePressure[] = []
+  const found: ClassBacklog[] = []
   for (const home of queues.all) {
     const last = order.lastOf(home)
     const [step] = last?.job.waiters ?? []

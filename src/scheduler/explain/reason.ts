@@ -2,32 +2,32 @@
  * Determines the main reason why a step waits, as a code and a sentence. Node checks are cached per job class, so this
  * is cheap enough for long job lists.
  */
-import { formatDuration, listSome, plural } from '../../base/units.ts'
+import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { ClassViews, ClassView } from './class-view.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { ClassNodeMatchCache, ClassNodeMatches } from './class-view.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { QueueOrder } from './order.ts'
-import type { InputReachability, InputObstacle } from '../queue/input-reachability.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { InputReachability, UnreachableInput } from '../queue/input-reachability.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { UserlandUnbinder } from '../plan/unbinding.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import { environmentFor } from '../match/match.ts'
 import {
   holdOf,
   holdOfStep,
-  isLive,
-  runnerOf,
+  isAttemptLive,
+  executingNodeOf,
   type Hold,
   type Job,
   type Step,
   type WaitReason,
-  type Refusal,
+  type NodeJobRefusal,
 } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { progressText } from './duration-text.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { requirementOf, withoutBindings } from '../match/requirements.ts'
+import { requirementOf, withoutBoundUserlands } from '../match/requirements.ts'
 import type { Sessions, SlotDemand } from '../work/sessions.ts'
 
 /** Maximum number of nodes to check for unreachable inputs. */
@@ -40,20 +40,20 @@ const UNBOUND: WaitReason = {
 
 interface Parts {
   readonly sessions: Sessions
-  readonly views: ClassViews
+  readonly views: ClassNodeMatchCache
   readonly builders: BuilderAvailability
   readonly order: QueueOrder
   readonly reach: InputReachability
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly unbinding: UserlandUnbinder
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
 }
 
 export class WaitReasons {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -86,7 +86,7 @@ export class WaitReasons {
     const home = queues.of(job)
     const isUnbound = home !== undefined && unbinding.isEnding(job)
     const bound = home?.requirement ?? requirementOf(job.waiters)
-    const requirement = isUnbound ? withoutBindings(bound) : bound
+    const requirement = isUnbound ? withoutBoundUserlands(bound) : bound
     const view = this.#parts.views.of(requirement)
     if (isUnbound && profiles.isOffered({ requirement, excluded: [...home.cut, ...home.avoid] }))
       return { ...UNBOUND, brief: view.brief }
@@ -113,7 +113,7 @@ export class WaitReasons {
     }
   }
 
-  #ofClass(job: Job, requirement: Requirement, view: ClassView, nowMs: number): WaitReason {
+  #ofClass(job: Job, requirement: Requirement, view: ClassNodeMatches, nowMs: number): WaitReason {
     const { possible, present } = view
     if (possible.length === 0) {
       if (nowMs < this.#ledger.recoveringUntilMs)
@@ -133,7 +133,7 @@ export class WaitReasons {
     )
   }
 
-  #busy(job: Job, view: ClassView): WaitReason {
+  #busy(job: Job, view: ClassNodeMatches): WaitReason {
     const { n, of } = this.#parts.order.placeOf(job) ?? { n: 1, of: 1 }
     return { class: 'busy', text: `${view.busyText}: position ${n} of ${of} in the queue` }
   }
@@ -147,7 +147,7 @@ export class WaitReasons {
   ): WaitReason | undefined {
     // A sample suffices: only an input that is missing or known to be unreachable blocks every node.
     const looked = present.slice(0, OBSTACLES_LOOKED_FOR_MAX)
-    let first: InputObstacle | undefined
+    let first: UnreachableInput | undefined
     for (const node of looked) {
       const obstacle = this.obstacleOf(job, requirement, node)
       if (obstacle === undefined) return undefined
@@ -159,15 +159,15 @@ export class WaitReasons {
   }
 
   /** Returns why the node cannot fetch the job's inputs, or undefined if it can. */
-  obstacleOf(job: Job, requirement: Requirement, node: NodeEntry): InputObstacle | undefined {
+  obstacleOf(job: Job, requirement: Requirement, node: NodeEntry): UnreachableInput | undefined {
     const environment = environmentFor(requirement, node)
     return environment === undefined
       ? undefined
       : this.#parts.reach.obstacle(job, node, environment)
   }
 
-  holdersText({ holders }: InputObstacle, nowMs: number): string {
-    return listSome(
+  holdersText({ holders }: UnreachableInput, nowMs: number): string {
+    return formatTruncatedList(
       holders.map((peerId) => {
         const node = this.#ledger.nodes.get(peerId)
         if (node === undefined)
@@ -183,7 +183,7 @@ export class WaitReasons {
     )
   }
 
-  #obstacleText(obstacle: InputObstacle, nodes: readonly NodeEntry[], nowMs: number): string {
+  #obstacleText(obstacle: UnreachableInput, nodes: readonly NodeEntry[], nowMs: number): string {
     const { kind, input, producer } = obstacle
     const where = this.holdersText(obstacle, nowMs)
     const origin =
@@ -192,7 +192,7 @@ export class WaitReasons {
         : `; it is the output of ${producer.derivation.name} (${producer.id})`
     return kind === 'missing'
       ? `no online node has input ${input}: last seen on ${where}${origin}`
-      : `input ${input} is at ${where}, and there is no route from there to ${listSome(nodes.map((node) => node.record.name))}${origin}`
+      : `input ${input} is at ${where}, and there is no route from there to ${formatTruncatedList(nodes.map((node) => node.record.name))}${origin}`
   }
 
   #blocked(step: Step, nowMs: number): WaitReason {
@@ -211,23 +211,23 @@ export class WaitReasons {
     const names = [...named, ...missing.slice(4).map(({ derivation }) => derivation.name)]
     return {
       class: 'inputs',
-      text: `waiting for ${missing.length === 1 ? 'input' : `${missing.length} inputs`} ${listSome(names)}`,
+      text: `waiting for ${missing.length === 1 ? 'input' : `${missing.length} inputs`} ${formatTruncatedList(names)}`,
     }
   }
 
   /** Describes the step's progress: `running on ci-a, 2m of ~5m`, `waiting` or `not started`. */
   #whereabouts(step: Step, wallMs: number): string {
-    const attempt = step.job?.attempts.find(isLive)
+    const attempt = step.job?.attempts.find(isAttemptLive)
     if (attempt === undefined) return step.phase === 'open' ? 'waiting' : 'not started'
     const { estimates } = this.#ledger.state
     const isEmulated = attempt.machine !== undefined
     const { durationMs, sampleCount } = estimates.of(step.derivation, isEmulated)
-    const speed = this.#ledger.nodes.get(runnerOf(attempt).peerId)?.speed ?? 1
+    const speed = this.#ledger.nodes.get(executingNodeOf(attempt).peerId)?.speed ?? 1
     const progress = progressText(
       Math.max(0, wallMs - attempt.startedAtWall),
       sampleCount > 0 ? durationMs / speed : undefined,
     )
-    return `running on ${runnerOf(attempt).name}, ${progress}`
+    return `running on ${executingNodeOf(attempt).name}, ${progress}`
   }
 }
 
@@ -243,7 +243,7 @@ function inputName({ derivation }: Step, dependency: Step): string {
     : dependency.derivation.name
 }
 
-function misfitReason({ misfit }: ClassView): WaitReason {
+function misfitReason({ misfit }: ClassNodeMatches): WaitReason {
   const { text = 'no node matches', lacks = [] } = misfit ?? {}
   const isRebind = lacks.length > 0 && lacks.every((name) => name === 'userland')
   return { class: isRebind ? 'rebind' : 'unsatisfiable', text }
@@ -268,7 +268,7 @@ function refusalReason(
   nowMs: number,
 ): WaitReason | undefined {
   if (refusedBy.size === 0) return undefined
-  const refusals: Refusal[] = []
+  const refusals: NodeJobRefusal[] = []
   for (const { peerId } of present) {
     const refusal = refusedBy.get(peerId)
     if (refusal === undefined) return undefined
@@ -282,6 +282,6 @@ function refusalReason(
       : `all ${refusals.length} matching nodes refuse it`
   return {
     class: 'refused',
-    text: `${which}: ${listSome(named)}; asked again in ${formatDuration(Math.max(1_000, nextMs - nowMs))}`,
+    text: `${which}: ${formatTruncatedList(named)}; asked again in ${formatDuration(Math.max(1_000, nextMs - nowMs))}`,
   }
 }

@@ -2,15 +2,15 @@
 import {
   DISTRUSTED_JOBS_MAX,
   DISTRUSTED_REQUESTS_MAX,
-  type DistrustedRequest,
+  type RevocationAffectedRequest,
   type RevokeResponse,
 } from '../../wire/api/members.ts'
 import {
-  addTaintedSourceUsers,
+  spreadTaintViaSources,
   distrustedSteps,
   isBuiltOrRunning,
 } from '../state/distrusted-steps.ts'
-import { runnerOf, type Request, type Step } from '../state/model.ts'
+import { executingNodeOf, type Request, type Step } from '../state/model.ts'
 import type { State } from '../state/state.ts'
 import { requestState } from './views.ts'
 
@@ -27,7 +27,7 @@ export function requestsTaintedBy(
     requests.values(),
     ({ by, atWall }) => by !== peerId || atWall < sinceWall,
   )
-  addTaintedSourceUsers(now, requests.values())
+  spreadTaintViaSources(now, requests.values())
   const isDirect = (step: Step): boolean =>
     now.get(step)?.how === 'made' || (step.distrust?.node === peerId && step.distrust.isDirect)
   const found: { request: Request; steps: Step[] }[] = []
@@ -43,7 +43,7 @@ export function requestsTaintedBy(
   const distrusted = found
     .toReversed()
     .slice(0, DISTRUSTED_REQUESTS_MAX)
-    .map(({ request, steps }): DistrustedRequest => ({
+    .map(({ request, steps }): RevocationAffectedRequest => ({
       request: request.wire.id,
       name: request.wire.graph.name,
       user: request.wire.user,
@@ -65,7 +65,7 @@ export function jobsRestartedByRevocation(
 ): RevokeResponse['restarted'] {
   const restarted = new Map<string, string>()
   for (const attempt of attempts.values()) {
-    if (attempt.cause !== 'revoked' || runnerOf(attempt).peerId !== peerId) continue
+    if (attempt.cause !== 'revoked' || executingNodeOf(attempt).peerId !== peerId) continue
     const [step] = attempt.job.shownBy
     if (step !== undefined) restarted.set(step.id, step.derivation.name)
   }

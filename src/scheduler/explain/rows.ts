@@ -3,14 +3,14 @@
  * use the API schema because relays send them for their subtrees.
  */
 import { formatDuration, formatSize } from '../../base/units.ts'
-import type { RequirementVerdict as VerdictWire, WhyNode } from '../../wire/api/api.ts'
-import { verdictsOf, type Verdict } from '../match/match.ts'
+import type { RequirementVerdict as VerdictWire, NodeMatchVerdicts } from '../../wire/api/api.ts'
+import { runMatchChecks, type MatchCheckResult } from '../match/match.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 
-export interface RowContext {
+export interface NodeMatchRowContext {
   readonly nowMs: number
   /** Why the node cannot fetch one of the job's inputs. */
   readonly obstacle?: string | undefined
@@ -22,13 +22,13 @@ const STATE = 'state'
 const BRIEF_MAX = 12
 
 /** Checks the node against the requirement and, if `job` is given, against that job's history on the node. */
-export function rowOf(
+export function nodeMatchRow(
   requirement: Requirement,
   node: NodeEntry,
   job: Job | undefined,
-  context: RowContext,
-): WhyNode {
-  const verdicts = verdictsOf(requirement, node, job, context.obstacle).map((verdict) => ({
+  context: NodeMatchRowContext,
+): NodeMatchVerdicts {
+  const verdicts = runMatchChecks(requirement, node, job, context.obstacle).map((verdict) => ({
     ...verdict,
     ...shownAs(verdict, node, context),
     ...amountOf(verdict, node),
@@ -52,9 +52,9 @@ const isSystem = ({ requirement }: { readonly requirement: string }): boolean =>
 
 /** Returns the row label and cell text for a verdict. */
 function shownAs(
-  verdict: Verdict,
+  verdict: MatchCheckResult,
   node: NodeEntry,
-  context: RowContext,
+  context: NodeMatchRowContext,
 ): Pick<VerdictWire, 'req' | 'brief'> & { have?: string } {
   const { requirement, want, have, ok, permanent } = verdict
   if (requirement === STATE)
@@ -101,7 +101,7 @@ function systemBrief(want: string, have: string): string {
 }
 
 /** Formats the node's total amount for a permanent mismatch, otherwise its free amount. */
-function amountBrief({ requirement, permanent }: Verdict, node: NodeEntry): string {
+function amountBrief({ requirement, permanent }: MatchCheckResult, node: NodeEntry): string {
   const { capacity, allocated } = node
   if (requirement === 'cpus')
     return String(permanent ? capacity.cpus : Math.max(0, capacity.cpus - allocated.cpus))
@@ -110,7 +110,7 @@ function amountBrief({ requirement, permanent }: Verdict, node: NodeEntry): stri
   return formatSize(bytes)
 }
 
-function amountOf({ requirement }: Verdict, { capacity }: NodeEntry): { total?: number } {
+function amountOf({ requirement }: MatchCheckResult, { capacity }: NodeEntry): { total?: number } {
   switch (requirement) {
     case 'cpus':
       return { total: capacity.cpus }
@@ -124,12 +124,16 @@ function amountOf({ requirement }: Verdict, { capacity }: NodeEntry): { total?: 
 }
 
 /** Returns the node's state, followed by its note if the state prevents scheduling. */
-function stateText({ ok, have }: Verdict, { state, note }: NodeEntry): string {
+function stateText({ ok, have }: MatchCheckResult, { state, note }: NodeEntry): string {
   return ok || note === '' || have !== state ? have : `${state}: ${note}`
 }
 
 /** Formats the node's state for a cell, e.g. `ready`, `busy 12/16`, `lost 4m`, `draining` or `off`. */
-function stateBrief(verdict: Verdict, node: NodeEntry, { nowMs }: RowContext): string {
+function stateBrief(
+  verdict: MatchCheckResult,
+  node: NodeEntry,
+  { nowMs }: NodeMatchRowContext,
+): string {
   switch (node.state) {
     case 'ready':
       if (!verdict.ok) return verdict.have

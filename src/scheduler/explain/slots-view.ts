@@ -1,23 +1,23 @@
 /** API view of the CPU count overrides that users have set on nodes and jobs. */
-import type { SlotsView } from '../../wire/machines/slots.ts'
-import type { Moment } from '../state/events.ts'
-import { isStepUnfinished, isLive } from '../state/model.ts'
+import type { CpuOverridesView } from '../../wire/machines/slots.ts'
+import type { EventTime } from '../state/events.ts'
+import { isStepUnfinished, isAttemptLive } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { nodeCpuOverrideView, cpuOverrideView } from './cpu-override-view.ts'
 import { nodesSelected } from './node-status-view.ts'
-import { cpusOf } from '../tree/subtree-offer.ts'
+import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 import { jobState } from './views.ts'
 
 /** Maximum number of jobs listed, newest requests first. */
 const JOBS_NAMED_MAX = 1_000
 
 /** Lists all overrides, or only those for `selector`. O(nodes * overrides + steps). */
-export function slotsView(
+export function cpuOverridesView(
   scheduler: ReadonlyScheduler,
-  moment: Moment,
+  moment: EventTime,
   selector?: string,
-): SlotsView {
+): CpuOverridesView {
   const orders = scheduler.slots
     .active()
     .filter((order) => selector === undefined || order.selector === selector)
@@ -31,14 +31,14 @@ export function slotsView(
   }
 }
 
-function slotsOf(node: NodeEntry): SlotsView['nodes'][number]['nodes'][number] {
-  const { total, busy } = cpusOf(node)
+function slotsOf(node: NodeEntry): CpuOverridesView['nodes'][number]['nodes'][number] {
+  const { total, busy } = subtreeCpuCounts(node)
   const { record, peerId, state } = node
   return { name: record.name, peerId, state, cpus: total, busy }
 }
 
-function jobsOf({ state }: ReadonlyScheduler): SlotsView['jobs'] {
-  const jobs: SlotsView['jobs'] = []
+function jobsOf({ state }: ReadonlyScheduler): CpuOverridesView['jobs'] {
+  const jobs: CpuOverridesView['jobs'] = []
   for (const request of [...state.requests.values()].toReversed()) {
     if (request.state !== 'active') continue
     for (const step of request.steps.loaded()) {
@@ -48,7 +48,7 @@ function jobsOf({ state }: ReadonlyScheduler): SlotsView['jobs'] {
         name: step.derivation.name,
         request: request.wire.id,
         state: jobState(step),
-        has: step.job?.attempts.find(isLive)?.allotted ?? null,
+        has: step.job?.attempts.find(isAttemptLive)?.allotted ?? null,
         ...cpuOverrideView(step.slots),
       })
       if (jobs.length >= JOBS_NAMED_MAX) return jobs

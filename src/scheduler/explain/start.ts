@@ -1,10 +1,10 @@
 /** Collects the scheduler data from which `expectedStart` estimates a job's start time. */
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import { freeCapacityOf } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor, unconfirmedGrantCount } from '../nodes/offers.ts'
+import { bestRelayOfferFor, unconfirmedGrantCount } from '../nodes/offers.ts'
 import { expectedStart, type EtaJob, type EtaNode } from './eta.ts'
 import type { QueueOrder } from './order.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -34,7 +34,7 @@ export interface StartEstimateQuery {
 }
 
 interface StartParts {
-  readonly ledger: Ledger
+  readonly ledger: SchedulerContext
   readonly ends: EndTimeEstimator
   readonly order: QueueOrder
 }
@@ -88,8 +88,8 @@ export function estimateStart(
 function roomIn(node: NodeEntry, requirement: Requirement): Pick<EtaNode, 'free' | 'capacity'> {
   if (node.bundle === undefined) return { free: freeCapacityOf(node), capacity: node.capacity }
   const count =
-    offerFor(requirement, { node, unconfirmedCount: unconfirmedGrantCount(node) }, 'now')?.count ??
-    0
+    bestRelayOfferFor(requirement, { node, unconfirmedCount: unconfirmedGrantCount(node) }, 'now')
+      ?.count ?? 0
   const most = Number.MAX_SAFE_INTEGER
   const free = { cpus: count * requirement.cpusMin, memoryBytes: most, diskBytes: most }
   let cpus = free.cpus
@@ -99,12 +99,12 @@ function roomIn(node: NodeEntry, requirement: Requirement): Pick<EtaNode, 'free'
 
 /** Looks up duration estimates and counts the measurements that they are based on. */
 class Samples {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   /** Sample counts by derivation name. */
   readonly #counts = new Map<string, number>()
   #isByOthers = false
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 

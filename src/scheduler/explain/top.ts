@@ -1,19 +1,19 @@
 /** Data for `mesh top`: nodes, longest-running attempts, wait reasons and the users' fair-share order. */
 import { formatSize } from '../../base/units.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
-import type { Moment } from '../state/events.ts'
-import { cpusOf } from '../tree/subtree-offer.ts'
+import type { EventTime } from '../state/events.ts'
+import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 import {
   holdOf,
-  isLive,
-  runnerOf,
+  isAttemptLive,
+  executingNodeOf,
   type Attempt,
   type Job,
   type WaitReason,
 } from '../state/model.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { runningCountOf } from './node-status-view.ts'
-import { policyView, schedulerTotals, reasonOf } from './views.ts'
+import { policyView, schedulerTotals, waitReasonOf } from './views.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requirementOf } from '../match/requirements.ts'
 
@@ -27,7 +27,7 @@ type Waiting = TopSnapshot['waiting'][number]
 /** Takes O(open jobs + nodes), so the caller caches the result briefly. */
 export function topView(
   scheduler: ReadonlyScheduler,
-  moment: Moment,
+  moment: EventTime,
   by: {
     readonly name: string
     readonly perSecond: NonNullable<TopSnapshot['totals']['perSecond']>
@@ -39,7 +39,7 @@ export function topView(
   for (const open of scheduler.state.openJobs.values())
     for (const job of open) {
       if (job.slot !== undefined) continue
-      const live = job.attempts.filter(isLive)
+      const live = job.attempts.filter(isAttemptLive)
       running.push(...live)
       if (live.length === 0) waiting.add(job)
     }
@@ -65,8 +65,8 @@ function nodesView(scheduler: ReadonlyScheduler): TopSnapshot['nodes'] {
       name: node.record.name,
       peerId: node.peerId,
       state: node.state,
-      cpus: cpusOf(node).total,
-      busy: Math.min(cpusOf(node).total, cpusOf(node).busy),
+      cpus: subtreeCpuCounts(node).total,
+      busy: Math.min(subtreeCpuCounts(node).total, subtreeCpuCounts(node).busy),
       running: runningCountOf(node),
       note: node.note,
       ...(node.policy === undefined ? {} : { policy: policyView(node.policy) }),
@@ -83,11 +83,11 @@ function nodesView(scheduler: ReadonlyScheduler): TopSnapshot['nodes'] {
 function runningView(
   scheduler: ReadonlyScheduler,
   attempt: Attempt,
-  moment: Moment,
+  moment: EventTime,
 ): TopSnapshot['running'][number] {
   const { job } = attempt
   const [step] = [...job.waiters, ...job.shownBy]
-  const runner = runnerOf(attempt)
+  const runner = executingNodeOf(attempt)
   const estimate =
     step === undefined
       ? undefined
@@ -111,12 +111,12 @@ function runningView(
 /** Counts waiting jobs by reason. The reason is computed once per queue. */
 class Waitings {
   readonly #scheduler: ReadonlyScheduler
-  readonly #moment: Moment
+  readonly #moment: EventTime
   readonly #rows = new Map<string, Waiting>()
   readonly #reasons = new Map<string, WaitReason>()
   #openCount = 0
 
-  constructor(scheduler: ReadonlyScheduler, moment: Moment) {
+  constructor(scheduler: ReadonlyScheduler, moment: EventTime) {
     this.#scheduler = scheduler
     this.#moment = moment
   }
@@ -137,7 +137,8 @@ class Waitings {
     let startedCount = 0
     for (const open of this.#scheduler.state.openJobs.values())
       for (const job of open)
-        if (job.slot === undefined && job.attempts.some(isLive)) startedCount += job.waiters.size
+        if (job.slot === undefined && job.attempts.some(isAttemptLive))
+          startedCount += job.waiters.size
     const blockedCount = unsettledCount - this.#openCount - startedCount
     if (blockedCount > 0)
       this.#count({ class: 'inputs', text: 'waiting for other jobs' }, blockedCount, 0)
@@ -164,7 +165,7 @@ class Waitings {
   #ofQueue(job: Job): WaitReason {
     const [step] = job.waiters
     const reason =
-      step === undefined ? undefined : reasonOf(this.#scheduler, step, this.#moment.nowMs)
+      step === undefined ? undefined : waitReasonOf(this.#scheduler, step, this.#moment.nowMs)
     if (reason === undefined) return { class: 'busy', text: 'about to start' }
     // The `busy` text contains one job's queue position, so it is replaced below.
     if (reason.class !== 'busy') return { class: reason.class, text: reason.text }

@@ -10,17 +10,17 @@ import type {
   NodeView,
   RequestState,
   RequestView,
-  WhyResponse,
+  JobWaitExplanation,
 } from '../../wire/api/api.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import type { PolicyView, PolicyWire } from '../../wire/machines/policy.ts'
+import type { SharingPolicyView, SharingPolicyWire } from '../../wire/machines/policy.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import {
   holdOfStep,
-  isLive,
+  isAttemptLive,
   priorityOf,
-  runnerOf,
-  runsOf,
+  executingNodeOf,
+  allJobsOfStep,
   type Attempt,
   type Hold,
   type OpenRequestState,
@@ -30,12 +30,12 @@ import {
 } from '../state/model.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { dissenterOf, votesWantedBy } from '../state/votes.ts'
-import type { Moment } from '../state/events.ts'
-import { cpusOf } from '../tree/subtree-offer.ts'
+import { firstDifferingVote, votesWantedBy } from '../state/votes.ts'
+import type { EventTime } from '../state/events.ts'
+import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 import { pauseReasonOf } from './pause.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
-import { iso, cpuOverrideView } from './cpu-override-view.ts'
+import { isoTimestamp, cpuOverrideView } from './cpu-override-view.ts'
 import type { NodeStatusView } from './node-status-view.ts'
 import { readSteps } from '../state/archive.ts'
 
@@ -47,17 +47,17 @@ function attemptView(attempt: Attempt): AttemptView {
   return {
     id: attempt.id,
     n: attempt.n,
-    node: runnerOf(attempt).name,
-    peerId: runnerOf(attempt).peerId,
-    host: runnerOf(attempt).name,
+    node: executingNodeOf(attempt).name,
+    peerId: executingNodeOf(attempt).peerId,
+    host: executingNodeOf(attempt).name,
     arch,
     platform,
     environment: environmentText(attempt),
     ...(attempt.machine === undefined ? {} : { machine: attempt.machine }),
     action: attempt.action,
     state: attempt.state,
-    startedAt: iso(attempt.startedAtWall),
-    endedAt: attempt.endedAtWall === undefined ? null : iso(attempt.endedAtWall),
+    startedAt: isoTimestamp(attempt.startedAtWall),
+    endedAt: attempt.endedAtWall === undefined ? null : isoTimestamp(attempt.endedAtWall),
     phases: attempt.phases,
     ...(attempt.fetched === undefined ? {} : { fetched: attempt.fetched }),
     cpus: attempt.allotted,
@@ -86,7 +86,7 @@ export function jobState(step: Step): JobState {
     case 'blocked':
       return 'waiting'
     case 'open': {
-      const live = step.job?.attempts.find(isLive)
+      const live = step.job?.attempts.find(isAttemptLive)
       if (live === undefined) return 'waiting'
       return live.state === 'leased' ? 'leased' : 'running'
     }
@@ -94,7 +94,7 @@ export function jobState(step: Step): JobState {
 }
 
 const isRunning = ({ phase, job }: Step): boolean =>
-  phase === 'open' && job?.attempts.some(isLive) === true
+  phase === 'open' && job?.attempts.some(isAttemptLive) === true
 
 /** Returns the request's API state. It is `waiting` until one of its jobs is running or has been built. */
 export function requestState({ state, steps, inParts }: Request): RequestState {
@@ -112,12 +112,12 @@ export function requestState({ state, steps, inParts }: Request): RequestState {
 function heldView(hold: Hold | undefined): Pick<JobView, 'held'> {
   return hold === undefined
     ? {}
-    : { held: { by: hold.by, reason: hold.reason, at: iso(hold.atWall) } }
+    : { held: { by: hold.by, reason: hold.reason, at: isoTimestamp(hold.atWall) } }
 }
 
 /** Returns all attempts for the step, oldest first. */
 export function attemptsOf(step: Step): Attempt[] {
-  return runsOf(step).flatMap((job) => job.attempts)
+  return allJobsOfStep(step).flatMap((job) => job.attempts)
 }
 
 /** Returns the verification status of a step that several nodes must build. */
@@ -125,7 +125,7 @@ function verifyView(step: Step): Pick<JobView, 'verify'> {
   const wanted = votesWantedBy(step)
   if (wanted <= 1 || step.job === undefined) return {}
   const builders = step.job.votes.map(({ node }) => node.name)
-  const isEqual = dissenterOf(step.job.votes) === undefined
+  const isEqual = firstDifferingVote(step.job.votes) === undefined
   return { verify: { wanted, builders, isEqual } }
 }
 
@@ -133,7 +133,7 @@ const failureView = ({ failure }: Step): Pick<JobView, 'failure'> =>
   failure === undefined ? {} : { failure: { code: failure.code, message: failure.message } }
 
 function pauseView({ nodes }: ReadonlyScheduler, { phase, job }: Step): Pick<JobView, 'paused'> {
-  const attempt = phase === 'open' ? job?.attempts.find(isLive) : undefined
+  const attempt = phase === 'open' ? job?.attempts.find(isAttemptLive) : undefined
   const node = attempt === undefined ? undefined : nodes.get(attempt.node.peerId)
   if (attempt === undefined || node?.connected !== true) return {}
   const paused = pauseReasonOf(node, attempt)
@@ -147,8 +147,8 @@ export function logOf(step: Step, attempt: Attempt | undefined): BlobRef | undef
   return attempt.log ?? vote?.log ?? (attempt.state === 'done' ? step.log : undefined)
 }
 
-export function jobView(scheduler: ReadonlyScheduler, step: Step, moment: Moment): JobView {
-  const why = reasonOf(scheduler, step, moment.nowMs)
+export function jobView(scheduler: ReadonlyScheduler, step: Step, moment: EventTime): JobView {
+  const why = waitReasonOf(scheduler, step, moment.nowMs)
   const attempts = attemptsOf(step)
   const log = logOf(step, decisiveAttempt(attempts))
   return {
@@ -205,7 +205,8 @@ function progressInParts(
   for (const step of unfinished)
     if (isRunning(step)) running += 1
     else if (step.job?.phase === 'waiting') queued ??= step
-  const why = running > 0 || queued === undefined ? undefined : reasonOf(scheduler, queued, nowMs)
+  const why =
+    running > 0 || queued === undefined ? undefined : waitReasonOf(scheduler, queued, nowMs)
   return {
     counts: { total: request.steps.size, ...ended, running, waiting: unfinished.size - running },
     outputs: {},
@@ -243,7 +244,7 @@ function progressOfWhole(scheduler: ReadonlyScheduler, request: Request): Progre
         if (step.cached || attempt === undefined) break
         if (!timed.has(attempt.id)) serialMs += attempt.usage?.wallMs ?? 0
         timed.add(attempt.id)
-        if (runnerOf(attempt).peerId === request.wire.entry.peerId) ranLocally += 1
+        if (executingNodeOf(attempt).peerId === request.wire.entry.peerId) ranLocally += 1
         break
       }
       case 'failed':
@@ -272,7 +273,7 @@ export function requestView(
   scheduler: ReadonlyScheduler,
   request: Request,
   ownerName: string,
-  moment: Moment,
+  moment: EventTime,
 ): RequestView {
   const { counts, outputs, serialMs, ranLocally, failures, replicas, ...ofParts } =
     request.inParts === undefined
@@ -290,8 +291,9 @@ export function requestView(
     accepted: 'owned',
     owner: ownerName,
     detachable: request.detachable,
-    submittedAt: iso(request.wire.submittedAtWall),
-    endedAt: request.endedAtWall === undefined || isActive ? null : iso(request.endedAtWall),
+    submittedAt: isoTimestamp(request.wire.submittedAtWall),
+    endedAt:
+      request.endedAtWall === undefined || isActive ? null : isoTimestamp(request.endedAtWall),
     counts,
     outputs,
     bytes: { ...request.bytes, root: rootBytes },
@@ -328,8 +330,8 @@ function exitOf(request: Request): number {
   return Math.min(...exits, 255)
 }
 
-export function policyView({ untilWall, ...policy }: PolicyWire): PolicyView {
-  return { ...policy, ...(untilWall === undefined ? {} : { until: iso(untilWall) }) }
+export function policyView({ untilWall, ...policy }: SharingPolicyWire): SharingPolicyView {
+  return { ...policy, ...(untilWall === undefined ? {} : { until: isoTimestamp(untilWall) }) }
 }
 
 export function nodeView(
@@ -349,7 +351,7 @@ export function nodeView(
     allocated: { ...node.allocated, cpus: busyCpusOf(node) },
     versions: { mesh: node.version.mesh, protocols: [...node.version.protocols] },
     http: node.record.http,
-    lastSeenAt: iso(node.lastSeenWall),
+    lastSeenAt: isoTimestamp(node.lastSeenWall),
     note: node.note,
     // A node restored from the journal has not reported its speed yet.
     ...(node.boot === '' ? {} : { speed: Math.round(node.speed * 1000) / 1000 }),
@@ -361,12 +363,12 @@ export function nodeView(
 }
 
 /** Explains the step's state from local data only. `onlyNode` is a node name or a peer id prefix. */
-export function whyView(
+export function waitExplanationView(
   scheduler: ReadonlyScheduler,
   step: Step,
-  moment: Moment,
+  moment: EventTime,
   onlyNode: string | undefined,
-): WhyResponse {
+): JobWaitExplanation {
   return scheduler.explainer.why(step, jobState(step), moment, onlyNode)
 }
 
@@ -391,19 +393,20 @@ export function schedulerTotals(scheduler: ReadonlyScheduler): {
   for (const node of scheduler.nodes.values()) {
     nodes[node.state] += 1
     if (!node.connected) continue
-    const { total, busy } = cpusOf(node)
+    const { total, busy } = subtreeCpuCounts(node)
     cpus.total += total
     cpus.busy += busy
   }
   const jobs = { waiting: 0, running: 0 }
   for (const open of scheduler.state.openJobs.values())
     for (const job of open)
-      if (job.slot === undefined) jobs[job.attempts.some(isLive) ? 'running' : 'waiting'] += 1
+      if (job.slot === undefined)
+        jobs[job.attempts.some(isAttemptLive) ? 'running' : 'waiting'] += 1
   return { nodes, cpus, jobs, activeRequests: scheduler.state.active.size }
 }
 
 /** Returns why the step is waiting, or undefined if it is running or finished. */
-export function reasonOf(
+export function waitReasonOf(
   scheduler: ReadonlyScheduler,
   step: Step,
   nowMs: number,

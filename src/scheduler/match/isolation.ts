@@ -13,7 +13,10 @@ export function isEmulated({
   return (machine !== undefined && machine !== system) || vm?.isAccelerated === false
 }
 
-export function machineOf({ machine, system }: Pick<Environment, 'machine' | 'system'>): string {
+export function nativeSystemOf({
+  machine,
+  system,
+}: Pick<Environment, 'machine' | 'system'>): string {
   return machine ?? system
 }
 

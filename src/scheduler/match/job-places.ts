@@ -2,33 +2,33 @@
  * Determines which systems a job may run on, and whether it uses an image on each. Image use can vary by system and by
  * machine, so a job's needs depend on the environment being checked.
  */
-import { hostsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
-import type { Environment, KernelNeed } from '../../wire/jobs/environment.ts'
-import { machineOf } from './isolation.ts'
-import type { JobPlace } from '../state/requirement.ts'
+import { hostSystemsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
+import type { Environment, VmKernelRequirement } from '../../wire/jobs/environment.ts'
+import { nativeSystemOf } from './isolation.ts'
+import type { JobTargetSystem } from '../state/requirement.ts'
 
 /** The part of a requirement that says where the job may run. */
 export interface PlacementConstraints {
   /** Systems that the job can run on; `any` matches all. */
   readonly hosts: readonly string[]
   readonly sealed: boolean
-  readonly places: readonly JobPlace[]
+  readonly places: readonly JobTargetSystem[]
   readonly machine?: string | undefined
   readonly isFetch?: boolean
-  readonly vm?: KernelNeed | undefined
+  readonly vm?: VmKernelRequirement | undefined
 }
 
 /** A placeholder machine type that matches no machine-specific image, used to look up the default image. */
 const ANY_MACHINE = ''
 
 /** Returns the derivation's systems with their image use, sorted; empty if it never uses an image. */
-export function jobPlacesOf(
+export function imageUseBySystem(
   derivation: Pick<Derivation, 'hosts' | 'system' | 'variants' | 'image'>,
-): JobPlace[] {
+): JobTargetSystem[] {
   const isImageAt = (system: string, machine: string): boolean =>
     imageFor(derivation, { system, machine }).length > 0
-  const places: JobPlace[] = []
-  for (const system of hostsOf(derivation)) {
+  const places: JobTargetSystem[] = []
+  for (const system of hostSystemsOf(derivation)) {
     const image = isImageAt(system, ANY_MACHINE)
     places.push({ system, image })
     for (const { host, machine } of derivation.variants)
@@ -38,7 +38,7 @@ export function jobPlacesOf(
   return places.some(({ image }) => image) ? places.toSorted(byName) : []
 }
 
-function byName(a: JobPlace, b: JobPlace): number {
+function byName(a: JobTargetSystem, b: JobTargetSystem): number {
   const [left, right] = [a, b].map(({ system, machine }) => `${system} ${machine ?? ''}`)
   return left === right ? 0 : (left ?? '') < (right ?? '') ? -1 : 1
 }
@@ -48,7 +48,7 @@ function needsImage({ places }: PlacementConstraints, environment: Environment):
   if (places.length === 0) return false
   const fitting = places.filter(({ system }) => system === environment.system)
   const place =
-    fitting.find(({ machine }) => machine === machineOf(environment)) ??
+    fitting.find(({ machine }) => machine === nativeSystemOf(environment)) ??
     fitting.find(({ machine }) => machine === undefined)
   return place?.image ?? places.some(({ image }) => image)
 }
@@ -57,11 +57,14 @@ export function matchesSystem(
   { hosts, machine }: PlacementConstraints,
   environment: Pick<Environment, 'system' | 'machine'>,
 ): boolean {
-  if (machine !== undefined && machine !== machineOf(environment)) return false
+  if (machine !== undefined && machine !== nativeSystemOf(environment)) return false
   return hosts.includes('any') || hosts.includes(environment.system)
 }
 
-export function hasKernel({ vm: need }: PlacementConstraints, { vm }: Environment): boolean {
+export function hasRequiredVmKernel(
+  { vm: need }: PlacementConstraints,
+  { vm }: Environment,
+): boolean {
   if (need === undefined || need === 'brought') return true
   return need === 'own' ? vm?.kernel !== undefined : vm?.kernel === need
 }
@@ -85,7 +88,7 @@ export function matchesEnvironment(
   return (
     matchesSystem(placed, environment) &&
     matchesIsolation(placed, environment) &&
-    hasKernel(placed, environment)
+    hasRequiredVmKernel(placed, environment)
   )
 }
 

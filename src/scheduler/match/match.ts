@@ -1,11 +1,20 @@
 /** Compares the requirement of a job with a node. Granting and explaining use the same list of checks, so they cannot disagree. */
 import { formatSize } from '../../base/units.ts'
-import { programOf, toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
-import { VM_FACT, vmFactOf, type MachineFact } from '../../wire/machines/machine-fact.ts'
+import {
+  toolDigestWithFallback,
+  toolDigestOf,
+  type Environment,
+  type Userland,
+} from '../../wire/jobs/environment.ts'
+import {
+  VM_SUPPORT_PROPERTY,
+  vmPropertyNameOf,
+  type MachineFact,
+} from '../../wire/machines/machine-fact.ts'
 import { hasFeature, isEmulated, hasStrongerIsolation, strongestIsolationOf } from './isolation.ts'
 import {
   matchesEnvironment,
-  hasKernel,
+  hasRequiredVmKernel,
   matchesIsolation,
   matchesSystem,
   requiredIsolationText,
@@ -13,17 +22,17 @@ import {
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { sameUserland, lacksProgram } from './userlands.ts'
+import { satisfiesUserland, lacksProgram } from './userlands.ts'
 import { programNameOf } from '../../wire/jobs/tool-search.ts'
 
 const NOT_PROBED = 'not probed yet'
 /** The isolation shown for a node that supports the system only in images. */
-export const ONLY_IMAGES = 'only images'
+export const IMAGES_ONLY_LABEL = 'only images'
 /** The isolation shown for a node that runs jobs only in virtual machines. */
-export const ONLY_VM = 'only vm'
+export const VM_ONLY_LABEL = 'only vm'
 
 /** The result of one check, with the observed value. */
-export interface Verdict {
+export interface MatchCheckResult {
   readonly requirement: string
   readonly want: string
   readonly have: string
@@ -64,7 +73,7 @@ const hasAll = ({ features, programs }: Requirement, environment: Environment): 
 
 function mayBind(requirement: Requirement, environment: Environment): boolean {
   const bound = bindingFor(requirement, environment)
-  return bound === undefined || sameUserland(bound, environment) !== false
+  return bound === undefined || satisfiesUserland(bound, environment) !== false
 }
 
 /** Returns the userland that the job is bound to in this environment; undefined for fetches and images. */
@@ -79,13 +88,13 @@ function bindingFor(
  * Runs all checks of a job against a node. The job can start now if all pass, and may start later if no failure is
  * permanent. `obstacle` says why the node cannot fetch an input.
  */
-export function verdictsOf(
+export function runMatchChecks(
   requirement: Requirement,
   node: NodeEntry,
   job?: Job,
   obstacle?: string,
-): Verdict[] {
-  const verdicts: Verdict[] = []
+): MatchCheckResult[] {
+  const verdicts: MatchCheckResult[] = []
   checkAll(
     requirement,
     node,
@@ -233,7 +242,7 @@ function checkEnvironments(
       () => walls ?? 'host',
       () => (isWalled ? strongestIsolationOf(fitting) : wallsOf(requirement, near, facts)),
     )
-  if (isWalled && !fitting.some((one) => hasKernel(requirement, one)))
+  if (isWalled && !fitting.some((one) => hasRequiredVmKernel(requirement, one)))
     check(
       'kernel',
       false,
@@ -258,10 +267,10 @@ function wallsOf(
   const alike = environments.filter(({ vm }) => (vm !== undefined) === isVm)
   if (alike.length > 0)
     return alike.every(({ isolation }) => isolation === 'image')
-      ? ONLY_IMAGES
+      ? IMAGES_ONLY_LABEL
       : strongestIsolationOf(alike)
-  if (!isVm) return ONLY_VM
-  const names = [...requirement.hosts.map(vmFactOf), VM_FACT]
+  if (!isVm) return VM_ONLY_LABEL
+  const names = [...requirement.hosts.map(vmPropertyNameOf), VM_SUPPORT_PROPERTY]
   const why = names.flatMap((name) => facts.find((fact) => fact.name === name) ?? []).at(0)?.how
   return `no vm: ${why ?? 'the node has not said why, as older versions do not'}`
 }
@@ -271,7 +280,7 @@ function checkUserland(requirement: Requirement, environment: Environment, check
   if (environment.isolation === 'image') return
   const { tools, programs } = requirement
   for (const tool of programs.length === 0 ? tools : new Set([...tools, ...programs])) {
-    const digest = programOf(environment, tool)
+    const digest = toolDigestWithFallback(environment, tool)
     // A missing undeclared tool is not an error: it may be an input, or be elsewhere in the sandbox.
     const isNeeded = programs.includes(tool)
     const isLacking = isNeeded && digest === null
@@ -289,11 +298,12 @@ function checkUserland(requirement: Requirement, environment: Environment, check
   }
   const bound = bindingFor(requirement, environment)
   if (bound === undefined) return
-  const same = sameUserland(bound, environment)
+  const same = satisfiesUserland(bound, environment)
   const differing = (): string =>
     Object.keys(bound.tools).find(
       (tool) =>
-        toolOf(environment, tool) !== undefined && toolOf(environment, tool) !== bound.tools[tool],
+        toolDigestOf(environment, tool) !== undefined &&
+        toolDigestOf(environment, tool) !== bound.tools[tool],
     ) ?? 'os, libc or compiler'
   check(
     'userland',
@@ -408,7 +418,7 @@ export interface EnvironmentFit {
   readonly isEmulated: boolean
 }
 
-export function fitOf(requirement: Requirement, node: NodeEntry): EnvironmentFit {
+export function environmentFitOf(requirement: Requirement, node: NodeEntry): EnvironmentFit {
   const fits = choicesOf(node).map((environments): EnvironmentFit => {
     let isPossible = true
     let isNow = true
@@ -437,10 +447,10 @@ export function describeNodeMismatch(
   requirement: Requirement,
   nodes: readonly NodeEntry[],
 ): { readonly text: string; readonly lacks: readonly string[] } {
-  let best: { node: NodeEntry; failing: readonly Verdict[] } | undefined
+  let best: { node: NodeEntry; failing: readonly MatchCheckResult[] } | undefined
   for (const node of nodes) {
     if (node.environments.length === 0) continue
-    const failing = verdictsOf(requirement, node).filter(
+    const failing = runMatchChecks(requirement, node).filter(
       // An offline node cannot be probed, so treat its unprobed programs as missing.
       ({ ok, permanent, have, requirement: name }) =>
         !ok &&

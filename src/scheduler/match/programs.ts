@@ -5,13 +5,13 @@
  * request's derivations. The node should also have the job's builder. Both are preferences: if no node qualifies, the
  * job runs anyway and its failure names the missing program.
  */
-import { hostsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
-import { PROGRAMS_MAX } from '../../wire/work/work-messages.ts'
-import { jobPlacesOf } from './job-places.ts'
+import { hostSystemsOf, imageFor, type Derivation } from '../../wire/jobs/derivation.ts'
+import { REQUIRED_PROGRAMS_MAX } from '../../wire/work/work-messages.ts'
+import { imageUseBySystem } from './job-places.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { withPrograms } from './requirements.ts'
-import { builderOf, declaredToolsOf, toolSearchesOf, toolsOf } from './tools.ts'
+import { builderOf, declaredToolsOf, customPathLookupsOf, toolsOf } from './tools.ts'
 import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
 
 /** Maximum number of programs that nodes probe for before a queued job needs them. */
@@ -26,7 +26,7 @@ const known = new WeakMap<Request, Declared>()
  * Returns the host programs that the request's derivations declare for `system`. Empty for an open request, whose later
  * derivations are unknown.
  */
-export function programsOf(request: Request, system: string): readonly string[] {
+export function declaredHostProgramsOf(request: Request, system: string): readonly string[] {
   if (request.inParts !== undefined) return []
   let declared = known.get(request)
   if (declared === undefined) {
@@ -39,20 +39,21 @@ export function programsOf(request: Request, system: string): readonly string[] 
 function declaredIn({ steps }: Request): Declared {
   const declared = new Map<string, Set<string>>()
   for (const { derivation } of steps.values()) {
-    const [system, other] = hostsOf(derivation)
+    const [system, other] = hostSystemsOf(derivation)
     if (system === undefined || other !== undefined || derivation.tools.length === 0) continue
     if (imageFor(derivation, { system, machine: system }).length > 0) continue
     const programs = declared.get(system) ?? new Set()
     declared.set(system, programs)
     for (const tool of declaredToolsOf(derivation))
-      if (programs.size < PROGRAMS_MAX / 2) programs.add(tool)
+      if (programs.size < REQUIRED_PROGRAMS_MAX / 2) programs.add(tool)
   }
   return new Map([...declared].map(([system, programs]) => [system, [...programs].toSorted()]))
 }
 
 /** Whether the derivation always runs in an image, and so uses no host programs. */
 const isBoxed = (derivation: Derivation): boolean =>
-  jobPlacesOf(derivation).length > 0 && jobPlacesOf(derivation).every(({ image }) => image)
+  imageUseBySystem(derivation).length > 0 &&
+  imageUseBySystem(derivation).every(({ image }) => image)
 
 /** Returns up to `PROBED_PROGRAMS_MAX` host programs that the steps use. */
 export function hostProgramsUsedBy(steps: Iterable<Step>): readonly string[] {
@@ -64,10 +65,10 @@ export function hostProgramsUsedBy(steps: Iterable<Step>): readonly string[] {
 }
 
 /** Returns the steps' tool lookups that use a custom PATH, without duplicates. */
-export function toolSearchesOfSteps(steps: Iterable<Step>): ToolSearch[] {
+export function customPathLookupsOfSteps(steps: Iterable<Step>): ToolSearch[] {
   const searches = new Map<string, ToolSearch>()
   for (const { derivation } of steps)
-    for (const search of toolSearchesOf(derivation))
+    for (const search of customPathLookupsOf(derivation))
       searches.set(`${search.name} ${search.path}`, search)
   return [...searches.values()]
 }
@@ -84,7 +85,7 @@ export function withPreferredPrograms(
   const system = requirement.hosts.length === 1 ? requirement.hosts[0] : undefined
   for (const { derivation, request } of waiters) {
     first ??= derivation
-    if (system !== undefined) ofAll = withPrograms(ofAll, programsOf(request, system))
+    if (system !== undefined) ofAll = withPrograms(ofAll, declaredHostProgramsOf(request, system))
   }
   const wished = ofAll === requirement || isPossible(ofAll) ? ofAll : requirement
   // Nodes report the job's builder among their programs, unless every userland has it.

@@ -4,7 +4,7 @@
  */
 import { sameLists } from '../../base/same-lists.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { bindingsOfStep, type Step } from '../state/model.ts'
+import { requiredUserlandsOf, type Step } from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { isEqualUserland } from './userlands.ts'
 
@@ -21,7 +21,7 @@ interface Recent extends Pick<
   readonly requirement: Requirement
 }
 
-export class RecentRequirements {
+export class RequirementCache {
   readonly #make: (step: Step) => Requirement
   /** Cache entries, newest first. */
   readonly #all: Recent[] = []
@@ -35,7 +35,10 @@ export class RecentRequirements {
     if (!isUsual(step)) return this.#make(step)
     const { derivation } = step
     for (const recent of this.#all)
-      if (asksTheSame(derivation, recent) && hasBindings(recent.requirement, bindingsOfStep(step)))
+      if (
+        asksTheSame(derivation, recent) &&
+        hasBindings(recent.requirement, requiredUserlandsOf(step))
+      )
         return recent.requirement
     const requirement = this.#make(step)
     const { builder, system, hosts, sealed, tools, needs } = derivation

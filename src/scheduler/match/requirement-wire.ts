@@ -8,7 +8,7 @@ import { programNameOf } from '../../wire/jobs/tool-search.ts'
 const names = new WeakMap<Requirement, string>()
 
 /** Returns the class id used in messages. Equal requirements have the same id on every node. */
-export function classOf(requirement: Requirement): string {
+export function jobClassIdOf(requirement: Requirement): string {
   const known = names.get(requirement)
   if (known !== undefined) return known
   const name = sha256(requirement.key).slice(0, 32)

@@ -1,17 +1,17 @@
 /** Computes a job's requirement from the steps that wait for it. */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
-import { hostsOf, BUILTIN_FETCH, VM_GUARD } from '../../wire/jobs/derivation.ts'
-import { jobPlacesOf } from './job-places.ts'
+import type { VmKernelRequirement, Userland } from '../../wire/jobs/environment.ts'
+import { hostSystemsOf, BUILTIN_FETCH, VM_COMPAT_MARKERS } from '../../wire/jobs/derivation.ts'
+import { imageUseBySystem } from './job-places.ts'
 import { verificationSystemOf, verificationMachineOf } from '../state/votes.ts'
 import { mergeUserlands } from './userlands.ts'
-import { RecentRequirements } from './recent-requirements.ts'
+import { RequirementCache } from './recent-requirements.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
-import { bindingsOfStep, isLive, type Step } from '../state/model.ts'
+import { requiredUserlandsOf, isAttemptLive, type Step } from '../state/model.ts'
 import { declaredToolsOf, toolsOf } from './tools.ts'
 
-const recent = new RecentRequirements((step) => requirementOfAll([step]))
+const recent = new RequirementCache((step) => requirementOfAll([step]))
 
 /** Returns the combined requirement of `waiters`, taking the maximum of each resource. */
 export function requirementOf(waiters: Iterable<Step>): Requirement {
@@ -35,14 +35,14 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     diskBytes = Math.max(diskBytes, needs.diskBytes)
     for (const feature of needs.features) features.add(feature)
     if (step.derivation.builder === BUILTIN_FETCH) continue
-    for (const [system, userland] of bindingsOfStep(step))
+    for (const [system, userland] of requiredUserlandsOf(step))
       bindings.set(system, mergeUserlands(bindings.get(system), userland))
   }
   if (first === undefined) throw new Error('a job that is matched has a waiter')
   const { derivation } = first
   const isFetch = derivation.builder === BUILTIN_FETCH
   const machine = first.job === undefined ? undefined : verificationMachineOf(first.job)
-  if (derivation.vm !== undefined) features.delete(VM_GUARD.feature)
+  if (derivation.vm !== undefined) features.delete(VM_COMPAT_MARKERS.feature)
   const vm = isFetch ? undefined : kernelFor(first)
   const parts = {
     hosts: isFetch ? ['any'] : hostsFor(first),
@@ -55,7 +55,7 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
     cpusMax,
     memoryBytes,
     diskBytes,
-    places: isFetch ? [] : jobPlacesOf(derivation),
+    places: isFetch ? [] : imageUseBySystem(derivation),
     ...(machine === undefined ? {} : { machine }),
     ...(vm === undefined ? {} : { vm }),
   }
@@ -87,7 +87,7 @@ export function withPrograms(requirement: Requirement, programs: readonly string
   return makeRequirement({ ...parts, programs: [...all].toSorted() }, bindings)
 }
 
-export function withoutBindings({
+export function withoutBoundUserlands({
   bindings: _bindings,
   key: _key,
   ...parts
@@ -111,11 +111,11 @@ export function makeRequirement(
 }
 
 /** Returns the VM kernel that the step needs. Verification builds all use the kernel of the first attempt. */
-function kernelFor({ derivation: { vm }, job }: Step): KernelNeed | undefined {
+function kernelFor({ derivation: { vm }, job }: Step): VmKernelRequirement | undefined {
   if (vm === undefined) return undefined
   if (vm.kernel !== undefined) return 'brought'
   const compared = job?.attempts.find(
-    (attempt) => job.votesWanted > 1 && (isLive(attempt) || attempt.state === 'done'),
+    (attempt) => job.votesWanted > 1 && (isAttemptLive(attempt) || attempt.state === 'done'),
   )
   return compared?.kernel ?? 'own'
 }
@@ -123,5 +123,5 @@ function kernelFor({ derivation: { vm }, job }: Step): KernelNeed | undefined {
 /** Returns the systems that the step may run on. Verification builds all use the system of the first attempt. */
 function hostsFor({ derivation, job }: Step): readonly string[] {
   const system = job === undefined ? undefined : verificationSystemOf(job)
-  return system === undefined ? hostsOf(derivation) : [system]
+  return system === undefined ? hostSystemsOf(derivation) : [system]
 }

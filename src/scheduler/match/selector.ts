@@ -26,7 +26,7 @@ export function parseSelector(text: string): Selector {
 }
 
 /** Parses a selector. Returns undefined for unknown keys, which a newer version may have written. */
-export function readSelector(text: string): Selector | undefined {
+export function tryParseSelector(text: string): Selector | undefined {
   const terms = text.split(',').map((part) => termOf(part.trim()))
   return terms.every((term) => term !== undefined) ? terms : undefined
 }

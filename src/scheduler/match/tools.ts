@@ -45,7 +45,7 @@ export function builderOf(derivation: DerivationToolFields): string | undefined 
 }
 
 /** Returns the derivation's tool lookups that use a custom PATH and therefore have an alias. */
-export function toolSearchesOf(derivation: DerivationToolFields): ToolSearch[] {
+export function customPathLookupsOf(derivation: DerivationToolFields): ToolSearch[] {
   const builder = builderSearch(derivation)
   return [...declaredSearches(derivation), ...(builder ? [builder] : [])].filter(hasAlias)
 }

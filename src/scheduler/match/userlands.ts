@@ -1,15 +1,15 @@
 /** Compares, merges and fingerprints userlands. */
 import {
-  userlandFor,
+  restrictUserlandTo,
   fingerprintOf,
-  programOf,
-  toolOf,
+  toolDigestWithFallback,
+  toolDigestOf,
   type Environment,
   type Userland,
 } from '../../wire/jobs/environment.ts'
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { bindingsOfStep, type Step } from '../state/model.ts'
+import { requiredUserlandsOf, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 
@@ -22,10 +22,10 @@ export function mergeUserlands(a: Userland | undefined, b: Userland): Userland {
 }
 
 /** Whether two steps with the same key can share a job, i.e. their requests are bound to compatible userlands. */
-export function mayShareRun(a: Step, b: Step): boolean {
+export function canShareJob(a: Step, b: Step): boolean {
   if (a.derivation.builder === BUILTIN_FETCH) return true
-  for (const [system, userland] of bindingsOfStep(a))
-    if (!fitsBinding(userland, bindingsOfStep(b).get(system))) return false
+  for (const [system, userland] of requiredUserlandsOf(a))
+    if (!matchesBoundUserland(userland, requiredUserlandsOf(b).get(system))) return false
   return true
 }
 
@@ -38,7 +38,7 @@ export function mayHaveUserland(
 ): boolean {
   return hostsFrom(node, system).some(
     (environment) =>
-      sameUserland(userland, environment) !== false && hasOrTells(node, programs, environment),
+      satisfiesUserland(userland, environment) !== false && hasOrTells(node, programs, environment),
   )
 }
 
@@ -67,7 +67,7 @@ function hasOrTells(
   environment: Environment,
 ): boolean {
   return programs.every((program) => {
-    const digest = programOf(environment, program)
+    const digest = toolDigestWithFallback(environment, program)
     return digest === undefined ? connected : digest !== null
   })
 }
@@ -79,14 +79,14 @@ const hostsFrom = ({ environments }: NodeEntry, system: string): readonly Enviro
 export const lacksProgram = (
   programs: readonly string[],
   environment: Pick<Environment, 'tools'>,
-): boolean => programs.some((program) => programOf(environment, program) === null)
+): boolean => programs.some((program) => toolDigestWithFallback(environment, program) === null)
 
 /** Whether `have` matches the base and all tools of `want`; undefined if some tool is not probed yet. */
-export function sameUserland(want: Userland, have: Userland): boolean | undefined {
+export function satisfiesUserland(want: Userland, have: Userland): boolean | undefined {
   if (want.base !== have.base) return false
   let isKnown = true
   for (const tool in want.tools) {
-    const found = toolOf(have, tool)
+    const found = toolDigestOf(have, tool)
     if (found === undefined) isKnown = false
     else if (found !== want.tools[tool]) return false
   }
@@ -95,25 +95,29 @@ export function sameUserland(want: Userland, have: Userland): boolean | undefine
 
 /** Whether both userlands have the same base and the same tool digests. */
 export function isEqualUserland(a: Userland, b: Userland): boolean {
-  return sameUserland(a, b) === true && sameUserland(b, a) === true
+  return satisfiesUserland(a, b) === true && satisfiesUserland(b, a) === true
 }
 
 /** Whether a request bound to `bound` can use a result built with `userland`. */
-export function fitsBinding(userland: Userland | null, bound: Userland | undefined): boolean {
+export function matchesBoundUserland(
+  userland: Userland | null,
+  bound: Userland | undefined,
+): boolean {
   if (userland === null || bound === undefined) return true
-  return sameUserland(userland, bound) !== false
+  return satisfiesUserland(userland, bound) !== false
 }
 
 /** Whether the step's request can use a result built with `userland` for `system`. */
-export function fitsStep(userland: Userland | null, system: string, step: Step): boolean {
-  return fitsBinding(userland, bindingsOfStep(step).get(system))
+export function userlandSuitsStep(userland: Userland | null, system: string, step: Step): boolean {
+  return matchesBoundUserland(userland, requiredUserlandsOf(step).get(system))
 }
 
 /** Returns the userland that the job uses in the environment; null for fetches and image builds. */
 export function userlandOfJob(requirement: Requirement, environment: Environment): Userland | null {
   if (requirement.isFetch || environment.isolation === 'image') return null
   return (
-    userlandFor({ base: environment.base, tools: environment.tools }, requirement.tools) ?? null
+    restrictUserlandTo({ base: environment.base, tools: environment.tools }, requirement.tools) ??
+    null
   )
 }
 

@@ -6,9 +6,9 @@
  * jobs shrink to their minimum.
  */
 import { derivedId } from '../../base/random.ts'
-import type { NodeSlotsRequest } from '../../wire/machines/slots.ts'
-import type { DesiredMessage, SlotsOverrideWire } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { NodeCpuOverrideRequest } from '../../wire/machines/slots.ts'
+import type { DesiredStateMessage, CpuOverrideWire } from '../../wire/work/work-messages.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { isSelected } from '../match/selector.ts'
 import {
@@ -27,12 +27,12 @@ type Cpus = NodeOverride & { readonly cpus: number }
 export type ActiveCpuOverride = ActiveOverride<Cpus>
 
 export class NodeCpuOverrides {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #orders = new NodeOverrides<Cpus>()
   /** When the next override expires, or infinity if none does. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
@@ -47,7 +47,7 @@ export class NodeCpuOverrides {
   }
 
   /** Sets or clears the CPU override of the selected nodes. The caller has validated the selector. */
-  order({ selector, cpus, forMs, reason }: NodeSlotsRequest, by: string): void {
+  order({ selector, cpus, forMs, reason }: NodeCpuOverrideRequest, by: string): void {
     const { wallMs } = this.#ledger.moment
     const before = this.#orders.own.find((order) => order.selector === selector)
     if (cpus === null) {
@@ -91,7 +91,7 @@ export class NodeCpuOverrides {
     return true
   }
 
-  setInherited(orders: readonly SlotsOverrideWire[]): void {
+  setInherited(orders: readonly CpuOverrideWire[]): void {
     const told = orders.map(({ leftMs, ...order }) => ({ order, leftMs }))
     if (!this.#orders.setInherited(told, this.#ledger.moment.nowMs)) return
     this.#schedule()
@@ -115,7 +115,7 @@ export class NodeCpuOverrides {
   }
 
   /** Returns the synced overrides to send to a node: the one that applies to it, or all of them for a relay. */
-  toldTo(node: NodeEntry, syncedSeq: number): Pick<DesiredMessage, 'slots' | 'slotOrders'> {
+  toldTo(node: NodeEntry, syncedSeq: number): Pick<DesiredStateMessage, 'slots' | 'slotOrders'> {
     const orders = this.#orders.all()
     if (orders.length === 0) return {}
     const { nowMs } = this.#ledger.moment

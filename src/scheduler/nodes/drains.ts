@@ -8,7 +8,7 @@
 import { derivedId } from '../../base/random.ts'
 import type { DrainRequest } from '../../wire/api/api.ts'
 import type { DrainWire } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { isSelected } from '../match/selector.ts'
 import {
@@ -24,7 +24,7 @@ import type { NodeOverride } from '../state/durable-node-state.ts'
 export type ActiveDrain = ActiveOverride
 
 export class Drains {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #orders = new NodeOverrides<NodeOverride>()
   /** Cached drain for each node; valid until the drains or the node's record or environments change. */
   #found = new WeakMap<
@@ -34,7 +34,7 @@ export class Drains {
   /** The next drain deadline, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 

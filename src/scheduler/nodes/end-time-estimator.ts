@@ -1,6 +1,6 @@
 /** Predicts when running attempts will end, from measured durations. */
-import type { Ledger } from '../state/ledger.ts'
-import { isLive, type Attempt, type AttemptTiming } from '../state/model.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { isAttemptLive, type Attempt, type AttemptTiming } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ResourceAmounts } from './capacity-index.ts'
 
@@ -14,9 +14,9 @@ export interface ResourceUse extends ResourceAmounts {
 }
 
 export class EndTimeEstimator {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
@@ -65,7 +65,9 @@ export class EndTimeEstimator {
     for (const attempt of node.attempts) {
       const { memoryBytes, diskBytes, allotted } = attempt
       // An attempt whose lease has ended is about to release its resources.
-      const endMs = isLive(attempt) ? this.endMs(attempt, node, guess) : this.#ledger.moment.nowMs
+      const endMs = isAttemptLive(attempt)
+        ? this.endMs(attempt, node, guess)
+        : this.#ledger.moment.nowMs
       uses.push({ endMs, cpus: allotted, memoryBytes, diskBytes })
     }
     for (const { reserved, lease, sinceMs } of node.relayed.values()) {
@@ -83,7 +85,7 @@ export class EndTimeEstimator {
   soonestMs(node: NodeEntry): number {
     let soonestMs = Number.POSITIVE_INFINITY
     for (const attempt of node.attempts)
-      if (isLive(attempt)) soonestMs = Math.min(soonestMs, this.endMs(attempt, node))
+      if (isAttemptLive(attempt)) soonestMs = Math.min(soonestMs, this.endMs(attempt, node))
     for (const { lease, sinceMs } of node.relayed.values()) {
       const estimateMs = lease?.terms?.estimateMs ?? 0
       if (estimateMs > 0) soonestMs = Math.min(soonestMs, sinceMs + estimateMs / node.speed)

@@ -91,7 +91,7 @@ export function acceptsLeases(node: NodeEntry): boolean {
 }
 
 /** Scores a node: two points per doubling of CPUs, one per doubling of memory, and two per feature. */
-export function strengthOf({ capacity, environments }: NodeEntry): number {
+export function nodeCapabilityScore({ capacity, environments }: NodeEntry): number {
   const features = new Set<string>()
   for (const environment of environments)
     for (const feature of environment.features) features.add(feature)
@@ -117,6 +117,6 @@ export function speedBandOf({ speed }: NodeEntry): number {
 }
 
 /** Returns the midpoint of the speed range with index `band`. */
-export function speedOfBand(band: number): number {
+export function speedBandMidpoint(band: number): number {
   return SPEED_BAND ** band
 }

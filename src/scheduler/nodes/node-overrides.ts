@@ -4,9 +4,9 @@
  *
  * Expiry times are journaled as wall-clock times and tracked on the monotonic clock.
  */
-import type { Moment } from '../state/events.ts'
+import type { EventTime } from '../state/events.ts'
 import type { NodeOverride } from '../state/durable-node-state.ts'
-import { readSelector, type Selector } from '../match/selector.ts'
+import { tryParseSelector, type Selector } from '../match/selector.ts'
 
 /** An override in effect, either local or inherited. */
 export type ActiveOverride<T extends NodeOverride = NodeOverride> = T & {
@@ -54,7 +54,7 @@ export class NodeOverrides<T extends NodeOverride> {
   setOwn<F extends T & { readonly factSeq: number }>(
     facts: Iterable<F>,
     untilWallOf: (fact: F) => number | null,
-    { nowMs, wallMs }: Pick<Moment, 'nowMs' | 'wallMs'>,
+    { nowMs, wallMs }: Pick<EventTime, 'nowMs' | 'wallMs'>,
   ): void {
     const before = new Map(this.#own.map((order) => [order.id, order]))
     this.#own = [...facts].map((fact) => {
@@ -64,7 +64,7 @@ export class NodeOverrides<T extends NodeOverride> {
       return {
         ...fact,
         endMs: untilWall === null ? Infinity : nowMs + Math.max(0, untilWall - wallMs),
-        terms: readSelector(fact.selector),
+        terms: tryParseSelector(fact.selector),
       }
     })
   }
@@ -85,7 +85,7 @@ export class NodeOverrides<T extends NodeOverride> {
     this.#told = told.map(({ order, leftMs }) => ({
       ...order,
       endMs: leftMs === null ? Infinity : nowMs + leftMs,
-      terms: readSelector(order.selector),
+      terms: tryParseSelector(order.selector),
       factSeq: 0,
     }))
     for (const id of this.#ended)

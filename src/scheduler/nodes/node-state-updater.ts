@@ -1,23 +1,23 @@
 /** Computes each node's effective state: its reported state, unless it is drained, ignores commands, is quarantined or refuses all jobs. */
 import type { NodeState } from '../../wire/api/api.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import { drainNote, type Drains } from './drains.ts'
 import type { Quarantine } from './quarantine.ts'
-import type { Refusals } from './refusals.ts'
-import { isLive } from '../state/model.ts'
+import type { JobRefusalTracker } from './refusals.ts'
+import { isAttemptLive } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 interface Parts {
   readonly drains: Drains
   readonly quarantine: Quarantine
-  readonly refusals: Refusals
+  readonly refusals: JobRefusalTracker
 }
 
 export class NodeStateUpdater {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -61,7 +61,7 @@ export class NodeStateUpdater {
 /** Whether the node has no known running attempts. */
 function isIdle(node: NodeEntry): boolean {
   if (node.running.size > 0) return false
-  for (const attempt of node.attempts) if (isLive(attempt)) return false
+  for (const attempt of node.attempts) if (isAttemptLive(attempt)) return false
   for (const { finished } of node.relayed.values()) if (finished === undefined) return false
   return true
 }

@@ -1,8 +1,8 @@
 /** Tracks the node resources that attempts reserve, and when their leases expire. */
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
 import { freeCapacityOf } from '../match/match.ts'
-import { isLive, type Attempt } from '../state/model.ts'
+import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** How long a disconnected node keeps its leases, since it may be reconnecting. */
@@ -22,12 +22,12 @@ export function busyCpusOf({ attempts, allocated, capacity }: NodeEntry): number
   return busy
 }
 
-export class Occupancy {
-  readonly #ledger: Ledger
+export class NodeResourceTracker {
+  readonly #ledger: SchedulerContext
   /** Lower bound on the next lease expiry; infinity if there are no leases. */
   nextLeaseMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
@@ -43,7 +43,7 @@ export class Occupancy {
 
   /** Releases the attempt's resources if its lease has ended and the node is not running it or about to. */
   release(node: NodeEntry, attempt: Attempt): void {
-    if (isLive(attempt)) return
+    if (isAttemptLive(attempt)) return
     if (
       node.connected &&
       (node.running.has(attempt.id) || (!attempt.confirmed && attempt.sentSeq > node.heardSeq))

@@ -4,13 +4,13 @@ import { isEmulated } from '../match/isolation.ts'
 import { environmentFor } from '../match/match.ts'
 import type { SubtreeOfferItem, NodeEntry } from '../state/node-entry.ts'
 import type { IndexedNode } from './kinds.ts'
-import { classOf } from '../match/requirement-wire.ts'
+import { jobClassIdOf } from '../match/requirement-wire.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { EMULATION_SPEED } from '../state/estimates.ts'
 import { lacksProgram } from '../match/userlands.ts'
 
 /** Returns the subtree's fastest matching offer that has free capacity (`now`) or has none (`busy`). */
-export function offerFor(
+export function bestRelayOfferFor(
   requirement: Requirement,
   { node, unconfirmedCount }: Pick<IndexedNode, 'node' | 'unconfirmedCount'>,
   when: 'now' | 'busy',
@@ -19,7 +19,7 @@ export function offerFor(
   if (bundle === undefined) return undefined
   const slots = bundle.slots - unconfirmedCount
   let best: SubtreeOfferItem | undefined
-  for (const offer of bundle.offers.get(classOf(requirement)) ?? []) {
+  for (const offer of bundle.offers.get(jobClassIdOf(requirement)) ?? []) {
     const count = Math.max(0, Math.min(slots, offer.count - unconfirmedCount))
     if (count > 0 !== (when === 'now')) continue
     if (best !== undefined && speedOfOffer(offer) <= speedOfOffer(best)) continue

@@ -6,7 +6,7 @@
  * only finds candidates; `match.ts` makes the final check.
  */
 import { IndexedHeap } from '../../base/indexed-heap.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { EndTimeEstimator } from './end-time-estimator.ts'
 import {
   anyNodeOfProfile,
@@ -14,24 +14,24 @@ import {
   requiredResourcesOf,
   sameResources,
   speedBandOf,
-  speedOfBand,
-  strengthOf,
+  speedBandMidpoint,
+  nodeCapabilityScore,
   type NodeKind,
   type NodeProfile,
   type IndexedNode,
 } from './kinds.ts'
-import { fitOf, capacityForWaitingJobs, type EnvironmentFit } from '../match/match.ts'
+import { environmentFitOf, capacityForWaitingJobs, type EnvironmentFit } from '../match/match.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor, unconfirmedGrantCount } from './offers.ts'
+import { bestRelayOfferFor, unconfirmedGrantCount } from './offers.ts'
 import { CapacityIndex, type ResourceAmounts } from './capacity-index.ts'
 import { isWorthWaitingFor } from '../match/userlands.ts'
 
 /** Maximum number of cached match results per profile; the cache is cleared when full. */
 const FITS_MAX = 4_096
 
-export class NodeProfiles {
-  readonly #ledger: Ledger
+export class NodePlacementIndex {
+  readonly #ledger: SchedulerContext
   readonly #ends: EndTimeEstimator
   readonly #profiles = new Map<string, NodeProfile>()
   readonly #seats = new Map<NodeEntry, IndexedNode>()
@@ -49,7 +49,7 @@ export class NodeProfiles {
   /** Incremented whenever the set of nodes that match a requirement may have changed. */
   version = 0
 
-  constructor(ledger: Ledger, ends: EndTimeEstimator) {
+  constructor(ledger: SchedulerContext, ends: EndTimeEstimator) {
     this.#ledger = ledger
     this.#ends = ends
   }
@@ -245,7 +245,7 @@ export class NodeProfiles {
 
   #kindOf(node: NodeEntry, known: IndexedNode | undefined): NodeKind {
     const speedBand = speedBandOf(node)
-    const strength = strengthOf(node)
+    const strength = nodeCapabilityScore(node)
     const key = `${speedBand} ${strength}`
     if (
       known?.environments === node.environments &&
@@ -274,7 +274,7 @@ export class NodeProfiles {
         id: (this.#kindCount += 1),
         key,
         profile,
-        speed: speedOfBand(speedBand),
+        speed: speedBandMidpoint(speedBand),
         strength,
         rooms: new CapacityIndex(),
         ends: new IndexedHeap<IndexedNode>(
@@ -295,7 +295,7 @@ export class NodeProfiles {
     const known = fits.get(requirement.key)
     if (known !== undefined) return known
     if (fits.size >= FITS_MAX) fits.clear()
-    const fit = fitOf(requirement, node)
+    const fit = environmentFitOf(requirement, node)
     fits.set(requirement.key, fit)
     return fit
   }
@@ -402,7 +402,7 @@ function isAsSeated({ node, environments, capacity, speed, bundle }: IndexedNode
 function isOffering(requirement: Requirement, seat: IndexedNode): boolean {
   return (
     seat.node.bundle === undefined ||
-    offerFor(requirement, seat, 'now') !== undefined ||
-    offerFor(requirement, seat, 'busy') !== undefined
+    bestRelayOfferFor(requirement, seat, 'now') !== undefined ||
+    bestRelayOfferFor(requirement, seat, 'busy') !== undefined
   )
 }

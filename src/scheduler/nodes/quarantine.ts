@@ -7,10 +7,10 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { LostCause, NodeRef } from '../../wire/work/journal-records.ts'
+import type { AttemptLossCause, NodeRef } from '../../wire/work/journal-records.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { isLive, runnerOf, type Attempt } from '../state/model.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { isAttemptLive, executingNodeOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 
 /** Number of consecutive failures on different jobs that triggers a quarantine. */
@@ -30,7 +30,7 @@ interface Streak {
 }
 
 export class Quarantine {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #streaks = new BoundedMap<string, Streak>(STREAKS_MAX)
   /** For each peer id, the jobs whose reported outputs could not be fetched, and when. */
   readonly #hollow = new BoundedMap<string, BoundedMap<Digest, number>>(STREAKS_MAX)
@@ -39,7 +39,7 @@ export class Quarantine {
   /** When the next quarantine ends, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
@@ -52,8 +52,8 @@ export class Quarantine {
   }
 
   /** Records the end of an attempt. `cause` is set only if the attempt was lost. */
-  ended(attempt: Attempt, cause: LostCause | undefined): void {
-    const node = runnerOf(attempt)
+  ended(attempt: Attempt, cause: AttemptLossCause | undefined): void {
+    const node = executingNodeOf(attempt)
     const entry = this.#ledger.nodes.get(node.peerId)
     // A relay tracks the failures of its own children, even if its report does not name the machine.
     if (entry === undefined) return
@@ -173,7 +173,7 @@ export class Quarantine {
     const untilMs = this.#untilMs.get(node.peerId) ?? 0
     if (untilMs > this.#ledger.moment.nowMs) return { reason, untilMs }
     for (const attempt of node.attempts)
-      if (isLive(attempt)) return { reason: `it is tried with one job: ${reason}`, untilMs }
+      if (isAttemptLive(attempt)) return { reason: `it is tried with one job: ${reason}`, untilMs }
     for (const { finished } of node.relayed.values())
       if (finished === undefined) return { reason: `it is tried with one job: ${reason}`, untilMs }
     return undefined

@@ -5,8 +5,8 @@
  * Refusals are cleared when the coordinator restarts, or when the node does, since its checks may have changed.
  */
 import { REFUSAL_MS_MAX, type AttemptOutcome } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { NO_REFUSALS, type Refusal, type Attempt, type Job } from '../state/model.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { NO_REFUSALS, type NodeJobRefusal, type Attempt, type Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Maximum number of stored refusals; the oldest is evicted. */
@@ -18,7 +18,7 @@ const SUBTREE_MS = 30_000
 
 type Outcome = Extract<AttemptOutcome, { kind: 'refused' }>
 
-interface Kept extends Refusal {
+interface Kept extends NodeJobRefusal {
   readonly scope: string
   readonly peerId: string
 }
@@ -27,8 +27,8 @@ const ALL = 'all'
 const scopeOfJob = (job: Job): string => `job ${job.key}`
 const scopeOfName = (name: string): string => `name ${name}`
 
-export class Refusals {
-  readonly #ledger: Ledger
+export class JobRefusalTracker {
+  readonly #ledger: SchedulerContext
   /** Refusals keyed by scope and peer id, oldest first. */
   readonly #kept = new Map<string, Kept>()
   /** Refusals indexed by scope, then by peer id. */
@@ -38,7 +38,7 @@ export class Refusals {
   /** When the next refusal expires, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
@@ -76,12 +76,12 @@ export class Refusals {
   }
 
   /** Returns the node's refusal of all jobs, if any. */
-  ofNode(peerId: string): Refusal | undefined {
+  ofNode(peerId: string): NodeJobRefusal | undefined {
     return this.#byScope.get(ALL)?.get(peerId)
   }
 
   /** Returns the node's refusal that covers this job, if any. */
-  of(job: Job, peerId: string): Refusal | undefined {
+  of(job: Job, peerId: string): NodeJobRefusal | undefined {
     for (const scope of this.#scopesOf(job)) {
       const refusal = this.#byScope.get(scope)?.get(peerId)
       if (refusal !== undefined) return refusal
@@ -92,7 +92,7 @@ export class Refusals {
   /** Updates `job.refusedBy`. Called whenever the job is queued. */
   mark(job: Job): void {
     if (this.#kept.size === 0 && job.refusedBy.size === 0) return
-    const found = new Map<string, Refusal>()
+    const found = new Map<string, NodeJobRefusal>()
     if (this.#kept.size > 0)
       for (const scope of this.#scopesOf(job))
         for (const [peerId, refusal] of this.#byScope.get(scope) ?? []) found.set(peerId, refusal)

@@ -1,10 +1,10 @@
 /** Detects nodes without slot support. An older worker would run a slot's lease as an ordinary build. */
 import { FEATURE_SLOTS } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Returns the connected workers that lack slot support, and relays with such a descendant. O(nodes). */
-export function nodesWithoutSlots({ nodes, selfId }: Ledger): NodeEntry[] {
+export function nodesWithoutSlotSupport({ nodes, selfId }: SchedulerContext): NodeEntry[] {
   return [...nodes.values()].filter(
     ({ peerId, connected, environments, version, lacksSlots }) =>
       connected &&

@@ -1,8 +1,8 @@
 /** Tracks store nodes and counts the replicas of outputs. An offline store's replicas count for a grace period. */
-import { Deadlines } from '../../base/indexed-heap.ts'
+import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Request, Step } from '../state/model.ts'
 
 /** Target number of replicas for each requested output. */
@@ -11,15 +11,15 @@ export const COPIES_WANTED = 2
 export const STORE_OFFLINE_GRACE_MS = 3600_000
 
 export class StoreNodes {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   /** Peer ids of offline stores that are still in their grace period. */
-  readonly #away = new Deadlines<string>()
+  readonly #away = new DeadlineQueue<string>()
   /** Number of node connections so far. After each, a failed replication may succeed. */
   arrivals = 0
   /** Number of stores lost so far. After each, outputs may be under-replicated. */
   losses = 0
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 

@@ -8,18 +8,18 @@
  * No attempt is aborted. Allotments are not journaled; they are resent in every message. The scheduler directly above a
  * machine decides, so only a relay resizes its parent's leases. Jobs queued at ancestors count as waiting.
  */
-import type { Ledger } from '../state/ledger.ts'
-import { byClaim, type CpuHolders, type CpuHolder } from './holders.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { compareCpuPrecedence, type CpuHolders, type CpuHolder } from './holders.ts'
 import type { Matcher } from './matcher.ts'
 import type { RelayDesiredState } from '../tree/relay-desired-state.ts'
 import type { RelayTable } from '../tree/relay-table.ts'
 import type { CpuContenders, ContendingClass } from './contenders.ts'
 import type { CpuClaims } from './claims.ts'
-import type { Queues } from '../queue/queue.ts'
-import type { Occupancy } from '../nodes/occupancy.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
+import type { NodeResourceTracker } from '../nodes/occupancy.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
 import { freeCapacityOf } from '../match/match.ts'
-import { isLive, type Attempt } from '../state/model.ts'
+import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { CpuClaim, NodeEntry, RelayedLease } from '../state/node-entry.ts'
 import type { ParentCpuOffers } from './parent-cpu-offers.ts'
 
@@ -41,12 +41,12 @@ interface Parts {
   readonly contenders: CpuContenders
   readonly roomAbove: ParentCpuOffers
   readonly claims: CpuClaims
-  readonly queues: Queues
-  readonly occupancy: Occupancy
+  readonly queues: JobClassQueues
+  readonly occupancy: NodeResourceTracker
 }
 
 export class CpuAllotments {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Nodes on which free CPUs are reserved for a running attempt. */
   readonly #keeping = new Set<NodeEntry>()
@@ -58,7 +58,7 @@ export class CpuAllotments {
   /** Lower bound on the times in `#due`. */
   #nextMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -73,7 +73,7 @@ export class CpuAllotments {
     for (const node of this.#keeping) {
       const holder = this.#parts.holders
         .on(node)
-        .toSorted(byClaim)
+        .toSorted(compareCpuPrecedence)
         .find((one) => one.cpus < one.floor)
       if (holder !== undefined && 'job' in holder.of)
         yield { node, cpus: node.keptCpus, attempt: holder.of, claim: holder.claim }
@@ -146,7 +146,7 @@ export class CpuAllotments {
       if (!wasTold(attempt)) continue
       const { min, max } = cpuRangeOf(attempt.job)
       // An ended attempt runs until its node is notified, and the CPUs that it gave up may be in use by another.
-      if (!isLive(attempt) || max > min || attempt.allotted !== attempt.cpus)
+      if (!isAttemptLive(attempt) || max > min || attempt.allotted !== attempt.cpus)
         allotments.push({ attempt: attempt.id, cpus: Math.max(1, attempt.allotted) })
     }
     return allotments
@@ -157,7 +157,7 @@ export class CpuAllotments {
     if (node.bundle === undefined) return []
     const claims = this.#parts.relayOrders.claimsFor(node)
     for (const attempt of node.attempts) {
-      if (!isLive(attempt)) continue
+      if (!isAttemptLive(attempt)) continue
       const claim = this.#parts.claims.claimBelow(attempt, node)
       if (claim !== undefined) claims.push({ attempt: attempt.id, ...claim })
     }
@@ -231,7 +231,7 @@ export class CpuAllotments {
         this.#set(node, holder.of, holder.max)
     // No attempt is shrunk below its guaranteed CPU count, so this list cannot grow during the loop.
     const short = this.#parts.holders.on(node).filter(({ cpus, floor }) => cpus < floor)
-    for (const { of: taker } of short.toSorted(byClaim)) {
+    for (const { of: taker } of short.toSorted(compareCpuPrecedence)) {
       // Reload, since the previous iteration may have changed the allotments.
       const holders = this.#parts.holders.on(node)
       const holder = holders.find((one) => one.of === taker)
@@ -324,7 +324,9 @@ export class CpuAllotments {
   ): void {
     let left = cpus
     const surplusOf = (giver: CpuHolder): number => Math.max(0, giver.cpus - leastOf(giver))
-    for (const giver of givers.toSorted((a, b) => byClaim(b, a) || surplusOf(b) - surplusOf(a))) {
+    for (const giver of givers.toSorted(
+      (a, b) => compareCpuPrecedence(b, a) || surplusOf(b) - surplusOf(a),
+    )) {
       if (left <= 0) return
       const given = Math.min(left, surplusOf(giver))
       left -= given

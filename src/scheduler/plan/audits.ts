@@ -9,18 +9,18 @@ import { derivedId } from '../../base/random.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { RequestWire, VoteWire } from '../../wire/work/journal-records.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { AuditCandidates, AuditCandidate } from '../work/audit-candidates.ts'
 import type { AuditFinisher } from '../work/audit-finisher.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
-import type { Grants } from '../work/grants.ts'
+import type { LeaseGranter } from '../work/grants.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import { makeRequest } from '../state/make-request.ts'
 import { canStart, environmentFor } from '../match/match.ts'
-import { isLive, type Job, type Request } from '../state/model.ts'
+import { isAttemptLive, type Job, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { requirementOf } from '../match/requirements.ts'
 
@@ -49,21 +49,21 @@ export interface RunningAudit {
 interface Parts {
   readonly auditCandidates: AuditCandidates
   readonly endedAudits: AuditFinisher
-  readonly profiles: NodeProfiles
-  readonly queues: Queues
+  readonly profiles: NodePlacementIndex
+  readonly queues: JobClassQueues
   readonly criticalPaths: CriticalPaths
-  readonly grants: Grants
+  readonly grants: LeaseGranter
   readonly builders: BuilderAvailability
   readonly reach: InputReachability
 }
 
 export class Audits {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly #running = new Map<string, RunningAudit>()
   #lookAtMs = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -122,7 +122,7 @@ export class Audits {
         this.#running.delete(request.wire.id)
         continue
       }
-      const attempt = job.attempts.find(isLive)
+      const attempt = job.attempts.find(isAttemptLive)
       const node = attempt === undefined ? undefined : this.#ledger.nodes.get(attempt.node.peerId)
       if (attempt === undefined || request.state !== 'active')
         this.#giveUp(request, 'it could not be run')

@@ -5,37 +5,37 @@
  * has a reason not to be, and each request whose steps have all ended is closed, awaits replication or is an open
  * request.
  */
-import type { Ledger } from '../state/ledger.ts'
-import type { Attempts } from '../work/attempts.ts'
-import type { Relays } from '../tree/relays.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { AttemptFinisher } from '../work/attempts.ts'
+import type { LeaseForwarder } from '../tree/relays.ts'
 import type { NodeStateUpdater } from '../nodes/node-state-updater.ts'
 import type { WaitingJobs } from './waiting.ts'
 import type { Drains, ActiveDrain } from '../nodes/drains.ts'
 import type { OutputReplication } from './copies.ts'
-import type { Requests } from '../work/requests.ts'
-import { isLive, type Request } from '../state/model.ts'
+import type { RequestFinisher } from '../work/requests.ts'
+import { isAttemptLive, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { OpenRequests } from '../work/open-requests.ts'
-import type { SlotSupply } from '../work/slot-supply.ts'
+import type { SlotProvisioner } from '../work/slot-supply.ts'
 
 interface Parts {
-  readonly slotSupply: SlotSupply
-  readonly attempts: Attempts
-  readonly relays: Relays
+  readonly slotSupply: SlotProvisioner
+  readonly attempts: AttemptFinisher
+  readonly relays: LeaseForwarder
   readonly standing: NodeStateUpdater
   readonly waiting: WaitingJobs
   readonly drains: Drains
   readonly copies: OutputReplication
-  readonly requests: Requests
+  readonly requests: RequestFinisher
   readonly openRequests: OpenRequests
 }
 
 export class ChangeReconciler {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   #fleetVersion = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -85,7 +85,7 @@ export class ChangeReconciler {
     const when = isOver ? ' and its time for that is over' : ' before it began'
     const message = `taken back from ${name}${when}: it is drained ${why}`
     for (const attempt of [...node.attempts])
-      if (isLive(attempt) && (isOver || attempt.state === 'leased'))
+      if (isAttemptLive(attempt) && (isOver || attempt.state === 'leased'))
         this.#parts.attempts.end(attempt, 'lost', message, undefined, 'drained')
     for (const attempt of node.attempts) this.#parts.slotSupply.recall(attempt)
     this.#parts.relays.takeBack(node, isOver, message)

@@ -7,28 +7,28 @@
  * a machine, and a job that far exceeds its usual duration is no longer big.
  */
 import type { QueueItem } from '../queue/classes.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
 import { acceptsLeases } from '../nodes/kinds.ts'
 import type { Attempt } from '../state/model.ts'
 import type { CpuClaim, NodeEntry } from '../state/node-entry.ts'
 import { rankOf } from '../queue/rank.ts'
-import { cpusOf } from '../tree/subtree-offer.ts'
+import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 
 /** Minimum remaining critical path that justifies taking CPUs from other jobs. */
 const BIG_MS_MIN = 60_000
 /** Fraction of a machine's CPUs that long jobs on the critical path can claim together. */
-export const BIG_JOB_CPU_FRACTION = 0.75
+export const CRITICAL_JOB_CPU_FRACTION = 0.75
 /** An attempt's estimate is discarded once it has run for this multiple of its p90 duration. */
 const OVERDUE_FACTOR = 2
 /** Fair-share differences up to this many CPUs are ignored, so that a CPU does not bounce between two users. */
 const SHARE_SLACK_CPUS = 1
 
 /** A long running job on its request's critical path, as compared with waiting jobs. */
-export interface BigJob {
+export interface CriticalPathJob {
   /** Expected length of the job's remaining critical path. */
   readonly pathMs: number
   readonly urgency: number
@@ -37,22 +37,22 @@ export interface BigJob {
 
 interface Parts {
   readonly ends: EndTimeEstimator
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly scores: FairShareScoreCache
 }
 
 export class CpuClaims {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   #counted = { turn: -1, cpus: 0 }
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
 
   /** Describes the attempt if it is a long job on the critical path; undefined otherwise or without an estimate. */
-  bigOf(attempt: Attempt, node: NodeEntry): BigJob | undefined {
+  bigOf(attempt: Attempt, node: NodeEntry): CriticalPathJob | undefined {
     const { job } = attempt
     const { min, max } = cpuRangeOf(job)
     if (max <= min || job.waiters.size === 0 || attempt.isAway) return undefined
@@ -93,14 +93,15 @@ export class CpuClaims {
     const { turn, nodes } = this.#ledger
     if (this.#counted.turn !== turn) {
       let cpus = 0
-      for (const node of nodes.values()) if (acceptsLeases(node)) cpus += cpusOf(node).total
+      for (const node of nodes.values())
+        if (acceptsLeases(node)) cpus += subtreeCpuCounts(node).total
       this.#counted = { turn, cpus }
     }
     return Math.max(1, this.#counted.cpus)
   }
 
   /** Whether the waiting job must yield CPUs to the running critical-path job. */
-  standsBack(item: Pick<QueueItem, 'rank' | 'user'>, big: BigJob): boolean {
+  standsBack(item: Pick<QueueItem, 'rank' | 'user'>, big: CriticalPathJob): boolean {
     const { rank, user } = item
     if (rank.urgency > big.urgency || rank.criticalMs >= big.pathMs) return false
     return this.mayPass(big.user, user)

@@ -1,10 +1,10 @@
 /** Finds the waiting job classes, local or at an ancestor, that compete with running attempts for CPUs. */
 import { freeCapacityOf, passesAllChecksExcept } from '../match/match.ts'
 import type { QueueItem } from '../queue/classes.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
-import type { Parent } from '../tree/parent.ts'
+import type { ParentLinkState } from '../tree/parent.ts'
 import type { CpuClaims } from './claims.ts'
 import type { CpuHolder } from './holders.ts'
 import type { ParentCpuOffers } from './parent-cpu-offers.ts'
@@ -26,8 +26,8 @@ export interface ContendingClass {
 }
 
 interface Parts {
-  readonly queues: Queues
-  readonly parent: Parent
+  readonly queues: JobClassQueues
+  readonly parent: ParentLinkState
   readonly claims: CpuClaims
   readonly roomAbove: ParentCpuOffers
 }

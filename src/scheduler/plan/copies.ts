@@ -8,19 +8,19 @@ import { COPY_RETRY_MS } from '../../base/copy-retry.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import { COPIES_WANTED, outputEntriesOf, isStore, type StoreNodes } from '../nodes/stores.ts'
-import type { Requests } from '../work/requests.ts'
-import type { Steps } from '../work/steps.ts'
+import type { RequestFinisher } from '../work/requests.ts'
+import type { StepJobLinker } from '../work/steps.ts'
 import type { OutputCopy, Event } from '../state/events.ts'
-import { runnerOf, type Request, type Step } from '../state/model.ts'
+import { executingNodeOf, type Request, type Step } from '../state/model.ts'
 
 /** Stores inside subtrees are added as copy targets only until there are this many candidates. */
 const TAKERS_MAX = 256
 /** How long a fully built request waits for replication before it completes anyway. */
 export const REPLICATION_WAIT_MS_MAX = 60_000
 /** Maximum number of finished requests queued for background repair; the oldest is dropped. */
-export const REPAIRS_MAX = 1_000
+export const REPLICA_REPAIRS_MAX = 1_000
 const COPIES_MAX = 32
 const REPAIR_COPIES_MAX = 4
 const COPIES_PER_REQUEST_MAX = 2
@@ -58,31 +58,31 @@ interface Running extends OutputCopy {
 
 interface Parts {
   readonly stores: StoreNodes
-  readonly requests: Requests
-  readonly steps: Steps
+  readonly requests: RequestFinisher
+  readonly steps: StepJobLinker
 }
 
 export class OutputReplication {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** When `tick` is due; infinity for never. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
   /** Requests that wait for replication, oldest first. */
   readonly #storing = new Map<Request, Care>()
   /** Completed but under-replicated requests, oldest first. */
-  readonly #repairs = new BoundedMap<Request, Care>(REPAIRS_MAX)
+  readonly #repairs = new BoundedMap<Request, Care>(REPLICA_REPAIRS_MAX)
   readonly #copies = new Map<string, Running>()
   #copyCount = 0
   /** Requests that `plan` has not processed yet. */
   readonly #fresh = new Set<Request>()
   /** Whether `plan` must reconsider all requests. */
   #isDirty = false
-  /** The last seen values of `Marks.fleetVersion`, `StoreNodes.arrivals` and `StoreNodes.losses`. */
+  /** The last seen values of `GcMarkSet.fleetVersion`, `StoreNodes.arrivals` and `StoreNodes.losses`. */
   #fleetVersion = 0
   #arrivals = 0
   #losses = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -384,7 +384,7 @@ export class OutputReplication {
     const { revoked } = this.#ledger.state.nodeFacts
     const holders = new Set(stores.keys())
     const maker = job?.attempts.findLast(({ state }) => state === 'done')
-    if (maker !== undefined) holders.add(runnerOf(maker).peerId)
+    if (maker !== undefined) holders.add(executingNodeOf(maker).peerId)
     for (const { by } of builtBy)
       if (nodes.has(by) || this.#ledger.recordOf(by) !== undefined) holders.add(by)
     // A revoked node does not come back.

@@ -2,10 +2,10 @@
  * Delay scheduling: a job declines a free node to wait for a busy one that would finish it sooner, or briefly for one
  * that has its inputs. The wait is bounded by the expected gain.
  */
-import type { Deferral, QueueItem } from '../queue/classes.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
-import { fits, type CapacityForecast } from '../queue/forecast.ts'
+import type { JobDeferral, QueueItem } from '../queue/classes.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import { fitsCapacity, type CapacityForecast } from '../queue/forecast.ts'
 import {
   acceptsLeases,
   requiredResourcesOf,
@@ -13,14 +13,14 @@ import {
   type IndexedNode,
 } from '../nodes/kinds.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor, speedOfOffer } from '../nodes/offers.ts'
-import { NO_INPUTS, transferMs } from '../queue/transfer.ts'
-import { runMs } from '../queue/run-time.ts'
+import { bestRelayOfferFor, speedOfOffer } from '../nodes/offers.ts'
+import { NO_INPUTS, estimateTransferMs } from '../queue/transfer.ts'
+import { estimateRunMs } from '../queue/run-time.ts'
 
 /** A job waits for a busy node only if it would finish there within this fraction of the free node's time. */
 const HOLD_FACTOR = 0.98
 /** Maximum time that a job is held for a faster node. Also capped by its run time on the declined node. */
-export const HOLD_MS_MAX = 600_000
+export const FASTER_NODE_WAIT_MS_MAX = 600_000
 /** Minimum interval between checks of a job that waits for a faster node. */
 const HOLD_STEP_MS = 250
 /** Number of busy nodes checked per kind of machine, in order of when they become free. */
@@ -38,37 +38,37 @@ interface Free {
 }
 
 interface Parts {
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
   readonly forecast: CapacityForecast
 }
 
 export class DelayScheduling {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
 
   /** Returns the node that the job should wait for, or undefined if it should take the free node. */
-  decline(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
+  decline(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
     // Never decline without a measured duration: the job could end up on a worse node.
     if (item.estimate.sampleCount === 0) return undefined
     return this.#hold(item, free, barred) ?? this.#waitForInputs(item, free, barred)
   }
 
   /** Defers the job for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
-  #hold(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
+  #hold(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
     const { home } = item
     const { nowMs } = this.#ledger.moment
     const need = requiredResourcesOf(home.requirement)
     const sinceMs = item.heldSinceMs ?? nowMs
-    const untilMs = sinceMs + Math.min(free.forMs, HOLD_MS_MAX)
+    const untilMs = sinceMs + Math.min(free.forMs, FASTER_NODE_WAIT_MS_MAX)
     if (nowMs >= untilMs) return undefined
     let best: { node: NodeEntry; readyMs: number; finishMs: number } | undefined
     const forMsOn = ({ peerId }: NodeEntry, speed: number): number =>
-      transferMs(item.inputs ?? NO_INPUTS, peerId) + runMs(item, speed, need.cpus)
+      estimateTransferMs(item.inputs ?? NO_INPUTS, peerId) + estimateRunMs(item, speed, need.cpus)
     const consider = (node: NodeEntry, readyMs: number, speed: number): void => {
       if (readyMs > untilMs) return
       const finishMs = readyMs + forMsOn(node, speed)
@@ -87,7 +87,7 @@ export class DelayScheduling {
     for (const seat of this.#parts.profiles.bundles) {
       const { node } = seat
       if (barred.has(node.peerId) || !acceptsLeases(node)) continue
-      const offer = offerFor(home.requirement, seat, 'busy')
+      const offer = bestRelayOfferFor(home.requirement, seat, 'busy')
       if (offer === undefined || offer.freeInMs <= 0) continue
       const speed = speedOfOffer(offer, item.emulationSpeed)
       if (speed <= free.speed) continue
@@ -112,12 +112,14 @@ export class DelayScheduling {
     const speed = this.#speedOn(kind, item)
     if (speed <= free.speed) return []
     const need = requiredResourcesOf(item.home.requirement)
-    if (runMs(item, speed, need.cpus) >= free.forMs * HOLD_FACTOR) return []
+    if (estimateRunMs(item, speed, need.cpus) >= free.forMs * HOLD_FACTOR) return []
     return kind.ends
       .some(BUSY_LOOKED_AT)
       .filter(
         (seat) =>
-          seat.free !== undefined && !barred.has(seat.node.peerId) && fits(seat.capacity, need),
+          seat.free !== undefined &&
+          !barred.has(seat.node.peerId) &&
+          fitsCapacity(seat.capacity, need),
       )
   }
 
@@ -126,7 +128,11 @@ export class DelayScheduling {
   }
 
   /** Defers the job for a busy node that has the job's inputs, while the wait is worthwhile. */
-  #waitForInputs(item: QueueItem, free: Free, barred: ReadonlySet<string>): Deferral | undefined {
+  #waitForInputs(
+    item: QueueItem,
+    free: Free,
+    barred: ReadonlySet<string>,
+  ): JobDeferral | undefined {
     const { inputs, home } = item
     if (inputs === undefined || free.transferMs === 0) return undefined
     const { nowMs } = this.#ledger.moment
@@ -134,11 +140,12 @@ export class DelayScheduling {
     let best: { seat: IndexedNode; transferMs: number } | undefined
     for (const peerId of inputs.holders) {
       const seat = this.#parts.profiles.seatOfPeer(peerId)
-      if (seat?.free === undefined || barred.has(peerId) || !fits(seat.capacity, need)) continue
+      if (seat?.free === undefined || barred.has(peerId) || !fitsCapacity(seat.capacity, need))
+        continue
       if (!this.#parts.profiles.fitOf(home.requirement, seat).isNow) continue
-      const away = transferMs(inputs, peerId)
+      const away = estimateTransferMs(inputs, peerId)
       if (away >= (best?.transferMs ?? free.transferMs)) continue
-      if (away + runMs(item, this.#speedOn(seat.kind, item), need.cpus) < free.forMs)
+      if (away + estimateRunMs(item, this.#speedOn(seat.kind, item), need.cpus) < free.forMs)
         best = { seat, transferMs: away }
     }
     if (best === undefined) return undefined

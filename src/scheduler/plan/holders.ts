@@ -1,11 +1,11 @@
 /**
  * Lists a node's resizable attempts and computes how many CPUs each is guaranteed. User-set counts come first, then big
- * jobs, which together get at most `BIG_JOB_CPU_FRACTION` of the machine.
+ * jobs, which together get at most `CRITICAL_JOB_CPU_FRACTION` of the machine.
  */
-import { BIG_JOB_CPU_FRACTION, type BigJob, type CpuClaims } from './claims.ts'
-import type { Ledger } from '../state/ledger.ts'
+import { CRITICAL_JOB_CPU_FRACTION, type CriticalPathJob, type CpuClaims } from './claims.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
-import { isLive, type Attempt } from '../state/model.ts'
+import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { CpuClaim, NodeEntry, RelayedLease } from '../state/node-entry.ts'
 import { hasNoChildWorkers } from '../tree/subtree-offer.ts'
 
@@ -19,14 +19,14 @@ export interface CpuHolder {
   readonly floor: number
   readonly claim: CpuClaim['why'] | undefined
   /** Set if this is a big job of the local coordinator. */
-  readonly big: BigJob | undefined
+  readonly big: CriticalPathJob | undefined
 }
 
 export class CpuHolders {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #claims: CpuClaims
 
-  constructor(ledger: Ledger, claims: CpuClaims) {
+  constructor(ledger: SchedulerContext, claims: CpuClaims) {
     this.#ledger = ledger
     this.#claims = claims
   }
@@ -43,10 +43,10 @@ export class CpuHolders {
     // Attempts without a claim keep their CPUs until they end.
     let room = node.capacity.cpus
     for (const { claim, min } of holders) if (claim !== undefined) room -= min
-    let roomForBig = Math.floor(node.capacity.cpus * BIG_JOB_CPU_FRACTION)
+    let roomForBig = Math.floor(node.capacity.cpus * CRITICAL_JOB_CPU_FRACTION)
     for (const { claim, min } of holders) if (claim === 'big') roomForBig -= min
     const floors = new Map<CpuHolder, number>()
-    for (const holder of holders.toSorted(byClaim)) {
+    for (const holder of holders.toSorted(compareCpuPrecedence)) {
       const { min, max, claim } = holder
       if (claim === undefined || room <= 0) break
       const most = claim === 'person' ? max - min : Math.min(max - min, roomForBig)
@@ -61,7 +61,7 @@ export class CpuHolders {
   *#malleable(node: NodeEntry): Generator<CpuHolder> {
     if (node.bundle !== undefined) return
     for (const attempt of node.attempts) {
-      if (!isLive(attempt)) continue
+      if (!isAttemptLive(attempt)) continue
       const { min, max, asked } = cpuRangeOf(attempt.job)
       const { allotted: cpus } = attempt
       if (max <= min && cpus === min && asked === undefined) continue
@@ -85,7 +85,7 @@ export class CpuHolders {
 }
 
 /** Comparator for CPU precedence: user-set counts, then big jobs by critical path, then all other attempts. */
-export function byClaim(a: CpuHolder, b: CpuHolder): number {
+export function compareCpuPrecedence(a: CpuHolder, b: CpuHolder): number {
   const rankOfClaim = ({ claim }: CpuHolder): number =>
     claim === 'person' ? 2 : claim === 'big' ? 1 : 0
   return rankOfClaim(b) - rankOfClaim(a) || (b.big?.pathMs ?? 0) - (a.big?.pathMs ?? 0)

@@ -5,21 +5,21 @@
  * **Invariant:** after `plan`, no class's first job could start on a free node, unless it was deliberately deferred. A
  * periodic sweep rechecks everything in case a change was not marked.
  */
-import { compareItems, type QueueItem, type JobClass } from '../queue/classes.ts'
-import type { Ledger } from '../state/ledger.ts'
+import { compareQueueItems, type QueueItem, type JobClass } from '../queue/classes.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { ChangeReconciler } from './change-reconciler.ts'
 import type { Reservations } from './reservations.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
-import type { Grants } from '../work/grants.ts'
-import { fits, type CapacityForecast } from '../queue/forecast.ts'
+import type { LeaseGranter } from '../work/grants.ts'
+import { fitsCapacity, type CapacityForecast } from '../queue/forecast.ts'
 import type { Placement, PlacementChoice } from './placement.ts'
 import { LOOKUP_GRACE_MS, type PendingCacheLookups } from '../queue/lookups.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
-import type { Refusals } from '../nodes/refusals.ts'
+import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor } from '../nodes/offers.ts'
+import { bestRelayOfferFor } from '../nodes/offers.ts'
 import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 
 /** Maximum number of changed nodes checked individually; beyond that, classes are checked against all nodes. */
@@ -28,19 +28,19 @@ const WOKEN_MAX = 16
 interface Parts {
   readonly settling: ChangeReconciler
   readonly reservations: Reservations
-  readonly profiles: NodeProfiles
-  readonly queues: Queues
+  readonly profiles: NodePlacementIndex
+  readonly queues: JobClassQueues
   readonly scores: FairShareScoreCache
-  readonly grants: Grants
+  readonly grants: LeaseGranter
   readonly forecast: CapacityForecast
   readonly placement: Placement
   readonly lookups: PendingCacheLookups
   readonly reach: InputReachability
-  readonly refusals: Refusals
+  readonly refusals: JobRefusalTracker
 }
 
 export class Matcher {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Nodes that may now accept jobs that they could not before. */
   #woken: IndexedNode[] = []
@@ -53,7 +53,7 @@ export class Matcher {
   /** Number of class checks so far. Tests use it to measure cost. */
   visitCount = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -105,10 +105,11 @@ export class Matcher {
   #mayTake(seat: IndexedNode, home: JobClass): boolean {
     const { requirement } = home
     if (!this.#parts.profiles.fitOf(requirement, seat).isNow) return false
-    if (seat.node.bundle !== undefined) return offerFor(requirement, seat, 'now') !== undefined
+    if (seat.node.bundle !== undefined)
+      return bestRelayOfferFor(requirement, seat, 'now') !== undefined
     const need = requiredResourcesOf(requirement)
-    if (seat.free !== undefined && fits(seat.free, need)) return true
-    if (seat.later !== undefined && fits(seat.later, need)) return true
+    if (seat.free !== undefined && fitsCapacity(seat.free, need)) return true
+    if (seat.later !== undefined && fitsCapacity(seat.later, need)) return true
     return this.#parts.reservations.has(seat.node)
   }
 
@@ -186,7 +187,7 @@ export class Matcher {
         home.state === 'fresh' || this.#woken.some((seat) => this.#mayTake(seat, home))
       const item = isWorthIt ? queues.first(home) : undefined
       if (item === undefined) queues.block(home)
-      else if (best === undefined || compareItems(item, best, this.#parts.scores.score) < 0)
+      else if (best === undefined || compareQueueItems(item, best, this.#parts.scores.score) < 0)
         best = item
     }
     return best

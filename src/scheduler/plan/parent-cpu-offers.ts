@@ -3,9 +3,9 @@
  * exponentially if no job arrives.
  */
 import { canStart, passesAllChecksExcept } from '../match/match.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Requirement } from '../state/requirement.ts'
-import type { Parent } from '../tree/parent.ts'
+import type { ParentLinkState } from '../tree/parent.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** How long freed CPUs are held for the parent to send a job. */
@@ -17,12 +17,12 @@ const NODES_PER_CLASS = 64
 const PAUSE_MS_MAX = 30_000
 
 export class ParentCpuOffers {
-  readonly #ledger: Ledger
-  readonly #parent: Parent
+  readonly #ledger: SchedulerContext
+  readonly #parent: ParentLinkState
   /** By requirement key: until when freed CPUs are kept for the parent, and the backoff that follows. */
   readonly #offers = new Map<string, { readonly untilMs: number; readonly pauseMs: number }>()
 
-  constructor(ledger: Ledger, parent: Parent) {
+  constructor(ledger: SchedulerContext, parent: ParentLinkState) {
     this.#ledger = ledger
     this.#parent = parent
   }

@@ -10,23 +10,23 @@
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import {
-  compareItems,
+  compareQueueItems,
   canDeferMore,
-  type Deferral,
+  type JobDeferral,
   type QueueItem,
   type JobClass,
 } from '../queue/classes.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Reservations } from './reservations.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import type { DelayScheduling } from './delay-scheduling.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import { environmentFor, hasCapacityNow, environmentsMatchNow } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor, speedOfOffer } from '../nodes/offers.ts'
+import { bestRelayOfferFor, speedOfOffer } from '../nodes/offers.ts'
 import {
   acceptsLeases,
   requiredResourcesOf,
@@ -34,9 +34,9 @@ import {
   type IndexedNode,
 } from '../nodes/kinds.ts'
 import { freeCpuFractionOf } from '../nodes/capacity-index.ts'
-import { fits } from '../queue/forecast.ts'
-import { bigInputsOf, NO_INPUTS, transferMs } from '../queue/transfer.ts'
-import { runMs } from '../queue/run-time.ts'
+import { fitsCapacity } from '../queue/forecast.ts'
+import { largestJobInputsOf, NO_INPUTS, estimateTransferMs } from '../queue/transfer.ts'
+import { estimateRunMs } from '../queue/run-time.ts'
 
 /** Expected finish times within this factor count as a tie. */
 const TIE_FACTOR = 1.1
@@ -66,7 +66,7 @@ interface Candidate {
 
 export type PlacementChoice =
   | { readonly kind: 'start'; readonly node: NodeEntry; readonly environment: Environment }
-  | { readonly kind: 'aside'; readonly why: Deferral }
+  | { readonly kind: 'aside'; readonly why: JobDeferral }
   | { readonly kind: 'none' }
 
 /**
@@ -94,20 +94,20 @@ export type PlacementState =
 
 interface Parts {
   readonly reservations: Reservations
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly reach: InputReachability
   readonly holding: DelayScheduling
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
   readonly scores: FairShareScoreCache
 }
 
 export class Placement {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Number of `choose` calls so far. Tests use it to measure cost. */
   choiceCount = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -123,7 +123,7 @@ export class Placement {
     }
     item.estimate = this.#parts.queues.estimateOf(job)
     item.emulationSpeed = this.#parts.queues.emulationSpeedOf(job)
-    item.inputs = bigInputsOf(this.#ledger, this.#parts.reach, job, item.inputs)
+    item.inputs = largestJobInputsOf(this.#ledger, this.#parts.reach, job, item.inputs)
     const barred = this.#barredFor(home)
     const best = this.#bestFree(item, barred) ?? this.#bestLater(item, barred)
     if (best === undefined) return this.#behindReserved(item, barred)
@@ -139,7 +139,7 @@ export class Placement {
   #environmentAt({ requirement }: JobClass, node: NodeEntry): Environment | undefined {
     const seat = this.#parts.profiles.seatOf(node)
     if (seat === undefined || !acceptsLeases(node)) return undefined
-    if (node.bundle !== undefined) return offerFor(requirement, seat, 'now')?.environment
+    if (node.bundle !== undefined) return bestRelayOfferFor(requirement, seat, 'now')?.environment
     if (!hasCapacityNow(requirement, node)) return undefined
     const { environments } = node
     if (seat.checked?.requirement !== requirement || seat.checked.environments !== environments) {
@@ -193,7 +193,8 @@ export class Placement {
     let best: { candidate: Candidate; environment: Environment } | undefined
     for (const seat of profiles.later) {
       const { node, later, capacity } = seat
-      if (later === undefined || !fits(later, need) || !fits(capacity, need)) continue
+      if (later === undefined || !fitsCapacity(later, need) || !fitsCapacity(capacity, need))
+        continue
       if (barred.has(node.peerId) || !profiles.fitOf(home.requirement, seat).isNow) continue
       if (!isLong && (node.ahead?.waitMs ?? 0) > AHEAD_WAIT_MS) continue
       // Skip nodes with slots: a slot is reclaimed only for a job that is still in the scheduler's queue.
@@ -224,7 +225,8 @@ export class Placement {
     }
     for (const peerId of inputs?.holders ?? []) {
       const seat = this.#parts.profiles.seatOfPeer(peerId)
-      if (seat?.free === undefined || excluded.has(peerId) || !fits(seat.free, need)) continue
+      if (seat?.free === undefined || excluded.has(peerId) || !fitsCapacity(seat.free, need))
+        continue
       if (!this.#parts.profiles.fitOf(home.requirement, seat).isNow) continue
       const share = freeCpuFractionOf(seat.free, seat.capacity)
       found.push(this.#candidateOf(item, seat, { share, cpus: seat.free.cpus }))
@@ -232,18 +234,18 @@ export class Placement {
     for (const seat of this.#parts.profiles.bundles) {
       const { node, kind, place } = seat
       if (excluded.has(node.peerId) || !acceptsLeases(node)) continue
-      const offer = offerFor(home.requirement, seat, 'now')
+      const offer = bestRelayOfferFor(home.requirement, seat, 'now')
       if (offer === undefined) continue
       const { environment, count } = offer
       const speed = speedOfOffer(offer, item.emulationSpeed)
-      const away = transferMs(inputs ?? NO_INPUTS, node.peerId)
+      const away = estimateTransferMs(inputs ?? NO_INPUTS, node.peerId)
       found.push({
         node,
         environment,
         speed,
         transferMs: away,
         // The free CPUs of a subtree's machines are unknown, so assume the job's minimum.
-        forMs: away + runMs(item, speed, need.cpus),
+        forMs: away + estimateRunMs(item, speed, need.cpus),
         strength: 0,
         share: count / Math.max(1, node.bundle?.slots ?? 1),
         kindId: kind.id,
@@ -258,14 +260,14 @@ export class Placement {
     { node, kind, place }: IndexedNode,
     { share, cpus }: { readonly share: number; readonly cpus: number },
   ): Candidate {
-    const away = transferMs(item.inputs ?? NO_INPUTS, node.peerId)
+    const away = estimateTransferMs(item.inputs ?? NO_INPUTS, node.peerId)
     const speed = this.#parts.profiles.speedOf(item.home.requirement, kind, item.emulationSpeed)
     return {
       node,
       environment: undefined,
       speed,
       transferMs: away,
-      forMs: away + runMs(item, speed, cpus),
+      forMs: away + estimateRunMs(item, speed, cpus),
       strength: kind.strength,
       share,
       kindId: kind.id,
@@ -288,7 +290,7 @@ export class Placement {
       if (seat === undefined || barred.has(node.peerId)) continue
       const environment = this.#environmentAt(home, node)
       if (environment === undefined) continue
-      const away = transferMs(item.inputs ?? NO_INPUTS, node.peerId)
+      const away = estimateTransferMs(item.inputs ?? NO_INPUTS, node.peerId)
       const speed = profiles.speedOf(home.requirement, seat.kind, item.emulationSpeed)
       const endMs = moment.nowMs + away + estimate.durationP90Ms / speed
       if (estimate.sampleCount > 0 && endMs <= atMs) return { kind: 'start', node, environment }
@@ -302,14 +304,14 @@ export class Placement {
   }
 
   /** Whether a deferred job should be reconsidered because the given node has changed. */
-  isBetter(item: QueueItem, why: Deferral, { node, kind, free }: IndexedNode): boolean {
+  isBetter(item: QueueItem, why: JobDeferral, { node, kind, free }: IndexedNode): boolean {
     const { inputs, home, emulationSpeed } = item
     if (why.node === node) return true
     switch (why.kind) {
       case 'held-for': {
         const speed = this.#parts.profiles.speedOf(home.requirement, kind, emulationSpeed)
-        const away = transferMs(inputs ?? NO_INPUTS, node.peerId)
-        const forMs = away + runMs(item, speed, free?.cpus ?? 0)
+        const away = estimateTransferMs(inputs ?? NO_INPUTS, node.peerId)
+        const forMs = away + estimateRunMs(item, speed, free?.cpus ?? 0)
         return this.#ledger.moment.nowMs + forMs <= why.finishAtMs
       }
       case 'near-inputs':
@@ -338,7 +340,7 @@ export class Placement {
     let ahead: string | undefined
     for (const other of home.all()) {
       of += 1
-      if (other === item || compareItems(other, item, score) > 0) continue
+      if (other === item || compareQueueItems(other, item, score) > 0) continue
       n += 1
       if (other.user !== item.user && score(other.user) < score(item.user)) ahead ??= other.user
     }

@@ -3,16 +3,16 @@
  * back when it ends; a busy slot would keep them for a whole build.
  */
 import { acceptsLeases, requiredResourcesOf } from '../nodes/kinds.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
-import { fits } from '../queue/forecast.ts'
-import { compareItems, type QueueItem } from '../queue/classes.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import { fitsCapacity } from '../queue/forecast.ts'
+import { compareQueueItems, type QueueItem } from '../queue/classes.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import type { FairShares } from '../queue/shares.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { isLive, unfinishedStepsOf, type Attempt, type Request } from '../state/model.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { isAttemptLive, unfinishedStepsOf, type Attempt, type Request } from '../state/model.ts'
 import type { SlotDemand, Sessions } from '../work/sessions.ts'
-import type { SlotSupply } from '../work/slot-supply.ts'
+import type { SlotProvisioner } from '../work/slot-supply.ts'
 import type { Reservations } from './reservations.ts'
 import { freeCapacityOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -47,22 +47,22 @@ interface Promised {
 
 interface Parts {
   readonly sessions: Sessions
-  readonly slotSupply: SlotSupply
-  readonly queues: Queues
+  readonly slotSupply: SlotProvisioner
+  readonly queues: JobClassQueues
   readonly shares: FairShares
   readonly scores: FairShareScoreCache
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
   readonly reservations: Reservations
 }
 
 export class SlotRecalls {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   #promised: Promised[] = []
   #nextMs = 0
   #comparisonCount = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -85,7 +85,9 @@ export class SlotRecalls {
     for (const node of this.#ledger.nodes.values())
       if (reservations.has(node) || node.state === 'quarantined' || node.state === 'full')
         for (const slot of node.attempts) slotSupply.recall(slot)
-    this.#promised = this.#promised.filter(({ slot, untilMs }) => isLive(slot) && nowMs < untilMs)
+    this.#promised = this.#promised.filter(
+      ({ slot, untilMs }) => isAttemptLive(slot) && nowMs < untilMs,
+    )
     this.#comparisonCount = 0
     if (holders.length > 0) this.#share(holders)
     this.#nextMs = nowMs + Math.max(ROUND_MS, this.#comparisonCount / COMPARISONS_PER_MS)
@@ -134,7 +136,7 @@ export class SlotRecalls {
       }
       all.push(...byParty.values())
     }
-    return all.toSorted((a, b) => compareItems(a.first, b.first, scores.score))
+    return all.toSorted((a, b) => compareQueueItems(a.first, b.first, scores.score))
   }
 
   /** Recalls one slot from each slot holder in turn, for as long as the waiting jobs in `to` outrank that holder. */
@@ -171,7 +173,7 @@ export class SlotRecalls {
       const seat = profiles.seatOfPeer(slot.node.peerId)
       if (seat === undefined || !acceptsLeases(seat.node) || home.cut.has(slot.node.peerId))
         continue
-      if (!fits(seat.capacity, requiredResourcesOf(home.requirement))) continue
+      if (!fitsCapacity(seat.capacity, requiredResourcesOf(home.requirement))) continue
       if (heldMs < LARGER_MS && !makesRoom(slot, seat.node, home)) continue
       if (profiles.fitOf(home.requirement, seat).isNow) return slot
     }

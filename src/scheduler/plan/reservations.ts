@@ -3,10 +3,10 @@
  * enough capacity soonest. Other jobs may backfill it if they should finish in time (placement.ts).
  */
 import type { QueueItem, JobClass } from '../queue/classes.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { CapacityForecast } from '../queue/forecast.ts'
 import { priorityOf, type Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -37,19 +37,19 @@ export interface Reservation {
 }
 
 interface Parts {
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly scores: FairShareScoreCache
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
   readonly forecast: CapacityForecast
 }
 
 export class Reservations {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly #byClass = new Map<JobClass, Reservation>()
   readonly #byNode = new Map<NodeEntry, Reservation>()
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }

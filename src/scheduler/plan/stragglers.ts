@@ -3,19 +3,19 @@
  * attempt to finish wins, and the other is cancelled.
  */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
-import type { Grants } from '../work/grants.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import type { LeaseGranter } from '../work/grants.ts'
 import type { Matcher } from './matcher.ts'
-import { cpusOf } from '../tree/subtree-offer.ts'
+import { subtreeCpuCounts } from '../tree/subtree-offer.ts'
 import { environmentFor } from '../match/match.ts'
-import { isLive, type Attempt } from '../state/model.ts'
+import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
-import { bigInputsOf, transferMs } from '../queue/transfer.ts'
+import { largestJobInputsOf, estimateTransferMs } from '../queue/transfer.ts'
 import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
 import { barredNodesOf } from '../state/votes.ts'
 
@@ -32,21 +32,21 @@ const LATE_MAX = 64
 
 interface Parts {
   readonly ends: EndTimeEstimator
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly reach: InputReachability
-  readonly profiles: NodeProfiles
-  readonly grants: Grants
+  readonly profiles: NodePlacementIndex
+  readonly grants: LeaseGranter
   readonly matcher: Matcher
 }
 
 export class Stragglers {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Speculative attempts. Each sweep removes those that have ended. */
   readonly #duplicates = new Set<Attempt>()
   #isDue = false
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -60,10 +60,12 @@ export class Stragglers {
   plan(): void {
     if (!this.#isDue) return
     this.#isDue = false
-    for (const attempt of this.#duplicates) if (!isLive(attempt)) this.#duplicates.delete(attempt)
+    for (const attempt of this.#duplicates)
+      if (!isAttemptLive(attempt)) this.#duplicates.delete(attempt)
     const { nodes } = this.#ledger
     let totalCpus = 0
-    for (const node of nodes.values()) if (acceptsLeases(node)) totalCpus += cpusOf(node).total
+    for (const node of nodes.values())
+      if (acceptsLeases(node)) totalCpus += subtreeCpuCounts(node).total
     let looked = 0
     for (const node of nodes.values())
       for (const attempt of node.attempts) {
@@ -86,14 +88,14 @@ export class Stragglers {
     const { job } = attempt
     // Only the relay knows the speed of the machine that runs the attempt.
     if (bundle !== undefined) return false
-    if (!isLive(attempt) || attempt.isolation === 'host') return false
+    if (!isAttemptLive(attempt) || attempt.isolation === 'host') return false
     if (attempt.userland === null && attempt.isolation !== 'image') return false
     if (job.phase !== 'leased' || job.votesWanted > 1 || job.waiters.size === 0) return false
     // A build with secrets may change things outside the mesh: a second run would do so twice.
     if (job.isPrivate) return false
     const forMs = this.#ledger.moment.nowMs - this.#parts.ends.begunMs(attempt)
     if (forMs <= STRAGGLER_MS_MIN) return false
-    if (job.attempts.some((other) => other !== attempt && isLive(other))) return false
+    if (job.attempts.some((other) => other !== attempt && isAttemptLive(other))) return false
     const [step] = job.waiters
     if (step === undefined) return false
     const { durationP90Ms, sampleCount } = this.#ledger.state.estimates.of(
@@ -108,7 +110,7 @@ export class Stragglers {
     const requirement = this.#parts.queues.requirementOf(job)
     const need = requiredResourcesOf(requirement)
     const barred = new Set([...barredNodesOf(job), ...job.avoid, slow.peerId])
-    const inputs = bigInputsOf(this.#ledger, this.#parts.reach, job, undefined)
+    const inputs = largestJobInputsOf(this.#ledger, this.#parts.reach, job, undefined)
     const [step] = job.waiters
     if (step === undefined) return
     const { estimates } = this.#ledger.state
@@ -121,7 +123,7 @@ export class Stragglers {
       const found = kind.rooms.best(need, ({ node }) => !barred.has(node.peerId))
       if (found === undefined) continue
       const speed = this.#parts.profiles.speedOf(requirement, kind, emulationSpeed)
-      const forMs = transferMs(inputs, found.member.node.peerId) + durationMs / speed
+      const forMs = estimateTransferMs(inputs, found.member.node.peerId) + durationMs / speed
       if (speed < slowSpeed * FASTER_FACTOR && forMs >= leftMs) continue
       if (best === undefined || forMs < best.forMs) best = { seat: found.member, forMs }
     }

@@ -1,12 +1,12 @@
 /** Periodically rechecks all nodes and jobs, in case incremental matching missed a change. */
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import type { WaitingJobs } from './waiting.ts'
 import type { UserlandUnbinder } from './unbinding.ts'
 import type { Matcher } from './matcher.ts'
 import type { Stragglers } from './stragglers.ts'
 
-export const SWEEP_MS = 5_000
+export const SWEEP_INTERVAL_MS = 5_000
 
 interface Parts {
   readonly reach: InputReachability
@@ -16,24 +16,24 @@ interface Parts {
   readonly stragglers: Stragglers
 }
 
-export class Sweep {
-  readonly #ledger: Ledger
+export class PeriodicSweep {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   #lastMs = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
 
   get nextDeadlineMs(): number {
     const isIdle = this.#ledger.state.openJobs.size === 0
-    return isIdle ? Number.POSITIVE_INFINITY : this.#lastMs + SWEEP_MS
+    return isIdle ? Number.POSITIVE_INFINITY : this.#lastMs + SWEEP_INTERVAL_MS
   }
 
   tick(): void {
     const { nowMs } = this.#ledger.moment
-    if (nowMs - this.#lastMs < SWEEP_MS) return
+    if (nowMs - this.#lastMs < SWEEP_INTERVAL_MS) return
     this.#lastMs = nowMs
     this.#parts.reach.refresh()
     this.#parts.waiting.sweep()

@@ -2,42 +2,48 @@
  * Handles requests bound to a userland that no node offers any more. A request with no results from that userland is
  * simply unbound at the next sweep. One with results restarts with another userland, if no known node can continue it.
  */
-import { BUILTIN_FETCH, hostsOf } from '../../wire/jobs/derivation.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import { BUILTIN_FETCH, hostSystemsOf } from '../../wire/jobs/derivation.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { StepRestarter } from '../work/step-restarter.ts'
-import type { Steps } from '../work/steps.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { StepJobLinker } from '../work/steps.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { JobClass } from '../queue/classes.ts'
-import { bindingsOfStep, isLive, type Job, type Request, type Step } from '../state/model.ts'
+import {
+  requiredUserlandsOf,
+  isAttemptLive,
+  type Job,
+  type Request,
+  type Step,
+} from '../state/model.ts'
 import { stepsToRetry } from '../state/steps-to-retry.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
-import { requirementOf, withoutBindings } from '../match/requirements.ts'
+import { requirementOf, withoutBoundUserlands } from '../match/requirements.ts'
 import { barredNodesOf } from '../state/votes.ts'
 
 /** Maximum number of automatic restarts per request. The count resets when the coordinator restarts. */
 const STARTS_OVER_MAX = 3
 
 interface Parts {
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
   readonly startOver: StepRestarter
-  readonly steps: Steps
-  readonly queues: Queues
+  readonly steps: StepJobLinker
+  readonly queues: JobClassQueues
   readonly builders: BuilderAvailability
   readonly userlands: UserlandChoice
 }
 
 export class UserlandUnbinder {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly #startedOver = new WeakMap<Request, number>()
   /** Cache for `#looseOf`, valid until the next journal record. */
   readonly #loose = new Map<Request, readonly string[]>()
   #looseSeq = -1
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -79,7 +85,7 @@ export class UserlandUnbinder {
       !isRecovering &&
       !profiles.isLikely(requirement) &&
       !builders.isAwaited(requirement) &&
-      profiles.isLikely(withoutBindings(requirement))
+      profiles.isLikely(withoutBoundUserlands(requirement))
     )
   }
 
@@ -110,7 +116,7 @@ export class UserlandUnbinder {
   /** Whether the next sweep unbinds all waiters of the job, so that nodes with another userland can run it. */
   isEnding(job: Job, waiters: Iterable<Step> = job.waiters): boolean {
     const { queues, builders } = this.#parts
-    const steps = [...waiters].filter((step) => bindingsOfStep(step).size > 0)
+    const steps = [...waiters].filter((step) => requiredUserlandsOf(step).size > 0)
     if (steps.length === 0 || !steps.every((step) => this.#isLoose(step))) return false
     const home = queues.of(job) ?? {
       requirement: queues.requirementOf(job),
@@ -129,7 +135,7 @@ export class UserlandUnbinder {
       requirement.bindings.size > 0 &&
       // The job may instead be waiting for a second node to verify it.
       !builders.mayEverRun(requirement) &&
-      builders.mayEverRun(withoutBindings(requirement)) &&
+      builders.mayEverRun(withoutBoundUserlands(requirement)) &&
       this.#mayStartOver(step.request)
     )
   }
@@ -137,7 +143,9 @@ export class UserlandUnbinder {
   /** Whether the step's request has an unused userland binding for one of the step's systems. */
   #isLoose({ request, derivation }: Step): boolean {
     const systems = this.#looseOf(request)
-    return systems.length > 0 && hostsOf(derivation).some((system) => systems.includes(system))
+    return (
+      systems.length > 0 && hostSystemsOf(derivation).some((system) => systems.includes(system))
+    )
   }
 
   /** Returns the systems for which the request's userland binding is unused. Audits always keep their bindings. */
@@ -174,7 +182,11 @@ function holdsUserland(
 ): boolean {
   if (isIndependent) return false
   const isGetting =
-    phase === 'open' && job !== undefined && (job.votes.length > 0 || job.attempts.some(isLive))
+    phase === 'open' &&
+    job !== undefined &&
+    (job.votes.length > 0 || job.attempts.some(isAttemptLive))
   const hasSome = isGetting || (outputs !== undefined && !rebuild)
-  return hasSome && derivation.builder !== BUILTIN_FETCH && hostsOf(derivation).includes(system)
+  return (
+    hasSome && derivation.builder !== BUILTIN_FETCH && hostSystemsOf(derivation).includes(system)
+  )
 }

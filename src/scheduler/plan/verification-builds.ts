@@ -1,16 +1,16 @@
 /** Starts a job's verification builds while its first build is still running, on nodes that no waiting job needs. */
 import type { Environment } from '../../wire/jobs/environment.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { Matcher } from './matcher.ts'
-import type { Queues } from '../queue/queue.ts'
-import type { Grants } from '../work/grants.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
+import type { LeaseGranter } from '../work/grants.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import { canStart, environmentFor } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { offerFor } from '../nodes/offers.ts'
+import { bestRelayOfferFor } from '../nodes/offers.ts'
 import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 import { barredNodesOf, buildersOf } from '../state/votes.ts'
 
@@ -29,20 +29,20 @@ interface Place {
 interface Parts {
   readonly builders: BuilderAvailability
   readonly matcher: Matcher
-  readonly queues: Queues
-  readonly grants: Grants
-  readonly profiles: NodeProfiles
+  readonly queues: JobClassQueues
+  readonly grants: LeaseGranter
+  readonly profiles: NodePlacementIndex
   readonly reach: InputReachability
 }
 
 export class VerificationBuilds {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Running jobs that need more verification builds. */
   readonly #eager = new Set<Job>()
   #lookAtMs = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -120,7 +120,7 @@ export class VerificationBuilds {
       return { node: best.seat.node, environment }
     for (const seat of profiles.bundles) {
       if (!accepts(seat) || !acceptsLeases(seat.node)) continue
-      const offer = offerFor(requirement, seat, 'now')
+      const offer = bestRelayOfferFor(requirement, seat, 'now')
       if (offer !== undefined) return { node: seat.node, environment: offer.environment }
     }
     return undefined

@@ -1,61 +1,68 @@
 /** Queues waiting jobs, schedules their retries, and fails them when they time out. */
 import { formatDuration } from '../../base/units.ts'
-import { Deadlines } from '../../base/indexed-heap.ts'
-import { WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Attempts } from '../work/attempts.ts'
-import type { Requests } from '../work/requests.ts'
-import { waitLimitOf, type Queues } from '../queue/queue.ts'
+import { DeadlineQueue } from '../../base/indexed-heap.ts'
+import { QUEUE_WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { AttemptFinisher } from '../work/attempts.ts'
+import type { RequestFinisher } from '../work/requests.ts'
+import { waitLimitOf, type JobClassQueues } from '../queue/queue.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { BuildVerifier } from '../work/verify.ts'
-import type { Steps } from '../work/steps.ts'
+import type { StepJobLinker } from '../work/steps.ts'
 import type { PoisonJobs } from '../work/poison.ts'
-import type { Refusals } from '../nodes/refusals.ts'
+import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import type { UserlandUnbinder } from './unbinding.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import { describeNodeMismatch } from '../match/match.ts'
-import { failureOf, holdOf, isLive, waitingSinceOf, type Job, type Step } from '../state/model.ts'
+import {
+  failureOf,
+  holdOf,
+  isAttemptLive,
+  waitingSinceOf,
+  type Job,
+  type Step,
+} from '../state/model.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { isAuditJob } from '../state/votes.ts'
-import { mayShareRun } from '../match/userlands.ts'
+import { canShareJob } from '../match/userlands.ts'
 import { requirementOf } from '../match/requirements.ts'
-import type { SlotSupply } from '../work/slot-supply.ts'
-import type { SlotReports } from '../work/slot-reports.ts'
-import type { DirectJobClearance } from '../work/clearing.ts'
+import type { SlotProvisioner } from '../work/slot-supply.ts'
+import type { DirectJobRecorder } from '../work/slot-reports.ts'
+import type { DirectJobAdmission } from '../work/clearing.ts'
 
 /** Delay before cancelling a running job that no step needs any more. */
 const ABANDON_MS = 2_000
 /** Default time that a job may wait for a node before it fails. */
-export const WAIT_MS_MAX = WAIT_MS_DEFAULT
+export const QUEUE_WAIT_MS_MAX = QUEUE_WAIT_MS_DEFAULT
 /** Grace period for adding a node before an unsatisfiable job fails, unless its request sets a wait limit. */
 export const UNSATISFIABLE_TIMEOUT_MS = 5 * 60_000
 
 interface Parts {
-  readonly clearing: DirectJobClearance
-  readonly slotReports: SlotReports
-  readonly slotSupply: SlotSupply
-  readonly attempts: Attempts
-  readonly requests: Requests
-  readonly queues: Queues
+  readonly clearing: DirectJobAdmission
+  readonly slotReports: DirectJobRecorder
+  readonly slotSupply: SlotProvisioner
+  readonly attempts: AttemptFinisher
+  readonly requests: RequestFinisher
+  readonly queues: JobClassQueues
   readonly builders: BuilderAvailability
   readonly verify: BuildVerifier
-  readonly steps: Steps
+  readonly steps: StepJobLinker
   readonly poison: PoisonJobs
-  readonly refusals: Refusals
+  readonly refusals: JobRefusalTracker
   readonly unbinding: UserlandUnbinder
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
 }
 
 export class WaitingJobs {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Jobs in retry backoff. */
-  readonly #delayed = new Deadlines<Job>()
-  readonly #abandoned = new Deadlines<Job>()
+  readonly #delayed = new DeadlineQueue<Job>()
+  readonly #abandoned = new DeadlineQueue<Job>()
   /** Jobs that no known node can ever run, with the time when they fail. */
-  readonly #hopeless = new Deadlines<Job>()
+  readonly #hopeless = new DeadlineQueue<Job>()
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -68,7 +75,7 @@ export class WaitingJobs {
     const { nowMs } = this.#ledger.moment
     for (const job of this.#abandoned.takeDue(nowMs))
       for (const attempt of job.attempts)
-        if (isLive(attempt))
+        if (isAttemptLive(attempt))
           this.#parts.attempts.end(attempt, 'cancelled', 'nobody needs it any more')
     for (const job of this.#hopeless.takeDue(nowMs)) this.#endHopeless(job)
     for (const job of this.#delayed.takeDue(nowMs)) this.#ledger.marks.jobs.add(job)
@@ -178,7 +185,7 @@ export class WaitingJobs {
     // The userland is bound per request, so comparing one step of each request suffices.
     const staying = new Map<Step['request'], Step>()
     for (const step of [...job.waiters]) {
-      if (staying.values().every((other) => mayShareRun(step, other)))
+      if (staying.values().every((other) => canShareJob(step, other)))
         staying.set(step.request, step)
       else this.#part(step)
     }
@@ -230,7 +237,8 @@ export class WaitingJobs {
 
   /** Schedules cancellation of the job's attempts, unless a step needs the job again first. */
   #abandon(job: Job): void {
-    if (job.phase === 'closed' || this.#abandoned.has(job) || !job.attempts.some(isLive)) return
+    if (job.phase === 'closed' || this.#abandoned.has(job) || !job.attempts.some(isAttemptLive))
+      return
     this.#abandoned.set(job, this.#ledger.moment.nowMs + ABANDON_MS)
   }
 

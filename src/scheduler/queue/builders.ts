@@ -5,9 +5,9 @@
  * uses them only if no other machine matches.
  */
 import type { Userland } from '../../wire/jobs/environment.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
-import { fitOf } from '../match/match.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import { environmentFitOf } from '../match/match.ts'
 import { NO_PEER_IDS, type Job, type Step, type WaitReason } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { IndexedNode } from '../nodes/kinds.ts'
@@ -19,10 +19,10 @@ import { requirementOf } from '../match/requirements.ts'
 const NAMES_SHOWN_MAX = 5
 
 export class BuilderAvailability {
-  readonly #ledger: Ledger
-  readonly #profiles: NodeProfiles
+  readonly #ledger: SchedulerContext
+  readonly #profiles: NodePlacementIndex
 
-  constructor(ledger: Ledger, profiles: NodeProfiles) {
+  constructor(ledger: SchedulerContext, profiles: NodePlacementIndex) {
     this.#ledger = ledger
     this.#profiles = profiles
   }
@@ -65,7 +65,7 @@ export class BuilderAvailability {
       if (capacity.memoryBytes < memoryBytes || capacity.diskBytes < diskBytes) continue
       for (const environment of environments) {
         const lost = { ...node, environments: [environment] }
-        if (fitOf(requirement, lost).isPossible && accepts(lost)) return true
+        if (environmentFitOf(requirement, lost).isPossible && accepts(lost)) return true
       }
     }
     return false

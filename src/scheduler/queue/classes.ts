@@ -11,10 +11,10 @@ import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { compareRank, type Rank } from './rank.ts'
 import {
-  compareTurnPositions,
-  type TurnPosition,
-  type RequestClockListener,
-  type RequestClock,
+  compareFairQueuePositions,
+  type FairQueuePosition,
+  type FairQueueClockListener,
+  type FairQueueClock,
 } from './turns.ts'
 import type { Requirement } from '../state/requirement.ts'
 
@@ -22,7 +22,7 @@ import type { Requirement } from '../state/requirement.ts'
 const ASIDE_MAX = 64
 
 /** The largest inputs of a job, with the nodes that have them. */
-export interface BigInputs {
+export interface LargestJobInputs {
   readonly totalBytes: number
   readonly inputs: readonly { readonly bytes: number; readonly holders: ReadonlySet<string> }[]
   /** Nodes that have at least one of the inputs. */
@@ -33,7 +33,7 @@ export interface BigInputs {
 export interface QueueItem extends HeapMember {
   readonly job: Job
   readonly rank: Rank
-  readonly standing: TurnPosition
+  readonly standing: FairQueuePosition
   /** The job's estimate as of queueing or the latest placement attempt. */
   estimate: Estimate
   /** The job's emulated speed relative to native; updated together with `estimate`. */
@@ -50,14 +50,14 @@ export interface QueueItem extends HeapMember {
   /** End of the one-time grace period in which the job yields to jobs that are about to be queued. */
   postponedUntilMs: number | undefined
   /** The largest inputs of the job and the nodes that have them; looked up again after a while. */
-  inputs: BigInputs | undefined
+  inputs: LargestJobInputs | undefined
 }
 
 /**
  * Why a startable job is deferred. `held-for`: `node` is busy but should still finish the job sooner. `near-inputs`:
  * `node` has its inputs. `reserved`: the free capacity is reserved for a big job.
  */
-export interface Deferral {
+export interface JobDeferral {
   readonly kind: 'held-for' | 'near-inputs' | 'reserved'
   readonly node: NodeEntry
   /** Deadline for re-evaluating the job. */
@@ -69,8 +69,8 @@ export interface Deferral {
 }
 
 /** Jobs of one class, one request and one level of priority. */
-interface Line extends HeapMember, RequestClockListener {
-  readonly standing: TurnPosition
+interface Line extends HeapMember, FairQueueClockListener {
+  readonly standing: FairQueuePosition
   readonly heap: IndexedHeap<QueueItem>
 }
 
@@ -79,7 +79,7 @@ class Account {
   readonly user: string
   readonly #lines = new IndexedHeap<Line>(compareLines)
   /** For each request, one queue per priority level. */
-  readonly #byTurn = new Map<RequestClock, readonly Line[]>()
+  readonly #byTurn = new Map<FairQueueClock, readonly Line[]>()
   size = 0
   first: QueueItem | undefined
 
@@ -135,7 +135,7 @@ class Account {
     this.#find()
   }
 
-  #lineOf({ turn, level }: TurnPosition): Line | undefined {
+  #lineOf({ turn, level }: FairQueuePosition): Line | undefined {
     return this.#byTurn.get(turn)?.find(({ standing }) => standing.level === level)
   }
 
@@ -147,7 +147,7 @@ class Account {
 const byRank = (a: QueueItem, b: QueueItem): number => compareRank(a.rank, b.rank)
 
 function compareLines(a: Line, b: Line): number {
-  const byTurn = compareTurnPositions(a.standing, b.standing)
+  const byTurn = compareFairQueuePositions(a.standing, b.standing)
   if (byTurn !== 0) return byTurn
   const { first } = a.heap
   const other = b.heap.first
@@ -167,7 +167,7 @@ export class JobClass {
   state: 'fresh' | 'woken' | 'blocked' = 'fresh'
   /** Jobs to re-evaluate if the class becomes unsatisfiable: those with several waiters or a `noWait` waiter. */
   readonly fickle = new Set<Job>()
-  readonly aside = new Map<QueueItem, Deferral>()
+  readonly aside = new Map<QueueItem, JobDeferral>()
   readonly #accounts = new Map<string, Account>()
   #first: QueueItem | undefined
   #firstStamp: number | undefined
@@ -190,7 +190,7 @@ export class JobClass {
   /** All jobs in reverse start order. O(n log n). */
   get items(): QueueItem[] {
     return [...this.all()].toSorted(
-      (a, b) => compareTurnPositions(b.standing, a.standing) || compareRank(b.rank, a.rank),
+      (a, b) => compareFairQueuePositions(b.standing, a.standing) || compareRank(b.rank, a.rank),
     )
   }
   /** Yields all jobs, including deferred ones, in no particular order. */
@@ -251,7 +251,7 @@ export class JobClass {
     return best
   }
 
-  setAside(item: QueueItem, why: Deferral): void {
+  setAside(item: QueueItem, why: JobDeferral): void {
     this.#take(item)
     this.aside.set(item, why)
   }
@@ -270,9 +270,11 @@ export class JobClass {
 }
 
 /** Negative if `a` starts before `b`. Compares users' fair shares, then requests' virtual clocks, then rank. */
-export function compareItems(a: QueueItem, b: QueueItem, score: UserScoreFn): number {
+export function compareQueueItems(a: QueueItem, b: QueueItem, score: UserScoreFn): number {
   const byTurn =
-    a.user === b.user ? compareTurnPositions(a.standing, b.standing) : score(a.user) - score(b.user)
+    a.user === b.user
+      ? compareFairQueuePositions(a.standing, b.standing)
+      : score(a.user) - score(b.user)
   return byTurn || compareRank(a.rank, b.rank)
 }
 

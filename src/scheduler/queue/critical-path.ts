@@ -4,9 +4,9 @@
  * Runs when a request is accepted or recovered, and again, rate-limited, when a step's duration is far from its
  * estimate.
  */
-import type { Ledger } from '../state/ledger.ts'
-import type { Queues } from './queue.ts'
-import { topological } from '../state/make-request.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { JobClassQueues } from './queue.ts'
+import { sortTopologically } from '../state/make-request.ts'
 import { isStepUnfinished, type Request, type Step } from '../state/model.ts'
 
 /** Minimum interval between recomputations for one request. */
@@ -19,13 +19,13 @@ const CHANGE_FACTOR = 1.1
 const STEPS_PER_PASS = 50_000
 
 export class CriticalPaths {
-  readonly #ledger: Ledger
-  readonly #queues: Queues
+  readonly #ledger: SchedulerContext
+  readonly #queues: JobClassQueues
   /** Requests to recompute, each with the earliest time to do so. */
   readonly #due = new Map<Request, number>()
   readonly #lastMs = new WeakMap<Request, number>()
 
-  constructor(ledger: Ledger, queues: Queues) {
+  constructor(ledger: SchedulerContext, queues: JobClassQueues) {
     this.#ledger = ledger
     this.#queues = queues
   }
@@ -83,7 +83,7 @@ export class CriticalPaths {
     let cpuMs = 0
     let count = 0
     this.#lastMs.set(request, this.#ledger.moment.nowMs)
-    for (const step of topological(steps).toReversed()) {
+    for (const step of sortTopologically(steps).toReversed()) {
       let afterMs = 0
       for (const dependent of step.dependents) afterMs = Math.max(afterMs, dependent.criticalMs)
       const own = isStepUnfinished(step) ? estimates.of(step.derivation) : undefined

@@ -1,8 +1,8 @@
 /** Predicts when a node will have capacity for a job, allowing for capacity promised to jobs held for that node. */
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { FairShareScoreCache } from './scores.ts'
 import type { EndTimeEstimator, ResourceUse } from '../nodes/end-time-estimator.ts'
-import { compareItems, type QueueItem } from './classes.ts'
+import { compareQueueItems, type QueueItem } from './classes.ts'
 import { freeCapacityOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ResourceAmounts } from '../nodes/capacity-index.ts'
@@ -20,13 +20,13 @@ interface Parts {
 }
 
 export class CapacityForecast {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly #promises = new Map<NodeEntry, Map<QueueItem, Promised>>()
   /** Cached resource use per node; cleared by `forget`. */
   readonly #uses = new Map<NodeEntry, readonly ResourceUse[]>()
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -71,12 +71,12 @@ export class CapacityForecast {
     }
     const promises: Promised[] = []
     for (const [other, promise] of this.#promises.get(node) ?? []) {
-      if (compareItems(other, item, score) >= 0) continue
+      if (compareQueueItems(other, item, score) >= 0) continue
       promises.push(promise)
       if (promise.untilMs > latestMs) take(room, promise, -1)
     }
     if (promises.length === 0) return soonestMs
-    return fits(room, need)
+    return fitsCapacity(room, need)
       ? this.#readyBeside(promises, node, need, uses)
       : Number.POSITIVE_INFINITY
   }
@@ -104,13 +104,13 @@ export class CapacityForecast {
   /** Returns when `need` first fits, as the `uses` (sorted by end time) release their resources. */
   #whenFits(need: ResourceAmounts, free: ResourceAmounts, uses: readonly ResourceUse[]): number {
     const { nowMs } = this.#ledger.moment
-    if (fits(free, need)) return nowMs
+    if (fitsCapacity(free, need)) return nowMs
     const room = { ...free }
     let left = ENDS_MAX
     for (const use of uses) {
       if ((left -= 1) < 0 || !Number.isFinite(use.endMs)) break
       take(room, use, 1)
-      if (fits(room, need)) return Math.max(nowMs, use.endMs)
+      if (fitsCapacity(room, need)) return Math.max(nowMs, use.endMs)
     }
     return Number.POSITIVE_INFINITY
   }
@@ -145,7 +145,7 @@ function take(room: Amounts, amount: ResourceAmounts, sign: 1 | -1): void {
   room.diskBytes += sign * amount.diskBytes
 }
 
-export function fits(room: ResourceAmounts, need: ResourceAmounts): boolean {
+export function fitsCapacity(room: ResourceAmounts, need: ResourceAmounts): boolean {
   return (
     room.cpus >= need.cpus &&
     room.memoryBytes >= need.memoryBytes &&

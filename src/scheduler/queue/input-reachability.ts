@@ -9,10 +9,10 @@ import { imageFor, variantFor, type ExecutionPlatform } from '../../wire/jobs/de
 import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import { FEATURE_CALL_BACK } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Queues } from './queue.ts'
-import { NO_PEER_IDS, runnerOf, type Job, type Step } from '../state/model.ts'
+import { FEATURE_DIAL_BACK } from '../../wire/work/work-messages.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { JobClassQueues } from './queue.ts'
+import { NO_PEER_IDS, executingNodeOf, type Job, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** How long a pair of nodes counts as unreachable after each successive failure. */
@@ -27,10 +27,10 @@ const ABSENT_MS = 300_000
 const REFRESHED_MAX = 1_000
 
 /** Returns the peer ids of the nodes known to have a blob, online or not. */
-export type ProvidersOf = (digest: Digest) => readonly string[]
+export type BlobHolderLookup = (digest: Digest) => readonly string[]
 
 /** Why a node cannot get an input. */
-export interface InputObstacle {
+export interface UnreachableInput {
   /** `unreachable`: the node has no route to any holder. `missing`: all holders are offline. */
   readonly kind: 'unreachable' | 'missing'
   readonly input: string
@@ -47,7 +47,7 @@ interface Absence {
   readonly without: ReadonlySet<string>
 }
 
-export interface Input {
+export interface JobInputBlob {
   readonly name: string
   readonly digest: Digest
   /** The size of the blob; for a directory that of its listing. */
@@ -55,9 +55,9 @@ export interface Input {
 }
 
 export class InputReachability {
-  readonly #ledger: Ledger
-  readonly #queues: Queues
-  readonly #providersOf: ProvidersOf
+  readonly #ledger: SchedulerContext
+  readonly #queues: JobClassQueues
+  readonly #providersOf: BlobHolderLookup
   /** Unreachable pairs, keyed by the holder's and the fetching node's peer ids. */
   readonly #noWays = new BoundedMap<string, { readonly count: number; readonly untilMs: number }>(
     NO_WAYS_MAX,
@@ -68,14 +68,14 @@ export class InputReachability {
   /** Jobs barred from some node because it cannot fetch their inputs. */
   readonly #cutJobs = new Set<Job>()
 
-  constructor(ledger: Ledger, queues: Queues, providersOf: ProvidersOf) {
+  constructor(ledger: SchedulerContext, queues: JobClassQueues, providersOf: BlobHolderLookup) {
     this.#ledger = ledger
     this.#queues = queues
     this.#providersOf = providersOf
   }
 
   /** Returns the first input that the node cannot fetch, or undefined if all seem reachable. */
-  obstacle(job: Job, node: NodeEntry, place: ExecutionPlatform): InputObstacle | undefined {
+  obstacle(job: Job, node: NodeEntry, place: ExecutionPlatform): UnreachableInput | undefined {
     for (const input of inputsOf(job, place)) {
       const { producers, holders } = this.#holdersOf(job, input)
       if (holders.has(node.peerId)) continue
@@ -95,16 +95,19 @@ export class InputReachability {
   }
 
   /** Returns the job's input blobs for all systems that it can run on. */
-  inputsOf(job: Job): readonly Input[] {
+  inputsOf(job: Job): readonly JobInputBlob[] {
     return inputsOf(job, undefined)
   }
 
-  holdersOf(job: Job, input: Input): ReadonlySet<string> {
+  holdersOf(job: Job, input: JobInputBlob): ReadonlySet<string> {
     return this.#holdersOf(job, input).holders
   }
 
   /** Finds the input's holders and producing steps, from the blob index and the waiters' requests. */
-  #holdersOf(job: Job, { name, digest }: Input): { producers: Set<Step>; holders: Set<string> } {
+  #holdersOf(
+    job: Job,
+    { name, digest }: JobInputBlob,
+  ): { producers: Set<Step>; holders: Set<string> } {
     const holders = new Set(this.#providersOf(digest))
     const producers = new Set<Step>()
     for (const step of job.waiters) {
@@ -117,7 +120,7 @@ export class InputReachability {
         producers.add(producer)
         for (const peerId of producer.stores.keys()) holders.add(peerId)
         const maker = producer.job?.attempts.findLast(({ state }) => state === 'done')
-        if (maker !== undefined) holders.add(runnerOf(maker).peerId)
+        if (maker !== undefined) holders.add(executingNodeOf(maker).peerId)
       }
     }
     const absence = this.#absenceOf(digest)
@@ -134,7 +137,7 @@ export class InputReachability {
     const [holder, node] = [this.#ledger.recordOf(from), this.#ledger.recordOf(to)]
     if (holder === undefined || node === undefined) return false
     if (canDial(node, holder)) return true
-    const asksCallBack = nodes.get(to)?.version.features?.includes(FEATURE_CALL_BACK) === true
+    const asksCallBack = nodes.get(to)?.version.features?.includes(FEATURE_DIAL_BACK) === true
     if (asksCallBack && canDial(holder, { ...node, http: null })) return true
     for (const record of this.#ledger.storeRecords()) {
       if (record.peerId === from) continue
@@ -257,8 +260,8 @@ function canDial(from: PeerRecord, to: PeerRecord): boolean {
 const LOOPBACK = /^(?:\/ip4\/127\.|\/ip6\/::1\/|https?:\/\/(?:127\.|localhost\b|\[::1\]))/
 
 /** Returns the job's input blobs; with `place`, only those used on that system. */
-function inputsOf({ resolved }: Job, place: ExecutionPlatform | undefined): Input[] {
-  const found: Input[] = []
+function inputsOf({ resolved }: Job, place: ExecutionPlatform | undefined): JobInputBlob[] {
+  const found: JobInputBlob[] = []
   addInputs(found, resolved.inputs)
   addLayers(found, place === undefined ? resolved.image : imageFor(resolved, place))
   addInput(found, KERNEL_NAME, resolved.vm?.kernel)
@@ -271,15 +274,18 @@ function inputsOf({ resolved }: Job, place: ExecutionPlatform | undefined): Inpu
   return found
 }
 
-function addInputs(found: Input[], inputs: Readonly<Record<string, Entry>> | undefined): void {
+function addInputs(
+  found: JobInputBlob[],
+  inputs: Readonly<Record<string, Entry>> | undefined,
+): void {
   for (const name in inputs) addInput(found, name, inputs[name])
 }
 
-function addLayers(found: Input[], image: readonly Entry[] | undefined): void {
+function addLayers(found: JobInputBlob[], image: readonly Entry[] | undefined): void {
   image?.forEach((layer, at) => addInput(found, layerName(at), layer))
 }
 
-function addInput(found: Input[], name: string, entry: Entry | undefined): void {
+function addInput(found: JobInputBlob[], name: string, entry: Entry | undefined): void {
   const blob = entry && blobOf(entry)
   if (blob !== undefined) found.push({ name, digest: blob.digest, size: blob.size })
 }

@@ -3,7 +3,7 @@
  * instead of taking the best node.
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { FairShareScoreCache } from './scores.ts'
 import type { QueueItem } from './classes.ts'
 import type { Job } from '../state/model.ts'
@@ -24,7 +24,7 @@ interface Pending extends HeapMember {
 }
 
 export class PendingCacheLookups {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #scores: FairShareScoreCache
   readonly #heap = new IndexedHeap<Pending>((a, b) => compareRank(a.rank, b.rank))
   readonly #byJob = new Map<Job, Pending>()
@@ -32,7 +32,7 @@ export class PendingCacheLookups {
   /** Number of lookups that have finished or exceeded the grace period. */
   endCount = 0
 
-  constructor(ledger: Ledger, scores: FairShareScoreCache) {
+  constructor(ledger: SchedulerContext, scores: FairShareScoreCache) {
     this.#ledger = ledger
     this.#scores = scores
   }

@@ -1,10 +1,10 @@
 /** The queues of waiting jobs, one per job class. Insertion and removal are O(log class size). */
-import { Deadlines } from '../../base/indexed-heap.ts'
-import { WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
-import { JobClass, type Deferral, type QueueItem } from './classes.ts'
-import type { Ledger } from '../state/ledger.ts'
+import { DeadlineQueue } from '../../base/indexed-heap.ts'
+import { QUEUE_WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
+import { JobClass, type JobDeferral, type QueueItem } from './classes.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { BuilderAvailability } from './builders.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { FairShareScoreCache } from './scores.ts'
 import type { CapacityForecast } from './forecast.ts'
 import type { FairShares } from './shares.ts'
@@ -12,7 +12,7 @@ import { PackingPolicy } from './packing-policy.ts'
 import { waitingSinceOf, type Job, type Step } from '../state/model.ts'
 import { withPreferredPrograms } from '../match/programs.ts'
 import { compareRank, rankOf } from './rank.ts'
-import { RequestClocks } from './turns.ts'
+import { FairQueueClocks } from './turns.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 import { EMULATION_SPEED } from '../state/estimates.ts'
@@ -25,15 +25,15 @@ const SWEPT_MAX = 4_096
 
 interface Parts {
   readonly builders: BuilderAvailability
-  readonly profiles: NodeProfiles
+  readonly profiles: NodePlacementIndex
   readonly scores: FairShareScoreCache
   readonly forecast: CapacityForecast
   readonly shares: FairShares
   readonly userlands: UserlandChoice
 }
 
-export class Queues {
-  readonly #ledger: Ledger
+export class JobClassQueues {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly largest = new PackingPolicy()
   readonly #classes = new Map<string, JobClass>()
@@ -42,14 +42,14 @@ export class Queues {
   /** Classes whose first job may be able to start. */
   readonly #active = new Set<JobClass>()
   /** Deadlines for re-evaluating deferred jobs. */
-  readonly #asides = new Deadlines<QueueItem>()
+  readonly #asides = new DeadlineQueue<QueueItem>()
   /** Lower bound on the wait deadlines of all queued jobs. */
   #soonestEndMs = Number.POSITIVE_INFINITY
-  readonly #turns = new RequestClocks()
+  readonly #turns = new FairQueueClocks()
   classesMade = 0
   #swept: Iterator<QueueItem> | undefined
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -238,7 +238,7 @@ export class Queues {
     this.#active.delete(home)
   }
 
-  setAside(item: QueueItem, why: Deferral): void {
+  setAside(item: QueueItem, why: JobDeferral): void {
     item.home.setAside(item, why)
     this.#asides.set(item, why.untilMs)
   }
@@ -314,7 +314,7 @@ function waitEndMs(job: Job): number {
 }
 
 export function waitLimitOf({ request }: Step): number {
-  return request.wire.waitLimitMs ?? WAIT_MS_DEFAULT
+  return request.wire.waitLimitMs ?? QUEUE_WAIT_MS_DEFAULT
 }
 
 const MEMORY_STEP_MIN = 64 * 2 ** 20

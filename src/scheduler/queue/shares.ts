@@ -6,8 +6,8 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { matchesGlob } from '../../base/glob.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { isLive, usersOf, type Job } from '../state/model.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { isAttemptLive, usersOf, type Job } from '../state/model.ts'
 
 interface ShareGroup {
   readonly name: string
@@ -16,12 +16,12 @@ interface ShareGroup {
   readonly weight: number
 }
 
-export interface ShareOptions {
+export interface FairShareOptions {
   readonly halfLifeMs?: number
   readonly groups?: readonly ShareGroup[]
 }
 
-export interface ShareView {
+export interface UserShareView {
   readonly user: string
   readonly group: string
   readonly weight: number
@@ -49,7 +49,7 @@ interface Group {
 }
 
 export class FairShares {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #groups: readonly Group[]
   readonly #fallback: Group
   readonly #known = new BoundedMap<string, Group>(GROUPS_KNOWN_MAX)
@@ -58,7 +58,7 @@ export class FairShares {
   /** Decayed use of each group, and when it was summed up. */
   #groupUse: { readonly wallMs: number; readonly usedMs: ReadonlyMap<Group, number> } | undefined
 
-  constructor(ledger: Ledger, { groups = [] }: ShareOptions = {}) {
+  constructor(ledger: SchedulerContext, { groups = [] }: FairShareOptions = {}) {
     this.#ledger = ledger
     const made = groups.map(({ name, users, weight }): Group => ({
       name,
@@ -104,7 +104,7 @@ export class FairShares {
   }
 
   /** Lists all users with recent or current CPU usage, in fair-share order. */
-  view(): ShareView[] {
+  view(): UserShareView[] {
     this.catchUp()
     const { usage } = this.#ledger.state
     return [...new Set([...usage.users, ...this.#running.keys()])]
@@ -135,7 +135,7 @@ export class FairShares {
     job.charge = undefined
     let cpus = 0
     for (const attempt of job.attempts)
-      if (isLive(attempt) && attempt.inSlot === undefined) cpus += attempt.allotted
+      if (isAttemptLive(attempt) && attempt.inSlot === undefined) cpus += attempt.allotted
     if (cpus === 0) return
     const users = usersOf(job)
     const part = Math.round((cpus * MILLIONTHS) / Math.max(1, users.length))

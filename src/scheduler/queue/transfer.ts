@@ -1,8 +1,8 @@
 /** Estimates how long a node would spend fetching a job's missing inputs. */
-import type { Ledger } from '../state/ledger.ts'
-import type { Input, InputReachability } from './input-reachability.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { JobInputBlob, InputReachability } from './input-reachability.ts'
 import type { Job } from '../state/model.ts'
-import type { BigInputs } from './classes.ts'
+import type { LargestJobInputs } from './classes.ts'
 
 /** Assumed transfer rate between nodes, roughly as measured on a local network. */
 const BYTES_PER_MS = 100_000
@@ -14,15 +14,20 @@ const BYTES_MIN = 8 * 2 ** 20
 /** How long the holders of an input are cached. */
 const FRESH_MS = 5_000
 
-export const NO_INPUTS: BigInputs = { totalBytes: 0, inputs: [], holders: new Set(), atMs: 0 }
+export const NO_INPUTS: LargestJobInputs = {
+  totalBytes: 0,
+  inputs: [],
+  holders: new Set(),
+  atMs: 0,
+}
 
 /** Returns the job's largest inputs and their holders; empty if its inputs are small. `known` is a cached result. */
-export function bigInputsOf(
-  { moment: { nowMs } }: Ledger,
+export function largestJobInputsOf(
+  { moment: { nowMs } }: SchedulerContext,
   reach: InputReachability,
   job: Job,
-  known: BigInputs | undefined,
-): BigInputs {
+  known: LargestJobInputs | undefined,
+): LargestJobInputs {
   if (known !== undefined && (known.totalBytes === 0 || nowMs - known.atMs < FRESH_MS)) return known
   const taken = reach.inputsOf(job)
   if (bytesOf(taken) < BYTES_MIN) return NO_INPUTS
@@ -38,11 +43,14 @@ export function bigInputsOf(
   return { totalBytes, inputs, holders: all, atMs: nowMs }
 }
 
-const bytesOf = (inputs: readonly Input[]): number =>
+const bytesOf = (inputs: readonly JobInputBlob[]): number =>
   inputs.reduce((sum, { size }) => sum + size, 0)
 
 /** Estimates the time for the node to fetch the inputs that it lacks. */
-export function transferMs({ totalBytes, inputs, holders }: BigInputs, peerId: string): number {
+export function estimateTransferMs(
+  { totalBytes, inputs, holders }: LargestJobInputs,
+  peerId: string,
+): number {
   if (totalBytes === 0) return 0
   if (!holders.has(peerId)) return totalBytes / BYTES_PER_MS
   let bytes = 0

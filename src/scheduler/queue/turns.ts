@@ -15,7 +15,7 @@ const MINUTE_MS = 60_000
 const COST_MS_MIN = 100
 
 /** A heap entry that must be repositioned when its request's virtual clock advances. */
-export interface RequestClockListener {
+export interface FairQueueClockListener {
   /** Called when the request's virtual clock has advanced. */
   ticked(): void
 }
@@ -29,30 +29,30 @@ interface Period {
   readonly counts: Map<number, number>
 }
 
-export interface RequestClock {
+export interface FairQueueClock {
   readonly request: Request
   period: Period | undefined
   usedMs: number
   /** Number of the request's waiting jobs. */
   count: number
-  readonly places: Set<RequestClockListener>
+  readonly places: Set<FairQueueClockListener>
 }
 
 /** The position of a job among the jobs of its user. */
-export interface TurnPosition {
-  readonly turn: RequestClock
+export interface FairQueuePosition {
+  readonly turn: FairQueueClock
   readonly priority: number
   /** The priority, raised by age. */
   readonly level: number
 }
 
-export class RequestClocks {
-  readonly #turns = new WeakMap<Request, RequestClock>()
+export class FairQueueClocks {
+  readonly #turns = new WeakMap<Request, FairQueueClock>()
   readonly #periods = new Map<string, Period>()
 
   /** Returns the job's best position among those of `user`'s requests that wait for it. */
-  of(job: Job, user: string, wallMs: number): TurnPosition {
-    let best: TurnPosition | undefined
+  of(job: Job, user: string, wallMs: number): FairQueuePosition {
+    let best: FairQueuePosition | undefined
     for (const step of job.waiters) {
       if (step.request.wire.user !== user) continue
       const priority = priorityOf(step)
@@ -61,13 +61,13 @@ export class RequestClocks {
         priority,
         level: this.#levelOf(step, priority, wallMs),
       }
-      if (best === undefined || compareTurnPositions(standing, best) < 0) best = standing
+      if (best === undefined || compareFairQueuePositions(standing, best) < 0) best = standing
     }
     if (best === undefined) throw new Error(`nobody of ${user} waits for ${job.id}`)
     return best
   }
 
-  #turnOf(request: Request): RequestClock {
+  #turnOf(request: Request): FairQueueClock {
     const known = this.#turns.get(request)
     if (known !== undefined) return known
     const turn = {
@@ -75,7 +75,7 @@ export class RequestClocks {
       period: undefined,
       usedMs: 0,
       count: 0,
-      places: new Set<RequestClockListener>(),
+      places: new Set<FairQueueClockListener>(),
     }
     this.#turns.set(request, turn)
     return turn
@@ -91,7 +91,7 @@ export class RequestClocks {
   }
 
   /** Counts a job that has entered the queue. */
-  joined({ turn, priority }: TurnPosition): void {
+  joined({ turn, priority }: FairQueuePosition): void {
     const { user } = turn.request.wire
     let period = this.#periods.get(user)
     if (period === undefined) {
@@ -107,7 +107,7 @@ export class RequestClocks {
   }
 
   /** Stops counting a job that has left the queue. */
-  left({ turn, priority }: TurnPosition): void {
+  left({ turn, priority }: FairQueuePosition): void {
     turn.count -= 1
     const { period } = turn
     if (turn.count === 0 && period !== undefined) period.requestCount -= 1
@@ -119,7 +119,7 @@ export class RequestClocks {
   }
 
   /** Advances the request's clock when one of its jobs starts. `cpuMs` is the job's expected CPU time. */
-  started({ turn }: TurnPosition, cpuMs: number): void {
+  started({ turn }: FairQueuePosition, cpuMs: number): void {
     const { period, usedMs } = turn
     const costMs = Math.max(COST_MS_MIN, cpuMs)
     // Dividing by count + 1 puts a new request ahead of one that just started a job. The `max` keeps blocked requests
@@ -132,6 +132,6 @@ export class RequestClocks {
 }
 
 /** Negative when `a` goes before `b`; 0 for jobs of one request with one priority, and for requests with equal clocks. */
-export function compareTurnPositions(a: TurnPosition, b: TurnPosition): number {
+export function compareFairQueuePositions(a: FairQueuePosition, b: FairQueuePosition): number {
   return b.level - a.level || (a.turn === b.turn ? 0 : a.turn.usedMs - b.turn.usedMs)
 }

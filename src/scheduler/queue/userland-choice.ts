@@ -3,10 +3,10 @@
  * bad choice could leave a later job with no large enough node. The first job is therefore restricted to userlands that
  * can also build the rest.
  */
-import { BUILTIN_FETCH, hostsOf, imageFor } from '../../wire/jobs/derivation.ts'
-import { toolOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
-import type { NodeProfiles } from '../nodes/profiles.ts'
-import { fitOf } from '../match/match.ts'
+import { BUILTIN_FETCH, hostSystemsOf, imageFor } from '../../wire/jobs/derivation.ts'
+import { toolDigestOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
+import type { NodePlacementIndex } from '../nodes/profiles.ts'
+import { environmentFitOf } from '../match/match.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import {
@@ -16,8 +16,8 @@ import {
   type IndexedNode,
 } from '../nodes/kinds.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { fitsBinding, isWorthWaitingFor } from '../match/userlands.ts'
-import { makeRequirement, requirementOf, withoutBindings } from '../match/requirements.ts'
+import { matchesBoundUserland, isWorthWaitingFor } from '../match/userlands.ts'
+import { makeRequirement, requirementOf, withoutBoundUserlands } from '../match/requirements.ts'
 import { toolsOf } from '../match/tools.ts'
 
 /** Maximum number of distinct requirements considered per request; later ones are ignored. */
@@ -52,7 +52,7 @@ interface Choice {
 }
 
 export class UserlandChoice {
-  readonly #profiles: NodeProfiles
+  readonly #profiles: NodePlacementIndex
   readonly #needs = new WeakMap<Request, Gathered>()
   /** Cached choices per request and system; valid until the node profiles or the step count change. */
   readonly #found = new WeakMap<
@@ -60,7 +60,7 @@ export class UserlandChoice {
     { readonly version: number; readonly size: number; readonly choices: Map<string, Choice> }
   >()
 
-  constructor(profiles: NodeProfiles) {
+  constructor(profiles: NodePlacementIndex) {
     this.#profiles = profiles
   }
 
@@ -68,7 +68,7 @@ export class UserlandChoice {
   suits(request: Request, system: string, userland: Userland): boolean {
     const { able, isNarrow } = this.#choiceFor(request, system)
     if (able.length === 0 || !isNarrow) return true
-    return able.some((offer) => fitsBinding(userland, offer.userland))
+    return able.some((offer) => matchesBoundUserland(userland, offer.userland))
   }
 
   /** Whether known nodes can build all of the request with some userland of the system. */
@@ -148,7 +148,7 @@ export class UserlandChoice {
     const fit =
       node.bundle === undefined
         ? this.#profiles.fitOfProfile(requirement, profile)
-        : fitOf(requirement, alone(node))
+        : environmentFitOf(requirement, alone(node))
     if (fit?.isPossible !== true) return false
     const serves = (seat: IndexedNode): boolean => isWorthWaitingFor(alone(seat.node), requirement)
     for (const { rooms } of profile.kinds.values())
@@ -167,7 +167,7 @@ export class UserlandChoice {
     for (const step of request.steps.loaded()) {
       if (step.index < gathered.stepCount || step.isIndependent) continue
       const { derivation } = step
-      const [system, other] = hostsOf(derivation)
+      const [system, other] = hostSystemsOf(derivation)
       if (system === undefined || other !== undefined || derivation.builder === BUILTIN_FETCH)
         continue
       if (imageFor(derivation, { system, machine: system }).length > 0) continue
@@ -181,7 +181,7 @@ export class UserlandChoice {
       const { cpus, memoryBytes, diskBytes, features } = derivation.needs
       const key = `${cpus.min} ${memoryBytes} ${diskBytes} ${features.join()} ${derivation.sealed} ${derivation.vm !== undefined} ${derivation.tools.join()} ${own.join()}`
       if (here.size < REQUIREMENTS_MAX && !here.has(key))
-        here.set(key, withoutBindings(requirementOf([step])))
+        here.set(key, withoutBoundUserlands(requirementOf([step])))
     }
     gathered.stepCount = request.steps.size
     return bySystem
@@ -200,7 +200,7 @@ function cpusOf(profile: NodeProfile): number {
 function userlandWith(environment: Environment, tools: readonly string[]): Userland {
   const known: Userland['tools'] = {}
   for (const tool of tools) {
-    const digest = toolOf(environment, tool)
+    const digest = toolDigestOf(environment, tool)
     if (digest !== undefined) known[tool] = digest
   }
   return { base: environment.base, tools: known }

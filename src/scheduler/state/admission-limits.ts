@@ -21,16 +21,16 @@ const LEAST_BYTES = 300
 /** Approximate size of one input: name, digest and length. */
 const INPUT_BYTES = 200
 
-export function weightOf({ derivations }: Pick<Graph, 'derivations'>): number {
+export function graphMemoryWeight({ derivations }: Pick<Graph, 'derivations'>): number {
   return derivations.reduce((sum, derivation) => sum + weightOfOne(derivation), 0)
 }
 
-export function weightOfReport(report: BuildReport): number {
+export function reportMemoryWeight(report: BuildReport): number {
   return Math.floor(JSON.stringify(report).length / USUAL_BYTES)
 }
 
 /** Estimates the graph's size in the journal. */
-export function bytesOf({ derivations }: Graph): number {
+export function estimateGraphBytes({ derivations }: Graph): number {
   return derivations.reduce((sum, derivation) => sum + LEAST_BYTES + bytesOfOne(derivation), 0)
 }
 
@@ -47,19 +47,19 @@ function bytesOfOne(derivation: Derivation): number {
 }
 
 /** Returns the member that a user's requests count against, e.g. `ann` for `ann/local`. */
-export const memberOf = (user: string): string => user.split('/', 1)[0] ?? user
+export const memberOfUser = (user: string): string => user.split('/', 1)[0] ?? user
 
 /** Describes the limit that the new request would exceed, or returns undefined if it fits. O(requests). */
 export function admissionRefusalOf(
   requests: Iterable<Kept>,
   { user, graph }: { readonly user: string; readonly graph: Graph },
 ): string | undefined {
-  const member = memberOf(user)
-  const all = { count: 1, weight: weightOf(graph) }
+  const member = memberOfUser(user)
+  const all = { count: 1, weight: graphMemoryWeight(graph) }
   const own = { ...all }
   for (const { state, weight, wire } of requests) {
     if (state !== 'active') continue
-    for (const sum of memberOf(wire.user) === member ? [all, own] : [all]) {
+    for (const sum of memberOfUser(wire.user) === member ? [all, own] : [all]) {
       sum.count += 1
       sum.weight += weight
     }

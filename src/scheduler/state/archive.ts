@@ -4,17 +4,17 @@
  *
  * A restored step is a new object. A reference kept across events stays readable, but sees no later change.
  */
-import { BUILTIN_STORE } from '../../wire/jobs/derivation.ts'
+import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 import type { Attempt, Job, Request, Step } from './model.ts'
-import { Page, type PagedMap } from './paged-map.ts'
-import { endingOf } from './tally.ts'
+import { ArchivedPage, type PagedMap } from './paged-map.ts'
+import { stepOutcomeOf } from './tally.ts'
 
 /** Maximum number of finished steps, across all builds, that stay unarchived. */
 const LOADED_STEPS_MAX = 1_024
 const PAGE_STEPS_MAX = 128
 
 /** Stores a value compactly. The returned function gives a deep copy of it. */
-export type Pack = <T>(value: T) => () => T
+export type ValueCompressor = <T>(value: T) => () => T
 
 interface Indexes {
   readonly steps: PagedMap<Step>
@@ -34,7 +34,7 @@ function isArchivable(step: Step): step is Archivable {
     step.dependencies.length + step.dependents.length + step.earlier.length === 0 &&
     (step.boost ?? step.hold ?? step.failure) === undefined &&
     // The logs of Nix builds are searched for among the loaded steps.
-    step.derivation.builder !== BUILTIN_STORE &&
+    step.derivation.builder !== NIX_STORE_BUILDER &&
     job?.id === step.id &&
     job.phase === 'closed' &&
     job.shownBy.size === 1 &&
@@ -62,18 +62,23 @@ function stepOf(row: Row, request: Request): Archivable {
   const step: Archivable = { ...row.step, request, job }
   job.shownBy.add(step)
   for (const attempt of row.attempts) job.attempts.push({ ...attempt, job })
-  step.ending = endingOf(step)
+  step.ending = stepOutcomeOf(step)
   return step
 }
 
 /** Steps of one request, with their jobs and attempts. */
-class StepPage extends Page {
+class StepPage extends ArchivedPage {
   readonly request: Request
   readonly ids: readonly string[]
-  readonly #archive: Archive
+  readonly #archive: StepArchive
   readonly #rows: () => Row[]
 
-  constructor(archive: Archive, request: Request, steps: readonly Archivable[], pack: Pack) {
+  constructor(
+    archive: StepArchive,
+    request: Request,
+    steps: readonly Archivable[],
+    pack: ValueCompressor,
+  ) {
     super()
     this.request = request
     this.ids = steps.flatMap(({ job }) => [job, ...job.attempts]).map(({ id }) => id)
@@ -99,13 +104,13 @@ export function* readSteps(
   for (const [name, place] of steps.places().filter(([key], index) => isChosen(key, index))) {
     if (place instanceof StepPage && !copies.has(name))
       for (const copy of place.read()) copies.set(copy.derivation.name, copy)
-    const step = place instanceof Page ? copies.get(name) : place
+    const step = place instanceof ArchivedPage ? copies.get(name) : place
     copies.delete(name)
     if (step !== undefined) yield step
   }
 }
 
-export class Archive {
+export class StepArchive {
   readonly #indexes: Indexes
   readonly #pages = new Set<StepPage>()
   /** The finished steps that are not archived yet, the oldest first. */
@@ -125,7 +130,7 @@ export class Archive {
   }
 
   /** Archives at most `pageCount` pages, each from the request with the most candidates. Only between two events. */
-  shrink(pack: Pack, pageCount: number, loadedMax = LOADED_STEPS_MAX): void {
+  shrink(pack: ValueCompressor, pageCount: number, loadedMax = LOADED_STEPS_MAX): void {
     for (let left = pageCount; left > 0 && this.#candidateCount > loadedMax; left -= 1) {
       const [request, candidates] = this.#candidates
         .entries()
@@ -151,7 +156,7 @@ export class Archive {
       }
   }
 
-  #index(step: Archivable, page: Page | undefined): void {
+  #index(step: Archivable, page: ArchivedPage | undefined): void {
     const { steps, jobs, attempts } = this.#indexes
     step.request.steps.set(step.derivation.name, page ?? step)
     steps.set(step.id, page ?? step)

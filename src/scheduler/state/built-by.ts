@@ -1,24 +1,24 @@
 /** Records which nodes built a step's outputs and when, for checking against later revocations. */
 import type { BuildProvenance, JournalRecord } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import type { Job } from './model.ts'
 
 type Pinned = Extract<JournalRecord, { type: 'pinned' }>
 
 /**
  * Returns the latest time at which a cached result can have been built. Results are stored only if their reported end
- * is within SKEW_MS of delivery, so a builder cannot backdate one to escape revocation.
+ * is within CLOCK_SKEW_MS_MAX of delivery, so a builder cannot backdate one to escape revocation.
  */
 export const latestBuildTimeWall = ({
   endedAtWallMs,
-}: Pick<ActionResult, 'endedAtWallMs'>): number => endedAtWallMs + SKEW_MS
+}: Pick<ActionResult, 'endedAtWallMs'>): number => endedAtWallMs + CLOCK_SKEW_MS_MAX
 
 /**
  * Returns the `agreed` builders of a result with their build times: the vote time if verified, the recorded time if
  * cached, and otherwise now.
  */
-export function builtBy(
+export function buildersWithTimes(
   { votes }: Job,
   result: Pick<ActionResult, 'action'> & {
     readonly builder: Pick<ActionResult['builder'], 'peerId'>

@@ -3,7 +3,7 @@ import { MeshError } from '../../base/errors.ts'
 import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
 import { BUILTIN_FETCH, dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
-import { SLOT_VARIABLE } from '../../wire/work/slot-leases.ts'
+import { SLOT_TERMS_ENV_VAR } from '../../wire/work/slot-leases.ts'
 
 /** Throws MESH0202-0211 for duplicate or unknown names, a cycle, a malformed fetch, or an oversized action. */
 export function checkGraph(graph: Graph): void {
@@ -19,14 +19,14 @@ export function checkGraph(graph: Graph): void {
   for (const derivation of graph.derivations) {
     checkActionLimits(derivation)
     if (
-      derivation.outputs.includes(SLOT_VARIABLE) ||
+      derivation.outputs.includes(SLOT_TERMS_ENV_VAR) ||
       [derivation, ...derivation.variants].some(
-        ({ env, inputs }) => SLOT_VARIABLE in env || SLOT_VARIABLE in inputs,
+        ({ env, inputs }) => SLOT_TERMS_ENV_VAR in env || SLOT_TERMS_ENV_VAR in inputs,
       )
     )
       throw new MeshError(
         'MESH0203',
-        `derivation "${derivation.name}": the variable ${SLOT_VARIABLE} is reserved; choose another name`,
+        `derivation "${derivation.name}": the variable ${SLOT_TERMS_ENV_VAR} is reserved; choose another name`,
       )
     if ((derivation.builder === BUILTIN_FETCH) !== (derivation.fetch !== undefined))
       throw new MeshError(

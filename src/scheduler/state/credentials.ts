@@ -8,13 +8,13 @@ export function credentialsOf({ run }: Pick<Derivation, 'run'>): readonly string
 }
 
 /** Whether the derivation bypasses the action cache and is not shared with other requests. */
-export function isPrivate({ run }: Pick<Derivation, 'run'>): boolean {
+export function hasPrivateResult({ run }: Pick<Derivation, 'run'>): boolean {
   const { credentials = [], cache = credentials.length === 0 } = run
   return !cache
 }
 
 export function secretsAllowSharing({ derivation, request }: Step, job: Job): boolean {
-  if (isPrivate(derivation) !== job.isPrivate) return false
+  if (hasPrivateResult(derivation) !== job.isPrivate) return false
   if (credentialsOf(derivation).join() !== job.credentials.join()) return false
   // Check `shownBy`, since the step that created the job may no longer be a waiter.
   return !job.isPrivate || [...job.shownBy].every((step) => step.request === request)

@@ -23,7 +23,7 @@ export type PartDestination =
   | { readonly kind: 'cancelled'; readonly request: Request }
 
 /** Chooses the part's request. O(part size), plus O(active requests) for a node's first part of a Bazel invocation. */
-export function destinationOf(state: State, part: RequestWire, partOf: string): PartDestination {
+export function requestForPart(state: State, part: RequestWire, partOf: string): PartDestination {
   const named = state.requestOrPart(partOf)
   const to: PartDestination =
     named === undefined ? { kind: 'new', id: partOf } : destinationAt(named, part)
@@ -62,7 +62,7 @@ function destinationAt(request: Request, part: RequestWire): PartDestination {
 }
 
 /** Throws MESH0604 if the part redefines one of the request's derivation names. */
-export function checkNames({ wire, steps }: Request, part: Graph): void {
+export function checkNoRedefinitions({ wire, steps }: Request, part: Graph): void {
   for (const derivation of part.derivations) {
     const known = steps.get(derivation.name)?.derivation
     if (known !== undefined && !isSame(known, derivation))

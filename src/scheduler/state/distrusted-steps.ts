@@ -2,13 +2,13 @@
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BuildProvenance } from '../../wire/work/journal-records.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { blobOf } from '../../wire/core/tree.ts'
-import { isLive, type Request, type Step } from './model.ts'
-import { isResolvedTo } from './resolved.ts'
+import { isAttemptLive, type Request, type Step } from './model.ts'
+import { resolvesToJobKey } from './resolved.ts'
 import { isAudit } from './votes.ts'
 
-export interface Taint {
+export interface RevocationTaint {
   /** Peer id of the revoked node. */
   readonly node: string
   /**
@@ -23,8 +23,8 @@ export interface Taint {
 export function distrustedSteps(
   requests: Iterable<Request>,
   counts: (built: BuildProvenance) => boolean,
-): Map<Step, Taint> {
-  const found = new Map<Step, Taint>()
+): Map<Step, RevocationTaint> {
+  const found = new Map<Step, RevocationTaint>()
   for (const { steps } of requests)
     for (const step of steps.values()) {
       if (isAudit(step)) continue
@@ -43,11 +43,14 @@ export function distrustedSteps(
 }
 
 export function isBuiltOrRunning({ outputs, phase, job }: Step): boolean {
-  return outputs !== undefined || (phase === 'open' && job?.attempts.some(isLive) === true)
+  return outputs !== undefined || (phase === 'open' && job?.attempts.some(isAttemptLive) === true)
 }
 
 /** Adds to `found` the steps of any request that use a tainted output as a source, and their dependents. */
-export function addTaintedSourceUsers(found: Map<Step, Taint>, requests: Iterable<Request>): void {
+export function spreadTaintViaSources(
+  found: Map<Step, RevocationTaint>,
+  requests: Iterable<Request>,
+): void {
   if (found.size === 0) return
   const takers = takersOf(requests)
   const open = [...found.keys()]
@@ -64,15 +67,15 @@ export function addTaintedSourceUsers(found: Map<Step, Taint>, requests: Iterabl
 /** Whether the source existed before `step` produced the same blob, so the revoked node cannot have forged it. */
 function isOlder({ request }: Step, step: Step): boolean {
   const madeWall = step.builtBy[0]?.atWall ?? 0
-  return request === step.request || request.wire.submittedAtWall < madeWall - SKEW_MS
+  return request === step.request || request.wire.submittedAtWall < madeWall - CLOCK_SKEW_MS_MAX
 }
 
 /** Propagates the step's taint to `takers`, which use its outputs, and adds new ones to the `open` worklist. */
 function spread(
-  { found, open }: { readonly found: Map<Step, Taint>; readonly open: Step[] },
+  { found, open }: { readonly found: Map<Step, RevocationTaint>; readonly open: Step[] },
   step: Step,
   takers: readonly Step[],
-  how: Taint['how'],
+  how: RevocationTaint['how'],
 ): void {
   const node = found.get(step)?.node
   if (node === undefined) return
@@ -90,8 +93,8 @@ function staleDependents(replaced: Step): Step[] {
   for (const step of seen) for (const dependent of step.dependents) seen.add(dependent)
   return [...seen].filter(
     (step) =>
-      (step.madeAs !== undefined && !isResolvedTo(step, step.madeAs)) ||
-      (step.phase === 'open' && step.key !== undefined && !isResolvedTo(step, step.key)),
+      (step.madeAs !== undefined && !resolvesToJobKey(step, step.madeAs)) ||
+      (step.phase === 'open' && step.key !== undefined && !resolvesToJobKey(step, step.key)),
   )
 }
 

@@ -2,8 +2,8 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { JournalRecord, NodeRef } from '../../wire/work/journal-records.ts'
-import { TRUST_FACTS_MAX } from '../../wire/trust/trust-fact.ts'
-import { DRAINS_MAX, SLOTS_OVERRIDES_MAX } from '../../wire/work/work-messages.ts'
+import { CA_STATEMENTS_MAX } from '../../wire/trust/trust-fact.ts'
+import { DRAINS_MAX, NODE_CPU_OVERRIDES_MAX } from '../../wire/work/work-messages.ts'
 
 const QUARANTINES_MAX = 10_000
 /** Maximum number of jobs with recorded node crashes; the oldest is evicted. */
@@ -77,7 +77,7 @@ export class DurableNodeState {
   /** Node crashes by the key of the job that was running. */
   readonly deaths = new BoundedMap<Digest, readonly NodeCrash[]>(KILLERS_MAX)
   /** Revocations by peer id. They are permanent. */
-  readonly revoked = new BoundedMap<string, NodeRevokedRecord>(TRUST_FACTS_MAX)
+  readonly revoked = new BoundedMap<string, NodeRevokedRecord>(CA_STATEMENTS_MAX)
 
   evolve(fact: NodeFact, factSeq: number): void {
     switch (fact.type) {
@@ -92,7 +92,7 @@ export class DurableNodeState {
         return
       case 'slotted':
         this.slots.delete(fact.selector)
-        if (this.slots.size < SLOTS_OVERRIDES_MAX)
+        if (this.slots.size < NODE_CPU_OVERRIDES_MAX)
           this.slots.set(fact.selector, { ...fact, factSeq })
         return
       case 'unslotted':

@@ -8,10 +8,10 @@
  * This is durable state: `State.evolve` builds it from journal records, and compaction writes a snapshot.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { RecentNumbers } from '../../base/recent-numbers.ts'
+import { SortedSlidingWindow } from '../../base/recent-numbers.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { OUTCOMES_MAX, type OutcomeKind } from '../../wire/work/journal-records.ts'
+import { RUNS_PER_ESTIMATE_MAX, type OutcomeKind } from '../../wire/work/journal-records.ts'
 
 /** Assumed speed of emulation relative to native, until measured. QEMU runs compilers 10 to 30 times slower. */
 export const EMULATION_SPEED = 0.05
@@ -40,7 +40,7 @@ const NAME_CHARS_MAX = 128
 /** The suffix that `derivedId` adds to make names unique in an open request. It changes with every source edit. */
 const UNIQUE_ENDING = /-[2-9a-hjkmnp-tv-z]{10}$/
 
-export interface Outcome {
+export interface RunMeasurement {
   readonly kind: OutcomeKind
   /** Duration, scaled to a node of relative speed 1. */
   readonly durationMs: number
@@ -67,7 +67,7 @@ export interface Estimate {
 
 interface Ring {
   /** Outcomes of recent runs, oldest first. */
-  readonly outcomes: Outcome[]
+  readonly outcomes: RunMeasurement[]
   /** Summary of `outcomes`, computed lazily. */
   estimate: Estimate | undefined
 }
@@ -90,7 +90,7 @@ interface KeysOfRuns {
 export class Estimates {
   /** Recent outcomes by key, least recently updated first. */
   readonly #rings = new BoundedMap<string, Ring>(ESTIMATE_KEYS_MAX)
-  readonly #all = new RecentNumbers(ALL_OUTCOMES_MAX)
+  readonly #all = new SortedSlidingWindow(ALL_OUTCOMES_MAX)
   #fallback: Estimate | undefined
   /** Incremented whenever `#rings` changes. */
   #version = 0
@@ -148,7 +148,7 @@ export class Estimates {
   }
 
   /** Records a run's outcome under the keys of all derivations that shared it. */
-  learn(derivations: Iterable<Derivation>, outcome: Outcome, isEmulated = false): void {
+  learn(derivations: Iterable<Derivation>, outcome: RunMeasurement, isEmulated = false): void {
     const sane = sanitised(outcome)
     const keys: string[] = []
     for (const derivation of derivations) {
@@ -163,10 +163,10 @@ export class Estimates {
   }
 
   /** Yields all outcomes in the order in which to restore them: least recently updated key first. */
-  *snapshot(): Generator<readonly [key: string, outcomes: readonly Outcome[]]> {
+  *snapshot(): Generator<readonly [key: string, outcomes: readonly RunMeasurement[]]> {
     const all = this.#all.inOrder
-    for (let at = 0; at < all.length; at += OUTCOMES_MAX)
-      yield [ALL_KEY, all.slice(at, at + OUTCOMES_MAX).map(durationAlone)]
+    for (let at = 0; at < all.length; at += RUNS_PER_ESTIMATE_MAX)
+      yield [ALL_KEY, all.slice(at, at + RUNS_PER_ESTIMATE_MAX).map(durationAlone)]
     for (const [key, { outcomes }] of this.#rings) yield [key, outcomes]
   }
 
@@ -177,8 +177,8 @@ export class Estimates {
     this.#fallback = undefined
   }
 
-  restore(key: string, outcomes: readonly Outcome[]): void {
-    const kept = outcomes.slice(-OUTCOMES_MAX).map(sanitised)
+  restore(key: string, outcomes: readonly RunMeasurement[]): void {
+    const kept = outcomes.slice(-RUNS_PER_ESTIMATE_MAX).map(sanitised)
     if (key === ALL_KEY) {
       this.#addToAll(kept.map(({ durationMs }) => durationMs))
       return
@@ -226,7 +226,7 @@ export class Estimates {
     return this.#fallback
   }
 
-  #add(key: string, outcome: Outcome): void {
+  #add(key: string, outcome: RunMeasurement): void {
     const ring = this.#rings.get(key)
     if (ring === undefined) {
       this.#setNewest(key, { outcomes: [outcome], estimate: undefined })
@@ -235,7 +235,7 @@ export class Estimates {
     const { outcomes } = ring
     const isClamped = outcome.kind === 'done' && outcomes.length >= CLAMP_COUNT_MIN
     outcomes.push(isClamped ? clamped(outcome, ring.estimate ?? summarise(outcomes)) : outcome)
-    if (outcomes.length > OUTCOMES_MAX) outcomes.shift()
+    if (outcomes.length > RUNS_PER_ESTIMATE_MAX) outcomes.shift()
     ring.estimate = undefined
     this.#setNewest(key, ring)
   }
@@ -269,7 +269,7 @@ const EMULATED = 'e'
 /** The reserved snapshot key for the recent durations of all jobs. */
 const ALL_KEY = 'all'
 
-const durationAlone = (durationMs: number): Outcome => ({
+const durationAlone = (durationMs: number): RunMeasurement => ({
   kind: 'done',
   durationMs,
   memoryBytes: 0,
@@ -294,7 +294,7 @@ function reducedKey(derivation: Derivation): string {
   return sha256(recipe.slice(0, RECIPE_CHARS_MAX)).slice(0, 24)
 }
 
-function summarise(outcomes: readonly Outcome[]): Estimate {
+function summarise(outcomes: readonly RunMeasurement[]): Estimate {
   const durations: number[] = []
   const peaks: number[] = []
   const disks: number[] = []
@@ -342,7 +342,7 @@ function quantile(sorted: readonly number[], q: number): number {
 }
 
 /** Limits the effect of an outlier on the estimate. A lasting change still takes effect over several runs. */
-function clamped(outcome: Outcome, usual: Estimate): Outcome {
+function clamped(outcome: RunMeasurement, usual: Estimate): RunMeasurement {
   if (usual.sampleCount < CLAMP_COUNT_MIN) return outcome
   const { durationMs } = usual
   return {
@@ -357,7 +357,7 @@ function clamped(outcome: Outcome, usual: Estimate): Outcome {
   }
 }
 
-function sanitised(outcome: Outcome): Outcome {
+function sanitised(outcome: RunMeasurement): RunMeasurement {
   return {
     kind: outcome.kind,
     durationMs: Math.max(1, amount(outcome.durationMs, DURATION_MS_MAX)),

@@ -6,10 +6,10 @@ import type { JournalRecord, NodeRef, RequestWire } from '../../wire/work/journa
 import type { ActionResult, SignedResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { DrainRequest } from '../../wire/api/api.ts'
-import type { NodeSlotsRequest } from '../../wire/machines/slots.ts'
+import type { NodeCpuOverrideRequest } from '../../wire/machines/slots.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type {
-  DesiredMessage,
+  DesiredStateMessage,
   DrainWire,
   Lease,
   Limits,
@@ -22,10 +22,10 @@ import type { Attempt, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import type { ToolSearch } from '../../wire/jobs/tool-search.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
-import type { ReturnedJobs } from '../../wire/jobs/direct.ts'
+import type { ReturnDirectJobsRequest } from '../../wire/jobs/direct.ts'
 
 /** The time of an event on the monotonic and wall clocks, and the coordinator's blob traffic counter. */
-export interface Moment {
+export interface EventTime {
   readonly nowMs: number
   readonly wallMs: number
   readonly ownBlobBytes: number
@@ -39,16 +39,16 @@ export interface BlobCheckResponses {
 }
 
 /** A job reported from a slot. `result` is its decoded result, if the signature is valid. */
-export type ReportedJob = SlotJob & { readonly result?: ActionResult | undefined }
+export type ReportedDirectJob = SlotJob & { readonly result?: ActionResult | undefined }
 
 export type Event =
   | { type: 'submit'; request: RequestWire }
   | { type: 'cancel'; request: string }
   /** A heartbeat from an open request's client; `isLast` marks the end of the build. */
   | ({ type: 'report'; request: string } & BuildReportRequest)
-  | { type: 'slot-report'; peerId: string; jobs: readonly ReportedJob[] }
+  | { type: 'slot-report'; peerId: string; jobs: readonly ReportedDirectJob[] }
   /** A client hands these direct jobs over to the root for scheduling. */
-  | ({ type: 'returned'; request: string } & ReturnedJobs)
+  | ({ type: 'returned'; request: string } & ReturnDirectJobsRequest)
   /** A policy forbids further direct jobs of the request. */
   | { type: 'recall'; request: string }
   | { type: 'detachable'; request: string }
@@ -74,11 +74,11 @@ export type Event =
   | { type: 'found'; results: readonly ActionResult[] }
   /** A child reports its descendants. */
   | { type: 'below'; peerId: string; below: SubtreeMembersReport }
-  | ({ type: 'uplink-up' } & ParentProcess)
+  | ({ type: 'uplink-up' } & ParentNodeIdentity)
   /** The connection to the parent ended. `isRing` means that it was closed because it formed a cycle. */
   | { type: 'uplink-down'; isRing: boolean }
   /** The desired state from the parent; `sentAtMs` is when the sync that it answers was sent. */
-  | { type: 'orders'; peerId: string; message: DesiredMessage; sentAtMs: number }
+  | { type: 'orders'; peerId: string; message: DesiredStateMessage; sentAtMs: number }
   /** An operator action, already validated by the caller. */
   | { type: 'lever'; lever: OperatorAction; by: string }
   /** An operator declares that these nodes will not return. */
@@ -113,7 +113,7 @@ export type OperatorAction =
   | { readonly kind: 'drain'; readonly order: DrainRequest }
   | { readonly kind: 'undrain'; readonly selector: string }
   /** Overrides nodes' CPU counts. The caller has validated the selector. */
-  | { readonly kind: 'slots'; readonly order: NodeSlotsRequest }
+  | { readonly kind: 'slots'; readonly order: NodeCpuOverrideRequest }
   /** Hands a drain or CPU override back to the parent, which has received the changes made while it was offline. */
   | { readonly kind: 'yield'; readonly of: 'drains' | 'slots'; readonly selector: string }
   /** Overrides one derivation's CPU count; null removes the override. */
@@ -198,13 +198,13 @@ export interface DesiredNodeState {
   readonly allotments: readonly { readonly attempt: string; readonly cpus: number }[]
   readonly drains: readonly DrainWire[]
   /** Operator overrides of the CPU count of the node or its descendants. */
-  readonly slots: Pick<DesiredMessage, 'slots' | 'slotOrders'>
+  readonly slots: Pick<DesiredStateMessage, 'slots' | 'slotOrders'>
   /** Attempts in the node's subtree that take precedence for their machine's CPUs. */
-  readonly claims: NonNullable<DesiredMessage['claims']>
+  readonly claims: NonNullable<DesiredStateMessage['claims']>
 }
 
 /** The parent's process identity, sent when a connection opens. */
-export interface ParentProcess {
+export interface ParentNodeIdentity {
   readonly peerId: string
   /** A random id that changes each time the process starts. */
   readonly boot: string

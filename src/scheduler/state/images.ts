@@ -7,7 +7,7 @@ import { IMAGES_MAX, type NamedImage } from '../../wire/images/images.ts'
 
 export type ImageJournalRecord = Extract<JournalRecord, { type: 'image-set' | 'image-removed' }>
 
-export class Images {
+export class ImageNameTable {
   readonly #byName = new Map<string, NamedImage>()
 
   evolve(fact: ImageJournalRecord): void {

@@ -2,9 +2,9 @@
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { changeCausedBy } from './changes.ts'
-import type { Effect, Moment } from './events.ts'
+import type { Effect, EventTime } from './events.ts'
 import { DirtyMarks } from './marks.ts'
-import { Members } from './members.ts'
+import { DescendantNodes } from './members.ts'
 import type { Job, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import { State } from './state.ts'
@@ -13,7 +13,7 @@ import { ToolSearchRegistry } from './searches.ts'
 /** Effects that components request explicitly, rather than through journal records or dirty sets. */
 type Errand = Extract<Effect, { type: 'lookup' | 'commit' | 'found' | 'copy' | 'check' }>
 
-export interface LedgerOptions {
+export interface SchedulerContextOptions {
   /** Peer id of the node that runs this scheduler. */
   readonly selfId: string
   /** Whether this node may have a parent, whose leases it forwards. */
@@ -27,12 +27,12 @@ export interface LedgerOptions {
 /** A node that restarts, or whose connection broke, is usually back within this time. */
 const RETURN_MS = 30_000
 
-export class Ledger {
+export class SchedulerContext {
   readonly state: State
   /** Child nodes and the local worker, by peer id. */
   readonly nodes = new Map<string, NodeEntry>()
   /** The nodes in the children's subtrees. */
-  readonly members = new Members()
+  readonly members = new DescendantNodes()
   readonly marks = new DirtyMarks()
   readonly searches = new ToolSearchRegistry()
   readonly selfId: string
@@ -40,7 +40,7 @@ export class Ledger {
   readonly takesChildren: boolean
   /** End of the grace period in which nodes may reconnect after a restart. */
   recoveringUntilMs = 0
-  moment: Moment = { nowMs: 0, wallMs: 0, ownBlobBytes: 0 }
+  moment: EventTime = { nowMs: 0, wallMs: 0, ownBlobBytes: 0 }
   /** Event counter. State changes only during events, so caches use it as a version. */
   turn = 0
   /** Journal records and explicit effects of the current event, in order. */
@@ -51,7 +51,12 @@ export class Ledger {
   readonly #told = new Set<string>()
   #isParentTold = false
 
-  constructor({ selfId, hasParents = false, takesChildren = true, halfLifeMs }: LedgerOptions) {
+  constructor({
+    selfId,
+    hasParents = false,
+    takesChildren = true,
+    halfLifeMs,
+  }: SchedulerContextOptions) {
     this.selfId = selfId
     this.hasParents = hasParents
     this.takesChildren = takesChildren
@@ -89,7 +94,7 @@ export class Ledger {
       .some((node) => node.bundle !== undefined && !node.connected && this.isHere(node))
   }
 
-  begin(moment: Moment): void {
+  begin(moment: EventTime): void {
     this.#effects = []
     // Clearing a set allocates a new table, also for an empty one.
     if (this.#steps.size > 0) this.#steps.clear()

@@ -1,20 +1,20 @@
 /** Constructors for jobs and attempts. */
 import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
-import type { BytesMoved, JournalRecord, Phases } from '../../wire/work/journal-records.ts'
-import { credentialsOf, isPrivate } from './credentials.ts'
+import type { BytesMoved, JournalRecord, PhaseDurations } from '../../wire/work/journal-records.ts'
+import { credentialsOf, hasPrivateResult } from './credentials.ts'
 import {
   NO_REFUSALS,
   NO_PEER_IDS,
-  runnerOf,
-  runsOf,
+  executingNodeOf,
+  allJobsOfStep,
   type Attempt,
   type Job,
   type Step,
 } from './model.ts'
 
 /** Initial value shared by all attempts; a report replaces the object instead of mutating it. */
-const NO_PHASES: Phases = Object.freeze({})
-export const NO_BYTES: BytesMoved = Object.freeze({ peer: 0, mirror: 0, local: 0 })
+const NO_PHASES: PhaseDurations = Object.freeze({})
+export const ZERO_BYTE_COUNTS: BytesMoved = Object.freeze({ peer: 0, mirror: 0, local: 0 })
 
 /** Creates a job for its first waiting step. */
 export function makeJob(
@@ -28,7 +28,7 @@ export function makeJob(
     resolved,
     rebuild: step.rebuild,
     credentials: credentialsOf(step.derivation),
-    isPrivate: isPrivate(step.derivation),
+    isPrivate: hasPrivateResult(step.derivation),
     slot: undefined,
     shape: undefined,
     keepsCached: false,
@@ -81,7 +81,7 @@ export function makeAttempt(
     fetched: undefined,
     usage: null,
     measured: undefined,
-    bytes: NO_BYTES,
+    bytes: ZERO_BYTE_COUNTS,
     error: null,
     cause: undefined,
     log: null,
@@ -104,6 +104,8 @@ export function makeAttempt(
 
 /** Returns the nodes that built the step before. A rebuild avoids them, as their outputs were lost or distrusted. */
 function makersOf(step: Step): Set<string> {
-  const attempts = runsOf(step).flatMap((run) => run.attempts)
-  return new Set(attempts.flatMap((each) => (each.state === 'done' ? [runnerOf(each).peerId] : [])))
+  const attempts = allJobsOfStep(step).flatMap((run) => run.attempts)
+  return new Set(
+    attempts.flatMap((each) => (each.state === 'done' ? [executingNodeOf(each).peerId] : [])),
+  )
 }

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { derivedId } from '../../base/random.ts'
 import { dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import { weightOf } from './admission-limits.ts'
+import { graphMemoryWeight } from './admission-limits.ts'
 import type { Request, Step, SessionRef } from './model.ts'
-import { makeOpenRequestState, tally } from './tally.ts'
+import { makeOpenRequestState, updateStepCounts } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 import { readSteps } from './archive.ts'
 import { PagedMap } from './paged-map.ts'
@@ -19,7 +19,7 @@ function stepId(request: string, derivation: string): string {
 }
 
 /** Sorts steps so that dependencies come first, ignoring those outside `steps`. The graph must be acyclic. */
-export function topological(steps: readonly Step[]): Step[] {
+export function sortTopologically(steps: readonly Step[]): Step[] {
   const ordered: Step[] = []
   const missing = new Map(steps.map((step) => [step, 0]))
   for (const step of steps)
@@ -149,9 +149,9 @@ export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'w
     })
     steps.set(derivation.name, step)
     added.push(step)
-    if (inParts !== undefined) tally(inParts, step)
+    if (inParts !== undefined) updateStepCounts(inParts, step)
   }
-  request.weight += weightOf(graph)
+  request.weight += graphMemoryWeight(graph)
   request.unsettledCount += added.length
   for (const step of added) {
     for (const name of dependenciesOf(step.derivation)) {
@@ -165,7 +165,7 @@ export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'w
     for (const step of added)
       step.isIndependent =
         step.dependencies.length + step.dependents.length === 0 && votesWantedBy(step) <= 1
-  for (const step of topological(added).toReversed())
+  for (const step of sortTopologically(added).toReversed())
     step.height =
       1 + step.dependents.reduce((height, dependent) => Math.max(height, dependent.height), 0)
   return added

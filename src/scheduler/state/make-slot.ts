@@ -7,37 +7,43 @@ import {
   DEFAULT_LIMITS,
   resolveDerivation,
   type Derivation,
-  BUILDER_TAG,
+  TRUSTED_BUILDER_TAG,
 } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import { shapeOf } from '../../wire/jobs/direct.ts'
-import { SLOT_VARIABLE, type SlotTerms } from '../../wire/work/slot-leases.ts'
+import { slotKindOf } from '../../wire/jobs/direct.ts'
+import { SLOT_TERMS_ENV_VAR, type SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import { makeJob } from './make-job.ts'
 import { makeStep } from './make-request.ts'
 import type { Job, Step } from './model.ts'
 
 /** Returns the digest of the kind of slot that the step needs. Ignores `trust.builders`, as clients and workers do. */
-export function shapeOfStep({ derivation, isIndependent }: Step): Digest | undefined {
+export function slotKindOfStep({ derivation, isIndependent }: Step): Digest | undefined {
   if (!isIndependent) return undefined
   const { needs } = derivation
-  if (needs.features.length === 0) return shapeOf(derivation)
-  const features = needs.features.filter((feature) => feature !== `tag:${BUILDER_TAG}`)
-  return shapeOf({ ...derivation, needs: { ...needs, features } })
+  if (needs.features.length === 0) return slotKindOf(derivation)
+  const features = needs.features.filter((feature) => feature !== `tag:${TRUSTED_BUILDER_TAG}`)
+  return slotKindOf({ ...derivation, needs: { ...needs, features } })
 }
 
 /** Returns the derivation of a slot for jobs like `like`, with the same requirement and fingerprint. */
 export function slotDerivation(like: Step): Derivation {
   const { derivation, session, request } = like
-  const shape = shapeOfStep(like)
+  const shape = slotKindOfStep(like)
   assert(session !== undefined && shape !== undefined, 'only direct jobs get slots')
   const { user, id } = request.wire
-  const terms: SlotTerms = { session: session.id, shape, holder: session.holder, user, request: id }
+  const terms: SlotLeaseTerms = {
+    session: session.id,
+    shape,
+    holder: session.holder,
+    user,
+    request: id,
+  }
   const { PATH } = derivation.env
   return {
     ...derivation,
     name: 'mesh-slot',
     args: [],
-    env: { ...(PATH === undefined ? {} : { PATH }), [SLOT_VARIABLE]: JSON.stringify(terms) },
+    env: { ...(PATH === undefined ? {} : { PATH }), [SLOT_TERMS_ENV_VAR]: JSON.stringify(terms) },
     inputs: {},
     outputs: ['out'],
     run: { ...DEFAULT_LIMITS, cache: false },

@@ -6,7 +6,7 @@ const MEMBERS_MAX = 100_000
 /** Maximum number of superseded routes kept per node; the oldest is dropped. */
 const EARLIER_MAX = 8
 
-export interface Member {
+export interface DescendantNode {
   readonly record: PeerRecord
   /** Peer id of the member's parent. */
   readonly parent: string
@@ -23,24 +23,24 @@ export interface SubtreeMembersReport {
   readonly forgotten?: readonly string[] | undefined
 }
 
-export class Members {
-  readonly #members = new Map<string, Member>()
+export class DescendantNodes {
+  readonly #members = new Map<string, DescendantNode>()
   /**
    * Superseded routes through other children, oldest first. When a node moves, its old and new ancestors report in any
    * order, so withdrawing the latest route restores the previous one.
    */
-  readonly #earlier = new Map<string, Member[]>()
-  readonly #stores = new Set<Member>()
+  readonly #earlier = new Map<string, DescendantNode[]>()
+  readonly #stores = new Set<DescendantNode>()
 
-  of(peerId: string): Member | undefined {
+  of(peerId: string): DescendantNode | undefined {
     return this.#members.get(peerId)
   }
 
-  get all(): IterableIterator<Member> {
+  get all(): IterableIterator<DescendantNode> {
     return this.#members.values()
   }
 
-  get stores(): ReadonlySet<Member> {
+  get stores(): ReadonlySet<DescendantNode> {
     return this.#stores
   }
 
@@ -61,8 +61,8 @@ export class Members {
   }
 
   /** Removes the routes through a disconnected child. Returns the members that are now unreachable. */
-  forget(child: string): Member[] {
-    const gone: Member[] = []
+  forget(child: string): DescendantNode[] {
+    const gone: DescendantNode[] = []
     for (const [peerId, member] of [...this.#members]) {
       if (member.via !== child && !this.#earlier.has(peerId)) continue
       this.#takeBack(peerId, child)
@@ -83,12 +83,12 @@ export class Members {
     else this.#earlier.set(peerId, earlier)
   }
 
-  #add(member: Member): void {
+  #add(member: DescendantNode): void {
     this.#members.set(member.record.peerId, member)
     if (member.record.roles.includes('store')) this.#stores.add(member)
   }
 
-  #remove(member: Member): void {
+  #remove(member: DescendantNode): void {
     this.#members.delete(member.record.peerId)
     this.#stores.delete(member)
   }

@@ -3,7 +3,7 @@
  * journal records. Fields marked volatile are rebuilt after a restart.
  */
 import type { EncodedAction } from '../../wire/jobs/action.ts'
-import type { AttemptState, Failure, WaitClass } from '../../wire/api/api.ts'
+import type { AttemptState, Failure, WaitReasonKind } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Derivation, ResolvedDerivation } from '../../wire/jobs/derivation.ts'
@@ -11,9 +11,9 @@ import type { Isolation, Userland } from '../../wire/jobs/environment.ts'
 import type {
   BuildProvenance,
   BytesMoved,
-  LostCause,
+  AttemptLossCause,
   NodeRef,
-  Phases,
+  PhaseDurations,
   RequestWire,
   VoteWire,
 } from '../../wire/work/journal-records.ts'
@@ -93,7 +93,7 @@ export interface Step {
   /** `blocked`: waits for inputs. `open`: waits at `job`. `skipped`: something it needs has failed. */
   phase: 'blocked' | 'open' | 'done' | 'failed' | 'skipped' | 'cancelled'
   /** How the step ended. Set only in open requests. */
-  ending: StepEnding | undefined
+  ending: StepOutcome | undefined
   job: Job | undefined
   /** Volatile: when the step began waiting for `job`. */
   joinedMs: number
@@ -130,7 +130,7 @@ export interface Step {
 }
 
 /** How a step ended, as tallied in its request's counts. A new object is created each time the step ends. */
-export interface StepEnding {
+export interface StepOutcome {
   readonly kind: 'built' | 'cached' | 'failed' | 'cancelled'
   /** The attempt that built the step. */
   readonly attempt: Attempt | undefined
@@ -146,7 +146,7 @@ export interface OpenRequestState {
   /** Steps that are waiting for their inputs or for their job. */
   readonly unfinished: Set<Step>
   readonly failed: Set<Step>
-  readonly sums: Record<StepEnding['kind'] | 'serialMs' | 'ranLocally', number>
+  readonly sums: Record<StepOutcome['kind'] | 'serialMs' | 'ranLocally', number>
 }
 
 export interface Request {
@@ -231,7 +231,7 @@ export interface Job {
   /** Volatile: nodes that cannot fetch one of the job's inputs. */
   cut: ReadonlySet<string>
   /** Volatile: nodes that refused the job, by peer id. The job is not granted to them. */
-  refusedBy: ReadonlyMap<string, Refusal>
+  refusedBy: ReadonlyMap<string, NodeJobRefusal>
 }
 
 /** CPU usage charged equally to several users. */
@@ -241,7 +241,7 @@ interface Charge {
   readonly part: number
 }
 
-export interface Refusal {
+export interface NodeJobRefusal {
   readonly node: string
   readonly reason: string
   readonly untilMs: number
@@ -280,7 +280,7 @@ export interface Attempt {
   readonly diskBytes: number
   readonly startedAtWall: number
   state: AttemptState
-  phases: Phases
+  phases: PhaseDurations
   /** Why the attempt is stalled, as reported by its node. */
   waitsFor: string | undefined
   /** Input download progress; reported only for slow downloads. */
@@ -290,7 +290,7 @@ export interface Attempt {
   bytes: BytesMoved
   error: string | null
   /** Why the attempt was lost; undefined if it was not, and in older journals. */
-  cause: LostCause | undefined
+  cause: AttemptLossCause | undefined
   log: BlobRef | null
   exitCode: number | null
   endedAtWall: number | undefined
@@ -327,10 +327,10 @@ export const isGrantedBeforeRestart = ({ waitedIn, confirmed }: Attempt): boolea
 /** A shared empty set of peer ids; the default for `Job.cut`. */
 export const NO_PEER_IDS: ReadonlySet<string> = new Set()
 /** A shared empty map; the default for `Job.refusedBy`. */
-export const NO_REFUSALS: ReadonlyMap<string, Refusal> = new Map()
+export const NO_REFUSALS: ReadonlyMap<string, NodeJobRefusal> = new Map()
 
 /** Returns the machine that runs the attempt or, if that is unknown, the node that holds its lease. */
-export function runnerOf(attempt: Attempt): NodeRef {
+export function executingNodeOf(attempt: Attempt): NodeRef {
   return attempt.runner ?? attempt.node
 }
 
@@ -367,12 +367,12 @@ export function holdOf(job: Job): Hold | undefined {
 }
 
 /** Whether an attempt lost for this cause counts as a failure of neither the job nor the node. */
-export function isBlamelessLoss(cause: LostCause | undefined): boolean {
+export function isBlamelessLoss(cause: AttemptLossCause | undefined): boolean {
   return cause === 'refused' || cause === 'drained' || cause === 'revoked'
 }
 
 /** Whether the attempt holds a lease. */
-export function isLive(attempt: Attempt): boolean {
+export function isAttemptLive(attempt: Attempt): boolean {
   switch (attempt.state) {
     case 'leased':
     case 'fetching':
@@ -400,18 +400,21 @@ export function unfinishedStepsOf({ inParts, steps }: Request): IteratorObject<S
 const UNBOUND: ReadonlyMap<string, Userland> = new Map()
 
 /** Returns the userland that the step must use, for each system. */
-export function bindingsOfStep({ isIndependent, request }: Step): ReadonlyMap<string, Userland> {
+export function requiredUserlandsOf({
+  isIndependent,
+  request,
+}: Step): ReadonlyMap<string, Userland> {
   return isIndependent ? UNBOUND : request.bindings
 }
 
 /** Returns the step's earlier and current jobs, oldest first. */
-export function runsOf({ earlier, job }: Step): readonly Job[] {
+export function allJobsOfStep({ earlier, job }: Step): readonly Job[] {
   return job === undefined ? earlier : [...earlier, job]
 }
 
 /** Why a job waits, in one code and one sentence. */
 export interface WaitReason {
-  readonly class: WaitClass
+  readonly class: WaitReasonKind
   readonly text: string
   /** A short form of the wait reason, for job lists. */
   readonly brief?: string

@@ -1,10 +1,10 @@
 /** The scheduler's view of nodes and relayed leases. Volatile: nodes report their whole state when they connect. */
 import type { NodeState } from '../../wire/api/api.ts'
 import type { Environment } from '../../wire/jobs/environment.ts'
-import type { NodeRef, Phases } from '../../wire/work/journal-records.ts'
+import type { NodeRef, PhaseDurations } from '../../wire/work/journal-records.ts'
 import type { MachineFact } from '../../wire/machines/machine-fact.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import type { PolicyWire } from '../../wire/machines/policy.ts'
+import type { SharingPolicyWire } from '../../wire/machines/policy.ts'
 import type {
   LeasePrefetchOffer,
   FinishedAttempt,
@@ -53,7 +53,7 @@ export interface NodeEntry {
   away: { readonly environments: readonly Environment[]; readonly capacity: Resources } | undefined
   capacity: Resources
   /** The policy that determines the node's capacity, if reported. */
-  policy?: PolicyWire | undefined
+  policy?: SharingPolicyWire | undefined
   facts?: readonly MachineFact[] | undefined
   /** The reported state of the host files that builds can read, if any. */
   hostFiles?: HostFilesWire | undefined
@@ -110,7 +110,7 @@ export interface RelayedLease {
   boot: string
   runner: NodeRef | undefined
   phase: RunningAttempt['phase']
-  phases: Phases
+  phases: PhaseDurations
   waitsFor: RunningAttempt['waitsFor']
   fetched: RunningAttempt['fetched']
   reserved: Resources

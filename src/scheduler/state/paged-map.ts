@@ -1,7 +1,7 @@
 /** A map some of whose values are in pages of the archive (archive.ts). Keys and their order are always in memory. */
 import assert from 'node:assert/strict'
 
-export abstract class Page {
+export abstract class ArchivedPage {
   /** Unpacks this archived page, and puts its values back into all maps that refer to it. */
   abstract restore(): void
 }
@@ -9,7 +9,7 @@ export abstract class Page {
 export type ReadonlyPagedMap<V> = Omit<PagedMap<V>, 'set' | 'delete'>
 
 export class PagedMap<V> {
-  readonly #entries = new Map<string, V | Page>()
+  readonly #entries = new Map<string, V | ArchivedPage>()
 
   get size(): number {
     return this.#entries.size
@@ -26,7 +26,7 @@ export class PagedMap<V> {
   /** Returns the value, first restoring its page if it is archived. */
   get(key: string): V | undefined {
     const entry = this.#entries.get(key)
-    return entry instanceof Page ? this.#restored(key, entry) : entry
+    return entry instanceof ArchivedPage ? this.#restored(key, entry) : entry
   }
 
   /** Yields all values, unpacking every archived page. Hot paths should use `loaded` or `readSteps`. */
@@ -36,20 +36,20 @@ export class PagedMap<V> {
 
   *[Symbol.iterator](): Generator<[string, V]> {
     for (const [key, entry] of this.#entries)
-      yield [key, entry instanceof Page ? this.#restored(key, entry) : entry]
+      yield [key, entry instanceof ArchivedPage ? this.#restored(key, entry) : entry]
   }
 
   /** The values that are not archived. */
   *loaded(): Generator<V> {
-    for (const entry of this.#entries.values()) if (!(entry instanceof Page)) yield entry
+    for (const entry of this.#entries.values()) if (!(entry instanceof ArchivedPage)) yield entry
   }
 
   /** Iterates over the entries without restoring pages; an archived value appears as its page. */
-  places(): IteratorObject<[string, V | Page]> {
+  places(): IteratorObject<[string, V | ArchivedPage]> {
     return this.#entries.entries()
   }
 
-  set(key: string, entry: V | Page): void {
+  set(key: string, entry: V | ArchivedPage): void {
     this.#entries.set(key, entry)
   }
 
@@ -57,10 +57,13 @@ export class PagedMap<V> {
     this.#entries.delete(key)
   }
 
-  #restored(key: string, page: Page): V {
+  #restored(key: string, page: ArchivedPage): V {
     page.restore()
     const value = this.#entries.get(key)
-    assert(value !== undefined && !(value instanceof Page), 'a page has the values of its keys')
+    assert(
+      value !== undefined && !(value instanceof ArchivedPage),
+      'a page has the values of its keys',
+    )
     return value
   }
 }

@@ -1,8 +1,8 @@
 /** What a job requires of a node. */
-import type { KernelNeed, Userland } from '../../wire/jobs/environment.ts'
+import type { VmKernelRequirement, Userland } from '../../wire/jobs/environment.ts'
 
 /** A system that a job may run on. If several entries match an environment, the one with `machine` wins. */
-export interface JobPlace {
+export interface JobTargetSystem {
   readonly system: string
   /** Restricts the entry to machines of this native system; if omitted, it covers all others. */
   readonly machine?: string | undefined
@@ -24,11 +24,11 @@ export interface Requirement {
   readonly memoryBytes: number
   readonly diskBytes: number
   /** For each system, whether the job uses an image; empty if it never does. */
-  readonly places: readonly JobPlace[]
+  readonly places: readonly JobTargetSystem[]
   /** The required native system of the machine. Set for leases, whose environment is already chosen. */
   readonly machine?: string | undefined
   /** Set for a job that runs in a virtual machine. */
-  readonly vm?: KernelNeed | undefined
+  readonly vm?: VmKernelRequirement | undefined
   /** The userland that the job's requests are bound to, for each system. */
   readonly bindings: ReadonlyMap<string, Userland>
   /** A canonical string that identifies the requirement. */

@@ -9,7 +9,7 @@ export function resolveStep({ derivation, request }: Step): ResolvedDerivation |
 }
 
 /** Whether the step's current inputs still produce the job key `key`. */
-export function isResolvedTo(step: Step, key: Digest): boolean {
+export function resolvesToJobKey(step: Step, key: Digest): boolean {
   const resolved = resolveStep(step)
   return resolved !== undefined && jobKey(resolved) === key
 }

@@ -2,13 +2,13 @@
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
 import {
   STATISTICS_PER_RECORD_MAX,
-  SPEED_MAX,
-  SPEED_MIN,
+  NODE_SPEED_MAX,
+  NODE_SPEED_MIN,
   type JournalRecord,
 } from '../../wire/work/journal-records.ts'
 import type { Usage } from '../../wire/jobs/result.ts'
 import { cpuRangeOf } from './cpu-range.ts'
-import type { Estimates, Outcome } from './estimates.ts'
+import type { Estimates, RunMeasurement } from './estimates.ts'
 import { usersOf, type Attempt } from './model.ts'
 import type { UsageTable } from './usage.ts'
 
@@ -61,7 +61,7 @@ function chargeOf(attempt: Attempt, { usage, state, phases, atWall }: Ended): nu
   return cpuRangeOf(attempt.job).min * ranMs
 }
 
-function outcomeOf(attempt: Attempt, fact: Ended): Outcome | undefined {
+function outcomeOf(attempt: Attempt, fact: Ended): RunMeasurement | undefined {
   const { usage, measured } = fact
   if (usage === null) return undefined
   const kind = kindOf(attempt, fact, usage)
@@ -78,7 +78,7 @@ function outcomeOf(attempt: Attempt, fact: Ended): Outcome | undefined {
   }
 }
 
-function kindOf(attempt: Attempt, fact: Ended, usage: Usage): Outcome['kind'] | undefined {
+function kindOf(attempt: Attempt, fact: Ended, usage: Usage): RunMeasurement['kind'] | undefined {
   if (fact.state === 'done') return 'done'
   if (fact.state !== 'failed') return undefined
   if (isOutOfMemory(fact)) return 'memory'
@@ -108,11 +108,11 @@ export function memoryLimitOf({ job, memoryBytes }: Attempt): {
 }
 
 export function clampSpeed(speed: number): number {
-  return Number.isNaN(speed) ? 1 : Math.min(SPEED_MAX, Math.max(SPEED_MIN, speed))
+  return Number.isNaN(speed) ? 1 : Math.min(NODE_SPEED_MAX, Math.max(NODE_SPEED_MIN, speed))
 }
 
 /** Loads one journal record of a snapshot of job estimates and CPU usage. */
-export function restore({ estimates, usage }: RunStatistics, fact: Learnt): void {
+export function restoreRunStatistics({ estimates, usage }: RunStatistics, fact: Learnt): void {
   if (fact.isFirst) {
     estimates.clear()
     usage.clear()
@@ -132,7 +132,7 @@ export function restore({ estimates, usage }: RunStatistics, fact: Learnt): void
 }
 
 /** Yields a snapshot of all estimates and usage. Its records go last in a compacted journal. */
-export function* snapshotOf(
+export function* snapshotRunStatistics(
   { estimates, usage }: RunStatistics,
   atWall: number,
 ): Generator<JournalRecord> {

@@ -12,18 +12,18 @@ import type {
   RequestWire,
   VoteWire,
 } from '../../wire/work/journal-records.ts'
-import { weightOfReport } from './admission-limits.ts'
+import { reportMemoryWeight } from './admission-limits.ts'
 import { isBuiltOrRunning } from './distrusted-steps.ts'
 import { Estimates } from './estimates.ts'
-import { Images } from './images.ts'
-import { recordRunStatistics, restore, type RunStatistics } from './run-statistics.ts'
+import { ImageNameTable } from './images.ts'
+import { recordRunStatistics, restoreRunStatistics, type RunStatistics } from './run-statistics.ts'
 import { makeAttempt, makeJob } from './make-job.ts'
 import { addSteps, makeOpenRequest, makeRequest, sessionOf } from './make-request.ts'
 import {
   isStepUnfinished,
-  isLive,
+  isAttemptLive,
   isBlamelessLoss,
-  runnerOf,
+  executingNodeOf,
   sameOutputs,
   type Attempt,
   type Job,
@@ -32,7 +32,7 @@ import {
 } from './model.ts'
 import { DurableNodeState } from './durable-node-state.ts'
 import { resolveStep } from './resolved.ts'
-import { hasFailedDependency, setPhase, Tables, type RequestHistory } from './tables.ts'
+import { hasFailedDependency, setPhase, StateTables, type RequestHistory } from './tables.ts'
 import { stepsToRetry } from './steps-to-retry.ts'
 import { UsageTable } from './usage.ts'
 import { VerificationHistory, hasVoted, votesWantedBy } from './votes.ts'
@@ -50,7 +50,7 @@ export class State implements RunStatistics {
   epoch = 0
   readonly estimates = new Estimates()
   readonly usage: UsageTable
-  readonly #tables = new Tables()
+  readonly #tables = new StateTables()
   readonly requests: ReadonlyMap<string, Request> = this.#tables.requests
   readonly active: ReadonlySet<Request> = this.#tables.active
   readonly steps: ReadonlyPagedMap<Step> = this.#tables.steps
@@ -65,7 +65,7 @@ export class State implements RunStatistics {
   /** Outcomes of verification builds and audits. */
   readonly comparisons = new VerificationHistory()
   readonly nodeFacts = new DurableNodeState()
-  readonly images = new Images()
+  readonly images = new ImageNameTable()
   /** Sequence number of the latest `epoch` record. */
   epochSeq = 0
   /** Sequence number of the latest record that caused an attempt to be pruned. */
@@ -141,7 +141,7 @@ export class State implements RunStatistics {
         return
       }
       case 'learnt':
-        restore(this, fact)
+        restoreRunStatistics(this, fact)
         return
       case 'evicted':
         for (const [id, { job }] of this.stoppedSlots)
@@ -262,7 +262,7 @@ export class State implements RunStatistics {
         if (request.inParts?.isOpen === true) {
           request.inParts.isOpen = false
           request.inParts.report = fact.report
-          if (fact.report !== undefined) request.weight += weightOfReport(fact.report)
+          if (fact.report !== undefined) request.weight += reportMemoryWeight(fact.report)
         }
         for (const step of request.steps.loaded())
           if (isStepUnfinished(step)) this.#tables.settle(step, 'cancelled')
@@ -350,9 +350,9 @@ export class State implements RunStatistics {
     if (fact.state === 'done') this.nodeFacts.forgive(job.key)
     if (fact.state === 'lost' && !isBlamelessLoss(fact.cause)) {
       job.infraFailures += 1
-      job.avoid.add(runnerOf(attempt).peerId)
+      job.avoid.add(executingNodeOf(attempt).peerId)
     }
-    if (job.phase !== 'leased' || job.attempts.some(isLive)) return
+    if (job.phase !== 'leased' || job.attempts.some(isAttemptLive)) return
     job.phase = 'waiting'
     if (job.waiters.size === 0) this.#tables.close(job)
   }

@@ -4,17 +4,17 @@
  */
 import {
   isStepUnfinished,
-  isLive,
-  runsOf,
+  isAttemptLive,
+  allJobsOfStep,
   type Attempt,
   type Job,
   type Request,
   type Step,
 } from './model.ts'
-import { tally } from './tally.ts'
+import { updateStepCounts } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 import { PagedMap } from './paged-map.ts'
-import { Archive } from './archive.ts'
+import { StepArchive } from './archive.ts'
 
 /** Finished requests of one kind, in order of completion, and their total weight. */
 export interface RequestHistory {
@@ -22,7 +22,7 @@ export interface RequestHistory {
   weight: number
 }
 
-export class Tables {
+export class StateTables {
   readonly requests = new Map<string, Request>()
   readonly active = new Set<Request>()
   /** Maps each part id to the request that contains the part. */
@@ -30,7 +30,7 @@ export class Tables {
   readonly steps = new PagedMap<Step>()
   readonly jobs = new PagedMap<Job>()
   readonly attempts = new PagedMap<Attempt>()
-  readonly archive: Archive = new Archive(this)
+  readonly archive: StepArchive = new StepArchive(this)
   /** Live attempts by the peer id of the node that holds their leases. */
   readonly leases = new Map<string, Set<Attempt>>()
   /** Unclosed jobs by key. A key has several if requests are bound to different userlands or use secrets. */
@@ -135,7 +135,7 @@ export class Tables {
     const wantsAsMany = (waiter: Step): boolean => votesWantedBy(waiter) === job.votesWanted
     if (job.waiters.size > 0 && wantsAsMany(step) && !job.waiters.values().some(wantsAsMany))
       job.votesWanted = Math.max(...[...job.waiters].map(votesWantedBy))
-    if (job.waiters.size === 0 && !job.attempts.some(isLive)) this.close(job)
+    if (job.waiters.size === 0 && !job.attempts.some(isAttemptLive)) this.close(job)
   }
 
   /** Makes the step wait for its inputs again, or skips it if one of them has failed. */
@@ -192,7 +192,7 @@ export class Tables {
     this.archive.evict(request)
     for (const step of request.steps.loaded()) {
       this.steps.delete(step.id)
-      for (const job of runsOf(step)) {
+      for (const job of allJobsOfStep(step)) {
         job.waiters.delete(step)
         // Keep a job for as long as a step of another request refers to it.
         job.shownBy.delete(step)
@@ -209,7 +209,7 @@ export function setPhase(step: Step, phase: Step['phase']): void {
   request.failedCount += Number(phase === 'failed') - Number(step.phase === 'failed')
   request.cancelledCount += Number(phase === 'cancelled') - Number(step.phase === 'cancelled')
   step.phase = phase
-  if (request.inParts !== undefined) tally(request.inParts, step)
+  if (request.inParts !== undefined) updateStepCounts(request.inParts, step)
 }
 
 /** Whether a dependency has failed, been skipped or been cancelled. */

@@ -1,8 +1,8 @@
 /** Maintains the step counts of an open request, in O(1) per step change. */
 import {
   isStepUnfinished,
-  runnerOf,
-  type StepEnding,
+  executingNodeOf,
+  type StepOutcome,
   type OpenRequestState,
   type Step,
 } from './model.ts'
@@ -19,7 +19,7 @@ export function makeOpenRequestState(): OpenRequestState {
 }
 
 /** Updates the request's step counts. Call for a new step, and after each change of a step's phase. */
-export function tally(inParts: OpenRequestState, step: Step): void {
+export function updateStepCounts(inParts: OpenRequestState, step: Step): void {
   const before = step.ending
   if (before !== undefined) {
     count(inParts, step, before, -1)
@@ -30,14 +30,14 @@ export function tally(inParts: OpenRequestState, step: Step): void {
     inParts.unfinished.add(step)
     return
   }
-  const ending = endingOf(step)
+  const ending = stepOutcomeOf(step)
   count(inParts, step, ending, 1)
   inParts.unfinished.delete(step)
   step.ending = ending
   if (ending.kind === 'failed') inParts.failed.add(step)
 }
 
-export function endingOf({ phase, cached, job }: Step): StepEnding {
+export function stepOutcomeOf({ phase, cached, job }: Step): StepOutcome {
   if (phase !== 'done')
     return { kind: phase === 'failed' ? 'failed' : 'cancelled', attempt: undefined }
   if (cached) return { kind: 'cached', attempt: undefined }
@@ -47,11 +47,11 @@ export function endingOf({ phase, cached, job }: Step): StepEnding {
 function count(
   { sums }: OpenRequestState,
   step: Step,
-  { kind, attempt }: StepEnding,
+  { kind, attempt }: StepOutcome,
   sign: 1 | -1,
 ): void {
   sums[kind] += sign
   if (attempt === undefined) return
   sums.serialMs += sign * (attempt.usage?.wallMs ?? 0)
-  if (runnerOf(attempt).peerId === step.request.wire.entry.peerId) sums.ranLocally += sign
+  if (executingNodeOf(attempt).peerId === step.request.wire.entry.peerId) sums.ranLocally += sign
 }

@@ -10,10 +10,10 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { latestBuildTimeWall } from './built-by.ts'
 import {
-  runnerOf,
+  executingNodeOf,
   sameOutputs,
   NO_PEER_IDS,
-  isLive,
+  isAttemptLive,
   type Attempt,
   type Job,
   type Step,
@@ -46,7 +46,7 @@ export function isAuditJob({ waiters }: Job): boolean {
 }
 
 /** Returns the first vote that differs from `votes[0]`, if any. A failure differs from a success. */
-export function dissenterOf(votes: readonly VoteWire[]): VoteWire | undefined {
+export function firstDifferingVote(votes: readonly VoteWire[]): VoteWire | undefined {
   const [first] = votes
   return first === undefined ? undefined : votes.find((vote) => !sameVote(first, vote))
 }
@@ -90,7 +90,7 @@ export function voteOfAttempt(
 ): VoteWire | undefined {
   if (attempt === undefined || outputs === undefined || outputs === null) return undefined
   const { id, action, system, userland, log, endedAtWall } = attempt
-  const node = runnerOf(attempt)
+  const node = executingNodeOf(attempt)
   const vote = { attempt: id, node, action, system, userland, outputs, error: null, log }
   return endedAtWall === undefined ? vote : { ...vote, atWall: endedAtWall }
 }
@@ -144,13 +144,14 @@ export function barredNodesOf(job: Job): ReadonlySet<string> {
 export function buildersOf(job: Job): ReadonlySet<string> {
   if (job.votesWanted <= 1) return NO_PEER_IDS
   const builders = new Set(job.votes.map(({ node }) => node.peerId))
-  for (const attempt of job.attempts) if (isLive(attempt)) builders.add(runnerOf(attempt).peerId)
+  for (const attempt of job.attempts)
+    if (isAttemptLive(attempt)) builders.add(executingNodeOf(attempt).peerId)
   return builders
 }
 
 /** Returns the system of the first build of a job under verification. */
 export function verificationSystemOf({ votesWanted, votes, attempts }: Job): string | undefined {
-  return votesWanted <= 1 ? undefined : (votes[0]?.system ?? attempts.find(isLive)?.system)
+  return votesWanted <= 1 ? undefined : (votes[0]?.system ?? attempts.find(isAttemptLive)?.system)
 }
 
 /**
@@ -167,7 +168,7 @@ export function verificationMachineOf({
     return undefined
   const [vote] = votes
   const first = attempts.find((attempt) =>
-    vote === undefined ? isLive(attempt) : attempt.id === vote.attempt,
+    vote === undefined ? isAttemptLive(attempt) : attempt.id === vote.attempt,
   )
   return first === undefined ? undefined : (first.machine ?? first.system)
 }

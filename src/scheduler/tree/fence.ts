@@ -6,7 +6,7 @@
  * running when this node first connected to the higher epoch.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import type { ParentProcess } from '../state/events.ts'
+import type { ParentNodeIdentity } from '../state/events.ts'
 
 const PARENTS_MAX = 64
 const PROCESSES_MAX = 256
@@ -19,7 +19,7 @@ export interface KnownParentProcess {
   readonly runningSinceMs: number
 }
 
-export class Fence {
+export class StaleParentFence {
   /** Known parent processes, by peer id and boot id. */
   readonly #met = new BoundedMap<string, KnownParentProcess>(PROCESSES_MAX)
   /** For each parent's peer id, the process whose message was last accepted. */
@@ -27,7 +27,7 @@ export class Fence {
     PARENTS_MAX,
   )
 
-  meet({ peerId, boot, upMs = 0 }: ParentProcess, nowMs: number): KnownParentProcess {
+  meet({ peerId, boot, upMs = 0 }: ParentNodeIdentity, nowMs: number): KnownParentProcess {
     const key = `${peerId} ${boot}`
     const met = this.#met.get(key) ?? { peerId, metAtMs: nowMs, runningSinceMs: nowMs - upMs }
     this.#met.setNewest(key, met)

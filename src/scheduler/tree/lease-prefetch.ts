@@ -5,11 +5,11 @@
  * few enough that none waits long while another machine is free.
  */
 import {
-  RUNNING_MAX,
+  RUNNING_ATTEMPTS_MAX,
   type LeasePrefetchOffer,
   type FinishedAttempt,
 } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Longest job duration for which prefetching is used. No lease is queued behind a job that has run this long. */
@@ -23,14 +23,14 @@ const TINY_MS = 30
 const TINY_AHEAD_MS = 450
 /** Maximum number of queued leases per CPU; every report lists them all. */
 const EACH_MAX = 32
-const ALL_MAX = RUNNING_MAX / 2
+const ALL_MAX = RUNNING_ATTEMPTS_MAX / 2
 
 export class LeasePrefetch {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   /** Durations of the most recent jobs on this machine. */
   readonly #durationsMs: number[] = []
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 

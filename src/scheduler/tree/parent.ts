@@ -2,13 +2,13 @@
  * Tracks this node's parent: the connection, the lease expiry and the parent's latest message. On a node without a
  * parent it stays disconnected and empty.
  */
-import { LEASE_MS, type DesiredMessage } from '../../wire/work/work-messages.ts'
+import { LEASE_MS, type DesiredStateMessage } from '../../wire/work/work-messages.ts'
 import type { NodeRef } from '../../wire/work/journal-records.ts'
 import type { Requirement } from '../state/requirement.ts'
-import type { ParentProcess } from '../state/events.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { ParentNodeIdentity } from '../state/events.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import { requirementFromWire } from '../match/requirement-wire.ts'
-import { Fence, type KnownParentProcess } from './fence.ts'
+import { StaleParentFence, type KnownParentProcess } from './fence.ts'
 
 /** Margin by which a forwarded lease expires before this node's own lease. */
 const NESTING_MS = 1_000
@@ -20,9 +20,9 @@ interface Connection {
   isRefused: boolean
 }
 
-export class Parent {
-  readonly #ledger: Ledger
-  readonly #fence = new Fence()
+export class ParentLinkState {
+  readonly #ledger: SchedulerContext
+  readonly #fence = new StaleParentFence()
   #connection: Connection | undefined
   #classes: ReadonlyMap<string, Requirement> = new Map()
   #tools: readonly string[] = []
@@ -30,7 +30,7 @@ export class Parent {
   /** Incremented each time the parent sends a list of job classes. */
   classesVersion = 0
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
@@ -62,7 +62,7 @@ export class Parent {
     return this.#tools
   }
 
-  connected(parent: ParentProcess): void {
+  connected(parent: ParentNodeIdentity): void {
     this.disconnected()
     const { nowMs } = this.#ledger.moment
     const process = this.#fence.meet(parent, nowMs)
@@ -85,7 +85,7 @@ export class Parent {
    * Processes a message from the parent, and returns when its leases expire; undefined if the message is stale.
    * `sentAtMs` is when the report that it responds to was sent.
    */
-  hear(peerId: string, message: DesiredMessage, sentAtMs: number): number | undefined {
+  hear(peerId: string, message: DesiredStateMessage, sentAtMs: number): number | undefined {
     const connection = this.#connection
     if (connection?.process.peerId !== peerId || message.seq <= connection.ackSeq) return undefined
     connection.isRefused = !this.#fence.admits(connection.process, message.epoch)
@@ -107,7 +107,7 @@ export class Parent {
     return leaseUntilMs
   }
 
-  #name(classes: NonNullable<DesiredMessage['classes']>): void {
+  #name(classes: NonNullable<DesiredStateMessage['classes']>): void {
     const known = this.#classes
     this.#classes = new Map(
       classes.map(({ key, requirement }) => [

@@ -1,6 +1,6 @@
 /** Chooses the child to which a relay forwards a lease. The lease has already fixed the environment. */
 import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import { canStart, environmentFor, capacityForWaitingJobs } from '../match/match.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -8,7 +8,7 @@ import { remainingOffersOf } from './subtree-offer.ts'
 
 /** Returns the fastest node that can start the job now; ties go to the least loaded. */
 export function chooseNode(
-  { nodes, moment }: Ledger,
+  { nodes, moment }: SchedulerContext,
   lease: Lease,
   requirement: Requirement,
 ): NodeEntry | undefined {

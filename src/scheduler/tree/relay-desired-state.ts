@@ -1,14 +1,14 @@
 /** Computes the part of a child's desired state that concerns leases forwarded from the parent. */
 import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
 import type { CpuClaim, NodeEntry } from '../state/node-entry.ts'
-import type { Parent } from './parent.ts'
+import type { ParentLinkState } from './parent.ts'
 import type { RelayTable } from './relay-table.ts'
 
 export class RelayDesiredState {
   readonly #table: RelayTable
-  readonly #parent: Parent
+  readonly #parent: ParentLinkState
 
-  constructor(table: RelayTable, parent: Parent) {
+  constructor(table: RelayTable, parent: ParentLinkState) {
     this.#table = table
     this.#parent = parent
   }

@@ -1,17 +1,17 @@
 /** The parent's leases that this node holds or has forwarded, and the resources that each reserves. */
 import type { Resources } from '../../wire/work/work-messages.ts'
 import { freeCapacityOf } from '../match/match.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
-import type { Parent } from './parent.ts'
+import type { ParentLinkState } from './parent.ts'
 import { NO_RESERVED_RESOURCES } from './relayed.ts'
 
 export class RelayTable {
-  readonly #ledger: Ledger
-  readonly #parent: Parent
+  readonly #ledger: SchedulerContext
+  readonly #parent: ParentLinkState
   readonly #relayed = new Map<string, RelayedLease>()
 
-  constructor(ledger: Ledger, parent: Parent) {
+  constructor(ledger: SchedulerContext, parent: ParentLinkState) {
     this.#ledger = ledger
     this.#parent = parent
   }

@@ -10,7 +10,10 @@ import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 export const NO_RESERVED_RESOURCES: Resources = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
 /** Whether the node is connected and reports the attempt as running on it or in its subtree. */
-export function isHeldBy(node: NodeEntry | undefined, { id, isAway }: RelayedLease): boolean {
+export function isLeaseRunningOn(
+  node: NodeEntry | undefined,
+  { id, isAway }: RelayedLease,
+): boolean {
   return node?.connected === true && !isAway && node.running.has(id)
 }
 
@@ -26,14 +29,14 @@ export function cancelledOutcomeOf({ takenBack }: RelayedLease): AttemptOutcome 
 }
 
 /** Whether `node` has taken over the attempt. When a machine switches parents, both report it for a while. */
-export function hasMoved(
+export function hasLeaseMovedTo(
   relayed: RelayedLease,
   node: NodeEntry,
   { awayMs, runner }: RunningAttempt,
 ): boolean {
   if (relayed.node === undefined) return true
   if (awayMs !== undefined) return !relayed.node.connected
-  if (!isHeldBy(relayed.node, relayed)) return true
+  if (!isLeaseRunningOn(relayed.node, relayed)) return true
   // The node runs the attempt itself.
   return runner === undefined && (relayed.runner?.peerId ?? node.peerId) === node.peerId
 }

@@ -8,16 +8,16 @@
 import {
   LEASE_MS,
   LEASE_SLACK_MS,
-  RUNNING_MAX,
+  RUNNING_ATTEMPTS_MAX,
   sameLimits,
-  type DesiredMessage,
+  type DesiredStateMessage,
   type FinishedAttempt,
   type Lease,
   type Limits,
   type RunningAttempt,
 } from '../../wire/work/work-messages.ts'
-import type { ParentProcess } from '../state/events.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { ParentNodeIdentity } from '../state/events.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
 import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
@@ -27,8 +27,8 @@ import { DISCONNECT_GRACE_MS } from '../nodes/occupancy.ts'
 import { chooseNode } from './relay-choice.ts'
 import {
   cancelledOutcomeOf,
-  hasMoved,
-  isHeldBy,
+  hasLeaseMovedTo,
+  isLeaseRunningOn,
   leaseResources,
   mayBeRunning,
   newRelayedLease,
@@ -36,7 +36,7 @@ import {
 } from './relayed.ts'
 import { requirementOfLease } from '../match/requirement-wire.ts'
 import type { LeasePrefetch } from './lease-prefetch.ts'
-import type { Parent } from './parent.ts'
+import type { ParentLinkState } from './parent.ts'
 import type { RelayTable } from './relay-table.ts'
 
 /** How long a lease may wait for free capacity before it is returned. */
@@ -49,17 +49,17 @@ interface Parts {
   readonly drains: Drains
   readonly slots: NodeCpuOverrides
   readonly quarantine: Quarantine
-  readonly parent: Parent
+  readonly parent: ParentLinkState
   readonly leasesAhead: LeasePrefetch
 }
 
-export class Relays {
-  readonly #ledger: Ledger
+export class LeaseForwarder {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Whether there may be leases waiting to be forwarded. */
   #isToPlace = false
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -68,7 +68,7 @@ export class Relays {
     return this.#parts.relayTable
   }
 
-  up(process: ParentProcess): void {
+  up(process: ParentNodeIdentity): void {
     this.#parts.parent.connected(process)
     this.#parts.parent.tell()
   }
@@ -87,7 +87,7 @@ export class Relays {
   }
 
   /** Applies the parent's desired state. `sentAtMs` is when the report that it responds to was sent. */
-  orders(peerId: string, message: DesiredMessage, sentAtMs: number): void {
+  orders(peerId: string, message: DesiredStateMessage, sentAtMs: number): void {
     const leaseUntilMs = this.#parts.parent.hear(peerId, message, sentAtMs)
     if (leaseUntilMs === undefined) return
     this.#parts.drains.setInherited(message.drains ?? [])
@@ -111,7 +111,7 @@ export class Relays {
       known.limits ??= lease.limits
       return
     }
-    if (this.#table.size >= RUNNING_MAX) return
+    if (this.#table.size >= RUNNING_ATTEMPTS_MAX) return
     this.#parts.parent.tell()
     const { nowMs } = this.#ledger.moment
     const relayed = newRelayedLease(lease.attempt, nowMs, lease)
@@ -129,7 +129,7 @@ export class Relays {
   }
 
   /** Replaces the CPU precedence of all relayed leases with the parent's latest list. */
-  #claim(claims: NonNullable<DesiredMessage['claims']>): void {
+  #claim(claims: NonNullable<DesiredStateMessage['claims']>): void {
     const wanted = new Map(claims.map(({ attempt, ...claim }) => [attempt, claim]))
     for (const relayed of this.#table.all) {
       const claim = wanted.get(relayed.id)
@@ -234,7 +234,7 @@ export class Relays {
       return true
     }
     const isOther = relayed.node !== node
-    if (isOther && !hasMoved(relayed, node, running)) return true
+    if (isOther && !hasLeaseMovedTo(relayed, node, running)) return true
     const isUncounted = relayed.reserved === NO_RESERVED_RESOURCES && running.runner === undefined
     if (isOther || (isUncounted && node.bundle === undefined))
       this.#table.assign(relayed, node, running.held ?? leaseResources(relayed.lease))
@@ -284,7 +284,7 @@ export class Relays {
   #mayTell(relayed: RelayedLease, node: NodeEntry, { outcome, runner }: FinishedAttempt): boolean {
     // Ignore a loss reported over an old route while the current holder still runs the attempt.
     const isResult = outcome.kind === 'built' || outcome.kind === 'failed'
-    if (!isResult && isHeldBy(relayed.node, relayed)) return false
+    if (!isResult && isLeaseRunningOn(relayed.node, relayed)) return false
     // Pass unknown attempts on for their coordinator to validate.
     if (relayed.lease === undefined && relayed.node === undefined) return true
     const named = runner?.peerId ?? node.peerId
@@ -297,7 +297,7 @@ export class Relays {
    * whether it continues.
    */
   #foreign(id: string, node: NodeEntry): RelayedLease | undefined {
-    if (!this.#ledger.hasParents || this.#table.size >= RUNNING_MAX) return undefined
+    if (!this.#ledger.hasParents || this.#table.size >= RUNNING_ATTEMPTS_MAX) return undefined
     const relayed = newRelayedLease(id, this.#ledger.moment.nowMs)
     relayed.boot = node.boot
     relayed.confirmed = true

@@ -1,20 +1,20 @@
 /** Builds this node's report to its parent: relayed leases, their outcomes, and available capacity. */
 import {
-  RUNNING_MAX,
+  RUNNING_ATTEMPTS_MAX,
   type SyncMessage,
   type FinishedAttempt,
   type RunningAttempt,
 } from '../../wire/work/work-messages.ts'
 import type { NodeRef } from '../../wire/work/journal-records.ts'
 import type { RelayTable } from './relay-table.ts'
-import type { Parent } from './parent.ts'
+import type { ParentLinkState } from './parent.ts'
 import type { LeasePrefetch } from './lease-prefetch.ts'
-import { offerOfSubtree } from './subtree-offer.ts'
-import type { Ledger } from '../state/ledger.ts'
+import { subtreeCapacityOffer } from './subtree-offer.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { RelayedLease } from '../state/node-entry.ts'
 import { NO_RESERVED_RESOURCES } from './relayed.ts'
 import type { Drains } from '../nodes/drains.ts'
-import { nodesWithoutSlots } from '../nodes/slot-support.ts'
+import { nodesWithoutSlotSupport } from '../nodes/slot-support.ts'
 
 /** Grace period after a restart for descendants to report their running attempts. */
 const RECOVERY_MS = 20_000
@@ -22,18 +22,18 @@ const RECOVERY_MS = 20_000
 const HOP_MS = 250
 
 interface Parts {
-  readonly parent: Parent
+  readonly parent: ParentLinkState
   readonly relayTable: RelayTable
   readonly drains: Drains
   readonly leasesAhead: LeasePrefetch
 }
 
 export class ParentReporter {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   #recoveringUntilMs = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -64,14 +64,14 @@ export class ParentReporter {
       type: 'sync',
       seq,
       ackSeq,
-      running: running.slice(0, RUNNING_MAX),
-      finished: finished.slice(0, RUNNING_MAX),
-      ...offerOfSubtree(this.#ledger, drains, {
+      running: running.slice(0, RUNNING_ATTEMPTS_MAX),
+      finished: finished.slice(0, RUNNING_ATTEMPTS_MAX),
+      ...subtreeCapacityOffer(this.#ledger, drains, {
         classes: parent.classes,
         heldCount: relayTable.held.length,
         leasesAhead,
       }),
-      ...(nodesWithoutSlots(this.#ledger).length > 0 ? { lacksSlots: true } : {}),
+      ...(nodesWithoutSlotSupport(this.#ledger).length > 0 ? { lacksSlots: true } : {}),
       ...(leftMs > 0 ? { recoveringMs: Math.ceil(leftMs) } : {}),
     }
   }

@@ -4,13 +4,13 @@
  */
 import type { Environment } from '../../wire/jobs/environment.ts'
 import {
-  CLASSES_MAX,
-  OFFER_COUNT_MAX,
+  ANNOUNCED_JOB_CLASSES_MAX,
+  SUBTREE_OFFER_JOBS_MAX,
   type SubtreeCapacity,
   type Resources,
   type SyncMessage,
 } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
 import { acceptsLeases } from '../nodes/kinds.ts'
 import { canStart, environmentFor, mayEverStart, capacityForWaitingJobs } from '../match/match.ts'
@@ -19,7 +19,7 @@ import type { Requirement } from '../state/requirement.ts'
 import { busyCpusOf } from '../nodes/occupancy.ts'
 import { unconfirmedGrantCount } from '../nodes/offers.ts'
 import type { LeasePrefetch } from './lease-prefetch.ts'
-import { HOST_STATES_MAX, type HostFilesWire } from '../../wire/jobs/host-files.ts'
+import { HOST_FILE_DIGESTS_MAX, type HostFilesWire } from '../../wire/jobs/host-files.ts'
 
 /** Maximum number of environments that a subtree reports; the rest get no jobs from ancestors. */
 const ENVIRONMENTS_MAX = 64
@@ -52,7 +52,11 @@ interface Above {
 }
 
 /** Returns the capacity fields of the sync message. `above.heldCount` is the number of leases not yet placed. */
-export function offerOfSubtree(ledger: Ledger, drains: Drains, above: Above): Offered {
+export function subtreeCapacityOffer(
+  ledger: SchedulerContext,
+  drains: Drains,
+  above: Above,
+): Offered {
   const offer = hasNoChildWorkers(ledger)
     ? ownOffer(ledger, drains, above)
     : jointOffer(ledger, above)
@@ -62,20 +66,20 @@ export function offerOfSubtree(ledger: Ledger, drains: Drains, above: Above): Of
 }
 
 /** Whether no child can build, so that the parent sees this node as a single machine. */
-export function hasNoChildWorkers(ledger: Ledger): boolean {
+export function hasNoChildWorkers(ledger: SchedulerContext): boolean {
   for (const { peerId, connected, environments } of ledger.nodes.values())
     if (connected && environments.length > 0 && peerId !== ledger.selfId) return false
   return true
 }
 
-function workersOf(ledger: Ledger): NodeEntry[] {
+function workersOf(ledger: SchedulerContext): NodeEntry[] {
   return [...ledger.nodes.values()].filter(
     ({ connected, environments }) => connected && environments.length > 0,
   )
 }
 
 /** Returns the environments and largest capacity of the nodes that recently went offline. */
-function awayOf({ nodes, moment }: Ledger): NodeEntry['away'] {
+function awayOf({ nodes, moment }: SchedulerContext): NodeEntry['away'] {
   const places = new Places()
   let capacity = NOTHING
   for (const { connected, disconnectedAtMs, environments, capacity: own, away } of nodes.values()) {
@@ -100,7 +104,7 @@ function largerOf(a: Resources, b: Resources): Resources {
 }
 
 /** Returns the local worker's offer: its capacity minus the attempts that this node granted itself. */
-function ownOffer(ledger: Ledger, drains: Drains, { leasesAhead }: Above): Offered {
+function ownOffer(ledger: SchedulerContext, drains: Drains, { leasesAhead }: Above): Offered {
   const self = ledger.nodes.get(ledger.selfId)
   if (self === undefined || self.ackSeq === 0)
     return { state: 'ready', note: '', environments: [], capacity: NOTHING }
@@ -147,7 +151,7 @@ function stateForParent(drains: Drains, self: NodeEntry): SyncMessage['state'] {
   }
 }
 
-function jointOffer(ledger: Ledger, { classes, heldCount }: Above): Offered {
+function jointOffer(ledger: SchedulerContext, { classes, heldCount }: Above): Offered {
   const workers = workersOf(ledger)
   const places = new Places()
   // Take the maximum rather than the sum, since a job runs on one machine.
@@ -159,7 +163,7 @@ function jointOffer(ledger: Ledger, { classes, heldCount }: Above): Offered {
     capacity.cpus = Math.max(capacity.cpus, node.capacity.cpus)
     capacity.memoryBytes = Math.max(capacity.memoryBytes, node.capacity.memoryBytes)
     capacity.diskBytes = Math.max(capacity.diskBytes, node.capacity.diskBytes)
-    const { total, busy } = cpusOf(node)
+    const { total, busy } = subtreeCpuCounts(node)
     cpus.total += total
     cpus.busy += busy
     slots += slotsOf(node)
@@ -172,7 +176,11 @@ function jointOffer(ledger: Ledger, { classes, heldCount }: Above): Offered {
     note: '',
     environments: places.environments,
     capacity,
-    bundle: { slots: Math.max(0, slots), cpus, offers: offers.slice(0, 2 * CLASSES_MAX) },
+    bundle: {
+      slots: Math.max(0, slots),
+      cpus,
+      offers: offers.slice(0, 2 * ANNOUNCED_JOB_CLASSES_MAX),
+    },
     hostFiles: hostFilesOf(workers),
   }
 }
@@ -181,14 +189,14 @@ function hostFilesOf(workers: readonly NodeEntry[]): HostFilesWire {
   const reports = workers.map(({ hostFiles }) => hostFiles)
   const digests = new Set(reports.flatMap((report) => report?.digests ?? []))
   return {
-    digests: [...digests].slice(0, HOST_STATES_MAX),
+    digests: [...digests].slice(0, HOST_FILE_DIGESTS_MAX),
     isScanning: reports.some((report) => report?.isScanning === true),
     isPartial: reports.some((report) => report === undefined || report.isPartial === true),
   }
 }
 
 /** Returns the total and busy CPUs of a machine, or of a relay's whole subtree. */
-export function cpusOf(node: NodeEntry): SubtreeOffer['cpus'] {
+export function subtreeCpuCounts(node: NodeEntry): SubtreeOffer['cpus'] {
   return node.bundle?.cpus ?? { total: node.capacity.cpus, busy: busyCpusOf(node) }
 }
 
@@ -200,7 +208,7 @@ function slotsOf(node: NodeEntry): number {
 
 /** Returns the capacity for the job class per environment, because the granting node chooses the environment. */
 function offersOfClass(
-  ledger: Ledger,
+  ledger: SchedulerContext,
   { key, requirement }: { readonly key: string; readonly requirement: Requirement },
   workers: readonly NodeEntry[],
   places: Places,
@@ -232,14 +240,14 @@ function offersOfClass(
   return [...byPlace].map(([environment, { count, speed, freeInMs }]) => ({
     class: key,
     environment,
-    count: Math.min(OFFER_COUNT_MAX, count),
+    count: Math.min(SUBTREE_OFFER_JOBS_MAX, count),
     speed: Math.min(100, Math.max(0.01, speed)),
     freeInMs: count > 0 ? 0 : Math.max(0, Math.round(freeInMs)),
   }))
 }
 
 /** Returns the expected time until the node's next relayed attempt ends. */
-function freeInMsOf({ moment }: Ledger, node: NodeEntry): number {
+function freeInMsOf({ moment }: SchedulerContext, node: NodeEntry): number {
   let freeInMs = UNKNOWN_MS
   for (const { lease, sinceMs } of node.relayed.values()) {
     const estimateMs = lease?.terms?.estimateMs ?? 0
@@ -255,11 +263,11 @@ function startableOn(requirement: Requirement, node: NodeEntry): number {
   const free = capacityForWaitingJobs(node)
   if (free.cpus < requirement.cpusMin) return 0
   const fits = (amount: number, each: number): number =>
-    each === 0 ? OFFER_COUNT_MAX : Math.floor(amount / each)
+    each === 0 ? SUBTREE_OFFER_JOBS_MAX : Math.floor(amount / each)
   return Math.max(
     1,
     Math.min(
-      OFFER_COUNT_MAX,
+      SUBTREE_OFFER_JOBS_MAX,
       fits(free.cpus, requirement.cpusMin),
       fits(free.memoryBytes, requirement.memoryBytes),
       fits(free.diskBytes, requirement.diskBytes),

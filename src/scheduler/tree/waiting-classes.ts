@@ -4,13 +4,13 @@
  * A class stays listed for a while after its queue empties, so that its next job need not wait for new offers. The list
  * is versioned, and each version is sent to a node once.
  */
-import { CLASSES_MAX } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Queues } from '../queue/queue.ts'
+import { ANNOUNCED_JOB_CLASSES_MAX } from '../../wire/work/work-messages.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { AnnouncedJobClass } from '../state/events.ts'
 import type { Requirement } from '../state/requirement.ts'
-import { classOf, requirementToWire } from '../match/requirement-wire.ts'
-import type { Parent } from './parent.ts'
+import { jobClassIdOf, requirementToWire } from '../match/requirement-wire.ts'
+import type { ParentLinkState } from './parent.ts'
 
 /** Interval between checks for classes to drop from the list. */
 const LOOK_MS = 5_000
@@ -18,12 +18,12 @@ const LOOK_MS = 5_000
 const NAMED_MS = 60_000
 
 interface Parts {
-  readonly queues: Queues
-  readonly parent: Parent
+  readonly queues: JobClassQueues
+  readonly parent: ParentLinkState
 }
 
-export class WaitingClasses {
-  readonly #ledger: Ledger
+export class JobClassAnnouncer {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** Recently queued local classes, least recent first. */
   readonly #seen = new Map<string, { readonly requirement: Requirement; lastMs: number }>()
@@ -34,7 +34,7 @@ export class WaitingClasses {
   #list: readonly AnnouncedJobClass[] = []
   version = 0
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -55,10 +55,11 @@ export class WaitingClasses {
     this.#seenVersion = this.#newestVersion
     for (const { requirement } of this.#parts.queues.all) this.#see(requirement, nowMs)
     for (const [key, { lastMs }] of this.#seen)
-      if (nowMs - lastMs > NAMED_MS || this.#seen.size > CLASSES_MAX) this.#seen.delete(key)
+      if (nowMs - lastMs > NAMED_MS || this.#seen.size > ANNOUNCED_JOB_CLASSES_MAX)
+        this.#seen.delete(key)
     const classes = new Map(this.#parts.parent.classes)
     for (const [key, { requirement }] of this.#seen) classes.set(key, requirement)
-    const named = [...classes].slice(0, CLASSES_MAX)
+    const named = [...classes].slice(0, ANNOUNCED_JOB_CLASSES_MAX)
     const keys = named
       .map(([key]) => key)
       .toSorted()
@@ -84,7 +85,7 @@ export class WaitingClasses {
   }
 
   #see(requirement: Requirement, nowMs: number): void {
-    const key = classOf(requirement)
+    const key = jobClassIdOf(requirement)
     this.#seen.delete(key)
     this.#seen.set(key, { requirement, lastMs: nowMs })
   }

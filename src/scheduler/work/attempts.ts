@@ -1,20 +1,20 @@
 /** Ends attempts and schedules retries of their jobs. */
 import type { BlobRef } from '../../wire/core/digest.ts'
-import type { JournalRecord, LostCause } from '../../wire/work/journal-records.ts'
+import type { JournalRecord, AttemptLossCause } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { NO_BYTES } from '../state/make-job.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { ZERO_BYTE_COUNTS } from '../state/make-job.ts'
 import type { RunMeasurements } from './run-measurements.ts'
 import type { PoisonJobs } from './poison.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
-import type { Occupancy } from '../nodes/occupancy.ts'
-import type { Requests } from './requests.ts'
+import type { NodeResourceTracker } from '../nodes/occupancy.ts'
+import type { RequestFinisher } from './requests.ts'
 import type { NodeRevokedRecord } from '../state/durable-node-state.ts'
 import {
   failureOf,
-  isLive,
+  isAttemptLive,
   isBlamelessLoss,
-  runnerOf,
+  executingNodeOf,
   type Attempt,
   type Job,
 } from '../state/model.ts'
@@ -36,15 +36,15 @@ interface Parts {
   readonly learning: RunMeasurements
   readonly poison: PoisonJobs
   readonly quarantine: Quarantine
-  readonly occupancy: Occupancy
-  readonly requests: Requests
+  readonly occupancy: NodeResourceTracker
+  readonly requests: RequestFinisher
 }
 
-export class Attempts {
-  readonly #ledger: Ledger
+export class AttemptFinisher {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -54,7 +54,7 @@ export class Attempts {
     state: 'done' | 'failed' | 'lost' | 'cancelled' | 'superseded',
     error: string | null,
     finished?: FinishedAttempt,
-    cause?: LostCause,
+    cause?: AttemptLossCause,
   ): void {
     const { job } = attempt
     const fact: Extract<JournalRecord, { type: 'ended' }> = {
@@ -64,7 +64,7 @@ export class Attempts {
       error: error?.slice(0, 4096).toWellFormed() ?? null,
       usage: finished?.usage ?? null,
       phases: finished?.phases ?? attempt.phases,
-      bytes: finished?.bytes ?? NO_BYTES,
+      bytes: finished?.bytes ?? ZERO_BYTE_COUNTS,
       log: logOf(finished?.outcome),
       exitCode: exitCodeOf(finished?.outcome),
       atWall: this.#ledger.moment.wallMs,
@@ -92,16 +92,16 @@ export class Attempts {
 
   /** Ends the attempt if its node is revoked. Returns true in that case, and the caller must ignore the report. */
   endIfRevoked(attempt: Attempt): boolean {
-    const revoked = this.#ledger.state.nodeFacts.revoked.get(runnerOf(attempt).peerId)
+    const revoked = this.#ledger.state.nodeFacts.revoked.get(executingNodeOf(attempt).peerId)
     if (revoked === undefined) return false
-    if (isLive(attempt))
+    if (isAttemptLive(attempt))
       this.end(attempt, 'lost', revocationMessageOf(revoked), undefined, 'revoked')
     return true
   }
 
   /** Queues the job again after a failure of the infrastructure, or fails it after too many. */
-  #retry(job: Job, error: string, cause: LostCause | undefined): void {
-    if (job.phase === 'closed' || job.attempts.some(isLive)) return
+  #retry(job: Job, error: string, cause: AttemptLossCause | undefined): void {
+    if (job.phase === 'closed' || job.attempts.some(isAttemptLive)) return
     if (this.#parts.poison.stop(job)) return
     const code = TOLD_AS_IS.find((known) => error.startsWith(known)) ?? 'MESH0505'
     for (const step of [...job.waiters]) {

@@ -2,7 +2,7 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Attempt, Job } from '../state/model.ts'
 import { isAudit, voteOfAttempt } from '../state/votes.ts'
 
@@ -16,13 +16,13 @@ export interface AuditCandidate {
 }
 
 export class AuditCandidates {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   /** Fraction of finished jobs to sample, from 0 (no audits) to 1. */
   readonly share: number
   /** Candidates by action digest, oldest first. */
   readonly #candidates = new BoundedMap<string, AuditCandidate>(CANDIDATES_MAX)
 
-  constructor(ledger: Ledger, share: number) {
+  constructor(ledger: SchedulerContext, share: number) {
     this.#ledger = ledger
     this.share = share
   }

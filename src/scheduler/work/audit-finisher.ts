@@ -1,20 +1,20 @@
 /** Finishes audits: journals their outcome and deletes their requests. */
-import type { Ledger } from '../state/ledger.ts'
-import type { Divergences } from './divergences.ts'
-import type { Attempts } from './attempts.ts'
-import { isLive, type Job, type Request } from '../state/model.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { DivergenceRecorder } from './divergences.ts'
+import type { AttemptFinisher } from './attempts.ts'
+import { isAttemptLive, type Job, type Request } from '../state/model.ts'
 import type { AuditedRecord } from '../state/votes.ts'
 
 interface Parts {
-  readonly divergences: Divergences
-  readonly attempts: Attempts
+  readonly divergences: DivergenceRecorder
+  readonly attempts: AttemptFinisher
 }
 
 export class AuditFinisher {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -60,7 +60,7 @@ export class AuditFinisher {
     const { id } = request.wire
     for (const { job } of request.steps.values())
       for (const attempt of job?.attempts ?? [])
-        if (isLive(attempt))
+        if (isAttemptLive(attempt))
           this.#parts.attempts.end(attempt, 'cancelled', `the audit is over: ${why}`)
     if (request.state === 'active')
       this.#ledger.fact({

@@ -6,22 +6,22 @@
  *
  * **Invariant:** a cleared action is not queued while a slot may be running it unreported.
  */
-import { Deadlines } from '../../base/indexed-heap.ts'
+import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import type { Event } from '../state/events.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { shapeOfStep } from '../state/make-slot.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { slotKindOfStep } from '../state/make-slot.ts'
 import {
   holdOf,
   holdOfStep,
-  isLive,
+  isAttemptLive,
   unfinishedStepsOf,
   type Job,
   type Step,
 } from '../state/model.ts'
 import { slotsOf, type SlotDemand, type Sessions } from './sessions.ts'
-import type { SlotSupply } from './slot-supply.ts'
+import type { SlotProvisioner } from './slot-supply.ts'
 import type { PoisonJobs } from './poison.ts'
 
 /** Other requests wait this long for the client to start a job that they share. */
@@ -35,19 +35,19 @@ const IN_FLIGHT_MS = 5_000
 interface Parts {
   readonly poison: PoisonJobs
   readonly sessions: Sessions
-  readonly slotSupply: SlotSupply
-  readonly queues: Queues
+  readonly slotSupply: SlotProvisioner
+  readonly queues: JobClassQueues
 }
 
 /** Whether the job may have side effects, as remote actions and uncached jobs can. Compiles are safe to repeat. */
 export const mustRunOnce = (job: Job): boolean => job.isPrivate || isRemoteAction(job.resolved)
 
-export class DirectJobClearance {
-  readonly #ledger: Ledger
+export class DirectJobAdmission {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
-  readonly #shared = new Deadlines<Job>()
+  readonly #shared = new DeadlineQueue<Job>()
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -94,7 +94,7 @@ export class DirectJobClearance {
 
   #demandFor(job: Job): SlotDemand | undefined {
     const step = this.#ledger.state.steps.get(job.id)
-    const shape = step?.session && shapeOfStep(step)
+    const shape = step?.session && slotKindOfStep(step)
     return step && shape && this.#parts.sessions.demandFor(step, shape)
   }
 
@@ -153,7 +153,7 @@ export class DirectJobClearance {
     const isBetterQueued = hasOrders(job) || (isShared && nowMs >= sinceMs + SHARED_MS)
     if (
       !this.#parts.slotSupply.isServed(demand) ||
-      others.some((other) => shapeOfStep(other) !== demand.shape) ||
+      others.some((other) => slotKindOfStep(other) !== demand.shape) ||
       (!isHeld && holdOfStep(step) !== undefined) ||
       (isBetterQueued && (!mustRunOnce(job) || demand.serving.size === 0))
     ) {
@@ -183,7 +183,7 @@ export class DirectJobClearance {
     let slots = demand.fenced.get(job)
     if (slots === undefined) {
       const alike = demand.session.demands.values().filter(({ shape }) => shape === demand.shape)
-      slots = new Set([demand, ...alike].flatMap(slotsOf).filter(isLive))
+      slots = new Set([demand, ...alike].flatMap(slotsOf).filter(isAttemptLive))
       demand.fenced.set(job, slots)
       for (const slot of slots) this.#parts.slotSupply.recall(slot)
     }
@@ -202,7 +202,7 @@ export class DirectJobClearance {
 }
 
 const runsInSlot = ({ attempts }: Job): boolean =>
-  attempts.some((attempt) => attempt.inSlot !== undefined && isLive(attempt))
+  attempts.some((attempt) => attempt.inSlot !== undefined && isAttemptLive(attempt))
 
 /** Whether a user has overridden the job's priority or CPU count, which a shared slot cannot honour. */
 const hasOrders = ({ waiters }: Job): boolean =>

@@ -1,15 +1,15 @@
 /** Journals cases in which two runs of an action produced different outputs, and preserves both results. */
-import { VERIFY_MAX } from '../../wire/jobs/derivation.ts'
+import { VERIFICATION_BUILDS_MAX } from '../../wire/jobs/derivation.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Step } from '../state/model.ts'
 
-export class Divergences {
-  readonly #ledger: Ledger
+export class DivergenceRecorder {
+  readonly #ledger: SchedulerContext
   #copyCount = 0
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
@@ -31,7 +31,7 @@ export class Divergences {
       name: step.derivation.name,
       request: step.request.wire.id,
       found,
-      votes: [...before, other].slice(0, VERIFY_MAX),
+      votes: [...before, other].slice(0, VERIFICATION_BUILDS_MAX),
       atWall: this.#ledger.moment.wallMs,
     })
     this.keep([used, other])

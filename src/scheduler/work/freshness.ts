@@ -12,7 +12,7 @@ import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { fingerprintOfUserland } from '../match/userlands.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Whether a cached result is valid. `scanning`, `returning`: unknown until a worker scans its files or reconnects. */
@@ -31,11 +31,11 @@ interface Workers {
   readonly isReturning: boolean
 }
 
-export class Freshness {
-  readonly #ledger: Ledger
+export class CacheFreshnessChecker {
+  readonly #ledger: SchedulerContext
   #known: { readonly version: number; readonly workers: Workers } | undefined
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 

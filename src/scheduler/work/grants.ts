@@ -5,9 +5,9 @@ import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Environment, Userland } from '../../wire/jobs/environment.ts'
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Occupancy } from '../nodes/occupancy.ts'
-import { isEmulated, machineOf } from '../match/isolation.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { NodeResourceTracker } from '../nodes/occupancy.ts'
+import { isEmulated, nativeSystemOf } from '../match/isolation.ts'
 import { environmentFor, capacityForWaitingJobs } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -23,13 +23,13 @@ interface Setting {
   readonly fingerprint: Digest
 }
 
-export class Grants {
-  readonly #ledger: Ledger
-  readonly #occupancy: Occupancy
+export class LeaseGranter {
+  readonly #ledger: SchedulerContext
+  readonly #occupancy: NodeResourceTracker
   /** Userland and fingerprint of the last grant; cached because a node often gets several jobs of one class. */
   #setting: Setting | undefined
 
-  constructor(ledger: Ledger, occupancy: Occupancy) {
+  constructor(ledger: SchedulerContext, occupancy: NodeResourceTracker) {
     this.#ledger = ledger
     this.#occupancy = occupancy
   }
@@ -70,7 +70,7 @@ export class Grants {
       atWall: this.#ledger.moment.wallMs,
     }
     if (environment.machine !== undefined || isEmulated(environment))
-      fact.machine = machineOf(environment)
+      fact.machine = nativeSystemOf(environment)
     const kernel = action.action.vm?.ownKernel
     if (kernel !== undefined) fact.kernel = kernel
     if (job.slot !== undefined) fact.slotFor = job.slot.like.id

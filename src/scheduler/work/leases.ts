@@ -1,20 +1,20 @@
 /** Expires the leases of nodes that have not reported in time. */
-import type { Ledger } from '../state/ledger.ts'
-import type { Occupancy } from '../nodes/occupancy.ts'
-import type { Attempts } from './attempts.ts'
-import { isLive, type Attempt } from '../state/model.ts'
-import { causeOfLoss } from './poison.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { NodeResourceTracker } from '../nodes/occupancy.ts'
+import type { AttemptFinisher } from './attempts.ts'
+import { isAttemptLive, type Attempt } from '../state/model.ts'
+import { classifyLostAttempt } from './poison.ts'
 
 interface Parts {
-  readonly occupancy: Occupancy
-  readonly attempts: Attempts
+  readonly occupancy: NodeResourceTracker
+  readonly attempts: AttemptFinisher
 }
 
-export class Leases {
-  readonly #ledger: Ledger
+export class LeaseExpirer {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -35,7 +35,7 @@ export class Leases {
   }
 
   #expire(nodeName: string, attempt: Attempt): void {
-    if (!isLive(attempt)) return
+    if (!isAttemptLive(attempt)) return
     if (attempt.leaseUntilMs > this.#ledger.moment.nowMs) {
       this.#parts.occupancy.leaseEndsAt(attempt.leaseUntilMs)
       return
@@ -46,7 +46,7 @@ export class Leases {
       'lost',
       `${nodeName} was not heard of before its lease ended`,
       undefined,
-      causeOfLoss(attempt, leftOrderly),
+      classifyLostAttempt(attempt, leftOrderly),
     )
   }
 
@@ -56,7 +56,8 @@ export class Leases {
     for (const jobs of this.#ledger.state.openJobs.values())
       for (const job of jobs)
         for (const attempt of job.attempts)
-          if (isLive(attempt) && !this.#ledger.nodes.has(attempt.node.peerId)) orphans.push(attempt)
+          if (isAttemptLive(attempt) && !this.#ledger.nodes.has(attempt.node.peerId))
+            orphans.push(attempt)
     return orphans
   }
 }

@@ -2,28 +2,28 @@
  * Handles attempts that could not fetch their inputs. Queries the expected holders, then rebuilds inputs that are lost
  * and waits for those that are only unreachable.
  */
-import { entriesOf } from '../../wire/jobs/derivation.ts'
+import { inputEntriesOf } from '../../wire/jobs/derivation.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
-import type { Attempts } from './attempts.ts'
-import type { Steps } from './steps.ts'
-import type { Requests } from './requests.ts'
+import type { AttemptFinisher } from './attempts.ts'
+import type { StepJobLinker } from './steps.ts'
+import type { RequestFinisher } from './requests.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { BlobCheckResponses } from '../state/events.ts'
 import {
   failureOf,
-  isLive,
+  isAttemptLive,
   REWINDS_MAX,
-  runnerOf,
+  executingNodeOf,
   type Attempt,
   type Job,
   type Step,
 } from '../state/model.ts'
-import { isResolvedTo } from '../state/resolved.ts'
+import { resolvesToJobKey } from '../state/resolved.ts'
 
 /** Maximum number of missing inputs queried per attempt; the next attempt finds the rest. */
 const ASKS_MAX = 64
@@ -33,17 +33,17 @@ type Missing = Extract<FinishedAttempt['outcome'], { kind: 'missing' }>
 
 interface Parts {
   readonly reach: InputReachability
-  readonly attempts: Attempts
-  readonly steps: Steps
-  readonly requests: Requests
+  readonly attempts: AttemptFinisher
+  readonly steps: StepJobLinker
+  readonly requests: RequestFinisher
   readonly quarantine: Quarantine
 }
 
-export class MissingInputs {
-  readonly #ledger: Ledger
+export class MissingInputHandler {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -52,7 +52,11 @@ export class MissingInputs {
   ask(attempt: Attempt, finished: FinishedAttempt, outcome: Missing): void {
     if (attempt.missing !== undefined) return
     const asks = outcome.inputs.slice(0, ASKS_MAX).flatMap((digest) => {
-      const peers = this.#parts.reach.presentHolders(attempt.job, digest, runnerOf(attempt).peerId)
+      const peers = this.#parts.reach.presentHolders(
+        attempt.job,
+        digest,
+        executingNodeOf(attempt).peerId,
+      )
       const entry = entryOf(attempt.job, digest)
       return peers.length === 0 || entry === undefined ? [] : [{ entry, peers }]
     })
@@ -70,7 +74,7 @@ export class MissingInputs {
     const finished = attempt?.missing
     if (attempt === undefined || finished?.outcome.kind !== 'missing') return
     attempt.missing = undefined
-    if (!isLive(attempt)) return
+    if (!isAttemptLive(attempt)) return
     if (attempt.job.waiters.size === 0)
       this.#parts.attempts.end(attempt, 'cancelled', 'nobody needs it any more', finished)
     else this.#missing(attempt, finished, finished.outcome, answers)
@@ -85,8 +89,9 @@ export class MissingInputs {
   ): void {
     const { job } = attempt
     for (const holders of held.values())
-      for (const holder of holders) this.#parts.reach.addNoWay(holder, runnerOf(attempt).peerId)
-    const asked = new Set([...answered, runnerOf(attempt).peerId])
+      for (const holder of holders)
+        this.#parts.reach.addNoWay(holder, executingNodeOf(attempt).peerId)
+    const asked = new Set([...answered, executingNodeOf(attempt).peerId])
     const lost = new Set<Digest>()
     /** The lost inputs that their builders should have provided. */
     const owed = new Set<Digest>()
@@ -98,7 +103,7 @@ export class MissingInputs {
         continue
       }
       if (!mayRemake(job, digest)) continue
-      const tried = this.#parts.reach.addWithheld(digest, runnerOf(attempt).peerId)
+      const tried = this.#parts.reach.addWithheld(digest, executingNodeOf(attempt).peerId)
       if (tried === undefined) continue
       lost.add(digest)
       // Blame the builder only if several nodes failed; a single failure may be the fetching node's fault.
@@ -113,7 +118,7 @@ export class MissingInputs {
     let isSource = false
     for (const step of job.waiters) {
       // If a dependency was already rebuilt with different outputs, the step only needs to be resolved again.
-      const producers = isResolvedTo(step, job.key) ? producersOf(step, lost) : []
+      const producers = resolvesToJobKey(step, job.key) ? producersOf(step, lost) : []
       if (producers === undefined) isSource = true
       else rewinds.push({ step, producers })
     }
@@ -154,14 +159,16 @@ export class MissingInputs {
     const producers = new Set([...job.waiters].flatMap((step) => producersOf(step, owed) ?? []))
     for (const producer of producers) {
       const made = producer.job?.attempts.findLast(({ state }) => state === 'done')
-      if (made !== undefined && answered.has(runnerOf(made).peerId))
-        this.#parts.quarantine.gaveNothing(runnerOf(made), made.job.key, message)
+      if (made !== undefined && answered.has(executingNodeOf(made).peerId))
+        this.#parts.quarantine.gaveNothing(executingNodeOf(made), made.job.key, message)
     }
   }
 }
 
 function entryOf({ resolved }: Job, digest: Digest): Entry | undefined {
-  return entriesOf(resolved).find((entry) => entry.kind !== 'symlink' && entry.digest === digest)
+  return inputEntriesOf(resolved).find(
+    (entry) => entry.kind !== 'symlink' && entry.digest === digest,
+  )
 }
 
 /** Returns the steps that produced the lost inputs of `step`; undefined if a lost input is a source. */

@@ -3,24 +3,29 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { ephemeralMsOf, readCertificate } from '../../wire/trust/certificate.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { LEASE_MS, LEASE_SLACK_MS, type SyncMessage } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Refusals } from '../nodes/refusals.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
-import type { Relays } from '../tree/relays.ts'
-import { DISCONNECT_GRACE_MS, type Occupancy } from '../nodes/occupancy.ts'
+import type { LeaseForwarder } from '../tree/relays.ts'
+import { DISCONNECT_GRACE_MS, type NodeResourceTracker } from '../nodes/occupancy.ts'
 import type { Drains } from '../nodes/drains.ts'
 import type { OfflineNodeReaper } from './offline-node-reaper.ts'
 import type { RunMeasurements } from './run-measurements.ts'
-import { userlandFitsWaiters, type Outcomes } from './outcomes.ts'
-import type { Attempts } from './attempts.ts'
+import { userlandFitsWaiters, type AttemptOutcomeHandler } from './outcomes.ts'
+import type { AttemptFinisher } from './attempts.ts'
 import type { Event, LastSeenNode } from '../state/events.ts'
-import { isLive, isGrantedBeforeRestart, runnerOf, type Attempt } from '../state/model.ts'
+import {
+  isAttemptLive,
+  isGrantedBeforeRestart,
+  executingNodeOf,
+  type Attempt,
+} from '../state/model.ts'
 import type { SubtreeOffer, SubtreeOfferItem, NodeEntry } from '../state/node-entry.ts'
 import { sameEnvironments } from '../match/same-environments.ts'
 import { sameHostFiles } from '../../wire/jobs/host-files.ts'
 import { bindUserland } from './bind.ts'
-import { causeOfLoss } from './poison.ts'
+import { classifyLostAttempt } from './poison.ts'
 import type { SubtreeMembersReport } from '../state/members.ts'
 import { buildersOf } from '../state/votes.ts'
 
@@ -31,22 +36,22 @@ const IGNORED_MS = 15_000
 
 interface Parts {
   readonly goneNodes: OfflineNodeReaper
-  readonly refusals: Refusals
+  readonly refusals: JobRefusalTracker
   readonly stores: StoreNodes
   readonly reach: InputReachability
-  readonly relays: Relays
-  readonly occupancy: Occupancy
+  readonly relays: LeaseForwarder
+  readonly occupancy: NodeResourceTracker
   readonly drains: Drains
   readonly learning: RunMeasurements
-  readonly outcomes: Outcomes
-  readonly attempts: Attempts
+  readonly outcomes: AttemptOutcomeHandler
+  readonly attempts: AttemptFinisher
 }
 
 export class NodeLiveness {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -250,7 +255,7 @@ export class NodeLiveness {
         this.#stillRuns(node, running)
     relays.heardAll(node)
     for (const attempt of [...node.attempts]) {
-      if (isLive(attempt)) {
+      if (isAttemptLive(attempt)) {
         this.#parts.occupancy.renew(attempt, nowMs + LEASE_MS + LEASE_SLACK_MS)
         const isTold = node.running.has(attempt.id) || node.finished.has(attempt.id)
         // If the node received the grant, or has restarted since, and does not report the attempt, the attempt is lost.
@@ -264,7 +269,7 @@ export class NodeLiveness {
             'lost',
             `${node.record.name} was restarted and no longer runs it`,
             undefined,
-            causeOfLoss(attempt, node.leftOrderly),
+            classifyLostAttempt(attempt, node.leftOrderly),
           )
         else if (!isTold && isGrantedBeforeRestart(attempt) && nowMs >= node.recoveringUntilMs)
           this.#parts.attempts.giveBack(attempt, `${node.record.name} does not know of it`)
@@ -285,7 +290,7 @@ export class NodeLiveness {
     let isProgress = false
     for (const { attempt: id, phase } of running) {
       const attempt = this.#ledger.state.attempts.get(id)
-      if (attempt === undefined || !isLive(attempt) || attempt.node.peerId !== node.peerId)
+      if (attempt === undefined || !isAttemptLive(attempt) || attempt.node.peerId !== node.peerId)
         return false
       isProgress ||= attempt.state !== phase || !attempt.confirmed
     }
@@ -307,7 +312,7 @@ export class NodeLiveness {
     attempt.isAway = running.awayMs !== undefined
     if (running.runner !== undefined) attempt.runner = running.runner
     // The journal has only the CPU count at grant time; the attempt may have shrunk since.
-    if (!isLive(attempt) && !node.attempts.has(attempt) && running.held !== undefined)
+    if (!isAttemptLive(attempt) && !node.attempts.has(attempt) && running.held !== undefined)
       attempt.allotted = Math.min(attempt.allotted, running.held.cpus)
     // The attempt uses the node's resources even if the scheduler has already ended it.
     this.#parts.occupancy.reserve(node, attempt)
@@ -318,11 +323,14 @@ export class NodeLiveness {
       attempt.cause !== 'drained' &&
       job.waiters.size > 0 &&
       userlandFitsWaiters(attempt) &&
-      !buildersOf(job).has(runnerOf(attempt).peerId)
+      !buildersOf(job).has(executingNodeOf(attempt).peerId)
     ) {
       // A lost attempt has reappeared. Keep it instead of its replacement, since it started earlier.
       for (const other of job.attempts.toReversed())
-        if (isLive(other) && (job.votesWanted <= 1 || buildersOf(job).size >= job.votesWanted))
+        if (
+          isAttemptLive(other) &&
+          (job.votesWanted <= 1 || buildersOf(job).size >= job.votesWanted)
+        )
           this.#parts.attempts.end(
             other,
             'superseded',
@@ -334,7 +342,7 @@ export class NodeLiveness {
     }
     // An ended attempt also holds its CPUs until the node is notified.
     if (running.held !== undefined) this.#parts.occupancy.heard(node, attempt, running.held.cpus)
-    if (!isLive(attempt)) return
+    if (!isAttemptLive(attempt)) return
     const isChanged =
       attempt.state !== running.phase ||
       attempt.waitsFor !== running.waitsFor ||
@@ -355,21 +363,21 @@ export class NodeLiveness {
     { awayMs }: SyncMessage['running'][number],
   ): boolean {
     if (awayMs !== undefined) return false
-    if (!isLive(attempt) && attempt.state !== 'lost') return false
+    if (!isAttemptLive(attempt) && attempt.state !== 'lost') return false
     const holder = this.#ledger.nodes.get(attempt.node.peerId)
     return (
       holder?.connected !== true ||
       attempt.isAway ||
       !holder.running.has(attempt.id) ||
       // The node runs the attempt itself.
-      (node.bundle === undefined && node.peerId === runnerOf(attempt).peerId)
+      (node.bundle === undefined && node.peerId === executingNodeOf(attempt).peerId)
     )
   }
 
   #move(attempt: Attempt, node: NodeEntry): void {
     const holder = this.#ledger.nodes.get(attempt.node.peerId)
     const ref = { peerId: node.peerId, name: node.record.name }
-    if (isLive(attempt)) {
+    if (isAttemptLive(attempt)) {
       this.#ledger.fact({ type: 'adopted', attempt: attempt.id, node: ref, boot: node.boot })
     } else {
       attempt.node = ref

@@ -2,7 +2,7 @@
  * Removes offline nodes: after two weeks, a minute after revocation, on an operator's command, or when the node table
  * is full. An ephemeral node is removed after its own timeout, or at once after a graceful shutdown.
  */
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Maximum number of known nodes; the one offline for longest is evicted. */
@@ -15,11 +15,11 @@ const REVOKED_MS = 60_000
 const RETRY_MS = 5_000
 
 export class OfflineNodeReaper {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   /** The earliest time at which a node may be due for removal. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 

@@ -1,15 +1,15 @@
 /** Closes an open request when its client sends the final report or times out. */
-import { Deadlines } from '../../base/indexed-heap.ts'
+import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { formatDuration } from '../../base/units.ts'
 import {
   OPEN_REQUEST_IDLE_MS,
   OPEN_REQUEST_ABANDONED_MS,
   type BuildReportRequest,
 } from '../../wire/jobs/build-report.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Request } from '../state/model.ts'
-import type { Requests } from './requests.ts'
-import { SharedReports } from './shared-reports.ts'
+import type { RequestFinisher } from './requests.ts'
+import { BuildReportAggregator } from './shared-reports.ts'
 
 /** Placeholder for the entry nodes that served a request before a restart, until they have had time to report. */
 const UNKNOWN_NODES = ''
@@ -22,13 +22,13 @@ interface Activity {
 }
 
 export class OpenRequests {
-  readonly #ledger: Ledger
-  readonly #requests: Requests
+  readonly #ledger: SchedulerContext
+  readonly #requests: RequestFinisher
   readonly #activities = new WeakMap<Request, Activity>()
-  readonly #shares = new WeakMap<Request, SharedReports>()
-  readonly #deadlines = new Deadlines<Request>()
+  readonly #shares = new WeakMap<Request, BuildReportAggregator>()
+  readonly #deadlines = new DeadlineQueue<Request>()
 
-  constructor(ledger: Ledger, requests: Requests) {
+  constructor(ledger: SchedulerContext, requests: RequestFinisher) {
     this.#ledger = ledger
     this.#requests = requests
   }
@@ -70,8 +70,8 @@ export class OpenRequests {
     else this.#close(request)
   }
 
-  #sharesOf(request: Request): SharedReports {
-    const shares = this.#shares.get(request) ?? new SharedReports()
+  #sharesOf(request: Request): BuildReportAggregator {
+    const shares = this.#shares.get(request) ?? new BuildReportAggregator()
     this.#shares.set(request, shares)
     return shares
   }

@@ -1,18 +1,18 @@
 /** Applies operator actions: drain, boost, hold, release, cancel, retry and CPU overrides. All are journaled and idempotent. */
 import type { OperatorAction } from '../state/events.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { Drains } from '../nodes/drains.ts'
 import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
 import type { StepRestarter } from './step-restarter.ts'
 import type { RevocationHandler } from './revocation-handler.ts'
-import { isLive, type Request, type Step } from '../state/model.ts'
+import { isAttemptLive, type Request, type Step } from '../state/model.ts'
 import { isSelected, parseSelector } from '../match/selector.ts'
 import { stepsToRetry } from '../state/steps-to-retry.ts'
-import type { SlotSupply } from './slot-supply.ts'
+import type { SlotProvisioner } from './slot-supply.ts'
 
 interface Parts {
-  readonly slotSupply: SlotSupply
+  readonly slotSupply: SlotProvisioner
   readonly drains: Drains
   readonly slots: NodeCpuOverrides
   readonly quarantine: Quarantine
@@ -21,10 +21,10 @@ interface Parts {
 }
 
 export class OperatorActions {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -105,7 +105,7 @@ export class OperatorActions {
     })
     for (const attempt of job?.attempts ?? []) {
       const node = this.#ledger.nodes.get(attempt.node.peerId)
-      if (!isLive(attempt) || node === undefined) continue
+      if (!isAttemptLive(attempt) || node === undefined) continue
       attempt.allottedAtMs = Number.NEGATIVE_INFINITY
       this.#ledger.marks.holders.add(node)
       this.#ledger.tell(node)

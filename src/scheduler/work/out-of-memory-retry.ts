@@ -1,8 +1,8 @@
 /** Retries jobs that ran out of memory with twice as much, up to the size of the largest matching node. */
 import { formatSize } from '../../base/units.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Attempts } from './attempts.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { AttemptFinisher } from './attempts.ts'
 import { isOutOfMemory, memoryAtOomBytes } from '../state/run-statistics.ts'
 import { mayEverStart } from '../match/match.ts'
 import type { Attempt } from '../state/model.ts'
@@ -19,10 +19,10 @@ type Told = {
 }
 
 export class OutOfMemoryRetry {
-  readonly #ledger: Ledger
-  readonly #attempts: Attempts
+  readonly #ledger: SchedulerContext
+  readonly #attempts: AttemptFinisher
 
-  constructor(ledger: Ledger, attempts: Attempts) {
+  constructor(ledger: SchedulerContext, attempts: AttemptFinisher) {
     this.#ledger = ledger
     this.#attempts = attempts
   }

@@ -1,47 +1,54 @@
 /** Handles the reported outcomes of attempts: stores results, reports failures, rebuilds lost inputs and retries. */
 import { cidOf } from '../../wire/core/digest.ts'
-import type { LostCause } from '../../wire/work/journal-records.ts'
+import type { AttemptLossCause } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { AttemptOutcome, FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { ProgramSearch } from './program-search.ts'
-import type { Attempts } from './attempts.ts'
-import type { MissingInputs } from './missing-inputs.ts'
-import type { Refusals } from '../nodes/refusals.ts'
+import type { AttemptFinisher } from './attempts.ts'
+import type { MissingInputHandler } from './missing-inputs.ts'
+import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import type { BuildVerifier } from './verify.ts'
-import type { ResultPinner } from './pins.ts'
+import type { StepResultAssigner } from './pins.ts'
 import type { AuditCandidates } from './audit-candidates.ts'
-import type { Divergences } from './divergences.ts'
+import type { DivergenceRecorder } from './divergences.ts'
 import type { OutOfMemoryRetry } from './out-of-memory-retry.ts'
-import type { Requests } from './requests.ts'
-import { isLive, runnerOf, sameOutputs, type Attempt, type Job, type Step } from '../state/model.ts'
+import type { RequestFinisher } from './requests.ts'
+import {
+  isAttemptLive,
+  executingNodeOf,
+  sameOutputs,
+  type Attempt,
+  type Job,
+  type Step,
+} from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { voteOf, voteOfAttempt } from '../state/votes.ts'
-import { fitsStep } from '../match/userlands.ts'
+import { userlandSuitsStep } from '../match/userlands.ts'
 import { isCacheable } from '../state/credentials.ts'
-import type { SlotSupply } from './slot-supply.ts'
+import type { SlotProvisioner } from './slot-supply.ts'
 
 /** Retry delay for a job that a relay returned for lack of capacity; enough for the relay to report again. */
 const RETURNED_MS = 100
 interface Parts {
-  readonly slotSupply: SlotSupply
+  readonly slotSupply: SlotProvisioner
   readonly programSearch: ProgramSearch
-  readonly attempts: Attempts
-  readonly missingInputs: MissingInputs
-  readonly refusals: Refusals
+  readonly attempts: AttemptFinisher
+  readonly missingInputs: MissingInputHandler
+  readonly refusals: JobRefusalTracker
   readonly verify: BuildVerifier
-  readonly pins: ResultPinner
+  readonly pins: StepResultAssigner
   readonly auditCandidates: AuditCandidates
-  readonly divergences: Divergences
+  readonly divergences: DivergenceRecorder
   readonly moreMemory: OutOfMemoryRetry
-  readonly requests: Requests
+  readonly requests: RequestFinisher
 }
 
-export class Outcomes {
-  readonly #ledger: Ledger
+export class AttemptOutcomeHandler {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -64,7 +71,7 @@ export class Outcomes {
     if (attempt.node.peerId !== node.peerId) {
       // The report came through a node that does not hold the lease. Accept only a build success or failure.
       if (outcome.kind !== 'built' && outcome.kind !== 'failed') return
-      if (runnerOf(attempt).peerId !== (finished.runner?.peerId ?? node.peerId)) return
+      if (executingNodeOf(attempt).peerId !== (finished.runner?.peerId ?? node.peerId)) return
     }
     // An attempt never changes machines. Unless the report has a signed result, it must name the known machine.
     const known =
@@ -72,7 +79,7 @@ export class Outcomes {
     const told = finished.runner?.peerId
     if (result === undefined && known !== undefined && told !== undefined && told !== known) {
       // Reports disagree about which machine ran the attempt, and it is no longer running.
-      if (isLive(attempt) && !node.running.has(attempt.id))
+      if (isAttemptLive(attempt) && !node.running.has(attempt.id))
         this.#parts.attempts.end(attempt, 'lost', `${node.record.name} told of two who ran it`)
       return
     }
@@ -82,13 +89,14 @@ export class Outcomes {
     const isBelow = told !== undefined && told !== attempt.node.peerId
     if (outcome.kind === 'failed' && isBelow && !isKnownRunner) {
       const text = `${finished.runner?.name} says that it failed, and is not known to have run it`
-      if (isLive(attempt)) this.#parts.attempts.end(attempt, 'lost', text, undefined, 'unheard')
+      if (isAttemptLive(attempt))
+        this.#parts.attempts.end(attempt, 'lost', text, undefined, 'unheard')
       return
     }
     if (finished.runner !== undefined) attempt.runner = finished.runner
     attempt.confirmed = true
     if (this.#parts.attempts.endIfRevoked(attempt)) return
-    const isLate = !isLive(attempt)
+    const isLate = !isAttemptLive(attempt)
     // Do not trust a build failure from a machine that already sent an invalid result or reported itself broken.
     const isContradicted = outcome.kind === 'failed' && attempt.cause === 'broken'
     if (
@@ -133,7 +141,7 @@ export class Outcomes {
           this.#parts.attempts.end(
             attempt,
             'lost',
-            `${runnerOf(attempt).name} stopped and handed it back`,
+            `${executingNodeOf(attempt).name} stopped and handed it back`,
             finished,
             'drained',
           )
@@ -152,7 +160,7 @@ export class Outcomes {
         this.#parts.attempts.end(
           attempt,
           'lost',
-          `${runnerOf(attempt).name} would not begin it: ${outcome.reason}`,
+          `${executingNodeOf(attempt).name} would not begin it: ${outcome.reason}`,
           finished,
           'refused',
         )
@@ -174,8 +182,8 @@ export class Outcomes {
 
   #built(attempt: Attempt, finished: FinishedAttempt, result: ActionResult | undefined): void {
     const { job } = attempt
-    if (result === undefined || !isResultOf(attempt, result)) {
-      if (isLive(attempt))
+    if (result === undefined || !isResultOfAttempt(attempt, result)) {
+      if (isAttemptLive(attempt))
         this.#parts.attempts.end(
           attempt,
           'lost',
@@ -190,14 +198,14 @@ export class Outcomes {
       this.#parts.verify.built(attempt, finished, result)
       return
     }
-    const { peerId } = runnerOf(attempt)
+    const { peerId } = executingNodeOf(attempt)
     if (job.isPrivate && isCacheable(job)) this.#ledger.marks.replacedCount += 1
     if (!isCacheable(job)) this.#ledger.ask({ type: 'found', peerId, result })
     else if (finished.outcome.kind === 'built')
       this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
     this.#parts.attempts.end(attempt, 'done', null, finished)
     for (const other of job.attempts)
-      if (isLive(other))
+      if (isAttemptLive(other))
         this.#parts.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
     this.#parts.pins.pinAll(job, [...job.waiters], result, false)
     this.#parts.auditCandidates.finished(job)
@@ -219,7 +227,7 @@ export class Outcomes {
             attempts.findLast(({ state }) => state === 'done'),
             step.outputs,
           ),
-          voteOf(runnerOf(attempt), result),
+          voteOf(executingNodeOf(attempt), result),
         )
         this.#ledger.notice(
           step.request,
@@ -243,7 +251,7 @@ export class Outcomes {
     const built = this.#parts.verify.otherBuilders(job)
     this.#parts.attempts.end(attempt, 'failed', `${outcome.code}: ${outcome.message}`, finished)
     for (const other of job.attempts)
-      if (isLive(other))
+      if (isAttemptLive(other))
         this.#parts.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
     for (const step of waiters) {
       const { limit, exceeded, code } = outcome
@@ -258,7 +266,7 @@ export class Outcomes {
         name: step.derivation.name,
         code: outcome.code,
         message: `${outcome.message}${built}`,
-        node: runnerOf(attempt).name,
+        node: executingNodeOf(attempt).name,
         logTail: outcome.logTail,
         ...keptOf(outcome),
       })
@@ -273,7 +281,7 @@ const hasBegunThere = ({ confirmed, state }: Attempt): boolean => confirmed && s
 function causeOfFailure({
   code,
   died,
-}: Extract<AttemptOutcome, { kind: 'infrastructure' }>): LostCause {
+}: Extract<AttemptOutcome, { kind: 'infrastructure' }>): AttemptLossCause {
   if (died === true) return 'died'
   return code === 'MESH0504' ? 'inputs' : 'broken'
 }
@@ -307,11 +315,13 @@ function isDeclared({ resolved }: Job, output: Entry | undefined): boolean {
 
 /** Whether the attempt's userland suits all current waiters, who may differ from those that it was started for. */
 export function userlandFitsWaiters(attempt: Attempt): boolean {
-  return [...attempt.job.waiters].every((step) => fitsStep(attempt.userland, attempt.system, step))
+  return [...attempt.job.waiters].every((step) =>
+    userlandSuitsStep(attempt.userland, attempt.system, step),
+  )
 }
 
 /** Whether the result is a success of this attempt, with just the outputs that its job declares. */
-export function isResultOf(
+export function isResultOfAttempt(
   { id, action, job }: Pick<Attempt, 'id' | 'action' | 'job'>,
   result: ActionResult,
 ): boolean {

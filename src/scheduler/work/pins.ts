@@ -1,16 +1,19 @@
 /** Assigns ("pins") a job's result to the steps that wait for it, and unblocks their dependents. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import { builtBy } from '../state/built-by.ts'
-import type { Ledger } from '../state/ledger.ts'
+import { buildersWithTimes } from '../state/built-by.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
-import type { Divergences } from './divergences.ts'
-import type { Steps } from './steps.ts'
+import type { DivergenceRecorder } from './divergences.ts'
+import type { StepJobLinker } from './steps.ts'
 import { sameOutputs, type Job, type Step } from '../state/model.ts'
 import { voteOfAttempt } from '../state/votes.ts'
 import { bindUserland } from './bind.ts'
 
 /** The fields of a result that are kept with a step. */
-export type PinnableResult = Pick<ActionResult, 'action' | 'outputs' | 'exitCode' | 'userland'> & {
+export type AssignableResult = Pick<
+  ActionResult,
+  'action' | 'outputs' | 'exitCode' | 'userland'
+> & {
   readonly log: ActionResult['log'] | null
   readonly builder: Pick<ActionResult['builder'], 'peerId' | 'system'>
   readonly endedAtWallMs?: number
@@ -18,15 +21,15 @@ export type PinnableResult = Pick<ActionResult, 'action' | 'outputs' | 'exitCode
 
 interface Parts {
   readonly stores: StoreNodes
-  readonly divergences: Divergences
-  readonly steps: Steps
+  readonly divergences: DivergenceRecorder
+  readonly steps: StepJobLinker
 }
 
-export class ResultPinner {
-  readonly #ledger: Ledger
+export class StepResultAssigner {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -35,7 +38,7 @@ export class ResultPinner {
   pinAll(
     job: Job,
     takers: readonly Step[],
-    result: PinnableResult,
+    result: AssignableResult,
     cached: boolean,
     agreed: number = 1,
   ): void {
@@ -57,7 +60,7 @@ export class ResultPinner {
         log: result.log,
         exitCode: result.exitCode,
         ...(agreed > 1 ? { agreed } : {}),
-        ...builtBy(job, result, { agreed, cached, wallMs }),
+        ...buildersWithTimes(job, result, { agreed, cached, wallMs }),
         ...(storeName === undefined ? {} : { store: { peerId, name: storeName } }),
       })
       if (before !== undefined && !sameOutputs(before, result.outputs)) {

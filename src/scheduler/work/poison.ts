@@ -3,9 +3,9 @@
  * retries it or a day has passed.
  */
 import type { Digest } from '../../wire/core/digest.ts'
-import type { LostCause } from '../../wire/work/journal-records.ts'
-import type { Ledger } from '../state/ledger.ts'
-import type { Requests } from './requests.ts'
+import type { AttemptLossCause } from '../../wire/work/journal-records.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import type { RequestFinisher } from './requests.ts'
 import { failureOf, type Attempt, type Job } from '../state/model.ts'
 import type { NodeCrash } from '../state/durable-node-state.ts'
 
@@ -15,16 +15,16 @@ const DEATHS_OF_ONE_JOB_MAX = 3
 const DEATH_MS = 24 * 3600 * 1000
 
 export class PoisonJobs {
-  readonly #ledger: Ledger
-  readonly #requests: Requests
+  readonly #ledger: SchedulerContext
+  readonly #requests: RequestFinisher
 
-  constructor(ledger: Ledger, requests: Requests) {
+  constructor(ledger: SchedulerContext, requests: RequestFinisher) {
     this.#ledger = ledger
     this.#requests = requests
   }
 
   /** Records a crash against the job if the attempt was lost because its node died. */
-  ended({ id, job, node, runner }: Attempt, cause: LostCause | undefined): void {
+  ended({ id, job, node, runner }: Attempt, cause: AttemptLossCause | undefined): void {
     if (cause !== 'died') return
     const { wallMs } = this.#ledger.moment
     this.#ledger.fact({
@@ -61,7 +61,7 @@ export class PoisonJobs {
 }
 
 /** Classifies a lost attempt: `died` if it had started and its node did not shut down gracefully. */
-export function causeOfLoss(attempt: Attempt, leftOrderly: boolean): LostCause {
+export function classifyLostAttempt(attempt: Attempt, leftOrderly: boolean): AttemptLossCause {
   // An unconfirmed attempt may never have reached its node, or may predate a coordinator restart.
   const hasBegun = attempt.confirmed && attempt.state !== 'leased'
   return hasBegun && !leftOrderly ? 'died' : 'unheard'

@@ -4,14 +4,18 @@
  * name the nodes that have the missing program.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { listSome } from '../../base/units.ts'
-import { toolOf, type Environment } from '../../wire/jobs/environment.ts'
+import { formatTruncatedList } from '../../base/units.ts'
+import { toolDigestOf, type Environment } from '../../wire/jobs/environment.ts'
 import { ToolName } from '../../wire/core/names.ts'
 import type { AttemptOutcome, FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { isLive, runnerOf, type Attempt, type Step } from '../state/model.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { isAttemptLive, executingNodeOf, type Attempt, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import { PROBED_PROGRAMS_MAX, toolSearchesOfSteps, hostProgramsUsedBy } from '../match/programs.ts'
+import {
+  PROBED_PROGRAMS_MAX,
+  customPathLookupsOfSteps,
+  hostProgramsUsedBy,
+} from '../match/programs.ts'
 
 type Failed = Extract<AttemptOutcome, { kind: 'failed' }>
 
@@ -31,7 +35,7 @@ const EXIT_NOT_FOUND = 127
 const LINES_READ_MAX = 20
 
 export class ProgramSearch {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   /** Expiry time of each active query, by program name. */
   readonly #asked = new BoundedMap<string, number>(PROBED_PROGRAMS_MAX)
   /** Failed attempts that wait for the nodes' responses. */
@@ -43,14 +47,14 @@ export class ProgramSearch {
   /** Newly accepted steps that wait for the nodes' responses, with their deadlines. */
   readonly #preparing = new Map<readonly Step[], number>()
 
-  constructor(ledger: Ledger) {
+  constructor(ledger: SchedulerContext) {
     this.#ledger = ledger
   }
 
   recover(): void {
     for (const request of this.#ledger.state.requests.values())
       if (request.state === 'active')
-        this.#ledger.searches.add(toolSearchesOfSteps(request.steps.values()))
+        this.#ledger.searches.add(customPathLookupsOfSteps(request.steps.values()))
   }
 
   /** Names of the programs that nodes should currently search for. */
@@ -78,7 +82,7 @@ export class ProgramSearch {
 
   /** Queries the nodes for the programs that new steps declare. `takeReady` returns the steps afterwards. */
   prepare(steps: readonly Step[]): void {
-    this.#ledger.searches.add(toolSearchesOfSteps(steps))
+    this.#ledger.searches.add(customPathLookupsOfSteps(steps))
     const programs = hostProgramsUsedBy(steps)
     this.#preparing.set(steps, this.#ledger.moment.nowMs + ANSWER_MS)
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)
@@ -120,7 +124,7 @@ export class ProgramSearch {
   }
 
   #whereIs(program: string, attempt: Attempt): string {
-    const { name } = runnerOf(attempt)
+    const { name } = executingNodeOf(attempt)
     if (attempt.isolation === 'image') return `${program} is not in its image`
     // Exclude the attempt's own node, whose report may predate the program's removal.
     const others = this.#ledger.nodes
@@ -133,7 +137,7 @@ export class ProgramSearch {
     )
     const lacking = `${program} is not on ${name}`
     if (owners.length === 0) return `${lacking}, nor on any other node that is there`
-    return `${lacking}; ${listSome(owners)} ${owners.length === 1 ? 'has' : 'have'} it: needs.tools = ["${program}"] keeps the job to such nodes`
+    return `${lacking}; ${formatTruncatedList(owners)} ${owners.length === 1 ? 'has' : 'have'} it: needs.tools = ["${program}"] keeps the job to such nodes`
   }
 
   /** Returns the failed attempts whose query has been answered or has timed out. */
@@ -141,7 +145,7 @@ export class ProgramSearch {
     const answered: { node: NodeEntry; finished: FinishedAttempt }[] = []
     for (const [attempt, { program, finished, untilMs }] of this.#held) {
       const node = this.#ledger.nodes.get(attempt.node.peerId)
-      if (!isLive(attempt) || node === undefined) this.#held.delete(attempt)
+      if (!isAttemptLive(attempt) || node === undefined) this.#held.delete(attempt)
       else if (this.#ledger.moment.nowMs >= untilMs || this.isKnown([program]))
         answered.push({ node, finished })
     }
@@ -158,7 +162,7 @@ export class ProgramSearch {
 
 /** Returns the program's digest; null if it is missing or the environment is an image, undefined if not probed. */
 const known = (environment: Environment, program: string): string | null | undefined =>
-  environment.isolation === 'image' ? null : toolOf(environment, program)
+  environment.isolation === 'image' ? null : toolDigestOf(environment, program)
 
 const isTold = ({ environments }: NodeEntry, program: string): boolean =>
   environments.every((environment) => known(environment, program) !== undefined)

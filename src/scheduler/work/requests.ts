@@ -1,6 +1,6 @@
 /** Fails steps, closes requests, and limits the history of finished requests. */
 import type { Failure } from '../../wire/api/api.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { Request, Step } from '../state/model.ts'
 
@@ -11,11 +11,11 @@ export const FINISHED_STEPS_MAX = 10_000
 export const FINISHED_OPEN_REQUESTS_MAX = 1_000
 const FINISHED_STEPS_IN_PARTS_MAX = 40_000
 
-export class Requests {
-  readonly #ledger: Ledger
+export class RequestFinisher {
+  readonly #ledger: SchedulerContext
   readonly #stores: StoreNodes
 
-  constructor(ledger: Ledger, stores: StoreNodes) {
+  constructor(ledger: SchedulerContext, stores: StoreNodes) {
     this.#ledger = ledger
     this.#stores = stores
   }

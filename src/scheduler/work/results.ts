@@ -1,18 +1,18 @@
 /** Completes waiting steps with results from the action cache or from other coordinators. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { latestBuildTimeWall } from '../state/built-by.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
-import type { Steps } from './steps.ts'
-import type { ResultPinner } from './pins.ts'
+import type { StepJobLinker } from './steps.ts'
+import type { StepResultAssigner } from './pins.ts'
 import type { BuildVerifier } from './verify.ts'
-import type { Attempts } from './attempts.ts'
+import type { AttemptFinisher } from './attempts.ts'
 import { acceptsCachedResult } from '../state/credentials.ts'
-import { isLive, type Job } from '../state/model.ts'
+import { isAttemptLive, type Job } from '../state/model.ts'
 import { votesWantedBy } from '../state/votes.ts'
-import { fitsStep } from '../match/userlands.ts'
-import type { Freshness } from './freshness.ts'
-import type { SlotReports } from './slot-reports.ts'
+import { userlandSuitsStep } from '../match/userlands.ts'
+import type { CacheFreshnessChecker } from './freshness.ts'
+import type { DirectJobRecorder } from './slot-reports.ts'
 
 /** How long a lookup waits for a worker that scans its files, and for workers to reconnect after a restart. */
 const WAIT_MS = { scanning: 30_000, returning: 5_000 }
@@ -26,24 +26,24 @@ interface Held {
 }
 
 interface Parts {
-  readonly slotReports: SlotReports
-  readonly freshness: Freshness
+  readonly slotReports: DirectJobRecorder
+  readonly freshness: CacheFreshnessChecker
   readonly lookups: PendingCacheLookups
-  readonly steps: Steps
-  readonly pins: ResultPinner
+  readonly steps: StepJobLinker
+  readonly pins: StepResultAssigner
   readonly verify: BuildVerifier
-  readonly attempts: Attempts
+  readonly attempts: AttemptFinisher
 }
 
-export class CachedResults {
-  readonly #ledger: Ledger
+export class CacheHitHandler {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly #held = new Map<string, Held>()
-  /** `Freshness.version` when the postponed cache lookups were last evaluated. */
+  /** `CacheFreshnessChecker.version` when the postponed cache lookups were last evaluated. */
   #version = 0
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -131,13 +131,13 @@ export class CachedResults {
         (step) =>
           !step.rebuild &&
           votesWantedBy(step) <= 1 &&
-          fitsStep(userland, builder.system, step) &&
+          userlandSuitsStep(userland, builder.system, step) &&
           this.#parts.steps.isServed(step, builder.system, userland),
       )
       this.#parts.pins.pinAll(job, takers, result, true)
       if (takers.length === 0 || job.waiters.size > 0) continue
       for (const attempt of job.attempts)
-        if (isLive(attempt))
+        if (isAttemptLive(attempt))
           this.#parts.attempts.end(attempt, 'superseded', `${builder.name} was first`)
     }
   }

@@ -4,18 +4,18 @@
  * request needs them; if the outputs are unchanged, later steps hit the cache.
  */
 import type { BuildProvenance, JournalRecord } from '../../wire/work/journal-records.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { revocationMessageOf, type Attempts } from './attempts.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { revocationMessageOf, type AttemptFinisher } from './attempts.ts'
 import type { StepRestarter } from './step-restarter.ts'
 import type { NodeLiveness } from './node-liveness.ts'
-import type { Relays } from '../tree/relays.ts'
+import type { LeaseForwarder } from '../tree/relays.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import {
-  addTaintedSourceUsers,
+  spreadTaintViaSources,
   distrustedSteps,
   isBuiltOrRunning,
   isStepNeeded,
-  type Taint,
+  type RevocationTaint,
 } from '../state/distrusted-steps.ts'
 import type { Event } from '../state/events.ts'
 import type { Job, Request, Step } from '../state/model.ts'
@@ -25,21 +25,21 @@ import { isAuditJob } from '../state/votes.ts'
 /** Maximum number of derivations named in a notice; the rest are only counted. */
 const NAMED_MAX = 5
 
-type Found = readonly (readonly [Step, Taint])[]
+type Found = readonly (readonly [Step, RevocationTaint])[]
 
 interface Parts {
-  readonly attempts: Attempts
+  readonly attempts: AttemptFinisher
   readonly startOver: StepRestarter
   readonly attendance: NodeLiveness
-  readonly relays: Relays
+  readonly relays: LeaseForwarder
   readonly stores: StoreNodes
 }
 
 export class RevocationHandler {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -54,7 +54,7 @@ export class RevocationHandler {
       state.requests.values(),
       (built) => built.by !== node.peerId || this.#counts(built),
     )
-    addTaintedSourceUsers(found, state.requests.values())
+    spreadTaintViaSources(found, state.requests.values())
     for (const [request, steps] of Map.groupBy(found, ([step]) => step.request))
       // Finishing one request may have evicted another from the history.
       if (state.requests.has(request.wire.id)) this.#judge(request, steps, rebuild)

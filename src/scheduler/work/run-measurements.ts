@@ -1,18 +1,18 @@
 /** Uses the measurements of an ended attempt to update its node's speed and its requests' critical paths. */
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import { clampSpeed } from '../state/run-statistics.ts'
 import type { Attempt } from '../state/model.ts'
 import { NodeSpeeds } from '../nodes/node-speed.ts'
 
 export class RunMeasurements {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #criticalPaths: CriticalPaths
   readonly speeds = new NodeSpeeds()
 
-  constructor(ledger: Ledger, criticalPaths: CriticalPaths) {
+  constructor(ledger: SchedulerContext, criticalPaths: CriticalPaths) {
     this.#ledger = ledger
     this.#criticalPaths = criticalPaths
   }

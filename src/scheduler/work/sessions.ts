@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { ReportedJob } from '../state/events.ts'
+import type { ReportedDirectJob } from '../state/events.ts'
 import { slotDerivation } from '../state/make-slot.ts'
 import { DirtyQueue } from '../state/dirty-queue.ts'
 import type { Attempt, Job, Request, SessionRef, Step } from '../state/model.ts'
@@ -18,7 +18,10 @@ export interface Session extends SessionRef {
   readonly requests: Set<Request>
   readonly demands: Map<string, SlotDemand>
   /** Reports that arrived before their job's part or during its cache lookup, by derivation name. */
-  readonly early: BoundedMap<string, { readonly slot: Attempt; readonly reported: ReportedJob }>
+  readonly early: BoundedMap<
+    string,
+    { readonly slot: Attempt; readonly reported: ReportedDirectJob }
+  >
   /** Number of jobs that the client was waiting for at its last part. The root's count lags behind it. */
   jobCount: number
   /** Incremented when the set of workers with slots for this session may have changed. */

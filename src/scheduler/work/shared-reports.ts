@@ -9,7 +9,7 @@ import {
 /** Maximum number of nodes, and of reports, per request; the least recently updated is evicted. */
 const SHARES_MAX = 256
 
-export class SharedReports {
+export class BuildReportAggregator {
   readonly #heardMs = new BoundedMap<string, number>(SHARES_MAX)
   readonly #reports = new BoundedMap<string, BuildReport>(SHARES_MAX)
 

@@ -1,17 +1,23 @@
 /** Records the jobs that workers report from their slots as ordinary attempts. */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
-import { fingerprintOfUserland, fitsStep } from '../match/userlands.ts'
-import type { Queues } from '../queue/queue.ts'
-import type { ReportedJob } from '../state/events.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { shapeOfStep } from '../state/make-slot.ts'
-import { isLive, runnerOf, type Attempt, type Job, type Step } from '../state/model.ts'
+import { fingerprintOfUserland, userlandSuitsStep } from '../match/userlands.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
+import type { ReportedDirectJob } from '../state/events.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { slotKindOfStep } from '../state/make-slot.ts'
+import {
+  isAttemptLive,
+  executingNodeOf,
+  type Attempt,
+  type Job,
+  type Step,
+} from '../state/model.ts'
 import { bindUserland } from './bind.ts'
 import { mustRunOnce } from './clearing.ts'
-import { isResultOf, type Outcomes } from './outcomes.ts'
+import { isResultOfAttempt, type AttemptOutcomeHandler } from './outcomes.ts'
 import type { SlotDemand, Sessions } from './sessions.ts'
-import type { SlotSupply } from './slot-supply.ts'
+import type { SlotProvisioner } from './slot-supply.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
 
@@ -22,29 +28,30 @@ const AFTER_CANCEL_MS = 10_000
 
 interface Parts {
   readonly sessions: Sessions
-  readonly slotSupply: SlotSupply
-  readonly outcomes: Outcomes
-  readonly queues: Queues
+  readonly slotSupply: SlotProvisioner
+  readonly outcomes: AttemptOutcomeHandler
+  readonly queues: JobClassQueues
 }
 
-export class SlotReports {
-  readonly #ledger: Ledger
+export class DirectJobRecorder {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
 
   /** Processes a worker's job reports, ignoring those for slots that it does not run. */
-  take(peerId: string, jobs: readonly ReportedJob[]): void {
+  take(peerId: string, jobs: readonly ReportedDirectJob[]): void {
     const { state, moment } = this.#ledger
     const { sessions, slotSupply } = this.#parts
     for (const reported of jobs) {
       this.#cacheAfterCancel(peerId, reported)
       const slot = state.attempts.get(reported.slot)
       const demand = slot?.job.slot && sessions.demandOf.get(slot.job)
-      if (slot === undefined || demand === undefined || runnerOf(slot).peerId !== peerId) continue
+      if (slot === undefined || demand === undefined || executingNodeOf(slot).peerId !== peerId)
+        continue
       demand.reportedAtMs = moment.nowMs
       const step = stepOf(demand, reported.name)
       const { early } = demand.session
@@ -56,16 +63,16 @@ export class SlotReports {
   }
 
   /** Caches a result that arrives just after its request was cancelled, so that the next build gets a hit. */
-  #cacheAfterCancel(peerId: string, { slot: id, name, finished, result }: ReportedJob): void {
+  #cacheAfterCancel(peerId: string, { slot: id, name, finished, result }: ReportedDirectJob): void {
     if (result === undefined || finished?.outcome.kind !== 'built') return
     const { state, moment } = this.#ledger
     const slot = state.attempts.get(id) ?? state.stoppedSlots.get(id)
     const like = slot?.job.slot?.like
     if (slot === undefined || like?.request.state !== 'cancelled') return
     const { steps, endedAtWall = 0 } = like.request
-    if (slot.state === 'lost' || runnerOf(slot).peerId !== peerId) return
+    if (slot.state === 'lost' || executingNodeOf(slot).peerId !== peerId) return
     const step = moment.wallMs > endedAtWall + AFTER_CANCEL_MS ? undefined : steps.get(name)
-    if (step?.phase !== 'cancelled' || shapeOfStep(step) !== shapeOfStep(like)) return
+    if (step?.phase !== 'cancelled' || slotKindOfStep(step) !== slotKindOfStep(like)) return
     const { job } = step
     if (
       job?.phase !== 'closed' ||
@@ -73,8 +80,9 @@ export class SlotReports {
       job.attempts.some((one) => one.state === 'done')
     )
       return
-    if (!fitsStep(slot.userland, slot.system, step)) return
-    if (!isResultOf({ id: finished.attempt, action: actionIn(slot, job), job }, result)) return
+    if (!userlandSuitsStep(slot.userland, slot.system, step)) return
+    if (!isResultOfAttempt({ id: finished.attempt, action: actionIn(slot, job), job }, result))
+      return
     job.keepsCached = true
     this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
   }
@@ -94,7 +102,8 @@ export class SlotReports {
       if (found === undefined) continue
       early?.delete(name)
       const { slot, reported } = found
-      if (isHit ? reported.result === undefined : !reported.finished && !isLive(slot)) continue
+      if (isHit ? reported.result === undefined : !reported.finished && !isAttemptLive(slot))
+        continue
       job.keepsCached = isHit
       this.#record(step, slot, reported)
     }
@@ -111,7 +120,7 @@ export class SlotReports {
     return demand.session.requests.size === 0 || stepOf(demand, name)?.phase === 'cancelled'
   }
 
-  #record(step: Step, slot: Attempt, reported: ReportedJob): void {
+  #record(step: Step, slot: Attempt, reported: ReportedDirectJob): void {
     const { state, nodes } = this.#ledger
     const { running, finished, result } = reported
     const id = (finished ?? running)?.attempt
@@ -119,7 +128,11 @@ export class SlotReports {
     if (id === undefined || node === undefined) return
     if (!state.attempts.has(id)) this.#grant(id, step, slot, reported)
     const attempt = state.attempts.get(id)
-    if (attempt?.inSlot !== slot.id || attempt.job.key !== reported.jobKey || !isLive(attempt))
+    if (
+      attempt?.inSlot !== slot.id ||
+      attempt.job.key !== reported.jobKey ||
+      !isAttemptLive(attempt)
+    )
       return
     attempt.runner = slot.runner
     attempt.confirmed = true
@@ -138,7 +151,7 @@ export class SlotReports {
   }
 
   /** Journals the attempt, if the root could have granted this action of the job to the slot's worker. */
-  #grant(id: string, step: Step, slot: Attempt, reported: ReportedJob): void {
+  #grant(id: string, step: Step, slot: Attempt, reported: ReportedDirectJob): void {
     const { job } = step
     const { node, boot, system, machine, isolation, label, userland } = slot
     const like = slot.job.slot?.like
@@ -146,8 +159,8 @@ export class SlotReports {
     if (job.votesWanted > 1 || job.attempts.length >= ATTEMPTS_MAX) return
     const { sessions, queues } = this.#parts
     const demand = sessions.demandOf.get(slot.job)
-    if ((job.shape ?? shapeOfStep(step)) !== (demand?.shape ?? shapeOfStep(like))) return
-    if (!job.waiters.values().every((waiter) => fitsStep(userland, system, waiter))) return
+    if ((job.shape ?? slotKindOfStep(step)) !== (demand?.shape ?? slotKindOfStep(like))) return
+    if (!job.waiters.values().every((waiter) => userlandSuitsStep(userland, system, waiter))) return
     const action = actionIn(slot, job)
     if (action !== reported.action) return
     const { wallMs } = this.#ledger.moment

@@ -1,18 +1,18 @@
 /** Keeps one slot queued or granted for each direct job, and tracks slots until they end. */
-import { Deadlines } from '../../base/indexed-heap.ts'
+import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { derivedId } from '../../base/random.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import { fitOf } from '../match/match.ts'
+import { environmentFitOf } from '../match/match.ts'
 import { requirementOf } from '../match/requirements.ts'
-import type { Refusals } from '../nodes/refusals.ts'
-import { nodesWithoutSlots } from '../nodes/slot-support.ts'
+import type { JobRefusalTracker } from '../nodes/refusals.ts'
+import { nodesWithoutSlotSupport } from '../nodes/slot-support.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
-import type { Queues } from '../queue/queue.ts'
-import type { Ledger } from '../state/ledger.ts'
-import { makeSlot, shapeOfStep } from '../state/make-slot.ts'
-import { isLive, type Attempt, type Job, type Request } from '../state/model.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
+import { makeSlot, slotKindOfStep } from '../state/make-slot.ts'
+import { isAttemptLive, type Attempt, type Job, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
-import type { Attempts } from './attempts.ts'
+import type { AttemptFinisher } from './attempts.ts'
 import { slotsOf, type SlotDemand, type Sessions } from './sessions.ts'
 
 /** A client that leaves a slot unused this long, despite having a job, is presumed gone or unable to reach it. */
@@ -24,21 +24,21 @@ const RETURNED_MS = 100
 
 interface Parts {
   readonly sessions: Sessions
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly builders: BuilderAvailability
-  readonly refusals: Refusals
-  readonly attempts: Attempts
+  readonly refusals: JobRefusalTracker
+  readonly attempts: AttemptFinisher
 }
 
-export class SlotSupply {
-  readonly #ledger: Ledger
+export class SlotProvisioner {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
-  readonly #delayed = new Deadlines<SlotDemand>()
+  readonly #delayed = new DeadlineQueue<SlotDemand>()
   #madeCount = 0
   #settledVersion = 0
   #unable: { readonly version: number; readonly nodes: readonly NodeEntry[] } | undefined
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -55,11 +55,11 @@ export class SlotSupply {
   recover(): void {
     const { state, marks, moment } = this.#ledger
     const { sessions, attempts } = this.#parts
-    for (const attempt of state.attempts.values().filter(isLive)) {
+    for (const attempt of state.attempts.values().filter(isAttemptLive)) {
       if (attempt.inSlot !== undefined && !state.attempts.has(attempt.inSlot))
         attempts.end(attempt, 'lost', 'its slot has ended', undefined, 'unheard')
       const like = attempt.job.slot?.like
-      const shape = like && shapeOfStep(like)
+      const shape = like && slotKindOfStep(like)
       if (like === undefined || shape === undefined) continue
       const demand = sessions.demandFor(like, shape)
       sessions.demandOf.set(attempt.job, demand)
@@ -79,8 +79,8 @@ export class SlotSupply {
     if (request.inParts?.isOpen !== true || this.#ledger.moment.nowMs < durableUntilMs) return false
     const version = this.#fleetVersion
     if (this.#unable?.version !== version)
-      this.#unable = { version, nodes: nodesWithoutSlots(this.#ledger) }
-    if (this.#unable.nodes.some((node) => fitOf(requirementOf([like]), node).isPossible))
+      this.#unable = { version, nodes: nodesWithoutSlotSupport(this.#ledger) }
+    if (this.#unable.nodes.some((node) => environmentFitOf(requirementOf([like]), node).isPossible))
       return false
     return serving.size > 0 || this.#parts.builders.mayEverRun(requirementOf([like]))
   }
@@ -145,12 +145,12 @@ export class SlotSupply {
       return
     }
     demand.serving.delete(slot)
-    if (isLive(slot)) demand.leaving.add(slot)
+    if (isAttemptLive(slot)) demand.leaving.add(slot)
     else this.#ended(demand, slot)
   }
 
   #takesJobs(slot: Attempt): boolean {
-    if (!isLive(slot) || slot.job.slot?.isRecalled === true || slot.isAway) return false
+    if (!isAttemptLive(slot) || slot.job.slot?.isRecalled === true || slot.isAway) return false
     const node = this.#ledger.nodes.get(slot.node.peerId)
     // A worker goes on serving while it reconnects to a restarted root.
     return node === undefined || node.connected || node.boot === ''
@@ -196,7 +196,7 @@ export class SlotSupply {
       for (const slot of slotsOf(demand))
         if (isNeeded || request.state !== 'cancelled') this.recall(slot)
         else
-          for (const attempt of [...(slot.job.slot?.running ?? []), slot].filter(isLive))
+          for (const attempt of [...(slot.job.slot?.running ?? []), slot].filter(isAttemptLive))
             attempts.end(attempt, 'cancelled', 'nobody needs it any more')
     }
   }

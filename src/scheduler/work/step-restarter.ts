@@ -1,22 +1,22 @@
 /** Reruns steps because a user retried them or their results were invalidated. */
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
-import type { Steps } from './steps.ts'
-import type { Attempts } from './attempts.ts'
-import { isLive, type Job, type Request, type Step } from '../state/model.ts'
+import type { StepJobLinker } from './steps.ts'
+import type { AttemptFinisher } from './attempts.ts'
+import { isAttemptLive, type Job, type Request, type Step } from '../state/model.ts'
 
 interface Parts {
   readonly criticalPaths: CriticalPaths
-  readonly steps: Steps
-  readonly attempts: Attempts
+  readonly steps: StepJobLinker
+  readonly attempts: AttemptFinisher
 }
 
 export class StepRestarter {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -47,6 +47,6 @@ export class StepRestarter {
   #leave(job: Job, why: string): void {
     if (job.waiters.size > 0) return
     for (const attempt of job.attempts)
-      if (isLive(attempt)) this.#parts.attempts.end(attempt, 'cancelled', why)
+      if (isAttemptLive(attempt)) this.#parts.attempts.end(attempt, 'cancelled', why)
   }
 }

@@ -4,30 +4,37 @@ import { jobKey } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Userland } from '../../wire/jobs/environment.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
-import type { Queues } from '../queue/queue.ts'
+import type { JobClassQueues } from '../queue/queue.ts'
 import { secretsAllowSharing, acceptsCachedResult } from '../state/credentials.ts'
-import { bindingsOfStep, isLive, REWINDS_MAX, runsOf, type Job, type Step } from '../state/model.ts'
-import { programsOf } from '../match/programs.ts'
+import {
+  requiredUserlandsOf,
+  isAttemptLive,
+  REWINDS_MAX,
+  allJobsOfStep,
+  type Job,
+  type Step,
+} from '../state/model.ts'
+import { declaredHostProgramsOf } from '../match/programs.ts'
 import { resolveStep } from '../state/resolved.ts'
 import { isAudit, isAuditJob } from '../state/votes.ts'
 import { bindUserland } from './bind.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
 import {
-  fitsStep,
+  userlandSuitsStep,
   mayHavePrograms,
   mayHaveUserland,
-  mayShareRun,
+  canShareJob,
   mergeUserlands,
 } from '../match/userlands.ts'
-import { shapeOfStep } from '../state/make-slot.ts'
+import { slotKindOfStep } from '../state/make-slot.ts'
 
 interface Parts {
   readonly lookups: PendingCacheLookups
   readonly builders: BuilderAvailability
-  readonly queues: Queues
+  readonly queues: JobClassQueues
   readonly userlands: UserlandChoice
 }
 
@@ -35,13 +42,13 @@ interface Parts {
 const demandOf = ({ request, derivation, rebuild }: Step): string =>
   JSON.stringify([request.wire.id, derivation.needs, derivation.run.verify, rebuild])
 
-export class Steps {
-  readonly #ledger: Ledger
+export class StepJobLinker {
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
   /** For each shared job, one representative waiter per `demandOf` key. */
   readonly #demands = new WeakMap<Job, Map<string, Step>>()
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -55,7 +62,7 @@ export class Steps {
     if (resolved === undefined) return
     const key = jobKey(resolved)
     const existing = this.#jobFor(step, key)
-    const runs = runsOf(step).length
+    const runs = allJobsOfStep(step).length
     const id = existing?.id ?? (runs === 0 ? step.id : derivedId('j', `${step.id}/${runs}`))
     this.#ledger.fact({
       type: 'joined',
@@ -80,7 +87,7 @@ export class Steps {
     this.#demands.set(job, demands.set(demandOf(step), step))
     const [vote] = job.votes
     if (vote !== undefined) bindUserland(this.#ledger, [step], vote.system, vote.userland)
-    const live = job.attempts.find(isLive)
+    const live = job.attempts.find(isAttemptLive)
     if (live !== undefined) {
       bindUserland(this.#ledger, [step], live.system, live.userland)
       this.#ledger.tell(live.node)
@@ -106,37 +113,38 @@ export class Steps {
   #canJoin(step: Step, job: Job): boolean {
     if (job.phase === 'closed' || !secretsAllowSharing(step, job)) return false
     // The job may already be running in a slot, so the step must need the same kind of slot.
-    if (job.shape !== undefined && job.shape !== shapeOfStep(step)) return false
+    if (job.shape !== undefined && job.shape !== slotKindOfStep(step)) return false
     // A cached result or an earlier vote may refer to the very outputs that were lost.
     const isOld = job.phase === 'lookup' || job.votes.length > 0
     if (step.rebuild && !job.rebuild && isOld) return false
     // Skip the checks if an equivalent step already waits, which avoids O(n²) for n equal steps.
     const equal = this.#demands.get(job)?.get(demandOf(step))
     const addsNothing = equal !== undefined && job.waiters.has(equal)
-    if (!addsNothing && ![...job.waiters].every((other) => mayShareRun(step, other))) return false
+    if (!addsNothing && ![...job.waiters].every((other) => canShareJob(step, other))) return false
     // With its own job, the step can use a cached result that this job's waiters could not.
     if (!step.rebuild && job.passedOver.some((result) => this.mayUse(step, result))) return false
     // Outputs of an audit are not used, and an audit ends as soon as a job needs its node.
     if (isAudit(step) || isAuditJob(job)) return false
-    if (!job.votes.every(({ userland, system }) => fitsStep(userland, system, step))) return false
+    if (!job.votes.every(({ userland, system }) => userlandSuitsStep(userland, system, step)))
+      return false
     if (job.phase !== 'leased')
       return (
         addsNothing ||
         ((this.isPossible([...job.waiters, step], job) || !this.isPossible([step])) &&
           this.shortOfPrograms([...job.waiters, step]).length === 0)
       )
-    return job.attempts.filter(isLive).every(({ userland, system }) => {
+    return job.attempts.filter(isAttemptLive).every(({ userland, system }) => {
       if (userland === null) return true
-      const isBound = bindingsOfStep(step).has(system)
+      const isBound = requiredUserlandsOf(step).has(system)
       return isBound
-        ? fitsStep(userland, system, step) && this.isServed(step, system, userland)
+        ? userlandSuitsStep(userland, system, step) && this.isServed(step, system, userland)
         : this.#suits(step, system, userland)
     })
   }
 
   /** Whether the step can use the cached result without making the rest of its request unbuildable. */
   mayUse(step: Step, { userland, builder: { system } }: ActionResult): boolean {
-    if (!fitsStep(userland, system, step)) return false
+    if (!userlandSuitsStep(userland, system, step)) return false
     // With no workers online, use any cached result; uncached steps must wait anyway.
     const hasWorkers = this.#ledger.nodes
       .values()
@@ -147,7 +155,7 @@ export class Steps {
   /** Whether an available node can build the rest of the step's request once it is bound to `userland`. */
   isServed(step: Step, system: string, userland: Userland | null): boolean {
     if (userland === null) return true
-    const bound = bindingsOfStep(step).get(system)
+    const bound = requiredUserlandsOf(step).get(system)
     const merged = mergeUserlands(bound, userland)
     // The request is already bound to this userland, so a separate build would not help.
     if (bound !== undefined && countOf(merged) === countOf(bound)) return true
@@ -175,7 +183,7 @@ export class Steps {
           ([system, one]) =>
             // A separate build would not help a request that is already bound.
             !step.isIndependent &&
-            !bindingsOfStep(step).has(system) &&
+            !requiredUserlandsOf(step).has(system) &&
             !userlands.suits(step.request, system, one),
         ),
     )
@@ -189,7 +197,7 @@ export class Steps {
     const { queues, userlands } = this.#parts
     if (step.isIndependent) return true
     if (!userlands.suits(step.request, system, userland)) return false
-    const declared = programsOf(step.request, system)
+    const declared = declaredHostProgramsOf(step.request, system)
     if (declared.length === 0) return true
     // Ignore programs that no suitable node has, since a separate build would lack them too.
     const wished = new Set(queues.wishesOf([step]).programs)

@@ -1,15 +1,15 @@
 /** Accepts requests and their parts, and handles later client actions such as cancel and detach. */
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { ProgramSearch } from './program-search.ts'
-import type { Steps } from './steps.ts'
+import type { StepJobLinker } from './steps.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
-import type { Requests } from './requests.ts'
+import type { RequestFinisher } from './requests.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import { admissionRefusalOf } from '../state/admission-limits.ts'
 import { makeRequest, sessionOf } from '../state/make-request.ts'
 import { hostProgramsUsedBy } from '../match/programs.ts'
-import { destinationOf, PARTS_MAX } from '../state/destination.ts'
+import { requestForPart, PARTS_MAX } from '../state/destination.ts'
 import type { Request } from '../state/model.ts'
 import type { OpenRequests } from './open-requests.ts'
 import type { Sessions } from './sessions.ts'
@@ -17,18 +17,18 @@ import type { Sessions } from './sessions.ts'
 interface Parts {
   readonly sessions: Sessions
   readonly programSearch: ProgramSearch
-  readonly steps: Steps
+  readonly steps: StepJobLinker
   readonly criticalPaths: CriticalPaths
-  readonly requests: Requests
+  readonly requests: RequestFinisher
   readonly openRequests: OpenRequests
   readonly reach: InputReachability
 }
 
 export class Submissions {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -54,7 +54,7 @@ export class Submissions {
       this.#accept(asked)
       return
     }
-    const to = destinationOf(state, asked, partOf)
+    const to = requestForPart(state, asked, partOf)
     // Workers report their slots to the root, so no other coordinator grants any.
     const part = session === undefined || this.#ledger.hasParents ? asked : { ...asked, session }
     if (to.kind === 'new') this.#accept({ ...part, id: to.id }, wire.id)

@@ -8,18 +8,18 @@
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { Ledger } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/ledger.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
-import type { ResultPinner } from './pins.ts'
-import type { Attempts } from './attempts.ts'
+import type { StepResultAssigner } from './pins.ts'
+import type { AttemptFinisher } from './attempts.ts'
 import type { AuditFinisher } from './audit-finisher.ts'
-import type { Divergences } from './divergences.ts'
-import type { Requests } from './requests.ts'
+import type { DivergenceRecorder } from './divergences.ts'
+import type { RequestFinisher } from './requests.ts'
 import {
   failureOf,
-  isLive,
-  runnerOf,
-  runsOf,
+  isAttemptLive,
+  executingNodeOf,
+  allJobsOfStep,
   sameOutputs,
   type Attempt,
   type Job,
@@ -27,7 +27,7 @@ import {
 } from '../state/model.ts'
 import {
   differingOutputs,
-  dissenterOf,
+  firstDifferingVote,
   hasVoted,
   isAuditJob,
   voteOf,
@@ -46,18 +46,18 @@ const OWN_FAILURES: readonly Failed['code'][] = ['MESH0401', 'MESH0403', 'MESH04
 
 interface Parts {
   readonly builders: BuilderAvailability
-  readonly pins: ResultPinner
-  readonly attempts: Attempts
+  readonly pins: StepResultAssigner
+  readonly attempts: AttemptFinisher
   readonly endedAudits: AuditFinisher
-  readonly divergences: Divergences
-  readonly requests: Requests
+  readonly divergences: DivergenceRecorder
+  readonly requests: RequestFinisher
 }
 
 export class BuildVerifier {
-  readonly #ledger: Ledger
+  readonly #ledger: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: Ledger, parts: Parts) {
+  constructor(ledger: SchedulerContext, parts: Parts) {
     this.#ledger = ledger
     this.#parts = parts
   }
@@ -103,12 +103,12 @@ export class BuildVerifier {
   built(attempt: Attempt, finished: FinishedAttempt, result: ActionResult): void {
     const { job } = attempt
     const { attempts } = this.#parts
-    const runner = runnerOf(attempt)
+    const runner = executingNodeOf(attempt)
     const { wallMs } = this.#ledger.moment
     const vote = { ...voteOf(runner, result), atWall: wallMs }
     const [first] = job.votes
     if (hasVoted(job, vote) || (first !== undefined && first.action !== vote.action)) {
-      if (isLive(attempt))
+      if (isAttemptLive(attempt))
         attempts.end(
           attempt,
           'lost',
@@ -120,7 +120,8 @@ export class BuildVerifier {
     this.#ledger.fact({ type: 'voted', job: job.id, vote })
     this.#ledger.ask({ type: 'found', peerId: runner.peerId, result })
     attempts.end(attempt, 'done', null, finished)
-    const isComplete = job.votes.length >= job.votesWanted && dissenterOf(job.votes) === undefined
+    const isComplete =
+      job.votes.length >= job.votesWanted && firstDifferingVote(job.votes) === undefined
     const isForOthers = !isAuditJob(job) && isCacheable(job)
     if (isComplete && finished.outcome.kind === 'built' && isForOthers)
       this.#ledger.ask({
@@ -135,7 +136,7 @@ export class BuildVerifier {
   failed(attempt: Attempt, finished: FinishedAttempt, outcome: Failed): boolean {
     const { job } = attempt
     if (job.votesWanted <= 1 || job.votes.length === 0) return false
-    const node = runnerOf(attempt)
+    const node = executingNodeOf(attempt)
     if (!OWN_FAILURES.includes(outcome.code)) return false
     const { action, system, userland } = attempt
     const { code, message, log } = outcome
@@ -174,7 +175,7 @@ export class BuildVerifier {
     const { votes } = job
     const [first] = votes
     if (job.phase === 'closed' || first === undefined) return
-    if (dissenterOf(votes) !== undefined) {
+    if (firstDifferingVote(votes) !== undefined) {
       this.#diverge(job, '')
       return
     }
@@ -194,13 +195,13 @@ export class BuildVerifier {
 
   #endOthers(job: Job, why: string): void {
     for (const attempt of job.attempts)
-      if (isLive(attempt)) this.#parts.attempts.end(attempt, 'superseded', why)
+      if (isAttemptLive(attempt)) this.#parts.attempts.end(attempt, 'superseded', why)
   }
 
   #diverge(job: Job, logTail: string): void {
     const { votes } = job
     const [first] = votes
-    const dissenter = dissenterOf(votes)
+    const dissenter = firstDifferingVote(votes)
     const [waiter] = job.waiters
     if (first === undefined || dissenter === undefined || waiter === undefined) return
     const waiters = [...job.waiters]
@@ -229,7 +230,7 @@ export class BuildVerifier {
 
 function messageOf(step: Step, first: VoteWire, dissenter: VoteWire): string {
   const head = `verify=${votesWantedBy(step)}`
-  const attempts = runsOf(step).flatMap((job) => job.attempts)
+  const attempts = allJobsOfStep(step).flatMap((job) => job.attempts)
   const logs = [first, dissenter].flatMap(({ attempt }) => {
     const at = attempts.findIndex(({ id }) => id === attempt)
     return at === -1 ? [] : [`mesh logs ${step.id} --attempt ${at + 1}`]

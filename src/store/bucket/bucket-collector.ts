@@ -12,7 +12,7 @@ import { mapLimited } from '../../io/async/map-limited.ts'
 import { deletionMarkKey, packKey } from '../../wire/caches/bucket-format.ts'
 import type { BucketQuota } from './bucket-quota.ts'
 import type { BucketView } from './bucket-view.ts'
-import { heldBytesOf, isHeld, packsToCollect, usedBytesOf } from './collect-plan.ts'
+import { protectedBytesOf, isPackProtected, packsToCollect, usedBytesOf } from './collect-plan.ts'
 import type { ObjectStore } from './object-store.ts'
 
 const REQUESTS_AT_ONCE = 8
@@ -57,12 +57,12 @@ export async function freeBucketSpace(
     await mapLimited(unmarked, REQUESTS_AT_ONCE, (pack) =>
       objects.put(deletionMarkKey(pack), [], signal),
     )
-    await sweep(deps, unmarked, signal)
+    await deleteMarkedPacks(deps, unmarked, signal)
   }
 }
 
 /** Deletes the packs marked for deletion that no hold protects. `marked` lists marks made since the last listing. */
-export async function sweep(
+export async function deleteMarkedPacks(
   { view }: CollectorDeps,
   marked: readonly string[],
   signal: AbortSignal,
@@ -70,7 +70,7 @@ export async function sweep(
   // Use only deletion marks that existed before the holds are listed.
   const doomed = [...view.doomed, ...marked]
   await view.refresh(signal)
-  const free = doomed.filter((pack) => isSweepable(view, pack))
+  const free = doomed.filter((pack) => isPackDeletable(view, pack))
   await mapLimited(free, REQUESTS_AT_ONCE, async (pack) => {
     if (!(await view.delete(packKey(pack), signal))) return
     view.packs.delete(pack)
@@ -79,9 +79,9 @@ export async function sweep(
   if (free.length > 0) await view.refresh(signal)
 }
 
-export const isSweepable = (view: BucketView, pack: string): boolean =>
+export const isPackDeletable = (view: BucketView, pack: string): boolean =>
   view.packs.has(pack)
-    ? !isHeld(view, pack) && !view.undeletable.isDeferred(packKey(pack))
+    ? !isPackProtected(view, pack) && !view.undeletable.isDeferred(packKey(pack))
     : !view.undeletable.isDeferred(deletionMarkKey(pack))
 
 export function bucketFullError(
@@ -90,6 +90,6 @@ export function bucketFullError(
 ): MeshError {
   return new MeshError(
     'MESH0512',
-    `${objects.url} has no room for ${formatSize(neededBytes)}: its quota is ${formatSize(quota.bytes)}, and pins and images hold ${formatSize(heldBytesOf(view))}; raise --bucket-quota, or remove some`,
+    `${objects.url} has no room for ${formatSize(neededBytes)}: its quota is ${formatSize(quota.bytes)}, and pins and images hold ${formatSize(protectedBytesOf(view))}; raise --bucket-quota, or remove some`,
   )
 }

@@ -1,6 +1,6 @@
 /** The effective bucket quota. One node may be misconfigured, so its setting alone never justifies a deletion. */
 import { formatSize } from '../../base/units.ts'
-import { QUOTA_BYTES_DEFAULT, type BucketWork } from '../../wire/blobs/bucket.ts'
+import { QUOTA_BYTES_DEFAULT, type BucketPollResponse } from '../../wire/blobs/bucket.ts'
 
 /** Concurrent writers exceed a quota by less than this factor; a larger bucket was filled under another quota. */
 const OVERSHOOT_MAX = 1.1
@@ -26,7 +26,7 @@ export class BucketQuota {
   }
 
   /** Applies the largest quota reported by the root, which stays valid while the root is offline. Older roots report none. */
-  update(largest: BucketWork['quota']): void {
+  update(largest: BucketPollResponse['quota']): void {
     if (largest === undefined) this.#comparison = 'unsupported'
     else if (!largest.isComplete) this.#bytes = Math.max(this.#bytes, largest.bytes)
     else {

@@ -5,7 +5,7 @@
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { packKey, PIECE_BYTES } from '../../wire/caches/bucket-format.ts'
 import { cidOf, Hasher, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -32,7 +32,7 @@ interface ReaderDeps {
 }
 
 /** A byte range within a pack that holds part of the requested blob. */
-export type Extent = ObjectRange & { readonly pack: string; readonly number: number }
+export type PackByteRange = ObjectRange & { readonly pack: string; readonly number: number }
 
 export class BucketReader {
   /** The failure that suspends reads. The caller clears it after a successful request. */
@@ -58,11 +58,11 @@ export class BucketReader {
   }
 
   /** Returns the extents that cover a range of the blob, in order; undefined if a piece is missing. */
-  extentsOf({ digest, size }: BlobRef, range: BlobRange = {}): Extent[] | undefined {
+  extentsOf({ digest, size }: BlobRef, range: BlobRange = {}): PackByteRange[] | undefined {
     if (this.failure !== undefined) return undefined
     const { offsetBytes: start = 0, lengthBytes = size } = range
     const end = Math.min(size, start + lengthBytes)
-    const extents: Extent[] = []
+    const extents: PackByteRange[] = []
     for (let at = start; at < end;) {
       const number = Math.floor(at / PIECE_BYTES)
       const copy = this.#copiesOf(digest, number)[0]
@@ -80,7 +80,7 @@ export class BucketReader {
   async readSmall(digest: Digest, signal: AbortSignal): Promise<Uint8Array | undefined> {
     for (const copy of this.failure === undefined ? this.#copiesOf(digest, 0) : []) {
       if (copy.blobBytes > SMALL_BLOB_BYTES_MAX) return undefined
-      const bytes = await orAborted(this.#bytesOf(copy), signal)
+      const bytes = await raceWithAbort(this.#bytesOf(copy), signal)
       if (bytes === undefined) continue
       if (sha256(bytes) === digest) return bytes
       await this.#forget(digest, [{ pack: copy.pack, number: 0 }])
@@ -91,7 +91,7 @@ export class BucketReader {
   /** Streams the extents. A whole blob is verified before its last bytes are yielded. Throws MESH0501. */
   async *stream(
     ref: BlobRef,
-    extents: readonly Extent[],
+    extents: readonly PackByteRange[],
     signal: AbortSignal,
   ): AsyncGenerator<Uint8Array> {
     const totalBytes = extents.reduce((sum, { lengthBytes }) => sum + lengthBytes, 0)
@@ -112,7 +112,11 @@ export class BucketReader {
     if (last !== undefined) yield last
   }
 
-  async *#read(ref: BlobRef, extent: Extent, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+  async *#read(
+    ref: BlobRef,
+    extent: PackByteRange,
+    signal: AbortSignal,
+  ): AsyncGenerator<Uint8Array> {
     const { objects, index } = this.#deps
     try {
       const body = await objects.read(extent, signal)
@@ -175,12 +179,15 @@ export class BucketReader {
     return new MeshError('MESH0501', messageOf(error), { cause: error })
   }
 
-  async #damaged({ digest }: BlobRef, extents: readonly Extent[]): Promise<MeshError> {
+  async #damaged({ digest }: BlobRef, extents: readonly PackByteRange[]): Promise<MeshError> {
     await this.#forget(digest, extents)
     return new MeshError('MESH0501', `${cidOf(digest)} is damaged in ${this.#deps.objects.url}`)
   }
 
-  async #forget(digest: Digest, places: readonly Pick<Extent, 'pack' | 'number'>[]): Promise<void> {
+  async #forget(
+    digest: Digest,
+    places: readonly Pick<PackByteRange, 'pack' | 'number'>[],
+  ): Promise<void> {
     for (const { pack, number } of places) {
       this.#deps.view.noteDamage(packKey(pack))
       await this.#deps.index.removeCopy(digest, number, pack)

@@ -47,14 +47,14 @@ async function* readMany(
   refs: readonly BlobRef[],
   signal: AbortSignal,
 ): AsyncGenerator<{ readonly ref: BlobRef; readonly bytes: Uint8Array }> {
-  for (const { ref } of inPackOrder(reader, refs)) {
+  for (const { ref } of locateInPackOrder(reader, refs)) {
     const bytes = await reader.readSmall(ref.digest, signal)
     if (bytes !== undefined) yield { ref, bytes }
   }
 }
 
 /** Returns the locations of small blobs, sorted by pack and offset. Skips blobs that the bucket lacks. */
-export function inPackOrder(
+export function locateInPackOrder(
   reader: BucketReader,
   refs: readonly BlobRef[],
 ): { readonly ref: BlobRef; readonly key: string; readonly offsetBytes: number }[] {

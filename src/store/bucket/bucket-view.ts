@@ -8,16 +8,16 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import {
   decodeRecord,
-  headBytesOf,
+  packHeaderBytesOf,
   Hold,
-  PackHead,
+  PackHeader,
   packKey,
   parseKey,
   RECORD_BYTES_MAX,
 } from '../../wire/caches/bucket-format.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { PACKS_MAX, type BucketContents } from './collect-plan.ts'
-import { ObjectFaults } from './object-faults.ts'
+import { FailedObjectTracker } from './object-faults.ts'
 import type { ObjectStore } from './object-store.ts'
 import type { PackIndex } from './pack-index.ts'
 
@@ -50,8 +50,8 @@ export class BucketView implements BucketContents {
   refreshedAtMs: number | undefined
   /** The keys of damaged objects, with the time at which each was found. */
   readonly damaged = new BoundedMap<string, number>(DAMAGED_MAX)
-  readonly unreadable: ObjectFaults
-  readonly undeletable: ObjectFaults
+  readonly unreadable: FailedObjectTracker
+  readonly undeletable: FailedObjectTracker
   /** Removed pins by tombstone key, oldest first. */
   tombstones = new Map<string, string>()
   /** Packs that disappeared without this node seeing a deletion mark. The bucket's writer empties the set. */
@@ -60,8 +60,8 @@ export class BucketView implements BucketContents {
 
   constructor(deps: ViewDeps) {
     this.#deps = deps
-    this.unreadable = new ObjectFaults(deps, 'read')
-    this.undeletable = new ObjectFaults(deps, 'delete')
+    this.unreadable = new FailedObjectTracker(deps, 'read')
+    this.undeletable = new FailedObjectTracker(deps, 'delete')
   }
 
   get objectCount(): number {
@@ -165,7 +165,7 @@ export class BucketView implements BucketContents {
     const { index } = this.#deps
     const heads = await mapLimited(packs, READS_AT_ONCE, async (pack) => ({
       pack,
-      head: await this.#read(PackHead, packKey(pack), headBytesOf(pack), signal),
+      head: await this.#read(PackHeader, packKey(pack), packHeaderBytesOf(pack), signal),
     }))
     for (const { pack, head } of heads)
       if (head === 'absent') this.packs.delete(pack)

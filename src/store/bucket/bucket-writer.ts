@@ -9,24 +9,24 @@ import {
   Hold,
   HOLD_PACKS_MAX,
   holdKey,
-  isHeldClass,
+  isPackForHold,
   objectId,
   PACK_PIECES_MAX,
-  PackHead,
+  PackHeader,
   packKey,
   packName,
   PIECE_BYTES,
   pieceBytesOf,
   pieceCountOf,
   type PackClass,
-  type Piece,
+  type BlobPiece,
 } from '../../wire/caches/bucket-format.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { cidOf, Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import { bucketFullError, freeBucketSpace, type CollectorDeps } from './bucket-collector.ts'
 import type { ListedHold } from './bucket-view.ts'
-import { heldBytesOf, packsSafeFromCollection } from './collect-plan.ts'
+import { protectedBytesOf, packsSafeFromCollection } from './collect-plan.ts'
 import type { PackIndex } from './pack-index.ts'
 
 /** Target size of a pack, which is assembled in memory. With a small quota, PACK_SHARE limits it instead. */
@@ -74,7 +74,7 @@ export class BucketWriter {
     signal: AbortSignal,
   ): Promise<ReadonlySet<Digest>> {
     const { clock, view, quota } = this.#deps
-    const bytesMax = (quota.bytes - heldBytesOf(view)) * BLOB_SHARE_MAX
+    const bytesMax = (quota.bytes - protectedBytesOf(view)) * BLOB_SHARE_MAX
     const { lacking } = await this.#look(refs, this.lasting())
     const { fitting = [], large = [] } = Object.groupBy(lacking, ({ size }) =>
       size > bytesMax ? 'large' : 'fitting',
@@ -96,11 +96,11 @@ export class BucketWriter {
   ): Promise<void> {
     const { objects, view, quota } = this.#deps
     // A small pin would keep a whole pack of results from collection, so holds have packs of their own.
-    const counts: Counts = (pack) => isHeldClass(pack) && view.isSound(pack)
+    const counts: Counts = (pack) => isPackForHold(pack) && view.isSound(pack)
     for (let tries = 0; tries < HOLD_TRIES_MAX; tries++) {
       const before = await this.#look(refs, counts)
       const neededBytes = before.lacking.reduce((sum, { size }) => sum + size, 0)
-      if (neededBytes > 0 && heldBytesOf(view) + neededBytes > quota.bytes)
+      if (neededBytes > 0 && protectedBytesOf(view) + neededBytes > quota.bytes)
         throw bucketFullError(this.#deps, neededBytes)
       const how = { packClass: 'held', entries: [], spared: before.packs } as const
       const [failed] = await this.#write(before.lacking, how, signal)
@@ -161,7 +161,7 @@ export class BucketWriter {
     const packBytes = Math.min(PACK_BYTES, this.#deps.quota.bytes * PACK_SHARE)
     const spared = new Set(how.spared)
     const failed = new Set<Digest>()
-    let pack = { pieces: new Array<Piece>(), parts: new Array<Uint8Array>(), bytes: 0 }
+    let pack = { pieces: new Array<BlobPiece>(), parts: new Array<Uint8Array>(), bytes: 0 }
     const flush = async (entries: CacheEntry[]): Promise<void> => {
       const { pieces, parts } = pack
       pack = { pieces: [], parts: [], bytes: 0 }
@@ -186,11 +186,11 @@ export class BucketWriter {
   }
 
   /** Yields a blob's pieces. Stops before the last piece if the blob is missing or corrupt. */
-  async *#piecesOf({ digest, size }: BlobRef): AsyncGenerator<readonly [Piece, Uint8Array]> {
+  async *#piecesOf({ digest, size }: BlobRef): AsyncGenerator<readonly [BlobPiece, Uint8Array]> {
     const hasher = new Hasher()
     const count = pieceCountOf(size)
     for (let number = 0; number < count; number++) {
-      const piece: Piece = [digest, size, number]
+      const piece: BlobPiece = [digest, size, number]
       const range = { offsetBytes: number * PIECE_BYTES, lengthBytes: pieceBytesOf(piece) }
       let bytes: Uint8Array
       try {
@@ -207,13 +207,13 @@ export class BucketWriter {
   }
 
   async #put(
-    head: PackHead,
+    head: PackHeader,
     parts: readonly Uint8Array[],
     { packClass, spared }: { readonly packClass: PackClass; readonly spared: ReadonlySet<string> },
     signal: AbortSignal,
   ): Promise<string> {
     const { objects, view, index } = this.#deps
-    const record = encodeRecord(PackHead, head)
+    const record = encodeRecord(PackHeader, head)
     const neededBytes = parts.reduce((sum, { byteLength }) => sum + byteLength, record.byteLength)
     await freeBucketSpace(this.#deps, { neededBytes, spared }, signal)
     const name = packName(this.#newId(), packClass, record.byteLength)

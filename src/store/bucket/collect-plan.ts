@@ -1,5 +1,5 @@
 /** Pure policy for bucket garbage collection: which packs to delete first, and which a writer may rely on. */
-import { isHeldClass } from '../../wire/caches/bucket-format.ts'
+import { isPackForHold } from '../../wire/caches/bucket-format.ts'
 
 /** Maximum number of packs. Every node lists all objects and keeps their names in memory. */
 export const PACKS_MAX = 100_000
@@ -18,16 +18,16 @@ export interface BucketContents {
   readonly hasUnreadHold: boolean
 }
 
-export const isHeld = ({ held, hasUnreadHold }: BucketContents, pack: string): boolean =>
-  held.has(pack) || (hasUnreadHold && isHeldClass(pack))
+export const isPackProtected = ({ held, hasUnreadHold }: BucketContents, pack: string): boolean =>
+  held.has(pack) || (hasUnreadHold && isPackForHold(pack))
 
 export const usedBytesOf = ({ packs }: BucketContents): number =>
   packs.values().reduce((sum, sizeBytes) => sum + sizeBytes, 0)
 
-export const heldBytesOf = (contents: BucketContents): number =>
+export const protectedBytesOf = (contents: BucketContents): number =>
   contents.packs
     .entries()
-    .reduce((sum, [pack, size]) => sum + (isHeld(contents, pack) ? size : 0), 0)
+    .reduce((sum, [pack, size]) => sum + (isPackProtected(contents, pack) ? size : 0), 0)
 
 /** Returns the packs to delete, other than `spared`, so that `neededBytes` fit; undefined if that is impossible. */
 export function packsToCollect(
@@ -46,7 +46,7 @@ export function packsToCollect(
   const chosen: string[] = []
   for (const [pack, sizeBytes] of contents.packs) {
     if (fits(COLLECTED_SHARE)) break
-    if (isHeld(contents, pack) || spared.has(pack)) continue
+    if (isPackProtected(contents, pack) || spared.has(pack)) continue
     chosen.push(pack)
     bytes -= sizeBytes
     count -= 1
@@ -57,9 +57,9 @@ export function packsToCollect(
 /** Returns the packs that will not be collected soon. */
 export function packsSafeFromCollection(contents: BucketContents, quotaBytes: number): Set<string> {
   const lasting = new Set<string>()
-  let leftBytes = (quotaBytes - heldBytesOf(contents)) * YOUNG_SHARE
+  let leftBytes = (quotaBytes - protectedBytesOf(contents)) * YOUNG_SHARE
   for (const [pack, sizeBytes] of [...contents.packs].toReversed()) {
-    const isKept = isHeld(contents, pack)
+    const isKept = isPackProtected(contents, pack)
     if (!isKept) leftBytes -= sizeBytes
     const isYoung = leftBytes >= 0 && lasting.size < PACKS_MAX * YOUNG_SHARE
     if ((isKept || isYoung) && !contents.doomed.has(pack)) lasting.add(pack)
@@ -79,6 +79,6 @@ export function werePacksLost(
   if (vanished.size === 0) return false
   const { packs, doomed } = contents
   if (usedBytesOf(contents) < quotaBytes / 2 && packs.size < PACKS_MAX / 2) return true
-  const oldest = packs.keys().find((pack) => !isHeldClass(pack) && !doomed.has(pack))
+  const oldest = packs.keys().find((pack) => !isPackForHold(pack) && !doomed.has(pack))
   return oldest !== undefined && vanished.values().some((pack) => pack > oldest)
 }

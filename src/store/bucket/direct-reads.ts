@@ -3,11 +3,11 @@ import { addAbortSignal, type Readable } from 'node:stream'
 import type { Dispatcher } from 'undici'
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { concatBytes } from '../../io/async/collect-bytes.ts'
 import type { PresignedRanges } from '../../wire/blobs/bucket.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { CONNECT_MS, SourceError, STALL_MS } from '../blob-source.ts'
+import { SOURCE_CONNECT_TIMEOUT_MS, SourceError, STALL_TIMEOUT_MS } from '../blob-source.ts'
 import { withExactLength } from '../http-body.ts'
 import { openAgent } from '../external-http.ts'
 import { awaitWithTimeout, withStallLimit } from '../stall-limit.ts'
@@ -18,7 +18,7 @@ const CONNECTIONS_MAX = 8
 
 type Range = PresignedRanges['ranges'][number]
 
-export class DirectReads implements AsyncDisposable {
+export class PresignedUrlReader implements AsyncDisposable {
   readonly #clock: Clock
   #agent: Dispatcher | undefined
   #avoidedUntilMs = -Infinity
@@ -90,27 +90,30 @@ export class DirectReads implements AsyncDisposable {
     const dropped = new AbortController()
     const silent = (): Error => {
       dropped.abort()
-      return new Error(`no data for ${STALL_MS / 1000} s`)
+      return new Error(`no data for ${STALL_TIMEOUT_MS / 1000} s`)
     }
     // Keep the request going even if the caller aborts: only a timeout reveals a firewall.
     const opening = awaitWithTimeout(
       this.#clock,
       this.#request(range, dropped.signal),
-      STALL_MS,
+      STALL_TIMEOUT_MS,
       silent,
     )
     void opening.then(
       (body) => addAbortSignal(signal, body),
       () => this.avoid(),
     )
-    const body = await orAborted(opening, signal)
-    const bytes = withStallLimit<Uint8Array>(this.#clock, body, STALL_MS, silent)
+    const body = await raceWithAbort(opening, signal)
+    const bytes = withStallLimit<Uint8Array>(this.#clock, body, STALL_TIMEOUT_MS, silent)
     return withExactLength(bytes, { skipBytes: 0, lengthBytes: range.lengthBytes })
   }
 
   async #request(range: Range, signal: AbortSignal): Promise<Readable> {
     const { origin, pathname, search } = new URL(range.url)
-    this.#agent ??= openAgent(range.url, { connections: CONNECTIONS_MAX, connectMs: CONNECT_MS })
+    this.#agent ??= openAgent(range.url, {
+      connections: CONNECTIONS_MAX,
+      connectMs: SOURCE_CONNECT_TIMEOUT_MS,
+    })
     const headers = { range: rangeHeader(range) }
     const request = { origin, path: pathname + search, method: 'GET', headers, signal }
     const { statusCode, body } = await this.#agent.request(request)

@@ -15,7 +15,7 @@ interface FaultDeps {
   readonly objects: ObjectStore
 }
 
-export class ObjectFaults {
+export class FailedObjectTracker {
   readonly operation: 'read' | 'delete'
   /** Failures by object key, oldest first. `BucketView` removes keys that are no longer listed. */
   readonly failures = new Map<string, { readonly reason: string; readonly atMs: number }>()

@@ -13,16 +13,16 @@ import * as z from 'zod'
 import type { Clock } from '../../base/clock.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import {
-  headBytesOf,
-  isHeldClass,
-  PackHead,
+  packHeaderBytesOf,
+  isPackForHold,
+  PackHeader,
   pieceBytesOf,
 } from '../../wire/caches/bucket-format.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { RowStore, type Rows } from '../caches/row-store.ts'
-import { openCache } from '../open-level.ts'
+import { RowStore, type RowTransaction } from '../caches/row-store.ts'
+import { openCacheDatabase } from '../open-level.ts'
 
 /** Maximum number of copies indexed per piece; the newest are kept. */
 const COPIES_MAX = 8
@@ -34,7 +34,7 @@ export type PieceLocation = z.infer<typeof PieceLocation>
 const Copies = z.array(PieceLocation)
 const SavedEntry = z.object({ pack: z.string(), writtenAtWallMs: z.int(), usedAtWallMs: z.int() })
 type SavedEntry = z.infer<typeof SavedEntry>
-const Indexed = z.object({ pack: z.string(), head: PackHead })
+const Indexed = z.object({ pack: z.string(), head: PackHeader })
 const Position = z.int()
 
 const pieceRow = (digest: Digest, number: number): string =>
@@ -48,7 +48,7 @@ export function openPackIndex(
   deps: { readonly clock: Clock; readonly log: Logger },
   options: { readonly directory: string },
 ): Promise<PackIndex> {
-  return openCache(deps, options, async (db) => {
+  return openCacheDatabase(deps, options, async (db) => {
     const rows = new RowStore(db)
     const known = await rows.range({ prefix: 'p', countMax: Infinity })
     const packs = new Map(known.map(([row, at]) => [row.slice(1), parsed(Position, at) ?? 0]))
@@ -93,8 +93,8 @@ class PackIndex implements AsyncDisposable {
   }
 
   /** Indexes a pack. The pack is registered last, so an interrupted call is redone. */
-  async add(pack: string, head: PackHead): Promise<void> {
-    let offsetBytes = headBytesOf(pack)
+  async add(pack: string, head: PackHeader): Promise<void> {
+    let offsetBytes = packHeaderBytesOf(pack)
     await this.#change(head.pieces, (rows, piece) => {
       const [digest, blobBytes, number] = piece
       const copy = { pack, offsetBytes, blobBytes }
@@ -140,7 +140,10 @@ class PackIndex implements AsyncDisposable {
     return this.#rows.transact((rows) => setCopies(rows, pieceRow(digest, number), pack, []))
   }
 
-  async #change<T>(items: readonly T[], change: (rows: Rows, item: T) => void): Promise<void> {
+  async #change<T>(
+    items: readonly T[],
+    change: (rows: RowTransaction, item: T) => void,
+  ): Promise<void> {
     for (let at = 0; at < items.length; at += ROWS_PER_TURN) {
       await this.#rows.transact((rows) => {
         for (const item of items.slice(at, at + ROWS_PER_TURN)) change(rows, item)
@@ -157,12 +160,17 @@ class PackIndex implements AsyncDisposable {
 export type { PackIndex }
 
 /** Replaces a piece's copies in `pack`. Over the limit, drops the oldest copy that no hold can need. */
-function setCopies(rows: Rows, row: string, pack: string, inPack: readonly PieceLocation[]): void {
+function setCopies(
+  rows: RowTransaction,
+  row: string,
+  pack: string,
+  inPack: readonly PieceLocation[],
+): void {
   const others = (parsed(Copies, rows.get(row)) ?? []).filter((copy) => copy.pack !== pack)
   const copies = [...others, ...inPack].toSorted((a, b) => (a.pack < b.pack ? 1 : -1))
   if (copies.length > COPIES_MAX)
     copies.splice(
-      copies.findLastIndex((copy) => !isHeldClass(copy.pack)),
+      copies.findLastIndex((copy) => !isPackForHold(copy.pack)),
       1,
     )
   rows.set(row, copies.length === 0 ? undefined : encodeObject(Copies, copies))

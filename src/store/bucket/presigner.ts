@@ -5,7 +5,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
 import type { BucketReader } from './bucket-reader.ts'
-import { inPackOrder } from './bucket-source.ts'
+import { locateInPackOrder } from './bucket-source.ts'
 import type { ObjectRange, ObjectStore } from './object-store.ts'
 
 /** Maximum number of ranges per batch. Beyond it, proxying takes fewer requests, since this node can read across gaps. */
@@ -43,7 +43,7 @@ export class Presigner {
     const refs = digests.map((digest) => ({ digest, size: reader.sizeOf(digest) ?? Infinity }))
     if (refs.some(({ size }) => size > SMALL_BLOB_BYTES_MAX)) return undefined
     const ranges: Range[] = []
-    for (const { ref, key, offsetBytes } of inPackOrder(reader, refs)) {
+    for (const { ref, key, offsetBytes } of locateInPackOrder(reader, refs)) {
       const last = ranges.at(-1)
       if (last?.key === key && last.offsetBytes + last.lengthBytes === offsetBytes) {
         last.blobs.push(ref.digest)

@@ -1,6 +1,6 @@
 /** Turns the error responses of an S3 server into errors that say what to do. */
 import { MeshError } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 
 const MESSAGE_CHARS_MAX = 200
 const CHECK_KEY = 'check the access key and its permissions'
@@ -38,7 +38,7 @@ export function s3Error(
   const { method, statusCode, answer } = response
   const code = xmlElementText(answer, 'Code') ?? ''
   const words = [statusCode, code, xmlElementText(answer, 'Message')].filter(Boolean).join(' ')
-  const said = `${method} got ${shortened(words.replace(/\.$/, ''), MESSAGE_CHARS_MAX)}`
+  const said = `${method} got ${truncateText(words.replace(/\.$/, ''), MESSAGE_CHARS_MAX)}`
   const place = `${url} at ${new URL(base).origin}`
   if (statusCode === 507 || /Quota|StorageFull/.test(code))
     return new MeshError(

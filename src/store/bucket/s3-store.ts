@@ -8,7 +8,7 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { FORMAT_FOLDER } from '../../wire/caches/bucket-format.ts'
-import { STALL_MS } from '../blob-source.ts'
+import { STALL_TIMEOUT_MS } from '../blob-source.ts'
 import { openAgent } from '../external-http.ts'
 import { withStallLimit } from '../stall-limit.ts'
 import {
@@ -21,7 +21,7 @@ import { s3Error, xmlElementText } from './s3-errors.ts'
 
 const CONNECTIONS_MAX = 32
 const CONNECT_MS = 5_000
-/** Idle timeout for requests that no build waits for. Reads use STALL_MS. */
+/** Idle timeout for requests that no build waits for. Reads use STALL_TIMEOUT_MS. */
 const BACKGROUND_MS = 30_000
 /** Delays before the two retries. Short, since a build may be waiting; background uploads have their own backoff. */
 const RETRY_MS = [50, 250]
@@ -171,7 +171,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
   ): Promise<void> {
     const { clock } = this.#deps
     const pauseMs = RETRY_MS[failureCount]
-    const isSlow = clock.nowMs() - sinceMs >= STALL_MS / 2
+    const isSlow = clock.nowMs() - sinceMs >= STALL_TIMEOUT_MS / 2
     if (pauseMs === undefined || isSlow || !hasCode(error, 'MESH0510')) throw error
     await sleep(clock, pauseMs, signal)
   }
@@ -184,7 +184,7 @@ export class S3Store implements ObjectStore, AsyncDisposable {
       method: 'GET',
       url: this.#urlOf(range.key),
       headers: { range: rangeHeader(range) },
-      silentMs: STALL_MS,
+      silentMs: STALL_TIMEOUT_MS,
     }
     const response = await this.#send(request, signal)
     const { statusCode } = response

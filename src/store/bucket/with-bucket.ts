@@ -7,7 +7,11 @@ import type { BucketReader } from './bucket-reader.ts'
 import { readFromBucket } from './bucket-source.ts'
 import { sliceVerifiedStream } from '../verified-blob.ts'
 
-export function withBucket(store: BlobStore, reader: BucketReader, signal: AbortSignal): BlobStore {
+export function withBucketFallback(
+  store: BlobStore,
+  reader: BucketReader,
+  signal: AbortSignal,
+): BlobStore {
   const sizeOf = async (digest: Digest): Promise<number | undefined> =>
     (await store.sizeOf(digest)) ?? reader.sizeOf(digest)
   const open = async (digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> => {

@@ -1,8 +1,14 @@
 /** One bulk connection, seen from the main thread: it fetches chunks into files, and carries frames of `/mesh/cas/1`. */
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import type { BulkThread, PostCommand } from './bulk-thread.ts'
+import type { BulkThread, BulkCommandSender } from './bulk-thread.ts'
 import type { Range } from './frames.ts'
-import type { ChunkRequest, Event, ConnectionSetup, Progress, RequestEnd } from './messages.ts'
+import type {
+  ChunkRequest,
+  BulkThreadEvent,
+  ConnectionSetup,
+  ChunkDownloadProgress,
+  BulkDownloadOutcome,
+} from './messages.ts'
 
 /** Decides which byte ranges of blobs a peer may download. */
 export interface RangeServer {
@@ -12,14 +18,14 @@ export interface RangeServer {
 }
 
 interface Download {
-  readonly onProgress: (progress: Progress) => void
-  readonly onEnd: (end: RequestEnd) => void
+  readonly onProgress: (progress: ChunkDownloadProgress) => void
+  readonly onEnd: (end: BulkDownloadOutcome) => void
 }
 
 export class BulkConnection implements FrameChannel {
   readonly remotePeer: string
   readonly #server: RangeServer
-  readonly #post: PostCommand
+  readonly #post: BulkCommandSender
   readonly #ready = Promise.withResolvers<boolean>()
   readonly #closed = Promise.withResolvers<void>()
   readonly #downloads = new Map<number, Download>()
@@ -56,11 +62,11 @@ export class BulkConnection implements FrameChannel {
     wanted: ChunkRequest,
     onProgress: Download['onProgress'],
     signal: AbortSignal,
-  ): Promise<RequestEnd> {
+  ): Promise<BulkDownloadOutcome> {
     if (this.reason !== undefined || signal.aborted)
       return { kind: 'failed', message: this.reason ?? 'was cancelled' }
     const request = (this.#lastRequest = (this.#lastRequest + 1) >>> 0)
-    const { promise, resolve: onEnd } = Promise.withResolvers<RequestEnd>()
+    const { promise, resolve: onEnd } = Promise.withResolvers<BulkDownloadOutcome>()
     const cancel = (): void => this.#post({ type: 'cancel', request })
     this.#downloads.set(request, { onProgress, onEnd })
     this.#post({ type: 'get', request, ...wanted })
@@ -91,7 +97,7 @@ export class BulkConnection implements FrameChannel {
     this.#post({ type: 'close' })
   }
 
-  #onEvent(event: Event): void {
+  #onEvent(event: BulkThreadEvent): void {
     switch (event.type) {
       case 'ready':
         return this.#ready.resolve(true)

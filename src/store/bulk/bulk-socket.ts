@@ -2,12 +2,19 @@
 import { Socket } from 'node:net'
 import { TLSSocket, type SecureContext } from 'node:tls'
 import { zstdDecompressSync } from 'node:zlib'
-import { exactMs, type Clock, type Timer } from '../../base/clock.ts'
+import { preciseNowMs, type Clock, type Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { certificateFault, connectPinned } from '../../io/net/pinned-tls.ts'
+import { certificatePinMismatch, connectPinned } from '../../io/net/pinned-tls.ts'
 import { ChunkReceiver } from './chunk-receiver.ts'
 import { RateMeter } from './compression.ts'
-import { DATA_BYTES_MAX, decodeGet, encodeGet, FRAME, frameOf, FrameReader } from './frames.ts'
+import {
+  DATA_BYTES_MAX,
+  decodeRangeRequest,
+  encodeRangeRequest,
+  FRAME_TYPE,
+  frameOf,
+  FrameReader,
+} from './frames.ts'
 import type { ConnectionCommand, ConnectionEvent, ConnectionSetup } from './messages.ts'
 import { RangeSender } from './range-sender.ts'
 
@@ -43,7 +50,7 @@ export class BulkSocket {
   #isSending = false
   #unconsumedCount = 0
   #silentTicks = 0
-  #activeAtMs = exactMs()
+  #activeAtMs = preciseNowMs()
   #measuredAtMs = 0
   #reportedAtMs = 0
   #timer: Timer
@@ -56,7 +63,7 @@ export class BulkSocket {
       .on('error', (error) => this.#close(messageOf(error)))
       .on('close', () => this.#close('the connection ended'))
       .once('secure', () => {
-        const fault = certificateFault(this.#socket, opening.certificate)
+        const fault = certificatePinMismatch(this.#socket, opening.certificate)
         if (fault !== undefined) return this.#close(fault)
         this.#state = 'open'
         deps.emit({ type: 'ready' })
@@ -102,14 +109,14 @@ export class BulkSocket {
       case 'get':
         return this.#get(command)
       case 'cancel':
-        this.#socket.write(frameOf(FRAME.cancel, command.request))
+        this.#socket.write(frameOf(FRAME_TYPE.cancel, command.request))
         return this.#receiver.end(command.request, { kind: 'failed', message: 'was cancelled' })
       case 'grant':
         this.#sender.grant(command.request, command.path)
         return this.#sendNext()
       case 'send':
-        this.#socket.write(frameOf(FRAME.message, 0, command.frame), () => {
-          this.#activeAtMs = exactMs()
+        this.#socket.write(frameOf(FRAME_TYPE.message, 0, command.frame), () => {
+          this.#activeAtMs = preciseNowMs()
           this.#deps.emit({ type: 'sent' })
         })
         return
@@ -122,20 +129,20 @@ export class BulkSocket {
   }
 
   #get({ request, digest, chunks, file }: Extract<ConnectionCommand, { type: 'get' }>): void {
-    if (!this.#receiver.isBusy) this.#measuredAtMs = this.#reportedAtMs = exactMs()
+    if (!this.#receiver.isBusy) this.#measuredAtMs = this.#reportedAtMs = preciseNowMs()
     this.#receiver.add(request, { digest, chunks, file })
     const offset = chunks[0]?.offset ?? 0
     const length = chunks.reduce((sum, chunk) => sum + chunk.length, 0)
     const bytesPerS = this.bytesPerS + this.#deps.othersBytesPerS()
     this.#socket.write(
-      frameOf(FRAME.get, request, encodeGet({ digest, offset, length, bytesPerS })),
+      frameOf(FRAME_TYPE.get, request, encodeRangeRequest({ digest, offset, length, bytesPerS })),
     )
   }
 
   #onBytes(bytes: Buffer, count: number): void {
     if (this.#state !== 'open') return
     this.#silentTicks = 0
-    this.#activeAtMs = exactMs()
+    this.#activeAtMs = preciseNowMs()
     try {
       this.#reader.add(bytes, count)
     } catch (error) {
@@ -148,18 +155,18 @@ export class BulkSocket {
 
   #onFrame(type: number, request: number, body: Buffer): void {
     switch (type) {
-      case FRAME.get:
-        return this.#sender.add(request, decodeGet(body))
-      case FRAME.cancel:
+      case FRAME_TYPE.get:
+        return this.#sender.add(request, decodeRangeRequest(body))
+      case FRAME_TYPE.cancel:
         return this.#sender.cancel(request)
-      case FRAME.refusal:
+      case FRAME_TYPE.refusal:
         return this.#receiver.end(request, { kind: 'refused' })
-      case FRAME.data:
-      case FRAME.compressed:
+      case FRAME_TYPE.data:
+      case FRAME_TYPE.compressed:
         this.#rate.add(body.byteLength, this.#activeAtMs - this.#measuredAtMs)
         this.#measuredAtMs = this.#activeAtMs
-        return this.#receiver.take(request, type === FRAME.data ? body : decompressed(body))
-      case FRAME.message:
+        return this.#receiver.take(request, type === FRAME_TYPE.data ? body : decompressed(body))
+      case FRAME_TYPE.message:
         if ((this.#unconsumedCount += 1) === UNCONSUMED_MAX) this.#socket.pause()
         return this.#deps.emit({ type: 'message', frame: new Uint8Array(body) })
       default:
@@ -174,7 +181,7 @@ export class BulkSocket {
     this.#isSending = true
     this.#socket.write(frame, () => {
       this.#isSending = false
-      this.#activeAtMs = exactMs()
+      this.#activeAtMs = preciseNowMs()
       this.#sendNext()
     })
   }
@@ -184,8 +191,8 @@ export class BulkSocket {
       return this.#close('the peer does not answer its requests')
     const limitMs = this.#state === 'open' ? IDLE_MS : HANDSHAKE_MS
     // Send a keep-alive, since the store may have to hash a large blob before it serves a range.
-    if (this.#sender.isBusy && !this.#isSending) this.#socket.write(frameOf(FRAME.wait, 0))
-    else if (exactMs() - this.#activeAtMs >= limitMs)
+    if (this.#sender.isBusy && !this.#isSending) this.#socket.write(frameOf(FRAME_TYPE.wait, 0))
+    else if (preciseNowMs() - this.#activeAtMs >= limitMs)
       return this.#close(`the connection was silent for ${limitMs / 1000} s`)
     this.#timer = this.#deps.clock.setTimer(TICK_MS, () => this.#tick())
   }

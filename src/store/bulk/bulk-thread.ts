@@ -7,14 +7,17 @@ import { Worker, type Transferable } from 'node:worker_threads'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
-import type { Command, Event } from './messages.ts'
+import type { BulkThreadCommand, BulkThreadEvent } from './messages.ts'
 
 const IDLE_MS = 15_000
 /** Off-heap buffers are freed by minor GCs, which a small young generation makes frequent and cheap. */
 const LIMITS = { maxYoungGenerationSizeMb: 3 }
 
 type WithoutId<T> = T extends unknown ? Omit<T, 'id'> : never
-export type PostCommand = (command: WithoutId<Command>, transfer?: readonly Transferable[]) => void
+export type BulkCommandSender = (
+  command: WithoutId<BulkThreadCommand>,
+  transfer?: readonly Transferable[],
+) => void
 
 export interface IncrementalFileHash {
   /** Signals that the file is complete up to `endBytes`. */
@@ -27,7 +30,7 @@ export class BulkThread implements AsyncDisposable {
   readonly #clock: Clock
   readonly #identity: { readonly key: string; readonly certificate: string }
   #running:
-    | { readonly worker: Worker; readonly users: Map<number, (event: Event) => void> }
+    | { readonly worker: Worker; readonly users: Map<number, (event: BulkThreadEvent) => void> }
     | undefined
   #idle: Timer | undefined
   #lastId = 0
@@ -47,7 +50,7 @@ export class BulkThread implements AsyncDisposable {
   }
 
   /** Registers a connection or file hash with the thread. Its last event is `closed` or `hashed`. */
-  use(onEvent: (event: Event) => void): PostCommand {
+  use(onEvent: (event: BulkThreadEvent) => void): BulkCommandSender {
     const { worker, users } = this.#running ?? this.#start()
     const id = (this.#lastId += 1)
     this.#idle?.cancel()
@@ -80,7 +83,10 @@ export class BulkThread implements AsyncDisposable {
     }
   }
 
-  #start(): { readonly worker: Worker; readonly users: Map<number, (event: Event) => void> } {
+  #start(): {
+    readonly worker: Worker
+    readonly users: Map<number, (event: BulkThreadEvent) => void>
+  } {
     const program = join(import.meta.dirname, `bulk-worker${extname(import.meta.filename)}`)
     const worker = new Worker(program, {
       name: 'bulk',
@@ -88,9 +94,9 @@ export class BulkThread implements AsyncDisposable {
       workerData: this.#identity,
       resourceLimits: LIMITS,
     })
-    const users = new Map<number, (event: Event) => void>()
+    const users = new Map<number, (event: BulkThreadEvent) => void>()
     let reason = 'the bulk thread ended'
-    worker.on('message', (event: Event & { readonly id: number }) => {
+    worker.on('message', (event: BulkThreadEvent & { readonly id: number }) => {
       const onEvent = users.get(event.id)
       const isLast = event.type === 'closed' || event.type === 'hashed'
       if (isLast && users.delete(event.id) && users.size === 0) this.#whenIdle(worker)

@@ -6,7 +6,7 @@ import { parentPort, workerData } from 'node:worker_threads'
 import { systemClock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { BulkSocket } from './bulk-socket.ts'
-import type { Command, Event, ConnectionSetup } from './messages.ts'
+import type { BulkThreadCommand, BulkThreadEvent, ConnectionSetup } from './messages.ts'
 
 /** Read buffer for hashing. The thread serves its sockets after each full buffer. */
 const hashBuffer = Buffer.allocUnsafeSlow(1024 * 1024)
@@ -24,7 +24,7 @@ const secureContext = createSecureContext({
 const sockets = new Map<number, BulkSocket>()
 const hashes = new Map<number, FileHash>()
 
-function emit(id: number, event: Event): void {
+function emit(id: number, event: BulkThreadEvent): void {
   if (event.type === 'closed') sockets.delete(id)
   if (event.type === 'hashed') hashes.delete(id)
   parentPort?.postMessage({ id, ...event }, event.type === 'message' ? [event.frame.buffer] : [])
@@ -92,7 +92,7 @@ function open(id: number, opening: ConnectionSetup): void {
   }
 }
 
-parentPort?.on('message', (command: Command) => {
+parentPort?.on('message', (command: BulkThreadCommand) => {
   const { id } = command
   if (command.type === 'open') open(id, command.opening)
   else if (command.type === 'hash') {

@@ -3,7 +3,7 @@ import { hash } from 'node:crypto'
 import { writeSync } from 'node:fs'
 import { messageOf } from '../../base/errors.ts'
 import type { Chunk } from '../../wire/blobs/chunk-list.ts'
-import type { ChunkRequest, ConnectionEvent, RequestEnd } from './messages.ts'
+import type { ChunkRequest, ConnectionEvent, BulkDownloadOutcome } from './messages.ts'
 
 /** Maximum number of buffers pooled for reuse, across all connections. */
 const SPARE_MAX = 16
@@ -39,7 +39,7 @@ export class ChunkReceiver {
     const download = this.#downloads.get(request)
     if (download === undefined) return
     download.unreported.byteCount += bytes.byteLength
-    let end: RequestEnd | undefined
+    let end: BulkDownloadOutcome | undefined
     try {
       end = fill(download, bytes)
     } catch (error) {
@@ -49,7 +49,7 @@ export class ChunkReceiver {
     if (end !== undefined) this.end(request, end)
   }
 
-  end(request: number, end: RequestEnd): void {
+  end(request: number, end: BulkDownloadOutcome): void {
     const download = this.#downloads.get(request)
     if (download === undefined) return
     this.#downloads.delete(request)
@@ -66,14 +66,14 @@ export class ChunkReceiver {
     for (const request of this.#downloads.keys()) this.end(request, { kind: 'failed', message })
   }
 
-  #report(request: number, download: Download, end: RequestEnd | undefined): void {
+  #report(request: number, download: Download, end: BulkDownloadOutcome | undefined): void {
     this.#emit({ type: 'progress', request, end, ...download.unreported })
     download.unreported = { byteCount: 0, chunkCount: 0 }
   }
 }
 
 /** Buffers bytes and writes each complete chunk. Returns undefined until the request ends. Throws disk errors. */
-function fill(download: Download, bytes: Buffer): RequestEnd | undefined {
+function fill(download: Download, bytes: Buffer): BulkDownloadOutcome | undefined {
   const { chunks, file } = download
   for (let from = 0; from < bytes.byteLength;) {
     const chunk = chunks[download.at]

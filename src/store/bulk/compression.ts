@@ -1,6 +1,6 @@
 /** Compresses the pieces of large blobs for receivers whose link is slower than the compressor. */
 import { constants, zstdCompressSync } from 'node:zlib'
-import { exactMs } from '../../base/clock.ts'
+import { preciseNowMs } from '../../base/clock.ts'
 
 /**
  * The compressor's output must be this many times faster than the link. A receiver that waits for the compressor measures
@@ -43,7 +43,7 @@ export class Compressor {
   #skipCount = 0
   #nextSkipCount = 1
 
-  constructor(nowMs = exactMs) {
+  constructor(nowMs = preciseNowMs) {
     this.#nowMs = nowMs
   }
 

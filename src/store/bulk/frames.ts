@@ -5,7 +5,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { CAS_FRAME_BYTES_MAX } from '../../wire/codec/frame-channel.ts'
 
-export const FRAME = {
+export const FRAME_TYPE = {
   get: 1,
   /** The next bytes of a range. */
   data: 2,
@@ -20,7 +20,7 @@ export const FRAME = {
   message: 7,
 } as const
 
-export const HEAD_BYTES = 9
+export const FRAME_HEADER_BYTES = 9
 export const DATA_BYTES_MAX = 256 * 1024
 /** Size of a `get` body: the digest, then offset, length and rate as u48. */
 const GET_BYTES = 32 + 3 * 6
@@ -39,14 +39,14 @@ export interface RangeRequest extends Range {
 export function writeFrameHeader(frame: Buffer, type: number, request: number): Buffer {
   frame.writeUInt8(type, 0)
   frame.writeUInt32BE(request, 1)
-  frame.writeUInt32BE(frame.byteLength - HEAD_BYTES, 5)
+  frame.writeUInt32BE(frame.byteLength - FRAME_HEADER_BYTES, 5)
   return frame
 }
 
 export const frameOf = (type: number, request: number, ...body: readonly Uint8Array[]): Buffer =>
-  writeFrameHeader(Buffer.concat([Buffer.alloc(HEAD_BYTES), ...body]), type, request)
+  writeFrameHeader(Buffer.concat([Buffer.alloc(FRAME_HEADER_BYTES), ...body]), type, request)
 
-export function encodeGet({ digest, offset, length, bytesPerS }: RangeRequest): Buffer {
+export function encodeRangeRequest({ digest, offset, length, bytesPerS }: RangeRequest): Buffer {
   const body = Buffer.alloc(GET_BYTES)
   body.write(digest, 'hex')
   for (const [at, value] of [offset, length, Math.round(bytesPerS)].entries())
@@ -55,7 +55,7 @@ export function encodeGet({ digest, offset, length, bytesPerS }: RangeRequest): 
 }
 
 /** Decodes the body of a `get` frame. Throws MESH0210 if it is malformed. */
-export function decodeGet(body: Buffer): RangeRequest {
+export function decodeRangeRequest(body: Buffer): RangeRequest {
   if (body.byteLength !== GET_BYTES)
     throw new MeshError('MESH0210', `a request has ${body.byteLength} bytes, not ${GET_BYTES}`)
   const number = (at: number): number => body.readUIntBE(32 + 6 * at, 6)
@@ -70,7 +70,7 @@ export function decodeGet(body: Buffer): RangeRequest {
 /** Splits a stream into frames, reusing one buffer. */
 export class FrameReader {
   readonly #onFrame: (type: number, request: number, body: Buffer) => void
-  readonly #head = Buffer.alloc(HEAD_BYTES)
+  readonly #head = Buffer.alloc(FRAME_HEADER_BYTES)
   #space = Buffer.alloc(0)
   #body: Buffer | undefined
   #filled = 0

@@ -27,7 +27,7 @@ export type ConnectionCommand =
   | { readonly type: 'consumed' }
   | { readonly type: 'close' }
 
-export type Command = { readonly id: number } & (
+export type BulkThreadCommand = { readonly id: number } & (
   | ConnectionCommand
   | { readonly type: 'open'; readonly opening: ConnectionSetup }
   /** Hash the file up to `endBytes`; those bytes will not change any more. */
@@ -36,13 +36,13 @@ export type Command = { readonly id: number } & (
   | { readonly type: 'endHash'; readonly isWanted: boolean }
 )
 
-export type RequestEnd =
+export type BulkDownloadOutcome =
   | { readonly kind: 'done' | 'refused' }
   | { readonly kind: 'wrong' | 'failed'; readonly message: string }
   | { readonly kind: 'disk'; readonly message: string; readonly code: unknown }
 
 /** Bytes received, and chunks verified and written, since the last report. */
-export interface Progress {
+export interface ChunkDownloadProgress {
   readonly byteCount: number
   readonly chunkCount: number
 }
@@ -55,11 +55,11 @@ export type ConnectionEvent =
   | ({
       readonly type: 'progress'
       readonly request: number
-      readonly end: RequestEnd | undefined
-    } & Progress)
+      readonly end: BulkDownloadOutcome | undefined
+    } & ChunkDownloadProgress)
   | { readonly type: 'message'; readonly frame: Uint8Array<ArrayBuffer> }
   /** The frame of a `send` command has been written to the socket. */
   | { readonly type: 'sent' }
   | { readonly type: 'closed'; readonly reason: string }
 
-export type Event = ConnectionEvent | { readonly type: 'hashed'; readonly digest: string }
+export type BulkThreadEvent = ConnectionEvent | { readonly type: 'hashed'; readonly digest: string }

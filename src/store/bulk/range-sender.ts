@@ -4,9 +4,9 @@ import { MeshError } from '../../base/errors.ts'
 import { Compressor } from './compression.ts'
 import {
   DATA_BYTES_MAX,
-  FRAME,
+  FRAME_TYPE,
   frameOf,
-  HEAD_BYTES,
+  FRAME_HEADER_BYTES,
   writeFrameHeader,
   type RangeRequest,
 } from './frames.ts'
@@ -84,18 +84,21 @@ export class RangeSender {
   nextFrame(): Buffer | undefined {
     const [request, answer] = this.#answers.entries().find(([, { isDecided }]) => isDecided) ?? []
     if (request === undefined || answer === undefined) return undefined
-    const buffer = (this.#buffer ??= Buffer.allocUnsafeSlow(HEAD_BYTES + DATA_BYTES_MAX))
+    const buffer = (this.#buffer ??= Buffer.allocUnsafeSlow(FRAME_HEADER_BYTES + DATA_BYTES_MAX))
     const count = readPiece(answer, buffer)
     answer.sentBytes += count
     if (count === 0 || answer.sentBytes === answer.get.length) this.#end(request, answer)
-    if (count === 0) return frameOf(FRAME.refusal, request)
-    const frame = buffer.subarray(0, HEAD_BYTES + count)
-    const compressed = this.#compressor.compress(frame.subarray(HEAD_BYTES), this.#linkBytesPerS)
-    if (compressed === undefined) return writeFrameHeader(frame, FRAME.data, request)
-    frame.set(compressed, HEAD_BYTES)
+    if (count === 0) return frameOf(FRAME_TYPE.refusal, request)
+    const frame = buffer.subarray(0, FRAME_HEADER_BYTES + count)
+    const compressed = this.#compressor.compress(
+      frame.subarray(FRAME_HEADER_BYTES),
+      this.#linkBytesPerS,
+    )
+    if (compressed === undefined) return writeFrameHeader(frame, FRAME_TYPE.data, request)
+    frame.set(compressed, FRAME_HEADER_BYTES)
     return writeFrameHeader(
-      frame.subarray(0, HEAD_BYTES + compressed.byteLength),
-      FRAME.compressed,
+      frame.subarray(0, FRAME_HEADER_BYTES + compressed.byteLength),
+      FRAME_TYPE.compressed,
       request,
     )
   }
@@ -117,7 +120,7 @@ function readPiece({ get, file, sentBytes }: Answer, buffer: Buffer): number {
   try {
     return file === undefined
       ? 0
-      : readSync(file, buffer, HEAD_BYTES, length, get.offset + sentBytes)
+      : readSync(file, buffer, FRAME_HEADER_BYTES, length, get.offset + sentBytes)
   } catch {
     return 0
   }

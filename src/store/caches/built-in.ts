@@ -10,7 +10,7 @@ import { decodeObject } from '../../wire/codec/cbor.ts'
 import { sha256, type BlobRef } from '../../wire/core/digest.ts'
 import { decodeUnverifiedResult, decodeSignedResult } from '../../wire/jobs/result.ts'
 import { signBytes, signBytesAsync, verifyBytes, type Signer } from '../../wire/core/signature.ts'
-import { IndexedPath } from '../../wire/jobs/store-objects.ts'
+import { NixPathIndexEntry } from '../../wire/jobs/store-objects.ts'
 import { quotaCostOf } from './entry-rules.ts'
 
 export type BuiltInKind = 'results' | 'paths'
@@ -75,7 +75,7 @@ export function blobsReferencedBy({ cache, blob, group, inline }: CacheEntry): {
   if (inline === undefined) return { blobs: [{ kind: 'file', ...blob }] }
   try {
     if (cache.startsWith('p')) {
-      const { path, closure } = decodeObject(IndexedPath, inline, 'indexed store path')
+      const { path, closure } = decodeObject(NixPathIndexEntry, inline, 'indexed store path')
       return { blobs: [{ kind: path.endsWith('.drv') ? 'file' : 'dir', ...closure }] }
     }
     // The only entry without a `group` is the list of invalidated results, which references no blobs.

@@ -5,25 +5,25 @@ import { builtInCachesOf, type BuiltInCaches } from './built-in.ts'
 
 type ById = ReadonlyMap<string, CatalogCache>
 
-export interface ScopeCatalog {
+export interface LocalCacheCatalog {
   readonly root: string
   readonly byId: ById
   readonly nodes: ReadonlyMap<string, CatalogNode>
 }
 
-export class CacheScope {
+export class LocalCacheSet {
   /** The built-in caches that this node signs. */
   readonly own: BuiltInCaches
   readonly isRoot: boolean
   readonly #selfId: string
-  readonly #catalog: () => ScopeCatalog | undefined
+  readonly #catalog: () => LocalCacheCatalog | undefined
   readonly #ofRoot = memoizeLast(builtInCachesOf)
   readonly #shared = memoizeLast(
-    (catalog: ScopeCatalog | undefined): ById =>
+    (catalog: LocalCacheCatalog | undefined): ById =>
       new Map([...(this.root ? byId(this.root) : []), ...(catalog?.byId ?? [])]),
   )
   readonly #held = memoizeLast(
-    (catalog: ScopeCatalog | undefined): ById =>
+    (catalog: LocalCacheCatalog | undefined): ById =>
       new Map([
         ...byId(this.own),
         ...(catalog?.nodes.get(this.#selfId)?.hasIndex === true ? this.#shared(catalog) : []),
@@ -31,7 +31,7 @@ export class CacheScope {
   )
 
   constructor(
-    catalog: () => ScopeCatalog | undefined,
+    catalog: () => LocalCacheCatalog | undefined,
     { selfId, isRoot }: { readonly selfId: string; readonly isRoot: boolean },
   ) {
     this.own = builtInCachesOf(selfId)

@@ -15,11 +15,16 @@ export const quotaCostOf = (sizeBytes: number): number =>
 export const matchesWriter = (name: string, writer: string): boolean =>
   writer === name || writer.startsWith(`${name}/`)
 
-export const isCleared = ({ writer, version }: CacheEntry, { cleared }: CatalogCache): boolean =>
-  cleared.some((mark) => version < mark.version && matchesWriter(mark.writer, writer))
+export const isCacheEntryCleared = (
+  { writer, version }: CacheEntry,
+  { cleared }: CatalogCache,
+): boolean => cleared.some((mark) => version < mark.version && matchesWriter(mark.writer, writer))
 
-export const isLive = (entry: CacheEntry, cache: CatalogCache, nowWallMs: number): boolean =>
-  nowWallMs - entry.usedAtWallMs < cache.ageMs && !isCleared(entry, cache)
+export const isCacheEntryLive = (
+  entry: CacheEntry,
+  cache: CatalogCache,
+  nowWallMs: number,
+): boolean => nowWallMs - entry.usedAtWallMs < cache.ageMs && !isCacheEntryCleared(entry, cache)
 
 /** Merges two entries for a key: the last write wins, then the last use. Returns `known` on a tie. */
 export function mergeCacheEntries(known: CacheEntry, told: CacheEntry): CacheEntry {

@@ -19,10 +19,10 @@ import type { CatalogCache, Usage } from '../../wire/caches/cache-catalog.ts'
 import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodePooled } from '../../wire/codec/cbor.ts'
 import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
-import { openCache } from '../open-level.ts'
+import { openCacheDatabase } from '../open-level.ts'
 import { isBuiltIn, isSignedBy } from './built-in.ts'
-import { quotaCostOf, isLive, mergeCacheEntries } from './entry-rules.ts'
-import { unpackDigests, digestToRowKey, RowStore, type Rows } from './row-store.ts'
+import { quotaCostOf, isCacheEntryLive, mergeCacheEntries } from './entry-rules.ts'
+import { unpackDigests, digestToRowKey, RowStore, type RowTransaction } from './row-store.ts'
 
 const NUMBER_BYTES = 8
 /** Size of Level's write buffer. Large, because keys are random and each flush triggers a compaction. */
@@ -72,7 +72,7 @@ export function openEntryTable(
   deps: { readonly clock: Clock; readonly log: Logger },
   options: { readonly directory: string },
 ): Promise<EntryTable> {
-  return openCache(
+  return openCacheDatabase(
     deps,
     { ...options, writeBufferBytes: WRITE_BUFFER_BYTES },
     async (db) => new EntryTable(deps.clock, new RowStore(db)),
@@ -167,12 +167,13 @@ class EntryTable implements AsyncDisposable {
       const [nowWallMs, seqBefore] = [this.#expiryWallMs, this.#seq]
       for (const told of entries) {
         const cache = caches.get(told.cache)
-        if (cache === undefined || !isLive(told, cache, nowWallMs)) continue
+        if (cache === undefined || !isCacheEntryLive(told, cache, nowWallMs)) continue
         if (isBuiltIn(cache) !== (told.inline !== undefined)) continue
         const row = entryRow(told.cache, told.key)
         const bytes = rows.get(row)
         const known = this.#unlessVoid(bytes)
-        if (known && isLive(known, cache, nowWallMs) && !replaces(told, known, cache)) continue
+        if (known && isCacheEntryLive(known, cache, nowWallMs) && !replaces(told, known, cache))
+          continue
         const before = known ?? (bytes && entryIn(bytes))
         if (before !== undefined) unlist(rows, before, numberIn(bytes))
         this.#list(rows, row, told)
@@ -185,7 +186,7 @@ class EntryTable implements AsyncDisposable {
     })
   }
 
-  #list(rows: Rows, row: string, entry: CacheEntry): void {
+  #list(rows: RowTransaction, row: string, entry: CacheEntry): void {
     const seq = ++this.#seq
     this.#ids.add(entry.cache)
     rows.set(row, Buffer.concat([numbers(seq), encodePooled(CacheEntry, entry)]))
@@ -194,7 +195,7 @@ class EntryTable implements AsyncDisposable {
     rows.set(HEAD, numbers(seq))
   }
 
-  #remove(rows: Rows, row: string): void {
+  #remove(rows: RowTransaction, row: string): void {
     const bytes = rows.get(row)
     if (bytes === undefined) return
     const entry = entryIn(bytes)
@@ -372,13 +373,17 @@ const isSameWrite = (a: CacheEntry, b: CacheEntry): boolean =>
   Buffer.compare(a.signature ?? NOTHING, b.signature ?? NOTHING) === 0
 
 /** Removes an entry from the change log and the LRU index. */
-function unlist(rows: Rows, entry: CacheEntry, seq: number): void {
+function unlist(rows: RowTransaction, entry: CacheEntry, seq: number): void {
   rows.set(`l${sortable(seq)}`, undefined)
   rows.set(useRow(entry), undefined)
 }
 
 /** Takes the entry's key out of its group, and puts `first` at the front. */
-function regroup(rows: Rows, { cache, key, group }: CacheEntry, first: readonly Digest[]): void {
+function regroup(
+  rows: RowTransaction,
+  { cache, key, group }: CacheEntry,
+  first: readonly Digest[],
+): void {
   if (group === undefined) return
   const row = groupRow(cache, group)
   const others = unpackDigests(rows.get(row)).filter((other) => other !== key)
@@ -387,7 +392,7 @@ function regroup(rows: Rows, { cache, key, group }: CacheEntry, first: readonly 
 }
 
 /** Adds (`sign` 1) or removes (-1) an entry in its group and in the totals of its cache, writer and value. */
-function count(rows: Rows, entry: CacheEntry, sign: 1 | -1): void {
+function count(rows: RowTransaction, entry: CacheEntry, sign: 1 | -1): void {
   const { cache, key, writer, blob, inline } = entry
   regroup(rows, entry, sign === 1 ? [key] : [])
   const ofWriter = inline ? [] : [`w${cache}${Buffer.from(writer).toString('latin1')}`]

@@ -7,28 +7,28 @@ import { rm } from 'node:fs/promises'
 import type { Logger } from 'pino'
 import { MeshError } from '../../base/errors.ts'
 import type { EntryQuery } from '../../wire/caches/cache-messages.ts'
-import { isCorruptionError, openCache } from '../open-level.ts'
+import { isCorruptionError, openCacheDatabase } from '../open-level.ts'
 import { RowStore } from './row-store.ts'
-import type { DatedValue, SignedEntries } from './signed-entries.ts'
+import type { TimestampedCacheValue, SignedEntries } from './signed-entries.ts'
 
 const BATCH = 256
 
-export interface OldFormat {
+export interface LegacyDatabaseFormat {
   /** One-character key prefix of the old database's rows that hold values to migrate. */
   readonly prefix: string
   rowsFor(query: EntryQuery, rows: Pick<RowStore, 'get'>): string[]
   /** Decodes a row of the old database. Throws MESH0210 if it is corrupt. */
-  valueIn(bytes: Uint8Array): DatedValue
+  valueIn(bytes: Uint8Array): TimestampedCacheValue
 }
 
 export async function startMigration(
   { log, entries }: { readonly log: Logger; readonly entries: SignedEntries },
-  { directory, format }: { readonly directory: string; readonly format: OldFormat },
+  { directory, format }: { readonly directory: string; readonly format: LegacyDatabaseFormat },
 ): Promise<AsyncDisposable | undefined> {
   if (!existsSync(directory)) return undefined
-  const rows = await openCache({ log }, { directory }, async (db) => new RowStore(db))
+  const rows = await openCacheDatabase({ log }, { directory }, async (db) => new RowStore(db))
   const stopped = new AbortController()
-  const valuesIn = (bytes: Uint8Array | undefined): DatedValue[] =>
+  const valuesIn = (bytes: Uint8Array | undefined): TimestampedCacheValue[] =>
     unlessDamaged(() => (bytes === undefined ? [] : [format.valueIn(bytes)]))
   entries.unmigrated = (query) =>
     unlessDamaged(() => format.rowsFor(query, rows).flatMap((row) => valuesIn(rows.get(row))))

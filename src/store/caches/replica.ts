@@ -1,13 +1,13 @@
 /** Reads and writes this node's replica of the caches' index, and keeps each cache within its quota. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { Alarm } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/alarm.ts'
 import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import type { CacheEntry, EntryQuery, KeyedValue } from '../../wire/caches/cache-messages.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isBuiltIn } from './built-in.ts'
-import type { CacheScope } from './cache-scope.ts'
-import { isLive } from './entry-rules.ts'
+import type { LocalCacheSet } from './cache-scope.ts'
+import { isCacheEntryLive } from './entry-rules.ts'
 import type { EntryTable } from './entry-table.ts'
 
 /** Last-use updates are batched for this long, or up to USES_MAX. A crash loses only the current batch. */
@@ -19,12 +19,12 @@ const INLINE_USE_MS = 10 * 60_000
 interface ReplicaDeps {
   readonly clock: Clock
   readonly table: EntryTable
-  readonly scope: Pick<CacheScope, 'held'>
+  readonly scope: Pick<LocalCacheSet, 'held'>
 }
 
 export class Replica implements AsyncDisposable {
   /** Fires when the change log grows. */
-  readonly grown: Alarm
+  readonly grown: ConditionVariable
   /** Why the last write of the index failed. */
   problem: string | undefined
   /** Called when entries of named caches were added or removed, or a write has failed. */
@@ -40,7 +40,7 @@ export class Replica implements AsyncDisposable {
 
   constructor(deps: ReplicaDeps) {
     this.#deps = deps
-    this.grown = new Alarm(deps.clock)
+    this.grown = new ConditionVariable(deps.clock)
   }
 
   async untilLoaded(limitMs: number): Promise<void> {
@@ -62,7 +62,7 @@ export class Replica implements AsyncDisposable {
     if (stored.inline && nowWallMs - stored.usedAtWallMs < INLINE_USE_MS) return stored
     const usedAtWallMs = Math.max(stored.usedAtWallMs, this.#uses.get(name)?.usedAtWallMs ?? 0)
     const entry = { ...stored, usedAtWallMs }
-    if (!isLive(entry, cache, nowWallMs)) return undefined
+    if (!isCacheEntryLive(entry, cache, nowWallMs)) return undefined
     entry.usedAtWallMs = Math.max(usedAtWallMs, nowWallMs)
     this.#uses.set(name, entry)
     if (this.#uses.size >= USES_MAX) void this.#writeUses()

@@ -1,10 +1,15 @@
 /** Serialized transactions on a Level database, with group commit. */
 import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { LevelReopener } from '../level-reopener.ts'
-import { markCacheCorrupt, isCorruptionError, syncLogs, type Database } from '../open-level.ts'
+import {
+  markCacheCorrupt,
+  isCorruptionError,
+  syncWriteAheadLogs,
+  type Database,
+} from '../open-level.ts'
 
 /** The rows as seen within a transaction. Keys are Latin-1 text, one character for each byte. */
-export interface Rows {
+export interface RowTransaction {
   get(key: string): Uint8Array | undefined
   /** Writes a row, or deletes it if `value` is undefined. */
   set(key: string, value: Uint8Array | undefined): void
@@ -31,7 +36,7 @@ const LAST = '\xff'.repeat(64)
 export class RowStore implements AsyncDisposable {
   readonly #db: Database
   readonly #healer: LevelReopener
-  #waiting: ((rows: Rows) => void)[] = []
+  #waiting: ((rows: RowTransaction) => void)[] = []
   /** The write that the waiting transactions will be part of. */
   #next: Promise<void> | undefined
   #last: Promise<unknown> = Promise.resolve()
@@ -64,7 +69,7 @@ export class RowStore implements AsyncDisposable {
   }
 
   /** Resolves once the changes would survive a process crash. On a full disk, throws MESH0503 and changes nothing. */
-  transact(change: (rows: Rows) => void): Promise<void> {
+  transact(change: (rows: RowTransaction) => void): Promise<void> {
     this.#waiting.push(change)
     if (this.#next !== undefined) return this.#next
     const next = this.#last.then(() => this.#commit())
@@ -77,7 +82,7 @@ export class RowStore implements AsyncDisposable {
     this.#waiting = []
     this.#next = undefined
     const changed = new Map<string, Uint8Array | undefined>()
-    const rows: Rows = {
+    const rows: RowTransaction = {
       get: (key) => (changed.has(key) ? changed.get(key) : this.get(key)),
       set: (key, value) => void changed.set(key, value),
     }
@@ -97,7 +102,7 @@ export class RowStore implements AsyncDisposable {
   }
 
   sync(): Promise<void> {
-    return syncLogs(this.#db)
+    return syncWriteAheadLogs(this.#db)
   }
 
   #noted(error: unknown): unknown {

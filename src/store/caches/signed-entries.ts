@@ -16,7 +16,7 @@ import {
   type BuiltInCache,
   type BuiltInKind,
 } from './built-in.ts'
-import type { CacheScope } from './cache-scope.ts'
+import type { LocalCacheSet } from './cache-scope.ts'
 import type { EntryTable } from './entry-table.ts'
 import type { Replica } from './replica.ts'
 
@@ -28,7 +28,7 @@ export interface InlineValue {
   readonly inline: Uint8Array<ArrayBuffer>
 }
 export type InlineEntry = CacheEntry & InlineValue
-export type DatedValue = InlineValue & { readonly writtenAtWallMs: number }
+export type TimestampedCacheValue = InlineValue & { readonly writtenAtWallMs: number }
 
 /** The other replicas of the root's caches. Neither method rejects. */
 export interface RemoteReplicas {
@@ -44,14 +44,14 @@ export interface SignedEntriesDeps {
   readonly signer: Signer
   readonly table: EntryTable
   readonly replica: Replica
-  readonly scope: CacheScope
+  readonly scope: LocalCacheSet
   readonly keepers: RemoteReplicas
   readonly beforeWrite: () => Promise<void>
 }
 
 export class SignedEntries {
   /** Queries the old database; set only during a migration. */
-  unmigrated: ((query: EntryQuery) => DatedValue[]) | undefined
+  unmigrated: ((query: EntryQuery) => TimestampedCacheValue[]) | undefined
   readonly #deps: SignedEntriesDeps
   readonly #kind: BuiltInKind
   readonly #own: BuiltInCache
@@ -155,12 +155,12 @@ export class SignedEntries {
   }
 
   /** Adds the values whose keys have no entry. Throws MESH0503. */
-  async adopt(values: readonly DatedValue[]): Promise<void> {
+  async adopt(values: readonly TimestampedCacheValue[]): Promise<void> {
     const { table } = this.#deps
     await this.#write(values.filter(({ key }) => table.find(this.#own.id, key) === undefined))
   }
 
-  async #write(values: readonly DatedValue[]): Promise<CacheEntry[]> {
+  async #write(values: readonly TimestampedCacheValue[]): Promise<CacheEntry[]> {
     const { signer, table, replica, beforeWrite } = this.#deps
     if (values.length === 0) return []
     await beforeWrite()

@@ -13,7 +13,7 @@ export interface Range extends BlobRef {
   readonly length: number
 }
 /** An event of a GET response. `item` is an index into the requested ranges. */
-export type ItemEvent =
+export type GetResponseEvent =
   | {
       readonly kind: 'bytes'
       readonly item: number
@@ -37,7 +37,7 @@ interface GetHooks {
 /** Validates incoming pieces against the request, and buffers them until they are read. */
 export class PendingGet {
   readonly #items: { readonly range: Range; receivedBytes: number; isDone: boolean }[]
-  readonly #events = new BoundedQueue<ItemEvent>({ lengthMax: PIECES_MAX })
+  readonly #events = new BoundedQueue<GetResponseEvent>({ lengthMax: PIECES_MAX })
   readonly #hooks: GetHooks
   readonly #onAbort: () => void
   /** Number of items not yet fully read. */
@@ -88,14 +88,14 @@ export class PendingGet {
     this.#push({ kind: 'no', item, why })
   }
 
-  #push(event: ItemEvent): void {
+  #push(event: GetResponseEvent): void {
     if (!this.#events.push(event)) this.fail(new SourceError('wrong', 'sent too many small pieces'))
   }
 
   /** Returns the next event, or undefined once all items have ended. */
-  async next(): Promise<ItemEvent | undefined> {
+  async next(): Promise<GetResponseEvent | undefined> {
     if (this.#unreadItems === 0) return undefined
-    let event: ItemEvent | undefined
+    let event: GetResponseEvent | undefined
     try {
       if (this.#error === undefined) event = await this.#hooks.wait(this.#events.shift())
     } catch (error) {

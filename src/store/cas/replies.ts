@@ -1,5 +1,5 @@
 /** Matches responses to pending requests by id. */
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 
 export class PendingReplies<T> {
   readonly #waiting = new Map<
@@ -9,7 +9,7 @@ export class PendingReplies<T> {
 
   expect(id: number, signal: AbortSignal): Promise<T> {
     const reply = new Promise<T>((resolve, reject) => this.#waiting.set(id, { resolve, reject }))
-    const answer = orAborted(reply, signal)
+    const answer = raceWithAbort(reply, signal)
     answer.catch(() => undefined) // Avoid an unhandled rejection if the caller fails before it awaits the response.
     return answer
   }

@@ -21,18 +21,18 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   CHUNK_LIST_TIMEOUT_MS,
   SourceError,
-  STALL_MS,
-  type BatchQuery,
+  STALL_TIMEOUT_MS,
+  type BatchFetchOptions,
   type BlobSource,
   type FetchRange,
 } from '../blob-source.ts'
-import { ByteWindow } from '../byte-window.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { WeightedSemaphore } from '../byte-window.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { splitIntoBatches } from '../fetch/batches.ts'
 import { parseBatch } from '../http-body.ts'
 import { decompressPiece } from '../transfer-compression.ts'
 import { awaitWithTimeout } from '../stall-limit.ts'
-import { PendingGet, type ItemEvent, type Range } from './get.ts'
+import { PendingGet, type GetResponseEvent, type Range } from './get.ts'
 import { parseReceivedChunkList } from './received-chunk-list.ts'
 import { PendingReplies } from './replies.ts'
 
@@ -59,8 +59,8 @@ export class CasRequester implements BlobSource {
   readonly #clock: Clock
   readonly #sender: Sender
   readonly #supports: (feature: string) => Promise<boolean>
-  readonly #window = new ByteWindow({ bytesMax: ASKED_BYTES_MAX })
-  readonly #slots = new ByteWindow({ bytesMax: REQUESTS_MAX })
+  readonly #window = new WeightedSemaphore({ bytesMax: ASKED_BYTES_MAX })
+  readonly #slots = new WeightedSemaphore({ bytesMax: REQUESTS_MAX })
   readonly #gets = new Map<number, PendingGet>()
   readonly #haves = new PendingReplies<HaveReply>()
   readonly #lists = new PendingReplies<ChunksReply>()
@@ -118,7 +118,7 @@ export class CasRequester implements BlobSource {
 
   async *fetchMany(
     refs: readonly BlobRef[],
-    { signal, bases }: BatchQuery,
+    { signal, bases }: BatchFetchOptions,
   ): AsyncGenerator<BatchBlob> {
     if (bases === undefined || refs.length === 0) return yield* this.#wholeBlobs(refs, signal)
     const left = new AbortController()
@@ -141,7 +141,7 @@ export class CasRequester implements BlobSource {
     query: { readonly roots: Digest[]; readonly bases: Digest[] },
     signal: AbortSignal,
   ): Promise<readonly Uint8Array[]> {
-    if (!(await orAborted(this.#supports(FEATURE_LISTINGS), signal))) return []
+    if (!(await raceWithAbort(this.#supports(FEATURE_LISTINGS), signal))) return []
     using cleanup = new DisposableStack()
     const question = (id: number): CasMessage => {
       this.#listingPieces.set(id, [])
@@ -171,7 +171,7 @@ export class CasRequester implements BlobSource {
     lists: Iterable<T>,
     rangesOf: (list: T) => readonly Range[],
     signal: AbortSignal,
-  ): AsyncGenerator<{ batch: T; event: ItemEvent }> {
+  ): AsyncGenerator<{ batch: T; event: GetResponseEvent }> {
     const rest = Iterator.from(lists)
     const open: { get: PendingGet; batch: T }[] = []
     let next = rest.next()
@@ -278,7 +278,7 @@ export class CasRequester implements BlobSource {
     digest: Digest,
     { signal }: { readonly signal: AbortSignal },
   ): Promise<ChunkList | undefined> {
-    if (!(await orAborted(this.#supports(FEATURE_CHUNKS), signal))) return undefined
+    if (!(await raceWithAbort(this.#supports(FEATURE_CHUNKS), signal))) return undefined
     const parts: Uint8Array[] = []
     let offset = 0
     for (let sizeBytes = 1; offset < sizeBytes;) {
@@ -322,18 +322,18 @@ export class CasRequester implements BlobSource {
     }
   }
 
-  /** Waits for a response. Fails after STALL_MS without any data, or TURN_MS with data only for other requests. */
+  /** Waits for a response. Fails after STALL_TIMEOUT_MS without any data, or TURN_MS with data only for other requests. */
   async #wait<T>(promise: Promise<T>): Promise<T> {
     const startedAtMs = this.#clock.nowMs()
     let silence: SourceError | undefined
-    const late = (): SourceError => (silence = stalled(STALL_MS))
+    const late = (): SourceError => (silence = stalled(STALL_TIMEOUT_MS))
     for (;;) {
       try {
-        return await awaitWithTimeout(this.#clock, promise, STALL_MS, late)
+        return await awaitWithTimeout(this.#clock, promise, STALL_TIMEOUT_MS, late)
       } catch (error) {
         const nowMs = this.#clock.nowMs()
         const isServingOthers =
-          nowMs - this.#lastDataAtMs < STALL_MS && nowMs - startedAtMs < TURN_MS
+          nowMs - this.#lastDataAtMs < STALL_TIMEOUT_MS && nowMs - startedAtMs < TURN_MS
         if (error !== silence || !isServingOthers) throw error
       }
     }

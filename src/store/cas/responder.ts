@@ -3,12 +3,12 @@
  * Requests for the same large blob are served in order. Each request keeps at most one blob open.
  */
 import type { Logger } from 'pino'
-import { batchPieces, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
+import { encodeBatchInPieces, type BatchBlob } from '../../wire/blobs/blob-batch.ts'
 import {
   DATA_BYTES_MAX,
   encodeCasMessage,
   encodeData,
-  encodePackedData,
+  encodeCompressedData,
   type CasMessage,
   type DataPiece,
 } from '../../wire/blobs/cas-messages.ts'
@@ -107,7 +107,11 @@ export class CasResponder {
     if (message.type === 'have') return { kind: 'have', message }
     if (message.type === 'get')
       return { kind: 'get', message, nextItem: 0, sentBytes: 0, reading: undefined }
-    return { kind: 'listings', message, pieces: batchPieces(this.#below(message), DATA_BYTES_MAX) }
+    return {
+      kind: 'listings',
+      message,
+      pieces: encodeBatchInPieces(this.#below(message), DATA_BYTES_MAX),
+    }
   }
 
   cancel(id: number): void {
@@ -247,7 +251,7 @@ export class CasResponder {
   #encode(pieces: readonly DataPiece[]): Uint8Array {
     const frame = encodeData(pieces)
     const packed = this.#unpacks() ? this.#packer.pack(frame.subarray(1)) : undefined
-    return packed === undefined ? frame : encodePackedData(packed)
+    return packed === undefined ? frame : encodeCompressedData(packed)
   }
 
   /** Reads at least one more byte of an item, or returns the reason for refusing it. */

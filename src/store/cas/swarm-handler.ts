@@ -7,7 +7,7 @@ import type { BulkConnection } from '../bulk/bulk-connection.ts'
 export type SwarmMessage = Extract<CasMessage, { type: 'join' | 'bits' | 'neighbours' | 'leave' }>
 
 /** The part of a blob protocol connection that swarms use. */
-export interface SwarmLink {
+export interface SwarmPeerConnection {
   /** The authenticated peer at the other end. */
   readonly peerId: string
   readonly source: BlobSource
@@ -19,8 +19,8 @@ export interface SwarmLink {
 
 export interface SwarmHandler {
   /** Handles a peer's message. Bad input throws only MESH0210, which ends the link. */
-  receive(message: SwarmMessage, from: SwarmLink): void
-  linkEnded(link: SwarmLink): void
+  receive(message: SwarmMessage, from: SwarmPeerConnection): void
+  linkEnded(link: SwarmPeerConnection): void
   /** Records that the peer requested this range. */
   asked(peerId: string, digest: Digest, offset: number, length: number): void
   /** Returns false if this swarm member should get the range from another peer, or later. */

@@ -19,7 +19,7 @@ import {
 } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
-import { ByteWindow } from '../byte-window.ts'
+import { WeightedSemaphore } from '../byte-window.ts'
 import { openChunkTable, type ChunkLocation, type ChunkTable } from './chunk-table.ts'
 
 /** Maximum number of indexed chunks: about 0.5 TiB of blobs, and 250 MB of index on disk. */
@@ -66,7 +66,7 @@ class StoreChunkIndex implements ChunkIndex {
   readonly #log: Logger
   readonly #table: ChunkTable
   readonly #making = new Map<Digest, Promise<Uint8Array | undefined>>()
-  readonly #room = new ByteWindow({ bytesMax: LISTS_AT_ONCE })
+  readonly #room = new WeightedSemaphore({ bytesMax: LISTS_AT_ONCE })
   readonly #queued = new BoundedMap<Digest, true>(LISTS_QUEUED_MAX)
   readonly #closing = new AbortController()
   #background: Promise<void> | undefined

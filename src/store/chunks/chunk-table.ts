@@ -10,7 +10,7 @@ import { MeshError } from '../../base/errors.ts'
 import { decodeChunkList, type Chunk, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import { digestBytes, digestFromBytes, type Digest } from '../../wire/core/digest.ts'
 import { LevelReopener } from '../level-reopener.ts'
-import { openCache, type Database } from '../open-level.ts'
+import { openCacheDatabase, type Database } from '../open-level.ts'
 
 /** Number of chunk locations per write batch, which takes a few milliseconds. */
 const BATCH_CHUNKS = 1_000
@@ -30,7 +30,7 @@ export async function openChunkTable(
   deps: { readonly log: Logger },
   options: { readonly directory: string; readonly chunksMax: number },
 ): Promise<ChunkTable> {
-  return openCache(deps, options, (db) => ChunkTable.load(db, options.chunksMax))
+  return openCacheDatabase(deps, options, (db) => ChunkTable.load(db, options.chunksMax))
 }
 
 export class ChunkTable {

@@ -4,7 +4,7 @@ import type { BlobStore } from '../blob-store.ts'
 
 const AT_ONCE = 32
 
-export class BatchPuts {
+export class ConcurrentBlobWriter {
   readonly #store: BlobStore
   readonly #onStored: (ref: BlobRef) => void
   readonly #running = new Map<Digest, Promise<void>>()

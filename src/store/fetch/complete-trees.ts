@@ -19,7 +19,7 @@ export interface WalkedDirectory {
   bytes: number
 }
 
-export class CompleteTrees {
+export class CompleteTreeCache {
   readonly #clock: Clock
   readonly #bytes = new Map<Digest, number>()
   readonly #ofLargeTrees = new Set<Digest>()

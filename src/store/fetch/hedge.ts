@@ -6,7 +6,7 @@ import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
 import { asSourceError, SOURCE_LACKS_BLOB, type SourceQueue } from './source-queue.ts'
 import type { SourceHealth } from './source-health.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 
 interface Deps {
   readonly clock: Clock
@@ -14,14 +14,14 @@ interface Deps {
 }
 
 /** A response that has started to arrive. The caller must finish or abandon `items`, then call `close`. */
-export interface StartedResponse<T> {
+export interface WinningResponse<T> {
   readonly source: BlobSource
   readonly items: AsyncIterable<T>
   close(): void
 }
 
 type Outcome<T> =
-  | { readonly kind: 'begun'; readonly begun: StartedResponse<T> }
+  | { readonly kind: 'begun'; readonly begun: WinningResponse<T> }
   | {
       readonly kind: 'refused'
       readonly source: BlobSource
@@ -45,7 +45,7 @@ export async function hedgedFetch<T>(
   trail: Pick<SourceQueue, 'next' | 'note' | 'outrun'>,
   open: (source: BlobSource, signal: AbortSignal) => Promise<AsyncIterable<T> | undefined>,
   { signal, isBlob = true }: { readonly signal: AbortSignal; readonly isBlob?: boolean },
-): Promise<StartedResponse<T> | undefined> {
+): Promise<WinningResponse<T> | undefined> {
   const { clock, health } = deps
   const running = new Map<BlobSource, Running<T>>()
   let candidate: Promise<Outcome<T>> | undefined
@@ -70,7 +70,7 @@ export async function hedgedFetch<T>(
       if (candidate !== undefined) waits.push(candidate)
       if (waits.length === 0) return undefined
       if (blocked !== undefined && candidate === undefined && !isAtEnd) waits.push(blocked)
-      const outcome = await orAborted(
+      const outcome = await raceWithAbort(
         raceWithHedge(clock, waits, candidate === undefined && !isAtEnd ? hedgeAtMs : Infinity),
         signal,
       )
@@ -136,7 +136,7 @@ export async function hedgedQuery<T>(
         new SourceError('stalled', `did not answer for ${limitMs} ms`)
       using limit = deadline(deps.clock, limitMs, stalled, signal)
       const asking = ask(source, limit.signal)
-      const answer = await (asking && orAborted(asking, limit.signal))
+      const answer = await (asking && raceWithAbort(asking, limit.signal))
       return answer === undefined ? undefined : onlyItem(answer)
     },
     { signal: options.signal, isBlob: false },

@@ -6,8 +6,8 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
-import { orAborted } from '../../base/or-aborted.ts'
-import { hedgedFetch, type StartedResponse } from './hedge.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { hedgedFetch, type WinningResponse } from './hedge.ts'
 import { SlowSourceDetector } from './slow-source-detector.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from './source-health.ts'
 import { asSourceError, type SourceQueue } from './source-queue.ts'
@@ -56,7 +56,7 @@ export async function* streamFromSources(
 
 /** A download from one source. It never starts beyond the bytes already output, so the output has no gaps. */
 interface Lane {
-  readonly begun: StartedResponse<Uint8Array>
+  readonly begun: WinningResponse<Uint8Array>
   readonly iterator: AsyncIterator<Uint8Array>
   readonly beganAtBytes: number
   atBytes: number
@@ -68,7 +68,7 @@ interface Lane {
 type Outcome =
   | {
       readonly kind: 'begun'
-      readonly begun: StartedResponse<Uint8Array> | undefined
+      readonly begun: WinningResponse<Uint8Array> | undefined
       readonly atBytes: number
     }
   | { readonly kind: 'piece'; readonly lane: Lane; readonly bytes: Uint8Array }
@@ -145,7 +145,7 @@ class Race {
     return opening
   }
 
-  #enter(begun: StartedResponse<Uint8Array>, atBytes: number): void {
+  #enter(begun: WinningResponse<Uint8Array>, atBytes: number): void {
     const iterator = begun.items[Symbol.asyncIterator]()
     const lane: Lane = {
       begun,
@@ -184,7 +184,7 @@ class Race {
     const [only] = this.#lanes
     const isTimed =
       only !== undefined && this.#opening === undefined && this.#lanes.length === 1 && this.#mayRace
-    if (!isTimed) return orAborted(Promise.race(waits), this.#signal)
+    if (!isTimed) return raceWithAbort(Promise.race(waits), this.#signal)
     const startedAtMs = this.#clock.nowMs()
     let timer: Timer | undefined
     waits.push(
@@ -193,7 +193,7 @@ class Race {
       }),
     )
     try {
-      const outcome = await orAborted(Promise.race(waits), this.#signal)
+      const outcome = await raceWithAbort(Promise.race(waits), this.#signal)
       const isSlow = this.#pace.isSlow({
         byteCount: outcome.kind === 'piece' ? outcome.bytes.byteLength : 0,
         waitedMs: this.#clock.nowMs() - startedAtMs,

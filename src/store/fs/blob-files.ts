@@ -14,10 +14,10 @@ import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import { Listeners } from '../retention/listeners.ts'
-import type { Checkpoints } from './checkpoints.ts'
+import type { BlobSyncScheduler } from './checkpoints.ts'
 import { copyWithMode } from './copy-file.ts'
-import type { Executables } from './executables.ts'
-import { readWhole } from './file-reads.ts'
+import type { ExecutableCopies } from './executables.ts'
+import { streamWholeFile } from './file-reads.ts'
 import { BLOB_MODE } from './file-writer.ts'
 import type { FsLayout } from './layout.ts'
 import type { Trash } from './trash.ts'
@@ -38,8 +38,8 @@ export interface BlobFilesDeps {
   readonly log: Logger
   readonly layout: FsLayout
   readonly index: BlobIndex
-  readonly checkpoints: Checkpoints
-  readonly executables: Executables
+  readonly checkpoints: BlobSyncScheduler
+  readonly executables: ExecutableCopies
   readonly trash: Trash
   readonly useTimeMs: () => number
 }
@@ -71,7 +71,7 @@ export class BlobFiles {
     const record = index.find(digest)
     if (record === undefined || record.sizeBytes > bytesMax) return undefined
     try {
-      return await collectBytes(readWhole(layout.blob(digest)), bytesMax)
+      return await collectBytes(streamWholeFile(layout.blob(digest)), bytesMax)
     } catch (error) {
       if (hasCode(error, 'ENOENT')) return undefined
       throw error

@@ -17,7 +17,7 @@ const UNSYNCED_MAX = 200_000
 const SYNCS_AT_ONCE = 2
 const MARKS_PER_TURN = 500
 
-export class Checkpoints {
+export class BlobSyncScheduler {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #layout: FsLayout

@@ -12,8 +12,8 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import type { BlobFiles } from './blob-files.ts'
-import type { Executables } from './executables.ts'
-import { FILE_TIME_SECONDS } from './file-writer.ts'
+import type { ExecutableCopies } from './executables.ts'
+import { BLOB_MTIME_SECONDS } from './file-writer.ts'
 import type { FsLayout } from './layout.ts'
 import { verifyFile, type ReadThrottle } from './verify.ts'
 
@@ -30,7 +30,7 @@ export interface BlobVerifierDeps {
   readonly layout: FsLayout
   readonly index: BlobIndex
   readonly files: BlobFiles
-  readonly executables: Executables
+  readonly executables: ExecutableCopies
   readonly workers: FileWorkers
   readonly useTimeMs: () => number
 }
@@ -104,7 +104,7 @@ export class BlobVerifier {
   async #hash(digests: readonly Digest[]): Promise<void> {
     const { layout, index, workers, useTimeMs } = this.#deps
     const checkedAtMs = useTimeMs()
-    const timeSeconds = FILE_TIME_SECONDS
+    const timeSeconds = BLOB_MTIME_SECONDS
     const checked = await runJob(
       workers,
       'check-files',

@@ -6,14 +6,14 @@ import { rmSync, statSync } from 'node:fs'
 import { hasCode } from '../../base/errors.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { StoreStats } from '../blob-store.ts'
-import { copyWithMode, LINKS_MAX } from './copy-file.ts'
-import { FILE_TIME_SECONDS } from './file-writer.ts'
+import { copyWithMode, HARD_LINKS_MAX } from './copy-file.ts'
+import { BLOB_MTIME_SECONDS } from './file-writer.ts'
 import type { FsLayout } from './layout.ts'
 import type { Trash } from './trash.ts'
 
 const EXECUTABLE_MODE = 0o555
 
-export class Executables {
+export class ExecutableCopies {
   readonly #layout: FsLayout
   readonly #trash: Trash
   #stats: StoreStats
@@ -36,8 +36,8 @@ export class Executables {
     const path = this.#layout.executable(digest)
     const stat = statSync(path, { throwIfNoEntry: false })
     return stat === undefined ||
-      stat.nlink >= LINKS_MAX ||
-      stat.mtimeMs !== FILE_TIME_SECONDS * 1000
+      stat.nlink >= HARD_LINKS_MAX ||
+      stat.mtimeMs !== BLOB_MTIME_SECONDS * 1000
       ? undefined
       : path
   }

@@ -12,7 +12,7 @@ import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDiskFull } from '../../base/errors.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import { identityOf } from '../../files/ingest.ts'
+import { fileIdentityOf } from '../../files/ingest.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { fileChangedError } from '../../files/file-errors.ts'
 import { fileEntry } from '../../files/walk.ts'
@@ -20,7 +20,7 @@ import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads
 import type { ImportedFile, FileImportOptions } from '../../files/threads/write-jobs.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import { BLOB_MODE, FILE_TIME_SECONDS, UNTHREADED_BYTES_MAX } from './file-writer.ts'
+import { BLOB_MODE, BLOB_MTIME_SECONDS, MAIN_THREAD_BYTES_MAX } from './file-writer.ts'
 
 /** Directories with more entries are treated as large without being measured. */
 const FEW_FILES = 16
@@ -133,7 +133,7 @@ export class FileImporter {
 
   #workersFor(path: string): Pick<FileWorkers, 'start'> {
     const sizeBytes = sizeBelow(path)
-    const workers = sizeBytes <= UNTHREADED_BYTES_MAX ? this.#here : this.#deps.workers
+    const workers = sizeBytes <= MAIN_THREAD_BYTES_MAX ? this.#here : this.#deps.workers
     return { start: (name, input) => workers.start(name, input, sizeBytes) }
   }
 
@@ -151,13 +151,13 @@ export class FileImporter {
 
   /** Throws MESH0207 if the file has changed since it was hashed. */
   async #commit({ path, ref, identity }: ImportedFile): Promise<void> {
-    if (identityOf(lstatSync(path, { bigint: true })) !== identity) throw fileChangedError(path)
+    if (fileIdentityOf(lstatSync(path, { bigint: true })) !== identity) throw fileChangedError(path)
     await this.#deps.commit(path, ref)
   }
 
   #options(move: boolean): FileImportOptions {
     const temporary = this.#deps.newTemporary()
-    return { temporary, move, mode: BLOB_MODE, timeSeconds: FILE_TIME_SECONDS }
+    return { temporary, move, mode: BLOB_MODE, timeSeconds: BLOB_MTIME_SECONDS }
   }
 }
 

@@ -23,7 +23,10 @@ function openNow(path: string): number | undefined {
 }
 
 /** Reads a file synchronously. Returns undefined if it is missing or has a different size. */
-export function readSmall(path: string, sizeBytes: number): Uint8Array<ArrayBuffer> | undefined {
+export function readSmallBlob(
+  path: string,
+  sizeBytes: number,
+): Uint8Array<ArrayBuffer> | undefined {
   const file = openNow(path)
   if (file === undefined) return undefined
   try {
@@ -56,7 +59,7 @@ export async function readFully(
   }
 }
 
-export async function* readWhole(path: string): AsyncGenerator<Uint8Array> {
+export async function* streamWholeFile(path: string): AsyncGenerator<Uint8Array> {
   const file = openSync(path, constants.O_RDONLY | constants.O_NOFOLLOW)
   try {
     for (let at = 0; ;) {

@@ -7,22 +7,22 @@ import {
   type FileWorkers,
   type RunningJob,
 } from '../../files/threads/file-workers.ts'
-import type { Step } from '../../files/threads/messages.ts'
+import type { FileJobStep } from '../../files/threads/messages.ts'
 import { refOfBytes, type BlobRef } from '../../wire/core/digest.ts'
 import { checkDigest, SizeGuard } from '../check-digest.ts'
 
 /** Fixed mtime of all blob files, so that a build cannot see when its inputs were fetched. */
-export const FILE_TIME_SECONDS = 1
+export const BLOB_MTIME_SECONDS = 1
 export const BLOB_MODE = 0o444
 /**
  * A blob of up to this size is hashed and written on the main thread, in about a millisecond. Most outputs of compilers
  * are that small, and a thread that has to be started for one costs a hundred times as much.
  */
-export const UNTHREADED_BYTES_MAX = PIECE_BYTES
+export const MAIN_THREAD_BYTES_MAX = PIECE_BYTES
 /** Maximum number of buffers queued for a file worker thread. */
 const PIECES_AHEAD = 3
 
-export function writeSmall(
+export function writeSmallBlob(
   path: string,
   bytes: Uint8Array,
   expected: BlobRef | undefined,
@@ -32,7 +32,7 @@ export function writeSmall(
   const file = openSync(path, 'wx', BLOB_MODE)
   try {
     for (let at = 0; at < bytes.byteLength;) at += writeSync(file, bytes, at)
-    finishFile(file)
+    setBlobFileMetadata(file)
   } finally {
     closeSync(file)
   }
@@ -68,7 +68,7 @@ class Writing {
   readonly #expected: BlobRef | undefined
   #job: RunningJob<'write-file'> | undefined
   /** Pending responses from the file worker, oldest first. */
-  readonly #steps: Promise<Step<'write-file'>>[] = []
+  readonly #steps: Promise<FileJobStep<'write-file'>>[] = []
   #buffer: Uint8Array<ArrayBuffer> | undefined
   #filled = 0
   #spare: Uint8Array<ArrayBuffer> | undefined
@@ -91,9 +91,9 @@ class Writing {
   }
 
   async finish(): Promise<BlobRef> {
-    if (this.#job === undefined && this.#filled <= UNTHREADED_BYTES_MAX) {
+    if (this.#job === undefined && this.#filled <= MAIN_THREAD_BYTES_MAX) {
       const bytes = this.#buffer?.subarray(0, this.#filled) ?? new Uint8Array()
-      return writeSmall(this.#path, bytes, this.#expected)
+      return writeSmallBlob(this.#path, bytes, this.#expected)
     }
     await this.#send({ isLast: true })
     for (;;) {
@@ -129,7 +129,7 @@ class Writing {
         {
           path: this.#path,
           mode: BLOB_MODE,
-          timeSeconds: FILE_TIME_SECONDS,
+          timeSeconds: BLOB_MTIME_SECONDS,
         },
         this.#expected?.size,
       )
@@ -146,14 +146,14 @@ class Writing {
     this.#filled = 0
   }
 
-  #expect(step: Promise<Step<'write-file'>>): void {
+  #expect(step: Promise<FileJobStep<'write-file'>>): void {
     this.#steps.push(step)
     // Avoid an unhandled rejection; this write may be awaited much later.
     void Promise.allSettled([step])
   }
 }
 
-export function finishFile(file: number): void {
+export function setBlobFileMetadata(file: number): void {
   fchmodSync(file, BLOB_MODE) // override the umask
-  futimesSync(file, FILE_TIME_SECONDS, FILE_TIME_SECONDS)
+  futimesSync(file, BLOB_MTIME_SECONDS, BLOB_MTIME_SECONDS)
 }

@@ -12,7 +12,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobFiles } from './blob-files.ts'
-import type { Checkpoints } from './checkpoints.ts'
+import type { BlobSyncScheduler } from './checkpoints.ts'
 import type { BlobVerifier } from './checks.ts'
 import { readdirOrEmpty, type Checkpoint, type FsLayout } from './layout.ts'
 import type { Trash } from './trash.ts'
@@ -118,11 +118,11 @@ export class UnverifiedBlobs {
 export interface UnverifiedBlobsDeps {
   readonly index: BlobIndex
   readonly checks: BlobVerifier
-  readonly checkpoints: Checkpoints
+  readonly checkpoints: BlobSyncScheduler
 }
 
 /** Indexes intact unindexed files, removes corrupt ones, and drops records without a file. The store stays usable. */
-export async function reconcile(
+export async function reconcileIndexWithFiles(
   deps: {
     readonly layout: FsLayout
     readonly index: BlobIndex

@@ -9,18 +9,18 @@ import type { Clock } from '../../base/clock.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../files/threads/file-workers.ts'
 import { openBlobIndex, type BlobIndex } from '../blob-index.ts'
 import { diskSpace, type DiskSpace } from '../../io/fs/disk-space.ts'
-import { Collector } from '../retention/collector.ts'
-import { RECENT_MS } from '../retention/gc-plan.ts'
+import { BlobGarbageCollector } from '../retention/collector.ts'
+import { RECENTLY_USED_MS } from '../retention/gc-plan.ts'
 import { SpaceManager } from '../retention/space-manager.ts'
-import { Leases } from '../retention/leases.ts'
-import { PartialFiles } from '../retention/partial-files.ts'
+import { BlobLeases } from '../retention/leases.ts'
+import { PartialDownloadUsage } from '../retention/partial-files.ts'
 import { Pins } from '../retention/pins.ts'
 import { Scrubber } from '../retention/scrubber.ts'
 import { SpaceMeter, type SpaceLimits } from '../retention/space.ts'
 import { BlobFiles } from './blob-files.ts'
-import { Checkpoints } from './checkpoints.ts'
+import { BlobSyncScheduler } from './checkpoints.ts'
 import { BlobVerifier } from './checks.ts'
-import { Executables } from './executables.ts'
+import { ExecutableCopies } from './executables.ts'
 import {
   checkFormat,
   FsLayout,
@@ -29,7 +29,7 @@ import {
   writeFormat,
   type Checkpoint,
 } from './layout.ts'
-import { rebuildIndex, reconcile, UnverifiedBlobs } from './recovery.ts'
+import { rebuildIndex, reconcileIndexWithFiles, UnverifiedBlobs } from './recovery.ts'
 import { Trash } from './trash.ts'
 
 export interface StoreDeps {
@@ -48,27 +48,30 @@ export interface StoreOptions extends SpaceLimits {
   readonly scrub?: { readonly roundMs?: number; readonly bytesPerSecondMin?: number } | undefined
 }
 
-export interface StoreParts extends AsyncDisposable {
+export interface BlobStoreComponents extends AsyncDisposable {
   readonly clock: Clock
   readonly workers: FileWorkers
   readonly layout: FsLayout
   readonly index: BlobIndex
   readonly files: BlobFiles
-  readonly checkpoints: Checkpoints
-  readonly executables: Executables
-  readonly partials: PartialFiles
+  readonly checkpoints: BlobSyncScheduler
+  readonly executables: ExecutableCopies
+  readonly partials: PartialDownloadUsage
   readonly trash: Trash
   readonly checks: BlobVerifier
   readonly unverified: UnverifiedBlobs
   readonly pins: Pins
-  readonly leases: Leases
+  readonly leases: BlobLeases
   readonly meter: SpaceMeter
   readonly keeper: SpaceManager
   readonly scrubber: Scrubber
   readonly recovered: Promise<void>
 }
 
-export async function openStoreParts(deps: StoreDeps, options: StoreOptions): Promise<StoreParts> {
+export async function openBlobStoreComponents(
+  deps: StoreDeps,
+  options: StoreOptions,
+): Promise<BlobStoreComponents> {
   const layout = new FsLayout(options.directory)
   checkFormat(layout.directory)
   mkdirSync(layout.blobs, { recursive: true })
@@ -109,7 +112,7 @@ async function assemble(
   deps: StoreDeps,
   options: StoreOptions,
   opened: Opened,
-): Promise<StoreParts> {
+): Promise<BlobStoreComponents> {
   const { clock, log } = deps
   const { layout, index, checkpoint, isNew, useTimeMs } = opened
   const trash = new Trash({ log }, { directory: layout.trash })
@@ -118,8 +121,11 @@ async function assemble(
   // After a crash, executable copies may be corrupt. Discard them; they are recreated on demand.
   const made = checkpoint.clean ? checkpoint.executables : undefined
   if (made === undefined) trash.take(layout.executables)
-  const executables = new Executables({ layout, trash }, { stats: made ?? { count: 0, bytes: 0 } })
-  const checkpoints = new Checkpoints({ clock, log, layout, index }, checkpoint)
+  const executables = new ExecutableCopies(
+    { layout, trash },
+    { stats: made ?? { count: 0, bytes: 0 } },
+  )
+  const checkpoints = new BlobSyncScheduler({ clock, log, layout, index }, checkpoint)
   const files = new BlobFiles({ log, layout, index, checkpoints, executables, trash, useTimeMs })
   const workers = deps.workers ?? inlineFileWorkers()
   const checks = new BlobVerifier({ layout, index, files, executables, workers, useTimeMs })
@@ -142,7 +148,8 @@ async function assemble(
   let isRecovered = checkpoint.clean || isNew
   const recover = async (): Promise<void> => {
     await unverified.checkAll(lifetime.signal)
-    if (!isRecovered) await reconcile({ layout, index, files, trash, log }, lifetime.signal)
+    if (!isRecovered)
+      await reconcileIndexWithFiles({ layout, index, files, trash, log }, lifetime.signal)
     isRecovered = true
   }
   const recovered = recover().catch((error: unknown) => {
@@ -183,21 +190,21 @@ async function assemble(
 }
 
 type Core = Pick<
-  StoreParts,
+  BlobStoreComponents,
   'layout' | 'index' | 'files' | 'executables' | 'trash' | 'checks' | 'unverified'
 > & { readonly useTimeMs: () => number }
 
 async function openRetention(
   { clock, log, measureDisk }: StoreDeps,
-  { quotaBytes, floorBytes, floorShare, recentMs = RECENT_MS }: StoreOptions,
+  { quotaBytes, floorBytes, floorShare, recentMs = RECENTLY_USED_MS }: StoreOptions,
   { layout, index, files, executables, trash, useTimeMs }: Core,
-): Promise<Pick<StoreParts, 'pins' | 'leases' | 'partials' | 'meter' | 'keeper'>> {
+): Promise<Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'keeper'>> {
   const pins = new Pins(
     { log, onAdded: (entry) => collector.added('pinned', entry) },
     { directory: layout.pins },
   )
-  const leases = new Leases({ clock, onAdded: (entry) => collector.added('leased', entry) })
-  const collector = new Collector(
+  const leases = new BlobLeases({ clock, onAdded: (entry) => collector.added('leased', entry) })
+  const collector = new BlobGarbageCollector(
     {
       log,
       index,
@@ -209,7 +216,7 @@ async function openRetention(
     },
     { recentMs },
   )
-  const partials = new PartialFiles({ directory: layout.partials })
+  const partials = new PartialDownloadUsage({ directory: layout.partials })
   const measure = measureDisk ?? (() => diskSpace(layout.directory))
   const stored = (): number =>
     index.stats().bytes + executables.stats().bytes + partials.unreservedBytes

@@ -14,9 +14,9 @@ import { PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
 import { FileReader } from './file-reader.ts'
-import { readFully, openToRead, readSmall } from './file-reads.ts'
-import { FILE_TIME_SECONDS } from './file-writer.ts'
-import type { StoreParts } from './store-parts.ts'
+import { readFully, openToRead, readSmallBlob } from './file-reads.ts'
+import { BLOB_MTIME_SECONDS } from './file-writer.ts'
+import type { BlobStoreComponents } from './store-parts.ts'
 
 /** Blobs up to this size are read synchronously, which is faster than using a thread. */
 const SMALL_BYTES = 64 * 1024
@@ -27,7 +27,7 @@ const HASHED_FIRST_BYTES = 1024 ** 3
 /** Size of the LRU cache of piece checksums, which take 8 KiB per GiB of blob. */
 const CHECKSUMMED_BLOBS_MAX = 10_000
 
-type Parts = Pick<StoreParts, 'clock' | 'layout' | 'files' | 'checks' | 'workers'>
+type Parts = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'checks' | 'workers'>
 
 export class VerifiedReads {
   readonly #parts: Parts
@@ -46,7 +46,7 @@ export class VerifiedReads {
     // An upload may have replaced the file between the first try and the check.
     for (let tries = 0; tries < 2; tries++) {
       const isSmall = size <= SMALL_BYTES
-      const bytes = isSmall ? readSmall(path, size) : await readLarge(path, size)
+      const bytes = isSmall ? readSmallBlob(path, size) : await readLarge(path, size)
       const observed = bytes && (isSmall ? sha256(bytes) : await sha256InPool(bytes))
       const record = files.find(digest)
       if (record === undefined) break
@@ -98,7 +98,7 @@ export class VerifiedReads {
   async #hash({ digest, size }: BlobRef): Promise<CheckedFile | undefined> {
     const { layout, workers, checks } = this.#parts
     const path = layout.blob(digest)
-    const file = { path, digest, timeSeconds: FILE_TIME_SECONDS, wantsChecksums: true }
+    const file = { path, digest, timeSeconds: BLOB_MTIME_SECONDS, wantsChecksums: true }
     const [checked] = await runJob(workers, 'check-files', [file], size)
     if (checked?.checksums === undefined) return checks.check(digest).then(() => undefined)
     this.#checksums.setNewest(digest, checked.checksums)

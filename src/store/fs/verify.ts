@@ -8,7 +8,7 @@ import { openToRead } from './file-reads.ts'
 /** Bytes hashed per event loop turn; more would block other work. */
 const BYTES_PER_TURN = 64 * 1024
 
-export type Verdict = 'whole' | 'damaged' | 'absent'
+export type FileCheckVerdict = 'whole' | 'damaged' | 'absent'
 
 /** Called after each read; may wait to limit the read rate. */
 export type ReadThrottle = (bytes: number) => Promise<void> | void
@@ -18,7 +18,7 @@ export async function verifyFile(
   path: string,
   digest: Digest,
   pace: ReadThrottle = () => undefined,
-): Promise<{ readonly verdict: Verdict; readonly size: number }> {
+): Promise<{ readonly verdict: FileCheckVerdict; readonly size: number }> {
   for (let isSecond = false; ; isSecond = true) {
     try {
       const ref = await hashOf(path, pace)

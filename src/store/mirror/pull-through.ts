@@ -14,8 +14,8 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { SIZE_QUERY_TIMEOUT_MS, SMALL_BLOB_BYTES_MAX, type BlobSource } from '../blob-source.ts'
 import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
-import { ByteWindow } from '../byte-window.ts'
-import { diskError } from '../disk.ts'
+import { WeightedSemaphore } from '../byte-window.ts'
+import { wrapDiskFullError } from '../disk.ts'
 import { hedgedQuery } from '../fetch/hedge.ts'
 import { streamFromSources } from '../fetch/source-race.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from '../fetch/source-health.ts'
@@ -90,7 +90,7 @@ class StorePullThrough implements PullThrough {
   readonly #deps: Deps
   readonly #directory: string
   readonly #lifetime = new AbortController()
-  readonly #slots = new ByteWindow({ bytesMax: PULLS_AT_ONCE })
+  readonly #slots = new WeightedSemaphore({ bytesMax: PULLS_AT_ONCE })
   readonly #pulls = new Map<Digest, Pull>()
   readonly #questions = new Map<Digest, Promise<KnownSize | undefined>>()
   readonly #sizes = new BoundedMap<Digest, KnownSize>(SIZES_MAX)
@@ -313,7 +313,7 @@ class StorePullThrough implements PullThrough {
       spool.accept()
     } catch (error) {
       spool?.break(error)
-      throw diskError(error, this.#directory)
+      throw wrapDiskFullError(error, this.#directory)
     } finally {
       if (spool !== undefined) rmSync(spool.path, { force: true })
     }

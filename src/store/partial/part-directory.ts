@@ -10,9 +10,14 @@ import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { cidOf, isDigest, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
-import { openPart, type PartialBlobFile, type PartDeps, type PartPaths } from './part.ts'
+import {
+  openPartialBlobFile,
+  type PartialBlobFile,
+  type PartialBlobDeps,
+  type PartialBlobPaths,
+} from './part.ts'
 import type { PartialBlob, PartialBlobs } from './partial-blobs.ts'
-import { readPartMap } from './part-map.ts'
+import { readWrittenChunkMap } from './part-map.ts'
 
 /** Limits on inactive partial blobs; the least recently used is evicted. */
 const LEFT_MAX = 256
@@ -21,14 +26,14 @@ const LEFT_MS_MAX = 7 * 24 * 3_600_000
 
 /** Loads leftover partial blobs, and removes those that cannot be resumed. */
 export async function openPartialBlobs(
-  deps: PartDeps,
+  deps: PartialBlobDeps,
   options: { readonly directory: string; readonly leftBytesMax?: number },
 ): Promise<PartialBlobs> {
   const { directory, leftBytesMax = LEFT_BYTES_MAX } = options
   mkdirSync(directory, { recursive: true })
   const left: [Digest, Left][] = []
   for (const digest of await tidy(deps.log, directory)) {
-    const map = await readPartMap(pathsOf(directory, digest).map)
+    const map = await readWrittenChunkMap(pathsOf(directory, digest).map)
     if (map === undefined) await removeFiles(directory, digest)
     else left.push([digest, { bytes: map.heldBytes, usedAtWallMs: map.usedAtWallMs }])
   }
@@ -53,7 +58,7 @@ interface Shared {
 }
 
 class PartDirectory implements PartialBlobs {
-  readonly #deps: PartDeps
+  readonly #deps: PartialBlobDeps
   readonly #directory: string
   readonly #leftBytesMax: number
   readonly #shared = new Map<Digest, Shared>()
@@ -63,7 +68,7 @@ class PartDirectory implements PartialBlobs {
   #isClosing = false
 
   constructor(
-    deps: PartDeps,
+    deps: PartialBlobDeps,
     options: {
       readonly directory: string
       readonly leftBytesMax: number
@@ -98,7 +103,10 @@ class PartDirectory implements PartialBlobs {
     const { digest } = list
     const left = this.#left.get(digest)
     this.#left.delete(digest)
-    const opening = openPart(this.#deps, { list, paths: pathsOf(this.#directory, digest) })
+    const opening = openPartialBlobFile(this.#deps, {
+      list,
+      paths: pathsOf(this.#directory, digest),
+    })
     const shared: Shared = { opening, part: undefined, users: 0, closing: undefined }
     this.#shared.set(digest, shared)
     opening.then(
@@ -165,7 +173,7 @@ class PartDirectory implements PartialBlobs {
   }
 }
 
-function pathsOf(directory: string, digest: Digest): PartPaths {
+function pathsOf(directory: string, digest: Digest): PartialBlobPaths {
   const path = join(directory, digest)
   return { directory, data: `${path}.data`, map: `${path}.map` }
 }
@@ -178,7 +186,7 @@ async function removeFiles(directory: string, digest: Digest): Promise<void> {
 }
 
 /** Returns the digests that have both a data and a map file. Removes crash leftovers, but not unrelated files. */
-async function tidy(log: PartDeps['log'], directory: string): Promise<Digest[]> {
+async function tidy(log: PartialBlobDeps['log'], directory: string): Promise<Digest[]> {
   const names = new Set(await readdir(directory))
   const whole: Digest[] = []
   for (const name of names) {

@@ -16,7 +16,7 @@ import { DigestBytes } from '../../wire/core/digest.ts'
 const STALE_MS_MAX = 1_000
 const STALE_BYTES_MAX = 16 * 1024 * 1024
 
-const PartMap = z.object({
+const WrittenChunkMap = z.object({
   v: z.literal(1),
   /** sha256 of the encoded chunk list. */
   list: DigestBytes,
@@ -25,30 +25,30 @@ const PartMap = z.object({
   /** Bit n, lowest first in each byte: chunk n was written. */
   bits: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= Math.ceil(CHUNKS_MAX / 8)),
 })
-export type PartMap = z.infer<typeof PartMap>
+export type WrittenChunkMap = z.infer<typeof WrittenChunkMap>
 
 /** Reads the record of which chunks were written; undefined if the file is missing or corrupt. */
-export async function readPartMap(path: string): Promise<PartMap | undefined> {
+export async function readWrittenChunkMap(path: string): Promise<WrittenChunkMap | undefined> {
   try {
-    return decodeObject(PartMap, await readFile(path), path)
+    return decodeObject(WrittenChunkMap, await readFile(path), path)
   } catch (error) {
     if (hasCode(error, 'ENOENT') || error instanceof MeshError) return undefined
     throw error
   }
 }
 
-export class PartMapWriter {
+export class ChunkMapWriter {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #path: string
-  readonly #current: () => PartMap
+  readonly #current: () => WrittenChunkMap
   #staleBytes = 0
   #timer: Timer | undefined
   #last: Promise<void> = Promise.resolve()
 
   constructor(
     deps: { readonly clock: Clock; readonly log: Logger },
-    options: { readonly path: string; readonly current: () => PartMap },
+    options: { readonly path: string; readonly current: () => WrittenChunkMap },
   ) {
     this.#clock = deps.clock
     this.#log = deps.log
@@ -80,7 +80,7 @@ export class PartMapWriter {
 
   async #write(): Promise<void> {
     const temporary = `${this.#path}.new`
-    await writeFile(temporary, encodeObject(PartMap, this.#current()))
+    await writeFile(temporary, encodeObject(WrittenChunkMap, this.#current()))
     await rename(temporary, this.#path)
   }
 

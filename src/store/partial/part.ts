@@ -15,11 +15,11 @@ import { cidOf, sha256, type BlobRef, type Digest } from '../../wire/core/digest
 import type { BlobStore } from '../blob-store.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
 import type { BulkThread, IncrementalFileHash } from '../bulk/bulk-thread.ts'
-import type { Progress, RequestEnd } from '../bulk/messages.ts'
+import type { ChunkDownloadProgress, BulkDownloadOutcome } from '../bulk/messages.ts'
 import type { ChunkIndex } from '../chunks/chunk-index.ts'
-import { diskError } from '../disk.ts'
-import type { PartialBlob, ReceiveOptions } from './partial-blobs.ts'
-import { PartMapWriter, readPartMap } from './part-map.ts'
+import { wrapDiskFullError } from '../disk.ts'
+import type { PartialBlob, ReceiveChunksOptions } from './partial-blobs.ts'
+import { ChunkMapWriter, readWrittenChunkMap } from './part-map.ts'
 import { readRange } from './read-range.ts'
 
 /** Number of chunks rehashed per file worker job. */
@@ -27,7 +27,7 @@ const CHECKED_AT_ONCE = 256
 const COPIES_AT_ONCE = 4
 const LOOKUPS_PER_TURN = 64
 
-export interface PartDeps {
+export interface PartialBlobDeps {
   readonly store: Pick<BlobStore, 'open'>
   readonly chunks: Pick<ChunkIndex, 'locate' | 'keep'>
   readonly workers: FileWorkers
@@ -39,20 +39,20 @@ export interface PartDeps {
   readonly adopt: (path: string, ref: BlobRef) => Promise<void>
 }
 
-export interface PartPaths {
+export interface PartialBlobPaths {
   readonly directory: string
   readonly data: string
   readonly map: string
 }
 
 /** Opens or creates a partial blob. Chunks left by an earlier process are verified first. */
-export async function openPart(
-  deps: PartDeps,
-  options: { readonly list: ChunkList; readonly paths: PartPaths },
+export async function openPartialBlobFile(
+  deps: PartialBlobDeps,
+  options: { readonly list: ChunkList; readonly paths: PartialBlobPaths },
 ): Promise<PartialBlobFile> {
   const { list, paths } = options
   const listDigest = sha256(encodeChunkList(list))
-  const map = await readPartMap(paths.map)
+  const map = await readWrittenChunkMap(paths.map)
   const file = openSync(
     paths.data,
     constants.O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW,
@@ -69,7 +69,7 @@ export async function openPart(
     return new PartialBlobFile(deps, { list, listDigest, paths, file, bits })
   } catch (error) {
     closeSync(file)
-    throw diskError(error, paths.directory)
+    throw wrapDiskFullError(error, paths.directory)
   }
 }
 
@@ -95,11 +95,11 @@ async function rightOf(
 
 export class PartialBlobFile implements PartialBlob {
   readonly list: ChunkList
-  readonly #deps: PartDeps
-  readonly #paths: PartPaths
+  readonly #deps: PartialBlobDeps
+  readonly #paths: PartialBlobPaths
   readonly #file: number
   readonly #bits: Uint8Array<ArrayBuffer>
-  readonly #map: PartMapWriter
+  readonly #map: ChunkMapWriter
   readonly #whole: IncrementalFileHash | undefined
   /** Chunk indexes by digest, to find duplicates within the blob. */
   readonly #equals: ReadonlyMap<Digest, readonly number[]>
@@ -117,11 +117,11 @@ export class PartialBlobFile implements PartialBlob {
   onRelease: () => Promise<void> = () => this.close()
 
   constructor(
-    deps: PartDeps,
+    deps: PartialBlobDeps,
     options: {
       readonly list: ChunkList
       readonly listDigest: Digest
-      readonly paths: PartPaths
+      readonly paths: PartialBlobPaths
       readonly file: number
       readonly bits: Uint8Array<ArrayBuffer>
     },
@@ -138,7 +138,7 @@ export class PartialBlobFile implements PartialBlob {
     this.#equals = Map.groupBy(list.chunks.keys(), (chunk) => this.#chunk(chunk).digest)
     this.#whole = deps.thread?.hash(file)
     this.#advanceHash()
-    this.#map = new PartMapWriter(deps, {
+    this.#map = new ChunkMapWriter(deps, {
       path: paths.map,
       current: () => ({
         v: 1,
@@ -201,7 +201,7 @@ export class PartialBlobFile implements PartialBlob {
     try {
       await writeAllAt(this.#file, [bytes], this.#chunk(chunk).offset)
     } catch (error) {
-      throw diskError(error, this.#paths.directory)
+      throw wrapDiskFullError(error, this.#paths.directory)
     }
     this.#note(chunk)
     this.#advanceHash()
@@ -225,22 +225,22 @@ export class PartialBlobFile implements PartialBlob {
 
   async receive(
     from: Pick<BulkConnection, 'fetchChunks'>,
-    { first, count, signal, onProgress }: ReceiveOptions,
-  ): Promise<RequestEnd> {
+    { first, count, signal, onProgress }: ReceiveChunksOptions,
+  ): Promise<BulkDownloadOutcome> {
     const wanted = {
       digest: this.list.digest,
       chunks: this.list.chunks.slice(first, first + count),
       file: this.#file,
     }
     let next = first
-    const take = (progress: Progress): void => {
+    const take = (progress: ChunkDownloadProgress): void => {
       onProgress(progress)
       for (const last = next + progress.chunkCount; next < last; next++) this.#note(next)
       this.#advanceHash()
     }
     const end = await this.#whileOpen(() => from.fetchChunks(wanted, take, signal))
     if (end.kind === 'disk')
-      throw diskError(
+      throw wrapDiskFullError(
         Object.assign(new Error(end.message), { code: end.code }),
         this.#paths.directory,
       )

@@ -5,7 +5,7 @@
 import type { ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
-import type { Progress, RequestEnd } from '../bulk/messages.ts'
+import type { ChunkDownloadProgress, BulkDownloadOutcome } from '../bulk/messages.ts'
 
 export interface PartialBlobs extends AsyncDisposable {
   /**
@@ -34,7 +34,10 @@ export interface PartialBlob extends AsyncDisposable {
    */
   write(chunk: number, bytes: Uint8Array): Promise<boolean>
   /** Has the bulk thread fetch, verify and write adjacent chunks. Throws MESH0503 for a full disk. */
-  receive(from: Pick<BulkConnection, 'fetchChunks'>, options: ReceiveOptions): Promise<RequestEnd>
+  receive(
+    from: Pick<BulkConnection, 'fetchChunks'>,
+    options: ReceiveChunksOptions,
+  ): Promise<BulkDownloadOutcome>
   /** The path of the file, if all chunks of the range are in it. */
   pathFor(offsetBytes: number, lengthBytes: number): string | undefined
   /** Reads a range. Returns undefined if any of its chunks is missing, or the file is closed. */
@@ -47,10 +50,10 @@ export interface PartialBlob extends AsyncDisposable {
   onChunk(listener: (chunk: number) => void): Disposable
 }
 
-export interface ReceiveOptions {
+export interface ReceiveChunksOptions {
   readonly first: number
   readonly count: number
   readonly signal: AbortSignal
   /** Reports download progress; called before the `onChunk` listeners. */
-  readonly onProgress: (progress: Progress) => void
+  readonly onProgress: (progress: ChunkDownloadProgress) => void
 }

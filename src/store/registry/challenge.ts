@@ -3,7 +3,7 @@
  * Source: https://distribution.github.io/distribution/spec/auth/token/
  */
 
-export type Challenge =
+export type AuthChallenge =
   | { readonly scheme: 'basic' }
   /** `url` issues a token for the repository. */
   | { readonly scheme: 'bearer'; readonly url: URL }
@@ -11,7 +11,7 @@ export type Challenge =
 const PARAMETER = /\b(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))/g
 
 /** Parses the header. Returns undefined for other schemes, or if the realm is not a URL. */
-export function challengeOf(header: string, repository: string): Challenge | undefined {
+export function parseAuthChallenge(header: string, repository: string): AuthChallenge | undefined {
   const [, rest] = /(?:^|,)\s*bearer\s(.*)/i.exec(header) ?? []
   if (rest === undefined) return /(?:^|,)\s*basic\b/i.test(header) ? { scheme: 'basic' } : undefined
   // Keep the first of two parameters with the same name: the second belongs to a later challenge.

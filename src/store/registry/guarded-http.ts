@@ -9,7 +9,7 @@ import { networkInterfaces } from 'node:os'
 import { callbackify } from 'node:util'
 import type { Dispatcher } from 'undici'
 import { MeshError } from '../../base/errors.ts'
-import { orAborted } from '../../base/or-aborted.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { openAgent } from '../external-http.ts'
 import { isPublicAddress } from './public-address.ts'
 
@@ -19,7 +19,7 @@ const CONNECT_MS = 10_000
 const SILENCE_MS = 30_000
 const REDIRECT_STATUSES = [301, 302, 303, 307, 308]
 
-export interface GuardedHttpDeps {
+export interface SsrfSafeHttpDeps {
   /** Whether an origin such as `http://registry.lan:5000` is allowed to have a private address. */
   readonly isListed: (origin: string) => boolean
   /** DNS resolver; defaults to the system's. */
@@ -45,12 +45,12 @@ export interface HttpResponse extends Pick<
   readonly origin: string
 }
 
-export class GuardedHttp implements AsyncDisposable {
-  readonly #deps: GuardedHttpDeps
+export class SsrfSafeHttpClient implements AsyncDisposable {
+  readonly #deps: SsrfSafeHttpDeps
   /** HTTP agents: one per origin on the operator's allowlist, and one shared by all other origins. */
   readonly #agents = new Map<string | undefined, Dispatcher>()
 
-  constructor(deps: GuardedHttpDeps) {
+  constructor(deps: SsrfSafeHttpDeps) {
     this.#deps = deps
   }
 
@@ -100,7 +100,7 @@ export class GuardedHttp implements AsyncDisposable {
       // Check here too: the socket's lookup is skipped for IP literals and behind a proxy. A proxy may resolve names
       // that we cannot.
       const host = url.hostname.replace(/^\[|\]$/g, '')
-      const addresses = await orAborted(
+      const addresses = await raceWithAbort(
         this.#resolve(host).catch(() => []),
         signal,
       )

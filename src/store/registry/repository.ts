@@ -13,8 +13,8 @@ import type { Random } from '../../base/random.ts'
 import { formatDuration } from '../../base/units.ts'
 import { OciDigest } from '../../files/oci/content.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { challengeOf } from './challenge.ts'
-import type { GuardedHttp, HttpRequest, HttpResponse } from './guarded-http.ts'
+import { parseAuthChallenge } from './challenge.ts'
+import type { SsrfSafeHttpClient, HttpRequest, HttpResponse } from './guarded-http.ts'
 
 /** Maximum number of tries for a transient failure or an interrupted download. */
 const REQUEST_TRIES_MAX = 4
@@ -73,7 +73,7 @@ const ErrorReply = z.object({
 export interface RepositoryDeps {
   readonly clock: Clock
   readonly random: Random
-  readonly http: Pick<GuardedHttp, 'request'>
+  readonly http: Pick<SsrfSafeHttpClient, 'request'>
 }
 
 export interface RepositoryLocation {
@@ -167,7 +167,7 @@ export class Repository {
     const response = await this.#persist(url, asked, this.#authorization)
     // Never send the registry's credentials in response to a redirect target's challenge.
     if (response.statusCode !== 401 || response.origin !== origin) return response
-    const challenge = challengeOf(String(response.headers['www-authenticate'] ?? ''), name)
+    const challenge = parseAuthChallenge(String(response.headers['www-authenticate'] ?? ''), name)
     if (challenge === undefined || (challenge.scheme === 'basic' && this.#basic === undefined))
       return response
     await response.body.dump()

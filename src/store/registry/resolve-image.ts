@@ -1,7 +1,7 @@
 /** Resolves a tag or digest to the image for one system, without downloading layers. */
 import { MeshError } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
-import { formatSize, listSome } from '../../base/units.ts'
+import { truncateText } from '../../base/shortened.ts'
+import { formatSize, formatTruncatedList } from '../../base/units.ts'
 import {
   findImagesInManifest,
   platformText,
@@ -65,8 +65,8 @@ export async function resolveImage(
       ? new MeshError('MESH0608', 'it is not a container image')
       : new MeshError(
           'MESH0608',
-          `it has no image for ${system}, only for ${listSome(
-            others.map((one) => JSON.stringify(shortened(one, PLATFORM_CHARS_MAX))),
+          `it has no image for ${system}, only for ${formatTruncatedList(
+            others.map((one) => JSON.stringify(truncateText(one, PLATFORM_CHARS_MAX))),
             PLATFORMS_SHOWN_MAX,
           )}`,
           {

@@ -7,7 +7,7 @@ import { ImageTarReader } from '../../files/image/image-tar-reader.ts'
 import { SkippedFiles } from '../../files/image/skipped-files.ts'
 import { Spool } from '../../files/image/spool.ts'
 import type { IngestedBlob } from '../../files/ingest.ts'
-import type { Content } from '../../files/oci/content.ts'
+import type { OciBlob } from '../../files/oci/content.ts'
 import type { ContainerImage } from '../../files/oci/manifests.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -16,7 +16,7 @@ import type { PullProgress } from '../../wire/images/image-pull.ts'
 import type { PutImageRequest } from '../../wire/images/images.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import type { FsBlobStore } from '../fs-blob-store.ts'
-import { readerOf } from '../read-blob.ts'
+import { blobReadFunctionOf } from '../read-blob.ts'
 
 /** Maximum number of entries in a pulled image. Lower than for `mesh image put`, as the daemon holds them in memory. */
 const PULLED_ENTRIES_MAX = 1_000_000
@@ -85,7 +85,12 @@ export async function storeImage(
     signal.throwIfAborted()
     await store.put(ref.size > WHOLE_BYTES_MAX ? open() : await collectBytes(open(), ref.size), ref)
   })
-  const described = await describeImage(readerOf(store), entry, undefined, system ?? 'any')
+  const described = await describeImage(
+    blobReadFunctionOf(store),
+    entry,
+    undefined,
+    system ?? 'any',
+  )
   const lease = held.move()
   return {
     described: { ...described, ...(Object.keys(env).length === 0 ? {} : { env }) },
@@ -94,7 +99,7 @@ export async function storeImage(
   }
 }
 
-const counted = (layer: Content, progress: PullProgress): Content => ({
+const counted = (layer: OciBlob, progress: PullProgress): OciBlob => ({
   ...layer,
   async *open() {
     for await (const piece of layer.open()) {

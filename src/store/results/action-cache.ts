@@ -25,11 +25,11 @@ import {
   type SignedEntriesDeps,
 } from '../caches/signed-entries.ts'
 import {
-  isWithdrawn,
-  Withdrawals,
+  isResultWithdrawn,
+  ResultWithdrawals,
   WITHDRAWALS_KEY,
   mergeWithdrawals,
-  type Withdrawal,
+  type ResultWithdrawal,
 } from './withdrawals.ts'
 
 export interface CachedResult {
@@ -41,7 +41,7 @@ export interface CachedResult {
 export type Revocations = Pick<TrustStore, 'revocations' | 'revocationOf'> | undefined
 
 /** Returns false if the result was built after its builder's revocation took effect. */
-export function isTrusted(book: Revocations, result: ActionResult): boolean {
+export function isResultTrusted(book: Revocations, result: ActionResult): boolean {
   const revocation = book?.revocationOf(result.builder.peerId)
   return revocation === undefined || latestBuildTimeWall(result) < revocation.sinceWallMs
 }
@@ -50,15 +50,15 @@ interface ActionCacheDeps extends SignedEntriesDeps {
   readonly book: Revocations
   /** The root's durable record of invalidated and recently replaced results, which other replicas may miss. */
   readonly state: {
-    readonly withdrawals: Withdrawal[]
+    readonly withdrawals: ResultWithdrawal[]
     readonly replaced: ReadonlyMap<Digest, number>
     addReplaced(entries: readonly CacheEntry[]): Promise<void>
-    setWithdrawals(marks: Withdrawal[]): Promise<void>
+    setWithdrawals(marks: ResultWithdrawal[]): Promise<void>
   }
 }
 
 /** Builds a lookup of the jobs' results. It also reads the invalidation list, so that the list is not evicted first. */
-export const queryOfJobs = (jobKeys: readonly Digest[]): EntryQuery => ({
+export const cacheQueryForJobs = (jobKeys: readonly Digest[]): EntryQuery => ({
   keys: [WITHDRAWALS_KEY],
   groups: jobKeys,
 })
@@ -94,7 +94,7 @@ export class ActionCache {
     jobKeys: readonly Digest[],
     received?: readonly CacheEntry[],
   ): Promise<ReadonlyMap<Digest, readonly CachedResult[]>> {
-    const query = queryOfJobs(jobKeys)
+    const query = cacheQueryForJobs(jobKeys)
     const found = await (received
       ? this.entries.findWith(query, received)
       : this.entries.find(query))
@@ -122,7 +122,8 @@ export class ActionCache {
       seen.add(key)
       const signed = decodeSignedResult(inline)
       const result = decodeUnverifiedResult(signed)
-      const isValid = isTrusted(book, result) && !isWithdrawn(marks, result, writtenAtWallMs)
+      const isValid =
+        isResultTrusted(book, result) && !isResultWithdrawn(marks, result, writtenAtWallMs)
       return isValid && !this.isLost(result) ? [{ signed, result }] : []
     })
   }
@@ -141,7 +142,7 @@ export class ActionCache {
     )
     if (replaced.length === 0) return
     const contents = new Map(all.map(({ result }) => [result.action, [result.outputs, result.log]]))
-    const marks = replaced.flatMap(({ key, inline, writtenAtWallMs }): Withdrawal[] => {
+    const marks = replaced.flatMap(({ key, inline, writtenAtWallMs }): ResultWithdrawal[] => {
       const old = decodeUnverifiedResult(decodeSignedResult(inline))
       if (isDeepStrictEqual([old.outputs, old.log], contents.get(key))) return []
       const during = { sinceWallMs: old.endedAtWallMs, untilWallMs: old.endedAtWallMs }
@@ -163,13 +164,17 @@ export class ActionCache {
       holds(
         () =>
           group !== undefined &&
-          isWithdrawn(marks, decodeUnverifiedResult(decodeSignedResult(inline)), writtenAtWallMs),
+          isResultWithdrawn(
+            marks,
+            decodeUnverifiedResult(decodeSignedResult(inline)),
+            writtenAtWallMs,
+          ),
       ),
     )
   }
 
   /** Merges the durable and the replicated list of invalidated results. Either may be incomplete after a fail-over. */
-  async publishWithdrawals(added: readonly Withdrawal[] = []): Promise<void> {
+  async publishWithdrawals(added: readonly ResultWithdrawal[] = []): Promise<void> {
     const { state } = this.#deps
     const found = await this.entries.find({ keys: [WITHDRAWALS_KEY] }, { mayWait: false })
     const published = found.filter((entry) => this.entries.isOwn(entry)).flatMap(marksIn)
@@ -177,13 +182,13 @@ export class ActionCache {
     if (marks !== state.withdrawals || added.length > 0) await state.setWithdrawals(marks)
     if (marks.length > 0)
       await this.entries.put([
-        { key: WITHDRAWALS_KEY, inline: encodeObject(Withdrawals, state.withdrawals) },
+        { key: WITHDRAWALS_KEY, inline: encodeObject(ResultWithdrawals, state.withdrawals) },
       ])
   }
 }
 
-const marksIn = ({ key, inline }: InlineEntry): Withdrawal[] =>
-  key === WITHDRAWALS_KEY ? decodeObject(Withdrawals, inline, 'withdrawals of results') : []
+const marksIn = ({ key, inline }: InlineEntry): ResultWithdrawal[] =>
+  key === WITHDRAWALS_KEY ? decodeObject(ResultWithdrawals, inline, 'withdrawals of results') : []
 
 const isSound = ({ key, inline }: InlineEntry): boolean =>
   holds(

@@ -2,11 +2,11 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { decodeUnverifiedResult, decodeSignedResult } from '../../wire/jobs/result.ts'
-import { SKEW_MS } from '../../wire/trust/handshake.ts'
-import type { OldFormat } from '../caches/migration.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
+import type { LegacyDatabaseFormat } from '../caches/migration.ts'
 import { unpackDigests, digestToRowKey } from '../caches/row-store.ts'
 
-export const OLD_RESULTS: OldFormat = {
+export const LEGACY_ACTION_CACHE_FORMAT: LegacyDatabaseFormat = {
   prefix: 'a',
   rowsFor({ keys = [], groups = [] }, rows) {
     const actionsOf = (job: Digest): Digest[] => unpackDigests(rows.get(`j${digestToRowKey(job)}`))
@@ -18,7 +18,7 @@ export const OLD_RESULTS: OldFormat = {
       throw new MeshError('MESH0210', 'the result has no countersignature')
     const { action, jobKey, endedAtWallMs } = decodeUnverifiedResult(signed)
     // Backdate the entry: the builder's clock may be ahead, and later results of another root must win.
-    const writtenAtWallMs = Math.max(0, endedAtWallMs - SKEW_MS)
+    const writtenAtWallMs = Math.max(0, endedAtWallMs - CLOCK_SKEW_MS_MAX)
     return { key: action, group: jobKey, inline: new Uint8Array(bytes), writtenAtWallMs }
   },
 }

@@ -13,17 +13,17 @@ const WITHDRAWALS_MAX = 128
 /** Key of the cache entry that replicates the list of result invalidations. */
 export const WITHDRAWALS_KEY = sha256('withdrawals')
 
-const Withdrawal = Invalidation.extend({
+const ResultWithdrawal = Invalidation.extend({
   /** The node whose results are invalid; null for all nodes. */
   builder: text(256).nullable(),
   /** Time of the invalidation; results written at or after it stay valid. */
   atWallMs: WallMs,
 })
-export type Withdrawal = z.infer<typeof Withdrawal>
-export const Withdrawals = z.array(Withdrawal).max(WITHDRAWALS_MAX)
+export type ResultWithdrawal = z.infer<typeof ResultWithdrawal>
+export const ResultWithdrawals = z.array(ResultWithdrawal).max(WITHDRAWALS_MAX)
 
-export function isWithdrawn(
-  marks: readonly Withdrawal[],
+export function isResultWithdrawn(
+  marks: readonly ResultWithdrawal[],
   { builder, endedAtWallMs, usage }: ActionResult,
   writtenAtWallMs: number,
 ): boolean {
@@ -36,14 +36,17 @@ export function isWithdrawn(
   )
 }
 
-const covers = (wide: Withdrawal, mark: Withdrawal): boolean =>
+const covers = (wide: ResultWithdrawal, mark: ResultWithdrawal): boolean =>
   (wide.builder ?? mark.builder) === mark.builder &&
   wide.atWallMs >= mark.atWallMs &&
   wide.sinceWallMs <= mark.sinceWallMs &&
   wide.untilWallMs >= mark.untilWallMs
 
 /** Adds invalidations; returns `known` itself if it covers them. At the limit, merges two, which only costs hits. */
-export function mergeWithdrawals(known: Withdrawal[], more: readonly Withdrawal[]): Withdrawal[] {
+export function mergeWithdrawals(
+  known: ResultWithdrawal[],
+  more: readonly ResultWithdrawal[],
+): ResultWithdrawal[] {
   return more.reduce(
     (marks, mark) => (marks.some((wide) => covers(wide, mark)) ? marks : bounded([...marks, mark])),
     known,
@@ -51,7 +54,7 @@ export function mergeWithdrawals(known: Withdrawal[], more: readonly Withdrawal[
 }
 
 /** Shortens the list to its limit. Merges within one builder first, so no worker can invalidate others' results. */
-function bounded(marks: Withdrawal[]): Withdrawal[] {
+function bounded(marks: ResultWithdrawal[]): ResultWithdrawal[] {
   if (marks.length <= WITHDRAWALS_MAX) return marks
   const [most = []] = [...Map.groupBy(marks, ({ builder }) => builder).values()].toSorted(
     (a, b) => b.length - a.length,

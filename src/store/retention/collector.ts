@@ -9,20 +9,20 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import type { BlobRecord } from '../blob-record.ts'
 import {
-  bucketOf,
+  roundLastUseTime,
   EVICTION_GRACE_MS,
-  classOf,
+  retentionClassOf,
   isEvictable,
   planGc,
   GcHistogram,
   type BlobTotals,
-  type BlobClass,
+  type RetentionClass,
   type GcPlan,
   type GcRules,
 } from './gc-plan.ts'
 import type { RetainedEntry } from './retained-entry.ts'
-import type { Leases } from './leases.ts'
-import { Marker, type ReadBlob } from './marks.ts'
+import type { BlobLeases } from './leases.ts'
+import { GcTreeMarker, type ReadBlob } from './marks.ts'
 import type { Pins } from './pins.ts'
 
 /** Number of blobs evicted per batch; small enough not to delay readers. */
@@ -42,29 +42,29 @@ export type RetainedRef = Pick<RetainedEntry, 'digest' | 'kind'>
 export type DropReason = 'evicted' | 'moved' | 'displaced'
 
 interface Marking {
-  readonly pinned: Marker
-  readonly leased: Marker
+  readonly pinned: GcTreeMarker
+  readonly leased: GcTreeMarker
 }
 
-export interface CollectorDeps {
+export interface BlobGarbageCollectorDeps {
   readonly log: Logger
   readonly index: BlobIndex
   readonly pins: Pins
-  readonly leases: Leases
+  readonly leases: BlobLeases
   readonly useTimeMs: () => number
   readonly read: ReadBlob
   /** Removes blobs; they leave the index synchronously. */
   readonly remove: (digests: readonly Digest[], reason: 'evicted' | 'moved') => Promise<void>
 }
 
-export class Collector {
-  readonly #deps: CollectorDeps
+export class BlobGarbageCollector {
+  readonly #deps: BlobGarbageCollectorDeps
   readonly #recentMs: number
   #marking: Marking | undefined
   /** Pins and leases added during the collection that are not yet marked. */
   #added: { readonly entry: RetainedEntry; readonly as: 'pinned' | 'leased' }[] = []
 
-  constructor(deps: CollectorDeps, options: { readonly recentMs: number }) {
+  constructor(deps: BlobGarbageCollectorDeps, options: { readonly recentMs: number }) {
     this.#deps = deps
     this.#recentMs = options.recentMs
   }
@@ -121,7 +121,7 @@ export class Collector {
     const marking = await this.#mark()
     try {
       const candidates: Digest[] = []
-      const marker = new Marker({ read, onMark: (digest) => void candidates.push(digest) })
+      const marker = new GcTreeMarker({ read, onMark: (digest) => void candidates.push(digest) })
       for (const entry of entries) await marker.mark(entry)
       let dropped: BlobTotals = { count: 0, bytes: 0 }
       for (let at = 0; at < candidates.length; at += EVICT_BATCH) {
@@ -147,7 +147,7 @@ export class Collector {
 
   async #mark(): Promise<Marking> {
     const { pins, leases, read } = this.#deps
-    const marking = { pinned: new Marker({ read }), leased: new Marker({ read }) }
+    const marking = { pinned: new GcTreeMarker({ read }), leased: new GcTreeMarker({ read }) }
     this.#marking = marking
     for (const pin of pins.list()) await marking.pinned.mark(pin)
     // Entries added during the walk are queued in `#added`.
@@ -181,7 +181,7 @@ export class Collector {
     for await (const batch of this.#deps.index.scan()) {
       signal.throwIfAborted()
       for (const [digest, record] of batch) {
-        const bucketMs = bucketOf(record.usedAtMs, rules.nowMs)
+        const bucketMs = roundLastUseTime(record.usedAtMs, rules.nowMs)
         if (bucketMs > allBeforeMs || (bucketMs === allBeforeMs && partLeftBytes <= 0)) continue
         if (!isEvictable(this.#classOf(digest, record, rules), record.usedAtMs, rules)) continue
         if (bucketMs === allBeforeMs) partLeftBytes -= record.sizeBytes
@@ -195,8 +195,8 @@ export class Collector {
     return evicted
   }
 
-  #classOf(digest: Digest, { usedAtMs }: BlobRecord, rules: GcRules): BlobClass {
-    return classOf(
+  #classOf(digest: Digest, { usedAtMs }: BlobRecord, rules: GcRules): RetentionClass {
+    return retentionClassOf(
       {
         isPinned: this.#marking?.pinned.marks.has(digest) ?? true,
         isLeased: this.#marking?.leased.marks.has(digest) ?? true,

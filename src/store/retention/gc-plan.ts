@@ -6,12 +6,12 @@
  */
 
 /** Reason for keeping a blob, strongest first; `idle` blobs can always be evicted. */
-export type BlobClass = 'pinned' | 'leased' | 'recent' | 'idle'
+export type RetentionClass = 'pinned' | 'leased' | 'recent' | 'idle'
 
 /** Blobs used within this time may still be in use and are never evicted. Exceeds the last-use granularity. */
 export const EVICTION_GRACE_MS = 2 * 60_000
 /** Blobs used within this time are evicted only when the disk is low on space. */
-export const RECENT_MS = 60 * 60_000
+export const RECENTLY_USED_MS = 60 * 60_000
 
 const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
@@ -36,29 +36,29 @@ export interface BlobRetention {
   readonly usedAtMs: number
 }
 
-export function classOf(
+export function retentionClassOf(
   { isPinned, isLeased, usedAtMs }: BlobRetention,
   rules: GcRules,
-): BlobClass {
+): RetentionClass {
   if (isPinned) return 'pinned'
   if (isLeased) return 'leased'
   return rules.nowMs - usedAtMs < Math.max(rules.recentMs, EVICTION_GRACE_MS) ? 'recent' : 'idle'
 }
 
-export function isEvictable(blobClass: BlobClass, usedAtMs: number, rules: GcRules): boolean {
+export function isEvictable(blobClass: RetentionClass, usedAtMs: number, rules: GcRules): boolean {
   if (blobClass === 'idle') return true
   return blobClass === 'recent' && rules.takesRecent && rules.nowMs - usedAtMs >= EVICTION_GRACE_MS
 }
 
 /** Rounds a last-use time down to the minute, or to the hour after a day. Order within a bucket is arbitrary. */
-export function bucketOf(usedAtMs: number, nowMs: number): number {
+export function roundLastUseTime(usedAtMs: number, nowMs: number): number {
   const stepMs = nowMs - usedAtMs < DAY_MS ? MINUTE_MS : HOUR_MS
   return Math.floor(usedAtMs / stepMs) * stepMs
 }
 
 /** Blob totals by retention class and by time of last use. */
 export class GcHistogram {
-  readonly amounts: Record<BlobClass, BlobTotals> = {
+  readonly amounts: Record<RetentionClass, BlobTotals> = {
     pinned: NONE,
     leased: NONE,
     recent: NONE,
@@ -72,11 +72,11 @@ export class GcHistogram {
     this.rules = rules
   }
 
-  add(blobClass: BlobClass, sizeBytes: number, usedAtMs: number): void {
+  add(blobClass: RetentionClass, sizeBytes: number, usedAtMs: number): void {
     const blob = { count: 1, bytes: sizeBytes }
     this.amounts[blobClass] = plus(this.amounts[blobClass], blob)
     if (!isEvictable(blobClass, usedAtMs, this.rules)) return
-    const bucket = bucketOf(usedAtMs, this.rules.nowMs)
+    const bucket = roundLastUseTime(usedAtMs, this.rules.nowMs)
     this.ages.set(bucket, plus(this.ages.get(bucket) ?? NONE, blob))
   }
 }
@@ -89,7 +89,7 @@ export interface GcPlan {
   readonly allBeforeMs: number
   /** Bytes to evict from the histogram bucket at the cutoff time. */
   readonly partBytes: number
-  readonly classes: Readonly<Record<BlobClass, BlobTotals>>
+  readonly classes: Readonly<Record<RetentionClass, BlobTotals>>
   /** Requested bytes that cannot be freed. */
   readonly shortBytes: number
 }

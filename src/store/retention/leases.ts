@@ -25,7 +25,7 @@ interface Held {
   endsAtMs: number
 }
 
-export class Leases {
+export class BlobLeases {
   readonly #clock: Clock
   readonly #onAdded: (entry: RetainedEntry) => void
   readonly #entriesMax: number

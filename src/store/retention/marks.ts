@@ -13,7 +13,7 @@ const SLOTS_MAX = 1 << 26
  * A set of 8-byte digest prefixes, about 16 bytes per entry. A collision only keeps a blob needlessly. Once the table
  * is full, every digest counts as marked.
  */
-export class Marks {
+export class GcMarkSet {
   #slots = new BigUint64Array(SLOTS_MIN)
   #count = 0
   #isFull = false
@@ -64,9 +64,9 @@ const fingerprintOf = (digest: Digest): bigint => BigInt(`0x${digest.slice(0, 16
 export type ReadBlob = (digest: Digest, bytesMax: number) => Promise<Uint8Array | undefined>
 
 /** Marks pinned or leased entries and all their contents as live. Walks each tree once. */
-export class Marker {
-  readonly marks = new Marks()
-  readonly #walked = new Marks()
+export class GcTreeMarker {
+  readonly marks = new GcMarkSet()
+  readonly #walked = new GcMarkSet()
   readonly #read: ReadBlob
   readonly #onMark: (digest: Digest) => void
 

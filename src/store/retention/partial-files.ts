@@ -8,7 +8,7 @@ import { readdirOrEmpty } from '../fs/layout.ts'
 const BLOCK_BYTES = 512
 const DATA = '.data'
 
-export class PartialFiles {
+export class PartialDownloadUsage {
   readonly #directory: string
   /** Size by file name, as last measured. */
   #bytes = new Map<string, number>()

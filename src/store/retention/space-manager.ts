@@ -9,7 +9,7 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { DropReason, GcReport, GcRequest, RetainedRef } from './collector.ts'
 import type { BlobTotals } from './gc-plan.ts'
 import { Listeners } from './listeners.ts'
-import type { Reservation, Space, SpaceMeter } from './space.ts'
+import type { Reservation, StoreSpaceReport, SpaceMeter } from './space.ts'
 
 const CHECK_MS = 30_000
 /** Minimum interval between checks triggered by writes. */
@@ -59,7 +59,7 @@ export class SpaceManager implements AsyncDisposable {
     this.#timer = this.#deps.clock.setTimer(CHECK_MS, () => this.start())
   }
 
-  space(): Space {
+  space(): StoreSpaceReport {
     return this.#deps.meter.space()
   }
 

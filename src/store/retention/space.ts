@@ -22,7 +22,7 @@ const FLOOR_SHARE = 0.05
 const FLOOR_BYTES = 10 * 1024 ** 3
 const FLOOR_SHARE_MAX = 0.25
 
-export interface Space {
+export interface StoreSpaceReport {
   /** When full, the node should accept no new jobs; running jobs may still store their results. */
   readonly state: 'ok' | 'full'
   readonly usedBytes: number
@@ -49,7 +49,7 @@ export interface Reservation extends Disposable {
 }
 
 /** Bytes to evict in order to satisfy the quota, and the free-space floor. */
-export interface Pressure {
+export interface BytesToEvict {
   readonly quotaBytes: number
   readonly floorBytes: number
 }
@@ -58,13 +58,13 @@ export class SpaceMeter {
   readonly #measure: () => Promise<DiskSpace>
   readonly #stored: () => number
   readonly #limits: SpaceLimits
-  readonly changes = new Listeners<Space>()
+  readonly changes = new Listeners<StoreSpaceReport>()
   #disk: DiskSpace
   #writtenBytes = 0
   /** Value of `#writtenBytes` at the last disk measurement. */
   #measuredBytes = 0
   #reservedBytes = 0
-  #state: Space['state'] = 'ok'
+  #state: StoreSpaceReport['state'] = 'ok'
   freeableBytes = 0
 
   constructor(
@@ -80,7 +80,7 @@ export class SpaceMeter {
     this.#disk = limits.disk
   }
 
-  space(): Space {
+  space(): StoreSpaceReport {
     return {
       state: this.#state,
       usedBytes: this.#stored(),
@@ -118,7 +118,7 @@ export class SpaceMeter {
     }
   }
 
-  pressure(): Pressure {
+  pressure(): BytesToEvict {
     const { quotaBytes = Infinity } = this.#limits
     const claimed = this.#stored() + this.#reservedBytes
     const left = this.#freeBytes - this.#reservedBytes

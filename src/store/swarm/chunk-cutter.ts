@@ -3,7 +3,7 @@ import type { Clock } from '../../base/clock.ts'
 import { CHUNK_BYTES_MAX, type Chunk } from '../../wire/blobs/chunk-list.ts'
 import { SourceError } from '../blob-source.ts'
 
-export class ChunkCutter {
+export class ChunkStreamSplitter {
   readonly #clock: Clock
   readonly #chunks: readonly Chunk[]
   /** Buffer pool. Allocating a buffer per chunk would cost more than hashing it. */

@@ -65,18 +65,18 @@ interface Supplier {
   failures: number
 }
 
-export function requestBytesFor(sizeBytes: number, neighbourCount: number): number {
+export function chunkRequestSizeFor(sizeBytes: number, neighbourCount: number): number {
   return Math.min(
     UNIT_BYTES_MAX,
     Math.max(UNIT_BYTES_MIN, sizeBytes / (UNITS_PER_NEIGHBOUR * neighbourCount)),
   )
 }
 
-export class Picker {
+export class ChunkPicker {
   readonly #random: Random
   readonly #lengths: readonly number[]
   readonly #sizeBytes: number
-  /** Local chunks. `SwarmCore` updates this shared set before calling `got`. */
+  /** Local chunks. `SwarmStateMachine` updates this shared set before calling `got`. */
   readonly #have: ChunkSet
   readonly #suppliers = new Map<string, Supplier>()
   /** Per chunk, the number of pending requests, and of members that have it. */
@@ -301,7 +301,7 @@ export class Picker {
     }
     return best === undefined
       ? undefined
-      : this.#extend(supplier, best, requestBytesFor(this.#sizeBytes, this.#suppliers.size))
+      : this.#extend(supplier, best, chunkRequestSizeFor(this.#sizeBytes, this.#suppliers.size))
   }
 
   /** Extends a run over adjacent wanted chunks that are no more common than the first. */

@@ -9,7 +9,7 @@
  */
 import { randomFraction, type Random } from '../../base/random.ts'
 import { ChunkSet } from './chunk-set.ts'
-import { requestBytesFor } from './picker.ts'
+import { chunkRequestSizeFor } from './picker.ts'
 
 /** Bounds on the window of bytes offered to a neighbour but not yet taken. The window is twice what was last taken. */
 const AHEAD_UNITS_MIN = 1
@@ -63,7 +63,7 @@ export class SuperSeeding {
     this.#lengths = options.lengths
     this.#unseenBytes = options.lengths.reduce((sum, length) => sum + length, 0)
     this.#sizeBytes = this.#unseenBytes
-    this.#unitBytes = requestBytesFor(this.#sizeBytes, CROWD)
+    this.#unitBytes = chunkRequestSizeFor(this.#sizeBytes, CROWD)
     this.#out = new Uint16Array(options.lengths.length)
   }
 
@@ -225,7 +225,10 @@ export class SuperSeeding {
     const share = group === undefined ? this.#unseenBytes / this.#viewers.size : Infinity
     const aheadBytesMax = Math.max(this.#unitBytes, Math.min(viewer.aheadBytesMax, share))
     const added: number[] = []
-    const runBytes = Math.min(aheadBytesMax, requestBytesFor(this.#sizeBytes, this.#viewers.size))
+    const runBytes = Math.min(
+      aheadBytesMax,
+      chunkRequestSizeFor(this.#sizeBytes, this.#viewers.size),
+    )
     while (viewer.aheadBytes < aheadBytesMax) {
       const run = this.#nextRun(viewer, group, runBytes)
       if (run.length === 0) break

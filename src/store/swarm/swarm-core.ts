@@ -8,7 +8,7 @@
 import { randomFraction, type Random } from '../../base/random.ts'
 import { PeerCandidates } from './peer-candidates.ts'
 import { ChunkSet } from './chunk-set.ts'
-import { Picker, type ChunkRequestEffect, type ChunkRequestOutcome } from './picker.ts'
+import { ChunkPicker, type ChunkRequestEffect, type ChunkRequestOutcome } from './picker.ts'
 import { SuperSeeding } from './super-seeding.ts'
 
 /** Maximum number of members that a node exchanges chunks with; rejected peers retry later. */
@@ -38,10 +38,10 @@ interface Member {
   toldAtMs: number
 }
 
-export class SwarmCore {
+export class SwarmStateMachine {
   readonly have: ChunkSet
   readonly #random: Random
-  readonly #picker: Picker
+  readonly #picker: ChunkPicker
   readonly #reveals: SuperSeeding | undefined
   readonly #acquaintances = new PeerCandidates()
   readonly #members = new Map<string, Member>()
@@ -57,7 +57,7 @@ export class SwarmCore {
   ) {
     this.#random = deps.random
     this.have = options.have
-    this.#picker = new Picker(deps, options)
+    this.#picker = new ChunkPicker(deps, options)
     this.#reveals = options.have.isFull ? new SuperSeeding(deps, options) : undefined
   }
 

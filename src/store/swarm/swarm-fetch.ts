@@ -8,15 +8,20 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { FEATURE_SWARM } from '../../wire/blobs/cas-messages.ts'
-import { RangeUnsupportedError, SourceError, STALL_MS, type BlobSource } from '../blob-source.ts'
+import {
+  RangeUnsupportedError,
+  SourceError,
+  STALL_TIMEOUT_MS,
+  type BlobSource,
+} from '../blob-source.ts'
 import { streamFromSources } from '../fetch/source-race.ts'
 import type { SourceHealth } from '../fetch/source-health.ts'
 import { asSourceError, SourceQueue } from '../fetch/source-queue.ts'
 import type { PartialBlob } from '../partial/partial-blobs.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
-import { ByteWindow } from '../byte-window.ts'
+import { WeightedSemaphore } from '../byte-window.ts'
 import { awaitWithTimeout } from '../stall-limit.ts'
-import { ChunkCutter } from './chunk-cutter.ts'
+import { ChunkStreamSplitter } from './chunk-cutter.ts'
 import type { ChunkRequestOutcome, ChunkRun } from './picker.ts'
 import type { SwarmDownloader, Swarm } from './swarm.ts'
 import type { SwarmEffect } from './swarm-core.ts'
@@ -24,7 +29,7 @@ import type { SwarmPeer, SwarmPeers } from './swarm-peer.ts'
 
 /** Maximum number of non-swarm sources used concurrently. */
 const SOURCES_MAX = 4
-/** More sources are added after this long without data; after STALL_MS if the swarm has members. */
+/** More sources are added after this long without data; after STALL_TIMEOUT_MS if the swarm has members. */
 const HEDGE_MS = 250
 const SLOW_BYTES_PER_S = 64 * 1024
 const SLOW_AFTER_MS = 2_000
@@ -70,8 +75,8 @@ export class SwarmFetch implements SwarmDownloader {
   readonly #sources = new Map<string, BlobSource>()
   readonly #liars: CorruptPeers
   readonly #asks = new Map<number, AbortController>()
-  readonly #writeRoom = new ByteWindow({ bytesMax: WRITES_MAX })
-  readonly #cutter: ChunkCutter
+  readonly #writeRoom = new WeightedSemaphore({ bytesMax: WRITES_MAX })
+  readonly #cutter: ChunkStreamSplitter
   /** The sender of each chunk being written. */
   readonly #writing = new Map<number, string>()
   #stages: SwarmFetchOptions['stages']
@@ -107,7 +112,7 @@ export class SwarmFetch implements SwarmDownloader {
     this.#stages = options.stages
     this.#signal = AbortSignal.any([options.signal, this.#leaving.signal])
     this.#progressAtMs = this.#openedAtMs = this.#paceAtMs = deps.clock.nowMs()
-    this.#cutter = new ChunkCutter(deps, parts.partial.list.chunks)
+    this.#cutter = new ChunkStreamSplitter(deps, parts.partial.list.chunks)
   }
 
   /** Runs the fetch. Throws the signal's reason, or MESH0503 on a full disk. */
@@ -193,7 +198,7 @@ export class SwarmFetch implements SwarmDownloader {
       this.#openedAtMs += lateMs
       this.#paceAtMs += lateMs
       const idleMs = nowMs - Math.max(this.#progressAtMs, this.#openedAtMs)
-      const patienceMs = this.#swarm.core.memberCount > 0 ? STALL_MS : HEDGE_MS
+      const patienceMs = this.#swarm.core.memberCount > 0 ? STALL_TIMEOUT_MS : HEDGE_MS
       let isSlow = false
       if (nowMs - this.#paceAtMs >= SLOW_AFTER_MS) {
         isSlow = this.#paceBytes * 1000 < SLOW_BYTES_PER_S * (nowMs - this.#paceAtMs)
@@ -292,10 +297,11 @@ export class SwarmFetch implements SwarmDownloader {
     const { clock, log } = this.#deps
     try {
       const link = await peer?.link(this.#signal)
-      const late = (): Error => new SourceError('stalled', `said nothing for ${STALL_MS / 1000} s`)
+      const late = (): Error =>
+        new SourceError('stalled', `said nothing for ${STALL_TIMEOUT_MS / 1000} s`)
       const takesPart =
         link !== undefined &&
-        (await awaitWithTimeout(clock, link.supports(FEATURE_SWARM), STALL_MS, late))
+        (await awaitWithTimeout(clock, link.supports(FEATURE_SWARM), STALL_TIMEOUT_MS, late))
       if (this.#signal.aborted) return
       if (takesPart) {
         void link.bulk()

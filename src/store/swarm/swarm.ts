@@ -1,14 +1,14 @@
 /**
- * One blob's swarm: executes the effects of `SwarmCore` over the members' links. A complete node stays as long as any
+ * One blob's swarm: executes the effects of `SwarmStateMachine` over the members' links. A complete node stays as long as any
  * member is incomplete.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { Chunk, ChunkList } from '../../wire/blobs/chunk-list.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { SwarmLink, SwarmMessage } from '../cas/swarm-handler.ts'
+import type { SwarmPeerConnection, SwarmMessage } from '../cas/swarm-handler.ts'
 import { ChunkSet } from './chunk-set.ts'
-import { SwarmCore, type ChunkAnnouncement, type SwarmEffect } from './swarm-core.ts'
+import { SwarmStateMachine, type ChunkAnnouncement, type SwarmEffect } from './swarm-core.ts'
 
 /** A join counts as refused after this long without a response. */
 const JOIN_MS = 5_000
@@ -23,19 +23,19 @@ export interface SwarmDownloader {
 }
 
 interface Joining {
-  readonly link: SwarmLink
+  readonly link: SwarmPeerConnection
   /** Number of chunks that had been received when the join message was sent. */
   readonly toldCount: number
   readonly timer: Timer
 }
 
 export class Swarm {
-  readonly core: SwarmCore
+  readonly core: SwarmStateMachine
   readonly list: ChunkList
   readonly #listDigest: Digest
   readonly #clock: Clock
   readonly #onIdle: (swarm: Swarm) => void
-  readonly #links = new Map<string, SwarmLink>()
+  readonly #links = new Map<string, SwarmPeerConnection>()
   readonly #joining = new Map<string, Joining>()
   /** The members that are seeds, each with the list of neighbours that it was sent last. */
   readonly #seeds = new Map<string, string | undefined>()
@@ -56,7 +56,7 @@ export class Swarm {
   ) {
     const { list, listDigest, have, onIdle } = options
     const lengths = list.chunks.map(({ length }) => length)
-    this.core = new SwarmCore(deps, { lengths, have })
+    this.core = new SwarmStateMachine(deps, { lengths, have })
     this.list = list
     this.#listDigest = listDigest
     this.#clock = deps.clock
@@ -67,7 +67,7 @@ export class Swarm {
     return this.#joining.size > 0
   }
 
-  linkOf(peerId: string): SwarmLink | undefined {
+  linkOf(peerId: string): SwarmPeerConnection | undefined {
     return this.#links.get(peerId)
   }
 
@@ -83,7 +83,7 @@ export class Swarm {
     }
   }
 
-  join(link: SwarmLink): void {
+  join(link: SwarmPeerConnection): void {
     // The peer may have joined us while the link was opening.
     if (this.core.hasMember(link.peerId)) return
     const { digest, size } = this.list
@@ -93,7 +93,7 @@ export class Swarm {
     link.tell({ type: 'join', digest, size, list: this.#listDigest, bitmap })
   }
 
-  receive(message: SwarmMessage, from: SwarmLink): void {
+  receive(message: SwarmMessage, from: SwarmPeerConnection): void {
     switch (message.type) {
       case 'join':
         this.#onJoin(message, from)
@@ -114,7 +114,7 @@ export class Swarm {
     this.step()
   }
 
-  #onJoin(message: Extract<SwarmMessage, { type: 'join' }>, from: SwarmLink): void {
+  #onJoin(message: Extract<SwarmMessage, { type: 'join' }>, from: SwarmPeerConnection): void {
     const { peerId } = from
     const { digest, size } = this.list
     // Chunks can be exchanged only if size and chunk list match.
@@ -130,7 +130,7 @@ export class Swarm {
     else from.tell({ type: 'leave', digest })
   }
 
-  #onBits(bits: ChunkAnnouncement, from: SwarmLink): void {
+  #onBits(bits: ChunkAnnouncement, from: SwarmPeerConnection): void {
     const { peerId } = from
     const nowMs = this.#clock.nowMs()
     const joining = this.#joined(peerId)
@@ -157,7 +157,7 @@ export class Swarm {
     this.step()
   }
 
-  linkEnded(link: SwarmLink): void {
+  linkEnded(link: SwarmPeerConnection): void {
     if (this.#joining.get(link.peerId)?.link === link) this.#refused(link.peerId)
     if (this.#links.get(link.peerId) !== link) return
     this.#forget(link.peerId)

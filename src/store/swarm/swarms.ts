@@ -8,7 +8,7 @@ import { isDigest, sha256, type BlobRef, type Digest } from '../../wire/core/dig
 import type { BlobStore } from '../blob-store.ts'
 import type { RangeServer } from '../bulk/bulk-connection.ts'
 import type { Range } from '../bulk/frames.ts'
-import type { SwarmHandler, SwarmLink, SwarmMessage } from '../cas/swarm-handler.ts'
+import type { SwarmHandler, SwarmPeerConnection, SwarmMessage } from '../cas/swarm-handler.ts'
 import type { PartialBlob, PartialBlobs } from '../partial/partial-blobs.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { Swarm } from './swarm.ts'
@@ -133,7 +133,7 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
     return swarm
   }
 
-  receive(message: SwarmMessage, from: SwarmLink): void {
+  receive(message: SwarmMessage, from: SwarmPeerConnection): void {
     const swarm = this.#swarms.get(message.digest)
     if (swarm !== undefined) swarm.receive(message, from)
     else if (message.type === 'join') void this.#welcome(message, from)
@@ -141,7 +141,10 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
   }
 
   /** Handles a join for a blob without a swarm, by seeding the blob if it is stored. */
-  async #welcome(message: Extract<SwarmMessage, { type: 'join' }>, from: SwarmLink): Promise<void> {
+  async #welcome(
+    message: Extract<SwarmMessage, { type: 'join' }>,
+    from: SwarmPeerConnection,
+  ): Promise<void> {
     const { digest, size } = message
     let entering = this.#entering.get(digest)
     entering ??= this.#enterAsSeed({ digest, size }).finally(() => this.#entering.delete(digest))
@@ -171,7 +174,7 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
     }
   }
 
-  linkEnded(link: SwarmLink): void {
+  linkEnded(link: SwarmPeerConnection): void {
     for (const swarm of this.#swarms.values()) swarm.linkEnded(link)
   }
 

@@ -11,7 +11,7 @@ import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
-import { treeOrNone } from './tree-or-none.ts'
+import { tryDecodeTree } from './tree-or-none.ts'
 
 /** Maximum bytes read for one response, including the trees that the receiver already has. */
 const READ_BYTES_MAX = 8 * LISTINGS_BYTES_MAX
@@ -89,7 +89,7 @@ export class ListingSender {
   #decode(digest: Digest, bytes: Uint8Array | undefined): Subdirectories {
     const children = new Map<string, Digest>()
     if (bytes === undefined) return children
-    for (const { name, entry } of treeOrNone(bytes) ?? [])
+    for (const { name, entry } of tryDecodeTree(bytes) ?? [])
       if (entry.kind === 'dir') children.set(name, entry.digest)
     if (this.#cachedCount > CACHED_MAX) {
       this.#cache.clear()

@@ -3,7 +3,7 @@ import type { BatchBlob } from '../../wire/blobs/blob-batch.ts'
 import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { Tree } from '../../wire/core/tree.ts'
-import { treeOrNone } from './tree-or-none.ts'
+import { tryDecodeTree } from './tree-or-none.ts'
 
 export class ReceivedListings {
   /** Names of the sources that sent listings. */
@@ -19,7 +19,7 @@ export class ReceivedListings {
 
   /** Records a received directory listing. Ignores corrupt bytes, which the store rejects and reports. */
   add(sender: string, { ref, bytes }: BatchBlob): void {
-    const tree = sha256(bytes) === ref.digest ? treeOrNone(bytes) : undefined
+    const tree = sha256(bytes) === ref.digest ? tryDecodeTree(bytes) : undefined
     if (tree === undefined) return
     this.senders.add(sender)
     this.#expectedSizes.delete(ref.digest)

@@ -1,9 +1,9 @@
 /** Recently fetched trees. Requests name them, so that the sender can omit the directories that they contain. */
 import { BoundedMap } from '../../base/bounded-map.ts'
-import { BASES_MAX } from '../../wire/blobs/cas-messages.ts'
+import { BASE_TREES_MAX } from '../../wire/blobs/cas-messages.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 
-const PER_LIST_MAX = BASES_MAX / 3
+const PER_LIST_MAX = BASE_TREES_MAX / 3
 const SENDERS_MAX = 256
 
 export class RecentTrees {

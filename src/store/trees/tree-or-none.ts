@@ -3,7 +3,7 @@ import { hasCode } from '../../base/errors.ts'
 import { decodeTree, type Tree } from '../../wire/core/tree.ts'
 
 /** Returns undefined for a malformed listing; the tree walk reports the error later. */
-export function treeOrNone(bytes: Uint8Array): Tree | undefined {
+export function tryDecodeTree(bytes: Uint8Array): Tree | undefined {
   try {
     return decodeTree(bytes)
   } catch (error) {

@@ -4,7 +4,7 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX, type Entry, type Tree } from '../../wire/core/tree.ts'
 import {
   LARGE_TREE_BLOBS_MIN,
-  type CompleteTrees,
+  type CompleteTreeCache,
   type WalkedDirectory,
 } from '../fetch/complete-trees.ts'
 
@@ -34,7 +34,7 @@ const pathOf = ({ parent, name }: Place): string =>
 export class TreeWalk {
   /** Total size of the blobs found so far. */
   bytes = 0
-  readonly #complete: CompleteTrees | undefined
+  readonly #complete: CompleteTreeCache | undefined
   readonly #version: number
   // Directories seen so far; separate from files, since a file can have the same digest as a directory.
   readonly #directories = new Set<Digest>()
@@ -43,7 +43,7 @@ export class TreeWalk {
   readonly #found: Directory[] = []
   #hasLargePart = false
 
-  constructor(entries: readonly Entry[], complete: CompleteTrees | undefined) {
+  constructor(entries: readonly Entry[], complete: CompleteTreeCache | undefined) {
     this.#complete = complete
     this.#version = complete?.version ?? 0
     for (const entry of entries) this.#meet(entry, '', undefined)

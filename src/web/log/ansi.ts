@@ -1,6 +1,6 @@
 /** Converts ANSI colours to CSS classes, and removes all other control sequences. */
 
-export interface Run {
+export interface StyledTextRun {
   readonly text: string
   /** Space-separated CSS classes; empty for plain text. */
   readonly classes: string
@@ -24,8 +24,8 @@ interface Pen {
 const plain = (): Pen => ({ isBold: false, isDim: false, isUnderlined: false, colour: undefined })
 
 /** Splits text into runs of equal style. A style continues across lines until it is reset. */
-export function runsOf(text: string): Run[] {
-  const runs: Run[] = []
+export function parseAnsiStyles(text: string): StyledTextRun[] {
+  const runs: StyledTextRun[] = []
   const pen = plain()
   let from = 0
   const add = (to: number): void => {

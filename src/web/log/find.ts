@@ -14,7 +14,7 @@ export function* findIgnoringCase(text: string, sought: string): Generator<numbe
 }
 
 /** Yields batches of error line numbers: definite errors, or likely errors if there are none. */
-export function* errorsIn(lines: Pick<LogLines, 'search'>): Generator<readonly number[]> {
+export function* findErrorLines(lines: Pick<LogLines, 'search'>): Generator<readonly number[]> {
   for (const pattern of ERRORS) {
     let hasFound = false
     for (const piece of lines.search((text) => positionsOf(text, pattern))) {

@@ -3,13 +3,13 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { formatDuration, formatSize } from '../../base/units.ts'
 import type { Problem } from '../../wire/api/api.ts'
-import { isConnectionError, problemIn, problemOf, ApiError } from '../api.ts'
+import { isConnectionError, parseErrorResponse, problemOf, ApiError } from '../api.ts'
 import { setQuery } from '../route.ts'
 import { later } from '../time.ts'
 import { Button } from '../parts/actions.tsx'
 import { ProblemNote } from '../parts/basics.tsx'
-import { runsOf } from './ansi.ts'
-import { errorsIn, findIgnoringCase } from './find.ts'
+import { parseAnsiStyles } from './ansi.ts'
+import { findErrorLines, findIgnoringCase } from './find.ts'
 import { LogLines, type LogLine } from './log-lines.ts'
 
 /** Height of a log line; must match the style sheet. */
@@ -155,7 +155,7 @@ function Line({
       </a>
       <code>
         {stream === 'mesh' && 'mesh: '}
-        {runsOf(text).map(({ text: part, classes }, index) =>
+        {parseAnsiStyles(text).map(({ text: part, classes }, index) =>
           classes === '' ? (
             part
           ) : (
@@ -193,7 +193,7 @@ function useLog(job: string, attempt: string) {
       const query = new URLSearchParams({ attempt, offset: String(lines.position), follow: '1' })
       const answer = await fetch(`/api/jobs/${job}/log?${query}`, { signal })
       if (!answer.ok || answer.body === null)
-        throw new ApiError(problemIn(await answer.text(), answer.status))
+        throw new ApiError(parseErrorResponse(await answer.text(), answer.status))
       const reader = answer.body.getReader()
       for (;;) {
         const { done, value } = await reader.read()
@@ -333,7 +333,7 @@ function Search({
   const isErrorWanted = useRef(false)
   const toError = (): void => {
     setNone(false)
-    inTurns(errorsIn(lines), ([line], isOver) => {
+    inTurns(findErrorLines(lines), ([line], isOver) => {
       if (line !== undefined) show(line)
       else if (isOver && coming.current) isErrorWanted.current = true
       else if (isOver) setNone(true)

@@ -2,14 +2,14 @@
 import { auditNoteText } from '../../views/audit-note.ts'
 import type { Audits } from '../../wire/jobs/comparisons.ts'
 import type { AuditEntry } from '../../wire/trust/audit-entries.ts'
-import { useLive } from '../live.ts'
-import { Ago, Card, Empty, Link, Loading, ProblemNote } from '../parts/basics.tsx'
+import { useLiveResponses } from '../live.ts'
+import { TimeAgo, Card, EmptyState, Link, Loading, ProblemNote } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
 import { usePermissionCheck } from '../current-user.ts'
 
 const DEEDS_SHOWN = 500
 
-export function Audit() {
+export function AuditPage() {
   const may = usePermissionCheck()
   return (
     <>
@@ -21,7 +21,7 @@ export function Audit() {
 }
 
 function Deeds() {
-  const { answers, problem } = useLive<{ readonly deeds: readonly AuditEntry[] }>({
+  const { answers, problem } = useLiveResponses<{ readonly deeds: readonly AuditEntry[] }>({
     deeds: `/api/deeds?limit=${DEEDS_SHOWN}`,
   })
   const { deeds } = answers
@@ -31,14 +31,14 @@ function Deeds() {
       {deeds === undefined ? (
         problem === undefined && <Loading />
       ) : deeds.length === 0 ? (
-        <Empty>The audit log is empty.</Empty>
+        <EmptyState>The audit log is empty.</EmptyState>
       ) : (
         <Table
           label="Orders"
           rows={deeds.toSorted((a, b) => (a.at < b.at ? 1 : -1))}
           keyOf={({ at, by, did, to }) => `${at} ${by} ${did} ${to}`}
           columns={[
-            { title: 'When', cell: ({ at }) => <Ago atMs={Date.parse(at)} /> },
+            { title: 'When', cell: ({ at }) => <TimeAgo atMs={Date.parse(at)} /> },
             { title: 'Who', cell: ({ by }) => by },
             { title: 'Did', cell: ({ did }) => did },
             {
@@ -66,7 +66,9 @@ function Deeds() {
 }
 
 function Compared() {
-  const { answers, problem } = useLive<{ readonly audits: Audits }>({ audits: '/api/audits' })
+  const { answers, problem } = useLiveResponses<{ readonly audits: Audits }>({
+    audits: '/api/audits',
+  })
   const { audits } = answers
   if (audits === undefined)
     return problem === undefined ? <Loading /> : <ProblemNote problem={problem} />
@@ -80,7 +82,7 @@ function Compared() {
         {audited.equal} equal, {audited.different} different, {audited.failed} failed.
       </p>
       {diverged.length === 0 ? (
-        <Empty>No build gave different outputs.</Empty>
+        <EmptyState>No build gave different outputs.</EmptyState>
       ) : (
         <Table
           label="Builds that differ"
@@ -94,7 +96,11 @@ function Compared() {
             },
             { title: 'Outputs', cell: ({ outputs }) => outputs.join(', ') },
             { title: 'Machines', class: 'wide', cell: ({ nodes }) => nodes.join(', ') },
-            { title: 'Found', class: 'number', cell: ({ at }) => <Ago atMs={Date.parse(at)} /> },
+            {
+              title: 'Found',
+              class: 'number',
+              cell: ({ at }) => <TimeAgo atMs={Date.parse(at)} />,
+            },
           ]}
         />
       )}

@@ -1,42 +1,48 @@
 /** The page of a named cache: its hit rate over time by tool and by user, its size, its writers and its nodes. */
 import { useRef } from 'preact/hooks'
-import { formatLimit, formatSize, plural } from '../../base/units.ts'
+import { formatTimeLimit, formatSize, plural } from '../../base/units.ts'
 import {
   cacheRoleText,
-  entriesText,
+  entryCountText,
   hitPercent,
   hitPercents,
-  SPAN_TEXTS,
+  TIME_RANGE_LABELS,
   urlsOf,
 } from '../../views/cache-traffic.ts'
-import type { CacheDetail, Series, Span } from '../../wire/caches/caches.ts'
-import { useLive } from '../live.ts'
+import type { CacheDetail, TrafficSeries, TrafficTimeRange } from '../../wire/caches/caches.ts'
+import { useLiveResponses } from '../live.ts'
 import {
-  Ago,
+  TimeAgo,
   Card,
-  Empty,
+  EmptyState,
   Link,
   Meter,
-  Name,
+  WrappableName,
   ProblemNote,
   StateBadge,
   PagePlaceholder,
 } from '../parts/basics.tsx'
-import { FirstSteps, HitRate } from '../parts/cache-parts.tsx'
+import { CacheSetupInstructions, HitRate } from '../parts/cache-parts.tsx'
 import { Chart } from '../parts/chart.tsx'
 import { Table } from '../parts/table.tsx'
 import { setQuery } from '../route.ts'
 
 /** The time ranges, duplicated from wire/caches/caches.ts so that the dashboard does not load its schemas. */
-const SPANS = ['2h', '1d', '30d'] as const satisfies readonly Span[]
+const SPANS = ['2h', '1d', '30d'] as const satisfies readonly TrafficTimeRange[]
 /** Line colours for the busiest tools or users. The rest appear only in the table. */
 const COLOURS = ['--run', '--warn', '--good', '--kind-upload', '--bad', '--cached', '--dim']
 
 type History = CacheDetail['history']
 
-export function Cache({ name, query }: { readonly name: string; readonly query: URLSearchParams }) {
+export function CachePage({
+  name,
+  query,
+}: {
+  readonly name: string
+  readonly query: URLSearchParams
+}) {
   const span = SPANS.find((one) => one === query.get('span')) ?? '1d'
-  const { answers, problem } = useLive<{ cache: CacheDetail }>({
+  const { answers, problem } = useLiveResponses<{ cache: CacheDetail }>({
     cache: `/api/caches/${encodeURIComponent(name)}?span=${span}`,
   })
   // Keep showing the old data while another time range loads, so that the button keeps the focus.
@@ -50,7 +56,7 @@ export function Cache({ name, query }: { readonly name: string; readonly query: 
       <div class="head">
         <h1>{cache.name}</h1>
         <span class="dim">
-          created <Ago atMs={Date.parse(cache.createdAt)} /> by {cache.by}
+          created <TimeAgo atMs={Date.parse(cache.createdAt)} /> by {cache.by}
         </span>
         <span class="actions">
           <span class="choice" role="group" aria-label="Time range">
@@ -61,7 +67,7 @@ export function Cache({ name, query }: { readonly name: string; readonly query: 
                 aria-pressed={one === span}
                 onClick={() => setQuery({ span: one })}
               >
-                {SPAN_TEXTS[one]}
+                {TIME_RANGE_LABELS[one]}
               </button>
             ))}
           </span>
@@ -81,8 +87,8 @@ export function Cache({ name, query }: { readonly name: string; readonly query: 
         </Card>
       )}
       {history.tools.length === 0 ? (
-        <Card title={`No tool has used it in the last ${SPAN_TEXTS[history.span]}`}>
-          <FirstSteps name={cache.name} />
+        <Card title={`No tool has used it in the last ${TIME_RANGE_LABELS[history.span]}`}>
+          <CacheSetupInstructions name={cache.name} />
         </Card>
       ) : (
         <>
@@ -123,7 +129,7 @@ function Tiles({ cache }: { readonly cache: CacheDetail }) {
       <li>
         <span>Entries</span>
         <b>{cache.entries}</b>
-        <small>evicted if unused for {formatLimit(cache.ageMs)}</small>
+        <small>evicted if unused for {formatTimeLimit(cache.ageMs)}</small>
       </li>
       <li>
         <span>Read</span>
@@ -156,7 +162,7 @@ function Rates({
 }: {
   readonly title: string
   readonly history: History
-  readonly rows: readonly Series[]
+  readonly rows: readonly TrafficSeries[]
 }) {
   const label = `Hit rate by ${title.toLowerCase()}`
   // Sort by name, so that a line keeps its colour when the ranking changes.
@@ -173,7 +179,7 @@ function Rates({
         rows={rows}
         keyOf={({ name }) => name}
         columns={[
-          { title, class: 'main', cell: ({ name }) => <Name text={name} /> },
+          { title, class: 'main', cell: ({ name }) => <WrappableName text={name} /> },
           {
             title: 'Hit rate',
             cell: ({ name, traffic }) => <HitRate traffic={traffic} of={name} />,
@@ -206,7 +212,7 @@ function Amounts({ history }: { readonly history: History }) {
     <div class="columns">
       <Card>
         <Chart
-          label={`Lookups per ${formatLimit(history.stepMs)}`}
+          label={`Lookups per ${formatTimeLimit(history.stepMs)}`}
           kind="stack"
           series={lookups}
           {...timesOf(history)}
@@ -223,7 +229,7 @@ function Writers({ cache: { name, writers, bytes } }: { readonly cache: CacheDet
   if (writers.length === 0)
     return (
       <Card title="Writers">
-        <Empty>The cache is empty.</Empty>
+        <EmptyState>The cache is empty.</EmptyState>
       </Card>
     )
   return (
@@ -233,7 +239,7 @@ function Writers({ cache: { name, writers, bytes } }: { readonly cache: CacheDet
         rows={writers}
         keyOf={({ writer }) => writer}
         columns={[
-          { title: 'Writer', class: 'main', cell: ({ writer }) => <Name text={writer} /> },
+          { title: 'Writer', class: 'main', cell: ({ writer }) => <WrappableName text={writer} /> },
           {
             title: 'Size',
             cell: (row) => (
@@ -257,7 +263,7 @@ function Nodes({ nodes }: Pick<CacheDetail, 'nodes'>) {
   return (
     <Card title="Nodes">
       {nodes.length === 0 ? (
-        <Empty>No node stores or serves it yet.</Empty>
+        <EmptyState>No node stores or serves it yet.</EmptyState>
       ) : (
         <Table
           label="Nodes of the cache"
@@ -284,7 +290,7 @@ function Nodes({ nodes }: Pick<CacheDetail, 'nodes'>) {
             {
               title: 'Index',
               class: 'number wide',
-              cell: ({ entries }) => (entries === null ? '' : entriesText(entries)),
+              cell: ({ entries }) => (entries === null ? '' : entryCountText(entries)),
             },
           ]}
         />

@@ -1,13 +1,23 @@
 /** The named caches, with their sizes and hit rates. */
-import { formatLimit, formatSize } from '../../base/units.ts'
+import { formatTimeLimit, formatSize } from '../../base/units.ts'
 import type { CacheView } from '../../wire/caches/caches.ts'
-import { useLive } from '../live.ts'
-import { Card, Empty, Link, Meter, Name, ProblemNote, PagePlaceholder } from '../parts/basics.tsx'
-import { FirstSteps, HitRate } from '../parts/cache-parts.tsx'
+import { useLiveResponses } from '../live.ts'
+import {
+  Card,
+  EmptyState,
+  Link,
+  Meter,
+  WrappableName,
+  ProblemNote,
+  PagePlaceholder,
+} from '../parts/basics.tsx'
+import { CacheSetupInstructions, HitRate } from '../parts/cache-parts.tsx'
 import { Table } from '../parts/table.tsx'
 
-export function Caches() {
-  const { answers, problem } = useLive<{ caches: readonly CacheView[] }>({ caches: '/api/caches' })
+export function CacheListPage() {
+  const { answers, problem } = useLiveResponses<{ caches: readonly CacheView[] }>({
+    caches: '/api/caches',
+  })
   const { caches } = answers
   if (caches === undefined)
     return (
@@ -22,11 +32,11 @@ export function Caches() {
       {problem !== undefined && <ProblemNote problem={problem} />}
       {caches.length === 0 ? (
         <Card title="There is no cache yet">
-          <Empty>
+          <EmptyState>
             With a cache, Bazel, ccache, sccache, Gradle, Turborepo, Nx and Go share their results,
             also on machines without a node.
-          </Empty>
-          <FirstSteps />
+          </EmptyState>
+          <CacheSetupInstructions />
         </Card>
       ) : (
         <Card>
@@ -40,7 +50,7 @@ export function Caches() {
                 class: 'main',
                 cell: ({ name }) => (
                   <Link to={`/caches/${encodeURIComponent(name)}`}>
-                    <Name text={name} />
+                    <WrappableName text={name} />
                   </Link>
                 ),
               },
@@ -65,7 +75,11 @@ export function Caches() {
                 ),
               },
               { title: 'Entries', class: 'number wide', cell: ({ entries }) => entries },
-              { title: 'Max age', class: 'number wide', cell: ({ ageMs }) => formatLimit(ageMs) },
+              {
+                title: 'Max age',
+                class: 'number wide',
+                cell: ({ ageMs }) => formatTimeLimit(ageMs),
+              },
             ]}
           />
         </Card>

@@ -2,14 +2,14 @@
 import { formatDuration, formatSize } from '../../base/units.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
-import { PHASES } from '../../views/spans.ts'
-import { whyTable } from '../../views/why-table.ts'
-import type { AttemptView, JobView, WhyResponse } from '../../wire/api/api.ts'
-import { useLive } from '../live.ts'
+import { ATTEMPT_PHASES } from '../../views/spans.ts'
+import { buildNodeMatchTable } from '../../views/why-table.ts'
+import type { AttemptView, JobView, JobWaitExplanation } from '../../wire/api/api.ts'
+import { useLiveResponses } from '../live.ts'
 import { Log } from '../log/log-view.tsx'
 import { Button, useActionSender } from '../parts/actions.tsx'
 import {
-  Ago,
+  TimeAgo,
   Card,
   Link,
   Loading,
@@ -23,8 +23,10 @@ import { setQuery, useTitle } from '../route.ts'
 import { usePermissionCheck } from '../current-user.ts'
 
 /** Renders a job's page. `run` selects the attempt whose log is shown; empty for the one that decided the job. */
-export function Job({ id, run }: { readonly id: string; readonly run: string }) {
-  const { answers, problem } = useLive<{ readonly job: JobView }>({ job: `/api/jobs/${id}` })
+export function JobPage({ id, run }: { readonly id: string; readonly run: string }) {
+  const { answers, problem } = useLiveResponses<{ readonly job: JobView }>({
+    job: `/api/jobs/${id}`,
+  })
   const { job } = answers
   useTitle(job?.name)
   if (job === undefined) return <PagePlaceholder title={id} problem={problem} />
@@ -101,7 +103,7 @@ function Note({ job }: { readonly job: JobView }) {
 function Levers({ job: { id, state, held, request } }: { readonly job: JobView }) {
   const may = usePermissionCheck()
   const { give, isBusy, outcome } = useActionSender()
-  const { answers } = useLive<{ readonly of: { readonly user: string } }>({
+  const { answers } = useLiveResponses<{ readonly of: { readonly user: string } }>({
     of: `/api/requests/${request}#user`,
   })
   if (!may('steer', answers.of?.user)) return null
@@ -158,11 +160,11 @@ function Attempt({
   const { n, node, state, startedAt, endedAt, phases, environment, usage, cpus, error } = attempt
   const fromMs = Date.parse(startedAt)
   const toMs = endedAt === null ? null : Date.parse(endedAt)
-  const workedMs = PHASES.reduce((sum, phase) => sum + (phases[phase] ?? 0), 0)
+  const workedMs = ATTEMPT_PHASES.reduce((sum, phase) => sum + (phases[phase] ?? 0), 0)
   const waitedMs = toMs === null ? 0 : Math.max(0, toMs - fromMs - workedMs)
   const parts = [
     ['start', waitedMs] as const,
-    ...PHASES.map((phase) => [phase, phases[phase] ?? 0] as const),
+    ...ATTEMPT_PHASES.map((phase) => [phase, phases[phase] ?? 0] as const),
   ]
   const facts = [
     environment,
@@ -176,7 +178,7 @@ function Attempt({
         <b>Run {n}</b> on <Link to={`/nodes/${encodeURIComponent(node)}`}>{node}</Link>{' '}
         <StateBadge state={state} />{' '}
         <span class="dim">
-          began <Ago atMs={fromMs} />, {toMs === null ? 'takes' : 'took'}{' '}
+          began <TimeAgo atMs={fromMs} />, {toMs === null ? 'takes' : 'took'}{' '}
           <ElapsedTime fromMs={fromMs} toMs={toMs} />
         </span>
         {onChoose !== undefined && !isChosen && <Button onClick={onChoose}>Show its log</Button>}
@@ -223,13 +225,13 @@ function Verify({ job: { verify } }: { readonly job: JobView }) {
 
 /** Shows the table of requirements by machine, like `mesh why`. */
 function WhyCard({ id }: { readonly id: string }) {
-  const { answers, problem } = useLive<{ readonly why: WhyResponse }>({
+  const { answers, problem } = useLiveResponses<{ readonly why: JobWaitExplanation }>({
     why: `/api/jobs/${id}/why`,
   })
   const { why } = answers
   if (why === undefined)
     return problem === undefined ? <Loading /> : <ProblemNote problem={problem} />
-  const { columns, rows } = whyTable(why)
+  const { columns, rows } = buildNodeMatchTable(why)
   const advice = why.advice ?? why.fixes.map((text) => ({ text, how: '' }))
   return (
     <Card title="Why it waits">

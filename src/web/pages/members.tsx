@@ -1,7 +1,14 @@
 /** The members page: the mesh's members and join tokens. */
 import type { MemberView, TokenView } from '../../wire/api/members.ts'
-import { useLive } from '../live.ts'
-import { Ago, Card, Empty, ProblemNote, StateBadge, PagePlaceholder } from '../parts/basics.tsx'
+import { useLiveResponses } from '../live.ts'
+import {
+  TimeAgo,
+  Card,
+  EmptyState,
+  ProblemNote,
+  StateBadge,
+  PagePlaceholder,
+} from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
 
 interface Answers {
@@ -9,8 +16,11 @@ interface Answers {
   readonly tokens: readonly TokenView[]
 }
 
-export function Members() {
-  const { answers, problem } = useLive<Answers>({ members: '/api/members', tokens: '/api/tokens' })
+export function MembersPage() {
+  const { answers, problem } = useLiveResponses<Answers>({
+    members: '/api/members',
+    tokens: '/api/tokens',
+  })
   const { members, tokens } = answers
   if (members === undefined || tokens === undefined)
     return <PagePlaceholder title="Members" problem={problem} />
@@ -20,9 +30,9 @@ export function Members() {
       {problem !== undefined && <ProblemNote problem={problem} />}
       <Card title="Machines and people">
         {members.length === 0 ? (
-          <Empty>
+          <EmptyState>
             No members yet: <code>mesh token create</code>
-          </Empty>
+          </EmptyState>
         ) : (
           <Table
             label="Members"
@@ -52,7 +62,7 @@ export function Members() {
               {
                 title: 'Joined',
                 class: 'number wide',
-                cell: ({ joinedAt }) => <Ago atMs={Date.parse(joinedAt)} />,
+                cell: ({ joinedAt }) => <TimeAgo atMs={Date.parse(joinedAt)} />,
               },
             ]}
           />
@@ -60,9 +70,9 @@ export function Members() {
       </Card>
       <Card title="Join tokens">
         {tokens.length === 0 ? (
-          <Empty>
+          <EmptyState>
             None was made yet: <code>mesh token create</code>
-          </Empty>
+          </EmptyState>
         ) : (
           <Table
             label="Join tokens"
@@ -81,7 +91,7 @@ export function Members() {
               {
                 title: 'Made',
                 class: 'number wide',
-                cell: ({ createdAt }) => <Ago atMs={Date.parse(createdAt)} />,
+                cell: ({ createdAt }) => <TimeAgo atMs={Date.parse(createdAt)} />,
               },
             ]}
           />

@@ -3,21 +3,21 @@ import { useMemo, useState } from 'preact/hooks'
 import { formatSize, plural } from '../../base/units.ts'
 import type { JobView, NodeView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
 import type { Timeline } from '../../wire/work/timeline.ts'
-import { useLive } from '../live.ts'
+import { useLiveResponses } from '../live.ts'
 import { Button, useActionSender } from '../parts/actions.tsx'
 import {
-  Ago,
+  TimeAgo,
   Card,
-  Empty,
+  EmptyState,
   Loading,
   Meter,
   ProblemNote,
   StateBadge,
   PagePlaceholder,
 } from '../parts/basics.tsx'
-import { useDraft } from '../parts/draft.ts'
-import { ACTIVE_REQUESTS, SharedJobTable } from '../parts/job-table.tsx'
-import { Stream } from '../parts/stream.tsx'
+import { useInputDraft } from '../parts/draft.ts'
+import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../parts/job-table.tsx'
+import { TaskTimeline } from '../parts/stream.tsx'
 import { usePermissionCheck } from '../current-user.ts'
 import { systemsOf } from './nodes.tsx'
 
@@ -31,12 +31,12 @@ interface Answers {
 
 const STREAM_MS = 15 * 60_000
 
-export function Node({ name }: { readonly name: string }) {
-  const { answers, problem } = useLive<Answers>({
+export function NodePage({ name }: { readonly name: string }) {
+  const { answers, problem } = useLiveResponses<Answers>({
     nodes: '/api/nodes',
     top: '/api/top#nodes',
     jobs: `/api/jobs?node=${encodeURIComponent(name)}&state=running,leased&limit=200`,
-    requests: ACTIVE_REQUESTS,
+    requests: ACTIVE_REQUESTS_PATH,
     timeline: '/api/timeline',
   })
   const { nodes, top, jobs, requests = [], timeline } = answers
@@ -53,7 +53,7 @@ export function Node({ name }: { readonly name: string }) {
     return (
       <>
         <h1>{name}</h1>
-        <Empty>The mesh knows no node of this name, or no longer.</Empty>
+        <EmptyState>The mesh knows no node of this name, or no longer.</EmptyState>
       </>
     )
   const now = top?.nodes.find(({ peerId }) => peerId === node.peerId)
@@ -70,7 +70,7 @@ export function Node({ name }: { readonly name: string }) {
       {node.note !== '' && <p class="notice">{node.note}</p>}
       {bars.length > 0 && (
         <Card title="The last 15 minutes">
-          <Stream
+          <TaskTimeline
             label={`What ${name} did`}
             bars={bars}
             shown={{ fromMs: -STREAM_MS, toMs: null }}
@@ -81,7 +81,7 @@ export function Node({ name }: { readonly name: string }) {
         <div>
           <Card title="CPUs for builds">
             {cpus === 0 && node.policy === undefined ? (
-              <Empty>This node runs no builds.</Empty>
+              <EmptyState>This node runs no builds.</EmptyState>
             ) : (
               <>
                 <p class="amount">
@@ -96,9 +96,9 @@ export function Node({ name }: { readonly name: string }) {
             {jobs === undefined ? (
               <Loading />
             ) : jobs.length === 0 ? (
-              <Empty>Nothing.</Empty>
+              <EmptyState>Nothing.</EmptyState>
             ) : (
-              <SharedJobTable jobs={jobs} requests={requests} isRunning />
+              <MultiRequestJobTable jobs={jobs} requests={requests} isRunning />
             )}
           </Card>
         </div>
@@ -155,7 +155,7 @@ function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number 
       { selector: node.name, cpus: count },
       count === null ? "the node's default" : `${plural(count, 'CPU')} for builds`,
     )
-  const draft = useDraft(String(cpus), ({ valueAsNumber }) => set(valueAsNumber))
+  const draft = useInputDraft(String(cpus), ({ valueAsNumber }) => set(valueAsNumber))
   if (!may('slots')) return null
   const most = Math.max(node.policy?.of ?? 0, cpus, node.slots?.cpus ?? 0)
   return (
@@ -179,7 +179,7 @@ function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number 
       {outcome}
       {node.slots !== undefined && (
         <p class="dim">
-          Set by {node.slots.by} <Ago atMs={Date.parse(node.slots.at)} />
+          Set by {node.slots.by} <TimeAgo atMs={Date.parse(node.slots.at)} />
         </p>
       )}
     </div>

@@ -1,9 +1,9 @@
 /** The list of nodes, with their state, capabilities and load. */
 import { formatSize, plural } from '../../base/units.ts'
 import type { NodeView, TopSnapshot } from '../../wire/api/api.ts'
-import { useLive } from '../live.ts'
+import { useLiveResponses } from '../live.ts'
 import {
-  Ago,
+  TimeAgo,
   Card,
   Link,
   Meter,
@@ -12,7 +12,7 @@ import {
   PagePlaceholder,
 } from '../parts/basics.tsx'
 import { Table, type Column } from '../parts/table.tsx'
-import { TreeMap } from '../parts/tree-map.tsx'
+import { TopologyMap } from '../parts/tree-map.tsx'
 import { setQuery } from '../route.ts'
 
 interface Answers {
@@ -68,7 +68,7 @@ const COLUMNS: readonly Column<Row>[] = [
   {
     title: 'Seen',
     class: 'number wide',
-    cell: ({ node }) => <Ago atMs={Date.parse(node.lastSeenAt)} />,
+    cell: ({ node }) => <TimeAgo atMs={Date.parse(node.lastSeenAt)} />,
   },
 ]
 
@@ -86,8 +86,11 @@ export function systemsOf({ environments }: NodeView): {
   return { own: of(false), emulated: of(true) }
 }
 
-export function Nodes({ query }: { readonly query: URLSearchParams }) {
-  const { answers, problem } = useLive<Answers>({ nodes: '/api/nodes', top: '/api/top#nodes' })
+export function NodeListPage({ query }: { readonly query: URLSearchParams }) {
+  const { answers, problem } = useLiveResponses<Answers>({
+    nodes: '/api/nodes',
+    top: '/api/top#nodes',
+  })
   const sought = query.get('name') ?? ''
   const { nodes, top } = answers
   if (nodes === undefined) return <PagePlaceholder title="Nodes" problem={problem} />
@@ -125,7 +128,7 @@ export function Nodes({ query }: { readonly query: URLSearchParams }) {
         <Table label="Nodes" rows={rows} columns={COLUMNS} keyOf={({ node }) => node.peerId} />
       </Card>
       <Card title="Topology">
-        <TreeMap nodes={nodes} busy={top?.nodes ?? []} />
+        <TopologyMap nodes={nodes} busy={top?.nodes ?? []} />
       </Card>
     </>
   )

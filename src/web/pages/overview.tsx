@@ -3,12 +3,12 @@ import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
 import { LOST_NODES_HINT, DISK_SPACE_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
 import type { NodeView, RequestView, Status, TopSnapshot } from '../../wire/api/api.ts'
-import type { History, Sample, Timeline } from '../../wire/work/timeline.ts'
-import { useLive } from '../live.ts'
+import type { UtilizationHistory, UtilizationSample, Timeline } from '../../wire/work/timeline.ts'
+import { useLiveResponses } from '../live.ts'
 import { now } from '../time.ts'
 import {
   Card,
-  Empty,
+  EmptyState,
   Link,
   Loading,
   Meter,
@@ -18,8 +18,8 @@ import {
 } from '../parts/basics.tsx'
 import { Chart } from '../parts/chart.tsx'
 import { RequestTable } from '../parts/request-table.tsx'
-import { Stream } from '../parts/stream.tsx'
-import { TreeMap } from '../parts/tree-map.tsx'
+import { TaskTimeline } from '../parts/stream.tsx'
+import { TopologyMap } from '../parts/tree-map.tsx'
 
 const SPANS_MIN = [1, 5, 15, 60] as const
 const REQUESTS_SHOWN = 12
@@ -29,7 +29,7 @@ interface Answers {
   readonly status: Status
   readonly requests: readonly RequestView[]
   readonly timeline: Pick<Timeline, 'bars'>
-  readonly history: History
+  readonly history: UtilizationHistory
   readonly nodes: readonly NodeView[]
 }
 
@@ -42,8 +42,8 @@ const PATHS = {
   nodes: '/api/nodes',
 }
 
-export function Overview() {
-  const { answers, problem } = useLive<Answers>(PATHS)
+export function OverviewPage() {
+  const { answers, problem } = useLiveResponses<Answers>(PATHS)
   const { top, status, requests, history, nodes, timeline } = answers
   if (top === undefined) return <PagePlaceholder title="Overview" problem={problem} />
   return (
@@ -56,9 +56,9 @@ export function Overview() {
         {requests === undefined ? (
           <Loading />
         ) : requests.length === 0 ? (
-          <Empty>
+          <EmptyState>
             Nothing was submitted yet. Try <code>mesh run -- gcc --version</code>
-          </Empty>
+          </EmptyState>
         ) : (
           <RequestTable requests={newestFirst(requests)} />
         )}
@@ -67,10 +67,10 @@ export function Overview() {
       {history !== undefined && <Busy history={history} />}
       <div class="columns">
         <WaitReasonsCard waiting={top.waiting} />
-        <Users users={top.users} />
+        <UserUsageCard users={top.users} />
       </div>
       <Card title="The mesh" aside={<Link to="/nodes">All nodes</Link>}>
-        {nodes === undefined ? <Loading /> : <TreeMap nodes={nodes} busy={top.nodes} />}
+        {nodes === undefined ? <Loading /> : <TopologyMap nodes={nodes} busy={top.nodes} />}
       </Card>
     </>
   )
@@ -82,7 +82,7 @@ export const newestFirst = (requests: readonly RequestView[]): RequestView[] =>
 function Tiles({
   totals: { cpus, jobs, nodes, perSecond },
   samples,
-}: Pick<TopSnapshot, 'totals'> & { readonly samples: readonly Sample[] }) {
+}: Pick<TopSnapshot, 'totals'> & { readonly samples: readonly UtilizationSample[] }) {
   const all = Object.values(nodes).reduce((sum, count) => sum + (count ?? 0), 0)
   const ended = { built: 0, cached: 0, failed: 0 }
   for (const sample of samples)
@@ -237,7 +237,7 @@ function Activity({
   )
   return (
     <Card title="Machine activity" aside={spans}>
-      <Stream
+      <TaskTimeline
         label="Task stream"
         bars={bars}
         groups={names}
@@ -249,7 +249,7 @@ function Activity({
 
 const HOUR_MS = 3600_000
 
-function Busy({ history }: { readonly history: History }) {
+function Busy({ history }: { readonly history: UtilizationHistory }) {
   const { samples } = history
   const nowMs = Math.floor(useNow() / 10_000) * 10_000
   const span = { fromMs: nowMs - HOUR_MS, toMs: nowMs }
@@ -259,7 +259,7 @@ function Busy({ history }: { readonly history: History }) {
     const within = Map.groupBy(samples, ({ at }) => Math.ceil(at / 60_000))
     const last = minuteMs / 60_000
     const minutes = Array.from({ length: 60 }, (_, at) => last - 59 + at)
-    const values = (of: (sample: Sample) => number): number[] => samples.map(of)
+    const values = (of: (sample: UtilizationSample) => number): number[] => samples.map(of)
     const sums = (how: 'built' | 'cached' | 'failed'): number[] =>
       minutes.map((minute) =>
         (within.get(minute) ?? []).reduce((sum, sample) => sum + sample[how], 0),
@@ -305,7 +305,7 @@ export function WaitReasonsCard({ waiting }: Pick<TopSnapshot, 'waiting'>) {
   return (
     <Card title="Why jobs wait">
       {waiting.length === 0 ? (
-        <Empty>No job waits.</Empty>
+        <EmptyState>No job waits.</EmptyState>
       ) : (
         <ul class="reasons">
           {waiting
@@ -325,12 +325,12 @@ export function WaitReasonsCard({ waiting }: Pick<TopSnapshot, 'waiting'>) {
   )
 }
 
-export function Users({ users }: Pick<TopSnapshot, 'users'>) {
+export function UserUsageCard({ users }: Pick<TopSnapshot, 'users'>) {
   const most = Math.max(1, ...users.map(({ runningCpus }) => runningCpus))
   return (
     <Card title="Users">
       {users.length === 0 ? (
-        <Empty>No builds yet.</Empty>
+        <EmptyState>No builds yet.</EmptyState>
       ) : (
         <ul class="users">
           {users

@@ -1,9 +1,9 @@
 /** The queue page: waiting jobs, their wait reasons, and usage by user. */
 import type { JobView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
-import { useLive } from '../live.ts'
-import { Card, Empty, ProblemNote, PagePlaceholder } from '../parts/basics.tsx'
-import { ACTIVE_REQUESTS, SharedJobTable } from '../parts/job-table.tsx'
-import { Users, WaitReasonsCard } from './overview.tsx'
+import { useLiveResponses } from '../live.ts'
+import { Card, EmptyState, ProblemNote, PagePlaceholder } from '../parts/basics.tsx'
+import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../parts/job-table.tsx'
+import { UserUsageCard, WaitReasonsCard } from './overview.tsx'
 
 const LIMIT = 500
 
@@ -13,11 +13,11 @@ interface Answers {
   readonly requests: readonly RequestView[]
 }
 
-export function Queue() {
-  const { answers, problem } = useLive<Answers>({
+export function QueuePage() {
+  const { answers, problem } = useLiveResponses<Answers>({
     top: '/api/top#totals,waiting,users',
     jobs: `/api/jobs?state=waiting&limit=${LIMIT}`,
-    requests: ACTIVE_REQUESTS,
+    requests: ACTIVE_REQUESTS_PATH,
   })
   const { top, jobs, requests = [] } = answers
   if (top === undefined || jobs === undefined)
@@ -28,13 +28,13 @@ export function Queue() {
       {problem !== undefined && <ProblemNote problem={problem} />}
       <div class="columns">
         <WaitReasonsCard waiting={top.waiting} />
-        <Users users={top.users} />
+        <UserUsageCard users={top.users} />
       </div>
       <Card title={`Waiting jobs${jobs.length === LIMIT ? `, ${LIMIT} of them` : ''}`}>
         {jobs.length === 0 ? (
-          <Empty>The queue is empty.</Empty>
+          <EmptyState>The queue is empty.</EmptyState>
         ) : (
-          <SharedJobTable jobs={jobs} requests={requests} isRunning={false} />
+          <MultiRequestJobTable jobs={jobs} requests={requests} isRunning={false} />
         )}
       </Card>
     </>

@@ -1,15 +1,15 @@
 /** The standalone page of `mesh report`. Its data is embedded, so it makes no API requests. */
 import { useMemo } from 'preact/hooks'
 import type { Report as Told } from '../../views/report.ts'
-import { Offline } from '../parts/basics.tsx'
+import { StandaloneReportContext } from '../parts/basics.tsx'
 import { CacheMissCard } from '../parts/cache-miss-card.tsx'
 import { RequestPage } from './request.tsx'
 
-export function Report({ report }: { readonly report: Told }) {
+export function StandaloneReportPage({ report }: { readonly report: Told }) {
   const { request, jobs, needs, reasons, build } = report
   const [needed, built] = useMemo(() => [new Map(needs), new Map(reasons)], [report])
   return (
-    <Offline.Provider value>
+    <StandaloneReportContext.Provider value>
       <main>
         <RequestPage
           report={build}
@@ -21,6 +21,6 @@ export function Report({ report }: { readonly report: Told }) {
           {built.size > 0 && <CacheMissCard request={request} reasons={built} />}
         </RequestPage>
       </main>
-    </Offline.Provider>
+    </StandaloneReportContext.Provider>
   )
 }

@@ -6,31 +6,35 @@ import { isBuild } from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { shortName } from '../../views/short-name.ts'
 import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
-import { RECENT_REQUESTS_PATH, earlierGraph, whyBuilt } from '../../views/why-built.ts'
+import {
+  RECENT_REQUESTS_PATH,
+  readPreviousGraph,
+  explainCacheMisses,
+} from '../../views/why-built.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import { getJson } from '../api.ts'
-import { useLive } from '../live.ts'
+import { useLiveResponses } from '../live.ts'
 import { Button, useActionSender } from '../parts/actions.tsx'
 import {
-  Ago,
+  TimeAgo,
   Card,
-  countsText,
-  Empty,
+  jobCountsText,
+  EmptyState,
   Link,
   Loading,
-  Name,
-  Offline,
+  WrappableName,
+  StandaloneReportContext,
   ProblemNote,
   Progress,
   StateBadge,
   ElapsedTime,
   PagePlaceholder,
 } from '../parts/basics.tsx'
-import { useDraft } from '../parts/draft.ts'
-import { BuildCards, ReportCounts } from '../parts/build-cards.tsx'
-import { CacheMissCard, cachedText } from '../parts/cache-miss-card.tsx'
+import { useInputDraft } from '../parts/draft.ts'
+import { BuildCards, BuildReportCounts } from '../parts/build-cards.tsx'
+import { CacheMissCard, cacheHitSummary } from '../parts/cache-miss-card.tsx'
 import { Failures } from '../parts/failures.tsx'
 import { JobGraph } from '../parts/graph.tsx'
 import { JobTable, stateOfJob } from '../parts/job-table.tsx'
@@ -47,8 +51,8 @@ interface Answers {
   }
 }
 
-export function Request({ id }: { readonly id: string }) {
-  const { answers, problem } = useLive<Answers>({ told: `/api/requests/${id}/events` })
+export function LiveRequestPage({ id }: { readonly id: string }) {
+  const { answers, problem } = useLiveResponses<Answers>({ told: `/api/requests/${id}/events` })
   const { told } = answers
   useTitle(told?.request?.name)
   // A user without read access sees only the request's progress.
@@ -65,7 +69,7 @@ export function Request({ id }: { readonly id: string }) {
 /** Renders a build's page. Its graph is not downloaded: it is large, and only the build tool knows the edges. */
 function OfBuild(told: Answers['told']) {
   // Ignore errors, since not every client sends a report.
-  const { report } = useLive<{ report: BuildReport }>({
+  const { report } = useLiveResponses<{ report: BuildReport }>({
     report: `/api/requests/${told.request.id}/report`,
   }).answers
   return <RequestPage {...told} report={report} needs={NOTHING} />
@@ -82,7 +86,9 @@ function OfGraph(told: Answers['told']) {
 }
 
 function OfOthers({ id }: { readonly id: string }) {
-  const { answers, problem } = useLive<{ request: RequestView }>({ request: `/api/requests/${id}` })
+  const { answers, problem } = useLiveResponses<{ request: RequestView }>({
+    request: `/api/requests/${id}`,
+  })
   const { request } = answers
   useTitle(request?.name)
   if (request === undefined) return <PagePlaceholder title={id} problem={problem} />
@@ -101,7 +107,7 @@ const OF_OTHERS_MAX = 500
 function JobsOfOthers({ request }: { readonly request: RequestView }) {
   const isLarge = isBuild(request) && request.counts.total > OF_OTHERS_MAX
   const only = isLarge ? '&state=failed,running,leased,waiting' : ''
-  const { jobs } = useLive<{ jobs: readonly JobView[] }>({
+  const { jobs } = useLiveResponses<{ jobs: readonly JobView[] }>({
     jobs: `/api/jobs?request=${request.id}&limit=${OF_OTHERS_MAX}${only}`,
   }).answers
   if (jobs === undefined) return <Loading />
@@ -153,18 +159,21 @@ function Compare({
     const listed = await getJson<RequestView[]>(RECENT_REQUESTS_PATH)
     const read = (id: string): Promise<Graph | undefined> =>
       getJson<Graph>(`/api/requests/${id}/graph`).catch(() => undefined)
-    setEarlier({ graph: await earlierGraph(request, listed, read) })
+    setEarlier({ graph: await readPreviousGraph(request, listed, read) })
   }
   if (built === 0 || request.endedAt === null) return null
   if (earlier === undefined)
     return (
-      <Card title="Cache hits and misses" aside={<span class="dim">{cachedText(request)}</span>}>
+      <Card
+        title="Cache hits and misses"
+        aside={<span class="dim">{cacheHitSummary(request)}</span>}
+      >
         <Button onClick={() => void compare().catch(() => setEarlier({ graph: undefined }))}>
           Compare with the last request of this name
         </Button>
       </Card>
     )
-  const reasons = whyBuilt({ jobs, graph, earlier: earlier.graph })
+  const reasons = explainCacheMisses({ jobs, graph, earlier: earlier.graph })
   return <CacheMissCard request={request} reasons={reasons} />
 }
 
@@ -180,7 +189,7 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
       </header>
       <p class="dim">
         <code>{id}</code> by <Link to={`/requests?user=${encodeURIComponent(user)}`}>{user}</Link>,
-        submitted <Ago atMs={fromMs} />, {endedAt === null ? 'takes ' : 'took '}
+        submitted <TimeAgo atMs={fromMs} />, {endedAt === null ? 'takes ' : 'took '}
         <ElapsedTime fromMs={fromMs} toMs={endedAt === null ? null : Date.parse(endedAt)} />
         {held !== undefined &&
           `; held by ${held.by}${held.reason === '' ? '' : `: ${held.reason}`}`}
@@ -190,11 +199,11 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
           <Progress counts={counts} />
           <span>
             {plural(counts.total, 'job')}
-            {request.isOpen === true && ' so far'}: {countsText(counts)}
+            {request.isOpen === true && ' so far'}: {jobCountsText(counts)}
           </span>
         </div>
       ) : (
-        <ReportCounts request={request} report={report} />
+        <BuildReportCounts request={request} report={report} />
       )}
     </>
   )
@@ -205,7 +214,7 @@ function Levers({ request }: { readonly request: RequestView }) {
   const may = usePermissionCheck()
   const { give, isBusy, outcome } = useActionSender()
   const path = `/api/requests/${id}`
-  const draft = useDraft(String(priority), ({ valueAsNumber }) =>
+  const draft = useInputDraft(String(priority), ({ valueAsNumber }) =>
     give(`${path}/boost`, { priority: valueAsNumber }, 'priority set'),
   )
   if (!may('steer', user)) return null
@@ -352,7 +361,7 @@ function Path({ path, fromMs }: { readonly path: readonly Span[]; readonly fromM
           .map((span) => (
             <li key={span.job.id}>
               <Link to={`/jobs/${span.job.id}`}>
-                <Name text={span.job.name} />
+                <WrappableName text={span.job.name} />
               </Link>
               <span class="length">
                 <i style={{ width: `${(100 * (span.toMs - span.fromMs)) / longest}%` }} />
@@ -375,7 +384,7 @@ function useFilters(): readonly [
   filters: { readonly state: string; readonly name: string },
   change: (changes: Readonly<Record<string, string>>) => void,
 ] {
-  const isOffline = useContext(Offline)
+  const isOffline = useContext(StandaloneReportContext)
   const [own, setOwn] = useState<Readonly<Record<string, string>>>({})
   const query = new URLSearchParams(isOffline ? own : location.search)
   return [
@@ -424,7 +433,11 @@ function Jobs({ jobs }: { readonly jobs: readonly JobView[] }) {
         </span>
       }
     >
-      {shown.length === 0 ? <Empty>There is no such job.</Empty> : <JobTable jobs={shown} />}
+      {shown.length === 0 ? (
+        <EmptyState>There is no such job.</EmptyState>
+      ) : (
+        <JobTable jobs={shown} />
+      )}
     </Card>
   )
 }

@@ -1,8 +1,8 @@
 /** All requests that the mesh remembers, by state and user. */
 import type { RequestView } from '../../wire/api/api.ts'
-import { useLive } from '../live.ts'
-import { Card, Empty, Loading, ProblemNote } from '../parts/basics.tsx'
-import { useDraft } from '../parts/draft.ts'
+import { useLiveResponses } from '../live.ts'
+import { Card, EmptyState, Loading, ProblemNote } from '../parts/basics.tsx'
+import { useInputDraft } from '../parts/draft.ts'
 import { RequestTable } from '../parts/request-table.tsx'
 import { setQuery } from '../route.ts'
 import { newestFirst } from './overview.tsx'
@@ -17,16 +17,16 @@ const STATE_TEXTS: Readonly<Record<(typeof STATES)[number], string>> = {
   cancelled: 'cancelled',
 }
 
-export function Requests({ query }: { readonly query: URLSearchParams }) {
+export function RequestListPage({ query }: { readonly query: URLSearchParams }) {
   const [state, user] = [query.get('state') ?? '', query.get('user') ?? '']
   const asked = new URLSearchParams({ limit: String(LIMIT), outputs: '0' })
   if (state !== '') asked.set('state', state)
   if (user !== '') asked.set('user', user)
-  const { answers, problem } = useLive<{ readonly requests: readonly RequestView[] }>({
+  const { answers, problem } = useLiveResponses<{ readonly requests: readonly RequestView[] }>({
     requests: `/api/requests?${asked}`,
   })
   const { requests } = answers
-  const draft = useDraft(user, ({ value }) => {
+  const draft = useInputDraft(user, ({ value }) => {
     setQuery({ user: value.trim() })
     return true
   })
@@ -55,7 +55,7 @@ export function Requests({ query }: { readonly query: URLSearchParams }) {
         {requests === undefined ? (
           problem === undefined && <Loading />
         ) : requests.length === 0 ? (
-          <Empty>There is no such request.</Empty>
+          <EmptyState>There is no such request.</EmptyState>
         ) : (
           <RequestTable requests={newestFirst(requests)} />
         )}

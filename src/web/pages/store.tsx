@@ -3,11 +3,11 @@ import { formatSize, plural } from '../../base/units.ts'
 import type { NodeView } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { Pin, Storage } from '../../wire/blobs/storage.ts'
-import { useLive } from '../live.ts'
+import { useLiveResponses } from '../live.ts'
 import {
-  Ago,
+  TimeAgo,
   Card,
-  Empty,
+  EmptyState,
   Link,
   Meter,
   ProblemNote,
@@ -34,8 +34,8 @@ const CLASSES = [
   ['trash', 'about to be removed'],
 ] as const
 
-export function Store() {
-  const { answers, problem } = useLive<Answers>({
+export function StorePage() {
+  const { answers, problem } = useLiveResponses<Answers>({
     storage: '/api/storage',
     pins: '/api/pins',
     mirrors: '/api/mirrors',
@@ -81,7 +81,7 @@ export function Store() {
       </Card>
       <Card title="Machines that store outputs for others">
         {stores.length === 0 ? (
-          <Empty>None is known.</Empty>
+          <EmptyState>None is known.</EmptyState>
         ) : (
           <Table
             label="Store nodes"
@@ -110,9 +110,9 @@ export function Store() {
       </Card>
       <Card title="Mirrors">
         {mirrors.length === 0 ? (
-          <Empty>
+          <EmptyState>
             It uses none. To add one, start it with <code>mesh-node --mirror URL</code>
-          </Empty>
+          </EmptyState>
         ) : (
           <Table
             label="Mirrors"
@@ -150,9 +150,9 @@ export function Store() {
       </Card>
       <Card title="Pins">
         {pins.length === 0 ? (
-          <Empty>
+          <EmptyState>
             Nothing is pinned here: <code>mesh pin CID</code>
-          </Empty>
+          </EmptyState>
         ) : (
           <Table
             label="Pins"
@@ -169,7 +169,7 @@ export function Store() {
               {
                 title: 'Since',
                 class: 'number',
-                cell: ({ atWall }) => <Ago atMs={Date.parse(atWall)} />,
+                cell: ({ atWall }) => <TimeAgo atMs={Date.parse(atWall)} />,
               },
             ]}
           />

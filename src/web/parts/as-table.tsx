@@ -3,7 +3,7 @@ import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 
 /** Renders a chart's data as a collapsible table. `rows` is called only while the table is expanded. */
-export function AsTable({
+export function ChartDataTable({
   head,
   rows,
 }: {

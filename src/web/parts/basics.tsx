@@ -10,14 +10,14 @@ interface With {
 }
 
 /** True in a standalone report file, which has no node to link to. */
-export const Offline = createContext(false)
+export const StandaloneReportContext = createContext(false)
 
 export function Link({
   to,
   children,
   ...more
 }: With & { readonly to: string; readonly class?: string }) {
-  if (useContext(Offline)) return <span {...more}>{children}</span>
+  if (useContext(StandaloneReportContext)) return <span {...more}>{children}</span>
   return (
     <a href={to} {...more}>
       {children}
@@ -26,7 +26,7 @@ export function Link({
 }
 
 /** Renders a name that wraps preferably after dots, slashes and underscores. */
-export const Name = ({ text }: { readonly text: string }) => (
+export const WrappableName = ({ text }: { readonly text: string }) => (
   <>
     {text.split(/(?<=[./_])/).map((part, at) => (
       <Fragment key={at}>
@@ -65,7 +65,7 @@ export function Card({
   )
 }
 
-export const Empty = ({ children }: With) => <p class="empty">{children}</p>
+export const EmptyState = ({ children }: With) => <p class="empty">{children}</p>
 
 export const Loading = () => (
   <p class="empty" role="status">
@@ -116,11 +116,11 @@ const clock = (seconds: '2-digit' | undefined): Intl.DateTimeFormat =>
     ...{ hour: '2-digit', minute: '2-digit', hourCycle: 'h23' },
     ...(seconds === undefined ? {} : { second: seconds }),
   })
-/** Time formats: `14:05` for `MINUTES`, and `14:05:30` for `SECONDS`. */
-export const MINUTES = clock(undefined)
-export const SECONDS = clock('2-digit')
+/** Time formats: `14:05` for `HH_MM_FORMAT`, and `14:05:30` for `HH_MM_SS_FORMAT`. */
+export const HH_MM_FORMAT = clock(undefined)
+export const HH_MM_SS_FORMAT = clock('2-digit')
 
-export function Ago({ atMs }: { readonly atMs: number }) {
+export function TimeAgo({ atMs }: { readonly atMs: number }) {
   const agoMs = Math.max(0, useNow() - atMs)
   const text =
     agoMs < 2_000
@@ -189,7 +189,7 @@ export function Progress({ counts }: Pick<RequestView, 'counts'>) {
 }
 
 /** Formats job counts, such as `212 built, 88 cached, 1 failed`. */
-export const countsText = (counts: RequestView['counts']): string =>
+export const jobCountsText = (counts: RequestView['counts']): string =>
   PARTS.filter((part) => counts[part] > 0)
     .map((part) => `${counts[part]} ${part}`)
     .join(', ')

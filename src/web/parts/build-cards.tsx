@@ -1,11 +1,17 @@
 /** The dashboard cards of a build: cache hits, reasons for misses, and slowest files, mostly from the client's report. */
 import { useMemo, useState } from 'preact/hooks'
 import { formatDuration, plural } from '../../base/units.ts'
-import { reportOutcomes, jobOutcomes, percentOf, sumOf, unitOf } from '../../views/build.ts'
+import {
+  reportedOutcomeCounts,
+  jobOutcomeCounts,
+  percentOf,
+  sumOutcomeCounts,
+  jobNounOf,
+} from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import type { BuildReport, ReasonCounts } from '../../wire/jobs/build-report.ts'
-import { Card, Empty, Link, Name } from './basics.tsx'
+import { Card, EmptyState, Link, WrappableName } from './basics.tsx'
 
 const REASONS_SHOWN = 6
 const FILES_SHOWN = 6
@@ -17,12 +23,12 @@ interface BuildProps {
 }
 
 /** Shows a build's counts. Finished work comes from the report, since the mesh does not see local hits and compiles. */
-export function ReportCounts({
+export function BuildReportCounts({
   request: { counts, isOpen },
   report,
 }: BuildProps & { readonly report: BuildReport }) {
   const parts = [
-    ...reportOutcomes(report),
+    ...reportedOutcomeCounts(report),
     ...(['cancelled', 'running', 'waiting'] as const)
       .map((kind) => ({ kind, label: kind, count: counts[kind] }))
       .filter(({ count }) => count > 0),
@@ -38,7 +44,7 @@ export function ReportCounts({
         ))}
       </span>
       <span>
-        {plural(sumOf(parts), unitOf(report))}
+        {plural(sumOutcomeCounts(parts), jobNounOf(report))}
         {isOpen === true && ' so far'}: {listed.join(', ')}
       </span>
     </div>
@@ -70,8 +76,8 @@ export function BuildCards({
 }
 
 function HitsAndMisses({ request, report }: BuildProps) {
-  const outcomes = report === undefined ? jobOutcomes(request) : reportOutcomes(report)
-  const total = sumOf(outcomes)
+  const outcomes = report === undefined ? jobOutcomeCounts(request) : reportedOutcomeCounts(report)
+  const total = sumOutcomeCounts(outcomes)
   const hits =
     report === undefined ? request.counts.cached : report.counts.localHit + report.counts.remoteHit
   return (
@@ -80,7 +86,7 @@ function HitsAndMisses({ request, report }: BuildProps) {
       aside={total > 0 && <span class="dim">hit rate {percentOf(hits, total)}</span>}
     >
       {total === 0 ? (
-        <Empty>No job has finished.</Empty>
+        <EmptyState>No job has finished.</EmptyState>
       ) : (
         <ul class="path outcomes">
           {outcomes.map(({ kind, label, count }) => (
@@ -125,7 +131,7 @@ function ReasonsCard({
             <b>{count}</b>
             <div>
               {reason}
-              <Files files={files} count={count} />
+              <ReportedFileList files={files} count={count} />
             </div>
           </li>
         ))}
@@ -135,7 +141,7 @@ function ReasonsCard({
 }
 
 /** Lists the files named in a build report, which may be only the first few of `count`. */
-export function Files({
+export function ReportedFileList({
   files,
   count,
 }: {
@@ -179,10 +185,10 @@ function Slowest({ title, rows }: { readonly title: string; readonly rows: reado
           <li key={at}>
             <span title={file}>
               {job === undefined ? (
-                <Name text={file} />
+                <WrappableName text={file} />
               ) : (
                 <Link to={`/jobs/${job}`}>
-                  <Name text={shortName(file)} />
+                  <WrappableName text={shortName(file)} />
                 </Link>
               )}
             </span>

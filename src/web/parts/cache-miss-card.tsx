@@ -6,7 +6,7 @@ import { Card } from './basics.tsx'
 const REASONS_SHOWN = 30
 const NAMES_SHOWN = 8
 
-export const cachedText = ({ counts }: Pick<RequestView, 'counts'>): string =>
+export const cacheHitSummary = ({ counts }: Pick<RequestView, 'counts'>): string =>
   `${counts.cached} of ${plural(counts.total, 'job')} came from the cache`
 
 interface BuiltAnewProps {
@@ -20,7 +20,7 @@ export function CacheMissCard({ request, reasons }: BuiltAnewProps) {
     .toSorted(([, a], [, b]) => b.length - a.length)
     .slice(0, REASONS_SHOWN)
   return (
-    <Card title="Cache hits and misses" aside={<span class="dim">{cachedText(request)}</span>}>
+    <Card title="Cache hits and misses" aside={<span class="dim">{cacheHitSummary(request)}</span>}>
       <ul class="reasons">
         {groups.map(([reason, built]) => (
           <li key={reason}>

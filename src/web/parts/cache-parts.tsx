@@ -17,7 +17,7 @@ export function HitRate({ traffic, of }: { readonly traffic: Traffic; readonly o
 }
 
 /** Shows setup instructions for a cache. Without `name`, they start with creating one. */
-export function FirstSteps({ name }: { readonly name?: string }) {
+export function CacheSetupInstructions({ name }: { readonly name?: string }) {
   const cache = name ?? 'main'
   return (
     <ol class="steps">

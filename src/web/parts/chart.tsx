@@ -2,8 +2,8 @@
 import { useEffect, useMemo, useRef } from 'preact/hooks'
 import uPlot from 'uplot'
 import { formatSize } from '../../base/units.ts'
-import { AsTable } from './as-table.tsx'
-import { MINUTES, SECONDS } from './basics.tsx'
+import { ChartDataTable } from './as-table.tsx'
+import { HH_MM_FORMAT, HH_MM_SS_FORMAT } from './basics.tsx'
 
 interface Series {
   readonly label: string
@@ -42,7 +42,10 @@ interface TimeFormats {
 
 function timeFormatsOf({ fromMs, toMs }: ChartProps['span']): TimeFormats {
   const days = (toMs - fromMs) / DAY_MS
-  return { tick: days > 2 ? DAYS : MINUTES, exact: days > 0.5 ? DAYS_AND_MINUTES : SECONDS }
+  return {
+    tick: days > 2 ? DAYS : HH_MM_FORMAT,
+    exact: days > 0.5 ? DAYS_AND_MINUTES : HH_MM_SS_FORMAT,
+  }
 }
 
 function valueText(kind: ChartProps['kind'], value: number | null | undefined): string {
@@ -121,7 +124,7 @@ function ChartTable({
       .toReversed()
       .slice(0, TABLE_ROWS)
   return (
-    <AsTable
+    <ChartDataTable
       head={
         <>
           <th>Time</th>
@@ -190,7 +193,7 @@ function optionsOf(
       { ...axis, ...VALUE_AXES[kind] },
     ],
     series: [
-      { value: (_, at) => (at === null ? '' : SECONDS.format(at * 1000)) },
+      { value: (_, at) => (at === null ? '' : HH_MM_SS_FORMAT.format(at * 1000)) },
       ...series.map(({ label, colour: name }, at): uPlot.Series => ({
         label,
         stroke: () => colour(name),

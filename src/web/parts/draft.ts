@@ -16,7 +16,7 @@ interface DraftProps {
 }
 
 /** Returns the props for an input element. `commit` returns whether the text was accepted. */
-export function useDraft(
+export function useInputDraft(
   live: string,
   commit: (field: HTMLInputElement) => boolean | Promise<boolean>,
 ): DraftProps {

@@ -1,14 +1,14 @@
 /** Shows a request's failed jobs, each with the tail of its log. */
 import { useContext, useState } from 'preact/hooks'
 import { plural } from '../../base/units.ts'
-import { failedCountOf, failureNote, isBuild, unitOf } from '../../views/build.ts'
+import { failedCountOf, failureNote, isBuild, jobNounOf } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { Failure, RequestView } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
-import { runsOf } from '../log/ansi.ts'
+import { parseAnsiStyles } from '../log/ansi.ts'
 import { errorLine } from '../log/find.ts'
-import { Card, Link, Offline } from './basics.tsx'
-import { Files } from './build-cards.tsx'
+import { Card, Link, StandaloneReportContext } from './basics.tsx'
+import { ReportedFileList } from './build-cards.tsx'
 
 /** Number of failures initially shown for a build, where one broken header can fail many compiles. */
 const OF_BUILD_SHOWN = 2
@@ -51,8 +51,8 @@ function ReportedFailures({ request, report }: FailuresProps & { readonly report
   const count = report.counts.failed
   if (count === 0) return null
   return (
-    <Card class="failure" title={`${plural(count, unitOf(report))} failed`}>
-      <Files files={report.failed} count={count} />
+    <Card class="failure" title={`${plural(count, jobNounOf(report))} failed`}>
+      <ReportedFileList files={report.failed} count={count} />
       {report.unit !== 'action' && count > request.counts.failed && (
         <p>
           A compile that ran only locally has no log here. Its errors are in the build's output.
@@ -83,7 +83,10 @@ function FailureCard({ failure }: { readonly failure: Failure }) {
     <Card
       class="failure"
       title={<Link to={`/jobs/${job}`}>{shortName(name)}</Link>}
-      aside={!useContext(Offline) && node !== null && <Link to={`/jobs/${job}`}>Whole log</Link>}
+      aside={
+        !useContext(StandaloneReportContext) &&
+        node !== null && <Link to={`/jobs/${job}`}>Whole log</Link>
+      }
     >
       <p class="bad">
         {message || code}
@@ -91,7 +94,7 @@ function FailureCard({ failure }: { readonly failure: Failure }) {
       </p>
       {logTail !== '' && (
         <pre tabIndex={0} ref={toError}>
-          {runsOf(logTail.trimEnd()).map(({ text, classes }, at) => (
+          {parseAnsiStyles(logTail.trimEnd()).map(({ text, classes }, at) => (
             <span key={at} class={classes}>
               {text}
             </span>

@@ -4,7 +4,7 @@ import type { JobView } from '../../wire/api/api.ts'
 
 const COLUMN_PX = 214
 const ROW_PX = 34
-export const BOX = { width: 172, height: 26 } as const
+export const JOB_BOX_SIZE = { width: 172, height: 26 } as const
 /** In graphs with more jobs than this, finished and waiting jobs are grouped. */
 const APART_MAX = 300
 /** Maximum number of ungrouped boxes per column in a large graph. */
@@ -65,10 +65,14 @@ export function layOutGraph(
 }
 
 /** Returns the initial scroll target: a failed job, else a running job, else the centre of the graph. */
-export function focusOf({ width, height, boxes }: GraphLayout): { x: number; y: number } {
+export function initialScrollTarget({ width, height, boxes }: GraphLayout): {
+  x: number
+  y: number
+} {
   const box =
     boxes.find(({ state }) => state === 'failed') ?? boxes.find(({ state }) => state === 'running')
-  if (box !== undefined) return { x: box.x + BOX.width / 2, y: box.y + BOX.height / 2 }
+  if (box !== undefined)
+    return { x: box.x + JOB_BOX_SIZE.width / 2, y: box.y + JOB_BOX_SIZE.height / 2 }
   return { x: width / 2, y: height / 2 }
 }
 
@@ -138,8 +142,8 @@ function place(
       })
     }
   return {
-    width: (columns.length - 1) * COLUMN_PX + BOX.width,
-    height: (most - 1) * ROW_PX + BOX.height,
+    width: (columns.length - 1) * COLUMN_PX + JOB_BOX_SIZE.width,
+    height: (most - 1) * ROW_PX + JOB_BOX_SIZE.height,
     boxes: [...boxes.values()],
     edges: links.flatMap(([fromKey, toKey, isCritical]) => {
       const [from, to] = [boxes.get(fromKey), boxes.get(toKey)]

@@ -3,8 +3,8 @@ import { useContext, useLayoutEffect, useMemo, useRef } from 'preact/hooks'
 import { plural } from '../../base/units.ts'
 import type { DependencyMap } from '../../views/spans.ts'
 import type { JobView } from '../../wire/api/api.ts'
-import { Offline } from './basics.tsx'
-import { BOX, focusOf, layOutGraph, type Box } from './graph-layout.ts'
+import { StandaloneReportContext } from './basics.tsx'
+import { JOB_BOX_SIZE, initialScrollTarget, layOutGraph, type Box } from './graph-layout.ts'
 
 const MARGIN = 6
 const NAME_CHARS = 20
@@ -21,7 +21,7 @@ export function JobGraph({ jobs, needs, critical }: GraphProps) {
   const frame = useRef<HTMLDivElement>(null)
   useLayoutEffect(() => {
     const { clientWidth = 0, clientHeight = 0 } = frame.current ?? {}
-    const { x, y } = focusOf(layout)
+    const { x, y } = initialScrollTarget(layout)
     frame.current?.scrollTo(x + MARGIN - clientWidth / 2, y + MARGIN - clientHeight / 2)
     // Run only on mount, to preserve the user's scroll position.
   }, [])
@@ -35,8 +35,8 @@ export function JobGraph({ jobs, needs, critical }: GraphProps) {
         aria-label={`${plural(jobs.length, 'job')}; a job's dependencies are to its left`}
       >
         {edges.map(({ from, to, isCritical }) => {
-          const [x1, y1] = [from.x + BOX.width, from.y + BOX.height / 2]
-          const [x2, y2] = [to.x, to.y + BOX.height / 2]
+          const [x1, y1] = [from.x + JOB_BOX_SIZE.width, from.y + JOB_BOX_SIZE.height / 2]
+          const [x2, y2] = [to.x, to.y + JOB_BOX_SIZE.height / 2]
           const bend = Math.max(18, (x2 - x1) / 2)
           return (
             <path
@@ -56,7 +56,7 @@ export function JobGraph({ jobs, needs, critical }: GraphProps) {
 
 function BoxOf({ box }: { readonly box: Box }) {
   const { x, y, jobs, state, isCritical } = box
-  const isOffline = useContext(Offline)
+  const isOffline = useContext(StandaloneReportContext)
   const [first] = jobs
   if (first === undefined) return null
   const name = jobs.length === 1 ? first.name : `${jobs.length} ${state}`
@@ -67,9 +67,9 @@ function BoxOf({ box }: { readonly box: Box }) {
       transform={`translate(${x} ${y})`}
     >
       <title>{`${name}: ${state}`}</title>
-      <rect width={BOX.width} height={BOX.height} rx={6} />
-      <circle cx={13} cy={BOX.height / 2} r={4} />
-      <text x={24} y={BOX.height / 2 + 4}>
+      <rect width={JOB_BOX_SIZE.width} height={JOB_BOX_SIZE.height} rx={6} />
+      <circle cx={13} cy={JOB_BOX_SIZE.height / 2} r={4} />
+      <text x={24} y={JOB_BOX_SIZE.height / 2 + 4}>
         {shown}
       </text>
     </g>

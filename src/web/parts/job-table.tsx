@@ -3,7 +3,7 @@ import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import { jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { AttemptView, JobView, RequestView } from '../../wire/api/api.ts'
-import { Link, Name, StateBadge, ElapsedTime } from './basics.tsx'
+import { Link, WrappableName, StateBadge, ElapsedTime } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
 
 export const stateOfJob = ({ cached, held, state }: JobView): string =>
@@ -17,7 +17,7 @@ const MAIN: readonly Column<JobView>[] = [
     cell: (job) => (
       <>
         <Link to={`/jobs/${job.id}`}>
-          <Name text={shortName(job.name)} />
+          <WrappableName text={shortName(job.name)} />
         </Link>
         <small class="note">{jobNote(job)}</small>
       </>
@@ -49,7 +49,7 @@ const TOOK: Column<JobView> = {
 }
 
 /** API path of the active requests, for job lists that span several requests. */
-export const ACTIVE_REQUESTS = '/api/requests?state=running,waiting&limit=500&outputs=0'
+export const ACTIVE_REQUESTS_PATH = '/api/requests?state=running,waiting&limit=500&outputs=0'
 
 function columnsOf(requests: readonly RequestView[]): readonly Column<JobView>[] {
   const known = new Map(requests.map((request) => [request.id, request]))
@@ -58,7 +58,7 @@ function columnsOf(requests: readonly RequestView[]): readonly Column<JobView>[]
       title: 'Request',
       cell: ({ request }) => (
         <Link to={`/requests/${request}`}>
-          <Name text={known.get(request)?.name ?? request} />
+          <WrappableName text={known.get(request)?.name ?? request} />
         </Link>
       ),
     },
@@ -71,7 +71,7 @@ export const JobTable = ({ jobs }: { readonly jobs: readonly JobView[] }) => (
 )
 
 /** Lists jobs from several requests: either running on one machine, or queued (without a duration column). */
-export const SharedJobTable = ({
+export const MultiRequestJobTable = ({
   jobs,
   requests,
   isRunning,

@@ -1,7 +1,15 @@
 /** The table of requests and their outcomes. */
 import { failureNote } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
-import { Ago, countsText, Link, Name, Progress, StateBadge, ElapsedTime } from './basics.tsx'
+import {
+  TimeAgo,
+  jobCountsText,
+  Link,
+  WrappableName,
+  Progress,
+  StateBadge,
+  ElapsedTime,
+} from './basics.tsx'
 import { Table, type Column } from './table.tsx'
 
 function FailureNote({ request }: { readonly request: RequestView }) {
@@ -29,7 +37,7 @@ const COLUMNS: readonly Column<RequestView>[] = [
     cell: (request) => (
       <>
         <Link to={`/requests/${request.id}`}>
-          <Name text={request.name} />
+          <WrappableName text={request.name} />
         </Link>
         <FailureNote request={request} />
       </>
@@ -41,7 +49,7 @@ const COLUMNS: readonly Column<RequestView>[] = [
     cell: ({ counts }) => (
       <span class="jobs">
         <Progress counts={counts} />
-        <small class="wide">{countsText(counts)}</small>
+        <small class="wide">{jobCountsText(counts)}</small>
       </span>
     ),
   },
@@ -58,7 +66,7 @@ const COLUMNS: readonly Column<RequestView>[] = [
   {
     title: 'Submitted',
     class: 'number',
-    cell: ({ submittedAt }) => <Ago atMs={Date.parse(submittedAt)} />,
+    cell: ({ submittedAt }) => <TimeAgo atMs={Date.parse(submittedAt)} />,
   },
 ]
 

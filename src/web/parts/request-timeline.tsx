@@ -2,10 +2,10 @@
 import { useMemo } from 'preact/hooks'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import { Card } from './basics.tsx'
-import type { StreamBar } from './stream-layout.ts'
-import { Stream } from './stream.tsx'
+import type { TimelineRun } from './stream-layout.ts'
+import { TaskTimeline } from './stream.tsx'
 
-const barsOf = ({ id: job, name, attempts }: JobView): StreamBar[] =>
+const barsOf = ({ id: job, name, attempts }: JobView): TimelineRun[] =>
   attempts.map(({ id, node, state, phases, startedAt, endedAt }) => ({
     id,
     group: node,
@@ -30,7 +30,7 @@ export function RequestTimeline({
   const toMs = endedAt === null ? null : Date.parse(endedAt)
   return (
     <Card title="Timeline">
-      <Stream label={`Runs of ${name}`} bars={bars} shown={{ fromMs, toMs }} />
+      <TaskTimeline label={`Runs of ${name}`} bars={bars} shown={{ fromMs, toMs }} />
     </Card>
   )
 }

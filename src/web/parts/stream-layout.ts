@@ -1,8 +1,8 @@
 /** Lays out the bars of a task timeline, with a group per machine and a row per concurrent job. */
 import { assignSpanRows } from '../../views/spans.ts'
-import type { Phases } from '../../wire/work/journal-records.ts'
+import type { PhaseDurations } from '../../wire/work/journal-records.ts'
 
-export interface StreamBar {
+export interface TimelineRun {
   readonly id: string
   /** Name of the machine that ran the attempt. */
   readonly group: string
@@ -11,12 +11,12 @@ export interface StreamBar {
   readonly fromMs: number
   /** End time; null while the attempt is running. */
   readonly toMs: number | null
-  readonly phases: Phases
+  readonly phases: PhaseDurations
   readonly job: string
 }
 
-export const KINDS = ['fetch', 'build', 'upload', 'failed', 'lost', 'start'] as const
-export type Kind = (typeof KINDS)[number]
+export const TIMELINE_BAR_KINDS = ['fetch', 'build', 'upload', 'failed', 'lost', 'start'] as const
+export type TimelineBarKind = (typeof TIMELINE_BAR_KINDS)[number]
 /** Paint order of the bar kinds. Later kinds cover earlier ones, which matters for jobs shorter than a pixel. */
 export const PAINT_ORDER = [
   'start',
@@ -25,27 +25,27 @@ export const PAINT_ORDER = [
   'build',
   'lost',
   'failed',
-] as const satisfies Kind[]
+] as const satisfies TimelineBarKind[]
 
 interface Piece {
   readonly row: number
   readonly fromMs: number
   /** End time; Infinity while running. */
   readonly toMs: number
-  readonly bar: StreamBar
+  readonly bar: TimelineRun
 }
 
-export interface StreamLayout {
+export interface TimelineLayout {
   readonly groups: readonly { readonly name: string; readonly row: number; readonly rows: number }[]
   readonly rowCount: number
   /** Bar segments grouped by kind, so that each fill colour is set once. */
-  readonly pieces: Readonly<Record<Kind, readonly Piece[]>>
-  readonly byRow: readonly (readonly StreamBar[])[]
+  readonly pieces: Readonly<Record<TimelineBarKind, readonly Piece[]>>
+  readonly byRow: readonly (readonly TimelineRun[])[]
 }
 
 const SLACK_MS = 100
 
-const RUNNING: Readonly<Record<string, Kind>> = {
+const RUNNING: Readonly<Record<string, TimelineBarKind>> = {
   leased: 'start',
   fetching: 'fetch',
   building: 'build',
@@ -53,7 +53,10 @@ const RUNNING: Readonly<Record<string, Kind>> = {
 }
 
 /** Computes the timeline's rows and bars. `names` lists machines that get a row even if they are idle. */
-export function layOut(bars: readonly StreamBar[], names: readonly string[]): StreamLayout {
+export function layOutTimeline(
+  bars: readonly TimelineRun[],
+  names: readonly string[],
+): TimelineLayout {
   const spans = bars.filter(hasRun).map((bar) => ({
     ...{ group: bar.group, bar, fromMs: beganMs(bar) },
     // Free the row before the upload phase, when the next job takes the CPU, and allow for clock skew.
@@ -72,10 +75,10 @@ export function layOut(bars: readonly StreamBar[], names: readonly string[]): St
       return group
     })
   const firstRows = new Map(groups.map(({ name, row }) => [name, row]))
-  const pieces: Record<Kind, Piece[]> = {
+  const pieces: Record<TimelineBarKind, Piece[]> = {
     ...{ fetch: [], build: [], upload: [], failed: [], lost: [], start: [] },
   }
-  const byRow: StreamBar[][] = Array.from({ length: rowCount }, () => [])
+  const byRow: TimelineRun[][] = Array.from({ length: rowCount }, () => [])
   for (const [span, row] of inGroup) {
     const at = (firstRows.get(span.group) ?? 0) + row
     byRow[at]?.push(span.bar)
@@ -86,23 +89,25 @@ export function layOut(bars: readonly StreamBar[], names: readonly string[]): St
 }
 
 /** Returns false for a lease that ended before any work began. */
-const hasRun = ({ state, phases }: StreamBar): boolean =>
+const hasRun = ({ state, phases }: TimelineRun): boolean =>
   (state !== 'cancelled' && state !== 'superseded') || Object.keys(phases).length > 0
 
 /** Returns when work began, excluding the wait for a CPU on the machine. */
-function beganMs({ fromMs, toMs, phases }: StreamBar): number {
+function beganMs({ fromMs, toMs, phases }: TimelineRun): number {
   const worked = (phases.fetch ?? 0) + (phases.build ?? 0) + (phases.upload ?? 0)
   return toMs === null || worked === 0 ? fromMs : Math.max(fromMs, toMs - worked)
 }
 
-function piecesOf(bar: StreamBar, fromMs: number): [Kind, number, number][] {
+function piecesOf(bar: TimelineRun, fromMs: number): [TimelineBarKind, number, number][] {
   const { state, toMs, phases } = bar
   if (toMs === null) return [[RUNNING[state] ?? 'build', fromMs, Infinity]]
   if (state !== 'done') return [[state === 'failed' ? 'failed' : 'lost', fromMs, toMs]]
   let at = fromMs
-  return (['fetch', 'build', 'upload'] as const).flatMap((phase): [Kind, number, number][] => {
-    const from = at
-    at = phase === 'upload' ? toMs : Math.min(toMs, at + (phases[phase] ?? 0))
-    return at > from ? [[phase, from, at]] : []
-  })
+  return (['fetch', 'build', 'upload'] as const).flatMap(
+    (phase): [TimelineBarKind, number, number][] => {
+      const from = at
+      at = phase === 'upload' ? toMs : Math.min(toMs, at + (phases[phase] ?? 0))
+      return at > from ? [[phase, from, at]] : []
+    },
+  )
 }

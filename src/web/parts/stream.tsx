@@ -6,14 +6,21 @@ import { navigate } from '../route.ts'
 import { every, now } from '../time.ts'
 import {
   PAINT_ORDER,
-  KINDS,
-  layOut,
-  type Kind,
-  type StreamBar,
-  type StreamLayout,
+  TIMELINE_BAR_KINDS,
+  layOutTimeline,
+  type TimelineBarKind,
+  type TimelineRun,
+  type TimelineLayout,
 } from './stream-layout.ts'
-import { AsTable } from './as-table.tsx'
-import { Ago, Link, MINUTES, Offline, SECONDS, StateBadge } from './basics.tsx'
+import { ChartDataTable } from './as-table.tsx'
+import {
+  TimeAgo,
+  Link,
+  HH_MM_FORMAT,
+  StandaloneReportContext,
+  HH_MM_SS_FORMAT,
+  StateBadge,
+} from './basics.tsx'
 
 const ROW_PX_MAX = 18
 const ROW_PX_MIN = 4
@@ -24,7 +31,7 @@ const LABEL_PX = 12
 const LABELS_PX = 116
 const TICK_MS = 200
 const TABLE_ROWS = 50
-const KIND_TEXTS: Readonly<Record<Kind, string>> = {
+const KIND_TEXTS: Readonly<Record<TimelineBarKind, string>> = {
   fetch: 'downloads inputs',
   build: 'builds',
   upload: 'stores outputs',
@@ -45,18 +52,18 @@ interface Shown {
 }
 
 interface StreamProps {
-  readonly bars: readonly StreamBar[]
+  readonly bars: readonly TimelineRun[]
   readonly groups?: readonly string[]
   readonly shown: Shown
   readonly label: string
 }
 
-export function Stream({ bars, groups = [], shown, label }: StreamProps) {
-  const layout = useMemo(() => layOut(bars, groups), [bars, groups.join()])
-  const isOffline = useContext(Offline)
+export function TaskTimeline({ bars, groups = [], shown, label }: StreamProps) {
+  const layout = useMemo(() => layOutTimeline(bars, groups), [bars, groups.join()])
+  const isOffline = useContext(StandaloneReportContext)
   const canvas = useRef<HTMLCanvasElement>(null)
   const scroller = useRef<HTMLDivElement>(null)
-  const [tip, setTip] = useState<{ readonly bar: StreamBar; x: number; y: number }>()
+  const [tip, setTip] = useState<{ readonly bar: TimelineRun; x: number; y: number }>()
   const rowPx = Math.max(
     ROW_PX_MIN,
     Math.min(ROW_PX_MAX, Math.floor((HEIGHT_PX_MAX - AXIS_PX) / Math.max(1, layout.rowCount))),
@@ -96,7 +103,7 @@ export function Stream({ bars, groups = [], shown, label }: StreamProps) {
     }
   }, [layout, shown.fromMs, shown.toMs, rowPx])
 
-  const barAt = (event: MouseEvent): StreamBar | undefined => {
+  const barAt = (event: MouseEvent): TimelineRun | undefined => {
     const element = canvas.current
     if (element === null) return undefined
     const { fromMs, toMs } = viewed()
@@ -143,7 +150,7 @@ export function Stream({ bars, groups = [], shown, label }: StreamProps) {
         </div>
       )}
       <ul class="legend">
-        {KINDS.map((kind) => (
+        {TIMELINE_BAR_KINDS.map((kind) => (
           <li key={kind}>
             <i class={`kind-${kind}`} />
             {KIND_TEXTS[kind]}
@@ -155,11 +162,11 @@ export function Stream({ bars, groups = [], shown, label }: StreamProps) {
   )
 }
 
-function StreamTable({ bars }: { readonly bars: readonly StreamBar[] }) {
-  const latest = (): StreamBar[] =>
+function StreamTable({ bars }: { readonly bars: readonly TimelineRun[] }) {
+  const latest = (): TimelineRun[] =>
     bars.toSorted((a, b) => b.fromMs - a.fromMs).slice(0, TABLE_ROWS)
   return (
-    <AsTable
+    <ChartDataTable
       head={
         <>
           <th>Job</th>
@@ -180,7 +187,7 @@ function StreamTable({ bars }: { readonly bars: readonly StreamBar[] }) {
               <StateBadge state={bar.state} />
             </td>
             <td>
-              <Ago atMs={bar.fromMs} />
+              <TimeAgo atMs={bar.fromMs} />
             </td>
             <td class="number">{formatDuration((bar.toMs ?? now()) - bar.fromMs)}</td>
           </tr>
@@ -193,7 +200,7 @@ function StreamTable({ bars }: { readonly bars: readonly StreamBar[] }) {
 /** Draws the visible rows. The canvas is only as tall as the viewport and follows the scroll position. */
 function draw(
   canvas: HTMLCanvasElement,
-  layout: StreamLayout,
+  layout: TimelineLayout,
   { fromMs, toMs }: View,
   rowPx: number,
   scrolledPx: number,
@@ -271,7 +278,7 @@ function drawAxis(
   const { fromMs, toMs, width, height, perMs, colour } = at
   const daysMs = Math.ceil(80 / (perMs * DAY_MS)) * DAY_MS
   const stepMs = STEPS_MS.find((ms) => ms * perMs > 80) ?? daysMs
-  const format = stepMs < 60_000 ? SECONDS : MINUTES
+  const format = stepMs < 60_000 ? HH_MM_SS_FORMAT : HH_MM_FORMAT
   context.fillStyle = colour('--dim')
   context.strokeStyle = colour('--line')
   context.font = `11px ${getComputedStyle(context.canvas).fontFamily}`

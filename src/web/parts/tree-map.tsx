@@ -11,7 +11,7 @@ interface TreeProps {
   readonly busy: TopSnapshot['nodes']
 }
 
-export function TreeMap({ nodes, busy }: TreeProps) {
+export function TopologyMap({ nodes, busy }: TreeProps) {
   const below = Map.groupBy(nodes, ({ parent }) => parent ?? '')
   const names = new Set(nodes.map(({ name }) => name))
   const tops = nodes.filter(({ parent }) => parent === null || !names.has(parent))

@@ -4,13 +4,13 @@ import { BucketState } from '../blobs/bucket.ts'
 import { ReplicationStatus } from '../blobs/copies.ts'
 import { BlobRefJson, DigestHex } from '../core/digest.ts'
 import { GraphJson, RunLimits } from '../jobs/derivation.ts'
-import { DirectUpdate, SessionId } from '../jobs/direct.ts'
+import { DirectSessionUpdate, SessionId } from '../jobs/direct.ts'
 import { EnvironmentJson } from '../jobs/environment.ts'
 import { DerivationName, NodeName, PeerId, RequestId, text } from '../core/names.ts'
 import { MachineFact } from '../machines/machine-fact.ts'
-import { PolicyView } from '../machines/policy.ts'
+import { SharingPolicyView } from '../machines/policy.ts'
 import { AttemptMeasurements, Usage } from '../jobs/result.ts'
-import { SlotsOverride } from '../machines/slots.ts'
+import { CpuCountOverride } from '../machines/slots.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryJson } from '../core/tree.ts'
 import { Role } from '../trust/roles.ts'
@@ -20,12 +20,12 @@ export const BATCH_CONTENT_TYPE = 'application/x-mesh-blobs'
 export const BATCH_BYTES_MAX = 16 * 1024 * 1024
 
 /** Maximum number of rows in a list response. */
-export const LIST_MAX = 10_000
+export const LIST_ROWS_MAX = 10_000
 
 export const PRIORITY_DEFAULT = 50
 export const Priority = z.int().min(0).max(100)
 /** Default and maximum time that a job waits for a node. */
-export const WAIT_MS_DEFAULT = 24 * 3600 * 1000
+export const QUEUE_WAIT_MS_DEFAULT = 24 * 3600 * 1000
 const WAIT_MS_MAX = 30 * 24 * 3600 * 1000
 export const WaitLimitMs = z.int().min(0).max(WAIT_MS_MAX)
 
@@ -99,10 +99,10 @@ const WAIT_CLASSES = [
   /** A reason from a newer version; see the accompanying text. */
   'other',
 ] as const
-export const WaitClass = z.enum(WAIT_CLASSES).catch('other')
-export type WaitClass = z.infer<typeof WaitClass>
+export const WaitReasonKind = z.enum(WAIT_CLASSES).catch('other')
+export type WaitReasonKind = z.infer<typeof WaitReasonKind>
 /** Wait reasons that do not resolve when a node becomes free. */
-export const BLOCKING_WAIT_CLASSES: ReadonlySet<WaitClass> = new Set([
+export const BLOCKING_WAIT_REASONS: ReadonlySet<WaitReasonKind> = new Set([
   'unsatisfiable',
   'missing',
   'unreachable',
@@ -166,7 +166,9 @@ export const JobView = z.object({
   cached: z.boolean(),
   /** The action digest of the cache hit, if any. */
   action: DigestHex.optional(),
-  why: z.object({ class: WaitClass, text: z.string(), brief: z.string().optional() }).optional(),
+  why: z
+    .object({ class: WaitReasonKind, text: z.string(), brief: z.string().optional() })
+    .optional(),
   attempts: z.array(AttemptView),
   /** The size of the log that `mesh logs` shows, once that is stored. */
   logBytes: count.optional(),
@@ -185,7 +187,7 @@ export const JobView = z.object({
   /** Why the machine paused the job, e.g. because its user is active. */
   paused: z.string().optional(),
   /** Manual override of the job's CPU count. */
-  slots: SlotsOverride.optional(),
+  slots: CpuCountOverride.optional(),
 })
 export type JobView = z.infer<typeof JobView>
 
@@ -211,7 +213,7 @@ export type BytesByOrigin = z.infer<typeof BytesByOrigin>
 
 export const RequestView = z.object({
   /** Changes to the client's slots and direct jobs; present only in the response to a part with a session. */
-  direct: DirectUpdate.optional(),
+  direct: DirectSessionUpdate.optional(),
   id: RequestId,
   name: z.string(),
   user: z.string(),
@@ -248,7 +250,9 @@ export const RequestView = z.object({
   notices: z.array(z.string()),
   priority: Priority.optional(),
   /** Why the request's jobs are waiting, if none is running. */
-  why: z.object({ class: WaitClass, text: z.string(), brief: z.string().optional() }).optional(),
+  why: z
+    .object({ class: WaitReasonKind, text: z.string(), brief: z.string().optional() })
+    .optional(),
   /** Set if the request is held manually; none of its jobs starts until it is released. */
   held: HeldView.optional(),
   /** Whether the request accepts more parts. Set only for requests submitted in parts. */
@@ -257,7 +261,7 @@ export const RequestView = z.object({
 export type RequestView = z.infer<typeof RequestView>
 
 /** The value of the header `Prefer` (RFC 7240) that asks for the events of a request without those of its jobs. */
-export const PREFER_BRIEF = 'return=minimal'
+export const PREFER_RETURN_MINIMAL = 'return=minimal'
 
 /** How one job of an open request ended. A cancelled job has neither outputs nor a failure. */
 export const JobResult = z.object({
@@ -304,7 +308,7 @@ export const Event = z.discriminatedUnion('type', [
     type: z.literal('results'),
     at: iso,
     results: z.array(JobResult),
-    direct: z.array(DirectUpdate).optional(),
+    direct: z.array(DirectSessionUpdate).optional(),
   }),
   /** The last event of a stream. */
   z.object({ type: z.literal('end'), at: iso, request: RequestView }),
@@ -352,7 +356,7 @@ export const NodeView = z.object({
   note: z.string(),
   /** Speed relative to the reference machine. */
   speed: z.number().positive().optional(),
-  policy: PolicyView.optional(),
+  policy: SharingPolicyView.optional(),
   /** Machine properties reported by the node. */
   facts: z.array(MachineFact).optional(),
   /** How long an ephemeral node stays listed after it was last seen. */
@@ -362,7 +366,7 @@ export const NodeView = z.object({
   drain: DrainMark.optional(),
   quarantine: z.object({ reason: z.string(), until: iso }).optional(),
   /** Manual override of the number of CPUs that the node offers to builds. */
-  slots: SlotsOverride.extend({ reason: z.string(), until: iso.nullable() }).optional(),
+  slots: CpuCountOverride.extend({ reason: z.string(), until: iso.nullable() }).optional(),
 })
 export type NodeView = z.infer<typeof NodeView>
 
@@ -425,10 +429,10 @@ const RequirementVerdict = z.object({
 })
 export type RequirementVerdict = z.infer<typeof RequirementVerdict>
 /** Maximum number of nodes listed individually; the rest appear only in groups. */
-export const WHY_NODES_MAX = 1_000
+export const EXPLAINED_NODES_MAX = 1_000
 /** Maximum number of node groups in a `mesh why` response; the last group takes all remaining nodes. */
-export const WHY_GROUPS_MAX = 64
-export const WhyNode = z.object({
+export const EXPLAINED_NODE_GROUPS_MAX = 64
+export const NodeMatchVerdicts = z.object({
   node: z.string(),
   peerId: z.string().optional(),
   /** The relay that reported on this node; absent if the coordinator did. */
@@ -437,9 +441,9 @@ export const WhyNode = z.object({
   cpus: z.object({ total: count, busy: count }).optional(),
   verdicts: z.array(RequirementVerdict),
 })
-export type WhyNode = z.infer<typeof WhyNode>
+export type NodeMatchVerdicts = z.infer<typeof NodeMatchVerdicts>
 /** A group of nodes that meet and fail the same requirements of a job. */
-export const WhyGroup = z.object({
+export const NodeGroupVerdicts = z.object({
   /** Display name for what the nodes have in common, e.g. `x86_64` or `ci-*`. */
   title: z.string(),
   count,
@@ -448,36 +452,36 @@ export const WhyGroup = z.object({
   cpus: z.object({ total: count, busy: count }).optional(),
   verdicts: z.array(RequirementVerdict),
 })
-export type WhyGroup = z.infer<typeof WhyGroup>
+export type NodeGroupVerdicts = z.infer<typeof NodeGroupVerdicts>
 /** One node's `mesh why` response for its subtree. */
-export const WhyPart = z.object({
+export const SubtreeWaitExplanation = z.object({
   /** The responding node; `asOf` is by its clock. */
   by: z.string(),
   asOf: iso,
-  nodes: z.array(WhyNode).max(WHY_NODES_MAX),
-  groups: z.array(WhyGroup).max(WHY_GROUPS_MAX),
+  nodes: z.array(NodeMatchVerdicts).max(EXPLAINED_NODES_MAX),
+  groups: z.array(NodeGroupVerdicts).max(EXPLAINED_NODE_GROUPS_MAX),
   /** Total number of nodes, including unlisted ones. */
   count,
   /** Parts of the mesh that did not answer in time. */
   unknown: z.array(z.string()),
 })
-export type WhyPart = z.infer<typeof WhyPart>
-export const WhyResponse = z.object({
+export type SubtreeWaitExplanation = z.infer<typeof SubtreeWaitExplanation>
+export const JobWaitExplanation = z.object({
   v: z.literal(1),
   job: z.string(),
   name: z.string(),
   request: z.string(),
   state: JobState,
-  class: WaitClass.nullable(),
+  class: WaitReasonKind.nullable(),
   /** One sentence that says why the job waits, with the observed values. */
   summary: z.string(),
   /** Short summary for lists, e.g. `1/35 building, 3/4 away could build this`. */
   brief: z.string().optional(),
   waitedMs: count,
-  /** The first WHY_NODES_MAX nodes. */
-  nodes: z.array(WhyNode),
+  /** The first EXPLAINED_NODES_MAX nodes. */
+  nodes: z.array(NodeMatchVerdicts),
   /** All nodes, grouped by which requirements they meet. */
-  groups: z.array(WhyGroup).optional(),
+  groups: z.array(NodeGroupVerdicts).optional(),
   nodeCount: count.optional(),
   /** Requirements to show as table rows, in order. */
   rows: z.array(z.string()).optional(),
@@ -504,7 +508,7 @@ export const WhyResponse = z.object({
   /** Nodes that did not respond in time. */
   unknown: z.array(z.string()),
 })
-export type WhyResponse = z.infer<typeof WhyResponse>
+export type JobWaitExplanation = z.infer<typeof JobWaitExplanation>
 
 export const DryRun = z.object({
   derivations: z.array(
@@ -613,7 +617,7 @@ export const TopSnapshot = z.object({
       running: count,
       /** Why the node is not ready. */
       note: z.string(),
-      policy: PolicyView.optional(),
+      policy: SharingPolicyView.optional(),
     }),
   ),
   /** Running jobs, longest-running first. */
@@ -631,7 +635,7 @@ export const TopSnapshot = z.object({
     }),
   ),
   /** Wait reasons, most common first. */
-  waiting: z.array(z.object({ class: WaitClass, text: z.string(), count, oldestMs: count })),
+  waiting: z.array(z.object({ class: WaitReasonKind, text: z.string(), count, oldestMs: count })),
   /** Users in fair-share order, next to be served first. */
   users: z.array(
     z.object({
@@ -647,7 +651,7 @@ export const TopSnapshot = z.object({
 export type TopSnapshot = z.infer<typeof TopSnapshot>
 
 /** The information needed to open a shell in a job's sandbox. */
-export const ShellTarget = z.object({
+export const SandboxShellTarget = z.object({
   job: z.string(),
   name: z.string(),
   /** Canonical bytes of the action, in base64. */
@@ -657,11 +661,11 @@ export const ShellTarget = z.object({
   /** Where the attempt ran; null if there was no attempt. */
   ran: z.object({ node: z.string(), label: z.string(), base: DigestHex.nullable() }).nullable(),
 })
-export type ShellTarget = z.infer<typeof ShellTarget>
+export type SandboxShellTarget = z.infer<typeof SandboxShellTarget>
 
 /** Maximum number of arguments of a command run instead of the shell. */
 const SHELL_ARGS_MAX = 1000
-export const ShellQuery = z.object({
+export const SandboxShellQuery = z.object({
   /** Process id of the client, which starts the sandbox and outlives it. */
   pid: z.coerce.number().int().min(1),
   argv: z
@@ -680,7 +684,7 @@ export const ShellQuery = z.object({
   attempt: z.coerce.number().int().min(0).default(0),
 })
 /** How the client starts the sandbox: `program` reads `input` from the socket on descriptor 3, and reports on it. */
-export const ShellReady = z.object({
+export const SandboxShellLaunch = z.object({
   program: z.string(),
   input: z.string(),
   /** The only user who can start the sandbox. */
@@ -689,7 +693,7 @@ export const ShellReady = z.object({
   /** How this environment differs from the one that the job ran in. */
   warning: z.string().nullable(),
 })
-export type ShellReady = z.infer<typeof ShellReady>
+export type SandboxShellLaunch = z.infer<typeof SandboxShellLaunch>
 
 export const BlobRefs = z.array(BlobRefJson).max(20_000)
 export const Entries = z.array(EntryJson).max(20_000)
@@ -714,7 +718,7 @@ export const Problem = z.object({
 })
 export type Problem = z.infer<typeof Problem>
 
-export const CacheStamp = z.object({
+export const CacheValidityStamp = z.object({
   /** Changes whenever an earlier cache hit may have become a miss. */
   stamp: z.string(),
   /**
@@ -725,4 +729,4 @@ export const CacheStamp = z.object({
   /** Digests of the userlands, files and kernels that workers have. Null while no worker has reported. */
   hosts: z.array(z.string()).nullish(),
 })
-export type CacheStamp = z.infer<typeof CacheStamp>
+export type CacheValidityStamp = z.infer<typeof CacheValidityStamp>

@@ -15,7 +15,7 @@ export const DirectJob = z.object({
 })
 export type DirectJob = z.infer<typeof DirectJob>
 
-export const DirectOutcome = z.discriminatedUnion('kind', [
+export const DirectJobOutcome = z.discriminatedUnion('kind', [
   /** The authenticated worker built this job. The node has the outputs or knows where they are. */
   z.object({
     kind: z.literal('built'),
@@ -29,7 +29,7 @@ export const DirectOutcome = z.discriminatedUnion('kind', [
   /** The worker was not reached, or the connection broke. */
   z.object({ kind: z.literal('lost'), mayHaveStarted: z.boolean() }),
 ])
-export type DirectOutcome = z.infer<typeof DirectOutcome>
+export type DirectJobOutcome = z.infer<typeof DirectJobOutcome>
 
 /** Releases the session's slots. The response waits briefly for the workers to report their jobs to the root. */
 export const ReleaseSlotsRequest = z.object({ session: SessionId })

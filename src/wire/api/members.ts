@@ -135,7 +135,7 @@ export const DISTRUSTED_REQUESTS_MAX = 200
 export const DISTRUSTED_JOBS_MAX = 100
 
 /** A request that depends on results of a revoked member. */
-const DistrustedRequest = z.object({
+const RevocationAffectedRequest = z.object({
   request: z.string(),
   name: z.string(),
   user: z.string(),
@@ -147,7 +147,7 @@ const DistrustedRequest = z.object({
   /** Whether all affected jobs have been or are being rebuilt. */
   isRebuilt: z.boolean(),
 })
-export type DistrustedRequest = z.infer<typeof DistrustedRequest>
+export type RevocationAffectedRequest = z.infer<typeof RevocationAffectedRequest>
 
 /** The effects of a revocation. Repeating the call returns the same, as long as the requests are retained. */
 export const RevokeResponse = z.object({
@@ -157,7 +157,7 @@ export const RevokeResponse = z.object({
   /** Jobs that were running on the member and were restarted elsewhere. */
   restarted: z.array(z.object({ job: z.string(), name: z.string() })),
   /** Affected requests, newest first. */
-  distrusted: z.array(DistrustedRequest),
+  distrusted: z.array(RevocationAffectedRequest),
   more: z.int(),
 })
 export type RevokeResponse = z.infer<typeof RevokeResponse>
@@ -176,12 +176,14 @@ export const WhoAmI = z.object({
 export type WhoAmI = z.infer<typeof WhoAmI>
 
 /** Maximum lifetime of a bearer token for scripts and browsers. */
-export const PASS_MS_MAX = 30 * 24 * 3600_000
-export const PASS_MS_DEFAULT = 12 * 3600_000
-export const CreatePassRequest = z.object({ ttlMs: z.int().min(1000).max(PASS_MS_MAX) })
+export const BEARER_TOKEN_MS_MAX = 30 * 24 * 3600_000
+export const BEARER_TOKEN_MS_DEFAULT = 12 * 3600_000
+export const CreateBearerTokenRequest = z.object({
+  ttlMs: z.int().min(1000).max(BEARER_TOKEN_MS_MAX),
+})
 /** Request by which a member without a daemon exchanges its certificate, in base64, for a new one. */
 export const RenewCertificateRequest = z.object({
   certificate: z.base64().max(2 * CERTIFICATE_BYTES_MAX),
 })
 export const RenewCertificateResponse = z.object({ joined: z.base64() })
-export const CreatePassResponse = z.object({ pass: z.string() })
+export const CreateBearerTokenResponse = z.object({ pass: z.string() })

@@ -3,7 +3,7 @@ import { digestBytes, digestFromBytes, type BlobRef } from '../core/digest.ts'
 
 export const BATCH_HEAD_BYTES = 40
 
-export function batchHead({ digest, size }: BlobRef): Buffer {
+export function encodeBlobHeader({ digest, size }: BlobRef): Buffer {
   const head = Buffer.alloc(BATCH_HEAD_BYTES)
   head.set(digestBytes(digest))
   head.writeBigUInt64BE(BigInt(size), 32)
@@ -17,14 +17,14 @@ export interface BatchBlob {
 }
 
 /** Encodes a batch in pieces of `pieceBytes`. The last piece, and only that, is shorter; it may be empty. */
-export async function* batchPieces(
+export async function* encodeBatchInPieces(
   blobs: AsyncIterable<BatchBlob>,
   pieceBytes: number,
 ): AsyncGenerator<Uint8Array> {
   let held: Uint8Array[] = []
   let heldBytes = 0
   for await (const { ref, bytes } of blobs) {
-    held.push(batchHead(ref), bytes)
+    held.push(encodeBlobHeader(ref), bytes)
     heldBytes += BATCH_HEAD_BYTES + bytes.byteLength
     if (heldBytes < pieceBytes) continue
     let rest = Buffer.concat(held)

@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { DigestBytes, DigestHex, Size } from '../core/digest.ts'
 import { IMAGES_MAX } from '../images/images.ts'
 import { ImageName, NodeName, PeerId, text } from '../core/names.ts'
-import { RestoreGap } from '../trust/roots.ts'
+import { RestoreLossPeriod } from '../trust/roots.ts'
 
 export const BATCH_ENTRIES_MAX = 4_096
 export const QUOTA_BYTES_DEFAULT = 100 * 1024 ** 3
@@ -47,7 +47,7 @@ export const BucketPollRequest = z.object({
   /** Whether the node is ready for a new batch of outputs to upload. */
   wantsBatch: z.boolean(),
   hasCacheIndex: z.boolean(),
-  /** Set if the node supports `BucketWork.lost`, and so keeps images whose names were lost in a restore. */
+  /** Set if the node supports `BucketPollResponse.lost`, and so keeps images whose names were lost in a restore. */
   keepsLost: z.literal(true).optional(),
   /** Bytes that the node has written since its start. Older nodes leave it out. */
   writtenBytes: count.optional(),
@@ -60,7 +60,7 @@ export const BucketPollRequest = z.object({
 })
 export type BucketPollRequest = z.infer<typeof BucketPollRequest>
 
-export const BucketWork = z.object({
+export const BucketPollResponse = z.object({
   batch: z.object({ id: text(64), entries: z.array(ContentRef).max(BATCH_ENTRIES_MAX) }).optional(),
   /** All named images, for the one node that saves them. */
   images: z
@@ -68,13 +68,13 @@ export const BucketWork = z.object({
     .max(IMAGES_MAX)
     .optional(),
   /** Period whose image names were lost in a restore. Holds written in that period are kept. */
-  lost: RestoreGap.optional(),
+  lost: RestoreLossPeriod.optional(),
   /** Whether this node is the one that the root chose to upload the named caches' entries. */
   savesCaches: z.boolean(),
   /** The largest quota of the nodes with this bucket; complete once all had time to report. Older roots leave it out. */
   quota: z.object({ bytes: count, isComplete: z.boolean() }).optional(),
 })
-export type BucketWork = z.infer<typeof BucketWork>
+export type BucketPollResponse = z.infer<typeof BucketPollResponse>
 
 /** `POST /api/bucket-bring`: asks the root to have entries copied to the node. Repeated until `isDone`. */
 export const CopyToNodeRequest = z.object({

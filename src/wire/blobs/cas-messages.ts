@@ -14,7 +14,7 @@ import { PeerRecord } from '../trust/peer-record.ts'
 export const HAVE_ITEMS_MAX = 4096
 export const GET_ITEMS_MAX = 1024
 export const OFFER_ITEMS_MAX = 4096
-export const FORWARD_HOLDERS_MAX = 16
+export const PROXY_FETCH_SOURCES_MAX = 16
 export const DATA_BYTES_MAX = 256 * 1024
 /** Maximum number of chunks listed in a `bits` message; more are sent as a bitmap. */
 const BITS_ADDED_MAX = 4096
@@ -22,14 +22,14 @@ export const CHUNKS_REPLY_BYTES_MAX = 512 * 1024
 /** Maximum size of the listings appended to a batch of directories, with headers: about 100,000 entries. */
 export const LISTINGS_BYTES_MAX = 8 * 1024 * 1024
 /** Maximum number of trees that a listings request may declare as already present. */
-export const BASES_MAX = 48
+export const BASE_TREES_MAX = 48
 
 /** Feature flag: the peer supports swarms (`join`, `bits`, `leave`, and the refusal `later`). */
 export const FEATURE_SWARM = 'swarm'
 /** Feature flag: the peer serves chunk lists. */
 export const FEATURE_CHUNKS = 'chunks'
 /** Feature flag: the peer fetches blobs from third nodes on the sender's behalf. */
-export const FEATURE_FORWARD = 'forward'
+export const FEATURE_PROXY_FETCH = 'forward'
 /** Feature flag: the peer accepts zstd-compressed DATA. */
 export const FEATURE_ZSTD = 'zstd'
 /** Feature flag: the peer accepts separate TLS connections for large blobs. */
@@ -90,7 +90,7 @@ const MESSAGES = {
     id: RequestNumber,
     refs: z.array(BlobRefWire).min(1).max(OFFER_ITEMS_MAX),
     /** Nodes to fetch from on the sender's behalf. For one large blob, the receiver replies once it has joined the swarm. */
-    from: z.array(PeerRecord).max(FORWARD_HOLDERS_MAX).optional(),
+    from: z.array(PeerRecord).max(PROXY_FETCH_SOURCES_MAX).optional(),
   }),
   /** Sent once the offered blobs are fetched or have failed. An offer with `from` and one blob of size 0 queries `size`. */
   offerReply: z.object({
@@ -137,7 +137,7 @@ const MESSAGES = {
   listings: z.object({
     id: RequestNumber,
     roots: z.array(DigestBytes).min(1).max(GET_ITEMS_MAX),
-    bases: z.array(DigestBytes).max(BASES_MAX),
+    bases: z.array(DigestBytes).max(BASE_TREES_MAX),
   }),
   /** The next bytes of the requested directory listings, as a blob batch. `isPacked`: compressed with zstd. */
   listingsReply: z.object({
@@ -215,7 +215,7 @@ export function encodeData(pieces: readonly DataPiece[]): Uint8Array {
 }
 
 /** Builds a compressed DATA frame. `packed` is the compressed output of `encodeData` without its type byte. */
-export const encodePackedData = (packed: Uint8Array): Uint8Array =>
+export const encodeCompressedData = (packed: Uint8Array): Uint8Array =>
   Buffer.concat([Buffer.of(PACKED_DATA_CODE), packed])
 
 /** Decodes a frame; DATA payloads alias it. Returns undefined for unknown types. Throws MESH0210, which is fatal to the channel. */
@@ -318,15 +318,15 @@ export const decodeBatchRequest = (bytes: Uint8Array): Digest[] =>
   decodeObject(BatchRequest, bytes, 'batch request')
 
 /** Header of `POST /cas/batch` that also requests all subdirectory listings. Older nodes ignore it. */
-export const BASES_HEADER = 'mesh-tree-bases'
+export const BASE_TREES_HEADER = 'mesh-tree-bases'
 
-export const encodeBases = (bases: readonly Digest[]): string => bases.join(',') || 'none'
+export const encodeBaseTrees = (bases: readonly Digest[]): string => bases.join(',') || 'none'
 /** Parses the digests of the trees that the client already has. Throws MESH0210 if the header is malformed. */
-export function decodeBases(header: string): Digest[] {
+export function decodeBaseTrees(header: string): Digest[] {
   const bases = header === 'none' ? [] : header.split(',')
-  if (bases.length <= BASES_MAX && bases.every(isDigest)) return bases
+  if (bases.length <= BASE_TREES_MAX && bases.every(isDigest)) return bases
   throw new MeshError(
     'MESH0210',
-    `the header ${BASES_HEADER} is ${JSON.stringify(header.slice(0, 80))}; expected "none", or up to ${BASES_MAX} digests separated by commas`,
+    `the header ${BASE_TREES_HEADER} is ${JSON.stringify(header.slice(0, 80))}; expected "none", or up to ${BASE_TREES_MAX} digests separated by commas`,
   )
 }

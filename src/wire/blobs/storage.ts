@@ -7,7 +7,7 @@ const count = z.int().min(0)
 const Amount = z.object({ count, bytes: count })
 
 /** Disk usage of a store. A `full` node accepts no jobs until space is freed. */
-export const Space = z.object({
+export const DiskUsageView = z.object({
   state: z.enum(['ok', 'full']),
   /** Total size of blobs, executable copies and partial downloads. */
   usedBytes: count,
@@ -21,7 +21,7 @@ export const Space = z.object({
   /** Evictable bytes as of the last full scan. */
   freeableBytes: count,
 })
-export type Space = z.infer<typeof Space>
+export type DiskUsageView = z.infer<typeof DiskUsageView>
 
 /** Categories of disk usage. A blob belongs to the first that matches. */
 export const StorageClass = z.enum([
@@ -39,7 +39,7 @@ export const Storage = z.object({
   v: z.literal(1),
   node: z.string(),
   directory: z.string(),
-  space: Space,
+  space: DiskUsageView,
   classes: z.record(StorageClass, Amount),
   /** State of the node's S3 bucket; absent if it has none. */
   bucket: BucketState.optional(),
@@ -62,7 +62,7 @@ export const GcReport = z.object({
   shortBytes: count,
   /** Totals of all scanned blobs by class. */
   classes: z.partialRecord(StorageClass, Amount),
-  space: Space,
+  space: DiskUsageView,
 })
 export type GcReport = z.infer<typeof GcReport>
 

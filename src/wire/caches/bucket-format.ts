@@ -5,7 +5,7 @@
  * |---|---|
  * | `doomed/PACK` | nothing: a collector may delete that pack at any time |
  * | `holds/DIGEST.ID` | a record with a `Hold`: the packs that a pin or an image needs |
- * | `packs/ID.CLASS.HEADBYTES` | a record with a `PackHead`, then the bytes of its pieces in that order |
+ * | `packs/ID.CLASS.HEADBYTES` | a record with a `PackHeader`, then the bytes of its pieces in that order |
  * | `unpinned/ID.PINNING` | nothing: a tombstone for the nodes that still have this pin |
  *
  * A record is the text `mesh bucket 1\n`, the sha256 of the rest, and CBOR.
@@ -28,14 +28,14 @@ const BODY_AT = MAGIC.byteLength + 32
 export const RECORD_BYTES_MAX = BODY_AT + OBJECT_BYTES_MAX
 
 /** One piece of a blob in a pack: the blob's digest and size, and the piece's index. */
-const Piece = z.tuple([DigestBytes, Size, z.int().min(0)])
-export type Piece = z.infer<typeof Piece>
+const BlobPiece = z.tuple([DigestBytes, Size, z.int().min(0)])
+export type BlobPiece = z.infer<typeof BlobPiece>
 
-export const PackHead = z.object({
-  pieces: z.array(Piece).max(PACK_PIECES_MAX),
+export const PackHeader = z.object({
+  pieces: z.array(BlobPiece).max(PACK_PIECES_MAX),
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX),
 })
-export type PackHead = z.infer<typeof PackHead>
+export type PackHeader = z.infer<typeof PackHeader>
 
 export const Hold = z.object({
   reason: z.enum(['pin', 'image']),
@@ -49,7 +49,7 @@ export const Hold = z.object({
 export type Hold = z.infer<typeof Hold>
 
 export const pieceCountOf = (sizeBytes: number): number => Math.ceil(sizeBytes / PIECE_BYTES)
-export const pieceBytesOf = ([, sizeBytes, number]: Piece): number =>
+export const pieceBytesOf = ([, sizeBytes, number]: BlobPiece): number =>
   Math.max(0, Math.min(PIECE_BYTES, sizeBytes - number * PIECE_BYTES))
 
 export function encodeRecord<T>(schema: z.ZodType<T>, value: T): Uint8Array {
@@ -75,8 +75,9 @@ export type PackClass = 'held' | 'plain'
 
 export const packName = (id: string, packClass: PackClass, headBytes: number): string =>
   `${id}.${packClass}.${headBytes}`
-export const isHeldClass = (pack: string): boolean => pack.includes('.held.')
-export const headBytesOf = (pack: string): number => Number(pack.slice(pack.lastIndexOf('.') + 1))
+export const isPackForHold = (pack: string): boolean => pack.includes('.held.')
+export const packHeaderBytesOf = (pack: string): number =>
+  Number(pack.slice(pack.lastIndexOf('.') + 1))
 
 export const packKey = (pack: string): string => `packs/${pack}`
 export const deletionMarkKey = (pack: string): string => `doomed/${pack}`

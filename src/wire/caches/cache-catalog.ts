@@ -7,12 +7,20 @@
  */
 import * as z from 'zod'
 import { ReplicationStatus } from '../blobs/copies.ts'
-import { AgeMs, CacheName, CACHES_MAX, CacheUser, QuotaBytes, Tool, Traffic } from './caches.ts'
+import {
+  EvictionAgeMs,
+  CacheName,
+  CACHES_MAX,
+  CacheUser,
+  QuotaBytes,
+  CacheClientKind,
+  Traffic,
+} from './caches.ts'
 import { OBJECT_BYTES_MAX } from '../codec/cbor.ts'
 import { DigestBytes } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'
 import { PeerRecord } from '../trust/peer-record.ts'
-import type { StatementKind } from '../core/signed-object.ts'
+import type { SignedObjectFormat } from '../core/signed-object.ts'
 import { CertificateBytes, WallMs } from '../trust/certificate.ts'
 
 export const CACHE_TOKENS_MAX = 5_000
@@ -20,7 +28,7 @@ export const CACHE_TOKENS_MAX = 5_000
 export const CACHE_NODES_MAX = 64
 export const CLEARED_WRITERS_MAX = 64
 export const WRITERS_REPORTED_MAX = 200
-export const COUNTS_REPORTED_MAX = 1_000
+export const TRAFFIC_COUNTS_MAX = 1_000
 export const OIDC_TOKEN_CHARS_MAX = 8_192
 
 /** A cache gets a new id when it is cleared, which makes all of its entries unreachable at once. */
@@ -32,7 +40,7 @@ export const CatalogCache = z.object({
   id: CacheId,
   name: CacheName,
   quotaBytes: QuotaBytes,
-  ageMs: AgeMs,
+  ageMs: EvictionAgeMs,
   /** A writer's entries are invalid if they were stored under a catalog older than `version`. */
   cleared: z
     .array(z.object({ writer: CacheUser, version: CatalogVersion }))
@@ -77,7 +85,7 @@ const Catalog = z.object({
 })
 export type Catalog = z.infer<typeof Catalog>
 
-export const CATALOG: StatementKind<Catalog> = {
+export const SIGNED_CATALOG_FORMAT: SignedObjectFormat<Catalog> = {
   what: 'the catalog of caches',
   context: 'mesh cache catalog v1',
   schema: Catalog,
@@ -86,7 +94,7 @@ export const CATALOG: StatementKind<Catalog> = {
 }
 
 /** The rights of the holder of one OIDC token. */
-const Grant = z.object({
+const OidcAccessGrant = z.object({
   ...signedByRoot,
   /** sha256 of the token. */
   token: DigestBytes,
@@ -98,12 +106,12 @@ const Grant = z.object({
   pass: text(8_192).nullable(),
   notAfterWallMs: WallMs,
 })
-export type Grant = z.infer<typeof Grant>
+export type OidcAccessGrant = z.infer<typeof OidcAccessGrant>
 
-export const GRANT: StatementKind<Grant> = {
+export const SIGNED_GRANT_FORMAT: SignedObjectFormat<OidcAccessGrant> = {
   what: 'the grant for an OIDC token',
   context: 'mesh oidc grant v1',
-  schema: Grant,
+  schema: OidcAccessGrant,
   signerOf: ({ root }) => root,
   bytesMax: 32 * 1024,
 }
@@ -146,7 +154,12 @@ const ReplicaCacheUsage = Usage.extend({
 })
 export type ReplicaCacheUsage = z.infer<typeof ReplicaCacheUsage>
 
-const TrafficCount = z.object({ cache: CacheName, tool: Tool, user: CacheUser, traffic: Traffic })
+const TrafficCount = z.object({
+  cache: CacheName,
+  tool: CacheClientKind,
+  user: CacheUser,
+  traffic: Traffic,
+})
 export type TrafficCount = z.infer<typeof TrafficCount>
 
 export const ReplicaState = z.object({
@@ -165,7 +178,7 @@ export type ReplicaState = z.infer<typeof ReplicaState>
 export const CacheReport = z.object({
   node: PeerId,
   /** The traffic of this node's clients since its last report. */
-  counts: z.array(TrafficCount).max(COUNTS_REPORTED_MAX),
+  counts: z.array(TrafficCount).max(TRAFFIC_COUNTS_MAX),
   replica: ReplicaState.optional(),
 })
 export type CacheReport = z.infer<typeof CacheReport>

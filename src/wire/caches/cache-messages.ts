@@ -8,14 +8,14 @@ import { text } from '../core/names.ts'
 import { PeerRecord } from '../trust/peer-record.ts'
 import { Signature } from '../core/signature.ts'
 import { WallMs } from '../trust/certificate.ts'
-import { ProofBytes } from '../trust/proof.ts'
+import { CallerProofBytes } from '../trust/proof.ts'
 import { EndpointCall } from './endpoint-messages.ts'
 
 /** Maximum frame size: enough for the cache catalog and a batch of entries. */
 export const CACHE_FRAME_BYTES_MAX = 2 * OBJECT_BYTES_MAX
 /** Maximum number of keys, entries or digests per call. */
 export const CACHE_ITEMS_MAX = 1_000
-export const KEPT_HEADER_CHARS_MAX = 256
+export const STORED_HEADER_CHARS_MAX = 256
 
 /** A batch of entries ends after this many bytes of inline values. */
 export const INLINE_BATCH_BYTES_MAX = OBJECT_BYTES_MAX / 2
@@ -27,7 +27,7 @@ export const CacheValue = z.object({
   blob: BlobRefWire,
   /** HTTP headers that came with the value, and that its readers expect. */
   headers: z
-    .array(z.tuple([text(64), text(KEPT_HEADER_CHARS_MAX)]))
+    .array(z.tuple([text(64), text(STORED_HEADER_CHARS_MAX)]))
     .max(4)
     .optional(),
 })
@@ -61,7 +61,7 @@ export const Credential = z.discriminatedUnion('kind', [
   /** A cache token or an OIDC token. */
   z.object({ kind: z.literal('token'), text: text(OIDC_TOKEN_CHARS_MAX) }),
   /** A member's bearer token. */
-  z.object({ kind: z.literal('pass'), proof: ProofBytes }),
+  z.object({ kind: z.literal('pass'), proof: CallerProofBytes }),
   /** A user of the node's private or shared Unix socket. */
   z.object({ kind: z.literal('socket'), isShared: z.boolean() }),
 ])

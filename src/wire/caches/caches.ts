@@ -10,8 +10,8 @@ export const CACHES_MAX = 100
 export const QUOTA_BYTES_DEFAULT = 20 * GIB
 export const QUOTA_BYTES_MIN = 64 * 1024
 export const QUOTA_BYTES_MAX = 2 ** 46
-export const AGE_MS_DEFAULT = 30 * DAY_MS
-export const AGE_MS_MAX = 3650 * DAY_MS
+export const EVICTION_AGE_MS_DEFAULT = 30 * DAY_MS
+export const EVICTION_AGE_MS_MAX = 3650 * DAY_MS
 /** Maximum size of a cache value; the cache's quota also applies. */
 export const VALUE_BYTES_MAX = 4 * GIB
 export const CACHE_TOKEN_MS_DEFAULT = 366 * DAY_MS
@@ -25,7 +25,7 @@ export const CACHE_PATH = '/cache/'
  * Cache name that grants tokens and OIDC rules read access to the Nix and Guix binary cache, unless an older version
  * created a named cache with it. Older nodes store and forward such tokens, but grant them nothing.
  */
-export const BINARY_CACHE = 'mesh.nix'
+export const NIX_CACHE_NAME = 'mesh.nix'
 
 const label = (what: string): z.ZodString =>
   z
@@ -41,18 +41,27 @@ export const WriterName = label('the name of a writer')
 /** `token:NAME`, `oidc:RULE/SUBJECT`, or a member such as `ann/local`. */
 export const CacheUser = text(256)
 
-export const TOOLS = ['bazel', 'ccache', 'sccache', 'gradle', 'turbo', 'nx', 'go', 'other'] as const
-export const Tool = z.enum(TOOLS)
-export type Tool = z.infer<typeof Tool>
+export const CACHE_CLIENT_KINDS = [
+  'bazel',
+  'ccache',
+  'sccache',
+  'gradle',
+  'turbo',
+  'nx',
+  'go',
+  'other',
+] as const
+export const CacheClientKind = z.enum(CACHE_CLIENT_KINDS)
+export type CacheClientKind = z.infer<typeof CacheClientKind>
 
 export const QuotaBytes = z.int().min(QUOTA_BYTES_MIN).max(QUOTA_BYTES_MAX)
 /** An entry is evicted when it was not used for this long. */
-export const AgeMs = z.int().min(1000).max(AGE_MS_MAX)
+export const EvictionAgeMs = z.int().min(1000).max(EVICTION_AGE_MS_MAX)
 
 /** Body for creating or updating a cache. Omitted fields get their default or keep their value. */
 export const CacheSettingsRequest = z.object({
   quotaBytes: QuotaBytes.optional(),
-  ageMs: AgeMs.optional(),
+  ageMs: EvictionAgeMs.optional(),
 })
 export type CacheSettingsRequest = z.infer<typeof CacheSettingsRequest>
 
@@ -98,7 +107,7 @@ export function addTraffic(sum: Traffic, more: Partial<Traffic>): Traffic {
 }
 
 /** Name under which users beyond the limit are aggregated. */
-export const OTHER_USERS = '(others)'
+export const OTHER_USERS_LABEL = '(others)'
 
 export const CacheView = z.object({
   name: z.string(),
@@ -115,19 +124,19 @@ export const CacheView = z.object({
 export type CacheView = z.infer<typeof CacheView>
 
 /** Periods of traffic history, in steps of 1 minute, 15 minutes and 6 hours. */
-export const SPANS = ['2h', '1d', '30d'] as const
-export const Span = z.enum(SPANS)
-export type Span = z.infer<typeof Span>
-export const SPAN_DEFAULT: Span = '1d'
+export const TRAFFIC_TIME_RANGES = ['2h', '1d', '30d'] as const
+export const TrafficTimeRange = z.enum(TRAFFIC_TIME_RANGES)
+export type TrafficTimeRange = z.infer<typeof TrafficTimeRange>
+export const TIME_RANGE_DEFAULT: TrafficTimeRange = '1d'
 
 /** The traffic of one tool or user: its total, and its hits and misses in each interval of the time range. */
-const Series = z.object({
+const TrafficSeries = z.object({
   name: z.string(),
   traffic: Traffic,
   hits: z.array(count),
   misses: z.array(count),
 })
-export type Series = z.infer<typeof Series>
+export type TrafficSeries = z.infer<typeof TrafficSeries>
 
 export const CacheNodeView = z.object({
   name: z.string(),
@@ -145,14 +154,14 @@ export type CacheNodeView = z.infer<typeof CacheNodeView>
 
 export const CacheDetail = CacheView.extend({
   history: z.object({
-    span: Span,
+    span: TrafficTimeRange,
     /** Start of the first interval of the time series. The last interval is the current one. */
     from: iso,
     stepMs: count,
-    all: Series,
+    all: TrafficSeries,
     /** Traffic by tool and by user, busiest first. */
-    tools: z.array(Series),
-    users: z.array(Series),
+    tools: z.array(TrafficSeries),
+    users: z.array(TrafficSeries),
     /** The cache's size at the end of each interval; null before the cache existed. */
     bytes: z.array(count.nullable()),
   }),

@@ -10,7 +10,7 @@ import { Pin } from '../blobs/storage.ts'
 
 export const SUCCESSORS_MAX = 16
 /** Maximum length of each list in a hand-over plan. */
-export const WANTED_ENTRIES_MAX = 15_000
+export const HAND_OVER_ENTRIES_MAX = 15_000
 export const OFFERED_BLOBS_MAX = 2_048
 /** Maximum number each of images, pins and caches listed in a report. */
 export const REPORT_ITEMS_MAX = 100
@@ -20,7 +20,7 @@ const count = z.int().min(0)
 const Packed = z.string().max(2 * OBJECT_BYTES_MAX)
 
 /** The answer of `mesh nodes check`: the data that would be lost with a node. */
-export const NodeCheck = z.object({
+export const NodeRemovalCheck = z.object({
   node: NodeName,
   /** Whether the node can be removed without losing data. */
   isSafe: z.boolean(),
@@ -34,13 +34,13 @@ export const NodeCheck = z.object({
   /** Why data was not handed over, or why the answer is incomplete. */
   problems: z.array(text(PROBLEM_CHARS_MAX)).max(PROBLEMS_MAX),
 })
-export type NodeCheck = z.infer<typeof NodeCheck>
+export type NodeRemovalCheck = z.infer<typeof NodeRemovalCheck>
 
 /** `POST /api/nodes/check`. The client repeats the call until the answer has `check`. */
-export const NodeCheckRequest = z.object({ name: text(128), handsOver: z.boolean().optional() })
-export type NodeCheckRequest = z.infer<typeof NodeCheckRequest>
-export const CheckProgress = z.object({ check: NodeCheck.optional() })
-export type CheckProgress = z.infer<typeof CheckProgress>
+export const RemovalCheckRequest = z.object({ name: text(128), handsOver: z.boolean().optional() })
+export type RemovalCheckRequest = z.infer<typeof RemovalCheckRequest>
+export const RemovalCheckProgress = z.object({ check: NodeRemovalCheck.optional() })
+export type RemovalCheckProgress = z.infer<typeof RemovalCheckProgress>
 
 /** `POST /api/hand-over-plan`. A leaving node is not chosen as a successor until it reconnects. */
 export const HandOverPlanRequest = z.object({
@@ -58,17 +58,17 @@ export const HandOverPlan = z.object({
   /** Remaining store nodes, cache keepers first. */
   successors: z.array(Successor).max(SUCCESSORS_MAX),
   /** Outputs and logs that the node may have. */
-  outputs: z.array(ContentRef).max(WANTED_ENTRIES_MAX),
+  outputs: z.array(ContentRef).max(HAND_OVER_ENTRIES_MAX),
   /** Other entries that active requests need. They are not uploaded to a bucket. */
-  sources: z.array(ContentRef).max(WANTED_ENTRIES_MAX),
-  images: z.array(ContentRef.extend({ name: ImageName })).max(WANTED_ENTRIES_MAX),
+  sources: z.array(ContentRef).max(HAND_OVER_ENTRIES_MAX),
+  images: z.array(ContentRef.extend({ name: ImageName })).max(HAND_OVER_ENTRIES_MAX),
   /** Whether a list was truncated, in which case all of the node's blobs are considered needed. */
   isCut: z.boolean(),
 })
 export type HandOverPlan = z.infer<typeof HandOverPlan>
 
 /** Asks a successor which items it lacks. With `takes`, it first tries to copy them. */
-export const Offer = z.object({
+export const HandOverOffer = z.object({
   takes: z.boolean(),
   blobs: z.array(BlobRefWire).max(OFFERED_BLOBS_MAX).optional(),
   /** Whether blobs in the successor's bucket count as present. */
@@ -76,7 +76,7 @@ export const Offer = z.object({
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX).optional(),
   pin: Pin.optional(),
 })
-export type Offer = z.infer<typeof Offer>
+export type HandOverOffer = z.infer<typeof HandOverOffer>
 
 export const HandOverOfferResponse = z.object({
   blobs: z.array(DigestBytes).max(OFFERED_BLOBS_MAX),
@@ -103,12 +103,12 @@ export type EncodedHandOverResponse = z.infer<typeof EncodedHandOverResponse>
 /** The calls that the root makes to a node during a data hand-over. */
 export const HandOverCall = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('check'), handsOver: z.boolean() }),
-  z.object({ kind: z.literal('offer'), from: PeerRecord, offer: Offer }),
+  z.object({ kind: z.literal('offer'), from: PeerRecord, offer: HandOverOffer }),
   z.object({ kind: z.literal('bucket') }),
 ])
 export type HandOverCall = z.infer<typeof HandOverCall>
 
-export const HandOverResponse = CheckProgress.extend({
+export const HandOverResponse = RemovalCheckProgress.extend({
   lacking: HandOverOfferResponse.optional(),
   bucket: BucketState.optional(),
 })

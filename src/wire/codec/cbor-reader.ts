@@ -2,7 +2,7 @@
  * A one-pass reader for the common subset of dag-cbor: sorted keys, shortest heads, no links. Anything else falls back
  * to `@ipld/dag-cbor`.
  */
-import { USE_SLOW_PATH, type PackedBytes } from './cbor-writer.ts'
+import { USE_SLOW_PATH, type BytesAsWords } from './cbor-writer.ts'
 
 /** Maximum nesting depth of a value without a schema. */
 const DEPTH_MAX = 32
@@ -184,7 +184,7 @@ export class CborReader {
   }
 
   /** Consumes the given bytes, such as an encoded key, if they come next. Returns whether they did. */
-  takeWords({ byteLength, words }: PackedBytes): boolean {
+  takeWords({ byteLength, words }: BytesAsWords): boolean {
     const start = this.#at
     if (start + byteLength > this.#buffer.length) return false
     let at = 0
@@ -198,7 +198,7 @@ export class CborReader {
   }
 
   /** Copies what was read from `start` on. */
-  copyTo(copy: PackedBytes, start: number): void {
+  copyTo(copy: BytesAsWords, start: number): void {
     copy.byteLength = this.#at - start
     let at = start
     let count = 0
@@ -226,7 +226,7 @@ export class CborReader {
   }
 
   /** Peeks at the value of `key` in the next map. */
-  fieldAhead(key: PackedBytes): unknown {
+  fieldAhead(key: BytesAsWords): unknown {
     const start = this.#at
     for (let left = this.map(); left > 0; left--) {
       if (this.takeWords(key)) {

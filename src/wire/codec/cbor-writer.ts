@@ -30,14 +30,14 @@ const MAP = 5
 export const USE_SLOW_PATH = new Error('left to the plain way')
 
 /** A short byte string as little-endian 32-bit words, for fast copying and comparing. The padding is arbitrary. */
-export interface PackedBytes {
+export interface BytesAsWords {
   byteLength: number
   readonly words: number[]
 }
 
 /** Returns the encoded form of a field name. */
-export function keyOf(name: string): PackedBytes {
-  const key: PackedBytes = { byteLength: 0, words: [] }
+export function encodeMapKey(name: string): BytesAsWords {
+  const key: BytesAsWords = { byteLength: 0, words: [] }
   keyWriter.made(() => {
     keyWriter.text(name)
     keyWriter.copyTo(key, 0)
@@ -246,7 +246,7 @@ export class CborWriter {
   }
 
   /** Writes already encoded bytes, such as a key. */
-  words({ byteLength, words }: PackedBytes): void {
+  words({ byteLength, words }: BytesAsWords): void {
     this.#reserve(byteLength + 3)
     const view = this.#view
     const start = this.#at
@@ -255,7 +255,7 @@ export class CborWriter {
   }
 
   /** Copies what was written from `start` on. */
-  copyTo(copy: PackedBytes, start: number): void {
+  copyTo(copy: BytesAsWords, start: number): void {
     this.#reserve(3)
     copy.byteLength = this.#at - start
     for (let at = 0; at < copy.byteLength; at += 4)

@@ -7,11 +7,11 @@
 import * as dagCbor from '@ipld/dag-cbor'
 import * as z from 'zod'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { shortened } from '../../base/shortened.ts'
+import { truncateText } from '../../base/shortened.ts'
 import { CborWriter } from './cbor-writer.ts'
 import { CborReader } from './cbor-reader.ts'
-import { KEYS_MAX, parseFirst } from './parse-first.ts'
-import { coderOf } from './schema-coder.ts'
+import { KEYS_MAX, parseUntilFirstError } from './parse-first.ts'
+import { compiledCodecFor } from './schema-coder.ts'
 
 /** The largest hashed object (tree, action, result) that is decoded. */
 export const OBJECT_BYTES_MAX = 4 * 1024 * 1024
@@ -36,7 +36,7 @@ export function decodeCbor(bytes: Uint8Array, what: string): unknown {
   try {
     return dagCbor.decode(bytes)
   } catch (error) {
-    throw new MeshError('MESH0210', `${what} is not dag-cbor: ${shortened(messageOf(error))}`)
+    throw new MeshError('MESH0210', `${what} is not dag-cbor: ${truncateText(messageOf(error))}`)
   }
 }
 
@@ -65,7 +65,7 @@ function checkParts(bytes: Uint8Array, what: string): void {
 }
 
 export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
-  const coder = coderOf(schema)
+  const coder = compiledCodecFor(schema)
   return writer.made(() => coder.write(writer, value)) ?? encodeCbor(z.encode(schema, value))
 }
 
@@ -74,7 +74,7 @@ export function encodeObject<T>(schema: z.ZodType<T>, value: T): Uint8Array<Arra
  * as much as the encoding.
  */
 export function encodePooled<T>(schema: z.ZodType<T>, value: T): Uint8Array<ArrayBuffer> {
-  const coder = coderOf(schema)
+  const coder = compiledCodecFor(schema)
   return writer.made(() => coder.write(writer, value), pooledCopy) ?? encodeObject(schema, value)
 }
 
@@ -86,8 +86,11 @@ function pooledCopy(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
 }
 
 /** Encodes several values into one shared allocation. Use it only if the results are freed together. */
-export function encodeEach<T>(schema: z.ZodType<T>, values: readonly T[]): Uint8Array[] {
-  const coder = coderOf(schema)
+export function encodeIntoSharedBuffer<T>(
+  schema: z.ZodType<T>,
+  values: readonly T[],
+): Uint8Array[] {
+  const coder = compiledCodecFor(schema)
   return (
     writer.madeEach(values, (value) => coder.write(writer, value)) ??
     values.map((value) => encodeObject(schema, value))
@@ -102,7 +105,7 @@ export function decodeObject<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: s
 /** Decodes on the fast path. Returns undefined for invalid or non-canonical input, or unknown fields. */
 function readFast<T>(schema: z.ZodType<T>, bytes: Uint8Array, what: string): T | undefined {
   if (bytes.byteLength > 2 * KEYS_MAX) checkParts(bytes, what)
-  const value = reader.decode(bytes, coderOf(schema).read)
+  const value = reader.decode(bytes, compiledCodecFor(schema).read)
   return isRead(schema, value) ? value : undefined
 }
 
@@ -126,11 +129,11 @@ export function decodeCanonical<T>(schema: z.ZodType<T>, bytes: Uint8Array, what
 
 /** Parses a decoded value; the first problem is named with its path. Throws MESH0210. */
 export function parseWith<T>(schema: z.ZodType<T>, value: unknown, what: string): T {
-  const result = parseFirst(schema, value)
+  const result = parseUntilFirstError(schema, value)
   if (result.success) return result.data
   const issue = result.error.issues[0]
   const path =
     issue === undefined || issue.path.length === 0 ? '' : ` at ${issue.path.map(String).join('.')}`
   const reason = `${path}: ${issue?.message ?? 'malformed'}`
-  throw new MeshError('MESH0210', `${what}${shortened(reason)}`)
+  throw new MeshError('MESH0210', `${what}${truncateText(reason)}`)
 }

@@ -4,7 +4,7 @@
  */
 import { USE_SLOW_PATH } from './cbor-writer.ts'
 
-export class CoderSource {
+export class CodecSourceBuilder {
   readonly #names = new Map<unknown, string>([[USE_SLOW_PATH, 'USE_SLOW_PATH']])
 
   /** Returns the identifier by which the generated code refers to `value`. */

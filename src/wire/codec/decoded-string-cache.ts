@@ -3,12 +3,12 @@
  * system and userland: equal bytes are not decoded or validated again, and share one string.
  */
 import type { CborReader } from './cbor-reader.ts'
-import type { PackedBytes } from './cbor-writer.ts'
+import type { BytesAsWords } from './cbor-writer.ts'
 
 /** Maximum encoded size of a cached string. */
 const BYTES_MAX = 68
 
-export class DecodedStringCache implements PackedBytes {
+export class DecodedStringCache implements BytesAsWords {
   /** The cached string; undefined until one has been read. */
   text: unknown
   byteLength = 0

@@ -2,14 +2,14 @@
  * Caches the strings recently encoded at one position of a schema. Request ids, node names, systems and kinds repeat
  * from record to record, and are not validated or encoded again.
  */
-import type { CborWriter, PackedBytes } from './cbor-writer.ts'
+import type { CborWriter, BytesAsWords } from './cbor-writer.ts'
 
 /** Size of the direct-mapped cache; a power of two. */
 const SLOTS = 8
 /** Maximum length of a cached string. */
 const CHARS_MAX = 64
 
-interface Written extends PackedBytes {
+interface Written extends BytesAsWords {
   text: string
 }
 

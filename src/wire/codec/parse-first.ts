@@ -17,7 +17,10 @@ const seen = new WeakSet<object>()
 const stopping = new WeakSet<object>()
 
 /** Like `safeParse`, but stops soon after the first issue. */
-export function parseFirst<T>(schema: z.core.$ZodType<T>, value: unknown): z.ZodSafeParseResult<T> {
+export function parseUntilFirstError<T>(
+  schema: z.core.$ZodType<T>,
+  value: unknown,
+): z.ZodSafeParseResult<T> {
   lookThrough(schema)
   return z.safeParse(schema, value, FIRST)
 }

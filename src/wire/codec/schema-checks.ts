@@ -1,11 +1,14 @@
 /** Generates JavaScript for a schema's constraints, such as bounds and patterns, for schema-coder.ts. */
 import * as core from 'zod/v4/core'
-import type { CoderSource } from './coder-source.ts'
+import type { CodecSourceBuilder } from './coder-source.ts'
 
 type Schema = core.$ZodType
 
 /** Returns statements that throw USE_SLOW_PATH unless the variable `v` is valid, or undefined if a check is unsupported. */
-export function checksOf(source: CoderSource, schema: Schema): string | undefined {
+export function generateValidationCode(
+  source: CodecSourceBuilder,
+  schema: Schema,
+): string | undefined {
   const { _zod: internals } = schema
   const { def, traits } = internals
   const checks = def.checks ?? []
@@ -17,7 +20,10 @@ export function checksOf(source: CoderSource, schema: Schema): string | undefine
 }
 
 /** Returns a check as an expression, or undefined if it is conditional or may change the value. */
-function conditionOf(source: CoderSource, check: core.$ZodCheck | Schema): string | undefined {
+function conditionOf(
+  source: CodecSourceBuilder,
+  check: core.$ZodCheck | Schema,
+): string | undefined {
   if (check instanceof core.$ZodCustom && defOf(check).when === undefined)
     return `${source.name(defOf(check).fn)}(v)`
   if (check instanceof core.$ZodCheckRegex) {

@@ -4,18 +4,24 @@
  */
 import * as z from 'zod'
 import type { CborReader } from './cbor-reader.ts'
-import { compareKeys, isRecord, keyOf, USE_SLOW_PATH, type CborWriter } from './cbor-writer.ts'
-import { CoderSource } from './coder-source.ts'
+import {
+  compareKeys,
+  isRecord,
+  encodeMapKey,
+  USE_SLOW_PATH,
+  type CborWriter,
+} from './cbor-writer.ts'
+import { CodecSourceBuilder } from './coder-source.ts'
 import { DigestBytes } from '../core/digest.ts'
-import { KEYS_MAX, parseFirst } from './parse-first.ts'
+import { KEYS_MAX, parseUntilFirstError } from './parse-first.ts'
 import { DecodedStringCache } from './decoded-string-cache.ts'
-import { checksOf } from './schema-checks.ts'
+import { generateValidationCode } from './schema-checks.ts'
 import { EncodedStringCache } from './encoded-string-cache.ts'
 
 type Schema = z.core.$ZodType
 
 /** A compiled schema. Both functions validate fully, and throw USE_SLOW_PATH for invalid or unsupported values. */
-export interface Coder {
+export interface CompiledCodec {
   write: (to: CborWriter, value: unknown) => void
   read: (from: CborReader) => unknown
 }
@@ -26,18 +32,18 @@ interface Code {
   readonly read: string
 }
 
-const coders = new WeakMap<Schema, Coder>()
+const coders = new WeakMap<Schema, CompiledCodec>()
 
-export function coderOf(schema: Schema): Coder {
+export function compiledCodecFor(schema: Schema): CompiledCodec {
   const known = coders.get(schema)
   if (known !== undefined) return known
-  const compile = (): Coder => {
-    const source = new CoderSource()
+  const compile = (): CompiledCodec => {
+    const source = new CodecSourceBuilder()
     const { write, read } = ownCodeOf(source, schema)
     const made = source.evaluate(`{ write(to, v) {${write}}, read(from) {let v;${read};return v} }`)
     return Object.assign(coder, made)
   }
-  const coder: Coder = {
+  const coder: CompiledCodec = {
     write: (to, value) => compile().write(to, value),
     read: (from) => compile().read(from),
   }
@@ -46,19 +52,21 @@ export function coderOf(schema: Schema): Coder {
 }
 
 /** Returns the code for a schema. Objects are called and not inlined, because they may be shared or recursive. */
-function codeOf(source: CoderSource, schema: Schema): Code {
-  return schema instanceof z.ZodObject ? call(source, coderOf(schema)) : ownCodeOf(source, schema)
+function codeOf(source: CodecSourceBuilder, schema: Schema): Code {
+  return schema instanceof z.ZodObject
+    ? call(source, compiledCodecFor(schema))
+    : ownCodeOf(source, schema)
 }
 
-function call(source: CoderSource, coder: Coder): Code {
+function call(source: CodecSourceBuilder, coder: CompiledCodec): Code {
   const name = source.name(coder)
   return { write: `${name}.write(to, v)`, read: `v = ${name}.read(from)` }
 }
 
-function ownCodeOf(source: CoderSource, schema: Schema): Code {
+function ownCodeOf(source: CodecSourceBuilder, schema: Schema): Code {
   if (schema === DigestBytes)
     return remembering(source, { write: 'to.digest(v)', read: 'v = from.hex(32)' })
-  const checks = checksOf(source, schema)
+  const checks = generateValidationCode(source, schema)
   const bare = checks === undefined ? undefined : bareCodeOf(source, schema)
   if (bare === undefined) return call(source, plainCoder(schema))
   // Run the constraint checks last, because they assume that the value has the right type.
@@ -70,7 +78,7 @@ const isText = (schema: Schema): boolean =>
   schema instanceof z.ZodString || schema instanceof z.ZodLiteral || schema instanceof z.ZodEnum
 
 /** Wraps string code in a cache, so that it runs only for strings not recently seen at this position. */
-function remembering(source: CoderSource, { write, read }: Code): Code {
+function remembering(source: CodecSourceBuilder, { write, read }: Code): Code {
   const written = source.name(new EncodedStringCache())
   const last = source.name(new DecodedStringCache())
   return {
@@ -81,18 +89,18 @@ function remembering(source: CoderSource, { write, read }: Code): Code {
 }
 
 /** The fallback coder, which uses zod, for schema types that cannot be compiled. */
-const plainCoder = (schema: Schema): Coder => ({
+const plainCoder = (schema: Schema): CompiledCodec => ({
   write: (to, value) => to.value(z.encode(schema, value)),
   read(from) {
     from.isExact = false
-    const parsed = parseFirst(schema, from.value())
+    const parsed = parseUntilFirstError(schema, from.value())
     if (!parsed.success) throw USE_SLOW_PATH
     return parsed.data
   },
 })
 
 /** Returns the code for a schema's type without its checks, or undefined for an unsupported type. */
-function bareCodeOf(source: CoderSource, schema: Schema): Code | undefined {
+function bareCodeOf(source: CodecSourceBuilder, schema: Schema): Code | undefined {
   if (schema instanceof z.ZodString) return leaf('string', 'text')
   if (schema instanceof z.ZodNumber) return leaf('number', 'number')
   if (schema instanceof z.ZodBoolean) return leaf('boolean', 'boolean')
@@ -125,7 +133,7 @@ const leaf = (type: string, method: keyof CborReader & keyof CborWriter): Code =
 
 const ANYTHING: Code = { write: 'to.value(v)', read: 'v = from.value()' }
 
-function choice(source: CoderSource, values: readonly unknown[]): Code {
+function choice(source: CodecSourceBuilder, values: readonly unknown[]): Code {
   const check = `if (!${source.name(new Set(values))}.has(v)) throw USE_SLOW_PATH`
   return { write: `${check};${ANYTHING.write}`, read: `${ANYTHING.read};${check}` }
 }
@@ -151,15 +159,16 @@ const tuple = (items: readonly Code[]): Code => ({
 
 const isFields = (value: unknown): boolean =>
   typeof value === 'object' && value !== null && isRecord(value)
-const mustHaveFields = (source: CoderSource): string =>
+const mustHaveFields = (source: CodecSourceBuilder): string =>
   `if (!${source.name(isFields)}(v)) throw USE_SLOW_PATH`
 
 function record(
-  source: CoderSource,
+  source: CodecSourceBuilder,
   { keyType, valueType, mode }: z.ZodRecord['def'],
 ): Code | undefined {
   // Only plain string keys are supported, not enumerated or transformed ones.
-  const isPlain = keyType instanceof z.ZodString && checksOf(source, keyType) !== undefined
+  const isPlain =
+    keyType instanceof z.ZodString && generateValidationCode(source, keyType) !== undefined
   if (!isPlain || mode === 'loose') return undefined
   const [key, value] = [codeOf(source, keyType), codeOf(source, valueType)]
   return {
@@ -173,11 +182,11 @@ function record(
   }
 }
 
-function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): Code {
+function object(source: CodecSourceBuilder, shape: Readonly<Record<string, Schema>>): Code {
   const fields = Object.entries(shape).map(([name, schema], place) => ({
     name,
     quoted: JSON.stringify(name),
-    key: source.name(keyOf(name)),
+    key: source.name(encodeMapKey(name)),
     variable: `field${place}`,
     mayMiss: schema instanceof z.ZodOptional,
     missing: missingOf(source, schema, `field${place}`),
@@ -226,7 +235,7 @@ function object(source: CoderSource, shape: Readonly<Record<string, Schema>>): C
 }
 
 /** Returns the code to run when a field is absent from the input. */
-function missingOf(source: CoderSource, schema: Schema, variable: string): string {
+function missingOf(source: CodecSourceBuilder, schema: Schema, variable: string): string {
   if (schema instanceof z.ZodDefault)
     return `from.isExact = false;${variable} = ${source.name(schema.def)}.defaultValue`
   if (!(schema instanceof z.ZodOptional)) return 'throw USE_SLOW_PATH'
@@ -236,23 +245,23 @@ function missingOf(source: CoderSource, schema: Schema, variable: string): strin
 
 /** Returns the code for a discriminated union, or undefined if an option has no fixed discriminator values. */
 function union(
-  source: CoderSource,
+  source: CodecSourceBuilder,
   { discriminator, options }: z.ZodDiscriminatedUnion['def'],
 ): Code | undefined {
-  const chosen = new Map<unknown, Coder>()
+  const chosen = new Map<unknown, CompiledCodec>()
   for (const option of options) {
     const { _zod: internals } = option
     const values = internals.propValues?.[discriminator]
     if (values === undefined) return undefined
-    for (const value of values) chosen.set(value, coderOf(option))
+    for (const value of values) chosen.set(value, compiledCodecFor(option))
   }
-  const optionOf = source.name((name: unknown): Coder => {
+  const optionOf = source.name((name: unknown): CompiledCodec => {
     const option = chosen.get(name)
     if (option === undefined) throw USE_SLOW_PATH
     return option
   })
   return {
     write: `${mustHaveFields(source)};${optionOf}(v[${JSON.stringify(discriminator)}]).write(to, v)`,
-    read: `v = ${optionOf}(from.fieldAhead(${source.name(keyOf(discriminator))})).read(from)`,
+    read: `v = ${optionOf}(from.fieldAhead(${source.name(encodeMapKey(discriminator))})).read(from)`,
   }
 }

@@ -8,7 +8,7 @@ import { DigestBytes, digestBytes, digestFromBytes, DigestHex } from './digest.t
 /** Maximum number of digests that a sender puts in `added` and `gone` combined. */
 export const ANNOUNCEMENT_ITEMS_MAX = 4096
 /** Maximum number of announced digests per node; the oldest are withdrawn. */
-export const ANNOUNCED_MAX = 65_536
+export const ANNOUNCED_BLOBS_MAX = 65_536
 /** Lifetime of an announcement unless it is renewed. */
 export const ANNOUNCEMENT_TTL_MS = 2 * 3600_000
 
@@ -34,19 +34,19 @@ const Digests = z.codec(
 )
 
 /** Fingerprint of a set of digests; see set-digest.ts. */
-export const Fingerprint = z.object({ digest: DigestBytes, count: z.int().min(0) })
-export type Fingerprint = z.infer<typeof Fingerprint>
+export const BlobSetFingerprint = z.object({ digest: DigestBytes, count: z.int().min(0) })
+export type BlobSetFingerprint = z.infer<typeof BlobSetFingerprint>
 
-export const Announcement = z.object({
+export const BlobAnnouncement = z.object({
   /** Fingerprint of the node's blob set before the change; null resets the set. */
-  from: Fingerprint.nullable(),
+  from: BlobSetFingerprint.nullable(),
   added: Digests,
   gone: Digests,
   /** Fingerprint of the node's blob set after the change. */
-  to: Fingerprint,
+  to: BlobSetFingerprint,
 })
-export type Announcement = z.infer<typeof Announcement>
+export type BlobAnnouncement = z.infer<typeof BlobAnnouncement>
 
 /** The index node's fingerprint of the sender's set, or null. Any value but `to` means that the delta was rejected. */
-export const AnnouncementAck = z.object({ held: Fingerprint.nullable() })
-export type AnnouncementAck = z.infer<typeof AnnouncementAck>
+export const BlobAnnouncementAck = z.object({ held: BlobSetFingerprint.nullable() })
+export type BlobAnnouncementAck = z.infer<typeof BlobAnnouncementAck>

@@ -49,7 +49,7 @@ export function sha256(bytes: Uint8Array | string): Digest {
 }
 
 /** A client that hashes the blobs that it downloads sends this HTTP header, and the node then does not verify them too. */
-export const VERIFIES_HEADER = 'mesh-verifies'
+export const CLIENT_VERIFIES_HEADER = 'mesh-verifies'
 
 /** Computes the sha256 of a stream incrementally. */
 export class Hasher {

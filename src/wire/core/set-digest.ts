@@ -3,7 +3,7 @@
  * a node that crafts one can misreport only its own blobs.
  */
 import { digestBytes, digestFromBytes, type Digest } from './digest.ts'
-import type { Fingerprint } from './announcement.ts'
+import type { BlobSetFingerprint } from './announcement.ts'
 
 export class SetDigest {
   readonly #bytes = new Uint8Array(32)
@@ -21,7 +21,7 @@ export class SetDigest {
     this.#count -= 1
   }
 
-  get value(): Fingerprint {
+  get value(): BlobSetFingerprint {
     return { digest: digestFromBytes(this.#bytes), count: this.#count }
   }
 
@@ -32,6 +32,6 @@ export class SetDigest {
   }
 }
 
-export function isSameSet(a: Fingerprint | null, b: Fingerprint | null): boolean {
+export function isSameSet(a: BlobSetFingerprint | null, b: BlobSetFingerprint | null): boolean {
   return a === null || b === null ? a === b : a.digest === b.digest && a.count === b.count
 }

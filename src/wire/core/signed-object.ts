@@ -4,7 +4,7 @@ import { MeshError } from '../../base/errors.ts'
 import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
 import { SIGNATURE_BYTES, signBytes, verifyBytes, type Signer } from './signature.ts'
 
-export interface StatementKind<T> {
+export interface SignedObjectFormat<T> {
   /** Description for error messages, e.g. `a certificate`. */
   readonly what: string
   /** Domain separation prefix of the signed bytes. Never reused. */
@@ -16,7 +16,7 @@ export interface StatementKind<T> {
 
 /** Encodes and signs `value`, which must name `signer` as its signer. */
 export function signObject<T>(
-  { context, schema }: StatementKind<T>,
+  { context, schema }: SignedObjectFormat<T>,
   value: T,
   signer: Signer,
 ): Uint8Array<ArrayBuffer> {
@@ -26,7 +26,7 @@ export function signObject<T>(
 }
 
 /** Decodes a statement and verifies its signature. The caller decides whether to trust the signer. Throws MESH0210. */
-export function verifySignedObject<T>(kind: StatementKind<T>, bytes: Uint8Array): T {
+export function verifySignedObject<T>(kind: SignedObjectFormat<T>, bytes: Uint8Array): T {
   const value = decodeUnverifiedObject(kind, bytes)
   if (isSigned(kind, value, bytes)) return value
   throw new MeshError('MESH0210', `${kind.what} is not signed by ${kind.signerOf(value)}`)
@@ -34,7 +34,7 @@ export function verifySignedObject<T>(kind: StatementKind<T>, bytes: Uint8Array)
 
 /** Decodes a statement without verifying it, which is ten times faster. Throws MESH0210. */
 export function decodeUnverifiedObject<T>(
-  { what, schema, bytesMax }: StatementKind<T>,
+  { what, schema, bytesMax }: SignedObjectFormat<T>,
   bytes: Uint8Array,
 ): T {
   if (bytes.byteLength > bytesMax)
@@ -47,7 +47,7 @@ export function decodeUnverifiedObject<T>(
 
 /** Verifies the signature in `bytes` against the signer named in the decoded `value`. */
 export function isSigned<T>(
-  { context, signerOf }: StatementKind<T>,
+  { context, signerOf }: SignedObjectFormat<T>,
   value: T,
   bytes: Uint8Array,
 ): boolean {

@@ -55,13 +55,13 @@ export function normalizeSystemName(text: string): string | undefined {
 export const isHostSystem = (system: string): boolean =>
   isKnownSystem(system) || /-(?!linux$)/.test(system)
 
-export const SYSTEM_FORM = `a system such as "x86_64-linux"; known are ${KNOWN_SYSTEMS.join(', ')} and any`
+export const SYSTEM_FORMAT_HINT = `a system such as "x86_64-linux"; known are ${KNOWN_SYSTEMS.join(', ')} and any`
 
 const named = (isOther: (text: string) => boolean) =>
   z.string().transform((text, context) => {
     const system = normalizeSystemName(text) ?? (isOther(text) ? text : undefined)
     if (system !== undefined) return system
-    context.addIssue({ code: 'custom', message: `expected ${SYSTEM_FORM}`, input: text })
+    context.addIssue({ code: 'custom', message: `expected ${SYSTEM_FORMAT_HINT}`, input: text })
     return z.NEVER
   })
 

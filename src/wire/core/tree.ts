@@ -19,9 +19,9 @@ export type Entry =
 export const TREE_ENTRIES_MAX = 100_000
 export const TREE_DEPTH_MAX = 128
 const NAME_BYTES_MAX = 255
-export const TARGET_BYTES_MAX = 4095
+export const SYMLINK_TARGET_BYTES_MAX = 4095
 
-const Target = text(TARGET_BYTES_MAX).min(1)
+const Target = text(SYMLINK_TARGET_BYTES_MAX).min(1)
 
 const entrySchema = <D extends z.ZodType<Digest>>(digest: D) =>
   z.discriminatedUnion('kind', [
@@ -34,7 +34,7 @@ export const EntryWire: z.ZodType<Entry> = entrySchema(DigestBytes)
 export const EntryJson: z.ZodType<Entry> = entrySchema(DigestHex)
 
 /** A segment of a path: one name, not empty, not `.` or `..`, without `/` or NUL, at most 255 bytes, well-formed. */
-export const isSegment = (name: string): boolean =>
+export const isPathSegment = (name: string): boolean =>
   name !== '' &&
   name !== '.' &&
   name !== '..' &&
@@ -53,7 +53,7 @@ export type Tree = readonly TreeEntry[]
 const Packed = z.object({
   v: z.literal(1),
   entries: z
-    .array(z.tuple([z.string().refine(isSegment, 'not a file name'), EntryWire]))
+    .array(z.tuple([z.string().refine(isPathSegment, 'not a file name'), EntryWire]))
     .max(TREE_ENTRIES_MAX)
     .refine(
       (entries) =>

@@ -45,7 +45,7 @@ export interface ObtainedImage {
   readonly warnings: readonly string[]
 }
 
-export interface ImageCalls {
+export interface ImageApiClient {
   /** Sends a GET, or a POST if there is a body. Throws API errors. */
   ask<T>(schema: z.ZodType<T>, path: string, body?: ImagePullRequest): Promise<T>
   /** Receives the pull's progress; awaited between polls. */
@@ -59,7 +59,7 @@ export const imagePath = (name: string): string => `/api/images/${encodeURICompo
  * from Docker Hub. Throws MESH0601 for an unknown name, and the errors of `pullImage`.
  */
 export async function obtainImage(
-  calls: ImageCalls,
+  calls: ImageApiClient,
   name: string,
   order: ImagePullRequest,
 ): Promise<ObtainedImage> {
@@ -73,7 +73,7 @@ export async function obtainImage(
 
 /** Polls until the pull ends. Throws the pull's error, or MESH0121 if the root is too old to pull. */
 export async function pullImage(
-  calls: ImageCalls,
+  calls: ImageApiClient,
   reference: string,
   order: () => ImagePullRequest,
 ): Promise<ObtainedImage> {

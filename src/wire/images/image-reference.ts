@@ -54,8 +54,11 @@ export function imageNameOf(reference: string): string {
 }
 
 /** Returns a pulled image's stored name, which differs per system and login, and from names of uploaded images. */
-export const pulledNameOf = (text: string, system: string, secret: string | undefined): string =>
-  hashedName(text, [text, system, secret].join(' '))
+export const pulledImageNameOf = (
+  text: string,
+  system: string,
+  secret: string | undefined,
+): string => hashedName(text, [text, system, secret].join(' '))
 
 const spelled = (text: string): string => text.replaceAll('/', '++').replaceAll(':', '+')
 

@@ -16,7 +16,7 @@ import {
   imageFor,
   LAYERS_MAX,
   variantFor,
-  VM_GUARD,
+  VM_COMPAT_MARKERS,
   type ExecutionPlatform,
   type ResolvedDerivation,
 } from './derivation.ts'
@@ -156,21 +156,21 @@ export function makeAction(
     const ownKernel = resolved.vm.kernel === undefined ? place.vm?.kernel : undefined
     action.vm = { ...resolved.vm, ...(ownKernel && { ownKernel }) }
     action.env = Object.fromEntries(
-      Object.entries(env).filter(([name]) => name !== VM_GUARD.variable),
+      Object.entries(env).filter(([name]) => name !== VM_COMPAT_MARKERS.variable),
     )
   }
   return action
 }
 
 /** Returns the inputs, image layers and kernel that an action needs, with display names. */
-export function entriesByName({ inputs, image = [], vm }: Action): [string, Entry][] {
+export function namedInputsOfAction({ inputs, image = [], vm }: Action): [string, Entry][] {
   const all = [...inputs, ...image.map((layer, at): [string, Entry] => [`image ${at + 1}`, layer])]
   if (vm?.kernel !== undefined) all.push(['kernel', vm.kernel])
   return all
 }
 
-export const entriesOfAction = (action: Action): Entry[] =>
-  entriesByName(action).map(([, entry]) => entry)
+export const inputEntriesOfAction = (action: Action): Entry[] =>
+  namedInputsOfAction(action).map(([, entry]) => entry)
 
 /** Returns the fingerprint of a build in an image, which does not depend on the host. */
 function imageFingerprint(system: string, image: readonly Entry[]): Digest {

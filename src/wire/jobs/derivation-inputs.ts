@@ -6,13 +6,13 @@ interface Uses<I, L> {
 }
 
 /** A derivation in any of its forms, with inputs of the type `I` and with layers and kernels of the type `L`. */
-export interface WithInputs<I, L = I> extends Uses<I, L> {
+export interface DerivationWithInputs<I, L = I> extends Uses<I, L> {
   readonly variants: readonly Uses<I, L>[]
   readonly vm?: { readonly kernel?: L | undefined } | undefined
 }
 
 /** Returns the inputs of all variants, including image layers and the kernel. */
-export function inputsOf<I, L = I>(derivation: WithInputs<I, L>): (I | L)[] {
+export function inputsOf<I, L = I>(derivation: DerivationWithInputs<I, L>): (I | L)[] {
   const all = [derivation, ...derivation.variants].flatMap(({ inputs, image = [] }) => [
     ...Object.values(inputs),
     ...image,

@@ -7,7 +7,7 @@
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
 import { encodePooled, encodeObject } from '../codec/cbor.ts'
-import { inputsOf, type WithInputs } from './derivation-inputs.ts'
+import { inputsOf, type DerivationWithInputs } from './derivation-inputs.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from '../core/digest.ts'
 import {
   CredentialName,
@@ -44,10 +44,10 @@ export const VARIANTS_MAX = 64
 const FEATURES_MAX = 64
 export const LAYERS_MAX = 8
 /** Maximum number of nodes that build one derivation for comparison. */
-export const VERIFY_MAX = 9
+export const VERIFICATION_BUILDS_MAX = 9
 /** Maximum number of `run.fatal` strings, which abort a build that prints one. */
-export const FATAL_TEXTS_MAX = 16
-export const FatalText = text(256).regex(/^[^\n]+$/, 'expected a part of one line')
+export const FATAL_LOG_STRINGS_MAX = 16
+export const FatalLogString = text(256).regex(/^[^\n]+$/, 'expected a part of one line')
 /** Maximum number of secrets per derivation, and size of each. */
 export const CREDENTIALS_MAX = 16
 export const CREDENTIAL_BYTES_MAX = 64 * 1024
@@ -57,19 +57,22 @@ export const BUILTIN_FETCH = 'builtin:fetch'
  * The builder for Nix and Guix store objects. Inputs and outputs are closures (src/nix/closure.ts), except for one
  * input: `DRV_INPUT_NAME`, the derivation to build, or `NARINFO_INPUT_NAME`, which lists existing objects and their URLs.
  */
-export const BUILTIN_STORE = 'builtin:store'
+export const NIX_STORE_BUILDER = 'builtin:store'
 export const DRV_INPUT_NAME = 'recipe.drv'
 export const NARINFO_INPUT_NAME = 'recipe.narinfo'
 /** Feature advertised by nodes that can run `builtin:store`. */
-export const STORE_FEATURE = 'store-builds'
+export const NIX_BUILDS_FEATURE = 'store-builds'
 /**
  * Guards against older nodes, which drop `vm` from a derivation: the feature keeps the job from running there, and the
  * variable prevents a cache hit. Newer nodes ignore both if `vm` is set.
  */
-export const VM_GUARD = { feature: 'newer-mesh-for-vm', variable: 'mesh_needs_vm' } as const
+export const VM_COMPAT_MARKERS = {
+  feature: 'newer-mesh-for-vm',
+  variable: 'mesh_needs_vm',
+} as const
 
 /** Tag that the root adds to every job and trusted node under `trust.builders`. Certificate tags cannot contain `+`. */
-export const BUILDER_TAG = 'trusted-builder+'
+export const TRUSTED_BUILDER_TAG = 'trusted-builder+'
 
 /** An input as written: a source that is in the store, or the output of another derivation. */
 export type InputRef =
@@ -84,7 +87,7 @@ const ms = z
   .max(30 * 24 * 3600 * 1000)
 
 /** A job's resource requirements. Not part of the cache key, so raising memory causes no rebuild. */
-export const Needs = z.object({
+export const ResourceNeeds = z.object({
   /** CPU range; the job starts with as many as are free within it. */
   cpus: z.object({ min: z.int().min(1).max(4096), max: z.int().min(1).max(4096) }),
   memoryBytes: z
@@ -97,7 +100,7 @@ export const Needs = z.object({
     .max(2 ** 50),
   features: z.array(Feature).max(FEATURES_MAX),
 })
-export type Needs = z.infer<typeof Needs>
+export type ResourceNeeds = z.infer<typeof ResourceNeeds>
 
 /** Limits and run-time options of a job. Not part of the cache key. */
 export const RunLimits = z.object({
@@ -116,11 +119,11 @@ export const RunLimits = z.object({
     .max(2 ** 50)
     .optional(),
   /** The build is aborted as soon as it prints a line containing one of these strings. */
-  fatal: z.array(FatalText).max(FATAL_TEXTS_MAX).optional(),
+  fatal: z.array(FatalLogString).max(FATAL_LOG_STRINGS_MAX).optional(),
   /** Keep a failed attempt's build directory on its node for a while. */
   keepFailed: z.boolean().optional(),
   /** Number of distinct nodes that must produce equal outputs; 1 by default. */
-  verify: z.int().min(1).max(VERIFY_MAX).optional(),
+  verify: z.int().min(1).max(VERIFICATION_BUILDS_MAX).optional(),
   /** Names of the secrets passed to the build. The root checks access. */
   credentials: z.array(CredentialName).max(CREDENTIALS_MAX).optional(),
   /** If false, the job skips the cache and its result serves only its own request. Defaults to true unless it uses credentials. */
@@ -128,7 +131,7 @@ export const RunLimits = z.object({
 })
 export type RunLimits = z.infer<typeof RunLimits>
 
-export const DEFAULT_NEEDS: Needs = {
+export const DEFAULT_NEEDS: ResourceNeeds = {
   cpus: { min: 1, max: 1 },
   memoryBytes: 0,
   diskBytes: 0,
@@ -181,7 +184,7 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     vm: z.object({ isRoot: z.boolean(), kernel: input.optional() }).optional(),
     /** Additional host programs whose contents are part of the fingerprint. Sorted and unique. */
     tools: z.array(ToolName).max(256),
-    needs: Needs,
+    needs: ResourceNeeds,
     run: RunLimits,
     /** The URLs and expected sha256 of a download; only for `builtin:fetch`. */
     fetch: z.object({ urls: z.array(text(4096)).min(1).max(16), sha256: digest }).optional(),
@@ -336,7 +339,7 @@ export function dependenciesOf(derivation: Derivation): string[] {
   return [...names]
 }
 
-export const entriesOf = (resolved: WithInputs<Entry>): Entry[] => inputsOf(resolved)
+export const inputEntriesOf = (resolved: DerivationWithInputs<Entry>): Entry[] => inputsOf(resolved)
 
 /** Makes a derivation run in a VM, with markers that keep older nodes from running it without one. */
 export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>(
@@ -344,13 +347,13 @@ export function inVirtualMachine<D extends Pick<Derivation, 'needs' | 'env'>, V>
   vm: V,
 ): D & { vm: V } {
   const { needs, env } = derivation
-  const guarded = [...new Set([...needs.features, VM_GUARD.feature])]
+  const guarded = [...new Set([...needs.features, VM_COMPAT_MARKERS.feature])]
   const features = guarded.length > FEATURES_MAX ? needs.features : guarded
   return {
     ...derivation,
     vm,
     needs: { ...needs, features },
-    env: { ...env, [VM_GUARD.variable]: '1' },
+    env: { ...env, [VM_COMPAT_MARKERS.variable]: '1' },
   }
 }
 
@@ -391,7 +394,7 @@ export function imageFor<I>(
 }
 
 /** Returns the systems that may run a derivation; by default its target system and its variants' hosts. */
-export function hostsOf(derivation: {
+export function hostSystemsOf(derivation: {
   readonly system: string
   readonly hosts: readonly string[]
   readonly variants: readonly { readonly host: string }[]

@@ -11,14 +11,14 @@ import { DerivationName, NodeName, PeerId } from '../core/names.ts'
 export const SessionId = z.string().regex(/^s-[a-z0-9]{16}$/)
 
 /** Returns whether a job uses a VM, verification or secrets, so that only the root may run it or look it up. */
-export const needsRoot = ({ vm, run }: Derivation): boolean =>
+export const needsRootScheduling = ({ vm, run }: Derivation): boolean =>
   vm !== undefined || (run.verify ?? 1) > 1 || (run.credentials ?? []).length > 0
 
 /** Hashes a job's requirements; jobs with equal hashes share slots. Undefined if it cannot be a direct job. */
-export function shapeOf(derivation: Derivation): Digest | undefined {
+export function slotKindOf(derivation: Derivation): Digest | undefined {
   const { builder, env, system, hosts, sealed, network, tools, needs, image = [] } = derivation
   const isPlain =
-    !needsRoot(derivation) &&
+    !needsRootScheduling(derivation) &&
     derivation.variants.length === 0 &&
     !builder.startsWith('builtin:') &&
     needs.cpus.min === needs.cpus.max &&
@@ -42,7 +42,7 @@ export const SlotPool = z.object({
 export type SlotPool = z.infer<typeof SlotPool>
 
 /** Session update from root to client. Updates may repeat, and each new event stream starts with the full state. */
-export const DirectUpdate = z.object({
+export const DirectSessionUpdate = z.object({
   session: SessionId,
   /** Jobs that missed the cache, and that the client is to send to a slot. */
   cleared: z.array(DerivationName),
@@ -51,13 +51,13 @@ export const DirectUpdate = z.object({
   /** All of the session's slots, grouped by worker and requirements; omitted if unchanged. */
   pools: z.array(SlotPool).optional(),
 })
-export type DirectUpdate = z.infer<typeof DirectUpdate>
+export type DirectSessionUpdate = z.infer<typeof DirectSessionUpdate>
 
 export const RETURNED_JOBS_MAX = 10_000
 
 /** Body of `POST /api/requests/ID/return`, which hands direct jobs back to the root for normal scheduling. */
-export const ReturnedJobs = z.object({
+export const ReturnDirectJobsRequest = z.object({
   session: SessionId,
   names: z.array(DerivationName).max(RETURNED_JOBS_MAX),
 })
-export type ReturnedJobs = z.infer<typeof ReturnedJobs>
+export type ReturnDirectJobsRequest = z.infer<typeof ReturnDirectJobsRequest>

@@ -55,8 +55,8 @@ export const EnvironmentJson = environmentSchema(DigestHex)
 export type Environment = z.infer<typeof EnvironmentWire>
 
 /** The kernel that a VM job needs: supplied by the job, any node's own, or a node's own with this digest. */
-export const KernelNeed = z.union([z.enum(['brought', 'own']), DigestHex])
-export type KernelNeed = z.infer<typeof KernelNeed>
+export const VmKernelRequirement = z.union([z.enum(['brought', 'own']), DigestHex])
+export type VmKernelRequirement = z.infer<typeof VmKernelRequirement>
 
 /** Returns a display name such as `namespace debian-12`, `image` or `vm image`. */
 export function environmentName({
@@ -69,24 +69,30 @@ export function environmentName({
 }
 
 /** Returns a tool's digest: null if the host lacks it, undefined if not probed. Safe for names like `constructor`. */
-export function toolOf(userland: Pick<Userland, 'tools'>, tool: string): Digest | null | undefined {
+export function toolDigestOf(
+  userland: Pick<Userland, 'tools'>,
+  tool: string,
+): Digest | null | undefined {
   return Object.hasOwn(userland.tools, tool) ? userland.tools[tool] : undefined
 }
 
 /** Returns a tool's digest, falling back to the plain program name if its PATH-specific alias is missing. */
-export function programOf(
+export function toolDigestWithFallback(
   userland: Pick<Userland, 'tools'>,
   tool: string,
 ): Digest | null | undefined {
-  const digest = toolOf(userland, tool)
-  return digest === null ? toolOf(userland, programNameOf(tool)) : digest
+  const digest = toolDigestOf(userland, tool)
+  return digest === null ? toolDigestOf(userland, programNameOf(tool)) : digest
 }
 
 /** Restricts a userland to `tools`; returns undefined if any is not probed yet. */
-export function userlandFor(userland: Userland, tools: readonly string[]): Userland | undefined {
+export function restrictUserlandTo(
+  userland: Userland,
+  tools: readonly string[],
+): Userland | undefined {
   const known: Userland['tools'] = {}
   for (const tool of tools) {
-    const hash = toolOf(userland, tool)
+    const hash = toolDigestOf(userland, tool)
     if (hash === undefined) return undefined
     known[tool] = hash
   }
@@ -105,7 +111,7 @@ export function fingerprintOf(
   const { system, base } = environment
   const pairs: [string, Digest | null][] = []
   for (const tool of tools) {
-    const hash = toolOf(environment, tool)
+    const hash = toolDigestOf(environment, tool)
     if (hash === undefined) return undefined
     pairs.push([tool, hash])
   }

@@ -4,11 +4,11 @@ import { DigestBytes } from '../core/digest.ts'
 import { sameLists } from '../../base/same-lists.ts'
 
 /** Maximum number of distinct host file digests reported per subtree. */
-export const HOST_STATES_MAX = 1024
+export const HOST_FILE_DIGESTS_MAX = 1024
 
 export const HostFilesWire = z.object({
   /** The distinct digests of the machines' host files. A machine whose files are changing contributes none. */
-  digests: z.array(DigestBytes).max(HOST_STATES_MAX),
+  digests: z.array(DigestBytes).max(HOST_FILE_DIGESTS_MAX),
   /** Time since which the files are unchanged, by the machine's clock. Set only for a single machine. */
   sinceWallMs: z.int().min(0).optional(),
   /** Whether a machine is scanning its files and will report their digest soon. */

@@ -1,7 +1,7 @@
 /** Builds the derivation for a file that a worker downloads. Its job key depends on the sha256, not the URLs. */
 import { BUILTIN_FETCH, DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from './derivation.ts'
 
-export const derivationOfSource = (
+export const makeDownloadDerivation = (
   name: string,
   fetch: NonNullable<Derivation['fetch']>,
 ): Omit<Derivation, 'inputs' | 'variants' | 'image'> & {

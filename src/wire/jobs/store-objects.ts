@@ -6,19 +6,19 @@ import { PeerId, text } from '../core/names.ts'
 export const OBJECTS_PER_QUERY_MAX = 1_000
 
 /** Looks up objects by the hash part of their store paths. */
-export const ObjectsQuery = z.object({
+export const NixHashQuery = z.object({
   hashes: z.array(z.string().regex(/^[0-9a-z]{32}$/)).max(OBJECTS_PER_QUERY_MAX),
 })
-export type ObjectsQuery = z.infer<typeof ObjectsQuery>
+export type NixHashQuery = z.infer<typeof NixHashQuery>
 
 /** A client's lookup of objects by full store path. */
-export const PathsQuery = z.object({ paths: z.array(text(512)).max(OBJECTS_PER_QUERY_MAX) })
-export type PathsQuery = z.infer<typeof PathsQuery>
+export const NixPathQuery = z.object({ paths: z.array(text(512)).max(OBJECTS_PER_QUERY_MAX) })
+export type NixPathQuery = z.infer<typeof NixPathQuery>
 
 export const UPLOAD_SIGNATURES_MAX = 16
 
 /** The fields of an uploaded narinfo that do not follow from the object's contents. */
-export const UploadInfo = z.object({
+export const UploadedNarinfoFields = z.object({
   signatures: z
     .array(z.string().regex(/^[!-9;-~]{1,128}:[A-Za-z0-9+/]{86}==$/))
     .max(UPLOAD_SIGNATURES_MAX),
@@ -31,13 +31,13 @@ export const UploadInfo = z.object({
     .regex(/^(?:text|fixed):[\w:+/=-]{1,160}$/)
     .optional(),
 })
-export type UploadInfo = z.infer<typeof UploadInfo>
+export type UploadedNarinfoFields = z.infer<typeof UploadedNarinfoFields>
 
 /** The value of an entry in the built-in cache of store paths. */
-export const IndexedPath = z.object({
+export const NixPathIndexEntry = z.object({
   path: z.string(),
   closure: BlobRefWire,
-  upload: UploadInfo.optional(),
+  upload: UploadedNarinfoFields.optional(),
   holders: z.array(z.string().nullable()).readonly().optional(),
   users: z.array(z.string()).readonly().optional(),
 })
@@ -49,7 +49,7 @@ export const ObjectLocations = z.object({
         path: text(512),
         /** The listing of a closure that contains the object. */
         closure: BlobRefJson,
-        upload: UploadInfo.optional(),
+        upload: UploadedNarinfoFields.optional(),
       }),
     )
     .max(OBJECTS_PER_QUERY_MAX),
@@ -59,22 +59,24 @@ export const ObjectLocations = z.object({
 export type ObjectLocations = z.infer<typeof ObjectLocations>
 
 /** Reports the objects that a client has uploaded to a node. */
-export const NewObjects = ObjectLocations.pick({ objects: true }).extend({
+export const RegisterNixObjectsRequest = ObjectLocations.pick({ objects: true }).extend({
   node: PeerId,
   /** Uploaded `.drv` files; separate from `objects`, where an older coordinator would mistake them for build logs. */
   derivations: ObjectLocations.shape.objects.optional(),
   /** Uploads that the node has discarded, because the mesh has other contents for these paths. */
-  discarded: PathsQuery.shape.paths.optional(),
+  discarded: NixPathQuery.shape.paths.optional(),
 })
-export type NewObjects = z.infer<typeof NewObjects>
-export type UploadReport = Omit<NewObjects, 'node'>
+export type RegisterNixObjectsRequest = z.infer<typeof RegisterNixObjectsRequest>
+export type UploadReport = Omit<RegisterNixObjectsRequest, 'node'>
 
 /** Lists the uploads that were discarded in favour of existing objects. Older coordinators list none. */
-export const NewObjectsResponse = z.object({ discarded: PathsQuery.shape.paths.default([]) })
-export type NewObjectsResponse = z.infer<typeof NewObjectsResponse>
+export const RegisterNixObjectsResponse = z.object({
+  discarded: NixPathQuery.shape.paths.default([]),
+})
+export type RegisterNixObjectsResponse = z.infer<typeof RegisterNixObjectsResponse>
 
-/** Response to `PathsQuery`: each object's closure in the mesh, or its narinfo from a binary cache. */
-export const FoundObjects = z.object({
+/** Response to `NixPathQuery`: each object's closure in the mesh, or its narinfo from a binary cache. */
+export const NixPathQueryResponse = z.object({
   objects: z
     .array(
       z.union([
@@ -90,4 +92,4 @@ export const FoundObjects = z.object({
     )
     .max(OBJECTS_PER_QUERY_MAX),
 })
-export type FoundObjects = z.infer<typeof FoundObjects>
+export type NixPathQueryResponse = z.infer<typeof NixPathQueryResponse>

@@ -21,7 +21,7 @@ export const LogRequest = z.object({
 export type LogRequest = z.infer<typeof LogRequest>
 
 /** A log's location, as the coordinator reports it. */
-export const LogTarget = z.object({
+export const LogLocation = z.object({
   attempt: z.string(),
   /** The node that runs or ran the attempt; empty where none is known. */
   peerId: z.string(),
@@ -35,4 +35,4 @@ export const LogTarget = z.object({
   /** The last lines of a failed attempt, for when its log is gone. */
   tail: z.string().optional(),
 })
-export type LogTarget = z.infer<typeof LogTarget>
+export type LogLocation = z.infer<typeof LogLocation>

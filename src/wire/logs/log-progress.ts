@@ -11,7 +11,7 @@ interface Remaining {
   readonly view: LogView
 }
 
-export class LogProgress {
+export class LogResumeTracker {
   readonly #isWhole: boolean
   #offsetBytes: number
   #view: LogView

@@ -28,7 +28,7 @@ export function isUnfiltered(view: LogView): boolean {
 }
 
 /** Returns why a regular expression is invalid, or undefined. */
-export function patternProblem(pattern: string): string | undefined {
+export function regexSyntaxErrorOf(pattern: string): string | undefined {
   if (pattern.length > PATTERN_CHARS_MAX) return `it is longer than ${PATTERN_CHARS_MAX} characters`
   try {
     return new RegExp(pattern) instanceof RegExp ? undefined : 'it is no expression'

@@ -1,7 +1,7 @@
 /**
  * Lets a local build (`mesh jobserver`) borrow CPUs from the node on its machine.
  *
- * `POST /api/local-builds` streams `LocalShare` updates as JSON lines. The CPUs are released when the connection ends.
+ * `POST /api/local-builds` streams `LocalBuildCpuGrant` updates as JSON lines. The CPUs are released when the connection ends.
  */
 import * as z from 'zod'
 
@@ -17,5 +17,5 @@ export const LocalBuild = z.object({
 export type LocalBuild = z.infer<typeof LocalBuild>
 
 /** The number of CPUs that the local build should use from now on. */
-export const LocalShare = z.object({ cpus: z.int().min(1).max(LOCAL_CPUS_MAX) })
-export type LocalShare = z.infer<typeof LocalShare>
+export const LocalBuildCpuGrant = z.object({ cpus: z.int().min(1).max(LOCAL_CPUS_MAX) })
+export type LocalBuildCpuGrant = z.infer<typeof LocalBuildCpuGrant>

@@ -13,6 +13,6 @@ export const MachineFact = z.object({
 export type MachineFact = z.infer<typeof MachineFact>
 
 /** Name of the property that says whether a node can run VMs, and if not, why. */
-export const VM_FACT = 'vm'
+export const VM_SUPPORT_PROPERTY = 'vm'
 /** Returns the name of the VM property for one guest system, reported by nodes with VMs enabled. */
-export const vmFactOf = (system: string): string => `${VM_FACT} ${system}`
+export const vmPropertyNameOf = (system: string): string => `${VM_SUPPORT_PROPERTY} ${system}`

@@ -3,7 +3,7 @@
  * `/api/power` and `/api/power-work`. See docs/openapi.json.
  */
 import * as z from 'zod'
-import { parseHours } from '../../base/week-hours.ts'
+import { parseTimeWindow } from '../../base/week-hours.ts'
 import { CredentialName, ImageName, NodeName, text } from '../core/names.ts'
 import { EntryJson, EntryWire, type Entry } from '../core/tree.ts'
 import { WallMs } from '../trust/certificate.ts'
@@ -94,11 +94,11 @@ export type StoredMachine = z.infer<typeof StoredMachine>
 /** A boot image and its architecture, as `uname -m` names it. */
 const startOf = <E extends z.ZodType<Entry>>(entry: E) => ({ image: entry, kind: text(16) })
 /** Name of the join token among a power command's secrets. */
-export const JOIN_TOKEN = 'join-token'
+export const JOIN_TOKEN_SECRET_NAME = 'join-token'
 
 const CommandState = z.enum(['waiting', 'running', 'done', 'failed', 'dropped'])
 
-export const StoredCommand = z.object({
+export const StoredPowerCommand = z.object({
   id: text(64),
   machine: NodeName,
   /** The power action. A power cycle is stored as two commands. */
@@ -119,9 +119,9 @@ export const StoredCommand = z.object({
   endedWallMs: WallMs.nullable(),
   note: text(1024),
 })
-export type StoredCommand = z.infer<typeof StoredCommand>
+export type StoredPowerCommand = z.infer<typeof StoredPowerCommand>
 
-const ScaleRule = z.object({
+const AutoscaleThresholds = z.object({
   /** Idle time after which a machine is powered off. */
   idleMs: z.int().min(MINUTE_MS).max(WEEK_MS),
   /** A machine is woken if jobs would start at least this much sooner on it. */
@@ -129,19 +129,19 @@ const ScaleRule = z.object({
   /** Minimum number of powered-on machines per system. */
   awake: z.int().min(0).max(MACHINES_MAX),
 })
-export type ScaleRule = z.infer<typeof ScaleRule>
+export type AutoscaleThresholds = z.infer<typeof AutoscaleThresholds>
 
 /** A weekly schedule such as "mon-fri 08:00-18:00", in the root's local time. */
-const Hours = text(64).refine((written) => parseHours(written) !== undefined, {
+const Hours = text(64).refine((written) => parseTimeWindow(written) !== undefined, {
   error: 'expected hours such as "mon-fri 08:00-18:00"',
 })
-export const SCALE_HOURS_MAX = 32
+export const AUTOSCALE_SCHEDULES_MAX = 32
 
-export const ScalePolicy = ScaleRule.extend({
+export const ScalePolicy = AutoscaleThresholds.extend({
   /** Scheduled overrides. The first match applies, and omitted fields come from the base rule. */
   hours: z
-    .array(ScaleRule.partial().extend({ hours: Hours }))
-    .max(SCALE_HOURS_MAX)
+    .array(AutoscaleThresholds.partial().extend({ hours: Hours }))
+    .max(AUTOSCALE_SCHEDULES_MAX)
     .default([]),
 })
 export type ScalePolicy = z.infer<typeof ScalePolicy>
@@ -156,7 +156,7 @@ export const StoredMachines = z.object({
   v: z.literal(1),
   scale: ScalePolicy.default(SCALE_POLICY_DEFAULT),
   machines: z.array(StoredMachine),
-  commands: z.array(StoredCommand),
+  commands: z.array(StoredPowerCommand),
 })
 
 export type StoredMachines = z.infer<typeof StoredMachines>
@@ -186,7 +186,7 @@ export const MachineView = z.object({
 })
 export type MachineView = z.infer<typeof MachineView>
 
-export const AutoscaleRequest = ScaleRule.partial().extend({
+export const AutoscaleRequest = AutoscaleThresholds.partial().extend({
   /** Restricts the rule to these hours. Null removes all scheduled overrides. */
   hours: Hours.nullable().optional(),
   /** The machines that `isOn` applies to; all by default. */
@@ -196,7 +196,7 @@ export const AutoscaleRequest = ScaleRule.partial().extend({
 })
 export type AutoscaleRequest = z.infer<typeof AutoscaleRequest>
 
-export const ScaleView = ScalePolicy.extend({
+export const AutoscaleView = ScalePolicy.extend({
   machines: z.array(
     z.object({
       name: z.string(),
@@ -214,7 +214,7 @@ export const ScaleView = ScalePolicy.extend({
   /** CPUs of running plus waiting jobs; a metric for external autoscalers. */
   wantedCpus: z.int().min(0),
 })
-export type ScaleView = z.infer<typeof ScaleView>
+export type AutoscaleView = z.infer<typeof AutoscaleView>
 
 export const PowerView = z.object({
   id: z.string(),
@@ -284,9 +284,9 @@ export const PowerTask = z.object({
 })
 export type PowerTask = z.infer<typeof PowerTask>
 
-export const PowerWork = z.object({
+export const PowerPollResponse = z.object({
   tasks: z.array(PowerTask).max(POWER_COMMANDS_MAX),
   /** Delay until the next poll, if anything is scheduled. */
   againMs: z.int().min(0).nullable(),
 })
-export type PowerWork = z.infer<typeof PowerWork>
+export type PowerPollResponse = z.infer<typeof PowerPollResponse>

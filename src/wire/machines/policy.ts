@@ -4,7 +4,7 @@ import { text } from '../core/names.ts'
 
 const count = z.int().min(0)
 
-export const PolicyWire = z.object({
+export const SharingPolicyWire = z.object({
   /** The active policy, chosen by the machine's user or a schedule, e.g. `dedicated` or `when-idle`. */
   name: text(32),
   /** CPUs available for builds, out of the total in `of`. */
@@ -16,9 +16,9 @@ export const PolicyWire = z.object({
   /** When the policy is next expected to change, in Unix milliseconds by the node's clock. */
   untilWall: count.optional(),
 })
-export type PolicyWire = z.infer<typeof PolicyWire>
+export type SharingPolicyWire = z.infer<typeof SharingPolicyWire>
 
-export const PolicyView = PolicyWire.omit({ untilWall: true }).extend({
+export const SharingPolicyView = SharingPolicyWire.omit({ untilWall: true }).extend({
   until: z.iso.datetime().optional(),
 })
-export type PolicyView = z.infer<typeof PolicyView>
+export type SharingPolicyView = z.infer<typeof SharingPolicyView>

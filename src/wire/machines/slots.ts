@@ -6,31 +6,33 @@ import * as z from 'zod'
 import { PeerId, text } from '../core/names.ts'
 
 /** Maximum CPU count of an override. */
-export const SLOTS_MAX = 4096
+export const CPU_OVERRIDE_MAX = 4096
 /** Maximum duration of a temporary node override. */
 const SLOTS_MS_MAX = 365 * 24 * 3600 * 1000
 
 const iso = z.string()
 const count = z.int().min(0)
 
-export const NodeSlotsRequest = z.object({
+export const NodeCpuOverrideRequest = z.object({
   selector: text(256).min(1),
   /** CPUs to offer to builds; null removes the override. */
-  cpus: count.max(SLOTS_MAX).nullable(),
+  cpus: count.max(CPU_OVERRIDE_MAX).nullable(),
   /** Duration of the override; null means indefinite. */
   forMs: z.int().min(1).max(SLOTS_MS_MAX).nullable().default(null),
   reason: text(512).default(''),
 })
-export type NodeSlotsRequest = z.infer<typeof NodeSlotsRequest>
+export type NodeCpuOverrideRequest = z.infer<typeof NodeCpuOverrideRequest>
 
 /** Overrides a job's CPU count; null removes the override. */
-export const JobSlotsRequest = z.object({ cpus: z.int().min(1).max(SLOTS_MAX).nullable() })
+export const JobCpuOverrideRequest = z.object({
+  cpus: z.int().min(1).max(CPU_OVERRIDE_MAX).nullable(),
+})
 
 /** A CPU count override, with its author and time. */
-export const SlotsOverride = z.object({ cpus: count, by: z.string(), at: iso })
-export type SlotsOverride = z.infer<typeof SlotsOverride>
+export const CpuCountOverride = z.object({ cpus: count, by: z.string(), at: iso })
+export type CpuCountOverride = z.infer<typeof CpuCountOverride>
 
-const NodeSlotsView = z.object({
+const NodeCpuOverrideView = z.object({
   selector: z.string(),
   cpus: count,
   reason: z.string(),
@@ -42,18 +44,21 @@ const NodeSlotsView = z.object({
     z.object({ name: z.string(), peerId: PeerId, state: z.string(), cpus: count, busy: count }),
   ),
 })
-export type NodeSlotsView = z.infer<typeof NodeSlotsView>
+export type NodeCpuOverrideView = z.infer<typeof NodeCpuOverrideView>
 
-const JobSlotsView = z.object({
+const JobCpuOverrideView = z.object({
   job: z.string(),
   name: z.string(),
   request: z.string(),
   state: z.string(),
   /** The job's current CPU count; null if it is not running. */
   has: count.nullable(),
-  ...SlotsOverride.shape,
+  ...CpuCountOverride.shape,
 })
-export type JobSlotsView = z.infer<typeof JobSlotsView>
+export type JobCpuOverrideView = z.infer<typeof JobCpuOverrideView>
 
-export const SlotsView = z.object({ nodes: z.array(NodeSlotsView), jobs: z.array(JobSlotsView) })
-export type SlotsView = z.infer<typeof SlotsView>
+export const CpuOverridesView = z.object({
+  nodes: z.array(NodeCpuOverrideView),
+  jobs: z.array(JobCpuOverrideView),
+})
+export type CpuOverridesView = z.infer<typeof CpuOverridesView>

@@ -8,10 +8,10 @@ import { MeshError } from '../../base/errors.ts'
 import { DigestBytes } from '../core/digest.ts'
 import { PeerId } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
-import { verifySignedObject, signObject, type StatementKind } from '../core/signed-object.ts'
+import { verifySignedObject, signObject, type SignedObjectFormat } from '../core/signed-object.ts'
 import { ROLES, Role } from './roles.ts'
 
-export const TOKEN_MS = 15 * 60_000
+export const ACCESS_TOKEN_TTL_MS = 15 * 60_000
 export const TOKEN_TEXT_MAX = 1024
 /** The largest time that a Date can represent. */
 const WALL_MS_MAX = 8.64e15
@@ -32,7 +32,7 @@ export type AccessToken = z.infer<typeof AccessToken>
 
 export type TokenHolder = Pick<AccessToken, 'holder' | 'certificate'>
 
-const KIND: StatementKind<AccessToken> = {
+const KIND: SignedObjectFormat<AccessToken> = {
   what: 'the token',
   context: 'mesh access token v2',
   schema: AccessToken,

@@ -7,12 +7,12 @@
 import * as z from 'zod'
 import { NodeName, PeerId } from '../core/names.ts'
 import type { Signer } from '../core/signature.ts'
-import { formatLimit, parseDuration } from '../../base/units.ts'
+import { formatTimeLimit, parseDuration } from '../../base/units.ts'
 import {
   verifySignedObject,
   decodeUnverifiedObject,
   signObject,
-  type StatementKind,
+  type SignedObjectFormat,
 } from '../core/signed-object.ts'
 import { ROLES, Role } from './roles.ts'
 
@@ -28,7 +28,7 @@ const EPHEMERAL = 'ephemeral-'
  * Returns a tag such as `ephemeral-1h`, whose member is removed that long after it was last seen. It is a tag because
  * older versions reject unknown certificate fields.
  */
-export const ephemeralTag = (forMs: number): string => `${EPHEMERAL}${formatLimit(forMs)}`
+export const ephemeralTag = (forMs: number): string => `${EPHEMERAL}${formatTimeLimit(forMs)}`
 
 /** Returns the duration in a member's ephemeral tag, if it has one. */
 export function ephemeralMsOf(tags: readonly string[]): number | undefined {
@@ -62,7 +62,7 @@ export const CertificateBytes = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= CERTIFICATE_BYTES_MAX)
 
-const KIND: StatementKind<Certificate> = {
+const KIND: SignedObjectFormat<Certificate> = {
   what: 'the certificate',
   context: 'mesh certificate v1',
   schema: Certificate,

@@ -7,17 +7,17 @@
 import * as z from 'zod'
 import { isErrorCode, MeshError } from '../../base/errors.ts'
 import { NodeName, text } from '../core/names.ts'
-import { RootList, StandbyGrant } from './roots.ts'
+import { RootList, StandbyRootCredentials } from './roots.ts'
 import { CertificateBytes, WallMs } from './certificate.ts'
-import { TrustFactBytes } from './trust-fact.ts'
+import { CaStatementBytes } from './trust-fact.ts'
 
 export const HANDSHAKE_BYTES_MAX = 16 * 1024
 /** Maximum size of a response, which may include a long history of CA key rotations. */
 export const HANDSHAKE_RESPONSE_BYTES_MAX = 1024 * 1024
-export const HANDSHAKE_SUCCESSIONS_MAX = 16
+export const HANDSHAKE_CA_ROTATIONS_MAX = 16
 export const NODE_LOCATION_CHARS_MAX = 512
 /** Maximum allowed clock skew between nodes. */
-export const SKEW_MS = 5 * 60_000
+export const CLOCK_SKEW_MS_MAX = 5 * 60_000
 
 const who = {
   /** Range of supported protocol versions. */
@@ -30,7 +30,7 @@ const who = {
   /** The sender's membership certificate; absent if it belongs to no mesh. */
   certificate: CertificateBytes.optional(),
   /** The latest CA key rotations, for peers that were offline during one. */
-  successions: z.array(TrustFactBytes).max(HANDSHAKE_SUCCESSIONS_MAX).default([]),
+  successions: z.array(CaStatementBytes).max(HANDSHAKE_CA_ROTATIONS_MAX).default([]),
 }
 const HandshakeIdentity = z.object(who)
 export type HandshakeIdentity = z.infer<typeof HandshakeIdentity>
@@ -46,11 +46,11 @@ export type JoinRequest = z.infer<typeof JoinRequest>
 export const JoinResponse = z.object({
   certificate: CertificateBytes,
   /** The chain of CA key rotations from the mesh's first key to the certificate's issuer. */
-  successions: z.array(TrustFactBytes).max(64),
+  successions: z.array(CaStatementBytes).max(64),
   /** The root's name, for display. */
   root: NodeName,
   /** Set if the token adds a standby root, in which case the certificate is unused. */
-  standby: StandbyGrant.optional(),
+  standby: StandbyRootCredentials.optional(),
 })
 export type JoinResponse = z.infer<typeof JoinResponse>
 

@@ -9,7 +9,7 @@ export const ROLES = ['root', 'relay', 'worker', 'store', 'mirror', 'client', 'o
 export const Role = z.enum(ROLES)
 export type Role = z.infer<typeof Role>
 
-export const ROLE_TEXTS: Readonly<Record<Role, string>> = {
+export const ROLE_DESCRIPTIONS: Readonly<Record<Role, string>> = {
   root: 'coordinates requests, and is a parent to others',
   relay: 'passes work on between its parent and the nodes below it',
   worker: 'builds',
@@ -96,7 +96,7 @@ export function hasPermission(roles: readonly Role[], operation: OperationName):
   return TABLE[operation].roles.some((role) => roles.includes(role))
 }
 
-export const operationsOf = (roles: readonly Role[]): string[] =>
+export const permittedOperationsOf = (roles: readonly Role[]): string[] =>
   Object.entries(OPERATIONS).flatMap(([name, operation]) =>
     operation.roles.some((role) => roles.includes(role)) ? [name] : [],
   )

@@ -35,16 +35,16 @@ export const EtcdLocation = z.object({
 export type EtcdLocation = z.infer<typeof EtcdLocation>
 
 /** The etcd location and the roots' private key, which a new standby needs to read the state. */
-export const StandbyGrant = EtcdLocation.extend({
+export const StandbyRootCredentials = EtcdLocation.extend({
   key: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === SEED_BYTES),
 })
-export type StandbyGrant = z.infer<typeof StandbyGrant>
+export type StandbyRootCredentials = z.infer<typeof StandbyRootCredentials>
 
 /** The period whose changes were lost by restoring a backup. */
-export const RestoreGap = z.object({ fromWallMs: z.int().min(0), toWallMs: z.int().min(0) })
-export type RestoreGap = z.infer<typeof RestoreGap>
+export const RestoreLossPeriod = z.object({ fromWallMs: z.int().min(0), toWallMs: z.int().min(0) })
+export type RestoreLossPeriod = z.infer<typeof RestoreLossPeriod>
 
-export const isInRestoreGap = (lost: RestoreGap | undefined, wallMs: number): boolean =>
+export const wasLostInRestore = (lost: RestoreLossPeriod | undefined, wallMs: number): boolean =>
   lost !== undefined && wallMs > lost.fromWallMs && wallMs <= lost.toWallMs
 
 export const RootsView = z.object({

@@ -10,18 +10,18 @@ import {
   verifySignedObject,
   decodeUnverifiedObject,
   signObject,
-  type StatementKind,
+  type SignedObjectFormat,
 } from '../core/signed-object.ts'
 import { Tag, TAGS_MAX, WallMs } from './certificate.ts'
-import { VERIFY_MAX } from '../jobs/derivation.ts'
+import { VERIFICATION_BUILDS_MAX } from '../jobs/derivation.ts'
 
 /** Maximum number of revoked members; further revocations are refused. */
 export const REVOCATIONS_MAX = 10_000
 /** Maximum number of statements: revocations, plus policies and key rotations. */
-export const TRUST_FACTS_MAX = REVOCATIONS_MAX + 100
+export const CA_STATEMENTS_MAX = REVOCATIONS_MAX + 100
 /** Maximum number of statements per message; verifying them takes about 0.1 s. */
-export const TRUST_FACTS_PER_MESSAGE_MAX = 256
-export const TRUST_FACT_BYTES_MAX = 4096
+export const CA_STATEMENT_BATCH_MAX = 256
+export const CA_STATEMENT_BYTES_MAX = 4096
 
 const head = {
   v: z.literal(1),
@@ -59,13 +59,13 @@ const Policy = z.object({
   /** Tags of which a builder needs at least one; empty trusts all workers. */
   builders: z.array(Tag).max(TAGS_MAX),
   /** Number of distinct builders that must agree on a result before it is used. */
-  agree: z.int().min(1).max(VERIFY_MAX),
+  agree: z.int().min(1).max(VERIFICATION_BUILDS_MAX),
   /** Whether clients may read each other's logs and outputs. */
   openLogs: z.boolean(),
 })
 export type Policy = z.infer<typeof Policy>
 
-export const VM_MEMBERS_MAX = 32
+export const VM_POLICY_MEMBERS_MAX = 32
 export const MemberPattern = z
   .string()
   .regex(/^[A-Za-z0-9_.*?-]{1,63}$/, 'expected the name of a member, with * for any text')
@@ -77,35 +77,36 @@ export const MemberPattern = z
 const VmPolicy = z.object({
   ...head,
   type: z.literal('vm-policy'),
-  members: z.array(MemberPattern).max(VM_MEMBERS_MAX),
+  members: z.array(MemberPattern).max(VM_POLICY_MEMBERS_MAX),
   tags: z.array(Tag).max(TAGS_MAX),
 })
 export type VmPolicy = z.infer<typeof VmPolicy>
 
-export const TrustFact = z.discriminatedUnion('type', [Succession, Revocation, Policy, VmPolicy])
-export type TrustFact = z.infer<typeof TrustFact>
+export const CaStatement = z.discriminatedUnion('type', [Succession, Revocation, Policy, VmPolicy])
+export type CaStatement = z.infer<typeof CaStatement>
 
 /** An encoded, signed statement. */
-export const TrustFactBytes = z
+export const CaStatementBytes = z
   .instanceof(Uint8Array)
-  .refine((bytes) => bytes.byteLength <= TRUST_FACT_BYTES_MAX)
+  .refine((bytes) => bytes.byteLength <= CA_STATEMENT_BYTES_MAX)
 
-const KIND: StatementKind<TrustFact> = {
+const KIND: SignedObjectFormat<CaStatement> = {
   what: 'the word of the authority',
   context: 'mesh trust fact v1',
-  schema: TrustFact,
+  schema: CaStatement,
   signerOf: ({ issuer }) => issuer,
-  bytesMax: TRUST_FACT_BYTES_MAX,
+  bytesMax: CA_STATEMENT_BYTES_MAX,
 }
 
-export const signTrustFact = (fact: TrustFact, authority: Signer): Uint8Array<ArrayBuffer> =>
+export const signCaStatement = (fact: CaStatement, authority: Signer): Uint8Array<ArrayBuffer> =>
   signObject(KIND, fact, authority)
 
 /** Decodes a statement and verifies its signature. The caller checks the issuer. Throws MESH0210. */
-export const verifyTrustFact = (bytes: Uint8Array): TrustFact => verifySignedObject(KIND, bytes)
+export const verifyCaStatement = (bytes: Uint8Array): CaStatement => verifySignedObject(KIND, bytes)
 
 /** Decodes a statement without verifying it. Throws MESH0210. */
-export const readTrustFact = (bytes: Uint8Array): TrustFact => decodeUnverifiedObject(KIND, bytes)
+export const decodeUnverifiedCaStatement = (bytes: Uint8Array): CaStatement =>
+  decodeUnverifiedObject(KIND, bytes)
 
-export const isTrustFactSigned = (fact: TrustFact, bytes: Uint8Array): boolean =>
+export const isCaStatementSigned = (fact: CaStatement, bytes: Uint8Array): boolean =>
   isSigned(KIND, fact, bytes)

@@ -8,19 +8,19 @@
 import { MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { formatDuration } from '../../base/units.ts'
-import type { Fingerprint } from '../core/announcement.ts'
+import type { BlobSetFingerprint } from '../core/announcement.ts'
 import { sha256, type Digest } from '../core/digest.ts'
 import { SetDigest } from '../core/set-digest.ts'
 import { verifyCertificateSignature, type Certificate } from './certificate.ts'
-import { SKEW_MS, type JoinResponse } from './handshake.ts'
+import { CLOCK_SKEW_MS_MAX, type JoinResponse } from './handshake.ts'
 import { shortId } from './short-id.ts'
 import {
-  isTrustFactSigned,
-  readTrustFact,
+  isCaStatementSigned,
+  decodeUnverifiedCaStatement,
   REVOCATIONS_MAX,
   type Policy,
   type Revocation,
-  type TrustFact,
+  type CaStatement,
   type VmPolicy,
 } from './trust-fact.ts'
 
@@ -28,7 +28,7 @@ import {
 const CERTIFICATES_MAX = 10_000
 
 type Bytes = Uint8Array<ArrayBuffer>
-interface Known<F extends TrustFact> {
+interface Known<F extends CaStatement> {
   readonly digest: Digest
   readonly fact: F
 }
@@ -42,7 +42,7 @@ export class TrustStore {
   #policy: Known<Policy> | undefined
   #vmPolicy: Known<VmPolicy> | undefined
   /** All accepted statements, in order. */
-  readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: TrustFact }>()
+  readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: CaStatement }>()
   /** Fingerprint of the statements that are shared with neighbours. */
   readonly #fingerprint = new SetDigest()
   readonly #certificates = new BoundedMap<Digest, Certificate>(CERTIFICATES_MAX)
@@ -83,7 +83,7 @@ export class TrustStore {
   }
 
   /** Fingerprint of the CA's signed statements; equal on two nodes that know the same statements. */
-  get fingerprint(): Fingerprint {
+  get fingerprint(): BlobSetFingerprint {
     return this.#fingerprint.value
   }
   /** The CA's signed statements to share with connected nodes. */
@@ -111,8 +111,8 @@ export class TrustStore {
    * Signatures cost ten times as much as decoding, so only relevant statements are verified. An honest peer never
    * forwards a bad signature, so the first one ends the batch.
    */
-  take(said: readonly Bytes[]): { readonly bytes: Bytes; readonly fact: TrustFact }[] {
-    const taken: { bytes: Bytes; fact: TrustFact }[] = []
+  take(said: readonly Bytes[]): { readonly bytes: Bytes; readonly fact: CaStatement }[] {
+    const taken: { bytes: Bytes; fact: CaStatement }[] = []
     let open = said.flatMap((bytes) => {
       const digest = sha256(bytes)
       const fact = this.#facts.has(digest) ? undefined : read(bytes)
@@ -122,21 +122,21 @@ export class TrustStore {
     for (;;) {
       const next = open.find(({ fact }) => fact.type === 'succession' && this.#counts(fact))
       if (next === undefined) break
-      if (!isTrustFactSigned(next.fact, next.bytes)) return taken
+      if (!isCaStatementSigned(next.fact, next.bytes)) return taken
       open = open.filter((other) => other !== next)
       this.#add(next)
       taken.push(next)
     }
     for (const candidate of open) {
       if (candidate.fact.type === 'succession' || !this.#counts(candidate.fact)) continue
-      if (!isTrustFactSigned(candidate.fact, candidate.bytes)) return taken
+      if (!isCaStatementSigned(candidate.fact, candidate.bytes)) return taken
       this.#add(candidate)
       taken.push(candidate)
     }
     return taken
   }
 
-  #counts({ mesh, issuer, ...fact }: TrustFact): boolean {
+  #counts({ mesh, issuer, ...fact }: CaStatement): boolean {
     if (mesh !== this.mesh || issuer !== this.#authority) return false
     if (fact.type === 'succession') return !this.#authorities.has(fact.next)
     // The newer policy wins, as does the revocation that invalidates more results.
@@ -150,11 +150,11 @@ export class TrustStore {
   }
 
   /** Returns whether a statement is shared with neighbours: key rotations, and statements of the current CA key. */
-  #isTold({ type, issuer }: TrustFact): boolean {
+  #isTold({ type, issuer }: CaStatement): boolean {
     return type === 'succession' || issuer === this.#authority
   }
 
-  #add({ digest, bytes, fact }: { digest: Digest; bytes: Bytes; fact: TrustFact }): void {
+  #add({ digest, bytes, fact }: { digest: Digest; bytes: Bytes; fact: CaStatement }): void {
     switch (fact.type) {
       case 'succession':
         // Stop sharing the old key's statements, which the new key reissues. They stay in force here, across restarts too.
@@ -182,7 +182,7 @@ export class TrustStore {
   }
 
   /** Removes a superseded statement. */
-  #drop(old: Known<TrustFact> | undefined): void {
+  #drop(old: Known<CaStatement> | undefined): void {
     if (old === undefined) return
     this.#facts.delete(old.digest)
     if (this.#isTold(old.fact)) this.#fingerprint.exclude(old.digest)
@@ -205,7 +205,7 @@ export class TrustStore {
   judge(bytes: Uint8Array, peerId: string, nowWallMs: number): Certificate {
     const certificate = this.admit(bytes, peerId, nowWallMs)
     const { name, notBeforeWallMs } = certificate
-    if (nowWallMs < notBeforeWallMs - SKEW_MS)
+    if (nowWallMs < notBeforeWallMs - CLOCK_SKEW_MS_MAX)
       throw new MeshError(
         'MESH0122',
         `the certificate of ${name} begins in ${formatDuration(notBeforeWallMs - nowWallMs)}: one of the clocks is wrong`,
@@ -231,12 +231,12 @@ export class TrustStore {
     if (holder !== peerId)
       throw new MeshError('MESH0210', `the certificate of ${holder} is shown by ${peerId}`)
     const until = this.#authorityEnd(certificate)
-    if (until === undefined || nowWallMs > until + SKEW_MS)
+    if (until === undefined || nowWallMs > until + CLOCK_SKEW_MS_MAX)
       throw new MeshError(
         'MESH0114',
         `the certificate of ${name} is from a CA key that does not sign for this mesh ${until === undefined ? '' : 'any more'}`.trimEnd(),
       )
-    if (nowWallMs > notAfterWallMs + SKEW_MS)
+    if (nowWallMs > notAfterWallMs + CLOCK_SKEW_MS_MAX)
       throw new MeshError(
         'MESH0114',
         `the certificate of ${name} ended ${formatDuration(nowWallMs - notAfterWallMs)} ago, at ${new Date(notAfterWallMs).toISOString()}`,
@@ -258,9 +258,9 @@ export class TrustStore {
 }
 
 /** Decodes a statement; undefined if it is malformed or from a newer version. */
-function read(bytes: Uint8Array): TrustFact | undefined {
+function read(bytes: Uint8Array): CaStatement | undefined {
   try {
-    return readTrustFact(bytes)
+    return decodeUnverifiedCaStatement(bytes)
   } catch (error) {
     if (error instanceof MeshError && error.code === 'MESH0210') return undefined
     throw error

@@ -3,7 +3,7 @@ import * as z from 'zod'
 import { DerivationWire } from '../jobs/derivation.ts'
 import { BlobRefWire } from '../core/digest.ts'
 import { SessionId } from '../jobs/direct.ts'
-import { Phases } from './journal-records.ts'
+import { PhaseDurations } from './journal-records.ts'
 import { text } from '../core/names.ts'
 import { PeerRecord } from '../trust/peer-record.ts'
 import { SignedResult } from '../jobs/result.ts'
@@ -45,7 +45,7 @@ export const WorkerResponse = z.discriminatedUnion('type', [
     id,
     result: SignedResult,
     startedAtWall: z.int().min(0),
-    phases: Phases,
+    phases: PhaseDurations,
     blobs: Carried,
     /** Blobs of the outputs that stay on the worker. */
     omitted: z.array(BlobRefWire).max(INLINE_JOB_BLOBS_MAX),

@@ -10,7 +10,7 @@ import { BuildReport } from '../jobs/build-report.ts'
 import { decodeObject, encodeObject } from '../codec/cbor.ts'
 import { BlobRefWire, DigestBytes, sha256, type Digest } from '../core/digest.ts'
 import { NamedImage } from '../images/images.ts'
-import { DERIVATIONS_MAX, GraphWire, VERIFY_MAX } from '../jobs/derivation.ts'
+import { DERIVATIONS_MAX, GraphWire, VERIFICATION_BUILDS_MAX } from '../jobs/derivation.ts'
 import { Isolation, UserlandWire } from '../jobs/environment.ts'
 import {
   AttemptId,
@@ -25,11 +25,11 @@ import {
   text,
 } from '../core/names.ts'
 import { AttemptMeasurements, Usage } from '../jobs/result.ts'
-import { SLOTS_MAX } from '../machines/slots.ts'
+import { CPU_OVERRIDE_MAX } from '../machines/slots.ts'
 import { SessionId } from '../jobs/direct.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryWire } from '../core/tree.ts'
-import { ProofBytes } from '../trust/proof.ts'
+import { CallerProofBytes } from '../trust/proof.ts'
 
 const wallMs = z.int().min(0)
 const count = z.int().min(0)
@@ -70,7 +70,7 @@ export const RequestWire = z.object({
   noWait: z.boolean(),
   /** Whether the client keeps a copy of the outputs, which counts as a replica. */
   takesCopy: z.boolean().optional(),
-  /** How long a job may wait for a node; WAIT_MS_DEFAULT by default. */
+  /** How long a job may wait for a node; QUEUE_WAIT_MS_DEFAULT by default. */
   waitLimitMs: WaitLimitMs.optional(),
   /** W3C trace context. Informational, so not covered by the user's signature. */
   traceparent: Traceparent.optional(),
@@ -84,7 +84,7 @@ export const RequestWire = z.object({
   audits: z.object({ job: JobId, vote: VoteWire }).optional(),
   submittedAtWall: wallMs,
   /** The user's signature; dropped once the coordinator has verified it. */
-  proof: ProofBytes.optional(),
+  proof: CallerProofBytes.optional(),
 })
 export type RequestWire = z.infer<typeof RequestWire>
 
@@ -101,11 +101,11 @@ const Asked = RequestWire.pick({
 
 type Asked = z.infer<typeof Asked>
 
-/** Memoizes `subjectOfRequest` by graph, which is immutable. */
+/** Memoizes `signingDigestOfRequest` by graph, which is immutable. */
 const subjects = new WeakMap<Asked['graph'], { readonly rest: string; readonly subject: Digest }>()
 
 /** Returns the digest that a request's user signs; see ../trust/proof.ts. */
-export function subjectOfRequest(request: Asked): Digest {
+export function signingDigestOfRequest(request: Asked): Digest {
   const { id, graph, priority, keepGoing, noWait, takesCopy, waitLimitMs } = request
   const rest = JSON.stringify([id, priority, keepGoing, noWait, takesCopy, waitLimitMs])
   const known = subjects.get(graph)
@@ -129,8 +129,8 @@ const LOST_CAUSES = [
   'drained',
   'revoked',
 ] as const
-export const LostCause = z.enum(LOST_CAUSES)
-export type LostCause = z.infer<typeof LostCause>
+export const AttemptLossCause = z.enum(LOST_CAUSES)
+export type AttemptLossCause = z.infer<typeof AttemptLossCause>
 
 /** An isolation level as journaled. Early versions wrote `process` instead of `host`. */
 const StoredIsolation = z.codec(z.enum([...Isolation.options, 'process']), Isolation, {
@@ -150,19 +150,19 @@ export const BytesMoved = z.object({ peer: count, mirror: count, local: count })
 export type BytesMoved = z.infer<typeof BytesMoved>
 
 /** Milliseconds spent in each phase of an attempt. */
-export const Phases = z.object({ fetch: count, build: count, upload: count }).partial()
-export type Phases = z.infer<typeof Phases>
+export const PhaseDurations = z.object({ fetch: count, build: count, upload: count }).partial()
+export type PhaseDurations = z.infer<typeof PhaseDurations>
 
 /** Range to which node speeds are clamped; 1 is the reference machine. */
-export const SPEED_MIN = 0.05
-export const SPEED_MAX = 20
+export const NODE_SPEED_MIN = 0.05
+export const NODE_SPEED_MAX = 20
 
 /** Outcomes that feed the estimates: success, out of memory, and timeout. */
 const OUTCOME_KINDS = ['done', 'memory', 'limit'] as const
 export type OutcomeKind = (typeof OUTCOME_KINDS)[number]
 /** One run's statistics: outcome, ms on the reference machine, memory, disk, average CPUs used. */
 const OutcomeWire = z.tuple([z.enum(OUTCOME_KINDS), count, count, count, z.number().min(0)])
-export const OUTCOMES_MAX = 32
+export const RUNS_PER_ESTIMATE_MAX = 32
 /** Maximum list length in a statistics snapshot record, to keep records small. */
 export const STATISTICS_PER_RECORD_MAX = 256
 
@@ -247,7 +247,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     state: z.enum(['done', 'failed', 'lost', 'cancelled', 'superseded']),
     error: text(4096).nullable(),
     usage: Usage.nullable(),
-    phases: Phases,
+    phases: PhaseDurations,
     bytes: BytesMoved,
     log: BlobRefWire.nullable(),
     /** The command's exit code: 128 + N for signal N, and 1 for failures outside the command. */
@@ -255,10 +255,10 @@ export const JournalRecord = z.discriminatedUnion('type', [
     /** The node that ran the attempt, if not the one it was granted to. */
     runner: NodeRef.optional(),
     /** Why the attempt was lost. Older versions omit it. */
-    cause: LostCause.optional(),
+    cause: AttemptLossCause.optional(),
     measured: AttemptMeasurements.optional(),
     /** The coordinator's estimate of the machine's speed. */
-    speed: z.number().min(SPEED_MIN).max(SPEED_MAX).optional(),
+    speed: z.number().min(NODE_SPEED_MIN).max(NODE_SPEED_MAX).optional(),
     /** Delay between the end of an attempt in a slot and its report. */
     lagMs: count.optional(),
     isSlot: z.boolean().optional(),
@@ -272,7 +272,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     isFirst: z.boolean(),
     /** Statistics of past runs, oldest first, keyed by job name or recipe hash. */
     estimates: z
-      .array(z.tuple([text(200), z.array(OutcomeWire).max(OUTCOMES_MAX)]))
+      .array(z.tuple([text(200), z.array(OutcomeWire).max(RUNS_PER_ESTIMATE_MAX)]))
       .max(STATISTICS_PER_RECORD_MAX),
     /** CPU ms by user, decayed to `atWall`. */
     usage: z.array(z.tuple([text(256), z.number().min(0)])).max(STATISTICS_PER_RECORD_MAX),
@@ -292,11 +292,11 @@ export const JournalRecord = z.discriminatedUnion('type', [
     /** Set if a store node built the outputs, and so already has them. */
     store: NodeRef.optional(),
     /** Number of nodes that produced these same outputs, if the job was verified. */
-    agreed: z.int().min(1).max(VERIFY_MAX).optional(),
+    agreed: z.int().min(1).max(VERIFICATION_BUILDS_MAX).optional(),
     /** Builder and build time. Older versions omit it. */
     built: BuildProvenance.optional(),
     /** The other builders that agreed. */
-    builtToo: z.array(BuildProvenance).max(VERIFY_MAX).optional(),
+    builtToo: z.array(BuildProvenance).max(VERIFICATION_BUILDS_MAX).optional(),
   }),
   /** The store node has a complete copy of the step's outputs. */
   z.object({
@@ -334,7 +334,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('verified'),
     action: DigestBytes,
-    votes: z.array(VoteWire).min(2).max(VERIFY_MAX),
+    votes: z.array(VoteWire).min(2).max(VERIFICATION_BUILDS_MAX),
   }),
   /** Builds of one action produced different outputs. `job` is the user-visible job. */
   z.object({
@@ -344,7 +344,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     request: RequestId,
     /** How the difference was found: requested verification, a late result, a rebuild of lost outputs, or an audit. */
     found: z.enum(['verify', 'late', 'rebuilt', 'audit']),
-    votes: z.array(VoteWire).min(2).max(VERIFY_MAX),
+    votes: z.array(VoteWire).min(2).max(VERIFICATION_BUILDS_MAX),
     atWall: wallMs,
   }),
   /** A finished job was rebuilt on another node to check reproducibility. */
@@ -387,7 +387,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     type: z.literal('slotted'),
     id: text(64),
     selector: text(256),
-    cpus: count.max(SLOTS_MAX),
+    cpus: count.max(CPU_OVERRIDE_MAX),
     reason: text(512),
     by: text(256),
     atWall: wallMs,
@@ -400,7 +400,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     type: z.literal('sized'),
     ...lever,
     derivation: DerivationName,
-    cpus: z.int().min(1).max(SLOTS_MAX).nullable(),
+    cpus: z.int().min(1).max(CPU_OVERRIDE_MAX).nullable(),
   }),
   /** A node failed several different jobs in a row, and gets none for a period that grows with each quarantine. */
   z.object({

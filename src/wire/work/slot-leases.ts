@@ -5,10 +5,10 @@ import { SessionId } from '../jobs/direct.ts'
 import { AttemptId, DerivationName, PeerId, text } from '../core/names.ts'
 import { FinishedAttempt, RunningAttempt } from './work-messages.ts'
 
-/** Variable that holds `SlotTerms` as JSON in a slot's action, so that relays of any version forward it. */
-export const SLOT_VARIABLE = 'mesh_slot'
+/** Variable that holds `SlotLeaseTerms` as JSON in a slot's action, so that relays of any version forward it. */
+export const SLOT_TERMS_ENV_VAR = 'mesh_slot'
 
-export const SlotTerms = z.object({
+export const SlotLeaseTerms = z.object({
   session: SessionId,
   shape: z.string(),
   /** The node that may send jobs, and its user. */
@@ -16,7 +16,7 @@ export const SlotTerms = z.object({
   user: text(256),
   request: z.string(),
 })
-export type SlotTerms = z.infer<typeof SlotTerms>
+export type SlotLeaseTerms = z.infer<typeof SlotLeaseTerms>
 
 const SlotJob = z.object({
   /** The attempt that holds the slot. */

@@ -4,7 +4,7 @@
  */
 import * as z from 'zod'
 import { AttemptState } from '../api/api.ts'
-import { Phases } from './journal-records.ts'
+import { PhaseDurations } from './journal-records.ts'
 
 const count = z.int().min(0)
 
@@ -19,7 +19,7 @@ export const TimelineBar = z.object({
   fromMs: count,
   /** End time; null while the attempt is running. */
   toMs: count.nullable(),
-  phases: Phases,
+  phases: PhaseDurations,
 })
 export type TimelineBar = z.infer<typeof TimelineBar>
 
@@ -37,7 +37,7 @@ export const HISTORY_MINUTES_MAX = 24 * 60
 const mean = z.number().min(0)
 
 /** Utilization in the interval that ends at `at`. `built`, `cached` and `failed` count the jobs that ended in it. */
-export const Sample = z.object({
+export const UtilizationSample = z.object({
   /** End of the interval, in Unix milliseconds. */
   at: count,
   cpus: mean,
@@ -48,7 +48,11 @@ export const Sample = z.object({
   cached: count,
   failed: count,
 })
-export type Sample = z.infer<typeof Sample>
+export type UtilizationSample = z.infer<typeof UtilizationSample>
 
-export const History = z.object({ v: z.literal(1), stepMs: count, samples: z.array(Sample) })
-export type History = z.infer<typeof History>
+export const UtilizationHistory = z.object({
+  v: z.literal(1),
+  stepMs: count,
+  samples: z.array(UtilizationSample),
+})
+export type UtilizationHistory = z.infer<typeof UtilizationHistory>

@@ -7,11 +7,16 @@
 import * as z from 'zod'
 import { TOKEN_TEXT_MAX } from '../trust/access-token.ts'
 import { ACTION_INLINE_BYTES_MAX } from '../jobs/action-limits.ts'
-import { Announcement, Fingerprint } from '../core/announcement.ts'
+import { BlobAnnouncement, BlobSetFingerprint } from '../core/announcement.ts'
 import { BlobRefWire, DigestBytes, Size } from '../core/digest.ts'
-import { CREDENTIALS_MAX, RunLimits, VERIFY_MAX } from '../jobs/derivation.ts'
-import { EnvironmentWire, Isolation, KernelNeed, UserlandWire } from '../jobs/environment.ts'
-import { BytesMoved, NodeRef, Phases, RequestWire } from './journal-records.ts'
+import { CREDENTIALS_MAX, RunLimits, VERIFICATION_BUILDS_MAX } from '../jobs/derivation.ts'
+import {
+  EnvironmentWire,
+  Isolation,
+  VmKernelRequirement,
+  UserlandWire,
+} from '../jobs/environment.ts'
+import { BytesMoved, NodeRef, PhaseDurations, RequestWire } from './journal-records.ts'
 import {
   AttemptId,
   CredentialName,
@@ -29,18 +34,14 @@ import { IMAGES_MAX } from '../images/images.ts'
 import { PeerRecord } from '../trust/peer-record.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { MachineFact, FACTS_MAX } from '../machines/machine-fact.ts'
-import { PolicyWire } from '../machines/policy.ts'
+import { SharingPolicyWire } from '../machines/policy.ts'
 import { AttemptMeasurements, SignedResult, Usage } from '../jobs/result.ts'
 import { RootList } from '../trust/roots.ts'
-import { SLOTS_MAX } from '../machines/slots.ts'
+import { CPU_OVERRIDE_MAX } from '../machines/slots.ts'
 import { EntryWire } from '../core/tree.ts'
 import { CertificateBytes } from '../trust/certificate.ts'
-import { ProofBytes } from '../trust/proof.ts'
-import {
-  TRUST_FACTS_PER_MESSAGE_MAX,
-  TRUST_FACTS_MAX,
-  TrustFactBytes,
-} from '../trust/trust-fact.ts'
+import { CallerProofBytes } from '../trust/proof.ts'
+import { CA_STATEMENT_BATCH_MAX, CA_STATEMENTS_MAX, CaStatementBytes } from '../trust/trust-fact.ts'
 import { HostFilesWire } from '../jobs/host-files.ts'
 import { ToolSearch } from '../jobs/tool-search.ts'
 
@@ -51,21 +52,21 @@ export const CACHE_PROTOCOL = '/mesh/cache/1'
 /** Supported protocol versions, exchanged in the handshake. */
 export const WORK_VERSION = { min: 1, max: 1 } as const
 /** Feature flag: the node handles requests for access tokens. */
-export const FEATURE_TOKEN = 'token'
+export const FEATURE_ACCESS_TOKENS = 'token'
 /** Feature flag: the node accepts announcements of which blobs a child has. */
-export const FEATURE_ANNOUNCE = 'announce'
+export const FEATURE_BLOB_ANNOUNCEMENTS = 'announce'
 /** Feature flag: the node can check blobs, and protect them from eviction, on request. */
-export const FEATURE_KEEP = 'keep'
+export const FEATURE_BLOB_RETENTION = 'keep'
 /** Feature flag: the node can relay leases, and understands the messages about subtrees. */
-export const FEATURE_TREE = 'tree'
+export const FEATURE_LEASE_RELAYING = 'tree'
 /** Feature flag: the node understands the outcome `refused`. */
-export const FEATURE_REFUSE = 'refuse'
+export const FEATURE_JOB_REFUSAL = 'refuse'
 /** Feature flag: the node keeps images for its parent on request. */
 export const FEATURE_IMAGES = 'images'
 /** Feature flag: the node understands `vm` in environments. */
 export const FEATURE_VM = 'vm'
 /** Feature flag: the node asks blob holders that it cannot dial to dial back. */
-export const FEATURE_CALL_BACK = 'call-back'
+export const FEATURE_DIAL_BACK = 'call-back'
 /** Feature flag: the node's worker serves slots. */
 export const FEATURE_SLOTS = 'slots'
 
@@ -74,8 +75,8 @@ export const LEASE_MS = 20_000
 /** Extra time that the granting node waits beyond LEASE_MS before it may reassign the job. */
 export const LEASE_SLACK_MS = 5_000
 export const HEARTBEAT_MS = 4_000
-export const RUNNING_MAX = 4096
-export const TOOLS_WANTED_MAX = 256
+export const RUNNING_ATTEMPTS_MAX = 4096
+export const TOOLS_TO_HASH_MAX = 256
 export const API_BODY_BYTES_MAX = 12 * 1024 * 1024
 
 const count = z.int().min(0)
@@ -107,9 +108,9 @@ export function sameLimits(a: Limits | undefined, b: Limits): boolean {
 }
 
 /** Maximum number of waiting requirement classes that a parent sends, longest-waiting first. */
-export const CLASSES_MAX = 256
+export const ANNOUNCED_JOB_CLASSES_MAX = 256
 /** Maximum number of jobs per class that a subtree offers to take. */
-export const OFFER_COUNT_MAX = 1024
+export const SUBTREE_OFFER_JOBS_MAX = 1024
 /** Maximum depth of the node tree. */
 export const ANCESTORS_MAX = 64
 export const DESCENDANTS_PER_CALL_MAX = 1024
@@ -118,7 +119,7 @@ export const DESCENDANTS_PER_CALL_MAX = 1024
 const PLACES_MAX = 160
 
 /** Maximum number of required programs, including those of other derivations in the request. */
-export const PROGRAMS_MAX = 512
+export const REQUIRED_PROGRAMS_MAX = 512
 
 /** The requirements by which a job is matched to nodes. */
 export const RequirementWire = z.object({
@@ -128,7 +129,7 @@ export const RequirementWire = z.object({
   features: z.array(Feature).max(64),
   tools: z.array(ToolName).max(257),
   /** Programs that the node must have; left out if there are none, and ignored by older versions. */
-  programs: z.array(ToolName).max(PROGRAMS_MAX).optional(),
+  programs: z.array(ToolName).max(REQUIRED_PROGRAMS_MAX).optional(),
   cpusMin: count,
   cpusMax: count,
   memoryBytes: count,
@@ -143,7 +144,7 @@ export const RequirementWire = z.object({
   /** Restricts the job to machines of this system, so that compared builds use the same variant. */
   machine: System.optional(),
   /** The kernel that a VM job needs; omitted for other jobs. */
-  vm: KernelNeed.optional(),
+  vm: VmKernelRequirement.optional(),
 })
 export type RequirementWire = z.infer<typeof RequirementWire>
 
@@ -162,7 +163,7 @@ const LeaseTerms = z.object({
   /** Nodes on which the job has failed before. */
   avoid: z.array(PeerId).max(64),
   /** Nodes that must not run the job, because their results are the ones being verified. */
-  barred: z.array(PeerId).max(VERIFY_MAX).optional(),
+  barred: z.array(PeerId).max(VERIFICATION_BUILDS_MAX).optional(),
   /** Key of the job's requirement class. */
   class: text(64),
 })
@@ -178,7 +179,7 @@ export const Lease = z.object({
   userland: UserlandWire.nullable(),
   isolation: Isolation,
   /** The action's VM kernel requirement, copied here for relays. */
-  vm: KernelNeed.optional(),
+  vm: VmKernelRequirement.optional(),
   /** System of the environment; the action's system by default. */
   host: System.optional(),
   features: z.array(Feature).max(64).optional(),
@@ -223,20 +224,20 @@ export const DrainWire = z.object({
 export type DrainWire = z.infer<typeof DrainWire>
 
 /** Maximum number of node CPU overrides per coordinator. */
-export const SLOTS_OVERRIDES_MAX = 1_000
+export const NODE_CPU_OVERRIDES_MAX = 1_000
 
 /** A CPU count override for matching nodes. */
-export const SlotsOverrideWire = z.object({
+export const CpuOverrideWire = z.object({
   id: text(64),
   selector: text(256),
-  cpus: count.max(SLOTS_MAX),
+  cpus: count.max(CPU_OVERRIDE_MAX),
   reason: text(512),
   by: text(256),
   atWall: count,
   /** Remaining duration; null means indefinite. */
   leftMs: count.nullable(),
 })
-export type SlotsOverrideWire = z.infer<typeof SlotsOverrideWire>
+export type CpuOverrideWire = z.infer<typeof CpuOverrideWire>
 
 export const AttemptOutcome = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('built'), result: SignedResult }),
@@ -286,7 +287,7 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     isHandedBack: z.boolean().optional(),
     log: BlobRefWire.optional(),
   }),
-  /** The node's own check refused the job before it started. Requires FEATURE_REFUSE. */
+  /** The node's own check refused the job before it started. Requires FEATURE_JOB_REFUSAL. */
   z.object({
     kind: z.literal('refused'),
     /** Extent of the refusal: this job, all jobs with its derivation's name, or all jobs. */
@@ -294,7 +295,7 @@ export const AttemptOutcome = z.discriminatedUnion('kind', [
     reason: text(1024),
     forMs: z.int().min(0).max(REFUSAL_MS_MAX),
   }),
-  /** A relay had no free capacity after all, and returns the job unstarted. Requires FEATURE_TREE. */
+  /** A relay had no free capacity after all, and returns the job unstarted. Requires FEATURE_LEASE_RELAYING. */
   z.object({ kind: z.literal('returned'), message: text(4096) }),
 ])
 export type AttemptOutcome = z.infer<typeof AttemptOutcome>
@@ -303,7 +304,7 @@ export const FinishedAttempt = z.object({
   attempt: AttemptId,
   outcome: AttemptOutcome,
   usage: Usage.nullable(),
-  phases: Phases,
+  phases: PhaseDurations,
   bytes: BytesMoved,
   /** The node that ran the attempt, if not the sender. */
   runner: NodeRef.optional(),
@@ -318,7 +319,7 @@ export type InputFetchProgress = z.infer<typeof InputFetchProgress>
 export const RunningAttempt = z.object({
   attempt: AttemptId,
   phase: z.enum(['leased', 'fetching', 'building', 'uploading']),
-  phases: Phases,
+  phases: PhaseDurations,
   /** Why the attempt is blocked, for display; e.g. no disk space for its outputs. */
   waitsFor: text(256).optional(),
   /** Download progress, sent only if fetching the inputs is slow. */
@@ -369,7 +370,7 @@ const SubtreeCapacity = z.object({
         freeInMs: count,
       }),
     )
-    .max(2 * CLASSES_MAX),
+    .max(2 * ANNOUNCED_JOB_CLASSES_MAX),
 })
 export type SubtreeCapacity = z.infer<typeof SubtreeCapacity>
 
@@ -391,24 +392,24 @@ const Sync = z.object({
   note: text(1024),
   environments: z.array(EnvironmentWire).max(64),
   capacity: Resources,
-  running: z.array(RunningAttempt).max(RUNNING_MAX),
-  finished: z.array(FinishedAttempt).max(RUNNING_MAX),
-  /** Set if the sender represents a subtree, in which case `capacity` is only for display. Requires FEATURE_TREE. */
+  running: z.array(RunningAttempt).max(RUNNING_ATTEMPTS_MAX),
+  finished: z.array(FinishedAttempt).max(RUNNING_ATTEMPTS_MAX),
+  /** Set if the sender represents a subtree, in which case `capacity` is only for display. Requires FEATURE_LEASE_RELAYING. */
   bundle: SubtreeCapacity.optional(),
   /** Whether some worker below the sender serves no slots. Requires FEATURE_SLOTS. */
   lacksSlots: z.boolean().optional(),
-  /** Environments and largest capacity of offline descendants that may return. Requires FEATURE_TREE. */
+  /** Environments and largest capacity of offline descendants that may return. Requires FEATURE_LEASE_RELAYING. */
   away: z
     .object({ environments: z.array(EnvironmentWire).max(64), capacity: Resources })
     .optional(),
-  /** Maximum time until the sender knows all attempts running in its subtree. Requires FEATURE_TREE. */
+  /** Maximum time until the sender knows all attempts running in its subtree. Requires FEATURE_LEASE_RELAYING. */
   recoveringMs: count.optional(),
   /** Self-measured CPU speed; 1 is the reference machine. */
   speed: z.number().optional(),
   /** Extra CPUs' worth of leases that a machine queues because its jobs are short, and how long a lease waits there. */
   ahead: LeasePrefetchOffer.optional(),
   /** The policy that determines the worker's capacity. */
-  policy: PolicyWire.optional(),
+  policy: SharingPolicyWire.optional(),
   /** Machine properties for display; omitted once the receiver has them. */
   facts: z.array(MachineFact).max(FACTS_MAX).optional(),
   /** Digests of the host files that builds can read; omitted by older versions, or if they cannot be watched. */
@@ -423,26 +424,26 @@ const Desired = z.object({
   /** Sequence number of the child's last processed state report, or 0. */
   ackSeq: count,
   epoch: count,
-  grants: z.array(Lease).max(RUNNING_MAX),
-  limits: z.array(z.object({ attempt: AttemptId, limits: Limits })).max(RUNNING_MAX),
-  cancel: z.array(AttemptId).max(RUNNING_MAX),
+  grants: z.array(Lease).max(RUNNING_ATTEMPTS_MAX),
+  limits: z.array(z.object({ attempt: AttemptId, limits: Limits })).max(RUNNING_ATTEMPTS_MAX),
+  cancel: z.array(AttemptId).max(RUNNING_ATTEMPTS_MAX),
   /** Finished attempts whose outcome is journaled, so the child can stop reporting them. */
-  ack: z.array(AttemptId).max(RUNNING_MAX),
+  ack: z.array(AttemptId).max(RUNNING_ATTEMPTS_MAX),
   /** Programs whose contents the child should hash. */
-  tools: z.array(ToolName).max(TOOLS_WANTED_MAX),
+  tools: z.array(ToolName).max(TOOLS_TO_HASH_MAX),
   /** PATH searches for the aliases in `tools`. */
-  searches: z.array(ToolSearch).max(TOOLS_WANTED_MAX).optional(),
-  /** Requirement classes with jobs waiting at or above the sender. Requires FEATURE_TREE. */
+  searches: z.array(ToolSearch).max(TOOLS_TO_HASH_MAX).optional(),
+  /** Requirement classes with jobs waiting at or above the sender. Requires FEATURE_LEASE_RELAYING. */
   classes: z
     .array(z.object({ key: text(64), requirement: RequirementWire }))
-    .max(CLASSES_MAX)
+    .max(ANNOUNCED_JOB_CLASSES_MAX)
     .optional(),
-  /** The path from the sender up to the root. Requires FEATURE_TREE. */
+  /** The path from the sender up to the root. Requires FEATURE_LEASE_RELAYING. */
   ancestors: z.array(NodeRef).max(ANCESTORS_MAX).optional(),
   /** Drains that the receiver, or a node below it, may match. */
   drains: z.array(DrainWire).max(DRAINS_MAX).optional(),
   /** CPU overrides that may match the receiver or its descendants. A worker gets its own in `slots`. */
-  slotOrders: z.array(SlotsOverrideWire).max(SLOTS_OVERRIDES_MAX).optional(),
+  slotOrders: z.array(CpuOverrideWire).max(NODE_CPU_OVERRIDES_MAX).optional(),
   /** Lease duration, counted from when the sync `ackSeq` was sent; LEASE_MS by default. */
   leaseMs: count.optional(),
   /** Manual override of the receiver's CPU count. A null `leftMs` means indefinite. */
@@ -450,34 +451,34 @@ const Desired = z.object({
   /** New CPU counts for running attempts; unlisted attempts keep theirs. */
   allotments: z
     .array(z.object({ attempt: AttemptId, cpus: z.int().min(1).max(4096) }))
-    .max(RUNNING_MAX)
+    .max(RUNNING_ATTEMPTS_MAX)
     .optional(),
   /**
    * Attempts in the subtree with first claim on their machine's CPUs, by manual override or because they delay their
-   * request. Requires FEATURE_TREE.
+   * request. Requires FEATURE_LEASE_RELAYING.
    */
   claims: z
     .array(
       z.object({
         attempt: AttemptId,
-        cpus: z.int().min(1).max(SLOTS_MAX),
+        cpus: z.int().min(1).max(CPU_OVERRIDE_MAX),
         why: z.enum(['person', 'big']),
       }),
     )
-    .max(RUNNING_MAX)
+    .max(RUNNING_ATTEMPTS_MAX)
     .optional(),
 })
-export type DesiredMessage = z.infer<typeof Desired>
+export type DesiredStateMessage = z.infer<typeof Desired>
 
 export const CHECK_ENTRIES_MAX = 64
-export const KEEP_CHANGES_MAX = 4096
+export const RETENTION_CHANGES_MAX = 4096
 const KeptEntryWire = z.object({ digest: DigestBytes, size: Size, kind: z.enum(['file', 'dir']) })
 
 export const LOCATE_ITEMS_MAX = 1024
 export const RESULT_KEYS_MAX = 64
 export const OFFERED_RESULTS_MAX = 64
 const DOWN_BYTES_MAX = 8 * 1024 * 1024
-export const ABSENT_ITEMS_MAX = 1024
+export const STALE_LOCATIONS_MAX = 1024
 
 export const LocateBlobsRequest = z.object({
   /** Blobs to locate. Locating a chunked blob also registers the caller in its swarm. */
@@ -492,7 +493,7 @@ export const LocateBlobsRequest = z.object({
   /** Stale locations: peers that turned out not to have these blobs. */
   absent: z
     .array(z.tuple([DigestBytes, PeerId]))
-    .max(ABSENT_ITEMS_MAX)
+    .max(STALE_LOCATIONS_MAX)
     .optional(),
   /** Instead of a lookup, asks the coordinator to ping this peer or have it dial the caller. */
   contact: z.object({ peerId: PeerId, wish: z.enum(['echo', 'dial']) }).optional(),
@@ -502,7 +503,7 @@ export const LocateBlobsRequest = z.object({
 export type LocateBlobsRequest = z.infer<typeof LocateBlobsRequest>
 
 /** Calls that a node makes to its parent (up) or to a child (down). */
-export const Call = z.discriminatedUnion('method', [
+export const NodeRpcCall = z.discriminatedUnion('method', [
   /** Up: hands a request to the coordinator. Returns `SubmitResponse`. */
   z.object({
     method: z.literal('submit'),
@@ -516,7 +517,7 @@ export const Call = z.discriminatedUnion('method', [
     verb: z.enum(['GET', 'POST']),
     path: text(4096),
     body: z.string().max(API_BODY_BYTES_MAX),
-    proof: ProofBytes,
+    proof: CallerProofBytes,
     hops: z.int().min(0).max(16),
   }),
   /** Up: subscribes to a request's events. Returns a stream of `ApiResponse`. */
@@ -526,19 +527,19 @@ export const Call = z.discriminatedUnion('method', [
     /** Allows omitting job events. Older coordinators send them anyway. */
     isBrief: z.boolean().optional(),
     /** The user's signature on the equivalent GET request. */
-    proof: ProofBytes,
+    proof: CallerProofBytes,
     hops: z.int().min(0).max(16),
   }),
   /** Up: locates blobs for the caller or a descendant. Returns `BlobLocations`. */
   LocateBlobsRequest.extend({ method: z.literal('locate'), asker: PeerId.optional() }),
-  /** Up (FEATURE_ANNOUNCE): announces the blobs of the caller or a descendant. Returns `AnnouncementAck`. */
-  Announcement.extend({ method: z.literal('announce'), of: PeerId.optional() }),
+  /** Up (FEATURE_BLOB_ANNOUNCEMENTS): announces the blobs of the caller or a descendant. Returns `BlobAnnouncementAck`. */
+  BlobAnnouncement.extend({ method: z.literal('announce'), of: PeerId.optional() }),
   /** Down: reports that watched blobs have become available. Returns `CallStatus`. */
   z.object({
     method: z.literal('appeared'),
     digests: z.array(DigestBytes).max(LOCATE_ITEMS_MAX),
   }),
-  /** Up (FEATURE_TOKEN): requests an access token for the caller or a descendant that it vouches for. Returns `AccessTokenResponse`. */
+  /** Up (FEATURE_ACCESS_TOKENS): requests an access token for the caller or a descendant that it vouches for. Returns `AccessTokenResponse`. */
   z.object({ method: z.literal('token'), holder: PeerId, certificate: DigestBytes }),
   /** Up: renews a member's certificate. Returns `CertifyResponse`. */
   z.object({ method: z.literal('certify'), holder: PeerId, certificate: CertificateBytes }),
@@ -546,19 +547,19 @@ export const Call = z.discriminatedUnion('method', [
   z.object({
     method: z.literal('trust'),
     /** Fingerprint of the sender's statements. */
-    known: Fingerprint,
-    facts: z.array(TrustFactBytes).max(TRUST_FACTS_PER_MESSAGE_MAX),
+    known: BlobSetFingerprint,
+    facts: z.array(CaStatementBytes).max(CA_STATEMENT_BATCH_MAX),
     /** Paging offset into the receiver's statements. */
-    from: z.int().min(0).max(TRUST_FACTS_MAX).default(0),
+    from: z.int().min(0).max(CA_STATEMENTS_MAX).default(0),
   }),
-  /** Up (FEATURE_TREE): looks up jobs in the ancestors' action cache. Returns `Results`. */
+  /** Up (FEATURE_LEASE_RELAYING): looks up jobs in the ancestors' action cache. Returns `CachedResultsResponse`. */
   z.object({ method: z.literal('results'), keys: z.array(DigestBytes).max(RESULT_KEYS_MAX) }),
-  /** Up (FEATURE_TREE): offers results that the sender or a descendant coordinated. Returns `CallStatus`. */
+  /** Up (FEATURE_LEASE_RELAYING): offers results that the sender or a descendant coordinated. Returns `CallStatus`. */
   z.object({
     method: z.literal('offer'),
     results: z.array(SignedResult).max(OFFERED_RESULTS_MAX),
   }),
-  /** Up (FEATURE_TREE): updates the list of the sender's descendants; `isWhole` resets it. Returns `CallStatus`. */
+  /** Up (FEATURE_LEASE_RELAYING): updates the list of the sender's descendants; `isWhole` resets it. Returns `CallStatus`. */
   z.object({
     method: z.literal('below'),
     isWhole: z.boolean(),
@@ -567,7 +568,7 @@ export const Call = z.discriminatedUnion('method', [
     /** The nodes in `gone` that were removed for good: stopped ephemeral nodes. */
     forgotten: z.array(PeerId).max(DESCENDANTS_PER_CALL_MAX).optional(),
   }),
-  /** Down (FEATURE_TREE): forwards a dag-cbor call to a descendant, and returns its response. */
+  /** Down (FEATURE_LEASE_RELAYING): forwards a dag-cbor call to a descendant, and returns its response. */
   z.object({
     method: z.literal('down'),
     to: PeerId,
@@ -582,7 +583,7 @@ export const Call = z.discriminatedUnion('method', [
   z.object({ method: z.literal('roots'), list: RootList }),
   /** The root's call about a stopping node's data, wrapped in a `down` call. Returns `HandOverResponse`. */
   z.object({ method: z.literal('handOver'), call: HandOverCall }),
-  /** Down (FEATURE_TREE): an API query about the receiver's subtree. Returns `ApiResponse`. */
+  /** Down (FEATURE_LEASE_RELAYING): an API query about the receiver's subtree. Returns `ApiResponse`. */
   z.object({
     method: z.literal('survey'),
     path: text(4096),
@@ -598,18 +599,18 @@ export const Call = z.discriminatedUnion('method', [
   }),
   /** Down: makes the node offer entries to the store node `to`, or just connect if there are none. Returns `CallStatus`. */
   z.object({ method: z.literal('push'), entries: z.array(EntryWire).max(10_000), to: PeerRecord }),
-  /** Down (FEATURE_KEEP): asks which entries the node has complete and intact. Returns `CheckEntriesResponse`. */
+  /** Down (FEATURE_BLOB_RETENTION): asks which entries the node has complete and intact. Returns `CheckEntriesResponse`. */
   z.object({ method: z.literal('check'), entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX) }),
   /**
-   * Down (FEATURE_KEEP): updates and renews the caller's set of blobs protected from eviction. Returns `CallStatus`, with
+   * Down (FEATURE_BLOB_RETENTION): updates and renews the caller's set of blobs protected from eviction. Returns `CallStatus`, with
    * `ok` false if the set does not match `base`.
    */
   z.object({
     method: z.literal('keep'),
     /** Digest of the protected blob set before the change; null resets the set. */
     base: DigestBytes.nullable(),
-    add: z.array(KeptEntryWire).max(KEEP_CHANGES_MAX),
-    remove: z.array(DigestBytes).max(KEEP_CHANGES_MAX),
+    add: z.array(KeptEntryWire).max(RETENTION_CHANGES_MAX),
+    remove: z.array(DigestBytes).max(RETENTION_CHANGES_MAX),
   }),
   /** Down (FEATURE_IMAGES): replaces the set of images that the node keeps for the caller. Returns `CallStatus`. */
   z.object({
@@ -628,23 +629,23 @@ export const Call = z.discriminatedUnion('method', [
       .max(IMAGES_MAX),
   }),
 ])
-export type Call = z.infer<typeof Call>
+export type NodeRpcCall = z.infer<typeof NodeRpcCall>
 
 /** Maximum length of the request view in a `submit` response. */
-export const REQUEST_TEXT_MAX = 1024 * 1024
+export const REQUEST_VIEW_CHARS_MAX = 1024 * 1024
 export const SubmitResponse = z.object({
   name: NodeName,
   peerId: PeerId,
   /** The request's API view. If it is omitted (too long, or an older version), the caller fetches it. */
-  request: text(REQUEST_TEXT_MAX).optional(),
+  request: text(REQUEST_VIEW_CHARS_MAX).optional(),
 })
 export type SubmitResponse = z.infer<typeof SubmitResponse>
 export const AccessTokenResponse = z.object({ token: text(TOKEN_TEXT_MAX) })
 export const CertifyResponse = z.object({ certificate: CertificateBytes })
-/** Response to `trust`: a page of statements if the fingerprints differ. A page under `TRUST_FACTS_PER_MESSAGE_MAX` is the last. */
+/** Response to `trust`: a page of statements if the fingerprints differ. A page under `CA_STATEMENT_BATCH_MAX` is the last. */
 export const TrustSyncResponse = z.object({
-  known: Fingerprint,
-  facts: z.array(TrustFactBytes).max(TRUST_FACTS_PER_MESSAGE_MAX),
+  known: BlobSetFingerprint,
+  facts: z.array(CaStatementBytes).max(CA_STATEMENT_BATCH_MAX),
 })
 export type TrustSyncResponse = z.infer<typeof TrustSyncResponse>
 export const BlobLocations = z.object({
@@ -683,8 +684,10 @@ export const ApiResponse = z.object({
 })
 export type ApiResponse = z.infer<typeof ApiResponse>
 /** Countersigned results, several for a key where it was built in several environments. */
-export const Results = z.object({ results: z.array(SignedResult).max(4 * RESULT_KEYS_MAX) })
-export type Results = z.infer<typeof Results>
+export const CachedResultsResponse = z.object({
+  results: z.array(SignedResult).max(4 * RESULT_KEYS_MAX),
+})
+export type CachedResultsResponse = z.infer<typeof CachedResultsResponse>
 export const CallStatus = z.object({ ok: z.boolean(), bytes: Size, message: text(4096) })
 export type CallStatus = z.infer<typeof CallStatus>
 export const CheckEntriesResponse = z.object({ held: z.array(DigestBytes).max(CHECK_ENTRIES_MAX) })
@@ -694,7 +697,7 @@ export const WorkMessage = z.discriminatedUnion('type', [
   Hello,
   Sync,
   Desired,
-  z.object({ type: z.literal('call'), id: count, call: Call }),
+  z.object({ type: z.literal('call'), id: count, call: NodeRpcCall }),
   z.object({
     type: z.literal('answer'),
     id: count,

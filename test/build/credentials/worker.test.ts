@@ -8,7 +8,7 @@ import { AttemptRecords } from '../../../src/build/attempt/attempt-records.ts'
 import type { CredentialProvider } from '../../../src/build/attempt/credentials.ts'
 import type { ForbiddenSandboxMethods } from '../../../src/build/executor/executor-protocol.ts'
 import { openMaterializedTrees } from '../../../src/build/inputs/materialized.ts'
-import { Shells } from '../../../src/build/shells.ts'
+import { DebugShellManager } from '../../../src/build/shells.ts'
 import { Worker } from '../../../src/build/worker.ts'
 import { openFileWorkers } from '../../../src/files/threads/file-workers.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
@@ -103,7 +103,7 @@ async function open(
   const worker = next()
   await worker.start()
   stack.defer(() => worker.stop())
-  const shells = new Shells(
+  const shells = new DebugShellManager(
     {
       trees,
       executor,

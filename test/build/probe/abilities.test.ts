@@ -4,10 +4,10 @@ import { execFileSync } from 'node:child_process'
 import { readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { NAMESPACES, probeAbilities } from '../../../src/build/probe/abilities.ts'
+import { NAMESPACES, probeIsolationSupport } from '../../../src/build/probe/abilities.ts'
 import { CONTROLLERS, probeCgroups } from '../../../src/build/probe/cgroups.ts'
-import { probeEngines } from '../../../src/build/probe/engines.ts'
-import { readDisk, readProcessor } from '../../../src/build/probe/hardware.ts'
+import { probeContainerEngines } from '../../../src/build/probe/engines.ts'
+import { probeDiskSpace, readCpuDescription } from '../../../src/build/probe/hardware.ts'
 import { probeKvm } from '../../../src/build/probe/kvm.ts'
 import { findTool } from '../../../src/io/fs/tool-path.ts'
 import { lacks } from '../../support/needs.ts'
@@ -20,7 +20,7 @@ test(
     const unshare = findTool('unshare')
     assert(unshare !== undefined)
     await using root = await makeRoot()
-    const { namespaces, chroot, overlay } = await probeAbilities({ directory: root.path })
+    const { namespaces, chroot, overlay } = await probeIsolationSupport({ directory: root.path })
     assert.deepEqual(Object.keys(namespaces), [...NAMESPACES])
     for (const ability of [...Object.values(namespaces), chroot, ...Object.values(overlay)])
       assert.notEqual(ability.why, '')
@@ -125,7 +125,7 @@ test('engines: a container engine whose daemon does not respond is unusable', as
   })
   for (const name of ['docker', 'podman', 'nerdctl'])
     execFileSync('chmod', ['755', join(root.path, name)])
-  assert.deepEqual(await probeEngines(root.path), [
+  assert.deepEqual(await probeContainerEngines(root.path), [
     { name: 'docker', version: '', ok: false, why: 'Cannot connect to the daemon' },
     { name: 'podman', version: '4.3.1', ok: true, why: join(root.path, 'podman') },
     { name: 'nerdctl', version: '', ok: false, why: 'it printed no version' },
@@ -141,12 +141,12 @@ test("hardware: x86, ARM and RISC-V CPUs are parsed, and a missing directory's d
   ] as const
   for (const [text, model, flags] of cases) {
     await using root = await makeRoot({ 'proc/cpuinfo': text })
-    const found = readProcessor(root.path)
+    const found = readCpuDescription(root.path)
     assert.equal(found.model.value, model)
     assert.deepEqual(found.flags.value, flags)
   }
   await using root = await makeRoot()
-  const disk = await readDisk(join(root.path, 'not/yet'))
+  const disk = await probeDiskSpace(join(root.path, 'not/yet'))
   assert.equal(disk.how, `statfs ${root.path}`)
   assert(disk.value.freeBytes > 0 && disk.value.freeBytes <= disk.value.totalBytes)
   assert.match(await readFile('/proc/cpuinfo', 'utf8'), /\S/)

@@ -3,22 +3,22 @@ import assert from 'node:assert/strict'
 import { readFile } from 'node:fs/promises'
 import { test } from 'node:test'
 import {
-  QEMU_FORMATS,
+  QEMU_BINFMT_PATTERNS,
   readBinfmtEntries,
   binfmtEntryFor,
-  registrationOf,
+  binfmtRegistrationLine,
 } from '../../../src/build/probe/emulators.ts'
-import { ELF_KINDS } from '../../../src/build/probe/trial-program.ts'
+import { PROBE_ELF_TARGETS } from '../../../src/build/probe/trial-program.ts'
 import { lacks } from '../../support/needs.ts'
 import { makeRoot, programOf } from './roots.ts'
 
 test('emulators: the registration line follows binfmt_misc.rst', () => {
   assert.equal(
-    registrationOf('aarch64-linux', { path: '/usr/bin/qemu-aarch64-static', flags: 'F' }),
+    binfmtRegistrationLine('aarch64-linux', { path: '/usr/bin/qemu-aarch64-static', flags: 'F' }),
     String.raw`:mesh-aarch64-linux:M::\x7f\x45\x4c\x46\x02\x01\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\x00\xb7\x00:\xff\xff\xff\xff\xff\xff\xff\x00\xff\xff\xff\xff\xff\xff\xff\xff\xfe\xff\xff\xff:/usr/bin/qemu-aarch64-static:F`,
   )
-  assert.throws(() => registrationOf('vax-linux', { path: '/q', flags: 'F' }), /vax-linux/)
-  assert.throws(() => registrationOf('i686-linux', { path: '/a:b', flags: 'F' }), /colon/)
+  assert.throws(() => binfmtRegistrationLine('vax-linux', { path: '/q', flags: 'F' }), /vax-linux/)
+  assert.throws(() => binfmtRegistrationLine('i686-linux', { path: '/a:b', flags: 'F' }), /colon/)
 })
 
 test("emulators: magic numbers match the distribution's binfmt.d files", async (t) => {
@@ -34,7 +34,7 @@ test("emulators: magic numbers match the distribution's binfmt.d files", async (
     const magic = text.split(':')[4]
     if (magic === undefined) continue
     compared += 1
-    const format = QEMU_FORMATS.get(system)
+    const format = QEMU_BINFMT_PATTERNS.get(system)
     assert.equal(format?.magic, magic.replace('ELF', String.raw`\x45\x4c\x46`))
   }
   if (compared === 0)
@@ -42,14 +42,14 @@ test("emulators: magic numbers match the distribution's binfmt.d files", async (
 })
 
 test("emulators: each format matches only its own system's binaries", () => {
-  const registered = [...QEMU_FORMATS].map(([name, { magic, mask }]) => ({
+  const registered = [...QEMU_BINFMT_PATTERNS].map(([name, { magic, mask }]) => ({
     name,
     interpreter: '/x',
     flags: 'F',
     magic: Buffer.from(magic.replaceAll(String.raw`\x`, ''), 'hex'),
     mask: Buffer.from(mask.replaceAll(String.raw`\x`, ''), 'hex'),
   }))
-  for (const system of ELF_KINDS.keys()) {
+  for (const system of PROBE_ELF_TARGETS.keys()) {
     assert.equal(binfmtEntryFor(registered, programOf(system))?.name, system)
     // Static binaries with ifunc resolvers have the Linux OS ABI, and PIE binaries another ELF type.
     const other = programOf(system)

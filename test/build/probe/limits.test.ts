@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { availableParallelism, totalmem } from 'node:os'
 import { test } from 'node:test'
-import { cpusOf, memoryBytesOf, swapBytesOf } from '../../../src/build/probe/limits.ts'
+import { probeCpuCount, probeMemoryBytes, probeSwapBytes } from '../../../src/build/probe/limits.ts'
 import { makeRoot } from './roots.ts'
 
 interface Case {
@@ -71,17 +71,17 @@ for (const { what, files, cpus, memory } of CASES)
       source: 'probed',
       how,
     })
-    assert.deepEqual(cpusOf(root.path), known(cpus))
-    assert.deepEqual(memoryBytesOf(root.path), known(memory))
+    assert.deepEqual(probeCpuCount(root.path), known(cpus))
+    assert.deepEqual(probeMemoryBytes(root.path), known(memory))
   })
 
 test('limits: a machine without /proc/meminfo has no swap, and says why', async () => {
   await using root = await makeRoot()
-  assert.deepEqual(swapBytesOf(root.path), {
+  assert.deepEqual(probeSwapBytes(root.path), {
     value: 0,
     source: 'probed',
     how: 'not in /proc/meminfo',
   })
   await using other = await makeRoot({ 'proc/meminfo': 'MemTotal: 9 kB\nSwapTotal:   2048 kB\n' })
-  assert.equal(swapBytesOf(other.path).value, 2_097_152)
+  assert.equal(probeSwapBytes(other.path).value, 2_097_152)
 })

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { imageEnvironments } from '../../../src/build/inputs/image-root.ts'
 import { NO_CUSTOM_FACTS, parseFacts } from '../../../src/build/probe/custom-facts.ts'
-import type { OfferFacts } from '../../../src/build/probe/machine-facts.ts'
+import type { BuildCapabilities } from '../../../src/build/probe/machine-facts.ts'
 import {
   offeredResourcesOf,
   type DeclaredResources,
@@ -155,7 +155,7 @@ test('offered: a 32-bit userland on a 64-bit kernel offers 32-bit host environme
 })
 
 test('offered: a userland that is itself emulated is not native', () => {
-  const facts: OfferFacts = {
+  const facts: BuildCapabilities = {
     ...FACTS,
     userland: { ...FACTS.userland, system: 'aarch64-linux' },
   }

@@ -6,8 +6,8 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { probeOffer } from '../../../src/build/probe/machine-facts.ts'
-import { otherNodes } from '../../../src/build/probe/other-nodes.ts'
+import { probeBuildCapabilities } from '../../../src/build/probe/machine-facts.ts'
+import { findColocatedNodes } from '../../../src/build/probe/other-nodes.ts'
 
 test('other-nodes: an executor process with a different data directory is detected as another node', () => {
   const proc = mkdtempSync(join(tmpdir(), 'mesh-proc-'))
@@ -29,7 +29,7 @@ test('other-nodes: an executor process with a different data directory is detect
       writeFileSync(join(proc, String(at + 1), 'stat'), `${at + 1} (node) S 1 1 1 0`)
       writeFileSync(join(proc, String(at + 1), 'cmdline'), line.map((word) => `${word}\0`).join(''))
     }
-    assert.deepEqual(otherNodes('/srv/own', proc), ['/srv/other'])
+    assert.deepEqual(findColocatedNodes('/srv/own', proc), ['/srv/other'])
   } finally {
     rmSync(proc, { recursive: true })
   }
@@ -56,7 +56,10 @@ test('other-nodes: an idle node is found by its spawner, whose builds are not co
     spawner(41, 40)
     spawner(42, 41)
     spawner(51, process.pid)
-    assert.deepEqual(otherNodes(join(place, 'own'), proc), [join(place, 'idle'), 'process 40'])
+    assert.deepEqual(findColocatedNodes(join(place, 'own'), proc), [
+      join(place, 'idle'),
+      'process 40',
+    ])
   } finally {
     rmSync(place, { recursive: true })
   }
@@ -75,7 +78,9 @@ test("other-nodes: the probe's own executor is not counted as another node", asy
     await Promise.all(started.map(({ stdout }) => once(stdout, 'data')))
     const options = { data: join(place, 'data'), directory: join(place, 'own'), systems: [] }
     mkdirSync(options.directory)
-    const found = (await probeOffer(options)).otherNodes.filter((node) => node.startsWith(place))
+    const found = (await probeBuildCapabilities(options)).otherNodes.filter((node) =>
+      node.startsWith(place),
+    )
     assert.deepEqual(found, [join(place, 'other')])
   } finally {
     for (const { stdin } of started) stdin.end()

@@ -2,7 +2,7 @@
 import { mkdir, mkdtemp, rm, symlink, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
-import { ELF_KINDS, makeTrialProgram } from '../../../src/build/probe/trial-program.ts'
+import { PROBE_ELF_TARGETS, generateProbeElf } from '../../../src/build/probe/trial-program.ts'
 
 export interface Root extends AsyncDisposable {
   readonly path: string
@@ -28,7 +28,7 @@ export async function put(root: string, files: Readonly<Record<string, Content>>
 }
 
 export function programOf(system: string): Buffer {
-  const kind = ELF_KINDS.get(system)
+  const kind = PROBE_ELF_TARGETS.get(system)
   if (kind === undefined) throw new Error(`no program for ${system}`)
-  return makeTrialProgram(kind)
+  return generateProbeElf(kind)
 }

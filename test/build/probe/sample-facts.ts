@@ -1,8 +1,8 @@
 /** Probe results of an 8-CPU machine with emulators, whose KVM is unavailable in the sandbox. */
 import { probedProperty } from '../../../src/build/probe/machine-property.ts'
-import type { OfferFacts } from '../../../src/build/probe/machine-facts.ts'
+import type { BuildCapabilities } from '../../../src/build/probe/machine-facts.ts'
 
-export const FACTS: OfferFacts = {
+export const FACTS: BuildCapabilities = {
   kernel: { system: 'x86_64-linux', release: '6.12.0' },
   userland: {
     system: 'x86_64-linux',

@@ -11,15 +11,15 @@ import {
   probeAllSystems,
   probeSystems,
   systemOfKernel,
-  type SystemsProbe,
+  type SystemsProbeResult,
 } from '../../../src/build/probe/systems.ts'
-import { registrationOf } from '../../../src/build/probe/emulators.ts'
-import { ELF_KINDS } from '../../../src/build/probe/trial-program.ts'
+import { binfmtRegistrationLine } from '../../../src/build/probe/emulators.ts'
+import { PROBE_ELF_TARGETS } from '../../../src/build/probe/trial-program.ts'
 import { lacks } from '../../support/needs.ts'
 import { makeRoot, programOf } from './roots.ts'
 
 test('systems: each test program is a static ELF executable for its system', () => {
-  for (const system of ELF_KINDS.keys()) {
+  for (const system of PROBE_ELF_TARGETS.keys()) {
     const elf = parseElf(programOf(system))
     assert.equal(elf?.system, system)
     assert.equal(elf.kind, 'executable')
@@ -75,7 +75,7 @@ test('systems: without emulators, each foreign system is rejected with a reason'
     searchPath: empty.path,
   })
   for (const { how } of runnable) assert.notEqual(how, 'emulated')
-  assert.equal(runnable.length + others.length, ELF_KINDS.size)
+  assert.equal(runnable.length + others.length, PROBE_ELF_TARGETS.size)
   const why = others.find(({ system }) => system === FOREIGN)?.why
   assert.equal(why, 'neither registered with the kernel nor is qemu-user-static installed')
   // A 32-bit binary that the kernel rejects must not be run as a shell script.
@@ -138,7 +138,8 @@ test(
       t.skip(`this machine lets nobody make a user namespace to forbid others in: ${String(error)}`)
       return
     }
-    const told: { systems: SystemsProbe; user: { ok: boolean; why: string } } = JSON.parse(stdout)
+    const told: { systems: SystemsProbeResult; user: { ok: boolean; why: string } } =
+      JSON.parse(stdout)
     assert.equal(told.user.ok, false)
     assert.match(told.user.why, /^unshare --user --map-root-user: unshare: /)
     const emulated = told.systems.runnable.filter(
@@ -162,7 +163,7 @@ test(
     const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
     assert(emulator !== undefined && unshare !== undefined)
     const child = join(import.meta.dirname, 'probe-child.ts')
-    const line = registrationOf(FOREIGN, { path: emulator, flags: 'F' })
+    const line = binfmtRegistrationLine(FOREIGN, { path: emulator, flags: 'F' })
     for (const [registration, isForAll] of [
       [line, true],
       [line.replace(/F$/, ''), false],
@@ -179,7 +180,7 @@ test(
         t.skip(`this kernel has no private registrations: ${String(error)}`)
         return
       }
-      const { systems }: { systems: SystemsProbe } = JSON.parse(stdout)
+      const { systems }: { systems: SystemsProbeResult } = JSON.parse(stdout)
       const found = systems.runnable.find(({ system }) => system === FOREIGN)
       assert.equal(found?.how, 'emulated')
       assert.equal(found.registration === undefined, isForAll, found.why)

@@ -1,7 +1,7 @@
 /** Detecting the system and distribution of a root file system. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { parseOsRelease, readUserland, resolveIn } from '../../../src/build/probe/userland.ts'
+import { parseOsRelease, readUserland, resolveInRootfs } from '../../../src/build/probe/userland.ts'
 import { makeRoot, type Content } from './roots.ts'
 
 const DEBIAN = 'PRETTY_NAME="Debian GNU/Linux 12"\nID=debian\nVERSION_ID="12"\n'
@@ -78,8 +78,8 @@ test('userland: symlinks cannot escape the root', async () => {
     'a/up': { link: '../../..' },
     'etc/hosts': 'x',
   })
-  assert.equal(resolveIn(root.path, '/bin/sh'), undefined)
-  assert.equal(resolveIn(root.path, '/a/up/etc/hosts'), '/etc/hosts')
+  assert.equal(resolveInRootfs(root.path, '/bin/sh'), undefined)
+  assert.equal(resolveInRootfs(root.path, '/a/up/etc/hosts'), '/etc/hosts')
   assert.equal(readUserland(root.path).system, undefined)
 })
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { GUEST_SYSTEMS } from '../../../src/build/vm/guest-systems.ts'
 import { bootCommand } from '../../../src/build/vm/qemu-command.ts'
-import { uniformCpus } from '../../../src/build/vm/uniform-cpus.ts'
+import { selectSameTypeCpus } from '../../../src/build/vm/uniform-cpus.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 
 test('vm: accelerated guests get no nested virtualisation, and stay on the chosen CPUs', () => {
@@ -25,7 +25,7 @@ test('vm: on big.LITTLE machines, guests get the allowed CPU type with more tota
     [`sys/devices/system/cpu/cpu${cpu}/regs/identification/midr_el1`, `0x${capacity}\n`],
   ])
   const chosen = (allowed: string): number[] =>
-    uniformCpus(
+    selectSameTypeCpus(
       directoryWith({
         ...Object.fromEntries(files),
         'proc/self/status': `Cpus_allowed_list:\t${allowed}\n`,

@@ -1,7 +1,7 @@
 /** Tests how many CPUs, how much memory and how large a disk a VM gets. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { diskOf, guestSizeOf } from '../../../src/build/vm/guest-size.ts'
+import { guestDiskSizeOf, guestSizeOf } from '../../../src/build/vm/guest-size.ts'
 
 const MIB = 1024 * 1024
 const LARGE = { cpus: 8, memoryBytes: 65_536 * MIB }
@@ -32,9 +32,9 @@ test('guest-size: guest memory covers the build and the kernel, rounded to a few
 })
 
 test("guest-size: a VM's disk exceeds the build's disk limit, but not the host's maximum file size", () => {
-  assert.deepEqual(diskOf({ diskLimitBytes: 100 * MIB }), {
+  assert.deepEqual(guestDiskSizeOf({ diskLimitBytes: 100 * MIB }), {
     limitBytes: 100 * MIB,
     sizeBytes: 179 * MIB,
   })
-  assert(diskOf({ diskLimitBytes: 2 ** 50 }).sizeBytes < 2 ** 44)
+  assert(guestDiskSizeOf({ diskLimitBytes: 2 ** 50 }).sizeBytes < 2 ** 44)
 })

@@ -10,7 +10,7 @@ import {
   loadOrder,
   moduleIndex,
   readModules,
-  readUnpacked,
+  readDecompressedFile,
 } from '../../../src/build/vm/kernel-modules.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { GUEST_KERNEL, lacks } from '../../support/needs.ts'
@@ -69,8 +69,8 @@ test("kernels: symlinks cannot reach the worker's files", async () => {
   const other = directoryWith({ 'boot/vmlinuz-1': X86, 'lib/modules/README': '' })
   symlinkSync(join(host, 'modules/1'), join(other, 'lib/modules/1'))
   assert.equal((await findKernel(other))?.modules, undefined)
-  assert.equal(await readUnpacked(other, 'lib/modules/1/secret.ko'), undefined)
-  assert.equal(await readUnpacked(join(host, 'boot'), '../modules/1/secret.ko'), undefined)
+  assert.equal(await readDecompressedFile(other, 'lib/modules/1/secret.ko'), undefined)
+  assert.equal(await readDecompressedFile(join(host, 'boot'), '../modules/1/secret.ko'), undefined)
 })
 
 test("kernels: modules are found through depmod's lists and decompressed within a size limit", async () => {
@@ -91,8 +91,8 @@ test("kernels: modules are found through depmod's lists and decompressed within 
     moduleIndex(modules),
     'module a_b kernel/a-b.ko.zst c\nalias fs_ab a_b\nmodule c kernel/c.ko.gz a_b\n',
   )
-  assert.equal(String(await readUnpacked(directory, 'kernel/a-b.ko.zst')), 'module')
-  await assert.rejects(readUnpacked(directory, 'kernel/c.ko.gz', 1000), BadKernelError)
+  assert.equal(String(await readDecompressedFile(directory, 'kernel/a-b.ko.zst')), 'module')
+  await assert.rejects(readDecompressedFile(directory, 'kernel/c.ko.gz', 1000), BadKernelError)
 })
 
 test(

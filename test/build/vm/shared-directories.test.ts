@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { readdirSync } from 'node:fs'
 import { test } from 'node:test'
-import { SharedDirectories } from '../../../src/build/vm/shared-directories.ts'
+import { RefCountedDirectoryCache } from '../../../src/build/vm/shared-directories.ts'
 import { directoryWith } from '../../support/directory-with.ts'
 import { until } from '../builds.ts'
 
@@ -11,7 +11,7 @@ const { signal: never } = new AbortController()
 
 test('shared-directories: each directory is created once, and the least recently used idle one is evicted', async () => {
   const top = directoryWith({})
-  const shared = new SharedDirectories<string>(top, 'd', 2)
+  const shared = new RefCountedDirectoryCache<string>(top, 'd', 2)
   const made: string[] = []
   const take = (key: string) => shared.take(key, async () => `${key} ${made.push(key)}`, never)
   const [held, same] = await Promise.all([take('a'), take('a')])
@@ -27,7 +27,7 @@ test('shared-directories: each directory is created once, and the least recently
 
 test('shared-directories: creation is aborted when its last waiter leaves, and failures are not cached', async () => {
   const top = directoryWith({})
-  const shared = new SharedDirectories<unknown>(top, 'd', 2)
+  const shared = new RefCountedDirectoryCache<unknown>(top, 'd', 2)
   const begun = Promise.withResolvers<AbortSignal>()
   const slow = (_: string, signal: AbortSignal) => (begun.resolve(signal), once(signal, 'abort'))
   const [first, second] = [new AbortController(), new AbortController()]

@@ -1,13 +1,13 @@
 /** Whether cache misses compile locally or remotely, and how races between the two end. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { CompileTimes } from '../../../src/compile/build/compile-times.ts'
+import { CompileTimeEstimator } from '../../../src/compile/build/compile-times.ts'
 import {
   Dispatcher,
-  type MeshState,
+  type CompileCapacity,
   type RemoteOutcome,
 } from '../../../src/compile/build/dispatcher.ts'
-import { LocalCpus } from '../../../src/compile/build/local-cpus.ts'
+import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { SimClock } from '../../sim/sim-clock.ts'
 
@@ -15,7 +15,7 @@ type Started<T> = PromiseWithResolvers<T> & { readonly signal: AbortSignal }
 const BUILT: RemoteOutcome = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
 
 /** Builds that share `stored` run on one machine. */
-function openBuild(given: Partial<MeshState> = {}, stored = new Map<string, Buffer>()) {
+function openBuild(given: Partial<CompileCapacity> = {}, stored = new Map<string, Buffer>()) {
   const state = { cpus: 8, idleCpusMax: 1, isStalled: false, isCold: false, ...given }
   const facts = { isCached: false, runnable: 0, abandonedCount: 0 }
   const clock = new SimClock()
@@ -24,8 +24,8 @@ function openBuild(given: Partial<MeshState> = {}, stored = new Map<string, Buff
   const ended: string[] = []
   const dispatcher = new Dispatcher<RemoteOutcome, { code: number }>({
     clock,
-    cpus: new LocalCpus({ total: 4, runnable: () => facts.runnable }),
-    times: new CompileTimes({
+    cpus: new LocalCompileLimiter({ total: 4, runnable: () => facts.runnable }),
+    times: new CompileTimeEstimator({
       get: (_, key) => stored.get(key),
       set: (_, key, body) => void stored.set(key, body),
     }),

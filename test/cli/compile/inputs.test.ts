@@ -4,7 +4,7 @@ import { mkdirSync, realpathSync, rmSync, statSync, utimesSync, writeFileSync } 
 import { dirname, join, relative } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
-import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
+import { parseCompileCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { FileIndex } from '../../../src/compile/inputs/file-index.ts'
 import { findInputs } from '../../../src/compile/cc/inputs/find-inputs.ts'
 import { directoryWith } from '../../support/directory-with.ts'
@@ -16,7 +16,7 @@ import { lacks } from '../../support/needs.ts'
 const BUILT_INS = { isClang: false, searchDirectories: [], forced: [], defines: [] }
 
 function scan(index: FileIndex, cwd: string, options = '') {
-  const command = readCommand(`gcc -c a.c ${options}`.trim().split(' '), cwd)
+  const command = parseCompileCommand(`gcc -c a.c ${options}`.trim().split(' '), cwd)
   assert(command !== undefined)
   const search = {
     command,
@@ -158,7 +158,7 @@ for (const compiler of ['g++', 'clang'] as const)
     { skip: lacks('g++', compiler) },
     async () => {
       const { top: cwd } = project({ 'a.cc': '#include <bits/stdc++.h>\n#include <unistd.h>\n' })
-      const command = readCommand([compiler, '-c', 'a.cc'], cwd)
+      const command = parseCompileCommand([compiler, '-c', 'a.cc'], cwd)
       assert(command !== undefined)
       const found = findProgram(compiler, { path: process.env['PATH'] ?? '', cwd })
       const builtIns = await probeToolchain({ cwd, env: process.env }, command, {

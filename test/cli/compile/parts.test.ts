@@ -13,10 +13,10 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { LocalCpus } from '../../../src/compile/build/local-cpus.ts'
+import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
 import { jobCountFor, withJobCount } from '../../../src/compile/build/job-count.ts'
-import { moveDependencies } from '../../../src/compile/cc/job/dependency-file.ts'
-import { Listings } from '../../../src/compile/job/listings.ts'
+import { rewriteDepfilePaths } from '../../../src/compile/cc/job/dependency-file.ts'
+import { DirectoryListingCache } from '../../../src/compile/job/listings.ts'
 import { encodeFolder, type Folder } from '../../../src/files/folder.ts'
 import { LocalCache } from '../../../src/compile/job/local-cache.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
@@ -45,10 +45,10 @@ for (const compiler of ['gcc', 'clang'] as const)
       for (let length = 1; length < 24; length += 1) {
         const { base, text } = listIn(length)
         const how = { from: first.base, to: base, isClang: compiler === 'clang' }
-        assert.equal(moveDependencies(first.text, how), text)
+        assert.equal(rewriteDepfilePaths(first.text, how), text)
       }
       assert.equal(
-        moveDependencies('a.o: \\\n b.c\n', { from: 'b', to: 'c', isClang: false }),
+        rewriteDepfilePaths('a.o: \\\n b.c\n', { from: 'b', to: 'c', isClang: false }),
         undefined,
       )
     },
@@ -93,7 +93,7 @@ test('cc: an entry that a crash left partial is a miss, and the next result repl
 })
 
 test('cc: cached directory listings equal freshly encoded ones', () => {
-  const listings = new Listings()
+  const listings = new DirectoryListingCache()
   const file = { kind: 'file', digest: sha256('a'), size: 1, executable: false } as const
   const link = { kind: 'symlink', target: 'a' } as const
   for (const entry of [
@@ -117,7 +117,7 @@ test('cc: cached directory listings equal freshly encoded ones', () => {
 })
 
 test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', async () => {
-  const cpus = new LocalCpus({ total: 1, runnable: () => 0 })
+  const cpus = new LocalCompileLimiter({ total: 1, runnable: () => 0 })
   const first = await cpus.acquire()
   const caller = new AbortController()
   const second = cpus.acquire(caller.signal)

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
+import { parseCompileCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { settingsOf } from '../../../src/compile/local/settings.ts'
 import { LocalCache } from '../../../src/compile/job/local-cache.ts'
 import { Planner } from '../../../src/compile/cc/job/plan.ts'
@@ -26,7 +26,7 @@ test(
     const settings = settingsOf(env)
     const cache = new LocalCache({ clock, random: systemRandom() }, settings)
     const words = ['gcc', '-c', 'a.c']
-    const command = readCommand(words, cwd)
+    const command = parseCompileCommand(words, cwd)
     assert(command !== undefined)
     const planner = new Planner(clock)
     const asked = {

@@ -1,7 +1,7 @@
 /** Builds that work without mesh work with it, also where they depend on their surroundings. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
+import { parseCompileCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { lastBuild, outcomesOf, succeeds } from '../../e2e/compiles.ts'
 import { lacks, NEWER_COMPILERS } from '../../support/needs.ts'
 import { PROGRAMS } from '../../support/programs.ts'
@@ -16,7 +16,7 @@ test('cc: a compile with an unknown option and its value is queued and counted, 
     ['b.c', 'it has the further operand b.c'],
     ['-L dir', undefined],
   ]) {
-    const command = readCommand(`clang ${options} -c a.c`.split(' '), '/p')
+    const command = parseCompileCommand(`clang ${options} -c a.c`.split(' '), '/p')
     assert.deepEqual([command?.source, command?.localReason], ['a.c', reason])
   }
 })

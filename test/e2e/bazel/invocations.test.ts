@@ -122,7 +122,7 @@ test('reapi: a single action or a whole invocation can be cancelled', options, a
   )
   assert(one !== undefined && other !== undefined)
   await other.untilStage(proto.EXECUTION_STAGE.executing)
-  const cancel = `/${m.OPERATIONS}/CancelOperation`
+  const cancel = `/${m.OPERATIONS_SERVICE}/CancelOperation`
   await client.grpc.call(cancel, encode(set(proto.GET_OPERATION_REQUEST.name, one.name)))
   assert.equal((await client.wait(one.name)).status, STATUS.cancelled)
   await untilOnly('left', ({ counts }) => counts.cancelled === 1 && counts.running === 1)

@@ -89,8 +89,8 @@ test(
       [`${CAS}/BatchUpdateBlobs`, 5],
       [`${CAS}/BatchReadBlobs`, 4],
       [`${CAS}/GetTree`, 5],
-      [`/${m.API}.ActionCache/GetActionResult`, 6],
-      [`/${m.API}.ActionCache/UpdateActionResult`, 5],
+      [`/${m.REAPI_PACKAGE}.ActionCache/GetActionResult`, 6],
+      [`/${m.REAPI_PACKAGE}.ActionCache/UpdateActionResult`, 5],
       ['/build.bazel.remote.asset.v1.Fetch/FetchBlob', 6],
     ] as const)
       assert.match(

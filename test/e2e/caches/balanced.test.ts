@@ -6,11 +6,11 @@ import { test } from 'node:test'
 import { TOOL_SETTINGS } from '../../../src/cli/cache/tool-settings.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
-import { publicKeyIn } from '../../../src/nix/narinfo.ts'
+import { publicKeyFromSecret } from '../../../src/nix/narinfo.ts'
 import { hashPartOfPath } from '../../../src/nix/store-path.ts'
 import { JobView } from '../../../src/wire/api/api.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
-import { CreatePassResponse } from '../../../src/wire/api/members.ts'
+import { CreateBearerTokenResponse } from '../../../src/wire/api/members.ts'
 import { CAS } from '../../gateway/reapi/remote-client.ts'
 import { lacks, NEWER_BAZEL } from '../../support/needs.ts'
 import { Bazel } from '../bazel/bazel.ts'
@@ -145,7 +145,7 @@ test(
     const keyNamed = async (name: string) => {
       const [secret = ''] = await writer.lines('nix', 'key', 'generate-secret', '--key-name', name)
       writeFileSync(join(mesh.directory, name), secret)
-      return { file: join(mesh.directory, name), publicKey: publicKeyIn(secret) }
+      return { file: join(mesh.directory, name), publicKey: publicKeyFromSecret(secret) }
     }
     const narinfo = (at: string | undefined, path: string) =>
       send(`${at}/nix/${hashPartOfPath(path)}.narinfo`, {
@@ -274,7 +274,7 @@ test(
         ...new Message(messages[0] ?? encode()).get(
           proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests,
         ),
-      ].map(m.refOf),
+      ].map(m.blobRefOfDigest),
       refs.slice(1),
     )
   },
@@ -302,7 +302,7 @@ test(
     }
     const submitter = clientAt(
       b,
-      CreatePassResponse.parse(await order(a, 'passes', { ttlMs: 600_000 })).pass,
+      CreateBearerTokenResponse.parse(await order(a, 'passes', { ttlMs: 600_000 })).pass,
       'main',
     )
     const other = await submitter.action('echo other > o', { outputs: ['o'] })

@@ -8,7 +8,7 @@ import { zstdDecompressSync } from 'node:zlib'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
-import { CreatePassResponse } from '../../../src/wire/api/members.ts'
+import { CreateBearerTokenResponse } from '../../../src/wire/api/members.ts'
 import { connectTo, type GrpcClient } from '../../gateway/reapi/grpc-client.ts'
 import { blobPathAt, rotAt } from '../../support/rot.ts'
 import { joinRoot } from '../join-root.ts'
@@ -45,9 +45,9 @@ function grpcDownloads(grpc: GrpcClient): Record<string, Download> {
     'a compressed gRPC stream': (value) => read('compressed-blobs/zstd', value),
     async 'a gRPC batch'(value) {
       const { messages } = await grpc.call(
-        `/${m.API}.ContentAddressableStorage/BatchReadBlobs`,
+        `/${m.REAPI_PACKAGE}.ContentAddressableStorage/BatchReadBlobs`,
         encode(
-          set(m.INSTANCE, 'main'),
+          set(m.INSTANCE_NAME_FIELD, 'main'),
           set(proto.BATCH_READ_BLOBS_REQUEST.digests, [m.digestMessage(refOfBytes(value))]),
         ),
       )
@@ -72,7 +72,9 @@ test(
     await order(root, 'caches/main', {})
     await untilReplicas(root, 'a', 'root')
     const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
-    const { pass } = CreatePassResponse.parse(await order(root, 'passes', { ttlMs: 600_000 }))
+    const { pass } = CreateBearerTokenResponse.parse(
+      await order(root, 'passes', { ttlMs: 600_000 }),
+    )
     const client = new CacheClient(a.file.http, { token })
     await using grpc = connectTo(a.file.http ?? '', { authorization: `Bearer ${token}` })
     const keyOf = (value: Buffer): string => `cas/${sha256(value)}`

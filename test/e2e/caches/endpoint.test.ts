@@ -10,7 +10,7 @@ import { run } from '../../../scripts/cluster.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
-import { CreatePassResponse } from '../../../src/wire/api/members.ts'
+import { CreateBearerTokenResponse } from '../../../src/wire/api/members.ts'
 import { olderPrograms } from '../../compat/released.ts'
 import { RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { lacks } from '../../support/needs.ts'
@@ -25,7 +25,7 @@ const httpsOf = ({ file }: Daemon): string => (file.http ?? '').replace('http:',
 const bearer = (token: string) => ({ authorization: `Bearer ${token}` })
 
 async function passOf(root: Daemon): Promise<string> {
-  return CreatePassResponse.parse(await order(root, 'passes', { ttlMs: 600_000 })).pass
+  return CreateBearerTokenResponse.parse(await order(root, 'passes', { ttlMs: 600_000 })).pass
 }
 
 test(
@@ -110,7 +110,7 @@ test(
         assert.equal((await holder.grpc.call('/google.bytestream.ByteStream/Read', read)).status, 5)
         assert.equal(await client.get(`cas/${hex}`), 404)
         const execute = await holder.grpc.call(
-          `/${m.API}.Execution/Execute`,
+          `/${m.REAPI_PACKAGE}.Execution/Execute`,
           encode(set(proto.EXECUTE_REQUEST.actionDigest, digest)),
         )
         assert.deepEqual([execute.status, /only for caches/.test(execute.text)], [7, true])
@@ -120,9 +120,9 @@ test(
     await t.test('a read-only token can get capabilities but not write', async () => {
       const { text } = await makeToken(root, { name: 'reader', mayWrite: false })
       await using reader = new RemoteClient(edge.file.http ?? '', bearer(text))
-      const instance = set(m.INSTANCE, 'main')
+      const instance = set(m.INSTANCE_NAME_FIELD, 'main')
       const told = await reader.grpc.call(
-        `/${m.API}.Capabilities/GetCapabilities`,
+        `/${m.REAPI_PACKAGE}.Capabilities/GetCapabilities`,
         encode(instance),
       )
       const update = new Message(told.messages[0] ?? Buffer.alloc(0))
@@ -134,7 +134,7 @@ test(
         m.digestMessage(refOfBytes(Buffer.from('a'))),
       )
       const written = await reader.grpc.call(
-        `/${m.API}.ActionCache/UpdateActionResult`,
+        `/${m.REAPI_PACKAGE}.ActionCache/UpdateActionResult`,
         encode(instance, action),
       )
       assert.deepEqual([written.status, /may only read/.test(written.text)], [7, true])

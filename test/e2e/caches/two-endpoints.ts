@@ -1,8 +1,8 @@
 /** A root, the cache `main`, and the endpoints `a` and `b` behind nginx. */
 import { readFileSync } from 'node:fs'
 import type { TestContext } from 'node:test'
-import { CacheStamp, RequestView } from '../../../src/wire/api/api.ts'
-import { CreatePassResponse } from '../../../src/wire/api/members.ts'
+import { CacheValidityStamp, RequestView } from '../../../src/wire/api/api.ts'
+import { CreateBearerTokenResponse } from '../../../src/wire/api/members.ts'
 import { invocationHeaders, RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { certify } from '../../support/test-authority.ts'
 import { joinRoot } from '../join-root.ts'
@@ -27,7 +27,7 @@ export async function openTwoEndpoints(t: TestContext) {
   stack.use(await balance(mesh.directory, { port, endpoints: [hostOf(a), hostOf(b)], tls }))
   await order(root, 'caches/main', {})
   await untilReplicas(root, 'a', 'b')
-  const { pass } = CreatePassResponse.parse(await order(root, 'passes', { ttlMs: 600_000 }))
+  const { pass } = CreateBearerTokenResponse.parse(await order(root, 'passes', { ttlMs: 600_000 }))
   return {
     ...{ mesh, root, a, b, origin, tls, pass, startEndpoint },
     ca: readFileSync(tls.authority),
@@ -40,7 +40,8 @@ export async function openTwoEndpoints(t: TestContext) {
       await until(
         'the scan of the worker',
         async () =>
-          (CacheStamp.parse(await order(root, 'cache-stamp')).hosts?.length ?? 0) > 1 || undefined,
+          (CacheValidityStamp.parse(await order(root, 'cache-stamp')).hosts?.length ?? 0) > 1 ||
+          undefined,
       )
       return worker
     },

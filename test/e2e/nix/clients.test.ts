@@ -9,7 +9,7 @@ import { openMesh, until } from '../meshes.ts'
 import { openNix, type Nix } from './nix.ts'
 import { run } from '../../../scripts/cluster.ts'
 import { lacks } from '../../support/needs.ts'
-import { MemberRoute } from '../../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../../src/client/remote/member-route.ts'
 import { ask, contextOf, memberOf } from '../../node/nodes-here.ts'
 
 const builders = (program: string): string =>
@@ -59,7 +59,7 @@ test(
     // The root's own user is an operator. The log is open to the client that asked for the build, and to no other.
     assert.equal((await ask(logUrl, { socketPath: shared })).status, 200)
     const login = await memberOf(t, { ready: root.file }, 'bob', 'client')
-    using bob = await MemberRoute.open(contextOf(), login, new URL(login.url))
+    using bob = await SignedHttpsTransport.open(contextOf(), login, new URL(login.url))
     const headers = { authorization: `Bearer ${bob.pass(60_000, null)}` }
     assert.equal((await ask(logUrl, { headers })).status, 403)
     const curl = [

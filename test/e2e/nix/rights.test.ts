@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
-import { narString } from '../../../src/nix/nar.ts'
+import { encodeNarString } from '../../../src/nix/nar.ts'
 import { nixHash, printNarInfo } from '../../../src/nix/narinfo.ts'
 import { hashPartOfPath } from '../../../src/nix/store-path.ts'
 import { AuditEntry } from '../../../src/wire/trust/audit-entries.ts'
@@ -15,7 +15,7 @@ import { freePort, openMesh, tcp, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
 
 const ARCHIVE = Buffer.concat(
-  ['nix-archive-1', '(', 'type', 'regular', 'contents', 'other', ')'].map(narString),
+  ['nix-archive-1', '(', 'type', 'regular', 'contents', 'other', ')'].map(encodeNarString),
 )
 const NAR = { sha256: sha256(ARCHIVE), sizeBytes: ARCHIVE.byteLength }
 const ARCHIVE_URL = `nar/${nixHash(NAR)}.nar`

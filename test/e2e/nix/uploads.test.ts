@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { bearerPath } from '../../../src/node/api/web/access.ts'
+import { bearerTokenPath } from '../../../src/node/api/web/access.ts'
 import { openMesh, until } from '../meshes.ts'
 import { openNix } from './nix.ts'
 import { hashPartOfPath } from '../../../src/nix/store-path.ts'
@@ -31,7 +31,7 @@ test('nix: users who may submit can upload objects over HTTP', { timeout: 120_00
 
   const refused = await nix.run('nix', ['copy', '--to', cache, path])
   assert.match(refused.stderr, /MESH0603/)
-  const password = readFileSync(bearerPath(node.directory), 'latin1')
+  const password = readFileSync(bearerTokenPath(node.directory), 'latin1')
   writeFileSync(netrc, `machine 127.0.0.1 login any password ${password}`)
   // Nix remembers that the cache did not have them.
   const forget = { XDG_CACHE_HOME: join(mesh.directory, 'cache') }
@@ -69,7 +69,7 @@ test(
   async (t) => {
     await using mesh = await openMesh(t)
     const node = await mesh.start({ name: 'root', role: 'root,store' })
-    const password = readFileSync(bearerPath(node.directory), 'latin1').trim()
+    const password = readFileSync(bearerTokenPath(node.directory), 'latin1').trim()
     const put = async (name: string, body: string): Promise<string> => {
       const answer = await fetch(`${node.file.http}/nix/${name}`, {
         method: 'PUT',
@@ -115,7 +115,7 @@ test(
     const upload = async ({ directory, file }: typeof a): Promise<void> => {
       writeFileSync(
         netrc,
-        `machine 127.0.0.1 login any password ${readFileSync(bearerPath(directory), 'latin1')}`,
+        `machine 127.0.0.1 login any password ${readFileSync(bearerTokenPath(directory), 'latin1')}`,
       )
       await nix.lines('nix', 'copy', '--to', `${file.http}/nix`, path)
     }

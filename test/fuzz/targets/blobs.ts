@@ -4,7 +4,7 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { SourceError } from '../../../src/store/blob-source.ts'
 import { openCasLink, type CasLink, type CasLinkOptions } from '../../../src/store/cas-link.ts'
 import { ChunkSet } from '../../../src/store/swarm/chunk-set.ts'
-import { SwarmCore, type ChunkAnnouncement } from '../../../src/store/swarm/swarm-core.ts'
+import { SwarmStateMachine, type ChunkAnnouncement } from '../../../src/store/swarm/swarm-core.ts'
 import {
   decodeCasFrame,
   encodeCasMessage,
@@ -171,7 +171,7 @@ function playCore(dice: Dice): void {
     return bytes
   }
   const have = dice.chance(0.3) ? ChunkSet.full(LENGTHS.length) : new ChunkSet(LENGTHS.length)
-  const core = new SwarmCore({ random }, { lengths: LENGTHS, have })
+  const core = new SwarmStateMachine({ random }, { lengths: LENGTHS, have })
   let nowMs = 0
   for (let left = dice.between(1, 60); left > 0; left--) {
     const id = dice.pick(NEIGHBOURS)

@@ -1,7 +1,12 @@
 /** Packs and holds of a bucket: a bad object never gives wrong bytes, and never hides the other objects. */
 import assert from 'node:assert/strict'
 import { hasCode } from '../../../src/base/errors.ts'
-import { headBytesOf, objectId, packKey, packName } from '../../../src/wire/caches/bucket-format.ts'
+import {
+  packHeaderBytesOf,
+  objectId,
+  packKey,
+  packName,
+} from '../../../src/wire/caches/bucket-format.ts'
 import { digestBytes, refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import { Dice } from '../../sim/dice.ts'
 import { memoryObjects, openNode } from '../../store/bucket/memory-objects.ts'
@@ -32,7 +37,7 @@ export const BUCKET: readonly Target[] = [
       await node.pin(INTACT)
       const [plain, held, hold] = all
       assert(plain && held && hold)
-      const headBytes = headBytesOf(plain[0])
+      const headBytes = packHeaderBytesOf(plain[0])
       let count = 0
       return {
         async play(dice) {

@@ -1,15 +1,15 @@
 /** The frames of bulk connections. */
 import {
-  decodeGet,
-  encodeGet,
-  FRAME,
+  decodeRangeRequest,
+  encodeRangeRequest,
+  FRAME_TYPE,
   frameOf,
   FrameReader,
 } from '../../../src/store/bulk/frames.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { BYTES, type Decoder } from '../target.ts'
 
-const GET = encodeGet({ digest: sha256('blob'), offset: 1, length: 5, bytesPerS: 1e6 })
+const GET = encodeRangeRequest({ digest: sha256('blob'), offset: 1, length: 5, bytesPerS: 1e6 })
 
 export const BULK: readonly Decoder[] = [
   {
@@ -17,14 +17,14 @@ export const BULK: readonly Decoder[] = [
     form: BYTES,
     samples: [
       Buffer.concat([
-        frameOf(FRAME.get, 1, GET),
-        frameOf(FRAME.data, 1, Buffer.from('bytes')),
-        frameOf(FRAME.cancel, 1),
+        frameOf(FRAME_TYPE.get, 1, GET),
+        frameOf(FRAME_TYPE.data, 1, Buffer.from('bytes')),
+        frameOf(FRAME_TYPE.cancel, 1),
       ]),
     ],
     run: (bytes) =>
-      new FrameReader((type, _request, body) => type === FRAME.get && decodeGet(body)).add(
-        Buffer.from(bytes),
-      ),
+      new FrameReader(
+        (type, _request, body) => type === FRAME_TYPE.get && decodeRangeRequest(body),
+      ).add(Buffer.from(bytes)),
   },
 ]

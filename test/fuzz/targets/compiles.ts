@@ -1,8 +1,11 @@
 /** The readers of `mesh cc`: the include scanner, command lines, and the results and traces that workers send. */
-import { readCommand } from '../../../src/compile/cc/command/compile-command.ts'
+import { parseCompileCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { Directives } from '../../../src/compile/cc/inputs/directives.ts'
-import { expandHeaderNames, testedNames } from '../../../src/compile/cc/inputs/macro-names.ts'
-import { moveDependencies } from '../../../src/compile/cc/job/dependency-file.ts'
+import {
+  expandHeaderNames,
+  findHasIncludeTargets,
+} from '../../../src/compile/cc/inputs/macro-names.ts'
+import { rewriteDepfilePaths } from '../../../src/compile/cc/job/dependency-file.ts'
 import { decodeResult, encodeResult } from '../../../src/compile/job/result.ts'
 import { parseTrace } from '../../../src/compile/trace/trace.ts'
 import { TEXT, type Decoder } from '../target.ts'
@@ -37,7 +40,10 @@ export const COMPILES: readonly Decoder[] = [
     samples: [Buffer.from(SOURCE)],
     run(bytes) {
       const file = new Directives(Buffer.from(bytes).toString('latin1'))
-      return [testedNames([file]), file.computed.map((text) => expandHeaderNames(text, [file]))]
+      return [
+        findHasIncludeTargets([file]),
+        file.computed.map((text) => expandHeaderNames(text, [file])),
+      ]
     },
   },
   {
@@ -46,7 +52,7 @@ export const COMPILES: readonly Decoder[] = [
     samples: [
       Buffer.from('-c -x c a.c -o a.o -I i -DA=1 -Wp,-MD,a.d -Xclang -fa=b:file=c -Wa,-mx'),
     ],
-    run: (bytes) => readCommand(['gcc', ...Buffer.from(bytes).toString().split(' ')], '/p'),
+    run: (bytes) => parseCompileCommand(['gcc', ...Buffer.from(bytes).toString().split(' ')], '/p'),
   },
   {
     name: 'compile-result',
@@ -55,7 +61,7 @@ export const COMPILES: readonly Decoder[] = [
     run(bytes) {
       const result = decodeResult(Buffer.from(bytes))
       for (const file of result?.files.values() ?? [])
-        moveDependencies(file.toString('latin1'), { from: '/p', to: '/q', isClang: false })
+        rewriteDepfilePaths(file.toString('latin1'), { from: '/p', to: '/q', isClang: false })
       return result && parseTrace(result.trace)
     },
   },

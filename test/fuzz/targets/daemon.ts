@@ -13,7 +13,7 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { loadConfig } from '../../node/load-config.ts'
-import { bearerPath } from '../../../src/node/api/web/access.ts'
+import { bearerTokenPath } from '../../../src/node/api/web/access.ts'
 import { startDaemon } from '../../../src/node/daemon.ts'
 import type { Daemon } from '../../../src/node/program/node-system.ts'
 import { encodeBatchRequest } from '../../../src/wire/blobs/cas-messages.ts'
@@ -184,7 +184,7 @@ const PUBLIC = [
 async function startPublic(): Promise<Started> {
   const node = await Node.start()
   const port = Number(new URL(node.daemon.ready.http).port)
-  const pass = `Authorization: Bearer ${readFileSync(bearerPath(node.directory), 'latin1').trim()}`
+  const pass = `Authorization: Bearer ${readFileSync(bearerTokenPath(node.directory), 'latin1').trim()}`
   const samples = [...PUBLIC, ...API.map((request) => withHeader(request, pass))]
   return {
     async play(dice) {

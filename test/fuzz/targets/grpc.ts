@@ -24,7 +24,7 @@ import * as proto from '../../../src/gateway/reapi/fields.ts'
 /** Libraries of gRPC refuse larger trailers by default. */
 const TRAILER_CHARS_MAX = 8_000
 const STREAM = '/google.bytestream.ByteStream'
-const EXECUTE = `/${m.API}.Execution/Execute`
+const EXECUTE = `/${m.REAPI_PACKAGE}.Execution/Execute`
 
 const pair = (name: string, value: string): Uint8Array =>
   encode(set(proto.PLATFORM_PROPERTY.name, name), set(proto.PLATFORM_PROPERTY.value, value))
@@ -144,7 +144,7 @@ function requestsFor(data: Buffer, stored: (bytes: Uint8Array) => Uint8Array): R
     ]),
   )
   const inCache = (...fields: readonly FieldWriter[]): Uint8Array =>
-    encode(set(m.INSTANCE, 'main'), ...fields)
+    encode(set(m.INSTANCE_NAME_FIELD, 'main'), ...fields)
   const name = `${sha256(data)}/${data.byteLength}`
   const upload = (kind: string, bytes: Buffer): Request => [
     `${STREAM}/Write`,
@@ -170,14 +170,14 @@ function requestsFor(data: Buffer, stored: (bytes: Uint8Array) => Uint8Array): R
     [EXECUTE, encode(set(proto.EXECUTE_REQUEST.actionDigest, action))],
     [EXECUTE, inCache(set(proto.EXECUTE_REQUEST.actionDigest, action), priority)],
     [
-      `/${m.API}.ActionCache/UpdateActionResult`,
+      `/${m.REAPI_PACKAGE}.ActionCache/UpdateActionResult`,
       inCache(
         set(proto.UPDATE_ACTION_RESULT_REQUEST.actionDigest, action),
         set(proto.UPDATE_ACTION_RESULT_REQUEST.actionResult, result),
       ),
     ],
     [
-      `/${m.API}.ActionCache/GetActionResult`,
+      `/${m.REAPI_PACKAGE}.ActionCache/GetActionResult`,
       inCache(set(proto.GET_ACTION_RESULT_REQUEST.actionDigest, action)),
     ],
     [

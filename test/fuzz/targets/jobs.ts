@@ -4,7 +4,7 @@ import { Attempt } from '../../../src/build/attempt/attempt.ts'
 import { slotLeaseOf } from '../../../src/build/slots/job-lease.ts'
 import { LeasedSlots } from '../../../src/build/slots/leased-slots.ts'
 import { MeshError } from '../../../src/base/errors.ts'
-import { serveJobs } from '../../../src/node/direct/job-server.ts'
+import { serveDirectJobs } from '../../../src/node/direct/job-server.ts'
 import { MessageStream } from '../../../src/node/direct/message-stream.ts'
 import { acceptTunnel } from '../../../src/node/direct/tunnel.ts'
 import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
@@ -13,7 +13,7 @@ import { decodeAction } from '../../../src/wire/jobs/action.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { jobKey } from '../../../src/wire/jobs/derivation.ts'
-import { DirectOutcome } from '../../../src/wire/api/direct-jobs.ts'
+import { DirectJobOutcome } from '../../../src/wire/api/direct-jobs.ts'
 import {
   SlotHolderMessage,
   TunnelHello,
@@ -102,7 +102,7 @@ async function playWorker(dice: Dice): Promise<void> {
     slotLeaseOf(lease, ({ action }) => decodeAction(action)) ?? assert.fail(),
   )
   const [channel, peer] = memoryChannels({ remotePeers: [(hasLease ? OWNER : BUILDER).peerId, ''] })
-  const serving = serveJobs(
+  const serving = serveDirectJobs(
     { clock, log, store, slots, isRevoked: () => false, onJob() {} },
     channel,
   )
@@ -130,7 +130,7 @@ async function playHolder(dice: Dice): Promise<void> {
   await sendAll(dice, clock, peer, () =>
     hostileBytes(dice, ANSWERS, cbor(), (bytes) => decodeObject(WorkerResponse, bytes, 'answer')),
   )
-  for (const outcome of await mustEnd('the jobs', outcomes)) DirectOutcome.parse(outcome)
+  for (const outcome of await mustEnd('the jobs', outcomes)) DirectJobOutcome.parse(outcome)
   await mustEnd('the stream', link.closed)
   assert.deepEqual(clock.pendingMs(), [])
 }

@@ -13,7 +13,7 @@ import {
   CallStatus,
   BlobLocations,
   WorkMessage,
-  type Call,
+  type NodeRpcCall,
 } from '../../../src/wire/work/work-messages.ts'
 import { hello } from '../../node/hosts.ts'
 import type { Dice } from '../../sim/dice.ts'
@@ -28,7 +28,7 @@ const MESSAGE_BYTES = MESSAGES.map((message) => encodeObject(WorkMessage, messag
 const HELLOS = MESSAGE_BYTES.slice(0, 1)
 const WORDS = MESSAGE_BYTES.slice(1)
 const CALLS: readonly (readonly [
-  Call,
+  NodeRpcCall,
   typeof ApiResponse | typeof BlobLocations | typeof CallStatus,
 ])[] = [
   [{ method: 'api', verb: 'GET', path: '/', body: '', proof, hops: 0 }, ApiResponse],
@@ -69,7 +69,7 @@ async function askAll(link: PeerLink, signal: AbortSignal): Promise<void> {
   }
   const asked = CALLS.map(([call, answer]) => link.call<unknown>(call, answer, { signal }))
   const streamed = (async () => {
-    const events: Call = { method: 'events', request: 'r-aaaaaa', proof, hops: 0 }
+    const events: NodeRpcCall = { method: 'events', request: 'r-aaaaaa', proof, hops: 0 }
     for await (const _ of link.stream(events, ApiResponse, { signal })) continue
   })()
   await Promise.all([...asked, streamed].map((promise) => promise.then(() => undefined, judge)))

@@ -7,16 +7,16 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
 import { OWNER } from '../../wire/samples.ts'
 import { serveNix, type ServeDeps } from '../../../src/gateway/nix/serve-session.ts'
-import { StoreObjects } from '../../../src/gateway/nix/store-objects.ts'
-import { Upstreams } from '../../../src/gateway/nix/upstreams.ts'
+import { NixObjectStore } from '../../../src/gateway/nix/store-objects.ts'
+import { UpstreamCacheClient } from '../../../src/gateway/nix/upstreams.ts'
 import { encodeClosure, readClosure } from '../../../src/nix/closure.ts'
 import { parseDerivation, printDerivation } from '../../../src/nix/derivation-text.ts'
-import { meshDerivation, STORE_RUN_LIMITS } from '../../../src/nix/mesh-derivation.ts'
+import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../../src/nix/mesh-derivation.ts'
 import { readNar, blobStoreSink } from '../../../src/nix/nar-reader.ts'
-import { narNumber, narString, blobStreamerOf, narSumOf } from '../../../src/nix/nar.ts'
+import { encodeNarNumber, encodeNarString, blobStreamerOf, hashNar } from '../../../src/nix/nar.ts'
 import { isSigned, parseNarInfo, printNarInfo } from '../../../src/nix/narinfo.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
-import { readerOf } from '../../../src/store/read-blob.ts'
+import { blobReadFunctionOf } from '../../../src/store/read-blob.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { Dice } from '../../sim/dice.ts'
 import { log, never, temporaryDirectory } from '../../store/support.ts'
@@ -44,9 +44,9 @@ const encoded = (words: readonly Word[]): Buffer =>
   Buffer.concat(
     words.map((word) =>
       typeof word === 'number'
-        ? narNumber(word)
+        ? encodeNarNumber(word)
         : typeof word === 'string'
-          ? narString(word)
+          ? encodeNarString(word)
           : word,
     ),
   )
@@ -99,8 +99,8 @@ const ARCHIVE = [
 async function checkArchive(bytes: Uint8Array): Promise<void> {
   await using store = openMemoryBlobStore()
   const entry = await readNar(piecesOf(bytes), blobStoreSink(store))
-  const written = await narSumOf(entry, blobStreamerOf(readerOf(store))).catch((error: unknown) =>
-    assert.fail(String(error)),
+  const written = await hashNar(entry, blobStreamerOf(blobReadFunctionOf(store))).catch(
+    (error: unknown) => assert.fail(String(error)),
   )
   assert.equal(written.sha256, sha256(bytes))
 }
@@ -123,11 +123,11 @@ function checkDerivation(bytes: Uint8Array): void {
   const derivation = parseDerivation(Buffer.from(bytes).toString('latin1'), 'a.drv')
   const text = printDerivation(derivation)
   assert.doesNotThrow(() => assert.equal(printDerivation(parseDerivation(text, 'a.drv')), text))
-  meshDerivation(derivation, {
+  toMeshDerivation(derivation, {
     name: 'a',
     recipe: LINK,
     inputs: {},
-    run: STORE_RUN_LIMITS,
+    run: NIX_BUILD_TIME_LIMITS,
     where: 'a.drv',
   })
 }
@@ -153,7 +153,7 @@ async function startServer(): Promise<Started> {
   const stack = new AsyncDisposableStack()
   const clock = systemClock()
   const store = stack.use(openMemoryBlobStore())
-  const objects = new StoreObjects({
+  const objects = new NixObjectStore({
     store,
     index: stack.use(
       await openCacheIndex(
@@ -161,7 +161,7 @@ async function startServer(): Promise<Started> {
         { data: stack.use(temporaryDirectory()).path },
       ),
     ).objects,
-    upstreams: stack.use(new Upstreams({ clock, log }, { urls: [], keys: [] })),
+    upstreams: stack.use(new UpstreamCacheClient({ clock, log }, { urls: [], keys: [] })),
     ask: async () => [],
     clock,
     sizeAtEndpoints: async () => undefined,

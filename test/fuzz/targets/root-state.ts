@@ -9,15 +9,15 @@ import { freePort } from '../../../scripts/free-port.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import * as pb from '../../../src/gateway/grpc/protobuf.ts'
 import { EtcdClient } from '../../../src/node/roots/etcd-client.ts'
-import { EtcdSpace } from '../../../src/node/roots/etcd-space.ts'
-import { backupOf, readBackup } from '../../../src/node/state/backup-file.ts'
+import { EtcdKeyspace } from '../../../src/node/roots/etcd-space.ts'
+import { encodeBackup, readBackup } from '../../../src/node/state/backup-file.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { mutated } from '../mutate.ts'
 import { BYTES, type Started, type Target } from '../target.ts'
 import * as proto from '../../../src/node/roots/etcd-fields.ts'
 
 const BACKUP = await buffer(
-  backupOf(
+  encodeBackup(
     { root: 'root', program: '1', at: new Date(0).toISOString() },
     {
       files: new Map(['key', 'authority'].map((name) => [name, Buffer.alloc(32)])),
@@ -35,7 +35,7 @@ async function rewritten(file: Uint8Array): Promise<Buffer> {
   const { head, snapshot } = await readBackup(
     Readable.from([file.subarray(0, cut), file.subarray(cut)]),
   )
-  return gunzipSync((await buffer(backupOf(head, snapshot))).subarray(LINE_BYTES))
+  return gunzipSync((await buffer(encodeBackup(head, snapshot))).subarray(LINE_BYTES))
 }
 
 function kindsIn(records: Buffer): number[] {
@@ -69,7 +69,7 @@ async function startEtcdClient(): Promise<Started> {
   await once(server.listen(port, '127.0.0.1'), 'listening')
   const client = new EtcdClient(new ManualClock(), [`http://127.0.0.1:${port}`], {})
   const random = { bytes: (count: number) => new Uint8Array(count) }
-  const space = new EtcdSpace({ client, random }, { prefix: '/m', seed: new Uint8Array(32) })
+  const space = new EtcdKeyspace({ client, random }, { prefix: '/m', seed: new Uint8Array(32) })
   await space.write(
     [],
     ['a', 'b'].map((key) => ({ put: key, value: Buffer.from(key) })),

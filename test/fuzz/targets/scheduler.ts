@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict'
 import type { DesiredNodeState, Effect, Event } from '../../../src/scheduler/state/events.ts'
-import { isLive } from '../../../src/scheduler/state/model.ts'
+import { isAttemptLive } from '../../../src/scheduler/state/model.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
-import { desiredMessage } from '../../../src/node/coordinator/children/desired-message.ts'
+import { desiredStateMessage } from '../../../src/node/coordinator/children/desired-message.ts'
 import { UplinkSession } from '../../../src/node/coordinator/uplink/uplink-session.ts'
-import { WAIT_MS_DEFAULT } from '../../../src/wire/api/api.ts'
+import { QUEUE_WAIT_MS_DEFAULT } from '../../../src/wire/api/api.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import {
-  Call,
+  NodeRpcCall,
   WorkMessage,
   type AttemptOutcome,
-  type DesiredMessage,
+  type DesiredStateMessage,
   type SyncMessage,
 } from '../../../src/wire/work/work-messages.ts'
 import { derivation, environment, fileEntry, LINUX, peerOf } from '../../scheduler/samples.ts'
@@ -48,7 +48,7 @@ const SYNCS = [
 ].map((message) => encodeObject(WorkMessage, message))
 const ORDERS = [encodeObject(WorkMessage, DESIRED)]
 const BELOWS = CALLS.filter(({ method }) => method === 'below').map((call) =>
-  encodeObject(Call, call),
+  encodeObject(NodeRpcCall, call),
 )
 const SELF = { peerId: peerOf('root'), name: 'root' }
 const HOSTILE = peerOf('hostile')
@@ -56,9 +56,9 @@ const HOSTILE = peerOf('hostile')
 const ALIAS = peerOf('alias')
 
 /** Builds the desired-state message, and checks that it can be encoded. */
-function tell(desired: DesiredNodeState | undefined): DesiredMessage | undefined {
+function tell(desired: DesiredNodeState | undefined): DesiredStateMessage | undefined {
   if (desired === undefined) return undefined
-  const message = desiredMessage(desired, 1, SELF, () => ({ hints: [], peers: [] }))
+  const message = desiredStateMessage(desired, 1, SELF, () => ({ hints: [], peers: [] }))
   encodeObject(WorkMessage, message)
   return message
 }
@@ -234,7 +234,7 @@ class Play {
 
   #below(): void {
     const call = hostileValue(this.#dice, BELOWS, cbor(), (bytes) =>
-      decodeObject(Call, renamed(bytes, this.#names), 'below'),
+      decodeObject(NodeRpcCall, renamed(bytes, this.#names), 'below'),
     )
     if (call?.method === 'below') this.#world.apply({ type: 'below', peerId: HOSTILE, below: call })
   }
@@ -252,7 +252,7 @@ class Play {
     for (const jobs of scheduler.state.openJobs.values())
       for (const job of jobs) {
         const runners = job.attempts
-          .filter((attempt) => isLive(attempt) && attempt.node.peerId !== HOSTILE)
+          .filter((attempt) => isAttemptLive(attempt) && attempt.node.peerId !== HOSTILE)
           .map(({ node }) => node.peerId)
         assert.equal(new Set(runners).size, runners.length, `${job.id} runs twice on one node`)
       }
@@ -278,7 +278,7 @@ class Play {
       while (this.#world.copies.length > 0) this.#world.copied()
       this.#world.pass(10_000)
       // Jobs bound to the malicious node's userland end only at the wait limit.
-      if (rounds === 20) this.#world.nowMs += WAIT_MS_DEFAULT
+      if (rounds === 20) this.#world.nowMs += QUEUE_WAIT_MS_DEFAULT
       this.#check()
     }
     checkReplay({ check: (isSo, message) => assert(isSo, message) }, scheduler, facts)
@@ -334,7 +334,7 @@ function playOrders(dice: Dice): void {
     if (up !== undefined) encodeObject(WorkMessage, up)
     const below = session.below()
     if (below !== undefined) {
-      encodeObject(Call, {
+      encodeObject(NodeRpcCall, {
         method: 'below',
         isWhole: below.isWhole,
         added: [...below.added],

@@ -12,7 +12,7 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { JobCountSocket, makeToken } from '../../../src/jobserver/count-socket.ts'
 import { SourceError } from '../../../src/store/blob-source.ts'
 import { openHttpSource } from '../../../src/store/http-source.ts'
-import { batchHead } from '../../../src/wire/blobs/blob-batch.ts'
+import { encodeBlobHeader } from '../../../src/wire/blobs/blob-batch.ts'
 import { CHUNK_BYTES_MIN, encodeChunkList } from '../../../src/wire/blobs/chunk-list.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
@@ -47,7 +47,7 @@ const encoded = (encoding: string, body: Uint8Array): Buffer =>
 const ANSWERS = [
   answer('200 OK', [], BLOB),
   answer('200 OK', [], LIST),
-  answer('200 OK', [], Buffer.concat([batchHead(REF), BLOB])),
+  answer('200 OK', [], Buffer.concat([encodeBlobHeader(REF), BLOB])),
   answer('206 Partial Content', [`Content-Range: bytes 5-18/${REF.size}`], BLOB.subarray(5)),
   answer('404 Not Found', [], Buffer.from('no\n')),
   Buffer.from('HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nthe b\r\n0\r\n\r\n'),

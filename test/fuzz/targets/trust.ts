@@ -6,10 +6,10 @@ import { SIGNATURE_BYTES } from '../../../src/wire/core/signature.ts'
 import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
 import { Handshake, HandshakeResponse } from '../../../src/wire/trust/handshake.ts'
 import { decodeJoinToken, encodeJoinToken } from '../../../src/wire/trust/join-token.ts'
-import { verifyProofSignature, signProof } from '../../../src/wire/trust/proof.ts'
+import { verifyProofSignature, signCallerProof } from '../../../src/wire/trust/proof.ts'
 import { makeBoxKeys, seal, unseal } from '../../../src/wire/trust/sealed-box.ts'
 import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
-import { verifyTrustFact } from '../../../src/wire/trust/trust-fact.ts'
+import { verifyCaStatement } from '../../../src/wire/trust/trust-fact.ts'
 import {
   signHandshakeResponse,
   verifyHandshakeResponse,
@@ -95,8 +95,8 @@ const ticket = tickets.mint('a-aaaaaaaa')
 
 export const TRUST: readonly Decoder[] = [
   statement('certificate', [certify()], verifyCertificateSignature),
-  statement('trust-fact', facts, verifyTrustFact),
-  statement('proof', [signProof(PROOF, MEMBER)], verifyProofSignature),
+  statement('trust-fact', facts, verifyCaStatement),
+  statement('proof', [signCallerProof(PROOF, MEMBER)], verifyProofSignature),
   statement('log-ticket', [Buffer.from(ticket, 'base64url')], (bytes) =>
     tickets.check(Buffer.from(bytes).toString('base64url'), 'a-aaaaaaaa', FIRST.peerId),
   ),

@@ -5,7 +5,7 @@ import { LogRequest } from '../../../src/wire/logs/log-messages.ts'
 import { checkGraph } from '../../../src/scheduler/state/check-request.ts'
 import { mintToken, verifyAccessToken } from '../../../src/wire/trust/access-token.ts'
 import { decodeAction, encodeAction } from '../../../src/wire/jobs/action.ts'
-import { AnnouncementAck, Announcement } from '../../../src/wire/core/announcement.ts'
+import { BlobAnnouncementAck, BlobAnnouncement } from '../../../src/wire/core/announcement.ts'
 import {
   decodeBatchRequest,
   decodeCasFrame,
@@ -39,11 +39,11 @@ import { SIGNATURE_BYTES } from '../../../src/wire/core/signature.ts'
 import { decodeTree, encodeTree } from '../../../src/wire/core/tree.ts'
 import {
   ApiResponse,
-  Call,
+  NodeRpcCall,
   CheckEntriesResponse,
   CallStatus,
   BlobLocations,
-  Results,
+  CachedResultsResponse,
   WorkMessage,
 } from '../../../src/wire/work/work-messages.ts'
 import { ACTION, BUILDER, OWNER, RESULT, TREE } from '../../wire/samples.ts'
@@ -70,7 +70,7 @@ function message<T>(name: string, schema: z.ZodType<T>, samples: readonly T[]): 
 
 export const WIRE: readonly Decoder[] = [
   message('work-message', WorkMessage, MESSAGES),
-  message('call', Call, CALLS),
+  message('call', NodeRpcCall, CALLS),
   message('answer-located', BlobLocations, [
     {
       peers: [RECORD],
@@ -80,15 +80,15 @@ export const WIRE: readonly Decoder[] = [
       watching: [digest],
     },
   ]),
-  message('answer-results', Results, [{ results: [signed] }]),
+  message('answer-results', CachedResultsResponse, [{ results: [signed] }]),
   message('answer-done', CallStatus, [{ ok: true, bytes: 1, message: 'done' }]),
   message('answer-checked', CheckEntriesResponse, [{ held: [digest] }]),
   message('answer-api', ApiResponse, [{ status: 200, body: '{}' }]),
-  message('announcement', Announcement, [
+  message('announcement', BlobAnnouncement, [
     { from: { digest, count: 1 }, added: [digest], gone: [digest], to: { digest, count: 2 } },
     { from: null, added: [], gone: [], to: { digest, count: 0 } },
   ]),
-  message('announced', AnnouncementAck, [{ held: { digest, count: 1 } }, { held: null }]),
+  message('announced', BlobAnnouncementAck, [{ held: { digest, count: 1 } }, { held: null }]),
   message('fact', JournalRecord, FACTS),
   {
     name: 'peer-record',

@@ -8,7 +8,7 @@ import { setImmediate } from 'node:timers/promises'
 import { pino } from 'pino'
 import { openGrpc, type Method } from '../../../src/gateway/grpc/server.ts'
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
-import { requestOf } from '../../../src/gateway/grpc/unary.ts'
+import { readUnaryRequest } from '../../../src/gateway/grpc/unary.ts'
 import { framed, openClient } from '../reapi/grpc-client.ts'
 
 const EMPTY = new Uint8Array()
@@ -25,7 +25,7 @@ for (const code of [constants.NGHTTP2_NO_ERROR, constants.NGHTTP2_CANCEL])
       assert(called !== undefined && reset !== undefined && ended !== undefined)
       const slow: Method = async function* (call) {
         try {
-          await requestOf(call)
+          await readUnaryRequest(call)
           if (begins) yield EMPTY
           called.resolve()
           await reset.promise

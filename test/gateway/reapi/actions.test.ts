@@ -8,14 +8,14 @@ import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
 import { encode, Message, set, type FieldWriter } from '../../../src/gateway/grpc/protobuf.ts'
 import { GrpcError, STATUS } from '../../../src/gateway/grpc/status.ts'
-import type { Requests } from '../../../src/gateway/requests.ts'
-import { ActionResults } from '../../../src/gateway/reapi/action-result.ts'
+import type { GatewayRequestApi } from '../../../src/gateway/requests.ts'
+import { ActionResultBuilder } from '../../../src/gateway/reapi/action-result.ts'
 import { INPUT_ROOT_PATH } from '../../../src/gateway/reapi/action-script.ts'
 import { derivationOf } from '../../../src/gateway/reapi/action-derivation.ts'
-import { Executions } from '../../../src/gateway/reapi/execution.ts'
-import { InputRoots, MissingBlobs } from '../../../src/gateway/reapi/input-roots.ts'
-import { API, digestMessage } from '../../../src/gateway/reapi/messages.ts'
-import { describeLimit } from '../../../src/build/executor/limit-failure.ts'
+import { ExecutionService } from '../../../src/gateway/reapi/execution.ts'
+import { InputRootConverter, MissingBlobsError } from '../../../src/gateway/reapi/input-roots.ts'
+import { REAPI_PACKAGE, digestMessage } from '../../../src/gateway/reapi/messages.ts'
+import { describeExceededLimit } from '../../../src/build/executor/limit-failure.ts'
 import type { Clock } from '../../../src/base/clock.ts'
 import type { Failure } from '../../../src/wire/api/api.ts'
 import { systemRandom } from '../../../src/base/random.ts'
@@ -28,11 +28,11 @@ import * as proto from '../../../src/gateway/reapi/fields.ts'
 
 class Client {
   readonly store: BlobStore
-  readonly roots: InputRoots
+  readonly roots: InputRootConverter
 
   constructor({ store }: { readonly store: BlobStore }) {
     this.store = store
-    this.roots = new InputRoots(store)
+    this.roots = new InputRootConverter(store)
   }
 
   async put(bytes: Uint8Array): Promise<Uint8Array> {
@@ -62,9 +62,9 @@ class Client {
   }
 }
 
-/** Returns an `Executions` with stubbed dependencies. */
-function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Executions {
-  return new Executions({
+/** Returns an `ExecutionService` with stubbed dependencies. */
+function executionsOf({ store }: Client, clock: Clock = new ManualClock()): ExecutionService {
+  return new ExecutionService({
     clock,
     random: systemRandom(),
     store,
@@ -91,7 +91,7 @@ const ANN = {
 const TRUE = set(proto.COMMAND.arguments, ['true'])
 
 /** Returns a fake mesh in which every request ends with `failures`. */
-const endingWith = (failures: readonly Failure[]): Requests => ({
+const endingWith = (failures: readonly Failure[]): GatewayRequestApi => ({
   submit: () => Promise.resolve(),
   submitPart: () => assert.fail(),
   cancel: () => Promise.resolve(OK),
@@ -123,7 +123,7 @@ const endingWith = (failures: readonly Failure[]): Requests => ({
 /** Executes a command, and returns the status that its client receives. */
 async function statusAfter(
   client: Client,
-  requests: Requests,
+  requests: GatewayRequestApi,
   command: readonly FieldWriter[],
 ): Promise<{ code: number; message: string }> {
   const ref = await client.put(encode(...command))
@@ -333,7 +333,7 @@ test('reapi: all missing blobs are reported at once, and the action is accepted 
   )
   await client.put(action)
   await assert.rejects(derive(client, action), (error) => {
-    assert(error instanceof MissingBlobs)
+    assert(error instanceof MissingBlobsError)
     assert.deepEqual(error.refs, absent.map(refOfBytes))
     return true
   })
@@ -373,7 +373,7 @@ async function endless(client: Client, clock: Clock) {
   const action = await client.put(encode(set(proto.ACTION.commandDigest, command)))
   const cancelled: string[] = []
   const submitted = Promise.withResolvers<void>()
-  const requests: Requests = {
+  const requests: GatewayRequestApi = {
     submit: () => Promise.resolve(),
     submitPart: () => assert.fail(),
     cancel: (id) => Promise.resolve((cancelled.push(id), OK)),
@@ -437,7 +437,7 @@ test('reapi: an action outlives its connection if the client cancels by explicit
     clock,
   )
   // The name `trexe` of a tool in the first field of the metadata.
-  const headers = { [`${API}.requestmetadata-bin`]: 'CgcKBXRyZXhl' }
+  const headers = { [`${REAPI_PACKAGE}.requestmetadata-bin`]: 'CgcKBXRyZXhl' }
   const operation = executions.begin(request, { ...ANN, headers, requests })
   const gone = new AbortController()
   const watching = executions.watch(operation, gone.signal, ANN)
@@ -463,8 +463,8 @@ test('reapi: the status distinguishes retryable failures, final failures and tim
     const requests = endingWith(failures.map((one) => ({ ...failure, ...one })))
     return statusAfter(client, requests, [set(proto.COMMAND.arguments, ['sleep', '9'])])
   }
-  const limited = (limit: Parameters<typeof describeLimit>[0]['limit']) => {
-    const { message } = describeLimit({ kind: 'limit', limit, value: 1 }, limits)
+  const limited = (limit: Parameters<typeof describeExceededLimit>[0]['limit']) => {
+    const { message } = describeExceededLimit({ kind: 'limit', limit, value: 1 }, limits)
     return told({ code: 'MESH0402', message })
   }
   const late = await limited('timeout')
@@ -487,7 +487,7 @@ test('reapi: an action fails after the root has been unreachable for five minute
   const clock = new ManualClock()
   const mesh = endingWith([])
   const waiting = Promise.withResolvers<void>()
-  const requests: Requests = {
+  const requests: GatewayRequestApi = {
     ...mesh,
     async *events(id, signal) {
       for await (const text of mesh.events(id, signal))
@@ -557,7 +557,7 @@ test('reapi: an output symlink to an input resolves to its content, even for a k
     link('lost', `${INPUT_ROOT_PATH}/lost`),
   ])
   const outputs = ['copy', 'lost', 'near', 'place']
-  const { bytes, refs } = await new ActionResults(store, roots).resultOf(
+  const { bytes, refs } = await new ActionResultBuilder(store, roots).resultOf(
     {
       directory: '',
       outputs,
@@ -605,9 +605,12 @@ test('reapi: outputs of a binary target of the Please build system are executabl
   const work = await roots.put([
     { name: 'run.sh', entry: { kind: 'file', ...ref, executable: false } },
   ])
-  const { bytes } = await new ActionResults(store, roots).resultOf(await derive(client, action), {
-    ...{ exitCode: 0, left: undefined, work, metadata: encode() },
-  })
+  const { bytes } = await new ActionResultBuilder(store, roots).resultOf(
+    await derive(client, action),
+    {
+      ...{ exitCode: 0, left: undefined, work, metadata: encode() },
+    },
+  )
   const [file] = new Message(bytes).get(proto.ACTION_RESULT.outputFiles)
   assert.equal(file?.get(proto.OUTPUT_FILE.isExecutable), true)
 })

@@ -7,8 +7,12 @@ import { constants, zstdCompressSync, zstdDecompressSync } from 'node:zlib'
 import { MeshError } from '../../../src/base/errors.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
-import { BLOBS_BYTES_MAX, blobMethods } from '../../../src/gateway/reapi/blob-methods.ts'
-import { API, digestMessage, refOf } from '../../../src/gateway/reapi/messages.ts'
+import { CAS_BATCH_BYTES_MAX, blobMethods } from '../../../src/gateway/reapi/blob-methods.ts'
+import {
+  REAPI_PACKAGE,
+  digestMessage,
+  blobRefOfDigest,
+} from '../../../src/gateway/reapi/messages.ts'
 import type { FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { Uploads } from '../../../src/store/uploads.ts'
 import {
@@ -22,7 +26,7 @@ import { openStore } from './real-store.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import * as proto from '../../../src/gateway/reapi/fields.ts'
 
-const CAS = `/${API}.ContentAddressableStorage`
+const CAS = `/${REAPI_PACKAGE}.ContentAddressableStorage`
 const BYTES = '/google.bytestream.ByteStream'
 const nameOf = ({ digest, size }: BlobRef, before = ''): string =>
   `${before}blobs/${digest}/${size}`
@@ -271,7 +275,7 @@ async function missingOf({ client }: Place, refs: readonly BlobRef[]): Promise<B
   const { messages } = await client.call(`${CAS}/FindMissingBlobs`, request)
   return new Message(messages[0] ?? request)
     .get(proto.FIND_MISSING_BLOBS_RESPONSE.missingBlobDigests)
-    .map(refOf)
+    .map(blobRefOfDigest)
 }
 
 test('reapi: a digest with the wrong size is reported missing, and the empty blob never is', async () => {
@@ -288,7 +292,7 @@ test('reapi: a digest with the wrong size is reported missing, and the empty blo
 test('reapi: batch calls return a status per blob, up to the advertised size limit', async () => {
   await using place = await open()
   const { call } = place.client
-  const bytes = randomBytes(BLOBS_BYTES_MAX)
+  const bytes = randomBytes(CAS_BATCH_BYTES_MAX)
   const ref = refOfBytes(bytes)
   const wrong = refOfBytes(randomBytes(9))
   const one = (digest: BlobRef): Uint8Array =>

@@ -8,8 +8,8 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
 import { downloadMethods } from '../../../src/gateway/reapi/downloads.ts'
-import { refOf } from '../../../src/gateway/reapi/messages.ts'
-import type { Requests } from '../../../src/gateway/requests.ts'
+import { blobRefOfDigest } from '../../../src/gateway/reapi/messages.ts'
+import type { GatewayRequestApi } from '../../../src/gateway/requests.ts'
 import { Submission } from '../../../src/wire/api/api.ts'
 import { refOfBytes, sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import { openClient } from './grpc-client.ts'
@@ -28,7 +28,7 @@ class Mesh {
   readonly downloaded: string[] = []
   readonly stored = new Set<Digest>()
 
-  readonly requests: Requests = {
+  readonly requests: GatewayRequestApi = {
     submit: async (_id, submission) => {
       const [source] = Submission.parse(submission).graph.derivations
       this.asked.push([source?.name ?? '', source?.fetch?.sha256])
@@ -94,7 +94,7 @@ class Mesh {
     )
     const [answer] = messages
     const digest = answer && new Message(answer).get(proto.FETCH_BLOB_RESPONSE.blobDigest)
-    return { status, text, ref: digest && refOf(digest) }
+    return { status, text, ref: digest && blobRefOfDigest(digest) }
   }
 }
 

@@ -4,11 +4,11 @@ import { test } from 'node:test'
 import { setImmediate } from 'node:timers/promises'
 import { MeshError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
-import { Invocations } from '../../../src/gateway/reapi/invocations.ts'
-import { callerOf } from '../../../src/gateway/reapi/request-metadata.ts'
-import { portOf } from '../../../src/gateway/reapi/job-port.ts'
-import type { Requests } from '../../../src/gateway/requests.ts'
-import { viewOfWaiting } from '../../../src/node/coordinator/uplink/waiting-requests.ts'
+import { InvocationTracker } from '../../../src/gateway/reapi/invocations.ts'
+import { parseClientMetadata } from '../../../src/gateway/reapi/request-metadata.ts'
+import { inProcessJobApi } from '../../../src/gateway/reapi/job-port.ts'
+import type { GatewayRequestApi } from '../../../src/gateway/requests.ts'
+import { queuedRequestView } from '../../../src/node/coordinator/uplink/waiting-requests.ts'
 import { Submission } from '../../../src/wire/api/api.ts'
 import { BuildReportRequest } from '../../../src/wire/jobs/build-report.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
@@ -20,12 +20,12 @@ function start() {
   const clock = new ManualClock()
   const parts: string[][] = []
   const areLast: boolean[] = []
-  const requests: Requests = {
+  const requests: GatewayRequestApi = {
     async submitPart(_id, submission) {
       const { graph, partOf } = Submission.parse(submission)
       parts.push(graph.wanted)
       if (graph.wanted.includes('bad')) throw new MeshError('MESH0211', 'too large')
-      const view = viewOfWaiting(requestWire('build', graph.derivations), {
+      const view = queuedRequestView(requestWire('build', graph.derivations), {
         nowWallMs: 0,
         notice: '',
       })
@@ -45,16 +45,17 @@ function start() {
     log: () => assert.fail(),
     announce: () => assert.fail(),
   }
-  const invocations = new Invocations({ clock, random: systemRandom() })
+  const invocations = new InvocationTracker({ clock, random: systemRandom() })
   const connection = { destroyed: false, once: () => undefined }
-  const call = (user = 'ann') => invocations.of(user, callerOf(invocationHeaders('x')), connection)
+  const call = (user = 'ann') =>
+    invocations.of(user, parseClientMetadata(invocationHeaders('x')), connection)
   const invocation = call()
   assert(invocation !== undefined)
   const queue = invocation.queueFor(requests, { priority: 50, replacesCached: false })
   const job = { title: '', signal: new AbortController().signal }
   const events = { onAccepted: () => undefined, onRunning: () => undefined }
   const run = (name: string) =>
-    queue.run({ ...job, ...events, derivation: derivation(name) }, portOf(requests))
+    queue.run({ ...job, ...events, derivation: derivation(name) }, inProcessJobApi(requests))
   return { clock, parts, areLast, invocation, call, run }
 }
 

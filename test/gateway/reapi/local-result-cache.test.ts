@@ -1,13 +1,16 @@
 /** When an entry of the node's memory cache of results is still valid. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { BYTES_AS_LATIN, UNICODE } from '../../../src/gateway/reapi/client-encoding.ts'
+import {
+  LEGACY_BAZEL_ENCODING,
+  UTF8_CLIENT_ENCODING,
+} from '../../../src/gateway/reapi/client-encoding.ts'
 import { LocalResultCache } from '../../../src/gateway/reapi/local-result-cache.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { openStore } from './real-store.ts'
 
-const MESH = { text: UNICODE }
+const MESH = { text: UTF8_CLIENT_ENCODING }
 const ANN = { ...MESH, user: 'ann' }
 
 test("reapi: a cached result is valid while the root's cache version is unchanged and its blobs are stored", async () => {
@@ -24,13 +27,13 @@ test("reapi: a cached result is valid while the root's cache version is unchange
   const bytes = Buffer.from('result')
   const ref = await here.store.put(Buffer.from('output'))
   known.add(action, { bytes, refs: [ref] }, MESH)
-  const isKnown = async (text = UNICODE): Promise<boolean> => {
+  const isKnown = async (text = UTF8_CLIENT_ENCODING): Promise<boolean> => {
     clock.step(10_000)
     return (await known.find(action, { ...ANN, text })) !== undefined
   }
   assert.equal(await isKnown(), true)
   // A client with another text encoding misses.
-  assert.equal(await isKnown(BYTES_AS_LATIN), false)
+  assert.equal(await isKnown(LEGACY_BAZEL_ENCODING), false)
   machines = 'debian-13'
   assert.equal(await isKnown(), false)
   machines = undefined

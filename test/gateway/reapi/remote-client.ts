@@ -5,7 +5,7 @@ import { constants } from 'node:http2'
 import {
   encode,
   Message,
-  part,
+  submessage,
   set,
   text as textField,
   type FieldWriter,
@@ -15,7 +15,7 @@ import { refOfBytes } from '../../../src/wire/core/digest.ts'
 import { connectTo, framed, type Answer, type GrpcClient } from './grpc-client.ts'
 import * as proto from '../../../src/gateway/reapi/fields.ts'
 
-export const CAS = `/${m.API}.ContentAddressableStorage`
+export const CAS = `/${m.REAPI_PACKAGE}.ContentAddressableStorage`
 const PATH = encode(
   set(proto.PLATFORM_PROPERTY.name, 'PATH'),
   set(proto.PLATFORM_PROPERTY.value, '/usr/bin:/bin'),
@@ -49,12 +49,12 @@ export interface Executed {
 /** What Bazel sends with each call for a genrule `//app:main`. */
 export function invocationHeaders(id: string): Record<string, string> {
   const metadata = encode(
-    set(part(1), encode(set(textField(1), 'bazel'), set(textField(2), '8.0.0'))),
+    set(submessage(1), encode(set(textField(1), 'bazel'), set(textField(2), '8.0.0'))),
     set(textField(3), id),
     set(textField(5), 'Genrule'),
     set(textField(6), '//app:main'),
   )
-  return { [`${m.API}.requestmetadata-bin`]: Buffer.from(metadata).toString('base64') }
+  return { [`${m.REAPI_PACKAGE}.requestmetadata-bin`]: Buffer.from(metadata).toString('base64') }
 }
 
 /** A call of `Execute` that is under way. */
@@ -91,7 +91,7 @@ export class RemoteClient implements AsyncDisposable {
   }
 
   async read(digest: Message | undefined): Promise<Buffer> {
-    const { digest: hash, size } = m.refOf(digest)
+    const { digest: hash, size } = m.blobRefOfDigest(digest)
     const request = encode(
       set(
         proto.READ_REQUEST.resourceName,
@@ -155,10 +155,10 @@ export class RemoteClient implements AsyncDisposable {
 
   async execute(action: Uint8Array, ...fields: readonly FieldWriter[]): Promise<Executed> {
     const answer = await this.grpc.call(
-      `/${m.API}.Execution/Execute`,
+      `/${m.REAPI_PACKAGE}.Execution/Execute`,
       encode(
         set(proto.EXECUTE_REQUEST.actionDigest, action),
-        set(m.INSTANCE, this.instance),
+        set(m.INSTANCE_NAME_FIELD, this.instance),
         ...fields,
       ),
     )
@@ -169,7 +169,7 @@ export class RemoteClient implements AsyncDisposable {
   async begin(action: Uint8Array): Promise<Begun> {
     const stream = this.grpc.session.request({
       ':method': 'POST',
-      ':path': `/${m.API}.Execution/Execute`,
+      ':path': `/${m.REAPI_PACKAGE}.Execution/Execute`,
       ...this.#headers,
     })
     stream
@@ -204,7 +204,9 @@ export class RemoteClient implements AsyncDisposable {
 
   async wait(name: string): Promise<Executed> {
     const request = encode(set(proto.GET_OPERATION_REQUEST.name, name))
-    return this.#executed(await this.grpc.call(`/${m.API}.Execution/WaitExecution`, request))
+    return this.#executed(
+      await this.grpc.call(`/${m.REAPI_PACKAGE}.Execution/WaitExecution`, request),
+    )
   }
 
   async #executed(answer: Answer): Promise<Executed> {
@@ -231,9 +233,12 @@ export class RemoteClient implements AsyncDisposable {
   async cached(action: Uint8Array): Promise<Executed['outputs'] | undefined> {
     const request = encode(
       set(proto.GET_ACTION_RESULT_REQUEST.actionDigest, action),
-      set(m.INSTANCE, this.instance),
+      set(m.INSTANCE_NAME_FIELD, this.instance),
     )
-    const { messages } = await this.grpc.call(`/${m.API}.ActionCache/GetActionResult`, request)
+    const { messages } = await this.grpc.call(
+      `/${m.REAPI_PACKAGE}.ActionCache/GetActionResult`,
+      request,
+    )
     return messages[0] && this.outputsOf(new Message(messages[0]))
   }
 
@@ -267,7 +272,7 @@ export class RemoteClient implements AsyncDisposable {
         )
         for (const node of directory.get(proto.DIRECTORY.directories))
           await walk(
-            children.get(m.refOf(node.get(proto.DIRECTORY_NODE.digest)).digest),
+            children.get(m.blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest)).digest),
             `${prefix}${node.get(proto.DIRECTORY_NODE.name)}/`,
           )
       }

@@ -1,18 +1,20 @@
 /** Parsing of the RequestMetadata header. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { encode, part, set, text } from '../../../src/gateway/grpc/protobuf.ts'
-import { API } from '../../../src/gateway/reapi/messages.ts'
-import { callerOf } from '../../../src/gateway/reapi/request-metadata.ts'
+import { encode, submessage, set, text } from '../../../src/gateway/grpc/protobuf.ts'
+import { REAPI_PACKAGE } from '../../../src/gateway/reapi/messages.ts'
+import { parseClientMetadata } from '../../../src/gateway/reapi/request-metadata.ts'
 
 const callerIn = (metadata: Uint8Array) =>
-  callerOf({ [`${API}.requestmetadata-bin`]: Buffer.from(metadata).toString('base64') })
+  parseClientMetadata({
+    [`${REAPI_PACKAGE}.requestmetadata-bin`]: Buffer.from(metadata).toString('base64'),
+  })
 
 test('reapi: an action is named by its label and mnemonic, decoded for the Bazel version', () => {
   const named = (version: string) =>
     callerIn(
       encode(
-        set(part(1), encode(set(text(1), 'bazel'), set(text(2), version))),
+        set(submessage(1), encode(set(text(1), 'bazel'), set(text(2), version))),
         set(text(5), 'CppCompile'),
         set(text(6), '//Ã¼:a'),
       ),
@@ -25,13 +27,13 @@ test('reapi: an action is named by its label and mnemonic, decoded for the Bazel
 
 test('reapi: a label in action_id, as the Please build system sends it, names the request', () => {
   const named = (id: string) =>
-    callerIn(encode(set(part(1), encode(set(text(1), 'please'))), set(text(2), id))).request
+    callerIn(encode(set(submessage(1), encode(set(text(1), 'please'))), set(text(2), id))).request
   assert.equal(named('//src:lua'), '//src:lua')
   assert.equal(named('ab'.repeat(32)), 'action')
 })
 
 test('reapi: a malformed metadata header is ignored', () => {
-  const unnamed = callerOf({})
+  const unnamed = parseClientMetadata({})
   assert.equal(unnamed.request, 'action')
   for (const damaged of ['ff', '0a02ffff', '2a0fff'])
     assert.deepEqual(callerIn(Buffer.from(damaged, 'hex')), unnamed, damaged)

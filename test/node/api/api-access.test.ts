@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import type { FastifyInstance } from 'fastify'
 import { z } from 'zod'
-import { MemberRoute } from '../../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../../src/client/remote/member-route.ts'
 import { Problem, Submission } from '../../../src/wire/api/api.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
@@ -153,7 +153,7 @@ test('api-access: over TCP each role may use the routes of its operations', asyn
 /** The header of a member with that role. */
 async function passOf(t: TestContext, root: NodeHere, role: Role) {
   const login = await memberOf(t, root, `a-${role}`, role)
-  using route = await MemberRoute.open(contextOf(), login, new URL(root.https))
+  using route = await SignedHttpsTransport.open(contextOf(), login, new URL(root.https))
   return { authorization: `Bearer ${route.pass(3600_000, null)}` }
 }
 

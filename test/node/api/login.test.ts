@@ -13,7 +13,7 @@ import { MeshError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { TLS_PASSTHROUGH_HINT } from '../../../src/client/remote/handshake.ts'
 import { joinByToken } from '../../../src/client/remote/member.ts'
-import { MemberRoute } from '../../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../../src/client/remote/member-route.ts'
 import { collectBytes } from '../../../src/io/async/collect-bytes.ts'
 import { openTlsIdentity, type TlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
@@ -119,7 +119,7 @@ test('login: a member sends no credentials or API calls to a TLS-terminating pro
   const proxy = await openProxy(t, root)
   const login = await memberOf(t, root, 'ann', 'client')
   const url = new URL(`https://127.0.0.1:${proxy.port}`)
-  await assert.rejects(MemberRoute.open(contextOf(), login, url), { code: 'MESH0120' })
+  await assert.rejects(SignedHttpsTransport.open(contextOf(), login, url), { code: 'MESH0120' })
   assert.doesNotMatch(proxy.seen().toString('latin1'), /authorization|\/api\//i)
 })
 

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { JobTally } from '../../../src/node/coordinator/driver/job-tally.ts'
+import { JobMetrics } from '../../../src/node/coordinator/driver/job-tally.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { openMetrics, type MetricsSource } from '../../../src/node/api/metrics.ts'
 import { rootMetrics } from '../../../src/node/roots/root-metrics.ts'
@@ -11,7 +11,7 @@ import { rootMetrics } from '../../../src/node/roots/root-metrics.ts'
 const SOURCE: MetricsSource = {
   version: '1',
   totals: () => undefined,
-  tally: () => new JobTally(),
+  tally: () => new JobMetrics(),
   waiting: () => [
     { class: 'busy', text: 'waiting for free capacity: 1 cpu', count: 3, oldestMs: 2_500 },
     { class: 'busy', text: 'waiting for free capacity: 2 cpus', count: 4, oldestMs: 1_000 },
@@ -76,7 +76,7 @@ const ended = (state: 'done' | 'lost', buildMs: number): JournalRecord => ({
 })
 
 test('metrics: attempt outcomes and phase durations are exported', async () => {
-  const tally = new JobTally()
+  const tally = new JobMetrics()
   for (const fact of [ended('done', 40), ended('done', 900), ended('lost', 20_000)])
     tally.take(fact, () => undefined, 0)
   const lines = (await openMetrics({ ...SOURCE, tally: () => tally }).metrics()).split('\n')

@@ -24,7 +24,7 @@ import { openFetcher } from '../../../src/store/fetcher.ts'
 import { casRoutes } from '../../../src/store/http-routes.ts'
 import { openHttpSource, type HttpSource } from '../../../src/store/http-source.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
-import { mintToken, TOKEN_MS } from '../../../src/wire/trust/access-token.ts'
+import { mintToken, ACCESS_TOKEN_TTL_MS } from '../../../src/wire/trust/access-token.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
 import { bytesOf, readAll, refOf } from '../../contract/blob-store.ts'
@@ -106,7 +106,13 @@ interface TokenOptions {
   readonly via?: string
 }
 
-const mint = ({ own = CLIENT_TLS, ms = TOKEN_MS, by = ROOT, role, via }: TokenOptions = {}) =>
+const mint = ({
+  own = CLIENT_TLS,
+  ms = ACCESS_TOKEN_TTL_MS,
+  by = ROOT,
+  role,
+  via,
+}: TokenOptions = {}) =>
   mintToken(
     {
       holder: CLIENT.peerId,

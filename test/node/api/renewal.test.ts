@@ -4,9 +4,9 @@ import { test } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { Client } from '../../../src/client/api/client.ts'
 import { readLogin, writeLogin } from '../../../src/client/remote/login-file.ts'
-import { MemberRoute } from '../../../src/client/remote/member-route.ts'
+import { SignedHttpsTransport } from '../../../src/client/remote/member-route.ts'
 import {
-  CreatePassResponse,
+  CreateBearerTokenResponse,
   RenewCertificateResponse,
   WhoAmI,
 } from '../../../src/wire/api/members.ts'
@@ -27,14 +27,14 @@ test('renewal: a login in use and its tokens outlast the first certificate', asy
   const idle = await memberOf(t, root, 'bob', 'client')
   const asAnn = async <T>(use: (client: Client) => Promise<T>): Promise<T> => {
     const login = (await readLogin(context.env)) ?? assert.fail()
-    using client = new Client(context, await MemberRoute.open(context, login, undefined), {
+    using client = new Client(context, await SignedHttpsTransport.open(context, login, undefined), {
       patienceMs: 0,
     })
     return await use(client)
   }
   const ttlMs = 30 * DAY_MS
   const ofRoot = async () =>
-    (await own.send(CreatePassResponse, 'POST', '/api/passes', { ttlMs })).pass
+    (await own.send(CreateBearerTokenResponse, 'POST', '/api/passes', { ttlMs })).pass
 
   const certificate = Buffer.from(idle.certificate).toString('base64')
   await assert.rejects(
@@ -57,5 +57,5 @@ test('renewal: a login in use and its tokens outlast the first certificate', asy
     assert.equal((await asAnn((ann) => ann.json(WhoAmI, '/api/whoami'))).user, 'ann')
   }
   assert.deepEqual(context.printed, [])
-  await assert.rejects(MemberRoute.open(context, idle, undefined), { code: 'MESH0114' })
+  await assert.rejects(SignedHttpsTransport.open(context, idle, undefined), { code: 'MESH0114' })
 })

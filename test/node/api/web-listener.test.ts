@@ -10,15 +10,15 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { openTlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { BlobAccessGate } from '../../../src/node/blobs/gate.ts'
 import { openPublicServer } from '../../../src/node/api/public-server.ts'
-import { bearerPath, openWebAccess } from '../../../src/node/api/web/access.ts'
+import { bearerTokenPath, openWebAuthenticator } from '../../../src/node/api/web/access.ts'
 import { WebListener } from '../../../src/node/api/web/listener.ts'
 import { BrowserSessions } from '../../../src/node/api/web/sessions.ts'
-import { Principals, type Caller } from '../../../src/node/trust/principals.ts'
+import { CallerAuthenticator, type Caller } from '../../../src/node/trust/principals.ts'
 import { permissionsOfCertificate } from '../../../src/node/trust/peer-permissions.ts'
 import { Problem } from '../../../src/wire/api/api.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
-import { PASS_PREFIX } from '../../../src/wire/trust/proof.ts'
+import { BEARER_TOKEN_PREFIX } from '../../../src/wire/trust/proof.ts'
 import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { log, StepClock, temporaryDirectory } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
@@ -40,7 +40,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
     name = 'root',
     certificate = certify({ holder: ROOT.peerId, name }),
   ) =>
-    new Principals({
+    new CallerAuthenticator({
       clock,
       random,
       signer,
@@ -52,7 +52,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
     })
   const principals = principalsOf()
   const sessions = await BrowserSessions.open({ clock, random, log, principals }, directory)
-  const access = await openWebAccess({ principals, sessions, random }, { directory })
+  const access = await openWebAuthenticator({ principals, sessions, random }, { directory })
   const tls = await openTlsIdentity({ clock, random }, { directory, peerId: ROOT.peerId })
   const web = new WebListener({
     clock,
@@ -291,7 +291,7 @@ test('web-listener: errors behind a misconfigured reverse proxy name the setting
 
 test('web-listener: the bearer token file authenticates the local user and is regenerated at each start', async (t) => {
   const port = await openPort(t)
-  const path = bearerPath(port.directory)
+  const path = bearerTokenPath(port.directory)
   assert.equal((await stat(path)).mode & 0o777, 0o600)
   const bearer = (await readFile(path, 'utf8')).trim()
   const userOf = (text: string) => {
@@ -303,7 +303,7 @@ test('web-listener: the bearer token file authenticates the local user and is re
   const message = 'the token in the header authorization is not known here'
   for (const text of ['Bearer', `Bearer ${bearer}x`, `Basic ${bearer}`, `Bearer ${'A'.repeat(43)}`])
     assert.throws(() => userOf(text), { code: 'MESH0603', message })
-  await openWebAccess(
+  await openWebAuthenticator(
     { principals: port.principals, sessions: port.sessions, random },
     { directory: port.directory },
   )
@@ -313,7 +313,7 @@ test('web-listener: the bearer token file authenticates the local user and is re
 test('web-listener: a bearer token acts as the member who created it until it expires', async (t) => {
   const port = await openPort(t)
   const proof = port.ann.prove({ principal: port.ann.node }, null, HOUR_MS)
-  const authorization = `Bearer ${PASS_PREFIX}${Buffer.from(proof).toString('base64url')}`
+  const authorization = `Bearer ${BEARER_TOKEN_PREFIX}${Buffer.from(proof).toString('base64url')}`
   const asker = () => port.access.askerOf({ headers: { authorization } }, SUBJECT, 'order')
   assert.deepEqual(asker().principal, {
     user: 'ann',

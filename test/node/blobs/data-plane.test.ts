@@ -9,12 +9,12 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import { systemRandom } from '../../../src/base/random.ts'
 import { createSelfSignedCertificate } from '../../../src/node/blobs/certificate.ts'
-import { openRecordSigner } from '../../../src/node/blobs/own-record.ts'
+import { openPeerRecordSigner } from '../../../src/node/blobs/own-record.ts'
 import { PeerRegistry } from '../../../src/node/blobs/peer-registry.ts'
 import { openTlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { AccessTokenSource } from '../../../src/node/blobs/tokens.ts'
 import { loopbackId } from '../../../src/node/process/loopback-id.ts'
-import { mintToken, TOKEN_MS } from '../../../src/wire/trust/access-token.ts'
+import { mintToken, ACCESS_TOKEN_TTL_MS } from '../../../src/wire/trust/access-token.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import {
   isSelfSigned,
@@ -142,7 +142,7 @@ const FACTS: UnsignedPeerRecord = {
 test('own-record: sequence numbers increase even if the clock is set back', async () => {
   await using place = await temporary()
   const clock = new WallClock(Date.UTC(2026, 0, 1))
-  const open = () => openRecordSigner({ clock, signer: NODE }, place)
+  const open = () => openPeerRecordSigner({ clock, signer: NODE }, place)
   const seqs: number[] = []
   const sign = await open()
   for (const name of ['w1', 'w2', 'w2', 'w1']) {
@@ -197,14 +197,14 @@ test('peer-registry: a node that was restored from a backup is found at its new 
   const clock = new WallClock(nowWallMs)
   const book = new PeerRegistry({ clock, log }, { loopback: 'there' })
   const startAt = async (http: string): Promise<string | null | undefined> => {
-    const sign = await openRecordSigner({ clock, signer: NODE }, place)
+    const sign = await openPeerRecordSigner({ clock, signer: NODE }, place)
     return book.find(sign({ ...FACTS, http }))?.http
   }
   await startAt('http://127.0.0.1:1')
   const backup = await readFile(join(place.directory, 'record-seq'))
   // One start with a clock that is a day ahead puts all later numbers ahead.
   clock.wall += 24 * 3600_000
-  await openRecordSigner({ clock, signer: NODE }, place)
+  await openPeerRecordSigner({ clock, signer: NODE }, place)
   clock.wall = nowWallMs + 60_000
   assert.equal(await startAt('http://127.0.0.1:2'), 'http://127.0.0.1:2')
   await writeFile(join(place.directory, 'record-seq'), backup)
@@ -256,7 +256,7 @@ function owner(clock: WallClock) {
         if (state.isAway) throw new Error('away')
         return mintToken(
           { ...state.mintsFor, roles: ['worker'] },
-          clock.wallMs() + TOKEN_MS + state.asked,
+          clock.wallMs() + ACCESS_TOKEN_TTL_MS + state.asked,
           state.issuer,
         )
       },
@@ -278,7 +278,7 @@ test('tokens: a token is requested once for all callers, renewed early, and kept
   assert.equal(state.asked, 1)
   assert.equal(tokens.issuer, ROOT.peerId)
 
-  clock.step(TOKEN_MS / 3 - 1)
+  clock.step(ACCESS_TOKEN_TTL_MS / 3 - 1)
   tokens.beat()
   assert.equal(state.asked, 1)
   clock.step(1)
@@ -289,7 +289,7 @@ test('tokens: a token is requested once for all callers, renewed early, and kept
   assert.notEqual(second, first)
 
   state.isAway = true
-  clock.step(TOKEN_MS * 2)
+  clock.step(ACCESS_TOKEN_TTL_MS * 2)
   tokens.beat()
   await new Promise(setImmediate)
   assert.equal(await tokens.current({ signal: never }), second)

@@ -5,9 +5,9 @@ import { COPY_BACKLOG_MAX } from '../../../src/node/blobs/copy-backlog.ts'
 import { COPIES_QUEUED_MAX, COPIES_RUNNING_MAX } from '../../../src/node/blobs/copy-queue.ts'
 import {
   failedCopiesOf,
-  MISSING_LOCALLY,
+  MISSING_LOCALLY_MESSAGE,
   type FailedCopy,
-  type CopyRoute,
+  type CopyBlobsFunction,
 } from '../../../src/node/blobs/copy-routes.ts'
 import type { CopyReason } from '../../../src/wire/blobs/copies.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
@@ -29,7 +29,7 @@ test('replicator: the highest priority starts first, and the lowest is dropped f
   using replicator = replicatorOn(new StepClock())
   const started: { reason: CopyReason; end: () => void }[] = []
   const copy = (reason: CopyReason): Promise<FailedCopy[]> => {
-    const route: CopyRoute = () =>
+    const route: CopyBlobsFunction = () =>
       new Promise((resolve) => void started.push({ reason, end: () => resolve([]) }))
     return replicator.copy({ reason, entries: [A], route }, never)
   }
@@ -56,7 +56,7 @@ test('replicator: ensure retries only failed entries, sooner when a node connect
     return [
       ...failedCopiesOf(
         entries.filter((entry) => entry === C),
-        MISSING_LOCALLY,
+        MISSING_LOCALLY_MESSAGE,
       ),
       ...failedCopiesOf([B], 'full'),
     ]
@@ -77,7 +77,7 @@ test('replicator: ensure retries only failed entries, sooner when a node connect
   )
   stop.abort()
   assert.deepEqual(await ensured, [
-    ...failedCopiesOf([C], MISSING_LOCALLY),
+    ...failedCopiesOf([C], MISSING_LOCALLY_MESSAGE),
     ...failedCopiesOf([B], 'full'),
   ])
   assert.equal(replicator.state().waiting, 0)

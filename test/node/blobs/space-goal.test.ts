@@ -1,8 +1,8 @@
 /** A full node frees disk space by moving pinned blobs to store nodes. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { SpaceGoal } from '../../../src/node/blobs/space-goal.ts'
-import { pushRoute } from '../../../src/node/blobs/copy-routes.ts'
+import { DiskOffloadGoal } from '../../../src/node/blobs/space-goal.ts'
+import { uploadCopier } from '../../../src/node/blobs/copy-routes.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
 import { waitForStoreSpace } from '../../../src/node/blobs/wait-for-space.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
@@ -71,14 +71,14 @@ async function setUp(refusing: readonly string[]): Promise<Scene> {
     return 0
   }
   stack.use(
-    new SpaceGoal({
+    new DiskOffloadGoal({
       clock,
       log,
       store,
       replicator: stack.use(
         replicatorOn(
           clock,
-          pushRoute({ store, blobs: { push } }, async () => scene.stores),
+          uploadCopier({ store, blobs: { push } }, async () => scene.stores),
         ),
       ),
       onProblem(problem, isStuck) {

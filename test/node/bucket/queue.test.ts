@@ -1,13 +1,13 @@
 /** The root's queue of outputs for a bucket. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { BucketQueue } from '../../../src/node/coordinator/blobs/bucket-queue.ts'
+import { BucketUploadQueue } from '../../../src/node/coordinator/blobs/bucket-queue.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 
 const output = (at: number) => ({ kind: 'dir', digest: sha256(String(at)), size: 1 }) as const
 
 test('bucket queue: a cache hit requeues an output at most once an hour, and a rebuild at once', () => {
-  const queue = new BucketQueue(() => [output(0)].values())
+  const queue = new BucketUploadQueue(() => [output(0)].values())
   assert.equal(queue.take(0).length, 1)
   queue.add(output(0), 1_000)
   assert.equal(queue.size, 0)
@@ -18,7 +18,7 @@ test('bucket queue: a cache hit requeues an output at most once an hour, and a r
 })
 
 test('bucket queue: an unavailable output is dropped after seven tries', () => {
-  const queue = new BucketQueue(() => [output(0)].values())
+  const queue = new BucketUploadQueue(() => [output(0)].values())
   const lostCounts = [0, 1_000, 5_000, 21_000, 81_000, 141_000, 741_000].map((nowMs) => {
     const batch = queue.take(nowMs)
     assert.equal(batch.length, 1)
@@ -32,7 +32,7 @@ test('bucket queue: an unavailable output is dropped after seven tries', () => {
 test('bucket queue: outputs that overflow the queue are recovered from the known jobs', () => {
   const all = Array.from({ length: 100_010 }, (_, at) => output(at))
   let known: typeof all = []
-  const queue = new BucketQueue(() => known.values())
+  const queue = new BucketUploadQueue(() => known.values())
   queue.take(0)
   known = all.slice(-20)
   for (const entry of all) queue.add(entry, 0)

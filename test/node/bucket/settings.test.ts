@@ -6,7 +6,7 @@ import { test } from 'node:test'
 import { readKeyFile } from '../../../src/node/bucket/key-file.ts'
 import {
   bucketConfigOf,
-  bucketProblemOf,
+  findBucketConfigError,
   BucketSettings,
 } from '../../../src/node/config/bucket-settings.ts'
 import { temporaryDirectory } from '../../store/support.ts'
@@ -30,8 +30,11 @@ test('bucket settings: the base URL is derived from the bucket name and endpoint
 
 test('bucket settings: a bucket without a configured access key is rejected', () => {
   const settings = BucketSettings.parse({ url: 's3://abc' })
-  assert.match(bucketProblemOf(settings, {}) ?? '', /needs an access key: give --bucket-key-file/)
-  assert.equal(bucketProblemOf(settings, ENV), undefined)
+  assert.match(
+    findBucketConfigError(settings, {}) ?? '',
+    /needs an access key: give --bucket-key-file/,
+  )
+  assert.equal(findBucketConfigError(settings, ENV), undefined)
 })
 
 test('bucket settings: the first profile of a key file is used', async () => {

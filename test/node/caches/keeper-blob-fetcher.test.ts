@@ -6,7 +6,7 @@ import {
   type WantedOutput,
 } from '../../../src/node/caches/keeper-blob-fetcher.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
-import { asEntry, hasBytes } from '../../../src/store/incomplete-entries.ts'
+import { retainedToBlobEntry, isBlobEntry } from '../../../src/store/incomplete-entries.ts'
 import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import { bytesOf } from '../../contract/blob-store.ts'
 import { peerOf } from '../../scheduler/samples.ts'
@@ -26,7 +26,7 @@ test('keeper-blob-fetcher: copies never fill the store, and only outputs in use 
   const build = (): WantedOutput => {
     const bytes = bytesOf(100_000, atBuilder.size)
     atBuilder.set(sha256(bytes), bytes)
-    const entry = asEntry({ kind: 'file', digest: sha256(bytes), size: bytes.length })
+    const entry = retainedToBlobEntry({ kind: 'file', digest: sha256(bytes), size: bytes.length })
     return { entry, builder: builder.peerId, usedAtWallMs: clock.wallMs() }
   }
   const kept = new KeeperBlobFetcher({
@@ -39,7 +39,7 @@ test('keeper-blob-fetcher: copies never fill the store, and only outputs in use 
         recordsOf: async () => [builder],
       },
       async obtain(entries) {
-        for (const ref of entries.filter(hasBytes))
+        for (const ref of entries.filter(isBlobEntry))
           await store.put(atBuilder.get(ref.digest) ?? new Uint8Array(), ref)
         return { local: 0, peer: 0, mirror: 0 }
       },

@@ -1,7 +1,7 @@
 /** Tests how a keeper fetches the blobs of new cache entries: retries, restarts and periodic rechecks. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { KeeperGoal } from '../../../src/node/caches/keeper-goal.ts'
+import { KeeperBlobSync } from '../../../src/node/caches/keeper-goal.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { StepClock, turnOver } from '../../store/support.ts'
 import { replicatorOn } from '../../support/replicator.ts'
@@ -27,8 +27,8 @@ test('keeper-goal: a failed blob copy blocks no other and is retried after a res
     markOf: () => mark,
     setMark: async (_: string, position: number) => void (mark = position),
   }
-  const open = (): KeeperGoal =>
-    new KeeperGoal(
+  const open = (): KeeperBlobSync =>
+    new KeeperBlobSync(
       { clock, replicator, table, isKeeper: () => true, isPeerOffline: () => false, onChange() {} },
       {
         ...{ reason: 'output', mark: 'm', gatherMs: () => undefined },

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { readCommandLine } from '../../../src/node/config/command-line.ts'
-import { resolveConfig, type Resolution } from '../../../src/node/config/resolve-config.ts'
+import { resolveConfig, type ResolvedConfig } from '../../../src/node/config/resolve-config.ts'
 
-function resolved(text: string, argv: readonly string[] = []): Resolution {
+function resolved(text: string, argv: readonly string[] = []): ResolvedConfig {
   return resolveConfig(
     readCommandLine(argv),
     {},

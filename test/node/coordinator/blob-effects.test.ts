@@ -2,8 +2,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
-import { BlobEffects } from '../../../src/node/coordinator/blobs/blob-effects.ts'
-import { BlobCopier, type CopyCommand } from '../../../src/node/coordinator/blobs/blob-copier.ts'
+import { BlobEffectRunner } from '../../../src/node/coordinator/blobs/blob-effects.ts'
+import {
+  RemoteBlobCopier,
+  type CopyCommand,
+} from '../../../src/node/coordinator/blobs/blob-copier.ts'
 import type { Event } from '../../../src/scheduler/state/events.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
@@ -41,13 +44,13 @@ class Bench {
   /** The nodes that received a check. */
   readonly asked: string[] = []
   readonly recordOf = (peerId: string) => (this.connected.has(peerId) ? record(peerId) : undefined)
-  readonly effects = new BlobEffects({
+  readonly effects = new BlobEffectRunner({
     clock: this.clock,
     log,
     apply: (event) => this.events.push(event),
     recordOf: this.recordOf,
     replicator: replicatorOn(this.clock),
-    carrier: new BlobCopier({
+    carrier: new RemoteBlobCopier({
       recordOf: this.recordOf,
       providersOf: () => ['w2', 'away'],
       onCopied: (_, peerId) => this.copied.push(peerId),

@@ -1,7 +1,7 @@
 /** Shortened responses of the coordinator, for clients that do not display jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { eventsOf } from '../../../src/node/coordinator/driver/event-feed.ts'
+import { streamRequestEvents } from '../../../src/node/coordinator/driver/event-feed.ts'
 import { DryRun } from '../../../src/wire/api/api.ts'
 import { derivation } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
@@ -17,7 +17,10 @@ test('an event stream in brief mode has the request and end events, but no job e
     const deps = { driver: bench.owner, clock: bench.clock, ownerName: 'root', async turn() {} }
     const { signal } = new AbortController()
     const types: string[] = []
-    for await (const events of eventsOf(deps, bench.api.findRequest(id), { signal, isBrief }))
+    for await (const events of streamRequestEvents(deps, bench.api.findRequest(id), {
+      signal,
+      isBrief,
+    }))
       types.push(...events.map(({ type }) => type))
     return types.filter((type) => type !== 'notice')
   }

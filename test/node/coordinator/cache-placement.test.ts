@@ -1,7 +1,7 @@
 /** The root's choice of the nodes that keep named caches. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { StoredNode } from '../../../src/node/coordinator/caches/cache-registry.ts'
+import type { StoredCacheNode } from '../../../src/node/coordinator/caches/cache-registry.ts'
 import {
   FORGET_OFFLINE_NODE_MS,
   chooseCacheNodes,
@@ -24,14 +24,14 @@ function candidate(
 }
 
 const place = (
-  nodes: readonly StoredNode[],
+  nodes: readonly StoredCacheNode[],
   candidates: readonly CacheNodeCandidate[],
   nowWallMs = 0,
 ) =>
   chooseCacheNodes(nodes, new Map(candidates.map((one) => [one.record.peerId, one])), {
     nowWallMs,
   })
-const keepers = (nodes: readonly StoredNode[]) =>
+const keepers = (nodes: readonly StoredCacheNode[]) =>
   nodes
     .filter(({ isKeeper, goneAtWallMs }) => isKeeper && goneAtWallMs === undefined)
     .map(({ record }) => record.name)

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { MeshError } from '../../../src/base/errors.ts'
-import { CUT_OFF_MS } from '../../../src/node/coordinator/uplink/uplink-session.ts'
+import { PARENT_LOSS_TIMEOUT_MS } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { Status } from '../../../src/wire/api/api.ts'
 import { mesh, ownClient, startNode, type NodeHere } from '../nodes-here.ts'
 import { signerOf } from '../../wire/samples.ts'
@@ -35,7 +35,7 @@ test('cut-off: mesh root ls fails instead of listing the node as the only root',
   let aheadMs = 0
   const clock: Clock = { ...system, nowMs: () => system.nowMs() + aheadMs }
   const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE], clock })
-  aheadMs = CUT_OFF_MS
+  aheadMs = PARENT_LOSS_TIMEOUT_MS
   const env = { MESH_DATA: node.directory }
   assert.match(await mesh(env, 'jobs'), /this covers only alone/)
   await assert.rejects(mesh(env, 'root', 'ls'), { code: 'MESH0120' })

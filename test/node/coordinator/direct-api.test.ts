@@ -11,11 +11,11 @@ import { FEATURE_SLOTS } from '../../../src/wire/work/work-messages.ts'
 import { sessionId, slotJob } from '../../scheduler/direct-world.ts'
 import { derivation, environment, GIB, peerOf, requestWire } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
-import type { Driver } from '../../../src/node/coordinator/driver/driver.ts'
-import { resultEventsOf } from '../../../src/node/coordinator/driver/result-feed.ts'
+import type { SchedulerDriver } from '../../../src/node/coordinator/driver/driver.ts'
+import { streamJobResults } from '../../../src/node/coordinator/driver/result-feed.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 
-function attachWorker(driver: Driver, peerId: string): void {
+function attachWorker(driver: SchedulerDriver, peerId: string): void {
   driver.attach(
     { peerId, name: 'w', roles: ['worker'], addresses: [], http: null },
     { mesh: '0', protocols: [], features: [FEATURE_SLOTS] },
@@ -99,7 +99,7 @@ test('the older jobs of a long build are archived, and a new event stream still 
   await driver.applyDurably({ type: 'cancel', request: request.wire.id })
   const deps = { driver, clock: systemClock(), ownerName: 'root', turn: () => Promise.resolve() }
   const events = await Array.fromAsync(
-    resultEventsOf(deps, request, request.inParts, new AbortController().signal),
+    streamJobResults(deps, request, request.inParts, new AbortController().signal),
   )
   const results = events.flat().flatMap((event) => (event.type === 'results' ? event.results : []))
   assert.deepEqual(

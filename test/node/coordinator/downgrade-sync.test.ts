@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { downgradeSyncMessage } from '../../../src/node/coordinator/uplink/downgrade-sync.ts'
 import {
-  FEATURE_REFUSE,
-  FEATURE_TREE,
+  FEATURE_JOB_REFUSAL,
+  FEATURE_LEASE_RELAYING,
   FEATURE_VM,
   type SyncMessage,
 } from '../../../src/wire/work/work-messages.ts'
@@ -32,12 +32,15 @@ const told = (outcome: SyncMessage['finished'][number]['outcome']): SyncMessage 
 
 test('older parent: a refusal is sent as an infrastructure failure', () => {
   const refused = told({ kind: 'refused', scope: 'job', reason: 'no license', forMs: 1_000 })
-  assert.deepEqual(downgradeSyncMessage(refused, [FEATURE_TREE]).finished[0]?.outcome, {
+  assert.deepEqual(downgradeSyncMessage(refused, [FEATURE_LEASE_RELAYING]).finished[0]?.outcome, {
     kind: 'infrastructure',
     code: 'MESH0505',
     message: 'refused: no license',
   })
-  assert.equal(downgradeSyncMessage(refused, [FEATURE_TREE, FEATURE_REFUSE]), refused)
+  assert.equal(
+    downgradeSyncMessage(refused, [FEATURE_LEASE_RELAYING, FEATURE_JOB_REFUSAL]),
+    refused,
+  )
   const returned = told({ kind: 'returned', message: 'no room' })
   assert.equal(downgradeSyncMessage(returned, []).finished[0]?.outcome.kind, 'infrastructure')
   const cancelled = told({ kind: 'cancelled' })
@@ -54,7 +57,13 @@ test('older parent: VM environments and their offers are omitted', () => {
     environments: [guests, plain],
     bundle: { slots: 1, cpus: { total: 1, busy: 0 }, offers },
   }
-  const { environments, bundle } = downgradeSyncMessage(message, [FEATURE_TREE, FEATURE_REFUSE])
+  const { environments, bundle } = downgradeSyncMessage(message, [
+    FEATURE_LEASE_RELAYING,
+    FEATURE_JOB_REFUSAL,
+  ])
   assert.deepEqual([environments, bundle?.offers], [[plain], [{ ...offer, environment: 0 }]])
-  assert.equal(downgradeSyncMessage(message, [FEATURE_TREE, FEATURE_REFUSE, FEATURE_VM]), message)
+  assert.equal(
+    downgradeSyncMessage(message, [FEATURE_LEASE_RELAYING, FEATURE_JOB_REFUSAL, FEATURE_VM]),
+    message,
+  )
 })

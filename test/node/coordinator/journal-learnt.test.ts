@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
-import { snapshotOf } from '../../../src/scheduler/state/run-statistics.ts'
+import { snapshotRunStatistics } from '../../../src/scheduler/state/run-statistics.ts'
 import { State } from '../../../src/scheduler/state/state.ts'
 import { derivation } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
@@ -30,7 +30,7 @@ test('journal: estimates and usage survive the compaction of their records', asy
       await using journal = await openJournal({ directory })
       await journal.append(world.facts)
       // Drop every record but the epoch, so that only the snapshot remains of the builds.
-      await journal.compact(({ type }) => type === 'epoch', snapshotOf(before, wallMs))
+      await journal.compact(({ type }) => type === 'epoch', snapshotRunStatistics(before, wallMs))
       assert.equal(journal.length, 2)
       await journal.append([{ type: 'epoch', epoch: 2 }])
     }

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
-import { KnownNodes } from '../../../src/node/coordinator/journal/known-nodes.ts'
+import { KnownNodesFile } from '../../../src/node/coordinator/journal/known-nodes.ts'
 import { fileDocument } from '../../../src/node/state/documents.ts'
 import { World } from '../../scheduler/world.ts'
 
@@ -13,7 +13,7 @@ test('known nodes: last-seen times are coarse, so the file is not rewritten for 
   const directory = mkdtempSync(join(tmpdir(), 'mesh-known-'))
   t.after(() => rmSync(directory, { recursive: true }))
   const path = join(directory, 'nodes.json')
-  const known = new KnownNodes(fileDocument(directory, 'nodes.json'), pino({ level: 'silent' }))
+  const known = new KnownNodesFile(fileDocument(directory, 'nodes.json'), pino({ level: 'silent' }))
   const world = new World()
   const first = world.node('n1')
   const nodes = [first, world.node('n2')]

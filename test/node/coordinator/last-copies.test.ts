@@ -1,7 +1,10 @@
 /** Before a machine sleeps, outputs that only it has are copied away; otherwise it stays on. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { BlobCopier, type BlobCopierDeps } from '../../../src/node/coordinator/blobs/blob-copier.ts'
+import {
+  RemoteBlobCopier,
+  type RemoteBlobCopierDeps,
+} from '../../../src/node/coordinator/blobs/blob-copier.ts'
 import { saveLastCopies } from '../../../src/node/coordinator/blobs/last-copies.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../../src/wire/core/tree.ts'
@@ -28,7 +31,7 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
     [gone, [sleeper]],
   ])
   const carried: Entry[] = []
-  const deps: BlobCopierDeps &
+  const deps: RemoteBlobCopierDeps &
     Omit<Parameters<typeof saveLastCopies>[0], 'replicator' | 'carrier'> = {
     wanted: () => [lone, shared, lone, gone],
     stores: () => stores,
@@ -46,7 +49,7 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
     },
     onCopied: (entry, peerId) => held.set(entry, [...(held.get(entry) ?? []), record(peerId)]),
   }
-  const copying = { replicator: replicatorOn(new StepClock()), carrier: new BlobCopier(deps) }
+  const copying = { replicator: replicatorOn(new StepClock()), carrier: new RemoteBlobCopier(deps) }
   return { carried, why: () => saveLastCopies({ ...deps, ...copying }, sleeper, never) }
 }
 

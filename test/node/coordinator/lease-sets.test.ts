@@ -2,11 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { LeaseSets, neededEntries } from '../../../src/node/coordinator/blobs/lease-sets.ts'
+import {
+  BlobRetentionLeases,
+  blobsToRetain,
+} from '../../../src/node/coordinator/blobs/lease-sets.ts'
 import { keepBlobs } from '../../../src/node/blobs/keep-and-check.ts'
-import { Leases } from '../../../src/store/retention/leases.ts'
+import { BlobLeases } from '../../../src/store/retention/leases.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
-import { Call, KEEP_CHANGES_MAX } from '../../../src/wire/work/work-messages.ts'
+import { NodeRpcCall, RETENTION_CHANGES_MAX } from '../../../src/wire/work/work-messages.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { derivation, fileEntry, peerOf } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
@@ -20,13 +23,13 @@ class Mesh {
   readonly clock = new StepClock()
   readonly world = new World()
   readonly providers = new Map<Digest, string[]>()
-  readonly nodes = new Map<string, Leases>()
+  readonly nodes = new Map<string, BlobLeases>()
   calls = 0
   isReachable = true
-  readonly sets: LeaseSets
+  readonly sets: BlobRetentionLeases
 
   constructor() {
-    this.sets = new LeaseSets({
+    this.sets = new BlobRetentionLeases({
       clock: this.clock,
       log,
       state: this.world.scheduler.state,
@@ -35,7 +38,7 @@ class Mesh {
         this.calls += 1
         const leases = this.nodes.get(peerId)
         if (!this.isReachable || leases === undefined) throw new Error('not connected')
-        const arrived = decodeObject(Call, encodeObject(Call, keep), 'call')
+        const arrived = decodeObject(NodeRpcCall, encodeObject(NodeRpcCall, keep), 'call')
         assert(arrived.method === 'keep')
         return keepBlobs(leases, OWNER, arrived)
       },
@@ -43,8 +46,8 @@ class Mesh {
   }
 
   /** Starts or restarts a node, with no leases. */
-  start(name: string): Leases {
-    const leases = new Leases({ clock: this.clock, onAdded: () => undefined })
+  start(name: string): BlobLeases {
+    const leases = new BlobLeases({ clock: this.clock, onAdded: () => undefined })
     this.nodes.set(peerOf(name), leases)
     return leases
   }
@@ -87,7 +90,7 @@ test("lease-sets: blobs are retained in priority order: running jobs' inputs, re
   }
   output('done', 'old')
   output('r', 'a')
-  const order = [...neededEntries(world.scheduler.state)].map((entry) =>
+  const order = [...blobsToRetain(world.scheduler.state)].map((entry) =>
     entry.kind === 'symlink' ? '' : (names.get(entry.digest) ?? 'unknown'),
   )
   assert.deepEqual(
@@ -158,7 +161,7 @@ test('lease-sets: an unreachable node is sent its set of blobs to retain once it
 test('lease-sets: a large set of blobs to retain is sent in bounded messages, and each blob to at most two nodes', async () => {
   const mesh = new Mesh()
   for (const name of ['n1', 'n2', 'n3']) mesh.start(name)
-  const texts = Array.from({ length: KEEP_CHANGES_MAX + 100 }, (_, at) => `s${at}`)
+  const texts = Array.from({ length: RETENTION_CHANGES_MAX + 100 }, (_, at) => `s${at}`)
   for (const text of texts) mesh.provide(digestOf(text), 'n1', 'n2', 'n3')
   mesh.world.submit(
     'r',

@@ -5,13 +5,13 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Announcer } from '../../../src/gossip/announcer.ts'
-import { singleIndex } from '../../../src/gossip/directory.ts'
+import { singleIndexResolver } from '../../../src/gossip/directory.ts'
 import { BlobLookups } from '../../../src/gossip/blob-lookups.ts'
 import { SWARM_MEMBERSHIP_MS, SWARM_PEERS_MAX } from '../../../src/gossip/swarm-tracker.ts'
 import { openPeerLink, type PeerLink } from '../../../src/node/links/peer-link.ts'
 import { LocalBlobIndex } from '../../../src/node/coordinator/blobs/local-blob-index.ts'
 import {
-  AnnouncementAck,
+  BlobAnnouncementAck,
   ANNOUNCEMENT_TTL_MS,
   ANNOUNCEMENT_ITEMS_MAX,
 } from '../../../src/wire/core/announcement.ts'
@@ -22,7 +22,7 @@ import type { Entry } from '../../../src/wire/core/tree.ts'
 import {
   CallStatus,
   BlobLocations,
-  type Call,
+  type NodeRpcCall,
   type LocateBlobsRequest,
 } from '../../../src/wire/work/work-messages.ts'
 import { log, random, StepClock, turnOver } from '../../store/support.ts'
@@ -39,7 +39,7 @@ const peerIdOf = (at: number): string =>
     .padStart(44, 'B')
     .replaceAll(/\d/g, (digit) => 'CDEFGHJKLM'[Number(digit)] ?? 'Z')}`
 
-type Carry = Extract<Call, { method: 'pull' | 'push' }>
+type Carry = Extract<NodeRpcCall, { method: 'pull' | 'push' }>
 
 class Mesh {
   readonly clock = new StepClock()
@@ -155,7 +155,10 @@ class Mesh {
           handlers: () => ({
             async onCall(call, { signal }) {
               if (call.method === 'announce')
-                return encodeObject(AnnouncementAck, await locator.announce(call, peerId, signal))
+                return encodeObject(
+                  BlobAnnouncementAck,
+                  await locator.announce(call, peerId, signal),
+                )
               assert(call.method === 'locate')
               return encodeObject(BlobLocations, await locator.locate(call, peerId, signal))
             },
@@ -164,7 +167,7 @@ class Mesh {
       ),
     ])
     this.links.set(peerId, parent)
-    const directory = singleIndex(OWNER)
+    const directory = singleIndexResolver(OWNER)
     const finder = new BlobLookups({
       clock,
       log,
@@ -178,7 +181,7 @@ class Mesh {
       random,
       log,
       send: (_to, announcement, signal) =>
-        child.call({ method: 'announce', ...announcement }, AnnouncementAck, { signal }),
+        child.call({ method: 'announce', ...announcement }, BlobAnnouncementAck, { signal }),
     })
     announcer.use(directory)
     return { finder, announcer }

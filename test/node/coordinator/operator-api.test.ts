@@ -10,7 +10,7 @@ import {
   TopSnapshot,
   UndrainResponse,
 } from '../../../src/wire/api/api.ts'
-import { SlotsView } from '../../../src/wire/machines/slots.ts'
+import { CpuOverridesView } from '../../../src/wire/machines/slots.ts'
 import { forgetNodes } from '../../../src/node/coordinator/fleet/forget-nodes.ts'
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'
@@ -88,7 +88,7 @@ test('operator-api: CPU limits of nodes and jobs can be set, listed and cleared,
   bench.node('ci-1')
   await bench.submit('r', [derivation('a', { cpus: 1, cpusMax: 2 })])
   const order = { selector: ' ci-* ', cpus: 2, forMs: 60_000, reason: 'lunch' }
-  const set = await bench.call(SlotsView, 'POST', '/api/nodes/slots', order)
+  const set = await bench.call(CpuOverridesView, 'POST', '/api/nodes/slots', order)
   assert.deepEqual(
     set.nodes.map(({ selector, cpus, by, reason, nodes }) => [
       selector,
@@ -104,7 +104,7 @@ test('operator-api: CPU limits of nodes and jobs can be set, listed and cleared,
   const [row] = await bench.call(z.array(NodeView), 'GET', '/api/nodes')
   assert.deepEqual([row?.slots?.cpus, row?.slots?.reason], [2, 'lunch'])
   await bench.restart()
-  const all = await bench.call(SlotsView, 'GET', '/api/slots')
+  const all = await bench.call(CpuOverridesView, 'GET', '/api/slots')
   assert.deepEqual(
     [all.nodes[0]?.until, all.jobs.map(({ name, cpus, by }) => [name, cpus, by])],
     [set.nodes[0]?.until, [['a', 3, 'ann']]],
@@ -115,12 +115,15 @@ test('operator-api: CPU limits of nodes and jobs can be set, listed and cleared,
   assert.deepEqual(other.hints, ["mesh slots 'ci-*' auto"])
   const wider = await bench.problem('POST', '/api/nodes/slots', { selector: '*', cpus: null })
   assert.match(wider.detail, /"\*" itself; those of ci-1 are by "ci-\*"/)
-  await bench.call(SlotsView, 'POST', '/api/nodes/slots', { selector: 'ci-*', cpus: null })
+  await bench.call(CpuOverridesView, 'POST', '/api/nodes/slots', { selector: 'ci-*', cpus: null })
   await bench.call(JobView, 'POST', '/api/jobs/a/slots', { cpus: null })
   const none = { nodes: [], jobs: [] }
-  assert.deepEqual(await bench.call(SlotsView, 'GET', '/api/slots'), none)
+  assert.deepEqual(await bench.call(CpuOverridesView, 'GET', '/api/slots'), none)
   assert.deepEqual(
-    await bench.call(SlotsView, 'POST', '/api/nodes/slots', { selector: 'ci-*', cpus: null }),
+    await bench.call(CpuOverridesView, 'POST', '/api/nodes/slots', {
+      selector: 'ci-*',
+      cpus: null,
+    }),
     none,
     'set free twice is set free',
   )

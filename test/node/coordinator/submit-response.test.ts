@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { requestView } from '../../../src/scheduler/explain/views.ts'
 import { submitResponseOf } from '../../../src/node/coordinator/calls/submit-response.ts'
 import { encodeObject } from '../../../src/wire/codec/cbor.ts'
-import { SubmitResponse, REQUEST_TEXT_MAX } from '../../../src/wire/work/work-messages.ts'
+import { SubmitResponse, REQUEST_VIEW_CHARS_MAX } from '../../../src/wire/work/work-messages.ts'
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
 import { World } from '../../scheduler/world.ts'
 
@@ -17,7 +17,7 @@ test('coordinator response: a request view that is too long for the message is o
   const view = requestView(scheduler, request, 'root', { nowMs: 0, wallMs: 0, ownBlobBytes: 0 })
   const self = { name: 'root', peerId: peerOf('root') }
   assert.deepEqual(JSON.parse(submitResponseOf(self, view).request ?? ''), view)
-  const long = submitResponseOf(self, { ...view, notices: ['x'.repeat(REQUEST_TEXT_MAX)] })
+  const long = submitResponseOf(self, { ...view, notices: ['x'.repeat(REQUEST_VIEW_CHARS_MAX)] })
   assert.deepEqual(long, self)
   assert.notEqual(encodeObject(SubmitResponse, long).byteLength, 0)
 })

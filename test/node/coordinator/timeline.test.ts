@@ -3,7 +3,10 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../../bench/farm/pulling-nodes.ts'
 import { LoadHistory } from '../../../src/node/coordinator/driver/history.ts'
-import { Timeline, type History as HistoryView } from '../../../src/wire/work/timeline.ts'
+import {
+  Timeline,
+  type UtilizationHistory as HistoryView,
+} from '../../../src/wire/work/timeline.ts'
 import { derivation } from '../../scheduler/samples.ts'
 import { turnOver } from '../../store/support.ts'
 import { Bench } from '../owner-bench.ts'

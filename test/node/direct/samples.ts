@@ -9,8 +9,8 @@ import {
   type Derivation,
 } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { shapeOf } from '../../../src/wire/jobs/direct.ts'
-import { SLOT_VARIABLE } from '../../../src/wire/work/slot-leases.ts'
+import { slotKindOf } from '../../../src/wire/jobs/direct.ts'
+import { SLOT_TERMS_ENV_VAR } from '../../../src/wire/work/slot-leases.ts'
 import type { Lease } from '../../../src/wire/work/work-messages.ts'
 import { derivation, LINUX } from '../../scheduler/samples.ts'
 import { OWNER } from '../../wire/samples.ts'
@@ -33,11 +33,13 @@ export function job(
 export function slotLease(attempt: string, isolation: Lease['isolation']): Lease {
   const terms = {
     ...CALLER,
-    shape: shapeOf(job('any').derivation),
+    shape: slotKindOf(job('any').derivation),
     holder: OWNER.peerId,
     request: 'r-222222',
   }
-  const { resolved } = job('slot', 'exit 1', { env: { [SLOT_VARIABLE]: JSON.stringify(terms) } })
+  const { resolved } = job('slot', 'exit 1', {
+    env: { [SLOT_TERMS_ENV_VAR]: JSON.stringify(terms) },
+  })
   return {
     ...{ attempt, isolation, job: 'j-222222', name: 'slot', jobKey: jobKey(resolved), epoch: 1 },
     ...{ cpus: 1, memoryBytes: 0, diskBytes: 0, hints: [], peers: [], urls: [] },

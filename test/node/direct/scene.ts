@@ -5,7 +5,7 @@ import { acceptanceChecks } from '../../../src/build/host/acceptance-checks.ts'
 import { openMaterializedTrees } from '../../../src/build/inputs/materialized.ts'
 import { Worker, type WorkerCommands } from '../../../src/build/worker.ts'
 import { inlineFileWorkers } from '../../../src/files/threads/file-workers.ts'
-import { serveJobs } from '../../../src/node/direct/job-server.ts'
+import { serveDirectJobs } from '../../../src/node/direct/job-server.ts'
 import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
 import type { BlobStore } from '../../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
@@ -87,7 +87,7 @@ export async function openScene(checks: readonly string[] = []): Promise<Scene> 
     ...{ worker, stores, reports, located, state, order },
     connect(holder = OWNER.peerId) {
       const [near, far] = memoryChannels({ remotePeers: [BUILDER.peerId, holder] })
-      void serveJobs(
+      void serveDirectJobs(
         { clock, log, store, slots: worker.leased, isRevoked: () => state.isRevoked, onJob() {} },
         far,
       )

@@ -1,8 +1,8 @@
 /** The job stream: the blobs that it carries, faulty workers, and the route through a store node. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { InlineBlobs, SeenBlobs } from '../../../src/node/direct/inline-blobs.ts'
-import { outcomeOf } from '../../../src/node/direct/outcomes.ts'
+import { InlineBlobs, SentBlobTracker } from '../../../src/node/direct/inline-blobs.ts'
+import { outcomeFromWorkerResponse } from '../../../src/node/direct/outcomes.ts'
 import { acceptTunnel, openTunnel } from '../../../src/node/direct/tunnel.ts'
 import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
@@ -31,7 +31,7 @@ test('a compile job sends new trees and sources inline, but no system headers an
     return { kind: 'dir', ...(await store.put(encodeTree(listing))) }
   }
   const system = await dir({ usr: await dir({ 'stdio.h': await file('#system') }) })
-  const seen = new SeenBlobs()
+  const seen = new SentBlobTracker()
   const carried = async (source: string): Promise<string[]> => {
     const files = {
       'a.c': await file(source),
@@ -89,9 +89,13 @@ test('the result of another job or another node is refused', () => {
     omitted: [],
   }
   const asked = { name: 'a', key: RESULT.jobKey, worker: BUILDER.peerId }
-  assert.equal(outcomeOf(answer, asked).kind, 'built')
-  assert.throws(() => outcomeOf(answer, { ...asked, key: sha256('other') }), { code: 'MESH0210' })
-  assert.throws(() => outcomeOf(answer, { ...asked, worker: OWNER.peerId }), { code: 'MESH0210' })
+  assert.equal(outcomeFromWorkerResponse(answer, asked).kind, 'built')
+  assert.throws(() => outcomeFromWorkerResponse(answer, { ...asked, key: sha256('other') }), {
+    code: 'MESH0210',
+  })
+  assert.throws(() => outcomeFromWorkerResponse(answer, { ...asked, worker: OWNER.peerId }), {
+    code: 'MESH0210',
+  })
 })
 
 test('a tunnel authenticates both ends, encrypts its frames, and closes on a replayed frame', async () => {

@@ -7,7 +7,7 @@ import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
 import { ImageApi } from '../../../src/node/coordinator/fleet/image-api.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
-import { Images, type ImageJournalRecord } from '../../../src/scheduler/state/images.ts'
+import { ImageNameTable, type ImageJournalRecord } from '../../../src/scheduler/state/images.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { IMAGES_MAX, type PutImageRequest } from '../../../src/wire/images/images.ts'
 import { peerOf } from '../../scheduler/samples.ts'
@@ -32,7 +32,7 @@ const call = (body: unknown): Parameters<ImageApi['put']>[1] => ({
 
 /** An image API on an in-memory table, which collects its journal records. */
 class Names {
-  readonly images = new Images()
+  readonly images = new ImageNameTable()
   readonly facts: ImageJournalRecord[] = []
   changes = 0
   readonly api = new ImageApi({
@@ -153,7 +153,7 @@ test('image-api: replaying the journal gives the same names before and after com
             (fact.type === 'image-set' || fact.type === 'image-removed') &&
             names.images.needs(fact),
         )
-      const replayed = new Images()
+      const replayed = new ImageNameTable()
       let count = 0
       for await (const fact of journal.replay()) {
         count += 1

@@ -4,16 +4,19 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { after, test } from 'node:test'
-import { BlobCopier, type BlobCopierDeps } from '../../../src/node/coordinator/blobs/blob-copier.ts'
+import {
+  RemoteBlobCopier,
+  type RemoteBlobCopierDeps,
+} from '../../../src/node/coordinator/blobs/blob-copier.ts'
 import { syncImagePins } from '../../../src/node/coordinator/blobs/image-pins.ts'
 import { ImageReplicationGoal } from '../../../src/node/coordinator/blobs/image-goal.ts'
-import { Images } from '../../../src/scheduler/state/images.ts'
+import { ImageNameTable } from '../../../src/scheduler/state/images.ts'
 import { Pins } from '../../../src/store/retention/pins.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { blobOf } from '../../../src/wire/core/tree.ts'
-import { Call } from '../../../src/wire/work/work-messages.ts'
+import { NodeRpcCall } from '../../../src/wire/work/work-messages.ts'
 import { peerOf } from '../../scheduler/samples.ts'
 import { log, never, StepClock, turnOver } from '../../store/support.ts'
 import { replicatorOn } from '../../support/replicator.ts'
@@ -33,7 +36,7 @@ interface Store {
 /** A coordinator, and store nodes with on-disk pins. */
 class Mesh {
   readonly clock = new StepClock()
-  readonly images = new Images()
+  readonly images = new ImageNameTable()
   readonly stores = new Map<string, Store>()
   readonly providers = new Map<Digest, string[]>()
   copies = 0
@@ -46,7 +49,7 @@ class Mesh {
   keeper = this.open()
 
   open(): ImageReplicationGoal {
-    const holders: BlobCopierDeps = {
+    const holders: RemoteBlobCopierDeps = {
       recordOf: (peerId) => this.stores.get(peerId)?.record,
       providersOf: (digest) => this.providers.get(digest) ?? [],
       onCopied: (entry, peerId) => {
@@ -76,11 +79,11 @@ class Mesh {
       recordOf: holders.recordOf,
       onKept: holders.onCopied,
       replicator: this.replicator,
-      carrier: new BlobCopier(holders),
+      carrier: new RemoteBlobCopier(holders),
       hold: async (peerId, hold) => {
         const store = this.stores.get(peerId)
         if (store === undefined || !this.canHold) throw new Error('not connected')
-        const arrived = decodeObject(Call, encodeObject(Call, hold), 'call')
+        const arrived = decodeObject(NodeRpcCall, encodeObject(NodeRpcCall, hold), 'call')
         assert(arrived.method === 'images')
         return syncImagePins({ clock: this.clock, pins: store.pins }, arrived)
       },

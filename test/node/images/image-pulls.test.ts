@@ -12,11 +12,11 @@ import {
 } from '../../../src/node/coordinator/pulls/pulled-images.ts'
 import type { ImagePullSpec } from '../../../src/node/coordinator/pulls/puller.ts'
 import { resolveRegistryAccess } from '../../../src/node/coordinator/pulls/registry-access.ts'
-import { Images, type ImageJournalRecord } from '../../../src/scheduler/state/images.ts'
+import { ImageNameTable, type ImageJournalRecord } from '../../../src/scheduler/state/images.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import {
   obtainImage,
-  type ImageCalls,
+  type ImageApiClient,
   type PullState,
 } from '../../../src/wire/images/image-pull.ts'
 import { registryReferenceOf } from '../../../src/wire/images/image-reference.ts'
@@ -51,7 +51,7 @@ class Root {
   readonly clock = new StepClock()
   registry: () => Promise<string> = async () => 'one'
   pullCount = 0
-  readonly #images = new Images()
+  readonly #images = new ImageNameTable()
   readonly #naming = {
     images: this.#images,
     record: async (fact: ImageJournalRecord) => this.#images.evolve(fact),
@@ -167,7 +167,7 @@ test('image-pulls: an uploaded image is not pulled, and a client cannot replace 
 test('image-pulls: a name without a host starts no pull', async () => {
   const { api } = new Root()
   await api.put('tools', callOf(filesOf('mine')))
-  const calls: ImageCalls = {
+  const calls: ImageApiClient = {
     async ask(schema, path, body) {
       assert.equal(body, undefined)
       return schema.parse(api.find(decodeURIComponent(path.replace('/api/images/', ''))))

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { readCommandLine } from '../../../src/node/config/command-line.ts'
-import { resolveConfig, type Resolution } from '../../../src/node/config/resolve-config.ts'
+import { resolveConfig, type ResolvedConfig } from '../../../src/node/config/resolve-config.ts'
 
-const read = (text: string): Resolution =>
+const read = (text: string): ResolvedConfig =>
   resolveConfig(
     readCommandLine(['--config', '/etc/mesh/mesh.toml']),
     {},

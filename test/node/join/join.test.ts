@@ -10,7 +10,7 @@ import { joinAtStart } from '../../../src/node/program/join/join-at-start.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import {
   identityDirectory,
-  openNextIdentity,
+  openReplacementIdentity,
   readPeerId,
 } from '../../../src/node/process/identity.ts'
 import { openNodeDirectory } from '../../../src/node/process/node-directory.ts'
@@ -142,7 +142,10 @@ test('join: --new-key replaces the key and the membership atomically', async (t)
 
   // Simulate crashes after the certificate was issued: before the old key was replaced, and after.
   const token = await tokenFrom(t, root, ['store'])
-  const { peerId } = await openNextIdentity({ random: systemRandom() }, { directory: arm.data })
+  const { peerId } = await openReplacementIdentity(
+    { random: systemRandom() },
+    { directory: arm.data },
+  )
   assert.match(await arm.join(token, '--new-key'), /\njoined as store "arm-1-2" /)
   const [key = '', membership = ''] = await filesNow()
   assert.equal(await readPeerId(identity), peerId)

@@ -9,7 +9,7 @@ import { createLibp2p } from 'libp2p'
 import { pino } from 'pino'
 import { InboundPeerLimits } from '../../../src/node/links/inbound-peer-limits.ts'
 import { PacedMuxer } from '../../../src/node/links/paced-muxer.ts'
-import { TimeShares } from '../../../src/node/links/time-shares.ts'
+import { PeerTimeBudgets } from '../../../src/node/links/time-shares.ts'
 import { StepClock, turnOver } from '../../store/support.ts'
 import { host, PROTOCOL, until } from '../hosts.ts'
 import { politeNoise } from '../polite-noise.ts'
@@ -74,7 +74,7 @@ test('inbound-peer-limits: connections from a dial loop are delayed, then admitt
 test('paced-muxer: input from a peer over its time budget is throttled without loss', async () => {
   const clock = new StepClock()
   let workedMs = 0
-  const shares = new TimeShares(
+  const shares = new PeerTimeBudgets(
     { clock, exactMs: () => workedMs, threadMs: () => workedMs },
     { perSecond: 1000, burst: 10 },
   )
@@ -132,7 +132,7 @@ test('paced-muxer: input from a peer over its time budget is throttled without l
 
 test('paced-muxer: a peer that sends but never reads is disconnected', async () => {
   const clock = new StepClock()
-  const shares = new TimeShares(
+  const shares = new PeerTimeBudgets(
     { clock, exactMs: () => 0, threadMs: () => 0 },
     { perSecond: 1, burst: 1 },
   )

@@ -4,7 +4,7 @@ import type { NetworkInterfaceInfo } from 'node:os'
 import { test } from 'node:test'
 import {
   externalAddressesOf,
-  hostsOf,
+  reachableHostsOf,
   parseDefaultRoutes,
 } from '../../../src/node/links/own-hosts.ts'
 import {
@@ -28,12 +28,12 @@ const INTERFACES = {
 }
 
 test("own-hosts: loopback and link-local addresses are omitted, and the default route's comes first", () => {
-  assert.deepEqual(hostsOf({ interfaces: INTERFACES, defaults: ['eth0'] }), [
+  assert.deepEqual(reachableHostsOf({ interfaces: INTERFACES, defaults: ['eth0'] }), [
     '192.0.2.7',
     '172.17.0.1',
     '2001:db8::7',
   ])
-  assert.deepEqual(hostsOf({ interfaces: { lo: INTERFACES.lo }, defaults: [] }), [])
+  assert.deepEqual(reachableHostsOf({ interfaces: { lo: INTERFACES.lo }, defaults: [] }), [])
 })
 
 test('own-hosts: default routes are parsed from /proc and sorted by metric', () => {

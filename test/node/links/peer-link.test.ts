@@ -13,8 +13,8 @@ import { WORK_FRAME_BYTES_MAX, type FrameChannel } from '../../../src/wire/codec
 import {
   ApiResponse,
   WorkMessage,
-  type Call,
-  type DesiredMessage,
+  type NodeRpcCall,
+  type DesiredStateMessage,
   type HelloMessage,
   type SyncMessage,
 } from '../../../src/wire/work/work-messages.ts'
@@ -27,7 +27,7 @@ const CHILD = `12D3KooW${'A'.repeat(44)}`
 const PARENT = `12D3KooW${'B'.repeat(44)}`
 
 const PROOF = new Uint8Array(8)
-const EVENTS: Call = { method: 'events', request: 'r-aaaaaa', proof: PROOF, hops: 0 }
+const EVENTS: NodeRpcCall = { method: 'events', request: 'r-aaaaaa', proof: PROOF, hops: 0 }
 const REFUSE: LinkHandlers = {
   onCall: () => Promise.reject(new MeshError('MESH0603', 'not here', { hints: ['elsewhere'] })),
 }
@@ -92,7 +92,7 @@ function sync(seq: number): SyncMessage {
   }
 }
 
-function desired(seq: number): DesiredMessage {
+function desired(seq: number): DesiredStateMessage {
   return {
     type: 'desired',
     seq,
@@ -253,7 +253,7 @@ test('peer-link: a call returns its response, or an error with code, message and
       },
     },
   })
-  const call: Call = {
+  const call: NodeRpcCall = {
     method: 'api',
     verb: 'GET',
     path: '/api/jobs',
@@ -478,7 +478,14 @@ test('peer-link: an answer too large for a frame fails its call only', async () 
   })
   const error = await failure(child.call(EVENTS, ApiResponse, { signal: never }))
   assert.equal(error.code, 'MESH0211')
-  const api: Call = { method: 'api', verb: 'GET', path: '/', body: '', proof: PROOF, hops: 0 }
+  const api: NodeRpcCall = {
+    method: 'api',
+    verb: 'GET',
+    path: '/',
+    body: '',
+    proof: PROOF,
+    hops: 0,
+  }
   assert.equal((await child.call(api, ApiResponse, { signal: never })).body, 'ok')
 })
 

@@ -1,7 +1,7 @@
 /** Only peers that exceed their share of the main thread's time are delayed. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { TimeShares } from '../../../src/node/links/time-shares.ts'
+import { PeerTimeBudgets } from '../../../src/node/links/time-shares.ts'
 import { StepClock, turnOver } from '../../store/support.ts'
 
 const SHARE = { perSecond: 250, burst: 100 }
@@ -11,7 +11,7 @@ function open(weightOf?: (key: string) => number) {
   const clock = new StepClock()
   let workedMs = 0
   let stoodMs = 0
-  const shares = new TimeShares(
+  const shares = new PeerTimeBudgets(
     { clock, exactMs: () => workedMs + stoodMs, threadMs: () => workedMs },
     SHARE,
     weightOf,

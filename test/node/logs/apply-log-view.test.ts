@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { systemClock } from '../../../src/base/clock.ts'
-import { LineSearches, type LineSearch } from '../../../src/node/logs/line-search.ts'
-import { applyLogView, type ViewDeps } from '../../../src/node/logs/apply-log-view.ts'
+import { LineSearchPool, type LineSearch } from '../../../src/node/logs/line-search.ts'
+import { applyLogView, type LogFilterDeps } from '../../../src/node/logs/apply-log-view.ts'
 import {
   encodeLogRecord,
   LogDecoder,
@@ -15,16 +15,16 @@ import type { LogView } from '../../../src/wire/logs/log-view.ts'
 import { ManualClock } from '../manual-clock.ts'
 
 const clock = systemClock()
-const searches = new LineSearches({ clock })
+const searches = new LineSearchPool({ clock })
 const deps = { searches, nowMs: () => clock.nowMs() }
 /** Searches with a stopped clock, so that they never time out on a slow machine. */
-const patient: ViewDeps = {
-  searches: new LineSearches({ clock: new ManualClock() }),
+const patient: LogFilterDeps = {
+  searches: new LineSearchPool({ clock: new ManualClock() }),
   nowMs: () => 0,
 }
 
 /** Searches on the main thread, for patterns that are known to be harmless. */
-const here: ViewDeps = {
+const here: LogFilterDeps = {
   nowMs: () => 0,
   searches: {
     async open({ source, flags }) {
@@ -71,7 +71,7 @@ async function see(
     pieceBytes?: number
     offsetBytes?: number
     sizeBytes?: number
-    use?: ViewDeps
+    use?: LogFilterDeps
   } = {},
 ): Promise<Seen> {
   const decoder = new LogDecoder()
@@ -180,7 +180,7 @@ test('apply-log-view: a search with too many matches stops with an offset to res
 })
 
 test('apply-log-view: searches queue for a thread, and are rejected when the queue is full', async () => {
-  const few = new LineSearches({ clock })
+  const few = new LineSearchPool({ clock })
   const begin = (reader: string): Promise<LineSearch> =>
     few.open({ source: 'x', flags: '' }, reader)
   const open = await Promise.all(['ann', 'ann', 'bob', 'eve'].map(begin))
@@ -191,7 +191,7 @@ test('apply-log-view: searches queue for a thread, and are rejected when the que
 })
 
 test("apply-log-view: one user's flood of searches does not starve another user", async () => {
-  const few = new LineSearches({ clock })
+  const few = new LineSearchPool({ clock })
   const begin = (reader: string): Promise<LineSearch> =>
     few.open({ source: 'x', flags: '' }, reader)
   const [first, ...others] = await Promise.all([1, 2, 3, 4].map(() => begin('mallory')))

@@ -1,7 +1,7 @@
 /** The last lines of a long log are found from its end, whatever the build has printed. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { firstRecordBoundary, tailStart } from '../../../src/node/logs/tail-start.ts'
+import { firstRecordBoundary, findTailOffset } from '../../../src/node/logs/tail-start.ts'
 import { encodeLogRecord, type LogStream } from '../../../src/wire/logs/log-record.ts'
 
 const record = (text: string | Uint8Array, stream: LogStream = 'stdout'): Buffer =>
@@ -16,7 +16,7 @@ async function startOf(log: Buffer, tail: number): Promise<{ start: number; read
     return log.subarray(from, from + length)
   }
   const options = { view: { tail }, offsetBytes: 0, sizeBytes: log.byteLength }
-  return { start: await tailStart(readAt, options), readBytes }
+  return { start: await findTailOffset(readAt, options), readBytes }
 }
 
 const boundariesOf = (records: readonly Buffer[]): Set<number> => {

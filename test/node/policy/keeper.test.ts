@@ -4,8 +4,8 @@ import { test } from 'node:test'
 import { pino } from 'pino'
 import { PolicyController, SAMPLE_MS } from '../../../src/node/worker/policy-controller.ts'
 import type { PolicySettings } from '../../../src/node/config/policy.ts'
-import { EMPTY_READING, type MachineReading } from '../../../src/node/config/reading.ts'
-import { localTimeIn } from '../../../src/base/week-hours.ts'
+import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../../../src/node/config/reading.ts'
+import { localTimeConverter } from '../../../src/base/week-hours.ts'
 import { ManualClock } from '../manual-clock.ts'
 
 const DEDICATED: PolicySettings = {
@@ -14,9 +14,9 @@ const DEDICATED: PolicySettings = {
   windows: [],
 }
 const IDLE: PolicySettings = { ...DEDICATED, name: 'when-idle' }
-const NOBODY: MachineReading = { ...EMPTY_READING, presence: { kind: 'nobody' } }
-const ANN: MachineReading = {
-  ...EMPTY_READING,
+const NOBODY: MachineLoadSample = { ...EMPTY_LOAD_SAMPLE, presence: { kind: 'nobody' } }
+const ANN: MachineLoadSample = {
+  ...EMPTY_LOAD_SAMPLE,
   presence: { kind: 'somebody', who: 'ann', where: 'tty2', idleMs: 4000 },
 }
 const HOUR = 3_600_000
@@ -39,7 +39,7 @@ class Kept implements Disposable {
           return Promise.resolve(this.reading)
         },
         machine: () => ({ cpus: this.cpusOfMachine, memoryBytes: 1024 }),
-        localTimeOf: localTimeIn('UTC'),
+        localTimeOf: localTimeConverter('UTC'),
         onChange: () => (this.changes += 1),
       },
       settings,

@@ -2,7 +2,10 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { sharesOf, LocalBuildCpuPool } from '../../../src/node/worker/local-build-cpus.ts'
+import {
+  divideCpusAmongBuilds,
+  LocalBuildCpuPool,
+} from '../../../src/node/worker/local-build-cpus.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 
 test('local builds: CPUs are reserved until the build ends', () => {
@@ -49,7 +52,7 @@ test('local builds: the shares fit the available CPUs, but each gets at least on
       fc.nat(8),
       fc.array(fc.integer({ min: 1, max: 16 }), { maxLength: 10 }),
       (slots, builds, wanted) => {
-        const shares = sharesOf(slots, builds, wanted)
+        const shares = divideCpusAmongBuilds(slots, builds, wanted)
         const sum = shares.reduce((total, cpus) => total + cpus, 0)
         assert.ok(sum <= Math.max(wanted.length, slots - builds))
         for (const [at, cpus] of shares.entries()) assert.ok(cpus >= 1 && cpus <= (wanted[at] ?? 0))

@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { readCommandLine } from '../../../src/node/config/command-line.ts'
-import { resolveConfig, type Resolution } from '../../../src/node/config/resolve-config.ts'
-import { parseClock, parseDays } from '../../../src/base/week-hours.ts'
+import { resolveConfig, type ResolvedConfig } from '../../../src/node/config/resolve-config.ts'
+import { parseTimeOfDay, parseDays } from '../../../src/base/week-hours.ts'
 import { formatPolicyToml } from '../../../src/node/config/policy-settings.ts'
 
-function resolved(text: string, argv: readonly string[] = []): Resolution {
+function resolved(text: string, argv: readonly string[] = []): ResolvedConfig {
   return resolveConfig(
     readCommandLine(argv),
     {},
@@ -136,10 +136,19 @@ test('policy settings: days and times are accepted in common notations', () => {
   assert.deepEqual(parseDays('wed, weekend'), [2, 5, 6])
   for (const text of ['', 'mon-', 'moon', 'mon-fri-sun', 'workdays'])
     assert.equal(parseDays(text), undefined, text)
-  assert.deepEqual([parseClock('00:00'), parseClock('24:00'), parseClock('09:05')], [0, 1440, 545])
-  assert.deepEqual([parseClock('9:00'), parseClock('09:00:00.000')], [540, 540])
-  assert.deepEqual([parseClock('9'), parseClock('9am'), parseClock('12:30 AM')], [540, 540, 30])
-  assert.deepEqual([parseClock('12pm'), parseClock('6 pm'), parseClock('24')], [720, 1080, 1440])
+  assert.deepEqual(
+    [parseTimeOfDay('00:00'), parseTimeOfDay('24:00'), parseTimeOfDay('09:05')],
+    [0, 1440, 545],
+  )
+  assert.deepEqual([parseTimeOfDay('9:00'), parseTimeOfDay('09:00:00.000')], [540, 540])
+  assert.deepEqual(
+    [parseTimeOfDay('9'), parseTimeOfDay('9am'), parseTimeOfDay('12:30 AM')],
+    [540, 540, 30],
+  )
+  assert.deepEqual(
+    [parseTimeOfDay('12pm'), parseTimeOfDay('6 pm'), parseTimeOfDay('24')],
+    [720, 1080, 1440],
+  )
   for (const text of ['25', '09:60', '24:01', '09:00:30', '', '13pm', '0am', '9:0'])
-    assert.equal(parseClock(text), undefined, text)
+    assert.equal(parseTimeOfDay(text), undefined, text)
 })

@@ -3,28 +3,28 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import {
-  LOWER_DELAY_MS,
+  CPU_DECREASE_DELAY_MS,
   INITIAL_POLICY_STATE,
-  POLICIES,
-  evaluatePolicy,
-  RAISE_DELAY_MS,
-  type PolicyDecision,
+  WORKER_POLICIES,
+  evaluateWorkerPolicy,
+  CPU_INCREASE_DELAY_MS,
+  type WorkerPolicyDecision,
   type CpuOverride,
   type PolicySettings,
-  type PolicyState,
+  type WorkerPolicyState,
 } from '../../../src/node/config/policy.ts'
 import {
-  EMPTY_READING,
+  EMPTY_LOAD_SAMPLE,
   type UserPresence,
-  type MachineReading,
+  type MachineLoadSample,
 } from '../../../src/node/config/reading.ts'
 import type { LocalTime } from '../../../src/base/week-hours.ts'
 
 const GIB = 1024 ** 3
 const MACHINE = { cpus: 16, memoryBytes: 32 * GIB }
 const MONDAY_NOON: LocalTime = { day: 0, minute: 720 }
-const QUIET: MachineReading = {
-  ...EMPTY_READING,
+const QUIET: MachineLoadSample = {
+  ...EMPTY_LOAD_SAMPLE,
   presence: { kind: 'nobody' },
   cpus: 16,
   foreignCpus: 0,
@@ -52,7 +52,7 @@ function settings(more: Partial<PolicySettings> = {}): PolicySettings {
 class Looked {
   readonly settings: PolicySettings
   nowMs = 0
-  state: PolicyState = INITIAL_POLICY_STATE
+  state: WorkerPolicyState = INITIAL_POLICY_STATE
   override: CpuOverride | undefined
   localTime = MONDAY_NOON
 
@@ -60,7 +60,7 @@ class Looked {
     this.settings = of
   }
 
-  see(more: Partial<MachineReading> = {}, forMs = 0): PolicyDecision {
+  see(more: Partial<MachineLoadSample> = {}, forMs = 0): WorkerPolicyDecision {
     let decision = this.#step(more)
     for (let leftMs = forMs; leftMs > 0; leftMs -= 2000) {
       this.nowMs += 2000
@@ -69,8 +69,8 @@ class Looked {
     return decision
   }
 
-  #step(more: Partial<MachineReading>): PolicyDecision {
-    const { state, decision } = evaluatePolicy(this.state, {
+  #step(more: Partial<MachineLoadSample>): WorkerPolicyDecision {
+    const { state, decision } = evaluateWorkerPolicy(this.state, {
       settings: this.settings,
       machine: MACHINE,
       reading: { ...QUIET, ...more },
@@ -223,7 +223,7 @@ const seen = fc.record({
 test("policy: for any readings, CPUs and memory stay between 0 and the machine's size", () => {
   fc.assert(
     fc.property(
-      fc.constantFrom(...POLICIES),
+      fc.constantFrom(...WORKER_POLICIES),
       fc.nat(32),
       fc.array(seen, { maxLength: 40 }),
       fc.option(fc.nat(64), { nil: undefined }),
@@ -256,7 +256,7 @@ test('policy: for any load, changes of the CPU count are rate-limited', () => {
           if (cpus !== before) {
             const tookMs = looked.nowMs - changedAtMs
             assert.ok(
-              tookMs >= (cpus > before ? RAISE_DELAY_MS : LOWER_DELAY_MS),
+              tookMs >= (cpus > before ? CPU_INCREASE_DELAY_MS : CPU_DECREASE_DELAY_MS),
               `${before} → ${cpus} in ${tookMs} ms`,
             )
             changedAtMs = looked.nowMs

@@ -6,11 +6,11 @@ import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { isOnBattery } from '../../../src/node/worker/sensors/battery.ts'
-import { ForeignCpu } from '../../../src/node/worker/sensors/cpu-time.ts'
+import { NonMeshCpuMeter } from '../../../src/node/worker/sensors/cpu-time.ts'
 import { MachineFiles } from '../../../src/node/worker/sensors/machine-files.ts'
-import { memoryForBuilds, memoryStall } from '../../../src/node/worker/sensors/memory.ts'
+import { memoryForBuilds, readMemoryPressure } from '../../../src/node/worker/sensors/memory.ts'
 import { pageBytes, processTreeUsage } from '../../../src/node/worker/sensors/own-processes.ts'
-import { readPresence } from '../../../src/node/worker/sensors/presence.ts'
+import { readUserPresence } from '../../../src/node/worker/sensors/presence.ts'
 import { openSensors } from '../../../src/node/worker/sensors/sensors.ts'
 import type { LogindQuery } from '../../../src/node/worker/sensors/sessions.ts'
 import type { UserPresence } from '../../../src/node/config/reading.ts'
@@ -26,7 +26,7 @@ async function presenceAt(
 ): Promise<{ presence: UserPresence; missing: string[] }> {
   const missing: string[] = []
   const files = new MachineFiles(machine.root)
-  return { presence: await readPresence({ files, ask }, NOW, missing), missing }
+  return { presence: await readUserPresence({ files, ask }, NOW, missing), missing }
 }
 
 test("presence: reports the most recently used terminal and its session's user", async () => {
@@ -122,7 +122,7 @@ const stat = (busy: number): string =>
 
 test("other CPU load: equals the machine's CPU use minus that of mesh's own processes", () => {
   using machine = new FakeMachine()
-  const foreign = new ForeignCpu(new MachineFiles(machine.root))
+  const foreign = new NonMeshCpuMeter(new MachineFiles(machine.root))
   const missing: string[] = []
   const own = (ticks: number, other?: number): Map<number, number> =>
     new Map([[1, ticks], ...(other === undefined ? [] : [[2, other] satisfies [number, number]])])
@@ -208,11 +208,11 @@ test('memory: builds may use the available memory plus their own, minus a reserv
     'proc/pressure/memory',
     'some avg10=50.00 avg60=0 avg300=0 total=1\nfull avg10=12.50 avg60=0.00 avg300=0.00 total=9\n',
   )
-  assert.equal(memoryStall(files, missing), 0.125)
+  assert.equal(readMemoryPressure(files, missing), 0.125)
   assert.deepEqual(missing, [])
   machine.remove('proc')
   assert.equal(memoryForBuilds(files, 0, missing), undefined)
-  assert.equal(memoryStall(files, missing), undefined)
+  assert.equal(readMemoryPressure(files, missing), undefined)
   assert.equal(missing.length, 2)
 })
 

@@ -1,13 +1,13 @@
 /** Dividing a machine among mesh builds, local builds and its interactive user. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { PolicyWire } from '../../../src/wire/machines/policy.ts'
-import type { PolicyDecision } from '../../../src/node/config/policy.ts'
+import type { SharingPolicyWire } from '../../../src/wire/machines/policy.ts'
+import type { WorkerPolicyDecision } from '../../../src/node/config/policy.ts'
 import { LocalBuildCpuPool } from '../../../src/node/worker/local-build-cpus.ts'
-import { Slots } from '../../../src/node/worker/slots.ts'
+import { WorkerCpuDivider } from '../../../src/node/worker/slots.ts'
 
 class Machine {
-  decision: PolicyDecision = {
+  decision: WorkerPolicyDecision = {
     policy: 'when-idle',
     cpus: 8,
     memoryBytes: 1024,
@@ -19,10 +19,10 @@ class Machine {
   told: number | undefined
   buildCount = 0
   changes = 0
-  readonly slots: Slots
+  readonly slots: WorkerCpuDivider
 
   constructor() {
-    this.slots = new Slots({
+    this.slots = new WorkerCpuDivider({
       keeper: this,
       takers: this.takers,
       capacity: () => ({ cpus: 8, memoryBytes: 1024, diskBytes: 1024 }),
@@ -31,7 +31,7 @@ class Machine {
     })
   }
 
-  get note(): PolicyWire {
+  get note(): SharingPolicyWire {
     const { policy: name, cpus, reason } = this.decision
     return { name, cpus, of: 8, wholeMemoryBytes: 1024, reason }
   }
@@ -40,7 +40,7 @@ class Machine {
     this.told = slots
   }
 
-  decide(more: Partial<PolicyDecision>): void {
+  decide(more: Partial<WorkerPolicyDecision>): void {
     this.decision = { ...this.decision, ...more }
     this.slots.refresh()
   }

@@ -11,7 +11,7 @@ import { test } from 'node:test'
 import { promisify } from 'node:util'
 import { execFile } from 'node:child_process'
 import { systemClock } from '../../../src/base/clock.ts'
-import { cpioOf, fileEntry, MODE } from '../../../src/formats/cpio.ts'
+import { cpioOf, fileEntry, CPIO_FILE_MODES } from '../../../src/formats/cpio.ts'
 import { encodePxeReply, parsePxeRequest } from '../../../src/node/power/boot/dhcp.ts'
 import { TftpServer } from '../../../src/node/power/boot/tftp.ts'
 import { freePort, until } from '../../e2e/meshes.ts'
@@ -104,10 +104,10 @@ test('boot: cpio unpacks the generated archive', { skip: lacks('/bin/busybox') }
   t.after(() => rmSync(directory, { recursive: true }))
   const parts: Uint8Array[] = []
   const entries = [
-    { path: 'a', mode: MODE.directory, sizeBytes: 0, content: [] },
-    fileEntry('a/program', Buffer.from('#!/bin/sh\n'), MODE.program),
+    { path: 'a', mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] },
+    fileEntry('a/program', Buffer.from('#!/bin/sh\n'), CPIO_FILE_MODES.program),
     fileEntry('a/odd', Buffer.from('12345')),
-    fileEntry('link', Buffer.from('a/odd'), MODE.link),
+    fileEntry('link', Buffer.from('a/odd'), CPIO_FILE_MODES.link),
   ]
   for await (const part of cpioOf(entries)) parts.push(part)
   writeFileSync(join(directory, 'archive'), Buffer.concat(parts))

@@ -1,47 +1,54 @@
 /** Tests of parsing power addresses. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { parsePower, controllerKeyOf } from '../../../src/node/power/power-address.ts'
+import { parsePowerAddress, controllerKeyOf } from '../../../src/node/power/power-address.ts'
 
 test('power-address: parses the common formats', () => {
-  assert.deepEqual(parsePower('ipmi:10.0.0.7'), { kind: 'ipmi', host: '10.0.0.7', port: 623 })
-  assert.deepEqual(parsePower('ipmi:[fe80::1]:6230'), {
+  assert.deepEqual(parsePowerAddress('ipmi:10.0.0.7'), {
+    kind: 'ipmi',
+    host: '10.0.0.7',
+    port: 623,
+  })
+  assert.deepEqual(parsePowerAddress('ipmi:[fe80::1]:6230'), {
     kind: 'ipmi',
     host: '[fe80::1]',
     port: 6230,
   })
   for (const mac of ['52:54:00:AB:cd:ef', '52-54-00-ab-cd-ef', '5254.00ab.cdef', '525400abcdef'])
-    assert.deepEqual(parsePower(`wol:${mac}`), {
+    assert.deepEqual(parsePowerAddress(`wol:${mac}`), {
       ...{ kind: 'wol', mac: '52:54:00:ab:cd:ef', host: '255.255.255.255', port: 9 },
     })
-  assert.deepEqual(parsePower('virsh:builder-1'), {
+  assert.deepEqual(parsePowerAddress('virsh:builder-1'), {
     ...{ kind: 'virsh', uri: 'qemu:///system', domain: 'builder-1' },
   })
-  assert.deepEqual(parsePower('virsh:qemu+ssh://lab/system#b'), {
+  assert.deepEqual(parsePowerAddress('virsh:qemu+ssh://lab/system#b'), {
     ...{ kind: 'virsh', uri: 'qemu+ssh://lab/system', domain: 'b' },
   })
-  assert.deepEqual(parsePower('fence:fence_apc@pdu'), {
+  assert.deepEqual(parsePowerAddress('fence:fence_apc@pdu'), {
     ...{ kind: 'fence', agent: 'apc', host: 'pdu', port: undefined, options: {} },
   })
-  assert.deepEqual(parsePower('fence:ipmilan@bmc:6230?lanplus=1&cipher=3'), {
+  assert.deepEqual(parsePowerAddress('fence:ipmilan@bmc:6230?lanplus=1&cipher=3'), {
     ...{ kind: 'fence', agent: 'ipmilan', host: 'bmc', port: 6230 },
     options: { lanplus: '1', cipher: '3' },
   })
-  assert.deepEqual(parsePower('redfish:bmc.lan'), {
+  assert.deepEqual(parsePowerAddress('redfish:bmc.lan'), {
     ...{ kind: 'redfish', url: 'https://bmc.lan/', pin: undefined },
   })
   const pin = 'AB:'.repeat(31)
-  assert.deepEqual(parsePower(`redfish:https://bmc.lan#${pin}AB`), {
+  assert.deepEqual(parsePowerAddress(`redfish:https://bmc.lan#${pin}AB`), {
     ...{ kind: 'redfish', url: 'https://bmc.lan/', pin: 'ab'.repeat(32) },
   })
 })
 
 test('power-address: addresses on the same power strip map to the same device', () => {
   assert.equal(
-    controllerKeyOf(parsePower('fence:apc@pdu')),
-    controllerKeyOf(parsePower('fence:apc_snmp@pdu')),
+    controllerKeyOf(parsePowerAddress('fence:apc@pdu')),
+    controllerKeyOf(parsePowerAddress('fence:apc_snmp@pdu')),
   )
-  assert.notEqual(controllerKeyOf(parsePower('ipmi:a')), controllerKeyOf(parsePower('ipmi:b')))
+  assert.notEqual(
+    controllerKeyOf(parsePowerAddress('ipmi:a')),
+    controllerKeyOf(parsePowerAddress('ipmi:b')),
+  )
 })
 
 test('power-address: rejects text that could inject an option or a command', () => {
@@ -51,5 +58,5 @@ test('power-address: rejects text that could inject an option or a command', () 
     ...['fence:apc@pdu?ssh_path=/x', 'fence:apc@pdu?password_script=x', 'fence:apc@pdu?ip=other'],
     ...['redfish:http://bmc.lan', 'redfish:https://u:p@bmc.lan', 'redfish:https://bmc#12', 'smoke'],
   ])
-    assert.throws(() => parsePower(text), { code: 'MESH0002' }, text)
+    assert.throws(() => parsePowerAddress(text), { code: 'MESH0002' }, text)
 })

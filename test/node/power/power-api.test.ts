@@ -8,8 +8,8 @@ import { ImageView } from '../../../src/wire/images/images.ts'
 import {
   MachineView,
   PowerView,
-  PowerWork,
-  ScaleView,
+  PowerPollResponse,
+  AutoscaleView,
 } from '../../../src/wire/machines/machines.ts'
 import { makeBoxKeys } from '../../../src/wire/trust/sealed-box.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
@@ -41,7 +41,7 @@ async function work(
     tags: [],
   })
   assert.equal(answer.status, 200, answer.body)
-  return PowerWork.parse(JSON.parse(answer.body)).tasks
+  return PowerPollResponse.parse(JSON.parse(answer.body)).tasks
 }
 
 const machines = (bench: Bench) => bench.call(z.array(MachineView), 'GET', '/api/machines')
@@ -146,7 +146,7 @@ test('power: jobs wake no further machine while one is being provisioned', async
     'off b by ann: done',
     'provision a by ann: waiting',
   ])
-  const { machines: scaled } = await bench.call(ScaleView, 'GET', '/api/autoscale')
+  const { machines: scaled } = await bench.call(AutoscaleView, 'GET', '/api/autoscale')
   assert.match(scaled.find(({ name }) => name === 'a')?.why ?? '', /^it is back in about /)
 })
 
@@ -173,7 +173,7 @@ test("power: only nodes with the secret's tag get the password, and a node switc
   assert.equal((await machines(bench))[0]?.state, 'unknown', 'nobody has asked the machine')
 })
 
-const scale = (bench: Bench) => bench.call(ScaleView, 'GET', '/api/autoscale')
+const scale = (bench: Bench) => bench.call(AutoscaleView, 'GET', '/api/autoscale')
 
 test('power: with autoscaling enabled, idle machines are powered off unless they are still needed', async () => {
   await using bench = await Bench.open()
@@ -205,7 +205,7 @@ test('power: with autoscaling enabled, idle machines are powered off unless they
     ['off', 'off'],
   )
   bench.unsaved = 'it alone has 3 outputs of jobs'
-  await bench.call(ScaleView, 'POST', '/api/autoscale', { isOn: true, awake: 1 })
+  await bench.call(AutoscaleView, 'POST', '/api/autoscale', { isOn: true, awake: 1 })
   await live(2)
   assert.deepEqual(await commands(bench), [])
   assert.deepEqual(
@@ -227,12 +227,12 @@ test('power: a worker with the store role is powered off only if another store n
   const alone =
     'it keeps blobs for others, and no other store node stays on: give the root the role store'
   assert.deepEqual(await why(), [alone, alone], 'each could go while the other one goes')
-  await bench.call(ScaleView, 'POST', '/api/autoscale', { isOn: true })
+  await bench.call(AutoscaleView, 'POST', '/api/autoscale', { isOn: true })
   assert.deepEqual(await why(), [alone, alone])
   bench.node('keeper', ['store'])
   assert.deepEqual(await why(), ['idle for 0s of 15m', 'idle for 0s of 15m'])
   await bench.call(MachineView, 'POST', '/api/machines/keeper', { power: 'ipmi:keeper' })
-  await bench.call(ScaleView, 'POST', '/api/autoscale', { isOn: true })
+  await bench.call(AutoscaleView, 'POST', '/api/autoscale', { isOn: true })
   assert.deepEqual(await why(), [
     'idle for 0s of 15m',
     'idle for 0s of 15m',
@@ -295,7 +295,7 @@ test('power: a machine whose node is offline does not count as awake', async () 
   await sleeping(bench, ['a'], { wake: true })
   bench.node('b')
   await bench.call(MachineView, 'POST', '/api/machines/b', { power: 'ipmi:b', wake: true })
-  await bench.call(ScaleView, 'POST', '/api/autoscale', { awake: 1 })
+  await bench.call(AutoscaleView, 'POST', '/api/autoscale', { awake: 1 })
   const beats = async (): Promise<string[]> => {
     for (let beat = 0; beat < 4; beat += 1) await pass(bench, 4_000)
     return (await commands(bench)).filter((line) => line.startsWith('on '))
@@ -311,7 +311,7 @@ test('power: machines are woken during the configured hours even without jobs', 
   // In local time.
   const hour = new Date(bench.clock.wallMs()).getHours()
   const hours = `${(hour + 1) % 24}:00-${(hour + 3) % 24}:00`
-  const set = await bench.call(ScaleView, 'POST', '/api/autoscale', { hours, awake: 1 })
+  const set = await bench.call(AutoscaleView, 'POST', '/api/autoscale', { hours, awake: 1 })
   assert.deepEqual([set.awake, set.holds, set.hours.length], [0, null, 1])
   await pass(bench, MINUTE_MS)
   const woken = async () => (await commands(bench)).filter((line) => line.startsWith('on '))
@@ -320,9 +320,12 @@ test('power: machines are woken during the configured hours even without jobs', 
   await pass(bench, MINUTE_MS / 2)
   assert.deepEqual(await woken(), ['on a by autoscale: waiting'])
   assert.equal((await scale(bench)).holds, set.hours[0]?.hours)
-  const more = await bench.call(ScaleView, 'POST', '/api/autoscale', { hours, idleMs: MINUTE_MS })
+  const more = await bench.call(AutoscaleView, 'POST', '/api/autoscale', {
+    hours,
+    idleMs: MINUTE_MS,
+  })
   assert.deepEqual(more.hours, [{ ...set.hours[0], idleMs: MINUTE_MS }])
-  const none = await bench.call(ScaleView, 'POST', '/api/autoscale', { hours: null })
+  const none = await bench.call(AutoscaleView, 'POST', '/api/autoscale', { hours: null })
   assert.deepEqual(none.hours, [])
 })
 

@@ -4,7 +4,7 @@ import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { ownHeap, trimHeapWhenIdle } from '../../../src/node/process/trim-heap.ts'
+import { processHeapControls, trimHeapWhenIdle } from '../../../src/node/process/trim-heap.ts'
 import { StepClock } from '../../store/support.ts'
 import { lacks } from '../../support/needs.ts'
 import { DIST } from '../../support/programs.ts'
@@ -47,7 +47,7 @@ test('trim heap: the addon releases the pages of freed buffers that lie between 
 
 test('trim heap: garbage from a burst of work is released', () => {
   // In a process of its own: with other test files in it, the heap may be too large to be collected.
-  const script = `const heap = require(process.argv[1]).${ownHeap.name}()
+  const script = `const heap = require(process.argv[1]).${processHeapControls.name}()
     const mebibytes = () => require('node:v8').getHeapStatistics().total_physical_size / 2 ** 20
     const burst = Array.from({ length: 250_000 }, (_, at) => new Map([[at, [at]]]))
     const peak = mebibytes()

@@ -5,12 +5,12 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { parse } from 'smol-toml'
 import {
-  choicesOf,
+  settingsToWrite,
   explicitSettingsOf,
-  type Draft,
+  type ConfigDraft,
 } from '../../../src/node/program/setup/init/draft.ts'
 import { equivalentCommand } from '../../../src/node/program/setup/init/equivalent-command.ts'
-import { interview } from '../../../src/node/program/setup/init/interview.ts'
+import { askWizardQuestions } from '../../../src/node/program/setup/init/interview.ts'
 import { nextSteps } from '../../../src/node/program/setup/init/next-steps.ts'
 import { resolveConfigText } from '../../../src/node/program/setup/init/draft.ts'
 import { settingsToml } from '../../../src/node/program/setup/init/settings-toml.ts'
@@ -31,7 +31,7 @@ const io = {
 }
 const SMALL: Disk = { directory: '', totalBytes: 40 * GIB, freeBytes: 20 * GIB, isOwn: false }
 
-function draft(more: Partial<Draft> = {}): Draft {
+function draft(more: Partial<ConfigDraft> = {}): ConfigDraft {
   return {
     findings: { machine: machine(), measured: measured(8) },
     jobs: 'mixed',
@@ -59,7 +59,7 @@ function scripted(lines: readonly string[]) {
 
 async function asked(lines: readonly string[], first = draft(), isKindSet = false) {
   const person = scripted(lines)
-  const result = await interview(
+  const result = await askWizardQuestions(
     {
       terminal: person.terminal,
       io,
@@ -75,7 +75,8 @@ async function asked(lines: readonly string[], first = draft(), isKindSet = fals
 }
 
 /** Returns the settings as plain objects, because assertions also compare prototypes. */
-const tomlOf = (of: Draft) => structuredClone(parse(settingsToml(choicesOf(of), 'test')))
+const tomlOf = (of: ConfigDraft) =>
+  structuredClone(parse(settingsToml(settingsToWrite(of), 'test')))
 
 test('init: asks at most six questions, and Enter accepts each default', async () => {
   const { result, questions, refused, text } = await asked(['', '', '', '', '', ''])
@@ -158,7 +159,7 @@ test('init: skips questions that flags have answered', async () => {
   const { questions, result } = await asked(['20 GiB'], draft({ jobs: 'c', said }), true)
   assert.equal(questions, 1)
   assert(result !== undefined)
-  const toml = settingsToml(choicesOf(result), 'test')
+  const toml = settingsToml(settingsToWrite(result), 'test')
   assert.match(toml, /# --cpus says so\ncpus = 3\n/)
   assert.match(toml, /# you said so\nquota = "20 GiB"\n/)
 })
@@ -233,7 +234,7 @@ test('init: the command it prints gives the same configuration', async () => {
       const { result, refused } = await asked(answers)
       assert.equal(refused, 0)
       assert(result !== undefined)
-      const toml = settingsToml(choicesOf(result), 'test')
+      const toml = settingsToml(settingsToWrite(result), 'test')
       const { settings, config } = resolveConfigText(toml, '/mesh.toml', io)
       assert(config !== undefined)
       const flagOf = new Map(settings.map(({ section, key, flag }) => [`${section}.${key}`, flag]))
@@ -243,12 +244,16 @@ test('init: the command it prints gives the same configuration', async () => {
       const again = parseSetupArgs('init', argv)
       assert(again.switches.has('yes'))
       assert.deepEqual(again.line.flags.get('config'), ['/x y.toml'])
-      const other: Draft = {
+      const other: ConfigDraft = {
         ...draft({ findings: result.findings }),
         jobs: again.jobs ?? 'mixed',
         said: explicitSettingsOf(again.line, {}, io),
       }
-      const reread = resolveConfigText(settingsToml(choicesOf(other), 'test'), '/mesh.toml', io)
+      const reread = resolveConfigText(
+        settingsToml(settingsToWrite(other), 'test'),
+        '/mesh.toml',
+        io,
+      )
       assert.deepEqual(reread.config, config, command)
     }),
     { numRuns: 30 },

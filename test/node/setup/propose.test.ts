@@ -3,23 +3,23 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { parseSize } from '../../../src/base/units.ts'
-import { POLICIES } from '../../../src/node/config/policy.ts'
+import { WORKER_POLICIES } from '../../../src/node/config/policy.ts'
 import { settingsToml } from '../../../src/node/program/setup/init/settings-toml.ts'
 import { resolveConfigText } from '../../../src/node/program/setup/init/draft.ts'
 import { JOB_KIND_NAMES, JOB_KINDS } from '../../../src/node/program/setup/job-kinds.ts'
 import type {
-  Answers,
+  WizardAnswers,
   Machine,
   MachineMeasurements,
 } from '../../../src/node/program/setup/machine.ts'
-import { isForJobs } from '../../../src/node/program/setup/proposals/proposal.ts'
-import { propose } from '../../../src/node/program/setup/proposals/propose.ts'
+import { isDerivationAdvice } from '../../../src/node/program/setup/proposals/proposal.ts'
+import { proposeSettings } from '../../../src/node/program/setup/proposals/propose.ts'
 import { GIB, machine, measured } from './machines.ts'
 
 const ID = '12D3KooWGatU38nUxa2UFZ9hKsn9ZEjVQZbXrBVcqZMfXhvBVrBe'
-const ALONE: Answers = { place: { kind: 'alone' }, jobs: 'mixed' }
+const ALONE: WizardAnswers = { place: { kind: 'alone' }, jobs: 'mixed' }
 const PARENT = `/ip4/10.0.0.7/tcp/7421/p2p/${ID}`
-const JOIN: Answers = { ...ALONE, place: { kind: 'join', parents: [PARENT] } }
+const JOIN: WizardAnswers = { ...ALONE, place: { kind: 'join', parents: [PARENT] } }
 const LAPTOP: Partial<Machine> = {
   ownerSigns: ['a desktop starts at boot (gdm.service)', 'it has a battery (BAT0)'],
   hasBattery: true,
@@ -31,7 +31,7 @@ interface Row {
   readonly name: string
   readonly machine: Machine
   readonly measured?: MachineMeasurements
-  readonly answers?: Answers
+  readonly answers?: WizardAnswers
   /** Values by setting; undefined: not proposed at all. */
   readonly values: Readonly<Record<string, unknown>>
   readonly reasons?: Readonly<Record<string, RegExp>>
@@ -197,7 +197,7 @@ const ROWS: readonly Row[] = [
 
 for (const row of ROWS)
   test(`propose: the proposed settings suit ${row.name}`, () => {
-    const proposals = propose(row.machine, row.measured, row.answers ?? ALONE)
+    const proposals = proposeSettings(row.machine, row.measured, row.answers ?? ALONE)
     const bySetting = new Map(proposals.map((proposal) => [proposal.setting, proposal]))
     const values = Object.fromEntries(
       Object.keys(row.values).map((setting) => [setting, bySetting.get(setting)?.value]),
@@ -224,16 +224,16 @@ const anyMachine: fc.Arbitrary<Machine> = fc.record({
   hasBattery: fc.boolean(),
   systems: fc.constant(['x86_64-linux']),
 })
-const anyAnswers: fc.Arbitrary<Answers> = fc.record(
+const anyAnswers: fc.Arbitrary<WizardAnswers> = fc.record(
   {
-    place: fc.constantFrom<Answers['place']>(
+    place: fc.constantFrom<WizardAnswers['place']>(
       { kind: 'alone' },
       { kind: 'new' },
       { kind: 'join', parents: [PARENT] },
       { kind: 'join', parents: ['/dns4/root.example/tcp/7421'] },
     ),
     jobs: fc.constantFrom(...JOB_KIND_NAMES),
-    policy: fc.constantFrom(...POLICIES),
+    policy: fc.constantFrom(...WORKER_POLICIES),
     cpus: fc.integer({ min: 1, max: 64 }),
   },
   { requiredKeys: ['place', 'jobs'] },
@@ -258,7 +258,11 @@ test("propose: the proposed settings are valid and never exceed the machine's re
           { threads: 1, times: 1 },
           { threads: m.cpus, times: Math.min(m.cpus, real) },
         ]
-        const proposals = propose(m, measured(m.cpus, { scaling, busyCpus: real % 3 }), answers)
+        const proposals = proposeSettings(
+          m,
+          measured(m.cpus, { scaling, busyCpus: real % 3 }),
+          answers,
+        )
         const settings = proposals.map(({ setting }) => setting)
         assert.equal(new Set(settings).size, settings.length, 'each setting once')
         const said = Object.keys(answers).map((key) => `worker.${key}`)
@@ -271,7 +275,7 @@ test("propose: the proposed settings are valid and never exceed the machine's re
         )
 
         const toml = settingsToml(
-          proposals.filter((proposal) => !isForJobs(proposal)),
+          proposals.filter((proposal) => !isDerivationAdvice(proposal)),
           'test',
         )
         const { config, problems } = resolveConfigText(toml, '/mesh.toml', io)
@@ -292,9 +296,9 @@ test("propose: the proposed settings are valid and never exceed the machine's re
 test('propose: more memory or lighter jobs never reduce the proposed CPU count', () => {
   fc.assert(
     fc.property(anyMachine, fc.constantFrom(...JOB_KIND_NAMES), (m, jobs) => {
-      const cpusOf = (memoryBytes: number, kind: Answers['jobs']): number =>
+      const cpusOf = (memoryBytes: number, kind: WizardAnswers['jobs']): number =>
         Number(
-          propose({ ...m, memoryBytes }, undefined, { ...ALONE, jobs: kind }).find(
+          proposeSettings({ ...m, memoryBytes }, undefined, { ...ALONE, jobs: kind }).find(
             ({ setting }) => setting === 'worker.cpus',
           )?.value,
         )
@@ -310,7 +314,10 @@ test('propose: the proposed default job size fits on the worker', () => {
   fc.assert(
     fc.property(anyMachine, fc.constantFrom(...JOB_KIND_NAMES), (m, jobs) => {
       const valueOf = new Map(
-        propose(m, undefined, { ...ALONE, jobs }).map(({ setting, value }) => [setting, value]),
+        proposeSettings(m, undefined, { ...ALONE, jobs }).map(({ setting, value }) => [
+          setting,
+          value,
+        ]),
       )
       assert(Number(valueOf.get('needs.cpus')) <= Number(valueOf.get('worker.cpus')))
       assert(

@@ -10,7 +10,7 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { keepAlive } from '../../../src/base/keep-alive.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { EtcdClient } from '../../../src/node/roots/etcd-client.ts'
-import { EtcdSpace } from '../../../src/node/roots/etcd-space.ts'
+import { EtcdKeyspace } from '../../../src/node/roots/etcd-space.ts'
 import { snapshotOf } from '../../../src/node/roots/etcd-state.ts'
 import { localState } from '../../../src/node/roots/local-state.ts'
 import type { DurableState } from '../../../src/node/state/durable-state.ts'
@@ -169,7 +169,7 @@ suite('durable state: the Level and etcd storage engines', () => {
     await root.state.documents('secrets').write(() => bytes('a password'))
     assert.doesNotMatch(await stored('/size/'), /password|secrets/)
     using client = new EtcdClient(systemClock(), etcd.urls, {})
-    const stranger = new EtcdSpace(
+    const stranger = new EtcdKeyspace(
       { client, random: systemRandom() },
       { prefix: '/size', seed: randomBytes(32) },
     )

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
   restrictSyncToRoles,
-  checkCall,
-  checkRecord,
+  authorizePeerCall,
+  authorizePeerRecord,
   withTags,
 } from '../../../src/node/trust/link-rules.ts'
 import {
@@ -16,7 +16,7 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { PeerRecord } from '../../../src/wire/trust/peer-record.ts'
 import { ROLES, type Role } from '../../../src/wire/trust/roles.ts'
 import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
-import { Call, type SyncMessage } from '../../../src/wire/work/work-messages.ts'
+import { NodeRpcCall, type SyncMessage } from '../../../src/wire/work/work-messages.ts'
 import { derivation, environment, peerOf, requestWire } from '../../scheduler/samples.ts'
 import { rolesFor } from '../../wire/trust/role-table.ts'
 import {
@@ -41,7 +41,7 @@ const known = { digest: sha256(''), count: 0 }
 const bytes = new Uint8Array(8)
 
 /** Every RPC with the operation that it requires; undefined means that any member may call it. */
-const CALLS: readonly [operation: string | undefined, call: Call][] = [
+const CALLS: readonly [operation: string | undefined, call: NodeRpcCall][] = [
   [undefined, { method: 'submit', request: requestWire('r', [derivation('a')]) }],
   [undefined, { method: 'api', verb: 'GET', path: '/api/top', body: '', proof: bytes, hops: 0 }],
   [undefined, { method: 'events', request: 'r-23456789', proof: bytes, hops: 0 }],
@@ -77,11 +77,11 @@ const CALLS: readonly [operation: string | undefined, call: Call][] = [
 const standing = (...roles: readonly Role[]): PeerPermissions => ({ roles, tags: [] })
 
 test('link-rules: each RPC is allowed only for the roles of its operation', () => {
-  const methods = Call.options.map((option) => option.shape.method.value)
+  const methods = NodeRpcCall.options.map((option) => option.shape.method.value)
   assert.deepEqual(CALLS.map(([, { method }]) => method).toSorted(), methods.toSorted())
   for (const [operation, call] of CALLS)
     for (const role of ROLES) {
-      const check = (): void => checkCall(call, standing(role), 'arm-1')
+      const check = (): void => authorizePeerCall(call, standing(role), 'arm-1')
       if (operation === undefined || rolesFor(operation).includes(role)) check()
       else
         assert.throws(check, {
@@ -92,8 +92,8 @@ test('link-rules: each RPC is allowed only for the roles of its operation', () =
 })
 
 test('link-rules: any node may report that it has no descendants', () => {
-  const nobody: Call = { method: 'below', isWhole: true, added: [], gone: [] }
-  checkCall(nobody, standing('worker'), 'arm-1')
+  const nobody: NodeRpcCall = { method: 'below', isWhole: true, added: [], gone: [] }
+  authorizePeerCall(nobody, standing('worker'), 'arm-1')
 })
 
 const judge = (
@@ -103,7 +103,7 @@ const judge = (
 ) => {
   const book = new TrustStore(FIRST.peerId)
   book.take(facts)
-  return checkRecord({ ...record, ...said }, { book, by, nowWallMs: NOW_MS })
+  return authorizePeerRecord({ ...record, ...said }, { book, by, nowWallMs: NOW_MS })
 }
 
 test('link-rules: a peer record must match its certificate, but may claim fewer roles', () => {

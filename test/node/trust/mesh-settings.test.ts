@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
 import { pino } from 'pino'
 import { digestOfValue, type SettingValues } from '../../../src/node/config/mesh-wide.ts'
-import { documentsIn } from '../../../src/node/state/documents.ts'
+import { fileBackedDocuments } from '../../../src/node/state/documents.ts'
 import { MeshSettings, type RootSettings } from '../../../src/node/trust/mesh-settings.ts'
 import { StepClock } from '../../store/support.ts'
 import { registrarOf, rootOf } from './meshes.ts'
@@ -28,7 +28,11 @@ async function meshOf(t: TestContext) {
     if (isRestored || roots) rmSync(join(directory, 'identity/own-settings'), { force: true })
     const deps = { log: pino({ level: 'silent' }), audit: { async add() {} }, book, registrar }
     const settings = new MeshSettings(
-      { ...deps, document: documentsIn(directory)('settings'), roots: roots && (() => roots) },
+      {
+        ...deps,
+        document: fileBackedDocuments(directory)('settings'),
+        roots: roots && (() => roots),
+      },
       directory,
     )
     await settings.start({ meshWide }, { isRestored })

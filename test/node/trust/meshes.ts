@@ -11,7 +11,7 @@ import { MembersApi, type MembersApiDeps } from '../../../src/node/coordinator/f
 import { writeMembership, type Membership } from '../../../src/node/trust/membership-file.ts'
 import type { Registrar } from '../../../src/node/trust/registrar.ts'
 import { localState } from '../../../src/node/roots/local-state.ts'
-import { openTrust, type Trust } from '../../../src/node/trust/trust.ts'
+import { openTrust, type NodeTrustState } from '../../../src/node/trust/trust.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
 import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
 import type { CreateTokenRequest } from '../../../src/wire/api/members.ts'
@@ -27,7 +27,11 @@ export async function rootOf(
     readonly directory?: string
     readonly certificateMs?: number
   } = {},
-): Promise<{ readonly trust: Trust; readonly signer: Signer; readonly directory: string }> {
+): Promise<{
+  readonly trust: NodeTrustState
+  readonly signer: Signer
+  readonly directory: string
+}> {
   const { clock = systemClock(), name = 'root', certificateMs = 30 * 24 * 3600_000 } = options
   const directory = options.directory ?? (await mkdtemp(join(tmpdir(), 'mesh-trust-')))
   const random = systemRandom()
@@ -46,7 +50,7 @@ export async function rootOf(
 
 /** Returns the members API of a root. */
 export function membersApiOf(
-  { trust, signer }: { trust: Trust; signer: Signer },
+  { trust, signer }: { trust: NodeTrustState; signer: Signer },
   {
     addresses = ['/ip4/10.0.0.7/tcp/7421'],
     http = '',
@@ -69,7 +73,7 @@ export function membersApiOf(
 
 /** Creates a join token and returns its id and secret. */
 export async function tokenOf(
-  { trust }: { readonly trust: Trust },
+  { trust }: { readonly trust: NodeTrustState },
   order: Partial<CreateTokenRequest> = {},
 ): Promise<{ readonly id: string; readonly secret: Uint8Array<ArrayBuffer> }> {
   const whole = { roles: ['worker' as const], tags: [], ttlMs: HOUR_MS, uses: 1, ...order }
@@ -77,14 +81,14 @@ export async function tokenOf(
   return { id: token.id, secret: new Uint8Array(secret) }
 }
 
-export function registrarOf({ registrar }: Trust): Registrar {
+export function registrarOf({ registrar }: NodeTrustState): Registrar {
   assert(registrar !== undefined, 'this node is no root')
   return registrar
 }
 
 /** Creates a member of the root's mesh in a new directory. The caller disposes of both. */
 export async function memberOf(
-  root: { readonly trust: Trust },
+  root: { readonly trust: NodeTrustState },
   options: {
     readonly name: string
     readonly clock: Clock

@@ -2,17 +2,17 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
-import { Principals } from '../../../src/node/trust/principals.ts'
+import { CallerAuthenticator } from '../../../src/node/trust/principals.ts'
 import { FULL_PERMISSIONS } from '../../../src/node/trust/peer-permissions.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
-import { signProof } from '../../../src/wire/trust/proof.ts'
+import { signCallerProof } from '../../../src/wire/trust/proof.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
 import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
 import { StepClock } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { certify, FIRST, MEMBER, PROOF } from '../../wire/trust/samples.ts'
 
-const root = new Principals({
+const root = new CallerAuthenticator({
   clock: new StepClock(),
   random: systemRandom(),
   signer: signerOf('root'),
@@ -26,7 +26,10 @@ const root = new Principals({
 function userOf(user: string, roles: Role[]): string {
   const subject = sha256(user)
   const certificate = certify({ name: 'ann', roles })
-  const proof = signProof({ ...PROOF, holder: MEMBER.peerId, certificate, user, subject }, MEMBER)
+  const proof = signCallerProof(
+    { ...PROOF, holder: MEMBER.peerId, certificate, user, subject },
+    MEMBER,
+  )
   return root.judge({ proof }, subject, 'question').user
 }
 

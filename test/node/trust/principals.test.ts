@@ -3,7 +3,11 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemRandom } from '../../../src/base/random.ts'
 import { LogTickets } from '../../../src/node/trust/log-tickets.ts'
-import { Principals, type Caller, type ProofPurpose } from '../../../src/node/trust/principals.ts'
+import {
+  CallerAuthenticator,
+  type Caller,
+  type SignedCallKind,
+} from '../../../src/node/trust/principals.ts'
 import {
   permissionsOfCertificate,
   FULL_PERMISSIONS,
@@ -13,10 +17,10 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
 import { verifyCertificateSignature } from '../../../src/wire/trust/certificate.ts'
 import {
-  READ_ONLY_SUBJECT,
+  READ_ONLY_PROOF_SCOPE,
   CALL_PROOF_TTL_MS,
-  signProof,
-  type Proof,
+  signCallerProof,
+  type CallerProof,
 } from '../../../src/wire/trust/proof.ts'
 import type { Role } from '../../../src/wire/trust/roles.ts'
 import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
@@ -35,7 +39,7 @@ class Node {
   readonly clock = new StepClock()
   readonly book = new TrustStore(FIRST.peerId)
   readonly connected = new Map<string, PeerPermissions>()
-  readonly principals: Principals
+  readonly principals: CallerAuthenticator
   readonly tickets: LogTickets
 
   constructor(
@@ -55,11 +59,16 @@ class Node {
       certificate === undefined
         ? FULL_PERMISSIONS
         : permissionsOfCertificate(verifyCertificateSignature(certificate))
-    this.principals = new Principals({ ...deps, random: systemRandom(), name, own: () => own })
+    this.principals = new CallerAuthenticator({
+      ...deps,
+      random: systemRandom(),
+      name,
+      own: () => own,
+    })
     this.tickets = new LogTickets(deps)
   }
 
-  judge(asker: Caller, subject = SUBJECT, purpose: ProofPurpose = 'order') {
+  judge(asker: Caller, subject = SUBJECT, purpose: SignedCallKind = 'order') {
     return this.principals.judge(asker, subject, purpose)
   }
 }
@@ -151,18 +160,19 @@ test('principals: a member cannot impersonate another member', () => {
   }
 })
 
-const signed = (change: Partial<Proof>, signer = MEMBER): Uint8Array<ArrayBuffer> =>
-  signProof({ ...PROOF, holder: signer.peerId, subject: SUBJECT, ...change }, signer)
+const signed = (change: Partial<CallerProof>, signer = MEMBER): Uint8Array<ArrayBuffer> =>
+  signCallerProof({ ...PROOF, holder: signer.peerId, subject: SUBJECT, ...change }, signer)
 
 test("principals: a signature can narrow the certificate's roles but not extend them", () => {
   const root = rootOf()
   const certificate = certify({ roles: ['client', 'operator'] })
-  const rolesOf = ({ roles, ...change }: Partial<Proof>) => {
+  const rolesOf = ({ roles, ...change }: Partial<CallerProof>) => {
     const { roles: _, ...whole } = { ...PROOF, holder: MEMBER.peerId, subject: SUBJECT, ...change }
     const nonce = systemRandom().bytes(8)
     const said = { ...whole, certificate, nonce: new Uint8Array(nonce) }
-    return root.judge({ proof: signProof(roles === undefined ? said : { ...said, roles }, MEMBER) })
-      .roles
+    return root.judge({
+      proof: signCallerProof(roles === undefined ? said : { ...said, roles }, MEMBER),
+    }).roles
   }
   assert.deepEqual(rolesOf({}), ['client', 'operator'])
   assert.deepEqual(rolesOf({ roles: ['client'] }), ['client'])
@@ -185,7 +195,7 @@ test('principals: an unrestricted signature authorizes all calls, and a read-onl
   const pass = ann.principals.prove({ principal: local }, null, 30 * 60_000)
   for (const subject of [SUBJECT, OTHER, SUBJECT])
     assert.equal(root.judge({ proof: pass }, subject).user, 'ann/local')
-  const questions = ann.principals.prove({ principal: local }, READ_ONLY_SUBJECT)
+  const questions = ann.principals.prove({ principal: local }, READ_ONLY_PROOF_SCOPE)
   assert.equal(root.judge({ proof: questions }, SUBJECT, 'question').user, 'ann/local')
   for (const purpose of ['order', 'submission'] as const)
     assert.throws(

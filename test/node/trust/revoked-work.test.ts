@@ -4,12 +4,12 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import type { Grant } from '../../../src/scheduler/state/events.ts'
 import { openJournal } from '../../../src/node/coordinator/journal/journal.ts'
-import { Driver } from '../../../src/node/coordinator/driver/driver.ts'
+import { SchedulerDriver } from '../../../src/node/coordinator/driver/driver.ts'
 import type { UserCall } from '../../../src/node/coordinator/calls/user-call.ts'
 import { followRevocations } from '../../../src/node/coordinator/driver/follow-revocations.ts'
 import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
-import type { Trust } from '../../../src/node/trust/trust.ts'
-import { isTrusted } from '../../../src/store/results/action-cache.ts'
+import type { NodeTrustState } from '../../../src/node/trust/trust.ts'
+import { isResultTrusted } from '../../../src/store/results/action-cache.ts'
 import { countersignResult, signResult, type SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
 import { RevokeResponse } from '../../../src/wire/api/members.ts'
@@ -37,14 +37,14 @@ const graph = [derivation('a'), derivation('b', { after: ['a'] })]
 /** A root's coordinator with its journal and stored results. */
 class Root implements AsyncDisposable {
   readonly clock: ManualClock
-  readonly owner: Driver
-  readonly trust: Trust
+  readonly owner: SchedulerDriver
+  readonly trust: NodeTrustState
   readonly #api: ReturnType<typeof membersApiOf>
   readonly #stack: AsyncDisposableStack
   readonly #seqs = new Map<string, number>()
 
   private constructor(
-    parts: { clock: ManualClock; owner: Driver; trust: Trust; signer: Signer },
+    parts: { clock: ManualClock; owner: SchedulerDriver; trust: NodeTrustState; signer: Signer },
     stack: AsyncDisposableStack,
   ) {
     this.clock = parts.clock
@@ -65,12 +65,12 @@ class Root implements AsyncDisposable {
     const { actions } = stack.use(
       await openCacheIndex({ clock, log, signer: OWNER, book: trust.book }, { data: path }),
     )
-    const owner = new Driver({
+    const owner = new SchedulerDriver({
       clock,
       log,
       journal,
       actions,
-      isTrusted: (result) => isTrusted(trust.book, result),
+      isTrusted: (result) => isResultTrusted(trust.book, result),
       mayBuild: () => true,
       signer: OWNER,
       ownBlobBytes: () => 0,

@@ -7,7 +7,7 @@ import { encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { isSameSet } from '../../../src/wire/core/set-digest.ts'
 import { TrustStore } from '../../../src/wire/trust/trust-store.ts'
-import { TRUST_FACTS_PER_MESSAGE_MAX } from '../../../src/wire/trust/trust-fact.ts'
+import { CA_STATEMENT_BATCH_MAX } from '../../../src/wire/trust/trust-fact.ts'
 import { TrustSyncResponse } from '../../../src/wire/work/work-messages.ts'
 import { log, never, StepClock } from '../../store/support.ts'
 import { memoryChannels } from '../../support/memory-channel.ts'
@@ -58,7 +58,7 @@ const revocations = (from: number, count: number): Uint8Array<ArrayBuffer>[] =>
 
 test('trust-gossip: two linked nodes converge on the same trust statements, in bounded batches', async () => {
   const [child, parent] = [new Node('child'), new Node('parent')]
-  const many = 2 * TRUST_FACTS_PER_MESSAGE_MAX
+  const many = 2 * CA_STATEMENT_BATCH_MAX
   child.book.take(revocations(0, many + 1))
   parent.book.take([...revocations(many, many), say(POLICY)])
   const channels = memoryChannels({ remotePeers: [parent.peerId, child.peerId] })
@@ -66,6 +66,6 @@ test('trust-gossip: two linked nodes converge on the same trust statements, in b
   child.neighbours.add(link, { isParent: true })
   await until(() => isSameSet(child.book.fingerprint, parent.book.fingerprint))
   assert.equal(parent.book.facts.length, 2 * many + 1)
-  assert.equal(Math.max(...parent.heard), TRUST_FACTS_PER_MESSAGE_MAX)
+  assert.equal(Math.max(...parent.heard), CA_STATEMENT_BATCH_MAX)
   link.close('the test has ended')
 })

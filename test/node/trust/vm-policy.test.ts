@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import {
   certifiedTags,
   checkVmSettingsPresent,
-  confinedUser,
+  vmOnlyUserName,
   confineToVms,
   requiresVm,
 } from '../../../src/node/trust/vm-policy.ts'
@@ -17,7 +17,7 @@ test('vm-policy: a member pattern matches any segment of the user name', () => {
     'pr-1',
     'pr-1/local',
     'relay/pr-1/anybody',
-    `root/${confinedUser('oidc:pulls/repo:a/b')}`,
+    `root/${vmOnlyUserName('oidc:pulls/repo:a/b')}`,
   ])
     assert(isConfined(user), user)
   for (const user of ['ann', 'my-pr-1/local', 'root/oidc:main/job']) assert(!isConfined(user), user)

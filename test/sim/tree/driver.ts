@@ -8,7 +8,7 @@ import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { SyncMessage } from '../../../src/wire/work/work-messages.ts'
-import type { Effect, Event, Moment } from '../../../src/scheduler/state/events.ts'
+import type { Effect, Event, EventTime } from '../../../src/scheduler/state/events.ts'
 import { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { seenBy } from '../../scheduler/samples.ts'
 import type { Machine } from './machine.ts'
@@ -54,7 +54,7 @@ export class Driver {
     this.apply({ type: 'remembered', nodes: this.#machine.disk.seen })
   }
 
-  moment(): Moment {
+  moment(): EventTime {
     const { clock } = this.#world
     return {
       nowMs: clock.nowMs(),

@@ -3,7 +3,7 @@ import type { SubtreeMembersReport } from '../../../src/scheduler/state/members.
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { RequestWire } from '../../../src/wire/work/journal-records.ts'
 import type { SignedResult } from '../../../src/wire/jobs/result.ts'
-import type { DesiredMessage, SyncMessage } from '../../../src/wire/work/work-messages.ts'
+import type { DesiredStateMessage, SyncMessage } from '../../../src/wire/work/work-messages.ts'
 
 /** A request from a child to its parent. */
 export type Question =
@@ -26,6 +26,6 @@ export type Answer =
 
 export type Message =
   | SyncMessage
-  | DesiredMessage
+  | DesiredStateMessage
   | { readonly type: 'call'; readonly id: number; readonly call: Call }
   | { readonly type: 'answer'; readonly id: number; readonly answer: Answer }

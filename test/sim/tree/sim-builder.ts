@@ -10,7 +10,7 @@ import type { ActionResult } from '../../../src/wire/jobs/result.ts'
 import type { Entry } from '../../../src/wire/core/tree.ts'
 import type {
   AttemptOutcome,
-  DesiredMessage,
+  DesiredStateMessage,
   FinishedAttempt,
   Lease,
   Limits,
@@ -86,7 +86,7 @@ export class SimBuilder {
     return { ...environment, tools: Object.fromEntries(tools) }
   }
 
-  take(message: DesiredMessage): void {
+  take(message: DesiredStateMessage): void {
     const { grants, limits, cancel, ack, tools, allotments } = message
     let hasChanged = false
     for (const lease of grants) hasChanged = this.#begin(lease) || hasChanged

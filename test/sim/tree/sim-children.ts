@@ -1,6 +1,9 @@
 /** Simulates `src/node/coordinator/children/children.ts`: a node's children and its local worker. */
-import { desiredMessage } from '../../../src/node/coordinator/children/desired-message.ts'
-import { FEATURE_REFUSE, FEATURE_TREE } from '../../../src/wire/work/work-messages.ts'
+import { desiredStateMessage } from '../../../src/node/coordinator/children/desired-message.ts'
+import {
+  FEATURE_JOB_REFUSAL,
+  FEATURE_LEASE_RELAYING,
+} from '../../../src/wire/work/work-messages.ts'
 import type { Driver } from './driver.ts'
 import type { Machine } from './machine.ts'
 import type { Answer, Message, Question } from './messages.ts'
@@ -9,7 +12,11 @@ import { SimBuilder } from './sim-builder.ts'
 import { overWire } from './sim-uplink.ts'
 import type { TreeWorld } from './world.ts'
 
-const VERSION = { mesh: '0', protocols: [], features: [FEATURE_TREE, FEATURE_REFUSE] }
+const VERSION = {
+  mesh: '0',
+  protocols: [],
+  features: [FEATURE_LEASE_RELAYING, FEATURE_JOB_REFUSAL],
+}
 
 interface Port {
   readonly end: LinkEnd
@@ -161,7 +168,7 @@ export class SimChildren {
     })
   }
 
-  #message(peerId: string, seq: number): ReturnType<typeof desiredMessage> | undefined {
+  #message(peerId: string, seq: number): ReturnType<typeof desiredStateMessage> | undefined {
     const desired = this.#driver.scheduler.desiredOf(
       peerId,
       this.#driver.syncedSeq,
@@ -170,10 +177,15 @@ export class SimChildren {
     )
     if (desired === undefined) return undefined
     const { name } = this.#machine
-    const message = desiredMessage(desired, seq, { peerId: this.#machine.peerId, name }, () => ({
-      hints: [],
-      peers: [],
-    }))
+    const message = desiredStateMessage(
+      desired,
+      seq,
+      { peerId: this.#machine.peerId, name },
+      () => ({
+        hints: [],
+        peers: [],
+      }),
+    )
     this.#world.onDesired(this.#machine, peerId, message)
     return message
   }

@@ -3,12 +3,12 @@ import type { Timer } from '../../../src/base/clock.ts'
 import { ParentDialSchedule } from '../../../src/node/links/parent-dial-schedule.ts'
 import {
   DESCENDANT_REPORT_DELAY_MS,
-  CUT_OFF_MS,
-  isLoop,
+  PARENT_LOSS_TIMEOUT_MS,
+  isParentCycleReason,
   parentRejectionOf,
   UplinkSession,
 } from '../../../src/node/coordinator/uplink/uplink-session.ts'
-import { WorkMessage, type DesiredMessage } from '../../../src/wire/work/work-messages.ts'
+import { WorkMessage, type DesiredStateMessage } from '../../../src/wire/work/work-messages.ts'
 import { Calls } from './calls.ts'
 import type { Driver } from './driver.ts'
 import { Liar } from './lies.ts'
@@ -62,15 +62,17 @@ export class SimUplink {
   get parentId(): string | undefined {
     return this.#session?.end.remoteId
   }
-  /** Whether no parent has been reachable for `CUT_OFF_MS`. */
+  /** Whether no parent has been reachable for `PARENT_LOSS_TIMEOUT_MS`. */
   get isCutOff(): boolean {
-    return !this.isUp && this.#world.clock.nowMs() - this.#lostAtMs >= CUT_OFF_MS
+    return !this.isUp && this.#world.clock.nowMs() - this.#lostAtMs >= PARENT_LOSS_TIMEOUT_MS
   }
 
   /** Whether all configured parents are descendants of this node. */
   get isTop(): boolean {
     const { parents } = this.#machine.spec
-    return !this.isUp && parents.every((name) => isLoop(this.#errors.get(name) ?? null))
+    return (
+      !this.isUp && parents.every((name) => isParentCycleReason(this.#errors.get(name) ?? null))
+    )
   }
 
   // ---- choosing a parent
@@ -110,7 +112,7 @@ export class SimUplink {
         if (this.#session === session) {
           this.#session = undefined
           this.#lostAtMs = clock.nowMs()
-          this.#driver.apply({ type: 'uplink-down', isRing: isLoop(reason) })
+          this.#driver.apply({ type: 'uplink-down', isRing: isParentCycleReason(reason) })
         }
         this.dial()
       },
@@ -212,7 +214,7 @@ export class SimUplink {
     }
   }
 
-  #take(session: Session, message: DesiredMessage): void {
+  #take(session: Session, message: DesiredStateMessage): void {
     const heard = session.state.take(message, this.#world.clock.nowMs())
     switch (heard.kind) {
       case 'loop':

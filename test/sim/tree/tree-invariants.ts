@@ -1,8 +1,8 @@
 /** Invariants of the tree simulation, checked after each event, on each message, and at the end. */
 import type { Digest } from '../../../src/wire/core/digest.ts'
 import type { ActionResult } from '../../../src/wire/jobs/result.ts'
-import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
-import { isLive, type Request, type Step } from '../../../src/scheduler/state/model.ts'
+import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
+import { isAttemptLive, type Request, type Step } from '../../../src/scheduler/state/model.ts'
 import type { NodeEntry } from '../../../src/scheduler/state/node-entry.ts'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { behaviourOf, SLOW_MS } from '../sim-worker.ts'
@@ -13,7 +13,7 @@ import type { TreeSimulation } from './tree-simulation.ts'
 export function checkNode(sim: TreeSimulation, machine: Machine, scheduler: Scheduler): void {
   for (const jobs of scheduler.state.openJobs.values())
     for (const job of jobs) {
-      const live = job.attempts.filter(isLive)
+      const live = job.attempts.filter(isAttemptLive)
       sim.check(
         (job.phase === 'leased') === live.length > 0,
         () => `${machine.name}: ${job.id} is ${job.phase} with ${live.length} live attempts`,
@@ -86,7 +86,7 @@ export class History {
   }
 
   /** Checks that a message depends only on synced records, and that no two process runs share an epoch. */
-  onDesired(granter: Machine, peerId: string, message: DesiredMessage): void {
+  onDesired(granter: Machine, peerId: string, message: DesiredStateMessage): void {
     const { disk, boot } = granter
     const epoch = `${granter.peerId} ${message.epoch}`
     const life = this.#lives.get(epoch) ?? boot
@@ -116,7 +116,7 @@ export class History {
   #checkNesting(
     granter: Machine,
     untilMs: number | undefined,
-    { grants, leaseMs = 0 }: DesiredMessage,
+    { grants, leaseMs = 0 }: DesiredStateMessage,
   ): void {
     const { attempts } = granter.process?.driver.scheduler.state ?? {}
     // An upper bound: the receiver counts from when it sent its report.

@@ -12,7 +12,7 @@ import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
-import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
+import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import { Dice } from '../dice.ts'
 import { isQuiet } from '../invariants.ts'
 import { BrokenInvariant } from '../simulation.ts'
@@ -321,7 +321,7 @@ export class TreeSimulation implements TreeWorld {
     this.history.onCommit(machine, result)
   }
 
-  onDesired(granter: Machine, peerId: string, message: DesiredMessage): void {
+  onDesired(granter: Machine, peerId: string, message: DesiredStateMessage): void {
     this.history.onDesired(granter, peerId, message)
   }
 

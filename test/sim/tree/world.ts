@@ -3,7 +3,7 @@ import type { z } from 'zod'
 import type { Scheduler } from '../../../src/scheduler/scheduler.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import type { ActionResult, SignedResult } from '../../../src/wire/jobs/result.ts'
-import type { DesiredMessage, Lease } from '../../../src/wire/work/work-messages.ts'
+import type { DesiredStateMessage, Lease } from '../../../src/wire/work/work-messages.ts'
 import type { Random } from '../../../src/base/random.ts'
 import type { Dice } from '../dice.ts'
 import type { SimClock } from '../sim-clock.ts'
@@ -37,7 +37,7 @@ export interface TreeWorld {
   onFact(machine: Machine, fact: JournalRecord): void
   onCommit(machine: Machine, result: ActionResult): void
   /** Called before a parent sends a desired state. */
-  onDesired(granter: Machine, peerId: string, message: DesiredMessage): void
+  onDesired(granter: Machine, peerId: string, message: DesiredStateMessage): void
   /** Called when a worker starts an attempt. */
   onBegin(machine: Machine, lease: Lease): void
   /** Called after a worker has applied a desired state. */

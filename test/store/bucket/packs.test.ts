@@ -6,7 +6,7 @@ import { MeshError } from '../../../src/base/errors.ts'
 import {
   encodeRecord,
   Hold,
-  PackHead,
+  PackHeader,
   PIECE_BYTES,
 } from '../../../src/wire/caches/bucket-format.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
@@ -20,7 +20,7 @@ test('packs: the version 1 encoding is stable', () => {
     ...{ key: digest, blob: { digest, size }, cache: 'abcdefgh2345', writer: 'ci', version: 1 },
     ...{ writtenAtWallMs: 2, usedAtWallMs: 3 },
   }
-  const head = encodeRecord(PackHead, { pieces: [[digest, size, 0]], entries: [entry] })
+  const head = encodeRecord(PackHeader, { pieces: [[digest, size, 0]], entries: [entry] })
   const pin = { reason: 'pin', kind: 'file', label: 'l', atWall: 'w' } as const
   const hold = encodeRecord(Hold, { ...pin, digest, size, packs: ['p'] })
   assert.equal(

@@ -8,12 +8,12 @@ import {
   decodeCanonical,
   decodeCbor,
   encodeCbor,
-  encodeEach,
+  encodeIntoSharedBuffer,
   encodeObject,
   parseWith,
 } from '../../../src/wire/codec/cbor.ts'
 import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
-import { coderOf } from '../../../src/wire/codec/schema-coder.ts'
+import { compiledCodecFor } from '../../../src/wire/codec/schema-coder.ts'
 import { WorkMessage } from '../../../src/wire/work/work-messages.ts'
 import { mutateCbor } from '../../fuzz/mutate-cbor.ts'
 import { FACTS, MESSAGES } from '../../fuzz/samples.ts'
@@ -25,7 +25,7 @@ const CHANGES = 6_000
 const reader = new CborReader()
 /** Decodes on the fast path. Returns undefined if the slow path is needed. */
 const fast = (schema: z.ZodType, bytes: Uint8Array): unknown =>
-  reader.decode(bytes, coderOf(schema).read)
+  reader.decode(bytes, compiledCodecFor(schema).read)
 
 /** Returns the result of `make`, or undefined if it throws. */
 function accepted<T>(make: () => T): T | undefined {
@@ -145,9 +145,9 @@ test('schema-coder: bytes that would re-encode differently are rejected as non-c
 
 test('schema-coder: batch encoding gives the same bytes as encoding each value', () => {
   const alone = FACTS.map((fact) => encodeObject(JournalRecord, fact))
-  assert.deepEqual(encodeEach(JournalRecord, FACTS), alone)
+  assert.deepEqual(encodeIntoSharedBuffer(JournalRecord, FACTS), alone)
   const wrong = { type: 'epoch', epoch: -1 }
-  assert.throws(() => encodeEach<unknown>(JournalRecord, [...FACTS, wrong]), z.ZodError)
+  assert.throws(() => encodeIntoSharedBuffer<unknown>(JournalRecord, [...FACTS, wrong]), z.ZodError)
 })
 
 test('schema-coder: a cached pattern match does not let another string pass', () => {

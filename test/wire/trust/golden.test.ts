@@ -14,9 +14,9 @@ import {
   encodeJoinToken,
   type JoinToken,
 } from '../../../src/wire/trust/join-token.ts'
-import { verifyProofSignature, signProof } from '../../../src/wire/trust/proof.ts'
+import { verifyProofSignature, signCallerProof } from '../../../src/wire/trust/proof.ts'
 import { unseal } from '../../../src/wire/trust/sealed-box.ts'
-import { verifyTrustFact, signTrustFact } from '../../../src/wire/trust/trust-fact.ts'
+import { verifyCaStatement, signCaStatement } from '../../../src/wire/trust/trust-fact.ts'
 import {
   signHandshakeResponse,
   verifyHandshakeResponse,
@@ -42,13 +42,13 @@ test('golden: the encoding of a certificate is stable', async () => {
 
 test('golden: the encoding of CA statements is stable', async () => {
   for (const fact of [SUCCESSION, REVOCATION, POLICY]) {
-    const bytes = await assertGolden(`${fact.type}-v1`, signTrustFact(fact, FIRST))
-    assert.deepEqual(verifyTrustFact(bytes), fact)
+    const bytes = await assertGolden(`${fact.type}-v1`, signCaStatement(fact, FIRST))
+    assert.deepEqual(verifyCaStatement(bytes), fact)
   }
 })
 
 test('golden: the encoding of a signed API call authorization is stable', async () => {
-  const bytes = await assertGolden('proof-v1', signProof(PROOF, MEMBER))
+  const bytes = await assertGolden('proof-v1', signCallerProof(PROOF, MEMBER))
   assert.deepEqual(verifyProofSignature(bytes), PROOF)
 })
 
@@ -72,7 +72,7 @@ const GREETING: Handshake = {
   program: '0.1.0',
   wallMs: NOW_MS,
   certificate: signCertificate(CERTIFICATE, FIRST),
-  successions: [signTrustFact(SUCCESSION, FIRST)],
+  successions: [signCaStatement(SUCCESSION, FIRST)],
   join: { secret: new Uint8Array(16).fill(7), name: 'arm-1' },
 }
 

@@ -1,8 +1,8 @@
 /** Sample trust data: CA keys, a member, and one signed statement of each kind. */
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { signCertificate, type Certificate } from '../../../src/wire/trust/certificate.ts'
-import type { Proof } from '../../../src/wire/trust/proof.ts'
-import { signTrustFact, type TrustFact } from '../../../src/wire/trust/trust-fact.ts'
+import type { CallerProof } from '../../../src/wire/trust/proof.ts'
+import { signCaStatement, type CaStatement } from '../../../src/wire/trust/trust-fact.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
 import { signerOf } from '../samples.ts'
 
@@ -50,9 +50,9 @@ export const POLICY = {
   builders: ['release'],
   agree: 2,
   openLogs: true,
-} satisfies TrustFact
+} satisfies CaStatement
 
-export const PROOF: Proof = {
+export const PROOF: CallerProof = {
   v: 1,
   holder: MEMBER.peerId,
   certificate: signCertificate(CERTIFICATE, FIRST),
@@ -71,5 +71,5 @@ export const certify = (
   signCertificate({ ...CERTIFICATE, issuer: authority.peerId, ...change }, authority)
 
 /** Signs a statement with `authority` as its issuer. */
-export const say = (fact: TrustFact, authority: Signer = FIRST): Uint8Array<ArrayBuffer> =>
-  signTrustFact({ ...fact, issuer: authority.peerId }, authority)
+export const say = (fact: CaStatement, authority: Signer = FIRST): Uint8Array<ArrayBuffer> =>
+  signCaStatement({ ...fact, issuer: authority.peerId }, authority)

@@ -10,11 +10,15 @@ import {
   verifyCertificateSignature,
   signCertificate,
 } from '../../../src/wire/trust/certificate.ts'
-import { verifyProofSignature, PROOF_BYTES_MAX, signProof } from '../../../src/wire/trust/proof.ts'
 import {
-  verifyTrustFact,
-  signTrustFact,
-  TRUST_FACT_BYTES_MAX,
+  verifyProofSignature,
+  PROOF_BYTES_MAX,
+  signCallerProof,
+} from '../../../src/wire/trust/proof.ts'
+import {
+  verifyCaStatement,
+  signCaStatement,
+  CA_STATEMENT_BYTES_MAX,
 } from '../../../src/wire/trust/trust-fact.ts'
 import { CERTIFICATE, FIRST, MEMBER, PROOF, REVOCATION } from './samples.ts'
 
@@ -37,15 +41,15 @@ const KINDS: readonly Kind[] = [
   {
     name: 'trust-fact',
     signer: FIRST,
-    bytesMax: TRUST_FACT_BYTES_MAX,
-    sign: (signer) => signTrustFact(REVOCATION, signer),
-    open: verifyTrustFact,
+    bytesMax: CA_STATEMENT_BYTES_MAX,
+    sign: (signer) => signCaStatement(REVOCATION, signer),
+    open: verifyCaStatement,
   },
   {
     name: 'proof',
     signer: MEMBER,
     bytesMax: PROOF_BYTES_MAX,
-    sign: (signer) => signProof(PROOF, signer),
+    sign: (signer) => signCallerProof(PROOF, signer),
     open: verifyProofSignature,
   },
 ]

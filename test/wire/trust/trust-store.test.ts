@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { TrustStore, verifyJoinResponse } from '../../../src/wire/trust/trust-store.ts'
-import type { TrustFact } from '../../../src/wire/trust/trust-fact.ts'
+import type { CaStatement } from '../../../src/wire/trust/trust-fact.ts'
 import { signerOf } from '../samples.ts'
 import {
   CERTIFICATE,
@@ -81,7 +81,7 @@ test('trust-store: statements from unknown keys, other meshes and replaced CA ke
 })
 
 test('trust-store: a forged signature aborts the batch, and irrelevant statements are not verified', () => {
-  const forged = (fact: TrustFact): Uint8Array<ArrayBuffer> => {
+  const forged = (fact: CaStatement): Uint8Array<ArrayBuffer> => {
     const bytes = say(fact)
     bytes[bytes.length - 1] = (bytes.at(-1) ?? 0) ^ 1
     return bytes

@@ -10,7 +10,7 @@ import type { Arguments } from '../../../client/invocation/command.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { findSocket } from '../../../client/remote/find-socket.ts'
 import { cacheNameOf } from '../cache-queries.ts'
-import { isPlainHttp, originOf } from '../origin.ts'
+import { isPlainHttp, parseOriginOrThrow } from '../origin.ts'
 import { TOKEN_VARIABLE } from '../tool-settings.ts'
 
 type Place = Pick<Context, 'clock' | 'env' | 'cwd'>
@@ -23,17 +23,20 @@ interface Call {
   readonly signal: AbortSignal
 }
 
-export interface Endpoint extends Disposable {
+export interface CacheHttpClient extends Disposable {
   /** Sends a request and resolves when the response headers arrive, regardless of status. */
   send(call: Call): Promise<IncomingMessage>
 }
 
 /** Returns the URL from `--url` or MESH_CACHE_URL, or an empty string for the local node. */
-export const givenUrl = ({ env }: Place, args: Arguments): string =>
+export const configuredCacheUrl = ({ env }: Place, args: Arguments): string =>
   args.text('url') ?? env['MESH_CACHE_URL'] ?? ''
 
 /** Opens a client for the named cache. Throws MESH0002, or the errors of `findSocket` if no URL is given. */
-export async function openEndpoint(context: Place, args: Arguments): Promise<Endpoint> {
+export async function openCacheHttpClient(
+  context: Place,
+  args: Arguments,
+): Promise<CacheHttpClient> {
   const base = `${CACHE_PATH}${cacheNameOf(args.operand(0))}/`
   const token = context.env[TOKEN_VARIABLE]?.trim() ?? ''
   const target = await targetOf(context, args)
@@ -69,10 +72,10 @@ async function targetOf(
   context: Place,
   args: Arguments,
 ): Promise<RequestOptions & { readonly agent: Agent }> {
-  const url = givenUrl(context, args)
+  const url = configuredCacheUrl(context, args)
   if (url === '')
     return { socketPath: await findSocket(context, args), agent: new Agent({ keepAlive: true }) }
-  const origin = originOf(args.flag('url') ? '--url' : 'MESH_CACHE_URL', url)
+  const origin = parseOriginOrThrow(args.flag('url') ? '--url' : 'MESH_CACHE_URL', url)
   const address = urlToHttpOptions(new URL(origin))
   if (isPlainHttp(origin)) return { ...address, agent: new Agent({ keepAlive: true }) }
   // Add the system's CAs, which include corporate CAs and honour SSL_CERT_FILE.

@@ -26,7 +26,7 @@ const FOREIGN_RUN_MS = 24 * 3600_000
 const REGISTRATIONS_MAX = 5
 const GENERATION = /^g([1-9]\d{0,14})$/
 
-export interface Run extends Disposable {
+export interface CacheGenerationHandle extends Disposable {
   /** Directory of the cache generation that this process uses. It is not removed while the process runs. */
   readonly current: string
   /** Directory of the previous generation. It may be missing or be removed at any time. */
@@ -51,7 +51,10 @@ function pidSpace(): string {
   return derivedId('in', `${hostname()} ${boot} ${namespace}`)
 }
 
-export async function beginRun(directory: string, bytesMax: number): Promise<Run> {
+export async function acquireCacheGeneration(
+  directory: string,
+  bytesMax: number,
+): Promise<CacheGenerationHandle> {
   await makeDirectories(directory)
   for (let attempt = 0; attempt < REGISTRATIONS_MAX; attempt++) {
     const newest = newestIn(directory)
@@ -77,7 +80,7 @@ export async function beginRun(directory: string, bytesMax: number): Promise<Run
 }
 
 /** Removes old generations, and the files of killed runs. Several processes may do this at once, or be interrupted. */
-export async function trim(clock: Clock, directory: string): Promise<void> {
+export async function removeOldGenerations(clock: Clock, directory: string): Promise<void> {
   const generations = generationsIn(directory)
   const newest = Math.max(...generations)
   const here = pidSpace()

@@ -6,11 +6,15 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { isDiskFull, MeshError, messageOf } from '../../../base/errors.ts'
-import { onDemand } from '../../../base/on-demand.ts'
+import { lazyResource } from '../../../base/on-demand.ts'
 import { parseSize } from '../../../base/units.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { cacheDirectoryOf } from '../../../client/invocation/user-cache.ts'
-import { beginRun, trim, type Run } from './generations.ts'
+import {
+  acquireCacheGeneration,
+  removeOldGenerations,
+  type CacheGenerationHandle,
+} from './generations.ts'
 import { ObjectFiles, type GoObject, type IncomingObject } from './object-files.ts'
 
 const GO_CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
@@ -26,7 +30,7 @@ export async function openLocalCache(
   { clock, env }: Pick<Context, 'clock' | 'env'>,
   { scope, tell }: { readonly scope: string; readonly tell: (text: string) => void },
 ): Promise<LocalCache> {
-  let run: Run | undefined
+  let run: CacheGenerationHandle | undefined
   let kept: ObjectFiles | undefined
   let isWritable = true
   let trimmed: Promise<void> | undefined
@@ -36,18 +40,18 @@ export async function openLocalCache(
   }
   try {
     const directory = cacheDirectoryOf(env, { variable: 'MESH_GO_CACHE', name: 'go' })
-    run = await beginRun(directory, bytesMaxOf(env))
+    run = await acquireCacheGeneration(directory, bytesMaxOf(env))
     kept = new ObjectFiles(run, scope)
-    trimmed = trim(clock, directory).catch((error: unknown) =>
+    trimmed = removeOldGenerations(clock, directory).catch((error: unknown) =>
       tell(`old files were not removed: ${messageOf(error)}`),
     )
   } catch (error) {
     giveUp(messageOf(error))
   }
   let spareFiles: ObjectFiles | undefined
-  const spare = onDemand(async () => {
+  const spare = lazyResource(async () => {
     const directory = await mkdtemp(join(tmpdir(), 'mesh-go-'))
-    const files = new ObjectFiles(await beginRun(directory, Infinity), scope)
+    const files = new ObjectFiles(await acquireCacheGeneration(directory, Infinity), scope)
     spareFiles = files
     return { directory, files }
   })

@@ -6,7 +6,7 @@ import { MeshError } from '../../../base/errors.ts'
 import { diskSpaceSync } from '../../../io/fs/disk-space.ts'
 import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 import { Hasher, isDigest, sha256, type Digest } from '../../../wire/core/digest.ts'
-import type { Run } from './generations.ts'
+import type { CacheGenerationHandle } from './generations.ts'
 
 /** Free disk space required beyond an object's size, for its action entry and concurrent writers. */
 const HEADROOM_BYTES = 16 * 1024 * 1024
@@ -29,12 +29,12 @@ const objectAt = (generation: string, digest: Digest): string =>
   join(generation, digest.slice(0, 2), `${digest}-object`)
 
 export class ObjectFiles {
-  readonly #run: Run
+  readonly #run: CacheGenerationHandle
   readonly #scope: string
   #scratchCount = 0
 
   /** `scope` namespaces the action entries, so that results from different remote caches never mix. */
-  constructor(run: Run, scope: string) {
+  constructor(run: CacheGenerationHandle, scope: string) {
     this.#run = run
     this.#scope = scope
   }

@@ -6,11 +6,11 @@ import { MeshError, messageOf } from '../../../base/errors.ts'
 import type { Arguments } from '../../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../../client/invocation/context.ts'
 import { printableLine } from '../../../client/text/style.ts'
-import { givenUrl, openEndpoint } from './endpoint.ts'
+import { configuredCacheUrl, openCacheHttpClient } from './endpoint.ts'
 import { openLocalCache, type LocalCache } from './local-cache.ts'
 import type { GoObject } from './object-files.ts'
 import { RemoteCache } from './remote-cache.ts'
-import { Requests, type Request } from './requests.ts'
+import { GoCacheRequestReader, type GoCacheRequest } from './requests.ts'
 
 /** Maximum number of concurrent lookups. Further requests wait in the pipe. */
 const GO_LOOKUPS_MAX = 64
@@ -21,7 +21,7 @@ interface Caches {
   readonly remote: RemoteCache
 }
 
-export async function serveGo(context: Context, args: Arguments): Promise<number> {
+export async function serveGoCacheProtocol(context: Context, args: Arguments): Promise<number> {
   const name = args.operand(0)
   if (context.stdin.isTTY)
     throw new MeshError('MESH0002', 'mesh cache go is started by the go command, 1.24 or newer', {
@@ -31,7 +31,7 @@ export async function serveGo(context: Context, args: Arguments): Promise<number
     void printLines(context.stderr, [printableLine(`mesh cache go ${name}: ${text}`)])
   const remote = new RemoteCache({
     clock: context.clock,
-    open: () => openEndpoint(context, args),
+    open: () => openCacheHttpClient(context, args),
     tell,
   })
   // Keep serving after the first Ctrl-C: go receives it too, but still waits for its responses.
@@ -42,10 +42,10 @@ export async function serveGo(context: Context, args: Arguments): Promise<number
     remote.stop()
   })
   await printJson(context.stdout, { ID: 0, KnownCommands: ['get', 'put', 'close'] })
-  let closing: Request | undefined
+  let closing: GoCacheRequest | undefined
   {
     await using local = await openLocalCache(context, {
-      scope: `${givenUrl(context, args)} ${name}`,
+      scope: `${configuredCacheUrl(context, args)} ${name}`,
       tell,
     })
     closing = await serve(context, { local, remote })
@@ -56,8 +56,11 @@ export async function serveGo(context: Context, args: Arguments): Promise<number
 }
 
 /** Serves requests. Returns the `close` request once all others are answered, or undefined at the end of input. */
-async function serve({ stdin, stdout }: Context, caches: Caches): Promise<Request | undefined> {
-  const requests = new Requests(stdin)
+async function serve(
+  { stdin, stdout }: Context,
+  caches: Caches,
+): Promise<GoCacheRequest | undefined> {
+  const requests = new GoCacheRequestReader(stdin)
   const lookups = new Set<Promise<void>>()
   for (;;) {
     const request = await requests.next()

@@ -5,18 +5,18 @@ import type { IncomingMessage } from 'node:http'
 import * as z from 'zod'
 import { deadline, idleDeadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
-import { orAborted } from '../../../base/or-aborted.ts'
-import { shortened } from '../../../base/shortened.ts'
+import { raceWithAbort } from '../../../base/or-aborted.ts'
+import { truncateText } from '../../../base/shortened.ts'
 import { formatSize, plural } from '../../../base/units.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { VALUE_BYTES_MAX } from '../../../wire/caches/caches.ts'
-import type { Endpoint } from './endpoint.ts'
+import type { CacheHttpClient } from './endpoint.ts'
 import type { GoObject, IncomingObject } from './object-files.ts'
 
 export const GO_IDLE_TIMEOUT_MS = 10_000
 /** Total timeout per transfer, for servers that trickle data. */
 const GO_TRANSFER_MS = 120_000
-export const GO_CLOSE_MS = 30_000
+export const GO_UPLOAD_FLUSH_MS = 30_000
 /** Number of failed requests, excluding timeouts, after which the cache is disabled for this run. */
 const GO_FAILURES_MAX = 3
 const GO_UPLOADS_MAX = 4
@@ -30,7 +30,7 @@ const Explained = z.object({ detail: z.string() })
 
 interface Deps {
   readonly clock: Clock
-  readonly open: () => Promise<Endpoint>
+  readonly open: () => Promise<CacheHttpClient>
   readonly tell: (text: string) => void
 }
 
@@ -43,7 +43,7 @@ interface Answer {
 export class RemoteCache {
   readonly #deps: Deps
   readonly #stopped = new AbortController()
-  #endpoint: Promise<Endpoint> | undefined
+  #endpoint: Promise<CacheHttpClient> | undefined
   /** The caller's permissions, fetched lazily so that a build with only local hits never waits for the network. */
   #rights: Promise<z.infer<typeof Rights> | undefined> | undefined
   #failureCount = 0
@@ -92,11 +92,11 @@ export class RemoteCache {
     if (reason !== undefined) this.#deps.tell(reason)
   }
 
-  /** Finishes the uploads, for at most `GO_CLOSE_MS`. */
+  /** Finishes the uploads, for at most `GO_UPLOAD_FLUSH_MS`. */
   async close(): Promise<void> {
-    const limit = this.#deps.clock.setTimer(GO_CLOSE_MS, () => {
+    const limit = this.#deps.clock.setTimer(GO_UPLOAD_FLUSH_MS, () => {
       const left = plural(this.#waiting.size + this.#uploaders.size, 'upload')
-      this.stop(`${left} did not finish within ${GO_CLOSE_MS / 1000} s after the build`)
+      this.stop(`${left} did not finish within ${GO_UPLOAD_FLUSH_MS / 1000} s after the build`)
     })
     await Promise.all(this.#uploaders)
     limit.cancel()
@@ -172,7 +172,7 @@ export class RemoteCache {
     const { signal, heard } = limit
     let response: IncomingMessage | undefined
     try {
-      const endpoint = await orAborted((this.#endpoint ??= open()), signal)
+      const endpoint = await raceWithAbort((this.#endpoint ??= open()), signal)
       const body = object && {
         size: object.size,
         open: () => watched(createReadStream(object.path), heard),
@@ -226,6 +226,6 @@ async function refusalOf(answer: Answer): Promise<Error> {
     answer.headers['mesh-miss'] ??
     Explained.safeParse(jsonOf(text)).data?.detail ??
     (isText ? text : '')
-  const reason = shortened(String(said).trim(), REASON_CHARS_MAX)
+  const reason = truncateText(String(said).trim(), REASON_CHARS_MAX)
   return new Error(reason === '' ? `it answered ${answer.status}` : `${reason} (${answer.status})`)
 }

@@ -14,7 +14,7 @@ const Id = z
   .max(128)
   .transform((text) => Buffer.from(text, 'base64').toString('hex'))
 
-const Request = z.object({
+const GoCacheRequest = z.object({
   ID: z.int(),
   Command: z.string(),
   ActionID: Id.optional(),
@@ -22,9 +22,9 @@ const Request = z.object({
   BodySize: z.int().min(0).default(0),
 })
 /** A request from the go command, with its ids converted to hex. */
-export type Request = z.infer<typeof Request>
+export type GoCacheRequest = z.infer<typeof GoCacheRequest>
 
-export class Requests {
+export class GoCacheRequestReader {
   readonly #input: AsyncIterator<Buffer>
   #pending: Buffer = Buffer.alloc(0)
   #body: 'none' | 'due' | 'begun' = 'none'
@@ -34,7 +34,7 @@ export class Requests {
   }
 
   /** Returns the next request, skipping any unread body, or undefined at the end of input. Throws MESH0210. */
-  async next(): Promise<Request | undefined> {
+  async next(): Promise<GoCacheRequest | undefined> {
     while ((await this.#bodyText()) !== undefined);
     let line = ''
     for (;;) {
@@ -88,9 +88,9 @@ export class Requests {
   }
 }
 
-function parseRequest(line: string): Request {
+function parseRequest(line: string): GoCacheRequest {
   try {
-    return Request.parse(JSON.parse(line))
+    return GoCacheRequest.parse(JSON.parse(line))
   } catch (error) {
     throw notOfGo(line, error)
   }

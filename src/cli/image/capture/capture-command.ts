@@ -14,9 +14,9 @@ import { composeTree } from '../../../client/upload/compose-tree.ts'
 import { printJson, printLines, type Context } from '../../../client/invocation/context.ts'
 import { checkWritable } from '../../../client/outputs/output-directory.ts'
 import { table } from '../../../client/text/table.ts'
-import { announce, Upload } from '../../../client/upload/upload.ts'
+import { announceEntry, Upload } from '../../../client/upload/upload.ts'
 import { describeImage } from '../../../files/image/describe.ts'
-import { checkImageName, nameImage, systemOption } from '../name-image.ts'
+import { checkImageName, registerNamedImage, parseSystemOption } from '../name-image.ts'
 import { FileProgress } from '../../../client/submit/image-progress.ts'
 import { captureTools } from './capture.ts'
 import type { FileSelection } from './file-selection.ts'
@@ -37,7 +37,7 @@ export async function capture(context: Context, args: Arguments): Promise<number
   if (name !== undefined && out !== undefined)
     throw new MeshError('MESH0002', 'mesh image capture: --name and --out exclude each other')
   if (name !== undefined) checkImageName(name)
-  const system = systemOption(args.text('system'))
+  const system = parseSystemOption(args.text('system'))
   const { clock, env } = context
   const { picked, warnings } = await captureTools({ clock }, tools, {
     packages,
@@ -72,8 +72,8 @@ export async function capture(context: Context, args: Arguments): Promise<number
   else {
     using client = await openClient(context, args)
     await upload.send(client, (text) => void context.stderr.write(`${text}\n`))
-    if (name === undefined) await announce(client, entry)
-    else await nameImage({ client, context }, name, image)
+    if (name === undefined) await announceEntry(client, entry)
+    else await registerNamedImage({ client, context }, name, image)
   }
   if (isJson) await printJson(context.stdout, { cid, ...image, ...report, name, out })
   else await context.stdout.write(`${cid}\n`)

@@ -71,7 +71,7 @@ const COMPILER = /(?:^|-)(?:gcc|g\+\+|cc|c\+\+|cpp|clang|clang\+\+|gfortran)(?:-
 
 export const isCompiler = (name: string): boolean => COMPILER.test(name)
 
-export interface CompilerParts {
+export interface CompilerDependencies {
   /** Absolute paths, or names to be looked up in PATH. */
   readonly programs: readonly string[]
   readonly files: readonly string[]
@@ -85,7 +85,7 @@ export async function queryCompiler(
   clock: Clock,
   compiler: string,
   onWarning: (text: string) => void,
-): Promise<CompilerParts> {
+): Promise<CompilerDependencies> {
   const ask = (...args: string[]): Promise<string | undefined> =>
     queryTool(clock, [compiler, ...args])
   const programs: string[] = []

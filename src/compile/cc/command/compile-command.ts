@@ -1,12 +1,12 @@
 /** Reads a command line of gcc or clang: what it compiles, where it looks for headers, and what it writes. Pure. */
 import { basename } from 'node:path'
 import {
-  FIXES_COLOUR,
-  FORBIDS_COLOUR,
+  EXPLICIT_COLOUR_OPTION,
+  COLOUR_INCOMPATIBLE_OPTION,
   JOINED_OPTION,
   LOCAL_ONLY_OPTION,
   TOOLCHAIN_OPTION,
-  PLAIN_OPTION,
+  SELF_CONTAINED_OPTION,
   REMOTABLE_OPTION,
   OPTION_WITH_VALUE,
 } from './options.ts'
@@ -37,7 +37,7 @@ export interface CompileCommand extends HeaderOptions {
   readonly toolchainOptions: readonly string[]
   /** The arguments without the options that produce the object and dependency file. */
   readonly preprocessWords: readonly string[]
-  /** Whether all options are known to read and write no extra files (`PLAIN_OPTION`). */
+  /** Whether all options are known to read and write no extra files (`SELF_CONTAINED_OPTION`). */
   readonly isPlain: boolean
   readonly hasDebugInfo: boolean
   /** `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the output. */
@@ -79,7 +79,10 @@ export const readHeaderOptions = (words: readonly string[]): HeaderOptions =>
   headerOptionsIn(optionsOf(words))
 
 /** Parses a compile to an object file. Returns undefined for other commands, such as links, probes and `-E`. */
-export function readCommand(words: readonly string[], cwd: string): CompileCommand | undefined {
+export function parseCompileCommand(
+  words: readonly string[],
+  cwd: string,
+): CompileCommand | undefined {
   const [program = '', ...rest] = words
   if (!isCompiler(program)) return undefined
   const all = optionsOf(rest)
@@ -103,7 +106,7 @@ export function readCommand(words: readonly string[], cwd: string): CompileComma
 
   const others = all.filter(({ name }) => !PARSED.has(name))
   const special = others.filter(
-    ({ name }) => !PLAIN_OPTION.test(name) && !TOOLCHAIN_OPTION.test(name),
+    ({ name }) => !SELF_CONTAINED_OPTION.test(name) && !TOOLCHAIN_OPTION.test(name),
   )
   const dependencyFiles = valuesOf('-MF')
   const headerOptions = headerOptionsIn(all)
@@ -131,7 +134,11 @@ export function readCommand(words: readonly string[], cwd: string): CompileComma
     preprocessWords: all.flatMap((one) => (/^-(?:[co]$|M|fdeps-)/.test(one.name) ? [] : one.words)),
     isPlain: special.length === 0,
     hasDebugInfo: has(/^-g(?!0$)|^-Wa,.*-g/),
-    colour: has(FIXES_COLOUR) ? 'fixed' : has(FORBIDS_COLOUR) ? 'recorded' : 'addable',
+    colour: has(EXPLICIT_COLOUR_OPTION)
+      ? 'fixed'
+      : has(COLOUR_INCOMPATIBLE_OPTION)
+        ? 'recorded'
+        : 'addable',
     localReason:
       refused === undefined
         ? extra && `it has the further operand ${extra.word}`

@@ -42,7 +42,7 @@ const PLAIN_FEATURES = String.raw`
  * Options that read no file, write only the object and the dependency file, and put the working directory into nothing but
  * debug information.
  */
-export const PLAIN_OPTION = anyOf(String.raw`
+export const SELF_CONTAINED_OPTION = anyOf(String.raw`
   -O(?:[0-9gsz]|fast)? -g(?:[0-3]|gdb[0-3]?|dwarf(?:-[2-5])?|line-tables-only|(?:no-)?(?:column-info|strict-dwarf))?
   -W(?![ap],).* -w --?pedantic(?:-errors)? -Qunused-arguments --?std=.+ -ansi -pthread -pipe -undef -MM?D -MP -A --param
   -m(?!llvm)[\w+.,=-]+ -Wa(?:,--noexecstack|,--gdwarf-?\d|,--defsym[,=]\w+=\w+|,-m[\w+.=-]+)+
@@ -69,12 +69,12 @@ export const LOCAL_ONLY_OPTION = anyOf(String.raw`
 `)
 
 /** Options that forbid adding colours: they copy the command line into the object, or wrap lines by their bytes. */
-export const FORBIDS_COLOUR = anyOf(`
+export const COLOUR_INCOMPATIBLE_OPTION = anyOf(`
   -[fg]record-(?:command-line|gcc-switches) -fembed-bitcode.* -gcodeview.* -fplugin=.* -fmessage-length=0*[1-9].*
   -fdiagnostics-(?:add|set)-output=.*
 `)
 /** Options that turn colours on or off regardless of the terminal. */
-export const FIXES_COLOUR = anyOf(`
+export const EXPLICIT_COLOUR_OPTION = anyOf(`
   -fdiagnostics-color(?:=always|=never)? -f(?:no-)?color-diagnostics -fno-diagnostics-color -fdiagnostics-plain-output
   -fdiagnostics-format=.*
 `)

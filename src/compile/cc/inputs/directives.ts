@@ -43,7 +43,7 @@ const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
 /** Trigraphs for `#` and `\`, which only some language standards have. */
 const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
 
-export const literalIn = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
+export const parseHeaderLiteral = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
 
 /** Returns the names of the files that the assembler reads, with undefined for each name that is not a literal. */
 export const assemblerInputsIn = (text: string): (string | undefined)[] =>
@@ -77,7 +77,7 @@ export class Directives {
     const text = source.replace(/^\u00EF\u00BB\u00BF/, '').replaceAll(SPLICE, '')
     const lines = ['']
     for (const [, directive, rest = ''] of text.matchAll(DIRECTIVE)) {
-      const literal = literalIn(rest)
+      const literal = parseHeaderLiteral(rest)
       if (directive === 'import') this.marksOthersOnce = true
       if (directive === 'define') lines.push(withoutComments(rest))
       else if (directive === 'if' || directive === 'elif') lines.push(`? ${withoutComments(rest)}`)

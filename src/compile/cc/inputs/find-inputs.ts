@@ -10,7 +10,7 @@ import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
 import type { FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
-import { expandHeaderNames, testedNames } from './macro-names.ts'
+import { expandHeaderNames, findHasIncludeTargets } from './macro-names.ts'
 import { SearchPath } from './search-path.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { directivesOf, pathOfHeader } from './parsed-sources.ts'
@@ -19,7 +19,7 @@ import { directivesOf, pathOfHeader } from './parsed-sources.ts'
 const FILES_MAX = 20_000
 
 /** The compiler's implicit search directories, includes and macros. */
-export interface BuiltIns {
+export interface CompilerDefaults {
   readonly isClang: boolean
   readonly searchDirectories: readonly string[]
   readonly forced: readonly string[]
@@ -51,10 +51,10 @@ export interface Inputs {
   readonly marksOthersOnce: boolean
 }
 
-export interface InputSearch {
+export interface InputSearchOptions {
   readonly command: HeaderOptions
   readonly sources: readonly string[]
-  readonly builtIns: BuiltIns
+  readonly builtIns: CompilerDefaults
   /** The working directory as the compiler would name it. */
   readonly cwd: string
   /** Further files that are read if they exist, but not included. */
@@ -64,13 +64,13 @@ export interface InputSearch {
 }
 
 /** Returns the files that a compile may read. Throws LocalOnly. */
-export function findInputs(index: FileIndex, search: InputSearch): Inputs {
+export function findInputs(index: FileIndex, search: InputSearchOptions): Inputs {
   return new Finder(index, search).inputs()
 }
 
 class Finder {
   readonly #index: FileIndex
-  readonly #search: InputSearch
+  readonly #search: InputSearchOptions
   readonly #nodes = new Set<FileNode>()
   readonly #escapes: [FileNode, string][] = []
   readonly #cwd: FileNode
@@ -85,7 +85,7 @@ class Finder {
   #hasComputedTest = false
   #hasAbsoluteName = false
 
-  constructor(index: FileIndex, search: InputSearch) {
+  constructor(index: FileIndex, search: InputSearchOptions) {
     this.#index = index
     this.#search = search
     const cwd = this.#take(index.root, search.cwd)?.node
@@ -158,7 +158,7 @@ class Finder {
         this.#isUnsure ||= names === undefined
         for (const name of names ?? []) this.#follow(name, [directory])
       }
-    const { tested, isComplete } = testedNames(files)
+    const { tested, isComplete } = findHasIncludeTargets(files)
     this.#hasComputedTest = !isComplete
     for (const { file, name } of tested) {
       const directory = file === undefined ? undefined : sources[file]?.directory

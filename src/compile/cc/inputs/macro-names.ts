@@ -2,7 +2,7 @@
  * Resolves header names that depend on macros: `#include NAME` and the arguments of `__has_include`. Considers every
  * definition of a macro in every file, ignoring conditionals.
  */
-import { literalIn, type Directives, type HeaderName } from './directives.ts'
+import { parseHeaderLiteral, type Directives, type HeaderName } from './directives.ts'
 
 const BUILT_IN_TESTS = ['__has_include', '__has_include_next', '__has_embed']
 const BUILT_IN = /^__\w+__$/
@@ -16,7 +16,7 @@ export function expandHeaderNames(
 ): HeaderName[] | undefined {
   const macrosOf = (name: string): ReturnType<Directives['macros']> =>
     files.flatMap((file) => file.macros(name))
-  const literal = literalIn(text)
+  const literal = parseHeaderLiteral(text)
   if (literal !== undefined) {
     // Between angle brackets that come from a macro, other macros are expanded.
     const words = literal.startsWith('<') ? (literal.match(/[A-Za-z_$][\w$]*/g) ?? []) : []
@@ -41,19 +41,19 @@ export function expandHeaderNames(
   return names
 }
 
-export interface TestedHeader {
+export interface HasIncludeTarget {
   /** Index of the file that contains the test. Undefined for a test in a macro, which any file may expand. */
   readonly file: number | undefined
   readonly name: HeaderName
 }
 
 /** The files whose existence is tested. The list is incomplete where an argument cannot be worked out. */
-export function testedNames(files: readonly Directives[]): {
-  readonly tested: TestedHeader[]
+export function findHasIncludeTargets(files: readonly Directives[]): {
+  readonly tested: HasIncludeTarget[]
   readonly isComplete: boolean
 } {
   let isComplete = true
-  const tested: TestedHeader[] = []
+  const tested: HasIncludeTarget[] = []
   // The set grows while it is read: a macro may wrap another wrapper.
   const tests = new Set(BUILT_IN_TESTS)
   const testing = [...files.entries()].filter(([, file]) => file.testsFiles)
@@ -65,7 +65,7 @@ export function testedNames(files: readonly Directives[]): {
           if (within !== undefined) tests.add(within.name)
           continue
         }
-        const literal = literalIn(argument)
+        const literal = parseHeaderLiteral(argument)
         const words = argument.match(/[\w$]+/g) ?? []
         const usesParameter = words.some((word) => within?.parameters?.includes(word) === true)
         const isDirect =

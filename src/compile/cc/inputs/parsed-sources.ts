@@ -17,7 +17,7 @@ const sources = new WeakMap<FileNode, ParsedSource>()
 const headers = new BoundedMap<HeaderName, SplitPath>(HEADERS_MAX)
 
 /** Returns the version of the file that was parsed last, without reading the disk. */
-export const lastParsed = (node: FileNode): ParsedSource | undefined => sources.get(node)
+export const cachedParsedSource = (node: FileNode): ParsedSource | undefined => sources.get(node)
 
 /** Returns a file's directives, parsing it again if it has changed. Throws LocalOnly. */
 export function directivesOf(index: FileIndex, node: FileNode): Directives {

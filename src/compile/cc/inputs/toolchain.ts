@@ -13,8 +13,8 @@ import { LocalOnly } from '../../local/local-only.ts'
 import { runCompiler, type CompilerOutput } from '../../local/run-compiler.ts'
 import { parseTrace, cacheKeyVariables } from '../../trace/trace.ts'
 import { runTraced } from '../../trace/tracer.ts'
-import type { BuiltIns } from './find-inputs.ts'
-import { programFiles } from '../../inputs/program-files.ts'
+import type { CompilerDefaults } from './find-inputs.ts'
+import { findRuntimeDependencies } from '../../inputs/program-files.ts'
 
 /** Programs that a job's script needs in addition to the compiler. */
 const SCRIPT_PROGRAMS = ['cat', 'cp', 'sort', 'wc']
@@ -23,7 +23,7 @@ const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
 /** An invalid source whose error message reveals the language and quotation marks of diagnostics. */
 const FAULTY_SOURCE = 'int a = b;\n'
 
-export interface Toolchain extends BuiltIns {
+export interface Toolchain extends CompilerDefaults {
   /** Files and directories to send, as the programs name them. */
   readonly paths: readonly string[]
   /** Directories whose entries decide what the driver does. */
@@ -103,7 +103,7 @@ export async function probeToolchain(
       `${untraceable} cannot be traced: it is linked statically, or for another system`,
     )
   const tools = SCRIPT_PROGRAMS.map((name) => findOnPath(name, SCRIPT_PATH) ?? `/bin/${name}`)
-  const programs = programFiles(
+  const programs = findRuntimeDependencies(
     [...compilers, '/bin/sh', ...tools, ...pluginsOf(command, cwd)],
     env,
   )

@@ -26,7 +26,7 @@ interface Known {
   isUsable: boolean
 }
 
-export class Toolchains {
+export class ToolchainCache {
   readonly #clock: Clock
   readonly #index: FileIndex
   readonly #known = new BoundedMap<string, Known>(KNOWN_MAX)
@@ -47,7 +47,7 @@ export class Toolchains {
     const path = env['PATH'] ?? '/usr/bin:/bin'
     const key = JSON.stringify([
       [program, language, toolchainOptions, splitsDwarf(command), pluginsOf(command, cwd)],
-      [usesCwd(command, path) && cwd, VARIABLES.map((name) => env[name])],
+      [toolchainDependsOnCwd(command, path) && cwd, VARIABLES.map((name) => env[name])],
     ])
     let known = this.#known.get(key)
     const isExpired = this.#clock.nowMs() - (known?.atMs ?? 0) >= FRESH_MS
@@ -123,7 +123,10 @@ function locate(program: string, where: { readonly path: string; readonly cwd: s
 }
 
 /** Whether the working directory decides which programs or which system headers a command gets. */
-export function usesCwd({ program, toolchainOptions }: CompileCommand, path: string): boolean {
+export function toolchainDependsOnCwd(
+  { program, toolchainOptions }: CompileCommand,
+  path: string,
+): boolean {
   const isRelative = (word: string, at: number): boolean =>
     /^--(?:sysroot|gcc-[\w-]+)=(?!\/)|^-isysroot[^/]/.test(word) ||
     ((toolchainOptions[at - 1] ?? '').endsWith('sysroot') && !word.startsWith('/'))

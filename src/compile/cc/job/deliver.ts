@@ -6,9 +6,14 @@ import type { Context } from '../../../client/invocation/context.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import type { Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
-import { moveDependencies } from './dependency-file.ts'
+import { rewriteDepfilePaths } from './dependency-file.ts'
 import type { Plan } from './plan.ts'
-import { isInside, relocated, SHARED_BASE, unrelocated } from './relocation.ts'
+import {
+  isInside,
+  toRelocatedPath,
+  CANONICAL_PROJECT_DIRECTORY,
+  fromRelocatedPath,
+} from './relocation.ts'
 import type { Result } from '../../job/result.ts'
 
 /** Matches colour escapes, including the erase-line sequence that gcc appends. */
@@ -16,17 +21,17 @@ import type { Result } from '../../job/result.ts'
 const COLOURS = /\u001B\[[\d;]*m(?:\u001B\[K)?/g
 
 /** Thrown when a job that ran under a checkout-independent path gave a result that depends on that path. */
-export class NotRelocatable extends Error {}
+export class PathDependentResultError extends Error {}
 
-/** Writes a result's files and prints its output. Throws LocalOnly before printing, or NotRelocatable before writing. */
-export async function deliver(
+/** Writes a result's files and prints its output. Throws LocalOnly before printing, or PathDependentResultError before writing. */
+export async function writeCompileOutputs(
   context: Context,
   plan: Plan,
   shared: Result,
   trace: Trace,
 ): Promise<void> {
   const result = plan.relocation === undefined ? shared : moved(plan, shared, 'here')
-  if (result === undefined) throw new NotRelocatable()
+  if (result === undefined) throw new PathDependentResultError()
   const { stdout, stderr, files } = result
   if (stderr.byteLength > 0 && !plan.toolchain.hasSameMessages)
     throw new LocalOnly('its messages are translated')
@@ -36,7 +41,7 @@ export async function deliver(
   if (object === undefined) throw new LocalOnly('the mesh returned no object')
   const others = [...files].filter(([path]) => path !== plan.object)
   const removed = trace.removed
-    .map((path) => resolve(plan.cwd, unrelocated(path, plan.relocation)))
+    .map((path) => resolve(plan.cwd, fromRelocatedPath(path, plan.relocation)))
     .filter((path) => !files.has(path) && existsSync(path))
   const foreign = [...others.map(([path]) => path), ...removed].find(
     (path) => !mayWrite(plan, path),
@@ -46,10 +51,10 @@ export async function deliver(
   // Write the object last, because make treats the compile as complete once the object exists.
   for (const [path, bytes] of [...others, [plan.object, object] as const])
     write(context, path, bytes)
-  await print(context, plan, { stdout, stderr })
+  await printCompilerOutput(context, plan, { stdout, stderr })
 }
 
-export async function print(
+export async function printCompilerOutput(
   context: Context,
   { addsColour }: Plan,
   { stdout, stderr }: Pick<Result, 'stdout' | 'stderr'>,
@@ -61,7 +66,7 @@ export async function print(
 }
 
 /** Converts a successful local compile to a job result. Returns undefined if some outputs may be unknown. */
-export function resultOfLocal(
+export function packLocalCompileResult(
   plan: Plan,
   { stdout, stderr, trace }: TracedCompilerOutput,
 ): Result | undefined {
@@ -82,10 +87,11 @@ const showsColour = ({ stderr, env }: Context): boolean =>
 const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer =>
   Buffer.from(bytes.toString('latin1').replaceAll(from, to), 'latin1')
 
-/** Rewrites paths between the base directory and SHARED_BASE. Undefined if the result would differ from a real compile. */
+/** Rewrites paths between the base directory and CANONICAL_PROJECT_DIRECTORY. Undefined if the result would differ from a real compile. */
 function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | undefined {
   const { base = '', isAbsolute = false } = plan.relocation ?? {}
-  const [from, to] = place === 'here' ? [SHARED_BASE, base] : [base, SHARED_BASE]
+  const [from, to] =
+    place === 'here' ? [CANONICAL_PROJECT_DIRECTORY, base] : [base, CANONICAL_PROJECT_DIRECTORY]
   const files = new Map<string, Buffer>()
   for (const [path, bytes] of result.files) {
     const target = isInside(path, from) ? to + path.slice(from.length) : path
@@ -93,7 +99,7 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
     if (!bytes.includes(from)) files.set(target, bytes)
     else if (isList && isAbsolute) {
       const { isClang } = plan.toolchain
-      const text = moveDependencies(bytes.toString('latin1'), { from, to, isClang })
+      const text = rewriteDepfilePaths(bytes.toString('latin1'), { from, to, isClang })
       if (text === undefined) return undefined
       files.set(target, Buffer.from(text, 'latin1'))
     } else return undefined
@@ -114,7 +120,7 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
 /** Returns whether the compiler could plausibly write `path`. File names from a worker are not trusted. */
 function mayWrite({ command, job, relocation, cwd, dependencyFile }: Plan, path: string): boolean {
   if (path === dependencyFile) return true
-  const there = relocated(path, relocation)
+  const there = toRelocatedPath(path, relocation)
   if (command.isPlain || path !== resolve(path) || !job.outputDirectories.includes(dirname(there)))
     return false
   if (lstatSync(path, { throwIfNoEntry: false })?.isFile() === false) return false

@@ -47,7 +47,7 @@ const likeClang: Wrap = (targets, files) => {
 }
 
 /** Replaces `from` with `to` in Latin-1 `text`. Returns undefined if the line wrapping is not the compiler's usual one. */
-export function moveDependencies(
+export function rewriteDepfilePaths(
   text: string,
   { from, to, isClang }: { readonly from: string; readonly to: string; readonly isClang: boolean },
 ): string | undefined {

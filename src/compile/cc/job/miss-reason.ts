@@ -1,10 +1,10 @@
 /** Explains a cache miss by comparing a compile with the last miss for the same object. */
 import { relative } from 'node:path'
-import { listSome } from '../../../base/units.ts'
+import { formatTruncatedList } from '../../../base/units.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import type { Plan } from './plan.ts'
-import { isInside, SHARED_BASE } from './relocation.ts'
+import { isInside, CANONICAL_PROJECT_DIRECTORY } from './relocation.ts'
 
 /** Separates the fields of a stored compile description. No path, argument or variable has two consecutive NULs. */
 const SEPARATOR = '\0\0\n'
@@ -15,7 +15,7 @@ export function missReason(cache: LocalCache, plan: Plan): string {
   const { localWords, job, relocation } = plan
   const [project, system, toolchain] = job.layers.map(({ text }) => text)
   const real = (text = ''): string =>
-    relocation === undefined ? text : text.replaceAll(SHARED_BASE, relocation.base)
+    relocation === undefined ? text : text.replaceAll(CANONICAL_PROJECT_DIRECTORY, relocation.base)
   const now = [
     JSON.stringify(localWords),
     JSON.stringify(Object.entries(job.env).map((pair) => pair.join('='))),
@@ -35,7 +35,7 @@ function differenceOf(before: readonly string[], now: readonly string[], plan: P
     const [old, current] = [before, now].map((one) => new Set<string>(JSON.parse(one[at] ?? '[]')))
     if (old === undefined || current === undefined) return ''
     const named = (words: ReadonlySet<string>, verb: string): string[] =>
-      words.size === 0 ? [] : [`${listSome([...words], NAMED_MAX)} ${verb}`]
+      words.size === 0 ? [] : [`${formatTruncatedList([...words], NAMED_MAX)} ${verb}`]
     const parts = [
       ...named(current.difference(old), 'added'),
       ...named(old.difference(current), 'removed'),
@@ -59,7 +59,7 @@ function differenceOf(before: readonly string[], now: readonly string[], plan: P
     [added, 'appeared'],
     [gone, 'disappeared'],
   ] as const)
-    if (some.length > 0) return `${listSome(some.map(shown), NAMED_MAX)} ${verb}`
+    if (some.length > 0) return `${formatTruncatedList(some.map(shown), NAMED_MAX)} ${verb}`
   return 'no result was cached for the same inputs'
 }
 

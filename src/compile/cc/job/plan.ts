@@ -13,12 +13,18 @@ import { PreprocessorFindings, runPreprocessor } from '../inputs/run-preprocesso
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
 import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
-import { Toolchains, usesCwd } from '../inputs/toolchains.ts'
-import { traceVariables } from '../../trace/trace.ts'
-import { layerOf, TRACER_IN_IMAGE, type Job, type LayerEntry } from '../../job/derivation.ts'
+import { ToolchainCache, toolchainDependsOnCwd } from '../inputs/toolchains.ts'
+import { tracerEnvironment } from '../../trace/trace.ts'
+import { layerOf, TRACER_PATH_IN_IMAGE, type Job, type LayerEntry } from '../../job/derivation.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
-import { isInside, relocated, relocationOf, SHARED_BASE, type Relocation } from './relocation.ts'
-import { lastParsed } from '../inputs/parsed-sources.ts'
+import {
+  isInside,
+  toRelocatedPath,
+  relocationOf,
+  CANONICAL_PROJECT_DIRECTORY,
+  type Relocation,
+} from './relocation.ts'
+import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 import type { PlannedCompile } from '../../job/planned-compile.ts'
 
 /** Variables by which gcc and clang run other programs, take further options or write further files. */
@@ -70,12 +76,12 @@ export interface Plan extends PlannedCompile {
 export class Planner {
   readonly #clock: Clock
   readonly #index: FileIndex
-  readonly #toolchains: Toolchains
+  readonly #toolchains: ToolchainCache
 
   constructor(clock: Clock) {
     this.#clock = clock
     this.#index = new FileIndex(clock)
-    this.#toolchains = new Toolchains(clock, this.#index)
+    this.#toolchains = new ToolchainCache(clock, this.#index)
   }
 
   /**
@@ -166,7 +172,7 @@ export class Planner {
       throw new LocalOnly('an output is also an input')
 
     const toolchainNodes = this.#toolchains.nodesOf(toolchain, context.cwd)
-    const isTied = usesCwd(command, toolchain.env['PATH'] ?? '')
+    const isTied = toolchainDependsOnCwd(command, toolchain.env['PATH'] ?? '')
     const relocation =
       how.mayRelocate && !isTied && responseFiles.length === 0
         ? relocationOf({ command, words, inputs, toolchainNodes, isClang: toolchain.isClang })
@@ -182,25 +188,25 @@ export class Planner {
     if (tracer === undefined) throw new LocalOnly(`${toolchain.tracer} is gone`)
     const toolchainLayer = layerOf([
       ...toolchainNodes.values().map(place),
-      { ...place(tracer), path: TRACER_IN_IMAGE },
+      { ...place(tracer), path: TRACER_PATH_IN_IMAGE },
     ])
     const addsColour = command.colour === 'addable'
     const localWords = addsColour ? [...words, '-fdiagnostics-color=always'] : words
     const clock = clockOf(context, toolchain, answer, this.#clock)
     const colours = context.env['GCC_COLORS']
     const inJob = (word: string): string =>
-      relocation === undefined ? word : word.replace(relocation.base, SHARED_BASE)
+      relocation === undefined ? word : word.replace(relocation.base, CANONICAL_PROJECT_DIRECTORY)
     const job: Job = {
       words: localWords.map(inJob),
-      cwd: relocated(cwd, relocation),
+      cwd: toRelocatedPath(cwd, relocation),
       env: {
         ...toolchain.env,
         ...clock.env,
-        ...traceVariables(words, inJob(command.source)),
+        ...tracerEnvironment(words, inJob(command.source)),
         ...(colours === undefined ? {} : { GCC_COLORS: colours }),
       },
       outputDirectories: [...new Set(outputDirectories.flatMap((path) => realOf(path) ?? []))].map(
-        (path) => relocated(path, relocation) || '/',
+        (path) => toRelocatedPath(path, relocation) || '/',
       ),
       layers: [layerOf(project.map(place)), layerOf(system.map(place)), toolchainLayer],
       images,
@@ -251,7 +257,7 @@ export class Planner {
     node: FileNode,
     { relocation, cache }: { relocation: Relocation | undefined; cache: LocalCache },
   ): LayerEntry {
-    const path = relocated(node.path, relocation)
+    const path = toRelocatedPath(node.path, relocation)
     if (node.kind === 'dir') return { path, kind: 'dir' }
     if (node.kind === 'link') return { path, kind: 'link', target: this.#index.targetOf(node) }
     const digest = this.#index.digestOf(node, cache.digests)
@@ -315,17 +321,19 @@ function splitInputs(
     isOfSystem(path) ? 'system' : 'project',
   )
   if (!isClang) return { system, project }
-  const digests = new Set(project.map((file) => lastParsed(file)?.digest))
+  const digests = new Set(project.map((file) => cachedParsedSource(file)?.digest))
   digests.delete(undefined)
   const { equal = [], other = [] } = Object.groupBy(system, (file) =>
-    digests.has(lastParsed(file)?.digest) ? 'equal' : 'other',
+    digests.has(cachedParsedSource(file)?.digest) ? 'equal' : 'other',
   )
   return { system: other, project: [...project, ...equal] }
 }
 
 function sandboxClashOf({ layers }: Job): string | undefined {
   for (const { entries } of layers) {
-    const clash = entries.find(({ path }) => OF_SANDBOX.test(path) && !isInside(path, SHARED_BASE))
+    const clash = entries.find(
+      ({ path }) => OF_SANDBOX.test(path) && !isInside(path, CANONICAL_PROJECT_DIRECTORY),
+    )
     if (clash !== undefined) return `a sandbox has its own ${OF_SANDBOX.exec(clash.path)?.[0]}`
   }
   return undefined

@@ -8,10 +8,10 @@ import type { FileNode } from '../../inputs/file-index.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
 
 /** Fixed path that replaces the project directory in jobs, so that checkouts share results. Unlikely in a source. */
-export const SHARED_BASE = '/.mesh-project'
+export const CANONICAL_PROJECT_DIRECTORY = '/.mesh-project'
 
 export interface Relocation {
-  /** Real path of the directory that is mapped to SHARED_BASE. Paths outside it are unchanged. */
+  /** Real path of the directory that is mapped to CANONICAL_PROJECT_DIRECTORY. Paths outside it are unchanged. */
   readonly base: string
   /** Whether the command has absolute paths into the project, which diagnostics and the dependency file repeat. */
   readonly isAbsolute: boolean
@@ -20,14 +20,14 @@ export interface Relocation {
 export const isInside = (path: string, directory: string): boolean =>
   path.startsWith(directory) && (path.length === directory.length || path[directory.length] === '/')
 
-export const relocated = (path: string, relocation: Relocation | undefined): string =>
+export const toRelocatedPath = (path: string, relocation: Relocation | undefined): string =>
   relocation !== undefined && isInside(path, relocation.base)
-    ? SHARED_BASE + path.slice(relocation.base.length)
+    ? CANONICAL_PROJECT_DIRECTORY + path.slice(relocation.base.length)
     : path
 
-export const unrelocated = (path: string, relocation: Relocation | undefined): string =>
-  relocation !== undefined && isInside(path, SHARED_BASE)
-    ? relocation.base + path.slice(SHARED_BASE.length)
+export const fromRelocatedPath = (path: string, relocation: Relocation | undefined): string =>
+  relocation !== undefined && isInside(path, CANONICAL_PROJECT_DIRECTORY)
+    ? relocation.base + path.slice(CANONICAL_PROJECT_DIRECTORY.length)
     : path
 
 interface Compile {

@@ -3,19 +3,19 @@
  * inputs. The trace has what the compile really read and looked for, and each line of it must hold here.
  */
 import { basename, dirname } from 'node:path'
-import { areAllCopied } from '../../../files/equal-files.ts'
+import { allGetSeparateInodes } from '../../../files/equal-files.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import { cacheKeyVariables, type Trace } from '../../trace/trace.ts'
 import type { Plan } from './plan.ts'
-import { relocated, unrelocated } from './relocation.ts'
-import { lastParsed } from '../inputs/parsed-sources.ts'
+import { toRelocatedPath, fromRelocatedPath } from './relocation.ts'
+import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 
 /** Paths that are not inputs. Compilers use them to generate random names and to locate themselves. */
 const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/self/exe'])
 
-export interface ObservedCompile {
+export interface TracedCompile {
   readonly trace: Trace
   /** The files that the compile wrote, by their paths in the job. */
   readonly outputs: Pick<ReadonlySet<string>, 'has'>
@@ -24,9 +24,9 @@ export interface ObservedCompile {
 }
 
 /** Returns why the result must not be used or cached, or undefined if it is valid. Throws LocalOnly. */
-export function mismatchOf(
+export function findTraceMismatch(
   plan: Plan,
-  observed: ObservedCompile,
+  observed: TracedCompile,
   env: Context['env'],
 ): string | undefined {
   const { trace } = observed
@@ -40,13 +40,13 @@ export function mismatchOf(
 
 function fileMismatchOf(
   plan: Plan,
-  { trace, outputs, isHermetic }: ObservedCompile,
+  { trace, outputs, isHermetic }: TracedCompile,
 ): string | undefined {
   const { index, inputs, relocation, job, command } = plan
-  const here = (path: string): string => unrelocated(path, relocation)
+  const here = (path: string): string => fromRelocatedPath(path, relocation)
   const nodeAt = (path: string, passed?: FileNode[]): FileNode | undefined =>
     index.walk(inputs.cwd, here(path), passed)?.node
-  const inJob = (node: FileNode): string => relocated(node.path, relocation)
+  const inJob = (node: FileNode): string => toRelocatedPath(node.path, relocation)
   const isInput = (path: string): boolean => {
     const directory = nodeAt(dirname(path))
     return directory === undefined || !outputs.has(`${inJob(directory)}/${basename(path)}`)
@@ -113,7 +113,8 @@ function identityMismatchOf(plan: Plan, used: ReadonlySet<FileNode>): string | u
 
 /** Empty files share an inode on a worker, which shows only in the dependency file. */
 const haveOwnInodes = ({ dependencyFile }: Plan, files: readonly FileNode[]): boolean =>
-  files[0]?.size === 0 ? dependencyFile === undefined : areAllCopied(files)
+  files[0]?.size === 0 ? dependencyFile === undefined : allGetSeparateInodes(files)
 
 const mayBeIncludedOnce = ({ inputs }: Plan, files: readonly FileNode[]): boolean =>
-  inputs.marksOthersOnce || files.some((file) => lastParsed(file)?.directives.mayBeOnce === true)
+  inputs.marksOthersOnce ||
+  files.some((file) => cachedParsedSource(file)?.directives.mayBeOnce === true)

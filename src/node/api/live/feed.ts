@@ -2,11 +2,11 @@
 import * as z from 'zod'
 import { sleep, type Clock, type Timer } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { rowsOf } from '../../../views/rows.ts'
+import { responseToRows } from '../../../views/rows.ts'
 import { RequestView } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { Timeline } from '../../../wire/work/timeline.ts'
-import { problemOf } from '../../process/problem.ts'
+import { problemDocumentOf } from '../../process/problem.ts'
 import { VersionedRows } from './versioned-rows.ts'
 
 const PERIOD_MS = 1_000
@@ -28,7 +28,7 @@ const Told = z.discriminatedUnion('type', [
   z.object({ type: z.literal('notice'), text: z.string(), root: z.string().optional() }),
 ])
 
-export interface QueryFeedDeps {
+export interface QueryPollerDeps {
   readonly clock: Clock
   /** Sends a GET and returns the JSON response. Throws on an error response. */
   readonly ask: (path: string) => Promise<unknown>
@@ -36,9 +36,9 @@ export interface QueryFeedDeps {
   readonly events: (request: string, signal: AbortSignal) => AsyncIterable<string>
 }
 
-export class QueryFeed {
+export class QueryPoller {
   readonly changes = new VersionedRows()
-  readonly #questions: QueryFeedDeps
+  readonly #questions: QueryPollerDeps
   readonly #path: string
   /** Response properties to include; empty means all. */
   readonly #parts: ReadonlySet<string>
@@ -52,7 +52,7 @@ export class QueryFeed {
   #pause: AbortController | undefined
 
   /** `watched` is an API path, optionally followed by `#property,property`. */
-  constructor(questions: QueryFeedDeps, watched: string) {
+  constructor(questions: QueryPollerDeps, watched: string) {
     this.#questions = questions
     const [path = '', parts = ''] = watched.split('#', 2)
     this.#path = path
@@ -101,7 +101,7 @@ export class QueryFeed {
         this.changes.delete(PROBLEM_KEY)
       } catch (error) {
         if (signal.aborted) return
-        this.changes.set(PROBLEM_KEY, JSON.stringify(problemOf(error)))
+        this.changes.set(PROBLEM_KEY, JSON.stringify(problemDocumentOf(error)))
       }
       this.#wake()
       this.#pause = new AbortController()
@@ -118,7 +118,7 @@ export class QueryFeed {
 
   #take(answer: unknown): void {
     const gone = new Set(this.changes.keys())
-    for (const [key, value] of rowsOf(answer)) {
+    for (const [key, value] of responseToRows(answer)) {
       if (!this.#isMeant(key)) continue
       gone.delete(key)
       this.changes.set(key, JSON.stringify(value))
@@ -157,7 +157,7 @@ export class QueryFeed {
     else if (event.root === 'lost')
       this.changes.set(
         PROBLEM_KEY,
-        JSON.stringify(problemOf(new MeshError('MESH0120', event.text))),
+        JSON.stringify(problemDocumentOf(new MeshError('MESH0120', event.text))),
       )
   }
 

@@ -9,7 +9,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
 import type { Caller } from '../../trust/principals.ts'
-import { QueryFeed, type QueryFeedDeps } from './feed.ts'
+import { QueryPoller, type QueryPollerDeps } from './feed.ts'
 
 const ROUND_MS = 1_000
 const BEAT_MS = 10_000
@@ -28,11 +28,11 @@ const EVENT_ROWS_MAX = 500
 
 export interface LiveQueriesDeps {
   readonly clock: Clock
-  readonly questionsOf: (by: Caller) => Omit<QueryFeedDeps, 'clock'>
+  readonly questionsOf: (by: Caller) => Omit<QueryPollerDeps, 'clock'>
 }
 
 interface Watched {
-  readonly feed: QueryFeed
+  readonly feed: QueryPoller
   /** Unique id of this feed instance, used to detect cursors from an earlier instance. */
   readonly epoch: string
 }
@@ -94,7 +94,7 @@ export class LiveQueries {
     if (known !== undefined) return known
     this.#checkRoom()
     const { clock, questionsOf } = this.#deps
-    const feed = new QueryFeed({ clock, ...questionsOf(by) }, path)
+    const feed = new QueryPoller({ clock, ...questionsOf(by) }, path)
     const watched = { feed, epoch: (this.#epoch += 1).toString(36) }
     this.#watched.set(key, watched)
     return watched

@@ -11,51 +11,55 @@ import type { Random } from '../../../base/random.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import {
-  READ_ONLY_SUBJECT,
-  PASS_PREFIX,
+  READ_ONLY_PROOF_SCOPE,
+  BEARER_TOKEN_PREFIX,
   PROOF_BYTES_MAX,
-  PROOF_SCHEME,
+  PROOF_AUTH_SCHEME,
   READ_PROOF_HEADER,
 } from '../../../wire/trust/proof.ts'
 import { writePrivate } from '../../../io/fs/private-file.ts'
-import type { Caller, Principals, ProofPurpose } from '../../trust/principals.ts'
+import type { Caller, CallerAuthenticator, SignedCallKind } from '../../trust/principals.ts'
 import type { BrowserSessions } from './sessions.ts'
 
 /** Name of the token file beside node.json, regenerated at each startup. */
 const BEARER_FILE = 'bearer'
 /** Maximum length of the Authorization header, whose proof may be base64-encoded twice. */
-const HEADER_CHARS_MAX = 2 * (PASS_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 4) / 3) + 16)
+const HEADER_CHARS_MAX =
+  2 * (BEARER_TOKEN_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 4) / 3) + 16)
 
 export const BrowserLoginRequest = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
 
 type Shown = Pick<IncomingMessage, 'headers'>
 
-export interface WebAccessDeps {
-  readonly principals: Principals
+export interface WebAuthenticatorDeps {
+  readonly principals: CallerAuthenticator
   readonly sessions: BrowserSessions
   readonly random: Random
 }
 
 /** Generates the bearer token for this user's scripts, and writes it to its file. */
-export async function openWebAccess(
-  deps: WebAccessDeps,
+export async function openWebAuthenticator(
+  deps: WebAuthenticatorDeps,
   options: { readonly directory: string },
-): Promise<WebAccess> {
+): Promise<WebAuthenticator> {
   const bearer = Buffer.from(deps.random.bytes(32)).toString('base64url')
   await writePrivate(options.directory, BEARER_FILE, `${bearer}\n`)
-  return new WebAccess(deps, bearer)
+  return new WebAuthenticator(deps, bearer)
 }
 
-export const bearerPath = (directory: string): string => join(directory, BEARER_FILE)
+export const bearerTokenPath = (directory: string): string => join(directory, BEARER_FILE)
 
 /** Pattern of an Authorization header with a signed proof, in mesh's own scheme or as a bearer token. */
-const PROOF = new RegExp(`^(?:${PROOF_SCHEME} +|Bearer +${PASS_PREFIX})([\\w-]+)$`, 'i')
+const PROOF = new RegExp(
+  `^(?:${PROOF_AUTH_SCHEME} +|Bearer +${BEARER_TOKEN_PREFIX})([\\w-]+)$`,
+  'i',
+)
 
-export class WebAccess {
-  readonly #deps: WebAccessDeps
+export class WebAuthenticator {
+  readonly #deps: WebAuthenticatorDeps
   readonly #bearer: Digest
 
-  constructor(deps: WebAccessDeps, bearer: string) {
+  constructor(deps: WebAuthenticatorDeps, bearer: string) {
     this.#deps = deps
     this.#bearer = sha256(bearer)
   }
@@ -82,8 +86,8 @@ export class WebAccess {
     }
   }
 
-  /** Authenticates the caller, whose signature must cover `subject`. Throws MESH0603 or as `Principals.judge`. */
-  askerOf({ headers }: Shown, subject: Digest, purpose: ProofPurpose): Caller {
+  /** Authenticates the caller, whose signature must cover `subject`. Throws MESH0603 or as `CallerAuthenticator.judge`. */
+  askerOf({ headers }: Shown, subject: Digest, purpose: SignedCallKind): Caller {
     const shown = this.#shownIn(headers)
     // Verify the proof on every call, so that revoking a member also ends their logins.
     return shown.proof === undefined
@@ -138,8 +142,8 @@ export class WebAccess {
   lasting(by: Caller, body: unknown): Caller {
     if (by.proof === undefined) return by
     const { pass } = parseWith(BrowserLoginRequest, body, 'login of a browser')
-    const proof = decodeProof(pass.replace(PASS_PREFIX, ''))
-    this.#deps.principals.judge({ proof }, READ_ONLY_SUBJECT, 'question')
+    const proof = decodeProof(pass.replace(BEARER_TOKEN_PREFIX, ''))
+    this.#deps.principals.judge({ proof }, READ_ONLY_PROOF_SCOPE, 'question')
     return { proof }
   }
 }

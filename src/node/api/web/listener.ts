@@ -9,16 +9,16 @@ import { TLSSocket } from 'node:tls'
 import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
-import { networkOf } from '../../../base/network-of.ts'
-import { onDemand } from '../../../base/on-demand.ts'
-import { TokenBuckets, type BucketOptions } from '../../../base/token-bucket.ts'
+import { addressPrefixOf } from '../../../base/network-of.ts'
+import { lazyResource } from '../../../base/on-demand.ts'
+import { TokenBuckets, type TokenBucketOptions } from '../../../base/token-bucket.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { isDashboardPath } from '../../../views/dashboard-paths.ts'
 import type { Signer } from '../../../wire/core/signature.ts'
 import { Handshake, HandshakeResponse } from '../../../wire/trust/handshake.ts'
-import { READ_ONLY_SUBJECT } from '../../../wire/trust/proof.ts'
+import { READ_ONLY_PROOF_SCOPE } from '../../../wire/trust/proof.ts'
 import {
   signHandshakeResponse,
   HANDSHAKE_PATH,
@@ -26,25 +26,25 @@ import {
   WEB_HANDSHAKE_BYTES_MAX,
 } from '../../../wire/trust/web-handshake.ts'
 import type { PeerAuthorizer } from '../../trust/peer-authorizer.ts'
-import { problemOf } from '../../process/problem.ts'
-import type { WebAccess } from './access.ts'
+import { problemDocumentOf } from '../../process/problem.ts'
+import type { WebAuthenticator } from './access.ts'
 import { loadAssets, type Asset, type Assets } from './assets.ts'
 import {
-  isBuildLog,
+  isBuildLogPath,
   dashboardPage,
   ICON,
   LOG_PATH_PREFIX,
   loginPage,
   LOGIN_SCRIPT,
 } from './pages.ts'
-import { INSTALL_PATH, type ProgramFiles } from './program-file.ts'
+import { INSTALL_PATH, type MeshExecutables } from './program-file.ts'
 import type { BrowserSessions } from './sessions.ts'
 import { isForwarded, isPeerSameUserOrRoot } from '../local-peer.ts'
 
 /** Request rate limit per address, which a whole office may share. */
-const QUESTIONS: BucketOptions = { perSecond: 200, burst: 2_000 }
+const QUESTIONS: TokenBucketOptions = { perSecond: 200, burst: 2_000 }
 /** Rate limit for handshakes and logins, which cost signatures and may be brute-force attempts. */
-const GREETINGS: BucketOptions = { perSecond: 10, burst: 200 }
+const GREETINGS: TokenBucketOptions = { perSecond: 10, burst: 200 }
 const CODE_BYTES_MAX = 256
 const BODY_MS = 10_000
 const DOWNLOADS_MAX = 16
@@ -63,13 +63,13 @@ const HEADERS = {
 export interface WebListenerDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly access: WebAccess
+  readonly access: WebAuthenticator
   readonly sessions: BrowserSessions
   readonly doorkeeper: Pick<PeerAuthorizer, 'answer'>
   readonly signer: Signer
   /** SHA-256 of this server's TLS certificate. */
   readonly server: Digest
-  readonly programs: Pick<ProgramFiles, 'find'>
+  readonly programs: Pick<MeshExecutables, 'find'>
   /** Whether local programs also need a token, since an endpoint cannot distinguish them from a reverse proxy. */
   readonly isEndpoint?: boolean
 }
@@ -80,7 +80,7 @@ export class WebListener {
   readonly #deps: WebListenerDeps
   readonly #questions = new TokenBuckets(QUESTIONS)
   readonly #greetings = new TokenBuckets(GREETINGS)
-  readonly #loadAssets = onDemand(loadAssets).get
+  readonly #loadAssets = lazyResource(loadAssets).get
   #downloadCount = 0
 
   constructor(deps: WebListenerDeps) {
@@ -90,7 +90,7 @@ export class WebListener {
   /** Returns whether this listener handles the request, as opposed to a node's blob read or a binary cache read. */
   isFor(request: IncomingMessage): boolean {
     const path = pathOf(request)
-    if (isBuildLog(path)) return true
+    if (isBuildLogPath(path)) return true
     if (path.startsWith(BINARY_CACHE)) return request.method === 'PUT'
     return (
       isPage(path) ||
@@ -112,7 +112,7 @@ export class WebListener {
       else if (this.api === undefined) throw new MeshError('MESH0108', 'this node is starting')
       else this.api[(await this.#isOwnNix(path, request)) ? 'own' : 'tcp'](request, response)
     } catch (error) {
-      const problem = problemOf(error)
+      const problem = problemDocumentOf(error)
       if (problem.code === 'MESH0001') this.#deps.log.error({ err: error }, 'request failed')
       send(response, problem.status, 'application/problem+json', JSON.stringify(problem))
     }
@@ -122,11 +122,11 @@ export class WebListener {
   async #isOwnNix(path: string, request: IncomingMessage): Promise<boolean> {
     if (this.#deps.isEndpoint === true) return false
     const isAnonymous = !this.#deps.access.isUser(request) && !isForwarded(request)
-    return isBuildLog(path) && isAnonymous && (await isPeerSameUserOrRoot(request.socket))
+    return isBuildLogPath(path) && isAnonymous && (await isPeerSameUserOrRoot(request.socket))
   }
 
   #limit(buckets: TokenBuckets, { socket }: IncomingMessage, response: ServerResponse): void {
-    const network = networkOf(socket.remoteAddress ?? '')
+    const network = addressPrefixOf(socket.remoteAddress ?? '')
     const waitMs = buckets.take(network, this.#deps.clock.nowMs())
     if (waitMs === 0) return
     const seconds = Math.ceil(waitMs / 1000)
@@ -216,7 +216,7 @@ export class WebListener {
       const to = request.url === '/' ? '' : `?to=${encodeURIComponent(request.url ?? '/')}`
       return redirect(response, `/login${to}`)
     }
-    access.askerOf(request, READ_ONLY_SUBJECT, 'question')
+    access.askerOf(request, READ_ONLY_PROOF_SCOPE, 'question')
     send(response, 200, HTML, dashboardPage(versionsOf(await this.#loadAssets())))
   }
 

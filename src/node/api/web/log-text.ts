@@ -2,7 +2,7 @@
 import { stripVTControlCharacters } from 'node:util'
 import { LogDecoder } from '../../../wire/logs/log-record.ts'
 
-export async function* logText(log: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+export async function* logAsPlainText(log: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const records = new LogDecoder()
   const text = new TextDecoder()
   for await (const bytes of log) {

@@ -88,5 +88,5 @@ export const BUILD_LOG_ROUTES = [
   ['/guix/log/', '/gnu/store'],
 ] as const
 
-export const isBuildLog = (path: string): boolean =>
+export const isBuildLogPath = (path: string): boolean =>
   BUILD_LOG_ROUTES.some(([prefix]) => path.startsWith(prefix))

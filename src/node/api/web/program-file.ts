@@ -9,8 +9,8 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { promisify } from 'node:util'
 import { MeshError } from '../../../base/errors.ts'
-import { NODE_PROGRAMS, type Arch } from '../../../install/installation.ts'
-import { singleFile } from '../../../install/single-file.ts'
+import { NODEJS_BINARY_PATHS, type Arch } from '../../../install/installation.ts'
+import { packSelfExtractingFile } from '../../../install/single-file.ts'
 
 export const INSTALL_PATH = '/install/'
 /** Root directory of this installation; the relative path is the same from src/ and dist/. */
@@ -19,17 +19,17 @@ const ROOT = join(import.meta.dirname, '../../../..')
 const MAKER = join(ROOT, 'scripts/single-file.ts')
 const ARCHES: Readonly<Record<string, Arch>> = { x86_64: 'x64', aarch64: 'arm64' }
 
-export interface ProgramFileOptions {
+export interface MeshExecutablesOptions {
   readonly data: string
   readonly version: string
 }
 
-export class ProgramFiles {
+export class MeshExecutables {
   readonly #directory: string
   readonly #version: string
   readonly #making = new Map<Arch, Promise<string>>()
 
-  constructor({ data, version }: ProgramFileOptions) {
+  constructor({ data, version }: MeshExecutablesOptions) {
     this.#directory = join(data, 'programs')
     this.#version = version
   }
@@ -48,7 +48,7 @@ export class ProgramFiles {
   async #fileFor(arch: Arch, machine: string): Promise<string> {
     const given = join(this.#directory, `mesh-linux-${arch}`)
     if (existsSync(given)) return given
-    if (!existsSync(join(ROOT, NODE_PROGRAMS[arch])))
+    if (!existsSync(join(ROOT, NODEJS_BINARY_PATHS[arch])))
       throw new MeshError('MESH0601', `this node has no mesh for ${machine}`, {
         hints: [`put mesh-linux-${arch} into ${this.#directory} there`],
       })
@@ -70,8 +70,8 @@ export class ProgramFiles {
     for (const name of await readdir(this.#directory))
       if (name.startsWith('own-')) await rm(join(this.#directory, name), { force: true })
     if (existsSync(join(ROOT, 'dist/node/main.js'))) {
-      const node = join(ROOT, NODE_PROGRAMS[arch])
-      const file = await singleFile(ROOT, { arch, version: this.#version, node })
+      const node = join(ROOT, NODEJS_BINARY_PATHS[arch])
+      const file = await packSelfExtractingFile(ROOT, { arch, version: this.#version, node })
       await pipeline(file, createWriteStream(draft, { mode: 0o755 }))
     } else await promisify(execFile)(process.execPath, [MAKER, draft, arch])
     await rename(draft, made)

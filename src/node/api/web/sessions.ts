@@ -11,7 +11,7 @@ import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Random } from '../../../base/random.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/core/digest.ts'
-import type { Caller, Principals } from '../../trust/principals.ts'
+import type { Caller, CallerAuthenticator } from '../../trust/principals.ts'
 import type { SharedLogins } from './shared-logins.ts'
 
 const CODE_MS = 5 * 60_000
@@ -45,7 +45,7 @@ export interface BrowserSessionsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly principals: Pick<Principals, 'local' | 'shared' | 'prove'>
+  readonly principals: Pick<CallerAuthenticator, 'local' | 'shared' | 'prove'>
   /** Logins accepted by all endpoints. Set only on an endpoint. */
   readonly shared?: SharedLogins | undefined
 }

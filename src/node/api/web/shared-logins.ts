@@ -9,7 +9,7 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import type { Random } from '../../../base/random.ts'
-import { Alarm } from '../../../io/async/alarm.ts'
+import { ConditionVariable } from '../../../io/async/alarm.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import {
@@ -48,7 +48,7 @@ export class SharedLogins {
   readonly #deps: Deps
   readonly #directory: string
   readonly #logins = new Map<Digest, Login>()
-  readonly #completed: Alarm
+  readonly #completed: ConditionVariable
   #isComplete = false
   #caughtUp: Promise<unknown> | undefined
   #isWriteDue = false
@@ -72,7 +72,7 @@ export class SharedLogins {
     this.#deps = deps
     this.#directory = directory
     this.cookie = `mesh_${sha256(mesh).slice(0, 8)}`
-    this.#completed = new Alarm(deps.clock)
+    this.#completed = new ConditionVariable(deps.clock)
     deps.endpointLinks.sendOnLink(() => this.#all())
     deps.endpointLinks.handle('logins', ({ logins, isComplete }) => {
       if (this.#merge(logins)) this.#write()

@@ -3,12 +3,16 @@ import { messageOf } from '../../../base/errors.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
-import type { Call, CallStatus } from '../../../wire/work/work-messages.ts'
-import { failedCopiesOf, NO_STORE, type CopyRoute } from '../../blobs/copy-routes.ts'
+import type { NodeRpcCall, CallStatus } from '../../../wire/work/work-messages.ts'
+import {
+  failedCopiesOf,
+  NO_STORE_NODE_MESSAGE,
+  type CopyBlobsFunction,
+} from '../../blobs/copy-routes.ts'
 
 const PULLED_FROM_MAX = 16
 
-export type CopyCommand = Extract<Call, { method: 'pull' | 'push' }>
+export type CopyCommand = Extract<NodeRpcCall, { method: 'pull' | 'push' }>
 /** Sends a pull or push command to a connected node or the local node. */
 export type SendCopyCommand = (
   peerId: string,
@@ -16,7 +20,7 @@ export type SendCopyCommand = (
   signal: AbortSignal,
 ) => Promise<CallStatus>
 
-export interface BlobCopierDeps {
+export interface RemoteBlobCopierDeps {
   /** Returns the record of a connected peer or the local node. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly providersOf: (digest: Digest) => readonly string[]
@@ -24,15 +28,15 @@ export interface BlobCopierDeps {
   readonly carry: SendCopyCommand
 }
 
-export class BlobCopier {
-  readonly #deps: BlobCopierDeps
+export class RemoteBlobCopier {
+  readonly #deps: RemoteBlobCopierDeps
 
-  constructor(deps: BlobCopierDeps) {
+  constructor(deps: RemoteBlobCopierDeps) {
     this.#deps = deps
   }
 
   /** Returns a function that copies entries to the first store node able to get them. `from` adds unindexed holders. */
-  routeTo(stores: () => readonly PeerRecord[], from: readonly string[] = []): CopyRoute {
+  routeTo(stores: () => readonly PeerRecord[], from: readonly string[] = []): CopyBlobsFunction {
     return async (entries, signal) => {
       const providers = this.holdersOf(entries, from)
       let problem: string | undefined
@@ -48,7 +52,7 @@ export class BlobCopier {
         }
         problem ??= problems.join('; ')
       }
-      return failedCopiesOf(entries, problem ?? NO_STORE)
+      return failedCopiesOf(entries, problem ?? NO_STORE_NODE_MESSAGE)
     }
   }
 

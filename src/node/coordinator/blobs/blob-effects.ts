@@ -16,19 +16,19 @@ import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import { CHECK_ENTRIES_MAX, type CheckEntriesResponse } from '../../../wire/work/work-messages.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { BlobCopier, BlobCopierDeps } from './blob-copier.ts'
+import type { RemoteBlobCopier, RemoteBlobCopierDeps } from './blob-copier.ts'
 
 /** Timeout of a check, which includes the time that nodes need to hash the blobs. */
 const CHECK_MS = 60_000
 const CHECKS_AT_ONCE = 8
 const NONE: ReadonlySet<Digest> = new Set()
 
-export interface BlobEffectsDeps extends Pick<BlobCopierDeps, 'recordOf'> {
+export interface BlobEffectRunnerDeps extends Pick<RemoteBlobCopierDeps, 'recordOf'> {
   readonly clock: Clock
   readonly log: Logger
   readonly apply: (event: Event) => void
   readonly replicator: Replicator
-  readonly carrier: BlobCopier
+  readonly carrier: RemoteBlobCopier
   /** Returns false to rebuild outputs missing from the bucket at once: their offline holders may never return. */
   readonly awaitsOffline?: () => boolean
   readonly check: (
@@ -38,11 +38,11 @@ export interface BlobEffectsDeps extends Pick<BlobCopierDeps, 'recordOf'> {
   ) => Promise<CheckEntriesResponse>
 }
 
-export class BlobEffects implements Disposable {
-  readonly #deps: BlobEffectsDeps
+export class BlobEffectRunner implements Disposable {
+  readonly #deps: BlobEffectRunnerDeps
   readonly #lifetime = new AbortController()
 
-  constructor(deps: BlobEffectsDeps) {
+  constructor(deps: BlobEffectRunnerDeps) {
     this.#deps = deps
   }
 

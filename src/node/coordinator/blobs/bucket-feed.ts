@@ -7,7 +7,7 @@ import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { formatSize, plural } from '../../../base/units.ts'
-import { Alarm } from '../../../io/async/alarm.ts'
+import { ConditionVariable } from '../../../io/async/alarm.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import {
   PROBLEMS_MAX,
@@ -15,18 +15,18 @@ import {
   type CopyToNodeResponse,
   type BucketState,
   type BucketPollRequest,
-  type BucketWork,
+  type BucketPollResponse,
 } from '../../../wire/blobs/bucket.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { ActionResult } from '../../../wire/jobs/result.ts'
-import { asEntry } from '../../../store/incomplete-entries.ts'
+import { retainedToBlobEntry } from '../../../store/incomplete-entries.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { Restoration } from '../../state/restoration.ts'
+import type { RestoreTracker } from '../../state/restoration.ts'
 import { checkSenderIsNode } from '../../trust/speaks-for.ts'
-import { BucketQueue, type QueuedOutput } from './bucket-queue.ts'
-import type { BlobCopier, BlobCopierDeps } from './blob-copier.ts'
-import { jobEntries } from './last-copies.ts'
+import { BucketUploadQueue, type QueuedOutput } from './bucket-queue.ts'
+import type { RemoteBlobCopier, RemoteBlobCopierDeps } from './blob-copier.ts'
+import { jobOutputsAndLogs } from './last-copies.ts'
 
 /** Maximum duration of a long poll. */
 const WAIT_MS = 4_000
@@ -38,9 +38,9 @@ const FORGET_MS = 3600_000
 const LOST_IMAGES_MS = 30 * 24 * 3600_000
 const NODES_MAX = 64
 
-interface BucketFeedDeps extends Pick<BlobCopierDeps, 'recordOf'> {
+interface BucketFeedDeps extends Pick<RemoteBlobCopierDeps, 'recordOf'> {
   readonly replicator: Replicator
-  readonly carrier: BlobCopier
+  readonly carrier: RemoteBlobCopier
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -48,7 +48,7 @@ interface BucketFeedDeps extends Pick<BlobCopierDeps, 'recordOf'> {
   readonly isRoot: boolean
   /** Queries a node's bucket state. Returns undefined if the node's version does not support the query. */
   readonly currentStateOf: (peerId: string) => Promise<BucketState | undefined>
-  readonly restoration: Pick<Restoration, 'lost' | 'isPending'> | undefined
+  readonly restoration: Pick<RestoreTracker, 'lost' | 'isPending'> | undefined
   readonly hasCaches: () => boolean
   readonly signal: AbortSignal
 }
@@ -60,16 +60,16 @@ interface BucketNode {
   copies?: { isDone: boolean } | undefined
 }
 
-export class BucketFeed {
+export class BucketUploadDispatcher {
   readonly #deps: BucketFeedDeps
   readonly #nodes = new Map<string, BucketNode>()
-  readonly #alarm: Alarm
+  readonly #alarm: ConditionVariable
   readonly #startedAtMs: number
-  #queue: BucketQueue | undefined
+  #queue: BucketUploadQueue | undefined
 
   constructor(deps: BucketFeedDeps) {
     this.#deps = deps
-    this.#alarm = new Alarm(deps.clock)
+    this.#alarm = new ConditionVariable(deps.clock)
     this.#startedAtMs = deps.clock.nowMs()
   }
 
@@ -97,7 +97,7 @@ export class BucketFeed {
   offer({ outputs, log }: ActionResult, { isNew }: { readonly isNew: boolean }): void {
     if (this.#queue === undefined) return
     const nowMs = this.#deps.clock.nowMs()
-    for (const entry of [...Object.values(outputs), asEntry({ ...log, kind: 'file' })])
+    for (const entry of [...Object.values(outputs), retainedToBlobEntry({ ...log, kind: 'file' })])
       if (isNew) this.#queue.renew(entry, nowMs)
       else this.#queue.add(entry, nowMs)
     this.#alarm.ring()
@@ -113,11 +113,11 @@ export class BucketFeed {
   }
 
   /** Records a store node's report and returns its next work. Throws MESH0120 on a non-root node, and MESH0603. */
-  async turn(turn: BucketPollRequest, user: string): Promise<BucketWork> {
+  async turn(turn: BucketPollRequest, user: string): Promise<BucketPollResponse> {
     const { clock, log, state } = this.#deps
     const before = this.#nodes.get(turn.node)?.turn
     const node = this.#admit(turn, user)
-    const queue = (this.#queue ??= new BucketQueue(() => jobEntries(state)))
+    const queue = (this.#queue ??= new BucketUploadQueue(() => jobOutputsAndLogs(state)))
     if (turn.losses !== before?.losses && (turn.losses ?? 0) > 0) queue.startOver(clock.nowMs())
     const spaceBytes = Math.max(1, this.#quotaOf(turn.state) - turn.state.heldBytes)
     queue.noteWritten(
@@ -157,7 +157,7 @@ export class BucketFeed {
     )
   }
 
-  async #giveBatch(node: BucketNode, queue: BucketQueue): Promise<void> {
+  async #giveBatch(node: BucketNode, queue: BucketUploadQueue): Promise<void> {
     const { clock, random, signal } = this.#deps
     const { turn } = node
     let queued = queue.take(clock.nowMs())
@@ -213,7 +213,7 @@ export class BucketFeed {
     if (node === undefined) throw new MeshError('MESH0603', `${store.name} has reported no bucket`)
     const copies = node.copies ?? { isDone: false }
     if (node.copies === undefined)
-      void this.#copy(entries.map(asEntry), store)
+      void this.#copy(entries.map(retainedToBlobEntry), store)
         .catch((error: unknown) => log.debug({ err: error }, 'outputs were not copied'))
         .finally(() => {
           copies.isDone = true

@@ -21,7 +21,7 @@ export interface QueuedOutput {
   readonly dueAtMs: number
 }
 
-export class BucketQueue {
+export class BucketUploadQueue {
   readonly #known: () => Iterator<Entry>
   readonly #waiting = new Map<Digest, QueuedOutput>()
   /** Time at which each output was last assigned to a store node. */

@@ -1,10 +1,10 @@
 /** Looks up the outputs and logs of Nix and Guix builds by the store paths that their derivations name. */
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
-import { BUILTIN_STORE } from '../../../wire/jobs/derivation.ts'
+import { NIX_STORE_BUILDER } from '../../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
 import type { ActionResult } from '../../../wire/jobs/result.ts'
 import type { ObjectLocations } from '../../../wire/jobs/store-objects.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import { isDerivation } from '../../../nix/store-path.ts'
 import type { Submitter } from '../../trust/denied.ts'
 
@@ -12,11 +12,11 @@ import type { Submitter } from '../../trust/denied.ts'
 const USERS_MAX = 16
 
 interface BuiltObjectsDeps {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly objects: ObjectIndex
 }
 
-export class BuiltObjects {
+export class BuiltStorePathIndex {
   readonly #deps: BuiltObjectsDeps
 
   constructor(deps: BuiltObjectsDeps) {
@@ -25,7 +25,7 @@ export class BuiltObjects {
 
   learn({ attempt, outputs, log }: ActionResult): void {
     const { resolved } = this.#deps.driver.scheduler.state.attempts.get(attempt)?.job ?? {}
-    if (resolved?.builder !== BUILTIN_STORE) return
+    if (resolved?.builder !== NIX_STORE_BUILDER) return
     const objects = Object.entries(outputs).flatMap(([name, entry]) => {
       const path = resolved.env[name]
       if (path === undefined || entry.kind !== 'dir') return []
@@ -40,7 +40,7 @@ export class BuiltObjects {
   learnLog(attempt: string, log: BlobRef): void {
     const { job } = this.#deps.driver.scheduler.state.attempts.get(attempt) ?? {}
     const { resolved, shownBy = [] } = job ?? {}
-    if (resolved?.builder !== BUILTIN_STORE) return
+    if (resolved?.builder !== NIX_STORE_BUILDER) return
     const submitters = [
       ...new Map([...shownBy].map(({ request: { wire } }) => [wire.user, wire])).values(),
     ].slice(0, USERS_MAX)

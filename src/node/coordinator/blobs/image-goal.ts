@@ -10,15 +10,15 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import type { Images } from '../../../scheduler/state/images.ts'
+import type { ImageNameTable } from '../../../scheduler/state/images.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { NamedImage } from '../../../wire/images/images.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
-import type { Call, CallStatus } from '../../../wire/work/work-messages.ts'
-import type { ReplicationGoal, Shortfall } from '../../blobs/copy-goal.ts'
+import type { NodeRpcCall, CallStatus } from '../../../wire/work/work-messages.ts'
+import type { ReplicationGoal, MissingCopies } from '../../blobs/copy-goal.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { BlobCopier } from './blob-copier.ts'
+import type { RemoteBlobCopier } from './blob-copier.ts'
 
 /** Number of store nodes that keep each image. */
 const KEEPERS_MAX = 2
@@ -28,19 +28,19 @@ const CONFIRM_MS = 600_000
 const HOLD_MS = 15_000
 const STORES_AT_ONCE = 8
 
-type Hold = Extract<Call, { method: 'images' }>
+type Hold = Extract<NodeRpcCall, { method: 'images' }>
 
 export interface ImageReplicationGoalDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly images: Pick<Images, 'list'>
+  readonly images: Pick<ImageNameTable, 'list'>
   readonly selfId: string
   readonly stores: () => readonly PeerRecord[]
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   /** Called when a peer is known to have an image. */
   readonly onKept: (entry: Entry, peerId: string) => void
   readonly replicator: Replicator
-  readonly carrier: BlobCopier
+  readonly carrier: RemoteBlobCopier
   readonly hold: (peerId: string, hold: Hold, signal: AbortSignal) => Promise<CallStatus>
 }
 
@@ -73,7 +73,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
     return { stores, problem }
   }
 
-  shortfall(): Shortfall {
+  shortfall(): MissingCopies {
     const wantedCount = Math.min(KEEPERS_MAX, this.#deps.stores().length)
     let waiting = 0
     let problem: string | undefined

@@ -2,7 +2,7 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import type { Pins } from '../../../store/retention/pins.ts'
-import type { Call, CallStatus } from '../../../wire/work/work-messages.ts'
+import type { NodeRpcCall, CallStatus } from '../../../wire/work/work-messages.ts'
 
 /**
  * Pins `images` and unpins the coordinator's other images; users' pins are unaffected. A tree need not be present yet:
@@ -13,7 +13,7 @@ export function syncImagePins(
     readonly clock: Clock
     readonly pins: Pick<Pins, 'list' | 'find' | 'add' | 'remove'>
   },
-  { owner, images }: Extract<Call, { method: 'images' }>,
+  { owner, images }: Extract<NodeRpcCall, { method: 'images' }>,
 ): CallStatus {
   const { clock, pins } = deps
   const suffix = ` for ${owner}`

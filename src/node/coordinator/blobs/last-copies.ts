@@ -2,26 +2,28 @@
 import { plural } from '../../../base/units.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
 import { outputEntriesOf } from '../../../scheduler/nodes/stores.ts'
-import { runsOf } from '../../../scheduler/state/model.ts'
+import { allJobsOfStep } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import { CHECK_ENTRIES_MAX } from '../../../wire/work/work-messages.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { BlobCopier, BlobCopierDeps } from './blob-copier.ts'
-import { neededEntries } from './lease-sets.ts'
-import { sourcesOf } from './local-blob-index.ts'
-import type { BlobEffectsDeps } from './blob-effects.ts'
+import type { RemoteBlobCopier, RemoteBlobCopierDeps } from './blob-copier.ts'
+import { blobsToRetain } from './lease-sets.ts'
+import { requestSourcesOf } from './local-blob-index.ts'
+import type { BlobEffectRunnerDeps } from './blob-effects.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Number of entries to scan before yielding to the event loop. */
 const ENTRIES_PER_TURN = 1_000
 
-export interface LastCopiesDeps
-  extends Pick<BlobCopierDeps, 'providersOf' | 'recordOf'>, Pick<BlobEffectsDeps, 'check'> {
+export interface SaveLastCopiesDeps
+  extends
+    Pick<RemoteBlobCopierDeps, 'providersOf' | 'recordOf'>,
+    Pick<BlobEffectRunnerDeps, 'check'> {
   readonly replicator: Replicator
-  readonly carrier: BlobCopier
+  readonly carrier: RemoteBlobCopier
   /** Returns the entries that may still be requested, possibly with duplicates. */
   readonly wanted: () => Iterable<Entry>
   /** Returns the connected store nodes that will stay powered on. */
@@ -29,21 +31,21 @@ export interface LastCopiesDeps
 }
 
 /** Yields request sources, images, and the outputs and logs of all known jobs. */
-export function* wantedEntries(state: State): Generator<Entry> {
-  yield* neededEntries(state)
+export function* blobsToPreserve(state: State): Generator<Entry> {
+  yield* blobsToRetain(state)
   for (const request of state.requests.values())
     if (request.state === 'active')
       for (const { derivation } of readSteps(request))
-        yield* sourcesOf({ graph: { ...request.wire.graph, derivations: [derivation] } })
-  yield* jobEntries(state)
+        yield* requestSourcesOf({ graph: { ...request.wire.graph, derivations: [derivation] } })
+  yield* jobOutputsAndLogs(state)
 }
 
 /** Yields the outputs and logs of all known jobs. */
-export function* jobEntries(state: State): Generator<Entry> {
+export function* jobOutputsAndLogs(state: State): Generator<Entry> {
   for (const step of state.requests.values().flatMap((request) => readSteps(request))) {
     if (step.phase === 'done') yield* outputEntriesOf(step)
     if (step.log !== undefined) yield { kind: 'file', executable: false, ...step.log }
-    for (const { attempts } of runsOf(step))
+    for (const { attempts } of allJobsOfStep(step))
       for (const { log } of attempts)
         if (log !== null) yield { kind: 'file', executable: false, ...log }
   }
@@ -51,7 +53,7 @@ export function* jobEntries(state: State): Generator<Entry> {
 
 /** Copies blobs that only `holder` has to a store node. Returns the reason, if any, why the machine must stay on. */
 export async function saveLastCopies(
-  deps: LastCopiesDeps,
+  deps: SaveLastCopiesDeps,
   holder: PeerRecord,
   signal: AbortSignal,
 ): Promise<string | undefined> {
@@ -78,7 +80,7 @@ export async function saveLastCopies(
 }
 
 async function loneEntries(
-  { wanted, providersOf, recordOf }: LastCopiesDeps,
+  { wanted, providersOf, recordOf }: SaveLastCopiesDeps,
   holder: string,
 ): Promise<Entry[]> {
   const lone = new Map<Digest, Entry>()

@@ -10,11 +10,15 @@ import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
 import type { State } from '../../../scheduler/state/state.ts'
-import { entriesOf } from '../../../wire/jobs/derivation.ts'
+import { inputEntriesOf } from '../../../wire/jobs/derivation.ts'
 import { SetDigest } from '../../../wire/core/set-digest.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../../wire/core/tree.ts'
-import { KEEP_CHANGES_MAX, type Call, type CallStatus } from '../../../wire/work/work-messages.ts'
+import {
+  RETENTION_CHANGES_MAX,
+  type NodeRpcCall,
+  type CallStatus,
+} from '../../../wire/work/work-messages.ts'
 
 /** Interval at which each node's set of blobs to keep is recomputed. Blobs used in the last hour are always kept. */
 const REFRESH_MS = 20_000
@@ -31,10 +35,10 @@ const KEEP_ANSWER_MS = 15_000
 /** Number of provider lookups before yielding to the event loop. */
 const LOOKUPS_PER_TURN = 2_048
 
-type Keep = Extract<Call, { method: 'keep' }>
+type Keep = Extract<NodeRpcCall, { method: 'keep' }>
 type Kept = Keep['add'][number]
 
-export interface LeaseSetsDeps {
+export interface BlobRetentionLeasesDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly state: State
@@ -52,13 +56,13 @@ interface Sent {
   isLost?: boolean
 }
 
-export class LeaseSets {
-  readonly #deps: LeaseSetsDeps
+export class BlobRetentionLeases {
+  readonly #deps: BlobRetentionLeasesDeps
   readonly #sent = new Map<string, Sent>()
   #refreshing: Promise<void> | undefined
   #refreshedAtMs = Number.NEGATIVE_INFINITY
 
-  constructor(deps: LeaseSetsDeps) {
+  constructor(deps: BlobRetentionLeasesDeps) {
     this.#deps = deps
   }
 
@@ -104,7 +108,7 @@ export class LeaseSets {
     const wanted = new Map<string, Map<Digest, Kept>>()
     let entryCount = 0
     let lookupCount = 0
-    for (const entry of neededEntries(state)) {
+    for (const entry of blobsToRetain(state)) {
       const blob = blobOf(entry)
       if (blob === undefined || entry.kind === 'symlink') continue
       lookupCount += 1
@@ -152,13 +156,16 @@ export class LeaseSets {
     { add, remove }: { readonly add: readonly Kept[]; readonly remove: readonly Digest[] },
     signal: AbortSignal,
   ): Promise<boolean> {
-    const count = Math.max(1, Math.ceil(Math.max(add.length, remove.length) / KEEP_CHANGES_MAX))
-    for (let at = 0; at < count * KEEP_CHANGES_MAX; at += KEEP_CHANGES_MAX) {
+    const count = Math.max(
+      1,
+      Math.ceil(Math.max(add.length, remove.length) / RETENTION_CHANGES_MAX),
+    )
+    for (let at = 0; at < count * RETENTION_CHANGES_MAX; at += RETENTION_CHANGES_MAX) {
       const keep: Keep = {
         method: 'keep',
         base: sent.set.value.digest,
-        add: add.slice(at, at + KEEP_CHANGES_MAX),
-        remove: remove.slice(at, at + KEEP_CHANGES_MAX),
+        add: add.slice(at, at + RETENTION_CHANGES_MAX),
+        remove: remove.slice(at, at + RETENTION_CHANGES_MAX),
       }
       if (!(await this.#call(peerId, keep, signal))) return false
       for (const digest of keep.remove) if (sent.kept.delete(digest)) sent.set.exclude(digest)
@@ -193,11 +200,11 @@ function changeOf(
 }
 
 /** Yields the entries to protect from eviction, most urgent first, possibly with duplicates. */
-export function* neededEntries(state: State): Generator<Entry> {
+export function* blobsToRetain(state: State): Generator<Entry> {
   for (const isRunning of [true, false])
     for (const jobs of state.openJobs.values())
       for (const { phase, resolved } of jobs)
-        if ((phase === 'leased') === isRunning) yield* entriesOf(resolved)
+        if ((phase === 'leased') === isRunning) yield* inputEntriesOf(resolved)
   for (const { steps, inParts } of state.active) {
     // The client of an open request downloads each output immediately.
     const needed = inParts?.unfinished.values().flatMap(({ dependencies }) => dependencies)

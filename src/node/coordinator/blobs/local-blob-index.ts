@@ -9,14 +9,14 @@ import { TokenBuckets } from '../../../base/token-bucket.ts'
 import type { Random } from '../../../base/random.ts'
 import { ProviderTable } from '../../../gossip/provider-table.ts'
 import { SwarmTracker } from '../../../gossip/swarm-tracker.ts'
-import { Watches } from '../../../gossip/watches.ts'
+import { BlobSubscriptions } from '../../../gossip/watches.ts'
 import type { Step } from '../../../scheduler/state/model.ts'
 import { inputsOf } from '../../../wire/jobs/derivation-inputs.ts'
-import { entriesOfAction, type Action } from '../../../wire/jobs/action.ts'
+import { inputEntriesOfAction, type Action } from '../../../wire/jobs/action.ts'
 import {
   ANNOUNCEMENT_TTL_MS,
-  type AnnouncementAck,
-  type Announcement,
+  type BlobAnnouncementAck,
+  type BlobAnnouncement,
 } from '../../../wire/core/announcement.ts'
 import { isChunked } from '../../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
@@ -73,7 +73,7 @@ export class LocalBlobIndex {
   readonly #deps: LocalBlobIndexDeps
   readonly #table = new ProviderTable()
   readonly #swarms: SwarmTracker
-  readonly #watches = new Watches()
+  readonly #watches = new BlobSubscriptions()
   readonly #absences = new TokenBuckets(ABSENCES)
   /** Next time at which request outputs are re-added to the index. */
   #outputsAtMs = Number.NEGATIVE_INFINITY
@@ -103,7 +103,7 @@ export class LocalBlobIndex {
 
   /** Records the entry node as a provider of the sources of a request or part. */
   addSources(request: Pick<RequestWire, 'graph' | 'entry'>): void {
-    const sources = sourcesOf(request).flatMap((entry) => blobOf(entry) ?? [])
+    const sources = requestSourcesOf(request).flatMap((entry) => blobOf(entry) ?? [])
     this.#addAll(
       sources.map(({ digest }) => digest),
       request.entry.peerId,
@@ -131,11 +131,11 @@ export class LocalBlobIndex {
    * throttled to keep leases responsive.
    */
   async announce(
-    announcement: Announcement,
+    announcement: BlobAnnouncement,
     peerId: string,
     signal: AbortSignal,
-  ): Promise<AnnouncementAck> {
-    const takeIn = (): Promise<AnnouncementAck> => this.#takeIn(announcement, peerId, signal)
+  ): Promise<BlobAnnouncementAck> {
+    const takeIn = (): Promise<BlobAnnouncementAck> => this.#takeIn(announcement, peerId, signal)
     const taking = (this.#announcing.get(peerId) ?? Promise.resolve()).then(takeIn, takeIn)
     this.#announcing.set(peerId, taking)
     try {
@@ -146,10 +146,10 @@ export class LocalBlobIndex {
   }
 
   async #takeIn(
-    announcement: Announcement,
+    announcement: BlobAnnouncement,
     peerId: string,
     signal: AbortSignal,
-  ): Promise<AnnouncementAck> {
+  ): Promise<BlobAnnouncementAck> {
     signal.throwIfAborted()
     const { clock } = this.#deps
     const { added, gone } = announcement
@@ -194,7 +194,7 @@ export class LocalBlobIndex {
   hintsFor(action: Action): ProviderHints {
     const named = new NamedPeers()
     const hints: [Digest, number[]][] = []
-    for (const entry of entriesOfAction(action)) {
+    for (const entry of inputEntriesOfAction(action)) {
       const blob = blobOf(entry)
       if (blob === undefined) continue
       const indexes = named.indexesOf(this.#reachableOf(blob.digest))
@@ -387,7 +387,7 @@ class NamedPeers {
 }
 
 /** Returns the distinct source entries of the graph, which at first only the submitter has. */
-export function sourcesOf({ graph }: Pick<RequestWire, 'graph'>): Entry[] {
+export function requestSourcesOf({ graph }: Pick<RequestWire, 'graph'>): Entry[] {
   const sources = new Map<Digest, Entry>()
   for (const derivation of graph.derivations)
     for (const input of inputsOf(derivation)) {

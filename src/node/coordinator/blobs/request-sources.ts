@@ -1,19 +1,19 @@
 /** Copies the sources of each active request to a store node, so that the submitter can go offline. */
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
-import type { Driver } from '../driver/driver.ts'
-import type { BlobCopier } from './blob-copier.ts'
-import { sourcesOf } from './local-blob-index.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
+import type { RemoteBlobCopier } from './blob-copier.ts'
+import { requestSourcesOf } from './local-blob-index.ts'
 
 interface RequestSourcesDeps {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly replicator: Replicator
-  readonly carrier: BlobCopier
+  readonly carrier: RemoteBlobCopier
   readonly isStore: (peerId: string) => boolean
   readonly signal: AbortSignal
 }
 
-export class RequestSources {
+export class RequestSourceReplicator {
   readonly #deps: RequestSourcesDeps
   readonly #wanted = new Map<Request, AbortController>()
 
@@ -34,7 +34,7 @@ export class RequestSources {
     const { id, entry } = request.wire
     const wanted = new AbortController()
     this.#wanted.set(request, wanted)
-    const entries = isStore(entry.peerId) ? [] : sourcesOf(request.wire)
+    const entries = isStore(entry.peerId) ? [] : requestSourcesOf(request.wire)
     const route = carrier.routeTo(() => driver.scheduler.stores(), [entry.peerId])
     void replicator.ensure({ reason: 'source', entries, route }, wanted.signal).then((missing) => {
       this.#wanted.delete(request)

@@ -3,18 +3,18 @@ import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { SignedResult } from '../../../wire/jobs/result.ts'
 import { RESULT_KEYS_MAX } from '../../../wire/work/work-messages.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Maximum number of results returned for a job, which has one per environment that it was built in. */
 const RESULTS_PER_KEY_MAX = 4
 
 interface SharedResultsDeps {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly actions: ActionCache
   readonly mayBuild: (peerId: string) => boolean
 }
 
-export class SharedResults {
+export class ActionCacheExchange {
   readonly #deps: SharedResultsDeps
 
   constructor(deps: SharedResultsDeps) {

@@ -3,18 +3,25 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import type { IndexedObject, ObjectIndex } from '../../../gateway/nix/object-index.ts'
-import type { StoreObjects } from '../../../gateway/nix/store-objects.ts'
+import type { NixObjectStore } from '../../../gateway/nix/store-objects.ts'
 import { encodeClosure } from '../../../nix/closure.ts'
 import { hashPartOfPath, isDerivation } from '../../../nix/store-path.ts'
-import { memberOf } from '../../../scheduler/state/admission-limits.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { NewObjects, NewObjectsResponse } from '../../../wire/jobs/store-objects.ts'
-import type { Blobs } from '../../blobs/blobs.ts'
-import { pullRoute } from '../../blobs/copy-routes.ts'
+import type {
+  RegisterNixObjectsRequest,
+  RegisterNixObjectsResponse,
+} from '../../../wire/jobs/store-objects.ts'
+import type { BlobTransfers } from '../../blobs/blobs.ts'
+import { downloadCopier } from '../../blobs/copy-routes.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
-import { recordHashOf, uploadRecord, withSignatures } from '../../../gateway/nix/upload-records.ts'
+import {
+  uploadRecordKeyOf,
+  uploadRecord,
+  mergeUploadSignatures,
+} from '../../../gateway/nix/upload-records.ts'
 
 /** Upload rate limit per member. Each upload adds a line to the size-limited audit log. */
 const UPLOADS = { perSecond: 10, burst: 100_000 }
@@ -24,15 +31,15 @@ interface UploadedObjectsDeps {
   readonly log: Logger
   readonly audit: Pick<AuditLog, 'add'>
   readonly objects: ObjectIndex
-  readonly storeObjects: Pick<StoreObjects, 'findWhole'>
-  readonly blobs: Blobs
+  readonly storeObjects: Pick<NixObjectStore, 'findWhole'>
+  readonly blobs: BlobTransfers
   readonly replicator: Replicator
   readonly self: () => PeerRecord
   readonly recordOf: (peerId: string) => PeerRecord | undefined
   readonly signal: AbortSignal
 }
 
-export class UploadedObjects {
+export class UploadedStorePathIndex {
   readonly #deps: UploadedObjectsDeps
   readonly #uploads = new TokenBuckets(UPLOADS)
   /** Pending decisions, used to serialize uploads of the same path. */
@@ -43,11 +50,11 @@ export class UploadedObjects {
   }
 
   /** Accepts or refuses each uploaded object. Throws MESH0605 if the member exceeds the rate limit. */
-  async take(uploads: NewObjects, by: string): Promise<NewObjectsResponse> {
+  async take(uploads: RegisterNixObjectsRequest, by: string): Promise<RegisterNixObjectsResponse> {
     const { node, discarded = [], derivations = [] } = uploads
     const objects = [...uploads.objects, ...derivations]
     const { clock, audit } = this.#deps
-    const member = memberOf(by)
+    const member = memberOfUser(by)
     for (let count = objects.length + discarded.length; count > 0; count--)
       throwIfRateLimited(
         this.#uploads.take(member, clock.nowMs()),
@@ -77,7 +84,7 @@ export class UploadedObjects {
     const hash = hashPartOfPath(path)
     const [[indexed], [record]] = await Promise.all([
       objects.find([hash]),
-      objects.find([recordHashOf(hash)]),
+      objects.find([uploadRecordKeyOf(hash)]),
     ])
     // The index maps a derivation's path to its build log, so the .drv file is only in the upload record.
     const isFile = isDerivation(path)
@@ -92,7 +99,7 @@ export class UploadedObjects {
       return false
     const first = record?.closure.digest === closure.digest ? record.upload : undefined
     // A false content address would make Nix refuse a path that the mesh has served so far.
-    const info = upload && (isPlaced || known ? withSignatures(first, upload) : upload)
+    const info = upload && (isPlaced || known ? mergeUploadSignatures(first, upload) : upload)
     await objects.add([
       ...(isFile || known ? [] : [{ path, closure }]),
       ...(info ? [uploadRecord(hash, closure, info)] : []),
@@ -107,7 +114,7 @@ export class UploadedObjects {
     const { blobs, replicator, log, self, recordOf, signal } = this.#deps
     if (!self().roles.includes('store')) return
     const record = recordOf(node)
-    const route = pullRoute(blobs, record ? [record] : [])
+    const route = downloadCopier(blobs, record ? [record] : [])
     const [missing] = await replicator.copy(
       { reason: 'upload', entries: [{ kind: 'dir', ...closure }], route },
       signal,

@@ -17,7 +17,7 @@ import { CacheName, CACHES_MAX, CacheTokenId, WriterName } from '../../../wire/c
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import { DigestBytes } from '../../../wire/core/digest.ts'
 import { text } from '../../../wire/core/names.ts'
-import { isInRestoreGap, type RestoreGap } from '../../../wire/trust/roots.ts'
+import { wasLostInRestore, type RestoreLossPeriod } from '../../../wire/trust/roots.ts'
 import { WallMs } from '../../../wire/trust/certificate.ts'
 import type { Document } from '../../state/documents.ts'
 
@@ -42,14 +42,14 @@ const StoredCacheToken = z.object({
 })
 export type StoredCacheToken = z.infer<typeof StoredCacheToken>
 
-const StoredNode = CatalogNode.extend({
+const StoredCacheNode = CatalogNode.extend({
   endpoint: EndpointUrls.optional(),
   /** Time at which the root noticed that the node was offline; absent while it is online. */
   goneAtWallMs: WallMs.optional(),
   /** Set if the node announced its shutdown. */
   isExpectedBack: z.literal(true).optional(),
 })
-export type StoredNode = z.infer<typeof StoredNode>
+export type StoredCacheNode = z.infer<typeof StoredCacheNode>
 
 const Stored = z.object({
   v: z.literal(1),
@@ -58,7 +58,7 @@ const Stored = z.object({
   /** Cache tokens, oldest first. */
   tokens: z.array(StoredCacheToken).max(CACHE_TOKENS_MAX),
   /** Nodes that serve caches, longest-serving first. */
-  nodes: z.array(StoredNode).max(CACHE_NODES_MAX),
+  nodes: z.array(StoredCacheNode).max(CACHE_NODES_MAX),
 })
 export type CacheState = Readonly<z.infer<typeof Stored>>
 
@@ -72,7 +72,7 @@ export class CacheRegistry {
   readonly #clock: Clock
   readonly #document: Document
   /** Ranges of catalog versions (timestamps) whose changes may be missing from the stored state. */
-  #gaps: RestoreGap[]
+  #gaps: RestoreLossPeriod[]
   #state: CacheState
   #hasFile: boolean
   #isStored = true
@@ -80,7 +80,7 @@ export class CacheRegistry {
   #onChange: () => void = () => undefined
 
   /** Loads the stored state. Throws MESH0104 and MESH0109. */
-  constructor({ clock }: { readonly clock: Clock }, document: Document, lost?: RestoreGap) {
+  constructor({ clock }: { readonly clock: Clock }, document: Document, lost?: RestoreLossPeriod) {
     const stored = readPrivateObject(Stored, document, {
       holds: 'the named caches and their tokens',
       without: 'all caches are then removed, and `mesh cache create` makes them anew',
@@ -100,7 +100,7 @@ export class CacheRegistry {
 
   /** Returns whether a catalog of this version may contain revocations or cache clears that the root has lost. */
   lacks(version: number): boolean {
-    return this.#state.caches.length > 0 && this.#gaps.some((gap) => isInRestoreGap(gap, version))
+    return this.#state.caches.length > 0 && this.#gaps.some((gap) => wasLostInRestore(gap, version))
   }
 
   /** Reapplies revocations and cache clears from a catalog that this root signed but lost. Throws like `restrict`. */
@@ -109,7 +109,7 @@ export class CacheRegistry {
     if (!this.lacks(version)) return
     await this.restrict((state) => restrictedBy(later, state, newId))
     this.#gaps = this.#gaps.map((gap) =>
-      isInRestoreGap(gap, version) ? { ...gap, fromWallMs: version } : gap,
+      wasLostInRestore(gap, version) ? { ...gap, fromWallMs: version } : gap,
     )
   }
 

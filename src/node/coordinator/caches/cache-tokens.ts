@@ -2,10 +2,10 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
-import { memberOf } from '../../../scheduler/state/admission-limits.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import { CACHE_TOKENS_MAX } from '../../../wire/caches/cache-catalog.ts'
 import {
-  BINARY_CACHE,
+  NIX_CACHE_NAME,
   CreateCacheTokenRequest,
   type CacheTokenResponse,
   type CacheTokenView,
@@ -17,7 +17,7 @@ import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts
 import type { Principal } from '../../trust/principals.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import { cacheNamed, type CacheRegistry, type StoredCacheToken } from './cache-registry.ts'
-import type { CatalogFeed } from './catalog-feed.ts'
+import type { CacheCatalogPublisher } from './catalog-feed.ts'
 
 /** Maximum number of usable tokens for a member who is not an operator. */
 const MEMBER_TOKENS_MAX = 50
@@ -26,7 +26,7 @@ interface TokensDeps {
   readonly clock: Clock
   readonly random: Random
   readonly book: CacheRegistry
-  readonly feed: Pick<CatalogFeed, 'confirmed'>
+  readonly feed: Pick<CacheCatalogPublisher, 'confirmed'>
   readonly isSuspended: (token: Pick<StoredCacheToken, 'atWallMs'>) => boolean
 }
 
@@ -66,16 +66,16 @@ export class CacheTokens {
       isRevoked: false,
     }
     await book.grant((state) => {
-      if (token.cache !== BINARY_CACHE) cacheNamed(state, token.cache)
-      else if (token.mayWrite && !state.caches.some((cache) => cache.name === BINARY_CACHE))
-        throw new MeshError('MESH0604', `a token for ${BINARY_CACHE} can only read`, {
+      if (token.cache !== NIX_CACHE_NAME) cacheNamed(state, token.cache)
+      else if (token.mayWrite && !state.caches.some((cache) => cache.name === NIX_CACHE_NAME))
+        throw new MeshError('MESH0604', `a token for ${NIX_CACHE_NAME} can only read`, {
           hints: ['Nix uploads with the token of a member: mesh token pass'],
         })
       // Every member can read the digests in the catalog, and could otherwise shadow the token of another.
       if (state.tokens.some(({ digest }) => digest === token.digest))
         throw new MeshError('MESH0604', 'a cache token with this digest exists already')
       const usable = state.tokens.filter((one) => this.#viewOf(one).state === 'usable')
-      const own = usable.filter(({ by }) => memberOf(by) === memberOf(token.by))
+      const own = usable.filter(({ by }) => memberOfUser(by) === memberOfUser(token.by))
       if (usable.length >= CACHE_TOKENS_MAX || (!isOperator && own.length >= MEMBER_TOKENS_MAX))
         throw new MeshError(
           'MESH0211',

@@ -1,15 +1,20 @@
 /** Builds the API views of named caches from the root's registry, traffic history and node reports. */
-import { listSome } from '../../../base/units.ts'
+import { formatTruncatedList } from '../../../base/units.ts'
 import type { ReplicaCacheUsage } from '../../../wire/caches/cache-catalog.ts'
-import type { CacheDetail, CacheNodeView, CacheView, Span } from '../../../wire/caches/caches.ts'
-import type { CacheRegistry, StoredCache, StoredNode } from './cache-registry.ts'
-import type { CatalogFeed } from './catalog-feed.ts'
+import type {
+  CacheDetail,
+  CacheNodeView,
+  CacheView,
+  TrafficTimeRange,
+} from '../../../wire/caches/caches.ts'
+import type { CacheRegistry, StoredCache, StoredCacheNode } from './cache-registry.ts'
+import type { CacheCatalogPublisher } from './catalog-feed.ts'
 import { KEEPER_COUNT } from './placement.ts'
 import type { TrafficHistory } from './traffic-history.ts'
 
 interface ViewsDeps {
   readonly book: Pick<CacheRegistry, 'state'>
-  readonly feed: Pick<CatalogFeed, 'isOnline' | 'replicaOf'>
+  readonly feed: Pick<CacheCatalogPublisher, 'isOnline' | 'replicaOf'>
   readonly history: Pick<TrafficHistory, 'view'>
 }
 
@@ -28,7 +33,7 @@ export class CacheViews {
     return holdings.toSorted((a, b) => b.entries - a.entries)[0]
   }
 
-  #holdingAt(node: StoredNode, { id }: StoredCache): ReplicaCacheUsage | undefined {
+  #holdingAt(node: StoredCacheNode, { id }: StoredCache): ReplicaCacheUsage | undefined {
     return this.#deps.feed.replicaOf(node)?.holdings.find(({ cache }) => cache === id)
   }
 
@@ -48,7 +53,7 @@ export class CacheViews {
     }
   }
 
-  detail(cache: StoredCache, span: Span): CacheDetail {
+  detail(cache: StoredCache, span: TrafficTimeRange): CacheDetail {
     const { book, feed, history } = this.#deps
     return {
       ...this.view(cache),
@@ -81,7 +86,7 @@ export class CacheViews {
         ...(names.length === 0
           ? []
           : [
-              `${name} has no connection to ${listSome(names)}, so their entries may differ; one of the two has to accept connections (--listen :7421)`,
+              `${name} has no connection to ${formatTruncatedList(names)}, so their entries may differ; one of the two has to accept connections (--listen :7421)`,
             ]),
       ]
     })

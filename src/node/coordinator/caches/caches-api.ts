@@ -3,30 +3,30 @@ import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import { deadline } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { onDemand, type OnDemand } from '../../../base/on-demand.ts'
-import { orAborted } from '../../../base/or-aborted.ts'
+import { lazyResource, type LazyResource } from '../../../base/on-demand.ts'
+import { raceWithAbort } from '../../../base/or-aborted.ts'
 import { randomId, type Random } from '../../../base/random.ts'
-import { listSome } from '../../../base/units.ts'
+import { formatTruncatedList } from '../../../base/units.ts'
 import { matchesWriter } from '../../../store/caches/entry-rules.ts'
 import {
   CacheReport,
-  CATALOG,
+  SIGNED_CATALOG_FORMAT,
   CLEARED_WRITERS_MAX,
-  GRANT,
+  SIGNED_GRANT_FORMAT,
   OidcGrantRequest,
   CatalogSyncRequest,
   type CatalogSyncResponse,
 } from '../../../wire/caches/cache-catalog.ts'
 import {
-  AGE_MS_DEFAULT,
-  BINARY_CACHE,
+  EVICTION_AGE_MS_DEFAULT,
+  NIX_CACHE_NAME,
   CacheName,
   CacheSettingsRequest,
   CACHES_MAX,
   ClearCacheRequest,
   QUOTA_BYTES_DEFAULT,
-  Span,
-  SPAN_DEFAULT,
+  TrafficTimeRange,
+  TIME_RANGE_DEFAULT,
   type CacheChangeResponse,
   type CacheDetail,
   type CacheView,
@@ -37,8 +37,8 @@ import { hasPermission } from '../../../wire/trust/roles.ts'
 import { verifySignedObject, signObject } from '../../../wire/core/signed-object.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { Documents } from '../../state/documents.ts'
-import type { Principals } from '../../trust/principals.ts'
-import type { Trust } from '../../trust/trust.ts'
+import type { CallerAuthenticator } from '../../trust/principals.ts'
+import type { NodeTrustState } from '../../trust/trust.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import {
   CacheRegistry,
@@ -49,20 +49,20 @@ import {
 } from './cache-registry.ts'
 import { CacheTokens } from './cache-tokens.ts'
 import { CacheViews } from './cache-views.ts'
-import { CatalogFeed, type CatalogFeedDeps } from './catalog-feed.ts'
+import { CacheCatalogPublisher, type CacheCatalogPublisherDeps } from './catalog-feed.ts'
 import type { OidcGrants } from './oidc-grants.ts'
 import { TrafficHistory } from './traffic-history.ts'
 
 const PLACE_MS = 500
 
 export interface CachesApiDeps extends Pick<
-  CatalogFeedDeps,
+  CacheCatalogPublisherDeps,
   'clock' | 'log' | 'signer' | 'self' | 'recordOf' | 'isLeaving' | 'hasBucket' | 'signal'
 > {
   readonly random: Random
   readonly documents: Documents
-  readonly trust: Trust
-  readonly principals: Principals
+  readonly trust: NodeTrustState
+  readonly principals: CallerAuthenticator
 }
 
 type Settings = Pick<TrustConfig, 'oidc' | 'cacheTags'>
@@ -85,9 +85,9 @@ class CachesApi implements AsyncDisposable {
   readonly #deps: CachesApiDeps
   readonly #book: CacheRegistry
   readonly #history: TrafficHistory
-  readonly #feed: CatalogFeed
+  readonly #feed: CacheCatalogPublisher
   readonly #views: CacheViews
-  readonly #grants: OnDemand<OidcGrants>
+  readonly #grants: LazyResource<OidcGrants>
   readonly #following: Disposable
   #settings: Settings
   #rulesVersion: number
@@ -108,7 +108,7 @@ class CachesApi implements AsyncDisposable {
     this.#rulesVersion = book.state.version
     const isSuspended = (token: Pick<StoredCacheToken, 'atWallMs'>): boolean =>
       trust.restoration?.suspends(token) === true
-    const feed = (this.#feed = new CatalogFeed({
+    const feed = (this.#feed = new CacheCatalogPublisher({
       ...deps,
       book,
       isSuspended,
@@ -119,7 +119,7 @@ class CachesApi implements AsyncDisposable {
     }))
     this.#views = new CacheViews({ book, feed, history })
     this.tokens = new CacheTokens({ ...deps, book, feed, isSuspended })
-    this.#grants = onDemand(
+    this.#grants = lazyResource(
       async () =>
         new (await import('./oidc-grants.ts')).OidcGrants(
           { ...deps, rules: () => this.#settings.oidc },
@@ -166,7 +166,7 @@ class CachesApi implements AsyncDisposable {
   async place(): Promise<CacheState['nodes']> {
     // The write may hang if etcd was stopped before this node.
     using limit = deadline(this.#deps.clock, PLACE_MS, () => new Error('the write is slow'))
-    await orAborted(this.#feed.place(), limit.signal).catch(() => undefined)
+    await raceWithAbort(this.#feed.place(), limit.signal).catch(() => undefined)
     return this.#book.state.nodes
   }
 
@@ -176,18 +176,18 @@ class CachesApi implements AsyncDisposable {
   }
 
   show(name: string, query: URLSearchParams): CacheDetail {
-    const span = parseWith(Span, query.get('span') ?? SPAN_DEFAULT, 'span')
+    const span = parseWith(TrafficTimeRange, query.get('span') ?? TIME_RANGE_DEFAULT, 'span')
     return this.#views.detail(cacheNamed(this.#book.state, name), span)
   }
 
   async create(asked: string, call: UserCall): Promise<CacheChangeResponse> {
     const name = parseWith(CacheName, asked, 'name of a cache')
-    if (name === BINARY_CACHE)
+    if (name === NIX_CACHE_NAME)
       throw new MeshError('MESH0604', `the name ${name} stands for the binary cache of Nix`, {
         hints: ['choose another name'],
       })
     const order = parseWith(CacheSettingsRequest, bodyOf(call), 'cache')
-    const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = AGE_MS_DEFAULT } = order
+    const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = EVICTION_AGE_MS_DEFAULT } = order
     const made = { by: callerNameOf(call), atWallMs: this.#deps.clock.wallMs() }
     const cache = { id: this.#newId(), name, quotaBytes, ageMs, cleared: [], ...made }
     await this.#book.grant(({ caches }) => {
@@ -294,7 +294,9 @@ class CachesApi implements AsyncDisposable {
       `${JSON.stringify(by)} is no writer of the cache ${cache.name}`,
       {
         hints: [
-          writers.length === 0 ? 'the cache is empty' : `its writers are ${listSome(writers)}`,
+          writers.length === 0
+            ? 'the cache is empty'
+            : `its writers are ${formatTruncatedList(writers)}`,
         ],
       },
     )
@@ -324,7 +326,7 @@ class CachesApi implements AsyncDisposable {
     const { log, signer } = this.#deps
     const order = parseWith(CatalogSyncRequest, bodyOf(call), 'question for caches')
     if (order.own !== undefined && this.#book.lacks(order.version)) {
-      const later = verifySignedObject(CATALOG, Buffer.from(order.own, 'base64'))
+      const later = verifySignedObject(SIGNED_CATALOG_FORMAT, Buffer.from(order.own, 'base64'))
       if (later.root === signer.peerId)
         await this.#book
           .recover(later, () => this.#newId())
@@ -354,7 +356,11 @@ class CachesApi implements AsyncDisposable {
     // Read the catalog header first: the OIDC rules may change while the token is verified.
     const { head } = this.#feed
     const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }
-    return { grant: Buffer.from(signObject(GRANT, grant, this.#deps.signer)).toString('base64') }
+    return {
+      grant: Buffer.from(signObject(SIGNED_GRANT_FORMAT, grant, this.#deps.signer)).toString(
+        'base64',
+      ),
+    }
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -4,11 +4,11 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { memoizeLast } from '../../../base/memoize-last.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
-import { Alarm } from '../../../io/async/alarm.ts'
+import { ConditionVariable } from '../../../io/async/alarm.ts'
 import { matchesWriter } from '../../../store/caches/entry-rules.ts'
 import {
   CACHE_NODES_MAX,
-  CATALOG,
+  SIGNED_CATALOG_FORMAT,
   type CatalogNode,
   type EndpointUrls,
   type ReplicaState,
@@ -24,7 +24,12 @@ import { hasPermission } from '../../../wire/trust/roles.ts'
 import { isLoopback } from '../../config/config-values.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { checkSenderIsNode } from '../../trust/speaks-for.ts'
-import type { CacheRegistry, CacheState, StoredCacheToken, StoredNode } from './cache-registry.ts'
+import type {
+  CacheRegistry,
+  CacheState,
+  StoredCacheToken,
+  StoredCacheNode,
+} from './cache-registry.ts'
 import {
   KEEPER_COUNT,
   chooseCacheNodes,
@@ -55,7 +60,7 @@ interface Asker {
   replica?: ReplicaState
 }
 
-export interface CatalogFeedDeps {
+export interface CacheCatalogPublisherDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly signer: Signer
@@ -74,12 +79,12 @@ export interface CatalogFeedDeps {
   readonly signal: AbortSignal
 }
 
-export class CatalogFeed {
-  readonly #deps: CatalogFeedDeps
+export class CacheCatalogPublisher {
+  readonly #deps: CacheCatalogPublisherDeps
   /** The connected store nodes and endpoints that poll the catalog. */
   readonly #askers = new Map<string, Asker>()
-  readonly #changed: Alarm
-  readonly #confirmed: Alarm
+  readonly #changed: ConditionVariable
+  readonly #confirmed: ConditionVariable
   readonly #eagerCalls = new TokenBuckets(EAGER_CALLS)
   #waiting = new Set<string>()
   #placing: Promise<void> = Promise.resolve()
@@ -87,10 +92,10 @@ export class CatalogFeed {
     this.#signed(state),
   )
 
-  constructor(deps: CatalogFeedDeps) {
+  constructor(deps: CacheCatalogPublisherDeps) {
     this.#deps = deps
-    this.#changed = new Alarm(deps.clock)
-    this.#confirmed = new Alarm(deps.clock)
+    this.#changed = new ConditionVariable(deps.clock)
+    this.#confirmed = new ConditionVariable(deps.clock)
     deps.book.onChange(() => this.#changed.ring())
   }
 
@@ -192,11 +197,13 @@ export class CatalogFeed {
       nodes: this.#withRoot(nodes),
       rulesVersion: this.#deps.rulesVersion(),
     }
-    return Buffer.from(signObject(CATALOG, catalog, this.#deps.signer)).toString('base64')
+    return Buffer.from(signObject(SIGNED_CATALOG_FORMAT, catalog, this.#deps.signer)).toString(
+      'base64',
+    )
   }
 
   /** Adds the root to the list if missing, since the other nodes read its log of the built-in caches. */
-  #withRoot(nodes: readonly StoredNode[]): CatalogNode[] {
+  #withRoot(nodes: readonly StoredCacheNode[]): CatalogNode[] {
     const listed = nodes.map(({ record, hasIndex, isKeeper }) => ({ record, hasIndex, isKeeper }))
     const root = this.#deps.self()
     if (listed.some(({ record }) => record.peerId === root.peerId)) return listed
@@ -256,12 +263,12 @@ export class CatalogFeed {
     return candidates
   }
 
-  isOnline({ record }: StoredNode): boolean {
+  isOnline({ record }: StoredCacheNode): boolean {
     return this.#askers.has(record.peerId) && this.#deps.recordOf(record.peerId) !== undefined
   }
 
   /** Returns the last report of a node that has a cache index; undefined while it is offline. */
-  replicaOf(node: StoredNode): ReplicaState | undefined {
+  replicaOf(node: StoredCacheNode): ReplicaState | undefined {
     return node.hasIndex && this.isOnline(node)
       ? this.#askers.get(node.record.peerId)?.replica
       : undefined
@@ -271,7 +278,7 @@ export class CatalogFeed {
   async confirmed(): Promise<string[]> {
     const { book, signal } = this.#deps
     const { version } = book.state
-    const late = (): StoredNode[] =>
+    const late = (): StoredCacheNode[] =>
       book.state.nodes.filter(
         ({ record }) => (this.#askers.get(record.peerId)?.version ?? 0) < version,
       )

@@ -9,18 +9,18 @@ import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { shortened } from '../../../base/shortened.ts'
+import { truncateText } from '../../../base/shortened.ts'
 import { readPrivateObject } from '../../../io/fs/private-file.ts'
-import type { Grant, SignedByRoot } from '../../../wire/caches/cache-catalog.ts'
+import type { OidcAccessGrant, SignedByRoot } from '../../../wire/caches/cache-catalog.ts'
 import { CACHES_MAX } from '../../../wire/caches/caches.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import { DigestBytes, sha256, type Digest } from '../../../wire/core/digest.ts'
 import { WallMs } from '../../../wire/trust/certificate.ts'
-import { PASS_PREFIX } from '../../../wire/trust/proof.ts'
-import { VALID_MS_MAX, type OidcRule } from '../../config/oidc-settings.ts'
+import { BEARER_TOKEN_PREFIX } from '../../../wire/trust/proof.ts'
+import { OIDC_VALIDITY_MS_MAX, type OidcRule } from '../../config/oidc-settings.ts'
 import type { Document } from '../../state/documents.ts'
-import type { Principals } from '../../trust/principals.ts'
-import { confinedUser } from '../../trust/vm-policy.ts'
+import type { CallerAuthenticator } from '../../trust/principals.ts'
+import { vmOnlyUserName } from '../../trust/vm-policy.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
 import { isSameIssuer, claimMismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
 
@@ -33,7 +33,7 @@ const Seen = z.array(z.tuple([DigestBytes, WallMs])).max(SEEN_MAX)
 interface GrantsDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly principals: Pick<Principals, 'prove' | 'node'>
+  readonly principals: Pick<CallerAuthenticator, 'prove' | 'node'>
   readonly rules: () => readonly OidcRule[]
 }
 
@@ -55,7 +55,7 @@ export class OidcGrants {
   }
 
   /** Exchanges a token for a grant. Throws MESH0607 if it is refused, or MESH0504 if the issuer is unreachable. */
-  async grant(token: string): Promise<Omit<Grant, keyof SignedByRoot>> {
+  async grant(token: string): Promise<Omit<OidcAccessGrant, keyof SignedByRoot>> {
     const { clock, principals } = this.#deps
     const digest = sha256(token)
     const claims = claimsIn(token)
@@ -65,7 +65,7 @@ export class OidcGrants {
     // Cap the issuer's expiry at the maximum validity that a rule may have.
     const expiresWallMs = Math.min(
       Math.floor(Number(claims['exp']) * 1000) + CLOCK_TOLERANCE_MS,
-      nowWallMs + VALID_MS_MAX,
+      nowWallMs + OIDC_VALIDITY_MS_MAX,
     )
     const issuedWallMs = Math.min(
       Math.floor(Number(claims['iat'] ?? Infinity) * 1000),
@@ -87,7 +87,7 @@ export class OidcGrants {
       .slice(0, USER_CHARS_MAX)
       .toWellFormed()
     const principal = {
-      user: `${principals.node.user}/${requiresVm ? confinedUser(user) : user}`,
+      user: `${principals.node.user}/${requiresVm ? vmOnlyUserName(user) : user}`,
       roles: ['client'] as const,
       tags: [],
     }
@@ -98,7 +98,7 @@ export class OidcGrants {
       ...{ token: digest, user, notAfterWallMs },
       read: read.slice(0, CACHES_MAX),
       write: write.slice(0, CACHES_MAX),
-      pass: proof ? `${PASS_PREFIX}${Buffer.from(proof).toString('base64url')}` : null,
+      pass: proof ? `${BEARER_TOKEN_PREFIX}${Buffer.from(proof).toString('base64url')}` : null,
     }
   }
 
@@ -110,7 +110,7 @@ export class OidcGrants {
     if (url === undefined)
       throw new MeshError(
         'MESH0607',
-        `no rule of [[trust.oidc]] at the root names the issuer ${shortened(JSON.stringify(claims['iss']) ?? '', REASONS_CHARS_MAX)}`,
+        `no rule of [[trust.oidc]] at the root names the issuer ${truncateText(JSON.stringify(claims['iss']) ?? '', REASONS_CHARS_MAX)}`,
       )
     const issuer = this.#issuers.get(url) ?? new OidcIssuer(clock, url)
     this.#issuers.set(url, issuer)
@@ -120,13 +120,13 @@ export class OidcGrants {
     const reasons = [...new Set(ofIssuer.map((rule) => claimMismatchOf(rule, claims)))].join(', ')
     throw new MeshError(
       'MESH0607',
-      `no rule of [[trust.oidc]] at the root matches the OIDC token: ${shortened(reasons, REASONS_CHARS_MAX)}`,
+      `no rule of [[trust.oidc]] at the root matches the OIDC token: ${truncateText(reasons, REASONS_CHARS_MAX)}`,
     )
   }
 
   async #note(digest: Digest, nowWallMs: number): Promise<number> {
     for (const [old, atWallMs] of this.#seen) {
-      if (nowWallMs - atWallMs <= VALID_MS_MAX) break
+      if (nowWallMs - atWallMs <= OIDC_VALIDITY_MS_MAX) break
       this.#seen.delete(old)
     }
     this.#seen.set(digest, nowWallMs)

@@ -4,7 +4,7 @@
  */
 import { CACHE_NODES_MAX, type EndpointUrls } from '../../../wire/caches/cache-catalog.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { StoredNode } from './cache-registry.ts'
+import type { StoredCacheNode } from './cache-registry.ts'
 
 export const KEEPER_COUNT = 2
 /** Delay before replacing a keeper that announced its shutdown; long enough for a restart or upgrade. */
@@ -41,7 +41,7 @@ function rankOf({ record, endpoint, isRoot, isReachable }: CacheNodeCandidate): 
 
 /** Returns the nodes eligible as keepers, best first. Ties keep the order of `nodes`. */
 export function rankedKeepers(
-  nodes: readonly StoredNode[],
+  nodes: readonly StoredCacheNode[],
   candidates: ReadonlyMap<string, CacheNodeCandidate>,
 ): CacheNodeCandidate[] {
   const keepers = nodes.flatMap(({ isKeeper, record }) =>
@@ -57,7 +57,7 @@ export function rankedKeepers(
 
 /** Returns whether a likely replacement connected after the keeper went offline, or shortly before. */
 function hasSuccessor(
-  { goneAtWallMs = Infinity }: StoredNode,
+  { goneAtWallMs = Infinity }: StoredCacheNode,
   candidates: ReadonlyMap<string, CacheNodeCandidate>,
 ): boolean {
   return candidates
@@ -69,11 +69,11 @@ function hasSuccessor(
 }
 
 export function chooseCacheNodes(
-  nodes: readonly StoredNode[],
+  nodes: readonly StoredCacheNode[],
   candidates: ReadonlyMap<string, CacheNodeCandidate>,
   { nowWallMs }: { readonly nowWallMs: number },
-): StoredNode[] {
-  const goneMs = ({ goneAtWallMs = nowWallMs }: StoredNode): number => nowWallMs - goneAtWallMs
+): StoredCacheNode[] {
+  const goneMs = ({ goneAtWallMs = nowWallMs }: StoredCacheNode): number => nowWallMs - goneAtWallMs
   const names = new Set(candidates.values().map(({ record }) => record.name))
   const gone = nodes
     .filter((node) => !candidates.has(node.record.peerId) && goneMs(node) < FORGET_OFFLINE_NODE_MS)
@@ -90,10 +90,10 @@ export function chooseCacheNodes(
   ].filter(({ isKeeper }) => isKeeper)
   const count = Math.max(1, KEEPER_COUNT - awaited.length)
   const chosen = rankedKeepers(nodes, candidates).slice(0, count)
-  const isNeeded = ({ record: { peerId } }: StoredNode): boolean =>
+  const isNeeded = ({ record: { peerId } }: StoredCacheNode): boolean =>
     chosen.length < KEEPER_COUNT || chosen.some(({ copiedFrom }) => !copiedFrom.includes(peerId))
   const known = new Map(nodes.map((node) => [node.record.peerId, node]))
-  const present = [...candidates.values()].flatMap((candidate): StoredNode[] => {
+  const present = [...candidates.values()].flatMap((candidate): StoredCacheNode[] => {
     const { record, endpoint, mayHold } = candidate
     const before = known.get(record.peerId)
     // A stopping node keeps its index for the hand-over. A node that leaves for good expires as soon as it is offline.
@@ -111,7 +111,7 @@ export function chooseCacheNodes(
       : []
   })
   const order = [...known.keys()]
-  const seniority = ({ record }: StoredNode): number =>
+  const seniority = ({ record }: StoredCacheNode): number =>
     known.has(record.peerId) ? order.indexOf(record.peerId) : order.length
   // Over the limit, drop offline nodes first and keepers last.
   return [

@@ -12,16 +12,18 @@ import type { TrafficCount } from '../../../wire/caches/cache-catalog.ts'
 import {
   addTraffic,
   noTraffic,
-  OTHER_USERS,
-  Span,
-  SPANS,
+  OTHER_USERS_LABEL,
+  TrafficTimeRange,
+  TRAFFIC_TIME_RANGES,
   Traffic,
   type CacheDetail,
-  type Series,
+  type TrafficSeries,
 } from '../../../wire/caches/caches.ts'
 
 const MINUTE_MS = 60_000
-const STEPS: Readonly<Record<Span, { readonly stepMs: number; readonly count: number }>> = {
+const STEPS: Readonly<
+  Record<TrafficTimeRange, { readonly stepMs: number; readonly count: number }>
+> = {
   '2h': { stepMs: MINUTE_MS, count: 120 },
   '1d': { stepMs: 15 * MINUTE_MS, count: 96 },
   '30d': { stepMs: 360 * MINUTE_MS, count: 120 },
@@ -34,14 +36,14 @@ const Sums = z.array(z.tuple([z.string(), Traffic]))
 /** Traffic in one interval. `at` is its index since the Unix epoch, and `bytes` the last reported cache size. */
 const Step = z.object({ at: z.int(), tools: Sums, users: Sums, bytes: z.int().optional() })
 type Step = z.infer<typeof Step>
-const Stored = z.array(z.tuple([z.string(), z.record(Span, z.array(Step))]))
+const Stored = z.array(z.tuple([z.string(), z.record(TrafficTimeRange, z.array(Step))]))
 
 export class TrafficHistory {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #file: string
   /** Non-empty intervals by cache name, oldest first. */
-  #caches = new Map<string, Record<Span, Step[]>>()
+  #caches = new Map<string, Record<TrafficTimeRange, Step[]>>()
   #changedAtMs: number | undefined
   #storing: Promise<void> = Promise.resolve()
 
@@ -64,7 +66,7 @@ export class TrafficHistory {
     for (const { tools, users } of this.#currentSteps(cache)) {
       addTraffic(sumOf(tools, tool), traffic)
       const hasRoom = users.length < USERS_MAX || users.some(([name]) => name === user)
-      addTraffic(sumOf(users, hasRoom ? user : OTHER_USERS), traffic)
+      addTraffic(sumOf(users, hasRoom ? user : OTHER_USERS_LABEL), traffic)
     }
   }
 
@@ -82,7 +84,7 @@ export class TrafficHistory {
     const spans = this.#caches.get(cache) ?? { '2h': [], '1d': [], '30d': [] }
     this.#caches.set(cache, spans)
     this.#changedAtMs ??= this.#clock.nowMs()
-    return SPANS.map((span) => {
+    return TRAFFIC_TIME_RANGES.map((span) => {
       const { stepMs, count } = STEPS[span]
       const at = Math.floor(this.#clock.wallMs() / stepMs)
       const steps = spans[span]
@@ -95,7 +97,7 @@ export class TrafficHistory {
     })
   }
 
-  view(cache: string, span: Span): CacheDetail['history'] {
+  view(cache: string, span: TrafficTimeRange): CacheDetail['history'] {
     const { stepMs, count } = STEPS[span]
     const first = Math.floor(this.#clock.wallMs() / stepMs) - count + 1
     const known = this.#caches.get(cache)?.[span] ?? []
@@ -103,8 +105,8 @@ export class TrafficHistory {
     const seriesOf = (
       sums: (step: Step) => Step['tools'],
       nameOf = (name: string): string => name,
-    ): Series[] => {
-      const all = new Map<string, Series>()
+    ): TrafficSeries[] => {
+      const all = new Map<string, TrafficSeries>()
       for (const step of steps)
         for (const [name, traffic] of sums(step)) {
           const series = all.get(nameOf(name)) ?? emptySeries(nameOf(name), count)
@@ -131,7 +133,7 @@ export class TrafficHistory {
       tools: seriesOf(({ tools }) => tools),
       users: seriesOf(
         ({ users }) => users,
-        (name) => (busiest.has(name) ? name : OTHER_USERS),
+        (name) => (busiest.has(name) ? name : OTHER_USERS_LABEL),
       ),
       bytes: Array.from(
         { length: count },
@@ -166,9 +168,10 @@ function sumOf(sums: Step['tools'], name: string): Traffic {
   return traffic
 }
 
-const callsOf = ({ traffic: { hits, misses, writes } }: Series): number => hits + misses + writes
+const callsOf = ({ traffic: { hits, misses, writes } }: TrafficSeries): number =>
+  hits + misses + writes
 
-const emptySeries = (name: string, count: number): Series => ({
+const emptySeries = (name: string, count: number): TrafficSeries => ({
   name,
   traffic: noTraffic(),
   hits: Array.from({ length: count }, () => 0),

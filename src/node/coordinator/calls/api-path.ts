@@ -1,6 +1,6 @@
 /** Parses API paths that other nodes forward for their users. No HTTP server has validated them. */
 import { MeshError } from '../../../base/errors.ts'
-import { shortened } from '../../../base/shortened.ts'
+import { truncateText } from '../../../base/shortened.ts'
 
 const SHOWN_CHARS_MAX = 200
 
@@ -21,4 +21,7 @@ export function decodePathSegment(word: string): string {
 }
 
 const malformed = (text: string): MeshError =>
-  new MeshError('MESH0210', `malformed path: ${JSON.stringify(shortened(text, SHOWN_CHARS_MAX))}`)
+  new MeshError(
+    'MESH0210',
+    `malformed path: ${JSON.stringify(truncateText(text, SHOWN_CHARS_MAX))}`,
+  )

@@ -1,7 +1,7 @@
 /** Writes API commands to the audit log, including those that were refused. */
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
-import { memberOf } from '../../../scheduler/state/admission-limits.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import type { Route } from '../../routes/route.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import { throwIfRateLimited } from './member-rate-limits.ts'
@@ -31,7 +31,7 @@ export class CommandAuditor {
     const { audit: did, isSecret } = route
     if (did === undefined) return work()
     const deed = { by: callerNameOf(call), did, to, note: isSecret === true ? '' : call.body }
-    const member = memberOf(deed.by)
+    const member = memberOfUser(deed.by)
     throwIfRateLimited(this.#orders.take(member, nowMs), `${member} sends too many commands`)
     return auditDenials(this.#log, deed, async () => {
       const result = await work()

@@ -3,7 +3,7 @@
  * before it. Calls before `connect` fail with MESH0108.
  */
 import { MeshError } from '../../../base/errors.ts'
-import type { AnnouncementAck, Announcement } from '../../../wire/core/announcement.ts'
+import type { BlobAnnouncementAck, BlobAnnouncement } from '../../../wire/core/announcement.ts'
 import type { TokenHolder } from '../../../wire/trust/access-token.ts'
 import type {
   ApiResponse,
@@ -12,17 +12,17 @@ import type {
 } from '../../../wire/work/work-messages.ts'
 import type { BlobIndex } from '../../blobs/blob-index-client.ts'
 import { problemResponse } from '../../process/problem.ts'
-import type { Principals } from '../../trust/principals.ts'
+import type { CallerAuthenticator } from '../../trust/principals.ts'
 import type { Coordinator } from './coordinator.ts'
 import { queryCoordinator } from './query-coordinator.ts'
 
 /** Calls the coordinator with this node's identity. */
-export class CoordinatorPort implements BlobIndex {
+export class CoordinatorProxy implements BlobIndex {
   readonly #peerId: string
-  readonly #principals: Principals
+  readonly #principals: CallerAuthenticator
   #connected: Coordinator | undefined
 
-  constructor(peerId: string, principals: Principals) {
+  constructor(peerId: string, principals: CallerAuthenticator) {
     this.#peerId = peerId
     this.#principals = principals
   }
@@ -39,7 +39,10 @@ export class CoordinatorPort implements BlobIndex {
   async locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations> {
     return this.#coordinator.locate(question, this.#peerId, signal)
   }
-  async announce(announcement: Announcement, signal: AbortSignal): Promise<AnnouncementAck> {
+  async announce(
+    announcement: BlobAnnouncement,
+    signal: AbortSignal,
+  ): Promise<BlobAnnouncementAck> {
     return this.#coordinator.announce(announcement, this.#peerId, signal)
   }
   async token(holder: TokenHolder, signal: AbortSignal): Promise<string> {

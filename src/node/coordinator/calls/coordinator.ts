@@ -3,9 +3,9 @@
  * otherwise a node up the tree. The rest of the daemon does not know which.
  */
 import {
-  AnnouncementAck as AnnouncedSchema,
-  type AnnouncementAck,
-  type Announcement,
+  BlobAnnouncementAck as AnnouncedSchema,
+  type BlobAnnouncementAck,
+  type BlobAnnouncement,
 } from '../../../wire/core/announcement.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
@@ -23,7 +23,7 @@ import {
   CallStatus as DoneSchema,
   BlobLocations as BlobLocationsSchema,
   SubmitResponse as OwnerSchema,
-  Results as ResultsSchema,
+  CachedResultsResponse as ResultsSchema,
   AccessTokenResponse as TokenSchema,
 } from '../../../wire/work/work-messages.ts'
 import { MeshError } from '../../../base/errors.ts'
@@ -82,7 +82,11 @@ export interface Coordinator extends AsyncDisposable {
   events(request: string, by: Caller, from: EventStreamOptions): AsyncIterable<string>
   locate(question: LocateBlobsRequest, asker: string, signal: AbortSignal): Promise<BlobLocations>
   /** Records the blobs that a child announces. Throws MESH0603 if this node has no blob index. */
-  announce(announcement: Announcement, from: string, signal: AbortSignal): Promise<AnnouncementAck>
+  announce(
+    announcement: BlobAnnouncement,
+    from: string,
+    signal: AbortSignal,
+  ): Promise<BlobAnnouncementAck>
   /** Looks up job keys in the action caches of this node and its ancestors. */
   results(keys: readonly Digest[], signal: AbortSignal): Promise<readonly SignedResult[]>
   /** Imports results coordinated by a child or its descendants. */

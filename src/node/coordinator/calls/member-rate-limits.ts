@@ -5,10 +5,10 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
-import { bytesOf, memberOf } from '../../../scheduler/state/admission-limits.ts'
+import { estimateGraphBytes, memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import type { Graph } from '../../../wire/jobs/derivation.ts'
 import type { Principal } from '../../trust/principals.ts'
-import { TimeShares, type TimeSharesDeps } from '../../links/time-shares.ts'
+import { PeerTimeBudgets, type PeerTimeBudgetsDeps } from '../../links/time-shares.ts'
 
 /** Event loop time in ms for one member's queries: 10% on average, in bursts of up to five seconds. */
 const TIME = { perSecond: 100, burst: 5_000 }
@@ -19,32 +19,32 @@ type Asking = Pick<Principal, 'user'>
 
 export class MemberRateLimits {
   readonly #clock: Clock
-  readonly #time: TimeShares
+  readonly #time: PeerTimeBudgets
   readonly #submitted = new TokenBuckets(SUBMITTED_BYTES)
 
-  constructor(deps: TimeSharesDeps) {
+  constructor(deps: PeerTimeBudgetsDeps) {
     this.#clock = deps.clock
-    this.#time = new TimeShares(deps, TIME)
+    this.#time = new PeerTimeBudgets(deps, TIME)
   }
 
   /** Charges the rest of this event loop turn to the member. Throws MESH0605 if the member's budget is used up. */
   begin({ user }: Asking): void {
-    const member = memberOf(user)
+    const member = memberOfUser(user)
     throwIfRateLimited(this.#time.waitMs(member), `the queries of ${member} take too much time`)
     this.#time.begin(member)
   }
 
   /** Resolves when the member's time budget allows another event stream update. */
   turn({ user }: Asking): Promise<void> {
-    return new Promise((resolve) => this.#time.next(memberOf(user), resolve))
+    return new Promise((resolve) => this.#time.next(memberOfUser(user), resolve))
   }
 
   /** Charges the graph's size to the member. Throws MESH0605 if the member exceeds the rate limit. */
   submits({ user }: Asking, graph: Graph): void {
-    const member = memberOf(user)
+    const member = memberOfUser(user)
     const nowMs = this.#clock.nowMs()
     throwIfRateLimited(this.#submitted.waitMs(member, nowMs), `${member} submits too much`)
-    this.#submitted.spend(member, bytesOf(graph), nowMs)
+    this.#submitted.spend(member, estimateGraphBytes(graph), nowMs)
   }
 }
 

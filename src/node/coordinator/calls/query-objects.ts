@@ -1,13 +1,13 @@
 /** Asks the coordinator where Nix and Guix store objects are. */
 import { MeshError } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { ObjectLocations, type ObjectsQuery } from '../../../wire/jobs/store-objects.ts'
+import { ObjectLocations, type NixHashQuery } from '../../../wire/jobs/store-objects.ts'
 
 export function storeObjectLocator(
   ask: (path: string, body: string) => Promise<unknown>,
 ): (hashes: readonly string[]) => Promise<ObjectLocations['objects']> {
   return async (hashes) => {
-    const query: ObjectsQuery = { hashes: [...hashes] }
+    const query: NixHashQuery = { hashes: [...hashes] }
     try {
       const answer = await ask('/api/objects', JSON.stringify(query))
       return parseWith(ObjectLocations, answer, 'places of store objects').objects

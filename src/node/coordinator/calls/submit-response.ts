@@ -1,7 +1,7 @@
 /** The response to a submission: which node coordinates the request from now on, and the request's API view. */
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { REQUEST_TEXT_MAX, type SubmitResponse } from '../../../wire/work/work-messages.ts'
+import { REQUEST_VIEW_CHARS_MAX, type SubmitResponse } from '../../../wire/work/work-messages.ts'
 
 /** Builds the response. Omits an oversized view, as a resubmitted request may have; the caller then queries it. */
 export function submitResponseOf(
@@ -9,5 +9,5 @@ export function submitResponseOf(
   view: RequestView,
 ): SubmitResponse {
   const request = JSON.stringify(view)
-  return request.length > REQUEST_TEXT_MAX ? { name, peerId } : { name, peerId, request }
+  return request.length > REQUEST_VIEW_CHARS_MAX ? { name, peerId } : { name, peerId, request }
 }

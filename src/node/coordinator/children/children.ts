@@ -6,15 +6,15 @@ import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
-  Call,
+  NodeRpcCall,
   CallStatus,
-  FEATURE_TREE,
-  type DesiredMessage,
+  FEATURE_LEASE_RELAYING,
+  type DesiredStateMessage,
 } from '../../../wire/work/work-messages.ts'
 import type { ChildCallHandler } from '../calls/coordinator.ts'
-import { desiredMessage } from './desired-message.ts'
+import { desiredStateMessage } from './desired-message.ts'
 import type { LocalBlobIndex } from '../blobs/local-blob-index.ts'
-import type { NodePort, Driver } from '../driver/driver.ts'
+import type { DesiredStateChannel, SchedulerDriver } from '../driver/driver.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import { restrictSyncToRoles, requireChildCall } from '../../trust/link-rules.ts'
 import type { ConnectingMember } from '../../trust/peer-authorizer.ts'
@@ -26,11 +26,11 @@ const CHILDREN_MAX = 4_000
 
 interface Child {
   readonly link: PeerLink
-  readonly port: NodePort
+  readonly port: DesiredStateChannel
 }
 
 interface ChildrenDeps {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly locator: LocalBlobIndex
   readonly log: Logger
   readonly self: () => PeerRecord
@@ -53,7 +53,7 @@ function ignoredBy(names: readonly string[], self: string): string {
   return `the orders of ${self} are ignored by ${who}, as happens after contact with a later start of ${self}: if a copy of ${self} runs elsewhere, stop one of the two; then restart ${who}`
 }
 
-export class Children {
+export class ChildConnections {
   readonly #deps: ChildrenDeps
   readonly #children = new Map<string, Child>()
   readonly #twins = new DuplicateIdentities()
@@ -97,7 +97,7 @@ export class Children {
   /** Calls a descendant through the child that leads to it. Returns undefined without a route; throws remote errors. */
   async call<T>(
     peerId: string,
-    call: Call,
+    call: NodeRpcCall,
     answer: z.ZodType<T>,
     signal: AbortSignal,
   ): Promise<T | undefined> {
@@ -110,20 +110,20 @@ export class Children {
   /** Like `call`, but always uses a `down` envelope, so that a node that lacks the method does not disconnect. */
   async callDown<T>(
     peerId: string,
-    call: Call,
+    call: NodeRpcCall,
     answer: z.ZodType<T>,
     signal: AbortSignal,
   ): Promise<T | undefined> {
     const hop =
       this.link(peerId) ?? this.link(this.#deps.driver.scheduler.members.of(peerId)?.via ?? '')
-    const down = { method: 'down', to: peerId, call: encodeObject(Call, call) } as const
+    const down = { method: 'down', to: peerId, call: encodeObject(NodeRpcCall, call) } as const
     return hop?.call(down, answer, { signal })
   }
 
   /** Links to the children that can answer queries about their descendants. */
   get subtrees(): PeerLink[] {
     return [...this.#children.values()].flatMap(({ link }) =>
-      link.remote.features.includes(FEATURE_TREE) ? [link] : [],
+      link.remote.features.includes(FEATURE_LEASE_RELAYING) ? [link] : [],
     )
   }
 
@@ -136,7 +136,7 @@ export class Children {
     // Check again here, since older versions do not send their boot id when dialing.
     this.#checkTwin(record, { id: boot, where: record.http ?? 'a machine of an earlier version' })
     let seq = 0
-    const port: NodePort = {
+    const port: DesiredStateChannel = {
       requestDesired: () => link.requestDesired(() => this.desired(link.peerId, (seq += 1))),
     }
     this.#children.get(link.peerId)?.link.close('the same node has connected again')
@@ -179,7 +179,7 @@ export class Children {
 
   async #takeBelow(
     peerId: string,
-    below: Extract<Call, { method: 'below' }>,
+    below: Extract<NodeRpcCall, { method: 'below' }>,
   ): Promise<Uint8Array<ArrayBuffer>> {
     const added = below.added.filter(({ record }) => this.#mayBeBelow(record, peerId))
     this.#deps.driver.apply({ type: 'below', peerId, below: { ...below, added } })
@@ -210,7 +210,7 @@ export class Children {
   }
 
   /** Ensures that a child only makes calls on behalf of itself or its descendants. */
-  #bySomebodyBelow<C extends Call>(peerId: string, call: C): C {
+  #bySomebodyBelow<C extends NodeRpcCall>(peerId: string, call: C): C {
     const isBelow = (other: string): boolean =>
       this.#deps.driver.scheduler.members.of(other)?.via === peerId
     if (call.method === 'locate' && call.asker !== undefined && !isBelow(call.asker))
@@ -221,10 +221,12 @@ export class Children {
   }
 
   /** Returns a node's desired state, with input locations; undefined if the node has detached. */
-  desired(peerId: string, seq: number): DesiredMessage | undefined {
+  desired(peerId: string, seq: number): DesiredStateMessage | undefined {
     const { driver, self, locator } = this.#deps
     const desired = driver.desiredOf(peerId, seq)
-    return desired && desiredMessage(desired, seq, self(), (action) => locator.hintsFor(action))
+    return (
+      desired && desiredStateMessage(desired, seq, self(), (action) => locator.hintsFor(action))
+    )
   }
 
   /** Sends every child its desired state, to renew leases and detect dead connections. */

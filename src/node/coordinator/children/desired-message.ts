@@ -3,7 +3,11 @@ import type { Action } from '../../../wire/jobs/action.ts'
 import type { NodeRef } from '../../../wire/work/journal-records.ts'
 import { WORK_FRAME_BYTES_MAX } from '../../../wire/codec/frame-channel.ts'
 import { traceparentOf } from '../../../wire/core/traceparent.ts'
-import { ANCESTORS_MAX, type DesiredMessage, type Lease } from '../../../wire/work/work-messages.ts'
+import {
+  ANCESTORS_MAX,
+  type DesiredStateMessage,
+  type Lease,
+} from '../../../wire/work/work-messages.ts'
 import type { DesiredNodeState, Grant } from '../../../scheduler/state/events.ts'
 import { memoryLimitOf } from '../../../scheduler/state/run-statistics.ts'
 
@@ -16,12 +20,12 @@ const LEASE_BYTES = 4096
 /** Returns the likely providers of the action's inputs. */
 export type InputHintsLookup = (action: Action) => Pick<Lease, 'hints' | 'peers'>
 
-export function desiredMessage(
+export function desiredStateMessage(
   desired: DesiredNodeState,
   seq: number,
   self: NodeRef,
   hintsFor: InputHintsLookup,
-): DesiredMessage {
+): DesiredStateMessage {
   return {
     type: 'desired',
     seq,

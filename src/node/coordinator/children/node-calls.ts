@@ -9,22 +9,22 @@ import { HandOverResponse, type HandOverCall } from '../../../wire/caches/hand-o
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import {
-  Call,
+  NodeRpcCall,
   CheckEntriesResponse,
   CallStatus,
   FEATURE_IMAGES,
-  FEATURE_KEEP,
+  FEATURE_BLOB_RETENTION,
 } from '../../../wire/work/work-messages.ts'
-import type { Blobs } from '../../blobs/blobs.ts'
+import type { BlobTransfers } from '../../blobs/blobs.ts'
 import { checkBlobs, keepBlobs, type RetentionStore } from '../../blobs/keep-and-check.ts'
-import { moveBlobs } from '../../blobs/move-blobs.ts'
+import { runBlobTransfer } from '../../blobs/move-blobs.ts'
 import { transferTimeoutMs } from '../../blobs/transfer-limit.ts'
 import type { LocalPowerControl } from '../../power/power-controller.ts'
 import type { CopyCommand } from '../blobs/blob-copier.ts'
-import type { Children } from './children.ts'
+import type { ChildConnections } from './children.ts'
 import { syncImagePins } from '../blobs/image-pins.ts'
 import { RELAY_TIMEOUT_MS } from '../blobs/local-blob-index.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 const TELL_MS = 15_000
 
@@ -34,16 +34,16 @@ const AnyAnswer = z.unknown()
 interface NodeCallsDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly driver: Driver
-  readonly children: () => Children
+  readonly driver: SchedulerDriver
+  readonly children: () => ChildConnections
   readonly self: () => PeerRecord
-  readonly blobs: Blobs
+  readonly blobs: BlobTransfers
   readonly store: RetentionStore
   readonly power: LocalPowerControl
   readonly answerHandOver: (call: HandOverCall) => Promise<HandOverResponse>
 }
 
-export class NodeCalls {
+export class DescendantRpcClient {
   readonly #deps: NodeCallsDeps
 
   constructor(deps: NodeCallsDeps) {
@@ -56,10 +56,10 @@ export class NodeCalls {
 
   /** Forwards a call from an ancestor to a descendant. */
   async passDown(
-    { to, call }: Extract<Call, { method: 'down' }>,
+    { to, call }: Extract<NodeRpcCall, { method: 'down' }>,
     signal: AbortSignal,
   ): Promise<Uint8Array<ArrayBuffer>> {
-    const inner = decodeObject(Call, call, 'call that is passed down')
+    const inner = decodeObject(NodeRpcCall, call, 'call that is passed down')
     const children = this.#deps.children()
     // An older node disconnects on an unknown call that is not in a `down` envelope.
     const answer = await (inner.method === 'handOver'
@@ -82,7 +82,7 @@ export class NodeCalls {
 
   /** Sends a pull or push command to the node, or runs it locally. */
   async carry(peerId: string, call: CopyCommand, signal: AbortSignal): Promise<CallStatus> {
-    if (this.#isSelf(peerId)) return await moveBlobs(this.#deps.blobs, call, signal)
+    if (this.#isSelf(peerId)) return await runBlobTransfer(this.#deps.blobs, call, signal)
     const answer = await this.#deps.children().call(peerId, call, CallStatus, signal)
     return answer ?? { ok: false, bytes: 0, message: `${peerId} is not connected` }
   }
@@ -93,9 +93,9 @@ export class NodeCalls {
     signal: AbortSignal,
   ): Promise<CheckEntriesResponse> {
     if (this.#isSelf(peerId)) return checkBlobs(this.#deps.store, entries, signal)
-    if (!this.#mayKnow(peerId, FEATURE_KEEP))
+    if (!this.#mayKnow(peerId, FEATURE_BLOB_RETENTION))
       throw new MeshError('MESH0604', 'the node does not support that call')
-    const call: Call = { method: 'check', entries: [...entries] }
+    const call: NodeRpcCall = { method: 'check', entries: [...entries] }
     return (
       (await this.#deps.children().call(peerId, call, CheckEntriesResponse, signal)) ?? { held: [] }
     )
@@ -103,19 +103,19 @@ export class NodeCalls {
 
   async keep(
     peerId: string,
-    keep: Extract<Call, { method: 'keep' }>,
+    keep: Extract<NodeRpcCall, { method: 'keep' }>,
     signal: AbortSignal,
   ): Promise<CallStatus> {
     if (this.#isSelf(peerId)) return keepBlobs(this.#deps.store.leases, peerId, keep)
     // Report success for a node too old to support blob leases; it keeps blobs on a best-effort basis.
     const taken = { ok: true, bytes: 0, message: '' }
-    if (!this.#mayKnow(peerId, FEATURE_KEEP)) return taken
+    if (!this.#mayKnow(peerId, FEATURE_BLOB_RETENTION)) return taken
     return (await this.#deps.children().call(peerId, keep, CallStatus, signal)) ?? taken
   }
 
   async holdImages(
     peerId: string,
-    hold: Extract<Call, { method: 'images' }>,
+    hold: Extract<NodeRpcCall, { method: 'images' }>,
     signal: AbortSignal,
   ): Promise<CallStatus> {
     const { clock, store } = this.#deps
@@ -178,7 +178,7 @@ export class NodeCalls {
   async checkPower(name: string, programs: readonly string[]): Promise<void> {
     const { self, power, log, children } = this.#deps
     if (name === self().name) return await power.checkPrograms(programs)
-    const call: Call = { method: 'power', programs: [...programs] }
+    const call: NodeRpcCall = { method: 'power', programs: [...programs] }
     using limit = this.#limit()
     try {
       await children().callDown(this.#peerIdOf(name), call, CallStatus, limit.signal)

@@ -1,10 +1,10 @@
 /** Attaches this node to its own scheduler as a child; messages arrive on the next turn of the event loop. */
-import { OncePerTurn } from '../../../io/async/once-per-turn.ts'
+import { CoalescedTask } from '../../../io/async/once-per-turn.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { DesiredMessage } from '../../../wire/work/work-messages.ts'
+import type { DesiredStateMessage } from '../../../wire/work/work-messages.ts'
 import { withTags } from '../../trust/link-rules.ts'
-import type { OwnNode } from '../../worker/own-node.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { LocalWorkerLink } from '../../worker/own-node.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 export interface LocalHandshake {
   readonly mesh: string
@@ -13,9 +13,9 @@ export interface LocalHandshake {
 }
 
 interface OwnChildDeps {
-  readonly driver: Driver
-  readonly ownNode: OwnNode
-  readonly desired: (peerId: string, seq: number) => DesiredMessage | undefined
+  readonly driver: SchedulerDriver
+  readonly ownNode: LocalWorkerLink
+  readonly desired: (peerId: string, seq: number) => DesiredStateMessage | undefined
   readonly tags: () => readonly string[]
 }
 
@@ -25,7 +25,7 @@ export function attachOwnNode(
   { mesh, protocols, boot }: LocalHandshake,
 ): void {
   let seq = 0
-  const telling = new OncePerTurn(() => {
+  const telling = new CoalescedTask(() => {
     const message = desired(self.peerId, (seq += 1))
     if (message !== undefined) ownNode.take(message)
   })

@@ -6,20 +6,24 @@ import * as z from 'zod'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { mapLimited } from '../../../io/async/map-limited.ts'
-import { mergeWhyParts } from '../../../scheduler/explain/merge.ts'
+import { mergeSubtreeExplanations } from '../../../scheduler/explain/merge.ts'
 import type { Step } from '../../../scheduler/state/model.ts'
 import {
   requirementFromWire,
   requirementToWire,
 } from '../../../scheduler/match/requirement-wire.ts'
 import { nodeStatusView } from '../../../scheduler/explain/node-status-view.ts'
-import { nodeView, whyView } from '../../../scheduler/explain/views.ts'
-import { NodeView, WhyPart, type WhyResponse } from '../../../wire/api/api.ts'
+import { nodeView, waitExplanationView } from '../../../scheduler/explain/views.ts'
+import { NodeView, SubtreeWaitExplanation, type JobWaitExplanation } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { ApiResponse, type Call, type RequirementWire } from '../../../wire/work/work-messages.ts'
+import {
+  ApiResponse,
+  type NodeRpcCall,
+  type RequirementWire,
+} from '../../../wire/work/work-messages.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Timeout at the top of the tree. Each level waits less than its parent, so that partial results arrive in time. */
 const SURVEY_MS = 4_000
@@ -33,7 +37,7 @@ const WHY_PATH = '/api/why'
 
 interface SurveyDeps {
   readonly clock: Clock
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly self: () => PeerRecord
   /** Returns the links to the children that can answer queries about their descendants. */
   readonly subtrees: () => readonly PeerLink[]
@@ -42,7 +46,7 @@ interface SurveyDeps {
 }
 
 /** Context of a subtree query. `depth` is the number of ancestors waiting for the response. */
-export interface SurveyContext {
+export interface SubtreeQueryContext {
   readonly depth: number
   readonly signal: AbortSignal
 }
@@ -54,7 +58,7 @@ interface Part<T> {
   readonly said: T | undefined
 }
 
-export class SubtreeSurvey {
+export class SubtreeQueries {
   readonly #deps: SurveyDeps
 
   constructor(deps: SurveyDeps) {
@@ -63,7 +67,7 @@ export class SubtreeSurvey {
 
   /** Handles a parent's query. Throws MESH0601 for an unsupported path. */
   async answer(
-    { path, requirement, depth }: Extract<Call, { method: 'survey' }>,
+    { path, requirement, depth }: Extract<NodeRpcCall, { method: 'survey' }>,
     signal: AbortSignal,
   ): Promise<ApiResponse> {
     const asked = { depth: depth + 1, signal }
@@ -74,7 +78,7 @@ export class SubtreeSurvey {
   }
 
   /** Lists the nodes at all depths. An unresponsive subtree appears as one row with a note. */
-  async nodes(asked: SurveyContext): Promise<NodeView[]> {
+  async nodes(asked: SubtreeQueryContext): Promise<NodeView[]> {
     const surveyed = await this.#ask(z.array(NodeView), { path: NODES_PATH }, asked)
     const parts = new Map(surveyed.map((part) => [part.peerId, part]))
     const { name } = this.#deps.self()
@@ -103,29 +107,36 @@ export class SubtreeSurvey {
     })
   }
 
-  async why(step: Step, onlyNode: string | undefined, asked: SurveyContext): Promise<WhyResponse> {
+  async why(
+    step: Step,
+    onlyNode: string | undefined,
+    asked: SubtreeQueryContext,
+  ): Promise<JobWaitExplanation> {
     const { scheduler } = this.#deps.driver
     const { explainer } = scheduler
-    const why = whyView(scheduler, step, this.#deps.driver.moment(), onlyNode)
+    const why = waitExplanationView(scheduler, step, this.#deps.driver.moment(), onlyNode)
     if (why.unknown.length === 0) return why
     const requirement = requirementToWire(explainer.requirementOf(step))
     const { parts, unknown } = await this.#parts(requirement, asked)
     return explainer.merge(why, step, { parts, unknown, onlyNode })
   }
 
-  async #part(requirement: RequirementWire, asked: SurveyContext): Promise<WhyPart> {
+  async #part(
+    requirement: RequirementWire,
+    asked: SubtreeQueryContext,
+  ): Promise<SubtreeWaitExplanation> {
     const { driver, self } = this.#deps
     const { explainer } = driver.scheduler
     const own = explainer.partOf(requirementFromWire(requirement), self().name, driver.moment())
     const { parts, unknown } = await this.#parts(requirement, asked)
-    return mergeWhyParts(own, parts, unknown)
+    return mergeSubtreeExplanations(own, parts, unknown)
   }
 
   async #parts(
     requirement: RequirementWire,
-    asked: SurveyContext,
-  ): Promise<{ readonly parts: WhyPart[]; readonly unknown: string[] }> {
-    const surveyed = await this.#ask(WhyPart, { path: WHY_PATH, requirement }, asked)
+    asked: SubtreeQueryContext,
+  ): Promise<{ readonly parts: SubtreeWaitExplanation[]; readonly unknown: string[] }> {
+    const surveyed = await this.#ask(SubtreeWaitExplanation, { path: WHY_PATH, requirement }, asked)
     return {
       parts: surveyed.flatMap(({ said }) => said ?? []),
       unknown: surveyed.flatMap(({ said, name }) => (said === undefined ? [name] : [])),
@@ -135,7 +146,7 @@ export class SubtreeSurvey {
   async #ask<T>(
     schema: z.ZodType<T>,
     question: { readonly path: string; readonly requirement?: RequirementWire },
-    { depth, signal }: SurveyContext,
+    { depth, signal }: SubtreeQueryContext,
   ): Promise<Part<T>[]> {
     const { nodes } = this.#deps.driver.scheduler
     const heads = this.#deps
@@ -151,7 +162,7 @@ export class SubtreeSurvey {
     return await mapLimited(heads, ASKED_AT_ONCE, async (link) => {
       const who = { peerId: link.peerId, name: link.remote.record.name }
       try {
-        const call: Call = { method: 'survey', depth, ...question }
+        const call: NodeRpcCall = { method: 'survey', depth, ...question }
         const { status, body } = await link.call(call, ApiResponse, { signal: limit.signal })
         const said =
           status === 200 ? parseWith(schema, JSON.parse(body), `answer of ${who.name}`) : undefined

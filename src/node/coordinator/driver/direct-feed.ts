@@ -1,14 +1,14 @@
 /** Reports to a request's sessions which jobs they may send, and where their slots are. */
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import {
-  runnerOf,
+  executingNodeOf,
   unfinishedStepsOf,
   type Request,
   type Step,
 } from '../../../scheduler/state/model.ts'
 import type { Session } from '../../../scheduler/work/sessions.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
-import type { DirectUpdate, SlotPool } from '../../../wire/jobs/direct.ts'
+import type { DirectSessionUpdate, SlotPool } from '../../../wire/jobs/direct.ts'
 import { PeerRecord } from '../../../wire/trust/peer-record.ts'
 
 /** Minimum delay between updates, for each slot pool. All pools are resent each time, so more pools mean fewer updates. */
@@ -31,7 +31,7 @@ function poolsOf(scheduler: Scheduler, { demands }: Session): SlotPool[] {
       // The relay has not yet reported which worker has the slot.
       if (holder?.bundle !== undefined && slot.runner === undefined && slot.state === 'leased')
         continue
-      const { peerId, name } = runnerOf(slot)
+      const { peerId, name } = executingNodeOf(slot)
       const record = scheduler.recordOf(peerId) ?? scheduler.nodes.get(peerId)?.record
       if (record === undefined) continue
       const pool = pools.get(shape + peerId)
@@ -49,7 +49,7 @@ function poolsOf(scheduler: Scheduler, { demands }: Session): SlotPool[] {
 }
 
 /** The updates for one event stream. The first has the whole state. */
-export class DirectFeed {
+export class DirectJobUpdates {
   readonly #scheduler: Scheduler
   readonly #request: Request
   readonly #changed = new Set<Step>()
@@ -82,9 +82,9 @@ export class DirectFeed {
     return told?.version === session.poolsVersion ? Number.POSITIVE_INFINITY : (told?.nextMs ?? 0)
   }
 
-  take(nowMs: number): DirectUpdate[] {
-    const updates = new Map<string, DirectUpdate>()
-    const updateOf = (session: string): DirectUpdate => {
+  take(nowMs: number): DirectSessionUpdate[] {
+    const updates = new Map<string, DirectSessionUpdate>()
+    const updateOf = (session: string): DirectSessionUpdate => {
       const update = updates.get(session) ?? { session, cleared: [], withheld: [] }
       updates.set(session, update)
       return update

@@ -6,9 +6,9 @@
  * next one. Nothing that depends on a record leaves the node before that record is on disk.
  */
 import type { Logger } from 'pino'
-import { exactMs, sleep, type Clock } from '../../../base/clock.ts'
+import { preciseNowMs, sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { Rate } from '../../../base/rate.ts'
+import { EventRateMeter } from '../../../base/rate.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import type { BlobRef, Digest } from '../../../wire/core/digest.ts'
 import type { JournalRecord, RequestWire } from '../../../wire/work/journal-records.ts'
@@ -22,11 +22,11 @@ import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { SyncMessage } from '../../../wire/work/work-messages.ts'
 import { latestBuildTimeWall } from '../../../scheduler/state/built-by.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
-import { checkNames, destinationOf } from '../../../scheduler/state/destination.ts'
+import { checkNoRedefinitions, requestForPart } from '../../../scheduler/state/destination.ts'
 import { LoadHistory } from './history.ts'
-import { JobTally } from './job-tally.ts'
-import { snapshotOf } from '../../../scheduler/state/run-statistics.ts'
-import type { Attempt, StepEnding, Request, Step } from '../../../scheduler/state/model.ts'
+import { JobMetrics } from './job-tally.ts'
+import { snapshotRunStatistics } from '../../../scheduler/state/run-statistics.ts'
+import type { Attempt, StepOutcome, Request, Step } from '../../../scheduler/state/model.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type {
   BlobCheckQuery,
@@ -34,11 +34,11 @@ import type {
   DesiredNodeState,
   Effect,
   Event,
-  Moment,
+  EventTime,
 } from '../../../scheduler/state/events.ts'
-import type { ProvidersOf } from '../../../scheduler/queue/input-reachability.ts'
+import type { BlobHolderLookup } from '../../../scheduler/queue/input-reachability.ts'
 import { Scheduler } from '../../../scheduler/scheduler.ts'
-import type { ShareOptions } from '../../../scheduler/queue/shares.ts'
+import type { FairShareOptions } from '../../../scheduler/queue/shares.ts'
 import { lookUp, type Lookup } from './cache-lookups.ts'
 import { DeadlineTimer } from './deadline-timer.ts'
 import type { Journal } from '../../state/durable-state.ts'
@@ -57,15 +57,15 @@ const COMPACT_RUNNING_LENGTH_MIN = 100_000
 const ARCHIVED_PAGES_MAX = 8
 
 /** The channel that sends a node its desired state. */
-export interface NodePort {
+export interface DesiredStateChannel {
   /** Signals that the desired state may have changed. The port fetches it once it is ready to send. */
   requestDesired(): void
 }
 
-export interface Watcher {
+export interface RequestWatcher {
   onStep(step: Step): void
   /** Called, possibly repeatedly, once the end of an open request's step is on disk. */
-  onEnded?(step: Step, ending: StepEnding): void
+  onEnded?(step: Step, ending: StepOutcome): void
   onRequest(): void
 }
 
@@ -73,7 +73,7 @@ export interface Watcher {
 const PROGRAMS_MS = 2_000
 const PROGRAMS_LOOK_MS = 20
 
-export interface DriverDeps {
+export interface SchedulerDriverDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly journal: Journal
@@ -93,7 +93,7 @@ export interface DriverDeps {
   /** Called when jobs start waiting for a node. */
   readonly onWaiting?: () => void
   /** Returns the peer ids of a blob's known providers. */
-  readonly providersOf: ProvidersOf
+  readonly providersOf: BlobHolderLookup
   /** Handlers of the scheduler's blob effects, which respond with `copied` and `checked` events. */
   readonly onCopy: (copy: OutputCopy) => void
   readonly onCheck: (attempt: string, asks: readonly BlobCheckQuery[]) => void
@@ -104,7 +104,7 @@ export interface DriverDeps {
   /** Fraction of finished jobs to rebuild on idle nodes, from 0 (the default) to 1. */
   readonly auditShare?: number
   /** Fair-share options. By default all users have equal shares. */
-  readonly shares?: ShareOptions
+  readonly shares?: FairShareOptions
   /** Called when this node's state should be reported to its parent. */
   readonly onUplink: () => void
   /** Fetches countersigned results from the ancestors' action caches; empty without a parent. */
@@ -120,7 +120,7 @@ interface Batch {
   readonly facts: JournalRecord[]
   readonly commits: Commit[]
   /** Steps of open requests that this batch ends. */
-  readonly endings: (readonly [Step, StepEnding])[]
+  readonly endings: (readonly [Step, StepOutcome])[]
   /** The results to store in the action cache; excludes results that were reported too late. */
   readonly stored: Commit[]
   /** Callbacks to run once the batch is on disk. */
@@ -136,13 +136,13 @@ const newBatch = (): Batch => ({
   waiting: [],
 })
 
-export class Driver {
+export class SchedulerDriver {
   readonly scheduler: Scheduler
   /** Whether this node is below a root, which coordinates requests while it is reachable. */
   readonly hasParents: boolean
-  readonly #deps: DriverDeps
-  readonly #ports = new Map<string, NodePort>()
-  readonly #watchers = new Map<string, Set<Watcher>>()
+  readonly #deps: SchedulerDriverDeps
+  readonly #ports = new Map<string, DesiredStateChannel>()
+  readonly #watchers = new Map<string, Set<RequestWatcher>>()
   #batch = newBatch()
   #isFlushing = false
   #isCompacting = false
@@ -150,15 +150,15 @@ export class Driver {
   readonly #timer: DeadlineTimer
   #isStopped = false
   /** Rates at which attempts start and end. */
-  readonly #started = new Rate()
-  readonly #ended = new Rate()
-  readonly tally = new JobTally()
+  readonly #started = new EventRateMeter()
+  readonly #ended = new EventRateMeter()
+  readonly tally = new JobMetrics()
   readonly history = new LoadHistory()
   readonly timeline: Timeline
   /** The current journal write error, if any. */
   problem: string | undefined
 
-  constructor(deps: DriverDeps) {
+  constructor(deps: SchedulerDriverDeps) {
     this.#deps = deps
     const { signer, providersOf, hasParents, takesChildren, auditShare = 0, shares } = deps
     this.hasParents = hasParents
@@ -196,7 +196,7 @@ export class Driver {
     const { state } = this.scheduler
     const isNeeded = compactionFilterOf(state)
     // A snapshot at the end of the journal preserves the state derived from the dropped records.
-    const learnt = [...snapshotOf(state, this.#deps.clock.wallMs())]
+    const learnt = [...snapshotRunStatistics(state, this.#deps.clock.wallMs())]
     return () => this.#deps.journal.compact(isNeeded, learnt)
   }
 
@@ -210,7 +210,7 @@ export class Driver {
     this.#isCompacting = false
   }
 
-  moment(): Moment {
+  moment(): EventTime {
     const { clock, ownBlobBytes } = this.#deps
     return { nowMs: clock.nowMs(), wallMs: clock.wallMs(), ownBlobBytes: ownBlobBytes() }
   }
@@ -230,9 +230,9 @@ export class Driver {
     checkGraph(wire.graph)
     if (this.#isStopped) throw new MeshError('MESH0108', 'this node is stopping')
     const { user, partOf } = wire
-    const to = partOf === undefined ? undefined : destinationOf(this.scheduler.state, wire, partOf)
+    const to = partOf === undefined ? undefined : requestForPart(this.scheduler.state, wire, partOf)
     if (to?.kind === 'cancelled') return
-    if (to?.kind === 'open') checkNames(to.request, wire.graph)
+    if (to?.kind === 'open') checkNoRedefinitions(to.request, wire.graph)
     const why = this.scheduler.whyFull({ user, graph: to?.kind === 'open' ? to.graph : wire.graph })
     if (why !== undefined) throw new MeshError('MESH0303', why)
   }
@@ -243,9 +243,9 @@ export class Driver {
 
   #applyAll(events: readonly Event[]): void {
     if (this.#isStopped) return
-    const startedMs = exactMs()
+    const startedMs = preciseNowMs()
     const effects = this.scheduler.applyAll(events, this.moment())
-    this.tally.events.add((exactMs() - startedMs) / 1000)
+    this.tally.events.add((preciseNowMs() - startedMs) / 1000)
     this.#take(effects)
   }
 
@@ -264,12 +264,17 @@ export class Driver {
     await this.synced()
   }
 
-  attach(record: PeerRecord, version: NodeEntry['version'], boot: string, port: NodePort): void {
+  attach(
+    record: PeerRecord,
+    version: NodeEntry['version'],
+    boot: string,
+    port: DesiredStateChannel,
+  ): void {
     this.#ports.set(record.peerId, port)
     this.apply({ type: 'node-up', record, version, boot })
   }
 
-  detach(peerId: string, port: NodePort, note: string): void {
+  detach(peerId: string, port: DesiredStateChannel, note: string): void {
     if (this.#ports.get(peerId) !== port) return
     this.#ports.delete(peerId)
     this.apply({ type: 'node-down', peerId, note })
@@ -340,7 +345,7 @@ export class Driver {
     return this.scheduler.desiredOf(peerId, this.#syncedSeq, seq, this.#deps.clock.nowMs())
   }
 
-  watch(request: string, watcher: Watcher): Disposable {
+  watch(request: string, watcher: RequestWatcher): Disposable {
     const watchers = this.#watchers.get(request) ?? new Set()
     this.#watchers.set(request, watchers)
     watchers.add(watcher)

@@ -4,7 +4,7 @@ import type { Clock } from '../../../base/clock.ts'
 import { unfinishedStepsOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import { jobView, outputsOf, requestView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
-import type { Driver } from './driver.ts'
+import type { SchedulerDriver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Time after a message during which changes are coalesced, to one event per job. */
@@ -41,7 +41,7 @@ const TOGETHER_MAX = 256
 
 /** Tracks the state of a request that one watcher has already received. */
 class Told {
-  readonly #driver: Driver
+  readonly #driver: SchedulerDriver
   readonly #request: Request
   readonly #ownerName: string
   /** Whether to omit job events. */
@@ -58,7 +58,7 @@ class Told {
   #requestFingerprint: number | undefined
 
   constructor(
-    driver: Driver,
+    driver: SchedulerDriver,
     request: Request,
     { ownerName, isBrief }: { readonly ownerName: string; readonly isBrief: boolean },
   ) {
@@ -123,7 +123,7 @@ class Told {
 }
 
 export interface EventFeedDeps {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly clock: Clock
   readonly ownerName: string
   /** Resolves when the watcher's rate limit allows an update. Changes until then are coalesced. */
@@ -131,7 +131,7 @@ export interface EventFeedDeps {
 }
 
 /** Yields batches of the request's events until `end` or an abort. `isBrief` omits job events. */
-export async function* eventsOf(
+export async function* streamRequestEvents(
   deps: EventFeedDeps,
   request: Request,
   { signal, isBrief }: { readonly signal: AbortSignal; readonly isBrief: boolean },

@@ -1,8 +1,8 @@
 /** Passes every revocation to the scheduler's driver, including those issued while this node was down. */
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { Revocation } from '../../../wire/trust/trust-fact.ts'
-import type { Driver } from './driver.ts'
-import type { Trust } from '../../trust/trust.ts'
+import type { SchedulerDriver } from './driver.ts'
+import type { NodeTrustState } from '../../trust/trust.ts'
 
 export function revokedEvent({
   holder,
@@ -16,8 +16,8 @@ export function revokedEvent({
 
 /** Applies past and future revocations to the scheduler. Call after the journal has been replayed. */
 export function followRevocations(
-  trust: Trust,
-  driver: Pick<Driver, 'apply' | 'scheduler'>,
+  trust: NodeTrustState,
+  driver: Pick<SchedulerDriver, 'apply' | 'scheduler'>,
 ): Disposable {
   const { revoked } = driver.scheduler.state.nodeFacts
   const tell = (revocation: Revocation): void => {

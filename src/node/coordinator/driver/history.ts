@@ -2,8 +2,8 @@
 import { MeshError } from '../../../base/errors.ts'
 import {
   HISTORY_MINUTES_MAX,
-  type History as HistoryView,
-  type Sample,
+  type UtilizationHistory as HistoryView,
+  type UtilizationSample,
 } from '../../../wire/work/timeline.ts'
 
 const SAMPLES_MAX = 360
@@ -57,7 +57,7 @@ interface Look {
 /** Aggregates load measurements into one sample per interval. */
 class Steps {
   readonly stepMs: number
-  readonly samples: Sample[] = []
+  readonly samples: UtilizationSample[] = []
   #looks: Look[] = []
   #endMs = 0
 

@@ -25,7 +25,7 @@ export class DurationHistogram {
   }
 }
 
-export class JobTally {
+export class JobMetrics {
   /** Job counts by outcome: `built`, `cached` or `failed`. */
   readonly jobs = new Map<string, number>()
   readonly attempts = new Map<string, number>()

@@ -1,18 +1,18 @@
 /** The results-only event stream of an open request: all job results so far, then each new result. */
 import { attemptsOf, jobState, requestView } from '../../../scheduler/explain/views.ts'
 import {
-  runnerOf,
+  executingNodeOf,
   type Attempt,
-  type StepEnding,
+  type StepOutcome,
   type OpenRequestState,
   type Request,
   type Step,
 } from '../../../scheduler/state/model.ts'
 import type { Event, JobResult } from '../../../wire/api/api.ts'
 import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
-import { iso } from '../../../scheduler/explain/cpu-override-view.ts'
+import { isoTimestamp } from '../../../scheduler/explain/cpu-override-view.ts'
 import type { EventFeedDeps } from './event-feed.ts'
-import { DirectFeed } from './direct-feed.ts'
+import { DirectJobUpdates } from './direct-feed.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Time after a message during which results are batched. Short, because a build tool is waiting for each. */
@@ -20,14 +20,14 @@ const GATHER_MS = 4
 const REQUEST_MS = 1_000
 const RESULTS_PER_EVENT_MAX = 256
 
-function resultOf(step: Step, { kind, attempt }: StepEnding): JobResult {
+function resultOf(step: Step, { kind, attempt }: StepOutcome): JobResult {
   const { outputs, failure } = step
   const decisive = kind === 'failed' ? decisiveAttempt(attemptsOf(step)) : attempt
   return {
     name: step.derivation.name,
     job: step.id,
     cached: kind === 'cached',
-    node: attempt === undefined ? (failure?.node ?? null) : runnerOf(attempt).name,
+    node: attempt === undefined ? (failure?.node ?? null) : executingNodeOf(attempt).name,
     buildMs: attempt?.usage?.wallMs ?? 0,
     ...(jobState(step) === 'done' && outputs !== undefined ? { outputs } : {}),
     ...(failure === undefined ? {} : { failure }),
@@ -36,8 +36,8 @@ function resultOf(step: Step, { kind, attempt }: StepEnding): JobResult {
 }
 
 function briefOf({ startedAtWall, endedAtWall, phases, exitCode }: Attempt): JobResult['attempt'] {
-  const endedAt = endedAtWall === undefined ? null : iso(endedAtWall)
-  return { startedAt: iso(startedAtWall), endedAt, phases, exitCode }
+  const endedAt = endedAtWall === undefined ? null : isoTimestamp(endedAtWall)
+  return { startedAt: isoTimestamp(startedAtWall), endedAt, phases, exitCode }
 }
 
 /** Returns the names of the running steps that are not yet in `named`, and adds those steps to it. */
@@ -56,18 +56,18 @@ function skippedAfter(failed: Step): Set<Step> {
 }
 
 /** Yields batches of events until `end` or an abort. A rebuilt job yields a second result. */
-export async function* resultEventsOf(
+export async function* streamJobResults(
   { driver, clock, ownerName, turn }: EventFeedDeps,
   request: Request,
   { unfinished }: OpenRequestState,
   signal: AbortSignal,
 ): AsyncIterable<readonly Event[]> {
-  const untold = new Map<Step, StepEnding>()
+  const untold = new Map<Step, StepOutcome>()
   for (const step of readSteps(request))
     if (step.ending !== undefined) untold.set(step, step.ending)
-  const told = new WeakSet<StepEnding>()
+  const told = new WeakSet<StepOutcome>()
   const named = new WeakSet<Step>()
-  const feed = new DirectFeed(driver.scheduler, request)
+  const feed = new DirectJobUpdates(driver.scheduler, request)
   let wake: (() => void) | undefined
   const onNews = (): void => wake?.()
   const pause = async (ms: number, isWoken: boolean): Promise<void> => {

@@ -2,8 +2,8 @@
 import { MeshError } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import {
-  isLive,
-  runnerOf,
+  isAttemptLive,
+  executingNodeOf,
   type Attempt,
   type Job,
   type Step,
@@ -86,10 +86,10 @@ function barOf(attempt: Attempt): TimelineBar {
     job: step?.id ?? job.id,
     request: step?.request.wire.id ?? '',
     name: step?.derivation.name ?? '',
-    node: runnerOf(attempt).name,
+    node: executingNodeOf(attempt).name,
     state,
     fromMs: startedAtWall,
-    toMs: isLive(attempt) ? null : (endedAtWall ?? startedAtWall),
+    toMs: isAttemptLive(attempt) ? null : (endedAtWall ?? startedAtWall),
     phases,
   }
 }

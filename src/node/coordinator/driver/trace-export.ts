@@ -15,7 +15,7 @@ import type { Request } from '../../../scheduler/state/model.ts'
 import { openRedirectingAgent } from '../../../store/external-http.ts'
 import { dependencyMapOf } from '../../../views/dependencies.ts'
 import { otlpSpans, type FinishedRequest, type OtlpSpan } from '../../../views/otlp.ts'
-import type { Driver } from './driver.ts'
+import type { SchedulerDriver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
 const PENDING_MAX = 100
@@ -65,7 +65,11 @@ export class TraceExport implements AsyncDisposable {
   }
 
   /** Queues the trace of a finished request, unless it is a duplicate. */
-  take(driver: Pick<Driver, 'scheduler' | 'moment'>, ended: Request, ownerName: string): void {
+  take(
+    driver: Pick<SchedulerDriver, 'scheduler' | 'moment'>,
+    ended: Request,
+    ownerName: string,
+  ): void {
     const { id, user, traceparent, graph } = ended.wire
     const { endedAtWall = 0 } = ended
     if (user === AUDIT_USER || this.#told.get(id) === endedAtWall) return

@@ -1,16 +1,16 @@
 /** Autoscaling: powers machines on when waiting jobs need them, and off when they have been idle. */
 import { messageOf } from '../../../base/errors.ts'
-import { localTimeIn } from '../../../base/week-hours.ts'
-import type { QueuePressure } from '../../../scheduler/explain/pressures.ts'
-import { isSelected, readSelector } from '../../../scheduler/match/selector.ts'
+import { localTimeConverter } from '../../../base/week-hours.ts'
+import type { ClassBacklog } from '../../../scheduler/explain/pressures.ts'
+import { isSelected, tryParseSelector } from '../../../scheduler/match/selector.ts'
 import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
-import type { ScaleView, StoredMachine } from '../../../wire/machines/machines.ts'
+import type { AutoscaleView, StoredMachine } from '../../../wire/machines/machines.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { MachineRegistry } from '../../power/machine-registry.ts'
 import { isStarting, stateOfMachine } from '../../power/machine-state.ts'
 import { scaleRuleAt } from '../../power/scale-policy.ts'
 import { Scaler, type ScalerDecision, type ScalableMachine } from '../../power/scaler.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Assumed boot time of a machine until one has been measured. */
 const WAKE_GUESS_MS = 120_000
@@ -21,8 +21,8 @@ const CHECKED_MS = 60_000
 /** Default power estimate: a base load plus a load per CPU. */
 const WATTS = { all: 50, each: 10 } as const
 
-export interface AutoscaleDeps {
-  readonly driver: Driver
+export interface AutoscalerDeps {
+  readonly driver: SchedulerDriver
   readonly selfName: () => string
   /**
    * Copies blobs that only this node has to another node, and returns the reason, if any, why it must stay on.
@@ -36,9 +36,9 @@ export interface AutoscaleDeps {
 
 type FindNode = (machine: StoredMachine) => NodeEntry | undefined
 
-export class Autoscale {
-  readonly #deps: AutoscaleDeps
-  readonly #localTimeOf = localTimeIn()
+export class Autoscaler {
+  readonly #deps: AutoscalerDeps
+  readonly #localTimeOf = localTimeConverter()
   readonly #scaler = new Scaler()
   /** Machines whose outputs are being copied elsewhere before a power-off. `#checked` holds the results. */
   readonly #saving = new Set<string>()
@@ -50,7 +50,7 @@ export class Autoscale {
   /** Peer ids of the nodes that autoscaling may power off. */
   #resting: ReadonlySet<string> = new Set()
 
-  constructor(deps: AutoscaleDeps) {
+  constructor(deps: AutoscalerDeps) {
     this.#deps = deps
   }
 
@@ -58,7 +58,7 @@ export class Autoscale {
   decide(
     book: MachineRegistry,
     nodeOn: FindNode,
-    known?: readonly QueuePressure[],
+    known?: readonly ClassBacklog[],
   ): ScalerDecision[] {
     const { scheduler } = this.#deps.driver
     const { nowMs, wallMs } = this.#deps.driver.moment()
@@ -95,7 +95,7 @@ export class Autoscale {
     return false
   }
 
-  view(book: MachineRegistry, nodeOn: FindNode): ScaleView {
+  view(book: MachineRegistry, nodeOn: FindNode): AutoscaleView {
     const { scheduler } = this.#deps.driver
     const { nowMs, wallMs } = this.#deps.driver.moment()
     const pressures = scheduler.explainer.pressures(nowMs)
@@ -199,6 +199,6 @@ export class Autoscale {
 }
 
 function isSelectedBy(selector: string, node: NodeEntry): boolean {
-  const terms = readSelector(selector)
+  const terms = tryParseSelector(selector)
   return terms !== undefined && isSelected(terms, node)
 }

@@ -6,24 +6,24 @@ import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
 import { decodeObject, encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import {
-  NodeCheckRequest,
+  RemovalCheckRequest,
   HandOverPlan,
   HandOverOfferResponse,
-  Offer,
+  HandOverOffer,
   HandOverOfferRequest,
   HandOverPlanRequest,
   SUCCESSORS_MAX,
-  WANTED_ENTRIES_MAX,
-  type CheckProgress,
+  HAND_OVER_ENTRIES_MAX,
+  type RemovalCheckProgress,
   type EncodedHandOverResponse,
 } from '../../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import { checkSenderIsNode } from '../../trust/speaks-for.ts'
-import { jobEntries, wantedEntries } from '../blobs/last-copies.ts'
+import { jobOutputsAndLogs, blobsToPreserve } from '../blobs/last-copies.ts'
 import { bodyOf, type UserCall } from '../calls/user-call.ts'
-import type { NodeCalls } from '../children/node-calls.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { DescendantRpcClient } from '../children/node-calls.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import type { RootsApi } from './roots.ts'
 
 const ENTRIES_PER_TURN = 1_000
@@ -39,8 +39,8 @@ interface CacheNode {
 
 interface DeparturesDeps {
   readonly clock: Clock
-  readonly driver: Driver
-  readonly calls: Pick<NodeCalls, 'recordOf' | 'handOver'>
+  readonly driver: SchedulerDriver
+  readonly calls: Pick<DescendantRpcClient, 'recordOf' | 'handOver'>
   readonly self: () => PeerRecord
   readonly roots: Pick<RootsApi, 'view'>
   readonly hasParents: boolean
@@ -51,7 +51,7 @@ interface DeparturesDeps {
   readonly signal: AbortSignal
 }
 
-export class Departures {
+export class NodeShutdownTracker {
   readonly #deps: DeparturesDeps
   /** Leaving nodes by peer id. The record identifies the connection, so a restarted node does not match. */
   readonly #leaving = new Map<string, PeerRecord>()
@@ -116,15 +116,18 @@ export class Departures {
         if (++count % ENTRIES_PER_TURN === 0) await nextTurn()
         if (entry.kind === 'symlink' || !entry.digest.startsWith(prefix)) continue
         if (seen.has(entry.digest) || !fits(entry)) continue
-        isCut ||= selected.length === WANTED_ENTRIES_MAX
+        isCut ||= selected.length === HAND_OVER_ENTRIES_MAX
         if (isCut) break
         seen.add(entry.digest)
         selected.push({ kind: entry.kind, digest: entry.digest, size: entry.size })
       }
       return selected
     }
-    const outputs = await select(jobEntries(state), roles.includes('store') ? () => true : isHolder)
-    const sources = await select(wantedEntries(state), isHolder)
+    const outputs = await select(
+      jobOutputsAndLogs(state),
+      roles.includes('store') ? () => true : isHolder,
+    )
+    const sources = await select(blobsToPreserve(state), isHolder)
     const images = named
       .filter(isHolder)
       .map(({ name, digest, size }) => ({ name, digest, size, kind: 'dir' as const }))
@@ -136,7 +139,7 @@ export class Departures {
     const { calls, self, placeCaches } = this.#deps
     const { node, to, offer: text } = parseWith(HandOverOfferRequest, bodyOf(call), 'offer')
     const from = this.#callerOf(node, call)
-    const offer = decodeObject(Offer, Buffer.from(text, 'base64'), 'offer')
+    const offer = decodeObject(HandOverOffer, Buffer.from(text, 'base64'), 'offer')
     const isRoot = node === self().peerId
     if (offer.pin !== undefined && offer.takes && !isRoot && !from.roles.includes('store'))
       throw new MeshError(
@@ -158,10 +161,14 @@ export class Departures {
   }
 
   /** Checks if a node can be removed safely. Throws MESH0601 (unknown), MESH0602 (ambiguous) or MESH0505 (offline). */
-  async check(call: UserCall): Promise<CheckProgress> {
+  async check(call: UserCall): Promise<RemovalCheckProgress> {
     const { driver, calls, roots, self } = this.#deps
     this.#checkRoot()
-    const { name, handsOver = false } = parseWith(NodeCheckRequest, bodyOf(call), 'node to check')
+    const { name, handsOver = false } = parseWith(
+      RemovalCheckRequest,
+      bodyOf(call),
+      'node to check',
+    )
     const root = roots.view().roots.find((one) => one.name === name)
     // A standby root is safe to remove: its state is in etcd, and it serves no blobs.
     if (root?.state === 'standby')

@@ -5,14 +5,14 @@
 import type { Clock } from '../../../base/clock.ts'
 import type { Registrar } from '../../trust/registrar.ts'
 import { endDrains } from './forget-nodes.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** User name recorded when the root ends the drains of removed machines. */
 const BY = 'mesh'
 
 interface EphemeralMembersDeps {
   readonly clock: Clock
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly registrar: Pick<Registrar, 'ephemeral' | 'forget'>
 }
 

@@ -1,15 +1,15 @@
 /** `mesh nodes forget`: removes retired nodes from the list, and frees the names of revoked ones. */
 import { MeshError } from '../../../base/errors.ts'
-import { nearest } from '../../../base/nearest.ts'
+import { spellingSuggestions } from '../../../base/nearest.ts'
 import { ForgetNodeRequest, type ForgetNodeResponse } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { MembersApi } from './members-api.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 /** Removes the offline nodes with this name. Throws MESH0601 if it is unknown, and MESH0604 for a connected node. */
 export async function forgetNodes(
-  driver: Driver,
+  driver: SchedulerDriver,
   members: Pick<MembersApi, 'forget' | 'has'>,
   call: UserCall,
 ): Promise<ForgetNodeResponse> {
@@ -23,7 +23,7 @@ export async function forgetNodes(
       await endDrains(driver, [name], callerNameOf(call))
       return { nodes: [name], members: [] }
     }
-    const [close] = nearest(
+    const [close] = spellingSuggestions(
       name,
       known.map(({ record }) => record.name),
     )
@@ -58,7 +58,7 @@ export async function forgetNodes(
 
 /** Ends the drains of removed nodes, so that they do not apply to a new node with the same name. */
 export async function endDrains(
-  driver: Driver,
+  driver: SchedulerDriver,
   names: readonly string[],
   by: string,
 ): Promise<void> {

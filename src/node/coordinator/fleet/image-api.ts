@@ -1,8 +1,8 @@
 /** The coordinator's API for image names: `/api/images`, see wire/images/images.ts. */
 import { isDeepStrictEqual } from 'node:util'
 import { MeshError } from '../../../base/errors.ts'
-import { nearestOf } from '../../../base/nearest.ts'
-import type { ImageJournalRecord, Images } from '../../../scheduler/state/images.ts'
+import { closestWords } from '../../../base/nearest.ts'
+import type { ImageJournalRecord, ImageNameTable } from '../../../scheduler/state/images.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { cidOf } from '../../../wire/core/digest.ts'
 import {
@@ -25,7 +25,7 @@ import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageReplicationGoal } from '../blobs/image-goal.ts'
 
 export interface ImageApiDeps {
-  readonly images: Images
+  readonly images: ImageNameTable
   readonly wallMs: () => number
   /** Journals the change, and resolves once it is on disk. */
   readonly record: (fact: ImageJournalRecord) => Promise<void>
@@ -175,7 +175,7 @@ export class ImageApi {
           names.length === 0
             ? ['no image has a name yet: mesh image put NAME PATH']
             : [
-                `did you mean ${nearestOf(name, names, 3).join(' or ')}?`,
+                `did you mean ${closestWords(name, names, 3).join(' or ')}?`,
                 'list them: mesh image ls',
               ],
       },

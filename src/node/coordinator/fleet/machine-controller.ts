@@ -10,16 +10,16 @@ import type {
   PowerAction,
   PowerRequest,
   PowerReport,
-  ScaleView,
-  StoredCommand,
+  AutoscaleView,
+  StoredPowerCommand,
   StoredMachine,
 } from '../../../wire/machines/machines.ts'
 import type { MachineRegistry } from '../../power/machine-registry.ts'
-import { isStarting, nodesOnMachines, stateOfOfflineNode } from '../../power/machine-state.ts'
-import { Autoscale, type AutoscaleDeps } from './autoscale.ts'
+import { isStarting, machineToNodeLookup, stateOfOfflineNode } from '../../power/machine-state.ts'
+import { Autoscaler, type AutoscalerDeps } from './autoscale.ts'
 import type { ImageApi } from './image-api.ts'
-import type { Driver } from '../driver/driver.ts'
-import type { SubtreeSurvey } from '../children/survey.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
+import type { SubtreeQueries } from '../children/survey.ts'
 
 /** Time for a powered-on machine's node to connect before the machine is marked broken. */
 const WAKE_MS = 10 * 60_000
@@ -33,16 +33,16 @@ const AWAY: ReadonlySet<NodeState> = new Set(['lost', 'sleeping', 'waking', 'bro
 
 /** Power actions that kill everything running on a machine. */
 export const DISRUPTIVE_POWER_ACTIONS: ReadonlySet<PowerAction> = new Set(['off', 'provision'])
-const isEnding = (command: StoredCommand | undefined): command is StoredCommand =>
+const isEnding = (command: StoredPowerCommand | undefined): command is StoredPowerCommand =>
   command !== undefined && DISRUPTIVE_POWER_ACTIONS.has(command.action)
 
 type FindNode = (machine: StoredMachine) => NodeEntry | undefined
 
-export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'> {
-  readonly driver: Driver
+export interface MachineControllerDeps extends Pick<AutoscalerDeps, 'saveOutputs'> {
+  readonly driver: SchedulerDriver
   /** The machine registry; undefined except at the root. */
   readonly machines: MachineRegistry | undefined
-  readonly survey: Pick<SubtreeSurvey, 'nodes'>
+  readonly survey: Pick<SubtreeQueries, 'nodes'>
   readonly images: Pick<ImageApi, 'find'>
   readonly selfName: () => string
   /** Notifies a node that commands are pending for the machines it controls. */
@@ -54,14 +54,14 @@ export interface MachineControllerDeps extends Pick<AutoscaleDeps, 'saveOutputs'
 
 export class MachineController {
   readonly #deps: MachineControllerDeps
-  readonly #autoscale: Autoscale
+  readonly #autoscale: Autoscaler
   /** Promise chain that serializes changes to drains. */
   #last: Promise<unknown> = Promise.resolve()
   #isGathering = false
 
   constructor(deps: MachineControllerDeps) {
     this.#deps = deps
-    this.#autoscale = new Autoscale(deps)
+    this.#autoscale = new Autoscaler(deps)
   }
 
   /** The machine registry. Throws MESH0120 on a non-root node. */
@@ -75,7 +75,7 @@ export class MachineController {
     { action, ...order }: Omit<PowerRequest, 'action'> & { readonly action: PowerAction },
     by: string,
     entry: string | null = null,
-  ): Promise<StoredCommand[]> {
+  ): Promise<StoredPowerCommand[]> {
     const given = await this.book.order(order, by, ({ image, isOn }) => {
       // A network-booted machine is provisioned at every power-on.
       const isStart = action === 'cycle' || action === 'provision' || (action === 'on' && !isOn)
@@ -90,12 +90,12 @@ export class MachineController {
   }
 
   /** Returns the network boot parameters for an image. Throws MESH0601 if the image is unknown. */
-  startOf(image: string): NonNullable<StoredCommand['start']> {
+  startOf(image: string): NonNullable<StoredPowerCommand['start']> {
     const { digest, size, system } = this.#deps.images.find(image)
     return { image: { kind: 'dir', digest, size }, kind: system.replace(/-linux$/, '') }
   }
 
-  scale(): ScaleView {
+  scale(): AutoscaleView {
     return this.#autoscale.view(this.book, this.nodesHere())
   }
 
@@ -150,7 +150,7 @@ export class MachineController {
     return done
   }
 
-  #tell(commands: readonly StoredCommand[]): void {
+  #tell(commands: readonly StoredPowerCommand[]): void {
     for (const node of new Set(commands.map((command) => this.nodeFor(command))))
       this.#deps.tellPower(node)
   }
@@ -160,14 +160,14 @@ export class MachineController {
   }
 
   /** Returns the node that executes a command. `boot` runs on the machine itself, which alone knows its boot loader. */
-  nodeFor({ action, machine }: StoredCommand): string {
+  nodeFor({ action, machine }: StoredPowerCommand): string {
     const own = action === 'boot' ? this.nodesHere()(this.book.find(machine)) : undefined
     return own?.record.name ?? this.nodeBeside(machine)
   }
 
   /** Returns a function that finds a machine's node in the local scheduler. */
   nodesHere(): FindNode {
-    return nodesOnMachines(
+    return machineToNodeLookup(
       this.#deps.driver.scheduler.nodes.values(),
       ({ record, facts, connected }) => ({ name: record.name, facts, isThere: connected }),
     )
@@ -183,7 +183,7 @@ export class MachineController {
     if (leaving.length === 0) return free
     const { survey, signal, driver } = this.#deps
     const drains = new Set(driver.scheduler.drains.active().map(({ selector }) => selector))
-    const nodeOn = nodesOnMachines(await survey.nodes({ depth: 0, signal }), (node) => ({
+    const nodeOn = machineToNodeLookup(await survey.nodes({ depth: 0, signal }), (node) => ({
       ...node,
       isThere: !AWAY.has(node.state),
     }))

@@ -22,7 +22,7 @@ import {
   type TokenView,
   type WhoAmI,
 } from '../../../wire/api/members.ts'
-import { operationsOf, type Role } from '../../../wire/trust/roles.ts'
+import { permittedOperationsOf, type Role } from '../../../wire/trust/roles.ts'
 import { seal } from '../../../wire/trust/sealed-box.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import {
@@ -37,15 +37,15 @@ import {
   parseListenAddress,
 } from '../../config/config-values.ts'
 import { urlOfPath } from '../calls/api-path.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import { revokedEvent } from '../driver/follow-revocations.ts'
-import type { Roots } from './roots.ts'
+import type { RootCluster } from './roots.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { Registrar } from '../../trust/registrar.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
-import { stateOf } from '../../trust/token-state.ts'
-import type { Trust } from '../../trust/trust.ts'
+import { joinTokenStateOf } from '../../trust/token-state.ts'
+import type { NodeTrustState } from '../../trust/trust.ts'
 
 /** Maximum number of addresses in a join token, which is sometimes typed by hand. */
 const PLACES_MAX = 2
@@ -53,9 +53,9 @@ const PLACES_MAX = 2
 const MACHINE_TOKEN_MS = 3600_000
 
 export interface MembersApiDeps {
-  readonly trust: Trust
+  readonly trust: NodeTrustState
   readonly secrets?: Pick<SecretStore, 'disown'> | undefined
-  readonly roots?: Pick<Roots, 'list'> | undefined
+  readonly roots?: Pick<RootCluster, 'list'> | undefined
   readonly wallMs: () => number
   /** This node's multiaddrs and HTTP URL; empty if it is not listening. */
   readonly addresses: () => readonly string[]
@@ -79,7 +79,7 @@ export class MembersApi {
   whoami({ user, roles, tags }: Principal): WhoAmI {
     const { trust, self } = this.#deps
     const mesh = trust.book === undefined ? null : shortId(trust.book.mesh)
-    const rights = { roles: [...roles], tags: [...tags], may: operationsOf(roles) }
+    const rights = { roles: [...roles], tags: [...tags], may: permittedOperationsOf(roles) }
     return { user, root: self.name, mesh, ...rights }
   }
 
@@ -173,7 +173,7 @@ export class MembersApi {
   async revoke(
     name: string,
     call: UserCall,
-    driver: Pick<Driver, 'applyDurably' | 'scheduler'>,
+    driver: Pick<SchedulerDriver, 'applyDurably' | 'scheduler'>,
   ): Promise<RevokeResponse> {
     const order = parseWith(RevokeRequest, bodyOf(call), 'revocation')
     const desk = this.#desk
@@ -292,7 +292,7 @@ export class MembersApi {
 
   #tokenView(token: StoredToken): TokenView {
     const { id, roles, tags, by, atWallMs, notAfterWallMs, usesMax, useCount, uses } = token
-    const state = stateOf(token, this.#deps.wallMs())
+    const state = joinTokenStateOf(token, this.#deps.wallMs())
     return {
       id,
       roles,

@@ -7,22 +7,22 @@ import {
   PowerReport,
   AutoscaleRequest,
   BootRequest,
-  JOIN_TOKEN,
+  JOIN_TOKEN_SECRET_NAME,
   ProvisionRequest,
   type MachineView,
   type PowerTask,
   type PowerView,
-  type PowerWork,
-  type ScaleView,
-  type StoredCommand,
+  type PowerPollResponse,
+  type AutoscaleView,
+  type StoredPowerCommand,
   type StoredMachine,
 } from '../../../wire/machines/machines.ts'
 import { NodeName } from '../../../wire/core/names.ts'
 import { encryptSecrets } from '../../../wire/trust/secrets.ts'
 import { stateOfMachine } from '../../power/machine-state.ts'
 import type { DuePowerCommand, MachineRegistry } from '../../power/machine-registry.ts'
-import { SHUTDOWN_MS } from '../../power/execute-command.ts'
-import { parsePower } from '../../power/power-address.ts'
+import { GRACEFUL_SHUTDOWN_MS } from '../../power/execute-command.ts'
+import { parsePowerAddress } from '../../power/power-address.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 import {
   DISRUPTIVE_POWER_ACTIONS,
@@ -76,7 +76,7 @@ export class PowerApi {
   async put(name: string, call: UserCall): Promise<MachineView> {
     const order = parseWith(PutMachineRequest, bodyOf(call), 'machine')
     const meant = parseWith(NodeName, name, 'name of a machine')
-    const address = parsePower(order.power)
+    const address = parsePowerAddress(order.power)
     const programs = [
       ...(address.kind === 'script' ? [address.name] : []),
       ...(order.console === undefined ? [] : [order.console]),
@@ -113,11 +113,11 @@ export class PowerApi {
     return (await this.#keeper.order(...order)).map((command) => this.#commandView(command))
   }
 
-  scale(): ScaleView {
+  scale(): AutoscaleView {
     return this.#keeper.scale()
   }
 
-  async setScale(call: UserCall): Promise<ScaleView> {
+  async setScale(call: UserCall): Promise<AutoscaleView> {
     await this.#book.setScale(parseWith(AutoscaleRequest, bodyOf(call), 'order for machines'))
     return this.scale()
   }
@@ -148,7 +148,7 @@ export class PowerApi {
   }
 
   /** Records the calling node's report, and returns the commands for the machines it controls. */
-  work(call: UserCall): Promise<PowerWork> {
+  work(call: UserCall): Promise<PowerPollResponse> {
     const report = parseWith(PowerReport, bodyOf(call), 'report on machines')
     return this.#keeper.alone(() => this.#work(report, call.principal))
   }
@@ -156,7 +156,7 @@ export class PowerApi {
   async #work(
     { key, isLeaving, ...report }: PowerReport,
     { user, tags }: UserCall['principal'],
-  ): Promise<PowerWork> {
+  ): Promise<PowerPollResponse> {
     const free = await this.#keeper.free()
     this.#keeper.partFrom(report.ended)
     await this.#keeper.hearConsoles(report.consoles, user)
@@ -194,13 +194,13 @@ export class PowerApi {
         : (this.#deps.secrets?.release([secret], { ...to, users: [by] }) ?? [])
     if (start !== null) {
       const token = await this.#deps.members.machineToken(name, by)
-      released.push({ name: JOIN_TOKEN, value: Buffer.from(token) })
+      released.push({ name: JOIN_TOKEN_SECRET_NAME, value: Buffer.from(token) })
     }
     if (released.length === 0) return task
     return { ...task, sealed: encryptSecrets(released, to.key) }
   }
 
-  #commandView(command: StoredCommand): PowerView {
+  #commandView(command: StoredPowerCommand): PowerView {
     const { id, machine, action, by, state, atWallMs, endedWallMs } = command
     return {
       ...{ id, machine, action, by, state },
@@ -213,7 +213,7 @@ export class PowerApi {
   }
 
   /** Returns a note that autoscaling may power a manually stopped machine on again. */
-  #nextOf({ machine, action, state, by }: StoredCommand): string {
+  #nextOf({ machine, action, state, by }: StoredPowerCommand): string {
     return state === 'done' &&
       action === 'off' &&
       by !== AUTOSCALE_USER &&
@@ -223,7 +223,7 @@ export class PowerApi {
   }
 
   /** Explains an expected delay of the command; empty if there is none. */
-  #delayOf({ id, machine, action, state, isForced }: StoredCommand): string {
+  #delayOf({ id, machine, action, state, isForced }: StoredPowerCommand): string {
     const { power, drain, isOn } = this.#book.find(machine)
     const next = this.#book.nextOf(machine)
     if (state === 'waiting' && next !== undefined && next.id !== id)
@@ -232,7 +232,7 @@ export class PowerApi {
     if (state === 'waiting' && DISRUPTIVE_POWER_ACTIONS.has(action) && isEmptied)
       return 'its node finishes its running jobs'
     return state === 'running' && action === 'off' && !isForced && ASKS_SYSTEM.test(power)
-      ? `its system has ${SHUTDOWN_MS / 1000} s to shut down`
+      ? `its system has ${GRACEFUL_SHUTDOWN_MS / 1000} s to shut down`
       : ''
   }
 

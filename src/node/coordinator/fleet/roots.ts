@@ -3,12 +3,12 @@ import { MeshError } from '../../../base/errors.ts'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import type { RootList, RootsView, StandbyGrant } from '../../../wire/trust/roots.ts'
-import { Call, CallStatus } from '../../../wire/work/work-messages.ts'
+import type { RootList, RootsView, StandbyRootCredentials } from '../../../wire/trust/roots.ts'
+import { NodeRpcCall, CallStatus } from '../../../wire/work/work-messages.ts'
 import { parseListenAddress } from '../../config/config-values.ts'
 import type { PeerLink } from '../../links/peer-link.ts'
 import type { RootSettings } from '../../trust/mesh-settings.ts'
-import type { Members } from '../../trust/open-members.ts'
+import type { MembershipServices } from '../../trust/open-members.ts'
 
 const TELL_MS = 10_000
 const FLUSH_MS = 1_000
@@ -24,9 +24,9 @@ export interface RootsHealth {
 }
 
 /** The group of roots that share their state in etcd and elect a leader. */
-export interface Roots {
+export interface RootCluster {
   /** The credentials that a new standby root receives in exchange for its join token. */
-  readonly standby: StandbyGrant
+  readonly standby: StandbyRootCredentials
   /** Returns the current roots; the same object until the list changes. */
   list(): RootList
   /** Waits briefly until `list` has the roots that have started by now. */
@@ -39,7 +39,7 @@ export interface Roots {
   remove(name: string): Promise<RootsView>
 }
 
-type Engine = Pick<Roots, 'view' | 'move' | 'remove'>
+type Engine = Pick<RootCluster, 'view' | 'move' | 'remove'>
 
 export interface RootsApi extends Engine {
   settings(): RootsView['settings']
@@ -54,7 +54,7 @@ export function rootsApiOf(
     onResumed,
     beforeMove,
   }: {
-    readonly members: Members
+    readonly members: MembershipServices
     readonly beforeMove?: () => Promise<void>
     readonly onResumed: () => Promise<void>
   },
@@ -83,7 +83,7 @@ export function rootsApiOf(
   }
 }
 
-export function singleRoot(self: () => PeerRecord, version: string): Engine {
+export function singleRootCluster(self: () => PeerRecord, version: string): Engine {
   const refuse = async (): Promise<never> => {
     throw new MeshError('MESH0604', 'this mesh has one root', {
       hints: ['for several, start it with --etcd URL'],
@@ -109,11 +109,11 @@ export function singleRoot(self: () => PeerRecord, version: string): Engine {
 /** Sends the list of roots to the leader's children when they connect and when it changes. */
 export class RootListBroadcaster {
   readonly #clock: Clock
-  readonly #roots: Pick<Roots, 'list'>
+  readonly #roots: Pick<RootCluster, 'list'>
   /** The list last sent to each child. */
   readonly #told = new Map<PeerLink, RootList>()
 
-  constructor(clock: Clock, roots: Pick<Roots, 'list'>) {
+  constructor(clock: Clock, roots: Pick<RootCluster, 'list'>) {
     this.#clock = clock
     this.#roots = roots
   }
@@ -138,7 +138,7 @@ export class RootListBroadcaster {
   async #tell(link: PeerLink, list: RootList, limitMs = TELL_MS): Promise<void> {
     this.#told.set(link, list)
     using limit = deadline(this.#clock, limitMs, () => new Error('the node does not answer'))
-    const call = encodeObject(Call, { method: 'roots', list })
+    const call = encodeObject(NodeRpcCall, { method: 'roots', list })
     await link
       .call({ method: 'down', to: link.peerId, call }, CallStatus, { signal: limit.signal })
       .catch(() => undefined)

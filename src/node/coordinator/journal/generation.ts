@@ -1,6 +1,6 @@
 /** The journal's LevelDB key layout, and the writer of a new generation (the copy that a compaction produces). */
 import type { Database } from '../../../store/open-level.ts'
-import { RecordTally } from './tally.ts'
+import { JournalLossDetector } from './tally.ts'
 
 export const JOURNAL_FORMAT = 1
 /** Key of the entry that holds the format version and current generation. */
@@ -15,7 +15,7 @@ const WRITE_AT_ONCE = 1000
 export const encodeMeta = (generation: number): Uint8Array =>
   Buffer.from(`${JOURNAL_FORMAT} ${generation}`)
 
-export function keyOf(generation: number, sequence: number): Uint8Array {
+export function journalRecordKey(generation: number, sequence: number): Uint8Array {
   // Use a pooled buffer: Level's native code would first have to move any other small buffer off the heap.
   const key = Buffer.allocUnsafe(13)
   key[0] = FACT_KEY
@@ -27,9 +27,9 @@ export function keyOf(generation: number, sequence: number): Uint8Array {
 export const generationOf = (key: Uint8Array): number => Buffer.from(key).readUInt32BE(1)
 export const sequenceOf = (key: Uint8Array): number => Number(Buffer.from(key).readBigUInt64BE(5))
 
-export class GenerationWriter {
+export class CompactedJournalWriter {
   readonly number: number
-  readonly tally = new RecordTally()
+  readonly tally = new JournalLossDetector()
   readonly #db: Database
   #batch: { type: 'put'; key: Uint8Array; value: Uint8Array }[] = []
 
@@ -40,7 +40,7 @@ export class GenerationWriter {
 
   add(value: Uint8Array): void {
     this.tally.add(this.tally.last + 1, value)
-    this.#batch.push({ type: 'put', key: keyOf(this.number, this.tally.last), value })
+    this.#batch.push({ type: 'put', key: journalRecordKey(this.number, this.tally.last), value })
   }
 
   get isFull(): boolean {

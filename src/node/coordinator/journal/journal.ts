@@ -14,7 +14,7 @@ import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { isCorruptionError, openLevel, type Database } from '../../../store/open-level.ts'
 import { LevelReopener } from '../../../store/level-reopener.ts'
-import { decodeObject, encodeEach, encodeObject } from '../../../wire/codec/cbor.ts'
+import { decodeObject, encodeIntoSharedBuffer, encodeObject } from '../../../wire/codec/cbor.ts'
 import { JournalRecord, unknownRecordType } from '../../../wire/work/journal-records.ts'
 import type { Journal } from '../../state/durable-state.ts'
 import { DamagedJournalArchive } from './damaged-journal-archive.ts'
@@ -23,13 +23,13 @@ import {
   RECORDS_END_KEY,
   generationOf,
   JOURNAL_FORMAT,
-  keyOf,
+  journalRecordKey,
   META_KEY,
-  GenerationWriter,
+  CompactedJournalWriter,
   sequenceOf,
 } from './generation.ts'
 import { HighWaterMarkFile } from './mark.ts'
-import { RecordTally, type JournalLoss } from './tally.ts'
+import { JournalLossDetector, type JournalLoss } from './tally.ts'
 
 const READ_AT_ONCE = 1000
 /** Read size during compaction: a few milliseconds of work. */
@@ -93,7 +93,7 @@ class LevelJournal implements Journal {
   #healer: LevelReopener
   #generation = 1
   /** Count and checksum of the current generation's records. */
-  #tally = new RecordTally()
+  #tally = new JournalLossDetector()
   /** Errors from LevelDB tables that could not be read. */
   readonly #failures: string[] = []
   problems: () => string[] = () => []
@@ -136,7 +136,7 @@ class LevelJournal implements Journal {
         { where: db.location },
       )
     const firstFrom = async (generation: number): Promise<number | undefined> => {
-      const range = { gte: keyOf(generation, 0), lt: RECORDS_END_KEY, limit: 1 }
+      const range = { gte: journalRecordKey(generation, 0), lt: RECORDS_END_KEY, limit: 1 }
       const [key] = (await this.#tryTo(() => db.keys(range).all())) ?? []
       return key === undefined ? undefined : generationOf(key)
     }
@@ -149,8 +149,8 @@ class LevelJournal implements Journal {
     if (this.#generation !== named)
       await db.put(META_KEY, encodeMeta(this.#generation), { sync: true })
     // Remove the records of other generations, left by a crash during compaction.
-    await db.clear({ gte: keyOf(0, 0), lt: keyOf(this.#generation, 0) })
-    await db.clear({ gte: keyOf(this.#generation + 1, 0), lt: RECORDS_END_KEY })
+    await db.clear({ gte: journalRecordKey(0, 0), lt: journalRecordKey(this.#generation, 0) })
+    await db.clear({ gte: journalRecordKey(this.#generation + 1, 0), lt: RECORDS_END_KEY })
   }
 
   /** Runs a read. If the data is corrupt, records the error and returns undefined. */
@@ -167,7 +167,9 @@ class LevelJournal implements Journal {
   async *replay(): AsyncIterable<JournalRecord> {
     const { db, mark } = this.#files
     const { found } = mark
-    this.#tally = new RecordTally(found?.generation === this.#generation ? found : undefined)
+    this.#tally = new JournalLossDetector(
+      found?.generation === this.#generation ? found : undefined,
+    )
     const unreadable: Unreadable[] = []
     for await (const [key, value] of this.#entries()) {
       this.#tally.add(sequenceOf(key), value)
@@ -199,7 +201,10 @@ class LevelJournal implements Journal {
   }
 
   get #range(): Range {
-    return { gte: keyOf(this.#generation, 0), lt: keyOf(this.#generation + 1, 0) }
+    return {
+      gte: journalRecordKey(this.#generation, 0),
+      lt: journalRecordKey(this.#generation + 1, 0),
+    }
   }
 
   async #report(
@@ -234,7 +239,7 @@ class LevelJournal implements Journal {
     const mended = mendedOf(directory)
     await rm(mended, { recursive: true, force: true })
     const fresh = await openFiles(mended)
-    const again = new GenerationWriter(fresh.db, this.#generation)
+    const again = new CompactedJournalWriter(fresh.db, this.#generation)
     for await (const [, value] of this.#entries()) {
       if ('why' in decode(value)) continue
       again.add(value)
@@ -255,7 +260,7 @@ class LevelJournal implements Journal {
 
   async append(facts: readonly JournalRecord[]): Promise<void> {
     if (facts.length === 0) return
-    const values = encodeEach(JournalRecord, facts)
+    const values = encodeIntoSharedBuffer(JournalRecord, facts)
     await this.#inTurn(() => this.#append(values))
   }
 
@@ -278,7 +283,9 @@ class LevelJournal implements Journal {
     await this.#healer.write(async () => {
       // A chained batch takes a third of the time of a list of operations.
       const batch = this.#files.db.batch()
-      values.forEach((value, at) => void batch.put(keyOf(this.#generation, first + at), value))
+      values.forEach(
+        (value, at) => void batch.put(journalRecordKey(this.#generation, first + at), value),
+      )
       // A failed compaction may already have pointed the meta key at the next generation.
       if (this.#isHalfCompacted) batch.put(META_KEY, encodeMeta(this.#generation))
       await batch.write({ sync: true })
@@ -316,18 +323,19 @@ class LevelJournal implements Journal {
     const { db } = this.#files
     const { signal } = this.#lifetime
     const before = this.#generation
-    const next = new GenerationWriter(db, before + 1)
+    const next = new CompactedJournalWriter(db, before + 1)
     const add = async (value: Uint8Array): Promise<void> => {
       signal.throwIfAborted()
       next.add(value)
       if (next.isFull) await this.#inTurn(() => this.#healer.write(() => next.write()))
     }
-    if (this.#isHalfCompacted) await db.clear({ gte: keyOf(next.number, 0), lt: RECORDS_END_KEY })
+    if (this.#isHalfCompacted)
+      await db.clear({ gte: journalRecordKey(next.number, 0), lt: RECORDS_END_KEY })
     this.#isHalfCompacted = true
     const valuesOf = (from: number, to: number): AsyncIterable<Uint8Array> =>
       db.values({
-        gte: keyOf(before, from),
-        lte: keyOf(before, to),
+        gte: journalRecordKey(before, from),
+        lte: journalRecordKey(before, to),
         highWaterMarkBytes: COMPACT_READ_BYTES,
       })
     for await (const value of valuesOf(0, judged)) {
@@ -350,7 +358,7 @@ class LevelJournal implements Journal {
       this.#generation = next.number
       await this.#writeMark()
     })
-    await db.clear({ gte: keyOf(before, 0), lt: keyOf(next.number, 0) })
+    await db.clear({ gte: journalRecordKey(before, 0), lt: journalRecordKey(next.number, 0) })
   }
 
   async #close(): Promise<void> {

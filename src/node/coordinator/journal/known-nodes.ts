@@ -38,7 +38,7 @@ const KnownFile = z.object({
     .max(NODES_MAX),
 })
 
-export class KnownNodes {
+export class KnownNodesFile {
   readonly #document: Document
   readonly #log: Logger
   #written = ''

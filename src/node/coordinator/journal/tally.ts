@@ -2,7 +2,7 @@
 import { crc32 } from 'node:zlib'
 import type { HighWaterMark } from './mark.ts'
 
-export class RecordTally {
+export class JournalLossDetector {
   /** Last sequence number, record count, and CRC-32 of all record values. */
   last = 0
   count = 0

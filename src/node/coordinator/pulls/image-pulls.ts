@@ -6,20 +6,20 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { memberOf } from '../../../scheduler/state/admission-limits.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import {
   ImagePullRequest,
   type PullProgress,
   type PullState,
 } from '../../../wire/images/image-pull.ts'
-import { pulledNameOf, registryReferenceOf } from '../../../wire/images/image-reference.ts'
+import { pulledImageNameOf, registryReferenceOf } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { PulledImage, PulledImages } from './pulled-images.ts'
-import type { Puller, ImagePullSpec } from './puller.ts'
-import { resolveRegistryAccess, type Secrets } from './registry-access.ts'
+import type { ImagePuller, ImagePullSpec } from './puller.ts'
+import { resolveRegistryAccess, type RegistrySecretSource } from './registry-access.ts'
 
 /** Time that a call waits for a pull before responding with its progress. */
 const POLL_MS = 500
@@ -39,8 +39,8 @@ export interface ImagePullsDeps {
   readonly log: Logger
   readonly api: Pick<ImageApi, 'findPut' | 'viewOf'>
   readonly pulled: Pick<PulledImages, 'find' | 'used'>
-  readonly puller: Pick<Puller, 'pull'>
-  readonly secrets: Secrets
+  readonly puller: Pick<ImagePuller, 'pull'>
+  readonly secrets: RegistrySecretSource
   readonly config: () => RegistryConfig
 }
 
@@ -78,7 +78,7 @@ export class ImagePulls implements AsyncDisposable {
     this.#deps = deps
   }
 
-  /** Returns the image or the pull's progress. Throws MESH0604, MESH0605, and like `resolveRegistryAccess` and `Puller.pull`. */
+  /** Returns the image or the pull's progress. Throws MESH0604, MESH0605, and like `resolveRegistryAccess` and `ImagePuller.pull`. */
   async answer(text: string, call: UserCall): Promise<PullState> {
     const { clock, api, pulled, secrets, config } = this.#deps
     const { system, build, maxAgeMs } = parseWith(ImagePullRequest, bodyOf(call), 'order to pull')
@@ -105,7 +105,7 @@ export class ImagePulls implements AsyncDisposable {
       reference,
       call.principal.user,
     )
-    const name = pulledNameOf(reference.text, system, access.secret)
+    const name = pulledImageNameOf(reference.text, system, access.secret)
     const key = build === undefined ? undefined : JSON.stringify([by, build, name])
 
     const found =
@@ -131,7 +131,7 @@ export class ImagePulls implements AsyncDisposable {
     const { name, reference, system } = wanted
     const earlier =
       maxAgeMs === undefined
-        ? (pulled.find(name) ?? pulled.find(pulledNameOf(reference.text, system, undefined)))
+        ? (pulled.find(name) ?? pulled.find(pulledImageNameOf(reference.text, system, undefined)))
         : undefined
     const fallBack = (error: unknown): Found => {
       if (earlier === undefined) throw withHints(error, wanted)
@@ -143,7 +143,7 @@ export class ImagePulls implements AsyncDisposable {
     }
 
     if (!this.#running.has(name) && this.#isDue(name, maxAgeMs, earlier)) {
-      const refusal = this.#crowding(memberOf(wanted.by))
+      const refusal = this.#crowding(memberOfUser(wanted.by))
       if (refusal !== undefined) return fallBack(refusal)
       this.#start(wanted)
     }
@@ -203,7 +203,7 @@ export class ImagePulls implements AsyncDisposable {
       },
     )
     this.#running.set(name, {
-      member: memberOf(by),
+      member: memberOfUser(by),
       beganAtMs: clock.nowMs(),
       progress,
       waiters,

@@ -1,27 +1,30 @@
 /** Wires up the coordinator's components for pulling images. */
-import { GuardedHttp } from '../../../store/registry/guarded-http.ts'
+import { SsrfSafeHttpClient } from '../../../store/registry/guarded-http.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import { ImagePulls, type ImagePullsDeps } from './image-pulls.ts'
 import { PulledImages, type PulledImagesDeps } from './pulled-images.ts'
-import { Puller, type PullerDeps } from './puller.ts'
+import { ImagePuller, type ImagePullerDeps } from './puller.ts'
 
-export type PullsDeps = PulledImagesDeps &
-  Omit<PullerDeps, 'http' | 'pulled' | 'store'> &
+export type ImagePullServicesDeps = PulledImagesDeps &
+  Omit<ImagePullerDeps, 'http' | 'pulled' | 'store'> &
   Omit<ImagePullsDeps, 'pulled' | 'puller' | 'config'>
 
-export interface Pulls extends AsyncDisposable, Pick<ImagePulls, 'answer'> {
+export interface ImagePullServices extends AsyncDisposable, Pick<ImagePulls, 'answer'> {
   beat(): void
   reload(config: RegistryConfig): void
 }
 
-export function openPulls(deps: PullsDeps, first: RegistryConfig): Pulls {
+export function openImagePullServices(
+  deps: ImagePullServicesDeps,
+  first: RegistryConfig,
+): ImagePullServices {
   let config = first
   const stack = new AsyncDisposableStack()
   const http = stack.use(
-    new GuardedHttp({ isListed: (origin) => config.internal.includes(origin) }),
+    new SsrfSafeHttpClient({ isListed: (origin) => config.internal.includes(origin) }),
   )
   const pulled = stack.use(new PulledImages(deps))
-  const puller = new Puller({ ...deps, http, pulled })
+  const puller = new ImagePuller({ ...deps, http, pulled })
   const pulls = stack.use(new ImagePulls({ ...deps, pulled, puller, config: () => config }))
   return {
     answer: (reference, call) => pulls.answer(reference, call),

@@ -1,7 +1,7 @@
 /** An LRU cache of pulled images, stored among the journal's named images. */
 import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
-import type { ImageJournalRecord, Images } from '../../../scheduler/state/images.ts'
+import type { ImageJournalRecord, ImageNameTable } from '../../../scheduler/state/images.ts'
 import { listReachableBlobs } from '../../../store/reachable-blobs.ts'
 import type { FsBlobStore } from '../../../store/fs-blob-store.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
@@ -13,7 +13,7 @@ export const PULLED_IMAGES_MAX = 100
 
 export interface PulledImagesDeps {
   readonly clock: Clock
-  readonly images: Images
+  readonly images: ImageNameTable
   readonly store: FsBlobStore
   readonly keeper: Pick<ImageReplicationGoal, 'of'>
   /** Journals the change, and resolves once it is on disk. */

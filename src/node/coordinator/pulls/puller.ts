@@ -1,12 +1,12 @@
 /** Brings one pulled image up to date with its registry, and downloads only what the mesh does not have. */
 import { deadline } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
-import { formatLimit } from '../../../base/units.ts'
+import { formatTimeLimit } from '../../../base/units.ts'
 import { Repository, type RepositoryDeps } from '../../../store/registry/repository.ts'
 import { resolveImage, type ResolvedImage } from '../../../store/registry/resolve-image.ts'
 import { storeImage, type StoreImageDeps } from '../../../store/registry/store-image.ts'
 import type { PullProgress } from '../../../wire/images/image-pull.ts'
-import { pulledNameOf, type RegistryReference } from '../../../wire/images/image-reference.ts'
+import { pulledImageNameOf, type RegistryReference } from '../../../wire/images/image-reference.ts'
 import type { NamedImage } from '../../../wire/images/images.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { PulledImage, PulledImages } from './pulled-images.ts'
@@ -17,7 +17,7 @@ const DOWNLOADS_MAX = 2
 /** Timeout of a pull, including its time in the queue. */
 const PULL_MS = 2 * 60 * 60_000
 
-export interface PullerDeps extends RepositoryDeps, StoreImageDeps {
+export interface ImagePullerDeps extends RepositoryDeps, StoreImageDeps {
   readonly pulled: PulledImages
   readonly audit: Pick<AuditLog, 'add'>
   readonly self: () => NamedImage['from']
@@ -38,20 +38,20 @@ type Files = Pick<
 >
 type Running = { readonly progress: PullProgress; readonly signal: AbortSignal }
 
-export class Puller {
-  readonly #deps: PullerDeps
+export class ImagePuller {
+  readonly #deps: ImagePullerDeps
   #downloadCount = 0
   /** Queued downloads, bounded by the caller's limit on pulls. */
   readonly #waiting: (() => void)[] = []
 
-  constructor(deps: PullerDeps) {
+  constructor(deps: ImagePullerDeps) {
     this.#deps = deps
   }
 
   /** Pulls and journals the image; returns warnings. Throws MESH0211, MESH0503, MESH0508-0509 and MESH0608-0610. */
   async pull(wanted: ImagePullSpec, { progress, signal }: Running): Promise<readonly string[]> {
     const late = (): Error =>
-      new MeshError('MESH0508', `the pull took longer than ${formatLimit(PULL_MS)}`)
+      new MeshError('MESH0508', `the pull took longer than ${formatTimeLimit(PULL_MS)}`)
     using limit = deadline(this.#deps.clock, PULL_MS, late, signal)
     const ended = new AbortController()
     try {
@@ -80,7 +80,7 @@ export class Puller {
       (image) =>
         image.pulled.digest === digest &&
         // Compare names, which encode the platform chosen from an index; `image.system` is detected from binaries.
-        image.name === pulledNameOf(image.reference ?? '', system, image.pulled.secret) &&
+        image.name === pulledImageNameOf(image.reference ?? '', system, image.pulled.secret) &&
         [undefined, access.secret].includes(image.pulled.secret),
     )
     if (same !== undefined) {

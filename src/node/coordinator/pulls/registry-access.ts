@@ -1,6 +1,6 @@
 /** Decides from `[registries]` and secret permissions whether a user may pull an image, and with which login. */
 import { MeshError } from '../../../base/errors.ts'
-import { listSome } from '../../../base/units.ts'
+import { formatTruncatedList } from '../../../base/units.ts'
 import type { RepositoryLocation } from '../../../store/registry/repository.ts'
 import { DOCKER_HUB_HOST, type RegistryReference } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
@@ -10,7 +10,7 @@ const DOCKER_HUB_API = 'registry-1.docker.io'
 const ALLOWED_SHOWN_MAX = 10
 
 /** The secret store; undefined except at the root. */
-export type Secrets = Pick<SecretStore, 'release'> | undefined
+export type RegistrySecretSource = Pick<SecretStore, 'release'> | undefined
 
 export interface RegistryAccess {
   readonly place: RepositoryLocation
@@ -22,7 +22,7 @@ export interface RegistryAccess {
 
 /** Chooses the endpoint and login; anonymous if the user may not use the secret. Throws MESH0609-0610, MESH0210. */
 export function resolveRegistryAccess(
-  { config, secrets }: { readonly config: RegistryConfig; readonly secrets: Secrets },
+  { config, secrets }: { readonly config: RegistryConfig; readonly secrets: RegistrySecretSource },
   { host, name }: RegistryReference,
   user: string,
 ): RegistryAccess {
@@ -31,7 +31,7 @@ export function resolveRegistryAccess(
   if (allow !== 'any' && !allow.some(isBelow))
     throw new MeshError(
       'MESH0610',
-      `${host}/${name} is not in registries.allow, which has ${listSome(allow, ALLOWED_SHOWN_MAX) || 'no registry'}`,
+      `${host}/${name} is not in registries.allow, which has ${formatTruncatedList(allow, ALLOWED_SHOWN_MAX) || 'no registry'}`,
       {
         hints: [`an operator adds "${host}" or "${host}/${name}" to registries.allow at the root`],
       },
@@ -73,11 +73,18 @@ export function resolveRegistryAccess(
   return { place: { ...place, login }, secret, hints }
 }
 
-export const mayUseSecret = (secrets: Secrets, secret: string, user: string): boolean =>
-  !(loginFor(secrets, secret, user) instanceof MeshError)
+export const mayUseSecret = (
+  secrets: RegistrySecretSource,
+  secret: string,
+  user: string,
+): boolean => !(loginFor(secrets, secret, user) instanceof MeshError)
 
 /** Returns the secret's value, or the error that denies it to the user. */
-function loginFor(secrets: Secrets, secret: string, user: string): Uint8Array | MeshError {
+function loginFor(
+  secrets: RegistrySecretSource,
+  secret: string,
+  user: string,
+): Uint8Array | MeshError {
   try {
     const [released] = secrets?.release([secret], { name: user, tags: 'all', users: [user] }) ?? []
     return (

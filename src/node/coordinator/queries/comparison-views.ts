@@ -1,10 +1,14 @@
 /** API views of reproducibility checks: the compared builds of one job, and all builds that differed. */
 import { MeshError } from '../../../base/errors.ts'
-import type { Moment } from '../../../scheduler/state/events.ts'
-import { runsOf, type Step } from '../../../scheduler/state/model.ts'
+import type { EventTime } from '../../../scheduler/state/events.ts'
+import { allJobsOfStep, type Step } from '../../../scheduler/state/model.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { attemptsOf } from '../../../scheduler/explain/views.ts'
-import { differingOutputs, dissenterOf, type Divergence } from '../../../scheduler/state/votes.ts'
+import {
+  differingOutputs,
+  firstDifferingVote,
+  type Divergence,
+} from '../../../scheduler/state/votes.ts'
 import type { VoteWire } from '../../../wire/work/journal-records.ts'
 import { DIVERGED_LISTED_MAX, type Audits, type JobDiff } from '../../../wire/jobs/comparisons.ts'
 import type { NameResolver } from './name-resolver.ts'
@@ -18,7 +22,7 @@ export function jobDiff(scheduler: Scheduler, find: NameResolver, id: string): J
   const forgotten = scheduler.state.steps.has(id) ? undefined : divergences.get(id)
   if (forgotten !== undefined) return diffOf(forgotten.votes, forgotten, undefined)
   const step = find.step(id)
-  for (const job of runsOf(step).toReversed()) {
+  for (const job of allJobsOfStep(step).toReversed()) {
     const divergence = divergences.get(job.id)
     if (divergence !== undefined) return diffOf(divergence.votes, divergence, step)
     if (job.votes.length > 1) return diffOf(job.votes, undefined, step)
@@ -42,7 +46,7 @@ function diffOf(
     name: step?.derivation.name ?? divergence?.name ?? '',
     request: step?.request.wire.id ?? divergence?.request ?? '',
     found: divergence?.found ?? null,
-    agree: dissenterOf(votes) === undefined,
+    agree: firstDifferingVote(votes) === undefined,
     votes: votes.map(({ attempt, node, outputs, error }) => {
       const at = attempts.findIndex((candidate) => candidate.id === attempt)
       return {
@@ -57,7 +61,7 @@ function diffOf(
   }
 }
 
-export function auditsView(scheduler: Scheduler, { wallMs }: Moment): Audits {
+export function auditsView(scheduler: Scheduler, { wallMs }: EventTime): Audits {
   const { audits, state } = scheduler
   const audited = { equal: 0, different: 0, failed: 0 }
   for (const { outcome } of state.comparisons.audited.values()) audited[outcome] += 1
@@ -90,7 +94,7 @@ export function auditsView(scheduler: Scheduler, { wallMs }: Moment): Audits {
 
 function differing(votes: readonly VoteWire[]): string[] {
   const [first] = votes
-  const dissenter = dissenterOf(votes)
+  const dissenter = firstDifferingVote(votes)
   const [a, b] = [first?.outputs ?? null, dissenter?.outputs ?? null]
   return a === null || b === null ? [] : differingOutputs(a, b)
 }

@@ -1,14 +1,14 @@
 /** Predicts what submitting a graph would do now: which jobs are cache hits, and which would be built where. */
 import type { Request, Step } from '../../../scheduler/state/model.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
-import { toolSearchesOfSteps, hostProgramsUsedBy } from '../../../scheduler/match/programs.ts'
+import { customPathLookupsOfSteps, hostProgramsUsedBy } from '../../../scheduler/match/programs.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
-import { cpusOf } from '../../../scheduler/tree/subtree-offer.ts'
-import { makeRequest, topological } from '../../../scheduler/state/make-request.ts'
+import { subtreeCpuCounts } from '../../../scheduler/tree/subtree-offer.ts'
+import { makeRequest, sortTopologically } from '../../../scheduler/state/make-request.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { PRIORITY_DEFAULT, type DryRun } from '../../../wire/api/api.ts'
 import {
-  entriesOf,
+  inputEntriesOf,
   jobKey,
   resolveDerivation,
   type ResolvedDerivation,
@@ -52,7 +52,7 @@ export function requiredProgramsOf(graph: Graph): Extract<Event, { type: 'progra
   return {
     type: 'programs',
     names: hostProgramsUsedBy(request.steps.values()),
-    searches: toolSearchesOfSteps(request.steps.values()),
+    searches: customPathLookupsOfSteps(request.steps.values()),
   }
 }
 
@@ -100,7 +100,7 @@ export async function dryRun(
   const derivations: DryRun['derivations'] = []
   const unsatisfiable: string[] = []
   let fetchCount = 0
-  const steps = topological([...request.steps.values()])
+  const steps = sortTopologically([...request.steps.values()])
   for (const step of steps) {
     const { derivation } = step
     if (made.has(derivation.name)) continue
@@ -109,7 +109,7 @@ export async function dryRun(
       resolved === undefined ? undefined : await cachedOutputs(scheduler, actions, resolved)
     if (outputs !== undefined) known.set(derivation.name, outputs)
     let inputBytes = 0
-    const entries = resolved === undefined ? [] : entriesOf({ ...resolved, variants: [] })
+    const entries = resolved === undefined ? [] : inputEntriesOf({ ...resolved, variants: [] })
     for (const entry of entries) if (entry.kind !== 'symlink') inputBytes += entry.size
     const requirement = requirementOf([step])
     const { possible, misfit } = scheduler.explainer.viewOf(requirement)
@@ -199,6 +199,6 @@ function wholeMs(
   }
   let cpus = 0
   for (const node of scheduler.nodes.values())
-    if (node.connected && node.state === 'ready') cpus += cpusOf(node).total * node.speed
+    if (node.connected && node.state === 'ready') cpus += subtreeCpuCounts(node).total * node.speed
   return Math.round(Math.max(criticalPathMs, workMs / Math.max(1, cpus)))
 }

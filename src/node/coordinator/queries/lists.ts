@@ -2,13 +2,13 @@
 import { MeshError } from '../../../base/errors.ts'
 import { matchesGlob } from '../../../base/glob.ts'
 import { AUDIT_USER } from '../../../scheduler/plan/audits.ts'
-import type { Moment } from '../../../scheduler/state/events.ts'
-import { runnerOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import type { EventTime } from '../../../scheduler/state/events.ts'
+import { executingNodeOf, type Request, type Step } from '../../../scheduler/state/model.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import { attemptsOf, jobState, jobView, requestView } from '../../../scheduler/explain/views.ts'
 import {
   JobState,
-  LIST_MAX,
+  LIST_ROWS_MAX,
   RequestState,
   type JobView,
   type RequestView,
@@ -23,7 +23,7 @@ export interface ListQueryContext {
   readonly scheduler: Scheduler
   readonly find: NameResolver
   readonly ownerName: string
-  readonly moment: Moment
+  readonly moment: EventTime
 }
 
 /** Lists the jobs that match the query, newest request first. Throws MESH0002, MESH0601 and MESH0602. */
@@ -36,13 +36,13 @@ export function listJobs(
   const isUser = patternOf(query, 'user')
   const isNode = patternOf(query, 'node')
   const isName = patternOf(query, 'name')
-  const limit = limitOf(query)
+  const limit = parseRowLimit(query)
   const isMeant = (step: Step): boolean =>
     isName(step.derivation.name) &&
     (states === undefined || states.has(jobState(step))) &&
     (!query.has('node') ||
       attemptsOf(step).some(
-        (attempt) => isNode(runnerOf(attempt).name) || isNode(attempt.node.name),
+        (attempt) => isNode(executingNodeOf(attempt).name) || isNode(attempt.node.name),
       ))
   const after = query.get('after')
   const last = after === null ? undefined : scheduler.state.steps.get(after)
@@ -73,7 +73,7 @@ export function listRequests(
 ): RequestView[] {
   const states = statesOf(query, RequestState.options)
   const isUser = patternOf(query, 'user')
-  const limit = limitOf(query)
+  const limit = parseRowLimit(query)
   const isActiveMeant = states === undefined || states.has('waiting') || states.has('running')
   const mayBeMeant = (request: Request): boolean =>
     request.state === 'active' ? isActiveMeant : states === undefined || states.has(request.state)
@@ -123,10 +123,10 @@ function patternOf(query: URLSearchParams, key: string): (text: string) => boole
 }
 
 /** Returns the query's row limit. Throws MESH0002 if it is invalid. */
-export function limitOf(query: URLSearchParams): number {
+export function parseRowLimit(query: URLSearchParams): number {
   const text = query.get('limit')
-  if (text === null || text === '') return LIST_MAX
+  if (text === null || text === '') return LIST_ROWS_MAX
   if (!/^\d{1,9}$/.test(text))
-    throw new MeshError('MESH0002', `limit "${text}" is no whole number from 0 to ${LIST_MAX}`)
-  return Math.min(LIST_MAX, Number(text))
+    throw new MeshError('MESH0002', `limit "${text}" is no whole number from 0 to ${LIST_ROWS_MAX}`)
+  return Math.min(LIST_ROWS_MAX, Number(text))
 }

@@ -1,12 +1,16 @@
 /** Locates the log of an attempt, and issues the ticket that its node requires to serve it. */
 import { MeshError } from '../../../base/errors.ts'
 import { attemptsOf, logOf } from '../../../scheduler/explain/views.ts'
-import { runnerOf, type Step } from '../../../scheduler/state/model.ts'
+import { executingNodeOf, type Step } from '../../../scheduler/state/model.ts'
 import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
-import type { LogTarget } from '../../../wire/logs/log-messages.ts'
+import type { LogLocation } from '../../../wire/logs/log-messages.ts'
 
 /** Locates a log. `which` is an attempt's id or number, or "0" for the last. Throws MESH0601 if there is none. */
-export function logTarget(step: Step, which: string, mint: (attempt: string) => string): LogTarget {
+export function locateAttemptLog(
+  step: Step,
+  which: string,
+  mint: (attempt: string) => string,
+): LogLocation {
   const attempts = attemptsOf(step)
   const isLast = which === '0'
   const attempt = isLast
@@ -23,7 +27,7 @@ export function logTarget(step: Step, which: string, mint: (attempt: string) => 
   }
   const isLive = attempt.endedAtWall === undefined
   const blob = logOf(step, attempt)
-  const { peerId, name } = runnerOf(attempt)
+  const { peerId, name } = executingNodeOf(attempt)
   const at = attempts.indexOf(attempt) + 1
   const tail =
     attempt.state === 'failed' && attempt === attempts.at(-1) ? step.failure?.logTail : undefined

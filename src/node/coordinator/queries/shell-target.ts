@@ -1,15 +1,15 @@
 /** Collects what a node needs to recreate a job's environment for `mesh shell`. */
 import { MeshError } from '../../../base/errors.ts'
-import { runnerOf, type Step } from '../../../scheduler/state/model.ts'
+import { executingNodeOf, type Step } from '../../../scheduler/state/model.ts'
 import { resolveStep } from '../../../scheduler/state/resolved.ts'
 import { attemptsOf } from '../../../scheduler/explain/views.ts'
 import { decisiveAttempt } from '../../../wire/api/decisive-attempt.ts'
 import { encodeAction, makeAction } from '../../../wire/jobs/action.ts'
-import type { ShellTarget } from '../../../wire/api/api.ts'
+import type { SandboxShellTarget } from '../../../wire/api/api.ts'
 import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
 
 /** Describes the `n`-th attempt, or the last for 0. Throws MESH0601, or MESH0604 if the inputs are not built. */
-export function shellTarget(step: Step, n: number): ShellTarget {
+export function describeJobForShell(step: Step, n: number): SandboxShellTarget {
   const { derivation } = step
   const resolved = resolveStep(step)
   if (resolved === undefined)
@@ -29,7 +29,7 @@ export function shellTarget(step: Step, n: number): ShellTarget {
       attempt === undefined
         ? null
         : {
-            node: runnerOf(attempt).name,
+            node: executingNodeOf(attempt).name,
             label: attempt.label,
             base: attempt.userland?.base ?? null,
           },

@@ -9,16 +9,16 @@ import type { Principal } from '../../trust/principals.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { EMPTY_DIGEST } from '../../../wire/core/digest.ts'
 
-export interface ApiRulesDeps {
+export interface ApiAuthorizerDeps {
   readonly names: Pick<NameResolver, 'request' | 'step'>
   /** Returns whether clients may read each other's logs and outputs. */
   readonly openLogs: () => boolean
 }
 
-export class ApiRules {
-  readonly #deps: ApiRulesDeps
+export class ApiAuthorizer {
+  readonly #deps: ApiAuthorizerDeps
 
-  constructor(deps: ApiRulesDeps) {
+  constructor(deps: ApiAuthorizerDeps) {
     this.#deps = deps
   }
 

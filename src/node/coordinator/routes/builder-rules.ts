@@ -2,17 +2,17 @@
 import type { Clock } from '../../../base/clock.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
-import type { Members } from '../../trust/open-members.ts'
+import type { MembershipServices } from '../../trust/open-members.ts'
 import { isTrustedBuilder, rootBuilderTags, effectiveTagsOf } from '../../trust/policy.ts'
 
 interface BuilderRulesDeps {
   readonly clock: Clock
-  readonly members: Members
+  readonly members: MembershipServices
   readonly selfId: string
   readonly recordOf: (peerId: string) => PeerRecord | undefined
 }
 
-export class BuilderRules {
+export class WorkerTrustChecker {
   readonly #deps: BuilderRulesDeps
 
   constructor(deps: BuilderRulesDeps) {

@@ -8,13 +8,13 @@ import type { Principal } from '../../trust/principals.ts'
 import { decodePathSegment, urlOfPath } from '../calls/api-path.ts'
 import { ROUTES } from '../../routes/route-table.ts'
 import { HANDLERS, type CoordinatorApiDeps, type RouteHandlerDeps } from './handlers.ts'
-import { ApiRules } from './api-rules.ts'
+import { ApiAuthorizer } from './api-rules.ts'
 import { CommandAuditor } from '../calls/command-auditor.ts'
 import { OperatorApi } from './operator-api.ts'
 import { PowerApi } from '../fleet/power-api.ts'
 import { NameResolver } from '../queries/name-resolver.ts'
 import { SecretsApi } from './secrets-api.ts'
-import { SlotsApi } from './slots-api.ts'
+import { CpuOverrideApi } from './slots-api.ts'
 import { TopApi } from './top-api.ts'
 import type { UserCall } from '../calls/user-call.ts'
 
@@ -31,9 +31,9 @@ export class CoordinatorApi {
     this.#parts = {
       ...deps,
       names,
-      rules: new ApiRules({ names, openLogs: deps.openLogs }),
+      rules: new ApiAuthorizer({ names, openLogs: deps.openLogs }),
       operator: new OperatorApi({ driver, names, selfName }),
-      slots: new SlotsApi({ driver, names }),
+      slots: new CpuOverrideApi({ driver, names }),
       top: new TopApi({ driver, selfName }),
       power: new PowerApi({ ...deps, selfName }),
       secretsApi: new SecretsApi({ ...deps, state, selfName }),

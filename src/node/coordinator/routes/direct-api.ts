@@ -2,17 +2,17 @@
 import { MeshError } from '../../../base/errors.ts'
 import {
   isStepUnfinished,
-  runnerOf,
+  executingNodeOf,
   type Request,
   type Step,
 } from '../../../scheduler/state/model.ts'
 import { decodeObject, parseWith } from '../../../wire/codec/cbor.ts'
-import type { DirectUpdate } from '../../../wire/jobs/direct.ts'
+import type { DirectSessionUpdate } from '../../../wire/jobs/direct.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import { SlotJobs, SlotReport } from '../../../wire/work/slot-leases.ts'
 import { bodyOf, type UserCall } from '../calls/user-call.ts'
-import { DirectFeed } from '../driver/direct-feed.ts'
-import type { Driver } from '../driver/driver.ts'
+import { DirectJobUpdates } from '../driver/direct-feed.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Workers report each second; in a large mesh less often, so that the root gets at most 500 reports a second. */
 const REPORT_MS = 1_000
@@ -32,7 +32,7 @@ const isLookedUp = (step: Step | undefined): boolean =>
 
 /** Resolves when the report is on disk. Throws MESH0603 if the caller does not run one of the slots. */
 export async function handleSlotReport(
-  driver: Driver,
+  driver: SchedulerDriver,
   call: UserCall,
   {
     selfId,
@@ -50,7 +50,8 @@ export async function handleSlotReport(
     if (slot?.job.slot === undefined) return false
     // A relay may report on behalf of workers that have no certificate.
     const isAllowed = sender === node || sender === slot.node.peerId
-    if (isAllowed && runnerOf(slot).peerId === node && nodes.has(slot.node.peerId)) return true
+    if (isAllowed && executingNodeOf(slot).peerId === node && nodes.has(slot.node.peerId))
+      return true
     if (!state.attempts.has(id)) return false
     throw new MeshError('MESH0603', `${call.principal.user} is not known to run the slot ${id}`)
   })
@@ -69,22 +70,22 @@ export async function handleSlotReport(
 
 /** Returns the response to a submitted part. Only the first includes session state, to avoid racing the event stream. */
 export async function sessionUpdateForPart(
-  driver: Driver,
+  driver: SchedulerDriver,
   request: Request,
   { id, session, graph }: RequestWire,
-): Promise<DirectUpdate | undefined> {
+): Promise<DirectSessionUpdate | undefined> {
   const found = [...driver.scheduler.sessions.of(request)].find((one) => one.id === session)
   if (found === undefined) return undefined
   if (found.firstPart !== id) return { session: found.id, cleared: [], withheld: [] }
   await driver.until(request, FIRST_PART_MS, () =>
     graph.derivations.every(({ name }) => isLookedUp(request.steps.get(name))),
   )
-  const updates = new DirectFeed(driver.scheduler, request).take(driver.moment().nowMs)
+  const updates = new DirectJobUpdates(driver.scheduler, request).take(driver.moment().nowMs)
   return updates.find((update) => update.session === session)
 }
 
 /** Waits for the cache lookups of already reported jobs, which closing the request would otherwise cancel. */
-export function waitForEarlyReports(driver: Driver, request: Request): Promise<void> {
+export function awaitReportedJobLookups(driver: SchedulerDriver, request: Request): Promise<void> {
   return driver.until(request, CLOSE_MS, () =>
     [...driver.scheduler.sessions.of(request)].every(({ early }) =>
       early.keys().every((name) => isLookedUp(request.steps.get(name))),

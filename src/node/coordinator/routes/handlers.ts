@@ -2,7 +2,7 @@
 import type { Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
-import { memberOf } from '../../../scheduler/state/admission-limits.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import {
   jobView,
   outputsOf,
@@ -10,7 +10,7 @@ import {
   schedulerTotals,
 } from '../../../scheduler/explain/views.ts'
 import {
-  type CacheStamp,
+  type CacheValidityStamp,
   Submission,
   type JobView,
   type RequestView,
@@ -21,15 +21,19 @@ import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
 import { CopyToNodeRequest, BucketPollRequest } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
-import type { BucketFeed } from '../blobs/bucket-feed.ts'
-import type { BuiltObjects } from '../blobs/built-objects.ts'
-import type { UploadedObjects } from '../blobs/uploaded-objects.ts'
+import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
+import type { BuiltStorePathIndex } from '../blobs/built-objects.ts'
+import type { UploadedStorePathIndex } from '../blobs/uploaded-objects.ts'
 import { BuildReportRequest, type BuildReport } from '../../../wire/jobs/build-report.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { AuditQuery } from '../../../wire/trust/audit-entries.ts'
 import { Invalidation, type InvalidationResponse } from '../../../wire/jobs/invalidation.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { NewObjects, ObjectsQuery, type ObjectLocations } from '../../../wire/jobs/store-objects.ts'
+import {
+  RegisterNixObjectsRequest,
+  NixHashQuery,
+  type ObjectLocations,
+} from '../../../wire/jobs/store-objects.ts'
 import type { MachineRegistry } from '../../power/machine-registry.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LogTickets } from '../../trust/log-tickets.ts'
@@ -37,7 +41,7 @@ import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 import type { CachesApi } from '../caches/caches-api.ts'
 import type { RootsApi } from '../fleet/roots.ts'
-import type { ApiRules } from './api-rules.ts'
+import type { ApiAuthorizer } from './api-rules.ts'
 import { auditsView, jobDiff } from '../queries/comparison-views.ts'
 import {
   dryRun,
@@ -46,43 +50,47 @@ import {
   dryRunRemaining,
   requiredProgramsOf,
 } from '../queries/dry-run.ts'
-import type { Departures } from '../fleet/departures.ts'
+import type { NodeShutdownTracker } from '../fleet/departures.ts'
 import { forgetNodes } from '../fleet/forget-nodes.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { ImagePulls } from '../pulls/image-pulls.ts'
 import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
 import { OPERATOR_VERBS, type OperatorApi } from './operator-api.ts'
 import { listJobs, listRequests, type ListQueryContext } from '../queries/lists.ts'
-import { logTarget } from '../queries/log-target.ts'
+import { locateAttemptLog } from '../queries/log-target.ts'
 import type { MembersApi } from '../fleet/members-api.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import type { SecretsApi } from './secrets-api.ts'
-import { shellTarget } from '../queries/shell-target.ts'
-import type { SlotsApi } from './slots-api.ts'
-import type { SubtreeSurvey } from '../children/survey.ts'
+import { describeJobForShell } from '../queries/shell-target.ts'
+import type { CpuOverrideApi } from './slots-api.ts'
+import type { SubtreeQueries } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
-import { waitForEarlyReports, handleSlotReport, type JobsFinishedCallback } from './direct-api.ts'
-import { ReturnedJobs } from '../../../wire/jobs/direct.ts'
+import {
+  awaitReportedJobLookups,
+  handleSlotReport,
+  type JobsFinishedCallback,
+} from './direct-api.ts'
+import { ReturnDirectJobsRequest } from '../../../wire/jobs/direct.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
 
 export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
   'checkPower' | 'partFrom' | 'saveOutputs' | 'tellPower'
 > {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly actions: ActionCache
   readonly self: () => PeerRecord
   /** Queries relays for details of their subtrees. */
-  readonly survey: SubtreeSurvey
+  readonly survey: SubtreeQueries
   readonly images: ImageApi
   readonly copies: () => ReplicationStatus
-  readonly bucket: Pick<BucketFeed, 'turn' | 'bring' | 'currentSummary'>
-  readonly departures: Pick<Departures, 'plan' | 'offer' | 'check'>
+  readonly bucket: Pick<BucketUploadDispatcher, 'turn' | 'bring' | 'currentSummary'>
+  readonly departures: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check'>
   readonly pulls: Pick<ImagePulls, 'answer'>
-  readonly objects: Pick<BuiltObjects, 'find'>
-  readonly uploads: Pick<UploadedObjects, 'take'>
+  readonly objects: Pick<BuiltStorePathIndex, 'find'>
+  readonly uploads: Pick<UploadedStorePathIndex, 'take'>
   readonly members: MembersApi
   /** The secret store; undefined except at the root. */
   readonly secrets: SecretStore | undefined
@@ -105,9 +113,9 @@ export interface CoordinatorApiDeps extends Pick<
 
 export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly names: NameResolver
-  readonly rules: ApiRules
+  readonly rules: ApiAuthorizer
   readonly operator: OperatorApi
-  readonly slots: SlotsApi
+  readonly slots: CpuOverrideApi
   readonly top: TopApi
   readonly secretsApi: SecretsApi
   readonly power: PowerApi
@@ -212,14 +220,14 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     const order = parseWith(BuildReportRequest, bodyOf(call), 'report')
     if (request.inParts === undefined)
       throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
-    if (order.isLast) await waitForEarlyReports(parts.driver, request)
+    if (order.isLast) await awaitReportedJobLookups(parts.driver, request)
     parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
     if (order.isLast) await parts.driver.synced()
     return parts.rules.seen(viewOf(parts, request), call.principal)
   },
   async 'POST /api/requests/{id}/return'({ names, driver }, { id, call }) {
     const request = names.request(id).wire.id
-    const jobs = parseWith(ReturnedJobs, bodyOf(call), 'returned jobs')
+    const jobs = parseWith(ReturnDirectJobsRequest, bodyOf(call), 'returned jobs')
     await driver.applyDurably({ type: 'returned', request, ...jobs })
     return {}
   },
@@ -252,28 +260,28 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     return diff
   },
   'GET /api/jobs/{id}/shell-target': ({ names }, { id, query }) =>
-    shellTarget(names.step(id), Number(query.get('attempt') ?? 0)),
+    describeJobForShell(names.step(id), Number(query.get('attempt') ?? 0)),
   'GET /api/jobs/{id}/log-target': ({ names, tickets }, { id, query, call }) =>
-    logTarget(names.step(id), query.get('attempt') ?? '0', (attempt) =>
-      tickets.mint(attempt, memberOf(call.principal.user)),
+    locateAttemptLog(names.step(id), query.get('attempt') ?? '0', (attempt) =>
+      tickets.mint(attempt, memberOfUser(call.principal.user)),
     ),
   'POST /api/jobs/{id}/slots': ({ slots }, { id, call }) => slots.ofJob(id, call),
   ...Object.fromEntries(operatorHandlers),
   'GET /api/audits': ({ driver }) => auditsView(driver.scheduler, driver.moment()),
 
   // Nix and Guix store objects.
-  'GET /api/cache-stamp': ({ driver, actions, self, secrets }): CacheStamp => ({
+  'GET /api/cache-stamp': ({ driver, actions, self, secrets }): CacheValidityStamp => ({
     stamp: driver.scheduler.freshness.stamp,
     hosts: driver.scheduler.freshness.hosts,
     invalidations:
       secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
   }),
   'POST /api/objects'({ objects, rules }, { call }): Promise<ObjectLocations> {
-    const { hashes } = parseWith(ObjectsQuery, bodyOf(call), 'question for store objects')
+    const { hashes } = parseWith(NixHashQuery, bodyOf(call), 'question for store objects')
     return objects.find(hashes, (user) => rules.mayRead(call.principal, user))
   },
   'POST /api/object-places'({ uploads }, { call }) {
-    const told = parseWith(NewObjects, bodyOf(call), 'new store objects')
+    const told = parseWith(RegisterNixObjectsRequest, bodyOf(call), 'new store objects')
     const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)
     if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
     return uploads.take(told, callerNameOf(call))

@@ -20,7 +20,7 @@ import {
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { DRAINS_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 /** Actions that a user can apply to a request or job. */
@@ -28,7 +28,7 @@ export const OPERATOR_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as
 export type OperatorVerb = (typeof OPERATOR_VERBS)[number]
 
 export interface OperatorApiDeps {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly names: NameResolver
   readonly selfName: () => string
 }

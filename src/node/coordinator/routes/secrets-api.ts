@@ -1,6 +1,6 @@
 /** The coordinator's API for secrets: see wire/trust/secrets.ts. */
 import { MeshError } from '../../../base/errors.ts'
-import { isLive } from '../../../scheduler/state/model.ts'
+import { isAttemptLive } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { CredentialName } from '../../../wire/core/names.ts'
@@ -54,7 +54,7 @@ export class SecretsApi {
     const { attempt, key } = parseWith(FetchSecretsRequest, bodyOf(call), 'question for secrets')
     const { state, selfName } = this.#deps
     const found = state.attempts.get(attempt)
-    if (found === undefined || !isLive(found))
+    if (found === undefined || !isAttemptLive(found))
       throw new MeshError('MESH0601', `no attempt ${attempt} runs that is given secrets`)
     const { user, tags } = call.principal
     // The root has access to all secrets.

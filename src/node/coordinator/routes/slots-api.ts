@@ -2,40 +2,50 @@
 import { MeshError } from '../../../base/errors.ts'
 import { isStepUnfinished } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
-import { slotsView } from '../../../scheduler/explain/slots-view.ts'
+import { cpuOverridesView } from '../../../scheduler/explain/slots-view.ts'
 import { jobView } from '../../../scheduler/explain/views.ts'
 import type { JobView } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import { JobSlotsRequest, NodeSlotsRequest, type SlotsView } from '../../../wire/machines/slots.ts'
-import { SLOTS_OVERRIDES_MAX } from '../../../wire/work/work-messages.ts'
+import {
+  JobCpuOverrideRequest,
+  NodeCpuOverrideRequest,
+  type CpuOverridesView,
+} from '../../../wire/machines/slots.ts'
+import { NODE_CPU_OVERRIDES_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { normalizeSelector } from './operator-api.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
 
-export class SlotsApi {
-  readonly #driver: Driver
+export class CpuOverrideApi {
+  readonly #driver: SchedulerDriver
   readonly #names: NameResolver
 
-  constructor({ driver, names }: { readonly driver: Driver; readonly names: NameResolver }) {
+  constructor({
+    driver,
+    names,
+  }: {
+    readonly driver: SchedulerDriver
+    readonly names: NameResolver
+  }) {
     this.#driver = driver
     this.#names = names
   }
 
-  view(selector?: string): SlotsView {
-    return slotsView(this.#driver.scheduler, this.#driver.moment(), selector)
+  view(selector?: string): CpuOverridesView {
+    return cpuOverridesView(this.#driver.scheduler, this.#driver.moment(), selector)
   }
 
   /** Sets or clears the CPU override of the selected nodes. Throws MESH0002, MESH0211 and MESH0604. */
-  async ofNodes(call: UserCall): Promise<SlotsView> {
-    const order = parseWith(NodeSlotsRequest, bodyOf(call), 'slots')
+  async ofNodes(call: UserCall): Promise<CpuOverridesView> {
+    const order = parseWith(NodeCpuOverrideRequest, bodyOf(call), 'slots')
     const selector = normalizeSelector(order.selector)
     const { slots } = this.#driver.scheduler.state.nodeFacts
     if (order.cpus === null) this.#checkSet(selector)
-    else if (!slots.has(selector) && slots.size >= SLOTS_OVERRIDES_MAX)
+    else if (!slots.has(selector) && slots.size >= NODE_CPU_OVERRIDES_MAX)
       throw new MeshError(
         'MESH0211',
-        `the CPUs of nodes are set ${SLOTS_OVERRIDES_MAX} times, and that is the limit`,
+        `the CPUs of nodes are set ${NODE_CPU_OVERRIDES_MAX} times, and that is the limit`,
         { hints: ['see them: mesh slots', 'end one: mesh slots SELECTOR auto'] },
       )
     await this.#driver.applyDurably({
@@ -47,7 +57,7 @@ export class SlotsApi {
   }
 
   async ofJob(id: string, call: UserCall): Promise<JobView> {
-    const { cpus } = parseWith(JobSlotsRequest, bodyOf(call), 'slots of a job')
+    const { cpus } = parseWith(JobCpuOverrideRequest, bodyOf(call), 'slots of a job')
     const step = this.#names.step(id)
     const { derivation, request, phase } = step
     if (!isStepUnfinished(step))

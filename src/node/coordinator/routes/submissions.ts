@@ -3,7 +3,7 @@ import { plural } from '../../../base/units.ts'
 import { requestView } from '../../../scheduler/explain/views.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
-import { subjectOfRequest, type RequestWire } from '../../../wire/work/journal-records.ts'
+import { signingDigestOfRequest, type RequestWire } from '../../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import { verifyCertificateSignature } from '../../../wire/trust/certificate.ts'
 import { verifyProofSignature } from '../../../wire/trust/proof.ts'
@@ -11,7 +11,7 @@ import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { SubmitResponse as OwnerAnswer } from '../../../wire/work/work-messages.ts'
 import { permissionDeniedError } from '../../trust/denied.ts'
-import type { Members } from '../../trust/open-members.ts'
+import type { MembershipServices } from '../../trust/open-members.ts'
 import { applyResultPolicy } from '../../trust/policy.ts'
 import type { Caller } from '../../trust/principals.ts'
 import {
@@ -24,13 +24,13 @@ import {
 import type { MemberRateLimits } from '../calls/member-rate-limits.ts'
 import { auditDenials } from '../calls/command-auditor.ts'
 import type { ForwardedCallContext } from '../calls/coordinator.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 import { submitResponseOf } from '../calls/submit-response.ts'
 import { sessionUpdateForPart } from './direct-api.ts'
 
 interface SubmissionsDeps {
-  readonly driver: Driver
-  readonly members: Members
+  readonly driver: SchedulerDriver
+  readonly members: MembershipServices
   readonly askers: MemberRateLimits
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
@@ -121,7 +121,7 @@ export class Submissions {
     const { members, askers } = this.#deps
     const { proof } = request
     const by: Caller = { via, ...(proof === undefined ? {} : { proof }) }
-    const principal = members.principals.judge(by, subjectOfRequest(request), 'submission')
+    const principal = members.principals.judge(by, signingDigestOfRequest(request), 'submission')
     const { user, holder, roles } = principal
     const isAllowed = hasPermission(roles, 'submit')
     if (!isAllowed || !this.#isKnown(request.id)) askers.submits(principal, request.graph)

@@ -1,13 +1,13 @@
 /** `GET /api/top`. Clients poll it every second, and all of them share one response. */
 import { topView } from '../../../scheduler/explain/top.ts'
 import type { TopSnapshot } from '../../../wire/api/api.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 /** Maximum age of the cached response. */
 const FRESH_MS = 500
 
 export interface TopApiDeps {
-  readonly driver: Driver
+  readonly driver: SchedulerDriver
   readonly selfName: () => string
 }
 

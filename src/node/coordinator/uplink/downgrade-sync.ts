@@ -1,7 +1,7 @@
 /** Translates messages for a parent of an older version, since a value that it cannot parse would close the link. */
 import {
-  FEATURE_REFUSE,
-  FEATURE_TREE,
+  FEATURE_JOB_REFUSAL,
+  FEATURE_LEASE_RELAYING,
   FEATURE_VM,
   type AttemptOutcome,
   type SyncMessage,
@@ -10,7 +10,8 @@ import {
 /** Downgrades a sync message to the `features` in the parent's handshake. */
 export function downgradeSyncMessage(whole: SyncMessage, features: readonly string[]): SyncMessage {
   const message = features.includes(FEATURE_VM) ? whole : withoutVirtualMachines(whole)
-  if (features.includes(FEATURE_REFUSE) && features.includes(FEATURE_TREE)) return message
+  if (features.includes(FEATURE_JOB_REFUSAL) && features.includes(FEATURE_LEASE_RELAYING))
+    return message
   const finished = message.finished.map((each) => ({
     ...each,
     outcome: knownOutcome(each.outcome, features),
@@ -40,11 +41,11 @@ function withoutVirtualMachines(message: SyncMessage): SyncMessage {
 function knownOutcome(outcome: AttemptOutcome, features: readonly string[]): AttemptOutcome {
   switch (outcome.kind) {
     case 'refused':
-      return features.includes(FEATURE_REFUSE)
+      return features.includes(FEATURE_JOB_REFUSAL)
         ? outcome
         : { kind: 'infrastructure', code: 'MESH0505', message: `refused: ${outcome.reason}` }
     case 'returned':
-      return features.includes(FEATURE_TREE)
+      return features.includes(FEATURE_LEASE_RELAYING)
         ? outcome
         : { kind: 'infrastructure', code: 'MESH0505', message: outcome.message }
     case 'built':

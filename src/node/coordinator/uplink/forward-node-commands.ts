@@ -5,14 +5,14 @@
 import type { Logger } from 'pino'
 import { remainingMsOf } from '../../../scheduler/nodes/node-overrides.ts'
 import type { DrainRequest, UndrainRequest } from '../../../wire/api/api.ts'
-import type { NodeSlotsRequest } from '../../../wire/machines/slots.ts'
+import type { NodeCpuOverrideRequest } from '../../../wire/machines/slots.ts'
 import type { ApiResponse } from '../../../wire/work/work-messages.ts'
-import type { Driver } from '../driver/driver.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
 
 interface Word {
   readonly of: 'drains' | 'slots'
   readonly path: string
-  readonly order: DrainRequest | UndrainRequest | NodeSlotsRequest
+  readonly order: DrainRequest | UndrainRequest | NodeCpuOverrideRequest
 }
 
 /** Forwards the local commands. Drops those that the parent rejects, and keeps unanswered ones for the next link. */
@@ -21,7 +21,7 @@ export async function forwardNodeCommands({
   log,
   ask,
 }: {
-  readonly driver: Pick<Driver, 'scheduler' | 'moment' | 'applyDurably'>
+  readonly driver: Pick<SchedulerDriver, 'scheduler' | 'moment' | 'applyDurably'>
   readonly log: Logger
   readonly ask: (path: string, body: string) => Promise<ApiResponse>
 }): Promise<void> {

@@ -6,7 +6,7 @@ import { MeshError } from '../../../base/errors.ts'
 import { LevelReopener } from '../../../store/level-reopener.ts'
 import { openLevel, readAll } from '../../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
-import { RequestWire, subjectOfRequest } from '../../../wire/work/journal-records.ts'
+import { RequestWire, signingDigestOfRequest } from '../../../wire/work/journal-records.ts'
 
 /** Maximum number of queued requests; further submissions fail with MESH0303. */
 export const OUTBOX_MAX = 1_000
@@ -85,4 +85,4 @@ export async function openOutbox(options: { readonly directory: string }): Promi
 
 /** Returns whether one request is a client's retry of the other. */
 const isSame = (a: RequestWire, b: RequestWire): boolean =>
-  a.user === b.user && subjectOfRequest(a) === subjectOfRequest(b)
+  a.user === b.user && signingDigestOfRequest(a) === signingDigestOfRequest(b)

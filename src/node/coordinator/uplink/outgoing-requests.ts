@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { orAborted } from '../../../base/or-aborted.ts'
+import { raceWithAbort } from '../../../base/or-aborted.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type {
@@ -15,7 +15,7 @@ import type {
 } from '../../../wire/work/work-messages.ts'
 import type { ForwardedCallContext } from '../calls/coordinator.ts'
 import type { Outbox } from './outbox.ts'
-import { viewOfWithdrawn } from './waiting-requests.ts'
+import { cancelledRequestView } from './waiting-requests.ts'
 
 /** Time to wait for the coordinator's acknowledgement before writing the request to the local outbox. */
 const SOON_MS = 100
@@ -83,7 +83,7 @@ export class OutgoingRequests implements AsyncDisposable {
     )
     let shown: string | undefined
     try {
-      shown = await orAborted(forwarded, limit.signal)
+      shown = await raceWithAbort(forwarded, limit.signal)
     } catch (error) {
       log.info(
         { request: request.id, reason: messageOf(error) },
@@ -106,7 +106,7 @@ export class OutgoingRequests implements AsyncDisposable {
 
   /** Cancels a queued request. A parent that may already have it is notified after reconnecting. */
   async withdraw(request: RequestWire): Promise<RequestView> {
-    const view = viewOfWithdrawn(request, this.#deps.clock.wallMs())
+    const view = cancelledRequestView(request, this.#deps.clock.wallMs())
     this.#withdrawn.set(request.id, view)
     await this.#deps.outbox.remove(request.id)
     return view
@@ -210,7 +210,7 @@ export class OutgoingRequests implements AsyncDisposable {
         }
       } catch (error) {
         // A refusal by the coordinator is permanent, so it is not retried.
-        if (!isRefusal(error)) throw error
+        if (!isPermanentRejection(error)) throw error
         log.warn({ err: error, request: request.id }, 'request was refused by its coordinator')
         this.#refused.set(request.id, error)
       }
@@ -231,7 +231,7 @@ export class OutgoingRequests implements AsyncDisposable {
   }
 }
 
-export function isRefusal(error: unknown): error is MeshError {
+export function isPermanentRejection(error: unknown): error is MeshError {
   return (
     error instanceof MeshError &&
     ['MESH0210', 'MESH0211', 'MESH0601', 'MESH0602', 'MESH0603', 'MESH0604'].includes(error.code)

@@ -12,7 +12,7 @@ import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
   DESCENDANTS_PER_CALL_MAX,
   LEASE_MS,
-  type DesiredMessage,
+  type DesiredStateMessage,
   type SyncMessage,
 } from '../../../wire/work/work-messages.ts'
 
@@ -29,7 +29,7 @@ const AHEAD_PROGRESS_MS = 1_000
 /** Time for which changes to the set of descendants are batched. */
 export const DESCENDANT_REPORT_DELAY_MS = 250
 /** Time without a parent after which the node coordinates its subtree's requests itself. */
-export const CUT_OFF_MS = 15_000
+export const PARENT_LOSS_TIMEOUT_MS = 15_000
 /** Number of sync messages whose send times are remembered. */
 const SENT_MAX = 256
 
@@ -43,7 +43,7 @@ type Told = { readonly record: PeerRecord; readonly parent: string }
 const LOOP = 'a loop: '
 
 /** Returns whether a link was closed to break a cycle of parents. */
-export function isLoop(reason: string | null): boolean {
+export function isParentCycleReason(reason: string | null): boolean {
   return reason?.startsWith(LOOP) === true
 }
 
@@ -169,7 +169,7 @@ export class UplinkSession {
     return told === undefined ? words : { ...words, facts: told }
   }
 
-  take(message: DesiredMessage, nowMs: number): ParentMessageResult {
+  take(message: DesiredStateMessage, nowMs: number): ParentMessageResult {
     this.#facts.heard(message.ackSeq)
     const told = message.ancestors ?? []
     const at = told.findIndex(({ peerId }) => peerId === this.#selfId)

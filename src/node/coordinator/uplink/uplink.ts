@@ -6,19 +6,27 @@ import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../../base/clock.ts'
 import { deadline } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
-import { orAborted } from '../../../base/or-aborted.ts'
+import { raceWithAbort } from '../../../base/or-aborted.ts'
 import type { Random } from '../../../base/random.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { CallStatus, FEATURE_TREE, type DesiredMessage } from '../../../wire/work/work-messages.ts'
-import { createParents, type Parents, type ParentStatus } from '../../links/parents.ts'
+import {
+  CallStatus,
+  FEATURE_LEASE_RELAYING,
+  type DesiredStateMessage,
+} from '../../../wire/work/work-messages.ts'
+import {
+  createParentConnector,
+  type ParentConnector,
+  type ParentStatus,
+} from '../../links/parents.ts'
 import type { LinkHandlers, PeerLink } from '../../links/peer-link.ts'
 import { downgradeSyncMessage } from './downgrade-sync.ts'
 import {
   DESCENDANT_REPORT_DELAY_MS,
-  CUT_OFF_MS,
-  isLoop,
+  PARENT_LOSS_TIMEOUT_MS,
+  isParentCycleReason,
   parentRejectionOf,
   UplinkSession,
 } from './uplink-session.ts'
@@ -58,7 +66,7 @@ interface Session {
 
 export class Uplink implements AsyncDisposable {
   readonly #deps: UplinkDeps
-  readonly #parents: Parents
+  readonly #parents: ParentConnector
   #session: Session | undefined
   #lostAtMs: number
   #paced: Timer | undefined
@@ -74,7 +82,7 @@ export class Uplink implements AsyncDisposable {
     this.#deps = deps
     this.#lostAtMs = deps.clock.nowMs()
     const { clock, random, log } = deps
-    this.#parents = createParents(
+    this.#parents = createParentConnector(
       {
         clock,
         random,
@@ -120,8 +128,9 @@ export class Uplink implements AsyncDisposable {
   /** Waits until a newly connected descendant has been reported to the parent. Throws only on abort. */
   async untilKnownAbove(peerId: string, signal: AbortSignal): Promise<void> {
     const isWorthIt = (): boolean =>
-      this.link()?.remote.features.includes(FEATURE_TREE) === true && !this.isKnownAbove(peerId)
-    while (isWorthIt()) await orAborted(this.#told.promise, signal)
+      this.link()?.remote.features.includes(FEATURE_LEASE_RELAYING) === true &&
+      !this.isKnownAbove(peerId)
+    while (isWorthIt()) await raceWithAbort(this.#told.promise, signal)
   }
 
   #tellWaiting(): void {
@@ -129,16 +138,21 @@ export class Uplink implements AsyncDisposable {
     this.#told = Promise.withResolvers()
   }
 
-  /** Whether no parent has been reachable for `CUT_OFF_MS`. */
+  /** Whether no parent has been reachable for `PARENT_LOSS_TIMEOUT_MS`. */
   get isCutOff(): boolean {
-    return this.#session === undefined && this.#deps.clock.nowMs() - this.#lostAtMs >= CUT_OFF_MS
+    return (
+      this.#session === undefined &&
+      this.#deps.clock.nowMs() - this.#lostAtMs >= PARENT_LOSS_TIMEOUT_MS
+    )
   }
 
   /** Whether all configured parents are this node's descendants, which makes it the effective root. */
   get isTop(): boolean {
     return (
       this.#session === undefined &&
-      this.#parents.status().every(({ connected, error }) => !connected && isLoop(error))
+      this.#parents
+        .status()
+        .every(({ connected, error }) => !connected && isParentCycleReason(error))
     )
   }
 
@@ -162,7 +176,7 @@ export class Uplink implements AsyncDisposable {
       this.#session = undefined
       this.#tellWaiting()
       this.#lostAtMs = this.#deps.clock.nowMs()
-      if (!this.#isStopped) apply({ type: 'uplink-down', isRing: isLoop(reason) })
+      if (!this.#isStopped) apply({ type: 'uplink-down', isRing: isParentCycleReason(reason) })
     })
     log.info({ parent: link.remote.record.name }, 'parent reached')
     this.request()
@@ -202,7 +216,7 @@ export class Uplink implements AsyncDisposable {
     })
   }
 
-  #take(message: DesiredMessage): void {
+  #take(message: DesiredStateMessage): void {
     const session = this.#session
     if (session === undefined) return
     const { clock, log, scheduler, apply, onWay } = this.#deps
@@ -233,7 +247,7 @@ export class Uplink implements AsyncDisposable {
   }
 
   async #tellBelow(session: Session): Promise<void> {
-    if (session.isTelling || !session.link.remote.features.includes(FEATURE_TREE)) return
+    if (session.isTelling || !session.link.remote.features.includes(FEATURE_LEASE_RELAYING)) return
     const { clock, log } = this.#deps
     session.isTelling = true
     using limit = deadline(

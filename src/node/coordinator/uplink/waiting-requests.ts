@@ -8,7 +8,7 @@ import type { ParentStatus } from '../../links/parents.ts'
 /** Maximum number of hints taken from the parents' errors. */
 const HINTS_MAX = 4
 
-export function viewOfWaiting(
+export function queuedRequestView(
   request: RequestWire,
   { nowWallMs, notice }: { readonly nowWallMs: number; readonly notice: string },
 ): RequestView {
@@ -44,8 +44,8 @@ export function viewOfWaiting(
 }
 
 /** Returns the view of a request that was cancelled before it reached its coordinator. */
-export function viewOfWithdrawn(request: RequestWire, nowWallMs: number): RequestView {
-  const view = viewOfWaiting(request, { nowWallMs, notice: '' })
+export function cancelledRequestView(request: RequestWire, nowWallMs: number): RequestView {
+  const view = queuedRequestView(request, { nowWallMs, notice: '' })
   const counts = { ...view.counts, waiting: 0, cancelled: view.counts.total }
   const endedAt = new Date(nowWallMs).toISOString()
   return { ...view, counts, endedAt, state: 'cancelled', exit: EXIT.cancelled, notices: [] }

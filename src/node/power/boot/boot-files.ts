@@ -11,7 +11,7 @@ import type { BlobStore } from '../../../store/blob-store.ts'
 import { Hasher } from '../../../wire/core/digest.ts'
 import { decodeTree, type Entry, type Tree } from '../../../wire/core/tree.ts'
 import { OBJECT_BYTES_MAX } from '../../../wire/codec/cbor.ts'
-import { cpioOf, fileEntry, MODE, type CpioEntry } from '../../../formats/cpio.ts'
+import { cpioOf, fileEntry, CPIO_FILE_MODES, type CpioEntry } from '../../../formats/cpio.ts'
 import { INIT_SCRIPT } from './machine-scripts.ts'
 
 /** Maximum number of packed root archives kept on disk. */
@@ -35,7 +35,7 @@ export interface BootFiles {
   readonly root: StoredFile
 }
 
-export class BootImages {
+export class BootFileBuilder {
   readonly #store: Pick<BlobStore, 'read' | 'open' | 'pathOf'>
   readonly #directory: string
 
@@ -49,10 +49,10 @@ export class BootImages {
     const kernel = await this.#kernelOf(image)
     const busybox = await this.#busyboxOf(image)
     const first = [
-      { path: 'dev', mode: MODE.directory, sizeBytes: 0, content: [] },
-      { path: 'bin', mode: MODE.directory, sizeBytes: 0, content: [] },
-      fileEntry('bin/busybox', busybox, MODE.program),
-      fileEntry('init', Buffer.from(INIT_SCRIPT), MODE.program),
+      { path: 'dev', mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] },
+      { path: 'bin', mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] },
+      fileEntry('bin/busybox', busybox, CPIO_FILE_MODES.program),
+      fileEntry('init', Buffer.from(INIT_SCRIPT), CPIO_FILE_MODES.program),
     ]
     const parts: Uint8Array[] = []
     for await (const part of cpioOf(first)) parts.push(part)
@@ -133,14 +133,15 @@ export class BootImages {
   async *#files(directory: Entry, path: string): AsyncGenerator<CpioEntry> {
     for (const { name, entry } of await this.#tree(directory)) {
       const at = path === '' ? name : `${path}/${name}`
-      if (entry.kind === 'symlink') yield fileEntry(at, Buffer.from(entry.target), MODE.link)
+      if (entry.kind === 'symlink')
+        yield fileEntry(at, Buffer.from(entry.target), CPIO_FILE_MODES.link)
       else if (entry.kind === 'dir') {
-        yield { path: at, mode: MODE.directory, sizeBytes: 0, content: [] }
+        yield { path: at, mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] }
         // Skip the contents of /boot: a running machine does not need the kernels.
         if (at !== 'boot') yield* this.#files(entry, at)
       } else {
         const content = await this.#open(entry)
-        const mode = entry.executable ? MODE.program : MODE.file
+        const mode = entry.executable ? CPIO_FILE_MODES.program : CPIO_FILE_MODES.file
         yield { path: at, mode, sizeBytes: entry.size, content }
       }
     }
@@ -190,7 +191,7 @@ export class BootImages {
   }
 }
 
-export const storedEntry = (
+export const cpioEntryOfFile = (
   path: string,
   { path: from, sizeBytes }: StoredFile,
   mode: number,

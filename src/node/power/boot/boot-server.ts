@@ -11,10 +11,10 @@ import type { Logger } from 'pino'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import type { Clock } from '../../../base/clock.ts'
 import { bindUdp } from '../udp-socket.ts'
-import { storedEntry, type BootFiles, type StoredFile } from './boot-files.ts'
-import { cpioOf, fileEntry, MODE, type CpioEntry } from '../../../formats/cpio.ts'
+import { cpioEntryOfFile, type BootFiles, type StoredFile } from './boot-files.ts'
+import { cpioOf, fileEntry, CPIO_FILE_MODES, type CpioEntry } from '../../../formats/cpio.ts'
 import { encodePxeReply, parsePxeRequest, type PxeRequest } from './dhcp.ts'
-import { DHCP_LEASE_SCRIPT, machineScript, PAYLOAD_DIRECTORY } from './machine-scripts.ts'
+import { DHCP_LEASE_SCRIPT, machineStartupScript, PAYLOAD_DIRECTORY } from './machine-scripts.ts'
 import { TftpServer } from './tftp.ts'
 
 const PORT = { dhcp: 67, client: 68, tftp: 69, proxy: 4011 } as const
@@ -36,7 +36,7 @@ export interface BootServerOptions {
   readonly loaders: string
 }
 
-export interface BootMachine {
+export interface PxeBootTarget {
   readonly name: string
   readonly macs: readonly string[]
   readonly files: BootFiles
@@ -46,7 +46,7 @@ export interface BootMachine {
 }
 
 interface Waiting {
-  readonly machine: BootMachine
+  readonly machine: PxeBootTarget
   /** Called when the machine has downloaded all its boot files. */
   readonly done: () => void
 }
@@ -64,7 +64,7 @@ export class BootServer implements AsyncDisposable {
   }
 
   /** Serves boot files until the machine has fetched them all. Throws MESH0604 if the ports are in use. */
-  async serve(machine: BootMachine, signal: AbortSignal): Promise<void> {
+  async serve(machine: PxeBootTarget, signal: AbortSignal): Promise<void> {
     const fetched = Promise.withResolvers<void>()
     const onAbort = (): void => fetched.resolve()
     signal.addEventListener('abort', onAbort, { once: true })
@@ -206,18 +206,26 @@ function emptied(entries: readonly CpioEntry[]): CpioEntry[] {
   return entries.map((entry) => ({ ...entry, content: [] }))
 }
 
-function archiveOf({ name, files, program, token }: BootMachine): CpioEntry[] {
+function archiveOf({ name, files, program, token }: PxeBootTarget): CpioEntry[] {
   return [
-    { path: PAYLOAD_DIRECTORY, mode: MODE.directory, sizeBytes: 0, content: [] },
-    storedEntry(`${PAYLOAD_DIRECTORY}/root`, files.root, MODE.file),
-    storedEntry(`${PAYLOAD_DIRECTORY}/program`, program, MODE.program),
+    { path: PAYLOAD_DIRECTORY, mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] },
+    cpioEntryOfFile(`${PAYLOAD_DIRECTORY}/root`, files.root, CPIO_FILE_MODES.file),
+    cpioEntryOfFile(`${PAYLOAD_DIRECTORY}/program`, program, CPIO_FILE_MODES.program),
     fileEntry(`${PAYLOAD_DIRECTORY}/token`, Buffer.from(`${token}\n`), 0o100600),
-    fileEntry(`${PAYLOAD_DIRECTORY}/machine`, Buffer.from(machineScript(name)), MODE.program),
-    fileEntry(`${PAYLOAD_DIRECTORY}/lease`, Buffer.from(DHCP_LEASE_SCRIPT), MODE.program),
+    fileEntry(
+      `${PAYLOAD_DIRECTORY}/machine`,
+      Buffer.from(machineStartupScript(name)),
+      CPIO_FILE_MODES.program,
+    ),
+    fileEntry(
+      `${PAYLOAD_DIRECTORY}/lease`,
+      Buffer.from(DHCP_LEASE_SCRIPT),
+      CPIO_FILE_MODES.program,
+    ),
   ]
 }
 
-const scriptOf = ({ files, program }: BootMachine, url: string): string => `#!ipxe
+const scriptOf = ({ files, program }: PxeBootTarget, url: string): string => `#!ipxe
 kernel ${url}/kernel initrd=files console=tty0 console=ttyS0,115200 panic=30 mesh.root=${files.root.sha256} mesh.program=${program.sha256}
 initrd --name files ${url}/files
 boot

@@ -37,7 +37,7 @@ fail "its root file system cannot be entered"
 `
 
 /** `/sbin/machine`: finds the hardware, gets an address, and keeps the node running. */
-export const machineScript = (name: string): string => `#!/bin/busybox sh
+export const machineStartupScript = (name: string): string => `#!/bin/busybox sh
 export PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/usr/lib/busybox HOME=/root
 if [ "$1" = node ]; then
   cd /root

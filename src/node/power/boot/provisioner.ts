@@ -7,7 +7,7 @@ import { MeshError } from '../../../base/errors.ts'
 import { hashFile } from '../../../files/ingest.ts'
 import type { BlobStore } from '../../../store/blob-store.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
-import { BootImages, type StoredFile } from './boot-files.ts'
+import { BootFileBuilder, type StoredFile } from './boot-files.ts'
 import { BootServer, type BootServerOptions } from './boot-server.ts'
 
 export interface ProvisionerDeps {
@@ -31,7 +31,7 @@ export interface ProvisionTarget {
 
 export class Provisioner implements AsyncDisposable {
   readonly #deps: ProvisionerDeps
-  readonly #images: BootImages
+  readonly #images: BootFileBuilder
   readonly #server: BootServer | undefined
 
   /** Network boot is disabled if `serve` is undefined. */
@@ -40,7 +40,7 @@ export class Provisioner implements AsyncDisposable {
     options: { readonly directory: string; readonly serve: BootServerOptions | undefined },
   ) {
     this.#deps = deps
-    this.#images = new BootImages(deps.store, join(options.directory, 'boot'))
+    this.#images = new BootFileBuilder(deps.store, join(options.directory, 'boot'))
     this.#server = options.serve && new BootServer(deps, options.serve)
   }
 

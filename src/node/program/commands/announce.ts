@@ -1,13 +1,13 @@
 /** Announces that the node is ready: a banner on a terminal, otherwise one log line. */
 import type { Logger } from 'pino'
-import { fold } from '../../../base/fold.ts'
+import { wordWrapLines } from '../../../base/fold.ts'
 import type { Config } from '../../config/config.ts'
-import { isExplicitlySet, type Resolution } from '../../config/resolve-config.ts'
+import { isExplicitlySet, type ResolvedConfig } from '../../config/resolve-config.ts'
 import type { Daemon } from '../node-system.ts'
 import { packageVersion } from '../../process/version.ts'
 
 export function announceReady(
-  { settings, file }: Resolution,
+  { settings, file }: ResolvedConfig,
   config: Config,
   { ready, summary, isStandby }: Pick<Daemon, 'ready' | 'summary' | 'isStandby'>,
   {
@@ -43,7 +43,7 @@ export function announceReady(
   err(
     [
       `mesh-node ${version}  node "${ready.name}"  data ${data}`,
-      ...fold(
+      ...wordWrapLines(
         [
           isDefault && isRoot
             ? `  no configuration found: running as a single machine (${roles.join(', ')})`

@@ -10,18 +10,18 @@ import { shortId } from '../../../wire/trust/short-id.ts'
 import { requestReload } from '../../process/request-reload.ts'
 import { findLockHolder, openNodeDirectory } from '../../process/node-directory.ts'
 import { identityDirectory, openIdentity } from '../../process/identity.ts'
-import { hasMarker } from '../../roots/etcd-marker.ts'
+import { isEnrolledInEtcd } from '../../roots/etcd-marker.ts'
 import { exportAuthority, importAuthority, rotateAuthority } from '../../trust/authority-key.ts'
 import { readMembership } from '../../trust/membership-file.ts'
 import { checkNoOtherMembers } from '../../trust/own-mesh.ts'
 import { checkCaKeyIsCurrent } from '../../trust/trust.ts'
-import type { LoadedConfig, ConfiguredCommand } from './node-command.ts'
+import type { LoadedConfig, CommandWithConfig } from './node-command.ts'
 
 const EXPORT_BYTES_MAX = 256 * 1024
 /** How long a possibly compromised CA key stays valid. Members that are offline for longer must join again. */
 const REPLACED_OVERLAP_MS = 3600_000
 
-export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
+export const AUTHORITY_COMMANDS: readonly CommandWithConfig[] = [
   {
     name: 'authority export',
     help: 'print the CA key of the mesh, for a backup',
@@ -55,7 +55,7 @@ export const AUTHORITY_COMMANDS: readonly ConfiguredCommand[] = [
 /** Imports a CA key. A root that has no members yet abandons its own mesh for the key's mesh. */
 async function takeKey(
   { config: { data } }: LoadedConfig,
-  { clock, random, readInput, err }: Parameters<ConfiguredCommand['run']>[1],
+  { clock, random, readInput, err }: Parameters<CommandWithConfig['run']>[1],
 ): Promise<number> {
   const directory = identityDirectory(data)
   const membership = await readMembership(directory)
@@ -82,7 +82,7 @@ async function takeKey(
 
 async function rotate(
   { config }: LoadedConfig,
-  { random, clock, err }: Parameters<ConfiguredCommand['run']>[1],
+  { random, clock, err }: Parameters<CommandWithConfig['run']>[1],
   overlapMs: number,
 ): Promise<number> {
   const wallMs = clock.wallMs()
@@ -103,7 +103,7 @@ async function rotate(
 
 /** Throws if this is an etcd root but not the running leader. A standby's key may be stale, which voids a rotation. */
 async function checkLeading(data: string): Promise<void> {
-  if (!hasMarker(data)) return
+  if (!isEnrolledInEtcd(data)) return
   const isRunning = (await findLockHolder(data)) !== undefined
   const text = isRunning
     ? await readFile(join(data, NODE_FILE), 'utf8').catch(() => undefined)

@@ -83,8 +83,13 @@ export const COMMANDS: readonly NodeCommand[] = [
     help: 'all settings and their sources, or what is wrong with them',
     reads: 'the configuration',
     async run({ resolution, config }, { out }) {
-      const { joinedConfig } = await import('../../trust/member-config.ts')
-      out(formatEffectiveConfig(resolution, (await joinedConfig(resolution, config)) ?? config))
+      const { configFromMembership } = await import('../../trust/member-config.ts')
+      out(
+        formatEffectiveConfig(
+          resolution,
+          (await configFromMembership(resolution, config)) ?? config,
+        ),
+      )
       return EXIT.ok
     },
   },

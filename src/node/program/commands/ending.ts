@@ -23,7 +23,7 @@ export const shutdownMsMax = ({ drainDeadlineMs }: Pick<Config, 'drainDeadlineMs
   drainDeadlineMs + HAND_BACK_MS_MAX + STOP_MS_MAX + AROUND_MS_MAX
 
 /** Stops accepting builds and waits for the running ones, reporting progress. */
-export async function drain(
+export async function drainDaemon(
   daemon: Daemon,
   ending: Ending,
   { drainDeadlineMs }: Config,
@@ -42,7 +42,7 @@ export async function drain(
 }
 
 /** Returns unfinished builds to the coordinator, to be run elsewhere. */
-export async function handBack(daemon: Daemon, ending: Ending): Promise<void> {
+export async function returnUnfinishedBuilds(daemon: Daemon, ending: Ending): Promise<void> {
   const late = 'running builds were not handed back in time'
   await within(HAND_BACK_MS_MAX, () => daemon.handBack(), ending, {
     late,
@@ -50,7 +50,7 @@ export async function handBack(daemon: Daemon, ending: Ending): Promise<void> {
   })
 }
 
-export async function stop(daemon: Daemon, ending: Ending): Promise<void> {
+export async function stopDaemon(daemon: Daemon, ending: Ending): Promise<void> {
   const late = 'the daemon did not stop in time'
   await within(STOP_MS_MAX, () => daemon.stop(), ending, { late, failed: 'stopping failed' })
 }

@@ -1,8 +1,8 @@
 /** Types of `mesh-node` subcommands. command-table.ts lists them, and run-node.ts dispatches to them. */
 import type { CommandLine } from '../../config/command-line.ts'
 import type { Config } from '../../config/config.ts'
-import type { Resolution } from '../../config/resolve-config.ts'
-import type { NodeSystem } from '../node-system.ts'
+import type { ResolvedConfig } from '../../config/resolve-config.ts'
+import type { ProcessServices } from '../node-system.ts'
 
 interface Described {
   /** The subcommand as typed: one or two words. */
@@ -13,28 +13,28 @@ interface Described {
 
 export interface LoadedConfig {
   readonly line: CommandLine
-  readonly resolution: Resolution
+  readonly resolution: ResolvedConfig
   readonly config: Config
-  readonly read: () => Resolution
+  readonly read: () => ResolvedConfig
 }
 
 /** A subcommand that parses its own flags and has its own help, so its name must precede all flags. */
 export interface CustomFlagsCommand extends Described {
   readonly reads: 'its own line'
   /** Runs the subcommand and returns the exit code. `argv[0]` is the subcommand's name. */
-  readonly run: (argv: readonly string[], system: NodeSystem) => Promise<number>
+  readonly run: (argv: readonly string[], system: ProcessServices) => Promise<number>
 }
 
 /** A subcommand that takes the daemon's flags. Configuration errors are reported before it runs. */
-export interface ConfiguredCommand extends Described {
+export interface CommandWithConfig extends Described {
   readonly reads: 'the configuration'
-  readonly run: (configured: LoadedConfig, system: NodeSystem) => Promise<number>
+  readonly run: (configured: LoadedConfig, system: ProcessServices) => Promise<number>
 }
 
 interface SimpleCommand extends Described {
   readonly reads: 'nothing'
-  readonly run: (system: NodeSystem) => number
+  readonly run: (system: ProcessServices) => number
 }
 
 /** A subcommand. Its `run` returns the process exit code, or throws an error to report to the user. */
-export type NodeCommand = CustomFlagsCommand | ConfiguredCommand | SimpleCommand
+export type NodeCommand = CustomFlagsCommand | CommandWithConfig | SimpleCommand

@@ -4,17 +4,17 @@ import { open, readFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { Readable } from 'node:stream'
 import { EXIT, MeshError, messageOf } from '../../../base/errors.ts'
-import { foldText } from '../../../base/fold.ts'
+import { wordWrapText } from '../../../base/fold.ts'
 import { quoteIfNeeded } from '../../../base/quote.ts'
-import { textOf } from '../../../base/text.ts'
+import { decodeTextOrThrow } from '../../../base/text.ts'
 import { helpLine, readCommandLine } from '../../config/command-line.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
 import { identityDirectory, readPeerId } from '../../process/identity.ts'
 import { openNodeDirectory } from '../../process/node-directory.ts'
 import { writeLocalState } from '../../roots/local-state.ts'
 import { readBackup } from '../../state/backup-file.ts'
-import { CONFIRM_ADVICE, Restoration } from '../../state/restoration.ts'
-import type { NodeSystem } from '../node-system.ts'
+import { CONFIRM_RESTORE_HINT, RestoreTracker } from '../../state/restoration.ts'
+import type { ProcessServices } from '../node-system.ts'
 
 const OWN = [
   { name: 'identity', value: 'a file' },
@@ -43,10 +43,10 @@ const HELP = [
 ].join('\n')
 
 /** Runs `mesh-node restore` and returns the exit code. `argv[0]` is the subcommand's name. */
-export async function restore(argv: readonly string[], system: NodeSystem): Promise<number> {
+export async function restore(argv: readonly string[], system: ProcessServices): Promise<number> {
   const line = readCommandLine(argv.slice(1), OWN)
   if (line.flags.has('help')) {
-    system.out(foldText(HELP, system.columns))
+    system.out(wordWrapText(HELP, system.columns))
     return EXIT.ok
   }
   const [file, stray] = line.words
@@ -66,7 +66,7 @@ export async function restore(argv: readonly string[], system: NodeSystem): Prom
   const { head, snapshot } = await readBackup(await plainBytesOf(file, line.own))
   const areTokensSuspended = !line.own.has('keep-tokens')
   await writeLocalState(data, snapshot, async (documents) => {
-    const restoration = new Restoration(documents('restored'))
+    const restoration = new RestoreTracker(documents('restored'))
     await restoration.begin({ fromWallMs: Date.parse(head.at), toWallMs: system.clock.wallMs() })
     if (!areTokensSuspended) await restoration.confirm()
   })
@@ -79,7 +79,9 @@ export async function restore(argv: readonly string[], system: NodeSystem): Prom
         ]),
     `next, with its other settings such as --role: mesh-node --data ${quoteIfNeeded(data)} --name ${head.root}`,
     ...(areTokensSuspended
-      ? [`later changes are lost, so its join and cache tokens are suspended; ${CONFIRM_ADVICE}`]
+      ? [
+          `later changes are lost, so its join and cache tokens are suspended; ${CONFIRM_RESTORE_HINT}`,
+        ]
       : []),
   ]
   if (line.own.has('json'))
@@ -94,7 +96,7 @@ async function plainBytesOf(
 ): Promise<AsyncIterable<Uint8Array>> {
   const textIn = async (flag: string): Promise<string | undefined> => {
     const path = flags.get(flag)
-    return path === undefined ? undefined : textOf(await readFile(path), path)
+    return path === undefined ? undefined : decodeTextOrThrow(await readFile(path), path)
   }
   try {
     await using handle = await open(file)

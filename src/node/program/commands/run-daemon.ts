@@ -4,21 +4,21 @@ import { constants } from 'node:os'
 import { EXIT } from '../../../base/errors.ts'
 import type { Config } from '../../config/config.ts'
 import { isExplicitlySet } from '../../config/resolve-config.ts'
-import type { Daemon, DaemonDeps, NodeSystem, Signal } from '../node-system.ts'
+import type { Daemon, DaemonDeps, ProcessServices, Signal } from '../node-system.ts'
 import { ConfigReloader } from '../../process/reload.ts'
 import { writeReloadOutcome } from '../../process/reload-outcome.ts'
 import { createServiceManager } from '../../process/sd-notify.ts'
 import { packageVersion } from '../../process/version.ts'
-import { readMarker } from '../../roots/etcd-marker.ts'
+import { readEtcdEnrollment } from '../../roots/etcd-marker.ts'
 import { memberConfig } from '../../trust/member-config.ts'
 import { announceReady } from './announce.ts'
-import { drain, shutdownMsMax, handBack, stop } from './ending.ts'
+import { drainDaemon, shutdownMsMax, returnUnfinishedBuilds, stopDaemon } from './ending.ts'
 import type { LoadedConfig } from './node-command.ts'
 
 /** Resolves to the exit code once the daemon has ended. */
 export async function runDaemon(
   { line, resolution, config: written, read }: LoadedConfig,
-  system: NodeSystem,
+  system: ProcessServices,
 ): Promise<number> {
   const [first, second] = signalsOf(system)
   if (written.joinTokenFile !== undefined) {
@@ -26,7 +26,7 @@ export async function runDaemon(
     const ended = await Promise.race([joinAtStart(written, system), first])
     if (typeof ended === 'string') return exitOf(ended)
   }
-  const joined = readMarker(written.data)
+  const joined = readEtcdEnrollment(written.data)
   const config = await memberConfig(resolution, {
     ...written,
     ...(isExplicitlySet(resolution, 'node.roles') ? {} : { roles: joined?.roles ?? written.roles }),
@@ -78,7 +78,7 @@ export async function runDaemon(
   reloads.start((next) => daemon.reload(next))
   const failure = daemon.failed?.then(async (error) => {
     log.fatal({ err: error }, 'the daemon cannot go on')
-    await stop(daemon, { clock, log })
+    await stopDaemon(daemon, { clock, log })
     service.stop()
     throw error
   })
@@ -86,21 +86,25 @@ export async function runDaemon(
   log.info({ signal, deadlineMs: config.drainDeadlineMs }, 'drain started')
   void service.stopping(shutdownMsMax(config))
   const hurry = await Promise.race([
-    drain(daemon, { clock, log }, config, (text, draining) => {
+    drainDaemon(daemon, { clock, log }, config, (text, draining) => {
       if (config.log.format === 'json') log.info(draining, 'drain waits for builds')
       else system.err(`mesh-node: ${text}\n`)
       void service.status(text)
     }),
     second,
   ])
-  await handBack(daemon, { clock, log })
-  await stop(daemon, { clock, log })
+  await returnUnfinishedBuilds(daemon, { clock, log })
+  await stopDaemon(daemon, { clock, log })
   service.stop()
   log.info('stopped')
   return hurry === undefined ? EXIT.ok : exitOf(hurry)
 }
 
-async function startDaemon(system: NodeSystem, deps: DaemonDeps, config: Config): Promise<Daemon> {
+async function startDaemon(
+  system: ProcessServices,
+  deps: DaemonDeps,
+  config: Config,
+): Promise<Daemon> {
   try {
     const { startDaemon: start } = await system.loadDaemon()
     return await start(deps, config)
@@ -113,7 +117,7 @@ async function startDaemon(system: NodeSystem, deps: DaemonDeps, config: Config)
 }
 
 /** The first signal asks to drain, the second to stop; the third ends the process. */
-function signalsOf(system: NodeSystem): [first: Promise<Signal>, second: Promise<Signal>] {
+function signalsOf(system: ProcessServices): [first: Promise<Signal>, second: Promise<Signal>] {
   const first = Promise.withResolvers<Signal>()
   const second = Promise.withResolvers<Signal>()
   let count = 0

@@ -1,13 +1,13 @@
 /** The output of `mesh-node config check` for a valid configuration. */
 import type { Config } from '../../config/config.ts'
 import { formatPolicyToml } from '../../config/policy-settings.ts'
-import { tomlOf, type Resolution } from '../../config/resolve-config.ts'
+import { tomlOf, type ResolvedConfig } from '../../config/resolve-config.ts'
 
 /** Settings that default to values from the node's membership. */
 const OF_MEMBERSHIP: ReadonlySet<string> = new Set(['name', 'roles', 'parents'])
 
 /** Formats the effective configuration as TOML, with each value's source. `config` includes membership values. */
-export function formatEffectiveConfig({ settings, file }: Resolution, config: Config): string {
+export function formatEffectiveConfig({ settings, file }: ResolvedConfig, config: Config): string {
   const lines = [`# file: ${file ?? 'none'}`]
   let section = ''
   for (const setting of settings) {

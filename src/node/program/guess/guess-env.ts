@@ -14,27 +14,27 @@ import { collectCustomFacts, NO_CUSTOM_FACTS } from '../../../build/probe/custom
 import { probeMachine } from '../../../build/probe/machine-facts.ts'
 import { noSandboxNotice } from '../../../build/probe/no-sandbox.ts'
 import { offeredResourcesOf } from '../../../build/probe/offered.ts'
-import { probeRoot, type RootFacts } from '../../../build/probe/root-facts.ts'
+import { probeRootfs, type RootfsFacts } from '../../../build/probe/root-facts.ts'
 import { removeTree } from '../../../files/threads/remove-job.ts'
 import type { Config } from '../../config/config.ts'
-import { foldText } from '../../../base/fold.ts'
+import { wordWrapText } from '../../../base/fold.ts'
 import { resolveConfig } from '../../config/resolve-config.ts'
 import { machineOptions } from '../../worker/machine.ts'
-import type { NodeSystem } from '../node-system.ts'
+import type { ProcessServices } from '../node-system.ts'
 import { parseGuessEnvArgs } from './guess-flags.ts'
 import type { MachineProbeReport } from './guess.ts'
-import { guessHelp } from './guess-help.ts'
-import { guessVms } from './guess-vms.ts'
-import { machineText, rootText } from './guess-view.ts'
-import { machineToml, rootToml } from './guess-toml.ts'
+import { guessEnvHelp } from './guess-help.ts'
+import { probeVmSupport } from './guess-vms.ts'
+import { formatMachineProbe, formatRootfsProbe } from './guess-view.ts'
+import { machineProbeToml, rootfsProbeToml } from './guess-toml.ts'
 
-export type GuessSystem = Pick<NodeSystem, 'env' | 'io' | 'clock' | 'out' | 'columns' | 'err'>
+export type GuessEnvDeps = Pick<ProcessServices, 'env' | 'io' | 'clock' | 'out' | 'columns' | 'err'>
 
 /** Runs `guess-env` (`argv[0]`) and returns the exit code. Throws MESH0002 and configuration errors. */
-export async function guessEnv(argv: readonly string[], system: GuessSystem): Promise<number> {
+export async function guessEnv(argv: readonly string[], system: GuessEnvDeps): Promise<number> {
   const { line, root, form } = parseGuessEnvArgs(argv)
   if (line.flags.has('help')) {
-    system.out(foldText(guessHelp(), system.columns))
+    system.out(wordWrapText(guessEnvHelp(), system.columns))
     return EXIT.ok
   }
   const { config, problems } = resolveConfig(line, system.env, system.io)
@@ -44,7 +44,7 @@ export async function guessEnv(argv: readonly string[], system: GuessSystem): Pr
     const told =
       root === undefined
         ? machineTold(await guess(config, temporary, system))
-        : rootTold(await probeRoot(await rootAt(resolve(system.io.cwd, root)), temporary))
+        : rootTold(await probeRootfs(await rootAt(resolve(system.io.cwd, root)), temporary))
     system.out(told[form]())
     return EXIT.ok
   } finally {
@@ -55,15 +55,15 @@ export async function guessEnv(argv: readonly string[], system: GuessSystem): Pr
 type Told = Readonly<Record<'text' | 'json' | 'toml', () => string>>
 
 const machineTold = (found: MachineProbeReport): Told => ({
-  text: () => machineText(found),
-  toml: () => machineToml(found),
+  text: () => formatMachineProbe(found),
+  toml: () => machineProbeToml(found),
   json: () =>
     `${JSON.stringify({ ...found.facts, custom: found.custom, offered: found.offered, vms: found.vms })}\n`,
 })
 
-const rootTold = (facts: RootFacts): Told => ({
-  text: () => rootText(facts),
-  toml: () => rootToml(facts),
+const rootTold = (facts: RootfsFacts): Told => ({
+  text: () => formatRootfsProbe(facts),
+  toml: () => rootfsProbeToml(facts),
   json: () => `${JSON.stringify(facts)}\n`,
 })
 
@@ -86,7 +86,7 @@ async function rootAt(path: string): Promise<string> {
 async function guess(
   config: Config,
   directory: string,
-  system: GuessSystem,
+  system: GuessEnvDeps,
 ): Promise<MachineProbeReport> {
   let executor: Executor | undefined
   let problem = ''
@@ -115,7 +115,7 @@ async function guess(
     ])
     const images = sandbox.imageProblem === undefined ? imageEnvironments(facts.systems) : []
     const onTrial = (guest: string): void => system.err(`trying a virtual machine of ${guest}\n`)
-    const vms = await guessVms(config.vm, { executor, directory, facts, onTrial })
+    const vms = await probeVmSupport(config.vm, { executor, directory, facts, onTrial })
     const offered = offeredResourcesOf({
       facts,
       declared,

@@ -1,6 +1,6 @@
 /** `mesh-node guess-env --help`. */
 
-export function guessHelp(): string {
+export function guessEnvHelp(): string {
   return `${[
     'Usage: mesh-node guess-env [--root DIR] [--json | --toml] [flags]',
     '',

@@ -1,15 +1,21 @@
 /** Formats probe results as a TOML configuration fragment. */
-import type { RootFacts } from '../../../build/probe/root-facts.ts'
-import { vmText } from '../../../build/probe/vm-offer.ts'
+import type { RootfsFacts } from '../../../build/probe/root-facts.ts'
+import { formatVmSupport } from '../../../build/probe/vm-offer.ts'
 import type { MachineProbeReport } from './guess.ts'
-import { noticesOf } from './guess-view.ts'
+import { probeNoticesOf } from './guess-view.ts'
 
 const MIB = 1024 * 1024
 /** Column at which trailing comments start. */
 const VALUE_COLUMNS = 32
 
 /** Returns a `[worker]` section with a comment that explains each value. */
-export function machineToml({ facts, declared, custom, offered, vms }: MachineProbeReport): string {
+export function machineProbeToml({
+  facts,
+  declared,
+  custom,
+  offered,
+  vms,
+}: MachineProbeReport): string {
   const { kernel, userland, sandbox } = facts
   const guests = vms.filter(({ vm }) => vm !== undefined)
   const isVmOnly = guests.length > 0 && offered.environments.every(({ vm }) => vm !== undefined)
@@ -32,7 +38,10 @@ export function machineToml({ facts, declared, custom, offered, vms }: MachinePr
     ...(guests.length === 0
       ? []
       : [
-          line('vm = true', guests.map((offer) => `${offer.system} ${vmText(offer)}`).join(', ')),
+          line(
+            'vm = true',
+            guests.map((offer) => `${offer.system} ${formatVmSupport(offer)}`).join(', '),
+          ),
           `vm-kernels = ${listOf(declared.kernelRoots)}`,
         ]),
     ...(offered.systems.length === 0
@@ -53,12 +62,20 @@ export function machineToml({ facts, declared, custom, offered, vms }: MachinePr
     ),
     `facts = ${listOf(declared.factPaths)}`,
     ...custom.facts.map(({ name, value, how }) => comment(`# ${name} = ${value} (${how})`)),
-    ...noticesOf(offered).map((notice) => comment(`# notice: ${notice}`)),
+    ...probeNoticesOf(offered).map((notice) => comment(`# notice: ${notice}`)),
   ].join('\n')}\n`
 }
 
 /** Formats the probe results for a root directory as top-level TOML keys. */
-export function rootToml({ root, system, platform, how, runs, entered, tools }: RootFacts): string {
+export function rootfsProbeToml({
+  root,
+  system,
+  platform,
+  how,
+  runs,
+  entered,
+  tools,
+}: RootfsFacts): string {
   return `${[
     comment(`# found by mesh-node guess-env --root ${root}`),
     line(`system = ${JSON.stringify(system ?? '')}`, how),

@@ -1,15 +1,15 @@
 /** Human-readable output of `mesh-node guess-env`: each value and its source. */
 import { formatSize, plural } from '../../../base/units.ts'
-import type { Ability } from '../../../build/probe/machine-property.ts'
-import type { RootFacts } from '../../../build/probe/root-facts.ts'
-import { vmText } from '../../../build/probe/vm-offer.ts'
+import type { FeatureProbeResult } from '../../../build/probe/machine-property.ts'
+import type { RootfsFacts } from '../../../build/probe/root-facts.ts'
+import { formatVmSupport } from '../../../build/probe/vm-offer.ts'
 import type { MachineProbeReport } from './guess.ts'
 
 const COLUMNS_MAX = 34
 
 type Row = readonly [name: string, value: string, why: string]
 
-export function machineText({ facts, custom, offered, vms }: MachineProbeReport): string {
+export function formatMachineProbe({ facts, custom, offered, vms }: MachineProbeReport): string {
   const { kernel, userland, disk, kvm, namespaces, overlay, cgroups, sandbox } = facts
   const { totalBytes, freeBytes } = disk.value
   const sections: readonly (readonly [string, readonly Row[]])[] = [
@@ -65,7 +65,10 @@ export function machineText({ facts, custom, offered, vms }: MachineProbeReport)
         ...facts.engines.map((engine) => able(engine.name, engine, engine.version)),
       ],
     ],
-    ['virtual machines', vms.map((offer): Row => [offer.system, vmText(offer), offer.why])],
+    [
+      'virtual machines',
+      vms.map((offer): Row => [offer.system, formatVmSupport(offer), offer.why]),
+    ],
     [
       'what it offers',
       offered.environments.map(({ system, isolation, label, machine, features, vm }): Row => [
@@ -75,19 +78,19 @@ export function machineText({ facts, custom, offered, vms }: MachineProbeReport)
       ]),
     ],
     ['facts of its operator', custom.facts.map(({ name, value, how }): Row => [name, value, how])],
-    ['notices', noticesOf(offered).map((notice): Row => ['!', notice, ''])],
+    ['notices', probeNoticesOf(offered).map((notice): Row => ['!', notice, ''])],
   ]
   return textOf(sections)
 }
 
 /** Returns the notices, preceded by the reason why the node cannot run builds, if any. */
-export const noticesOf = ({
+export const probeNoticesOf = ({
   obstacle,
   notices,
 }: MachineProbeReport['offered']): readonly string[] =>
   obstacle === undefined ? notices : [obstacle, ...notices]
 
-export function rootText(facts: RootFacts): string {
+export function formatRootfsProbe(facts: RootfsFacts): string {
   const { root, system, platform, how, runs, entered, tools } = facts
   return textOf([
     [
@@ -103,7 +106,7 @@ export function rootText(facts: RootFacts): string {
   ])
 }
 
-const able = (name: string, { ok, why }: Ability, value = 'yes'): Row => [
+const able = (name: string, { ok, why }: FeatureProbeResult, value = 'yes'): Row => [
   name,
   ok ? value : 'no',
   why,

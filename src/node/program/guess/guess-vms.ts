@@ -1,7 +1,7 @@
 /** Probes VM support for `mesh-node guess-env`. A test boot takes seconds, so it runs only with `--vm`. */
 import type { Executor } from '../../../build/executor/executor.ts'
-import type { OfferFacts } from '../../../build/probe/machine-facts.ts'
-import type { VmOffer } from '../../../build/probe/vm-offer.ts'
+import type { BuildCapabilities } from '../../../build/probe/machine-facts.ts'
+import type { GuestVmSupport } from '../../../build/probe/vm-offer.ts'
 import { findVmPrerequisites } from '../../../build/probe/vm-prerequisites.ts'
 import { VmExecutor } from '../../../build/vm/vm-executor.ts'
 import type { Config } from '../../config/config.ts'
@@ -9,14 +9,14 @@ import type { Config } from '../../config/config.ts'
 interface Place {
   readonly executor: Executor | undefined
   readonly directory: string
-  readonly facts: OfferFacts
+  readonly facts: BuildCapabilities
   readonly onTrial: (system: string) => void
 }
 
-export async function guessVms(
+export async function probeVmSupport(
   { isWanted, kernelRoots }: Config['vm'],
   { executor, directory, facts, onTrial }: Place,
-): Promise<VmOffer[]> {
+): Promise<GuestVmSupport[]> {
   const all = await findVmPrerequisites(kernelRoots)
   if (!isWanted || executor === undefined)
     return all.map(({ guest, lack }) => ({
@@ -25,7 +25,7 @@ export async function guessVms(
     }))
   const capacity = { cpus: facts.cpus.value, memoryBytes: facts.memoryBytes.value }
   await using vms = await VmExecutor.open({ executor, capacity: () => capacity }, directory)
-  const offers: VmOffer[] = []
+  const offers: GuestVmSupport[] = []
   for (const parts of all) {
     if (parts.lack === undefined) onTrial(parts.guest.system)
     offers.push(await vms.offer(parts, facts.kvm.sandbox, new AbortController().signal))

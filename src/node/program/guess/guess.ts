@@ -2,7 +2,7 @@
 import type { CustomFacts } from '../../../build/probe/custom-facts.ts'
 import type { MachineFacts } from '../../../build/probe/machine-facts.ts'
 import type { DeclaredResources, OfferedResources } from '../../../build/probe/offered.ts'
-import type { VmOffer } from '../../../build/probe/vm-offer.ts'
+import type { GuestVmSupport } from '../../../build/probe/vm-offer.ts'
 
 export interface MachineProbeReport {
   readonly facts: MachineFacts
@@ -13,5 +13,5 @@ export interface MachineProbeReport {
   }
   readonly custom: CustomFacts
   readonly offered: OfferedResources
-  readonly vms: readonly VmOffer[]
+  readonly vms: readonly GuestVmSupport[]
 }

@@ -4,12 +4,12 @@ import { backoffMs } from '../../../base/backoff.ts'
 import { sleep } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { keepAlive } from '../../../base/keep-alive.ts'
-import { textOf } from '../../../base/text.ts'
+import { decodeTextOrThrow } from '../../../base/text.ts'
 import type { Config } from '../../config/config.ts'
 import { identityDirectory } from '../../process/identity.ts'
-import { readMarker } from '../../roots/etcd-marker.ts'
+import { readEtcdEnrollment } from '../../roots/etcd-marker.ts'
 import { readMembership } from '../../trust/membership-file.ts'
-import type { NodeSystem } from '../node-system.ts'
+import type { ProcessServices } from '../node-system.ts'
 import { formatJoinResult, joinNode } from './join-node.ts'
 
 const AGAIN = { firstMs: 1_000, maxMs: 10_000 }
@@ -18,7 +18,7 @@ const AGAIN = { firstMs: 1_000, maxMs: 10_000 }
  * Joins the mesh unless the node already has. Retries while the root is unreachable, since machines may boot in any
  * order. Throws MESH0104 or MESH0110 for a bad token file, and the errors of `joinNode`.
  */
-export async function joinAtStart(config: Config, system: NodeSystem): Promise<void> {
+export async function joinAtStart(config: Config, system: ProcessServices): Promise<void> {
   const { joinTokenFile } = config
   if (joinTokenFile === undefined || (await hasJoined(config.data))) return
   using _ = keepAlive()
@@ -46,7 +46,7 @@ export async function joinAtStart(config: Config, system: NodeSystem): Promise<v
 }
 
 /** Returns whether to retry: only after a failed dial, and not under systemd, which reports and retries failed starts. */
-const isWorthWaiting = (error: unknown, { env }: NodeSystem): error is MeshError =>
+const isWorthWaiting = (error: unknown, { env }: ProcessServices): error is MeshError =>
   error instanceof MeshError &&
   error.code === 'MESH0120' &&
   error.cause !== undefined &&
@@ -62,7 +62,7 @@ async function readToken(path: string): Promise<string> {
       cause: error,
     })
   }
-  const text = textOf(bytes, path)
+  const text = decodeTextOrThrow(bytes, path)
   if (text.trim() === '')
     throw new MeshError('MESH0110', 'the file for the join token is empty', {
       where: path,
@@ -73,7 +73,9 @@ async function readToken(path: string): Promise<string> {
 
 async function hasJoined(data: string): Promise<boolean> {
   try {
-    return (readMarker(data) ?? (await readMembership(identityDirectory(data)))) !== undefined
+    return (
+      (readEtcdEnrollment(data) ?? (await readMembership(identityDirectory(data)))) !== undefined
+    )
   } catch (error) {
     if (hasCode(error, 'ENOENT', 'ENOTDIR')) return false
     throw error

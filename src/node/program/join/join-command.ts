@@ -1,10 +1,10 @@
 /** `mesh-node join`. */
 import { EXIT } from '../../../base/errors.ts'
-import { foldText } from '../../../base/fold.ts'
+import { wordWrapText } from '../../../base/fold.ts'
 import { decodeJoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
-import { resolveConfig, type Resolution } from '../../config/resolve-config.ts'
-import type { NodeSystem } from '../node-system.ts'
+import { resolveConfig, type ResolvedConfig } from '../../config/resolve-config.ts'
+import type { ProcessServices } from '../node-system.ts'
 import { joinHelp, parseJoinArgs } from './join-args.ts'
 import type { JoinResult } from './join-mesh.ts'
 import { formatJoinResult, joinNode } from './join-node.ts'
@@ -12,14 +12,17 @@ import { formatJoinResult, joinNode } from './join-node.ts'
 const TOKEN_BYTES_MAX = 4096
 
 /** Runs `mesh-node join` and returns the exit code. `argv[0]` is the subcommand's name. */
-export async function joinCommand(argv: readonly string[], system: NodeSystem): Promise<number> {
+export async function joinCommand(
+  argv: readonly string[],
+  system: ProcessServices,
+): Promise<number> {
   const asked = parseJoinArgs(argv)
   if (asked === undefined) {
-    system.out(foldText(joinHelp(), system.columns))
+    system.out(wordWrapText(joinHelp(), system.columns))
     return EXIT.ok
   }
   const { switches, line } = asked
-  const read = (): Resolution => resolveConfig(line, system.env, system.io)
+  const read = (): ResolvedConfig => resolveConfig(line, system.env, system.io)
   const resolution = read()
   const { config, problems } = resolution
   if (config === undefined) throw problems[0] ?? new Error('the configuration was not resolved')
@@ -49,7 +52,7 @@ export async function joinCommand(argv: readonly string[], system: NodeSystem): 
 }
 
 /** Reads the token from stdin, prompting for it on a terminal. */
-async function askToken({ openTerminal, readInput }: NodeSystem): Promise<string> {
+async function askToken({ openTerminal, readInput }: ProcessServices): Promise<string> {
   using terminal = openTerminal?.()
   if (terminal === undefined) return await readInput(TOKEN_BYTES_MAX)
   return (await terminal.ask('The token that "mesh token create" printed: ')) ?? ''

@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { verifyJoinResponse } from '../../../wire/trust/trust-store.ts'
-import type { StandbyGrant } from '../../../wire/trust/roots.ts'
+import type { StandbyRootCredentials } from '../../../wire/trust/roots.ts'
 import type { Certificate } from '../../../wire/trust/certificate.ts'
 import {
   refusalError,
@@ -16,7 +16,7 @@ import { shortId } from '../../../wire/trust/short-id.ts'
 import { WORK_PROTOCOL, WORK_VERSION } from '../../../wire/work/work-messages.ts'
 import type { HandshakeHandler, RemoteEnd } from '../../links/handshake-encrypter.ts'
 import { isLoopback } from '../../config/config-values.ts'
-import { openHost } from '../../links/libp2p-host.ts'
+import { openLibp2pHost } from '../../links/libp2p-host.ts'
 import type { Identity } from '../../process/identity.ts'
 import type { Membership } from '../../trust/membership-file.ts'
 
@@ -26,7 +26,7 @@ export interface JoinResult {
   readonly root: string
   readonly address: string
   /** Set if the token admits this node as a standby root. */
-  readonly standby?: StandbyGrant | undefined
+  readonly standby?: StandbyRootCredentials | undefined
 }
 
 /**
@@ -45,7 +45,7 @@ export async function joinMesh(
 ): Promise<JoinResult> {
   const { token, identity, signal } = options
   const joiner = new Joiner(deps.clock, options)
-  await using host = await openHost(deps, {
+  await using host = await openLibp2pHost(deps, {
     privateKeySeed: identity.seed,
     listen: [],
     greeter: joiner,

@@ -6,24 +6,24 @@ import { randomId } from '../../../base/random.ts'
 import { decodeJoinToken, type JoinToken } from '../../../wire/trust/join-token.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import type { Config } from '../../config/config.ts'
-import type { NodeSystem } from '../node-system.ts'
+import type { ProcessServices } from '../node-system.ts'
 import {
-  dropNextIdentity,
+  dropReplacementIdentity,
   identityDirectory,
   openIdentity,
-  openNextIdentity,
-  useNextIdentity,
+  openReplacementIdentity,
+  activateReplacementIdentity,
   writeIdentity,
   type Identity,
 } from '../../process/identity.ts'
 import { openNodeDirectory } from '../../process/node-directory.ts'
 import { packageVersion } from '../../process/version.ts'
-import { markerFile, readMarker } from '../../roots/etcd-marker.ts'
+import { etcdEnrollmentWriter, readEtcdEnrollment } from '../../roots/etcd-marker.ts'
 import { readAuthority } from '../../trust/authority-key.ts'
 import {
   readMembership,
   writeMembership,
-  writeNextMembership,
+  writePendingMembership,
 } from '../../trust/membership-file.ts'
 import { checkNoOtherMembers } from '../../trust/own-mesh.ts'
 import { joinMesh, type JoinResult } from './join-mesh.ts'
@@ -32,7 +32,7 @@ import { joinMesh, type JoinResult } from './join-mesh.ts'
 export async function joinNode(
   text: string,
   config: Config,
-  system: NodeSystem,
+  system: ProcessServices,
   { hasNewKey, isForced }: { readonly hasNewKey: boolean; readonly isForced: boolean },
 ): Promise<JoinResult> {
   const token = decodeJoinToken(text)
@@ -44,13 +44,13 @@ export async function joinNode(
   })
   const identity = identityDirectory(directory.path)
   const own = await openIdentity(system, { directory: config.data })
-  if (readMarker(config.data) !== undefined)
+  if (readEtcdEnrollment(config.data) !== undefined)
     throw new MeshError('MESH0604', 'this data directory is that of a root which uses etcd', {
       where: config.data,
       hints: ['join with an empty one: --data DIR'],
     })
   if (!isForced) await checkFree(config.data, own, token)
-  const key = hasNewKey ? await openNextIdentity(system, { directory: config.data }) : own
+  const key = hasNewKey ? await openReplacementIdentity(system, { directory: config.data }) : own
   const log = await system.createLogger({ ...config.log, level: 'error' })
   const joined = await joinMesh(
     { clock: system.clock, log },
@@ -63,7 +63,7 @@ export async function joinNode(
     },
   ).catch(async (error: unknown) => {
     // Drop the new key only if it is revoked. A retry after a lost response needs the same key to reuse the token.
-    if (hasCode(error, 'MESH0113')) await dropNextIdentity(config.data)
+    if (hasCode(error, 'MESH0113')) await dropReplacementIdentity(config.data)
     throw error
   })
   if (joined.standby !== undefined) {
@@ -74,7 +74,7 @@ export async function joinNode(
         hints: ['make another token, and join with an empty directory: --data DIR'],
       })
     await writeIdentity(config.data, seed)
-    await markerFile(config.data).write({
+    await etcdEnrollmentWriter(config.data).write({
       v: 1,
       ...place,
       instance: randomId(system.random, 'i'),
@@ -83,8 +83,8 @@ export async function joinNode(
       name: config.name,
     })
   } else if (hasNewKey) {
-    await writeNextMembership(identity, joined.membership)
-    await useNextIdentity(config.data, system.clock.wallMs())
+    await writePendingMembership(identity, joined.membership)
+    await activateReplacementIdentity(config.data, system.clock.wallMs())
     // Reading the membership moves the new file into place.
     await readMembership(identity)
   } else await writeMembership(identity, joined.membership)

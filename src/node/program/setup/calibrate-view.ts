@@ -2,31 +2,31 @@
 import { formatSize } from '../../../base/units.ts'
 import { JOB_KINDS, type JobKindName } from './job-kinds.ts'
 import type { Machine, MachineMeasurements } from './machine.ts'
-import { isForJobs, type Proposal } from './proposals/proposal.ts'
+import { isDerivationAdvice, type ProposedSetting } from './proposals/proposal.ts'
 import { formatSpeedup } from './proposals/propose-worker.ts'
-import type { Findings } from './measure/take-measurements.ts'
+import type { MeasuredMachine } from './measure/take-measurements.ts'
 import { wrap } from './wrap.ts'
 
 const LABEL_COLUMNS = 12
 
 export function calibrationText(
-  findings: Findings,
-  proposals: readonly Proposal[],
+  findings: MeasuredMachine,
+  proposals: readonly ProposedSetting[],
   jobs: JobKindName,
 ): string {
   return `${[
     'This machine',
-    ...machineLines(findings),
+    ...machineSummaryLines(findings),
     '',
     'Proposed for its configuration',
-    ...proposals.filter((proposal) => !isForJobs(proposal)).flatMap(proposalLines),
+    ...proposals.filter((proposal) => !isDerivationAdvice(proposal)).flatMap(proposalLines),
     ...needsLines(proposals, jobs),
     '',
     'Write it with: mesh-node init',
   ].join('\n')}\n`
 }
 
-export function machineLines({ machine, measured }: Findings): string[] {
+export function machineSummaryLines({ machine, measured }: MeasuredMachine): string[] {
   return [
     ...line('CPUs', processorText(machine, measured)),
     ...line('memory', `${formatSize(machine.memoryBytes)}${bracket(machine.memoryLimit)}`),
@@ -79,12 +79,12 @@ function startText({ walls }: Machine, { starts }: MachineMeasurements): string 
   return [...texts, ...why].join('; ')
 }
 
-function proposalLines({ setting, value, reason }: Proposal): string[] {
+function proposalLines({ setting, value, reason }: ProposedSetting): string[] {
   return [`  ${setting} = ${JSON.stringify(value)}`, ...wrap(reason, '      ')]
 }
 
-function needsLines(proposals: readonly Proposal[], jobs: JobKindName): string[] {
-  const needs = proposals.filter(isForJobs)
+function needsLines(proposals: readonly ProposedSetting[], jobs: JobKindName): string[] {
+  const needs = proposals.filter(isDerivationAdvice)
   if (needs.length === 0) return []
   const others = Object.keys(JOB_KINDS).filter((name) => name !== jobs)
   return [

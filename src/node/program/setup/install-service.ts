@@ -12,7 +12,7 @@ import { resolveConfig } from '../../config/resolve-config.ts'
 import { SETTINGS } from '../../config/setting-table.ts'
 import { serviceUnit, type ServiceUnit } from './service-unit.ts'
 import type { SetupArgs } from './setup-flags.ts'
-import type { SetupSystem } from './setup-system.ts'
+import type { SetupProcessServices } from './setup-system.ts'
 
 /** Path of this package's `bin/mesh-node`; the relative path works from both src/ and dist/. */
 const PROGRAM = join(import.meta.dirname, '../../../../bin/mesh-node')
@@ -21,8 +21,8 @@ const JOURNAL_MS = 10_000
 /** Matches the trailing comment on one of a unit's setup commands. */
 const REMARK = / #.*/
 
-interface ServiceSystem extends Pick<SetupSystem, 'env' | 'err' | 'clock'> {
-  readonly io: Pick<SetupSystem['io'], 'isRoot' | 'home'>
+interface ServiceSystem extends Pick<SetupProcessServices, 'env' | 'err' | 'clock'> {
+  readonly io: Pick<SetupProcessServices['io'], 'isRoot' | 'home'>
 }
 
 interface UnitOptions {
@@ -37,7 +37,7 @@ const PATHS = ['DIR', 'FILE', 'PATH']
 /** Converts flags to unit options, making paths absolute. Throws MESH0604 if a flag contains a password. */
 export function unitOptionsOf(
   { flags }: CommandLine,
-  { cwd, home }: Pick<SetupSystem['io'], 'cwd' | 'home'>,
+  { cwd, home }: Pick<SetupProcessServices['io'], 'cwd' | 'home'>,
 ): Required<UnitOptions> {
   const absolute = (path: string): string => resolve(cwd, expandHome(path, home))
   const config = flags.get('config')?.at(-1)
@@ -69,7 +69,7 @@ function refuseLogins(flags: CommandLine['flags']): void {
   )
 }
 
-export function unitFor(
+export function systemdUnitFor(
   { io, env }: Pick<ServiceSystem, 'io' | 'env'>,
   options: UnitOptions,
 ): ServiceUnit {
@@ -80,7 +80,7 @@ export function unitFor(
 
 export async function installService(
   { line, switches }: Pick<SetupArgs, 'line' | 'switches'>,
-  system: SetupSystem,
+  system: SetupProcessServices,
 ): Promise<number> {
   const { io } = system
   const flags = new Map([...line.flags].filter(([name]) => name !== 'config'))
@@ -92,7 +92,7 @@ export async function installService(
     const isAsBefore = options.config === undefined && options.flags?.length === 0
     return await startService(system, options, { isAsBefore })
   }
-  const unit = unitFor(system, options)
+  const unit = systemdUnitFor(system, options)
   system.out(unit.text)
   system.err(
     [`# ${unit.path}`, ...unit.commands.map((command) => `# then: ${command}`), ''].join('\n'),
@@ -118,7 +118,7 @@ export async function startService(
 ): Promise<number> {
   const { env, io, err } = system
   const file = env['MESH_FILE']
-  const unit = unitFor(system, options)
+  const unit = systemdUnitFor(system, options)
   const run = (line: string): Promise<void> => runLine(line, env)
   const [reload = '', ...others] = unit.commands
   // Check that systemd is running before writing anything.

@@ -69,7 +69,7 @@ export type MeshChoice =
   | { readonly kind: 'member'; readonly roles: readonly Role[] }
 
 /** The user's choices so far, on which the remaining proposals depend. */
-export interface Answers {
+export interface WizardAnswers {
   readonly place: MeshChoice
   readonly jobs: JobKindName
   readonly roles?: readonly Role[]

@@ -1,17 +1,17 @@
 /** Runs the measurements with progress output: one updating line on a terminal, otherwise a line per step. */
-import type { SetupSystem } from './setup-system.ts'
-import { takeMeasurements, type Findings } from './measure/take-measurements.ts'
+import type { SetupProcessServices } from './setup-system.ts'
+import { takeMeasurements, type MeasuredMachine } from './measure/take-measurements.ts'
 
 const CLEAR_LINE = '\r\u001b[K'
 
-export async function measure(
-  { clock, io, err }: Pick<SetupSystem, 'clock' | 'io' | 'err'>,
+export async function measureWithProgress(
+  { clock, io, err }: Pick<SetupProcessServices, 'clock' | 'io' | 'err'>,
   options: {
     readonly directory: string
     readonly machineRoot: string
     readonly signal: AbortSignal
   },
-): Promise<Findings> {
+): Promise<MeasuredMachine> {
   const [before, after] = io.isTty ? [CLEAR_LINE, ''] : ['', '\n']
   try {
     return await takeMeasurements(

@@ -1,7 +1,7 @@
-/** The subset of `NodeSystem` that the setup commands use. */
-import type { NodeSystem } from '../node-system.ts'
+/** The subset of `ProcessServices` that the setup commands use. */
+import type { ProcessServices } from '../node-system.ts'
 
-export type SetupSystem = Pick<
-  NodeSystem,
+export type SetupProcessServices = Pick<
+  ProcessServices,
   'env' | 'io' | 'clock' | 'out' | 'columns' | 'err' | 'onSignal' | 'openTerminal'
 >

@@ -4,20 +4,20 @@ import { EXIT } from '../../../base/errors.ts'
 import { calibrate } from './calibrate.ts'
 import { init } from './init/init.ts'
 import { installService } from './install-service.ts'
-import { foldText } from '../../../base/fold.ts'
+import { wordWrapText } from '../../../base/fold.ts'
 import { parseSetupArgs, type SetupCommand, type SetupArgs } from './setup-flags.ts'
 import { setupHelp } from './setup-help.ts'
-import type { SetupSystem } from './setup-system.ts'
+import type { SetupProcessServices } from './setup-system.ts'
 
 /** Runs a setup subcommand and returns the exit code. `argv[0]` is the subcommand's name. */
 export async function runSetup(
   command: SetupCommand,
   argv: readonly string[],
-  system: SetupSystem,
+  system: SetupProcessServices,
 ): Promise<number> {
   const setup = parseSetupArgs(command, argv)
   if (setup.line.flags.has('help')) {
-    system.out(foldText(setupHelp(command), system.columns))
+    system.out(wordWrapText(setupHelp(command), system.columns))
     return EXIT.ok
   }
   const ending = new AbortController()
@@ -35,7 +35,11 @@ export async function runSetup(
   }
 }
 
-async function run(setup: SetupArgs, system: SetupSystem, signal: AbortSignal): Promise<number> {
+async function run(
+  setup: SetupArgs,
+  system: SetupProcessServices,
+  signal: AbortSignal,
+): Promise<number> {
   switch (setup.command) {
     case 'calibrate':
       return calibrate(setup, system, signal)

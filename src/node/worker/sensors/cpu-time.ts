@@ -1,5 +1,5 @@
 /** Measures CPU usage by other processes: total busy time minus this node's own. */
-import type { MachineReading } from '../../config/reading.ts'
+import type { MachineLoadSample } from '../../config/reading.ts'
 import type { MachineFiles } from './machine-files.ts'
 import { TICKS_PER_SECOND } from '../../../proc/process-stat.ts'
 
@@ -7,11 +7,13 @@ import { TICKS_PER_SECOND } from '../../../proc/process-stat.ts'
 const APART_MS_MIN = 500
 
 /** Cumulative CPU ticks of this node's process trees, by root PID. */
-export type OwnTicks = ReadonlyMap<number, number>
+export type MeshCpuTicksByPid = ReadonlyMap<number, number>
 
-export class ForeignCpu {
+export class NonMeshCpuMeter {
   readonly #files: MachineFiles
-  #before: { readonly busy: number; readonly own: OwnTicks; readonly atMs: number } | undefined
+  #before:
+    | { readonly busy: number; readonly own: MeshCpuTicksByPid; readonly atMs: number }
+    | undefined
   #cpus: number | 'soon' = 'soon'
 
   constructor(files: MachineFiles) {
@@ -19,10 +21,10 @@ export class ForeignCpu {
   }
 
   read(
-    own: OwnTicks,
+    own: MeshCpuTicksByPid,
     nowMs: number,
     missing: string[],
-  ): Pick<MachineReading, 'cpus' | 'foreignCpus'> {
+  ): Pick<MachineLoadSample, 'cpus' | 'foreignCpus'> {
     const text = this.#files.read('proc/stat')
     const busy = busyTicksOf(text)
     if (text === undefined || busy === undefined) {
@@ -42,7 +44,7 @@ export class ForeignCpu {
 }
 
 /** Sums the ticks used by the process trees that appear in both readings. */
-function usedSince(before: OwnTicks, now: OwnTicks): number {
+function usedSince(before: MeshCpuTicksByPid, now: MeshCpuTicksByPid): number {
   let ticks = 0
   for (const [pid, used] of now) ticks += Math.max(0, used - (before.get(pid) ?? used))
   return ticks

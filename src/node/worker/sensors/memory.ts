@@ -27,7 +27,7 @@ export function memoryForBuilds(
  * Returns the fraction of the last ten seconds in which all tasks stalled on memory. CPU and I/O pressure are ignored,
  * since builds cause those themselves.
  */
-export function memoryStall(files: MachineFiles, missing: string[]): number | undefined {
+export function readMemoryPressure(files: MachineFiles, missing: string[]): number | undefined {
   const text = files.read('proc/pressure/memory')
   const percent = /^full avg10=(\d+(?:\.\d+)?)/m.exec(text ?? '')?.[1]
   if (percent === undefined) {

@@ -10,7 +10,7 @@ import { statsOfTree } from '../../../proc/process-tree.ts'
 /** Maximum number of processes inspected; the rest count as load from other programs. */
 const PROCESSES_MAX = 4096
 
-export interface Usage {
+export interface ProcessTreeUsage {
   /** CPU time of all processes, including exited children. */
   readonly cpuTicks: number
   /** Resident memory of all processes except the root of the tree. */
@@ -18,7 +18,7 @@ export interface Usage {
 }
 
 /** Returns the usage of `pid` and its descendants. Costs a few reads per process. */
-export function processTreeUsage(pid: number, proc = '/proc'): Usage {
+export function processTreeUsage(pid: number, proc = '/proc'): ProcessTreeUsage {
   let cpuTicks = 0
   let residentPages = 0
   for (const stat of statsOfTree(pid, PROCESSES_MAX, proc)) {

@@ -18,15 +18,15 @@ interface Sight {
   readonly idleMs: number | undefined
 }
 
-export interface PresenceDeps {
+export interface UserPresenceDeps {
   readonly files: MachineFiles
   /** Queries logind. Absent in a container, where the host's logind is unreachable. */
   readonly ask?: LogindQuery | undefined
 }
 
 /** Returns the most recently active user. Appends unavailable data sources to `missing`. */
-export async function readPresence(
-  { files, ask }: PresenceDeps,
+export async function readUserPresence(
+  { files, ask }: UserPresenceDeps,
   nowWallMs: number,
   missing: string[],
 ): Promise<UserPresence> {

@@ -1,17 +1,17 @@
 /** Combines all sensors into one reading for the worker policy. */
 import type { Clock } from '../../../base/clock.ts'
 import type { PolicyName } from '../../config/policy.ts'
-import { EMPTY_READING, type MachineReading } from '../../config/reading.ts'
+import { EMPTY_LOAD_SAMPLE, type MachineLoadSample } from '../../config/reading.ts'
 import { isOnBattery } from './battery.ts'
-import { ForeignCpu } from './cpu-time.ts'
+import { NonMeshCpuMeter } from './cpu-time.ts'
 import { MachineFiles } from './machine-files.ts'
-import { memoryForBuilds, memoryStall } from './memory.ts'
+import { memoryForBuilds, readMemoryPressure } from './memory.ts'
 import { pageBytes, processTreeUsage } from './own-processes.ts'
-import { readPresence } from './presence.ts'
+import { readUserPresence } from './presence.ts'
 import { queryLogind, type LogindQuery } from './sessions.ts'
 
 /** Reads the sensors that the policy needs. A missing sensor is not an error. */
-export type ReadSensors = (policy: PolicyName) => Promise<MachineReading>
+export type ReadSensors = (policy: PolicyName) => Promise<MachineLoadSample>
 
 export interface SensorOptions {
   /** Path that contains the host's /proc, /sys, /run and /dev; `/` except in a container. */
@@ -30,16 +30,16 @@ export function openSensors(
   { root, ask }: SensorOptions,
 ): ReadSensors {
   const files = new MachineFiles(root)
-  const foreign = new ForeignCpu(files)
+  const foreign = new NonMeshCpuMeter(files)
   const bytesPerPage = pageBytes(process.memoryUsage.rss())
   const askOwn = ask ?? (root === '/' ? queryLogind : undefined)
   return async (policy) => {
-    if (policy === 'dedicated' || policy === 'disabled') return EMPTY_READING
+    if (policy === 'dedicated' || policy === 'disabled') return EMPTY_LOAD_SAMPLE
     const missing: string[] = []
     const presence =
       policy === 'when-idle'
-        ? await readPresence({ files, ask: askOwn }, clock.wallMs(), missing)
-        : EMPTY_READING.presence
+        ? await readUserPresence({ files, ask: askOwn }, clock.wallMs(), missing)
+        : EMPTY_LOAD_SAMPLE.presence
     // Read our own usage from /proc, not from the machine root.
     const own = processTreeUsage(process.pid)
     const ticks = new Map([[process.pid, own.cpuTicks]])
@@ -47,7 +47,7 @@ export function openSensors(
     return {
       presence,
       ...foreign.read(ticks, clock.nowMs(), missing),
-      memoryStall: memoryStall(files, missing),
+      memoryStall: readMemoryPressure(files, missing),
       memoryBytes: memoryForBuilds(files, own.residentPages * bytesPerPage, missing),
       isOnBattery: isOnBattery(files),
       missing,

@@ -5,7 +5,7 @@
 import { execFile } from 'node:child_process'
 import type { MachineFiles } from './machine-files.ts'
 
-export interface Session {
+export interface LoginSession {
   readonly id: string
   readonly user: string
   /** The session's terminal, such as `tty2` or `pts/0`; empty if it has none. */
@@ -25,10 +25,10 @@ const ANSWER_BYTES_MAX = 64 * 1024
 export const isSessionFile = (name: string): boolean => /^[A-Za-z0-9]{1,32}$/.test(name)
 
 /** Returns the user sessions, or undefined if there is no logind. */
-export function readSessions(files: MachineFiles): Session[] | undefined {
+export function readSessions(files: MachineFiles): LoginSession[] | undefined {
   const ids = files.list('run/systemd/sessions')
   if (ids === undefined) return undefined
-  const sessions: Session[] = []
+  const sessions: LoginSession[] = []
   for (const id of ids.filter(isSessionFile)) {
     const text = files.read(`run/systemd/sessions/${id}`)
     if (text === undefined) continue
@@ -79,7 +79,7 @@ export const queryLogind: LogindQuery = (args) =>
 
 /** Returns each session's idle time in ms, 0 if it is active. Omits sessions without an idle hint. */
 export async function sessionIdleTimes(
-  sessions: readonly Session[],
+  sessions: readonly LoginSession[],
   ask: LogindQuery,
   nowWallMs: number,
 ): Promise<Map<string, number>> {

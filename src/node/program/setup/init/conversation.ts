@@ -1,15 +1,15 @@
 /** The interactive part of `mesh-node init`: asks the questions, previews the file and asks for confirmation. */
 import type { ConfigIo } from '../../../config/config-io.ts'
-import { machineLines } from '../calibrate-view.ts'
+import { machineSummaryLines } from '../calibrate-view.ts'
 import { inspectDisk } from '../measure/inspect-machine.ts'
 import type { Terminal } from '../terminal.ts'
 import type { ConfigTarget } from './config-target.ts'
-import type { Draft } from './draft.ts'
-import { interview } from './interview.ts'
+import type { ConfigDraft } from './draft.ts'
+import { askWizardQuestions } from './interview.ts'
 import { indented } from './settings-toml.ts'
 
 export type WizardOutcome =
-  | { readonly kind: 'write'; readonly draft: Draft; readonly isWithUnit: boolean }
+  | { readonly kind: 'write'; readonly draft: ConfigDraft; readonly isWithUnit: boolean }
   | { readonly kind: 'declined' }
   /** Interrupted by ^C, ^D or a signal. */
   | { readonly kind: 'ended' }
@@ -19,17 +19,17 @@ type Confirmation = (typeof CONFIRMATIONS)[number]
 
 export async function runWizard(
   { terminal, io }: { readonly terminal: Terminal; readonly io: ConfigIo },
-  first: Draft,
+  first: ConfigDraft,
   options: {
     readonly place: ConfigTarget
     readonly isKindSet: boolean
     /** Renders the draft as TOML. Throws if the daemon would reject it. */
-    readonly tomlOf: (draft: Draft) => string
+    readonly tomlOf: (draft: ConfigDraft) => string
   },
 ): Promise<WizardOutcome> {
-  terminal.show(`${['This machine', ...machineLines(first.findings)].join('\n')}\n`)
+  terminal.show(`${['This machine', ...machineSummaryLines(first.findings)].join('\n')}\n`)
   terminal.show('\nReturn takes what is in brackets; ^C ends, with nothing written.\n')
-  const draft = await interview(
+  const draft = await askWizardQuestions(
     { terminal, io, lookAtDisk: (directory) => inspectDisk(directory, io) },
     first,
     {

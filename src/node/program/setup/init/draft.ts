@@ -7,16 +7,20 @@ import { parseSize } from '../../../../base/units.ts'
 import { Role } from '../../../../wire/trust/roles.ts'
 import type { CommandLine } from '../../../config/command-line.ts'
 import type { ConfigIo, Env } from '../../../config/config-io.ts'
-import { resolveConfig, type Resolution } from '../../../config/resolve-config.ts'
+import { resolveConfig, type ResolvedConfig } from '../../../config/resolve-config.ts'
 import { isLoopback, parseListenAddress } from '../../../config/config-values.ts'
 import type { JobKindName } from '../job-kinds.ts'
-import type { Answers, MeshChoice } from '../machine.ts'
-import { isForJobs, type Proposal, type SettingValue } from '../proposals/proposal.ts'
-import { propose } from '../proposals/propose.ts'
-import type { Findings } from '../measure/take-measurements.ts'
+import type { WizardAnswers, MeshChoice } from '../machine.ts'
+import {
+  isDerivationAdvice,
+  type ProposedSetting,
+  type SettingValue,
+} from '../proposals/proposal.ts'
+import { proposeSettings } from '../proposals/propose.ts'
+import type { MeasuredMachine } from '../measure/take-measurements.ts'
 
-export interface Draft {
-  readonly findings: Findings
+export interface ConfigDraft {
+  readonly findings: MeasuredMachine
   readonly jobs: JobKindName
   /** The mesh to take part in. If undefined, it is inferred from the explicit settings. */
   readonly place: MeshChoice | undefined
@@ -31,10 +35,10 @@ export interface ExplicitSetting {
 
 /** Returns the draft with the settings in `more` added or overridden. */
 export function withExplicitSettings(
-  draft: Draft,
+  draft: ConfigDraft,
   how: string,
   more: Readonly<Record<string, SettingValue>>,
-): Draft {
+): ConfigDraft {
   const said = new Map(draft.said)
   for (const [setting, value] of Object.entries(more)) said.set(setting, { value, how })
   return { ...draft, said }
@@ -72,7 +76,7 @@ export function explicitSettingsOf(
   )
 }
 
-export function meshChoiceOf({ place, said }: Draft): MeshChoice {
+export function meshChoiceOf({ place, said }: ConfigDraft): MeshChoice {
   const parents = textsOf(said, 'node.parents')
   if (parents.length > 0) return { kind: 'join', parents }
   if (place !== undefined) return place
@@ -83,16 +87,16 @@ export function meshChoiceOf({ place, said }: Draft): MeshChoice {
   return isOpen ? { kind: 'new' } : { kind: 'alone' }
 }
 
-function textsOf(said: Draft['said'], setting: string): string[] {
+function textsOf(said: ConfigDraft['said'], setting: string): string[] {
   return [said.get(setting)?.value ?? []].flat().map(String)
 }
 
 /** Returns all proposals, including those that explicit settings override. */
-export function proposalsOf(draft: Draft): Proposal[] {
-  return propose(draft.findings.machine, draft.findings.measured, answersOf(draft))
+export function proposedSettingsOf(draft: ConfigDraft): ProposedSetting[] {
+  return proposeSettings(draft.findings.machine, draft.findings.measured, answersOf(draft))
 }
 
-function answersOf(draft: Draft): Answers {
+function answersOf(draft: ConfigDraft): WizardAnswers {
   const { said, jobs } = draft
   const roles = z.array(Role).safeParse(said.get('node.roles')?.value)
   const policy = said.get('worker.policy')?.value
@@ -109,23 +113,23 @@ function answersOf(draft: Draft): Answers {
 }
 
 /** Returns the values to write: the explicit settings, and proposals for the rest. */
-export function choicesOf(draft: Draft): Proposal[] {
-  const proposals = proposalsOf(draft).filter(
-    (proposal) => !isForJobs(proposal) && !draft.said.has(proposal.setting),
+export function settingsToWrite(draft: ConfigDraft): ProposedSetting[] {
+  const proposals = proposedSettingsOf(draft).filter(
+    (proposal) => !isDerivationAdvice(proposal) && !draft.said.has(proposal.setting),
   )
   const said = [...draft.said].map(([setting, { value, how }]) => ({ setting, value, reason: how }))
   return [...said, ...proposals]
 }
 
-export function isWorker(draft: Draft): boolean {
+export function isWorker(draft: ConfigDraft): boolean {
   const roles =
     draft.said.get('node.roles')?.value ??
-    proposalsOf(draft).find(({ setting }) => setting === 'node.roles')?.value
+    proposedSettingsOf(draft).find(({ setting }) => setting === 'node.roles')?.value
   return [roles ?? []].flat().includes('worker')
 }
 
 /** Resolves `toml` as the configuration file at `path`, ignoring flags and environment. */
-export function resolveConfigText(toml: string, path: string, io: ConfigIo): Resolution {
+export function resolveConfigText(toml: string, path: string, io: ConfigIo): ResolvedConfig {
   return resolveConfig(
     { words: [], flags: new Map([['config', [path]]]) },
     {},

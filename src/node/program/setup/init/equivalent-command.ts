@@ -1,7 +1,7 @@
 /** Builds the non-interactive `mesh-node init` command that writes the same file. */
 import { quoteIfNeeded } from '../../../../base/quote.ts'
-import type { Draft } from './draft.ts'
-import { choicesOf } from './draft.ts'
+import type { ConfigDraft } from './draft.ts'
+import { settingsToWrite } from './draft.ts'
 import type { SettingValue } from '../proposals/proposal.ts'
 
 const COLUMNS = 79
@@ -11,13 +11,13 @@ const COLUMNS = 79
  * will be proposed again.
  */
 export function equivalentCommand(
-  draft: Draft,
+  draft: ConfigDraft,
   options: { readonly flagOf: ReadonlyMap<string, string>; readonly config: string | undefined },
 ): string {
   const words = ['mesh-node init --yes']
   if (options.config !== undefined) words.push(`--config ${quoteIfNeeded(options.config)}`)
   words.push(`--for ${draft.jobs}`)
-  for (const { setting, value } of choicesOf(draft)) {
+  for (const { setting, value } of settingsToWrite(draft)) {
     const flag = options.flagOf.get(setting)
     const text = flagText(value)
     if (flag !== undefined && text !== undefined)

@@ -8,10 +8,10 @@ import { resolveConfig } from '../../../config/resolve-config.ts'
 import { verifyCertificateSignature } from '../../../../wire/trust/certificate.ts'
 import { identityDirectory } from '../../../process/identity.ts'
 import { readMembership } from '../../../trust/membership-file.ts'
-import { unitFor } from '../install-service.ts'
-import { measure } from '../progress.ts'
+import { systemdUnitFor } from '../install-service.ts'
+import { measureWithProgress } from '../progress.ts'
 import type { SetupArgs } from '../setup-flags.ts'
-import type { SetupSystem } from '../setup-system.ts'
+import type { SetupProcessServices } from '../setup-system.ts'
 import {
   findConfigTarget,
   configExistsError,
@@ -20,12 +20,12 @@ import {
 } from './config-target.ts'
 import { runWizard } from './conversation.ts'
 import {
-  choicesOf,
+  settingsToWrite,
   meshChoiceOf,
-  proposalsOf,
+  proposedSettingsOf,
   resolveConfigText,
   explicitSettingsOf,
-  type Draft,
+  type ConfigDraft,
 } from './draft.ts'
 import { equivalentCommand } from './equivalent-command.ts'
 import { nextSteps } from './next-steps.ts'
@@ -40,14 +40,14 @@ const INTERRUPTED = 128 + constants.signals.SIGINT
 
 interface Stage {
   readonly setup: SetupArgs
-  readonly system: SetupSystem
+  readonly system: SetupProcessServices
   readonly place: ConfigTarget
 }
 
 /** Runs the command and returns its exit code. Rejects if `signal` aborts. */
 export async function init(
   setup: SetupArgs,
-  system: SetupSystem,
+  system: SetupProcessServices,
   signal: AbortSignal,
 ): Promise<number> {
   const { line, switches } = setup
@@ -60,12 +60,12 @@ export async function init(
   if (!switches.has('yes') && !isAtTerminal(system)) throw noTerminal()
   const data = dataOf(said, system)
   const membership = await readMembership(identityDirectory(data))
-  const findings = await measure(system, {
+  const findings = await measureWithProgress(system, {
     directory: data,
     machineRoot: String(said.get('worker.machine-root')?.value ?? '/'),
     signal,
   })
-  const draft: Draft = {
+  const draft: ConfigDraft = {
     findings,
     jobs: setup.jobs ?? 'mixed',
     place: membership && {
@@ -79,7 +79,7 @@ export async function init(
 }
 
 /** Checks for a terminal without keeping it open, since an open terminal stops ^C from raising SIGINT. */
-function isAtTerminal({ openTerminal }: SetupSystem): boolean {
+function isAtTerminal({ openTerminal }: SetupProcessServices): boolean {
   using terminal = openTerminal?.()
   return terminal !== undefined
 }
@@ -94,7 +94,7 @@ const noTerminal = (): MeshError =>
   })
 
 /** Returns the explicitly set data directory, or else the default. */
-function dataOf(said: Draft['said'], { env, io }: SetupSystem): string {
+function dataOf(said: ConfigDraft['said'], { env, io }: SetupProcessServices): string {
   const told = said.get('node.data')?.value
   if (typeof told === 'string') return told
   const others = Object.entries(env).filter(([name]) => !name.startsWith('MESH_'))
@@ -106,7 +106,7 @@ function dataOf(said: Draft['said'], { env, io }: SetupSystem): string {
   return config.data
 }
 
-async function ask(first: Draft, stage: Stage, signal: AbortSignal): Promise<number> {
+async function ask(first: ConfigDraft, stage: Stage, signal: AbortSignal): Promise<number> {
   const { setup, system, place } = stage
   const decision = await talk(first, stage, signal)
   signal.throwIfAborted()
@@ -125,7 +125,7 @@ async function ask(first: Draft, stage: Stage, signal: AbortSignal): Promise<num
   }
 }
 
-async function talk(first: Draft, { setup, system, place }: Stage, signal: AbortSignal) {
+async function talk(first: ConfigDraft, { setup, system, place }: Stage, signal: AbortSignal) {
   using terminal = system.openTerminal?.()
   if (terminal === undefined) throw noTerminal()
   signal.addEventListener('abort', () => terminal.interrupt(), { once: true })
@@ -137,15 +137,15 @@ async function talk(first: Draft, { setup, system, place }: Stage, signal: Abort
 }
 
 /** Renders the draft as TOML. Throws if the daemon would reject it. */
-function tomlOf(draft: Draft, { path }: ConfigTarget, { io }: SetupSystem): string {
-  const toml = settingsToml(choicesOf(draft), TITLE)
+function tomlOf(draft: ConfigDraft, { path }: ConfigTarget, { io }: SetupProcessServices): string {
+  const toml = settingsToml(settingsToWrite(draft), TITLE)
   const [problem] = resolveConfigText(toml, path, io).problems
   if (problem !== undefined) throw problem
   return toml
 }
 
 async function write(
-  draft: Draft,
+  draft: ConfigDraft,
   { setup, system, place }: Stage,
   { isReplacing, isWithUnit }: { readonly isReplacing: boolean; readonly isWithUnit: boolean },
 ): Promise<number> {
@@ -160,13 +160,13 @@ async function write(
     path,
     toml,
     command: equivalentCommand(draft, { flagOf, config }),
-    proposals: proposalsOf(draft),
+    proposals: proposedSettingsOf(draft),
     next: nextSteps(meshChoiceOf(draft), {
       config,
       data: typeof data === 'string' ? data : undefined,
       isWithUnit,
     }),
-    unit: isWithUnit ? unitFor(system, { config }) : undefined,
+    unit: isWithUnit ? systemdUnitFor(system, { config }) : undefined,
   }
   system.out(
     setup.switches.has('json')

@@ -1,6 +1,6 @@
 /** Asks the wizard's questions in turn. An invalid answer is explained and asked again; Enter accepts the proposal. */
 import type { ConfigIo } from '../../../config/config-io.ts'
-import { choicesOf, resolveConfigText, type Draft } from './draft.ts'
+import { settingsToWrite, resolveConfigText, type ConfigDraft } from './draft.ts'
 import type { Disk } from '../machine.ts'
 import { questions, type WizardDirectories, type Question } from './questions.ts'
 import { settingsToml } from './settings-toml.ts'
@@ -14,11 +14,11 @@ interface InterviewDeps {
 }
 
 /** Returns the completed draft, or undefined if the user cancelled. */
-export async function interview(
+export async function askWizardQuestions(
   deps: InterviewDeps,
-  first: Draft,
+  first: ConfigDraft,
   options: { readonly places: WizardDirectories; readonly isKindSet: boolean },
-): Promise<Draft | undefined> {
+): Promise<ConfigDraft | undefined> {
   const all = questions(options)
   let draft = first
   let number = 0
@@ -36,9 +36,9 @@ export async function interview(
 
 async function answered(
   { terminal, io }: InterviewDeps,
-  draft: Draft,
+  draft: ConfigDraft,
   question: Question,
-): Promise<Draft | undefined> {
+): Promise<ConfigDraft | undefined> {
   for (;;) {
     const answer = await terminal.ask(`  [${question.proposed}] `)
     if (answer === undefined) return undefined
@@ -51,14 +51,14 @@ async function answered(
 }
 
 /** Validates the draft and returns the first error message, if any. */
-function problemOf(draft: Draft, io: ConfigIo): string | undefined {
-  const { problems } = resolveConfigText(settingsToml(choicesOf(draft), ''), '/mesh.toml', io)
+function problemOf(draft: ConfigDraft, io: ConfigIo): string | undefined {
+  const { problems } = resolveConfigText(settingsToml(settingsToWrite(draft), ''), '/mesh.toml', io)
   // Strip the setting name and the file excerpt, since the user has not seen a file yet.
   return problems[0]?.message.split('\n')[0]?.replace(/^[a-z0-9.-]+: /, '')
 }
 
 /** Refreshes the draft's disk information if the data directory has changed. */
-async function withDisk({ lookAtDisk }: InterviewDeps, draft: Draft): Promise<Draft> {
+async function withDisk({ lookAtDisk }: InterviewDeps, draft: ConfigDraft): Promise<ConfigDraft> {
   const data = draft.said.get('node.data')?.value
   const { machine } = draft.findings
   if (typeof data !== 'string' || data === machine.disk.directory) return draft

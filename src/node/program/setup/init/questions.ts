@@ -5,13 +5,13 @@
 import { isAbsolute, join, resolve } from 'node:path'
 import { parseSize } from '../../../../base/units.ts'
 import { ROLES } from '../../../../wire/trust/roles.ts'
-import { isWorker, proposalsOf, withExplicitSettings, type Draft } from './draft.ts'
+import { isWorker, proposedSettingsOf, withExplicitSettings, type ConfigDraft } from './draft.ts'
 import { isJobKind, JOB_KIND_NAMES, JOB_KINDS } from '../job-kinds.ts'
-import { POLICIES } from '../../../config/policy.ts'
+import { WORKER_POLICIES } from '../../../config/policy.ts'
 import type { SettingValue } from '../proposals/proposal.ts'
 
 /** The updated draft, or the reason why the answer is invalid. */
-type Taken = Draft | { readonly problem: string }
+type Taken = ConfigDraft | { readonly problem: string }
 
 export interface Question {
   readonly title: string
@@ -23,7 +23,7 @@ export interface Question {
 }
 
 /** Builds a question, or returns undefined to skip it. The question's `take` receives a trimmed, non-empty answer. */
-type MakeQuestion = (draft: Draft, places: WizardDirectories) => Question | undefined
+type MakeQuestion = (draft: ConfigDraft, places: WizardDirectories) => Question | undefined
 
 export interface WizardDirectories {
   readonly cwd: string
@@ -119,9 +119,9 @@ const askBuilds: MakeQuestion = (draft) => {
       const policyWord = more['worker.policy']
       const count = more['worker.cpus']
       const has = draft.findings.machine.cpus
-      if (typeof policyWord === 'string' && !POLICIES.some((name) => name === policyWord))
+      if (typeof policyWord === 'string' && !WORKER_POLICIES.some((name) => name === policyWord))
         return {
-          problem: `${JSON.stringify(policyWord)} is neither a number nor one of ${POLICIES.join(', ')}`,
+          problem: `${JSON.stringify(policyWord)} is neither a number nor one of ${WORKER_POLICIES.join(', ')}`,
         }
       if (typeof count === 'number' && (count < 1 || count > has))
         return {
@@ -193,16 +193,16 @@ export const questions = (options: { readonly isKindSet: boolean }): readonly Ma
   askVms,
 ]
 
-const isSaid = (draft: Draft, ...settings: readonly string[]): boolean =>
+const isSaid = (draft: ConfigDraft, ...settings: readonly string[]): boolean =>
   settings.some((setting) => draft.said.has(setting))
 
 const words = (answer: string): string[] => answer.split(/[\s,]+/).filter((word) => word !== '')
 
 function proposed(
-  draft: Draft,
+  draft: ConfigDraft,
   setting: string,
 ): { readonly proposed: string; readonly reason: string } {
-  const proposal = proposalsOf(draft).find((candidate) => candidate.setting === setting)
+  const proposal = proposedSettingsOf(draft).find((candidate) => candidate.setting === setting)
   if (proposal === undefined) throw new Error(`nothing is proposed for ${setting}`)
   return { proposed: [proposal.value].flat().join(', '), reason: proposal.reason }
 }

@@ -1,6 +1,6 @@
 /** The final output of `mesh-node init`: the equivalent command, the systemd unit and next steps. */
 import { hasUrlCredentials } from '../../../config/url-credentials.ts'
-import type { Proposal } from '../proposals/proposal.ts'
+import type { ProposedSetting } from '../proposals/proposal.ts'
 import type { ServiceUnit } from '../service-unit.ts'
 import type { NextStep } from './next-steps.ts'
 import { indented } from './settings-toml.ts'
@@ -10,7 +10,7 @@ export interface InitResult {
   readonly toml: string
   /** The equivalent shell command, wrapped with backslashes. */
   readonly command: string
-  readonly proposals: readonly Proposal[]
+  readonly proposals: readonly ProposedSetting[]
   readonly next: readonly NextStep[]
   readonly unit: ServiceUnit | undefined
 }

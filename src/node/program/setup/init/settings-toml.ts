@@ -1,5 +1,5 @@
 /** Renders a configuration file with an explanatory comment above each value. */
-import type { Proposal, SettingValue } from '../proposals/proposal.ts'
+import type { ProposedSetting, SettingValue } from '../proposals/proposal.ts'
 import { wrap } from '../wrap.ts'
 
 const SECTIONS = ['node', 'worker', 'worker.owner', 'store', 'http']
@@ -7,7 +7,7 @@ const SECTIONS = ['node', 'worker', 'worker.owner', 'store', 'http']
 const COLUMNS = 77
 
 /** Renders the choices as TOML. The output does not depend on their order. */
-export function settingsToml(choices: readonly Proposal[], title: string): string {
+export function settingsToml(choices: readonly ProposedSetting[], title: string): string {
   const bySection = Map.groupBy(
     choices.toSorted((a, b) => (a.setting < b.setting ? -1 : 1)),
     ({ setting }) => setting.slice(0, setting.lastIndexOf('.')),

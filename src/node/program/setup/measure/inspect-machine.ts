@@ -4,7 +4,7 @@ import { cpus as processorsOf } from 'node:os'
 import { dirname, resolve } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../../../base/errors.ts'
 import type { SandboxChoice } from '../../../../build/executor/executor.ts'
-import { cpusOf, memoryBytesOf } from '../../../../build/probe/limits.ts'
+import { probeCpuCount, probeMemoryBytes } from '../../../../build/probe/limits.ts'
 import { probeSystems } from '../../../../build/probe/systems.ts'
 import { findVmPrerequisites } from '../../../../build/probe/vm-prerequisites.ts'
 import { diskSpace } from '../../../../io/fs/disk-space.ts'
@@ -21,7 +21,7 @@ export async function inspectMachine(
     readonly machineRoot: string
   },
 ): Promise<Machine> {
-  const [cpus, memory] = [cpusOf(), memoryBytesOf()]
+  const [cpus, memory] = [probeCpuCount(), probeMemoryBytes()]
   const [{ signs, hasBattery }, systems, disk, [vmParts]] = await Promise.all([
     findWorkstationSigns(options.machineRoot),
     probeSystems(),

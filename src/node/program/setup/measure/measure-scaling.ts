@@ -7,7 +7,7 @@ const WINDOW_MS = 400
 /** Maximum number of threads. More would cost memory and add little information. */
 const THREADS_MAX = 256
 
-export interface Scaling {
+export interface SpeedupByThreads {
   readonly threads: number
   readonly times: number
 }
@@ -19,9 +19,9 @@ export async function measureScaling(
     signal,
     onRound,
   }: { readonly signal: AbortSignal; readonly onRound: (threads: number) => void },
-): Promise<Scaling[]> {
+): Promise<SpeedupByThreads[]> {
   const most = Math.min(Math.max(1, cpus), THREADS_MAX)
-  const curve: Scaling[] = []
+  const curve: SpeedupByThreads[] = []
   let alone = 1
   for (const threads of new Set([1, Math.ceil(most / 2), most])) {
     signal.throwIfAborted()

@@ -10,7 +10,7 @@ const ROUNDS = 7
 const BUILD_MS_MAX = 10_000
 
 /** Runs the no-op builds in `directory`, the executor's working directory. Rejects if `signal` aborts. */
-export async function measureStarts(
+export async function measureBuildStartup(
   { clock, executor }: { readonly clock: Clock; readonly executor: Executor },
   directory: string,
   { signal }: { readonly signal: AbortSignal },

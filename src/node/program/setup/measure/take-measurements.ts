@@ -8,16 +8,16 @@ import type { Clock } from '../../../../base/clock.ts'
 import { isDiskFull, MeshError, messageOf } from '../../../../base/errors.ts'
 import { plural } from '../../../../base/units.ts'
 import { openExecutor } from '../../../../build/executor/open-executor.ts'
-import { measureSpeed } from '../../../../build/host/measure-speed.ts'
+import { measureCpuSpeed } from '../../../../build/host/measure-speed.ts'
 import { removeTree } from '../../../../files/threads/remove-job.ts'
 import { measureBusyCpus } from './busy-cpus.ts'
 import { inspectMachine, nearestDirectory } from './inspect-machine.ts'
 import type { Machine, MachineMeasurements } from '../machine.ts'
 import { measureDisk } from './measure-disk.ts'
 import { measureScaling } from './measure-scaling.ts'
-import { measureStarts } from './measure-starts.ts'
+import { measureBuildStartup } from './measure-starts.ts'
 
-export interface Findings {
+export interface MeasuredMachine {
   readonly machine: Machine
   readonly measured: MachineMeasurements
 }
@@ -35,7 +35,7 @@ export interface MeasureOptions {
 export async function takeMeasurements(
   { clock }: { readonly clock: Clock },
   { directory, home, machineRoot, signal, onStep }: MeasureOptions,
-): Promise<Findings> {
+): Promise<MeasuredMachine> {
   signal.throwIfAborted()
   const scratch = await makeScratch(directory)
   try {
@@ -54,7 +54,7 @@ export async function takeMeasurements(
     onStep('the load of other processes')
     const busyCpus = await measureBusyCpus({ clock }, { cpus: machine.cpus, signal })
     onStep('one CPU')
-    const speed = await measureSpeed()
+    const speed = await measureCpuSpeed()
     const scaling = await measureScaling(machine.cpus, {
       signal,
       onRound: (threads) => onStep(`${plural(threads, 'CPU')} at once`),
@@ -65,7 +65,7 @@ export async function takeMeasurements(
     const { freeBytes } = machine.disk
     const disk = await measureDisk({ clock }, files, { freeBytes, signal })
     onStep('the start of a build')
-    const starts = await measureStarts({ clock, executor }, builds, { signal })
+    const starts = await measureBuildStartup({ clock, executor }, builds, { signal })
     return { machine, measured: { speed, scaling, busyCpus, disk, starts } }
   } finally {
     await removeTree(scratch)

@@ -3,7 +3,7 @@ import { formatSize } from '../../../../base/units.ts'
 
 export type SettingValue = string | number | boolean | readonly string[]
 
-export interface Proposal {
+export interface ProposedSetting {
   /** A node setting such as `worker.cpus`, or advice for derivations such as `needs.memory`. */
   readonly setting: string
   readonly value: SettingValue
@@ -24,4 +24,5 @@ export function roundSize(bytes: number): string {
 }
 
 /** Returns whether the proposal is advice for derivations rather than a node setting. */
-export const isForJobs = ({ setting }: Proposal): boolean => setting.startsWith('needs.')
+export const isDerivationAdvice = ({ setting }: ProposedSetting): boolean =>
+  setting.startsWith('needs.')

@@ -1,12 +1,12 @@
 /** Proposes a node's listen and parent addresses, based on the mesh that it will be part of. */
 import { isLoopback, parseDialAddress } from '../../../config/config-values.ts'
 import type { MeshChoice } from '../machine.ts'
-import type { Proposal } from './proposal.ts'
+import type { ProposedSetting } from './proposal.ts'
 
 const NODE_PORT = 7421
 const HTTP_PORT = 7420
 
-export function proposeConnection(place: MeshChoice): Proposal[] {
+export function proposeConnection(place: MeshChoice): ProposedSetting[] {
   switch (place.kind) {
     case 'alone':
       return [] // Propose nothing: by default the node listens only on loopback.
@@ -50,7 +50,7 @@ export function proposeConnection(place: MeshChoice): Proposal[] {
   }
 }
 
-const dataPort: Proposal = {
+const dataPort: ProposedSetting = {
   setting: 'http.listen',
   value: `:${HTTP_PORT}`,
   reason: 'members fetch blobs here over TLS, at a third of the cost',

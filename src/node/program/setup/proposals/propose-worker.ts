@@ -1,8 +1,8 @@
 /** Proposes a worker's CPUs, memory, policy and isolation, and the resources that its typical job should request. */
 import { formatSize, plural } from '../../../../base/units.ts'
 import { JOB_KINDS } from '../job-kinds.ts'
-import type { Answers, Machine, MachineMeasurements } from '../machine.ts'
-import { GIB, MIB, roundSize, type Proposal } from './proposal.ts'
+import type { WizardAnswers, Machine, MachineMeasurements } from '../machine.ts'
+import { GIB, MIB, roundSize, type ProposedSetting } from './proposal.ts'
 
 /** Fraction of memory reserved for the OS on a dedicated machine. */
 const SYSTEM_SHARE = 0.06
@@ -26,8 +26,8 @@ const OWNER_CPUS_SHARE = 0.25
 export function proposeWorker(
   machine: Machine,
   measured: MachineMeasurements | undefined,
-  answers: Answers,
-): Proposal[] {
+  answers: WizardAnswers,
+): ProposedSetting[] {
   const policy = proposePolicy(machine, measured)
   const chosen = answers.policy ?? String(policy.value)
   // Propose the other settings even for a disabled worker, in case it is enabled later.
@@ -49,7 +49,7 @@ export function proposeWorker(
 function proposeMemory(
   { memoryBytes, memoryLimit }: Machine,
   hasOwner: boolean,
-): { readonly bytes: number; readonly proposal: Proposal } {
+): { readonly bytes: number; readonly proposal: ProposedSetting } {
   const wanted = hasOwner
     ? Math.max(OWNER_BYTES_MIN, memoryBytes * OWNER_SHARE)
     : Math.max(SYSTEM_BYTES_MIN, memoryBytes * SYSTEM_SHARE)
@@ -69,9 +69,9 @@ function proposeMemory(
 function proposeCpus(
   { cpus, cpuLimit }: Machine,
   measured: MachineMeasurements | undefined,
-  answers: Answers & { readonly memoryBytes: number },
-): Proposal {
-  const propose = (value: number, reason: string): Proposal => ({
+  answers: WizardAnswers & { readonly memoryBytes: number },
+): ProposedSetting {
+  const propose = (value: number, reason: string): ProposedSetting => ({
     setting: 'worker.cpus',
     value,
     reason,
@@ -103,7 +103,7 @@ const isBusy = (cpus: number, measured: MachineMeasurements | undefined): boolea
 
 export const formatSpeedup = (count: number): string => String(Math.round(count * 10) / 10)
 
-function proposeIsolation({ walls: { method, reasons } }: Machine): Proposal {
+function proposeIsolation({ walls: { method, reasons } }: Machine): ProposedSetting {
   return {
     setting: 'worker.isolation',
     value: 'auto',
@@ -117,8 +117,8 @@ function proposeIsolation({ walls: { method, reasons } }: Machine): Proposal {
 function proposePolicy(
   { cpus, ownerSigns, cpuLimit }: Machine,
   measured: MachineMeasurements | undefined,
-): Proposal {
-  const propose = (value: string, reason: string): Proposal => ({
+): ProposedSetting {
+  const propose = (value: string, reason: string): ProposedSetting => ({
     setting: 'worker.policy',
     value,
     reason,
@@ -143,7 +143,7 @@ function proposePolicy(
   )
 }
 
-function proposeOwnerCpus({ cpus }: Machine): Proposal {
+function proposeOwnerCpus({ cpus }: Machine): ProposedSetting {
   const value = Math.floor(cpus * OWNER_CPUS_SHARE)
   return {
     setting: 'worker.owner.cpus',
@@ -157,9 +157,9 @@ function proposeOwnerCpus({ cpus }: Machine): Proposal {
 
 /** Proposes the resources that derivations of this job kind should request to use the machine well. */
 function proposeNeeds(
-  { jobs }: Answers,
+  { jobs }: WizardAnswers,
   room: { readonly cpus: number; readonly memoryBytes: number },
-): Proposal[] {
+): ProposedSetting[] {
   const kind = JOB_KINDS[jobs]
   const cpus = Math.min(kind.cpusPerJob, room.cpus)
   const memory = Math.min(cpus * kind.memoryPerCpuBytes, room.memoryBytes)

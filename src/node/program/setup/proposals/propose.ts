@@ -3,8 +3,8 @@
  * Each proposal has a reason for the user; settings that the user has chosen are skipped.
  */
 import { ROLES, type Role } from '../../../../wire/trust/roles.ts'
-import type { Answers, Machine, MachineMeasurements } from '../machine.ts'
-import { GIB, type Proposal } from './proposal.ts'
+import type { WizardAnswers, Machine, MachineMeasurements } from '../machine.ts'
+import { GIB, type ProposedSetting } from './proposal.ts'
 import { proposeConnection } from './propose-connection.ts'
 import { defaultFreeBytesOf, proposeStore } from './propose-store.ts'
 import { proposeWorker } from './propose-worker.ts'
@@ -13,11 +13,11 @@ import { proposeWorker } from './propose-worker.ts'
 const STORE_BYTES_MIN = 10 * GIB
 
 /** Returns the proposals in configuration file order, followed by the `needs.*` advice for derivations. */
-export function propose(
+export function proposeSettings(
   machine: Machine,
   measured: MachineMeasurements | undefined,
-  answers: Answers,
-): Proposal[] {
+  answers: WizardAnswers,
+): ProposedSetting[] {
   const proposed = proposeRoles(machine, answers)
   const roles: readonly string[] = answers.roles ?? [proposed.value].flat().map(String)
   return [
@@ -29,11 +29,11 @@ export function propose(
 }
 
 const SECTIONS = ['node', 'worker', 'worker.owner', 'store', 'http', 'needs']
-const rank = ({ setting }: Proposal): number =>
+const rank = ({ setting }: ProposedSetting): number =>
   SECTIONS.indexOf(setting.slice(0, setting.lastIndexOf('.')))
 
-function proposeRoles({ disk, hasBattery }: Machine, { place }: Answers): Proposal {
-  const roles = (wanted: readonly Role[], reason: string): Proposal => ({
+function proposeRoles({ disk, hasBattery }: Machine, { place }: WizardAnswers): ProposedSetting {
+  const roles = (wanted: readonly Role[], reason: string): ProposedSetting => ({
     setting: 'node.roles',
     value: ROLES.filter((role) => wanted.includes(role)),
     reason,
