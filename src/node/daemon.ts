@@ -277,7 +277,7 @@ function keepInStep(
     size > 0 &&
     !store.isListed(digest) &&
     local.providersOf(digest).every((peer) => peer === signer.peerId)
-  // The blob index omits small blobs, so an output is known lost only to its builder, if no keeper or bucket exists.
+  // The blob index omits small blobs, so treat an output as lost only if built here, with no keeper or bucket.
   actions.isLost = ({ builder, outputs }) =>
     builder.peerId === signer.peerId &&
     !catalog.hasOtherIndex &&

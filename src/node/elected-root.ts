@@ -98,7 +98,7 @@ export async function startElectedRoot(
     FIRST_ELECTION_MS,
   )
   await Promise.race([isDecided, election.won, failed.then((error) => Promise.reject(error))])
-  // Disposing `waiting` closes the standby's listeners, even if the election is won while they are opening.
+  // Register the cleanup of the standby's listeners at once, since the election may be won while they are opening.
   const opening =
     leader === undefined ? openStandby({ clock, log, directory, candidate }, config) : undefined
   if (opening !== undefined) waiting.defer(async () => (await opening)[Symbol.asyncDispose]())

@@ -487,7 +487,7 @@ function openRecord(
         (address) => parseListenAddress(address)?.host ?? '',
         hosts,
       )
-      // Members of version 0.1 learn the other roots only this way.
+      // Advertise the other roots' addresses too: version 0.1 nodes have no other way to learn them.
       const ofRoots = rootList?.roots.flatMap(({ places }) => places.flatMap(multiaddrOf)) ?? []
       return plane.sign({
         name: config.name,

@@ -28,7 +28,7 @@ const Stored = z.object({
   jobs: z.array(DigestHex).max(2),
   /** A hash of the output's digest, because the digest itself would grant access to the output. */
   output: DigestHex,
-  /** The hash of the workers' environments when the root gave the result. */
+  /** Hash of the workers' host files and kernels at the time that the root returned the result. */
   hosts: z.string(),
   traits: z.object({ text: z.string(), hasHostKernel: z.boolean(), hasMovableImage: z.boolean() }),
 })
@@ -60,7 +60,7 @@ export function resultProvenanceOf(
 export interface ExecutionResultCacheDeps {
   readonly log: Logger
   readonly store: BlobStore
-  /** Verified results that are neither revoked nor withdrawn, the newest first. */
+  /** Returns the jobs' verified results, newest first, except those of revoked builders and invalidated ones. */
   readonly resultsOf: (
     jobKeys: readonly Digest[],
   ) => Promise<ReadonlyMap<Digest, readonly { readonly result: ActionResult }[]>>
@@ -126,7 +126,7 @@ export class ExecutionResultCache {
     await Promise.all(this.#writes)
   }
 
-  /** The blob with the `ActionResult`, which is in the store afterwards. Any failure is a miss. */
+  /** Looks up an action's `ActionResult`, and returns it as a blob in the local store. Any failure is a cache miss. */
   find(cache: NamedCacheHandle, action: Digest, reader: Reader): Promise<BlobRef | undefined> {
     return this.#find(cache, action, reader).catch(() => undefined)
   }
@@ -142,7 +142,7 @@ export class ExecutionResultCache {
       Object.fromEntries(value.headers.map(([name, json]) => [name, JSON.parse(json)])),
     )
     if (text !== undefined && text.name !== stored.traits.text) return undefined
-    // The image name may have been repointed. Report a miss, so that Execute resolves it and renews the entry.
+    // The name may now refer to another image. Report a miss, so that the client's Execute call resolves it again.
     if (mayExecute && stored.traits.hasMovableImage) return undefined
     if (!(await this.#isCurrent(stored))) return undefined
     return (await findResultBlobs({ store: this.#deps.store, cache }, value.blob)) && value.blob

@@ -85,7 +85,7 @@ async function answer(
       stream.uncork()
       await drained(stream)
     }
-    // The abort signal has no listeners left, and capturing its error's stack is costly.
+    // Do not abort the call's signal on close: nothing listens to it any more, and creating the error is costly.
     stream.off('close', onClose)
     await messages.return(undefined)
     await readToEnd(stream)

@@ -100,7 +100,7 @@ async function answer(
   const [, infoHash, kind] = /^([0-9a-z]{32})\.(narinfo|ls)$/.exec(name) ?? []
   const [, narHash, sum] = /^nar\/([0-9a-z]{32})-([0-9a-z]{52})\.nar$/.exec(name) ?? []
   const hash = infoHash ?? narHash
-  // Nix uploads a lost object again only if its narinfo is missing.
+  // Report a miss if no node has the object's content, since only a missing narinfo makes Nix upload it again.
   const here = hash === undefined ? undefined : await deps.objects.findServed(hash, signal)
   const upstream =
     hash === undefined || here !== undefined ? undefined : await deps.objects.upstream(hash)

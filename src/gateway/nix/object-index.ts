@@ -51,7 +51,7 @@ export class ObjectIndex implements AsyncDisposable {
       .find({ keys })
       .catch((error: unknown) => this.#failed(error))) {
       const object = decodeObject(NixPathIndexEntry, entry.inline, 'indexed object')
-      // Only the root decides who may read the log of a derivation.
+      // Ignore other nodes' `.drv` entries: they lead to build logs, and only the root decides who may read those.
       if (this.#entries.isOwn(entry) ? !found.has(entry.key) : !isDerivation(object.path))
         found.set(entry.key, object)
     }

@@ -54,7 +54,7 @@ export function sendTextResponse(
 ): void {
   const body = Buffer.from(text)
   response.writeHead(status, {
-    // An object that is missing may be built in a moment.
+    // Keep clients from caching a miss, since the object may be built a moment later.
     'cache-control': 'no-cache',
     'content-type': 'text/plain; charset=utf-8',
     'content-length': body.byteLength,

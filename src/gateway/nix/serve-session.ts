@@ -183,7 +183,7 @@ class Session {
     const content = this.#reader.content(sizeBytes)
     const entry = await readVerifiedNar(content, blobStoreSink(store), { nar, where: path })
     const object = { path, entry, nar, references: references.toSorted() }
-    // A `.drv` file sent over this protocol is only for a build at this node, so it gets no upload record.
+    // A `.drv` file sent here only serves a build at this node, so its signatures and other metadata are not indexed.
     const described = isDerivation(path)
       ? {}
       : { upload: uploadInfoOf({ signatures, deriver, contentAddress }) }

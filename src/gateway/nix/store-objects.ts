@@ -30,7 +30,7 @@ import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 /** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
 const LOOKUPS_AT_ONCE = 64
-/** How long a narinfo request waits for the object's content. A longer transfer proves that some node has it. */
+/** How long a narinfo request waits for the object's download. If it is still running, the object counts as present. */
 const CHECK_MS = 20_000
 /** Timeout for fetching an upload's metadata from the root. After a failure, queries pause for `PAUSE_MS`. */
 const RECORD_MS = 2_000
@@ -164,7 +164,7 @@ export class NixObjectStore {
 
   /** Sends the verified archive of an object that was obtained. Throws MESH0501 and MESH0502. */
   pourArchive(object: StoreObject, take: ChunkConsumer, signal: AbortSignal): Promise<void> {
-    // Nodes announce trees and not their small files, so a damaged file is fetched as a part of its object.
+    // Repair a corrupt file by fetching its whole store object, since small files are not in the blob index.
     const source = { store: this.#deps.store, fetch: () => this.obtain(object, signal) }
     const pour: BlobStreamer = async (ref, give) =>
       pipeBlobReader((await openVerified(source, ref)) ?? (await this.#open(ref, signal)), give)
@@ -188,7 +188,7 @@ export class NixObjectStore {
   async findWhole(hash: string, signal: AbortSignal): Promise<LocatedStoreObject | undefined> {
     const known = await this.find(hash, signal)
     if (known === undefined || (await this.#canObtain(known, signal))) return known
-    // The path may have been built or uploaded again through another node.
+    // The known copy is unavailable, so query the index again: the path may have been rebuilt or uploaded elsewhere.
     const told = placeOf(hash, await this.#ask(hash))
     if (told === undefined || told.closure.digest === known.place.entry.digest) return undefined
     const newer = (await this.load(told.closure, signal)) && this.#known.get(hash)
@@ -416,7 +416,7 @@ export class NixObjectStore {
 const byHash = (found: readonly IndexedObject[]): Map<string, IndexedObject> =>
   new Map(found.map((object) => [hashPartOfPath(object.path), object]))
 
-/** Returns the index entry with the object's closure. For a `.drv` that is its upload record, not its log entry. */
+/** Returns the index entry with the object's closure. A `.drv` has it under its upload key; its own key has the log. */
 function placeOf(
   hash: string,
   found: ReadonlyMap<string, IndexedObject>,

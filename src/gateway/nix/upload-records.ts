@@ -24,7 +24,7 @@ export const uploadRecord = (
   upload,
 })
 
-/** Leaves out malformed fields, for which Nix would refuse the whole narinfo. */
+/** Extracts an upload's narinfo fields, omitting malformed ones, for which Nix would refuse the whole narinfo. */
 export function uploadInfoOf(
   info: Pick<NarInfo, 'signatures' | 'deriver' | 'contentAddress'>,
 ): UploadedNarinfoFields {

@@ -25,7 +25,7 @@ import { unsupportedPropertiesError } from './node-properties.ts'
 import { ACTION_DIGEST_ENV_VAR } from '../../wire/jobs/remote-action.ts'
 import * as proto from './fields.ts'
 
-/** Maximum arguments for environment, command and outputs. Beyond it, the first two go into a script file. */
+/** Maximum number of script arguments. Beyond it, the action's environment and command go into a file. */
 const WORDS_MAX = ARGS_MAX - 16
 const LONG_COMMAND = '/build/in/command'
 
@@ -174,7 +174,7 @@ export async function derivationOf(
         timeoutMs,
         // No silence timeout: the action's output goes to files until it ends.
         maxSilentMs: timeoutMs,
-        // An action that fails has outputs too.
+        // Keep the build directory on failure, since the client also gets the outputs of a failed action.
         keepFailed: true,
         ...(isFresh || !isCacheable ? { cache: false } : {}),
       },
@@ -203,7 +203,7 @@ function checkCommand(command: Message): void {
   }
 }
 
-/** A script that runs these words with `env -i`. */
+/** Stores a shell script that passes these arguments to `env -i`, and returns its file entry. */
 async function scriptOf({ store }: Deps, words: readonly string[]): Promise<Entry> {
   const bytes = Buffer.from(`exec env -i -- ${words.map(shellQuote).join(' ')}\n`)
   return { kind: 'file', ...(await store.put(bytes)), executable: false }

@@ -19,7 +19,7 @@ export interface FinishedAction {
   readonly left: DirEntry | undefined
   /** The action's working tree, if it was killed before its outputs were collected. */
   readonly work?: Entry | undefined
-  /** The end of the log, sent as stderr if `left` is undefined. */
+  /** The end of the build log, sent as stderr if the output directory was lost. */
   readonly logTail?: string
   /** The encoded `ExecutedActionMetadata` message. */
   readonly metadata: Uint8Array
@@ -165,13 +165,13 @@ export class ActionResultBuilder {
     return entry
   }
 
-  /** Resolves an absolute symlink into the input root, a path that the client lacks. Returns other entries unchanged. */
+  /** Replaces an absolute symlink into the sandbox's input root by its target, since the client has no such path. */
   async #led(entry: Entry | undefined, roots: Roots): Promise<Entry | undefined> {
     const path = entry?.kind === 'symlink' ? placeIn(entry.target) : undefined
     return path === undefined ? entry : ((await this.#follow(roots, path, LINKS_MAX)) ?? entry)
   }
 
-  /** The file or directory at a path of the action, in the first root that has one. */
+  /** Resolves a path, following symlinks, in the first of the root directories that contains it. */
   async #follow(
     roots: Roots,
     path: readonly string[],

@@ -108,7 +108,7 @@ async function findMissing(blobs: ClientCasAccess, request: Message): Promise<Ui
   )
 }
 
-/** Returns the blobs that are neither in the store nor available from `gather`. */
+/** Returns the blobs that the store still lacks after trying to fetch them from other nodes. */
 export async function findUnavailableBlobs(
   blobs: ReadBlobs,
   refs: readonly BlobRef[],

@@ -113,7 +113,7 @@ async function keptOf(deps: Deps, kept: string | undefined, signal: AbortSignal)
   return out?.kind === 'dir' ? deps.roots.listing(out) : []
 }
 
-/** Fetches a kept tree with retries, because it is announced shortly after the failure is reported. */
+/** Fetches a failed build's directory, with retries: the worker announces it shortly after reporting the failure. */
 async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Promise<boolean> {
   const untilMs = deps.clock.nowMs() + KEPT_MS
   for (;;) {

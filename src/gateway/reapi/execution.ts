@@ -53,7 +53,7 @@ import * as proto from './fields.ts'
 const TELL_MS = 20_000
 /** Grace period for a disconnected client to reattach before its action is cancelled. */
 const LEFT_MS = 10_000
-/** Grace period if the client cancelled the call itself: on ^C, or at its own timeout, after which it retries. */
+/** Delay before cancelling an action whose client cancelled the call, since a client that timed out will retry. */
 const GIVEN_UP_MS = 1_000
 /** Maximum numbers of running operations, and of finished ones that are kept for reconnecting clients. */
 const OPERATIONS_MAX = 10_000
@@ -109,7 +109,7 @@ interface Finished {
   readonly action: ActionDerivation
   readonly ending: JobOutcome
   readonly queuedMs: number
-  /** Whether this node derived the job from the action. Any user can submit a derivation that claims an action. */
+  /** Whether this node converted the action itself. Otherwise a user may have forged the job's action digest. */
   readonly isDerivedHere: boolean
 }
 
@@ -355,7 +355,7 @@ export class ExecutionService {
     try {
       for (;;) {
         const changed = this.#change(operation, signal)
-        // Send the name only after submission. A client that disconnects earlier starts over.
+        // Reveal the operation's name only once its job is submitted. A client that disconnects earlier sends it again.
         if (operation.stage !== proto.EXECUTION_STAGE.unknown) yield operationMessage(operation)
         if (operation.response !== undefined) return
         await changed

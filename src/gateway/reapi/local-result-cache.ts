@@ -15,7 +15,7 @@ const RESULTS_BYTES_MAX = 64 * 1024 * 1024
 const REF_BYTES = 200
 /** Measured memory overhead of one result. */
 const RESULT_OVERHEAD_BYTES = 900
-/** How long the root's cache invalidation stamp is reused before it is fetched again. */
+/** How long the root's cache version, which changes on each invalidation, is reused before it is fetched again. */
 const STAMP_MS = 500
 
 export interface EncodedActionResult {
@@ -54,12 +54,12 @@ export class LocalResultCache {
     this.#deps = deps
   }
 
-  /** Forces a refetch of the root's invalidation stamp. Call after a cached result was replaced. */
+  /** Makes the next lookup fetch the root's cache version again. Call after a cached result was replaced. */
   expireStamp(): void {
     this.#looked = undefined
   }
 
-  /** Caches a result at once. Lookups wait until the root's invalidation stamp for it has arrived. */
+  /** Caches a result with the root's current cache version. Lookups of it wait until that version has been fetched. */
   add(action: Digest, result: EncodedActionResult, { text, user }: Teller): void {
     const stamp = this.#stamp()
     const key = keyOf(action, { text, user })
@@ -79,7 +79,7 @@ export class LocalResultCache {
     )
   }
 
-  /** Drops what the user has uploaded for the action, since the mesh has now given that user a result. */
+  /** Drops the result that the user uploaded for the action, since the mesh has now built one for that user. */
   forgetUploaded(action: Digest, teller: Teller): void {
     this.#forget(keyOf(action, teller))
   }
@@ -102,7 +102,7 @@ export class LocalResultCache {
     this.#results.delete(key)
   }
 
-  /** Returns the root's cache stamp. If it is unavailable, returns undefined, and every lookup misses. */
+  /** Returns the root's cache version, which changes on invalidation. If undefined (unavailable), all lookups miss. */
   #stamp(): Promise<string | undefined> {
     const { clock, cacheStamp } = this.#deps
     const nowMs = clock.nowMs()

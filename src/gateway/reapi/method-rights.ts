@@ -11,7 +11,7 @@ export const METHOD_RIGHTS: Readonly<Record<string, OperationName>> = {
   BatchReadBlobs: 'readBlobs',
   GetTree: 'readBlobs',
   Read: 'readBlobs',
-  // A caller who knows the digest of an action gets the same result from Execute.
+  // Needs only the permission of Execute, which gives the same result to anyone who knows the action's digest.
   GetActionResult: 'submit',
   UpdateActionResult: 'submit',
   Execute: 'submit',

@@ -57,7 +57,7 @@ const featuresRule: Rule = (wanted, value) => {
 const poolRule: Rule = (wanted, value) =>
   ['', 'default'].includes(value) ? wanted : featuresRule(wanted, value.toLowerCase())
 
-/** Partitions the cache by Bazel's silo key, through a variable that changes only the job's key. */
+/** Gives each Bazel cache silo its own cache entries, by setting a variable that only affects the job's key. */
 const siloRule: Rule = (wanted, value) => ({
   ...wanted,
   env: value === '' ? {} : { CACHE_SILO_KEY: value },
@@ -108,14 +108,14 @@ const RULES: Readonly<Record<string, Rule>> = {
   [IMAGE]: (wanted) => wanted,
 }
 
-/** Hints for servers that keep processes between actions. Each action's command line also works in a new process. */
+/** Matches properties that ask for persistent workers. They can be ignored: each action also runs in a new process. */
 const isReuseHint = (name: string): boolean =>
   name.startsWith('persistentWorker') ||
   ['persistent-workers', 'recycle-runner', 'preserve-workspace', 'clean-workspace-inputs'].includes(
     name,
   )
 
-/** Rewrites the derivation keys in an error message in terms of platform properties. */
+/** Rewrites settings such as `needs.cpus` in an error message to the names that Remote Execution API clients use. */
 export const withPlatformPropertyNames = (message: string): string =>
   message
     .replaceAll(/\bneeds\.(cpus|memory|disk|features)\b/g, 'the platform property $1')

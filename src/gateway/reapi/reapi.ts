@@ -117,7 +117,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           request.get(proto.UPDATE_ACTION_RESULT_REQUEST.actionResult) ?? new Message(encode())
         const { client, cacheNamed } = admittedOf(call)
         const cache = await cacheNamed(request.get(INSTANCE_NAME_FIELD))
-        // Members upload outputs to the store. Cache-only clients have already put them in the cache.
+        // Check that a member's outputs are in the store. A client with only a cache token has put them in the cache.
         const refs =
           client === undefined
             ? []

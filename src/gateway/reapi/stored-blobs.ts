@@ -4,7 +4,7 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 
 export const DIRECTORY_BYTES_MAX = 16 * 1024 * 1024
-/** Lookup batch size, small enough that the index records are still cached when the sizes are compared. */
+/** Blobs per lookup: few enough that the store still has their metadata cached when their sizes are checked. */
 const ASKED_AT_ONCE = 256
 
 export async function isStored(

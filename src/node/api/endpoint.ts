@@ -229,7 +229,7 @@ export class Endpoint {
       throw new MeshError('MESH0607', 'the binary cache needs a token as the password in netrc', {
         hints: [`make one that only reads: mesh token pass --cache ${NIX_CACHE_NAME}`],
       })
-    // An uploaded archive's URL is a digest, which would allow reading any blob. No narinfo uses such a URL.
+    // Refuse URLs that name an archive by digest: they would let this token read any blob, and no narinfo uses them.
     if (archiveDigestOf(pathOf(request).replace(/^\/\w+\//, '')) !== undefined)
       throw new MeshError('MESH0601', 'this token reads only the archives that a narinfo names')
   }

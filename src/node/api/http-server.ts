@@ -439,7 +439,7 @@ function rangeOf(
   const [startBytes, sizeBytes] = [Number(start), Number(size)]
   if (start === undefined && size !== undefined && lengthBytes === 0)
     return { startBytes: undefined, sizeBytes }
-  // One request has to contain all remaining bytes.
+  // An upload's range must extend to the end of the blob.
   if (Number(last) === sizeBytes - 1 && startBytes + lengthBytes === sizeBytes)
     return { startBytes, sizeBytes }
   throw new MeshError('MESH0210', `the range ${JSON.stringify(header)} is not the rest of a blob`)

@@ -74,7 +74,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
       }),
     )
   }
-  /** Registers a counter. A name without `_total` is a legacy alias, which Prometheus conventions make a gauge. */
+  /** Registers a counter. Legacy names without `_total` are exported as gauges, to follow Prometheus conventions. */
   const counter = (
     names: readonly string[],
     help: string,

@@ -33,7 +33,7 @@ export function binaryCacheBlobSources(
     },
     announce: ({ digest, size }) => blobs.index.announcer.add(digest, size, 'root'),
     sizeAtEndpoints: async (digest) => (await endpointLinks.callAll({ kind: 'size', digest }))[0],
-    // Defer fetches except on endpoints: a laptop must not download every store path that Nix queries.
+    // Except on endpoints, fetch content only when it is read: a laptop must not download every path that Nix queries.
     mayFetchLater: async (ref, signal) =>
       !isEndpoint && (await isMissing(ref)) && (await blobs.isHeld(ref, signal)),
   }

@@ -132,7 +132,7 @@ export function openReapi(
       async gather(refs) {
         const gotSome = endpoint.isEnabled && (await endpoint.gather(refs))
         const rest = gotSome ? await findMissingBlobs(store, refs) : refs
-        // Only newly fetched blobs count as progress: a tree may already be present without the blob.
+        // Check that fewer blobs are missing now: fetching an output tree may succeed without supplying any of them.
         const gotOutputs =
           (await fetchOutputs(rest)) && (await findMissingBlobs(store, rest)).length < rest.length
         return gotSome || gotOutputs

@@ -19,7 +19,7 @@ export function trackWorkerHostDigests(
   const refresh = async (): Promise<void> => {
     dueMs = Number.POSITIVE_INFINITY
     const answer = CacheValidityStamp.safeParse(await askStamp().catch(() => undefined)).data
-    // An older root sends only a cache version. Ignore a temporary coordinator, which knows only some workers.
+    // Ignore a stand-in coordinator, which knows only some workers. For an older root, use its cache version instead.
     if (answer !== undefined && answer.invalidations !== null)
       known = answer.hosts === undefined ? [answer.stamp] : (answer.hosts ?? known)
     dueMs = clock.nowMs() + FRESH_MS

@@ -102,7 +102,7 @@ export class BlobIndexClient implements Disposable {
 
   locate(query: LocateQuery, signal: AbortSignal): Promise<BlobLocations> {
     const { refs, entries, failed, within } = query
-    // A query with `entries` makes the index copy them to a store node, so it must bypass the lookup cache.
+    // A query that asks for trees to be copied to a store node has a side effect, so it bypasses the lookup cache.
     return entries.length > 0
       ? this.#index.locate({ refs: [...refs], entries: [...entries], failed: [...failed] }, signal)
       : this.#finder.locate(refs, { within, signal })

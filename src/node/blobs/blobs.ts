@@ -50,7 +50,7 @@ import { createUploadHandlers } from './offer-handlers.ts'
 
 const ENTRIES_AT_ONCE = 8
 
-/** A relay that always fails, so that the coordinator tries another store node when no holder is reachable. */
+/** Fails the fetch if no holder is directly reachable, so that the coordinator tries another store node instead. */
 const FAIL_WITHOUT_ROUTE: FetchRelay = {
   found: [],
   async find(others) {
@@ -302,7 +302,7 @@ export class BlobTransfers implements AsyncDisposable {
   ): Promise<BlobRef | undefined> {
     const { store } = this.#deps
     if (isDue) this.index.appeared([digest])
-    // A damaged blob is detected before anything is sent, and is fetched like a missing one.
+    // Check the local copy first, so that a corrupt blob is fetched again like a missing one instead of being sent.
     const [lacking] = await store.missing([{ digest, size: size ?? 0 }])
     const own = lacking === undefined ? await store.sizeOf(digest) : undefined
     if (own !== undefined && !isTree) return { digest, size: own }

@@ -96,7 +96,7 @@ export class BlobAccessGate {
     }
   }
 
-  /** Waits for this node's first token. Throws MESH0603 if no coordinator responds in time. */
+  /** Waits for this node's first access token, which names the trusted issuer. Throws MESH0603 on timeout. */
   async #first(): Promise<void> {
     const reason = 'this node does not know the token issuer yet: no coordinator has answered'
     using limit = deadline(this.#clock, FIRST_MS, () => new MeshError('MESH0603', reason))

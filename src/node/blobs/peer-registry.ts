@@ -39,7 +39,7 @@ export class PeerRegistry {
   /** Returns the peer's record with only the addresses usable from here, or undefined if no signed record is known. */
   find(record: PeerRecord): PeerRecord | undefined {
     const known = this.#pages.get(record.peerId)
-    // The signature matches the cached record, so return that record and ignore the other fields.
+    // With the same signature as the cached record, return the cached one: the given fields are unverified.
     if (known !== undefined && hasSameSignature(known.signed, record)) return this.#keep(known)
     if (!isSelfSigned(record)) {
       this.#warn(record)

@@ -112,7 +112,7 @@ export class PeerRoutes {
   /** Dials a peer that cannot dial this node. Throws MESH0120 as soon as the route seems blocked. */
   async answer(peer: PeerRecord): Promise<void> {
     const isBlocked = await this.#isDialBlocked(peer)
-    // The connection stays, and the peer opens its own channel on it.
+    // Close only the channel: the connection stays open, and the peer opens its own channel on it.
     const dial = this.#dial(peer, CAS, this.#signal).then((channel) => channel.close())
     if (!isBlocked) return dial
     dial.catch(() => undefined)

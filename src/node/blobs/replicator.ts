@@ -72,7 +72,7 @@ export class Replicator implements Disposable {
   readonly #counts = new Map<CopyReason, CopyCounts>()
   readonly #goals = new Map<ReplicationGoal, ReplicationGoalHandle>()
   readonly #backlogs = new Map<CopyReason, readonly [CopyBacklog, ReplicationGoalHandle]>()
-  /** The calls of `ensure` that wait for their next try. */
+  /** Failed copies that are waiting for their next retry. */
   readonly #retrying = new Set<readonly [CopyReason, MissingCopies]>()
   readonly #nodesChanged: ConditionVariable
   #changeCount = 0

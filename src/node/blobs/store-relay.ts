@@ -33,7 +33,7 @@ interface Copy {
   readonly done: Promise<readonly BlobSource[]>
 }
 
-/** Relays a single fetch of the given entries. Starts no copy after it is disposed. */
+/** Routes one download through a store node that both sides can reach. Starts no new transfer once disposed. */
 export class StoreRelay implements FetchRelay, Disposable {
   readonly #deps: StoreRelayDeps
   readonly #entries: readonly Entry[]
@@ -83,7 +83,7 @@ export class StoreRelay implements FetchRelay, Disposable {
       }
       blocked.push(store.peerId)
     }
-    // The coordinator copies to the first store node not listed as failed, so this list makes it pick `chosen`.
+    // Report unreachable store nodes as failed too, so that the coordinator copies to the reachable one found above.
     const done = this.#copyAll(chosen === undefined ? failed : [...failed, ...blocked])
     done.catch(() => {
       this.#copy = undefined

@@ -53,7 +53,7 @@ export class AccessTokenSource {
     return this.#held?.issuer
   }
 
-  /** Resolves when the first token has come: `issuer` is known from then on. */
+  /** Resolves when this node has its first access token, and so knows which coordinator issues them. */
   get first(): Promise<void> {
     return this.#first.promise
   }

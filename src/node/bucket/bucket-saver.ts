@@ -28,7 +28,7 @@ import type { OpenBucket } from './open-bucket.ts'
 import { BucketWorkPoller } from './root-link.ts'
 
 const ROUND_MS = 1_000
-/** Maximum age of the bucket listing before a write and when idle, multiplied by the requests that a listing takes. */
+/** Maximum age of the cached bucket listing, before a write and when idle. Scaled by the listing's page count. */
 const LISTING_MS = { writing: 2_000, idle: 30_000 }
 const LISTING_MS_MAX = 600_000
 const OBJECTS_PER_REQUEST = 1_000
@@ -199,7 +199,7 @@ export class BucketSaver implements AsyncDisposable {
     return outputs.filter(({ digest }) => this.#deps.store.isListed(digest))
   }
 
-  /** Saves the blobs that the bucket lacks. Neither refreshes copies in old packs nor fetches from other nodes. */
+  /** Uploads the local blobs that the bucket lacks. Does not rewrite blobs in old packs or fetch from other nodes. */
   async #saveAbsent(entries: readonly ContentRef[], signal: AbortSignal): Promise<void> {
     const { reader } = this.#deps.bucket
     let absent: BlobRef[] = []
@@ -223,7 +223,7 @@ export class BucketSaver implements AsyncDisposable {
     return done
   }
 
-  /** Saves everything again if objects were deleted or the endpoint now points to another server. */
+  /** Uploads everything again if the bucket's objects were deleted, or its URL now points to another server. */
   async #noteLosses(replica: CacheReplica | undefined): Promise<void> {
     const {
       clock,
@@ -315,7 +315,7 @@ export class BucketSaver implements AsyncDisposable {
     return this.#isWell && this.#pace.waitMs(what, this.#deps.clock.nowMs()) === 0
   }
 
-  /** Runs `save` and charges a partly filled pack to the rate limit. `save` returns true if its batch was full. */
+  /** Runs an upload, which returns whether its batch was full. Only a partly filled pack counts toward the rate limit. */
   async #paced(what: string, save: () => Promise<boolean>): Promise<boolean> {
     await this.#refreshAfter(LISTING_MS.writing)
     const { packCount } = this.#writer

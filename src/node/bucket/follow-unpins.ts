@@ -6,7 +6,7 @@ import type { BucketView } from '../../store/bucket/bucket-view.ts'
 import type { Pin, Pins } from '../../store/retention/pins.ts'
 import { pinIdOf } from '../../wire/caches/bucket-format.ts'
 
-/** Removes the pins in `older` that have a tombstone in the bucket. Pins newer than the listing must stay. */
+/** Removes the local pins that the bucket marks as unpinned. Pass only pins that predate the bucket listing. */
 export function applyRemoteUnpins(
   {
     view,

@@ -56,7 +56,7 @@ export class BucketHoldController {
   readonly #deleted = new Set<string>()
   /** The pin that is being written, and whether it was removed meanwhile. */
   #writing: { readonly digest: Digest; isReleased: boolean } | undefined
-  /** The local pins that existed at the start of a listing. */
+  /** The local pins that already existed when a listing of the bucket began. */
   readonly #listedPins = new WeakSet<StoredPin>()
 
   constructor(deps: HoldKeeperDeps) {
@@ -110,7 +110,7 @@ export class BucketHoldController {
       this.unsaved.filter(
         (one) => (this.#failures.get(nameOf(one))?.againAtMs ?? 0) <= clock.nowMs(),
       )
-    // Another node may have written or removed these holds since the last listing.
+    // List the bucket again before saving pins, since another node may have saved or removed them in the meantime.
     const older = this.#ownPins
     if (due().length > 0 || older.some((pin) => !this.#listedPins.has(pin))) await refresh(signal)
     for (const pin of older) this.#listedPins.add(pin)
@@ -176,7 +176,7 @@ export class BucketHoldController {
     ]
   }
 
-  /** Returns whether the hold dates from the period for which the root lost its state, allowing for clock skew. */
+  /** Returns whether the hold was written in the time span that a restore from backup lost, allowing for clock skew. */
   #isOfLostTime({ atWall }: Hold): boolean {
     const lost = this.#deps.lost()
     const atWallMs = Date.parse(atWall)

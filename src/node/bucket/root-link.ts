@@ -42,7 +42,7 @@ export class BucketWorkPoller {
   savesCaches = false
   /** Whether the root is too old to support buckets. */
   isRootOld = false
-  /** The bucket's data loss counter, as sent in the last report that the root acknowledged. */
+  /** A value that changes when the bucket loses data, as sent in the last report that the root acknowledged. */
   reportedLosses = 0
   readonly #deps: RootLinkDeps
   readonly #alarm: ConditionVariable
@@ -81,7 +81,7 @@ export class BucketWorkPoller {
       }
   }
 
-  /** Sends one report and receives work. Returns true if the call was a long poll for a batch. */
+  /** Reports the bucket's state to the root and receives upload work. Returns true if the call was a long poll. */
   async #turn(): Promise<boolean> {
     const { selfId, report, onWork } = this.#deps
     const done = this.#done

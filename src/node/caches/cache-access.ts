@@ -18,11 +18,11 @@ import type { Principal, CallerAuthenticator } from '../trust/principals.ts'
 import type { PeerPermissions } from '../trust/peer-permissions.ts'
 import type { CacheCatalogPoller } from './catalog-follower.ts'
 
-/** Maximum number of cached grants, and of cached verified bearer tokens. */
+/** Maximum number of OIDC access grants, and of verified bearer tokens, kept in memory. */
 const KNOWN_MAX = 10_000
 /** How long a member's bearer token is cached before its signature and revocation are checked again. */
 const PASS_MS = 1_000
-/** How long a failure to get a grant from the root is cached. */
+/** How long a failure to exchange an OIDC token at the root is cached. */
 const FAILURE_MS = 2_000
 const GRANT_MS_MAX = 5_000
 

@@ -48,7 +48,7 @@ export async function openCacheIndex(
     isRoot: withdrawals !== undefined,
   })
   const state = new DurableActionCacheState(withdrawals)
-  // Another leader may have replaced these entries, so they are invalid until a keeper sends them again.
+  // Another leader may have changed the built-in caches, so invalidate the local entries until a keeper resends them.
   if (state.isOutdated(table.id, wasRestored))
     await table.invalidate(Object.values(scope.own).map(({ id }) => id))
   const replica = stack.use(new Replica({ clock, table, scope }))

@@ -90,7 +90,7 @@ export class CachePeers implements Disposable {
     this.#redial.ring()
   }
 
-  /** The connected nodes, in the order in which they were passed to `want`. */
+  /** The connected cache nodes, in the order in which the caller listed them. */
   get connected(): CachePeer[] {
     return [...this.#wanted.values()].flatMap(({ node, link }) => (link ? [{ node, link }] : []))
   }

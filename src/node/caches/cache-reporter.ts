@@ -17,7 +17,7 @@ import {
 } from '../../wire/caches/caches.ts'
 
 const DELAY_MS = 200
-/** Minimum interval between a replica's reports. Shorter than `GAP_MS`, which applies to thousands of other nodes. */
+/** Minimum interval between a cache replica's reports. Other nodes, which may be thousands, report less often. */
 const REPLICA_GAP_MS = 1_000
 const GAP_MS = 5_000
 const RETRY_MS = 10_000

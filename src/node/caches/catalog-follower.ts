@@ -216,7 +216,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
     await this.#applied
   }
 
-  /** Verifies and decodes a statement signed by the root. Throws MESH0210, MESH0603 and `TrustStore.admit` errors. */
+  /** Verifies and decodes a catalog or grant that the root signed. Throws MESH0210, MESH0603 and certificate errors. */
   openSigned<T extends SignedByRoot>(kind: SignedObjectFormat<T>, signed: Uint8Array): T {
     const { book, clock } = this.#deps
     const said = verifySignedObject(kind, signed)

@@ -6,7 +6,7 @@
 import type { Clock } from '../../base/clock.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 
-/** The share of the quota that may be used, and the multiple of the disk's reserve that must stay free. */
+/** Disk limits by purpose: the usable fraction of the quota, and the required multiple of the minimum free space. */
 const LEVELS = {
   copy: { quota: 0.85, floor: 1.2 },
   evicted: { quota: 0.8, floor: 1.3 },
@@ -60,7 +60,7 @@ export class CopySpaceBudget {
     }
   }
 
-  /** Evicts idle blobs for copies of this size, unless they would not even fit into an empty store. */
+  /** Evicts unused blobs to make room for `sizeBytes` of replicas, unless even an empty store would be too small. */
   async make(sizeBytes: number): Promise<void> {
     const shortBytes = sizeBytes - this.bytesBelow('copy')
     if (

@@ -77,7 +77,7 @@ export class EndpointLinks {
       return await peer.link.call({ method: 'endpoint', call }, EndpointResponse, ANSWER_MS)
     } catch (error) {
       if (hasCode(error, 'MESH0210', 'MESH0603', 'MESH0604')) this.#unable.add(peer)
-      // The failed call may have been a browser logout, so close the link: reconnecting resends all logins.
+      // The lost call may have carried a browser logout. Close the link, since reconnecting resyncs all login state.
       else peer.link.close()
       return undefined
     }

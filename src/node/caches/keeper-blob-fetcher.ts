@@ -138,7 +138,7 @@ export class KeeperBlobFetcher {
     const refs = outputs.map(({ entry: { digest } }) => ({ digest, size: 0 }))
     const { peers, providers } = await blobs.index.locate({ refs, entries: [], failed: [] }, signal)
     const indexed = new Map(providers)
-    // Try the builder only for new or recent outputs: older ones may be evicted, and each attempt costs calls.
+    // For outputs missing from the index, ask the node that built them, unless they are old and may be evicted.
     const unknown = outputs.filter(
       (one) => !indexed.has(one.entry.digest) && (pass.kind === 'new' || this.#isRecent(one)),
     )

@@ -25,7 +25,7 @@ const FIRST_AUDIT_MS = 600_000
 const AUDIT_MS = 24 * 3600_000
 
 export interface BlobFetchPass {
-  /** Why the entries are copied. Only `new` marks local blobs as recently used, as another node may have used them. */
+  /** First try, retry, or full rescan. Only a first try marks local blobs as used, as another node may have used them. */
   readonly kind: 'new' | 'retry' | 'audit'
   /** The time since the first failure. */
   readonly failedForMs: number
@@ -33,7 +33,7 @@ export interface BlobFetchPass {
 
 export interface KeeperBlobSyncOptions {
   readonly reason: CopyReason
-  /** Name of the persisted log position up to which no blobs are pending. */
+  /** Storage key of the change log position up to which no blob downloads are pending. */
   readonly mark: string
   readonly gatherMs: () => number | undefined
   /** Downloads the blobs of these entries that the store lacks. */
@@ -60,7 +60,7 @@ interface Gap {
   readonly sinceMs: number
   shortfall: MissingCopies
   failureCount: number
-  /** Earliest retry time of this log range. Set to half the backoff, so that it has passed by the next repair run. */
+  /** When to retry these entries' missing blobs: after half the backoff, so that the next repair run includes them. */
   dueAtMs: number
 }
 
@@ -70,7 +70,7 @@ export class KeeperBlobSync implements AsyncDisposable {
   readonly #following: ReplicationGoalHandle
   readonly #repairing: ReplicationGoalHandle
   readonly #advanced: ConditionVariable
-  /** Log position up to which every entry has been tried at least once. */
+  /** Change log position up to which a download of every entry's blobs has been attempted. */
   #position: number
   #gaps: Gap[] = []
   #auditAtMs: number
@@ -122,7 +122,7 @@ export class KeeperBlobSync implements AsyncDisposable {
     this.#repairing.wake()
   }
 
-  /** Waits until every entry now in the log has been tried once. */
+  /** Waits until one download has been attempted for the blobs of every cache entry now in the change log. */
   async untilTried(limitMs: number): Promise<void> {
     const { table, isKeeper } = this.#deps
     const { head } = table
@@ -132,7 +132,7 @@ export class KeeperBlobSync implements AsyncDisposable {
   async #follow(signal: AbortSignal): Promise<boolean> {
     const { table, isKeeper } = this.#deps
     if (!isKeeper()) {
-      // Start over, since the store may evict any blob before this node is a keeper again.
+      // Reset the copying progress, since the store may evict any blob before this node is a keeper again.
       this.#position = 0
       this.#gaps = []
       await this.#save()
@@ -156,7 +156,7 @@ export class KeeperBlobSync implements AsyncDisposable {
     const shortfall = await this.#kind.fetch(entries, { kind, failedForMs: 0 }, signal)
     signal.throwIfAborted()
     const { waiting, unavailable = 0 } = shortfall
-    // A full recheck also sees blobs that every node has evicted, so its failures wait for the next recheck.
+    // Schedule no retry after a full rescan: it also finds blobs that every node has evicted. The next rescan retries.
     if (kind === 'audit' || waiting + unavailable === 0) return upTo
     const last = this.#gaps.length < GAPS_MAX ? undefined : this.#gaps.pop()
     this.#gaps.push({
@@ -175,7 +175,7 @@ export class KeeperBlobSync implements AsyncDisposable {
     const { clock, isKeeper, replicator } = this.#deps
     const haveNodesChanged = this.#changeCount !== replicator.changeCount
     this.#changeCount = replicator.changeCount
-    // A newly failed log range triggers this run, but must not shorten the backoff of older ranges.
+    // Retry only the downloads that are due: a new failure triggers this run, but must not cut older backoffs short.
     for (const gap of this.#gaps.toReversed())
       if (haveNodesChanged || clock.nowMs() >= gap.dueAtMs) await this.#retry(gap, signal)
     if (clock.nowMs() >= this.#auditAtMs) {

@@ -24,7 +24,7 @@ const FIRST_KEEPER_MS = 10_000
 /** A lookup waits this long for a keeper that is still reading its bucket. */
 export const REPLICA_LOAD_WAIT_MS = 3_000
 const ANSWER_MS = REPLICA_LOAD_WAIT_MS + 2_000
-/** Short timeout for the lookup that precedes a write, since the journal waits for the write. */
+/** Timeout for querying other replicas before a cache write. Short, since the journal waits for that write. */
 const BEFORE_WRITE_MS = 500
 
 export interface ReplicaLinks {
@@ -44,7 +44,7 @@ interface LookupDeps {
 }
 
 export class KeeperLookups implements RemoteReplicas {
-  /** Must be signalled when `isAlone` may have changed. */
+  /** Must be signalled whenever the set of reachable replicas may have changed. */
   readonly changed: ConditionVariable
   /** Connections to other cache replicas; undefined until the node's network is up. */
   links: ReplicaLinks | undefined

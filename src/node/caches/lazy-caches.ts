@@ -75,7 +75,7 @@ export async function openLazyCaches(
       })
   })
   await onChange().catch((error: unknown) => log.warn({ err: error }, 'caches were not opened'))
-  // A client has to know the keepers before the root goes offline.
+  // A node that submits builds fetches the list of keepers now, so that it can use them if the root goes offline.
   const isClient = hasPermission(deps.principals.node.roles, 'submit')
   if (options.isStore || isClient || scope.isRoot || endpoint() !== undefined) catalog.follow()
   return {

@@ -33,7 +33,7 @@ interface Follower {
   confirmed: number
   /** Whether the follower is lagging. Writes do not wait for a lagging follower. */
   isBehind: boolean
-  /** The log head when the follower was last sent all changes. */
+  /** The end position of the change log when the follower was last sent all changes. */
   sentAll: number
   /** Whether the follower replicates the built-in caches; false for version 0.1. */
   hasBuiltIn: boolean
@@ -57,9 +57,9 @@ export class Replication {
   /** The replicas that read this node's log, keyed by the abort signal of their stream. */
   readonly #followers = new Map<AbortSignal, Follower>()
   readonly #confirmed: ConditionVariable
-  /** Nodes whose log was read to its end on the current link, with this node's own position at that time. */
+  /** Peers whose change log this node has fully read on the current link, each with the local log's end at that time. */
   readonly #caughtUp = new Map<string, number>()
-  /** The position up to which a write waits for confirmations. */
+  /** The change log position that a pending write is waiting for other replicas to confirm. */
   #awaited = 0
 
   constructor(deps: ReplicationDeps) {
@@ -88,7 +88,7 @@ export class Replication {
         if (scope.isReplica() && scope.isReplica(peerId)) await this.#pull({ node, link })
         else await sleep(clock, RETRY_MS, ended.signal)
       } catch (error) {
-        // The peer refuses until it has the catalog that lists this node.
+        // A permission error is expected, and not logged, until the peer has the cache catalog that lists this node.
         if (!ended.signal.aborted && !hasCode(error, 'MESH0603'))
           log.debug(
             { node: name, reason: messageOf(error) },
@@ -123,7 +123,7 @@ export class Replication {
     if (changes.catalog !== undefined) await catalog.take(changes.catalog)
     if (!scope.isReplica()) return
     await replica.merge(changes.entries)
-    // The sweeper may have reset the position during the call.
+    // Save the read position in the peer's log, unless cache cleanup reset that position during the call.
     if ((changes.upTo !== after || (changes.log ?? 0) !== log) && table.markOf(mark) === after)
       await Promise.all([
         table.setMark(mark, changes.upTo),

@@ -8,11 +8,11 @@ import { encodeObject } from '../../wire/codec/cbor.ts'
 import { DigestBytes, isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { Document } from '../state/documents.ts'
 
-/** Maximum number of replaced cache results recorded in the root's state. Keepers retain the older records. */
+/** Maximum number of actions whose result the root remembers as replaced. Keepers remember older replacements. */
 const REPLACED_MAX = 1_000
 
 const Stored = z.object({
-  /** The id of the replica to which a leader wrote last; 0 if none has. */
+  /** Id of the action cache replica that a leader last wrote to; 0 if there is none. */
   replica: z.int(),
   withdrawals: ResultWithdrawals,
   /** For each action, the time up to which its results were replaced. */
@@ -31,7 +31,7 @@ export class DurableActionCacheState {
   /** Loads the state from `document`, which only the root has. Throws MESH0104 and MESH0109. */
   constructor(document: Document | undefined) {
     this.#document = document
-    // The old format stored only a digest, since invalidated results were deleted immediately.
+    // Ignore a document in the old format, a bare digest: those versions deleted invalidated results at once.
     if (document === undefined || isDigest(Buffer.from(document.read() ?? []).toString())) return
     const texts = {
       holds: 'the withdrawals of results',
@@ -57,12 +57,12 @@ export class DurableActionCacheState {
     return this.#write()
   }
 
-  /** Whether a leader may have written to another replica since the last write to this one. */
+  /** Returns whether this replica of the action cache may be stale, because a leader has since written to another. */
   isOutdated(replica: number, wasRestored: boolean): boolean {
     return (wasRestored || this.#stored.replica !== 0) && this.#stored.replica !== replica
   }
 
-  /** Records `replica` as the last one written. Await this before each write; only a leader's first call does I/O. */
+  /** Records which action cache replica is being written. Await before each write; only the first call does I/O. */
   async claim(replica: number): Promise<void> {
     const before = this.#stored.replica
     if (before !== replica) {

@@ -67,7 +67,7 @@ export class CacheSweeper {
     }
   }
 
-  /** Rereads the other nodes' logs if the clock was set back, since entries will have expired too early. */
+  /** Replicates all cache entries again if the clock was set back, since some expired early while it was ahead. */
   async #followClock(): Promise<void> {
     const { log, table, catalog } = this.#deps
     if (table.wasClockAhead) {
@@ -87,7 +87,7 @@ export class CacheSweeper {
       const swept = `swept ${id}`
       if (cache === undefined) {
         await table.removeWhere(id, () => true, signal)
-        // A node that gets an index again has to read the other logs from their beginning.
+        // A node that is no longer a replica forgets its read positions, so that it rereads all logs if it becomes one.
         await (self?.hasIndex === true ? table.setMark(swept, 0) : table.removeMarks())
       } else {
         if (cache.cleared.some(({ version }) => version > table.markOf(swept))) {

@@ -286,7 +286,7 @@ function proportional({ level, foreignCpus }: WorkerPolicyState, input: WorkerPo
   return { cpus, cause: 'share', reason: `CPUs not used by other processes (${used(foreignCpus)})` }
 }
 
-/** Returns the memory for builds: free memory, capped by `[worker.owner]` when restricted. Ignores small changes. */
+/** Returns the memory for builds: what is free, capped by `[worker.owner]` while throttled. Ignores small changes. */
 function memoryOf(
   { memoryBytes: before }: WorkerPolicyState,
   { machine, reading }: WorkerPolicyInput,

@@ -282,7 +282,7 @@ class TreeCoordinator implements Coordinator {
     if (this.#local.ownsRequest(request.id)) return true
     // Only the root has secrets.
     if (usesSecrets(request)) return false
-    // Parts go to the coordinator of their open request.
+    // Jobs added to an open request go to the node that already coordinates that request.
     if (request.partOf !== undefined && this.#local.ownsRequest(request.partOf)) return true
     if (this.#uplink.link() !== undefined || !this.#isHead) return false
     if (this.#uplink.isTop) return true
@@ -298,7 +298,7 @@ class TreeCoordinator implements Coordinator {
     const { proof, partOf } = asked
     const request = { ...asked }
     if (proof !== undefined) request.proof = this.#deps.principals.passOn(proof, via)
-    // Do not reuse a local request's id at the parent: clients could not follow that request.
+    // If this node coordinates the open request, give the forwarded part its own id, or clients could not follow it.
     if (partOf !== undefined && this.#local.ownsRequest(partOf)) request.partOf = asked.id
     return this.#link().call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
   }
@@ -364,7 +364,7 @@ class TreeCoordinator implements Coordinator {
 
   async answer(call: ApiCall): Promise<ApiResponse> {
     const id = idIn(call.path)
-    // If the parents form a cycle, this node's own cancellation of a duplicate request comes back to it.
+    // If the parents form a cycle, this node's cancellation of a request's upstream copy comes back here. Refuse it.
     if (
       id !== undefined &&
       call.verb === 'POST' &&

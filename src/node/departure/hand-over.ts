@@ -83,7 +83,7 @@ export class HandOver {
     }
   }
 
-  /** Runs passes until all data is handed over, no node accepts the rest, or the signal aborts. */
+  /** Repeats the hand-over until other nodes have all data, none accepts the rest, or the signal aborts. */
   async leave({
     rootWaitMs,
     signal,
@@ -135,7 +135,7 @@ export class HandOver {
     } catch (error) {
       problem = `the root was not reached: ${messageOf(error)}`
     }
-    // Without the root, a store node that has no index cannot tell which of its blobs are wanted.
+    // With neither the root nor a cache index, a store node cannot tell which blobs are needed, so all count as needed.
     const isCut =
       this.#deps.self().roles.includes('store') && this.#deps.caches.catalog.self?.hasIndex !== true
     const pass = new HandOverPass(this.#deps, plan ?? { ...NO_PLAN, isCut }, options)

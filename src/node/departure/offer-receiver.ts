@@ -109,7 +109,7 @@ export class HandOverReceiver {
     const isLacking = (entry: CacheEntry): boolean => {
       const cache = caches.index.scope.shared(entry.cache)
       if (cache === undefined) return true
-      // An entry that is absent after a merge was evicted by the quota.
+      // Do not report expired or just merged entries as lacking: if one is absent after a merge, the quota evicted it.
       if (takes || !isCacheEntryLive(entry, cache, clock.wallMs())) return false
       const known = open.table.find(entry.cache, entry.key)
       return (

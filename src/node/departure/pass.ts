@@ -102,7 +102,7 @@ export class HandOverPass {
     }
   }
 
-  /** Counts the whole store as unreplicated from its totals, so that a standalone node stops without a scan. */
+  /** Reports all blobs as existing only here, using the store's totals so that a standalone node stops without a scan. */
   #countStore(): void {
     const { count, bytes } = this.#deps.store.stats()
     Object.assign(this.#lone, { blobs: bytes > 0 ? count : 0, bytes })
@@ -193,7 +193,7 @@ export class HandOverPass {
   /** Offers the blobs to the successors. Counts and returns the blobs that still exist only on this node. */
   async #place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
     const unsaved = refs.filter((ref) => this.#bucket?.has(ref) !== true)
-    // A node with the bucket has a newer listing of it than its successors.
+    // Rely on the successors' view of the bucket only if this node has no access to it; its own listing is newer.
     const countsBucket = this.#deps.saver === undefined
     const left = await this.#successors.place(unsaved, nodes, { countsBucket })
     for (const { size } of left.filter(({ digest }) => !this.#seen.has(digest))) {

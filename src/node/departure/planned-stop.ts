@@ -3,7 +3,7 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import type { LocalWorkerLink } from '../worker/own-node.ts'
 import type { HandOver } from './hand-over.ts'
 
-/** Maximum wait for an offline root to accept results. The root may need this worker's capacity in order to start. */
+/** Maximum wait for an offline root to accept results. Bounded: the root may need this machine's resources to start. */
 const ROOT_AWAY_MS_MAX = 300_000
 /** Time that a hand-over waits for a root to fail over or restart. Short, since the whole mesh may be stopping. */
 const FAIL_OVER_MS = 10_000

@@ -51,7 +51,7 @@ export class InlineBlobs {
   }
 
   async addInputs({ builder, args, inputs, image = [] }: ResolvedDerivation): Promise<void> {
-    // A compile job's first file system layer holds the project's files, which may also be under /usr.
+    // Treat a compile job's first image layer as inputs: it has the project's files, needed even if under /usr.
     const ownLayers = isCompile({ argv: [builder, ...args], image }) ? 1 : 0
     await this.#add([...Object.values(inputs), ...image.slice(0, ownLayers)], INPUT_BYTES_MAX)
     await this.#add(image.slice(ownLayers), IMAGE_BYTES_MAX, isBelowUsr)

@@ -161,7 +161,7 @@ class FrameStream implements FrameChannel {
 
   readonly #onMessage = ({ data }: StreamMessageEvent): void => {
     for (const chunk of data instanceof Uint8Array ? [data] : data) if (!this.#parse(chunk)) return
-    // Do not pause during resume(): it grants the peer a flow control window after this listener returns regardless.
+    // Pausing during resume() would be useless: it still extends the peer's send window after this listener returns.
     if (this.#framesBytes >= READ_HIGH_WATER_BYTES && !this.#isResuming) this.#pause()
     this.#deliver()
   }

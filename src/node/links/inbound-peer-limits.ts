@@ -116,7 +116,7 @@ export class InboundPeerLimits {
     return true
   }
 
-  /** Credits the peer's time budget for jobs that it has finished. */
+  /** Raises the event loop time that the peer's messages may use, for each job that the peer has finished. */
   worked(peerId: string, jobCount: number): void {
     this.#shares.forgive(peerId, jobCount * MS_PER_JOB)
   }

@@ -66,7 +66,7 @@ export interface Host extends AsyncDisposable {
     options: { readonly frameBytesMax: number; readonly signal: AbortSignal },
   ): Promise<FrameChannel>
   isConnected(peerId: string): boolean
-  /** Credits the peer's time budget for jobs that it has finished. */
+  /** Raises the event loop time that the peer's messages may use, for each job that the peer has finished. */
   worked(peerId: string, jobCount: number): void
   hangUp(peerId: string): Promise<void>
   /** Aborts all connections with the peer without a graceful close, for a peer that may be unresponsive. */

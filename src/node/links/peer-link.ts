@@ -46,7 +46,7 @@ export interface PeerLink {
    * may return undefined to send nothing. A newer request replaces a pending one.
    */
   requestSync(make: () => SyncMessage | undefined): void
-  /** Like `requestSync`, for a `desired` message. */
+  /** Schedules a desired-state message to the child, with the same timing and coalescing as `requestSync`. */
   requestDesired(make: () => DesiredStateMessage | undefined): void
   /** Makes a unary call. Throws the peer's `MeshError`, MESH0505 if the link closes, or MESH0303 if busy. */
   call<T>(

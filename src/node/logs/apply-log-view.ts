@@ -122,7 +122,7 @@ class Found {
     this.#nowMs = nowMs
   }
 
-  /** Returns the matching lines, or undefined once stopped. Lines buffered for the tail do not count to the limits. */
+  /** Returns the matching lines, or undefined after the search hit a limit. Lines buffered for `tail` do not count. */
   async of(
     lines: readonly LogLine[],
     { isHeld }: { readonly isHeld: boolean },

@@ -35,7 +35,7 @@ const RETRY_MS = 150
 const PATIENCE_MS = 90_000
 /** Time to keep retrying after the attempt ends, while its outcome and log propagate. */
 const PATIENCE_ENDED_MS = 2_000
-/** Duration after which a failed read is assumed to have been connected to the log, which resets the retry timeout. */
+/** A read that fails after this long probably reached the log, so the time limit for retries starts again. */
 const FRESH_MS = 5_000
 const FRAME_BYTES = 128 * 1024
 /** Rate limit on log bytes sent to one node: a whole log as a burst, then enough for a few readers. */
@@ -345,7 +345,7 @@ function noteRecord(text: string): Uint8Array {
 }
 
 function patienceFor({ isLive, attempt }: LogLocation, { follow }: LogOptions): number {
-  // A cache hit's log is not in transit, so waiting would not help.
+  // A cache hit has no attempt whose log could still arrive, so waiting would not help.
   if (attempt === '') return 0
   return isLive && follow ? PATIENCE_MS : PATIENCE_ENDED_MS
 }

@@ -74,7 +74,7 @@ export function firstRecordBoundary(piece: Buffer): number | undefined {
   return undefined
 }
 
-/** Whether the piece contains the last lines completely: the first line of each stream may have begun before the piece. */
+/** Returns whether the bytes hold `tail` whole lines. Each stream's first line may be cut off, so it does not count. */
 function hasLines(bytes: Buffer, { streams, sinceMs = 0 }: LogView, tail: number): boolean {
   const cutter = new LogLineSplitter()
   const seen = new Set<string>()

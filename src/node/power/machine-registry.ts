@@ -300,7 +300,7 @@ export class MachineRegistry {
     const before = this.#commands.get(command.after ?? '')
     const isLate = command.atWallMs + COMMAND_MS < this.#deps.clock.wallMs()
     if (command.state !== 'waiting') {
-      // The registry may have been restored from a backup, long after the command finished.
+      // Expire a command that still seems to run: the registry may come from a backup made before it finished.
       if (isLate) this.#end(command, 'dropped', 'its node has not reported its end within a day')
       return isLate
     }

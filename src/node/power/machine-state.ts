@@ -27,7 +27,7 @@ export function machineToNodeLookup<Node>(
     const { name, facts, isThere } = named(node)
     const cards =
       facts?.find((fact) => fact.name === MAC_ADDRESSES_PROPERTY)?.value.split(' ') ?? []
-    // A reinstalled machine is a new node, so several nodes can share a key.
+    // A reinstalled machine is a new node, so nodes can share a name or MAC address. Prefer the one that is online.
     for (const key of [name, ...cards]) if (isThere || !known.has(key)) known.set(key, node)
   }
   return ({ name, macs }) => {

@@ -58,7 +58,7 @@ export class PowerController implements AsyncDisposable {
   readonly #boot: string
   readonly #running = new Map<string, Promise<void>>()
   readonly #ended = new Map<string, Ended>()
-  /** Fatal console lines, by machine name. */
+  /** Lines of console output that report a fatal error, by machine name. */
   readonly #consoles = new Map<string, string>()
   readonly #watches = new Map<string, ConsoleWatch>()
   readonly #lifetime = new AbortController()

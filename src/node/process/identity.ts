@@ -35,7 +35,7 @@ export async function openIdentity(
   return await openKey(deps, options, KEY_FILE)
 }
 
-/** Loads or creates the replacement identity, which `activateReplacementIdentity` activates. */
+/** Loads or creates the key that will replace the node's current key, without putting it to use yet. */
 export const openReplacementIdentity = (
   deps: { readonly random: Random },
   options: { readonly directory: string },

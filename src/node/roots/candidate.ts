@@ -210,7 +210,7 @@ export async function settingDigests(
   return Object.fromEntries(own.map(([name, value]) => [name, digestOfValue(value)]))
 }
 
-/** Calls `remember` at each new term, every few seconds, and at the end. */
+/** Saves the election state through the callback at each new term, every few seconds, and on disposal. */
 function follow(election: Election, remember: () => Promise<void>): AsyncDisposable {
   const ending = new AbortController()
   const run = async (): Promise<void> => {

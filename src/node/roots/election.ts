@@ -34,13 +34,13 @@ import * as proto from './etcd-fields.ts'
 const TICK_MS = 200
 const LEADER_TICK_MS = 400
 const HAND_OVER_MS = 5_000
-/** How long the election is reserved for the designated successor. */
+/** After a planned handover, only the root chosen as the next leader can be elected for this long. */
 const NEXT_SECONDS = 3
 /** How long a former leader counts as restarting after a handover. On a busy machine this outlasts its etcd lease. */
 const RESTART_SECONDS = 20
 /** How long etcd must fail before it is reported, since brief failures are normal during etcd's own elections. */
 const UNTOLD_MS = 2_000
-/** Lease periods that a root which finds rolled-back state waits for a running leader to repair it. */
+/** Time, in etcd lease periods, to wait for a running leader to repair etcd's state after finding it rolled back. */
 export const ROLLBACK_WAIT_LEASE_PERIODS = 2
 
 interface ElectionDeps {
@@ -112,7 +112,7 @@ export class Election implements AsyncDisposable {
     return this.#behindSinceMs !== undefined
   }
 
-  /** Changes the settings with which this root is listed. */
+  /** Updates the mesh-wide settings that this root requests in its etcd entry. */
   announce(settings: KnownRoot['settings']): void {
     this.#options = { ...this.#options, self: { ...this.#options.self, settings } }
   }

@@ -35,7 +35,7 @@ function generationIn(state: StateRows, name: string): string {
   return heads.toArray().toSorted().at(-1)?.slice(start.length) ?? '0'
 }
 
-/** Names the log's next compacted copy. Keeps the first number: older roots put their term there, which must be higher. */
+/** Returns the id `A-(B+1)` for the log's next compacted copy. Older roots put their term in A, so A must not grow. */
 function successorOf(generation: string): string {
   const [first = 0, second = 0] = generation.split('-').map((part) => Number.parseInt(part, 16))
   return `${hex(first)}-${hex(second + 1)}`

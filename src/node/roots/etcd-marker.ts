@@ -28,7 +28,7 @@ const Marker = EtcdLocation.extend({
   name: NodeName.optional(),
   /** The latest state version that this root has seen; may lag by a few seconds. */
   seen: StateVersion.optional(),
-  /** Whether the process re-executed itself after its term, so that no operator has approved the state it finds. */
+  /** Set if the process restarted itself after leading. Unlike a manual start, that does not approve an etcd rollback. */
   isRestarting: z.boolean().optional(),
   /** Whether this root was removed. Stored locally, so that a rollback of etcd does not undo the removal. */
   isRemoved: z.boolean().optional(),

@@ -23,7 +23,7 @@ export interface EtcdState extends DurableState {
   readonly files: Table
 }
 
-/** Opens the state for a term that has begun. `removed` lists the instances of removed roots. Throws MESH0109. */
+/** Opens the etcd state for a new leader. `removed` returns the instance ids of removed roots. Throws MESH0109. */
 export function openEtcdState(
   {
     clock,

@@ -151,7 +151,7 @@ export class Leadership implements RootCluster {
       CALL_MS,
       () => new MeshError('MESH0117', 'etcd has not stored the removal yet'),
     )
-    // Write both `isRemoved`, which older roots read, and the removal list, which survives reuse of the name.
+    // Flag the root's entry, which older roots read, and add it to the removal list, which survives reuse of its name.
     const removal = {
       put: REMOVED_ROOTS_KEY,
       value: encodeRemovedRoots([...election.state.removed, root.instance]),
@@ -190,7 +190,7 @@ export class Leadership implements RootCluster {
     const reason = await this.#candidate.space.client
       .call('KV/Compact', encode(set(proto.COMPACTION_REQUEST.revision, revision)), CALL_MS)
       .then(() => undefined, messageOf)
-    // Another client may have compacted further, and an outage is reported by the election.
+    // "Already compacted" counts as success. Only a denied permission is recorded; the election reports outages.
     if (reason === undefined || reason.includes('has been compacted')) this.#uncompacted = undefined
     else if (!reason.includes('permission denied'))
       log.warn({ reason }, 'the history of etcd was not compacted')

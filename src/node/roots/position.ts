@@ -7,7 +7,7 @@ import * as z from 'zod'
 export const StateVersion = z.object({
   /** ID of the root that first wrote the state to etcd, or empty. Versions with different founders are not comparable. */
   founder: z.string(),
-  /** Term counter. It increases by one, so a root that wins on rolled-back state does not overtake the leader. */
+  /** Counts terms in steps of one, so that a root elected after an etcd rollback cannot outrank the running leader. */
   term: z.int().min(0),
   /** The term number that is announced to members. */
   announced: z.int().min(0),

@@ -68,7 +68,7 @@ export class Term {
   readonly #lost = new AbortController()
   #rows = new Map<string, Uint8Array>()
   #position: StateVersion
-  /** The revisions that each write is conditional on. */
+  /** The etcd revisions of the state version key and the leader key. A write succeeds only if both are unchanged. */
   #positionAt: number
   #leaderAt: number
   #hasResigned = false
@@ -86,7 +86,7 @@ export class Term {
     this.#position = won.position
     this.#positionAt = won.positionAt
     this.#leaderAt = won.leader?.createdAt ?? 0
-    // Older roots take the revision as their term.
+    // Older roots use the leader key's etcd revision as their term, so this term must be at least that.
     this.number = Math.max(this.#leaderAt, won.position.announced + 1, seen.announced + 1)
     this.#ordinal = Math.max(won.position.term, seen.term) + 1
   }
@@ -97,7 +97,7 @@ export class Term {
   get isActive(): boolean {
     return !this.#hasResigned && !this.lost.aborted
   }
-  /** The state with all confirmed writes. */
+  /** The leader's in-memory copy of the state in etcd, including all confirmed writes. */
   get rows(): StateRows {
     return this.#rows
   }
@@ -220,7 +220,7 @@ export class Term {
   #apply(change: EtcdMutation): void {
     const rows = this.#rows
     if ('put' in change) {
-      // Do not cache `known` entries: each root also writes its own, so the copy could be stale.
+      // Do not cache the list of roots: each root also writes its own entry, so the copy could be stale.
       if (!change.put.includes('/known/')) rows.set(change.put, change.value)
     } else if (change.end === undefined) rows.delete(change.delete)
     else

@@ -93,7 +93,7 @@ export class AuditLog implements AsyncDisposable {
       for (const old of numbers.slice(0, Math.max(0, numbers.length + 1 - FILES_MAX)))
         await rm(this.#path(old))
     const handle = await open(this.#path(isFull ? last + 1 : last), 'a', 0o600)
-    // A crash may have cut off the last line.
+    // Start on a new line, since a crash may have cut off the last one.
     if (!isFull) await handle.appendFile('\n')
     this.#file = { handle, bytes: isFull ? 0 : bytes }
     return this.#file

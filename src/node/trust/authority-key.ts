@@ -107,8 +107,8 @@ export async function importAuthority(
 }
 
 /**
- * Prepares to overwrite the CA key, which may be the only copy. Only a successor may replace a key of the same mesh.
- * Another mesh's key or a corrupt file is backed up.
+ * Guards the CA key file, which may be the only copy, before an overwrite. A key of the same mesh may only be replaced
+ * by a later rotation of it. Another mesh's key or a corrupt file is backed up.
  */
 async function makeWay(
   path: string,

@@ -96,7 +96,7 @@ export function authorizePeerRecord(
     readonly nowWallMs: number
   },
 ): PeerPermissions {
-  // Ancestors see only the record, so a node that omitted its certificate would gain its parent's permissions.
+  // Ancestors see only the peer record, and would give a node that omits its certificate its parent's permissions.
   if (certificate === undefined && by.certificate?.holder === peerId)
     throw new MeshError('MESH0123', `${name} leaves its certificate out of its record`)
   const standing =

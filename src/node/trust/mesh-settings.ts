@@ -107,7 +107,7 @@ export class MeshSettings {
   ): Promise<void> {
     const { log, book, roots } = this.#deps
     const isFirst = this.#stored === undefined
-    // After an upgrade, the signed policies came from this root's own configuration.
+    // On the first start after an upgrade, the existing signed policies count as settings that this root configured.
     const isUpgrade = isFirst && roots === undefined && !isRestored
     this.#own = await requestedMeshSettings(
       { data: this.#data, meshWide },

@@ -48,7 +48,7 @@ export interface MembershipServices extends AsyncDisposable {
   /** Restrictions that need an operator's attention. They do not make the node unready. */
   warnings(): string[]
   own(): PeerPermissions
-  /** Periodically syncs trust statements with the parents and renews the certificate. `certify` calls the root. */
+  /** Heartbeat: syncs revocations and policies with the parents, and renews the certificate at the root if due. */
   beat(certify: (certificate: Bytes) => Promise<Bytes>): void
 }
 

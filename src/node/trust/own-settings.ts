@@ -11,8 +11,8 @@ import { fileDocument } from '../state/documents.ts'
 const Names = z.array(text(128)).max(256)
 
 /**
- * Returns the requested values: the default for a setting removed from the configuration, and nothing for one never
- * set. `earlier` lists further previously configured names. Throws MESH0104 and MESH0109.
+ * Returns the mesh-wide settings that this root asks for. One removed from its configuration asks for the default; one
+ * never set is omitted. `earlier` names further settings that were once set. Throws MESH0104 and MESH0109.
  */
 export async function requestedMeshSettings(
   { data, meshWide }: Pick<Config, 'data' | 'meshWide'>,

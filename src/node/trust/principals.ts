@@ -31,7 +31,7 @@ const SHARED_ROLES: readonly Role[] = ['client']
 export interface Principal {
   /** User name: `ann`, or `ci-a/local` for a user of ci-a's socket. Names below `ann/` belong to ann. */
   readonly user: string
-  /** The key of the member with that name; absent without a certificate. */
+  /** Peer id of the member that the user belongs to; absent without a certificate. */
   readonly holder?: string | undefined
   readonly roles: readonly Role[]
   readonly tags: readonly string[]
@@ -152,7 +152,7 @@ export class CallerAuthenticator {
     return principal
   }
 
-  /** Returns the signer of a proof, without checking its subject. Throws like `judge`. */
+  /** Returns who signed a proof, without checking which call it covers. Throws if it is invalid or expired. */
   identify(
     proof: Uint8Array,
     via: string | undefined,
@@ -169,7 +169,7 @@ export class CallerAuthenticator {
     return { said, principal: attenuated(principal, said) }
   }
 
-  /** Returns the principal for a caller without a certificate: the forwarding child's roles, under that child's name. */
+  /** A caller without a certificate gets the roles of the child node that forwarded the call, and its name as prefix. */
   #vouchedFor({ user, holder }: CallerProof, via: string | undefined): Principal {
     const standing = via === undefined ? undefined : this.#deps.standingOf(via)
     if (standing === undefined)
@@ -203,7 +203,7 @@ const attenuated = (principal: Principal, { roles }: CallerProof): Principal => 
 })
 
 function certified({ user }: CallerProof, { name, holder, roles, tags }: Certificate): Principal {
-  // Only relays may name arbitrary sub-users, since each user name gets its own fair share.
+  // Only relays may sign for any `NAME/…` user: others could invent users to get more than their fair share.
   const isKnown = hasPermission(roles, 'relay')
     ? user === name || user.startsWith(`${name}/`)
     : [name, `${name}/local`, `${name}/shared`].includes(user)

@@ -57,7 +57,7 @@ export interface RegistrarDeps {
   readonly restoration?: Pick<RestoreTracker, 'lost' | 'suspends'>
   /** Returns the current CA key, which may be rotated while the node runs. */
   readonly authority: () => AuthorityKey
-  /** Applies signed statements and gossips them to all members. Resolves after trying to persist them. */
+  /** Applies CA-signed statements and gossips them to all members. Resolves after trying to persist them. */
   readonly proclaim: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
 }
 
@@ -243,10 +243,10 @@ export class Registrar {
         },
       )
     const { roles, tags } = token
-    // A key keeps its name, since its earlier certificates with that name are still valid.
+    // A member that rejoins with the same key keeps its name, since its earlier certificates are still valid.
     const earlier = this.#earlierOf(token, holder)
     const unique = before?.name ?? this.#freeName(token.machine ?? name, [holder, ...earlier])
-    // Reuse a fresh certificate, since stateless machines rejoin for every task.
+    // Return the existing certificate if it was issued recently, since stateless machines rejoin for every task.
     if (isByThis && this.#isFresh(before, nowWallMs))
       return { joined: this.#joined(before), isNew: false, token }
     const certified = this.#certified({ holder, name: unique, roles, tags }, nowWallMs)
@@ -287,7 +287,7 @@ export class Registrar {
   async renew(certificate: Uint8Array, holder: string): Promise<Uint8Array<ArrayBuffer>> {
     const { clock, register, book } = this.#deps
     const nowWallMs = clock.wallMs()
-    // The registry takes precedence over the old certificate's contents.
+    // Take the name, roles and tags from the member registry, and only otherwise from the old certificate.
     const said = book.admit(certificate, holder, nowWallMs)
     const { name, roles, tags } = register.members.get(holder) ?? said
     const member = this.#certified({ holder, name, roles, tags }, nowWallMs)
@@ -335,7 +335,7 @@ export class Registrar {
     among: readonly StoredToken[] = [...this.#deps.register.tokens.values()],
   ): StoredToken[] {
     const member = this.#deps.register.members.get(holder)
-    // The token of a re-registered member is unknown, so match any older token with the same roles and tags.
+    // If the member's join token is unknown, as after a restore, match any older one with the same roles and tags.
     const isJoinedBy = ({ id, roles, tags, atWallMs }: StoredToken): boolean =>
       member !== undefined &&
       (member.token === undefined
@@ -357,7 +357,7 @@ export class Registrar {
     const revocation = this.#revocationOf(member, order)
     const isNew = revocation !== this.#deps.book.revocationOf(member.holder)
     const proclaimed = isNew ? this.#deps.proclaim([this.#sign(revocation)]) : undefined
-    // Revoke the tokens after the key, since until then the member could create more.
+    // Revoke the member's join tokens after its key, since until then it could create more.
     await Promise.all([proclaimed, this.endTokens([{ ...revocation, by: order.by }])])
     return revocation
   }
@@ -373,9 +373,9 @@ export class Registrar {
     )
     const lost = this.#deps.restoration?.lost
     const tokens = revocations.flatMap(({ holder, by, atWallMs }) => {
-      // The name of a member that was forgotten may belong to another one by now.
+      // Look the member up by key, since a removed member's name may have been given to another.
       const member = register.members.get(holder)
-      // A member that joined and was revoked in the period lost by a restore may have used any older token.
+      // If a restore from backup lost the revoked member's entry, revoke every join token older than the revocation.
       const known =
         member === undefined
           ? usable.filter(
@@ -391,8 +391,8 @@ export class Registrar {
   }
 
   /**
-   * Removes the revoked or ephemeral members that match `isMeant`, freeing their names, and returns whether there were
-   * any. Revoked keys stay revoked; an ephemeral member that returns is registered again.
+   * Removes the revoked or ephemeral members that match the predicate, freeing their names, and returns whether there
+   * were any. Revoked keys stay revoked; an ephemeral member that returns is registered again.
    */
   async forget(isMeant: (member: StoredMember) => boolean): Promise<boolean> {
     const { register, book } = this.#deps
@@ -446,7 +446,7 @@ export class Registrar {
     await proclaim([this.#sign({ ...this.#head(), type: 'policy', atWallMs, ...policy })])
   }
 
-  /** Publishes the VM policy. An empty first policy is skipped, since older members cannot store it. */
+  /** Publishes whose jobs must run in VMs. An empty first policy is skipped, since older members cannot store it. */
   async #setVmPolicy({ members, tags }: Pick<VmPolicy, 'members' | 'tags'>): Promise<void> {
     const { book, clock, proclaim } = this.#deps
     const before = book.vmPolicy

@@ -20,7 +20,7 @@ export interface TrustGossipDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly book: TrustStore
-  /** Applies statements and resolves after trying to persist all known ones, which must precede sending them. */
+  /** Applies CA-signed statements. Resolves after trying to persist them, which must happen before they are forwarded. */
   readonly take: (facts: readonly Bytes[]) => Promise<void>
 }
 
@@ -86,7 +86,7 @@ export class TrustGossip {
         return
   }
 
-  /** Exchanges statements with a peer. Returns undefined on failure, which the next periodic sync repairs. */
+  /** Exchanges CA statements with a peer. Returns undefined on failure, which the next periodic sync repairs. */
   async #ask(
     link: PeerLink,
     facts: readonly Bytes[],

@@ -82,7 +82,7 @@ export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise
   return trust
 }
 
-/** Throws MESH0604 if the stored statements show that this root's CA key has been superseded. */
+/** Throws MESH0604 if the stored key rotations show that this root's CA key has been superseded. */
 export async function checkCaKeyIsCurrent(data: string): Promise<void> {
   const key = await readAuthority(identityDirectory(data))
   if (key === undefined) return
@@ -99,7 +99,7 @@ function takeKept(book: TrustStore, document: Document, isRoot: boolean): void {
       ? 'members that are connected tell them again; look at `mesh members` afterwards'
       : 'the parents tell them again',
   })
-  // Apply one by one, before any new rotation, after which the old CA key's statements would be rejected.
+  // Replay the stored CA statements in order, before any new key rotation, which would reject those of the old key.
   for (const fact of facts ?? []) book.take([fact])
 }
 
@@ -120,7 +120,7 @@ export class NodeTrustState implements AsyncDisposable {
   #restoration: RestoreTracker | undefined
   #certificate: { readonly bytes: Bytes; readonly says: Certificate } | undefined
   readonly #facts: Document
-  /** The most recent write of the signed statements; never rejects. */
+  /** The latest write of the CA statements to storage; never rejects. */
   #saving: Promise<void> = Promise.resolve()
   /** The error of the last write, if it failed. */
   #unsaved: { readonly error: unknown } | undefined

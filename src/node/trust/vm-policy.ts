@@ -12,7 +12,7 @@ const CONFINED = 'vm:'
 /** Returns the VM-only user name that the root signs for an OIDC token, so that nodes need not know the OIDC rule. */
 export const vmOnlyUserName = (user: string): string => `${CONFINED}${user}`
 
-/** Splits a user such as `relay/ann/local` into the members that vouch for it. A member cannot omit its own name. */
+/** Splits a user name such as `relay/ann/local`. Every member that vouches for the user must appear in it. */
 export const memberNamesInUser = (user: string): string[] => user.split('/')
 
 /** Returns whether the user's jobs must run in VMs. Unknown tags count as matching; `tagsOf` is called only if needed. */
@@ -28,7 +28,7 @@ export function requiresVm(
   return tags.length > 0 && (tagsOf() ?? tags).some((tag) => tags.includes(tag))
 }
 
-/** Returns the certificate's tags if `user` is its holder or one of its socket users; undefined for relayed users. */
+/** Returns the certificate's tags if `user` is its holder or a local user of the holder's node; otherwise undefined. */
 export function certifiedTags(
   user: string,
   certificate: Pick<Certificate, 'name' | 'tags'> | undefined,

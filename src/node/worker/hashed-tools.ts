@@ -84,7 +84,7 @@ export class HostToolDigests implements Disposable {
     }
   }
 
-  /** Registers a program lookup in a custom PATH. Returns the lookup's alias if it is new. */
+  /** Registers a program lookup in a custom PATH. Returns its id, `NAME+HASH`, if the lookup is new. */
   #learn(search: ToolSearch): string[] {
     const alias = aliasOf(search)
     if (this.#searches.has(alias) || this.#searches.size >= TOOLS_MAX) return []

@@ -29,7 +29,7 @@ export interface HostFilesMonitorDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly startWatcher: (listener: HostFileChangeListener) => Promise<FileWatcher>
-  /** Hashes the programs of the machine again. The new state is reported after that, together with their digests. */
+  /** Rehashes the host's programs. A change of host files is reported only afterwards, with the new program digests. */
   readonly readPrograms: () => Promise<void>
   readonly onChange: () => void
 }

@@ -102,7 +102,7 @@ export class LocalBuildCpuPool implements LocalBuildCpus {
     this.#share()
   }
 
-  /** Recomputes the shares and notifies the builds, except `newcomer`, which gets its share from `take`. */
+  /** Redivides the CPUs among local builds and notifies them, except the build that is just registering. */
   #share(newcomer?: Taker): void {
     const takers = [...this.#takers]
     const before = takers.map(({ cpus }) => cpus)

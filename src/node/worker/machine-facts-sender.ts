@@ -10,7 +10,7 @@ export class MachineFactsSender {
   #told: { readonly facts: readonly MachineFact[]; readonly seq: number } | undefined
   #isHeard = false
 
-  /** Returns the facts to include in message `seq`, or undefined if the peer has acknowledged them. */
+  /** Returns the machine properties to include in message `seq`, or undefined if the peer has acknowledged them. */
   next(facts: readonly MachineFact[] | undefined, seq: number): MachineFact[] | undefined {
     if (facts === undefined) return undefined
     const told = this.#told

@@ -356,8 +356,8 @@ export class NodeWorker implements AsyncDisposable {
   }
 
   /**
-   * Measures CPU speed. Call this after startup, which would distort the result. Until then the node counts as the
-   * reference machine, unless its jobs show another speed. Never rejects.
+   * Measures CPU speed; call after startup, which would distort it. Until then, baseline speed is assumed unless job
+   * durations show another. Never rejects.
    */
   async measure(): Promise<void> {
     try {

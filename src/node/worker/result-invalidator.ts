@@ -26,7 +26,7 @@ export interface ResultInvalidatorDeps {
 export class ResultInvalidator implements Disposable {
   readonly #deps: ResultInvalidatorDeps
   readonly #lifetime = new AbortController()
-  /** The invalidated period that has not been reported to the coordinator yet. */
+  /** The time span whose results were invalidated locally, until the coordinator has been told. */
   #untold: Invalidation | undefined
   #isTelling = false
 

@@ -35,7 +35,7 @@ export class StoreSpaceMonitor implements Disposable {
   }
 
   get now(): StoreSpaceStatus {
-    // Recompute while full, since the sizes in the note change without a state change.
+    // Recompute while the store is full, since the sizes in the status message change without an event.
     return this.#now.state === 'full' ? this.#look() : this.#now
   }
 

@@ -51,7 +51,7 @@ export const Submission = z.object({
   partOf: RequestId.optional(),
   /** The client's session, for sending jobs directly to worker slots if the root allows it. Requires `partOf`. */
   session: SessionId.optional(),
-  /** Number of jobs that the client is waiting for, including this part's; caps its slots. Requires `session`. */
+  /** Number of jobs that the client awaits, including these, which limits the slots it gets. Requires `session`. */
   sessionJobs: z.int().min(0).optional(),
 })
 export type Submission = z.infer<typeof Submission>
@@ -424,7 +424,7 @@ const RequirementVerdict = z.object({
   ok: z.boolean(),
   /** Whether waiting cannot change the result. */
   permanent: z.boolean(),
-  /** A system for which a "when" block in the derivation would satisfy the requirement. */
+  /** A host system that could cross-build the job, if the derivation had a `when` block for it. */
   cross: z.string().optional(),
 })
 export type RequirementVerdict = z.infer<typeof RequirementVerdict>

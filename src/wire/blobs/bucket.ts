@@ -47,7 +47,7 @@ export const BucketPollRequest = z.object({
   /** Whether the node is ready for a new batch of outputs to upload. */
   wantsBatch: z.boolean(),
   hasCacheIndex: z.boolean(),
-  /** Set if the node supports `BucketPollResponse.lost`, and so keeps images whose names were lost in a restore. */
+  /** Set if the node can keep images in the bucket whose names the root lost when it was restored from backup. */
   keepsLost: z.literal(true).optional(),
   /** Bytes that the node has written since its start. Older nodes leave it out. */
   writtenBytes: count.optional(),
@@ -67,7 +67,7 @@ export const BucketPollResponse = z.object({
     .array(z.object({ name: ImageName, digest: DigestHex, size: Size }))
     .max(IMAGES_MAX)
     .optional(),
-  /** Period whose image names were lost in a restore. Holds written in that period are kept. */
+  /** Time span whose changes the root lost when restored from backup. Images saved to the bucket then are kept. */
   lost: RestoreLossPeriod.optional(),
   /** Whether this node is the one that the root chose to upload the named caches' entries. */
   savesCaches: z.boolean(),

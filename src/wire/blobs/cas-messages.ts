@@ -69,7 +69,10 @@ const MESSAGES = {
       .min(1)
       .max(GET_ITEMS_MAX),
   }),
-  /** Refuses items. `failed`: the server could not read its store. `later` (swarm members only): wait until `bits` announces the chunks. */
+  /**
+   * Refuses requested blob ranges. `failed`: the server could not read its store. `later` (swarm members only): ask
+   * again once the server has announced the chunks.
+   */
   no: z.object({
     id: RequestNumber,
     items: z
@@ -92,7 +95,7 @@ const MESSAGES = {
     /** Nodes to fetch from on the sender's behalf. For one large blob, the receiver replies once it has joined the swarm. */
     from: z.array(PeerRecord).max(PROXY_FETCH_SOURCES_MAX).optional(),
   }),
-  /** Sent once the offered blobs are fetched or have failed. An offer with `from` and one blob of size 0 queries `size`. */
+  /** Sent once the offered blobs are fetched or have failed. `size` answers a proxy offer of one blob with size 0. */
   offerReply: z.object({
     id: RequestNumber,
     ok: z.boolean(),
@@ -112,7 +115,10 @@ const MESSAGES = {
     added: z.array(ChunkNumber).max(BITS_ADDED_MAX).optional(),
     bitmap: Bitmap.optional(),
   }),
-  /** Without `peers`, identifies the sender as a seed. With `peers`, reports a member's neighbours to a seed. Older nodes ignore both. */
+  /**
+   * Without `peers`, announces that the sender has the whole blob. With `peers`, tells such a node which swarm members
+   * the sender is connected to. Older nodes ignore both.
+   */
   neighbours: z.object({
     digest: DigestBytes,
     peers: z.array(z.string().max(128)).max(64).optional(),
@@ -121,7 +127,7 @@ const MESSAGES = {
   leave: z.object({ digest: DigestBytes }),
   /** Asks for the chunk list of a blob (wire/blobs/chunk-list.ts): its encoding from `offset` on. */
   chunks: z.object({ id: RequestNumber, digest: DigestBytes, offset: ListBytes }),
-  /** One part of the encoded list. `size` is its total length, or 0 if there is no list. */
+  /** One piece of a blob's encoded chunk list. `size` is the list's total length, or 0 if the blob has no list. */
   chunksReply: z.object({
     id: RequestNumber,
     size: ListBytes,
@@ -133,7 +139,7 @@ const MESSAGES = {
     ticket: z.string().regex(/^[\w-]{1,64}$/),
     isAnswer: z.boolean(),
   }),
-  /** Asks for the listings below the directories `roots`, without the directories of the trees `bases`. */
+  /** Asks for all directory listings below `roots`, except those in `bases`, the trees that the sender already has. */
   listings: z.object({
     id: RequestNumber,
     roots: z.array(DigestBytes).min(1).max(GET_ITEMS_MAX),

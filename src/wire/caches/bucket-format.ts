@@ -83,7 +83,7 @@ export const packKey = (pack: string): string => `packs/${pack}`
 export const deletionMarkKey = (pack: string): string => `doomed/${pack}`
 export const holdKey = (digest: Digest, id: string): string => `holds/${digest}.${id}`
 
-/** Identifies one `mesh pin` of a digest. */
+/** Returns an id from a pin's digest and time, so that pinning the same digest again gives a new id. */
 export const pinIdOf = ({ digest, atWall }: Pick<Hold, 'digest' | 'atWall'>): string =>
   sha256(`${digest} ${atWall}`)
 export const tombstoneKey = (id: string, pinning: string): string => `unpinned/${id}.${pinning}`

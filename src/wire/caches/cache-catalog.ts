@@ -41,7 +41,7 @@ export const CatalogCache = z.object({
   name: CacheName,
   quotaBytes: QuotaBytes,
   ageMs: EvictionAgeMs,
-  /** A writer's entries are invalid if they were stored under a catalog older than `version`. */
+  /** Users whose cache entries were cleared: what they wrote under a catalog older than `version` is invalid. */
   cleared: z
     .array(z.object({ writer: CacheUser, version: CatalogVersion }))
     .max(CLEARED_WRITERS_MAX),
@@ -80,7 +80,7 @@ const Catalog = z.object({
   /** The cache access tokens, except revoked ones. */
   tokens: z.array(CatalogToken).max(CACHE_TOKENS_MAX),
   nodes: z.array(CatalogNode).max(CACHE_NODES_MAX),
-  /** Catalog version of the current OIDC rules; older grants were issued under different rules. */
+  /** Catalog version at which the OIDC rules last changed. Access granted at an earlier version used outdated rules. */
   rulesVersion: CatalogVersion,
 })
 export type Catalog = z.infer<typeof Catalog>
@@ -96,7 +96,7 @@ export const SIGNED_CATALOG_FORMAT: SignedObjectFormat<Catalog> = {
 /** The rights of the holder of one OIDC token. */
 const OidcAccessGrant = z.object({
   ...signedByRoot,
-  /** sha256 of the token. */
+  /** sha256 of the OIDC token. */
   token: DigestBytes,
   user: CacheUser,
   /** Names of the accessible caches; `write` is a subset of `read`. */
@@ -130,7 +130,7 @@ export const CatalogSyncRequest = z.object({
   endpoint: EndpointUrls.optional(),
   /** Whether the root may long-poll instead of responding at once. */
   mayWait: z.boolean(),
-  /** The signed catalog of the node, if the root has asked for it. */
+  /** The node's copy of the signed cache catalog, if the root asked for it to recover lost changes. */
   own: z.base64().optional(),
 })
 export type CatalogSyncRequest = z.infer<typeof CatalogSyncRequest>

@@ -40,14 +40,14 @@ export type KeyedValue = z.infer<typeof KeyedValue>
 export const CacheEntry = KeyedValue.extend({
   cache: CacheId,
   writer: CacheUser,
-  /** Catalog version of the node that accepted the write. In a built-in cache, the id of the writer's process run. */
+  /** Version of the cache catalog at the node that took the write. Built-in caches store the writer's session id here. */
   version: CatalogVersion,
   writtenAtWallMs: WallMs,
   usedAtWallMs: WallMs,
   /** The value of an entry of a built-in cache, whose `blob` is empty. */
   inline: Bytes.refine((bytes) => bytes.byteLength <= INLINE_BYTES_MAX).optional(),
   signature: Signature.shape.signature.optional(),
-  /** A second key that a few entries share: the job key of a result. */
+  /** A non-unique secondary key for lookups. For a cached result, it is the job's key. */
   group: DigestBytes.optional(),
 })
 export type CacheEntry = z.infer<typeof CacheEntry>
@@ -78,15 +78,15 @@ export const CacheCall = z.discriminatedUnion('method', [
     after: Seq,
     version: CatalogVersion,
     mayWait: z.boolean(),
-    /** The id of the log that `after` is a position in. Version 0.1 sends none, and gets no built-in caches. */
+    /** Id of the change log that `after` refers to. Version 0.1 omits it, and is sent no entries of built-in caches. */
     log: z.int().optional(),
-    /** Id of the caller's process run. Entries written in that run are not sent back. */
+    /** Identifies the caller's current process, so that the entries which that process wrote are not sent back to it. */
     session: z.int().optional(),
     isBuiltInOnly: z.boolean().optional(),
   }),
   /** Looks up entries of a built-in cache. */
   EntryQuery.extend({ method: z.literal('entries'), cache: CacheId }),
-  /** Looks up results by the encoded jobs. A key alone would give any member the outputs of other users' jobs. */
+  /** Looks up cached results. Requires the whole job, so that knowing a job key does not reveal another's outputs. */
   z.object({ method: z.literal('results'), jobs: z.array(Bytes).max(CACHE_ITEMS_MAX) }),
   z.object({ method: z.literal('endpoint'), call: EndpointCall }),
   z.object({ method: z.literal('has'), blobs: z.array(BlobRefWire).max(CACHE_ITEMS_MAX) }),

@@ -179,7 +179,7 @@ const unconfirmed = z.array(z.string())
 export const CacheChangeResponse = z.object({
   /** The cache after the change; for `remove`, before it. */
   cache: CacheView,
-  /** Entries deleted by `clear` or `remove`, and the writer that `by` resolved to. */
+  /** The entries that clearing or removing the cache deleted, and whose they were if only one writer's were cleared. */
   removed: z.object({ entries: count, bytes: count, writer: z.string().optional() }).optional(),
   unconfirmed,
   problems: z.array(z.string()),

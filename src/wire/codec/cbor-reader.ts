@@ -40,7 +40,7 @@ export class CborReader {
     this.#buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
     this.#view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
     this.#at = 0
-    // A nested call must not reset the outer call's `isExact`.
+    // Only the outermost call resets the flag that says whether the input would re-encode to the same bytes.
     if (buffer === NOTHING) this.isExact = true
     try {
       const value = read(this)

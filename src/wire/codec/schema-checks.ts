@@ -12,7 +12,7 @@ export function generateValidationCode(
   const { _zod: internals } = schema
   const { def, traits } = internals
   const checks = def.checks ?? []
-  // Integer and custom schemas are checks themselves.
+  // In zod, an integer or custom schema is itself a check, in addition to those attached to it.
   const all = traits.has('$ZodCheck') ? [schema, ...checks] : checks
   const conditions = all.map((check) => conditionOf(source, check))
   if (conditions.includes(undefined)) return undefined

@@ -77,7 +77,7 @@ function ownCodeOf(source: CodecSourceBuilder, schema: Schema): Code {
 const isText = (schema: Schema): boolean =>
   schema instanceof z.ZodString || schema instanceof z.ZodLiteral || schema instanceof z.ZodEnum
 
-/** Wraps string code in a cache, so that it runs only for strings not recently seen at this position. */
+/** Wraps a string field's generated codec in a cache, so that it is skipped for the field's recent values. */
 function remembering(source: CodecSourceBuilder, { write, read }: Code): Code {
   const written = source.name(new EncodedStringCache())
   const last = source.name(new DecodedStringCache())
@@ -218,12 +218,12 @@ function object(source: CodecSourceBuilder, shape: Readonly<Record<string, Schem
       "if (typeof v !== 'object' || v === null) throw USE_SLOW_PATH",
       'let count = 0',
       ...taken,
-      // Check the prototype after the field reads, when V8 already knows it.
+      // Check the object's prototype after reading its fields, when V8 already knows it and the check is cheap.
       mustHaveFields(source),
       'to.map(count)',
       ...written,
     ].join(';'),
-    // Keys that are left over are unknown to this version.
+    // Keys that remain after the known fields are unknown to this version, so leave the map to the slow path.
     read: [
       'let left = from.map()',
       ...read,

@@ -47,6 +47,6 @@ export const BlobAnnouncement = z.object({
 })
 export type BlobAnnouncement = z.infer<typeof BlobAnnouncement>
 
-/** The index node's fingerprint of the sender's set, or null. Any value but `to` means that the delta was rejected. */
+/** The receiver's fingerprint of the sender's blobs, or null. A mismatch means that the update was rejected. */
 export const BlobAnnouncementAck = z.object({ held: BlobSetFingerprint.nullable() })
 export type BlobAnnouncementAck = z.infer<typeof BlobAnnouncementAck>

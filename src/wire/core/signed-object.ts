@@ -25,14 +25,14 @@ export function signObject<T>(
   return new Uint8Array(Buffer.concat([body, signature]))
 }
 
-/** Decodes a statement and verifies its signature. The caller decides whether to trust the signer. Throws MESH0210. */
+/** Decodes a signed object and verifies its signature. The caller decides if it trusts the signer. Throws MESH0210. */
 export function verifySignedObject<T>(kind: SignedObjectFormat<T>, bytes: Uint8Array): T {
   const value = decodeUnverifiedObject(kind, bytes)
   if (isSigned(kind, value, bytes)) return value
   throw new MeshError('MESH0210', `${kind.what} is not signed by ${kind.signerOf(value)}`)
 }
 
-/** Decodes a statement without verifying it, which is ten times faster. Throws MESH0210. */
+/** Decodes a signed object without checking its signature, which is ten times faster. Throws MESH0210. */
 export function decodeUnverifiedObject<T>(
   { what, schema, bytesMax }: SignedObjectFormat<T>,
   bytes: Uint8Array,

@@ -65,7 +65,7 @@ export async function obtainImage(
 ): Promise<ObtainedImage> {
   if (!hasRegistryHost(name)) {
     const image = await calls.ask(ImageView, imagePath(name))
-    // A pulled image's stored `name` is not a reference, so it is used without a new pull.
+    // Skip the pull for an uploaded image, or one requested by its internal name instead of a registry reference.
     if (image.pulled === undefined || image.name === name) return { image, warnings: [] }
   }
   return pullImage(calls, name, () => order)

@@ -50,7 +50,7 @@ export type BuildReport = z.infer<typeof BuildReport>
 export const BuildReportRequest = z.object({
   report: BuildReport.optional(),
   isLast: z.boolean(),
-  /** Identifies one of several endpoints. Reports with different ids are summed; the last node to finish closes the request. */
+  /** Identifies the sender if a build uses several endpoints. Their reports are summed; the last closes the request. */
   share: z.object({ node: PeerId, id: text(64) }).optional(),
   /** The client has abandoned its jobs, so the request closes as cancelled. */
   isInterrupted: z.boolean().optional(),

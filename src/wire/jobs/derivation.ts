@@ -71,7 +71,7 @@ export const VM_COMPAT_MARKERS = {
   variable: 'mesh_needs_vm',
 } as const
 
-/** Tag that the root adds to every job and trusted node under `trust.builders`. Certificate tags cannot contain `+`. */
+/** Marks jobs and trusted nodes when `trust.builders` is set. No certificate can claim it, because of the `+`. */
 export const TRUSTED_BUILDER_TAG = 'trusted-builder+'
 
 /** An input as written: a source that is in the store, or the output of another derivation. */
@@ -366,7 +366,7 @@ export interface ExecutionPlatform {
   readonly vm?: { readonly kernel?: Digest | undefined } | undefined
 }
 
-/** Returns the variant for an environment, preferring one that names its machine. */
+/** Selects a derivation's variant for a system, preferring one that also matches the machine's native system. */
 export function variantFor<
   V extends { readonly host: string; readonly machine?: string | undefined },
 >(variants: readonly V[], { system, machine = system }: ExecutionPlatform): V | undefined {

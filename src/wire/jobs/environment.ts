@@ -76,7 +76,7 @@ export function toolDigestOf(
   return Object.hasOwn(userland.tools, tool) ? userland.tools[tool] : undefined
 }
 
-/** Returns a tool's digest, falling back to the plain program name if its PATH-specific alias is missing. */
+/** Returns a program's digest. If the derivation's own PATH lacks the program, uses the host's default one. */
 export function toolDigestWithFallback(
   userland: Pick<Userland, 'tools'>,
   tool: string,

@@ -25,6 +25,6 @@ export type ToolSearch = z.infer<typeof ToolSearch>
 export const aliasOf = ({ name, path }: ToolSearch): string =>
   `${name}+${sha256(path).slice(0, HASH_CHARS)}`
 
-/** Returns the program name in an alias; other names are returned unchanged. */
+/** Strips the suffix from `NAME+HASH`, which names a program in a custom PATH. Other names are unchanged. */
 export const programNameOf = (tool: string): string =>
   tool.includes('+') ? (ALIAS.exec(tool)?.[1] ?? tool) : tool

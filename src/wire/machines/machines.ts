@@ -209,7 +209,7 @@ export const AutoscaleView = ScalePolicy.extend({
       why: z.string(),
     }),
   ),
-  /** The weekly schedule whose override is in effect now, if any. */
+  /** The weekly time window whose autoscaling settings apply now; null if there is none. */
   holds: z.string().nullable(),
   /** CPUs of running plus waiting jobs; a metric for external autoscalers. */
   wantedCpus: z.int().min(0),

@@ -27,7 +27,7 @@ interface Operation {
 const row = (text: string, roles: readonly Role[]): Operation => ({ text, roles })
 
 const TABLE = {
-  // Operations of nodes.
+  // Operations that nodes perform, as opposed to users.
   lead: row('give leases, and have blobs moved and kept', ['root', 'relay']),
   relay: row('represent the nodes below it, and report their results', ['root', 'relay']),
   build: row('take leases, and report its results', ['relay', 'worker']),

@@ -85,7 +85,7 @@ export type VmPolicy = z.infer<typeof VmPolicy>
 export const CaStatement = z.discriminatedUnion('type', [Succession, Revocation, Policy, VmPolicy])
 export type CaStatement = z.infer<typeof CaStatement>
 
-/** An encoded, signed statement. */
+/** An encoded statement signed by the CA: a key rotation, a revocation or a policy. */
 export const CaStatementBytes = z
   .instanceof(Uint8Array)
   .refine((bytes) => bytes.byteLength <= CA_STATEMENT_BYTES_MAX)
@@ -101,10 +101,10 @@ const KIND: SignedObjectFormat<CaStatement> = {
 export const signCaStatement = (fact: CaStatement, authority: Signer): Uint8Array<ArrayBuffer> =>
   signObject(KIND, fact, authority)
 
-/** Decodes a statement and verifies its signature. The caller checks the issuer. Throws MESH0210. */
+/** Decodes a CA statement and verifies its signature. The caller checks the issuer. Throws MESH0210. */
 export const verifyCaStatement = (bytes: Uint8Array): CaStatement => verifySignedObject(KIND, bytes)
 
-/** Decodes a statement without verifying it. Throws MESH0210. */
+/** Decodes a CA statement without checking its signature. Throws MESH0210. */
 export const decodeUnverifiedCaStatement = (bytes: Uint8Array): CaStatement =>
   decodeUnverifiedObject(KIND, bytes)
 

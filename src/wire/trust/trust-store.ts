@@ -41,17 +41,17 @@ export class TrustStore {
   readonly #revocations = new Map<string, Known<Revocation>>()
   #policy: Known<Policy> | undefined
   #vmPolicy: Known<VmPolicy> | undefined
-  /** All accepted statements, in order. */
+  /** All accepted CA statements (key rotations, revocations and policies), in order. */
   readonly #facts = new Map<Digest, { readonly bytes: Bytes; readonly fact: CaStatement }>()
-  /** Fingerprint of the statements that are shared with neighbours. */
+  /** Fingerprint of the CA-signed statements that this node shares with connected nodes. */
   readonly #fingerprint = new SetDigest()
   readonly #certificates = new BoundedMap<Digest, Certificate>(CERTIFICATES_MAX)
   readonly #isGiven: (certificate: Certificate) => boolean
   readonly #onAdmitted: (certificate: Certificate, bytes: Uint8Array) => void
 
   /**
-   * `isGiven` lets the root, which alone knows what it issued, reject certificates forged with a replaced CA key.
-   * `onAdmitted` is called for each certificate that `admit` accepts.
+   * `isGiven` checks that the root really issued a certificate, which catches forgeries made with a retired CA key.
+   * `onAdmitted` is called for each accepted certificate.
    */
   constructor(
     mesh: string,
@@ -92,7 +92,7 @@ export class TrustStore {
       this.#isTold(fact) ? [bytes] : [],
     )
   }
-  /** The statements to persist. Replaying them one by one restores this state. */
+  /** The CA-signed statements to write to disk. Replaying them in order restores this trust state. */
   get kept(): readonly Bytes[] {
     return [...this.#facts.values()].map(({ bytes }) => bytes)
   }
@@ -149,7 +149,7 @@ export class TrustStore {
     return known.issuer !== this.#authority || fact.sinceWallMs < known.sinceWallMs
   }
 
-  /** Returns whether a statement is shared with neighbours: key rotations, and statements of the current CA key. */
+  /** Returns whether to gossip a CA statement: true for key rotations and anything signed by the current CA key. */
   #isTold({ type, issuer }: CaStatement): boolean {
     return type === 'succession' || issuer === this.#authority
   }
@@ -157,7 +157,7 @@ export class TrustStore {
   #add({ digest, bytes, fact }: { digest: Digest; bytes: Bytes; fact: CaStatement }): void {
     switch (fact.type) {
       case 'succession':
-        // Stop sharing the old key's statements, which the new key reissues. They stay in force here, across restarts too.
+        // Stop sharing the old CA key's revocations and policies, which the new key reissues. They stay in force here.
         for (const [old, { fact: said }] of this.#facts)
           if (said.type !== 'succession' && this.#isTold(said)) this.#fingerprint.exclude(old)
         this.#authorities.set(fact.issuer, { untilWallMs: fact.untilWallMs })
@@ -181,7 +181,7 @@ export class TrustStore {
     this.#fingerprint.include(digest)
   }
 
-  /** Removes a superseded statement. */
+  /** Removes a CA-signed statement, such as a policy, that a newer one has replaced. */
   #drop(old: Known<CaStatement> | undefined): void {
     if (old === undefined) return
     this.#facts.delete(old.digest)
@@ -257,7 +257,7 @@ export class TrustStore {
   }
 }
 
-/** Decodes a statement; undefined if it is malformed or from a newer version. */
+/** Decodes a CA statement; undefined if it is malformed or from a newer version. */
 function read(bytes: Uint8Array): CaStatement | undefined {
   try {
     return decodeUnverifiedCaStatement(bytes)
@@ -278,8 +278,8 @@ function revoked({ name, by, reason, atWallMs }: Revocation): MeshError {
 }
 
 /**
- * Validates a join response and builds the initial trust state. Throws if the certificate is invalid; a stored one
- * (`since` is `kept`) is accepted before its validity begins.
+ * Validates a join response and builds the initial trust state. Throws if the certificate is invalid. A response loaded
+ * from disk may have a certificate that is not valid yet.
  */
 export function verifyJoinResponse(
   { certificate, successions }: Pick<JoinResponse, 'certificate' | 'successions'>,

@@ -176,7 +176,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     type: z.literal('added'),
     request: RequestId,
     part: RequestId,
-    /** The session of the part, and the node that it came from. */
+    /** The client session that submitted these jobs, and the node that they were submitted to. */
     session: z.object({ id: SessionId, holder: PeerId }).optional(),
     graph: z
       .object({
@@ -196,7 +196,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     system: System,
     userland: UserlandWire,
   }),
-  /** Releases the request's userland binding for `system`, since none of its results uses that userland. */
+  /** The request may use any userland for `system` again, since none of its results used the one chosen earlier. */
   z.object({ type: z.literal('unbound'), request: RequestId, system: System }),
   /** The derivation was resolved and attached to `job`, which identical steps share. */
   z.object({
@@ -205,7 +205,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     derivation: DerivationName,
     job: JobId,
     key: DigestBytes,
-    /** Set on a repeated record when a direct job moves to the scheduler's queue. */
+    /** Set when this record is written again because a direct job has moved to the scheduler's queue. */
     isDurable: z.boolean().optional(),
   }),
   z.object({
@@ -368,7 +368,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
   z.object({
     type: z.literal('retried'),
     ...lever,
-    /** Also rebuild the steps that used the request's bound userlands. */
+    /** Also release the userlands that the request is tied to, and rebuild the steps that used them. */
     rebind: z.boolean(),
   }),
   /** Matching nodes accept no new jobs. Replaces any earlier drain with the same selector. */

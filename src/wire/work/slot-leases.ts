@@ -34,7 +34,7 @@ const SlotJob = z.object({
 export type SlotJob = z.infer<typeof SlotJob>
 export const SlotJobs = z.array(SlotJob).max(1_024)
 
-/** `jobs` is the CBOR of `SlotJobs`. A worker repeats finished jobs until a report is answered. */
+/** A worker's report of its direct jobs, as CBOR. Finished jobs are repeated until the root answers a report. */
 export const SlotReport = z.object({ node: PeerId, jobs: z.base64() })
 /** The root's response: the minimum delay before the next report, and attempts to cancel. */
 export const SlotReportResponse = z.object({ againMs: z.int().min(0), cancel: z.array(AttemptId) })

@@ -406,7 +406,7 @@ const Sync = z.object({
   recoveringMs: count.optional(),
   /** Self-measured CPU speed; 1 is the reference machine. */
   speed: z.number().optional(),
-  /** Extra CPUs' worth of leases that a machine queues because its jobs are short, and how long a lease waits there. */
+  /** How many CPUs' worth of short jobs the machine queues beyond its capacity, and how long they wait in that queue. */
   ahead: LeasePrefetchOffer.optional(),
   /** The policy that determines the worker's capacity. */
   policy: SharingPolicyWire.optional(),
@@ -431,7 +431,7 @@ const Desired = z.object({
   ack: z.array(AttemptId).max(RUNNING_ATTEMPTS_MAX),
   /** Programs whose contents the child should hash. */
   tools: z.array(ToolName).max(TOOLS_TO_HASH_MAX),
-  /** PATH searches for the aliases in `tools`. */
+  /** For each `NAME+HASH` entry in `tools`, the program and the PATH in which to look it up. */
   searches: z.array(ToolSearch).max(TOOLS_TO_HASH_MAX).optional(),
   /** Requirement classes with jobs waiting at or above the sender. Requires FEATURE_LEASE_RELAYING. */
   classes: z
@@ -442,9 +442,9 @@ const Desired = z.object({
   ancestors: z.array(NodeRef).max(ANCESTORS_MAX).optional(),
   /** Drains that the receiver, or a node below it, may match. */
   drains: z.array(DrainWire).max(DRAINS_MAX).optional(),
-  /** CPU overrides that may match the receiver or its descendants. A worker gets its own in `slots`. */
+  /** CPU count overrides that may match nodes in the receiver's subtree. A worker's own is sent separately. */
   slotOrders: z.array(CpuOverrideWire).max(NODE_CPU_OVERRIDES_MAX).optional(),
-  /** Lease duration, counted from when the sync `ackSeq` was sent; LEASE_MS by default. */
+  /** Lease duration, counted from when the child sent the state report acknowledged here; LEASE_MS by default. */
   leaseMs: count.optional(),
   /** Manual override of the receiver's CPU count. A null `leftMs` means indefinite. */
   slots: z.object({ cpus: count.max(4096), leftMs: count.nullable() }).optional(),
@@ -454,8 +454,8 @@ const Desired = z.object({
     .max(RUNNING_ATTEMPTS_MAX)
     .optional(),
   /**
-   * Attempts in the subtree with first claim on their machine's CPUs, by manual override or because they delay their
-   * request. Requires FEATURE_LEASE_RELAYING.
+   * Attempts in the subtree that get priority for their machine's CPUs, by manual override or because they hold up
+   * their request. Requires FEATURE_LEASE_RELAYING.
    */
   claims: z
     .array(
@@ -483,12 +483,12 @@ export const STALE_LOCATIONS_MAX = 1024
 export const LocateBlobsRequest = z.object({
   /** Blobs to locate. Locating a chunked blob also registers the caller in its swarm. */
   refs: z.array(BlobRefWire).max(LOCATE_ITEMS_MAX),
-  /** Trees that the `failed` peers could not supply; they are first copied to a store node. */
+  /** Trees that the caller could not download from the peers in `failed`, and wants copied to a store node. */
   entries: z.array(EntryWire).max(1024),
   failed: z.array(PeerId).max(64),
   /** The caller queries store nodes itself, so list them in `stores` instead of as providers of unknown blobs. */
   asksStores: z.boolean().optional(),
-  /** Digests from `refs` for which the caller wants an `appeared` call once any node has them. */
+  /** Requested blobs about which the caller wants to be notified once any node has them. */
   watch: z.array(DigestBytes).max(LOCATE_ITEMS_MAX).optional(),
   /** Stale locations: peers that turned out not to have these blobs. */
   absent: z
@@ -497,21 +497,21 @@ export const LocateBlobsRequest = z.object({
     .optional(),
   /** Instead of a lookup, asks the coordinator to ping this peer or have it dial the caller. */
   contact: z.object({ peerId: PeerId, wish: z.enum(['echo', 'dial']) }).optional(),
-  /** Instead of a lookup, requests the records of these peers, if they are connected. */
+  /** Instead of locating blobs, requests the peer records (names and addresses) of these nodes, if connected. */
   records: z.array(PeerId).max(256).optional(),
 })
 export type LocateBlobsRequest = z.infer<typeof LocateBlobsRequest>
 
-/** Calls that a node makes to its parent (up) or to a child (down). */
+/** Calls that a node makes to its parent or to a child. A feature in parentheses must be supported by the receiver. */
 export const NodeRpcCall = z.discriminatedUnion('method', [
-  /** Up: hands a request to the coordinator. Returns `SubmitResponse`. */
+  /** To the parent: hands a request to the coordinator. Returns `SubmitResponse`. */
   z.object({
     method: z.literal('submit'),
     request: RequestWire,
     /** Number of nodes that have forwarded the call. */
     hops: z.int().min(0).max(64).optional(),
   }),
-  /** Up: forwards a user's signed API call to the coordinator. Returns `ApiResponse`. */
+  /** To the parent: forwards a user's signed API call to the coordinator. Returns `ApiResponse`. */
   z.object({
     method: z.literal('api'),
     verb: z.enum(['GET', 'POST']),
@@ -520,7 +520,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     proof: CallerProofBytes,
     hops: z.int().min(0).max(16),
   }),
-  /** Up: subscribes to a request's events. Returns a stream of `ApiResponse`. */
+  /** To the parent: subscribes to a request's events. Returns a stream of `ApiResponse`. */
   z.object({
     method: z.literal('events'),
     request: text(64),
@@ -530,36 +530,51 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     proof: CallerProofBytes,
     hops: z.int().min(0).max(16),
   }),
-  /** Up: locates blobs for the caller or a descendant. Returns `BlobLocations`. */
+  /** To the parent: locates blobs for the caller or a descendant. Returns `BlobLocations`. */
   LocateBlobsRequest.extend({ method: z.literal('locate'), asker: PeerId.optional() }),
-  /** Up (FEATURE_BLOB_ANNOUNCEMENTS): announces the blobs of the caller or a descendant. Returns `BlobAnnouncementAck`. */
+  /**
+   * To the parent (FEATURE_BLOB_ANNOUNCEMENTS): announces the blobs of the caller or a descendant. Returns
+   * `BlobAnnouncementAck`.
+   */
   BlobAnnouncement.extend({ method: z.literal('announce'), of: PeerId.optional() }),
-  /** Down: reports that watched blobs have become available. Returns `CallStatus`. */
+  /** To a child: reports that watched blobs have become available. Returns `CallStatus`. */
   z.object({
     method: z.literal('appeared'),
     digests: z.array(DigestBytes).max(LOCATE_ITEMS_MAX),
   }),
-  /** Up (FEATURE_ACCESS_TOKENS): requests an access token for the caller or a descendant that it vouches for. Returns `AccessTokenResponse`. */
+  /**
+   * To the parent (FEATURE_ACCESS_TOKENS): requests an access token for the caller or a descendant that it vouches for.
+   * Returns `AccessTokenResponse`.
+   */
   z.object({ method: z.literal('token'), holder: PeerId, certificate: DigestBytes }),
-  /** Up: renews a member's certificate. Returns `CertifyResponse`. */
+  /** To the parent: renews a member's certificate. Returns `CertifyResponse`. */
   z.object({ method: z.literal('certify'), holder: PeerId, certificate: CertificateBytes }),
-  /** Up and down: exchanges the CA's signed statements. Returns `TrustSyncResponse`. */
+  /** Both ways: exchanges the CA's signed statements. Returns `TrustSyncResponse`. */
   z.object({
     method: z.literal('trust'),
-    /** Fingerprint of the sender's statements. */
+    /** Fingerprint of the CA-signed statements that the sender knows. */
     known: BlobSetFingerprint,
     facts: z.array(CaStatementBytes).max(CA_STATEMENT_BATCH_MAX),
-    /** Paging offset into the receiver's statements. */
+    /** Paging offset into the receiver's list of CA-signed statements. */
     from: z.int().min(0).max(CA_STATEMENTS_MAX).default(0),
   }),
-  /** Up (FEATURE_LEASE_RELAYING): looks up jobs in the ancestors' action cache. Returns `CachedResultsResponse`. */
+  /**
+   * To the parent (FEATURE_LEASE_RELAYING): looks up jobs in the ancestors' action cache. Returns
+   * `CachedResultsResponse`.
+   */
   z.object({ method: z.literal('results'), keys: z.array(DigestBytes).max(RESULT_KEYS_MAX) }),
-  /** Up (FEATURE_LEASE_RELAYING): offers results that the sender or a descendant coordinated. Returns `CallStatus`. */
+  /**
+   * To the parent (FEATURE_LEASE_RELAYING): offers results that the sender or a descendant coordinated. Returns
+   * `CallStatus`.
+   */
   z.object({
     method: z.literal('offer'),
     results: z.array(SignedResult).max(OFFERED_RESULTS_MAX),
   }),
-  /** Up (FEATURE_LEASE_RELAYING): updates the list of the sender's descendants; `isWhole` resets it. Returns `CallStatus`. */
+  /**
+   * To the parent (FEATURE_LEASE_RELAYING): updates the list of the sender's descendants; `isWhole` resets it. Returns
+   * `CallStatus`.
+   */
   z.object({
     method: z.literal('below'),
     isWhole: z.boolean(),
@@ -568,7 +583,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     /** The nodes in `gone` that were removed for good: stopped ephemeral nodes. */
     forgotten: z.array(PeerId).max(DESCENDANTS_PER_CALL_MAX).optional(),
   }),
-  /** Down (FEATURE_LEASE_RELAYING): forwards a dag-cbor call to a descendant, and returns its response. */
+  /** To a child (FEATURE_LEASE_RELAYING): forwards a dag-cbor call to a descendant, and returns its response. */
   z.object({
     method: z.literal('down'),
     to: PeerId,
@@ -583,7 +598,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
   z.object({ method: z.literal('roots'), list: RootList }),
   /** The root's call about a stopping node's data, wrapped in a `down` call. Returns `HandOverResponse`. */
   z.object({ method: z.literal('handOver'), call: HandOverCall }),
-  /** Down (FEATURE_LEASE_RELAYING): an API query about the receiver's subtree. Returns `ApiResponse`. */
+  /** To a child (FEATURE_LEASE_RELAYING): an API query about the receiver's subtree. Returns `ApiResponse`. */
   z.object({
     method: z.literal('survey'),
     path: text(4096),
@@ -591,19 +606,25 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     /** Number of ancestor levels that are also waiting for the response. */
     depth: z.int().min(0).max(ANCESTORS_MAX),
   }),
-  /** Down: makes the node fetch entries from the given peers. Returns `CallStatus`. */
+  /** To a child: makes the node fetch entries from the given peers. Returns `CallStatus`. */
   z.object({
     method: z.literal('pull'),
     entries: z.array(EntryWire).max(10_000),
     from: z.array(PeerRecord).max(16),
   }),
-  /** Down: makes the node offer entries to the store node `to`, or just connect if there are none. Returns `CallStatus`. */
+  /**
+   * To a child: makes the node offer entries to the store node `to`, or just connect if there are none. Returns
+   * `CallStatus`.
+   */
   z.object({ method: z.literal('push'), entries: z.array(EntryWire).max(10_000), to: PeerRecord }),
-  /** Down (FEATURE_BLOB_RETENTION): asks which entries the node has complete and intact. Returns `CheckEntriesResponse`. */
+  /**
+   * To a child (FEATURE_BLOB_RETENTION): asks which entries the node has complete and intact. Returns
+   * `CheckEntriesResponse`.
+   */
   z.object({ method: z.literal('check'), entries: z.array(EntryWire).max(CHECK_ENTRIES_MAX) }),
   /**
-   * Down (FEATURE_BLOB_RETENTION): updates and renews the caller's set of blobs protected from eviction. Returns `CallStatus`, with
-   * `ok` false if the set does not match `base`.
+   * To a child (FEATURE_BLOB_RETENTION): updates and renews the caller's set of blobs protected from eviction. Returns
+   * `CallStatus`, with `ok` false if the set does not match `base`.
    */
   z.object({
     method: z.literal('keep'),
@@ -612,7 +633,7 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
     add: z.array(KeptEntryWire).max(RETENTION_CHANGES_MAX),
     remove: z.array(DigestBytes).max(RETENTION_CHANGES_MAX),
   }),
-  /** Down (FEATURE_IMAGES): replaces the set of images that the node keeps for the caller. Returns `CallStatus`. */
+  /** To a child (FEATURE_IMAGES): replaces the set of images that the node keeps for the caller. Returns `CallStatus`. */
   z.object({
     method: z.literal('images'),
     owner: PeerId,
@@ -642,7 +663,7 @@ export const SubmitResponse = z.object({
 export type SubmitResponse = z.infer<typeof SubmitResponse>
 export const AccessTokenResponse = z.object({ token: text(TOKEN_TEXT_MAX) })
 export const CertifyResponse = z.object({ certificate: CertificateBytes })
-/** Response to `trust`: a page of statements if the fingerprints differ. A page under `CA_STATEMENT_BATCH_MAX` is the last. */
+/** A page of the responder's CA statements, if the two nodes know different ones. A partial page is the last. */
 export const TrustSyncResponse = z.object({
   known: BlobSetFingerprint,
   facts: z.array(CaStatementBytes).max(CA_STATEMENT_BATCH_MAX),

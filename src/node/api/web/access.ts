@@ -138,7 +138,7 @@ export class WebAuthenticator {
     return { ...by, proof: decodeProof(text) }
   }
 
-  /** Browsers cannot sign requests, so a remote user's login supplies a bearer token. Throws MESH0210. */
+  /** Returns the caller for a browser login. Browsers cannot sign, so remote users pass a token. Throws MESH0210. */
   lasting(by: Caller, body: unknown): Caller {
     if (by.proof === undefined) return by
     const { pass } = parseWith(BrowserLoginRequest, body, 'login of a browser')

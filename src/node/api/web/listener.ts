@@ -48,7 +48,7 @@ const GREETINGS: TokenBucketOptions = { perSecond: 10, burst: 200 }
 const CODE_BYTES_MAX = 256
 const BODY_MS = 10_000
 const DOWNLOADS_MAX = 16
-/** Path of the Nix binary cache. It is routed by method, since Nix also sends its password with reads. */
+/** Path of the Nix binary cache. Reads and uploads are told apart by HTTP method, since both carry a password. */
 const BINARY_CACHE = '/nix/'
 const HEADERS = {
   'content-security-policy':

@@ -81,7 +81,7 @@ export class BrowserSessions {
   /** Returns a one-time code that logs a browser in as `asker`. */
   async invite(asker: Caller): Promise<string> {
     const { shared, principals } = this.#deps
-    // Other endpoints cannot verify a user of a node without a certificate.
+    // Share the login with other endpoints only if they can verify the user, which takes a certificate.
     if (shared !== undefined && (asker.proof ?? asker.principal?.holder) !== undefined)
       return shared.add('link', principals.prove(asker, null, CODE_MS + SESSION_MS), CODE_MS)
     return this.#keep(this.#codes, asker, CODE_MS)

@@ -29,7 +29,7 @@ export interface BlobEffectRunnerDeps extends Pick<RemoteBlobCopierDeps, 'record
   readonly apply: (event: Event) => void
   readonly replicator: Replicator
   readonly carrier: RemoteBlobCopier
-  /** Returns false to rebuild outputs missing from the bucket at once: their offline holders may never return. */
+  /** Returns whether to wait for the offline holders of outputs that the bucket lacks, instead of rebuilding at once. */
   readonly awaitsOffline?: () => boolean
   readonly check: (
     peerId: string,

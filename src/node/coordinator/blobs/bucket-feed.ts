@@ -137,7 +137,7 @@ export class BucketUploadDispatcher {
     return {
       ...(turn.wantsBatch &&
         batch && { batch: { id: batch.id, entries: batch.queued.map(({ entry }) => entry) } }),
-      // An older node would unpin every image that is missing from the list.
+      // After an unconfirmed restore the image list may be incomplete, and an older node would unpin the missing images.
       ...(ranked[0] === node && (turn.keepsLost ?? !isPending) && { images }),
       ...(lost && (isPending || clock.wallMs() - lost.toWallMs < LOST_IMAGES_MS) && { lost }),
       savesCaches: ranked.find((one) => one.turn.hasCacheIndex) === node,
@@ -165,7 +165,7 @@ export class BucketUploadDispatcher {
       const { size } = queue
       if (await this.#alarm.until(() => queue.size > size, WAIT_MS, signal))
         await sleep(clock, GATHER_MS, signal)
-      // The node may have abandoned this call and made a new one.
+      // Assign no batch if the node has abandoned this long poll and started a new one.
       if (node.turn === turn) queued = queue.take(clock.nowMs())
     }
     if (queued.length > 0) node.batch = { id: randomId(random, 'b'), queued }
@@ -257,7 +257,7 @@ export class BucketUploadDispatcher {
     if (this.summary()?.waiting !== 0) return this.summary()
     const counts = await Promise.all(
       this.#present().map(({ turn }) =>
-        // A node that does not respond may have unsaved data.
+        // Count one pending item for a node that does not respond, since it may have unsaved data.
         this.#deps.currentStateOf(turn.node).then(
           (state) => state?.waiting ?? 0,
           () => 1,
@@ -278,7 +278,7 @@ export class BucketUploadDispatcher {
       states[0] ??
       [...this.#nodes.values()].at(-1)?.turn.state
     if (shown === undefined) return undefined
-    // A newly assigned batch only appears in the node's next report.
+    // A node's last report does not yet count a batch assigned since, so take the larger of the two counts.
     const waiting = present.reduce(
       (sum, { turn, batch }) => sum + Math.max(turn.state.waiting, batch?.queued.length ?? 0),
       this.#queue?.size ?? 0,

@@ -12,7 +12,7 @@ const WAITING_MAX = 100_000
 const RECENT_MAX = 100_000
 /** Time after which a cache hit queues its outputs again, which protects them from garbage collection. */
 const RECENT_MS = 3600_000
-/** Fraction of the bucket's quota after whose writing a cache hit saves its outputs again, since writes evict old packs. */
+/** Once this fraction of the quota is written, saved outputs may have been evicted, so cache hits save them again. */
 const RECENT_SHARE = 1 / 32
 
 export interface QueuedOutput {
@@ -52,7 +52,7 @@ export class BucketUploadQueue {
     this.add(entry, nowMs)
   }
 
-  /** Records a write, as a fraction of the quota not used by pins and images. */
+  /** Counts an upload to the bucket. `share` is its size as a fraction of the quota left by pins and images. */
   noteWritten(share: number): void {
     this.#writtenShare += share
     if (this.#writtenShare < RECENT_SHARE) return

@@ -52,7 +52,7 @@ export class BuiltStorePathIndex {
     void this.#deps.objects.add(logs)
   }
 
-  /** Looks up store objects. A digest grants access, so a log is withheld unless `mayRead` accepts a submitter. */
+  /** Looks up store objects. A log's digest grants access, so it is withheld unless the caller may read the build. */
   async find(
     hashes: readonly string[],
     mayRead: (submitter: Submitter) => boolean,
@@ -75,7 +75,7 @@ export class BuiltStorePathIndex {
     }
   }
 
-  /** Returns whether a readable request had a cache hit for `path`, which grants access to the original log. */
+  /** Returns whether a request that the caller may read had a cache hit for `path`, which lets it read the build log. */
   #isInRequest(path: string, mayRead: (submitter: Submitter) => boolean): boolean {
     return this.#deps.driver.scheduler.state.requests
       .values()

@@ -177,7 +177,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
       )
       signal.throwIfAborted()
       if (missing !== undefined) {
-        // The node keeps its pin until its successors have the image: it may have most of the last copy.
+        // Leave the image pinned on this node until other nodes have it: its partial copy may be the only one left.
         this.#failed([image], store, `not copied to ${store.name}: ${missing.problem}`)
         continue
       }

@@ -28,7 +28,7 @@ const RENEW_MS = 600_000
 const LET_GO_MS = 2 * 3_600_000
 /** Maximum number of blobs and trees leased across all nodes; beyond it, the least urgent may be evicted. */
 const ENTRIES_MAX = 65_536
-/** Maximum number of nodes that lease one entry. */
+/** Maximum number of nodes that are asked to retain one blob or tree. */
 const KEEPERS_MAX = 2
 const NODES_AT_ONCE = 16
 const KEEP_ANSWER_MS = 15_000
@@ -91,7 +91,7 @@ export class BlobRetentionLeases {
         await this.#send(peerId, kept, signal)
       } catch (error) {
         signal.throwIfAborted()
-        // The node's set is now unknown: next time, send the full set, even if it is empty.
+        // It is now unknown which blobs the node retains, so send the full list next time, even if it is empty.
         if (before === undefined || this.#hasLetGo(before)) this.#sent.delete(peerId)
         else this.#sent.set(peerId, { ...before, isLost: true })
         this.#deps.log.debug({ err: error, peer: peerId }, 'lease set was not sent')
@@ -206,7 +206,7 @@ export function* blobsToRetain(state: State): Generator<Entry> {
       for (const { phase, resolved } of jobs)
         if ((phase === 'leased') === isRunning) yield* inputEntriesOf(resolved)
   for (const { steps, inParts } of state.active) {
-    // The client of an open request downloads each output immediately.
+    // For an open request, keep only outputs that unfinished steps need: its client downloads the others at once.
     const needed = inParts?.unfinished.values().flatMap(({ dependencies }) => dependencies)
     for (const { outputs } of needed ?? steps.values()) yield* Object.values(outputs ?? {})
   }

@@ -232,7 +232,7 @@ export class LocalBlobIndex {
     return this.#deps.stores().filter(({ peerId }) => !except.has(peerId))
   }
 
-  /** Locates blobs for `asker`. A request with `entries` could not use their providers, so a store node relays them. */
+  /** Locates blobs for the node `asker`. If it cannot reach their holders, the blobs are copied to a store node. */
   async locate(
     question: LocateBlobsRequest,
     asker: string,

@@ -28,7 +28,7 @@ export class RequestSourceReplicator {
 
   want(request: Request): void {
     if (request.state !== 'active' || request.detachable || this.#wanted.has(request)) return
-    // The client of an open request stays until the end, and workers get each source when they need it.
+    // An open request needs no copy: its client stays online until the end, and workers fetch sources from it.
     if (request.inParts !== undefined) return
     const { driver, replicator, carrier, isStore, signal } = this.#deps
     const { id, entry } = request.wire

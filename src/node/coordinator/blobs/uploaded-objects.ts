@@ -86,7 +86,7 @@ export class UploadedStorePathIndex {
       objects.find([hash]),
       objects.find([uploadRecordKeyOf(hash)]),
     ])
-    // The index maps a derivation's path to its build log, so the .drv file is only in the upload record.
+    // A `.drv` path's main index entry is its build log, so the file itself is indexed only under its upload key.
     const isFile = isDerivation(path)
     if (isFile && upload === undefined) return false
     if (indexed && (indexed.upload !== undefined || isDerivation(indexed.path) !== isFile))
@@ -98,7 +98,7 @@ export class UploadedStorePathIndex {
     if (known && encodeClosure(new Map([[known.path, known]])).entry.digest !== closure.digest)
       return false
     const first = record?.closure.digest === closure.digest ? record.upload : undefined
-    // A false content address would make Nix refuse a path that the mesh has served so far.
+    // For an existing path, take only the upload's signatures: a false content address would make Nix reject the path.
     const info = upload && (isPlaced || known ? mergeUploadSignatures(first, upload) : upload)
     await objects.add([
       ...(isFile || known ? [] : [{ path, closure }]),

@@ -24,7 +24,7 @@ import type { Document } from '../../state/documents.ts'
 const StoredCache = CatalogCache.extend({
   by: text(256),
   atWallMs: WallMs,
-  /** Catalog version up to which this cache's `id` and `cleared` are known to be current. */
+  /** Catalog version up to which this record is known to include every clearing of the cache. */
   idVersion: CatalogVersion.optional(),
 })
 export type StoredCache = z.infer<typeof StoredCache>
@@ -89,9 +89,9 @@ export class CacheRegistry {
     this.#document = document
     this.#hasFile = stored !== undefined
     const state = stored ?? { v: 1, version: 0, caches: [], tokens: [], nodes: [] }
-    // Nodes may know a later version than a file that was restored from a backup.
+    // Advance the version to the current time: after a restore from backup, nodes may know a later one than the file.
     this.#state = { ...state, version: Math.max(state.version + 1, clock.wallMs()) }
-    // The first version range also covers a manually restored data directory and a revocation that was never stored.
+    // Always assume that changes since the stored version may be lost, by a manual restore or a failed write.
     this.#gaps = [
       { fromWallMs: state.version, toWallMs: this.#state.version - 1 },
       ...(lost ? [lost] : []),
@@ -168,7 +168,7 @@ export class CacheRegistry {
   }
 }
 
-/** Applies the revocations and clears of catalog `later` to the state. Skips caches and tokens created or cleared since. */
+/** Applies a newer catalog's token revocations and cache clears, except to those created or cleared after it. */
 function restrictedBy(
   later: Catalog,
   { caches, tokens }: CacheState,
@@ -178,7 +178,7 @@ function restrictedBy(
   const valid = new Set(later.tokens.map(({ digest }) => digest))
   const restricted = (cache: StoredCache): StoredCache => {
     if ((cache.idVersion ?? cache.atWallMs) >= version) return cache
-    // A cache that was removed comes back empty.
+    // A cache that the newer catalog lacks was removed. Give it a new id, which empties it.
     const { id = newId(), cleared = [] } =
       later.caches.find(({ name }) => name === cache.name) ?? {}
     const marks = [...cache.cleared, ...cleared].toSorted((a, b) => a.version - b.version)

@@ -71,7 +71,7 @@ export class CacheTokens {
         throw new MeshError('MESH0604', `a token for ${NIX_CACHE_NAME} can only read`, {
           hints: ['Nix uploads with the token of a member: mesh token pass'],
         })
-      // Every member can read the digests in the catalog, and could otherwise shadow the token of another.
+      // Reject duplicates: any member can read the token digests in the catalog, and could hijack another's token.
       if (state.tokens.some(({ digest }) => digest === token.digest))
         throw new MeshError('MESH0604', 'a cache token with this digest exists already')
       const usable = state.tokens.filter((one) => this.#viewOf(one).state === 'usable')
@@ -107,13 +107,13 @@ export class CacheTokens {
     }
   }
 
-  /** Sends the nodes a new catalog once tokens are no longer suspended. */
+  /** Republishes the cache catalog, so that nodes accept the cache tokens that were suspended after a restore. */
   async resume(): Promise<void> {
     await this.#deps.book.grant(() => ({}))
     await this.#deps.feed.confirmed()
   }
 
-  /** Revokes the tokens that members created before their revocation. A later member may reuse the name. */
+  /** Revokes the cache tokens of revoked members. Newer tokens stay: they belong to a later member of the same name. */
   revokeOf(revocations: readonly Revocation[]): Promise<void> {
     return this.#revokeAll(({ by, atWallMs }) =>
       revocations.some(

@@ -234,7 +234,7 @@ class CachesApi implements AsyncDisposable {
       shares.reduce((sum, share) => sum + share[field], 0)
     const state = await this.#book.restrict((before, version) =>
       withCache(before, cache.name, ({ cleared, ageMs }) => {
-        // Versions are timestamps, and entries cleared more than `ageMs` ago have expired on every node.
+        // If the list of cleared writers is full, drop those whose entries have expired anyway. Versions are timestamps.
         const isFull = cleared.length >= CLEARED_WRITERS_MAX
         const kept = cleared.filter(
           (mark) =>
@@ -353,7 +353,7 @@ class CachesApi implements AsyncDisposable {
 
   async grant(call: UserCall): Promise<{ grant: string }> {
     const { token } = parseWith(OidcGrantRequest, bodyOf(call), 'OIDC token')
-    // Read the catalog header first: the OIDC rules may change while the token is verified.
+    // Take the catalog version first, so that the grant counts as outdated if the OIDC rules change meanwhile.
     const { head } = this.#feed
     const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }
     return {

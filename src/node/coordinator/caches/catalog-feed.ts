@@ -99,7 +99,7 @@ export class CacheCatalogPublisher {
     deps.book.onChange(() => this.#changed.ring())
   }
 
-  /** The header of all catalogs and grants that the root signs. */
+  /** The common header of the cache catalogs and OIDC access grants that the root signs. */
   get head(): SignedByRoot {
     const { signer, certificate, book } = this.#deps
     return {
@@ -146,7 +146,7 @@ export class CacheCatalogPublisher {
     return this.#eagerCalls.take('', this.#deps.clock.nowMs()) === 0 ? EAGER_MS : IDLE_MS
   }
 
-  /** Returns whether this node's poll should trigger choosing keepers now. Mass connections wait for the periodic run. */
+  /** Returns whether a node's poll should reselect the keepers now. Once many nodes poll, new ones wait for the timer. */
   #isNews(
     record: PeerRecord,
     endpoint: EndpointUrls | undefined,
@@ -188,7 +188,7 @@ export class CacheCatalogPublisher {
     const catalog = {
       ...this.head,
       caches: caches.map(({ by: _by, atWallMs: _at, ...cache }) => cache),
-      // A suspended token is listed as expired, since one that is left out counts as revoked.
+      // List a token that is suspended after a restore as expired, since omitting it would count as revoking it.
       tokens: tokens
         .map((token) => (this.#deps.isSuspended(token) ? { ...token, notAfterWallMs: 0 } : token))
         .flatMap(({ isRevoked, name, digest, cache, mayWrite, notAfterWallMs }) =>
@@ -202,7 +202,7 @@ export class CacheCatalogPublisher {
     )
   }
 
-  /** Adds the root to the list if missing, since the other nodes read its log of the built-in caches. */
+  /** Adds the root to the cache nodes if missing, since the others replicate the built-in caches from it. */
   #withRoot(nodes: readonly StoredCacheNode[]): CatalogNode[] {
     const listed = nodes.map(({ record, hasIndex, isKeeper }) => ({ record, hasIndex, isKeeper }))
     const root = this.#deps.self()

@@ -24,7 +24,7 @@ import { vmOnlyUserName } from '../../trust/vm-policy.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
 import { isSameIssuer, claimMismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
 
-/** Maximum number of tokens whose first use is remembered. The oldest is evicted and falls back to its own expiry. */
+/** Maximum number of OIDC tokens whose first use is remembered. An evicted one is valid only until its own expiry. */
 const SEEN_MAX = 20_000
 const USER_CHARS_MAX = 180
 const REASONS_CHARS_MAX = 600

@@ -96,7 +96,7 @@ export function chooseCacheNodes(
   const present = [...candidates.values()].flatMap((candidate): StoredCacheNode[] => {
     const { record, endpoint, mayHold } = candidate
     const before = known.get(record.peerId)
-    // A stopping node keeps its index for the hand-over. A node that leaves for good expires as soon as it is offline.
+    // A stopping node keeps its cache index to hand it over. If it will not return, drop it as soon as it is offline.
     if (candidate.leaves !== undefined && before !== undefined)
       return [
         candidate.leaves === 'for good'

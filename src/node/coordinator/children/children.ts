@@ -107,7 +107,7 @@ export class ChildConnections {
       : direct.call(call, answer, { signal })
   }
 
-  /** Like `call`, but always uses a `down` envelope, so that a node that lacks the method does not disconnect. */
+  /** Like `call`, but always wraps it as a forwarded call, so that a node without the method does not disconnect. */
   async callDown<T>(
     peerId: string,
     call: NodeRpcCall,
@@ -133,7 +133,7 @@ export class ChildConnections {
     if (this.#children.size >= CHILDREN_MAX && !this.#children.has(link.peerId))
       throw new MeshError('MESH0303', `this node has ${CHILDREN_MAX} children already`)
     const { record, mesh, protocols, features, boot } = link.remote
-    // Check again here, since older versions do not send their boot id when dialing.
+    // Check for a duplicate identity again, since older versions send their process run's id only now, not on dialing.
     this.#checkTwin(record, { id: boot, where: record.http ?? 'a machine of an earlier version' })
     let seq = 0
     const port: DesiredStateChannel = {

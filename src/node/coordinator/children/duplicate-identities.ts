@@ -7,9 +7,9 @@ import { MeshError } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 
 const PEERS_MAX = 10_000
-/** Time that refusals must persist to be reported: a restarted node is refused until its old link times out. */
+/** Delay before reporting a duplicate identity: a restarted node looks like one until its old link times out. */
 const SURE_MS = 15_000
-/** Maximum retry interval of a refused machine, after which the machine is assumed to be gone. */
+/** A refused duplicate that has not tried to reconnect for this long is assumed to be gone. */
 const TOLD_MS = 60_000
 
 interface Start {

@@ -61,7 +61,7 @@ export class DescendantRpcClient {
   ): Promise<Uint8Array<ArrayBuffer>> {
     const inner = decodeObject(NodeRpcCall, call, 'call that is passed down')
     const children = this.#deps.children()
-    // An older node disconnects on an unknown call that is not in a `down` envelope.
+    // Keep a hand-over call wrapped as a forwarded call: an older node disconnects on an unknown unwrapped method.
     const answer = await (inner.method === 'handOver'
       ? children.callDown(to, inner, AnyAnswer, signal)
       : children.call(to, inner, AnyAnswer, signal))
@@ -120,7 +120,7 @@ export class DescendantRpcClient {
   ): Promise<CallStatus> {
     const { clock, store } = this.#deps
     if (this.#isSelf(peerId)) return syncImagePins({ clock, pins: store.pins }, hold)
-    // An older node cannot pin images; blob leases protect its images instead.
+    // Report success for an older node that cannot pin images; the coordinator's list of blobs to retain covers them.
     if (!this.#mayKnow(peerId, FEATURE_IMAGES)) return { ok: true, bytes: 0, message: '' }
     const answer = await this.#deps.children().call(peerId, hold, CallStatus, signal)
     return answer ?? { ok: false, bytes: 0, message: 'it is not connected' }

@@ -87,7 +87,7 @@ export class SubtreeQueries {
       if (part === undefined) return [row]
       if (part.said === undefined)
         return [{ ...row, note: 'what is below it is not known: it did not answer in time' }]
-      // Use the relay's own row for itself; the local row describes its whole subtree.
+      // Show the relay as it describes itself, since this node's row for it sums up its whole subtree.
       return part.said.map((node) =>
         node.peerId === row.peerId ? { ...node, parent: name } : node,
       )

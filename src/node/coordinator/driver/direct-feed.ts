@@ -28,7 +28,7 @@ function poolsOf(scheduler: Scheduler, { demands }: Session): SlotPool[] {
   for (const { shape, serving } of demands.values())
     for (const slot of serving.keys()) {
       const holder = scheduler.nodes.get(slot.node.peerId)
-      // The relay has not yet reported which worker has the slot.
+      // Skip a slot leased through a relay until the relay reports which worker has it.
       if (holder?.bundle !== undefined && slot.runner === undefined && slot.state === 'leased')
         continue
       const { peerId, name } = executingNodeOf(slot)
@@ -95,7 +95,7 @@ export class DirectJobUpdates {
       const nextMs = nowMs + pools.length * MS_PER_POOL
       this.#pools.set(session, { version: session.poolsVersion, nextMs })
       updateOf(session.id).pools = pools
-      // A client must not learn of a new slot before it learns that a job was taken from it.
+      // With new slots, resend which jobs the client may run, so that it cannot start one that the root has taken back.
       for (const step of this.#verdicts.keys()) this.mark(step)
     }
     for (const step of this.#changed) {

@@ -58,7 +58,7 @@ const ARCHIVED_PAGES_MAX = 8
 
 /** The channel that sends a node its desired state. */
 export interface DesiredStateChannel {
-  /** Signals that the desired state may have changed. The port fetches it once it is ready to send. */
+  /** Signals that the desired state may have changed. The channel reads that state once it is ready to send. */
   requestDesired(): void
 }
 
@@ -94,7 +94,7 @@ export interface SchedulerDriverDeps {
   readonly onWaiting?: () => void
   /** Returns the peer ids of a blob's known providers. */
   readonly providersOf: BlobHolderLookup
-  /** Handlers of the scheduler's blob effects, which respond with `copied` and `checked` events. */
+  /** Called when the scheduler wants blobs copied or checked. They report back with `copied` and `checked` events. */
   readonly onCopy: (copy: OutputCopy) => void
   readonly onCheck: (attempt: string, asks: readonly BlobCheckQuery[]) => void
   /** Whether this node has parents, whose leases it relays. */
@@ -183,7 +183,7 @@ export class SchedulerDriver {
     await this.synced()
   }
 
-  /** Returns whether the journal is large, or has at least `length` records and `times` as many as it needs. */
+  /** Returns whether to compact: the journal is too big, or has `length` records and `times` times the needed number. */
   #isLong(length: number, times: number): boolean {
     const { requests, steps, attempts } = this.scheduler.state
     const needed = requests.size * 4 + steps.size * 4 + attempts.size * 2
@@ -195,7 +195,7 @@ export class SchedulerDriver {
   #compaction(): () => Promise<void> {
     const { state } = this.scheduler
     const isNeeded = compactionFilterOf(state)
-    // A snapshot at the end of the journal preserves the state derived from the dropped records.
+    // Append a snapshot of the run statistics, since compaction drops the journal records that they came from.
     const learnt = [...snapshotRunStatistics(state, this.#deps.clock.wallMs())]
     return () => this.#deps.journal.compact(isNeeded, learnt)
   }
@@ -220,7 +220,7 @@ export class SchedulerDriver {
     const { state } = this.scheduler
     if (state.requestOrPart(wire.id) === undefined) this.#check(wire)
     this.apply({ type: 'submit', request: wire })
-    // A cancelled request only remembers a limited number of parts.
+    // Fall back to the enclosing request, since a cancelled request remembers only a limited number of its parts.
     const request = state.requestOrPart(wire.id) ?? state.requestOrPart(wire.partOf ?? '')
     await this.synced()
     return request
@@ -286,7 +286,7 @@ export class SchedulerDriver {
     for (const { attempt, outcome, runner } of message.finished) {
       // A result is resent until acknowledged, so skip duplicates.
       if (outcome.kind !== 'built' || known?.has(attempt) === true) continue
-      // Results of relayed leases are verified by their own coordinator.
+      // Skip attempts that this node only relayed; the coordinator that granted them verifies their results.
       if (!this.scheduler.state.attempts.has(attempt)) continue
       const result = this.#open(outcome.result, {
         attempt,
@@ -463,7 +463,7 @@ export class SchedulerDriver {
         this.problem = undefined
         return
       } catch (error) {
-        // Effects stay blocked during the retries: stalling is better than losing acknowledged state.
+        // Nothing that depends on this write proceeds during the retries: stalling is better than losing state.
         this.problem = `the journal cannot be written: ${error instanceof Error ? error.message : String(error)}`
         this.#deps.log.error({ err: error }, 'journal could not be written')
         await sleep(this.#deps.clock, JOURNAL_RETRY_MS)
@@ -478,7 +478,7 @@ export class SchedulerDriver {
     for (const { signed, result } of stored) this.#deps.onCommitted(signed, result)
   }
 
-  /** Returns whether the coordinator recorded the attempt's end later than the result's own end time allows. */
+  /** Returns whether a result reached the coordinator too long after the end time that it claims. */
   #isLate({ peerId, result }: Commit): boolean {
     const { attempt, endedAtWallMs } = result
     const { endedAtWall = 0 } = this.scheduler.state.attempts.get(attempt) ?? {}
@@ -491,7 +491,7 @@ export class SchedulerDriver {
     return true
   }
 
-  /** Imports results from other coordinators, skipping those that are untrusted or rejected by `isMeant`. */
+  /** Imports results from other coordinators, if they are trusted and pass the caller's filter. */
   async take(
     offered: readonly SignedResult[],
     isMeant: (result: ActionResult, ownerId: string) => boolean,

@@ -95,7 +95,7 @@ export async function* streamJobResults(
   let requestText = ''
   let noticeCount = 0
   try {
-    // The blob index learns where outputs are when their results are written.
+    // Wait for the journal, since outputs enter the blob index only once their results are on disk.
     await driver.synced()
     while (!signal.aborted) {
       await turn()

@@ -26,7 +26,7 @@ export class Timeline {
   /** Bars by attempt id, most recently changed last. */
   readonly #bars = new BoundedMap<string, Known>(BARS_MAX)
   #seq = 0
-  /** Cursor epoch. It changes whenever tracking restarts, so that clients get all bars again. */
+  /** Part of the clients' cursors. Changes whenever recording restarts, so that they reload the whole timeline. */
   #epoch = 0
   #askedAtMs: number | undefined
 
@@ -39,7 +39,7 @@ export class Timeline {
     for (const attempt of job.attempts) this.#note(attempt)
   }
 
-  /** Returns the bars changed since the cursor `after`, or all bars if it is empty or from another epoch. */
+  /** Returns the attempts that changed since the cursor `after`, or all attempts if the cursor is empty or stale. */
   view(after: string, moment: { readonly nowMs: number; readonly wallMs: number }): TimelineView {
     if (this.#askedAtMs === undefined) this.#begin(moment.wallMs)
     this.#askedAtMs = moment.nowMs
@@ -50,7 +50,7 @@ export class Timeline {
     return { v: 1, next: `${this.#epoch}.${this.#seq}`, bars }
   }
 
-  /** Stops tracking if there has been no recent query. Called once per heartbeat. */
+  /** Stops recording attempts if no client has requested the timeline recently. Called once per heartbeat. */
   beat(nowMs: number): void {
     if (this.#askedAtMs === undefined || nowMs - this.#askedAtMs < FOLLOWED_MS) return
     this.#askedAtMs = undefined

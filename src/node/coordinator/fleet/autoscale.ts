@@ -161,7 +161,7 @@ export class Autoscaler {
     return found === undefined ? undefined : `drained by ${found.by}`
   }
 
-  /** Returns the nodes that may be powered off. If no machine has `sleep` set, assumes all do, as a dry run. */
+  /** Returns the nodes that may be powered off. If no machine allows that, assumes all do, to preview the decisions. */
   #restingOf({ machines }: MachineRegistry, nodeOn: FindNode): ReadonlySet<string> {
     const isTold = machines.every(({ sleep }) => !sleep)
     return new Set(

@@ -53,7 +53,7 @@ interface DeparturesDeps {
 
 export class NodeShutdownTracker {
   readonly #deps: DeparturesDeps
-  /** Leaving nodes by peer id. The record identifies the connection, so a restarted node does not match. */
+  /** Stopping nodes by peer id. Peer records are compared by identity, so a node that has reconnected does not match. */
   readonly #leaving = new Map<string, PeerRecord>()
 
   constructor(deps: DeparturesDeps) {
@@ -94,7 +94,7 @@ export class NodeShutdownTracker {
     return packed(encodeObject(HandOverPlan, { successors, ...wanted }))
   }
 
-  /** Lists the entries to hand over. A digest grants access, so only store nodes see entries they may not hold. */
+  /** Lists the data that a node should hand over. Digests grant access, so a non-store node is told only what it has. */
   async #wantedOf(
     { peerId, roles }: PeerRecord,
     prefix: string,
@@ -154,7 +154,7 @@ export class NodeShutdownTracker {
     const answer = stays()
       ? await calls.handOver(to, { kind: 'offer', from, offer }, limit.signal)
       : {}
-    // A successor that began to leave during the call may not include the offered data in its own hand-over.
+    // Fail if the receiving node began to stop during the call, since its own hand-over may miss this data.
     if (answer.lacking === undefined || !stays())
       throw new MeshError('MESH0505', 'the node is stopping or offline')
     return packed(encodeObject(HandOverOfferResponse, answer.lacking))

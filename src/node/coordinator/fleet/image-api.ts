@@ -37,8 +37,8 @@ export interface ImageApiDeps {
 }
 
 /**
- * Throws MESH0603 unless the caller named the image or has `replaceImages`, since other builds depend on the name. A
- * pulled image does not belong to the user who first requested it.
+ * Throws MESH0603 unless the caller created the image name or may replace images, since other builds depend on it. An
+ * image pulled from a registry has no owner.
  */
 function mayChange({ by, pulled }: NamedImage, { principal }: UserCall): void {
   if (
@@ -104,7 +104,7 @@ export class ImageApi {
       before?.digest === order.digest &&
       before.system === order.system &&
       isDeepStrictEqual(before.env ?? {}, order.env ?? {})
-    // Keep the image's environment variables when a node declares the same files.
+    // When a node registers an existing image from its configuration, keep that image's environment variables.
     const isKept = isNew && before?.env !== undefined
     if (!isSame && !isKept) {
       if (before !== undefined) mayChange(before, call)

@@ -70,7 +70,7 @@ export class MachineController {
     throw new MeshError('MESH0120', 'machines are switched by the root, which is unreachable')
   }
 
-  /** Queues a power command for each machine. The caller must hold the `alone` lock. Throws MESH0601 and MESH0604. */
+  /** Queues a power command per machine. Call it inside `alone()`, the lock. Throws MESH0601 and MESH0604. */
   async order(
     { action, ...order }: Omit<PowerRequest, 'action'> & { readonly action: PowerAction },
     by: string,
@@ -239,7 +239,7 @@ export class MachineController {
       await this.order({ machines: [name], action: 'cycle', force: true }, AUTOSCALE_USER)
     } else if (!isThere && isLate) {
       const late = `its node did not come back within ${WAKE_MS / 60_000} min`
-      // Not every machine runs a node.
+      // Mark the machine as broken only if it is known to run a node; not every machine does.
       await book.change(name, {
         wokenWallMs: null,
         ...(node === undefined ? {} : { broken: late }),

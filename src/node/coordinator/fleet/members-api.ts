@@ -185,7 +185,7 @@ export class MembersApi {
       )
     const { reason, sinceWallMs, rebuild } = order
     const revocation = await desk.revoke(member, { reason, sinceWallMs, by: callerNameOf(call) })
-    // On a full disk the journal blocks, so report storage errors before awaiting it.
+    // Do not await the journal write yet: it hangs on a full disk, which the check below reports as an error.
     const applied = driver.applyDurably({ ...revokedEvent(revocation), rebuild })
     await this.#deps.trust.checkStored(
       `${member.name} is revoked and the connected members are told`,

@@ -62,7 +62,7 @@ export function rootsApiOf(
   const { restoration } = members.trust
   const view = (): RootsView => {
     const { problems, ...rest } = engine.view()
-    // Only a root has `restoration`; other nodes report membership warnings in their own status.
+    // Add membership warnings only on a root; other nodes report them in their own status.
     return { ...rest, problems: [...problems, ...(restoration ? members.warnings() : [])] }
   }
   return {

@@ -2,7 +2,7 @@
 import type { State } from '../../../scheduler/state/state.ts'
 import type { JournalRecord } from '../../../wire/work/journal-records.ts'
 
-/** The state with a snapshot of its request, job and attempt ids, which later journal records may refer to. */
+/** The scheduler state for compaction. Ids are copied at its start, since later records may still refer to them. */
 interface Known extends Pick<State, 'epoch' | 'comparisons' | 'nodeFacts' | 'images'> {
   readonly requests: ReadonlySet<string>
   readonly jobs: ReadonlySet<string>
@@ -41,7 +41,7 @@ function isNeeded(fact: JournalRecord, state: Known): boolean {
     case 'adopted':
     case 'ended':
       return state.attempts.has(fact.attempt)
-    // Compaction writes a fresh snapshot record.
+    // Drop old snapshots of the run statistics, since compaction writes a new one.
     case 'learnt':
       return false
     case 'drained':

@@ -3,7 +3,7 @@ import type { Database } from '../../../store/open-level.ts'
 import { JournalLossDetector } from './tally.ts'
 
 export const JOURNAL_FORMAT = 1
-/** Key of the entry that holds the format version and current generation. */
+/** Key of the entry that holds the format version and the number of the journal's current copy (generation). */
 export const META_KEY = Buffer.from('meta')
 /** First byte of every journal record's key. */
 const FACT_KEY = 'g'.charCodeAt(0)
@@ -54,7 +54,7 @@ export class CompactedJournalWriter {
     await this.#db.batch(batch, { sync: true })
   }
 
-  /** Flushes all records to disk, then commits the generation by updating the meta key. */
+  /** Flushes the new copy of the journal to disk, then makes it current by updating the metadata key. */
   async end(): Promise<void> {
     if (this.#batch.length > 0) await this.write()
     await this.#db.put(META_KEY, encodeMeta(this.number), { sync: true })

@@ -92,7 +92,7 @@ class LevelJournal implements Journal {
   #files: Files
   #healer: LevelReopener
   #generation = 1
-  /** Count and checksum of the current generation's records. */
+  /** Count and checksum of the records in the current copy of the journal. */
   #tally = new JournalLossDetector()
   /** Errors from LevelDB tables that could not be read. */
   readonly #failures: string[] = []
@@ -101,7 +101,7 @@ class LevelJournal implements Journal {
   #turn: Promise<void> = Promise.resolve()
   readonly #lifetime = new AbortController()
   #compaction: Promise<void> | undefined
-  /** Whether an unfinished compaction may have left records of the next generation. */
+  /** Whether an unfinished compaction may have left a partial new copy of the journal. */
   #isHalfCompacted = false
 
   constructor(files: Files, evidence: DamagedJournalArchive, log: Logger | undefined) {
@@ -140,7 +140,7 @@ class LevelJournal implements Journal {
       const [key] = (await this.#tryTo(() => db.keys(range).all())) ?? []
       return key === undefined ? undefined : generationOf(key)
     }
-    // If the recorded generation has no records but another has, the update of the meta key was lost to corruption.
+    // If the metadata names an empty copy of the journal, its last update was lost; use the copy that has records.
     this.#generation =
       named > 0 && (await firstFrom(named)) === named
         ? named
@@ -148,7 +148,7 @@ class LevelJournal implements Journal {
     if (this.#failures.length > 0) return
     if (this.#generation !== named)
       await db.put(META_KEY, encodeMeta(this.#generation), { sync: true })
-    // Remove the records of other generations, left by a crash during compaction.
+    // Delete the other copies of the journal, which a crash during compaction may have left.
     await db.clear({ gte: journalRecordKey(0, 0), lt: journalRecordKey(this.#generation, 0) })
     await db.clear({ gte: journalRecordKey(this.#generation + 1, 0), lt: RECORDS_END_KEY })
   }
@@ -286,7 +286,7 @@ class LevelJournal implements Journal {
       values.forEach(
         (value, at) => void batch.put(journalRecordKey(this.#generation, first + at), value),
       )
-      // A failed compaction may already have pointed the meta key at the next generation.
+      // A failed compaction may have switched the metadata to its new copy of the journal, so switch it back.
       if (this.#isHalfCompacted) batch.put(META_KEY, encodeMeta(this.#generation))
       await batch.write({ sync: true })
     })

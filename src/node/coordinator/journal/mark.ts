@@ -53,6 +53,6 @@ export class HighWaterMarkFile implements AsyncDisposable {
 function parse(line: string): HighWaterMark | undefined {
   const words = line.trim().split(' ')
   const [generation = 0, last = 0, count = 0, crc = 0, check] = words.map(Number)
-  // The line is empty in a new file, and incomplete after a disk failure.
+  // Verify the checksum: the line is empty in a new file, and may be incomplete after a disk failure.
   return check === crc32(words.slice(0, 4).join(' ')) ? { generation, last, count, crc } : undefined
 }

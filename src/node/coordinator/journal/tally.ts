@@ -12,7 +12,7 @@ export class JournalLossDetector {
   #isAltered = false
   readonly #mark: HighWaterMark | undefined
 
-  /** Without a high-water `mark`, a loss is only detected if LevelDB reports it. */
+  /** `mark` is the journal's last saved length and checksum. Without it, a loss is only found if LevelDB reports it. */
   constructor(mark?: HighWaterMark) {
     this.#mark = mark
   }
@@ -28,7 +28,7 @@ export class JournalLossDetector {
   /** Returns the detected loss, or undefined if the journal is complete. Call after the last record. */
   judge({ isReported }: { readonly isReported: boolean }): JournalLoss | undefined {
     const mark = this.#mark
-    // Without a high-water mark, gaps are no sign of loss: older versions skipped the numbers of failed writes.
+    // A journal without a high-water mark is from an older version, whose failed writes left harmless sequence gaps.
     if (mark === undefined && !isReported) return undefined
     const innocent = mark === undefined ? 0 : mark.last - mark.count
     const missing = Math.max(this.last, mark?.last ?? 0) - innocent - this.count

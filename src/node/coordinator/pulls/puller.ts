@@ -79,7 +79,7 @@ export class ImagePuller {
       wanted,
       (image) =>
         image.pulled.digest === digest &&
-        // Compare names, which encode the platform chosen from an index; `image.system` is detected from binaries.
+        // Compare stored names, which encode the requested platform. The image's `system` is only detected from binaries.
         image.name === pulledImageNameOf(image.reference ?? '', system, image.pulled.secret) &&
         [undefined, access.secret].includes(image.pulled.secret),
     )

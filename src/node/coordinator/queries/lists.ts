@@ -53,7 +53,7 @@ export function listJobs(
     const from = request === last?.request ? last.index + 1 : 0
     isPast ||= from > 0
     if (!isPast) continue
-    // Archived steps are all done, so skip the archive unless the query includes that state.
+    // Only finished steps are stored compressed, so avoid unpacking them unless the query asks for finished jobs.
     const steps =
       states?.has('done') === false
         ? request.steps.loaded().filter(({ index }) => index >= from)

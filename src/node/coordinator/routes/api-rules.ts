@@ -35,7 +35,7 @@ export class ApiAuthorizer {
       return
     }
     const submitter = this.#submitterOf(name.includes(' /api/requests/') ? 'request' : 'job', id)
-    // The handler reports that the request or job does not exist.
+    // Let an unknown request or job pass, so that the route's handler reports it as not found.
     if (submitter === undefined) return
     if (rule === 'steer') checkMayControlRequest(principal, submitter)
     else if (!this.mayRead(principal, submitter))

@@ -68,7 +68,7 @@ export class CoordinatorApi {
     const handler = HANDLERS[name]
     if (route === undefined || handler === undefined)
       throw new MeshError('MESH0601', `the API has no ${name}`)
-    // Node commands name their targets in the body.
+    // Commands on nodes name their targets in the body, so the path has no target id for the audit log.
     const to = collection === 'nodes' ? '' : id
     const { nowMs } = this.#parts.driver.moment()
     return this.#orders.obey({ route, to, call, nowMs }, async () => {

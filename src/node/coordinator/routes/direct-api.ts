@@ -39,7 +39,7 @@ export async function handleSlotReport(
     onWork,
   }: { readonly selfId: string; readonly onWork?: JobsFinishedCallback | undefined },
 ): Promise<{ againMs: number; cancel: string[] }> {
-  // A response renews the slots, so it must come from the node that granted them.
+  // The response renews the slots' leases, so it must come from the root, which granted them.
   if (driver.hasParents) throw new MeshError('MESH0120', 'only the root takes reports of slots')
   const { state, nodes, slotReports } = driver.scheduler
   const { node, jobs: bytes } = parseWith(SlotReport, bodyOf(call), 'slot report')
@@ -68,7 +68,7 @@ export async function handleSlotReport(
   }
 }
 
-/** Returns the response to a submitted part. Only the first includes session state, to avoid racing the event stream. */
+/** Returns the session state for a submitted part. Later parts get an empty one, to avoid racing the event stream. */
 export async function sessionUpdateForPart(
   driver: SchedulerDriver,
   request: Request,

@@ -19,7 +19,7 @@ export interface SecretsApiDeps {
   readonly secrets: SecretStore | undefined
   readonly state: Pick<State, 'attempts'>
   readonly selfName: () => string
-  /** Called when secrets change, since the root's worker has every tag that they require. */
+  /** Called when secrets change, to update the root's own tags: it has every tag that any secret requires. */
   readonly onTags: () => void
 }
 

@@ -65,7 +65,7 @@ export async function openOutbox(options: { readonly directory: string }): Promi
         const value = encodeObject(RequestWire, request)
         written.add(id)
         await write(() => db.put(Buffer.from(id), value, { sync: true }))
-        // The coordinator may have accepted the request during the write.
+        // Queue the request unless the coordinator accepted it, and so removed it, during the disk write.
         if (written.has(id)) waiting.set(id, request)
       } finally {
         reserved.delete(id)

@@ -138,7 +138,7 @@ export class OutgoingRequests implements AsyncDisposable {
       })
   }
 
-  /** Cancels the parent's possible duplicates of requests that have since been adopted or cancelled locally. */
+  /** Cancels any copies at the parent of requests that this node has since taken over or cancelled. */
   async settleOffered(): Promise<void> {
     for (const id of [...this.#offered]) {
       if (!this.#deps.local.ownsRequest(id) && !this.#withdrawn.has(id)) continue
@@ -190,7 +190,7 @@ export class OutgoingRequests implements AsyncDisposable {
   async #forwardOne(request: RequestWire): Promise<string | undefined> {
     let shown: string | undefined
     const { clock, log, outbox, local, isReached, handOver } = this.#deps
-    // The request may have been adopted locally just before a restart.
+    // Do not forward a request that this node began to coordinate itself just before a restart.
     if (!local.ownsRequest(request.id)) {
       using limit = deadline(
         clock,

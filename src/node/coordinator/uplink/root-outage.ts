@@ -18,7 +18,7 @@ export class RootOutageNotices {
     this.#clock = clock
   }
 
-  /** Returns a notice once the outage has lasted `UNTOLD_MS`. Call repeatedly while the root is unreachable. */
+  /** Returns a notice once the outage has outlasted a grace period. Call repeatedly while the root is unreachable. */
   lasts(reason: string): Event[] {
     const nowMs = this.#clock.nowMs()
     this.#sinceMs ??= nowMs

@@ -24,7 +24,7 @@ const AHEAD_PACE_MS = 100
 const FAR_AHEAD = { leasesEach: 8, paceMs: 200 }
 /** Maximum delay before reporting a new lease or an attempt's next phase. */
 const PROGRESS_MS = 100
-/** Maximum delay of progress while leases are queued: jobs are then short, and the next outcome includes it. */
+/** Maximum delay of progress reports while leases are queued. Jobs are then short, so the next result carries them. */
 const AHEAD_PROGRESS_MS = 1_000
 /** Time for which changes to the set of descendants are batched. */
 export const DESCENDANT_REPORT_DELAY_MS = 250
@@ -47,7 +47,7 @@ export function isParentCycleReason(reason: string | null): boolean {
   return reason?.startsWith(LOOP) === true
 }
 
-/** Returns a reason to reject a parent that would form a cycle. The node with the smaller id stays on top. */
+/** Returns a reason to reject a parent that would form a cycle. Of two such nodes, the smaller id stays the parent. */
 export function parentRejectionOf(
   scheduler: Scheduler,
   selfId: string,
@@ -101,7 +101,7 @@ export class UplinkSession {
   /** The last sync message sent; undefined forces the next to be sent. */
   #said: Words | undefined
   #askedAtMs = Number.NEGATIVE_INFINITY
-  /** Time of the oldest unreported progress. */
+  /** Time of the oldest job progress that has not been reported to the parent. */
   #progressAtMs: number | undefined
   /** Whether the last sync message described a subtree. */
   #isSubtree = false
@@ -212,7 +212,7 @@ export class UplinkSession {
       isWhole: !this.#hasToldWhole,
       added: added.slice(0, DESCENDANTS_PER_CALL_MAX).map(([, node]) => node),
       gone,
-      // Only direct children can be forgotten here; deeper nodes are listed by their own parents.
+      // Report only direct children as permanently removed; for deeper nodes, their own parents decide that.
       forgotten: gone.filter(
         (peerId) =>
           this.#told.get(peerId)?.parent === this.#selfId && !this.#scheduler.nodes.has(peerId),

@@ -14,7 +14,7 @@ import { OBJECT_BYTES_MAX } from '../../../wire/codec/cbor.ts'
 import { cpioOf, fileEntry, CPIO_FILE_MODES, type CpioEntry } from '../../../formats/cpio.ts'
 import { INIT_SCRIPT } from './machine-scripts.ts'
 
-/** Maximum number of packed root archives kept on disk. */
+/** Maximum number of root file system archives cached on disk. */
 const KEPT_MAX = 4
 const BUSYBOX_BYTES_MAX = 16 * 1024 * 1024
 const LINKS_MAX = 8

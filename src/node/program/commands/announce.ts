@@ -52,7 +52,7 @@ export function announceReady(
         ],
         columns,
       ),
-      // Print each address unfolded on its own line, so that it can be copied.
+      // Do not word-wrap addresses, so that they can be copied.
       `  peer id   ${ready.peerId}`,
       ...column('listening', ready.listen.length > 0 ? ready.listen : ['not for other nodes']),
       `  http      ${ready.http === '' ? 'none' : `${ready.http}/`}`,

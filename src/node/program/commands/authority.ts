@@ -101,7 +101,7 @@ async function rotate(
   return EXIT.ok
 }
 
-/** Throws if this is an etcd root but not the running leader. A standby's key may be stale, which voids a rotation. */
+/** With etcd, throws unless this root is the running leader: rotating a standby's stale CA key would have no effect. */
 async function checkLeading(data: string): Promise<void> {
   if (!isEnrolledInEtcd(data)) return
   const isRunning = (await findLockHolder(data)) !== undefined

@@ -62,7 +62,7 @@ export async function joinNode(
       signal: new AbortController().signal,
     },
   ).catch(async (error: unknown) => {
-    // Drop the new key only if it is revoked. A retry after a lost response needs the same key to reuse the token.
+    // Discard the new key only if it is revoked: after a lost response, only the same key can reuse the join token.
     if (hasCode(error, 'MESH0113')) await dropReplacementIdentity(config.data)
     throw error
   })
@@ -85,7 +85,7 @@ export async function joinNode(
   } else if (hasNewKey) {
     await writePendingMembership(identity, joined.membership)
     await activateReplacementIdentity(config.data, system.clock.wallMs())
-    // Reading the membership moves the new file into place.
+    // Called for its side effect: it moves the pending membership file into place.
     await readMembership(identity)
   } else await writeMembership(identity, joined.membership)
   return joined

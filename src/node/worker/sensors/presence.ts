@@ -8,7 +8,7 @@ import { sessionIdleTimes, readSessions, type LogindQuery } from './sessions.ts'
 
 /** The kernel's last virtual console. It is never used, so its access time shows when udev touched all consoles. */
 const UNUSED_CONSOLE = 'tty63'
-/** Time within which udev touches all consoles, at boot and on each rescan. */
+/** udev touches all consoles within this time, at boot and on each rescan. Such accesses are not user activity. */
 const TOUCHED_TOGETHER_MS = 10_000
 
 interface Sight {
