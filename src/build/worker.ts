@@ -487,7 +487,7 @@ export class Worker {
     if (rulesOutResourceExhaustion(end)) return
     const { freeBytes } = await diskSpace(directory)
     if (freeBytes < DISK_FULL_BYTES) this.#diskFullAtMs = this.#deps.clock.nowMs()
-    // Another build may have filled the disk and been cleaned up since.
+    // Also blame the disk if it was full at any time since this build began: the space may have been freed since.
     else if (this.#diskFullAtMs < beganAtMs) return
     const told = end.kind === 'infrastructure' ? `: ${end.message}` : ''
     throw new MeshError(

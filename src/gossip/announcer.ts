@@ -110,7 +110,7 @@ export class Announcer implements Disposable {
   use(directory: IndexNodeResolver): void {
     this.#directory = directory
     const indexNodes = new Set(directory.indexNodes)
-    // A former index node needs no withdrawal; its records expire.
+    // No need to retract announcements from a node that is no longer an index node: they expire.
     for (const indexNode of this.#sessions.keys())
       if (!indexNodes.has(indexNode)) this.#sessions.delete(indexNode)
     for (const [digest, before] of this.#digests) {

@@ -23,7 +23,7 @@ import { raceWithAbort } from '../base/or-aborted.ts'
 import { StoreProber } from './store-prober.ts'
 
 const ASK_MS = 5_000
-/** Batches up to this size subscribe to all their missing blobs; larger ones only to repeated misses. */
+/** Lookups of up to this many blobs ask to be notified when a missing one appears; larger ones only after a repeat miss. */
 const WATCHED_AT_ONCE_MAX = 16
 /** Maximum number of concurrent lookups; further ones report no providers. */
 const SEARCHES_MAX = 1_000_000

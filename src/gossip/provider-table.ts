@@ -28,15 +28,15 @@ interface Announcer {
   generation: number
   held: BlobSetFingerprint | null
   untilMs: number
-  /** Number of records announced in the current generation. */
+  /** Number of blobs that the peer has announced since `generation` was last incremented. */
   count: number
-  /** Number of records of any kind, including expired ones. */
+  /** Number of blobs listed for the peer, whether announced or inferred, including expired entries. */
   total: number
 }
 
 interface Record {
   readonly peer: Announcer
-  /** Expiry of a record that this node inferred; 0 if it was only announced. */
+  /** Expiry time if this node inferred that the peer has the blob; 0 if the peer only announced it. */
   untilMs: number
   /** The peer's generation when it announced the blob; -1 if it did not. */
   generation: number

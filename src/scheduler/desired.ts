@@ -205,7 +205,7 @@ export function limitsOf(job: Job): Limits {
     limits.maxSilentMs = Math.max(limits.maxSilentMs, run.maxSilentMs)
     limits.maxLogBytes = Math.max(limits.maxLogBytes, run.maxLogBytes)
     if (run.keepFailed === true) limits.keepFailed = true
-    // If a waiter sets no limit, the job has none. A line is fatal only if it is so for all waiters.
+    // If any waiter has no output limit, the job has none. A `fatal` log string applies only if all waiters list it.
     mostOutput = Math.max(mostOutput, run.maxOutputBytes ?? Infinity)
     const own = run.fatal ?? []
     fatal = fatal?.filter((text) => own.includes(text)) ?? own

@@ -168,7 +168,7 @@ export class Scheduler {
     ledger.begin(moment)
     // On the very first start there are no nodes to wait for.
     if (this.state.epoch > 0) ledger.recoveringUntilMs = moment.nowMs + RESTART_GRACE_MS
-    // The journal may be a restored one, and the clock may be wrong: the epoch grows if either of them is right.
+    // Use both the journal and the clock, so that the epoch grows even after restoring a backup, or with a wrong clock.
     ledger.fact({ type: 'epoch', epoch: Math.max(this.state.epoch + 1, Math.floor(moment.wallMs)) })
     for (const part of this.#recovering) part.recover()
     for (const jobs of this.state.openJobs.values()) for (const job of jobs) this.#recoverJob(job)

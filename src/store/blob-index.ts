@@ -262,7 +262,7 @@ export async function openBlobIndex(
     }
   }
   await rm(directory, { recursive: true, force: true })
-  // The first sync writes the format key, so an interrupted rebuild starts over.
+  // The index's format version is written only by the first sync, so an interrupted rebuild starts over.
   return {
     index: new BlobIndex(await openLevel({ directory, ...CACHE_DB_OPTIONS }), deps.log),
     isNew: true,

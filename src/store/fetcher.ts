@@ -258,7 +258,7 @@ class StoreFetcher implements Fetcher {
     let mirrorBytes = 0
     const { end, localBytes } = await swarms.fetch(ref, found.list, {
       stages: [
-        // The chunk list's sender is reachable, and may be a store node that just fetched the blob on our behalf.
+        // Try the peer that sent the chunk list first: it is reachable, and may have just fetched the blob for this node.
         async () => [
           ...(found.source.kind === 'peer' ? [found.source] : []),
           ...(options.hints ?? []),

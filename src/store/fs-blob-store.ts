@@ -89,7 +89,7 @@ export interface FsBlobStore extends BlobStore {
   usage(): Promise<StoreUsage>
   /** Schedules verification of a possibly corrupt blob, which is dropped if the check fails. */
   suspect(digest: Digest): void
-  /** Like `suspect`, but hashes the blob at once, unless it was hashed within the last seconds. */
+  /** Verifies a possibly corrupt blob at once and drops it if bad, unless it was hashed in the last few seconds. */
   recheck(digest: Digest): Promise<void>
   /** Resolves when crash recovery has finished. The store is usable before then. */
   readonly recovered: Promise<void>

@@ -20,12 +20,12 @@ export interface LevelOptions {
   readonly directory: string
   /** What the database contains, as in "the journal of accepted requests". */
   readonly holds: string
-  /** What happens to the node if the operator moves the directory away. */
+  /** Text for the corruption error: what happens if the operator moves the database's directory away. */
   readonly without: string
   readonly writeBufferBytes?: number
 }
 
-/** Options for cache databases, whose corruption is never reported. A node has several, with small entries. */
+/** Options for databases that are only caches, recreated if corrupt. The write buffer is small, as a node has several. */
 export const CACHE_DB_OPTIONS = {
   holds: 'a cache',
   without: 'it is made anew',
@@ -35,7 +35,7 @@ export const CACHE_DB_OPTIONS = {
 /** Opens or creates a database. Throws MESH0105 if it is locked, MESH0109 if corrupt, MESH0503 on a full disk. */
 export async function openLevel(place: LevelOptions): Promise<Database> {
   const { directory } = place
-  // LevelDB would create an empty database and remove the files of the old one.
+  // Without CURRENT, LevelDB would create an empty database and remove the files of the old one.
   if (hasLostItsRoot(directory)) throw damaged(place, 'the file CURRENT is missing')
   const db = new Level<Uint8Array, Uint8Array>(directory, {
     keyEncoding: 'view',

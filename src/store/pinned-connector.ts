@@ -10,7 +10,7 @@ import { SOURCE_CONNECT_TIMEOUT_MS, SourceError } from './blob-source.ts'
 export interface PeerTlsCredentials {
   /** sha256 of the peer's expected certificate, in DER. */
   readonly certificate: Digest
-  /** This node's client key and certificate, as PEM. The token is bound to this certificate. */
+  /** This node's client key and certificate, as PEM. The bearer token is bound to this certificate. */
   readonly own: { readonly key: string; readonly certificate: string }
   /** Returns a bearer token other than `refused`, which the peer has just rejected. */
   readonly token: (options: {

@@ -13,7 +13,7 @@ import type { BlobRef } from '../wire/core/digest.ts'
 /** Maximum number of interrupted uploads kept for resuming; the oldest is dropped. */
 const WAITING_MAX = 64
 const WAITING_MS = 3600_000
-/** A request counts as abandoned if it sends nothing for this long while another asks where to resume. */
+/** An upload counts as abandoned if it sends nothing for this long while another request asks where to resume it. */
 const QUIET_MS = 5_000
 
 type Body = AsyncIterable<Uint8Array>
@@ -82,7 +82,7 @@ export class Uploads implements Disposable {
     const upload = this.#uploads.get(id)
     if (upload === undefined || upload.receivedBytes < upload.ref.size)
       return upload?.receivedBytes ?? 0
-    // A client would take the full size for success, so the blob has to be stored first.
+    // All bytes have arrived. Finish storing the blob instead of returning its size, which a client would read as success.
     upload.stream.end()
     await Promise.allSettled([upload.stored])
     return 0

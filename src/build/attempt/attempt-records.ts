@@ -17,9 +17,9 @@ import { formatDuration, formatSize } from '../../base/units.ts'
 import { BlobRefJson, type Digest } from '../../wire/core/digest.ts'
 import { AttemptId, JobId } from '../../wire/core/names.ts'
 
-/** Maximum number of records. Each takes about 500 bytes of memory. */
+/** Maximum number of finished attempts retained. Each takes about 500 bytes of memory. */
 const RECORDS_MAX = 100_000
-/** Maximum number of removed records whose removal reason is remembered. */
+/** Maximum number of evicted attempts for which the reason of the eviction is remembered. */
 const GONE_MAX = 10_000
 /** The file is compacted when it exceeds this many lines per live record. */
 const LINES_PER_RECORD = 2
@@ -79,15 +79,15 @@ export interface AttemptRecordsOptions {
 export class AttemptRecords {
   readonly #deps: AttemptRecordsDeps
   readonly #options: AttemptRecordsOptions
-  /** Records by attempt ID, oldest first. */
+  /** Metadata of finished attempts by attempt ID, oldest first. */
   readonly #records = new Map<string, AttemptRecord>()
   /** Removal reasons by attempt ID. */
   readonly #gone = new BoundedMap<string, string>(GONE_MAX)
-  /** Number of records that reference each blob. */
+  /** Number of retained attempts that reference each blob. */
   readonly #users = new Map<Digest, number>()
   #bytes = 0
   #lines = 0
-  /** Descriptor of the records file, opened at the first append. */
+  /** Descriptor of the file that lists the finished attempts, opened at the first append. */
   #file: number | undefined
   #writing: Promise<void> = Promise.resolve()
 
@@ -96,7 +96,7 @@ export class AttemptRecords {
     this.#options = options
   }
 
-  /** Loads the records file, skipping unreadable lines. */
+  /** Loads the list of finished attempts from its file, skipping unreadable lines. */
   static async open(
     deps: AttemptRecordsDeps,
     options: AttemptRecordsOptions,
@@ -106,7 +106,7 @@ export class AttemptRecords {
     return records
   }
 
-  /** Size limit of one kept directory, so that it cannot evict all other records. */
+  /** Size limit of one kept build directory, so that it cannot evict the logs and directories of all other attempts. */
   get treeBytesMax(): number {
     return Math.floor(this.#options.keepBytes / 4)
   }
@@ -124,7 +124,7 @@ export class AttemptRecords {
     return this.#records.get(attempt)
   }
 
-  /** Returns why the attempt's record was removed, or undefined if no removal is known. */
+  /** Returns why the attempt's log is no longer retained, or undefined if no removal is known. */
   whyGone(attempt: string): string | undefined {
     return this.#gone.get(attempt)
   }
@@ -146,7 +146,7 @@ export class AttemptRecords {
     for (const { kept } of this.#records.values()) if (kept !== null) yield kept
   }
 
-  /** Evicts the older half of the records, by size. Called when the disk is full. */
+  /** Evicts the older half, by size, of the retained logs and build directories. Called when the disk is full. */
   giveWay(): void {
     const leftBytes = this.#bytes / 2
     for (const record of this.#records.values()) {
@@ -155,7 +155,7 @@ export class AttemptRecords {
     }
   }
 
-  /** Evicts records that exceed the age, size or count limit. */
+  /** Evicts the logs and directories of finished attempts that exceed the age, size or count limit. */
   sweep(): void {
     const { keepMs, keepBytes } = this.#options
     const nowWall = this.#deps.clock.wallMs()

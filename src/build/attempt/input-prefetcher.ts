@@ -69,7 +69,7 @@ export class InputPrefetcher {
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending
     await obtainInputs(obtain, action, { name: lease.name, hints: lease, signal })
-    // Materialized trees stay cached for a while after they are released.
+    // Materialize the inputs and release them at once; the trees stay cached for the attempt.
     const placed = actionWithStorePaths(action, await parseNixAction(closures, action))
     const laid = await materializeInputs({ trees, systems }, placed, lease.host ?? action.system)
     laid[Symbol.dispose]()

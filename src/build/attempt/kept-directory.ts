@@ -28,7 +28,7 @@ const LEFT_OUT_MAX = 1_000
 const BATCH = 500
 
 export interface KeptDirectory {
-  /** The directory to pass to `putTree`. */
+  /** The directory to store as a tree. */
   readonly path: string
   readonly sizeBytes: number
 }
@@ -160,7 +160,7 @@ function rerunScript(
   ]
   for (const [path, entry] of action.inputs) {
     const at = placed(path)
-    // An input that was mounted has left its empty mount point.
+    // Remove the empty mount point that a mounted input left behind, so that the input can be downloaded there.
     if (entry.kind === 'dir') lines.push(`rmdir ${at} 2>/dev/null`)
     if (entry.kind === 'file' && entry.size > 0) lines.push(`[ -s ${at} ] || rm -f ${at}`)
     lines.push(

@@ -48,7 +48,7 @@ export class LogArchiver {
     const path = join(directory, attempt, 'log')
     if (records === undefined || !AttemptId.safeParse(attempt).success) return
     try {
-      // The log file exists only after the first record, but `out` exists from the start of the build.
+      // The log file exists only once something is logged, but the `out` directory exists from the start of the build.
       const [out, file] = [join(directory, attempt, 'out'), path].map((each) =>
         statSync(each, { throwIfNoEntry: false }),
       )
@@ -136,7 +136,7 @@ export class LogArchiver {
         : await prepareKeptDirectory(directory, { id, job, name }, action, { sizeBytesMax })
       const entry = await store.putTree(path)
       if (entry.kind !== 'dir') return null
-      // Cap the counted size, so that one action's large outputs do not evict all logs.
+      // Cap the size charged to the retention quota, so that one action's large outputs do not evict all logs.
       return {
         digest: entry.digest,
         size: entry.size,

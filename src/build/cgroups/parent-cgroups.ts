@@ -45,7 +45,7 @@ const PROOF: Readonly<
     processes: ['pids', 'pids.max'],
     cpu: ['cpu', 'cpu.weight'],
     freeze: ['', 'cgroup.freeze'],
-    // Processes are killed by cgroup.kill, which cannot be read for this check, or one by one before Linux 5.14.
+    // Check cgroup.procs: cgroup.kill is write-only, and before Linux 5.14 processes are killed one by one.
     kill: ['', 'cgroup.procs'],
   },
 }
@@ -165,7 +165,7 @@ function makeV2(files: ControlFiles, hierarchy: Hierarchy, owner: GroupOwner): s
   return second
 }
 
-/** Yields the cgroups under which the parent cgroup could be created, best first. */
+/** Yields the cgroups in which the common parent of all build cgroups could be created, best first. */
 function* basesOf(
   files: ControlFiles,
   { own, isTop }: Hierarchy,
@@ -229,7 +229,7 @@ const givenBy = (files: ControlFiles, path: string): string[] =>
 
 /** Enables controllers for the cgroup's children one at a time, so that one failure does not block the rest. */
 function giveControllers(files: ControlFiles, path: string): void {
-  // The kernel would enable the threaded controllers, and then let no process join the child cgroups.
+  // Skip a cgroup with processes: the kernel would enable threaded controllers, then let no process join its children.
   if (!isRoot(files, path) && processesIn(files, path).length > 0) return
   const present = (files.read(join(path, 'cgroup.controllers')) ?? '').trim().split(' ')
   const given = givenBy(files, path)

@@ -51,7 +51,7 @@ export function removeBuildRecord(dataDirectory: string, attempt: string): void 
   }
 }
 
-/** Returns the records of builds whose end was not observed. Deletes records truncated by a crash. */
+/** Returns the saved PID and cgroups of each build whose end was not observed. Deletes files truncated by a crash. */
 export function readBuildRecords(dataDirectory: string): BuildRecord[] {
   let names: string[]
   try {

@@ -38,7 +38,7 @@ export async function openLocalExecutor(
     program = await findSandboxHelper(home)
     spawner = new Spawner(program, home)
     stack.defer(() => spawner[Symbol.asyncDispose]())
-    // On an old kernel the spawner dies before it responds.
+    // Send a no-op request to check that the spawner works: on an old kernel it dies before it responds.
     await spawner.makeFifos([])
   } catch (error) {
     log.info({ reason: messageOf(error) }, 'there is no spawner: another process starts builds')

@@ -51,7 +51,7 @@ async function endRecorded(
   return left
 }
 
-/** Ends the session, group and tree of the recorded process, if that process still exists. */
+/** Kills the session, process group and descendants of the build's first process, if that process still exists. */
 async function killTree(clock: Clock, record: BuildRecord): Promise<number> {
   const first = liveStatOf(record.pid)
   if (first === undefined || first.startTicks !== record.startTicks) return 0

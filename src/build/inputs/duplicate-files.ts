@@ -20,7 +20,7 @@ export class DuplicateFileTracker {
     return true
   }
 
-  /** Unregisters files. Duplicated contents stay registered, because the remaining file may be the hard link. */
+  /** Unregisters files. A digest that had duplicates stays registered: a remaining file may be linked to the store's blob. */
   remove(files: readonly FileEntry[]): void {
     const single = files.filter(({ digest }) => !this.#digests.has(digest))
     this.#equal.remove(single)

@@ -21,7 +21,7 @@ const COPIES_AT_ONCE = 8
 /** Most distributions have merged /bin and /lib into /usr; an image may still have them apart. */
 const BELOW_USR = /^\/usr(\/.+)$|^(\/(?:s?bin|lib(?:32|64|x32)?)\/.+)$/
 
-/** Whether a worker looks for this file of a tree on its own machine. */
+/** Whether the path is under /usr, /bin, /sbin or /lib*, so that a worker may find the file on its own machine. */
 export const isBelowUsr = (path: string): boolean => BELOW_USR.test(path)
 
 interface Deps {

@@ -53,13 +53,13 @@ const LISTING_BYTES_PER_JOB = 128 * 1024
 const LINKED_HERE_BYTES_MAX = 8 * 1024
 /** Maximum bytes of a writable tree's files to copy on the main thread. */
 const COPIED_HERE_BYTES_MAX = 256 * 1024
-/** Converts listing size to work: a name takes about 70 bytes, and linking it costs as much as hashing 8 KiB. */
+/** Cost of linking a directory, in hashed bytes per byte of its listing: one 70-byte entry costs as much as 8 KiB. */
 const BYTES_PER_LISTING_BYTE = 128
 /** Concurrent thread jobs per tree: enough to keep each thread busy while one job waits for paths. */
 const JOBS_AT_ONCE = 4
 /** Number of most recent unused trees that are considered for reuse by a new tree. */
 const DONORS_MAX = 8
-/** Maximum number of patchable trees, and of entries in each. */
+/** Maximum number of trees kept for patching into similar trees, and of entries in each. */
 const PATCHABLE_MAX = 256
 const PATCHABLE_ENTRIES_MAX = 5_000
 /** Maximum changes in a patch. At this size a patch blocks the main thread for about 10 ms. */
@@ -78,7 +78,7 @@ type DirEntry = Extract<Entry, { kind: 'dir' }>
  * seldom needed twice, so it may be patched into a similar tree.
  */
 type Linked = 'link' | 'object' | 'layer'
-/** How a tree is materialized. A `writable` tree has hard links to copies, and may be patched like a `layer`. */
+/** How a tree is materialized. A `writable` tree links to copies of the blobs, and may be patched into a similar tree. */
 type How = Linked | 'writable'
 
 interface TreesOptions {
@@ -99,9 +99,9 @@ interface Materialised {
 export interface MaterializedTrees extends AsyncDisposable {
   /** Materializes an entry. Throws MESH0501 if a blob is not in the store, and MESH0503 if the disk is full. */
   acquire(entry: MountableEntry, how?: Linked): Promise<Materialised>
-  /** Whether `acquireWritable` may be called. */
+  /** Whether writable trees are supported, which requires a sandbox that can mount overlays. */
   readonly hasWritable: boolean
-  /** Like `acquire`, with files that belong to the build and have writable modes: only to be the lower layer of an overlay. */
+  /** Materializes a tree with writable files owned by the build user. Use it only as the lower layer of an overlay. */
   acquireWritable(entry: DirEntry): Promise<Materialised>
   /** Removes all unused trees, whose hard links keep evicted blobs on disk. */
   trim(): Promise<void>
@@ -159,7 +159,7 @@ class Trees implements MaterializedTrees {
   readonly #bytesMax: number
   readonly #writableBy: TreesOptions['writableBy']
   readonly #pool: WritableCopyPool
-  /** Cached trees by `keyOf`, least recently used first. */
+  /** Cached trees by digest and kind of materialization, least recently used first. */
   readonly #kept = new Map<string, KeptTree>()
   /** Cached trees with a large subdirectory that a new tree could reuse, oldest first. */
   readonly #withCores = new Map<string, KeptTree>()
@@ -228,7 +228,7 @@ class Trees implements MaterializedTrees {
       this.#forget(key, tree)
       tree = undefined
     }
-    // A layer that is needed twice, such as a toolchain, will be needed again.
+    // Never patch a reused tree, such as a toolchain, into another tree: it will probably be needed again.
     this.#patchable.delete(key)
     // Loop, because the new tree may be evicted before this call resumes.
     while (tree === undefined || this.#kept.get(key) !== tree) tree = await this.#make(entry, how)
@@ -279,7 +279,7 @@ class Trees implements MaterializedTrees {
         madeAtMs: (patched ?? donor?.tree)?.madeAtMs ?? nowMs,
         useCount: 0,
       }
-      // Files in a subdirectory taken from another tree were not checked for duplicates.
+      // A tree that took over another tree's subdirectory cannot be patched: those files were not checked for duplicates.
       if (
         mayPatch &&
         donor === undefined &&

@@ -179,7 +179,7 @@ export type JobserverLaunchSettings = Pick<BuildJobserverHandle, 'directory' | '
 export class BuildJobserverHandle {
   /** Default environment variables, which the derivation's own override. */
   readonly env: Readonly<Record<string, string>>
-  /** The build's path of the FIFO that must be opened on the inherited descriptors, if it needs them. */
+  /** Path of the jobserver FIFO as the build sees it, if the build must inherit it as open descriptors. */
   readonly inherited: string | undefined
   readonly #clock: Clock
   readonly #served: Served

@@ -45,7 +45,7 @@ export class MakeVersionProbe {
   }
 }
 
-/** Returns the build spec that probes for make. As the cache key, it has only fields that affect which is found. */
+/** Returns the spec that runs `make --version`. It is also the cache key, so it has only what decides which make runs. */
 function trialOf(spec: BuildSpec): Omit<BuildSpec, 'attempt' | 'directory'> {
   const path = spec.env['PATH'] ?? BUILD_PATH
   const searched = path.split(':').filter((directory) => directory.startsWith('/build/'))

@@ -26,7 +26,7 @@ export function findColocatedNodes(data: string, proc = '/proc'): string[] {
   const directories = [...lines].flatMap(([pid, words]) => {
     if (!isSpawner(pid)) return directoryOf(words) ?? []
     const stat = statOf(pid, proc)
-    // Processes below a spawner are builds.
+    // Skip a spawner's forked children: they have its name, but are builds.
     return stat === undefined || isSpawner(stat.parent) ? [] : (homeOf(stat, proc) ?? [])
   })
   const own = readUnlessExited(() => realpathSync(data)) ?? data

@@ -97,7 +97,7 @@ export async function probeAllSystems(
     const trials = new Trials(directory, registered, options.searchPath)
     const { systems } = options
     const kinds = [...PROBE_ELF_TARGETS].filter(([system]) => {
-      // Always probe the kernel's system, and a 32-bit system's 64-bit sibling, which decides native or compat.
+      // Also probe the kernel's system, and the 64-bit variant of a 32-bit one, which is native only if that does not run.
       const names = [system, COMPAT[system] ?? system]
       return (
         systems === undefined ||
@@ -269,8 +269,8 @@ function registeredHere(system: string, interpreter: string, registration: strin
 }
 
 /**
- * Script that prints each root's exit code, first with the kernel's registrations and then with the given ones. $1 is
- * the binfmt_misc mount point; pairs of a root and its registration (empty if none) follow.
+ * Script that runs the test program in each chroot and prints the exit codes, before and after registering emulators.
+ * $1 is the binfmt_misc mount point; pairs of a directory and its binfmt_misc line (empty if none) follow.
  */
 const WITH_EMULATORS = `binfmt=$1
 shift

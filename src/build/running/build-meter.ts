@@ -24,7 +24,7 @@ interface BuildMeterDeps {
   readonly groups: ExecutorCgroups
   /** Pool of reusable cgroups. If absent, each build gets new ones. */
   readonly spareGroups?: ReusableResourcePool<BuildCgroup> | undefined
-  /** Directory for build records. Absent if no later process will clean up after a crash. */
+  /** Where each running build's PID and cgroups are saved. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string | undefined
 }
 

@@ -45,7 +45,7 @@ export class BuildSignalSender {
   stop(): void {
     this.#isStopped = true
     if (this.#group?.freeze(true) === true) return
-    // The monitor process outside the sandbox keeps running.
+    // For a sandboxed build, do not stop the first process, which only monitors the sandbox from outside.
     const isRootIncluded = this.#spec.isolation === 'host'
     signalTree(this.#pid, 'SIGSTOP', { isRootIncluded })
   }
@@ -81,7 +81,7 @@ export class BuildSignalSender {
   async killLeft({ isReaped }: { readonly isReaped: boolean }): Promise<number> {
     this.#isOver = true
     this.#again?.cancel()
-    // The kernel reports the end of the first process of a pid namespace when all others are gone.
+    // Nothing is left to kill: the kernel reports the exit of a namespace's PID 1 only after all its other processes.
     if (this.#isInit && isReaped) return 0
     const isPlain = this.#spec.isolation === 'host'
     if (isPlain) killProcess(-this.#pid)

@@ -37,7 +37,7 @@ export async function startFileWatcher(
 ): Promise<FileWatcher> {
   const program = await findSandboxHelper(await createSandboxDirectory(data))
   const mounts = hostMounts()
-  // Nix and Guix store objects are immutable, so their paths in the mount table identify them.
+  // Do not watch the Nix and Guix stores: their objects are immutable, so the mounted paths identify the contents.
   const roots = mounts
     .filter(
       ({ kind, from }) =>

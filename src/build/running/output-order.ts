@@ -125,7 +125,7 @@ class Shares {
   /** End offset of the lines assigned to writes so far. */
   endBytes = 0
 
-  /** Sets the text to distribute. If an unfinished line follows (`isCut`), returns its number of writes. */
+  /** Sets the complete lines to distribute. If an unfinished line follows (`isCut`), returns the writes attributed to it. */
   fill(text: Buffer, { isCut }: { readonly isCut: boolean }): number {
     this.text = text
     for (let at = 0; at < text.byteLength; at = endOfLine(text, at)) this.#lineCount += 1

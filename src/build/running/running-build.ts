@@ -51,7 +51,7 @@ export interface BuildDeps {
   /** Absent if builds need no measuring or limits. */
   readonly groups?: ExecutorCgroups
   readonly spareGroups?: ReusableResourcePool<BuildCgroup>
-  /** Directory for the records of running builds. Absent if no later process will clean up after a crash. */
+  /** Where each running build's PID and cgroups are saved. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string
 }
 

@@ -17,7 +17,7 @@ import { waitForProcessEnd, type BuildProcess } from './build-process.ts'
 const REPORT_CHARS_MAX = 64 * 1024
 /**
  * Script that delays bubblewrap and unshare until they are in the build's cgroups; otherwise early forks would have no
- * limits. The helper needs no gate, because it waits for its specification.
+ * limits. mesh's own sandbox helper needs no delay, because it waits for its specification.
  */
 const GATE = 'read -r go <&3 || exit 125; exec "$@"'
 

@@ -116,7 +116,7 @@ export async function startViaSpawner(
       return { code, signal: signal === undefined ? null : signalName(signal) }
     }),
     release() {
-      // Nothing to release: the process joined its cgroups itself.
+      // The process is not waiting for a go-ahead, since it joined its cgroups itself.
     },
     judge({ code, signal }) {
       const { report = '', problem } = last ?? {}

@@ -35,7 +35,7 @@ export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): Slo
   try {
     const { env, vm, fingerprint } = decode(lease)
     const json = env[SLOT_TERMS_ENV_VAR]
-    // An older root lets users set the variable that marks a slot. That must not let a job escape its VM.
+    // An older root lets users set the variable that marks a slot. Ignore it for VM jobs, which could escape their VM.
     if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
     return { lease, fingerprint, terms: SlotLeaseTerms.parse(JSON.parse(json)) }
   } catch {

@@ -103,7 +103,7 @@ export class SlotReporter implements Disposable {
     const { clock, log, send, onAnswer } = this.#deps
     const finished = this.#unreported.slice(0, FINISHED_MAX).map(({ job }) => job)
     const hasMore = this.#unreported.length > finished.length
-    // The root takes a running job as proof that it knows all earlier jobs of that slot.
+    // Omit running jobs until all finished ones fit: the root assumes that a slot's earlier jobs were all reported.
     const jobs = hasMore ? [] : this.#deps.running().slice(0, RUNNING_MAX)
     if (finished.length + jobs.length === 0) return
     const sentAtMs = clock.nowMs()

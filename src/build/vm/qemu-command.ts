@@ -178,7 +178,7 @@ function kernelOf(hypervisor: Hypervisor): string[] {
   const options = [
     hypervisor.guest.kernelOptions,
     'quiet panic=-1 net.ifnames=0 cryptomgr.notests',
-    // An emulated CPU does not speculate, and is slow at clearing pages. All emulated CPUs share one TSC.
+    // Emulated CPUs need no speculation mitigations, are slow at zeroing pages, and share one TSC, which is thus reliable.
     ...(hypervisor.isAccelerated ? [] : ['mitigations=off init_on_alloc=0']),
     ...(isEmulatedX86(hypervisor) ? ['tsc=reliable'] : []),
   ]

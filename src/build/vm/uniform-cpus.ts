@@ -19,7 +19,7 @@ export function selectSameTypeCpus(root = '/'): number[] {
     return Array.from({ length: last - first + 1 }, (_, at) => first + at)
   })
   const types = Map.groupBy(allowed, (cpu) => ofCpu(cpu, 'regs/identification/midr_el1'))
-  // Offline CPUs and other architectures have no such file.
+  // Ignore CPUs of unknown type: offline and non-Arm CPUs have no midr_el1 file.
   types.delete('')
   const capacityOf = (cpus: readonly number[]): number =>
     cpus.reduce((sum, cpu) => sum + (Number(ofCpu(cpu, 'cpu_capacity')) || 1), 0)

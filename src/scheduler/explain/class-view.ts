@@ -17,7 +17,7 @@ type Misfit = ReturnType<typeof describeNodeMismatch>
 export interface ClassNodeMatches {
   /** Nodes that match now, or may match once they are online, free or probed. */
   readonly possible: readonly NodeEntry[]
-  /** The possible nodes that are connected and ready. */
+  /** The matching nodes that are connected and ready. */
   readonly present: readonly NodeEntry[]
   /** Number of workers that are offline or not ready, matching or not. */
   readonly awayCount: number
@@ -150,7 +150,7 @@ function busyTextOf(present: readonly NodeEntry[]): string {
 
 function absenceReason(possible: readonly NodeEntry[]): WaitReason {
   const named = possible.map(({ record, state, note }) =>
-    // A lost connection has no note worth showing.
+    // Omit the status note of a node whose connection was lost; it adds nothing to the state.
     note === '' || state === 'lost'
       ? `${record.name} (${state})`
       : `${record.name} (${state}: ${note})`,

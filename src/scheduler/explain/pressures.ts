@@ -30,7 +30,7 @@ export interface ClassBacklog {
   /** Derivation name of the last job in the class. */
   readonly name: string
   readonly count: number
-  /** How long the last job has waited. */
+  /** How long the job at the back of the class's queue has waited. */
   readonly waitedMs: number
   readonly cpus: number
   /** Nodes that could run the jobs, online or not. */

@@ -145,7 +145,7 @@ export class WaitReasons {
     present: readonly NodeEntry[],
     nowMs: number,
   ): WaitReason | undefined {
-    // A sample suffices: only an input that is missing or known to be unreachable blocks every node.
+    // Check only a sample of nodes: an input that blocks them all is missing or known to be unreachable.
     const looked = present.slice(0, OBSTACLES_LOOKED_FOR_MAX)
     let first: UnreachableInput | undefined
     for (const node of looked) {

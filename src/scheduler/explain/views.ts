@@ -231,7 +231,7 @@ function progressOfWhole(scheduler: ReadonlyScheduler, request: Request): Progre
     running: 0,
     waiting: 0,
   }
-  /** Equal derivations share one attempt. */
+  /** Attempts whose time is already counted, since equal derivations share one attempt. */
   const timed = new Set<string>()
   let serialMs = 0
   let ranLocally = 0

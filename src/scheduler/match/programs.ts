@@ -88,7 +88,7 @@ export function withPreferredPrograms(
     if (system !== undefined) ofAll = withPrograms(ofAll, declaredHostProgramsOf(request, system))
   }
   const wished = ofAll === requirement || isPossible(ofAll) ? ofAll : requirement
-  // Nodes report the job's builder among their programs, unless every userland has it.
+  // Also prefer nodes that have the job's builder, unless it is a base tool, which nodes do not report.
   const builder = first && builderOf(first)
   if (builder === undefined || !requirement.tools.includes(builder)) return wished
   const withBuilder = withPrograms(wished, [builder])

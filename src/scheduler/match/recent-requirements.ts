@@ -50,7 +50,7 @@ export class RequirementCache {
   }
 }
 
-/** Whether the step's requirement is cacheable: it depends only on the fields of `Recent` and the userland bindings. */
+/** Whether the step's requirement is cacheable: no CPU override, variants, VM, verification or out-of-memory retry. */
 function isUsual({ derivation, slots, job }: Step): boolean {
   if (slots !== undefined || derivation.variants.length > 0 || derivation.vm !== undefined)
     return false

@@ -20,7 +20,7 @@ export function requirementOf(waiters: Iterable<Step>): Requirement {
   return only === undefined ? requirementOfAll(steps) : recent.of(only)
 }
 
-/** recent-requirements.ts has to compare each field of a step that this function reads. */
+/** Computes the requirement uncached. The cache in recent-requirements.ts must compare every step field read here. */
 function requirementOfAll(steps: readonly Step[]): Requirement {
   let first: Step | undefined
   let memoryBytes = 0

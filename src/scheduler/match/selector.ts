@@ -11,7 +11,7 @@ const PEER_HEAD = '12D3KooW'
 /** A list of terms, all of which a node must match. */
 export type Selector = readonly { readonly key: Key; readonly pattern: string }[]
 
-/** The fields of a node that terms refer to. */
+/** The fields of a node that a selector can match. */
 type Selected = Pick<NodeEntry, 'peerId' | 'record' | 'environments'>
 
 /** Parses a selector. Throws MESH0002 for an invalid term. */

@@ -32,7 +32,7 @@ export function toolsOf(derivation: DerivationToolFields): string[] {
   return [...tools].slice(0, TOOLS_MAX).toSorted()
 }
 
-/** Returns the programs that the node must have, sorted. An alias stands for a lookup in a custom PATH. */
+/** Returns the programs that the node must have, sorted. One looked up in a custom PATH is listed under an alias. */
 export function declaredToolsOf(derivation: DerivationToolFields): string[] {
   const searches = declaredSearches(derivation)
   return [...new Set(searches.map(toolNameOf))].toSorted()
@@ -44,7 +44,7 @@ export function builderOf(derivation: DerivationToolFields): string | undefined 
   return search && toolNameOf(search)
 }
 
-/** Returns the derivation's tool lookups that use a custom PATH and therefore have an alias. */
+/** Returns the derivation's program lookups that use a custom PATH instead of the default one. */
 export function customPathLookupsOf(derivation: DerivationToolFields): ToolSearch[] {
   const builder = builderSearch(derivation)
   return [...declaredSearches(derivation), ...(builder ? [builder] : [])].filter(hasAlias)

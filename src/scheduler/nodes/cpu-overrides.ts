@@ -51,7 +51,7 @@ export class NodeCpuOverrides {
     const { wallMs } = this.#ledger.moment
     const before = this.#orders.own.find((order) => order.selector === selector)
     if (cpus === null) {
-      // End an inherited override too: users send this command here only when the parent is unreachable.
+      // Also end an override inherited from the parent: a child gets this command only if its parent is unreachable.
       const wasInherited = this.#orders.endInherited(selector)
       if (!this.#endOwn(selector, by) && !wasInherited) return
     } else {
@@ -121,7 +121,7 @@ export class NodeCpuOverrides {
     const { nowMs } = this.#ledger.moment
     const isDurable = ({ factSeq }: StoredOverride): boolean => factSeq <= syncedSeq
     const meant = this.#meant(node)
-    // The local worker gets only its own CPU count.
+    // The local worker is sent only the CPU count that applies to it, not the list of overrides.
     if (node.peerId === this.#ledger.selfId)
       return meant === undefined || !isDurable(meant)
         ? {}

@@ -66,7 +66,7 @@ export class Drains {
     this.#renew()
   }
 
-  /** Ends the selector's drain, even if inherited: users undrain here only when the parent is unreachable. */
+  /** Ends the selector's drain, even one set by the parent: a child gets this command only if its parent is unreachable. */
   undrain(selector: string): void {
     const wasInherited = this.#orders.endInherited(selector)
     if (this.#endOwn(selector) || wasInherited) this.#renew()

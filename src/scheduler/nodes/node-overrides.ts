@@ -36,7 +36,7 @@ export class NodeOverrides<T extends NodeOverride> {
   #told: readonly StoredOverride<T>[] = []
   /** Ids of inherited overrides that were cancelled locally while the parent was unreachable. */
   readonly #ended = new Set<string>()
-  /** The inherited overrides still in effect: `#told` minus `#ended`. */
+  /** The parent's overrides, minus those that were cancelled locally. */
   #inherited: readonly StoredOverride<T>[] = []
 
   get own(): readonly StoredOverride<T>[] {

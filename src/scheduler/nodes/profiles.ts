@@ -232,7 +232,7 @@ export class NodePlacementIndex {
     this.#profiles.delete(profile.key)
   }
 
-  /** Drops index entries of nodes that are no longer in the ledger. */
+  /** Drops index entries of nodes that the scheduler no longer tracks. */
   sweep(): void {
     for (const node of [...this.#seats.keys()])
       if (this.#ledger.nodes.get(node.peerId) !== node) this.#drop(node)
@@ -300,7 +300,7 @@ export class NodePlacementIndex {
     return fit
   }
 
-  /** Like `fitOf`, using an arbitrary node of the profile. */
+  /** Returns how a group of nodes with identical environments matches the requirement, by checking any one of them. */
   fitOfProfile(requirement: Requirement, profile: NodeProfile): EnvironmentFit | undefined {
     const known = profile.fits.get(requirement.key)
     if (known !== undefined) return known
@@ -334,7 +334,7 @@ export class NodePlacementIndex {
     return isPossible
   }
 
-  /** Whether some matching node is worth waiting for; see `isWorthWaitingFor`. */
+  /** Whether some node matches, excluding those with a permanently full disk, or offline with unprobed programs. */
   isLikely(requirement: Requirement): boolean {
     if (!this.isPossible(requirement)) return false
     if (requirement.programs.length === 0 && this.#stuck.size === 0) return true
@@ -398,7 +398,7 @@ function isAsSeated({ node, environments, capacity, speed, bundle }: IndexedNode
   )
 }
 
-/** A relay matches only if it offers the class, since its combined capabilities may not exist on one machine. */
+/** A relay matches only if it advertises the job class: its subtree's capabilities may not all be on one machine. */
 function isOffering(requirement: Requirement, seat: IndexedNode): boolean {
   return (
     seat.node.bundle === undefined ||

@@ -55,7 +55,7 @@ export class Quarantine {
   ended(attempt: Attempt, cause: AttemptLossCause | undefined): void {
     const node = executingNodeOf(attempt)
     const entry = this.#ledger.nodes.get(node.peerId)
-    // A relay tracks the failures of its own children, even if its report does not name the machine.
+    // Skip machines behind a relay, named in the report or not: the relay tracks the failures of its own children.
     if (entry === undefined) return
     if (entry.bundle !== undefined && attempt.runner === undefined && cause !== undefined) return
     switch (cause) {
@@ -165,7 +165,7 @@ export class Quarantine {
     this.#refresh(peerId)
   }
 
-  /** Returns the quarantine that blocks the node, if any. `untilMs` is monotonic, and in the past during probation. */
+  /** Returns the quarantine that blocks the node, if any. `untilMs` (monotonic) is past while the node runs a trial job. */
   of(node: NodeEntry): { readonly reason: string; readonly untilMs: number } | undefined {
     const known = this.#ledger.state.nodeFacts.quarantines.get(node.peerId)
     if (known === undefined) return undefined

@@ -89,7 +89,7 @@ export class JobRefusalTracker {
     return this.ofNode(peerId)
   }
 
-  /** Updates `job.refusedBy`. Called whenever the job is queued. */
+  /** Updates the job's list of nodes that refuse it. Called whenever the job is queued. */
   mark(job: Job): void {
     if (this.#kept.size === 0 && job.refusedBy.size === 0) return
     const found = new Map<string, NodeJobRefusal>()

@@ -12,9 +12,9 @@ export const STORE_OFFLINE_GRACE_MS = 3600_000
 
 export class StoreNodes {
   readonly #ledger: SchedulerContext
-  /** Peer ids of offline stores that are still in their grace period. */
+  /** Peer ids of store nodes that went offline recently enough for their replicas to still count. */
   readonly #away = new DeadlineQueue<string>()
-  /** Number of node connections so far. After each, a failed replication may succeed. */
+  /** Number of times that a node has connected. Each new connection may let a failed replication succeed. */
   arrivals = 0
   /** Number of stores lost so far. After each, outputs may be under-replicated. */
   losses = 0
@@ -52,7 +52,7 @@ export class StoreNodes {
       this.#away.set(record.peerId, this.#ledger.moment.nowMs + STORE_OFFLINE_GRACE_MS)
   }
 
-  /** Suspends a store's grace period while it is asleep, and restarts it afterwards. */
+  /** A sleeping store node's replicas count indefinitely; once it is no longer asleep, its offline timeout restarts. */
   slept(record: PeerRecord, isAsleep: boolean): void {
     if (!this.#away.has(record.peerId)) return
     const forMs = isAsleep ? Number.POSITIVE_INFINITY : STORE_OFFLINE_GRACE_MS

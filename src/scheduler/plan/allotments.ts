@@ -55,7 +55,7 @@ export class CpuAllotments {
   /** Nodes with resizable attempts that need no check until a job is waiting. */
   readonly #parked = new Set<NodeEntry>()
   readonly #vainUntilMs = new WeakMap<NodeEntry, number>()
-  /** Lower bound on the times in `#due`. */
+  /** Lower bound on the time at which any node is next checked. */
   #nextMs = Number.POSITIVE_INFINITY
 
   constructor(ledger: SchedulerContext, parts: Parts) {
@@ -152,7 +152,7 @@ export class CpuAllotments {
     return allotments
   }
 
-  /** Returns the CPU counts to which attempts below a relay have priority, to be sent to that relay. */
+  /** Returns the attempts in a relay's subtree that have CPU priority, with their CPU counts, to send to the relay. */
   claimsBelow(node: NodeEntry): { attempt: string; cpus: number; why: CpuClaim['why'] }[] {
     if (node.bundle === undefined) return []
     const claims = this.#parts.relayOrders.claimsFor(node)

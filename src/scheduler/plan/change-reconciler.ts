@@ -104,7 +104,7 @@ export class ChangeReconciler {
       return
     }
     const hasFailed = request.failedCount > 0
-    // A user who cancelled individual jobs still wants the rest to finish.
+    // Only a failure ends the request early: a user who cancelled individual jobs still wants the rest to finish.
     const endsEarly = hasFailed && !request.wire.keepGoing && !request.isPartial
     if (request.unsettledCount > 0 && !endsEarly) return
     if (hasFailed) requests.close(request, 'failed')

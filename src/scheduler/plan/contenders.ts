@@ -72,9 +72,9 @@ export class CpuContenders {
   /** Whether the waiting job class must yield CPUs to the running attempt. */
   standsBack({ first, isAbove }: ContendingClass, { claim, big }: CpuHolder): boolean {
     if (claim === undefined) return false
-    // A CPU claim received from an ancestor has already been weighed against that ancestor's queue.
+    // Yield to a user-set CPU count, and to CPU priority from an ancestor, which has already considered its own queue.
     if (claim === 'person' || big === undefined) return true
-    // A local class has no first job only if all its jobs are deliberately held for other nodes.
+    // A locally queued class has no next job only if all its jobs are deliberately waiting for other nodes.
     return first === undefined ? !isAbove : this.#parts.claims.standsBack(first, big)
   }
 
@@ -88,7 +88,7 @@ export class CpuContenders {
       if (avoid?.has(node.peerId) === true || cut?.has(node.peerId) === true) continue
       if ((left -= 1) < 0) return
       if (!passesAllChecksExcept('cpus', requirement, node)) continue
-      // The parent chooses among all nodes of this subtree, and another may already have free capacity.
+      // An ancestor's class may not need CPUs freed here: another node of this subtree may already have capacity.
       if (!isAbove || this.#parts.roomAbove.isWanted(requirement)) yield waits
     }
   }

@@ -28,7 +28,7 @@ const COPIES_PER_REQUEST_MAX = 2
 const COPIES_WITH_SLOW_PER_REQUEST_MAX = 4
 /** A copy is slow after this time plus its size at SLOW_BYTES_PER_MS. Another store then gets a copy too. */
 const SLOW_MS = 2_000
-/** Replaces SLOW_MS for directories, whose size is unknown here. */
+/** Time after which a copy of a directory, whose size is unknown here, counts as slow. */
 const SLOW_DIRECTORY_MS = 15_000
 const SLOW_BYTES_PER_MS = 10_000
 /** Maximum number of entries per copy, unless a single step has more. */
@@ -77,7 +77,7 @@ export class OutputReplication {
   readonly #fresh = new Set<Request>()
   /** Whether `plan` must reconsider all requests. */
   #isDirty = false
-  /** The last seen values of `GcMarkSet.fleetVersion`, `StoreNodes.arrivals` and `StoreNodes.losses`. */
+  /** Last seen counts of changes to the nodes' capabilities, of node connections, and of lost store nodes. */
   #fleetVersion = 0
   #arrivals = 0
   #losses = 0
@@ -378,7 +378,7 @@ export class OutputReplication {
     this.#ledger.ask({ type: 'copy', copy })
   }
 
-  /** Returns possible sources of the step's outputs: its stores and the known nodes that built it. */
+  /** Returns the nodes that may have the step's outputs: store nodes with a replica, and known nodes that built it. */
   #holdersOf({ job, builtBy, stores }: Step): Set<string> {
     const { nodes } = this.#ledger
     const { revoked } = this.#ledger.state.nodeFacts

@@ -53,7 +53,7 @@ export class DelayScheduling {
 
   /** Returns the node that the job should wait for, or undefined if it should take the free node. */
   decline(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
-    // Never decline without a measured duration: the job could end up on a worse node.
+    // Without a measured duration, take the free node: by waiting, the job could end up on a worse one.
     if (item.estimate.sampleCount === 0) return undefined
     return this.#hold(item, free, barred) ?? this.#waitForInputs(item, free, barred)
   }
@@ -91,7 +91,7 @@ export class DelayScheduling {
       if (offer === undefined || offer.freeInMs <= 0) continue
       const speed = speedOfOffer(offer, item.emulationSpeed)
       if (speed <= free.speed) continue
-      // Assume that each job already held for this relay adds another `freeInMs`.
+      // Assume that each job already waiting for this relay delays this one by the relay's reported wait time.
       const turns = 1 + this.#parts.forecast.promisedCount(node)
       consider(node, nowMs + offer.freeInMs * turns, speed)
     }

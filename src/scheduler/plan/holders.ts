@@ -18,7 +18,7 @@ export interface CpuHolder {
   /** Number of CPUs that other jobs cannot take away; `min` unless the job is big or has a user-set count. */
   readonly floor: number
   readonly claim: CpuClaim['why'] | undefined
-  /** Set if this is a big job of the local coordinator. */
+  /** Set if this is a long job on the critical path of a request that this node coordinates. */
   readonly big: CriticalPathJob | undefined
 }
 
@@ -84,7 +84,7 @@ export class CpuHolders {
   }
 }
 
-/** Comparator for CPU precedence: user-set counts, then big jobs by critical path, then all other attempts. */
+/** Orders attempts by CPU priority: user-set CPU counts, then critical-path jobs (longest first), then all others. */
 export function compareCpuPrecedence(a: CpuHolder, b: CpuHolder): number {
   const rankOfClaim = ({ claim }: CpuHolder): number =>
     claim === 'person' ? 2 : claim === 'big' ? 1 : 0

@@ -44,7 +44,7 @@ export class Matcher {
   readonly #parts: Parts
   /** Nodes that may now accept jobs that they could not before. */
   #woken: IndexedNode[] = []
-  /** Nodes that just gained capacity, with the end of their grace period for pending cache lookups. */
+  /** Nodes that just gained capacity, each with the time until which it may wait for jobs still in a cache lookup. */
   readonly #news = new Map<NodeEntry, number>()
   /** Classes postponed because a higher-ranked job is about to be queued. */
   readonly #postponed = new Set<JobClass>()

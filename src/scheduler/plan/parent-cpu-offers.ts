@@ -39,7 +39,7 @@ export class ParentCpuOffers {
     this.#ledger.tellParent()
   }
 
-  /** Whether to free CPUs for an ancestor's class. Resets the backoff if the last freed CPUs were used. */
+  /** Whether to free CPUs for jobs queued at an ancestor. Resets the backoff if the last freed CPUs were used. */
   isWanted(requirement: Requirement): boolean {
     const hasRoom = this.#hasRoomFor(requirement)
     const offer = this.#offers.get(requirement.key)

@@ -17,21 +17,21 @@ import type { Reservations } from './reservations.ts'
 import { freeCapacityOf } from '../match/match.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
-/** Every slot is recalled at this age, so that its user is charged and new policies apply. */
+/** Every slot is taken back at this age, so that its CPU time is charged to its user and new policies apply. */
 const SLOT_MS_MAX = 60_000
 const ROUND_MS = 250
 /** Throttle: the pause after a round is at least 1 ms per this many slot/job comparisons. */
 const COMPARISONS_PER_MS = 25
 /** A new slot is left alone for this long, so that its client can start a job. */
 const FRESH_MS = 500
-/** Time slice for equally entitled builds when there are too few CPUs to share. */
+/** Time slice for builds of equal priority and fair share, when there are too few CPUs to run them all. */
 const TURN_MS = 2_000
-/** Minimum age at which a slot is recalled for a job too large to fit in it, so that the job gets a reservation. */
+/** Minimum age at which a slot is taken back for a job larger than the slot, so that the job can reserve a node. */
 const LARGER_MS = 10_000
 /** A recalled slot is expected to end within this time. After that another one is recalled. */
 const PROMISE_MS = 3_000
 
-/** The waiting jobs in one class that belong to the same `SlotDemand` or request. */
+/** The waiting jobs in one class that belong to the same request, or are slots for the same group of direct jobs. */
 interface Contender {
   readonly party: SlotDemand | Request
   first: QueueItem
@@ -71,7 +71,7 @@ export class SlotRecalls {
     return this.#parts.sessions.demandOf.size === 0 ? Number.POSITIVE_INFINITY : this.#nextMs
   }
 
-  /** Runs a recall round if one is due, and returns whether it did. Call after all possible grants. */
+  /** Takes slots back from clients if a check is due, and returns whether one was. Call after all possible grants. */
   plan(): boolean {
     const { nowMs } = this.#ledger.moment
     if (nowMs < this.nextDeadlineMs) return false
@@ -94,7 +94,7 @@ export class SlotRecalls {
     return true
   }
 
-  /** Recalls slots to restore fair shares. Slots already recalled count as belonging to their next user. */
+  /** Takes slots back to restore fair shares. A slot already asked to end counts for the user who will get its CPUs. */
   #share(holders: readonly SlotDemand[]): void {
     const { scores } = this.#parts
     for (const promised of this.#promised) this.#suppose(promised, 1)
@@ -163,7 +163,7 @@ export class SlotRecalls {
       }
   }
 
-  /** Returns the holder's oldest slot on a node that could run the job. */
+  /** Returns the client's oldest slot on a node that could run the waiting job. */
   #slotFor({ home }: QueueItem, { serving }: SlotDemand): Attempt | undefined {
     const { profiles } = this.#parts
     for (const [slot, grantedMs] of serving) {
@@ -180,7 +180,7 @@ export class SlotRecalls {
     return undefined
   }
 
-  /** Whether the waiting job outranks the slot's holder. A one-slot imbalance counts only if the waiter has no CPUs. */
+  /** Whether the waiting job outranks the slot's client. A one-slot gap counts only if the waiting side has no CPUs. */
   #goesFirst(
     { user, standing, job }: QueueItem,
     ownCpus: number,

@@ -126,7 +126,7 @@ export class Reservations {
     )
   }
 
-  /** Whether a smaller job with no better entitlement has started on a node that this job could use. */
+  /** Whether a smaller job that does not outrank this one has started on a node that this one could use. */
   #isPassedOver(item: QueueItem): boolean {
     const { job, home } = item
     if (this.#ledger.moment.nowMs - job.waitingSinceMs < RESERVE_AFTER_MS) return false
@@ -141,7 +141,7 @@ export class Reservations {
     return false
   }
 
-  /** Whether the job is at least as entitled as the `other` grant, by both fair share and priority. */
+  /** Whether the job ranks at least as high as the job of the `other` grant, by both fair share and priority. */
   #isDue({ job, user }: QueueItem, other: LastGrant): boolean {
     const { score } = this.#parts.scores
     if (user !== other.user && score(user) > score(other.user)) return false

@@ -48,7 +48,7 @@ export class UserlandUnbinder {
     this.#parts = parts
   }
 
-  /** Unbinds or restarts the requests that wait for a userland that no node offers. */
+  /** Lets requests that need a userland that no node offers use another, restarting those that have results from it. */
   sweep(): void {
     const { queues } = this.#parts
     const changed = new Set<Request>()
@@ -89,7 +89,7 @@ export class UserlandUnbinder {
     )
   }
 
-  /** Whether the request has restarts left, and known nodes can build all of it on each of its bound systems. */
+  /** Whether the request has restarts left, and for each of its systems some known userland can build all of it. */
   #mayStartOver(request: Request): boolean {
     const count = this.#startedOver.get(request) ?? 0
     if (count >= STARTS_OVER_MAX || request.wire.audits !== undefined) return false
@@ -113,7 +113,7 @@ export class UserlandUnbinder {
     })
   }
 
-  /** Whether the next sweep unbinds all waiters of the job, so that nodes with another userland can run it. */
+  /** Whether the next sweep frees all the job's waiters from their userland, so that nodes with another can run it. */
   isEnding(job: Job, waiters: Iterable<Step> = job.waiters): boolean {
     const { queues, builders } = this.#parts
     const steps = [...waiters].filter((step) => requiredUserlandsOf(step).size > 0)
@@ -123,7 +123,7 @@ export class UserlandUnbinder {
       avoid: builders.avoidedBy(job),
       cut: barredNodesOf(job),
     }
-    // A fetch has no userland bindings, so unbinding would not help it.
+    // A fetch depends on no userland, so letting its request switch userlands would not help it.
     return home.requirement.bindings.size > 0 && !this.#isOffered(home)
   }
 
@@ -133,14 +133,14 @@ export class UserlandUnbinder {
     const requirement = requirementOf([step])
     return (
       requirement.bindings.size > 0 &&
-      // The job may instead be waiting for a second node to verify it.
+      // If some node matches, the userland is not the obstacle: the job may be waiting for a second node to verify it.
       !builders.mayEverRun(requirement) &&
       builders.mayEverRun(withoutBoundUserlands(requirement)) &&
       this.#mayStartOver(step.request)
     )
   }
 
-  /** Whether the step's request has an unused userland binding for one of the step's systems. */
+  /** Whether the request may switch userlands for one of the step's systems, since no step uses the current one. */
   #isLoose({ request, derivation }: Step): boolean {
     const systems = this.#looseOf(request)
     return (
@@ -148,7 +148,7 @@ export class UserlandUnbinder {
     )
   }
 
-  /** Returns the systems for which the request's userland binding is unused. Audits always keep their bindings. */
+  /** Returns the systems for which the request may switch userlands, as no step uses the current one. None for audits. */
   #looseOf(request: Request): readonly string[] {
     const { factSeq } = this.#ledger.state
     if (this.#looseSeq !== factSeq) this.#loose.clear()
@@ -163,7 +163,7 @@ export class UserlandUnbinder {
     return loose
   }
 
-  /** Re-blocks steps whose dependency is being rebuilt, since its surviving outputs came from the old userland. */
+  /** Makes steps wait again for a dependency that is being rebuilt, since its remaining outputs are from the old userland. */
   #leaveInputs({ steps }: Request): void {
     for (const step of steps.values())
       if (

@@ -171,7 +171,7 @@ export class WaitingJobs {
       if (this.#parts.steps.runningJobFor(step, job.key) !== undefined) this.#part(step)
     const asked = this.#sift(job)
     if (job.phase !== 'waiting' || job.waiters.size === 0 || this.#parts.poison.stop(job)) return
-    // A job that a user has put on hold is requeued by the `released` journal record.
+    // Dequeue a job that a user has put on hold; it is requeued when the hold is released.
     if (holdOf(job) !== undefined) this.#parts.queues.remove(job)
     else {
       this.#parts.refusals.mark(job)
@@ -189,7 +189,7 @@ export class WaitingJobs {
         staying.set(step.request, step)
       else this.#part(step)
     }
-    // Other waiters' requirements may exclude every node that has all the programs this request needs.
+    // Give a step its own job if sharing one would exclude every node with all the programs that its request needs.
     for (const step of this.#parts.steps.shortOfPrograms([...job.waiters]))
       if (job.waiters.size > 1) this.#part(step)
   }

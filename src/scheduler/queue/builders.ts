@@ -71,7 +71,7 @@ export class BuilderAvailability {
     return false
   }
 
-  /** Whether `count` nodes other than `made.builders` could build with the same userland. */
+  /** Whether `count` nodes that have not built the job yet could build it with the same userland. */
   couldAdd(
     waiters: readonly Step[],
     count: number,
@@ -140,7 +140,7 @@ export class BuilderAvailability {
     if (this.areEnough(waiters, job)) return undefined
     const profiles = this.#profiles
     const matching = profiles.somePossible(requirementOf(waiters), job.votesWanted)
-    // If no node matches, `mesh why` has another reason for that.
+    // If no node matches at all, `mesh why` reports that instead of a lack of nodes for verification.
     if (matching.length === 0) return undefined
     const built = job.votes.map(({ node }) => node.name)
     const who =

@@ -81,7 +81,7 @@ export class CapacityForecast {
       : Number.POSITIVE_INFINITY
   }
 
-  /** Like `readyMs`, but counts all promised capacity and assumes a typical duration for unmeasured jobs. */
+  /** Estimates when the node has `need` free, counting all promises to other jobs. Unmeasured jobs take a typical time. */
   guessReadyMs(node: NodeEntry, need: ResourceAmounts): number {
     const promises = [...(this.#promises.get(node)?.values() ?? [])]
     return this.#readyBeside(promises, node, need, this.#parts.ends.usesOf(node, true))

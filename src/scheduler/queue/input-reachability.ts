@@ -228,7 +228,7 @@ export class InputReachability {
     this.#queues.put(job)
   }
 
-  /** Unbars jobs from nodes that can now fetch their inputs. */
+  /** Lets jobs run again on nodes that could not fetch their inputs before but now can. */
   refresh(): void {
     for (const job of [...this.#cutJobs].slice(0, REFRESHED_MAX)) {
       // A checked job goes to the end, so that the others are checked next time.

@@ -2,7 +2,7 @@
  * Tracks the largest recent CPU requirement, to choose between packing and spreading. If jobs need most of a machine,
  * small jobs are packed to keep whole machines free; otherwise they are spread to reduce contention.
  */
-/** How long the largest requirement is remembered. */
+/** How long the largest CPU count that a queued job needed is remembered. */
 const REMEMBERED_MS = 3_600_000
 /** Fraction of a machine's CPUs at which a job counts as large. */
 const LARGE_PART = 0.5

@@ -5,7 +5,7 @@ import type { FairShares } from './shares.ts'
 export class FairShareScoreCache {
   readonly #shares: FairShares
   readonly #scores = new Map<string, number>()
-  /** Cache version, incremented by `forget`. */
+  /** Incremented each time the cache is cleared. */
   stamp = 0
 
   constructor(shares: FairShares) {

@@ -122,8 +122,8 @@ export class FairQueueClocks {
   started({ turn }: FairQueuePosition, cpuMs: number): void {
     const { period, usedMs } = turn
     const costMs = Math.max(COST_MS_MIN, cpuMs)
-    // Dividing by count + 1 puts a new request ahead of one that just started a job. The `max` keeps blocked requests
-    // from holding virtual time back.
+    // Advance the user's virtual time, at which new requests start. Dividing by count + 1 puts a new request ahead of
+    // one that just started a job; the `max` keeps blocked requests from holding that time back.
     if (period !== undefined)
       period.nowMs = Math.max(usedMs, period.nowMs + costMs / (period.requestCount + 1))
     turn.usedMs += costMs

@@ -76,7 +76,7 @@ export class UserlandChoice {
     return this.#choiceFor(request, system).able.length > 0
   }
 
-  /** Binds the requirement, if necessary, to a userland that can build the waiters' first request entirely. */
+  /** If needed, restricts the requirement to a userland that can build every step of the first waiting request. */
   narrow(requirement: Requirement, waiters: Iterable<Step>): Requirement {
     const system = requirement.hosts.length === 1 ? requirement.hosts[0] : undefined
     if (system === undefined || requirement.isFetch) return requirement
@@ -130,7 +130,7 @@ export class UserlandChoice {
       for (const { profile, environment, offer } of byProfile)
         if (!able.has(offer) && this.#isMet(requirement, profile, environment)) able.add(offer)
       for (const offer of able) offer.metCount += 1
-      // A requirement that no node meets does not tell userlands apart.
+      // Ignore a requirement that no node meets, since it does not help to choose between userlands.
       if (able.size > 0) count += 1
     }
     const able = [...offers.values()].filter(({ metCount }) => metCount === count)

@@ -9,7 +9,7 @@ import type { Attempt, Job, Request, Step } from './model.ts'
 import { ArchivedPage, type PagedMap } from './paged-map.ts'
 import { stepOutcomeOf } from './tally.ts'
 
-/** Maximum number of finished steps, across all builds, that stay unarchived. */
+/** Maximum number of finished steps, across all builds, that stay uncompressed in memory. */
 const LOADED_STEPS_MAX = 1_024
 const PAGE_STEPS_MAX = 128
 
@@ -27,13 +27,13 @@ type Archivable = Step & { readonly job: Job }
 /** Whether the step has succeeded and no other step, lease or user override refers to it or its job. */
 function isArchivable(step: Step): step is Archivable {
   const { job, request } = step
-  // After a retry, a closed request tracks the copies of its outputs by step.
+  // Skip a request that was closed and then retried: the replication of its outputs holds references to its steps.
   if (request.state === 'active' && request.inParts?.isOpen !== true) return false
   return (
     step.phase === 'done' &&
     step.dependencies.length + step.dependents.length + step.earlier.length === 0 &&
     (step.boost ?? step.hold ?? step.failure) === undefined &&
-    // The logs of Nix builds are searched for among the loaded steps.
+    // Keep Nix builds uncompressed, since the search for their logs covers only uncompressed steps.
     step.derivation.builder !== NIX_STORE_BUILDER &&
     job?.id === step.id &&
     job.phase === 'closed' &&
@@ -95,7 +95,7 @@ class StepPage extends ArchivedPage {
   }
 }
 
-/** Yields the steps that pass `isChosen`, for reading only. Archived steps are yielded as copies and stay archived. */
+/** Yields the steps that pass the filter, for reading only. Compressed steps are yielded as copies and stay compressed. */
 export function* readSteps(
   { steps }: Request,
   isChosen: (name: string, index: number) => boolean = () => true,
@@ -113,7 +113,7 @@ export function* readSteps(
 export class StepArchive {
   readonly #indexes: Indexes
   readonly #pages = new Set<StepPage>()
-  /** The finished steps that are not archived yet, the oldest first. */
+  /** Finished steps that are not yet stored in compressed pages, oldest first. */
   readonly #candidates = new Map<Request, Step[]>()
   #candidateCount = 0
 
@@ -129,7 +129,7 @@ export class StepArchive {
     this.#candidateCount += 1
   }
 
-  /** Archives at most `pageCount` pages, each from the request with the most candidates. Only between two events. */
+  /** Compresses up to `pageCount` pages of finished steps, each from the request with the most. Call only between events. */
   shrink(pack: ValueCompressor, pageCount: number, loadedMax = LOADED_STEPS_MAX): void {
     for (let left = pageCount; left > 0 && this.#candidateCount > loadedMax; left -= 1) {
       const [request, candidates] = this.#candidates
@@ -164,13 +164,13 @@ export class StepArchive {
     for (const attempt of step.job.attempts) attempts.set(attempt.id, page ?? attempt)
   }
 
-  /** Copies of the archived attempts, the newest page first. */
+  /** Yields copies of the attempts that are stored in compressed pages, newest page first. */
   *attempts(): Generator<Attempt> {
     for (const page of [...this.#pages].toReversed())
       for (const { job } of page.read()) yield* job.attempts
   }
 
-  /** Drops the archived steps of a forgotten request from the indexes. Its watchers can still read them. */
+  /** Drops an evicted request's compressed steps from the indexes. Clients that watch the request can still read them. */
   evict(request: Request): void {
     if (request.inParts === undefined) return
     const { steps, jobs, attempts } = this.#indexes

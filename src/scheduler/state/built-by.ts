@@ -15,8 +15,8 @@ export const latestBuildTimeWall = ({
 }: Pick<ActionResult, 'endedAtWallMs'>): number => endedAtWallMs + CLOCK_SKEW_MS_MAX
 
 /**
- * Returns the `agreed` builders of a result with their build times: the vote time if verified, the recorded time if
- * cached, and otherwise now.
+ * Returns the nodes that built a result, with build times: the vote time if verified, the recorded time if cached, and
+ * otherwise now.
  */
 export function buildersWithTimes(
   { votes }: Job,

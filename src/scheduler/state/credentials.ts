@@ -16,7 +16,7 @@ export function hasPrivateResult({ run }: Pick<Derivation, 'run'>): boolean {
 export function secretsAllowSharing({ derivation, request }: Step, job: Job): boolean {
   if (hasPrivateResult(derivation) !== job.isPrivate) return false
   if (credentialsOf(derivation).join() !== job.credentials.join()) return false
-  // Check `shownBy`, since the step that created the job may no longer be a waiter.
+  // Check all steps that refer to the job, since the one that created it may no longer be a waiter.
   return !job.isPrivate || [...job.shownBy].every((step) => step.request === request)
 }
 

@@ -19,7 +19,7 @@ export interface RevocationTaint {
   readonly how: 'made' | 'derived' | 'given'
 }
 
-/** Returns the steps with a builder that `counts` rejects, and their dependents in the same graph. */
+/** Returns the steps built by an untrusted node (`counts` returns false), and their dependents in the same graph. */
 export function distrustedSteps(
   requests: Iterable<Request>,
   counts: (built: BuildProvenance) => boolean,

@@ -77,7 +77,7 @@ interface Keys {
   readonly exact: string
   readonly name: string
   learnt: Estimate
-  /** The value of `#version` when `learnt` was computed. */
+  /** Version of the run history from which the cached estimate was computed. */
   version: number
 }
 
@@ -92,7 +92,7 @@ export class Estimates {
   readonly #rings = new BoundedMap<string, Ring>(ESTIMATE_KEYS_MAX)
   readonly #all = new SortedSlidingWindow(ALL_OUTCOMES_MAX)
   #fallback: Estimate | undefined
-  /** Incremented whenever `#rings` changes. */
+  /** Incremented whenever the run history changes, to invalidate cached estimates. */
   #version = 0
   /** Whether any emulated run was ever recorded; most meshes have none. */
   #hasEmulated = false
@@ -132,7 +132,7 @@ export class Estimates {
     return keys.learnt
   }
 
-  /** Looks up the estimate by exact key, then by name. Without samples, only its memory is meaningful. */
+  /** Looks up the estimate by recipe hash, then by derivation name. With no samples, only `memoryBytes` is meaningful. */
   #learntUnder({ exact, name }: Keys): Estimate {
     const own = this.#estimateOf(exact)
     if (own !== undefined && own.sampleCount > 0) return own

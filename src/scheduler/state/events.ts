@@ -114,7 +114,7 @@ export type OperatorAction =
   | { readonly kind: 'undrain'; readonly selector: string }
   /** Overrides nodes' CPU counts. The caller has validated the selector. */
   | { readonly kind: 'slots'; readonly order: NodeCpuOverrideRequest }
-  /** Hands a drain or CPU override back to the parent, which has received the changes made while it was offline. */
+  /** Drops a drain or CPU override change made while the parent was offline, now that the parent has received it. */
   | { readonly kind: 'yield'; readonly of: 'drains' | 'slots'; readonly selector: string }
   /** Overrides one derivation's CPU count; null removes the override. */
   | { readonly kind: 'size'; readonly target: OperatorActionTarget; readonly cpus: number | null }

@@ -16,7 +16,7 @@ import { makeJob } from './make-job.ts'
 import { makeStep } from './make-request.ts'
 import type { Job, Step } from './model.ts'
 
-/** Returns the digest of the kind of slot that the step needs. Ignores `trust.builders`, as clients and workers do. */
+/** Returns the digest of the kind of slot that the step needs. Like clients and workers, ignores the trusted-builder tag. */
 export function slotKindOfStep({ derivation, isIndependent }: Step): Digest | undefined {
   if (!isIndependent) return undefined
   const { needs } = derivation

@@ -56,7 +56,7 @@ export interface SessionRef {
   readonly holder: string
 }
 
-/** The state of a job that holds CPUs of a worker for a session: see make-slot.ts. */
+/** Extra state of a job that represents a slot, which reserves a worker's CPUs for a session; see make-slot.ts. */
 interface Slot {
   /** A sample step with the requirements of the jobs that the slot will run. */
   readonly like: Step
@@ -90,7 +90,7 @@ export interface Step {
   height: number
   /** Volatile: estimated ms from the step's start to the end of its graph, on machines of relative speed 1. */
   criticalMs: number
-  /** `blocked`: waits for inputs. `open`: waits at `job`. `skipped`: something it needs has failed. */
+  /** `blocked`: waits for inputs. `open`: waits for its job's result. `skipped`: a dependency has failed. */
   phase: 'blocked' | 'open' | 'done' | 'failed' | 'skipped' | 'cancelled'
   /** How the step ended. Set only in open requests. */
   ending: StepOutcome | undefined
@@ -205,7 +205,7 @@ export interface Job {
   keepsCached: boolean
   /** Steps that are waiting for this job's result. */
   readonly waiters: Set<Step>
-  /** Steps that display this job, including those that have ended. */
+  /** All steps that refer to this job, including those that have ended. */
   readonly shownBy: Set<Step>
   readonly attempts: Attempt[]
   phase: 'lookup' | 'waiting' | 'leased' | 'closed'
@@ -237,7 +237,7 @@ export interface Job {
 /** CPU usage charged equally to several users. */
 interface Charge {
   readonly users: readonly string[]
-  /** Each user's charge, in millionths of a CPU. */
+  /** CPU usage charged to each user, in millionths of a CPU. */
   readonly part: number
 }
 
@@ -324,7 +324,7 @@ export interface Attempt {
 export const isGrantedBeforeRestart = ({ waitedIn, confirmed }: Attempt): boolean =>
   waitedIn === undefined && !confirmed
 
-/** A shared empty set of peer ids; the default for `Job.cut`. */
+/** A shared empty set of peer ids; the default for the nodes that cannot fetch a job's inputs. */
 export const NO_PEER_IDS: ReadonlySet<string> = new Set()
 /** A shared empty map; the default for `Job.refusedBy`. */
 export const NO_REFUSALS: ReadonlyMap<string, NodeJobRefusal> = new Map()

@@ -59,7 +59,7 @@ export interface NodeEntry {
   hostFiles?: HostFilesWire | undefined
   /** Resources reserved by the node's live attempts. */
   readonly allocated: { cpus: number; memoryBytes: number; diskBytes: number }
-  /** Free CPUs reserved for running attempts that have fewer than they claim. */
+  /** Free CPUs reserved for running attempts that have CPU priority and fewer CPUs than they are entitled to. */
   keptCpus: number
   /** Capacity reserved for a large waiting job. */
   keptRoom: Resources | undefined

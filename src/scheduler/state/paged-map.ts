@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 
 export abstract class ArchivedPage {
-  /** Unpacks this archived page, and puts its values back into all maps that refer to it. */
+  /** Decompresses this page, and puts its values back into all maps that refer to it. */
   abstract restore(): void
 }
 
@@ -23,13 +23,13 @@ export class PagedMap<V> {
     return this.#entries.keys()
   }
 
-  /** Returns the value, first restoring its page if it is archived. */
+  /** Returns the value. If it is stored in a compressed page, decompresses that page first. */
   get(key: string): V | undefined {
     const entry = this.#entries.get(key)
     return entry instanceof ArchivedPage ? this.#restored(key, entry) : entry
   }
 
-  /** Yields all values, unpacking every archived page. Hot paths should use `loaded` or `readSteps`. */
+  /** Yields all values, decompressing every compressed page. Hot paths should use `loaded` or `readSteps`. */
   *values(): Generator<V> {
     for (const [, value] of this) yield value
   }
@@ -39,12 +39,12 @@ export class PagedMap<V> {
       yield [key, entry instanceof ArchivedPage ? this.#restored(key, entry) : entry]
   }
 
-  /** The values that are not archived. */
+  /** Yields the values that are not stored in compressed pages. */
   *loaded(): Generator<V> {
     for (const entry of this.#entries.values()) if (!(entry instanceof ArchivedPage)) yield entry
   }
 
-  /** Iterates over the entries without restoring pages; an archived value appears as its page. */
+  /** Iterates over the entries without decompressing; a compressed value appears as the page that contains it. */
   places(): IteratorObject<[string, V | ArchivedPage]> {
     return this.#entries.entries()
   }

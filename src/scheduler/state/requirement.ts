@@ -4,7 +4,7 @@ import type { VmKernelRequirement, Userland } from '../../wire/jobs/environment.
 /** A system that a job may run on. If several entries match an environment, the one with `machine` wins. */
 export interface JobTargetSystem {
   readonly system: string
-  /** Restricts the entry to machines of this native system; if omitted, it covers all others. */
+  /** Applies only to machines of this native system; if omitted, to all machines that have no entry of their own. */
   readonly machine?: string | undefined
   readonly image: boolean
 }

@@ -83,7 +83,7 @@ export class State implements RunStatistics {
     return whole.weight + inParts.weight
   }
 
-  /** Returns the history whose retention limits apply to the request. */
+  /** Returns the list of finished requests whose retention limits apply to this one; open requests have their own. */
   historyOf(request: Request): Readonly<RequestHistory> {
     return this.#tables.historyOf(request)
   }

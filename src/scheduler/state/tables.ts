@@ -16,7 +16,7 @@ import { votesWantedBy } from './votes.ts'
 import { PagedMap } from './paged-map.ts'
 import { StepArchive } from './archive.ts'
 
-/** Finished requests of one kind, in order of completion, and their total weight. */
+/** Finished requests in order of completion, and their total weight, a measure of memory use. */
 export interface RequestHistory {
   readonly requests: Set<Request>
   weight: number

@@ -107,7 +107,7 @@ export class VerificationHistory {
   /** Audit records by action digest, oldest first. */
   readonly audited = new BoundedMap<Digest, AuditedRecord>(AUDITED_MAX)
 
-  /** Removes the votes that `counts` rejects. An action left with fewer than two is no longer verified. */
+  /** Keeps only the votes that pass the predicate. An action left with fewer than two is no longer verified. */
   disown(counts: (vote: VoteWire) => boolean): void {
     for (const [action, votes] of this.agreements) {
       const left = votes.filter(counts)

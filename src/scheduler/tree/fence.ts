@@ -34,7 +34,7 @@ export class StaleParentFence {
     return met
   }
 
-  /** Whether to accept a message with this epoch. If so, records its sender as the current process. */
+  /** Whether to accept a message with this epoch. If so, records its sender as the parent's current process. */
   admits({ peerId, metAtMs, runningSinceMs }: KnownParentProcess, epoch: number): boolean {
     const current = this.#current.get(peerId)
     if (current?.epoch === epoch && current.metAtMs === metAtMs) return true

@@ -18,7 +18,7 @@ const SHORT_MS = 2_000
 const RECENT = 4
 /** Target amount of queued work per CPU; at least one lease. */
 const AHEAD_MS = 250
-/** Messaging dominates the cost of jobs this short, so they use TINY_AHEAD_MS, which halves the message rate. */
+/** Messaging dominates the cost of jobs this short, so more are queued (TINY_AHEAD_MS), halving the message rate. */
 const TINY_MS = 30
 const TINY_AHEAD_MS = 450
 /** Maximum number of queued leases per CPU; every report lists them all. */

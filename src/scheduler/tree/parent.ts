@@ -100,7 +100,7 @@ export class ParentLinkState {
     this.#ancestors = ancestors
     this.#tools = message.tools
     this.#ledger.searches.add(message.searches ?? [])
-    // Forward new tools and ancestors to the children immediately.
+    // If the ancestors or the programs that they ask about have changed, notify the children immediately.
     if (isNews) this.#ledger.tellAll()
     // The parent leaves the classes out if they have not changed.
     if (message.classes !== undefined) this.#name(message.classes)

@@ -75,7 +75,7 @@ export class LeaseForwarder {
 
   down(isRing: boolean): void {
     this.#parts.parent.disconnected()
-    // Keep the parent's overrides after a disconnect, unless the link was a cycle and they came from this node.
+    // Keep inherited drains and CPU limits after a disconnect, unless they came from this node through a cycle.
     if (isRing) {
       this.#parts.drains.setInherited([])
       this.#parts.slots.setInherited([])
@@ -116,7 +116,7 @@ export class LeaseForwarder {
     const { nowMs } = this.#ledger.moment
     const relayed = newRelayedLease(lease.attempt, nowMs, lease)
     this.#table.add(relayed)
-    // The connection stalled until the lease expired, so the parent has reused its capacity.
+    // Return a lease that expired in transit on a stalled connection: the parent has already reassigned the capacity.
     if (leaseUntilMs <= nowMs)
       this.#end(relayed, { kind: 'returned', message: 'the lease had ended when it arrived' })
   }
@@ -128,7 +128,7 @@ export class LeaseForwarder {
     this.#table.tell(relayed)
   }
 
-  /** Replaces the CPU precedence of all relayed leases with the parent's latest list. */
+  /** Updates which relayed leases have priority for CPUs, from the parent's latest list. */
   #claim(claims: NonNullable<DesiredStateMessage['claims']>): void {
     const wanted = new Map(claims.map(({ attempt, ...claim }) => [attempt, claim]))
     for (const relayed of this.#table.all) {
@@ -160,7 +160,7 @@ export class LeaseForwarder {
       this.#table.forget(relayed)
   }
 
-  /** Forwards held leases that now fit, and returns those that have waited too long. */
+  /** Forwards pending leases that now fit on a node, and hands those that waited too long back to the parent. */
   settle(): void {
     if (!this.#isToPlace) return
     this.#isToPlace = false
@@ -319,7 +319,7 @@ export class LeaseForwarder {
         continue
       }
       if (relayed.finished !== undefined) {
-        // The node has dropped the outcome too early; the copy here is still offered to the parent.
+        // The child dropped the outcome before it was acknowledged; keep sending this node's copy to the parent.
         this.#table.release(relayed)
         continue
       }

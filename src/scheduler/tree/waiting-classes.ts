@@ -28,7 +28,7 @@ export class JobClassAnnouncer {
   /** Recently queued local classes, least recent first. */
   readonly #seen = new Map<string, { readonly requirement: Requirement; lastMs: number }>()
   #lookedAtMs = Number.NEGATIVE_INFINITY
-  /** The value of `#newestVersion` when the list was last computed. */
+  /** Version of the local and the parent's job classes when the list was last computed. */
   #seenVersion = -1
   #keys = ''
   #list: readonly AnnouncedJobClass[] = []

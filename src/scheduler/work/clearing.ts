@@ -24,12 +24,12 @@ import { slotsOf, type SlotDemand, type Sessions } from './sessions.ts'
 import type { SlotProvisioner } from './slot-supply.ts'
 import type { PoisonJobs } from './poison.ts'
 
-/** Other requests wait this long for the client to start a job that they share. */
+/** If a direct job is shared with other requests, they wait this long for its client to start it. */
 const SHARED_MS = 10_000
 /** A job with no declared memory that was measured above this size gets its own lease instead of a slot. */
 const LEARNT_BYTES_MAX = 2 ** 30
 
-/** Pause on new slots after the root reclaims an action, which may still be in flight to a worker or queued there. */
+/** Pause on new slots after the root takes back a direct job, which may still be in flight to a worker or queued there. */
 const IN_FLIGHT_MS = 5_000
 
 interface Parts {
@@ -61,7 +61,7 @@ export class DirectJobAdmission {
       this.#ledger.marks.jobs.add(job)
   }
 
-  /** After a restart, assumes that clients may be running all eligible jobs in slots; permission is not journaled. */
+  /** After a restart, assumes that any eligible job may be running in a slot, since which were allowed is not journaled. */
   recover(): void {
     const { state, marks } = this.#ledger
     const { sessions } = this.#parts
@@ -176,7 +176,7 @@ export class DirectJobAdmission {
     if (cleared.delete(job)) for (const step of job.waiters) this.#ledger.show(step)
   }
 
-  /** Recalls the slots that may be running the job. Returns true until each has ended or reported another job. */
+  /** Takes back the slots that may be running the job. Returns true until each has ended or reported another job. */
   #isFenced(job: Job, demand: SlotDemand): boolean {
     if (!mustRunOnce(job)) return false
     this.#withhold(job, demand)

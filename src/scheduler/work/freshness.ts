@@ -23,7 +23,7 @@ interface Workers {
   /** VM kernels of all workers, including offline ones. */
   readonly kernels: ReadonlySet<Digest>
   readonly isScanning: boolean
-  /** Whether there is no worker, or one reports no host files, so results without a host digest may be valid. */
+  /** Whether there is no worker, or one reports no digest of its host's files, so results without one may be valid. */
   readonly isPartial: boolean
   /** Whether no worker is connected, and some offline workers have not reported since this node started. */
   readonly isUnknown: boolean
@@ -92,7 +92,7 @@ export class CacheFreshnessChecker {
     const node = this.#ledger.nodes.get(builder.peerId)
     const own = node?.connected === true ? node.hostFiles : undefined
     if (own?.sinceWallMs !== undefined) {
-      // Results have no `hostFiles` label if built by an older version or before the worker's first scan ended.
+      // A result has no digest of the host's files if built by an older version, or before the worker first scanned them.
       const isUnchanged = own.sinceWallMs < endedAtWallMs - usage.wallMs
       return hostFiles === undefined && isUnchanged ? 'fresh' : 'stale'
     }

@@ -64,7 +64,7 @@ export class MissingInputHandler {
       this.#missing(attempt, finished, outcome, NOBODY_ASKED)
       return
     }
-    // The node repeats the outcome until it is acknowledged, and keeps the lease.
+    // Defer the outcome until the peers respond. Meanwhile the node keeps the lease and repeats its report.
     attempt.missing = finished
     this.#ledger.ask({ type: 'check', attempt: attempt.id, asks })
   }

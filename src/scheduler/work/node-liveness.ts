@@ -152,7 +152,7 @@ export class NodeLiveness {
     node.running = new Set()
     node.finished.clear()
     node.toldClasses = undefined
-    // The files may have changed while the node was offline.
+    // Discard the digests of the host's files, which may have changed while the node was offline.
     this.#setHostFiles(node, { digests: [], isScanning: true })
     node.lastSyncMs = this.#ledger.moment.nowMs
     node.lastSeenWall = this.#ledger.moment.wallMs
@@ -193,7 +193,7 @@ export class NodeLiveness {
       (node.told.state === 'draining' && this.#parts.drains.of(node) === undefined)
     node.state = 'lost'
     node.note = node.leftOrderly ? 'it was stopped' : note
-    // A node that connected but never synced keeps its old `disconnectedAtMs`.
+    // A node that connected but never reported its state keeps its earlier disconnection time.
     if (node.ackSeq > 0 || node.disconnectedAtMs === 0)
       node.disconnectedAtMs = this.#ledger.moment.nowMs
     this.#parts.stores.wentDown(node.record)

@@ -59,7 +59,7 @@ export class OpenRequests {
     if (!isLast) return this.heard(request, share?.node)
     if (share !== undefined) shares.left(share.node)
     const active = shares.active(this.#ledger.moment.nowMs)
-    // Entry nodes of older versions do not identify themselves.
+    // Older entry nodes do not identify themselves, so assume that one of the active nodes sent this report.
     const hasOthers =
       share === undefined
         ? active.filter((node) => node !== UNKNOWN_NODES).length > 1

@@ -14,7 +14,7 @@ import { userlandSuitsStep } from '../match/userlands.ts'
 import type { CacheFreshnessChecker } from './freshness.ts'
 import type { DirectJobRecorder } from './slot-reports.ts'
 
-/** How long a lookup waits for a worker that scans its files, and for workers to reconnect after a restart. */
+/** How long a cache lookup waits for a worker to scan its host's files, and for workers to reconnect after a restart. */
 const WAIT_MS = { scanning: 30_000, returning: 5_000 }
 const STALE_NOTICE =
   'some jobs are built again: their cached results are from a worker whose files (/usr) have changed since, or which is offline'
@@ -39,7 +39,7 @@ export class CacheHitHandler {
   readonly #ledger: SchedulerContext
   readonly #parts: Parts
   readonly #held = new Map<string, Held>()
-  /** `CacheFreshnessChecker.version` when the postponed cache lookups were last evaluated. */
+  /** Version of the workers' host file reports when the postponed cache lookups were last evaluated. */
   #version = 0
   nextDeadlineMs = Number.POSITIVE_INFINITY
 

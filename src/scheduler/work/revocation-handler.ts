@@ -44,7 +44,7 @@ export class RevocationHandler {
     this.#parts = parts
   }
 
-  /** Revokes a node. Repeating it has an effect only with an earlier time, or with `rebuild` for finished requests. */
+  /** Revokes a node. A repeated call matters only with an earlier `sinceWall`, or to `rebuild` finished requests. */
   revoke({ node, by, sinceWall, rebuild }: Extract<Event, { type: 'revoked' }>): void {
     const { state } = this.#ledger
     const known = state.nodeFacts.revoked.get(node.peerId)
@@ -98,7 +98,7 @@ export class RevocationHandler {
     if (entry !== undefined) {
       // Set the node's status note here, since `nodeDown` skips nodes that are already offline.
       entry.note = note
-      // Do not count the disconnect as a crash of the nodes to which it forwarded leases.
+      // Treat it as a graceful shutdown, so that the nodes it forwarded leases to are not counted as crashed.
       entry.leftOrderly = true
       // A revoked node does not come back: no job waits for it.
       entry.environments = []

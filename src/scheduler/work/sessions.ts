@@ -22,7 +22,7 @@ export interface Session extends SessionRef {
     string,
     { readonly slot: Attempt; readonly reported: ReportedDirectJob }
   >
-  /** Number of jobs that the client was waiting for at its last part. The root's count lags behind it. */
+  /** Number of jobs that the client was waiting for when it last submitted. The root's own count lags behind. */
   jobCount: number
   /** Incremented when the set of workers with slots for this session may have changed. */
   poolsVersion: number
@@ -36,7 +36,7 @@ export interface SlotDemand {
   readonly derivation: Derivation
   /** The step most recently allowed to run as a direct job; the template for new slots. */
   like: Step
-  /** Jobs that the client may send to a slot and no worker has reported yet, with their clearing times; oldest first. */
+  /** Jobs that the client may send to a slot and no worker has reported yet, each with when it was allowed; oldest first. */
   readonly cleared: Map<Job, number>
   readonly running: Set<Job>
   /** Jobs being moved to the scheduler's queue, each with the slots that may still run it. */

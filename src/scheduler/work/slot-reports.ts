@@ -87,13 +87,13 @@ export class DirectJobRecorder {
     this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
   }
 
-  /** Whether a report must wait for the step's cache lookup. Jobs with side effects never wait after a restart. */
+  /** Whether a worker's report must wait for the step's cache lookup. After a restart, jobs with side effects never do. */
   #isEarly({ phase, job }: Step): boolean {
     if (job?.phase !== 'lookup') return phase === 'blocked'
     return !mustRunOnce(job) || !this.#parts.sessions.demandOf.has(job)
   }
 
-  /** Records reports that arrived during the job's cache lookup. After a hit, only a result is used, uncached. */
+  /** Applies worker reports deferred during the job's cache lookup. After a hit, only successes count, and are not cached. */
   resume(job: Job, { isHit } = { isHit: false }): void {
     for (const step of job.waiters) {
       const { name } = step.derivation
@@ -150,7 +150,7 @@ export class DirectJobRecorder {
     }
   }
 
-  /** Journals the attempt, if the root could have granted this action of the job to the slot's worker. */
+  /** Journals a reported direct job as an attempt, if the root itself could have granted that action to the worker. */
   #grant(id: string, step: Step, slot: Attempt, reported: ReportedDirectJob): void {
     const { job } = step
     const { node, boot, system, machine, isolation, label, userland } = slot

@@ -124,7 +124,7 @@ export class SlotProvisioner {
     this.#parts.sessions.marked.add(demand)
   }
 
-  /** Updates the `SlotDemand` of a slot whose scheduling state has changed. */
+  /** Requeues a slot, or updates its session's lists of slots, after its scheduling state has changed. */
   look(job: Job): void {
     const { sessions, refusals, queues } = this.#parts
     const demand = sessions.demandOf.get(job)
@@ -152,7 +152,7 @@ export class SlotProvisioner {
   #takesJobs(slot: Attempt): boolean {
     if (!isAttemptLive(slot) || slot.job.slot?.isRecalled === true || slot.isAway) return false
     const node = this.#ledger.nodes.get(slot.node.peerId)
-    // A worker goes on serving while it reconnects to a restarted root.
+    // A worker that has not yet reconnected after the root's restart (empty `boot`) still runs jobs in its slots.
     return node === undefined || node.connected || node.boot === ''
   }
 

@@ -43,7 +43,7 @@ export class StepRestarter {
     for (const step of steps) this.#parts.steps.open(step)
   }
 
-  /** Cancels a job with no waiters. Otherwise the reset step would rejoin it and be bound to its userland. */
+  /** Cancels a job with no waiters. Otherwise the restarted step would rejoin the job and be tied to the job's userland. */
   #leave(job: Job, why: string): void {
     if (job.waiters.size > 0) return
     for (const attempt of job.attempts)

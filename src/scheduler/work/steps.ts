@@ -45,7 +45,7 @@ const demandOf = ({ request, derivation, rebuild }: Step): string =>
 export class StepJobLinker {
   readonly #ledger: SchedulerContext
   readonly #parts: Parts
-  /** For each shared job, one representative waiter per `demandOf` key. */
+  /** For each shared job, one representative of each group of waiters with the same request and requirements. */
   readonly #demands = new WeakMap<Job, Map<string, Step>>()
 
   constructor(ledger: SchedulerContext, parts: Parts) {
@@ -114,7 +114,7 @@ export class StepJobLinker {
     if (job.phase === 'closed' || !secretsAllowSharing(step, job)) return false
     // The job may already be running in a slot, so the step must need the same kind of slot.
     if (job.shape !== undefined && job.shape !== slotKindOfStep(step)) return false
-    // A cached result or an earlier vote may refer to the very outputs that were lost.
+    // A rebuild must not join a job that may use a cached result or an earlier vote: they may refer to the lost outputs.
     const isOld = job.phase === 'lookup' || job.votes.length > 0
     if (step.rebuild && !job.rebuild && isOld) return false
     // Skip the checks if an equivalent step already waits, which avoids O(n²) for n equal steps.
@@ -157,7 +157,7 @@ export class StepJobLinker {
     if (userland === null) return true
     const bound = requiredUserlandsOf(step).get(system)
     const merged = mergeUserlands(bound, userland)
-    // The request is already bound to this userland, so a separate build would not help.
+    // The request already depends on exactly this userland, so using it adds no restriction.
     if (bound !== undefined && countOf(merged) === countOf(bound)) return true
     const { nodes, isRecovering } = this.#ledger
     return (
@@ -181,7 +181,7 @@ export class StepJobLinker {
         queues.wishesOf([step]).programs.some((program) => !together.has(program)) ||
         [...bindings].some(
           ([system, one]) =>
-            // A separate build would not help a request that is already bound.
+            // A job of its own would not help a step whose request is already tied to a userland.
             !step.isIndependent &&
             !requiredUserlandsOf(step).has(system) &&
             !userlands.suits(step.request, system, one),
@@ -199,7 +199,7 @@ export class StepJobLinker {
     if (!userlands.suits(step.request, system, userland)) return false
     const declared = declaredHostProgramsOf(step.request, system)
     if (declared.length === 0) return true
-    // Ignore programs that no suitable node has, since a separate build would lack them too.
+    // Ignore programs that no suitable node has: giving the step its own job would not provide them either.
     const wished = new Set(queues.wishesOf([step]).programs)
     const programs = declared.filter((program) => wished.has(program))
     const { nodes, isRecovering } = this.#ledger

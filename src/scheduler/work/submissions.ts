@@ -55,7 +55,7 @@ export class Submissions {
       return
     }
     const to = requestForPart(state, asked, partOf)
-    // Workers report their slots to the root, so no other coordinator grants any.
+    // Only the root grants slots, since workers report them there; any other coordinator ignores the session.
     const part = session === undefined || this.#ledger.hasParents ? asked : { ...asked, session }
     if (to.kind === 'new') this.#accept({ ...part, id: to.id }, wire.id)
     else if (to.kind === 'open') this.#add(to.request, part, to.graph)

@@ -93,8 +93,8 @@ export class BucketView implements BucketContents {
   }
 
   /**
-   * Lists the bucket and reads new records. Deletion marks sort before packs and are deleted after them, so a pack
-   * listed without a mark had none when the listing began.
+   * Lists the bucket and reads new holds and pack headers. A pack's deletion mark is listed before it and deleted after
+   * it, so a pack listed without a mark had none when the listing began.
    */
   async refresh(signal: AbortSignal): Promise<void> {
     const { clock, objects } = this.#deps

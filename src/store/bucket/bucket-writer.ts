@@ -95,7 +95,7 @@ export class BucketWriter {
     signal: AbortSignal,
   ): Promise<void> {
     const { objects, view, quota } = this.#deps
-    // A small pin would keep a whole pack of results from collection, so holds have packs of their own.
+    // Holds get their own packs; otherwise a small pin would keep a whole pack of results from being collected.
     const counts: Counts = (pack) => isPackForHold(pack) && view.isSound(pack)
     for (let tries = 0; tries < HOLD_TRIES_MAX; tries++) {
       const before = await this.#look(refs, counts)

@@ -5,7 +5,7 @@ import { isPackForHold } from '../../wire/caches/bucket-format.ts'
 export const PACKS_MAX = 100_000
 /** A collection frees space down to this share of the quota, so that not every write needs one. */
 const COLLECTED_SHARE = 0.9
-/** Fraction of the quota that counts as recent. A reused blob in an older pack is written again. */
+/** The newest packs, up to this fraction of the quota, are safe from collection. Blobs in older ones are rewritten on reuse. */
 const YOUNG_SHARE = 0.75
 
 export interface BucketContents {

@@ -47,7 +47,7 @@ export class FailedObjectTracker {
     } catch {
       return false
     }
-    // The cause is the server's answer, without the advice for a failure of the whole bucket.
+    // Prefer `cause`, the server's response: the outer error adds advice that applies only if the whole bucket fails.
     const reason = messageOf((error instanceof Error && error.cause) || error)
     if (!this.failures.delete(key)) log.error({ key, operation, reason }, 'object was skipped')
     this.failures.set(key, { reason, atMs: clock.nowMs() })

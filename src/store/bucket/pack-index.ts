@@ -24,7 +24,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import { RowStore, type RowTransaction } from '../caches/row-store.ts'
 import { openCacheDatabase } from '../open-level.ts'
 
-/** Maximum number of copies indexed per piece; the newest are kept. */
+/** Maximum number of pack locations indexed for each piece of a blob; the newest are kept. */
 const COPIES_MAX = 8
 const ROWS_PER_TURN = 1_000
 
@@ -159,7 +159,7 @@ class PackIndex implements AsyncDisposable {
 
 export type { PackIndex }
 
-/** Replaces a piece's copies in `pack`. Over the limit, drops the oldest copy that no hold can need. */
+/** Replaces a piece's locations in `pack`. Beyond COPIES_MAX, drops the oldest location outside the packs of holds. */
 function setCopies(
   rows: RowTransaction,
   row: string,

@@ -17,7 +17,7 @@ export function withBucketFallback(
   const open = async (digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> => {
     const size = reader.sizeOf(digest)
     if (size === undefined) return undefined
-    // The bucket's reader verifies only whole blobs.
+    // To verify a range, read the whole blob and slice it, since the bucket's reader verifies only whole blobs.
     const isCut = range.isVerified === true
     const bytes = await readFromBucket(reader, { digest, size }, isCut ? {} : range, signal)
     if (bytes === undefined) return undefined

@@ -51,7 +51,7 @@ export class Compressor {
   compress(piece: Uint8Array, linkBytesPerS: number): Uint8Array | undefined {
     const { bytesPerS } = this.#output
     const isLinkFast = bytesPerS > 0 && bytesPerS < HEADROOM * linkBytesPerS
-    // Always retry occasionally, since the data and the load change.
+    // Skip compression while it does not pay off, but retry occasionally, since the data and the load change.
     if ((this.#skipCount -= 1) >= (isLinkFast ? -PIECES_SKIPPED_MAX : 0)) return undefined
     const startMs = this.#nowMs()
     const result = zstdCompressSync(piece, {

@@ -72,7 +72,7 @@ export class RangeSender {
     }
   }
 
-  /** Cancels a request. It counts towards the peer's limit until the main thread responds, to bound work there. */
+  /** Cancels a request. It counts as open until the main thread decides on it, so a peer cannot flood that thread. */
   cancel(request: number): void {
     const answer = this.#answers.get(request)
     if (answer === undefined) return

@@ -40,7 +40,7 @@ export class LocalCacheSet {
     this.#catalog = catalog
   }
 
-  /** The built-in caches of the mesh; undefined until a catalog names the root. */
+  /** The built-in caches that the root signs; undefined until the root's list of caches has identified it. */
   get root(): BuiltInCaches | undefined {
     if (this.isRoot) return this.own
     const root = this.#catalog()?.root

@@ -39,7 +39,7 @@ const voidRow = (cache: string): string => `mvoid${cache}`
 /** Maximum number of cached results per job; there is one for each environment that built it. */
 const ACTIONS_PER_JOB_MAX = 8
 const CLOCK = 'clock'
-/** Maximum advance of the expiry clock per `followClock` call. */
+/** Maximum step by which the time used to expire entries follows the wall clock, in case a jump is an error. */
 const CLOCK_STEP_MS = 3600_000
 
 const digestAtEnd = (row: string): Digest => digestFromBytes(Buffer.from(row.slice(-32), 'latin1'))
@@ -84,10 +84,10 @@ class EntryTable implements AsyncDisposable {
   readonly #rows: RowStore
   /** An id that changes each time the table is opened. */
   readonly session: number
-  /** Id of the change log: the value of `session` when the log was first written. */
+  /** Id of the change log. Assigned when the log is first written, and kept when the table is reopened. */
   readonly id: number
   readonly #voidUpTo = new Map<string, number>()
-  /** Cache ids last returned by `caches`, plus those written since. */
+  /** Ids of the caches in the table when they were last listed, plus those written to since. */
   #ids = new Set<string>()
   #seq: number
 
@@ -115,7 +115,7 @@ class EntryTable implements AsyncDisposable {
     return this.#clock.wallMs() < this.markOf(CLOCK)
   }
 
-  /** Advances the expiry clock; call periodically. With a steady clock it writes twice an hour. */
+  /** Moves the time used for expiry towards the wall clock; call periodically. Normally writes twice an hour. */
   async followClock(): Promise<void> {
     if (this.wasClockAhead || this.#clock.wallMs() - this.markOf(CLOCK) > CLOCK_STEP_MS / 2)
       await this.setMark(CLOCK, this.#expiryWallMs)
@@ -148,7 +148,7 @@ class EntryTable implements AsyncDisposable {
     this.#voidUpTo.clear()
   }
 
-  /** Whether invalidated caches are being replicated again: from `invalidate` to `endRefill`, across restarts. */
+  /** Whether invalidated caches are still being refilled from the other replicas. Survives restarts. */
   get isRefilling(): boolean {
     return this.#rows.get(REFILLING) !== undefined
   }
@@ -210,7 +210,7 @@ class EntryTable implements AsyncDisposable {
     countMax: number,
   ): Promise<{ entries: CacheEntry[]; upTo: number; hasMore: boolean }> {
     const { head } = this
-    // A position past the head refers to an earlier, lost log.
+    // A position past the end of the change log is from an earlier log that was lost, so start from the beginning.
     const from = after > head ? 0 : after
     const log = await this.#rows.range({ prefix: 'l', after: `l${sortable(from)}`, countMax })
     const entries: CacheEntry[] = []
@@ -281,7 +281,7 @@ class EntryTable implements AsyncDisposable {
             isDone = true
             return
           }
-          // The row is gone if the entry was used since it was listed.
+          // Skip an entry that was used after the scan: that removed this row from the last-use index.
           if (rows.get(row) !== undefined) this.#remove(rows, entryRow(id, digestAtEnd(row)))
         }
       })
@@ -327,7 +327,7 @@ class EntryTable implements AsyncDisposable {
     })
   }
 
-  /** Returns the number saved with `setMark`, or 0. */
+  /** Returns the number saved under `name`, or 0 if there is none. */
   markOf(name: string): number {
     return numberIn(this.#rows.get(`m:${name}`))
   }
@@ -378,7 +378,7 @@ function unlist(rows: RowTransaction, entry: CacheEntry, seq: number): void {
   rows.set(useRow(entry), undefined)
 }
 
-/** Takes the entry's key out of its group, and puts `first` at the front. */
+/** Removes the entry's key from its group (the cached results of one job), and prepends the keys in `first`. */
 function regroup(
   rows: RowTransaction,
   { cache, key, group }: CacheEntry,

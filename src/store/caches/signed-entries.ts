@@ -146,7 +146,7 @@ export class SignedEntries {
     const written = await this.#write(
       [...changed.values()].map((value) => ({
         ...value,
-        // The replaced entry may be from a root whose clock is ahead.
+        // Use a later timestamp than the replaced entry, which may be from a root whose clock is ahead.
         writtenAtWallMs: Math.max(nowWallMs, (replaced.get(value.key)?.writtenAtWallMs ?? 0) + 1),
       })),
     )

@@ -15,7 +15,7 @@ const KNOWN_COMPLETE_MS = 5 * 60_000
 export interface WalkedDirectory {
   readonly digest: Digest
   readonly parent: WalkedDirectory | undefined
-  /** Size of the directory's listing plus the blobs that the walk first saw in it. */
+  /** Size of the directory's listing plus its blobs, excluding blobs already counted in another directory. */
   bytes: number
 }
 

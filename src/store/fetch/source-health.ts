@@ -26,7 +26,7 @@ const FAR_SLOWER = 1 / 4
 /** Sources below this success rate are tried after the others, until UNRELIABLE_MS after their last failure. */
 const DELIVERED_MIN = 1 / 2
 const UNRELIABLE_MS = 5 * 60_000
-/** How long after its suspension a failed peer that never delivered is still considered unreachable. */
+/** A failed peer that never delivered a blob still counts as unreachable for this long after its backoff ends. */
 const CLOSED_MS = 30_000
 
 interface Health {

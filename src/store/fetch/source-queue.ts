@@ -32,8 +32,8 @@ export class SourceQueue {
   #turn: Promise<unknown> = Promise.resolve()
 
   /**
-   * Each stage finds more sources once the earlier ones are exhausted. `lastly` finds a slow intermediate node; it
-   * declines while a reachable source may have the blob, so it is called again after each miss.
+   * Each of `stages` finds more sources once the earlier ones are exhausted. `lastly` finds a node to proxy through,
+   * which is slow; it finds none while a reachable source may have the blob, so it is called again after each miss.
    */
   constructor(
     deps: { readonly health: SourceHealth },

@@ -34,7 +34,7 @@ export async function rebuildIndex(
   for await (const digest of blobsOnDisk(layout, log)) {
     if (++seen % FILES_PER_TURN === 0) await nextTurn()
     const stat = lstatSync(layout.blob(digest))
-    // Anything but a regular file is detected when it is hashed.
+    // Anything but a regular file is indexed as unsynced, so that it is verified, and rejected, later.
     index.set(digest, {
       sizeBytes: stat.size,
       usedAtMs: options.useTimeMs(),
@@ -121,7 +121,7 @@ export interface UnverifiedBlobsDeps {
   readonly checkpoints: BlobSyncScheduler
 }
 
-/** Indexes intact unindexed files, removes corrupt ones, and drops records without a file. The store stays usable. */
+/** Indexes intact unindexed files, removes corrupt ones, and drops index entries with no file. The store stays usable. */
 export async function reconcileIndexWithFiles(
   deps: {
     readonly layout: FsLayout

@@ -22,7 +22,7 @@ import type { BlobStoreComponents } from './store-parts.ts'
 const SMALL_BYTES = 64 * 1024
 /** Blobs up to this size are verified in memory; streaming would use as much. */
 const IN_MEMORY_BYTES = 2 * PIECE_BYTES
-/** Largest blob that is hashed before it is sent. Larger ones could time out, so only their last bytes wait. */
+/** Largest blob hashed before sending. To avoid timeouts, larger ones are sent at once, their last bytes once verified. */
 const HASHED_FIRST_BYTES = 1024 ** 3
 /** Size of the LRU cache of piece checksums, which take 8 KiB per GiB of blob. */
 const CHECKSUMMED_BLOBS_MAX = 10_000
@@ -43,7 +43,7 @@ export class VerifiedReads {
   async read({ digest, size }: BlobRef): Promise<Uint8Array | undefined> {
     const { layout, files, checks } = this.#parts
     const path = layout.blob(digest)
-    // An upload may have replaced the file between the first try and the check.
+    // Try twice: an upload may have replaced a corrupt file with a good one since the first read.
     for (let tries = 0; tries < 2; tries++) {
       const isSmall = size <= SMALL_BYTES
       const bytes = isSmall ? readSmallBlob(path, size) : await readLarge(path, size)

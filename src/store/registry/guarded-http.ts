@@ -27,7 +27,7 @@ export interface SsrfSafeHttpDeps {
 }
 
 export interface HttpRequest {
-  /** Origin of the registry being pulled from. Keeps an unlisted registry from obtaining a listed one's tokens. */
+  /** Origin of the registry being pulled from. Keeps one outside the allowlist from getting an allowed one's auth tokens. */
   readonly registry: string
   readonly method: 'GET' | 'HEAD'
   readonly headers: Readonly<Record<string, string>>

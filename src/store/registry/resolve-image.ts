@@ -51,7 +51,7 @@ export async function resolveImage(
   const top = await repository.manifest(version)
   const content = {
     what: `the manifest ${version}`,
-    // Some registries announce a wrong digest for a tag. A damaged manifest still fails, at the digests that it lists.
+    // Do not check a tag against the registry's digest, which may be wrong. The manifest's blobs are still verified.
     digest: wanted.digest,
     open: () => top,
   }

@@ -57,7 +57,7 @@ interface ActionCacheDeps extends SignedEntriesDeps {
   }
 }
 
-/** Builds a lookup of the jobs' results. It also reads the invalidation list, so that the list is not evicted first. */
+/** Builds a query for the jobs' results. Includes the list of invalidated results, to keep it from LRU eviction. */
 export const cacheQueryForJobs = (jobKeys: readonly Digest[]): EntryQuery => ({
   keys: [WITHDRAWALS_KEY],
   groups: jobKeys,
@@ -149,7 +149,7 @@ export class ActionCache {
       return [{ builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }]
     })
     if (marks.length === 0) return
-    // A replica that missed a replacement would serve the old result to the next root.
+    // Unless a replica confirms the new results, invalidate the old ones, or it could serve them after a fail-over.
     const { keepers, state } = this.#deps
     const [isConfirmed] = await Promise.all([keepers.confirmWrites(), state.addReplaced(replaced)])
     if (!isConfirmed) await this.publishWithdrawals(marks)

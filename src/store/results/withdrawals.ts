@@ -42,7 +42,7 @@ const covers = (wide: ResultWithdrawal, mark: ResultWithdrawal): boolean =>
   wide.sinceWallMs <= mark.sinceWallMs &&
   wide.untilWallMs >= mark.untilWallMs
 
-/** Adds invalidations; returns `known` itself if it covers them. At the limit, merges two, which only costs hits. */
+/** Adds invalidations; returns `known` if it covers them. At the limit, merges two, which only causes cache misses. */
 export function mergeWithdrawals(
   known: ResultWithdrawal[],
   more: readonly ResultWithdrawal[],
@@ -53,7 +53,7 @@ export function mergeWithdrawals(
   )
 }
 
-/** Shortens the list to its limit. Merges within one builder first, so no worker can invalidate others' results. */
+/** Merges two invalidations if over the limit; preferably of one builder, so no worker can invalidate others' results. */
 function bounded(marks: ResultWithdrawal[]): ResultWithdrawal[] {
   if (marks.length <= WITHDRAWALS_MAX) return marks
   const [most = []] = [...Map.groupBy(marks, ({ builder }) => builder).values()].toSorted(

@@ -108,9 +108,8 @@ export class BlobGarbageCollector {
   }
 
   /**
-   * Removes entries with all their contents, except blobs that are pinned or leased. `moved`: other nodes keep them now.
-   * `evicted` also spares blobs that were used a moment ago, and `displaced` does not.
-   * Like `collect`, one call at a time.
+   * Removes entries recursively, except pinned or leased blobs. Reason `evicted` also spares just-used blobs, unlike
+   * `displaced`; `moved` means that other nodes now store them. Callers must serialize calls.
    */
   async drop(
     entries: readonly RetainedRef[],

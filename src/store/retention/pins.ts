@@ -17,7 +17,7 @@ export const Pin = RetainedEntry.extend({
   label: z.string().max(LABEL_LENGTH_MAX),
   /** Creation time in ISO format. Also distinguishes successive pins of one digest. */
   atWall: z.string().max(40),
-  /** Timestamp in the bucket's record that protects this digest, if that record was written for another pin. */
+  /** Timestamp of the bucket's hold for this digest, if that hold was written for another pin of the same digest. */
   holdAtWall: z.string().max(40).optional(),
   /** Whether the pin is hidden from members. */
   isPrivate: z.boolean().optional(),

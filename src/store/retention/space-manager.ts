@@ -16,7 +16,7 @@ const CHECK_MS = 30_000
 const CHECK_AGAIN_MS = 1_000
 /** Delay before retrying a collection that freed too little. */
 const AGAIN_MS = 60_000
-/** Grace period after startup for holders to restore their leases; only urgent collections run. */
+/** After startup, only urgent garbage collections run for this long, so that leases on blobs can be restored. */
 const GRACE_MS = 10 * 60_000
 
 export interface SpaceManagerDeps {

@@ -104,7 +104,7 @@ export class SuperSeeding {
     if (viewer !== undefined) viewer.neighbours = peers
   }
 
-  /** Returns a neighbour's connected component; undefined if that includes an unknown or older node. */
+  /** Returns all peers reachable from a neighbour; undefined if one is unknown or does not report its own peers. */
   #groupOf(viewer: Viewer): Viewer[] | undefined {
     // Breadth-first search: set iteration also visits elements added during the loop.
     const group = new Set([viewer])
@@ -127,7 +127,7 @@ export class SuperSeeding {
     viewer.firstGrewAtMs ??= nowMs
     if (!viewer.sent.has(chunk)) {
       viewer.grewElsewhereAtMs = nowMs
-      // The chunk may also have come from this node over HTTP, while the neighbour was the only one.
+      // Assume another neighbour sent the chunk only if one has it: it may also have come from this node over HTTP.
       viewer.isConnected ||= this.#viewers
         .values()
         .some((other) => other !== viewer && other.has.has(chunk))
@@ -251,7 +251,7 @@ export class SuperSeeding {
     return false
   }
 
-  /** Picks a run of chunks not yet offered; for an isolated group, the rarest chunks that the group lacks. */
+  /** Picks adjacent chunks not yet offered; for peers cut off from the swarm, the rarest chunks that they all lack. */
   #nextRun(viewer: Viewer, group: readonly Viewer[] | undefined, bytesMax: number): number[] {
     const members = group ?? [viewer]
     const isLacking = (chunk: number): boolean => members.every((one) => this.#lacks(one, chunk))

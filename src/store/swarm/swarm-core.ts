@@ -196,7 +196,7 @@ export class SwarmStateMachine {
     return this.have.has(chunk) && (this.#reveals?.mayGive(id, chunk) ?? true)
   }
 
-  /** Schedules sending every member the full set of local chunks. */
+  /** Schedules announcing the full list of local chunks to every peer in the swarm. */
   tellAll(): void {
     for (const member of this.#members.values()) member.toldCount = undefined
   }
@@ -232,7 +232,7 @@ export class SwarmStateMachine {
     return Math.min(TELL_MS, TELL_MS_PER_MEMBER * this.#members.size)
   }
 
-  /** Rate-limits announcements, except the first and those to a member that has used up its offer. */
+  /** Rate-limits chunk announcements to a peer, except the first, or if the peer got all chunks offered to it. */
   #mayTell(id: string, { toldCount, toldAtMs }: Member, nowMs: number): boolean {
     return (
       toldCount === undefined ||

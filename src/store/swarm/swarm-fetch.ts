@@ -143,7 +143,7 @@ export class SwarmFetch implements SwarmDownloader {
     }
   }
 
-  /** Credits and bans sources. Call only after the whole blob is verified, which proves the chunk list. */
+  /** Credits good sources and bans bad ones. Call only once the blob is verified; until then the chunk list may be wrong. */
   judge(): void {
     const { health, clock, log } = this.#deps
     for (const [source, outcome] of this.#outcomes) if (outcome === 'done') health.noteHit(source)

@@ -37,7 +37,7 @@ export class Swarm {
   readonly #onIdle: (swarm: Swarm) => void
   readonly #links = new Map<string, SwarmPeerConnection>()
   readonly #joining = new Map<string, Joining>()
-  /** The members that are seeds, each with the list of neighbours that it was sent last. */
+  /** The peers that seed the blob, each with the list of this node's neighbours that was last sent to it. */
   readonly #seeds = new Map<string, string | undefined>()
   #seeker: SwarmDownloader | undefined
   #timer: Timer | undefined

@@ -33,13 +33,13 @@ export class ListingSender {
   readonly #cache = new Map<Digest, Subdirectories>()
   #cachedCount = 0
 
-  /** `store` must be local: a tree that only serves to compute a difference is not worth a download. */
+  /** `store` must be local: the trees that the receiver has are read only for diffing, and are not worth downloading. */
   constructor(store: Pick<BlobStore, 'read'>, onSent: (byteCount: number) => void) {
     this.#store = store
     this.#onSent = onSent
   }
 
-  /** Yields the listings below `roots`, parents first, up to LISTINGS_BYTES_MAX. Skips missing ones. */
+  /** Yields the listings of all subdirectories of `roots`, parents first, up to LISTINGS_BYTES_MAX. Skips missing ones. */
   async *below(roots: readonly Digest[], bases: readonly Digest[]): AsyncGenerator<BatchBlob> {
     const skipped = new Set([...roots, ...bases])
     const queue = [...new Set(roots)].map((digest) => ({ digest, bases, isRoot: true }))
