@@ -430,7 +430,7 @@ test('tidy: every error code is both defined in the table and raised somewhere',
   )
 })
 
-test('tidy: the launchers are executable and equal', () => {
+test('tidy: bin/mesh and bin/mesh-node are executable and identical', () => {
   const [mesh, node] = ['mesh', 'mesh-node'].map((name) => join(root, 'bin', name))
   assert(mesh !== undefined && node !== undefined)
   assert.equal(readFileSync(mesh, 'utf8'), readFileSync(node, 'utf8'))

@@ -1,6 +1,6 @@
 /** The map behind mesh's in-memory caches and histories. */
 
-/** Fraction of the capacity in writes after which the eviction iterator is dropped: it pins old V8 tables. */
+/** The eviction iterator keeps V8's old hash tables alive, so it is dropped after (this × capacity) writes. */
 const CURSOR_SHARE = 1 / 8
 
 /** A Map with at most `sizeMax` entries. A new key evicts the oldest entry; reading does not change the order. */

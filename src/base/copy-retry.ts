@@ -4,7 +4,7 @@
 export const COPY_RETRY_MS = [1_000, 4_000, 16_000, 60_000, 60_000] as const
 const LATER_RETRY_MS = 600_000
 
-/** A copy that is requested only once, such as that of a log, is given up after this many failures. */
+/** Maximum attempts for a one-off replication, such as copying a log to another node. */
 export const COPY_TRIES_MAX = 7
 
 export const copyRetryMs = (failureCount: number): number =>

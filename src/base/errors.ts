@@ -461,7 +461,7 @@ function entry(title: string, exit: number, retryable: boolean, explain: string)
 
 export type ErrorCode = keyof typeof TABLE
 
-/** The table, for documentation and tests. Sorted by code. */
+/** All error definitions, sorted by code; exported for documentation and tests. */
 export const ERRORS: Readonly<Record<ErrorCode, ErrorEntry>> = TABLE
 
 export function isErrorCode(text: string): text is ErrorCode {
@@ -507,7 +507,7 @@ export function hasCode(error: unknown, ...codes: readonly string[]): boolean {
 
 export const isDiskFull = (error: unknown): boolean => hasCode(error, 'ENOSPC', 'EDQUOT')
 
-/** Node's advice for an unknown CA. It is replaced, because users of mesh cannot set that flag. */
+/** Matches Node's advice to pass --use-system-ca, which is replaced because users of mesh cannot set Node flags. */
 const ADVICE_OF_NODE =
   /; if the root CA is installed locally, try running Node\.js with --use-system-ca/
 const ADVICE =

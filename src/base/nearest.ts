@@ -11,7 +11,7 @@ export function spellingSuggestions(word: string, known: Iterable<string>, count
     .map(({ candidate }) => candidate)
 }
 
-/** Like `spellingSuggestions`, but always `count` words: for short lists such as the flags of one command. */
+/** Returns the `count` nearest words by edit distance, however distant. For short lists such as a command's flags. */
 export function closestWords(word: string, known: readonly string[], count: number): string[] {
   return known.toSorted((a, b) => editDistance(word, a) - editDistance(word, b)).slice(0, count)
 }

@@ -152,7 +152,7 @@ export function readSmallFileSync(file: number, sizeBytes: number): Uint8Array {
   let at = 0
   while (at < sizeBytes) {
     const count = readSync(file, bytes, at, sizeBytes - at, at)
-    if (count === 0) break // truncated; the identity check catches this
+    if (count === 0) break // the file shrank; the later check for modified files reports this
     at += count
   }
   return bytes.subarray(0, at)

@@ -28,7 +28,7 @@ import {
 const ENTRIES_PER_TURN = 64
 /** Minimum listing bytes per file, besides its name. Used to reject oversized listings before reading files. */
 const FILE_BYTES_MIN = 70
-/** The entries of a larger directory are counted before all their names are loaded. */
+/** If a directory's `stat` size exceeds this, its entries are counted before all names are loaded into memory. */
 const LARGE_DIRECTORY_BYTES = 1024n * 1024n
 
 /**

@@ -90,7 +90,7 @@ function scanLoosely(
   }
   return undefined
 }
-/** Chunk length up to which each mask applies. */
+/** FastCDC normalization: a strict boundary mask applies up to the target chunk size, and a loose one beyond it. */
 const ZONES = [
   { lengthMax: USUAL_BYTES, scan: scanStrictly },
   { lengthMax: CHUNK_BYTES_MAX, scan: scanLoosely },

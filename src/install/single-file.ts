@@ -45,7 +45,7 @@ export async function packSelfExtractingFile(
   return Readable.from(
     (async function* () {
       yield head
-      // An error of the source also destroys the compressor, whose reader gets it.
+      // The callback can ignore errors: a tar error also destroys the gzip stream, so the iteration throws it.
       yield* pipeline(Readable.from(tarOf(files)), createGzip(), () => undefined)
     })(),
   )

@@ -32,7 +32,7 @@ const UNREPORTED_MS = 45_000
 /** The build whose jobs share a request. */
 export interface EnclosingBuild {
   readonly title: string
-  /** Identifies this API endpoint's report, since other endpoints may submit to the same request. */
+  /** Distinguishes this endpoint's build report from those of other endpoints that submit to the same request. */
   readonly share: BuildReportRequest['share']
   report(): BuildReport
   /** Whether the build tool may still send more jobs. */
@@ -201,7 +201,7 @@ export class JobQueue {
     await Promise.all(this.#sessions.splice(0).map((session) => session.close()))
   }
 
-  /** Adds the job to a slot session, unless it replaces a cached result: that must be stored before the client sees it. */
+  /** Lets the job go directly to a worker, unless it overwrites a cache entry, which must precede the client's result. */
   #joinSession(pending: Pending): void {
     const { clock, random } = this.#deps
     const { group, replacesCached, areJobsPure: mayRunTwice = false } = this.#options
@@ -263,14 +263,14 @@ export class JobQueue {
     return isFirst && this.#options.areJobsPure !== true ? 'trial' : 'batch'
   }
 
-  /** Whether unsent jobs can be delayed because they would only queue. Not after a cache hit, since hits come in runs. */
+  /** Whether unsent jobs can wait to be batched because workers are busy. False after a cache hit: more are likely. */
   #mayGather(unsentCount: number): boolean {
     if (this.#root !== 'current' || this.#wasLastCached) return false
     // Send at once: the build may be over, and its process about to exit.
     if (this.#pending.size === 0) return false
     if (this.slotCount > 0) return this.#sessions.at(-1)?.mayGather() === true
     const queuedCount = this.#pending.size - unsentCount - this.#runningCount
-    // Jobs of other clients may need other workers than those that are busy.
+    // Delay only pure jobs such as compiles: other jobs may need different workers than the busy ones.
     return (
       this.#options.areJobsPure === true &&
       this.#runningCount > 0 &&
@@ -435,7 +435,7 @@ export class JobQueue {
     for (const { id, isOpen, accepted } of this.#streams.requests) {
       const all = this.#pendingOf(id)
       const abandoned = all.filter((one) => !isWanted(one))
-      // Do not cancel a locally buffered part: by the time the cancel arrives, its id may refer to the whole request.
+      // Do not cancel jobs still buffered on the local node: their request id may later cover jobs that are still wanted.
       if (abandoned.length === 0 || (accepted === 'local' && isAnyWanted)) continue
       this.#reject(abandoned, undefined)
       const isWhole =

@@ -57,7 +57,7 @@ interface SessionDeps {
 
 export class Session {
   readonly id: string
-  /** The request that took the session's first part. */
+  /** Id of the request that accepted this session's first batch of jobs. */
   request: string | undefined
   readonly #deps: SessionDeps
   readonly #mayRunTwice: boolean
@@ -91,7 +91,7 @@ export class Session {
     return this.#mayRunTwice && this.#missCount >= MISSES_MIN
   }
 
-  /** Whether the next part can be delayed: the slots have enough work, and the root knows roughly how many are needed. */
+  /** Whether new jobs can wait to be batched: the slots have enough work, and the root roughly knows the demand. */
   mayGather(): boolean {
     const { slotCount } = this
     if (slotCount === 0 || this.#waiting.size > 1) return false
@@ -122,7 +122,7 @@ export class Session {
     this.#dispatch()
   }
 
-  /** Removes a job and aborts it on its worker. A run-once job may have other waiters, so only the root stops it. */
+  /** Removes a job, and aborts it on its worker if it is safe to rerun. Others may be shared, so the root stops them. */
   remove(name: string): void {
     const ticket = this.#tickets.get(name)
     if (ticket === undefined) return
@@ -131,7 +131,7 @@ export class Session {
     if (this.#mayRunTwice) ticket.sent?.abort()
   }
 
-  /** Holds back a root result that overtook the worker's response, which carries the outputs. Returns true if held. */
+  /** Defers a result that the root reports before the worker's response (with the outputs) arrives. True if deferred. */
   defers(name: string, ending: JobOutcome): boolean {
     const ticket = this.#tickets.get(name)
     if (ticket?.at !== ending.node || ending.outputs === undefined) return false

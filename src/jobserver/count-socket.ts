@@ -148,7 +148,7 @@ class Client {
     if (this.#hello !== undefined) this.#socket.destroy()
   }
 
-  /** Checks the client's token. Later input is discarded, but must be read in order to detect a disconnect. */
+  /** Checks the client's auth token. Later input is discarded, but must be read in order to detect a disconnect. */
   #heard(bytes: Buffer, isToken: (word: Buffer) => boolean): void {
     if (this.#hello === undefined) return
     this.#hello = Buffer.concat([this.#hello, bytes.subarray(0, HELLO_BYTES_MAX + 1)])

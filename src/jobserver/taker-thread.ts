@@ -58,7 +58,7 @@ function hurry(): void {
   }
 }
 
-/** Claims the next unowned slot that owes tokens. */
+/** Claims the next FIFO that has job tokens to reclaim and no reader thread, and returns its index. */
 function claimAfter(last: number): number | undefined {
   for (let step = 1; step <= RECLAIM_FIFOS_MAX; step++) {
     const slot = (last + step) % RECLAIM_FIFOS_MAX

@@ -24,11 +24,11 @@ export interface TokenAccount {
   readonly most: number
   /** Tokens in circulation: in the build's FIFO or held by its jobs. */
   readonly placed: number
-  /** Target for `placed`: the grant, plus borrowed or minus lent tokens. */
+  /** Number of job tokens that the build should have: its grant, plus borrowed or minus lent tokens. */
   readonly wanted: number
 }
 
-/** Number of samples for which a build that left borrowed tokens unused cannot borrow more. */
+/** Back-off, in sampling rounds, before a build that left borrowed job tokens unused may borrow more. */
 const DEAF_SAMPLES = 25
 /** A CPU counts as busy if it is idle for less than this fraction. */
 const BUSY_SLACK = 0.25
@@ -41,10 +41,10 @@ interface State {
   wanted: number
   /** Free tokens in the last sample; undefined before the first. */
   free: number | undefined
-  /** Tokens that were free in the last two samples, and are not offset by jobs that run without tokens. */
+  /** Lendable job tokens: those free in the last two samples, less any CPU load that the build runs without tokens. */
   idle: number
   isHungry: boolean
-  /** Remaining samples during which the build cannot borrow more. */
+  /** Number of sampling rounds left until the build may borrow more job tokens. */
   deaf: number
 }
 
@@ -91,7 +91,7 @@ export class TokenLedger {
     if (this.#states.delete(id)) this.#share()
   }
 
-  /** Records new samples and recomputes lending. */
+  /** Records each build's measured job token use, and recomputes how idle tokens are lent between builds. */
   sampled(samples: ReadonlyMap<string, TokenSample>): void {
     for (const [id, sample] of samples) {
       const state = this.#states.get(id)
@@ -109,7 +109,7 @@ export class TokenLedger {
     state.idle = Math.max(0, state.idle - count)
   }
 
-  /** Returns the number of tokens to add to each build's FIFO, and counts them as placed. */
+  /** Returns the number of job tokens to write to each build's FIFO, and records them as issued. */
   give(): Map<string, number> {
     const gifts = new Map<string, number>()
     let room = this.grantedCount - this.#sum((state) => state.placed)
@@ -142,7 +142,7 @@ export class TokenLedger {
       poorest.wanted++
       pot--
     }
-    // Leave unwanted tokens with the builds that they were granted to, for immediate use.
+    // Job tokens that no build needs now stay with their original build, which can then use them without delay.
     for (const state of states) {
       if (pot === 0) break
       const back = Math.min(pot, Math.max(0, state.granted - state.wanted))
@@ -168,7 +168,7 @@ function look(state: State, { free, busy }: TokenSample): void {
   state.deaf = Math.max(0, state.deaf - 1)
   // Borrowed tokens are idle, so the build cannot run more jobs in parallel.
   if (state.placed > state.granted && state.idle > 0) state.deaf = DEAF_SAMPLES
-  // For a build with no tokens, the only sign of demand is its one job's CPU use.
+  // A build without job tokens still runs one job; only that job's CPU use shows whether it could use more.
   const isBusy = state.placed > 0 || busy === undefined || busy > 1 - BUSY_SLACK
   state.isHungry = free === 0 && isBusy
 }

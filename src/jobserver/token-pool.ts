@@ -11,7 +11,7 @@ import { TokenReclaimer } from './token-taker.ts'
 
 /** Sampling interval. A token is lent after two idle samples, so within half a second. */
 const SAMPLE_MS = 200
-/** Sampling interval when nothing can be lent, and sampling only discards tokens that a client made up. */
+/** Sampling interval while no job tokens can be lent; it then only removes surplus tokens written to the FIFOs. */
 const SAMPLE_WITHOUT_LENDING_MS = 2_000
 
 export interface BuildTokenGrant {
@@ -35,7 +35,7 @@ export class TokenPool implements AsyncDisposable {
   readonly #onError: (error: Error) => void
   #next: { readonly timer: Timer; readonly afterMs: number } | undefined
 
-  /** `onError` is called if a thread fails; builds then keep the tokens that they owe until they end. */
+  /** `onError` is called if a thread that reclaims job tokens fails; builds then keep excess tokens until they end. */
   constructor(clock: Clock, onError: (error: Error) => void) {
     this.#clock = clock
     this.#onError = onError
@@ -82,7 +82,7 @@ export class TokenPool implements AsyncDisposable {
 
   #moved(fifo: TokenFifo, count: number): void {
     for (const [id, member] of this.#members) if (member.fifo === fifo) this.#ledger.took(id, count)
-    // A negative count is a token written only to unblock a thread, which takes it out again: no rebalancing.
+    // Rebalance only if job tokens were reclaimed. A negative count is a token written just to wake a reader thread.
     if (count > 0) this.#settle()
   }
 
@@ -117,7 +117,7 @@ export class TokenPool implements AsyncDisposable {
     this.#settle()
   }
 
-  /** Samples all builds. CPU use is expensive to measure, so it is skipped unless tokens can be lent. */
+  /** Samples each build's free job tokens. Measuring CPU use is costly, so it is skipped unless tokens can be lent. */
   #look(): Map<string, TokenSample> {
     const free = new Map<string, number>()
     for (const { id, placed } of this.#ledger.accounts)

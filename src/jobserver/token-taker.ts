@@ -22,11 +22,11 @@ import {
 } from './taker-memory.ts'
 import type { TokenFifo } from './token-fifo.ts'
 
-/** Maximum number of threads, at about 5 MiB each. When a workstation's user returns, all builds owe tokens at once. */
+/** Maximum number of token-reclaiming threads (about 5 MiB each). A CPU cut can hit all builds at once. */
 const THREADS_MAX = 4
-/** How long a thread blocks on one build while another also owes tokens. */
+/** How long a thread waits for job tokens on one build's FIFO before it moves on to another waiting build. */
 const TURN_MS = 300
-/** Polling interval while waiting for a thread to leave a FIFO. */
+/** Polling interval while waiting for a thread to stop reading a jobserver FIFO. */
 const LEAVE_MS = 2
 
 export interface TokenReclaimerEvents {
@@ -68,7 +68,7 @@ export class TokenReclaimer {
     this.#turn ??= this.#clock.setTimer(TURN_MS, () => this.#nextTurn())
   }
 
-  /** Cancels a FIFO's debt, and resolves once no thread is blocked on it. */
+  /** Stops reclaiming job tokens from a FIFO, and resolves once no thread is blocked reading it. */
   async leave(fifo: TokenFifo): Promise<void> {
     const slot = this.#slots.indexOf(fifo)
     if (slot === -1) return
@@ -148,7 +148,7 @@ export class TokenReclaimer {
     if (owing.length === 0) return
     this.#turn = this.#clock.setTimer(TURN_MS, () => this.#nextTurn())
     if (owing.every((slot) => this.#ownerOf(slot) !== NO_READER_THREAD)) return
-    // Rotate round-robin, so that builds that never return tokens cannot occupy all threads.
+    // Take a reader thread off one FIFO in turn, so that builds that never return job tokens cannot occupy all threads.
     const waiting = [...this.#slots.keys()].filter(
       (slot) => this.#ownerOf(slot) !== NO_READER_THREAD,
     )
@@ -165,7 +165,7 @@ export class TokenReclaimer {
     for (const [slot, fifo] of this.#slots.entries()) {
       if (fifo === undefined) continue
       Atomics.store(this.#memory, TOKENS_OWED_OFFSET + slot, 0)
-      // Enough tokens for every thread, even if clients take some first.
+      // Write enough tokens to wake every thread blocked on the FIFO, even if the build's processes read some first.
       fifo.put(16)
     }
   }

@@ -103,7 +103,7 @@ test('checks: job details are passed in environment variables', async () => {
   assert.equal(told?.reason, `kernel ${LINUX} 3 ${2 ** 30} 5 j-222222222222 ci-1 namespace`)
 })
 
-test('checks: a missing program refuses all jobs and is reported', async () => {
+test("checks: if an acceptance check's program is missing, the node refuses all jobs and reports why", async () => {
   const refused = await ask([undefined])
   assert.equal(refused?.scope, 'all')
   assert.match(refused?.reason ?? '', /cannot be run: .*there is no such program/)
@@ -118,7 +118,7 @@ test('checks: a hanging check is killed with its children and refuses all jobs',
   assert.deepEqual(await processesWith(sleep), [])
 })
 
-test('checks: excessive output or an unknown exit status refuses all jobs', async () => {
+test('checks: a node refuses all jobs if an acceptance check prints too much or exits with an unknown status', async () => {
   assert.match((await ask(['yes | head -c 100000; exit 0']))?.reason ?? '', /more than 4096 bytes/)
   const other = await ask(['exit 9'])
   assert.equal(other?.scope, 'all')

@@ -6,7 +6,7 @@ import { kernelControlFiles } from '../../src/build/cgroups/control-files.ts'
 import { BuildSignalSender } from '../../src/build/running/build-signals.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
-test('build signals: a build that was not reaped is killed through its cgroup', async () => {
+test("build signals: a build's cgroup is killed only if its processes are not known to have all exited", async () => {
   for (const isReaped of [true, false]) {
     const group = new BuildCgroup(kernelControlFiles, {})
     group.kill = async () => 3

@@ -12,7 +12,7 @@ function copiesAmong(count: number, size: number): number {
   return Array.from({ length: count }).filter(() => equal.needsCopy(file)).length
 }
 
-test('equal-files: duplicates of small files are copied, up to a size and count limit', () => {
+test('equal-files: small files with identical content are copied instead of hard-linked, up to a size and count limit', () => {
   assert.equal(copiesAmong(3, 10), 2)
   assert.equal(copiesAmong(3, MIB + 1), 0)
   assert.equal(copiesAmong(1_000, MIB), 64)

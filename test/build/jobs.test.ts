@@ -63,7 +63,7 @@ test('jobs: the CPU count can be changed while the build is starting', async () 
   assert.match(stdout, /^[28]\n$/)
 })
 
-test('jobs: a build without a CPU count has no control directory', async () => {
+test("jobs: /build/control, which exposes a build's CPU count, is absent if the build was given no count", async () => {
   await using builds = await Builds.open()
   const { build } = await builds.start('[ ! -e /build/control ]')
   build.setJobs(7)

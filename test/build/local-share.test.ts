@@ -31,7 +31,7 @@ test('local share: a limit that covers all builds has no effect', () => {
   assert.deepEqual(told(0), [])
 })
 
-test('local share: shares fit the CPU limit and lie between one and the allotment', () => {
+test("local share: each build gets between one CPU and its granted count, and the total fits the node's limit", () => {
   fc.assert(
     fc.property(
       fc.nat(40),

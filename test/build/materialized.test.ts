@@ -363,7 +363,7 @@ for (const how of ['layer', 'writable'] as const)
     assert(readdirSync(join(world.path, 'trees/tree')).length < 10, 'most trees were patched')
   })
 
-test('a large directory that was updated in place is not reused for its old contents', async () => {
+test('a large directory that was patched in place to a new version is not mistaken for its old version', async () => {
   await using world = await setUp({ writableBy: buildUserIds() })
   const dirOf = async (tree: Tree) => ({
     kind: 'dir' as const,

@@ -34,7 +34,7 @@ const untilShared = (builds: Builds, more = {}): Promise<void> =>
     async () => (await builds.output(`${IS_SHARED}:`, more)) !== '',
   )
 
-test('spares: pooled sandbox resources are discarded when idle or over the limit', async () => {
+test('sandbox reuse: pooled resources are discarded when they are idle or the pool is full', async () => {
   const clock = new ManualClock()
   const discarded: number[] = []
   const spares = new ReusableResourcePool<number>(
@@ -54,7 +54,7 @@ test('spares: pooled sandbox resources are discarded when idle or over the limit
   assert.equal(discarded.at(-1), 100)
 })
 
-test("spares: a reused jobserver has none of the previous build's tokens or job count", async (context) => {
+test("sandbox reuse: a reused jobserver keeps neither the previous build's tokens nor its job count", async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
   const show = `exec 7<>/build/control/jobserver; stat -c %i /build/control; cat /build/control/jobs
@@ -68,7 +68,7 @@ test("spares: a reused jobserver has none of the previous build's tokens or job 
   assert.equal(first[4], 'kept')
 })
 
-test('spares: cgroups are reused for equal limits, unless a limit was hit', async (context) => {
+test('sandbox reuse: a cgroup is reused by a build with the same resource limits, unless a limit was hit', async (context) => {
   await using builds = await Builds.open()
   const { isSecure, reasons } = builds.executor.controls
   if (!isSecure) return context.skip(reasons.join('; ') || 'needs root')
@@ -99,7 +99,7 @@ test('spares: cgroups are reused for equal limits, unless a limit was hit', asyn
   assert(!opened.some((path) => path?.includes('/build-') && path.endsWith('(deleted)')))
 })
 
-test('spares: a network namespace is reused unless a packet was sent in it', async (context) => {
+test('sandbox reuse: a network namespace is reused unless a packet was sent in it', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const counts = `awk '$1 == "lo:" { print $3 }' /proc/net/dev; awk '$1 == "Ip:" { n = $13 } END { print n }' /proc/net/snmp`
@@ -115,7 +115,7 @@ test('spares: a network namespace is reused unless a packet was sent in it', asy
   assert.notEqual(await builds.output('readlink /proc/self/ns/net'), own)
 })
 
-test('spares: builds share a root file system until the spawner releases it', async (context) => {
+test('sandbox reuse: builds reuse one root file system until the process that spawns sandboxes releases it', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const madeAt = (more = {}): Promise<string> => builds.output('stat -c %z /etc/passwd', more)
@@ -132,7 +132,7 @@ test('spares: builds share a root file system until the spawner releases it', as
   assert.notEqual(await madeAt(), shared)
 })
 
-test('spares: a shared root file system looks the same to a build as a dedicated one', async (context) => {
+test('sandbox reuse: a reused root file system looks the same to a build as a new one', async (context) => {
   await using sharing = await Builds.open()
   if (!sharing.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using plain = await Builds.open([], 'process')
@@ -151,7 +151,7 @@ test('spares: a shared root file system looks the same to a build as a dedicated
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
 })
 
-test('spares: a build with an overlay shares a root file system, and no later build sees its changes', async (context) => {
+test('sandbox reuse: a build with an overlay mount reuses a root file system, and no later build sees its changes', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const overlay = join(builds.directory, 'lower,with:signs')
@@ -168,7 +168,7 @@ test('spares: a build with an overlay shares a root file system, and no later bu
   assert.equal(await builds.output('ls /build/out'), '')
 })
 
-test('spares: a build with too many mounts for a shared root file system gets its own', async (context) => {
+test('sandbox reuse: a build with too many mounts for a reused root file system gets a new one', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const source = { kind: 'file', hostPath: import.meta.filename } as const
@@ -179,7 +179,7 @@ test('spares: a build with too many mounts for a shared root file system gets it
   assert.equal(await builds.output(`${IS_SHARED}ls /build/in | wc -l`, withInputs(513)), '513\n')
 })
 
-test('spares: if an input cannot be mounted in a shared root file system, a dedicated one is used or an error reported', async (context) => {
+test('sandbox reuse: if an input cannot be mounted in a reused root file system, the build gets a new one or an error', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'unbindable')
@@ -198,7 +198,7 @@ test('spares: if an input cannot be mounted in a shared root file system, a dedi
   }
 })
 
-test('spares: the mount cleanup process gets no tmpfs or secret mounts, and builds survive its death', async (context) => {
+test('sandbox reuse: tmpfs and secret mounts skip the deferred cleanup process, and builds survive that process dying', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await builds.output(':')
@@ -226,7 +226,7 @@ test('spares: the mount cleanup process gets no tmpfs or secret mounts, and buil
   assert.equal(await builds.output('echo built'), 'built\n')
 })
 
-test('spares: a build has the same processes, privileges and usage with or without a supervising process', async (context) => {
+test('sandbox reuse: a build has the same processes, privileges and usage with or without a supervising process', async (context) => {
   await using direct = await Builds.open()
   if (!direct.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using monitored = await Builds.open([], 'process')
@@ -248,7 +248,7 @@ test('spares: a build has the same processes, privileges and usage with or witho
   assert.deepEqual((await build.outcome).end, { kind: 'cancelled' })
 })
 
-test('spares: a build gets an input from a file system that was mounted a moment ago', async (context) => {
+test('sandbox reuse: a build sees an input on a file system that was mounted after the previous build', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'mounted')
@@ -264,7 +264,7 @@ test('spares: a build gets an input from a file system that was mounted a moment
   }
 })
 
-test('spares: a directory is reused only if it is unmodified', async (context) => {
+test('sandbox reuse: a build directory is reused only if the previous build did not modify it', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
   const clock = new ManualClock()
@@ -312,7 +312,7 @@ test('spares: a directory is reused only if it is unmodified', async (context) =
   )
 })
 
-test('spares: files written into a reused directory count as disk usage', async () => {
+test("sandbox reuse: files written into a reused directory count towards the build's disk usage", async () => {
   using place = temporaryDirectory()
   for (const name of ['work', 'tmp']) mkdirSync(join(place.path, name))
   const out = join(place.path, 'out')
@@ -330,7 +330,7 @@ test('spares: files written into a reused directory count as disk usage', async 
   assert((await readDiskUse(place.path, how)).bytes - before.bytes >= MIB)
 })
 
-test('spares: used build directories are cleared in one batch, when the next attempt begins or after 100 ms', async () => {
+test('sandbox reuse: used build directories are cleared in one batch, when the next attempt begins or after 100 ms', async () => {
   using place = temporaryDirectory()
   const clock = new ManualClock()
   await using directories = new AttemptDirectories({ clock, onError: assert.ifError }, place.path)

@@ -19,7 +19,7 @@ async function described(keys: string): Promise<GraphDescription> {
   return parseDescription(located)
 }
 
-test('lenient spellings: derivation values equal their canonical form', async () => {
+test('derivation files: alternative spellings of a value parse to the same result as the canonical one', async () => {
   assert.equal(parseDescription(parseJsonText('a.json', '{"mesh": "1"}')).mesh, 1)
   for (const [plain, ...others] of [
     ['outputs = ["doc"]', 'outputs = "doc"'],
@@ -72,7 +72,7 @@ function configured(toml: string, argv: readonly string[] = [], env = {}): Confi
   return config
 }
 
-test('lenient spellings: configuration values equal their canonical form', () => {
+test('configuration: alternative spellings of a value parse to the same result as the canonical one', () => {
   const window = (days: string, from: string): string =>
     `[[worker.window]]\ndays = ${days}\nfrom = ${from}\nto = "18:00"\ncpus = 1\n`
   for (const [plain, ...others] of [

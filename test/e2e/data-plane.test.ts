@@ -152,7 +152,7 @@ test(
 )
 
 test(
-  'data-plane: a node gets its tokens from the root through its parent',
+  'data-plane: a node gets its blob access tokens from the root through its parent',
   { skip: lacks('curl'), timeout: 120_000 },
   async (t) => {
     const address = Object.values(networkInterfaces())

@@ -116,7 +116,7 @@ test(
   },
 )
 
-test('full-disk: a node starts on a full disk using its reserve, and explains why it cannot start without one', async (t) => {
+test('full-disk: a node starts on a full disk using the space that it set aside, and reports an error if it has none', async (t) => {
   await using mesh = await openMesh(t)
   const data = join(mesh.directory, 'n')
   using small = mountTmpfs(data, 'size=40m')

@@ -290,7 +290,7 @@ test(
 )
 
 test(
-  "log-views: a kept directory can be rerun with each kind of input and with the user's edits",
+  "log-views: a build kept by --keep-failed can be rerun, with each kind of input and with the user's edits",
   { timeout: 90_000 },
   async () => {
     leaf.write('again.sh', 'cat Makefile src/a; echo "$from"; ls src; exit 3\n')

@@ -38,7 +38,7 @@ async function build(desk: Desk, name: string): Promise<readonly [output: string
   return [desk.read(join(out, name)), submitted(ended).jobs.built]
 }
 
-test('rot: a source corrupted while the node was stopped does not cause a wrong output', async (t) => {
+test('bit rot: a stored source file that is corrupted while the node is stopped does not cause a wrong output', async (t) => {
   await using mesh = await openMesh(t)
   const options = { name: 'n', role: 'root,worker,store', listen: 'none' }
   const before = await mesh.start(options)

@@ -17,7 +17,7 @@ import { derivation } from '../scheduler/samples.ts'
 import { RESULT } from '../wire/samples.ts'
 import { openStore } from './reapi/real-store.ts'
 
-test('executed results: a hit requires the signed result and a worker with the same host files', async () => {
+test('a remotely executed action is a cache hit only if its signed result exists and a worker has the same host tools', async () => {
   await using here = await openStore()
   const entries = new Map<string, CacheValue>()
   const written = Promise.withResolvers<void>()

@@ -34,7 +34,7 @@ function held(table: ProviderTable, of: readonly Digest[] = digests): Digest[] {
   return of.filter((digest) => table.of(digest, 0).includes('x'))
 }
 
-test('announced-set: the index converges on the set despite lost messages and restarts', () => {
+test("announced-set: the index ends up with a node's exact set of blobs despite lost messages and restarts", () => {
   const step = fc.oneof(
     fc.record({ kind: fc.constantFrom('add', 'remove'), at: fc.nat(digests.length - 1) }),
     fc.record({

@@ -179,7 +179,7 @@ test('announcer: the oldest announcements are withdrawn at the limit', async () 
   )
 })
 
-test('announcer: a few renewals an hour keep records alive, and they expire without them', async () => {
+test('announcer: announced blob locations stay in the index with infrequent renewals, and expire without them', async () => {
   using world = new World()
   const root = sha256('root')
   world.announcer.add(root, 1, 'root')

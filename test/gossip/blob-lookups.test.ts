@@ -257,7 +257,7 @@ test('finder: finding a blob resets its backoff', async () => {
   }
 })
 
-test('finder: a notification that arrives during a lookup is not lost', async () => {
+test('finder: a notification that a blob has become available is not lost if it arrives during a lookup', async () => {
   using world = new World()
   const wanted = ref('a')
   world.stores.set('slow', new Set())

@@ -15,7 +15,7 @@ function places(peerIds: readonly string[]): Map<Digest, readonly string[]> {
   return new Map(digests.map((digest) => [digest, directory.indexNodesOf(digest)]))
 }
 
-test('directory: a single index maps every digest to the parent', () => {
+test('directory: with the parent as the only index node, every blob is looked up there', () => {
   assert.deepEqual(singleIndexResolver('p').indexNodesOf(sha256('a')), ['p'])
 })
 
@@ -28,7 +28,7 @@ test('directory: the ranking does not depend on the order of the node list', () 
 })
 const PINNED = ['a', 'c', 'b']
 
-test('directory: each record has three index nodes, and the load is even', () => {
+test('directory: each blob is assigned to three index nodes, and the load is even', () => {
   const counts = new Map<string, number>()
   const firsts = new Map<string, number>()
   for (const indexNodes of places(nodes).values()) {
@@ -52,7 +52,7 @@ test('directory: each record has three index nodes, and the load is even', () =>
   assert.deepEqual(rendezvous([]).indexNodesOf(sha256('a')), [])
 })
 
-test('directory: when a node leaves, only its records move, each to its next-ranked node', () => {
+test('directory: when an index node leaves, only its blob locations move, each to the next node in rendezvous order', () => {
   const [gone = '', ...rest] = nodes
   const before = places(nodes)
   const heirs = new Set<string>()

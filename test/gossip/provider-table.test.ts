@@ -39,7 +39,7 @@ test('provider-table: lists providers newest first', () => {
   assert.deepEqual(table.of(b, 3), [])
 })
 
-test('provider-table: one record or all records of a peer can be removed', () => {
+test('provider-table: a peer can be removed as the provider of one blob or of all its blobs', () => {
   const table = new ProviderTable()
   for (const digest of [a, b]) table.add(digest, 'x', 1)
   table.announce('y', { from: null, added: [a, b], gone: [], to: fingerprint(a, b) }, 1)
@@ -64,7 +64,7 @@ test('provider-table: a record expires with its lease', () => {
   assert.deepEqual([table.of(a, ANNOUNCEMENT_TTL_MS + 10), table.size], [[], 0])
 })
 
-test('provider-table: one renewal extends all records of a peer', () => {
+test('provider-table: one renewal extends the expiry of all blob locations that a peer announced', () => {
   const table = new ProviderTable()
   const to = fingerprint(a, b)
   assert.deepEqual(table.announce('x', { from: null, added: [a, b], gone: [], to }, 0), to)
@@ -113,7 +113,7 @@ test('provider-table: evicts the oldest records when full, and limits the record
   assert.equal(greedy.announcedBy('x'), ANNOUNCED_BLOBS_MAX)
 })
 
-test("provider-table: evictions lower a peer's record count", () => {
+test('provider-table: evicted blob locations no longer count towards the peer that announced them', () => {
   const table = new ProviderTable({ digestsMax: 2 })
   table.announce('x', { from: null, added: [a, b, c], gone: [], to: fingerprint(a, b, c) }, 0)
   assert.equal(table.announcedBy('x'), 2)

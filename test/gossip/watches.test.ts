@@ -6,7 +6,7 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 
 const [a, b] = [sha256('a'), sha256('b')]
 
-test('watches: each watching peer is returned once', () => {
+test('blob subscriptions: each subscriber of a blob is notified once', () => {
   const watches = new BlobSubscriptions()
   assert(watches.add(a, 'x', 0) && watches.add(a, 'y', 0) && watches.add(a, 'x', 1))
   assert(watches.add(b, 'x', 1))
@@ -15,7 +15,7 @@ test('watches: each watching peer is returned once', () => {
   assert.deepEqual([...watches.digests()], [b])
 })
 
-test('watches: a watch ends when its peer disconnects or it is not renewed', () => {
+test('blob subscriptions: a subscription ends when its peer disconnects or does not renew it', () => {
   const watches = new BlobSubscriptions()
   for (const peer of ['x', 'y', 'z']) watches.add(a, peer, 0)
   watches.forgetPeer('y')
@@ -24,7 +24,7 @@ test('watches: a watch ends when its peer disconnects or it is not renewed', () 
   assert.equal(watches.size, 0)
 })
 
-test('watches: watches are limited per peer, and expired ones free capacity', () => {
+test('blob subscriptions: each peer may have a limited number, not counting expired ones', () => {
   const watches = new BlobSubscriptions()
   const taken = Array.from({ length: 5_000 }, (_, at) => watches.add(sha256(`${at}`), 'x', at))
   assert.equal(taken.filter(Boolean).length, 4_096)

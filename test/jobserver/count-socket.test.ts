@@ -87,12 +87,12 @@ class Place implements AsyncDisposable {
   }
 }
 
-test('count socket: a token is a number and 24 hexadecimal digits', () => {
+test('job count socket: an auth token consists of a number, a dash and 24 hexadecimal digits', () => {
   assert.match(TOKEN, /^\d+-[0-9a-f]{24}$/)
   assert.notEqual(makeToken(systemRandom()), TOKEN)
 })
 
-test('count socket: a client receives the job count at once and after each change', async () => {
+test('job count socket: a client receives the job count at once and after each change', async () => {
   await using place = await Place.open(4)
   const tool = place.tool().say(`${TOKEN}\r\n`)
   await tool.hears('4\r\n')
@@ -103,7 +103,7 @@ test('count socket: a client receives the job count at once and after each chang
   await tool.hears('4\r\n16\r\n2\r\n')
 })
 
-test('count socket: a hundred clients and a late one all receive the count', async () => {
+test('job count socket: a hundred clients, and one that connects later, all receive the current job count', async () => {
   await using place = await Place.open(4)
   const tools = Array.from({ length: 100 }, () => place.tool().say(`${TOKEN}\r\n`))
   for (const tool of tools) await tool.hears('4\r\n')
@@ -112,7 +112,7 @@ test('count socket: a hundred clients and a late one all receive the count', asy
   await place.tool().say(`${TOKEN}\r\n`).hears('1\r\n')
 })
 
-test('count socket: the token of an earlier build is rejected', async () => {
+test('job count socket: the auth token of an earlier build is rejected', async () => {
   await using place = await Place.open(4)
   const early = place.tool().say(`${TOKEN}\n`)
   await early.hears('4\r\n')
@@ -125,7 +125,7 @@ test('count socket: the token of an earlier build is rejected', async () => {
   await place.tool().say(`${next}\n`).hears('4\r\n')
 })
 
-test('count socket: the reported count is at least 1', async () => {
+test('job count socket: the reported job count is at least 1', async () => {
   await using place = await Place.open(0)
   const tool = place.tool().say(`${TOKEN}\n`)
   await tool.hears('1\r\n')
@@ -145,7 +145,7 @@ for (const [what, pieces] of [
   ['CR and LF apart', [`${TOKEN}\r`, '\n']],
   ['single bytes', `${TOKEN}\r\n`.split('')],
 ] as const)
-  test(`count socket: a token is accepted with ${what}`, async () => {
+  test(`job count socket: an auth token is accepted with ${what}`, async () => {
     await using place = await Place.open(7)
     const tool = place.tool()
     for (const piece of pieces)
@@ -163,13 +163,13 @@ for (const [what, said] of [
   ['no ASCII', 'ÿþýü\r\n'],
   ['a NUL', `${TOKEN}\0\r\n`],
 ] as const)
-  test(`count socket: ${what} is rejected without a response`, async () => {
+  test(`job count socket: ${what} is rejected without a response`, async () => {
     await using place = await Place.open()
     await place.tool().say(said).isRefused()
     assert.equal(place.server.clientCount, 0)
   })
 
-test('count socket: a megabyte of garbage is rejected without affecting other clients', async () => {
+test('job count socket: a megabyte of garbage is rejected without affecting other clients', async () => {
   await using place = await Place.open(4)
   const good = place.tool().say(`${TOKEN}\r\n`)
   await good.hears('4\r\n')
@@ -181,7 +181,7 @@ test('count socket: a megabyte of garbage is rejected without affecting other cl
   await good.hears('4\r\n5\r\n')
 })
 
-test('count socket: only unauthenticated clients time out', async () => {
+test('job count socket: only unauthenticated clients time out', async () => {
   await using place = await Place.open(4)
   const silent = place.tool().say('1-')
   const good = place.tool().say(`${TOKEN}\r\n`)
@@ -193,7 +193,7 @@ test('count socket: only unauthenticated clients time out', async () => {
   await good.hears('4\r\n5\r\n')
 })
 
-test('count socket: a client can reconnect with the same token', async () => {
+test('job count socket: a client can reconnect with the same auth token', async () => {
   await using place = await Place.open(4)
   for (const count of [4, 5]) {
     place.server.set(count)
@@ -204,7 +204,7 @@ test('count socket: a client can reconnect with the same token', async () => {
   }
 })
 
-test('count socket: input after the token is discarded, and EOF is still detected', async () => {
+test('job count socket: input after the auth token is discarded, and EOF is still detected', async () => {
   await using place = await Place.open(4)
   const talker = place.tool().say(`${TOKEN}\r\n`)
   await talker.hears('4\r\n')
@@ -216,7 +216,7 @@ test('count socket: input after the token is discarded, and EOF is still detecte
   await until('it is gone', () => place.server.clientCount === 0)
 })
 
-test('count socket: a reset or stalled client blocks no other, and a stalled one gets the latest count', async () => {
+test('job count socket: a reset or stalled client blocks no other, and a stalled one later gets the latest count', async () => {
   await using place = await Place.open(1)
   const [good, slow, reset] = [place.tool(), place.tool(), place.tool()]
   for (const tool of [good, slow, reset]) await tool.say(`${TOKEN}\r\n`).hears('1\r\n')
@@ -235,7 +235,7 @@ test('count socket: a reset or stalled client blocks no other, and a stalled one
   assert(slow.heard.length < good.heard.length, 'numbers waited for the slow one')
 })
 
-test('count socket: clients beyond the limit are rejected', async () => {
+test('job count socket: connections beyond the client limit are rejected', async () => {
   await using place = await Place.open(3)
   const tools: Tool[] = []
   while (tools.length < CLIENTS_MAX) {
@@ -247,7 +247,7 @@ test('count socket: clients beyond the limit are rejected', async () => {
   await tools[0]?.say(`${TOKEN}\r\n`).hears('3\r\n')
 })
 
-test('count socket: closing the server disconnects clients and removes the socket', async () => {
+test('job count socket: closing the server disconnects clients and removes the socket', async () => {
   const place = await Place.open(4)
   const tool = place.tool().say(`${TOKEN}\r\n`)
   await tool.hears('4\r\n')
@@ -260,7 +260,7 @@ test('count socket: closing the server disconnects clients and removes the socke
   late.socket.destroy()
 })
 
-test('count socket: listens in a directory whose path exceeds the socket address limit', async () => {
+test('job count socket: listens in a directory whose path exceeds the socket address limit', async () => {
   const long = 'l'.repeat(120)
   await using place = await Place.open(4, `mesh-${long}-`)
   // A client reaches it as a build does: by a short path to the same directory.

@@ -133,7 +133,7 @@ test('ledger: in the steady state, busy builds have their grant and no usable to
   )
 })
 
-test('ledger: idle tokens are lent after two samples, and return when the lender uses its last one', () => {
+test('jobserver: tokens idle for two samples are lent to another build, and come back when their owner runs out', () => {
   const world = new World()
   world.open('idle', 7, 7, 0)
   world.open('busy', 1, 7, 20)
@@ -163,7 +163,7 @@ test('ledger: lending backs off from a build that does not use borrowed tokens',
   assert(borrowed <= 3, `it held a token in ${borrowed} of 20 looks`)
 })
 
-test('ledger: a build that keeps its CPUs busy without using tokens lends none', () => {
+test('jobserver: a build that keeps its CPUs busy without taking job tokens lends none to other builds', () => {
   const ledger = new TokenLedger()
   ledger.open('own', 7, 7)
   ledger.open('busy', 1, 7)
@@ -180,7 +180,7 @@ test('ledger: a build that keeps its CPUs busy without using tokens lends none',
   }
 })
 
-test('ledger: closing a build frees its own and its borrowed tokens at once', () => {
+test('jobserver: closing a build frees its own and its borrowed tokens at once', () => {
   const world = new World()
   world.open('lender', 7, 7, 0)
   world.open('dying', 1, 7, 20)

@@ -90,7 +90,7 @@ test("pool: a busy build's tokens are reclaimed as its jobs end, without blockin
   assert.equal(pools.placed('a'), 7)
 })
 
-test('pool: builds that never return owed tokens do not block reclaiming from others', async () => {
+test('jobserver: builds that never give back their excess tokens do not block reclaiming tokens from other builds', async () => {
   await using pools = await Pools.open()
   const stuck = await Promise.all(['a', 'b', 'c', 'd', 'e'].map((id) => pools.fifo(id)))
   const busy = await pools.fifo('busy')

@@ -163,7 +163,7 @@ test('machine: after a failed probe, the node keeps offering its previous resour
   assert.equal(node.machine.offered.memoryBytes.value, 5)
 })
 
-test('machine: a new configuration applies at once, and a mismatch is logged once', async () => {
+test('machine: a new configuration applies at once, and one that exceeds the hardware is logged only once', async () => {
   await using node = await open({ declared: { cpus: 99, features: [] } })
   const notice = 'the configuration of this worker does not fit its machine'
   assert.equal(said(node.logs, notice).length, 1)

@@ -45,7 +45,7 @@ function build() {
 
 type Build = ReturnType<typeof build>
 
-test('lists, the graph, the timeline and compaction see archived jobs, and leave them archived', () => {
+test('lists, the graph, the timeline and compaction read finished jobs from the archive without moving them out of it', () => {
   const { world, state, jobs, list, archive, loadedCount } = build()
   const request = world.request('ann')
   const seen = () => [
@@ -67,7 +67,7 @@ test('lists, the graph, the timeline and compaction see archived jobs, and leave
   assert.deepEqual(list(`after=${all[7]?.id}&limit=20`), all.slice(8, 28))
 })
 
-test('an archived job is found by its id, a prefix, its name and its attempt', () => {
+test('a job moved to the archive of finished jobs is still found by id, id prefix, name or attempt id', () => {
   const { world, find, archive } = build()
   const { scheduler, moment } = world
   const shown = (id: string) =>
@@ -92,7 +92,7 @@ const EVENTS: Record<string, (scene: Build) => void> = {
     world.apply({ type: 'revoked', node: slot.node, by: 'op', sinceWall: 0, rebuild: true }),
 }
 for (const [title, happen] of Object.entries(EVENTS))
-  test(`${title} affects archived jobs exactly as it affects other jobs`, () => {
+  test(`${title} has the same effect whether or not finished jobs were moved to the scheduler's archive`, () => {
     const [plain, archived] = [build(), build()]
     archived.archive()
     happen(plain)
@@ -101,7 +101,7 @@ for (const [title, happen] of Object.entries(EVENTS))
     assert.deepEqual(archived.list(), plain.list())
   })
 
-test('an evicted build leaves no jobs in the archive', () => {
+test('evicting a build from the scheduler also removes its jobs from the archive of finished jobs', () => {
   const { world, state, archive } = build()
   const request = world.request('ann')
   archive()

@@ -52,7 +52,7 @@ test('credentials: cached results are used only with run.cache', () => {
   assert.equal(world.step('cached', 'upload').cached, true)
 })
 
-test('credentials: only steps of one request share a run that is not cached', () => {
+test('credentials: an uncached job that uses credentials is deduplicated within a request, but not across requests', () => {
   const world = new World()
   world.submit('r1', [upload(), upload(undefined, 'twin')])
   world.submit('r2', [upload()])
@@ -99,7 +99,7 @@ test('credentials: run.cache = false disables caching for a job without credenti
   assert.equal(world.cache.size, 0)
 })
 
-test('credentials: a private job survives a coordinator restart, and its lost output is rebuilt', () => {
+test('credentials: a job with credentials stays unshared after a coordinator restart, and its lost output is rebuilt', () => {
   const world = new World()
   const node = world.node('n1')
   const graph = [upload(), derivation('after', { after: ['upload'] })]

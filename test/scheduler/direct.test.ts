@@ -97,7 +97,7 @@ test('a session gets no more slots than its client has jobs, sized as the client
   assert.equal(updateOf(world)?.pools?.[0]?.shape, slotKindOf(a))
 })
 
-test('a report counts only from the worker of the slot, with the right key, action and result', () => {
+test("a direct job's result is accepted only from the slot's worker, and only if its job key and action match", () => {
   const { world, node, slot } = begin()
   const good = slotJob(slot, a, 'built')
   world.apply({ type: 'slot-report', peerId: peerOf('other'), jobs: [good] })
@@ -110,7 +110,7 @@ test('a report counts only from the worker of the slot, with the right key, acti
   )
 })
 
-test('a submitted derivation cannot impersonate a slot', () => {
+test('a submitted derivation cannot set the reserved environment variable that marks a lease as a slot', () => {
   const { graph } = requestWire('r', [{ ...a, env: { [SLOT_TERMS_ENV_VAR]: '{}' } }])
   assert.throws(() => checkGraph(graph), /reserved/)
 })
@@ -122,7 +122,7 @@ test('a build failure in a slot fails the step, and an infrastructure failure is
   assert.deepEqual([world.step('ann', 'a').failure?.code, buildsOn(node)], ['MESH0401', ['b']])
 })
 
-test('a job that a worker reports before its submission arrives counts as built, and replaces no cached result', () => {
+test('a direct job whose result reaches the root before its submission counts as built, and replaces no cached result', () => {
   for (const isCached of [false, true]) {
     const { world, node, slot } = begin()
     if (isCached) {
@@ -148,7 +148,7 @@ test('a job that the client returns to the root waits for the slots that may be 
   assert.deepEqual(node.names, ['a'])
 })
 
-test('a job that the client returns to the root does not wait for a slot whose last job is a different one', () => {
+test('a direct job handed back to the root is rescheduled once its slot reports that it will end without running it', () => {
   const { world, node, slot } = begin([a], 4)
   addPart(world, 'ann', [b], { sessionJobs: 1 })
   giveBack(world, 'ann', 'a')
@@ -174,7 +174,7 @@ test('slots and their jobs survive a restart', () => {
   assert.deepEqual([viewOf(world).counts.built, world.grantCount], [2, 3])
 })
 
-test('the root runs the jobs of a session that leaves its slots unused', () => {
+test("the root schedules a client's jobs under ordinary leases if the client leaves its slots unused", () => {
   const { world, node } = begin()
   world.pass(5_000)
   node.finish(RETURNED)
@@ -214,7 +214,7 @@ test('an equal job of another user shares the result, also after the first user 
   assert.deepEqual([viewOf(world, 'bob').counts.built, buildsOn(node)], [1, []])
 })
 
-test('no new slot starts while an action that the root withdrew may be in transit to a worker', () => {
+test('a client gets no new slot while a direct job that the root cancelled may still be on its way to a worker', () => {
   const { world, node } = begin([a, b], 1)
   addPart(world, 'bob', [b])
   const target = { request: requestId('ann'), derivation: 'b' }
@@ -257,7 +257,7 @@ test('a valid result that is reported just after a cancel is cached, once', () =
   assert.deepEqual([viewOf(world).counts.cancelled, viewOf(world, 'bob').counts.cached], [2, 1])
 })
 
-test("a drain revokes a node's slots, and the waiting jobs report the reason and keep their time limit", () => {
+test('draining a node revokes its slots; jobs left waiting show the drain as the reason and still time out', () => {
   const { world, node } = begin()
   addPart(world, 'bob', [b], { waitLimitMs: 5_000 })
   world.apply({
@@ -312,7 +312,7 @@ test("a higher-priority build takes slots from the same user's other build, and 
   assert.deepEqual([obey(node, 5_000), countOf(node, 'high')], [4, 4])
 })
 
-test('busy slots starve no job of a graph, not even one that needs the whole node', () => {
+test('direct jobs in slots do not starve an ordinary job, even one that needs the whole node', () => {
   for (const [user, cpus, ms] of [
     ['bob', 1, 1_000],
     ['ann', 1, 1_000],

@@ -57,7 +57,7 @@ test("distrust: a job whose matching results included a revoked node's is verifi
   }
 })
 
-test('distrust: verification moves to another system if only the revoked node had the chosen system', () => {
+test('distrust: a job built twice for comparison switches architecture if only a revoked node had the first one', () => {
   const world = new World()
   const arm = environment({ system: 'aarch64-linux' })
   const bad = world.node('bad', { environments: [arm] })

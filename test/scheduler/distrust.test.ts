@@ -152,7 +152,7 @@ test('distrust: results from before the revocation time stay valid in requests a
   assert.equal(makers(world, 'r'), 'bad good good good')
 })
 
-test('distrust: a second revocation invalidates more results only if its time is earlier', () => {
+test('distrust: revoking a node again invalidates more results only if the revocation is backdated further', () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   world.submit('r', longChain)
@@ -383,7 +383,7 @@ test('distrust: a request that uses a revoked output as a source gets a notice a
   assert.equal(world.request('taker').state, 'done')
 })
 
-test('distrust: a source that predates an identical output of a revoked node is unaffected', () => {
+test("distrust: revoking a node spares a request whose source file equals, but predates, one of that node's outputs", () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
   const { wallMs: submittedAtWall } = world.moment

@@ -145,7 +145,7 @@ test('quarantine: a relay quarantines a child that fails relayed jobs', () => {
   assert.equal(tree.top.scheduler.nodes.get(MIDDLE)?.state, 'ready', 'not its whole subtree')
 })
 
-test('poison: a node crash below a relay is recorded for each job, but counts once against the node', () => {
+test('poison jobs: a node crash below a relay counts against each of its jobs, but only once against the node', () => {
   const tree = new Tree()
   const leaf = tree.middle.node('leaf')
   tree.top.submit(

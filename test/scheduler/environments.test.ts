@@ -98,7 +98,7 @@ test('environments: a non-hermetic job without an image cannot run in an image-o
   assert.match(JSON.stringify(why), /name an image with programs of that system in needs.image/)
 })
 
-test('environments: a job with an image binds no userland and triggers no search for host tools', () => {
+test('environments: a job with an image neither ties its request to a userland nor triggers a search for host tools', () => {
   const world = new World()
   const node = world.node('n1', { environments: [images, host] })
   const request = world.submit('r', [derivation('boxed', { image: ['a'], tools: ['gfortran'] })])
@@ -266,7 +266,7 @@ test("environments: emulated durations are learned separately and do not affect 
   assert.equal(world.scheduler.state.estimates.of(d, true).durationMs, 90_000)
 })
 
-test('environments: requirements without images keep their old key, and those with images survive serialization', () => {
+test('environments: job requirements without images keep their earlier encoding, and those with images round-trip', () => {
   const world = new World()
   const request = world.submit('r', [
     derivation('plain', { features: ['kvm'] }),

@@ -154,7 +154,7 @@ test('groups: similar nodes share a column, titled by their common name pattern'
   assert.equal(brief(2, 'memory'), '<=16 GiB')
 })
 
-test('groups: 10,000 distinct nodes yield a bounded number of groups that count every node', () => {
+test('mesh why: 10,000 distinct nodes are summarized in a bounded number of groups that count every node', () => {
   const nodes = Array.from({ length: 10_000 }, (_, at): NodeMatchVerdicts => {
     const node = row(`n${at}`, 'x86_64-linux', 64)
     return {
@@ -178,7 +178,7 @@ test('groups: 10,000 distinct nodes yield a bounded number of groups that count 
   )
 })
 
-test('groups: similar groups from several responses are merged', () => {
+test("mesh why: node groups from several subtrees are merged if they match the job's requirements alike", () => {
   const left = groupNodesByMismatch([
     row('ci-1', 'x86_64-linux', 64),
     row('ci-2', 'x86_64-linux', 64),

@@ -18,7 +18,7 @@ test('fence: a parent process that predates the current one is rejected', () => 
   assert(fence.admits(fence.meet({ peerId, boot: 'new', upMs: 2_100 }, 3_000), 6))
 })
 
-test('fence: a process that started later is accepted with any epoch, and fences older ones', () => {
+test('fence: a newer parent process is accepted even with a lower epoch, and older processes are then rejected', () => {
   for (const upMs of [500, undefined]) {
     const fence = new StaleParentFence()
     assert(fence.admits(fence.meet({ peerId, boot: 'first' }, 0), 2))

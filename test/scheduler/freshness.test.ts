@@ -39,7 +39,7 @@ const has = (digest: typeof OLD, sinceWallMs = 0): Worker => ({
 })
 const SCANNING: Worker = { hostFiles: { digests: [], isScanning: true } }
 
-test('freshness: a result with a host-files digest is fresh only if a worker has the same files', () => {
+test('freshness: a cached result built with host tools is a hit only if some worker has the same tools', () => {
   assert.equal(verdict(OLD, { w1: has(OLD) }), 'fresh')
   assert.equal(verdict(OLD, { w1: has(NEW, 2000) }), 'stale')
   assert.equal(verdict(OLD, { w1: has(NEW, 2000), clone: has(OLD) }), 'fresh')
@@ -48,14 +48,14 @@ test('freshness: a result with a host-files digest is fresh only if a worker has
   assert.equal(verdict(OLD, { w1: SCANNING }), 'scanning')
 })
 
-test('freshness: the last known digests are used if no worker is connected', () => {
+test("freshness: if no worker is connected, cached results are checked against the workers' last known host tools", () => {
   assert.equal(verdict(OLD, {}), 'fresh')
   assert.equal(verdict(OLD, { w1: { ...has(OLD), connected: false } }), 'fresh')
   assert.equal(verdict(OLD, { w1: { ...has(NEW), connected: false } }), 'stale')
   assert.equal(verdict(OLD, { w1: { connected: false } }, true), 'returning')
 })
 
-test("freshness: a result without a host-files digest is fresh until its worker's files change", () => {
+test("freshness: a cached result that does not record its host tools is a hit until its worker's tools change", () => {
   assert.equal(verdict(undefined, { w1: has(OLD, 999) }), 'fresh')
   assert.equal(verdict(undefined, { w1: has(NEW, 1200) }), 'stale')
   assert.equal(verdict(undefined, { w1: has(NEW, 1200), released: {} }), 'stale')
@@ -63,7 +63,7 @@ test("freshness: a result without a host-files digest is fresh until its worker'
   assert.equal(verdict(undefined, { w2: has(OLD) }), 'stale')
 })
 
-test("freshness: a cache lookup waits for a worker's file scan, up to a timeout", () => {
+test('freshness: a cache lookup waits, up to a timeout, for a worker to finish scanning its host tools', () => {
   for (const isAnswered of [true, false]) {
     const world = new World()
     const node = world.node('n1')

@@ -46,7 +46,7 @@ test('hand-back: a failure includes the CID of the kept build directory', () => 
   assert.equal(world.step('r', 'a').failure?.kept, cidOf(digest, 'object'))
 })
 
-test('hand-back: keepFailed does not change the job key', () => {
+test("the keepFailed option does not change a job's cache key", () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   world.submit('s', [derivation('a', { run: { keepFailed: true } })])

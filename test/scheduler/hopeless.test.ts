@@ -5,7 +5,7 @@ import { UNSATISFIABLE_TIMEOUT_MS } from '../../src/scheduler/plan/waiting.ts'
 import { derivation, environment } from './samples.ts'
 import { World } from './world.ts'
 
-test('hopeless: an unsatisfiable job times out, unless a matching node is offline or the wait limit is longer', () => {
+test('a job that no node can run times out, unless an offline node matches or the request has a longer wait limit', () => {
   const world = new World()
   const node = world.node('n1', { environments: [environment({ tools: { cobc: null } })] })
   const away = world.node('old', { environments: [environment({ tools: { ghc: '1' } })] })
@@ -25,7 +25,7 @@ test('hopeless: an unsatisfiable job times out, unless a matching node is offlin
   assert.equal(world.request('away').state, 'active')
 })
 
-test('hopeless: a job waits for a full node only while the node can still free disk space', () => {
+test('unsatisfiable jobs: a job waits for a node with a full store only while that node can still free space', () => {
   const world = new World()
   const node = world.node('n1')
   node.state = 'full'
@@ -48,7 +48,7 @@ test('hopeless: a job waits for a full node only while the node can still free d
   )
 })
 
-test('hopeless: a job keeps waiting while the mesh has no workers', () => {
+test('a job keeps waiting, instead of failing as unsatisfiable, while the mesh has no workers', () => {
   const world = new World()
   world.submit('r', [derivation('a')])
   world.pass(3 * UNSATISFIABLE_TIMEOUT_MS)
@@ -58,7 +58,7 @@ test('hopeless: a job keeps waiting while the mesh has no workers', () => {
   assert.equal(world.request('r').state, 'done')
 })
 
-test('hopeless: the failure names a worker that runs no builds, and its reason', () => {
+test('unsatisfiable jobs: the error names a worker that cannot run any builds, and says why', () => {
   const world = new World()
   const node = world.node('n1', { environments: [] })
   node.note = 'no builds are run here: programs do not run in /data'

@@ -93,7 +93,7 @@ test('lease-prefetch: a worker starts its next job without a message from its pa
   assert.deepEqual(leaf.names, ['c'])
 })
 
-test('lease-prefetch: a lease queued behind an unexpectedly long job is returned', () => {
+test('lease-prefetch: a worker gives back a job that is queued behind an unexpectedly long job', () => {
   const { world, root, leaf } = quickLeaf()
   root.submit('r', [derivation('a'), derivation('b')], { wanted: ['a', 'b'] })
   assert.equal(leaf.relayed.length, 2)

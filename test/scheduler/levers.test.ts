@@ -67,7 +67,7 @@ test("boost: a boosted job overtakes its siblings, and a later request boost ove
   assert.equal(priorityOf(world.step('s', 'd')), 60, 'what is said of all holds for all')
 })
 
-test('boost: a boost is idempotent and survives a restart', () => {
+test('boost: raising the priority of a job or request is idempotent and survives a restart', () => {
   const world = new World()
   world.submit('r', [derivation('a'), derivation('b')])
   boost(world, of('r'), 70)
@@ -317,7 +317,7 @@ test('retry: retrying a successful request or job has no effect', () => {
   assert.equal(world.facts.length, count)
 })
 
-test('retry: rebinding restarts a request on another userland when its own is gone', () => {
+test('retry: on demand, a request restarts on another userland after the nodes with its original one are gone', () => {
   const world = new World()
   const old = world.node('n1', { environments: [environment({ base: 'a' })] })
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])

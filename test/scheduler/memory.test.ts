@@ -85,7 +85,7 @@ test('memory: a retry moves to a larger node, up to the memory of the largest no
   )
 })
 
-test('memory: the reservation is doubled at most four times', () => {
+test('memory: a job that keeps running out of memory has its memory doubled at most four times', () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 1024 * GIB })
   world.submit('r', [derivation('a', { memoryBytes: GIB })])
@@ -99,7 +99,7 @@ test('memory: the reservation is doubled at most four times', () => {
   assert.match(failure?.message ?? '', /8 GiB, 16 GiB; it is not doubled more than 4 times$/)
 })
 
-test('memory: a job without a reservation is retried with twice its measured use', () => {
+test('memory: an out-of-memory job that declared no memory need is retried with twice its measured use', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
@@ -111,7 +111,7 @@ test('memory: a job without a reservation is retried with twice its measured use
   assert.equal(reserved(world), 10 * GIB)
 })
 
-test('memory: the raised reservation survives a coordinator restart', () => {
+test('memory: the extra memory that a job gets after running out survives a coordinator restart', () => {
   const world = new World()
   const node = world.node('n1', { memoryBytes: 16 * GIB })
   world.submit('r', [derivation('a', { memoryBytes: GIB })])

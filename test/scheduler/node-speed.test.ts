@@ -39,7 +39,7 @@ test('node speed: the speed drops if jobs take twice as long as expected', () =>
   assert(before < 0.7, String(before))
 })
 
-test('node speed: jobs with widely varying durations do not change the speed', () => {
+test("node speed: widely varying job durations do not change a node's estimated speed", () => {
   const world = new World()
   const node = world.node('n', { cpus: 1, speed: 1 })
   // Durations are log-uniform, from a second to minutes.

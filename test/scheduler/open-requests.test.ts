@@ -89,7 +89,7 @@ test('open request: repeated parts and derivations are ignored, and a conflictin
   assert.throws(() => checkNoRedefinitions(request, other), { code: 'MESH0604' })
 })
 
-test('open request: a part starts a new request if its target is closed, was never open or belongs to another user', () => {
+test("open request: jobs added to a closed, non-open or other user's request start a new request", () => {
   const world = new World()
   const takerOf = (name: string, options: RequestOptions = {}): unknown[] => {
     const { wire, inParts } = part(world, name, options)

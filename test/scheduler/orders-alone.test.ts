@@ -95,7 +95,7 @@ test('offline commands: a root drain that is lifted locally stays lifted after r
   assert.deepEqual(tree.states, DRAINED, 'a later one holds')
 })
 
-test('offline commands: a local drain is transferred to the root, which can lift it', async () => {
+test('offline commands: a drain set while the root is unreachable is later passed to the root, which can undo it', async () => {
   const tree = new Cut()
   tree.alone(() => pull(tree.leaf, drained('leaf')))
   await tree.handUp(503)

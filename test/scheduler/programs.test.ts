@@ -101,7 +101,7 @@ test('programs: the failure of a build that lacks an undeclared program names th
   )
 })
 
-test('programs: an unresponsive node delays the failure report only briefly', () => {
+test('programs: a "command not found" failure waits only briefly for other nodes to say if they have the program', () => {
   const world = new World()
   const node = world.node('n1', { environments: withTools({ jq: null }) })
   world.submit('r', [derivation('a')])

@@ -150,7 +150,7 @@ function die(node: WorldNode): void {
   node.restart()
 }
 
-test('poison: a job fails after three node crashes, and the error names the nodes', () => {
+test('poison jobs: a job fails after three nodes crash while running it, and the error names them', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)])
   for (const name of ['n1', 'n2', 'n3']) {
@@ -185,7 +185,7 @@ test('poison: a job fails after three node crashes, and the error names the node
   assert.equal(world.request('s').state, 'done')
 })
 
-test('poison: the crash count survives a coordinator restart', () => {
+test('poison jobs: the count of nodes that a job crashed survives a coordinator restart', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)])
   for (const name of ['n1', 'n2']) {
@@ -203,7 +203,7 @@ test('poison: the crash count survives a coordinator restart', () => {
   assert.equal(world.step('r', 'a').failure?.code, 'MESH0507')
 })
 
-test('poison: a clean shutdown, a lost grant and a coordinator restart do not count as crashes', () => {
+test('poison jobs: a clean shutdown, an undelivered lease and a coordinator restart do not count as node crashes', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)])
   // The node drains by itself, and is restarted.
@@ -236,7 +236,7 @@ test('poison: a clean shutdown, a lost grant and a coordinator restart do not co
   )
 })
 
-test('poison: a recorded crash is withdrawn if the node reconnects with the job still running', () => {
+test('poison jobs: a presumed node crash stops counting against a job if the node reconnects still running it', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a', patient)])
@@ -250,7 +250,7 @@ test('poison: a recorded crash is withdrawn if the node reconnects with the job 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('poison: recorded crashes expire after a day', () => {
+test('poison jobs: node crashes stop counting against a job after a day', () => {
   const world = new World()
   world.submit('r', [derivation('a', patient)], { waitLimitMs: 7 * 24 * 3600_000 })
   for (const name of ['n1', 'n2']) {

@@ -81,7 +81,7 @@ test('scheduler: an input is always reachable from its own node and from the coo
   assert.deepEqual(other.world.nodes.at(-1)?.names, ['b'], 'every node is connected to the owner')
 })
 
-test('scheduler: a store provides a route only if both nodes can dial it', () => {
+test('scheduler: a store node can relay an input between two nodes only if both can connect to it', () => {
   for (const isOpen of [false, true]) {
     const { world, n2 } = apart(HIDDEN)
     world.pass(10_000)
@@ -124,7 +124,7 @@ test('scheduler: an unreachable pair of nodes is retried with backoff', () => {
   assert.equal(world.request('r').state, 'active')
 })
 
-test('scheduler: an unreachable pair is retried immediately when either node reconnects or a store joins', () => {
+test('scheduler: a job whose worker could not reach the node with its input is retried when either reconnects or a store joins', () => {
   for (const who of ['n1', 'n2', 's1']) {
     const { world, n1, n2 } = apartFromSource()
     for (let at = 0; at < 4; at += 1) {
@@ -163,7 +163,7 @@ test('scheduler: an attempt keeps its lease while the holders of its missing inp
   assert.match(attempt.error ?? '', /^MESH0501/)
 })
 
-test('scheduler: an attempt is lost if its node disconnects while holders are queried', () => {
+test('scheduler: an attempt is lost if its node disconnects while the scheduler is locating its missing input', () => {
   const { world, n1, n2 } = apart({ isOpen: true })
   holds(world, 'a', n1)
   world.isChecking = false

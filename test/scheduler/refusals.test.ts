@@ -118,7 +118,7 @@ test('refusals: a job that is refused for ever fails at its wait limit', () => {
   assert.equal(world.step('r', 'a').failure?.code, 'MESH0302')
 })
 
-test('refusals: the duration of a refusal is clamped', () => {
+test('refusals: the time for which a node may refuse a job is clamped to a minimum and a maximum', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('r', [derivation('a')])

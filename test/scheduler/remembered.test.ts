@@ -17,7 +17,7 @@ function stepOf(one: Derivation, bound?: Environment): Step {
   return step
 }
 
-test('memoization: a slightly different step does not reuse the previous requirement', () => {
+test('memoization: cached node requirements are not reused for a step that differs in any relevant field', () => {
   const usual = derivation('a')
   const others = [
     stepOf({ ...usual, builder: '/usr/bin/gcc' }),
@@ -48,7 +48,7 @@ test('memoization: a slightly different step does not reuse the previous require
   }
 })
 
-test('memoization: each memory size has its own requirement', () => {
+test("memoization: a job's cached node requirements are not reused for a different memory size", () => {
   const asked = requirementOf([stepOf(derivation('a'))])
   for (const count of [1, 2, 1, ...Array.from({ length: 100 }, (_, at) => at), 2]) {
     const step = stepOf(derivation('a', { memoryBytes: count * GIB }))

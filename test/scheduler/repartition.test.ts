@@ -95,7 +95,7 @@ test('repartition: a big job shrinks until another user has an equal share', () 
   assert(Math.abs(hers - (8 - hers)) <= 2, `she has ${hers} of 8`)
 })
 
-test('repartition: an unmeasured, short or overdue job gets no precedence for CPUs', () => {
+test('repartition: a job gets no priority for freed CPUs if its estimated duration is unknown, short or exceeded', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 8 })
   world.submit('r', [wide, ...small(40)])
@@ -150,7 +150,7 @@ test('repartition: a big job shrinks for a job with a longer critical path', () 
   assert.deepEqual([has(world, 'r', 'wide'), has(world, 's', 'first')], [7, 1])
 })
 
-test('repartition: two big jobs split the CPUs that one machine allows big jobs, favoring the longer critical path', () => {
+test('repartition: of two long parallel jobs on a node, the more critical gets more CPUs, and small jobs keep some', () => {
   const world = new World()
   const other = derivation('other', { cpus: 1, cpusMax: 8 })
   teach(world, [wide], 40 * MINUTE_MS)

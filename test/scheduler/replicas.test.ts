@@ -397,7 +397,7 @@ test('scheduler: an output that its builder has lost is rebuilt immediately, els
   assert.deepEqual([request.state, stored(world)], ['done', ['w2', 's1']])
 })
 
-test("scheduler: a cache hit's outputs are copied from their builder, and copies that a request waits for are marked", () => {
+test('scheduler: cached outputs are replicated from the node that built them, flagging the copies that block a request', () => {
   const world = new World()
   const worker = world.node('w1')
   build(world, worker)

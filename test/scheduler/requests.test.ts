@@ -30,7 +30,7 @@ test('scheduler: a graph is built in dependency order', () => {
   assert.deepEqual(Object.keys(view.outputs).toSorted(), ['a', 'b', 'c'])
 })
 
-test('scheduler: an unchanged intermediate output stops a rebuild', () => {
+test('scheduler: if a changed job produces the same output as before, its dependents are cache hits', () => {
   const world = new World()
   const node = world.node('n1')
   world.submit('first', [derivation('a', { args: ['1'] }), derivation('b', { after: ['a'] })])
@@ -663,7 +663,7 @@ test('scheduler: a fetch result with the wrong digest is rejected', () => {
   assert.equal(world.step('r', 'src').phase, 'open')
 })
 
-test('scheduler: a reconnected node gets no fetch before its first report', () => {
+test('scheduler: a reconnected node gets no download job until it has reported its state', () => {
   const world = new World()
   const node = world.node('n1')
   node.down()

@@ -142,7 +142,7 @@ test('reservations: a reservation moves when its node goes offline, and is relea
   assert(world.grantCount > before)
 })
 
-test('reservations: a job gets no reservation against higher-priority jobs', () => {
+test('reservations: no node is reserved for a large job while higher-priority jobs are waiting', () => {
   const world = new World()
   world.node('n1', { cpus: 2 })
   world.submit(
@@ -160,7 +160,7 @@ test('reservations: a job gets no reservation against higher-priority jobs', () 
   }
 })
 
-test('reservations: a user gets no reservation against users with lower usage', () => {
+test("reservations: no node is reserved for a user's large job while users with lower CPU usage are waiting", () => {
   const world = new World()
   const node = world.node('n1', { cpus: 2 })
   world.node('elsewhere', { cpus: 4, memoryBytes: 64 * GIB })

@@ -90,7 +90,7 @@ test('shares: the user with lower usage goes first', () => {
   assert(told.shares.score('n/new') < told.shares.score('n/alice'))
 })
 
-test("shares: a job's CPUs count towards the score while the job runs", () => {
+test("shares: a running job's CPUs count towards its user's fair-share usage", () => {
   const told = new Told()
   const attempt = told.run('a', ['n/alice'], 3)
   assert.equal(told.shares.score('n/alice'), 3)
@@ -213,7 +213,7 @@ test('shares: at the user limit, users with the lowest usage are evicted', () =>
   assert.equal(usage.of('u0', 0), 0)
 })
 
-test('shares: running CPUs are restored after a restart', () => {
+test("shares: the number of CPUs that each user's running jobs hold is restored after a restart", () => {
   const told = new Told()
   told.run('a', ['n/alice'], 5)
   const fresh = new Told()

@@ -93,7 +93,7 @@ test('slots: CPU overrides are idempotent and limited in number', () => {
   assert.equal(world.scheduler.state.nodeFacts.slots.size, NODE_CPU_OVERRIDES_MAX)
 })
 
-test('slots: an override below the current load shrinks jobs, and neither stops nor starts any', () => {
+test("slots: lowering a node's CPU count below its load takes CPUs from jobs, but neither stops nor starts any", () => {
   const world = new World()
   const node = world.node('root', { cpus: 8 })
   world.submit('r', [wide('wide', 2, 6), derivation('narrow', { cpus: 2 })])
@@ -170,7 +170,7 @@ test('slots: an override for a waiting job applies soon after the job starts', (
   assert.equal(has(world, 's', 'waits'), 6, 'it is not forgotten with the owner')
 })
 
-test('slots: freed CPUs go to a job with an override before queued jobs', () => {
+test('slots: freed CPUs go to a job whose CPU count an operator raised, before any queued job', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 4 })
   const names = ['a', 'b', 'c', 'd', 'e', 'f']

@@ -22,7 +22,7 @@ function drain(node: WorldNode): void {
 const countOf = (world: World, type: string): number =>
   world.facts.filter((fact) => fact.type === type).length
 
-test('unbinding: a job returned by a drained node below a relay moves to another userland', () => {
+test('a job handed back by a drained node below a relay can run on a node with a different userland', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })
@@ -38,7 +38,7 @@ test('unbinding: a job returned by a drained node below a relay moves to another
   assert.deepEqual([old.names, next.names], [[], ['a']])
 })
 
-test("unbinding: a request does not restart while its userland's node is briefly offline below a relay", () => {
+test('a request does not switch userland while the only node with its userland is briefly offline below a relay', () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const middle = world.node('middle', { parent: root })
@@ -56,7 +56,7 @@ test("unbinding: a request does not restart while its userland's node is briefly
   assert.deepEqual(next.names, ['a'])
 })
 
-test('unbinding: a job moves to another userland if its node cannot reach an input', () => {
+test('a job moves to a node with another userland if its first node cannot download an input', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian], isOpen: false })
   world.submit('r', [derivation('a', { sources: ['x'] })])
@@ -72,7 +72,7 @@ test('unbinding: a job moves to another userland if its node cannot reach an inp
   assert.deepEqual([one.names, two.names], [[], ['a']])
 })
 
-test("unbinding: a valid vote keeps a request bound to its userland, but a revoked node's vote does not", () => {
+test('a request cannot switch userland while it has a vote, unless the node that voted is revoked', () => {
   const world = new World()
   const [bad, good, late] = [
     world.node('bad', { environments: [debian] }),
@@ -96,7 +96,7 @@ test("unbinding: a valid vote keeps a request bound to its userland, but a revok
   assert.deepEqual(names(), ['a', 'a', 'a'])
 })
 
-test('unbinding: a job queued with an input from the old userland waits for the rebuilt input', () => {
+test('after a request switches userland, a queued job waits until its input is rebuilt on the new one', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian], cpus: 1 })
   const request = world.submit('r', [
@@ -119,7 +119,7 @@ test('unbinding: a job queued with an input from the old userland waits for the 
   assert.notEqual(outputs, undefined)
 })
 
-test('unbinding: a revocation requeues all waiting jobs, not only the invalidated jobs', () => {
+test("revoking the only node with a request's userland lets all the request's waiting jobs move to another userland", () => {
   const world = new World()
   const bad = world.node('bad', { environments: [debian] })
   const request = world.submit('r', [derivation('a'), derivation('c', { cpus: 8 })])
@@ -135,7 +135,7 @@ test('unbinding: a revocation requeues all waiting jobs, not only the invalidate
   assert.deepEqual(good.names, ['c'])
 })
 
-test('unbinding: a request stays bound to its userland when its node refuses one job after another', () => {
+test('a request does not switch userland when its node refuses one job after another', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
   world.submit('r', [derivation('a'), derivation('b'), derivation('c')])
@@ -146,7 +146,7 @@ test('unbinding: a request stays bound to its userland when its node refuses one
   assert.deepEqual([countOf(world, 'granted'), countOf(world, 'bound')], [3, 1])
 })
 
-test('unbinding: results for another system do not keep a request bound to a userland', () => {
+test('a request can switch userland for one architecture even if it has results for another', () => {
   const world = new World()
   const [x86, arm] = [debian, environment({ base: 'debian', system: 'aarch64-linux' })]
   const other = world.node('x', { environments: [x86] })
@@ -165,7 +165,7 @@ test('unbinding: results for another system do not keep a request bound to a use
   ])
 })
 
-test('unbinding: a request about to be unbound from its userland gets no rebind hint and does not fail with no-wait', () => {
+test('a --no-wait request that is about to switch userland does not fail, and mesh why suggests no manual fix', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r', [derivation('a')], { noWait: true })
@@ -185,7 +185,7 @@ test('unbinding: a request about to be unbound from its userland gets no rebind 
   assert.deepEqual(two.names, ['a'])
 })
 
-test("unbinding: a request's new userland survives a coordinator restart, also with an old journal", () => {
+test("a request's switch to another userland survives a coordinator restart, even with an older version's journal", () => {
   for (const isOld of [false, true]) {
     const world = new World()
     const one = world.node('n1', { environments: [debian] })
@@ -209,7 +209,7 @@ test("unbinding: a request's new userland survives a coordinator restart, also w
   }
 })
 
-test('unbinding: a no-wait request restarts on another userland after recovery', () => {
+test('a --no-wait request switches userland instead of failing when a restarted coordinator finishes recovery', () => {
   const world = new World()
   const one = world.node('n1', { environments: [{ ...fedora, tools: { flex: null } }] })
   world.restart()

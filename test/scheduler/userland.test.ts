@@ -42,7 +42,7 @@ test("scheduler: the wait reason says when a request's userland is gone", () => 
   assert.match(reason?.text ?? '', /userland/)
 })
 
-test('scheduler: a request without results is unbound from a lost userland', () => {
+test('scheduler: a request without results switches to another userland when the nodes with its own go offline', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1, environments: [debian] })
   world.submit('r', [derivation('a'), derivation('b')])
@@ -54,7 +54,7 @@ test('scheduler: a request without results is unbound from a lost userland', () 
   assert.equal(world.request('r').state, 'done')
 })
 
-test('scheduler: a request whose outputs are all lost is unbound from its userland', () => {
+test('scheduler: a request whose outputs are all lost may switch to another userland', () => {
   const world = new World()
   const node = world.node('n1', { environments: [debian] })
   world.submit('r', [derivation('a'), derivation('b', { after: ['a'] })])
@@ -88,7 +88,7 @@ test('scheduler: two requests bound to different userlands do not share a run', 
   assert.deepEqual(bases, [debian.base, fedora.base])
 })
 
-test('scheduler: a bound request does not use a cached result from another userland', () => {
+test('scheduler: a request that builds on one userland does not use a cached result from another', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r1', [derivation('a')])
@@ -108,7 +108,7 @@ test('scheduler: a bound request does not use a cached result from another userl
   assert.equal(world.step('r2', 'a').cached, false)
 })
 
-test("scheduler: a cache hit binds the request to the result's userland", () => {
+test("scheduler: after a cache hit, the request's other jobs run on the userland that built the cached result", () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r1', [derivation('a')])
@@ -134,7 +134,7 @@ test("scheduler: a request that joins a running job is bound to that job's userl
 })
 
 for (const kind of ['run', 'result'] as const)
-  test(`scheduler: a lost attempt's reappearing ${kind} is not used by a request bound to another userland`, () => {
+  test(`scheduler: when a lost node returns, its ${kind} is not used by a request that builds on another userland`, () => {
     const world = new World()
     const one = world.node('n1', { environments: [debian] })
     world.submit('r1', [derivation('a')])
@@ -234,7 +234,7 @@ test('scheduler: a shared run uses a userland that suits all its waiters', () =>
   assert.deepEqual([world.request('r1').state, world.request('r2').state], ['done', 'done'])
 })
 
-test('scheduler: requests that come to need different userlands keep their shared run, and split when it is lost', () => {
+test('scheduler: requests whose userlands diverge keep sharing a running job, but rerun it separately if it is lost', () => {
   const world = new World()
   const node = (name: string, flex: string) =>
     world.node(name, { cpus: 2, environments: [{ ...debian, tools: { flex: sha(flex) } }] })
@@ -284,7 +284,7 @@ test('scheduler: a waiting job is split when its waiters are bound to different 
   )
 })
 
-test('scheduler: a fetch is shared by all requests and binds no userland', () => {
+test('scheduler: a download job is shared by all requests and does not tie them to a userland', () => {
   const world = new World()
   const one = world.node('n1', { environments: [debian] })
   world.submit('r1', [derivation('x')])
@@ -328,7 +328,7 @@ test('scheduler: all waiters of a run are bound to its userland before any of th
   }
 })
 
-test('scheduler: requests bound to different userlands during a lookup each get their own cache hit', () => {
+test('scheduler: requests that settle on different userlands during a shared cache lookup each get a matching hit', () => {
   const world = new World()
   const nodes = [debian, fedora].map((each, at) => world.node(`n${at}`, { environments: [each] }))
   for (const [at, node] of nodes.entries()) {

@@ -261,7 +261,7 @@ test(
     )
 
     await t.test(
-      "adding or removing an index node moves only that node's share of the records",
+      "adding or removing an index node moves only that node's share of the blob locations",
       async () => {
         const use = async (names: readonly string[]): Promise<number> => {
           world.directory = rendezvous(names)

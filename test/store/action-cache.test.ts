@@ -150,7 +150,7 @@ test('action cache: results that a keeper scheduled while cut off from the root 
   assert.deepEqual([await hits(keeper), await hits(root)], [['a'], []])
 })
 
-test('action cache: after a former root leads again, its results are hits only once a keeper has sent them again', async () => {
+test('action cache: a root that regains leadership serves its stored results only after a keeper resends them', async () => {
   using mesh = newMesh()
   await using keeper = await mesh.keeper()
   for (const [name, results] of [
@@ -209,7 +209,7 @@ test("action cache: invalidating one builder's results for a period holds at kee
   assert.equal(next.actions.invalidations, root.actions.invalidations)
 })
 
-test('action cache: too many invalidations are merged into longer periods, without affecting other builders', () => {
+test("action cache: a worker's invalidated time ranges are merged when there are too many, without affecting others", () => {
   const times = Array.from({ length: 500 }, (_, at) => at * 1e6)
   const marks = mergeWithdrawals(
     [],

@@ -230,7 +230,7 @@ test('collect: a put above the high watermark triggers eviction down to the low 
   assert.equal(store.space().state, 'ok')
 })
 
-test('collect: after startup, eviction waits for lease holders unless space runs out', async () => {
+test('collect: after startup, eviction waits for blob retention leases to be restored, unless space runs out', async () => {
   using directory = temporaryDirectory()
   const limits = { directory: directory.path, quotaBytes: 100 * SIZE }
   {
@@ -277,7 +277,7 @@ test('collect: a put that does not fit waits for eviction, or is rejected before
   assert.deepEqual(store.stats(), { count: 1, bytes: 60 * SIZE })
 })
 
-test('collect: a reservation that can never fit evicts nothing', async () => {
+test("collect: a request for more space than the store's quota fails without evicting anything", async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store, clock } = lab
   await lab.put()
@@ -304,7 +304,7 @@ test('collect: disk space used by other programs is unavailable until they free 
   assert.equal(store.stats().count, 1)
 })
 
-test('collect: reservations count against the quota until they are released', async () => {
+test("collect: reserved disk space counts against the store's quota until it is released", async () => {
   await using lab = await openStore({ quotaBytes: 100 * SIZE })
   const { store } = lab
   const reservation = await store.reserve(70 * SIZE)
@@ -412,7 +412,7 @@ test('collect: disk usage is broken down by retention class, executables, partia
   assert.equal(store.space().usedBytes, 4 * SIZE)
 })
 
-test('collect: executables and pins are counted again after a restart', async () => {
+test('collect: after a restart, disk usage still includes executable copies of blobs and pinned blobs', async () => {
   using directory = temporaryDirectory()
   {
     await using lab = await openStore({ directory: directory.path })

@@ -52,7 +52,7 @@ test('leave-to-others: blobs handed to another node are removed at once, unless 
   assert.deepEqual(await store.keptForOthers(10), [])
 })
 
-test('leave-to-others: after a blob is handed to another node, its lease remains but does not protect a new local copy', async () => {
+test('leave-to-others: a blob handed to another node keeps its retention lease, but a new local copy can be evicted', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore(

@@ -307,7 +307,7 @@ test('pull-through: upstream queries for a missing blob back off exponentially',
   assert.deepEqual(gaps.slice(0, 6), [5_000, 10_000, 20_000, 40_000, 60_000, 60_000])
 })
 
-test('absences: the negative cache is bounded', () => {
+test('pull-through: the cache of blobs known to be missing is bounded', () => {
   const absences = new NegativeCache()
   for (let at = 0; at < 100_500; at++) absences.add(sha256(`absent ${at}`), 0)
   assert.equal(absences.count, 100_000)

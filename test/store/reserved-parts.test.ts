@@ -9,7 +9,7 @@ import { log, StepClock, temporaryDirectory } from './support.ts'
 
 const KIB = 1024
 
-test("reserved-parts: downloaded bytes are deducted from their own blob's reservation, but count against other blobs", async () => {
+test("a partial download's bytes count against the store quota, and are not reserved twice when it resumes", async () => {
   using place = temporaryDirectory()
   await using store = await openFsBlobStore(
     { clock: new StepClock(), log },

@@ -173,7 +173,7 @@ test("marks: the garbage collector's mark set contains exactly the added digests
   )
 })
 
-test('marks: a directory is marked recursively, tolerating missing and invalid trees', async () => {
+test('GC marking: all blobs below a directory are marked reachable, and missing or invalid trees are tolerated', async () => {
   const blobs = new Map<Digest, Uint8Array>()
   const tree = (entries: Tree): Digest => {
     const bytes = encodeTree(entries)

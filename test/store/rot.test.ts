@@ -97,7 +97,7 @@ test('rot: a put replaces a corrupt blob', async () => {
   }
 })
 
-test('rot: a corrupt executable copy is recreated', async () => {
+test("bit rot: the store's executable copy of a blob is recreated if it is corrupt", async () => {
   using directory = temporaryDirectory()
   const bytes = bytesOf(100_000)
   const { digest } = refOf(bytes)

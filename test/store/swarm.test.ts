@@ -286,7 +286,7 @@ test('swarm: a source that always fails within the first chunk is abandoned', as
   })
 })
 
-test('swarm: a self-consistent forged chunk list bans its source, not the senders of chunks', async () => {
+test('swarm: a source that sends a forged chunk list with matching data is banned, and honest sources are not', async () => {
   await using mesh = new SwarmMesh()
   const node = await mesh.add('node')
   const other = damaged(2 * MIB)

@@ -117,7 +117,7 @@ for (const [name, connect] of [
     assert.equal(await fetch(await deepTree(origin, 9, 'edited')), 2)
   })
 
-  test(`trees over ${name}: an older node needs one round trip per level`, async (t) => {
+  test(`trees over ${name}: fetching from an older mesh version takes one round trip per directory level`, async (t) => {
     const { origin, fetch } = await setUp(t, { isOlder: true })
     assert.equal(await fetch(await deepTree(origin, 4)), 5)
   })

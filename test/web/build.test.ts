@@ -116,33 +116,38 @@ test('build: the page updates as jobs and reports arrive', OPTIONS, async (t) =>
     assert(!asked.some((url) => url.endsWith('/graph')))
   })
 
-  await t.test('a report adds client-side statistics, with markup escaped', async () => {
-    await report(mesh, { report: REPORT, isLast: false })
-    await page.getByText('123 compiles so far: 90 local cache hits, 1 remote cache hit,').waitFor()
-    await page.getByText('hit rate 74%').waitFor()
-    assert.deepEqual(await rowsOf(page, 'Cache hits and misses'), [
-      'local cache hits 90 73%',
-      'remote cache hits 1 1%',
-      'compiled on the mesh 30 24%',
-      'compiled locally 2 2%',
-    ])
-    assert.deepEqual((await rowsOf(page, 'Reasons for cache misses')).slice(0, 2), [
-      '24 util.h changed u0.c, u1.c, u2.c, u3.c, u4.c, u5.c and 18 more',
-      `1 ${MARKUP} changed ${MARKUP}`,
-    ])
-    await page.getByText('and 18 more').click()
-    await page.getByText('u19.c and 4 more').waitFor()
-    await page.getByRole('button', { name: 'All 8 reasons' }).click()
-    await page.getByText('5.h changed').waitFor()
-    assert.deepEqual(await rowsOf(page, 'Compiled locally'), [
-      '2 it uses __TIME__ version.c, banner.c',
-    ])
-    assert.deepEqual(await rowsOf(page, 'Slowest files'), [
-      `${LONG} 1m02s ci-0`,
-      `${MARKUP} 3s (local)`,
-    ])
-    assert.equal(await page.locator('img').count(), 0)
-  })
+  await t.test(
+    'the build page shows the statistics that the client reports, with HTML escaped',
+    async () => {
+      await report(mesh, { report: REPORT, isLast: false })
+      await page
+        .getByText('123 compiles so far: 90 local cache hits, 1 remote cache hit,')
+        .waitFor()
+      await page.getByText('hit rate 74%').waitFor()
+      assert.deepEqual(await rowsOf(page, 'Cache hits and misses'), [
+        'local cache hits 90 73%',
+        'remote cache hits 1 1%',
+        'compiled on the mesh 30 24%',
+        'compiled locally 2 2%',
+      ])
+      assert.deepEqual((await rowsOf(page, 'Reasons for cache misses')).slice(0, 2), [
+        '24 util.h changed u0.c, u1.c, u2.c, u3.c, u4.c, u5.c and 18 more',
+        `1 ${MARKUP} changed ${MARKUP}`,
+      ])
+      await page.getByText('and 18 more').click()
+      await page.getByText('u19.c and 4 more').waitFor()
+      await page.getByRole('button', { name: 'All 8 reasons' }).click()
+      await page.getByText('5.h changed').waitFor()
+      assert.deepEqual(await rowsOf(page, 'Compiled locally'), [
+        '2 it uses __TIME__ version.c, banner.c',
+      ])
+      assert.deepEqual(await rowsOf(page, 'Slowest files'), [
+        `${LONG} 1m02s ci-0`,
+        `${MARKUP} 3s (local)`,
+      ])
+      assert.equal(await page.locator('img').count(), 0)
+    },
+  )
 
   await t.test('the page is accessible, also in dark mode and on a phone', async () => {
     assert.deepEqual(await barriers(page), [])

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { decisiveAttempt } from '../../src/wire/api/decisive-attempt.ts'
 
-test('decisive attempt: the last attempt that was not superseded is chosen', () => {
+test('a job is represented by its last attempt that was not superseded', () => {
   const of = (...states: Parameters<typeof decisiveAttempt>[0][number]['state'][]) =>
     decisiveAttempt(states.map((state, at) => ({ state, at })))?.at
   assert.equal(of(), undefined)

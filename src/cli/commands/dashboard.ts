@@ -53,7 +53,7 @@ export async function dashboard(context: Context, args: Arguments): Promise<numb
 async function placeOf(client: Client, name: string | undefined): Promise<string> {
   if (name === undefined) return '/'
   if (isInvocationId(name)) {
-    // A machine may have a UUID as its name too.
+    // A UUID is a Bazel invocation id, unless a node has it as its name.
     const nodes = await client.json(z.array(z.object({ name: z.string() })), '/api/nodes')
     if (!nodes.some((node) => node.name === name))
       return `/requests/${(await client.json(z.object({ id: z.string() }), `/api/requests/${name}`)).id}`

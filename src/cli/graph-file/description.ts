@@ -162,7 +162,7 @@ export type Input = z.infer<typeof Input>
 
 const args = z.array(text(ARG_BYTES_MAX)).max(ARGS_MAX)
 const env = z.record(VariableName, text(ARG_BYTES_MAX))
-/** An input name that is a file name. Only inputs exposed at `./NAME` may use names outside `InputName`. */
+/** An input name that may be a file name. Inputs not exposed at `./NAME` must also match the stricter `InputName`. */
 const PlacedName = z
   .string()
   .regex(

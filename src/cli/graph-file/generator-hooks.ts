@@ -28,7 +28,7 @@ export function installGraphModuleHooks(): Disposable {
       }
     },
     load(url, context, next) {
-      // Node refuses TypeScript in installed packages, and the examples of mesh are in one.
+      // Strip types here, because Node refuses to under node_modules, where mesh's examples are installed.
       if (/\/node_modules\/.*\.m?ts$/.test(url)) {
         const source = stripTypeScriptTypes(readFileSync(new URL(url), 'utf8'))
         return { format: 'module', source, shortCircuit: true }

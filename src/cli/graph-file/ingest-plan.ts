@@ -107,7 +107,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
     const others = hosts.filter((host) => !withOwn.has(host))
     const layers = image && (await convertLayers(image, derivation, others))
     const read = image === undefined ? [] : await readOf(image, others)
-    // Use the system of the lowest layer that has one.
+    // The image's system (such as x86_64-linux) is that of its lowest system-specific layer.
     const system = read.findLast((layer) => (layer.system ?? 'any') !== 'any')?.system
     const converted = {
       ...rest,

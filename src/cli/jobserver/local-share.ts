@@ -59,7 +59,7 @@ export async function watchCpuShare(
   }
 }
 
-/** Opens one connection. Returns the initial share, and a promise for the reason that the connection ends. */
+/** Connects to the daemon once. Returns the initial CPU share, and a promise for the reason of the disconnect. */
 function connect(
   socketPath: string,
   build: LocalBuild,

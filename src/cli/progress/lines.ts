@@ -189,7 +189,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   const lines = [
     `${paint(style, tones[request.state], `${request.id} ${request.state}`)} in ${formatDuration(request.wallMs)}: ${parts.join(', ')}`,
   ]
-  // A build may succeed although jobs failed, and fail although none did.
+  // Add a note if the outcome contradicts the counts: a build may succeed despite failed jobs, or fail without any.
   const note = request.state === 'done' || counts.failed === 0 ? failureNote(request) : ''
   if (isBuild(request) && note !== '') lines.push(`  note       ${printableLine(note)}`)
   const perNode = new Map<string, number>()

@@ -26,7 +26,7 @@ export function parseDerivationList(
       paths.push(line)
       continue
     }
-    // A derivation file in JSON may be one line of many megabytes.
+    // Skip parsing unless this looks like nix-eval-jobs output: a JSON graph file may be one multi-megabyte line.
     if (!line.includes('"attr"')) return undefined
     const told = Line.safeParse(parseJson(line)).data
     if (told === undefined) return undefined

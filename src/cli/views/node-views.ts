@@ -115,7 +115,7 @@ function nodeNote(node: NodeView, options: ViewOptions): string {
     parts.push(`${quarantine.reason}; tried again ${inTime(quarantine.until, options)}`)
   if (isLostOrBroken(node) && node.note === '')
     parts.push(`last seen ${formatAge(node.lastSeenAt, options)} ago`)
-  // An online node's own note may already include the drain reason.
+  // Avoid printing the drain reason twice: an online node's status note may already include it.
   const isTwice = drain !== undefined && !isLostOrBroken(node) && node.note.includes(drain.reason)
   if (node.note !== '' && !isTwice) parts.unshift(node.note)
   if (!isLostOrBroken(node)) parts.push(...cpuRestrictionNote(node.policy))

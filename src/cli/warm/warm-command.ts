@@ -14,7 +14,7 @@ const HEAD_BYTES = 5
 /** Maximum frame size, larger than any process's arguments and environment. */
 const FRAME_BYTES_MAX = 16 * 1024 * 1024
 const SIZE_DEFAULT = { columns: 80, rows: 24 } as const
-/** Matches arguments that need their own process: the caller's file descriptors, and modules, which Node would cache. */
+/** Arguments that the resident process cannot handle: stdin, /dev/fd paths, and JS or TS files (Node caches modules). */
 const OF_CALLER = /^-$|(?:^|=)\/(?:dev\/(?:fd|std)|proc\/self)|\.[cm]?[jt]s$/
 
 interface Call {

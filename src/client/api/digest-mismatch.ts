@@ -10,7 +10,7 @@ export function digestMismatchError(digest: Digest, kind: 'raw' | 'object' = 'ra
   return new MeshError('MESH0502', `the daemon sent bytes that do not match ${cid}`, { where: cid })
 }
 
-/** Asks the daemon to hash the blob that the error names, so that the same command works the next time. */
+/** Asks the daemon to recheck the corrupt blob named in the error, so that a retry does not get the same bad copy. */
 export async function reportCorruptBlob(
   { where = '' }: MeshError,
   context: Context,

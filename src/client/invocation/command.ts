@@ -24,7 +24,7 @@ export interface CommandSpec {
   readonly name: string
   /** The operands as shown in the usage line. */
   readonly operands: string
-  /** The operands for the shell to complete, where the usage line is shortened or says only NAME. */
+  /** Operand pattern for shell completion, if the usage line is too abbreviated or generic to derive it from. */
   readonly completes?: string
   readonly operandsMin: number
   readonly operandsMax: number

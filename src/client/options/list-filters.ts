@@ -27,7 +27,7 @@ export function filterQuery(args: Arguments, states: readonly string[]): string 
     if (value !== undefined) query.set(name, value)
   }
   const limit = limitOf(args)
-  // Display-only states are filtered by `applyListFilters`, so the limit must be applied there instead.
+  // Omit the limit if a requested state is filtered on the client, which must then apply the limit itself.
   if (limit !== undefined && !asked?.some((state) => Object.hasOwn(SHOWN, state)))
     query.set('limit', String(limit))
   return query.size === 0 ? '' : `?${query.toString()}`

@@ -40,7 +40,7 @@ export function compareBuildPair(
 ): Promise<Comparison> {
   const roots = new Set<Entry>([...Object.values(first.outputs), ...Object.values(second.outputs)])
   const reader: OutputContentReader = {
-    // Only the locations of root trees are indexed, so fetch their contents along with them.
+    // The mesh can locate only an output's top-level directory, so have the daemon prefetch everything below it.
     tree: (entry) => readTree(client.blob, { ...entry, isTree: roots.has(entry) }),
     async bytes(entry) {
       const pieces: Uint8Array[] = []

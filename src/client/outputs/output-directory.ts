@@ -20,7 +20,7 @@ export const OUTPUT_MANIFEST_FILE = '.mesh-outputs.json'
 const MARKER_BYTES_MAX = 64 * 1024 * 1024
 /** How long another submit may take to write its outputs into the same directory. */
 const OTHER_WRITER_MS = 10 * 60_000
-/** The marker file: the entry written under each name. During a write it lists both the old and the new entry. */
+/** Schema of `.mesh-outputs.json`: the content written under each output name; during a write, both old and new. */
 const Marker = z.object({
   v: z.literal(1),
   outputs: z.record(z.string(), z.array(EntryJson).max(2)),

@@ -26,7 +26,7 @@ export interface HttpTarget {
   readonly agent: Agent
   readonly host?: string
   readonly socketPath?: string
-  /** Set to skip Node's default, which spends 5 ms compiling its IPv6 regular expression. */
+  /** An empty TLS server name stops Node from deriving one, which costs 5 ms to compile an IPv6 regex. */
   readonly servername?: ''
   readonly headers: Readonly<Record<string, string>>
 }

@@ -100,7 +100,7 @@ export class TlsAgent extends Agent {
         ),
       ),
     )
-    // The listener is never removed. Later errors also reach the user of the connection.
+    // This listener stays attached after the handshake; the socket's consumer still receives later errors.
     socket.on('error', reject)
     this.#opening.add(socket)
     const end = (): void => {

@@ -24,7 +24,7 @@ export class ProgressLine {
     if (nowMs - this.#saidAtMs < (stderr.isTty ? TERMINAL_MS : PLAIN_MS)) return
     this.#saidAtMs = nowMs
     this.#isShown = stderr.isTty
-    // A line that wraps could not be replaced.
+    // Truncate to the terminal width, because a carriage return cannot overwrite a line that has wrapped.
     const width = (stderr.columns() ?? Infinity) - 1
     await stderr.write(stderr.isTty ? `\r\u001B[K${text().slice(0, width)}` : `${text()}\n`)
   }

@@ -39,7 +39,7 @@ const LOOSE_IDLE_MS = 10_000
 const TOOL_IDLE_MS = 4 * 60_000
 /** How long compiles skip the mesh after a mesh-wide error. */
 const DOWN_MS = 5_000
-/** If the job that verifies a worker's compiler takes longer, it is assumed to await the compiler's upload. */
+/** If the job that tests the compiler on a worker takes longer than this, the compiler is presumably still uploading. */
 const CHECK_MS = 1_000
 /** Matches mesh-wide error codes: those of the daemon, root, membership and worker pool. */
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
@@ -183,7 +183,7 @@ export class Build {
     return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
   }
 
-  /** Marks the compiler as uploaded if the mesh has a cached result for its check job. */
+  /** Marks the compiler as already uploaded if the mesh has cached the job that tests this compiler on a worker. */
   async #findCompiler({ checkJob }: PlannedCompile): Promise<void> {
     // Only the resident process can count the local compiles of a build.
     if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
@@ -201,7 +201,7 @@ export class Build {
   #meshState(): CompileCapacity {
     const { context, settings } = this.#deps
     const [checkedAtMs = Infinity] = this.#checking.values()
-    // A local daemon that is a worker already gives the mesh this machine's CPUs.
+    // If the local daemon is a worker, mesh jobs already use this machine's CPUs, so local compiles are limited.
     const isWorker =
       this.#connection?.client.isHere === true && this.#status?.roles.includes('worker') === true
     const isCancelled = hasCode(this.#down?.error, 'MESH0304')

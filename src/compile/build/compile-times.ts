@@ -5,7 +5,7 @@ import type { LocalCache } from '../job/local-cache.ts'
 const AVERAGES = sha256('averages')
 /** Weight of a new sample in the moving averages of compile times. */
 const WEIGHT = 0.25
-/** A sample counts as at most this multiple of its average, so that one upload of a compiler is soon forgotten. */
+/** Caps a timing sample at this multiple of the average, so that a one-off compiler upload barely skews estimates. */
 const OUTLIER = 4
 
 export interface CompileTimeEstimate {

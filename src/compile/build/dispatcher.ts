@@ -85,7 +85,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   readonly #here = new Set<Ticket<R, L>>()
   /** Time of the mesh's last response, if it was a cache hit. Hits tend to be consecutive. */
   #hitAtMs: number | undefined
-  /** When a compile last arrived or ended here. */
+  /** When a compile was last submitted to the dispatcher or finished locally. */
   #activeAtMs = 0
   #unsentCount = 0
   #hasTimer = false
@@ -118,7 +118,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       return await ticket.promise
     } finally {
       signal.removeEventListener('abort', leave)
-      // A compiler that is being stopped may still write or remove its outputs.
+      // Wait for an aborted local compiler to exit, since until then it may still write or remove the output files.
       await ticket.local?.ended
     }
   }
@@ -153,7 +153,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     return this.#deps.clock.nowMs() - (this.#hitAtMs ?? -Infinity) < HEAD_START_MS
   }
 
-  /** Whether the local CPUs are expected to start all waiting compiles before a mesh that lacks the compiler could. */
+  /** Whether local CPUs should get through the waiting compiles before the compiler could be uploaded to the mesh. */
   #endsBeforeUpload({ isCold, idleCpusMax }: CompileCapacity): boolean {
     if (!isCold || idleCpusMax === 0 || this.#sent.size > 0 || this.#expectsHits()) return false
     let ms = this.#deps.clock.nowMs() - this.#startMs
@@ -181,7 +181,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     const nowMs = this.#deps.clock.nowMs()
     const isQuiet = nowMs - this.#activeAtMs >= QUIET_MS
     const mayStart = this.#here.size < state.idleCpusMax && !this.#expectsHits()
-    // The job that was sent last is the least likely to have started.
+    // Duplicate the most recently sent remote compiles locally first, since they are the least likely to have started.
     for (const ticket of mayStart ? [...this.#sent].toReversed() : []) {
       if (ticket.local !== undefined || ticket.sent === undefined) continue
       const { atMs, expectedMs } = ticket.sent
@@ -212,7 +212,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
 
   #startHere(ticket: Ticket<R, L>, { idleCpusMax, isCold }: CompileCapacity): boolean {
     const { clock, cpus, times } = this.#deps
-    // At a cold start, mesh's own processes make the machine look busy.
+    // Ignore the load until the compiler is uploaded, because mesh's own processes then make the machine look busy.
     const cpu = isCold ? cpus.acquireFree(idleCpusMax) : cpus.acquireIdle(idleCpusMax)
     if (cpu === undefined) return false
     const atMs = clock.nowMs()

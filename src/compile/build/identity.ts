@@ -40,7 +40,7 @@ export function findEnclosingBuild({
   const self = liveStatOf(pid)
   const tool = self && toolAbove(self.parent, 0)
   if (tool !== undefined) return tool
-  // A process group outlives its leader.
+  // Without a build tool, identify the build by its process group, whose leader may already have exited.
   const group = self?.group ?? pid
   const leader = liveStatOf(group) ?? { pid: group, startTicks: 0 }
   return { id: idOf(leader), name: `${basename(cwd)}: cc`, leader, isBuildTool: false }
@@ -93,7 +93,7 @@ function remembered(
   stat: ProcessStat,
   find: () => BuildIdentity | undefined,
 ): BuildIdentity | undefined {
-  // A shell that ends with `exec make` keeps its id and its start time.
+  // The key includes the program name, because `exec make` keeps the shell's pid and start time.
   const key = `${stat.pid} ${stat.startTicks} ${stat.name}`
   const identity = known.has(key) ? known.get(key) : find()
   known.setNewest(key, identity)

@@ -6,7 +6,7 @@ import type { Client } from '../../client/api/client.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 
 const REFRESH_MS = 30_000
-/** How long a local cache hit waits for the invalidation stamp. After a timeout, none waits for `REFRESH_MS`. */
+/** How long a local cache hit waits to learn of mesh invalidations. After a timeout, none waits for `REFRESH_MS`. */
 const WAIT_MS = 3_000
 const LAST_KNOWN = sha256('last known')
 const TIMED_OUT_AT = sha256('timed out at')
@@ -29,7 +29,7 @@ export class InvalidationStampFetcher implements Disposable {
     this.#deps = deps
   }
 
-  /** Returns the current stamp, refreshing it periodically. Never rejects. */
+  /** Returns the value that changes whenever the mesh invalidates results, refetching it periodically. Never rejects. */
   current(): Promise<string | undefined> {
     const nowMs = this.#deps.clock.nowMs()
     if (this.#current === undefined || nowMs - this.#askedAtMs >= REFRESH_MS) {
@@ -39,7 +39,10 @@ export class InvalidationStampFetcher implements Disposable {
     return this.#current
   }
 
-  /** Returns the invalidation stamp as of the build's start. New results get it, since they may be that old. */
+  /**
+   * Returns the mesh's cache invalidation state at the build's start. New results are stored with it, so that an
+   * invalidation during the build also applies to them.
+   */
   async first(): Promise<string | undefined> {
     if (this.#first === undefined) await this.current()
     return this.#first
@@ -68,7 +71,7 @@ export class InvalidationStampFetcher implements Disposable {
     const { signal } = this.#lifetime
     const answer = await client.json(CacheValidityStamp, '/api/cache-stamp', { signal })
     if (answer.invalidations === null) return undefined
-    // Older roots send only `stamp`, which also changes on revocations and other events.
+    // Older roots lack `invalidations`. Their `stamp` works too, but also changes on revocations and other events.
     const stamp = answer.invalidations ?? answer.stamp
     if (cache.get('stamp', LAST_KNOWN)?.toString() !== stamp)
       cache.set('stamp', LAST_KNOWN, Buffer.from(stamp))

@@ -31,7 +31,7 @@ const ASK_MS = 500
 const FAIL_OVER_MS = 15_000
 /** Maximum number of digests remembered as uploaded. The set is cleared when it overflows. */
 const UPLOADED_MAX = 500_000
-/** Wait reasons that do not clear when another job finishes. Sleep is not listed: a waiting job may wake the machine. */
+/** Wait reasons that a finishing job will not clear. Excludes powered-off machines, which a waiting job may wake. */
 const NOT_SOON: ReadonlySet<WaitReasonKind> = new Set(['away', 'drain', 'quarantined', 'refused'])
 /** Wait reasons that mean the workers are busy with other requests. */
 const CROWDED: ReadonlySet<WaitReasonKind> = new Set(['busy', 'share', 'reserved', 'power'])
@@ -137,7 +137,7 @@ export class RemoteCompileQueue {
     running: Promise<JobOutcome>,
   ): Promise<JobOutcome & { readonly name: string }> {
     const ending = await running
-    // The daemon may have evicted a blob.
+    // An input is missing, perhaps evicted by the daemon, so forget which blobs were already uploaded.
     if (ending.failure?.code === 'MESH0501') this.#uploaded.clear()
     const { id, state } = this.#request ?? {}
     if (ending.job === undefined && ending.outputs === undefined && ending.failure === undefined)

@@ -3,7 +3,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 
 const KNOWN_MAX = 64
 
-/** The compilers that any build of this process has found on the mesh. */
+/** Compilers known to be already uploaded to the mesh, shared by all builds in this process. */
 const known = new BoundedMap<string, true>(KNOWN_MAX)
 
 export class CompilerUploadTracker {
@@ -13,7 +13,7 @@ export class CompilerUploadTracker {
     return this.#keys.size
   }
 
-  /** Returns whether the compiler is new, and appears in this build for the first time. */
+  /** Tracks a compiler as needing an upload. Returns false if it is uploaded or tracked already, or the set is full. */
   add(key: string): boolean {
     if (known.has(key) || this.#keys.has(key) || this.size >= KNOWN_MAX) return false
     this.#keys.add(key)

@@ -39,7 +39,7 @@ const EXIT_INTERRUPTED = 130
 const TRIAL_BYTES_MAX = 1024
 /** A compile whose inputs change this often while it waits for the mesh runs locally. */
 const ATTEMPTS_MAX = 4
-/** A local cache hit rechecks its inputs if it took longer than this. The compiler has a similar race with edits. */
+/** A local cache hit that took longer rechecks its inputs for edits. A real compiler races with edits too. */
 const UNCHECKED_MS_MAX = 20
 const IDLE_CPU = 'a CPU was idle'
 const WON_RACE = 'it ended here before the mesh answered'
@@ -63,7 +63,7 @@ export async function compile(context: Context, args: Arguments, call: Call): Pr
   using _ = build.enter()
   const isResident = context.gone !== undefined
   const interrupted = new AbortController()
-  // The resident process detects an interrupt when its caller disconnects.
+  // The resident background process does not get the user's Ctrl-C, so it treats a disconnect as an interrupt.
   const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
   const signal = context.gone ?? interrupted.signal
   const run = new Run({ ...call, context, settings, build, signal })
@@ -91,7 +91,7 @@ function buildOf(
   const key = JSON.stringify([identity.id, settings, route])
   let build = builds.get(key)
   if (build === undefined) {
-    // The build outlives the command that began it.
+    // Drop the caller's disconnect signal, because the build outlives the compile command that started it.
     const lasting: Context = Object.create(context, { gone: { value: undefined } })
     const onEnd = (): void => void builds.delete(key)
     build = new Build(
@@ -181,7 +181,7 @@ class Run {
     } catch (error) {
       signal.throwIfAborted()
       if (error instanceof LocalOnly) throw error
-      // The daemon refuses the upload of a file that has changed.
+      // The failure may be an upload rejected because a file changed after hashing, so check for changed inputs.
       if (!hasCode(error, 'MESH0304')) await this.#checkUnchanged(plan)
       await this.#allowFallback(error)
       return await this.#runHere(plan, reasonOf(error))
@@ -194,7 +194,7 @@ class Run {
     return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
   }
 
-  /** Throws InputsChanged if the plan is stale. A stale object with a newer mtime than its source is never rebuilt. */
+  /** Throws InputsChanged if inputs changed since planning: make would never rebuild the stale but newer object. */
   async #checkUnchanged(plan: Plan): Promise<void> {
     await this.#checkToolchain(plan)
     await plan.index.refresh()
@@ -271,15 +271,15 @@ class Run {
     if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
     const ms = context.clock.nowMs() - startMs
     const trace = parseTrace(printed.trace)
-    // The traced compiler did not inherit the caller's stdin or other file descriptors.
+    // If the compiler read stdin or /dev/fd, run the original command instead: this run lacked the caller's descriptors.
     const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
     if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
     return { ...printed, code: printed.code, ms, startWallMs }
   }
 
   /**
-   * Caches a result if its trace matches the key and the inputs have not changed meanwhile; resolves to the mismatch, if
-   * any. The outputs are read before the call returns, so the build tool may then change them.
+   * Caches a local compile if its traced file accesses match the predicted inputs and those are unchanged. Resolves to
+   * the mismatch, if any. Reads the outputs synchronously, so the build tool may then change them.
    */
   async #store(plan: Plan, compiled: LocalCompileResult): Promise<string | undefined> {
     const result = compiled.code === 0 ? packLocalCompileResult(plan, compiled) : undefined

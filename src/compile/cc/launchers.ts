@@ -24,7 +24,7 @@ import { isCompiler } from './command/compile-command.ts'
 
 const MESH = join(import.meta.dirname, '../../../bin/mesh')
 const SOURCE_MAIN = join(import.meta.dirname, '../../cli/main.ts')
-/** The native client saves the start of a second shell. In a checkout, `npm ci` compiles it. */
+/** Wrappers call the C client directly, to avoid starting a shell for bin/mesh. In a checkout, `npm ci` compiles it. */
 const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
   ? [join(import.meta.dirname, '../../../node_modules/.cache/mesh-client'), SOURCE_MAIN]
   : [
@@ -34,7 +34,7 @@ const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
 const LAUNCHERS = 'launchers'
 /** Matches compiler wrappers that masquerade under a compiler's name. */
 const STAND_IN = /^(?:s?ccache|distcc|icecc)/
-/** Compilers in these directories need no mirrored installation: tools always find their standard library. */
+/** Wrappers of compilers in these directories need no `lib` or `include` beside them: tools find those anyway. */
 const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
 /** The parts of an installation that clang's driver looks for beside `bin`; the last pattern is a target triple. */
 const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
@@ -63,7 +63,7 @@ export function writeCompilerWrappers(
     writeLaunchers(context, directory, compilers)
     for (const [bin, own] of Map.groupBy(compilers, ([, path]) => dirname(path))) {
       if (SYSTEM_DIRECTORIES.includes(bin)) continue
-      // cmake would look for packages beside a directory of PATH that is named `bin`.
+      // Do not name the directory `bin`: CMake searches for packages next to every `bin` directory in PATH.
       const place = join(directory, derivedId('.prefix', bin), 'compilers')
       writeLaunchers(context, place, own)
       linkInstallation(bin, place)
@@ -120,7 +120,7 @@ function hasClient(): boolean {
 
 function scriptOf(compiler: string): string {
   const mesh = hasClient() ? [CLIENT, process.execPath, MAIN] : [MESH]
-  // A build directory that has recorded the launcher keeps working after mesh has been removed.
+  // Fall back to the real compiler, so that builds configured with this script still work if mesh is uninstalled.
   return `#!/bin/sh
 [ -x ${shellQuote(mesh[0] ?? '')} ] || exec ${shellQuote(compiler)} "$@"
 exec ${[...mesh, 'cc', compiler].map(shellQuote).join(' ')} "$@"

@@ -68,7 +68,7 @@ export class ProjectInputFinder {
       isDirectory,
     )
     const own = includeDirectories.filter(isRelative)
-    // A system header can include a file of the project only through the project's part of the search path.
+    // Scan system headers only if a project directory is on the include path; otherwise they cannot reach its files.
     const searchDirectories = own.length === 0 ? [] : systemDirectories().filter(isDirectory)
     const scan = (more: readonly string[]): Inputs =>
       findInputs(index, {
@@ -89,7 +89,7 @@ export class ProjectInputFinder {
       inputs = scan(this.#headersBelow([...beside, ...own.flatMap((path) => nodeAt(path) ?? [])]))
     }
     this.#checkEscapes(inputs)
-    // Absolute paths are resolved on the worker.
+    // Files outside the project that are named by absolute path are not uploaded: the worker uses its own copies.
     const absolute = inputs.escapes.flatMap(([, path]) =>
       isRelative(path) || isInside(cwd, path) ? [] : [path],
     )

@@ -23,7 +23,7 @@ const ENTRIES_MAX = 2_000_000
 const FILE_BYTES_MAX = 1024 * 1024 * 1024
 /** Maximum size of a file that is parsed as source. Data files such as precompiled headers may be larger. */
 const SOURCE_BYTES_MAX = 256 * 1024 * 1024
-/** Cost of listing a directory, measured in lookups: a fixed part, plus one per `entriesPerLookup` entries. */
+/** Cost of a readdir relative to one file lookup: a fixed part, plus one per `entriesPerLookup` entries. */
 const LISTING = { lookups: 16, entriesPerLookup: 4 }
 /** Matches names that file systems never normalize, apart from case folding. */
 const PLAIN_NAME = /^[\w.+-]*[\w+-]$/
@@ -113,8 +113,8 @@ export class FileIndex {
   }
 
   /**
-   * During the synchronous `work`, a hashed file that was compared with the disk after `sinceMs` is presumed unchanged.
-   * The result is a guess until `stillExists` has compared its files. Directories and links are compared as always.
+   * Runs `work` synchronously without re-statting hashed files that were checked after `sinceMs`; directories and
+   * symlinks are still checked. The caller must confirm the files later with `stillExists`.
    */
   presuming<T>(sinceMs: number, work: () => T): T {
     this.#presumedSinceMs = sinceMs
@@ -170,7 +170,7 @@ export class FileIndex {
   }
 
   #child(directory: FileNode, name: string): FileNode | undefined {
-    // Only the root directory is not reached through its parent.
+    // Revalidate `/` here; every other directory was revalidated when it was looked up in its parent.
     if (directory.epoch !== this.#epoch) this.#update(directory, lstatSync(directory.path || '/'))
     if (directory.absent?.has(name) === true) return undefined
     let node = directory.children?.get(name)
@@ -256,7 +256,7 @@ function pruneAbsent(node: FileNode): void {
   if (absent === undefined || absent.size < lookups) return
   let names: string[]
   try {
-    // The trailing dot requires search permission, as a lookup does.
+    // Append `/.` so that listing needs the directory's execute permission, just like opening a file in it.
     names = readdirSync(`${node.path}/.`)
   } catch {
     return // Later lookups report the error.

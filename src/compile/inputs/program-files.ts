@@ -8,7 +8,7 @@ import { LocalOnly } from '../local/local-only.ts'
 
 export interface RuntimeDependencies {
   readonly paths: readonly string[]
-  /** `LD_LIBRARY_PATH`, where a library is outside the loader's own directories. The cache of ld.so is not sent. */
+  /** Sets `LD_LIBRARY_PATH` for libraries outside the loader's default directories, as workers do not get ld.so.cache. */
   readonly env: Readonly<Record<string, string>>
 }
 

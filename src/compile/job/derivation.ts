@@ -24,9 +24,9 @@ export const TRACER_PATH_IN_IMAGE = '/.mesh-trace.so'
 const LAYERS_KNOWN_MAX = 256
 
 /**
- * The arguments are the command. `$mesh_outputs` has a directory on each line. All files of an image have the same old
- * modification time, so the newer files of those directories are what the compiler wrote. The trace is sorted, because
- * passes that run at once must not make two results of one job differ.
+ * Shell script that runs a compile on a worker; its arguments are the compiler command. It finds the outputs by mtime
+ * in the directories listed in `$mesh_outputs` (one per line), since all image files share one old mtime. The file
+ * access trace is sorted, so that concurrent compiler passes do not make the result nondeterministic.
  */
 const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
 cd "$mesh_cwd" || exit 125
@@ -99,7 +99,7 @@ interface Tree {
 }
 
 export class CompileDerivationBuilder {
-  /** Encoded trees, keyed by the digest of the layer's text. */
+  /** Cache of each image layer's encoded tree, keyed by the digest of the layer's serialized entry list. */
   readonly #trees = new BoundedMap<Digest, Tree>(LAYERS_KNOWN_MAX)
   readonly #listings = new DirectoryListingCache()
 

@@ -67,8 +67,7 @@ function restoreTime(file: number, timeSeconds: number): void {
   try {
     futimesSync(file, timeSeconds, timeSeconds)
   } catch (error) {
-    // The file belongs to another user or the disk is read-only: the time stays wrong, and the file is hashed again at
-    // each use.
+    // If the mtime cannot be reset (another user's file, or a read-only disk), the file is just rehashed at each use.
     if (!hasCode(error, 'EPERM', 'EACCES', 'EROFS')) throw error
   }
 }

@@ -32,7 +32,7 @@ import {
 const THREADS = 2
 /** Idle time after which a thread exits, freeing 30 to 60 MiB. */
 const IDLE_MS = 15_000
-/** Bytes per IDLE_MS that are processed on the calling thread, since starting a thread would take as long. */
+/** Up to this many bytes per IDLE_MS are processed on the calling thread, as starting a worker would take as long. */
 const INLINE_BYTES_MAX = 32 * 1024 * 1024
 /** Maximum number of concurrent jobs per pool; more fail with MESH0505. */
 const JOBS_MAX = 4096

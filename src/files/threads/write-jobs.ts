@@ -54,7 +54,7 @@ export interface RecycledBuffer {
   readonly buffer?: ArrayBuffer
 }
 
-/** Writes and hashes a new file from the pieces sent to the job. Each yielded part requests the next piece. */
+/** Writes and hashes a new file from buffers sent to this generator, handing each back to request the next. */
 export function* writeFileJob(
   input: BlobFileAttributes & { readonly path: string },
 ): Generator<RecycledBuffer | Promise<void>, BlobRef, BufferToWrite | undefined> {

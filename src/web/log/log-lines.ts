@@ -123,7 +123,7 @@ export class LogLines {
     let from = 0
     while (from < bytes.length) {
       if (this.#open !== stream) {
-        // Output from another stream terminates the open line.
+        // If another stream (stdout or stderr) left a line unterminated, end that line first.
         if (this.#open !== 0) this.#append(Uint8Array.of(NEWLINE))
         this.#starts.push(this.sizeBytes)
         this.#times.push(atMs)

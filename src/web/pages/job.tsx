@@ -93,7 +93,7 @@ export function JobPage({ id, run }: { readonly id: string; readonly run: string
   )
 }
 
-/** Shows what the attempts do not explain: why the job could not start, or that it is paused. */
+/** Shows a notice if the job is paused, or failed without an error from any attempt, such as before it could start. */
 function Note({ job }: { readonly job: JobView }) {
   const isUntold = job.state === 'failed' && !decisiveAttempt(job.attempts)?.error
   if (!isUntold && job.paused === undefined) return null

@@ -59,7 +59,7 @@ test('offered: no environments are offered if the build directory forbids execut
   assert.match(obstacle ?? '', /no builds are run here: programs do not run in \/data/)
 })
 
-test('offered: another node on the machine causes a notice unless --cpus is set', () => {
+test('offered: a worker warns about another node on the same machine unless --cpus is set', () => {
   const facts = { ...FACTS, otherNodes: ['/srv/one', '/srv/two'] }
   assert.match(
     offer({}, { facts }).notices.join(),

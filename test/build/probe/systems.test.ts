@@ -120,7 +120,7 @@ test(
 )
 
 test(
-  'systems: private emulator registrations are not offered without user namespaces',
+  'systems: emulation through a per-build binfmt_misc is not offered without user namespaces',
   { skip: lacks('unshare') },
   async (t) => {
     const unshare = findTool('unshare')

@@ -6,7 +6,7 @@ import { guestDiskSizeOf, guestSizeOf } from '../../../src/build/vm/guest-size.t
 const MIB = 1024 * 1024
 const LARGE = { cpus: 8, memoryBytes: 65_536 * MIB }
 
-test('guest-size: a build that declares nothing gets its share of the worker, up to 2 GiB for each CPU', () => {
+test("guest-size: without a declared memory limit, a VM gets its share of the worker's memory, up to 2 GiB per CPU", () => {
   assert.deepEqual(guestSizeOf({ jobs: 4 }, LARGE), { cpus: 4, memoryBytes: 8192 * MIB })
   assert.equal(
     guestSizeOf({ jobs: 2 }, { cpus: 8, memoryBytes: 4500 * MIB }).memoryBytes,

@@ -73,7 +73,7 @@ test('reapi: salt, timeout and skip_cache_lookup affect cache hits', options, as
 })
 
 test(
-  'reapi: each remaining request field is either honoured or rejected with an error that names it',
+  'reapi: request fields such as digest_function are either honoured or rejected with an error that names them',
   options,
   async (t) => {
     const { client } = await start(t)

@@ -221,22 +221,25 @@ test(
       },
     )
 
-    await t.test('a renewed certificate is used once both of its files are there', async () => {
-      const directory = join(mesh.directory, 'renewed')
-      mkdirSync(directory)
-      const renewed = certify(directory, '127.0.0.1')
-      copyFileSync(renewed.certificate, tls.certificate)
-      await until('the complaint', async () => {
-        assert.equal(await client.get('absent'), 404)
-        return (
-          JSON.stringify(await order(edge, 'status')).includes(
-            'the earlier certificate stays in use',
-          ) || undefined
-        )
-      })
-      copyFileSync(renewed.key, tls.key)
-      const trusting = new CacheClient(httpsOf(edge), { token, authority: renewed.authority })
-      await until('the new certificate', () => trusting.get('absent').catch(() => undefined))
-    })
+    await t.test(
+      'a renewed TLS certificate is used only once its key file has been replaced too',
+      async () => {
+        const directory = join(mesh.directory, 'renewed')
+        mkdirSync(directory)
+        const renewed = certify(directory, '127.0.0.1')
+        copyFileSync(renewed.certificate, tls.certificate)
+        await until('the complaint', async () => {
+          assert.equal(await client.get('absent'), 404)
+          return (
+            JSON.stringify(await order(edge, 'status')).includes(
+              'the earlier certificate stays in use',
+            ) || undefined
+          )
+        })
+        copyFileSync(renewed.key, tls.key)
+        const trusting = new CacheClient(httpsOf(edge), { token, authority: renewed.authority })
+        await until('the new certificate', () => trusting.get('absent').catch(() => undefined))
+      },
+    )
   },
 )

@@ -172,7 +172,7 @@ test(
   },
 )
 
-test('oidc: a key past its max-age is accepted only while the issuer is down', async () => {
+test('oidc: a cached signing key past its max-age is used only while the issuer is down', async () => {
   const port = await freePort()
   using issuer = await startIssuer(port)
   const clock = new ManualClock(Date.now())

@@ -13,7 +13,7 @@ import { openStore } from './real-store.ts'
 const MESH = { text: UTF8_CLIENT_ENCODING }
 const ANN = { ...MESH, user: 'ann' }
 
-test("reapi: a cached result is valid while the root's cache version is unchanged and its blobs are stored", async () => {
+test("reapi: a locally cached result is valid until the root's invalidation state changes or its blobs are lost", async () => {
   await using here = await openStore()
   const clock = new ManualClock()
   let machines: string | undefined = 'debian-12'
@@ -63,7 +63,7 @@ test('reapi: an uploaded result is visible only to its user, and the cache is bo
   assert.notEqual(await known.find(sha256('third'), ANN), undefined)
 })
 
-test("reapi: storing a result does not wait for the root's cache version, but a cache hit does", async () => {
+test("reapi: a result is cached locally without waiting for the root, but a hit waits for the root's invalidation state", async () => {
   await using here = await openStore()
   for (const isAnswered of [true, false]) {
     const { promise, resolve, reject } = Promise.withResolvers<string>()

@@ -15,7 +15,7 @@ import { ask, contextOf, memberOf, ownClient, startNode } from '../nodes-here.ts
 
 const DAY_MS = 24 * 3600_000
 
-test('renewal: a login in use and its tokens outlast the first certificate', async (t) => {
+test('renewal: an actively used login and its bearer tokens keep working after the original certificate expires', async (t) => {
   using home = temporaryDirectory()
   const system = systemClock()
   let day = 0

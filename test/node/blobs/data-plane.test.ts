@@ -236,7 +236,7 @@ test('peer-registry: loopback addresses are used only on the same machine', () =
   assert.equal(book.find(signRecord(bare, 1, NODE))?.http, null)
 })
 
-test('loopback-id: is stable on one machine', async () => {
+test("the id that identifies this machine's loopback interface is the same on every call", async () => {
   const id = await loopbackId()
   assert.match(id, /^[0-9a-f]{32}$/)
   assert.equal(await loopbackId(), id)
@@ -266,7 +266,7 @@ function owner(clock: WallClock) {
   return { tokens, state }
 }
 
-test('tokens: a token is requested once for all callers, renewed early, and kept while the coordinator is offline', async () => {
+test('access tokens: one token is fetched for all callers, renewed early, and kept while the coordinator is offline', async () => {
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const { tokens, state } = owner(clock)
   assert.equal(tokens.issuer, undefined)
@@ -296,7 +296,7 @@ test('tokens: a token is requested once for all callers, renewed early, and kept
   assert.equal(tokens.issuer, ROOT.peerId)
 })
 
-test('tokens: a rejected token is replaced, but not twice in quick succession', async () => {
+test('access tokens: a node fetches a new token when its own is rejected, but not twice in quick succession', async () => {
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const { tokens, state } = owner(clock)
   const first = await tokens.current({ signal: never })
@@ -308,7 +308,7 @@ test('tokens: a rejected token is replaced, but not twice in quick succession', 
   assert.equal(state.asked, 2)
 })
 
-test('tokens: a token for another node is rejected, and a silent coordinator does not block callers', async () => {
+test('access tokens: a token issued for another node is rejected, and a request to a silent coordinator times out', async () => {
   const clock = new WallClock(Date.UTC(2026, 0, 1))
   const { tokens, state } = owner(clock)
   state.mintsFor = { ...state.mintsFor, holder: ROOT.peerId }

@@ -29,7 +29,7 @@ test('bucket queue: an unavailable output is dropped after seven tries', () => {
   assert.deepEqual([lostCounts, queue.size], [[0, 0, 0, 0, 0, 0, 1], 0])
 })
 
-test('bucket queue: outputs that overflow the queue are recovered from the known jobs', () => {
+test('bucket queue: outputs dropped from a full upload queue are requeued later from the list of known outputs', () => {
   const all = Array.from({ length: 100_010 }, (_, at) => output(at))
   let known: typeof all = []
   const queue = new BucketUploadQueue(() => known.values())

@@ -13,7 +13,7 @@ import { peerOf } from '../../scheduler/samples.ts'
 import { log, never, StepClock, temporaryDirectory } from '../../store/support.ts'
 import { replicatorOn } from '../../support/replicator.ts'
 
-test('keeper-blob-fetcher: copies never fill the store, and only outputs in use displace idle blobs', async () => {
+test('keeper-blob-fetcher: replicated outputs never fill the store, and only recently used ones evict idle blobs', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await openFsBlobStore(

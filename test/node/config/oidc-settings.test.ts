@@ -23,7 +23,7 @@ test('oidc: a rule that any repository of a public service matches is refused', 
   assert.match(refusalOf('https://gitlab.com/', { ref_protected: true }), /project_id/)
 })
 
-test('oidc: a rule is accepted if it names an owner, has a private issuer or gives no rights', () => {
+test('oidc: a rule is accepted if it restricts the repository owner, has a private issuer or grants no permissions', () => {
   const ref = 'refs/heads/main'
   for (const claims of [
     { repository: 'acme/*' },

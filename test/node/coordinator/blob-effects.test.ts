@@ -167,7 +167,7 @@ test("blob-effects: a blob is not declared lost when its holder's check times ou
   assert.equal(event.lost.size, 0)
 })
 
-test('blob-effects: holders are not checked after a failed copy that no request waits for', async () => {
+test('blob-effects: after a failed background copy, the source nodes are not asked whether they still have the blob', async () => {
   const bench = new Bench()
   bench.refuse()
   bench.copy({ isAwaited: false })
@@ -204,7 +204,7 @@ test('blob-effects: no event is emitted after disposal', async () => {
   assert.deepEqual(bench.events, [])
 })
 
-test('blob-effects: a node whose check fails does not count as a holder', async () => {
+test('blob-effects: a node that fails to answer whether it has a blob is not counted as having it', async () => {
   const bench = new Bench()
   bench.held.set('w1', [digest])
   bench.held.set('w2', new Error('connection lost'))

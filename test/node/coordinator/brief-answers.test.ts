@@ -28,7 +28,7 @@ test('an event stream in brief mode has the request and end events, but no job e
   assert.deepEqual(await typesOf(true), ['request', 'end'])
 })
 
-test("with if=hopeless, a request's dry run is computed only if some derivation matches no node", async () => {
+test('a dry run queried with if=hopeless is empty unless the request has a derivation that no node can run', async () => {
   await using bench = await Bench.open()
   bench.node('w1')
   const outlook = async (query: string): Promise<unknown> => {

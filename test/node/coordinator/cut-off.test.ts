@@ -20,7 +20,7 @@ async function triedParent(t: TestContext, node: NodeHere): Promise<Status['pare
   }
 }
 
-test('cut-off: a local list carries a note that the root is unreachable', async (t) => {
+test("a node that cannot reach the root lists only its own subtree's requests, and says so", async (t) => {
   const node = await startNode(t, 'alone', { roles: 'store', flags: ['--parent', NOWHERE] })
   const env = { MESH_DATA: node.directory }
   const note = 'note: the root is unreachable: this covers only alone and the nodes below it\n'

@@ -75,7 +75,7 @@ test("the response to a session's first part includes a slot, and only that slot
   assert.deepEqual([request.steps.get('a')?.job?.phase, credits], ['leased', [1]])
 })
 
-test('the older jobs of a long build are archived, and a new event stream still has each result', async () => {
+test('a new event stream replays every result of a long build, even after its older finished jobs were archived', async () => {
   await using bench = await Bench.open()
   const driver = bench.owner
   const { state } = driver.scheduler

@@ -47,7 +47,7 @@ test('older parent: a refusal is sent as an infrastructure failure', () => {
   assert.deepEqual(downgradeSyncMessage(cancelled, []), cancelled)
 })
 
-test('older parent: VM environments and their offers are omitted', () => {
+test('sync messages to a parent without VM support omit VM environments and their capacity offers', () => {
   const plain = environment()
   const guests = { ...environment(), vm: { isAccelerated: true } }
   const offer = { class: 'a', count: 1, speed: 1, freeInMs: 0 }

@@ -114,7 +114,7 @@ async function writeReleased(directory: string, count: number): Promise<void> {
   rmSync(join(directory, 'mark'))
 }
 
-test('journal: a journal of the first release is accepted, even with a gap from a full disk', async () => {
+test("journal: a journal written by mesh's first release loads, even if a full disk left a record missing", async () => {
   using place = temporaryDirectory()
   const directory = join(place.path, 'journal')
   await writeReleased(directory, 20)

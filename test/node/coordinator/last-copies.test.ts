@@ -59,7 +59,7 @@ test('last-copies: only outputs without another holder are copied to a store nod
   assert.deepEqual(carried, [lone])
 })
 
-test('last-copies: a machine stays on if no store node accepts its last copies', async () => {
+test('last-copies: a machine stays powered on if no store node accepts the blobs that only it has', async () => {
   assert.equal(
     await sleeping([sleeper]).why(),
     'it alone has 1 file of jobs, and no store node is there to take them',

@@ -297,7 +297,7 @@ test('blob index: reports that other nodes lack blobs are rate-limited', async (
   assert.equal(known.length, 2_000)
 })
 
-test('blob index: a stale record is removed when it is reported', async () => {
+test('blob index: a blob location is removed when a node reports that the blob is not there', async () => {
   const mesh = new Mesh()
   const [w1, w2] = [mesh.join('w1'), mesh.join('w2')]
   mesh.locator.add(ENTRY, w1)
@@ -305,7 +305,7 @@ test('blob index: a stale record is removed when it is reported', async () => {
   assert.deepEqual((await mesh.locate(w2, [PLAIN])).providers, [])
 })
 
-test('blob index: watchers are notified of a result, an announcement or a reconnecting provider', async () => {
+test('blob index: nodes waiting for a blob are notified when it is built or announced, or a node with it reconnects', async () => {
   const mesh = new Mesh()
   const [w1, w2, w3] = [mesh.join('w1'), mesh.join('w2'), mesh.join('w3')]
   const watch = [PLAIN.digest]

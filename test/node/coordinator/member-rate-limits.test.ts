@@ -42,7 +42,7 @@ test('member-rate-limits: a member over its query budget gets a retry time, unde
   await ask('mallory', 1)
 })
 
-test('member-rate-limits: a watcher over its budget is delayed instead of rejected', async () => {
+test('member-rate-limits: live updates for a member over the query rate limit are delayed instead of rejected', async () => {
   const { clock, askers, ask } = open()
   await ask('mallory', 5_500)
   let isTold = false

@@ -160,7 +160,7 @@ test('operator-api: malformed paths and bodies give 400', async () => {
   }
 })
 
-test('operator-api: a drain that is removed before its response fails with MESH0604', async () => {
+test('operator-api: a drain call fails with MESH0604 if a concurrent undrain removes the drain first', async () => {
   await using bench = await Bench.open()
   const selector = 'ci-*'
   const [drained] = await Promise.all([

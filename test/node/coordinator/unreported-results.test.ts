@@ -13,7 +13,7 @@ function resultOf(builder: string): SignedResult {
   return countersignResult(signResult(result, signer), OWNER)
 }
 
-test('unreported-results: a result is held until the parent knows its builder and its coordinator', async () => {
+test('a result built while the root was offline is reported only once the parent knows both nodes that signed it', async () => {
   const unshared = new UnreportedResults()
   const [here, away] = [resultOf('here'), resultOf('away')]
   unshared.add([here, away])

@@ -36,7 +36,7 @@ for (const [leasesAhead, progressMs, outcomeMs] of [
   [7, 1_000, 100],
   [8, 1_000, 200],
 ] as const) {
-  test(`uplink pace: with ${leasesAhead} leases queued, progress is delayed ${progressMs} ms or sent with the next outcome`, () => {
+  test(`with ${leasesAhead} leases queued, a worker reports progress after ${progressMs} ms or with its next job result`, () => {
     const { now, session } = machine(leasesAhead)
     assert.equal(session.waitMs(5), Infinity)
     now.running = [{ attempt: 'a', phase: 'leased', phases: {} }]
@@ -52,7 +52,7 @@ for (const [leasesAhead, progressMs, outcomeMs] of [
     assert.equal(session.sync(4_000)?.finished.length, 1, 'a heartbeat repeats it')
   })
 
-  test(`uplink pace: with ${leasesAhead} leases queued, a capacity or state change is as urgent as an outcome`, () => {
+  test(`with ${leasesAhead} leases queued, a worker reports capacity and state changes as promptly as job results`, () => {
     for (const change of [{ state: 'draining' }, { capacity: { cpus: 0 } }]) {
       const { now, session } = machine(leasesAhead)
       Object.assign(now, change)

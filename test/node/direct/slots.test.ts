@@ -142,7 +142,7 @@ test('a slot ends after its current job if the root recalls it, CPUs are reduced
   }
 })
 
-test("a long job streams its log, keeps its lease, and can be killed by the client, the root's reply to a report, or the scheduler", async () => {
+test('a long direct job streams its log, keeps its lease, and can be killed by the client, the root or the scheduler', async () => {
   await using scene = await openScene()
   const link = scene.connect()
   const slot = scene.grant()

@@ -164,7 +164,7 @@ test('image-pulls: an uploaded image is not pulled, and a client cannot replace 
   await assert.rejects(root.api.remove(TOOLS, callOf({})), { code: 'MESH0603' })
 })
 
-test('image-pulls: a name without a host starts no pull', async () => {
+test('image-pulls: an image name without a registry host is never pulled', async () => {
   const { api } = new Root()
   await api.put('tools', callOf(filesOf('mine')))
   const calls: ImageApiClient = {

@@ -39,7 +39,7 @@ test('time-shares: a peer is charged for the microtasks of its event loop turn, 
   assert.equal(shares.waitMs('b'), 0)
 })
 
-test('time-shares: a process pause of any length costs the current peer 50 ms', async () => {
+test('time-shares: if the process is suspended, the peer being served is charged only 50 ms of main-thread time', async () => {
   const { shares, work, stand } = open()
   shares.begin('a')
   work(99)
@@ -71,7 +71,7 @@ test('time-shares: a peer with budget runs next, and one over budget waits for i
   assert.deepEqual(turns, ['a', 'b', 'a'])
 })
 
-test('time-shares: weights scale the budget, and each wait is capped', async () => {
+test("time-shares: a peer's budget of main-thread time scales with its weight, and its throttling delay is capped", async () => {
   const { shares, work } = open((key) => (key === 'relay' ? 3 : 1))
   for (const key of ['relay', 'leaf']) {
     shares.begin(key)

@@ -32,7 +32,7 @@ test('tail-start: finding the last three lines reads only the end of the log', a
   assert.equal((await startOf(LOG, 1_000_000)).start, 0)
 })
 
-test('tail-start: a line that began long ago is read from its beginning', async () => {
+test('tail-start: the tail includes the whole last line, even if that line started much earlier in the log', async () => {
   const log = Buffer.concat([record('begun ', 'stderr'), LOG, record('and ended\n', 'stderr')])
   assert.equal((await startOf(log, 1)).start, 0)
 })

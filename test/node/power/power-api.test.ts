@@ -240,7 +240,7 @@ test('power: a worker with the store role is powered off only if another store n
   ])
 })
 
-test('power: a manually switched machine does not prevent waking another machine', async () => {
+test('power: a machine that must be powered on by hand does not stop the autoscaler from waking another', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'])
   await sleeping(bench, ['b'], { wake: true })

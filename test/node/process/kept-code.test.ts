@@ -7,7 +7,7 @@ import { basename, join } from 'node:path'
 import { test } from 'node:test'
 import { MESH, MESH_NODE } from '../../support/programs.ts'
 
-test('a corrupt compile cache is ignored', (t) => {
+test("the program starts even if Node's compile cache is corrupt", (t) => {
   const cache = mkdtempSync(join(tmpdir(), 'mesh-compiled-'))
   t.after(() => rmSync(cache, { recursive: true }))
   const version = (): string =>

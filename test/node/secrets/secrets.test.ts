@@ -141,7 +141,7 @@ const worker = (user: string, ...tags: readonly string[]): Principal => ({
   tags,
 })
 
-test('secrets: a node with the tag receives the value, and relays cannot read it', async () => {
+test("secrets: a node whose certificate has the secret's tag receives the value, and relays cannot read it", async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   const given = await root.ask(worker('w1', 'release'))
@@ -156,7 +156,7 @@ test('secrets: a node with the tag receives the value, and relays cannot read it
   }
 })
 
-test('secrets: a node without the tag is denied, except for the root', async () => {
+test("secrets: a node other than the root is denied a secret unless its certificate has the secret's tag", async () => {
   using place = temporaryDirectory()
   await using root = await openApi(place.path)
   await assert.rejects(root.ask(worker('w1', 'arm-lab')), {

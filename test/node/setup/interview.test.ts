@@ -199,7 +199,7 @@ test('init: invalid flags are reported before any measurement', () => {
   assert.equal(read('--listen', '/ip4/0.0.0.0/tcp/7421').size, 1)
 })
 
-test('init: --boot with an address is a setting, and without one it means --unit', () => {
+test('init: --boot ADDRESS sets the boot address, and a bare --boot is an alias of --unit', () => {
   const read = (...argv: readonly string[]) => {
     const { switches, line } = parseSetupArgs('init', ['init', ...argv])
     return [[...switches], line.flags.get('boot')]

@@ -47,7 +47,7 @@ for (const { title, programs, skip, bump } of [
       })
       after(() => stack.disposeAsync())
 
-      test('the leader rewrites its state before it acknowledges further writes', async () => {
+      test('after etcd is restored from a snapshot, the leader rewrites its state before it acknowledges further writes', async () => {
         await using root = await electOn(etcd.urls, '/same-term')
         await append(root, 1)
         await root.state.members.write(new Map([['removed', Buffer.of(1)]]))
@@ -70,7 +70,7 @@ for (const { title, programs, skip, bump } of [
         assert.deepEqual([snapshot.members.size, snapshot.files.get('secrets')], [0, large])
       })
 
-      test('the leader named in the snapshot yields to the root that has the newer state', async () => {
+      test("after an etcd restore, the snapshot's leader yields to the root that has newer state", async () => {
         await using former = await electOn(etcd.urls, '/moved', 'a')
         await append(former, 1)
         const restore = await etcd.snapshot()

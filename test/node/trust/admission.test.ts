@@ -60,7 +60,7 @@ test('same-user: recognizes a local connection from a process of the same user',
 const LINE = (port: string, uid: number): string =>
   `   0: 0100007F:${port} 0100007F:1D0D 01 00000000:00000000 00:00000000 00000000  ${uid}        0 12345 1 0000000000000000 20 4 0 10 -1\n`
 
-test('same-user: checks the uid that owns the remote port', async () => {
+test('same-user: a loopback connection is accepted only if its client socket belongs to the same uid or to root', async () => {
   using directory = temporaryDirectory()
   const table = join(directory.path, 'tcp')
   const isOwn = async (text: string, address = '/ip4/127.0.0.1/tcp/40000'): Promise<boolean> => {

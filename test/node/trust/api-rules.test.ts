@@ -146,7 +146,7 @@ test('api-rules: the table in this test lists every route', () => {
   assert.deepEqual(Object.values(KEYS).flat().toSorted(), served.toSorted())
 })
 
-test('api-rules: each role may call only the routes of its operations', async () => {
+test('api-rules: each role may call only the routes that its permissions allow', async () => {
   await using bench = await openBench()
   for (const [operation, keys] of Object.entries(KEYS)) {
     if (operation === 'read' || operation === 'steer') continue

@@ -137,7 +137,7 @@ test('principals: a signature is valid for one call only, and a command cannot b
   root.judge({ proof }, SUBJECT, 'question')
 })
 
-test('principals: an executed command is remembered until its signature expires', () => {
+test('principals: a replayed signed command is rejected as a duplicate, and later as expired', () => {
   const [root, ann] = [rootOf(), memberOf()]
   const proof = ann.principals.prove({ principal: ann.principals.local }, SUBJECT)
   root.judge({ proof })

@@ -23,7 +23,7 @@ test('vm-policy: a member pattern matches any segment of the user name', () => {
   for (const user of ['ann', 'my-pr-1/local', 'root/oidc:main/job']) assert(!isConfined(user), user)
 })
 
-test('vm-policy: without the root, a user whose tags are not certified is confined', () => {
+test('vm-policy: while the root is offline, a user whose tags no certificate proves may build only in VMs', () => {
   const isConfined = (user: string, name?: string, ...tags: string[]) =>
     requiresVm({ members: [], tags: ['guest'] }, user, () =>
       certifiedTags(user, name === undefined ? undefined : { name, tags }),

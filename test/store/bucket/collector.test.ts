@@ -56,7 +56,7 @@ test('collector: a blob that is pinned while its pack is being deleted moves to 
   assert.deepEqual(await fresh.read(ref), bytes)
 })
 
-test('collector: an unreadable hold protects all packs with pinned blobs', async () => {
+test('bucket GC: pinned blobs are kept even if the object that records their pin is corrupt', async () => {
   const all = new Map<string, Buffer>()
   await using writer = await openNode(memoryObjects(all), QUOTA)
   const ref = await writer.pin(blob())

@@ -150,7 +150,7 @@ test('schema-coder: batch encoding gives the same bytes as encoding each value',
   assert.throws(() => encodeIntoSharedBuffer<unknown>(JournalRecord, [...FACTS, wrong]), z.ZodError)
 })
 
-test('schema-coder: a cached pattern match does not let another string pass', () => {
+test('schema-coder: caching a successful regex check does not let an invalid string pass', () => {
   const Name = z.object({ name: z.string().regex(/^[a-z]+$/) })
   for (const name of ['abc', 'abc', 'ab!', 'ab!', 'abd']) {
     const expected = name.endsWith('!') ? undefined : { name }

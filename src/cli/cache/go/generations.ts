@@ -64,7 +64,7 @@ export async function acquireCacheGeneration(
     const scratch = join(current, RUNS, `${process.pid}-${pidSpace()}`)
     const leave = (): void => rmSync(scratch, { recursive: true, force: true })
     mkdirSync(scratch, { recursive: true })
-    // If no newer generation exists yet, any process that later removes this generation will see the registration.
+    // Recheck for a race: if this cache generation is still the newest, any later cleanup will see that we use it.
     if (newestIn(directory) === generation)
       return {
         current,

@@ -46,7 +46,7 @@ export class ObjectFiles {
     const old = this.#findIn(previous, action)
     if (old === undefined) return undefined
     const link = this.#scratchFile()
-    // The generation may just have been removed, and some file systems have no hard links.
+    // A failed link is a cache miss: the old cache directory may just have been removed, or hard links are unsupported.
     const isLinked = ifAccessible(() => (linkSync(old.path, link), true), 'EPERM', 'ENOTSUP')
     return isLinked ? this.#enter(action, { ...old, path: link }) : undefined
   }

@@ -89,7 +89,7 @@ class Capture {
 
   constructor(clock: Clock, path: readonly string[]) {
     this.#clock = clock
-    // The directories that builds search come first, so that a wrapper in a home directory is not captured.
+    // Search the default build PATH before the user's, so that a wrapper script in a home directory is not picked.
     const rest = path.filter((directory) => directory.startsWith('/'))
     this.#path = [...new Set([...BUILD_PATH, ...rest])]
   }

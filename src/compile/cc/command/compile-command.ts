@@ -114,7 +114,7 @@ export function parseCompileCommand(
   const refused =
     others.find(({ name }) => LOCAL_ONLY_OPTION.test(name))?.name ??
     special.find(({ name }) => !REMOTABLE_OPTION.test(name))?.name ??
-    // These spellings mean a split of the search path, or a directory below the sysroot.
+    // `-I-` (splits the search path) and sysroot-relative include directories force a local compile.
     [...includeDirectories, ...systemDirectories].find((path) =>
       /^(?:-$|=|\$SYSROOT)/.test(path),
     ) ??

@@ -68,7 +68,7 @@ export const LOCAL_ONLY_OPTION = anyOf(String.raw`
   -fdiagnostics-absolute-paths -fcrash-diagnostics.* -gen-.* -gmodules -framework
 `)
 
-/** Options that forbid adding colours: they copy the command line into the object, or wrap lines by their bytes. */
+/** Options under which mesh must not add a colour flag: it would end up in the object, or change line wrapping. */
 export const COLOUR_INCOMPATIBLE_OPTION = anyOf(`
   -[fg]record-(?:command-line|gcc-switches) -fembed-bitcode.* -gcodeview.* -fplugin=.* -fmessage-length=0*[1-9].*
   -fdiagnostics-(?:add|set)-output=.*

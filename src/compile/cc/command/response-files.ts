@@ -40,7 +40,7 @@ export function readSmallTextFile(path: string): string | undefined {
     const stat = statSync(path)
     return stat.isFile() && stat.size <= FILE_BYTES_MAX ? readFileSync(path, 'utf8') : undefined
   } catch {
-    // The compiler reports what is wrong with the file.
+    // Ignore the error: the compiler will report the unreadable file itself.
     return undefined
   }
 }

@@ -16,7 +16,7 @@ export interface Macro {
 export interface HasIncludeTest {
   /** The argument text; undefined if no parenthesis follows the name. */
   readonly argument: string | undefined
-  /** The macro whose body contains the test, if any. */
+  /** The macro whose body contains this `__has_include`, if any. */
   readonly within: (Macro & { readonly name: string }) | undefined
 }
 
@@ -59,7 +59,7 @@ export class Directives {
   /** Only the preprocessor can tell what the file reads, or whether it uses the date. */
   readonly needsPreprocessor: boolean
   readonly mentionsClock: boolean
-  /** The compiler compares modification times for this file. */
+  /** Whether the file uses `#pragma GCC dependency`, which makes the compiler compare modification times. */
   readonly dependsOnTimes: boolean
   /** The file may have `#pragma once` in some spelling. */
   readonly mayBeOnce: boolean

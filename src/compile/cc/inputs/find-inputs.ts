@@ -47,7 +47,7 @@ export interface Inputs {
   readonly hasComputedTest: boolean
   readonly mentionsClock: boolean
   readonly dependsOnTimes: boolean
-  /** `#import` or a macro may mark any file as one that is included only once. */
+  /** Whether any header may be include-once, because of `#import` or a macro that expands to `#pragma once`. */
   readonly marksOthersOnce: boolean
 }
 

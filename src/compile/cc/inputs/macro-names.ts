@@ -18,13 +18,13 @@ export function expandHeaderNames(
     files.flatMap((file) => file.macros(name))
   const literal = parseHeaderLiteral(text)
   if (literal !== undefined) {
-    // Between angle brackets that come from a macro, other macros are expanded.
+    // The preprocessor expands macros inside a computed `<...>` header name, so give up if the name contains one.
     const words = literal.startsWith('<') ? (literal.match(/[A-Za-z_$][\w$]*/g) ?? []) : []
     return words.some((word) => BUILT_IN.test(word) || macrosOf(word).length > 0)
       ? undefined
       : [literal]
   }
-  // Only a macro or an opening delimiter can begin a name. Anything else is prose in a comment, as in glibc's limits.h.
+  // A header name starts with a macro, `<` or `"`. Anything else is "#include" in a comment, as in glibc's limits.h.
   if (!/^[\w$<"\\\u0080-\u00FF]/.test(text) || seen.has(text)) return []
   // An undefined macro yields no file name: the line is either unreachable or an error.
   const [first = ''] = /^[\w$]*/.exec(text) ?? []
@@ -42,19 +42,19 @@ export function expandHeaderNames(
 }
 
 export interface HasIncludeTarget {
-  /** Index of the file that contains the test. Undefined for a test in a macro, which any file may expand. */
+  /** Index of the file that contains the `__has_include`. Undefined if it is in a macro, which any file may expand. */
   readonly file: number | undefined
   readonly name: HeaderName
 }
 
-/** The files whose existence is tested. The list is incomplete where an argument cannot be worked out. */
+/** Returns the headers that `__has_include` tests for. `isComplete` is false if an argument could not be resolved. */
 export function findHasIncludeTargets(files: readonly Directives[]): {
   readonly tested: HasIncludeTarget[]
   readonly isComplete: boolean
 } {
   let isComplete = true
   const tested: HasIncludeTarget[] = []
-  // The set grows while it is read: a macro may wrap another wrapper.
+  // Macros that wrap `__has_include` are added during the iteration, so that nested wrappers are found too.
   const tests = new Set(BUILT_IN_TESTS)
   const testing = [...files.entries()].filter(([, file]) => file.testsFiles)
   for (const test of tests)

@@ -28,7 +28,7 @@ export async function runPreprocessor(
   context: Pick<Context, 'cwd' | 'env' | 'gone'>,
   command: CompileCommand,
 ): Promise<PreprocessorFindings> {
-  // A macro that the command defines itself does not read the clock.
+  // Skip date and time macros that the command overrides with -D, since they no longer depend on the clock.
   const macros = CLOCK_MACROS.filter(
     (macro) => !command.defines.some((one) => one.split('=')[0] === macro),
   )

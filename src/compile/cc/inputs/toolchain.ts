@@ -26,7 +26,7 @@ const FAULTY_SOURCE = 'int a = b;\n'
 export interface Toolchain extends CompilerDefaults {
   /** Files and directories to send, as the programs name them. */
   readonly paths: readonly string[]
-  /** Directories whose entries decide what the driver does. */
+  /** Directories watched for changes, because their contents affect the compiler driver's behaviour. */
   readonly watched: readonly string[]
   readonly tracer: string
   readonly variables: readonly string[]
@@ -39,7 +39,7 @@ export interface Toolchain extends CompilerDefaults {
   /** Set if the compiler must be probed again before a result based on this toolchain is used. */
   readonly isExpired?: true
   readonly knowsSourceDateEpoch: boolean
-  /** A command that makes the driver print what it would run, and a comparison with its output here. */
+  /** A dry-run compiler command for a worker, and a check that its output matches that of the local compiler. */
   readonly check: {
     readonly words: readonly string[]
     readonly expected: string
@@ -57,7 +57,7 @@ export async function probeToolchain(
 ): Promise<Toolchain> {
   const { program, toolchainOptions, language } = command
   const driver = [program, ...toolchainOptions]
-  // A job has no NO_COLOR, which changes the commands that clang plans.
+  // Unset NO_COLOR to match remote jobs, because it changes the subcommands that the clang driver runs.
   const plain = { cwd, env: { ...env, LC_ALL: 'C', NO_COLOR: undefined } }
   const textOf = (printed: CompilerOutput | undefined): string => {
     if (printed?.code !== 0) throw new LocalOnly(`${program} does not say what it consists of`)
@@ -150,7 +150,7 @@ export async function probeToolchain(
         ]),
       ].join(':'),
       LC_ALL: hasLocale ? 'C.UTF-8' : 'C',
-      // With this value, gcc 14 and newer draw their diagrams in ASCII.
+      // Pass on LANG=C, which makes gcc 14 and newer draw the diagrams in their diagnostics in ASCII.
       ...(env['LANG'] === 'C' && trace.variables.includes('LANG') ? { LANG: 'C' } : {}),
       ...programs.env,
       ...Object.fromEntries(

@@ -87,7 +87,10 @@ const showsColour = ({ stderr, env }: Context): boolean =>
 const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer =>
   Buffer.from(bytes.toString('latin1').replaceAll(from, to), 'latin1')
 
-/** Rewrites paths between the base directory and CANONICAL_PROJECT_DIRECTORY. Undefined if the result would differ from a real compile. */
+/**
+ * Rewrites a result's paths between this checkout and the fixed project directory that all checkouts share. Returns
+ * undefined if the result would then differ from a real compile.
+ */
 function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | undefined {
   const { base = '', isAbsolute = false } = plan.relocation ?? {}
   const [from, to] =
@@ -104,11 +107,11 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
       files.set(target, Buffer.from(text, 'latin1'))
     } else return undefined
   }
-  // The length of a path decides where a message wraps.
+  // With -fmessage-length, paths in diagnostics cannot be rewritten, since their length affects line wrapping.
   const isWrapped = plan.command.options.some((one) => /^-fmessage-length=0*[1-9]/.test(one))
   if (result.stdout.includes(from) || ((isWrapped || !isAbsolute) && result.stderr.includes(from)))
     return undefined
-  // If the command has no absolute paths, an input read by absolute path was named in a source and must not move.
+  // Rewrite project paths in the file access trace, except reads whose absolute path must come from a source file.
   const movable = new RegExp(
     `(?<=^${isAbsolute ? '.' : '[^r]'})${from.replaceAll(/[.+]/g, '[$&]')}(?=/|$)`,
     'gm',
@@ -134,7 +137,7 @@ function write({ random }: Context, path: string, bytes: Buffer): void {
   const draft = `${dirname(path)}/.${randomId(random, 'mesh')}`
   try {
     writeFileSync(draft, bytes)
-    // The assembler removes the old object too. A rename over it would make ext4 flush the new one.
+    // Unlink the old file first, as the assembler does: renaming over it would make ext4 flush the new one to disk.
     rmSync(path, { force: true })
     renameSync(draft, path)
   } catch (error) {

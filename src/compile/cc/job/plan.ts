@@ -60,7 +60,7 @@ export interface Plan extends PlannedCompile {
   readonly usesDate: boolean
   /** The local command line that produces the same diagnostics as the remote job. */
   readonly localWords: readonly string[]
-  /** The job prints colours that the command did not ask for. */
+  /** Whether mesh added an option for coloured diagnostics that the user's command did not have. */
   readonly addsColour: boolean
   readonly relocation: Relocation | undefined
   /** The working directory, as a real absolute path like `dependencyFile`. */
@@ -248,7 +248,7 @@ export class Planner {
     const { PWD = cwd } = env
     const isSame = PWD.startsWith('/') && this.#index.walk(this.#index.root, PWD)?.node.path === cwd
     if (!isSame || PWD === cwd) return cwd
-    // The job's shell would normalize such a path.
+    // Compile locally if `$PWD` is not normalized: the worker's shell would normalize it, changing the recorded path.
     if (PWD !== resolve(PWD)) throw new LocalOnly(`PWD is ${PWD}, which is not a plain path`)
     return PWD
   }
@@ -283,7 +283,7 @@ function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
     const text = map === undefined ? undefined : readSmallTextFile(resolve(cwd, map))
     if (text === undefined || !NO_MODULES.test(text)) throw new LocalOnly('it uses modules')
   }
-  // A compiler writes through a link, and reports a directory as an error.
+  // Run locally if an output path is a symlink or directory: the compiler would write through it or report an error.
   for (const path of [object, dependencyFile])
     if (lstatSync(resolve(cwd, path), { throwIfNoEntry: false })?.isFile() === false)
       throw new LocalOnly(`${path} is not a regular file`)
@@ -291,7 +291,7 @@ function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
     throw new LocalOnly('a path has a line break or is not UTF-8')
 }
 
-/** Refuses inputs whose modification times the compiler compares. Throws LocalOnly. */
+/** Throws LocalOnly if the compile depends on input mtimes (`#pragma GCC dependency`, clang's precompiled headers). */
 function checkInputs(
   index: FileIndex,
   { cwd, dependsOnTimes }: Inputs,

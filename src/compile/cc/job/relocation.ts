@@ -50,12 +50,12 @@ export function relocationOf(compile: Compile): Relocation | undefined {
   if (more.length > 0 || (command.hasDebugInfo && (map?.kind ?? 'macro') === 'macro'))
     return undefined
   const base = map?.from ?? highestOf(inputs)
-  // Other characters are escaped in dependency files.
+  // Allow only path characters that compilers write to dependency files without escaping.
   if (!/^(?:\/[\w.+-]+)+$/.test(base) || !isInside(cwd, base)) return undefined
 
   const mentions = words.filter((word) => word.includes(base) && !/^-f\w+-prefix-map=/.test(word))
   const isAbsolute = mentions.length > 0
-  // clang does not map the paths in the type names of lambdas, nor those in the checksum of preprocessed assembler.
+  // clang ignores -ffile-prefix-map in lambda type names and in the checksum of preprocessed assembly.
   const mapsAll = map?.kind === 'file' && !(isClang && command.language !== 'c')
   const isPath = (word: string): boolean =>
     isInside(word.replace(/^-(?:I|o|M[FTQ]|iquote|include|imacros)(?=\/)/, ''), base) &&
@@ -65,7 +65,7 @@ export function relocationOf(compile: Compile): Relocation | undefined {
 
   const crosses = (node: FileNode): boolean => {
     if (isInside(node.path, base)) return node.kind === 'link'
-    // A prefix map also matches a sibling whose name starts with that of the base.
+    // -ffile-prefix-map matches string prefixes, so it would also rewrite a sibling such as `proj2` next to `proj`.
     if (node.path.startsWith(base)) return true
     if (node.kind !== 'link')
       return isInside(base, node.kind === 'dir' ? node.path : node.parent.path)
@@ -79,7 +79,7 @@ export function relocationOf(compile: Compile): Relocation | undefined {
     return steps.every((step) => isInside(step, base) === startsInside)
   }
   const isSafe =
-    // gcc shortens the paths of system headers where their real path is shorter.
+    // System headers must be outside the project: gcc prints their real path if shorter, which relocation could change.
     [...toolchainNodes, ...inputs.systemDirectories].every(({ path }) => !isInside(path, base)) &&
     !inputs.nodes.values().some(crosses) &&
     inputs.escapes.every(staysOnItsSide)

@@ -111,7 +111,7 @@ function identityMismatchOf(plan: Plan, used: ReadonlySet<FileNode>): string | u
   return undefined
 }
 
-/** Empty files share an inode on a worker, which shows only in the dependency file. */
+/** Whether equal files act as distinct on a worker. Empty ones share an inode, which affects only dependency files. */
 const haveOwnInodes = ({ dependencyFile }: Plan, files: readonly FileNode[]): boolean =>
   files[0]?.size === 0 ? dependencyFile === undefined : allGetSeparateInodes(files)
 
