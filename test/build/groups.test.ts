@@ -32,7 +32,7 @@ const OWNER = {
 const ALL = ['memory', 'processes', 'cpu', 'freeze', 'kill']
 const SERVICE = '/system.slice/mesh-node.service'
 
-test('groups: a daemon alone in a delegated cgroup moves into a leaf to enable controllers', () => {
+test('cgroups: a daemon alone in a delegated cgroup moves into a leaf to enable controllers', () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [11, 12] })
   const { of, reasons } = findParentCgroups(files, OWNER)
@@ -43,7 +43,7 @@ test('groups: a daemon alone in a delegated cgroup moves into a leaf to enable c
   assert.deepEqual(files.pidsIn(`${SERVICE}/mesh-daemon`), [11, 12])
 })
 
-test("groups: the daemon's descendant processes move with it into the leaf cgroup", () => {
+test("cgroups: the daemon's descendant processes move with it into the leaf cgroup", () => {
   for (const owner of [OWNER, { ...OWNER, self: 11, daemon: 1 }]) {
     const files = new FakeCgroups(SERVICE)
     files.prepare(SERVICE, { pids: [11, 12, 13, 14] })
@@ -53,7 +53,7 @@ test("groups: the daemon's descendant processes move with it into the leaf cgrou
   }
 })
 
-test("groups: a restarted executor reuses the daemon's leaf cgroup instead of nesting another", () => {
+test("cgroups: a restarted executor reuses the daemon's leaf cgroup instead of nesting another", () => {
   const files = new FakeCgroups(`${SERVICE}/mesh-daemon`)
   files.prepare(`${SERVICE}/mesh-daemon`, { pids: [11, 12] })
   const { of } = findParentCgroups(files, OWNER)
@@ -61,7 +61,7 @@ test("groups: a restarted executor reuses the daemon's leaf cgroup instead of ne
   assert.deepEqual(files.pidsIn(`${SERVICE}/mesh-daemon`), [11, 12])
 })
 
-test('groups: if unrelated processes share the cgroup, a sibling is created and no process is moved', () => {
+test('cgroups: if unrelated processes share the cgroup, a sibling is created and no process is moved', () => {
   const session = '/user.slice/user-1000.slice/session-2.scope'
   const files = new FakeCgroups(session)
   files.prepare(session, { pids: [7, 11, 12] })
@@ -80,7 +80,7 @@ test('groups: if unrelated processes share the cgroup, a sibling is created and 
   closed.write(`${within.of.kill?.path}/cgroup.procs`, '12')
 })
 
-test('groups: unavailable controllers are skipped, each with a reason', () => {
+test('cgroups: unavailable controllers are skipped, each with a reason', () => {
   const files = new FakeCgroups(SERVICE, { readOnly: () => true })
   files.prepare(SERVICE, { pids: [11, 12] })
   const { of, reasons } = findParentCgroups(files, OWNER)
@@ -93,7 +93,7 @@ test('groups: unavailable controllers are skipped, each with a reason', () => {
   assert.deepEqual([...new Set(told)], [`${CGROUP_CONTROLS.join(', ')}: no cgroups are mounted`])
 })
 
-test('groups: limits, weights and quotas are written to the cgroup v2 files', async () => {
+test('cgroups: limits, weights and quotas are written to the cgroup v2 files', async () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
@@ -129,7 +129,7 @@ test('groups: limits, weights and quotas are written to the cgroup v2 files', as
   )
 })
 
-test('groups: without cgroup.kill (before Linux 5.14), processes are killed one by one', async () => {
+test('cgroups: without cgroup.kill (before Linux 5.14), processes are killed one by one', async () => {
   const files = new FakeCgroups(SERVICE, { isOld: true })
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
@@ -151,7 +151,7 @@ test('groups: without cgroup.kill (before Linux 5.14), processes are killed one 
   }
 })
 
-test('groups: leftover processes are killed only by the next executor of the same data directory', async () => {
+test('cgroups: leftover processes are killed only by the next executor of the same data directory', async () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directories = [0, 1].map(() => mkdtempSync(join(tmpdir(), 'mesh-groups-')))
@@ -167,7 +167,7 @@ test('groups: leftover processes are killed only by the next executor of the sam
   for (const path of directories) rmSync(path, { recursive: true })
 })
 
-test("groups: empty cgroups of another data directory's dead executor are removed", async () => {
+test("cgroups: empty cgroups of another data directory's dead executor are removed", async () => {
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))

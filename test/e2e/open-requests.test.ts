@@ -210,6 +210,9 @@ test('open request: new jobs are batched into one part while earlier jobs are qu
     )
   for (const name of ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']) run(name)
   await untilTotal(8)
+  // The root lists jobs before its response reaches the client, which would then set its timer after the step below.
+  await send.mock.calls[0]?.result
+  await turnOver()
   // The response to this part reports a running job.
   run('i')
   await turnOver()

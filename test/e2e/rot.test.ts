@@ -61,7 +61,7 @@ test('bit rot: a stored source file that is corrupted while the node is stopped 
   assert.deepEqual(await build(desk, 'c'), [`c\n${SOURCE}`, 0])
 })
 
-test('rot: when a worker finds a corrupt blob, the root drops the results built from it', async (t) => {
+test('bit rot: when a worker finds a corrupt blob, the root drops the results built from it', async (t) => {
   await using mesh = await openMesh(t)
   const root = await mesh.start({ name: 'root', role: 'root,store' })
   const options = { name: 'w1', role: 'worker', listen: 'none', parents: [root] }
@@ -83,7 +83,7 @@ test('rot: when a worker finds a corrupt blob, the root drops the results built 
   })
 })
 
-test('rot: the store drops a corrupt blob that a client reports', async (t) => {
+test('bit rot: the store drops a corrupt blob that a client reports', async (t) => {
   await using mesh = await openMesh(t)
   const node = await mesh.start({ name: 'n', role: 'root,store' })
   const desk = mesh.desk(node)

@@ -73,7 +73,7 @@ const Step = fc.oneof(
   fc.record({ kind: fc.constant('end' as const), count: fc.nat(3) }),
 )
 
-test('ledger: no sequence of events hands out more tokens than are granted', () => {
+test('jobserver: no sequence of events hands out more tokens than are granted', () => {
   fc.assert(
     fc.property(fc.array(Step, { maxLength: 60 }), (steps) => {
       const world = new World()
@@ -105,7 +105,7 @@ test('ledger: no sequence of events hands out more tokens than are granted', () 
   )
 })
 
-test('ledger: in the steady state, busy builds have their grant and no usable token is idle', () => {
+test('jobserver: in the steady state, busy builds have their grant and no usable token is idle', () => {
   const Build = fc.record({ granted: fc.nat(10), more: fc.nat(10), appetite: fc.nat(20) })
   fc.assert(
     fc.property(fc.array(Build, { minLength: 1, maxLength: 6 }), (builds) => {
@@ -151,7 +151,7 @@ test('jobserver: tokens idle for two samples are lent to another build, and come
   assert.deepEqual([world.placed('idle'), world.placed('busy')], [7, 1])
 })
 
-test('ledger: lending backs off from a build that does not use borrowed tokens', () => {
+test('jobserver: lending backs off from a build that does not use borrowed tokens', () => {
   const world = new World()
   world.open('idle', 7, 7, 0)
   world.open('serial', 0, 7, 0)
@@ -191,7 +191,7 @@ test('jobserver: closing a build frees its own and its borrowed tokens at once',
   assert.equal(world.placed('lender'), 7)
 })
 
-test('ledger: a build whose token limit is raised gets the extra tokens only as another build returns them', () => {
+test('jobserver: a build whose token limit is raised gets the extra tokens only as another build returns them', () => {
   const world = new World()
   world.open('a', 5, 5, 20)
   world.open('b', 1, 7, 20)

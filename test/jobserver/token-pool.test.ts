@@ -61,7 +61,7 @@ class Pools implements AsyncDisposable {
   }
 }
 
-test("pool: a build's FIFO reflects each change of its token limit at once", async () => {
+test("jobserver: a build's FIFO reflects each change of its token limit at once", async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 3 })
@@ -72,7 +72,7 @@ test("pool: a build's FIFO reflects each change of its token limit at once", asy
   assert.equal(fifo.count(100), 1)
 })
 
-test("pool: a busy build's tokens are reclaimed as its jobs end, without blocking the event loop", async () => {
+test("jobserver: a busy build's tokens are reclaimed as its jobs end, without blocking the event loop", async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 7 })
@@ -111,7 +111,7 @@ test('jobserver: builds that never give back their excess tokens do not block re
   }
 })
 
-test('pool: idle tokens are lent, and return when the lender needs them', async () => {
+test('jobserver: idle tokens are lent, and return when the lender needs them', async () => {
   await using pools = await Pools.open()
   const [lender, borrower] = [await pools.fifo('lender'), await pools.fifo('borrower')]
   pools.pool.open('lender', lender, { tokens: 6 })
@@ -124,7 +124,7 @@ test('pool: idle tokens are lent, and return when the lender needs them', async 
   assert.equal(pools.placed('borrower'), 1)
 })
 
-test('pool: extra tokens that a client writes to the FIFO are dropped', async () => {
+test('jobserver: extra tokens that a client writes to the FIFO are dropped', async () => {
   await using pools = await Pools.open()
   const fifo = await pools.fifo('a')
   pools.pool.open('a', fifo, { tokens: 3 })
@@ -137,7 +137,7 @@ test('pool: extra tokens that a client writes to the FIFO are dropped', async ()
   })
 })
 
-test('pool: closing a build frees its tokens, even while the pool is waiting to reclaim them', async () => {
+test('jobserver: closing a build frees its tokens, even while the pool is waiting to reclaim them', async () => {
   await using pools = await Pools.open()
   const [dying, other] = [await pools.fifo('dying'), await pools.fifo('other')]
   pools.pool.open('dying', dying, { tokens: 8 })

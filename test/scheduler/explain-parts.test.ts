@@ -125,7 +125,7 @@ function row(node: string, system: string, memoryGib: number, state = 'ready'): 
   }
 }
 
-test('groups: similar nodes share a column, titled by their common name pattern', () => {
+test('mesh why: similar nodes share a column, titled by their common name pattern', () => {
   const nodes = [
     ...Array.from({ length: 37 }, (_, at) =>
       row(`ci-${at}`, 'x86_64-linux', 64, `busy ${at % 17}/16`),

@@ -65,7 +65,7 @@ const USES: Readonly<Record<string, (store: FsBlobStore, ref: BlobRef) => Promis
 }
 
 for (const [use, call] of Object.entries(USES))
-  test(`rot: ${use} treats a blob that was corrupted while the node was down as missing`, async () => {
+  test(`bit rot: ${use} treats a blob that was corrupted while the node was down as missing`, async () => {
     using directory = temporaryDirectory()
     const refs = await rotten(directory.path, SIZES)
     await using store = await open(directory.path)
@@ -75,7 +75,7 @@ for (const [use, call] of Object.entries(USES))
     }
   })
 
-test('rot: corrupt blobs are reported as missing, and can be uploaded again', async () => {
+test('bit rot: corrupt blobs are reported as missing, and can be uploaded again', async () => {
   using directory = temporaryDirectory()
   const refs = await rotten(directory.path, SIZES)
   const gone: Digest[] = []
@@ -87,7 +87,7 @@ test('rot: corrupt blobs are reported as missing, and can be uploaded again', as
   assert.deepEqual(await store.missing(refs), [])
 })
 
-test('rot: a put replaces a corrupt blob', async () => {
+test('bit rot: a put replaces a corrupt blob', async () => {
   using directory = temporaryDirectory()
   const refs = await rotten(directory.path, SIZES)
   await using store = await open(directory.path)
@@ -110,7 +110,7 @@ test("bit rot: the store's executable copy of a blob is recreated if it is corru
   assert.deepEqual(readFileSync((await store.pathOf(digest, true)) ?? assert.fail()), bytes)
 })
 
-test('rot: a blob is hashed before its first use, and again after a day', async () => {
+test('bit rot: a blob is hashed before its first use, and again after a day', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   const ref = refOf(bytesOf(100_000))
@@ -142,7 +142,7 @@ test('rot: a blob is hashed before its first use, and again after a day', async 
   assert.deepEqual(await store.missing([ref]), [ref])
 })
 
-test('rot: a file whose mtime has changed is rehashed before use', async () => {
+test('bit rot: a file whose mtime has changed is rehashed before use', async () => {
   using directory = temporaryDirectory()
   const workers = countingWorkers()
   await using store = await open(directory.path, new StepClock(), workers)
@@ -157,7 +157,7 @@ test('rot: a file whose mtime has changed is rehashed before use', async () => {
   assert.equal(workers.checked, 2)
 })
 
-test('rot: the download of a large corrupt blob never completes', async (context) => {
+test('bit rot: the download of a large corrupt blob never completes', async (context) => {
   using directory = temporaryDirectory()
   const [ref] = await rotten(directory.path, [9_000_000])
   assert(ref !== undefined)
@@ -174,7 +174,7 @@ test('rot: the download of a large corrupt blob never completes', async (context
   assert.equal((await fetch(`${url}/cas/${ref.digest}`)).status, 404)
 })
 
-test("rot: a reader's corruption report triggers a rehash of a recently verified blob", async (context) => {
+test("bit rot: a reader's corruption report triggers a rehash of a recently verified blob", async (context) => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(directory.path, clock)
@@ -204,7 +204,7 @@ test("rot: a reader's corruption report triggers a rehash of a recently verified
   await complained
 })
 
-test('rot: a large intact blob can be read, whole or by range, while it is being verified', async () => {
+test('bit rot: a large intact blob can be read, whole or by range, while it is being verified', async () => {
   using directory = temporaryDirectory()
   const bytes = bytesOf(9_000_000)
   const { digest } = refOf(bytes)
@@ -221,7 +221,7 @@ test('rot: a large intact blob can be read, whole or by range, while it is being
   assert.deepEqual(part, bytes.subarray(5_000_000, 5_000_010))
 })
 
-test('rot: trees materialized before corruption was detected are not given to new builds', async () => {
+test('bit rot: trees materialized before corruption was detected are not given to new builds', async () => {
   using directory = temporaryDirectory()
   const clock = new StepClock()
   await using store = await open(join(directory.path, 'store'), clock)
@@ -254,7 +254,7 @@ test('rot: trees materialized before corruption was detected are not given to ne
   nextDay.release()
 })
 
-test('rot: a verified read returns each range, and no byte of a damaged piece', async () => {
+test('bit rot: a verified read returns each range, and no byte of a damaged piece', async () => {
   using directory = temporaryDirectory()
   const workers = countingWorkers()
   await using store = await open(directory.path, new StepClock(), workers)
@@ -278,7 +278,7 @@ test('rot: a verified read returns each range, and no byte of a damaged piece', 
   assert.equal(await store.has(ref.digest), false)
 })
 
-test("rot: a range's last piece is withheld until the whole stream has ended without error", async () => {
+test("bit rot: a range's last piece is withheld until the whole stream has ended without error", async () => {
   const got: string[] = []
   async function* whole(error?: Error): AsyncGenerator<Uint8Array> {
     yield* ['abc', 'def', 'ghi', 'jkl'].map(text)

@@ -269,13 +269,14 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   ...Object.fromEntries(operatorHandlers),
   'GET /api/audits': ({ driver }) => auditsView(driver.scheduler, driver.moment()),
 
-  // Nix and Guix store objects.
   'GET /api/cache-stamp': ({ driver, actions, self, secrets }): CacheValidityStamp => ({
     stamp: driver.scheduler.freshness.stamp,
     hosts: driver.scheduler.freshness.hosts,
     invalidations:
       secrets === undefined ? null : sha256(`${self().peerId} ${actions.invalidations}`),
   }),
+
+  // Nix and Guix store objects.
   'POST /api/objects'({ objects, rules }, { call }): Promise<ObjectLocations> {
     const { hashes } = parseWith(NixHashQuery, bodyOf(call), 'question for store objects')
     return objects.find(hashes, (user) => rules.mayRead(call.principal, user))
