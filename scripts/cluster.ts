@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { hasCode } from '../src/base/errors.ts'
-import { NODE_FILE, NodeFile } from '../src/wire/machines/node-file.ts'
+import { NODE_FILE, DaemonInfoFile } from '../src/wire/machines/node-file.ts'
 
 /** The programs of this checkout. */
 const BIN = join(import.meta.dirname, '../bin')
@@ -46,7 +46,7 @@ export interface Daemon {
   readonly directory: string
   readonly pid: number
   /** The `node.json` that the daemon wrote when it became ready. */
-  readonly file: NodeFile
+  readonly file: DaemonInfoFile
   /** Sends SIGTERM, then SIGKILL after a timeout. Does nothing if the daemon has exited. */
   stop(): Promise<void>
   /** SIGKILL; resolves when the process is gone. */
@@ -181,7 +181,7 @@ function spawnDaemon(base: string, options: DaemonOptions & { readonly programs:
 }
 
 /** Waits for `node.json` of this very process; a stale one has another pid. */
-function untilReady(child: Child, signal?: AbortSignal): Promise<NodeFile> {
+function untilReady(child: Child, signal?: AbortSignal): Promise<DaemonInfoFile> {
   return new Promise((resolve, reject) => {
     let isOver = false
     const end = (settle: () => void): void => {
@@ -216,9 +216,9 @@ function untilReady(child: Child, signal?: AbortSignal): Promise<NodeFile> {
   })
 }
 
-function readNodeFile(directory: string): NodeFile | undefined {
+function readNodeFile(directory: string): DaemonInfoFile | undefined {
   try {
-    return NodeFile.parse(JSON.parse(readFileSync(join(directory, NODE_FILE), 'utf8')))
+    return DaemonInfoFile.parse(JSON.parse(readFileSync(join(directory, NODE_FILE), 'utf8')))
   } catch (error) {
     if (hasCode(error, 'ENOENT')) return undefined
     throw error

@@ -10,7 +10,7 @@ import type { Clock, Timer } from '../base/clock.ts'
 import { lazyResource } from '../base/on-demand.ts'
 import { FsLayout } from '../store/fs/layout.ts'
 import type { BlobRef } from '../wire/core/digest.ts'
-import { NODE_FILE, type NodeFile } from '../wire/machines/node-file.ts'
+import { NODE_FILE, type DaemonInfoFile } from '../wire/machines/node-file.ts'
 import { ephemeralMsOf } from '../wire/trust/certificate.ts'
 import { HEARTBEAT_MS } from '../wire/work/work-messages.ts'
 import { watchStoreChanges } from './blobs/follow-store.ts'
@@ -360,12 +360,12 @@ async function takePart(
 async function publish(
   { clock, log, config, stack }: StartupContext,
   { directory, signer, host, doors, rootCopies }: NodeComponents,
-): Promise<NodeFile> {
-  const tell = async (file: NodeFile): Promise<void> => {
+): Promise<DaemonInfoFile> {
+  const tell = async (file: DaemonInfoFile): Promise<void> => {
     await directory.publish(file)
     await rootCopies?.keep(file.listen)
   }
-  const describe = (): NodeFile => ({
+  const describe = (): DaemonInfoFile => ({
     v: 1,
     name: config.name,
     peerId: signer.peerId,
@@ -397,7 +397,7 @@ function daemonOf(
   { clock, log, config, stack, roots }: StartupContext,
   { directory, members, worker, ownNode, power }: NodeComponents,
   { local, finder, teller }: OpenedCoordinator,
-  { ready, handOver }: { readonly ready: NodeFile; readonly handOver: HandOver },
+  { ready, handOver }: { readonly ready: DaemonInfoFile; readonly handOver: HandOver },
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
     reserveSpareSpace(config.data).catch((error: unknown) =>

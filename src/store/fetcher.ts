@@ -68,7 +68,7 @@ export interface FetchProgressListener {
 
 /** Fetches blobs through an intermediate node. */
 export interface FetchRelay {
-  /** Intermediate nodes that have delivered a blob; they are tried first from then on. */
+  /** Store nodes that pass blobs on from unreachable holders; they are tried first from then on. */
   readonly found: readonly BlobSource[]
   /** Finds an intermediate node. Called when none of `others`, which may have the blob, has responded. */
   find(others: readonly BlobSource[]): Promise<readonly BlobSource[]>

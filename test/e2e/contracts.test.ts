@@ -7,7 +7,7 @@ import { z } from 'zod'
 import { lastJson, run, type Finished } from '../../scripts/cluster.ts'
 import { JobView, NodeView, RequestView } from '../../src/wire/api/api.ts'
 import { cidOf, sha256 } from '../../src/wire/core/digest.ts'
-import { NodeFile } from '../../src/wire/machines/node-file.ts'
+import { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import { openMesh, submitted, until, type Desk } from './meshes.ts'
 import { MESH_NODE } from '../support/programs.ts'
 
@@ -132,7 +132,7 @@ args = ["-c", 'exit 1']
 interface Watched {
   readonly directory: string
   readonly ended: Promise<Finished>
-  readonly file: NodeFile
+  readonly file: DaemonInfoFile
 }
 
 async function watch(directory: string, ...args: readonly string[]): Promise<Watched> {
@@ -149,7 +149,7 @@ async function watch(directory: string, ...args: readonly string[]): Promise<Wat
   ])
   const path = join(directory, 'node.json')
   const file = await until('node.json', async () =>
-    existsSync(path) ? NodeFile.parse(JSON.parse(readFileSync(path, 'utf8'))) : undefined,
+    existsSync(path) ? DaemonInfoFile.parse(JSON.parse(readFileSync(path, 'utf8'))) : undefined,
   )
   return { directory, ended, file }
 }
@@ -220,7 +220,7 @@ test(
     } finally {
       const path = join(data, 'node.json')
       if (existsSync(path))
-        process.kill(NodeFile.parse(JSON.parse(readFileSync(path, 'utf8'))).pid, 'SIGKILL')
+        process.kill(DaemonInfoFile.parse(JSON.parse(readFileSync(path, 'utf8'))).pid, 'SIGKILL')
     }
   },
 )

@@ -85,7 +85,7 @@ async function hang(signal: AbortSignal): Promise<never> {
   )
 }
 
-test('finder: locations pushed by the index are used without a query until they expire', async () => {
+test('blob lookups: locations pushed by the index are used without a query until they expire', async () => {
   using world = new World()
   const [a, b] = [ref('a'), ref('b')]
   world.providers.set(a.digest, ['y'])
@@ -99,7 +99,7 @@ test('finder: locations pushed by the index are used without a query until they 
   assert.deepEqual(await world.locate([a]), [['y']])
 })
 
-test('finder: concurrent lookups share one query, with duplicates removed', async () => {
+test('blob lookups: concurrent lookups share one query, with duplicates removed', async () => {
   using world = new World()
   const [a, b] = [ref('a'), ref('b')]
   world.providers.set(a.digest, ['x', 'y']).set(b.digest, ['y'])
@@ -110,7 +110,7 @@ test('finder: concurrent lookups share one query, with duplicates removed', asyn
   assert.deepEqual(world.finder.counts, { questions: 1, haves: 0, digests: 2 })
 })
 
-test('finder: aborting one caller does not cancel a shared lookup', async () => {
+test('blob lookups: aborting one caller does not cancel a shared lookup', async () => {
   using world = new World()
   world.providers.set(ref('a').digest, ['x'])
   const controller = new AbortController()
@@ -122,7 +122,7 @@ test('finder: aborting one caller does not cancel a shared lookup', async () => 
   assert.equal(world.questions.length, 1)
 })
 
-test('finder: a cached miss still lists the offline providers', async () => {
+test('blob lookups: a cached miss still lists the offline providers', async () => {
   using world = new World()
   const a = ref('a')
   world.away.set(a.digest, ['w1'])
@@ -133,7 +133,7 @@ test('finder: a cached miss still lists the offline providers', async () => {
   assert.equal(world.questions.length, 1)
 })
 
-test('finder: a tree of 10,000 small files needs one query', async () => {
+test('blob lookups: a tree of 10,000 small files needs one query', async () => {
   using world = new World()
   const root = ref('root', 5_000)
   const files = Array.from({ length: 10_000 }, (_, at) => ref(`f${at}`, 4_096))
@@ -144,7 +144,7 @@ test('finder: a tree of 10,000 small files needs one query', async () => {
   assert.deepEqual([questions, haves], [1, 0])
 })
 
-test('finder: store nodes are queried in batches for the files of a tree without providers', async () => {
+test('blob lookups: store nodes are queried in batches for the files of a tree without providers', async () => {
   using world = new World()
   const files = Array.from({ length: 10_000 }, (_, at) => ref(`f${at}`, 4_096))
   for (let at = 0; at < 12; at++) world.stores.set(`s${at}`, new Set())
@@ -161,7 +161,7 @@ test('finder: store nodes are queried in batches for the files of a tree without
   assert((questions + haves) / files.length <= 0.05)
 })
 
-test("finder: large files of a tree are looked up, and fall back to the tree's providers", async () => {
+test("blob lookups: large files of a tree are looked up, and fall back to the tree's providers", async () => {
   using world = new World()
   const [root, known, unknown] = [ref('root', 10), ref('known'), ref('unknown')]
   world.providers.set(root.digest, ['w1']).set(known.digest, ['w2'])
@@ -173,7 +173,7 @@ test("finder: large files of a tree are looked up, and fall back to the tree's p
   assert.equal(world.questions.length, 1)
 })
 
-test('finder: an unresponsive store node is listed last and not queried for a while', async () => {
+test('blob lookups: an unresponsive store node is listed last and not queried for a while', async () => {
   using world = new World()
   world.stores.set('dead', new Set()).set('s', new Set([ref('a').digest]))
   world.silent.add('dead')
@@ -188,7 +188,7 @@ test('finder: an unresponsive store node is listed last and not queried for a wh
   assert.equal(world.haves.filter(({ store }) => store === 'dead').length, 2)
 })
 
-test('finder: an index timeout is not cached as a miss', async () => {
+test('blob lookups: an index timeout is not cached as a miss', async () => {
   using world = new World()
   world.providers.set(ref('a').digest, ['x'])
   world.silent.add('parent')
@@ -197,7 +197,7 @@ test('finder: an index timeout is not cached as a miss', async () => {
   assert.deepEqual(await world.locate([ref('a')]), [['x']])
 })
 
-test('finder: responses of an older index node are accepted', async () => {
+test('blob lookups: responses of an older index node are accepted', async () => {
   using world = new World()
   world.isOld = true
   world.stores.set('s', new Set())
@@ -216,7 +216,7 @@ async function hourOf(world: World, wanted: BlobRef): Promise<number> {
   return world.questions.length
 }
 
-test('finder: looking up a nonexistent digest for an hour sends at most ten queries', async () => {
+test('blob lookups: looking up a nonexistent digest for an hour sends at most ten queries', async () => {
   using world = new World()
   world.stores.set('s', new Set())
   const questions = await hourOf(world, ref('nothing'))
@@ -224,13 +224,13 @@ test('finder: looking up a nonexistent digest for an hour sends at most ten quer
   assert(world.haves.length <= questions)
 })
 
-test('finder: a missing blob too small to be announced is queried about once a minute', async () => {
+test('blob lookups: a missing blob too small to be announced is queried about once a minute', async () => {
   using world = new World()
   const questions = await hourOf(world, ref('nothing', 10))
   assert(questions > 50 && questions <= 65, `${questions} questions`)
 })
 
-test('finder: a notification from the index clears a cached miss', async () => {
+test('blob lookups: a notification from the index clears a cached miss', async () => {
   using world = new World()
   const wanted = ref('a')
   for (let time = 0; time < 5; time++) {
@@ -245,7 +245,7 @@ test('finder: a notification from the index clears a cached miss', async () => {
   assert.deepEqual(await world.locate([wanted]), [['x']])
 })
 
-test('finder: finding a blob resets its backoff', async () => {
+test('blob lookups: finding a blob resets its backoff', async () => {
   using world = new World()
   const wanted = ref('a')
   for (let time = 0; time < 3; time++) {
@@ -257,7 +257,7 @@ test('finder: finding a blob resets its backoff', async () => {
   }
 })
 
-test('finder: a notification that a blob has become available is not lost if it arrives during a lookup', async () => {
+test('blob lookups: a notification that a blob has become available is not lost if it arrives during a lookup', async () => {
   using world = new World()
   const wanted = ref('a')
   world.stores.set('slow', new Set())
@@ -271,7 +271,7 @@ test('finder: a notification that a blob has become available is not lost if it 
   assert.deepEqual(await world.locate([wanted]), [['x']])
 })
 
-test('finder: reconnecting to the index clears the cached misses', async () => {
+test('blob lookups: reconnecting to the index clears the cached misses', async () => {
   using world = new World()
   assert.deepEqual(await world.locate([ref('a')]), [[]])
   world.providers.set(ref('a').digest, ['x'])
@@ -279,7 +279,7 @@ test('finder: reconnecting to the index clears the cached misses', async () => {
   assert.deepEqual(await world.locate([ref('a')]), [['x']])
 })
 
-test('finder: a large lookup subscribes to notifications only for digests that were missing before', async () => {
+test('blob lookups: a large lookup subscribes to notifications only for digests that an earlier lookup did not find', async () => {
   using world = new World()
   const many = Array.from({ length: 100 }, (_, at) => ref(`m${at}`))
   await world.locate(many)
@@ -289,7 +289,7 @@ test('finder: a large lookup subscribes to notifications only for digests that w
   assert.equal(world.watched.size, 100)
 })
 
-test('finder: stale provider records are reported to the index in one message', async () => {
+test('blob lookups: stale provider records are reported to the index in one message', async () => {
   using world = new World()
   for (let at = 0; at < 3_000; at++) world.finder.absent(sha256(`${at}`), 'x')
   assert.equal(world.questions.length, 0)
@@ -300,7 +300,7 @@ test('finder: stale provider records are reported to the index in one message', 
   assert.deepEqual([absent.length, absent.at(-1)], [1_024, [sha256('2999'), 'x']])
 })
 
-test('finder: a lookup falls back to the next index node on a timeout or miss', async () => {
+test('blob lookups: a lookup falls back to the next index node on a timeout or miss', async () => {
   using world = new World()
   world.directory = rendezvous(['i1', 'i2', 'i3', 'i4', 'i5'])
   const wanted = ref('a')

@@ -9,7 +9,7 @@ import { createInterface } from 'node:readline'
 import { test } from 'node:test'
 import { loadAddon } from '../../src/node/process/addon.ts'
 import { openNodeDirectory } from '../../src/node/process/node-directory.ts'
-import type { NodeFile } from '../../src/wire/machines/node-file.ts'
+import type { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import { lacks } from '../support/needs.ts'
 import { DIST } from '../support/programs.ts'
 
@@ -24,7 +24,7 @@ async function temporary() {
   }
 }
 
-const nodeFile = (socket: string): NodeFile => ({
+const nodeFile = (socket: string): DaemonInfoFile => ({
   v: 1,
   name: 'a',
   peerId: '12D3KooWGatU38nUxa2UFZ9hKsn9ZEjVQZbXrBVcqZMfXhvBVrBe',

@@ -1,6 +1,6 @@
 /** Runs programs in a shared `program-host.ts` process, which starts on first use. */
 import { fork, type ChildProcess } from 'node:child_process'
-import type { NodeFile } from '../../src/wire/machines/node-file.ts'
+import type { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import type { Answer, ClientLine, NodeLine, Order, Printed } from './program-host.ts'
 import { PROGRAM_HOST } from './programs.ts'
 import { V8_FLAGS } from './v8-flags.ts'
@@ -47,14 +47,14 @@ function ask(order: Order): Promise<Answer['value']> {
 }
 
 /** Starts a node. If it exits before it is ready, returns its exit code and output. */
-export async function startNode(line: NodeLine): Promise<NodeFile | Printed> {
+export async function startNode(line: NodeLine): Promise<DaemonInfoFile | Printed> {
   const started = await ask({ do: 'start', line })
   if (started === undefined) throw new Error('a node told nothing')
   return started
 }
 
 /** Stops a node and its builds. */
-export async function stopNode({ socket }: NodeFile): Promise<void> {
+export async function stopNode({ socket }: DaemonInfoFile): Promise<void> {
   await ask({ do: 'stop', socket })
 }
 

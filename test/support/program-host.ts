@@ -16,7 +16,7 @@ import { startDaemon } from '../../src/node/daemon.ts'
 import { createLogger } from '../../src/node/process/logging.ts'
 import type { Signal } from '../../src/node/program/node-system.ts'
 import { runNode } from '../../src/node/program/run-node.ts'
-import type { NodeFile } from '../../src/wire/machines/node-file.ts'
+import type { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import { SILENT } from '../cli/silent-output.ts'
 
 export interface NodeLine {
@@ -48,15 +48,15 @@ export type Question = Order & { readonly id: number }
 export interface Answer {
   readonly id: number
   /** The result. For `start`, the node's output if it exited before it was ready. */
-  readonly value: NodeFile | Printed | undefined
+  readonly value: DaemonInfoFile | Printed | undefined
 }
 
 /** Running nodes by socket path. */
 const nodes = new Map<string, { stop(): Promise<unknown> }>()
 
 /** Starts a daemon, and resolves when it is ready or has exited. */
-function start({ argv, env, log }: NodeLine): Promise<NodeFile | Printed> {
-  const ready = Promise.withResolvers<NodeFile | Printed>()
+function start({ argv, env, log }: NodeLine): Promise<DaemonInfoFile | Printed> {
+  const ready = Promise.withResolvers<DaemonInfoFile | Printed>()
   const listeners: ((signal: Signal) => void)[] = []
   const write = (text: string): void => appendFileSync(log, text)
   const ended = runNode(argv, {

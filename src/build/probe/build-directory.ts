@@ -35,7 +35,7 @@ export async function probeBuildDirectory(data: string): Promise<FeatureProbeRes
     if (code === 0) return execAllowedResult(dirname(own))
     // A probe that could not be started, or timed out, says nothing about the file system.
     if (code !== NOT_EXECUTABLE) return { ok: true, why: `not tried: ${why}` }
-    // The shell prints the file name before the reason.
+    // The shell's error is `PATH: REASON`; only the reason is shown.
     return {
       ok: false,
       why: `programs do not run in ${shown(dirname(own))}: ${why.split(': ').at(-1)}`,

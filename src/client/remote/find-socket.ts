@@ -11,7 +11,7 @@ import { sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { expandHome } from '../../base/home-path.ts'
 import { isAlive } from '../../io/process/is-alive.ts'
-import { LOCK_FILE, NODE_FILE, NodeFile } from '../../wire/machines/node-file.ts'
+import { LOCK_FILE, NODE_FILE, DaemonInfoFile } from '../../wire/machines/node-file.ts'
 import type { Arguments } from '../invocation/command.ts'
 import type { Context } from '../invocation/context.ts'
 import { userName } from '../invocation/user-name.ts'
@@ -150,12 +150,12 @@ async function socketOf(directory: string, attempts: Attempt[]): Promise<string 
 }
 
 /** Reads a data directory's node.json. Returns undefined if it is missing, unreadable or invalid. */
-export async function readNodeInfoFile(directory: string): Promise<NodeFile | undefined> {
+export async function readNodeInfoFile(directory: string): Promise<DaemonInfoFile | undefined> {
   return readFile(join(directory, NODE_FILE)).then(parseNodeFile, () => undefined)
 }
 
-const parseNodeFile = (bytes: Buffer): NodeFile | undefined =>
-  NodeFile.safeParse(bytes.length > NODE_FILE_BYTES_MAX ? undefined : parseJson(bytes)).data
+const parseNodeFile = (bytes: Buffer): DaemonInfoFile | undefined =>
+  DaemonInfoFile.safeParse(bytes.length > NODE_FILE_BYTES_MAX ? undefined : parseJson(bytes)).data
 
 /** Returns the pid of the live process that holds the data directory's lock. */
 async function lockHolder(directory: string): Promise<number | undefined> {

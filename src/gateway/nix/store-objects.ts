@@ -23,7 +23,7 @@ import {
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { IndexedObject, ObjectIndex } from './object-index.ts'
 import type { UpstreamCacheClient } from './upstreams.ts'
-import { uploadRecordKeyOf, uploadInfoOf, uploadRecord } from './upload-records.ts'
+import { uploadRecordKeyOf, uploadInfoOf, toUploadRecord } from './upload-records.ts'
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 
@@ -376,7 +376,7 @@ export class NixObjectStore {
           const object = { path, entry, nar, references: references.toSorted() }
           const place = await this.#store(object)
           await this.#deps.index.add([
-            uploadRecord(hashPartOfPath(path), place.entry, uploadInfoOf(info)),
+            toUploadRecord(hashPartOfPath(path), place.entry, uploadInfoOf(info)),
           ])
           await this.#add(place)
           return object

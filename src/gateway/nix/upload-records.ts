@@ -14,7 +14,7 @@ export const uploadRecordKeyOf = (hash: string): string =>
   encodeNix32(Buffer.from(sha256(`upload ${hash}`), 'hex').subarray(0, 20))
 
 /** Returns the index entry of an upload. `closure` contains only that object, so its digest identifies the content. */
-export const uploadRecord = (
+export const toUploadRecord = (
   hash: string,
   { digest, size }: BlobRef,
   upload: UploadedNarinfoFields,

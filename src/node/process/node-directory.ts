@@ -25,7 +25,12 @@ import { quoteIfNeeded } from '../../base/quote.ts'
 import { statOf } from '../../proc/process-stat.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
 import { sha256 } from '../../wire/core/digest.ts'
-import { LOCK_FILE, NODE_FILE, SOCKET_FILE, type NodeFile } from '../../wire/machines/node-file.ts'
+import {
+  LOCK_FILE,
+  NODE_FILE,
+  SOCKET_FILE,
+  type DaemonInfoFile,
+} from '../../wire/machines/node-file.ts'
 import { loadAddon, type Addon } from './addon.ts'
 
 /** `sun_path` of unix(7) has 108 bytes, the last of them NUL. */
@@ -42,7 +47,7 @@ export interface NodeDirectory extends AsyncDisposable {
   /** Path for the API socket, which does not exist yet. */
   readonly socketPath: string
   /** Writes node.json atomically. */
-  publish(file: NodeFile): Promise<void>
+  publish(file: DaemonInfoFile): Promise<void>
   /** Removes node.json and the socket, and releases the lock. Idempotent. */
   [Symbol.asyncDispose](): Promise<void>
 }

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
-import { NODE_FILE, NodeFile } from '../../wire/machines/node-file.ts'
+import { NODE_FILE, DaemonInfoFile } from '../../wire/machines/node-file.ts'
 import { findLockHolder } from './node-directory.ts'
 import { readReloadOutcome } from './reload-outcome.ts'
 
@@ -51,9 +51,9 @@ export async function requestReload(clock: Clock, data: string): Promise<string>
   return `${who} is reloading its configuration and probing its machine again; its log says what changed\n`
 }
 
-async function readNodeFile(data: string): Promise<NodeFile | undefined> {
+async function readNodeFile(data: string): Promise<DaemonInfoFile | undefined> {
   try {
-    return NodeFile.parse(JSON.parse(await readFile(join(data, NODE_FILE), 'utf8')))
+    return DaemonInfoFile.parse(JSON.parse(await readFile(join(data, NODE_FILE), 'utf8')))
   } catch (error) {
     if (hasCode(error, 'ENOENT', 'ENOTDIR')) return undefined
     throw error

@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import type { ConfigIo, Env } from '../config/config-io.ts'
-import type { NodeFile } from '../../wire/machines/node-file.ts'
+import type { DaemonInfoFile } from '../../wire/machines/node-file.ts'
 import type { Config } from '../config/config.ts'
 import type { Terminal } from './setup/terminal.ts'
 
@@ -16,7 +16,7 @@ export interface DaemonDeps {
 }
 
 export interface Daemon {
-  readonly ready: NodeFile
+  readonly ready: DaemonInfoFile
   /** Human-readable description of how this node runs builds. */
   readonly summary: readonly string[]
   /** Whether the daemon started as a standby root, which waits for the leader to fail. */

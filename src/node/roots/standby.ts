@@ -8,7 +8,7 @@ import { pipeline } from 'node:stream/promises'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import type { NodeFile } from '../../wire/machines/node-file.ts'
+import type { DaemonInfoFile } from '../../wire/machines/node-file.ts'
 import { BACKUP_PATH } from '../../wire/trust/roots.ts'
 import { ignoreResponseErrors } from '../api/response-errors.ts'
 import { listenOnSocket } from '../api/unix-socket.ts'
@@ -34,7 +34,7 @@ interface StandbyDeps {
 export async function openStandby(
   deps: StandbyDeps,
   config: Config,
-): Promise<AsyncDisposable & { readonly ready: NodeFile }> {
+): Promise<AsyncDisposable & { readonly ready: DaemonInfoFile }> {
   const { clock, log, directory, candidate } = deps
   const { election, identity, space } = candidate
   const refusal = (): MeshError => {
@@ -76,7 +76,7 @@ export async function openStandby(
   stack.use(await listenOnSocket(ofSocket, { path: directory.socketPath }))
   if (config.http !== undefined && config.http.port !== 0)
     stack.use(await listenOnPort(ofPort, config.http))
-  const ready: NodeFile = {
+  const ready: DaemonInfoFile = {
     ...{ v: 1, name: config.name, peerId: identity.peerId, listen: [], http: '' },
     ...{ socket: directory.socketPath, pid: process.pid, protocols: [] },
   }

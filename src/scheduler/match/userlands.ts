@@ -125,7 +125,7 @@ export function userlandOfJob(requirement: Requirement, environment: Environment
 const FETCH_FINGERPRINT = sha256('mesh builtin:fetch v1')
 
 /** Returns the userland fingerprint that goes into the action. */
-export function fingerprintFor(
+export function actionFingerprintOf(
   isFetch: boolean,
   environment: Parameters<typeof fingerprintOf>[0],
   tools: readonly string[],
@@ -135,5 +135,5 @@ export function fingerprintFor(
 
 export function fingerprintOfUserland(system: string, userland: Userland | null): Digest {
   if (userland === null) return FETCH_FINGERPRINT
-  return fingerprintFor(false, { system, ...userland }, Object.keys(userland.tools).toSorted())
+  return actionFingerprintOf(false, { system, ...userland }, Object.keys(userland.tools).toSorted())
 }

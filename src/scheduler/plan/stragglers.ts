@@ -16,7 +16,7 @@ import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/kinds.ts'
 import { largestJobInputsOf, estimateTransferMs } from '../queue/transfer.ts'
-import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
+import { actionFingerprintOf, userlandOfJob } from '../match/userlands.ts'
 import { barredNodesOf } from '../state/votes.ts'
 
 /** An attempt is a straggler once it exceeds both this multiple of its p90 duration and STRAGGLER_MS_MIN. */
@@ -132,7 +132,7 @@ export class Stragglers {
     const environment = environmentFor(requirement, node)
     if (environment === undefined || environment.isolation === 'host') return
     // A duplicate must run the same action as the original, or its result could differ.
-    const fingerprint = fingerprintFor(requirement.isFetch, environment, requirement.tools)
+    const fingerprint = actionFingerprintOf(requirement.isFetch, environment, requirement.tools)
     const isImage = environment.isolation === 'image'
     if (!isImage && userlandOfJob(requirement, environment) === null) return
     if (actionDigest(makeAction(job.resolved, environment, fingerprint)) !== attempt.action) return

@@ -13,7 +13,7 @@ import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { bindUserland } from './bind.ts'
-import { fingerprintFor, userlandOfJob } from '../match/userlands.ts'
+import { actionFingerprintOf, userlandOfJob } from '../match/userlands.ts'
 
 /** The userland and the fingerprint that all jobs of a class have in one environment. */
 interface Setting {
@@ -93,7 +93,7 @@ export class LeaseGranter {
   #settingOf(requirement: Requirement, environment: Environment): Setting {
     if (this.#setting?.requirement !== requirement || this.#setting.environment !== environment) {
       const userland = userlandOfJob(requirement, environment)
-      const fingerprint = fingerprintFor(requirement.isFetch, environment, requirement.tools)
+      const fingerprint = actionFingerprintOf(requirement.isFetch, environment, requirement.tools)
       this.#setting = { requirement, environment, userland, fingerprint }
     }
     return this.#setting

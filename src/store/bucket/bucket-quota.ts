@@ -25,7 +25,7 @@ export class BucketQuota {
     return this.#comparison === 'pending'
   }
 
-  /** Applies the largest quota reported by the root, which stays valid while the root is offline. Older roots report none. */
+  /** Applies the largest quota of all store nodes, and keeps it while the root is offline. Roots of 0.1 report none. */
   update(largest: BucketPollResponse['quota']): void {
     if (largest === undefined) this.#comparison = 'unsupported'
     else if (!largest.isComplete) this.#bytes = Math.max(this.#bytes, largest.bytes)

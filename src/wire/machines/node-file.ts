@@ -7,7 +7,7 @@ export const SOCKET_FILE = 'node.sock'
 /** Identifies the process that has locked the data directory, even before node.json exists. */
 export const LOCK_FILE = 'lock'
 
-export const NodeFile = z.object({
+export const DaemonInfoFile = z.object({
   v: z.literal(1),
   name: NodeName,
   peerId: PeerId,
@@ -20,4 +20,4 @@ export const NodeFile = z.object({
   /** Supported protocol ids, such as `/mesh/work/1`. */
   protocols: z.array(z.string()),
 })
-export type NodeFile = z.infer<typeof NodeFile>
+export type DaemonInfoFile = z.infer<typeof DaemonInfoFile>

@@ -389,7 +389,7 @@ test('power: a machine that fails to boot another system is restarted once, then
   assert.equal((await machines(bench))[0]?.state, 'broken')
 })
 
-test('power: a console error marks a machine as broken only while it boots', async () => {
+test('power: a kernel panic on its console marks a machine as broken only while it boots', async () => {
   await using bench = await Bench.open()
   await sleeping(bench, ['a'])
   const line = 'Kernel panic'

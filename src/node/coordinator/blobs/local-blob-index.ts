@@ -348,7 +348,7 @@ export class LocalBlobIndex {
     return undefined
   }
 
-  /** Copies the entries to the store node. Returns the bytes transferred, or undefined on failure. */
+  /** Copies files and trees to the store node. Returns the bytes transferred, or undefined on failure. */
   async #carry(
     entries: readonly Entry[],
     providers: readonly PeerRecord[],

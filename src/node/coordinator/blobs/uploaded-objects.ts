@@ -19,7 +19,7 @@ import type { AuditLog } from '../../trust/audit-log.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
 import {
   uploadRecordKeyOf,
-  uploadRecord,
+  toUploadRecord,
   mergeUploadSignatures,
 } from '../../../gateway/nix/upload-records.ts'
 
@@ -102,7 +102,7 @@ export class UploadedStorePathIndex {
     const info = upload && (isPlaced || known ? mergeUploadSignatures(first, upload) : upload)
     await objects.add([
       ...(isFile || known ? [] : [{ path, closure }]),
-      ...(info ? [uploadRecord(hash, closure, info)] : []),
+      ...(info ? [toUploadRecord(hash, closure, info)] : []),
     ])
     if (known !== undefined) return true
     await this.#copy(object, node)

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { EXIT, MeshError } from '../../../base/errors.ts'
 import { formatDuration } from '../../../base/units.ts'
-import { NODE_FILE, NodeFile } from '../../../wire/machines/node-file.ts'
+import { NODE_FILE, DaemonInfoFile } from '../../../wire/machines/node-file.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import { requestReload } from '../../process/request-reload.ts'
 import { findLockHolder, openNodeDirectory } from '../../process/node-directory.ts'
@@ -108,7 +108,7 @@ async function checkLeading(data: string): Promise<void> {
   const text = isRunning
     ? await readFile(join(data, NODE_FILE), 'utf8').catch(() => undefined)
     : undefined
-  if (text !== undefined && NodeFile.parse(JSON.parse(text)).listen.length > 0) return
+  if (text !== undefined && DaemonInfoFile.parse(JSON.parse(text)).listen.length > 0) return
   throw new MeshError('MESH0116', 'only the running leader can rotate the CA key', {
     where: data,
     hints: ['see which root leads: mesh root ls'],
