@@ -2,7 +2,7 @@
  * Pauses, resumes and kills all processes of one build: through its cgroups if it has any, otherwise through its
  * process group (unsandboxed) or PID namespace (sandboxed).
  *
- * It always uses SIGKILL. A build needs no cleanup, because its directory is deleted.
+ * Builds are always killed with SIGKILL. A build needs no cleanup, because its directory is deleted.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'

@@ -1,7 +1,7 @@
 /*
  * The seccomp filter of hermetic builds; part of mesh-sandbox.c.
  *
- * It blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules, mounts,
+ * The filter blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules, mounts,
  * unusual sockets), and calls that create metadata which a tree cannot store (setuid bits, extended attributes). Calls
  * for which programs have a fallback fail with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's own processes is
  * allowed, because tests use debuggers.

@@ -2,7 +2,7 @@
  * The spawner: one small process that starts the builds of a daemon, writes their logs, and ends them all when the
  * daemon is gone; part of mesh-sandbox.c. A fork of it costs a tenth of one of the daemon.
  *
- * It reads commands from descriptor 3, a socket, and answers there. A command is its length in bytes (u32, as this machine
+ * The spawner reads commands from descriptor 3, a socket, and answers there. A command is its length in bytes (u32, as this machine
  * has it) and words that end in NUL, of which the second one names a build:
  *
  *   log BUILD PATH BYTES_MAX   opens its log (`-` for none); the file is created lazily, and timestamps count from now

@@ -171,23 +171,26 @@ export class Build {
     runHere: (stop: AbortSignal) => Promise<LocalCompileResult>,
     signal: AbortSignal,
   ): Promise<DispatchedCompileResult<RemoteCompileResult, LocalCompileResult>> {
-    const { job, object } = plan
+    const { job, object, checkJob } = plan
+    const compilerKey = compilerKeyOf(checkJob)
     const send = async (stop: AbortSignal): Promise<RemoteCompileResult> => {
       // Read the cache invalidation stamp before the job runs, so that a later invalidation applies to its result.
       void this.stamp.first()
-      const [, ended] = await Promise.all([this.#check(plan), this.#run(job, object, stop)])
+      const [, ended] = await Promise.all([
+        this.#check(plan, compilerKey),
+        this.#run(job, object, stop),
+      ])
       return ended
     }
     const isCached = (): Promise<boolean> => this.#isCached(job).catch(() => false)
-    void this.#findCompiler(plan)
+    void this.#findCompiler(checkJob, compilerKey)
     return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
   }
 
   /** Marks the compiler as already uploaded if the mesh has cached the job that tests this compiler on a worker. */
-  async #findCompiler({ checkJob }: PlannedCompile): Promise<void> {
+  async #findCompiler(checkJob: Job, key: string): Promise<void> {
     // Only the resident process can count the local compiles of a build.
     if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
-    const key = compilerKeyOf(checkJob)
     if (!this.#newCompilers.add(key) || !(await this.#isCached(checkJob).catch(() => false))) return
     this.#newCompilers.markKnown(key)
     this.#dispatcher.dispatch()
@@ -288,8 +291,7 @@ export class Build {
    * Checks once that the compiler driver plans the same commands on a worker, since drivers probe the host in ways that
    * they do not report.
    */
-  #check({ checkJob, toolchain, command }: PlannedCompile): Promise<void> {
-    const key = compilerKeyOf(checkJob)
+  #check({ checkJob, toolchain, command }: PlannedCompile, key: string): Promise<void> {
     let check = this.#checks.get(key)
     if (check === undefined) {
       check = this.#run(checkJob, `check-${command.program.split('/').at(-1)}`).then(

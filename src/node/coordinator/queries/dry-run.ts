@@ -17,6 +17,7 @@ import {
 import type { Entry } from '../../../wire/core/tree.ts'
 import { requirementOf } from '../../../scheduler/match/requirements.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
+import { readSteps } from '../../../scheduler/state/archive.ts'
 
 /** Placeholder fields for a dry run's request. */
 const NOBODY = {
@@ -80,7 +81,7 @@ export function dryRunRemaining(
   actions: ActionCache,
 ): Promise<DryRun> {
   const made = new Map<string, Made>()
-  for (const { derivation, phase, outputs } of request.steps.values())
+  for (const { derivation, phase, outputs } of readSteps(request))
     if (phase === 'done' && outputs !== undefined) made.set(derivation.name, outputs)
   return dryRun(scheduler, graphOf(request), actions, made)
 }
