@@ -4,7 +4,8 @@ import { formatSize } from '../../base/units.ts'
 import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
 import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
 import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
-import { compile } from '../../compile/cc/compile.ts'
+import { CcCompile } from '../../compile/cc/compile.ts'
+import { compile } from '../../compile/driver/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { statsLines } from '../../compile/build/stats.ts'
@@ -28,7 +29,11 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
   const expanded = expandResponseFiles(words, context.cwd)
   const command = expanded && parseCompileCommand(expanded.words, context.cwd)
   if (expanded === undefined || command === undefined) return await context.become(given)
-  return await compile(context, args, { command, words, responseFiles: expanded.files })
+  return await compile(context, args, {
+    words,
+    source: command.source,
+    open: (deps) => new CcCompile({ ...deps, command, words, responseFiles: expanded.files }),
+  })
 }
 
 async function manage(context: Context, args: Arguments): Promise<number> {

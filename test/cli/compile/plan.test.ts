@@ -7,6 +7,7 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { parseCompileCommand } from '../../../src/compile/cc/command/compile-command.ts'
 import { settingsOf } from '../../../src/compile/local/settings.ts'
+import { isOutdated } from '../../../src/compile/driver/language.ts'
 import { LocalCache } from '../../../src/compile/job/local-cache.ts'
 import { Planner } from '../../../src/compile/cc/job/plan.ts'
 import { directoryWith } from '../../support/directory-with.ts'
@@ -41,7 +42,7 @@ test(
     const guess = () => planner.plan(asked, { presumedSinceMs: 0 })
 
     const first = await guess()
-    assert.equal(planner.isOutdated(await guess(), cache), false)
+    assert.equal(isOutdated(await guess(), cache), false)
     writeFileSync(join(cwd, 'b.h'), '')
     assert.notEqual((await guess()).key, first.key, 'a new header is seen at once')
     for (const change of [
@@ -51,7 +52,7 @@ test(
       const before = await guess()
       change()
       const stale = await guess()
-      assert.deepEqual([stale.key, planner.isOutdated(stale, cache)], [before.key, true])
+      assert.deepEqual([stale.key, isOutdated(stale, cache)], [before.key, true])
       assert.notEqual((await guess()).key, before.key)
     }
 

@@ -2,7 +2,7 @@
 import { lstatSync } from 'node:fs'
 import { dirname, resolve } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
-import { sha256, type Digest } from '../../../wire/core/digest.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
@@ -25,7 +25,7 @@ import {
   type Relocation,
 } from './relocation.ts'
 import { cachedParsedSource } from '../inputs/parsed-sources.ts'
-import type { PlannedCompile } from '../../job/planned-compile.ts'
+import type { KeyedCompile } from '../../driver/language.ts'
 
 /** Variables by which gcc and clang run other programs, take further options or write further files. */
 const STEERING = [
@@ -49,13 +49,10 @@ export interface PlanRequest {
   readonly settings: Settings
 }
 
-export interface Plan extends PlannedCompile {
+export interface Plan extends KeyedCompile {
   readonly command: CompileCommand
   readonly toolchain: Toolchain
-  readonly index: FileIndex
   readonly inputs: Inputs
-  /** Snapshot of all files, links and directories covered by the cache key. */
-  readonly placed: ReadonlyMap<FileNode, LayerEntry>
   /** Whether the cache key includes the current date, for `__DATE__`. */
   readonly usesDate: boolean
   /** The local command line that produces the same diagnostics as the remote job. */
@@ -66,9 +63,6 @@ export interface Plan extends PlannedCompile {
   /** The working directory, as a real absolute path like `dependencyFile`. */
   readonly cwd: string
   readonly dependencyFile: string | undefined
-  /** Why the compile must run locally, if it must. The result is still cached. */
-  readonly localReason: string | undefined
-  readonly key: Digest
   /** Latest change time of any input. */
   readonly changedAtMs: number
 }
@@ -125,16 +119,6 @@ export class Planner {
     if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
     cache.set('answer', answerKey, Buffer.from(`${sure.key}\n${JSON.stringify(answer)}`))
     return sure
-  }
-
-  /** Whether a file or link in the key of a plan differs from the disk, as of the index's last refresh. Throws LocalOnly. */
-  isOutdated({ placed, index }: Plan, cache: LocalCache): boolean {
-    for (const [node, then] of placed) {
-      if (!index.stillExists(node) || node.kind !== then.kind) return true
-      if (then.kind === 'link' && index.targetOf(node) !== then.target) return true
-      if (then.kind === 'file' && index.digestOf(node, cache.digests) !== then.digest) return true
-    }
-    return false
   }
 
   #planWith(

@@ -1,36 +1,46 @@
 /** Explains a cache miss by comparing a compile with the last miss for the same object. */
 import { relative } from 'node:path'
-import { formatTruncatedList } from '../../../base/units.ts'
-import { sha256 } from '../../../wire/core/digest.ts'
-import type { LocalCache } from '../../job/local-cache.ts'
-import type { Plan } from './plan.ts'
-import { isInside, CANONICAL_PROJECT_DIRECTORY } from './relocation.ts'
+import { formatTruncatedList } from '../../base/units.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+import type { LocalCache } from '../job/local-cache.ts'
 
 /** Separates the fields of a stored compile description. No path, argument or variable has two consecutive NULs. */
 const SEPARATOR = '\0\0\n'
 const NAMED_MAX = 3
 
+export interface CompileDescription {
+  readonly words: readonly string[]
+  readonly env: Readonly<Record<string, string>>
+  /** Any text that changes with the compiler. */
+  readonly compiler: string
+  /** The text of the input layers, with the paths of this machine. */
+  readonly files: string
+  readonly cwd: string
+  /** Files below this directory are named relative to `cwd`. */
+  readonly project: string
+}
+
 /** Returns why the compile missed the cache, and records the compile for comparison with the next miss. */
-export function missReason(cache: LocalCache, plan: Plan): string {
-  const { localWords, job, relocation } = plan
-  const [project, system, toolchain] = job.layers.map(({ text }) => text)
-  const real = (text = ''): string =>
-    relocation === undefined ? text : text.replaceAll(CANONICAL_PROJECT_DIRECTORY, relocation.base)
+export function missReason(cache: LocalCache, object: string, compile: CompileDescription): string {
   const now = [
-    JSON.stringify(localWords),
-    JSON.stringify(Object.entries(job.env).map((pair) => pair.join('='))),
-    sha256(`${toolchain}${plan.toolchain.check.expected}`),
-    `${real(project)}${system}`,
+    JSON.stringify(compile.words),
+    JSON.stringify(Object.entries(compile.env).map((pair) => pair.join('='))),
+    sha256(compile.compiler),
+    compile.files,
   ]
-  const key = sha256(plan.object)
+  const key = sha256(object)
   const before = cache.get('last', key)?.toString().split(SEPARATOR)
   cache.set('last', key, Buffer.from(now.join(SEPARATOR)))
   return before === undefined
     ? 'first compile of this object here'
-    : differenceOf(before, now, plan)
+    : differenceOf(before, now, compile)
 }
 
-function differenceOf(before: readonly string[], now: readonly string[], plan: Plan): string {
+function differenceOf(
+  before: readonly string[],
+  now: readonly string[],
+  { cwd, project }: CompileDescription,
+): string {
   const changeOfList = (at: number): string => {
     const [old, current] = [before, now].map((one) => new Set<string>(JSON.parse(one[at] ?? '[]')))
     if (old === undefined || current === undefined) return ''
@@ -46,10 +56,8 @@ function differenceOf(before: readonly string[], now: readonly string[], plan: P
   if (before[2] !== now[2]) return 'the compiler changed'
   if (before[1] !== now[1]) return `variables changed: ${changeOfList(1)}`
   const [old, current] = [filesOf(before[3]), filesOf(now[3])]
-  const shown = (path: string): string => {
-    const isNear = isInside(path, plan.relocation?.base ?? plan.cwd)
-    return isNear ? relative(plan.cwd, path) || '.' : path
-  }
+  const shown = (path: string): string =>
+    `${path}/`.startsWith(`${project}/`) ? relative(cwd, path) || '.' : path
   const paths = [...current.keys()]
   const changed = paths.filter((path) => old.has(path) && old.get(path) !== current.get(path))
   const added = paths.filter((path) => !old.has(path))

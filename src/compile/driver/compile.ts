@@ -1,0 +1,80 @@
+/** Runs a compile as part of its build. Builds live as long as the process, usually the resident client. */
+import { hasCode } from '../../base/errors.ts'
+import type { Arguments } from '../../client/invocation/command.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { Build } from '../build/build.ts'
+import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
+import { LocalCompileLimiter } from '../build/local-cpus.ts'
+import { CompileDerivationBuilder } from '../job/derivation.ts'
+import { settingsOf, type Settings } from '../local/settings.ts'
+import type { CompilerCall, KeyedCompile } from './language.ts'
+import { Run } from './run.ts'
+
+const EXIT_INTERRUPTED = 130
+/** Variables and options that choose a daemon. */
+const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
+const ROUTE_OPTIONS = ['node', 'socket', 'data']
+
+const cpus = new LocalCompileLimiter()
+const derivations = new CompileDerivationBuilder()
+const builds = new Map<string, Build>()
+
+/** Runs one compiler command, and resolves to its exit status. */
+export async function compile<P extends KeyedCompile>(
+  context: Context,
+  args: Arguments,
+  call: CompilerCall<P>,
+): Promise<number> {
+  const settings = settingsOf(context.env)
+  const identity = findEnclosingBuild(context)
+  const build = buildOf(context, args, { settings, identity })
+  using _ = build.enter()
+  const isResident = context.gone !== undefined
+  const interrupted = new AbortController()
+  // The resident background process does not get the user's Ctrl-C, so it treats a disconnect as an interrupt.
+  const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
+  const signal = context.gone ?? interrupted.signal
+  const run = new Run({ ...call, context, settings, build, cpus, signal })
+  try {
+    return await run.untilDone(args.all('image'))
+  } catch (error) {
+    if (interrupted.signal.aborted) return EXIT_INTERRUPTED
+    if (!signal.aborted && !hasCode(error, 'MESH0304')) run.record({ outcome: 'failed' })
+    throw error
+  } finally {
+    listening?.[Symbol.dispose]()
+    if (!isResident) await build.end({ isLast: !identity.isBuildTool })
+  }
+}
+
+function buildOf(
+  context: Context,
+  args: Arguments,
+  { settings, identity }: { readonly settings: Settings; readonly identity: BuildIdentity },
+): Build {
+  const route = [
+    ...ROUTE_VARIABLES.map((name) => context.env[name]),
+    ...ROUTE_OPTIONS.map((name) => args.text(name)),
+  ]
+  const key = JSON.stringify([identity.id, settings, route])
+  let build = builds.get(key)
+  if (build === undefined) {
+    // Drop the caller's disconnect signal, because the build outlives the compile command that started it.
+    const lasting: Context = Object.create(context, { gone: { value: undefined } })
+    const onEnd = (): void => void builds.delete(key)
+    build = new Build(
+      {
+        context: lasting,
+        args,
+        settings,
+        cpus,
+        derivations,
+        onEnd,
+        isResident: context.gone !== undefined,
+      },
+      identity,
+    )
+    builds.set(key, build)
+  }
+  return build
+}

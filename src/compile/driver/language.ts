@@ -1,0 +1,73 @@
+/** The interface between the driver, which caches and places compiles, and the code that knows one compiler. */
+import type { Context } from '../../client/invocation/context.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { LocalCompileResult } from '../build/build.ts'
+import type { FileIndex, FileNode } from '../inputs/file-index.ts'
+import type { LayerEntry } from '../job/derivation.ts'
+import type { LocalCache } from '../job/local-cache.ts'
+import type { PlannedCompile } from '../job/planned-compile.ts'
+import type { Result } from '../job/result.ts'
+import type { Settings } from '../local/settings.ts'
+import type { TracedCompilerOutput } from '../trace/tracer.ts'
+import type { CompileDescription } from './miss-reason.ts'
+
+/** Thrown if a plan no longer holds, for example since an input has changed. The driver then plans again. */
+export class OutdatedPlanError extends Error {}
+
+export interface KeyedCompile extends PlannedCompile {
+  /** The key in the local cache. */
+  readonly key: Digest
+  readonly index: FileIndex
+  /** Snapshot of all files, links and directories covered by the cache key. */
+  readonly placed: ReadonlyMap<FileNode, LayerEntry>
+  /** Why the compile must run locally, if it must. The result is still cached. */
+  readonly localReason: string | undefined
+  /** An expired toolchain is probed again, by a new plan, before a result is used. */
+  readonly toolchain: PlannedCompile['toolchain'] & { readonly isExpired?: true }
+}
+
+/** Whether a file or link in the key differs from the disk, as of the index's last refresh. Throws LocalOnly. */
+export function isOutdated({ placed, index }: KeyedCompile, cache: LocalCache): boolean {
+  for (const [node, then] of placed) {
+    if (!index.stillExists(node) || node.kind !== then.kind) return true
+    if (then.kind === 'link' && index.targetOf(node) !== then.target) return true
+    if (then.kind === 'file' && index.digestOf(node, cache.digests) !== then.digest) return true
+  }
+  return false
+}
+
+export interface LanguageDeps {
+  readonly context: Context
+  readonly settings: Settings
+  readonly cache: LocalCache
+  /** Named images, which lie below the files of this machine in a job. */
+  readonly images: readonly Entry[]
+}
+
+/** A local compile as a cache entry, or the reason why it is not cached if the user should see that. */
+export type CacheableResult =
+  | { readonly key: Digest; readonly result: Result }
+  | { readonly mismatch: string | undefined }
+
+/** The steps of one compile. Each may throw LocalOnly, which makes the driver run the original command. */
+export interface Language<P extends KeyedCompile> {
+  /** Files that were checked after `presumedSinceMs` need no new check; the driver checks them before it uses a result. */
+  plan(presumedSinceMs?: number): Promise<P>
+  describe(plan: P): CompileDescription
+  /** Writes and prints a result if it is valid on this machine, and otherwise returns the reason. Throws OutdatedPlanError. */
+  deliver(plan: P, result: Result): Promise<string | undefined>
+  /** Runs the local compiler under the tracer. Returns undefined if the original command must run instead. */
+  runLocally(plan: P, signal: AbortSignal): Promise<TracedCompilerOutput | undefined>
+  /** Verifies a successful local compile. Reads the outputs synchronously, since the build tool may then change them. */
+  pack(plan: P, compiled: LocalCompileResult): Promise<CacheableResult>
+  print(plan: P, printed: Pick<Result, 'stdout' | 'stderr'>): Promise<void>
+}
+
+export interface CompilerCall<P extends KeyedCompile> {
+  /** The command as it was given. */
+  readonly words: readonly string[]
+  /** The path that names the compile in statistics. */
+  readonly source: string
+  open(deps: LanguageDeps): Language<P>
+}

@@ -1,0 +1,233 @@
+/** One compile: from the local cache, else on the mesh or an idle local CPU, else by running the original command. */
+import { statSync } from 'node:fs'
+import { relative, resolve } from 'node:path'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import {
+  type Build,
+  isMeshWideError,
+  type LocalCompileResult,
+  type RemoteCompileResult,
+} from '../build/build.ts'
+import type { CompileLogEntry } from '../build/build-log.ts'
+import type { LocalCompileLimiter } from '../build/local-cpus.ts'
+import { LocalOnly } from '../local/local-only.ts'
+import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
+import { LocalCache } from '../job/local-cache.ts'
+import { missReason } from './miss-reason.ts'
+import { decodeResult, encodeResult } from '../job/result.ts'
+import { parseTrace } from '../trace/trace.ts'
+import type { Settings } from '../local/settings.ts'
+import {
+  isOutdated,
+  OutdatedPlanError,
+  type CompilerCall,
+  type KeyedCompile,
+  type Language,
+} from './language.ts'
+
+/** Smaller sources are assumed to be configure probes, some of which treat any output as a failure. */
+const TRIAL_BYTES_MAX = 1024
+/** A compile whose inputs change this often while it waits for the mesh runs locally. */
+const ATTEMPTS_MAX = 4
+/** A local cache hit that took longer rechecks its inputs for edits. A real compiler races with edits too. */
+const UNCHECKED_MS_MAX = 20
+const IDLE_CPU = 'a CPU was idle'
+const WON_RACE = 'it ended here before the mesh answered'
+const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
+
+interface RunDeps<P extends KeyedCompile> extends CompilerCall<P> {
+  readonly cpus: LocalCompileLimiter
+  readonly context: Context
+  readonly settings: Settings
+  readonly build: Build
+  readonly signal: AbortSignal
+}
+
+export class Run<P extends KeyedCompile> {
+  readonly #deps: RunDeps<P>
+  readonly #cache: LocalCache
+  readonly #language: Language<P>
+  readonly #images: Entry[] = []
+  #miss: string | undefined
+
+  constructor(deps: RunDeps<P>) {
+    const { context, settings } = deps
+    this.#deps = deps
+    this.#cache = new LocalCache(context, settings)
+    this.#language = deps.open({ context, settings, cache: this.#cache, images: this.#images })
+  }
+
+  async untilDone(imageNames: readonly string[]): Promise<number> {
+    const { build, settings, signal } = this.#deps
+    try {
+      if (!settings.isLocal)
+        this.#images.push(...(await Promise.all(imageNames.map((name) => build.image(name)))))
+      for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt += 1) {
+        try {
+          return await this.#run(
+            await this.#language.plan(attempt === 0 ? build.presumedSinceMs : Infinity),
+          )
+        } catch (error) {
+          if (!(error instanceof OutdatedPlanError)) throw error
+        }
+      }
+      throw new LocalOnly('its inputs keep changing')
+    } catch (error) {
+      signal.throwIfAborted()
+      if (!(error instanceof LocalOnly)) await this.#allowFallback(error)
+      return await this.#become(reasonOf(error))
+    }
+  }
+
+  async #run(plan: P): Promise<number> {
+    const { context, build, settings, signal } = this.#deps
+    const plannedAtMs = context.clock.nowMs()
+    const hit = await findResult(this.#cache, plan.key, () => build.stamp.current())
+    if (hit !== undefined) {
+      await this.#checkToolchain(plan)
+      if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
+      if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
+      if ((await this.#language.deliver(plan, hit)) === undefined)
+        return this.record({ outcome: 'localHit' })
+    }
+    this.#miss ??= missReason(this.#cache, plan.object, this.#language.describe(plan))
+    const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
+    if (reason !== undefined) return await this.#runHere(plan, reason)
+    let placement
+    try {
+      placement = await build.place(plan, (stop) => this.#compile(plan, IDLE_CPU, stop), signal)
+    } catch (error) {
+      signal.throwIfAborted()
+      if (error instanceof LocalOnly) throw error
+      // The failure may be an upload rejected because a file changed after hashing, so check for changed inputs.
+      if (!hasCode(error, 'MESH0304')) await this.#checkUnchanged(plan)
+      await this.#allowFallback(error)
+      return await this.#runHere(plan, reasonOf(error))
+    }
+    if (placement.where === 'mesh')
+      return await this.#take(plan, placement.result, await build.stamp.first())
+    const storing = this.#store(plan, placement.result).catch(() => undefined)
+    // The resident process writes the cache in the background.
+    if (context.gone === undefined) await storing
+    return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
+  }
+
+  /** Throws OutdatedPlanError if inputs changed since planning: make would never rebuild the stale but newer object. */
+  async #checkUnchanged(plan: P): Promise<void> {
+    await this.#checkToolchain(plan)
+    await plan.index.refresh()
+    if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
+  }
+
+  /** Rechecks an expired toolchain and throws OutdatedPlanError if it differs. Local compiles skip this check and its delay. */
+  async #checkToolchain({ toolchain, key }: P): Promise<void> {
+    if (toolchain.isExpired && (await this.#language.plan()).key !== key)
+      throw new OutdatedPlanError()
+  }
+
+  async #take(plan: P, ended: RemoteCompileResult, stamp: string | undefined): Promise<number> {
+    const { context, settings } = this.#deps
+    const { bytes, failure, cached, node, buildMs = 0, job = failure?.job } = ended
+    const result = bytes && decodeResult(bytes)
+    if (bytes !== undefined && result !== undefined) {
+      if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)
+      await this.#checkUnchanged(plan)
+      const mismatch = await this.#language.deliver(plan, result)
+      // A header may have been created since the inputs were scanned.
+      if (mismatch !== undefined)
+        throw (await this.#language.plan()).key === plan.key
+          ? new LocalOnly(mismatch)
+          : new OutdatedPlanError()
+      if (cached) this.#miss = undefined
+      return this.record({
+        outcome: cached ? 'remoteHit' : 'remote',
+        ...(node === null ? {} : { ms: buildMs, node }),
+      })
+    }
+    if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
+    await this.#checkUnchanged(plan)
+    // Retry locally, because the failure may come from a header that was not uploaded.
+    if (settings.hasFallback)
+      return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
+    await this.#language.print(plan, {
+      stdout: Buffer.alloc(0),
+      stderr: Buffer.from(failure.logTail),
+    })
+    await context.stderr.write(`mesh cc: ${failure.message}; the whole log: mesh logs ${job}\n`)
+    return this.record({ outcome: 'failed' }, Number(/^exit (\d+)/.exec(failure.message)?.[1] ?? 1))
+  }
+
+  async #runHere(plan: P, reason: string): Promise<number> {
+    const { signal } = this.#deps
+    using _ = await this.#deps.cpus.acquire(signal)
+    const compiled = await this.#compile(plan, reason, signal)
+    return await this.#finish(plan, compiled, (await this.#store(plan, compiled)) ?? reason)
+  }
+
+  /** Runs the local compiler and prints nothing. Throws LocalOnly. */
+  async #compile(plan: P, reason: string, signal: AbortSignal): Promise<LocalCompileResult> {
+    const { context } = this.#deps
+    const startMs = context.clock.nowMs()
+    const startWallMs = context.clock.wallMs()
+    const printed = await this.#language.runLocally(plan, signal)
+    signal.throwIfAborted()
+    if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
+    const ms = context.clock.nowMs() - startMs
+    const trace = parseTrace(printed.trace)
+    // If the compiler read stdin or /dev/fd, run the original command instead: this run lacked the caller's descriptors.
+    const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
+    if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
+    return { ...printed, code: printed.code, ms, startWallMs }
+  }
+
+  /** Caches a local compile if it is verified. Resolves to the mismatch, if any. */
+  async #store(plan: P, compiled: LocalCompileResult): Promise<string | undefined> {
+    if (compiled.code !== 0) return undefined
+    const packed = await this.#language.pack(plan, compiled)
+    if ('mismatch' in packed) return packed.mismatch
+    storeResult(this.#cache, packed.key, encodeResult(packed.result), LOCAL_RESULT_STAMP)
+    return undefined
+  }
+
+  async #finish(plan: P, compiled: LocalCompileResult, reason: string): Promise<number> {
+    await this.#language.print(plan, compiled)
+    if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
+    return this.record({ outcome: 'local', ms: compiled.ms, local: reason })
+  }
+
+  /** Runs the original compiler command with the caller's streams and file descriptors. */
+  async #become(reason: string): Promise<number> {
+    const { context, words, signal } = this.#deps
+    const cpu = await this.#deps.cpus.acquire(signal)
+    this.record({ outcome: 'local', local: reason })
+    return await context.become(words, cpu)
+  }
+
+  /** Rethrows the error if local fallback is not allowed, and otherwise prints a warning. */
+  async #allowFallback(error: unknown): Promise<void> {
+    const { context, settings, source } = this.#deps
+    if (!settings.hasFallback || hasCode(error, 'MESH0304')) throw error
+    const size = statSync(resolve(context.cwd, source), { throwIfNoEntry: false })?.size
+    const isTrial = !context.stderr.isTty && (size ?? 0) < TRIAL_BYTES_MAX
+    const line = reasonOf(error)
+    const isShared = isMeshWideError(error) || hasCode(error, 'MESH0406')
+    if (!isTrial && (!isShared || context.isDue?.(line) !== false))
+      await context.stderr.write(`mesh cc: compiled here: ${line}\n`)
+  }
+
+  record(how: Omit<CompileLogEntry, 'file' | 'miss'>, code = 0): number {
+    const { build, source, context } = this.#deps
+    const path = resolve(context.cwd, source)
+    const near = relative(context.cwd, path)
+    build.log.add({ file: near.length < path.length ? near : path, ...how, miss: this.#miss })
+    return code
+  }
+}
+
+function reasonOf(error: unknown): string {
+  const [reason = ''] = messageOf(error).split('\n')
+  const [hint] = error instanceof MeshError ? error.hints : []
+  return hint === undefined ? reason : `${reason} (${hint})`
+}
