@@ -4,6 +4,7 @@ import { CoordinatorTotals } from '../src/node/api/status.ts'
 import { BrowserLoginRequest } from '../src/node/api/web/access.ts'
 import {
   DirectJob,
+  DirectJobEvent,
   DirectJobOutcome,
   ReleaseSlotsRequest as SlotRelease,
 } from '../src/wire/api/direct-jobs.ts'
@@ -109,6 +110,7 @@ const SCHEMAS = {
   BlobRefs: api.BlobRefs,
   Entries: api.Entries,
   DirectJob,
+  DirectEvent: DirectJobEvent,
   DirectOutcome: DirectJobOutcome,
   SlotRelease,
   ReturnedJobs: ReturnDirectJobsRequest,

@@ -34,6 +34,7 @@ import {
   outcomeOfBuildEnd,
   outcomeOfError,
 } from './attempt/outcomes.ts'
+import { watchEarlyOutput } from './attempt/early-output.ts'
 import { InputPrefetcher } from './attempt/input-prefetcher.ts'
 import { materializeInputs, obtainInputs, type InputDownloader } from './attempt/inputs.ts'
 import {
@@ -425,6 +426,7 @@ export class Worker {
       keepsFailed: attempt.limits.keepFailed,
     }
     const given = { inputs, image, overlay, guest, credentials }
+    using _ = watchEarlyOutput(attempt, this.#deps.log)
     const { usage, ...done } = await this.#execute(attempt, builder, given)
     attempt.measured = resourceUsageOf(done, usage, speed?.())
     attempt.enter('uploading')

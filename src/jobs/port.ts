@@ -11,11 +11,12 @@ import {
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { Derivation } from '../wire/jobs/derivation.ts'
 import type { DirectJob, DirectJobOutcome } from '../wire/api/direct-jobs.ts'
+import type { EarlyOutputSink } from '../wire/jobs/compile-action.ts'
 
 export type Part = Omit<Submission, 'noWait'>
 
 export interface DirectJobApi {
-  run(job: DirectJob, signal: AbortSignal): Promise<DirectJobOutcome>
+  run(job: DirectJob, signal: AbortSignal, onEarly?: EarlyOutputSink): Promise<DirectJobOutcome>
   release(session: string): Promise<void>
 }
 
@@ -44,6 +45,11 @@ export interface Job {
   /** Called when the mesh accepts the job, with the id of its request or part. */
   onAccepted?(id: string): void
   onRunning?(isRunning: boolean): void
+  /**
+   * Receives the early output of a direct job, only before the job's outcome. If the job is retried, each run may
+   * send one, and the result may come from another run than these bytes.
+   */
+  readonly onEarly?: ((bytes: Buffer) => void) | undefined
 }
 
 /** A job's outcome; cancelled if it has neither outputs nor a failure. `blobs` are outputs sent inline. */

@@ -12,6 +12,7 @@ import {
   type SlotPool,
   type ReturnDirectJobsRequest,
 } from '../wire/jobs/direct.ts'
+import type { EarlyOutputSink } from '../wire/jobs/compile-action.ts'
 import type { JobOutcome, Job, JobApi } from './port.ts'
 
 /** Consecutive cache misses after which idempotent jobs start without waiting for their cache lookup. */
@@ -69,6 +70,8 @@ export class Session {
   #openAtLastPart = 0
   /** A moving average of the jobs' durations. */
   #buildMs: number | undefined
+  /** Whether jobs have early outputs. A new job must then run beside the job that it depends on, and not wait for its slot. */
+  #isPipelined = false
   #hasHadSlots = false
   #isClosed = false
 
@@ -94,7 +97,7 @@ export class Session {
   /** Whether new jobs can wait to be batched: the slots have enough work, and the root roughly knows the demand. */
   mayGather(): boolean {
     const { slotCount } = this
-    if (slotCount === 0 || this.#waiting.size > 1) return false
+    if (slotCount === 0 || this.#waiting.size > 1 || this.#isPipelined) return false
     if (this.#skipsLookups) return this.#tickets.size <= 1.5 * this.#openAtLastPart + 1
     return this.#waiting.values().some(({ cleared }) => cleared.size > slotCount)
   }
@@ -116,6 +119,7 @@ export class Session {
   add(job: Job): void {
     const shape = slotKindOf(job.derivation)
     if (shape === undefined) return
+    this.#isPipelined ||= job.onEarly !== undefined
     const ticket: Ticket = { job, shape, state: 'new', tries: 0 }
     this.#tickets.set(job.derivation.name, ticket)
     this.#enqueue(ticket)
@@ -205,7 +209,8 @@ export class Session {
   #freeLane(lanes: readonly Lane[], waitingCount: number): Lane | undefined {
     const loadOf = ({ inFlight, pool, pause }: Lane): number =>
       pause ? Infinity : inFlight / pool.slots.length
-    const mayQueue = (this.#buildMs ?? Infinity) < SHORT_MS && waitingCount >= lanes.length
+    const mayQueue =
+      !this.#isPipelined && (this.#buildMs ?? Infinity) < SHORT_MS && waitingCount >= lanes.length
     const least = Math.min(...lanes.map(loadOf))
     return least < (mayQueue ? 2 : 1) ? lanes.find((lane) => loadOf(lane) === least) : undefined
   }
@@ -224,7 +229,7 @@ export class Session {
     const job = { session: this.id, worker: lane.pool.record, derivation }
     const outcome =
       (await port()
-        .direct?.run(job, signal)
+        .direct?.run(job, signal, this.#earlySinkOf(ticket))
         .catch(() => lost)) ?? lost
     lane.inFlight -= 1
     ticket.at = undefined
@@ -247,6 +252,17 @@ export class Session {
     }
     this.#dispatch()
     onDemand()
+  }
+
+  #earlySinkOf(ticket: Ticket): EarlyOutputSink | undefined {
+    const { onEarly, derivation } = ticket.job
+    if (onEarly === undefined) return undefined
+    const pieces: Uint8Array[] = []
+    return ({ bytes, isLast }) => {
+      pieces.push(bytes)
+      if (!isLast || this.#tickets.get(derivation.name) !== ticket) return
+      onEarly(Buffer.concat(pieces.splice(0)))
+    }
   }
 
   #pause(lane: Lane, why: keyof typeof PAUSE_MS): void {

@@ -224,10 +224,11 @@ async function callRequests(client: CheckingClient): Promise<void> {
   const report = { counts, misses: [], local: [], slowest: [], failed: [] }
   const session = 's-0123456789abcdef'
   await client.call('POST /api/requests/{id}/return', { id: open, body: { session, names: [] } })
-  await client.call('POST /api/direct-jobs', {
-    body: { session, worker: '', derivation: derivation('a') },
-    error: 400,
-  })
+  for (const route of ['POST /api/direct-jobs', 'POST /api/direct-jobs/stream'] as const)
+    await client.call(route, {
+      body: { session, worker: '', derivation: derivation('a') },
+      error: 400,
+    })
   await client.call('POST /api/direct-jobs/release', { body: { session } })
   await client.call('POST /api/requests/{id}/report', { id: open, body: { report, isLast: true } })
   await client.call('GET /api/requests/{id}/report', { id: open })

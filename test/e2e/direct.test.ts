@@ -184,3 +184,33 @@ test(
     assert.deepEqual([counts.built, counts.cancelled], [1, 0])
   },
 )
+
+test(
+  'direct: an early output arrives while its job runs, from the first job on and between two NATs',
+  options,
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    const behindNat = { listen: 'none', parents: [root] }
+    const [dev, worker] = await Promise.all([
+      mesh.start({ name: 'dev', role: 'client', ...behindNat }),
+      mesh.start({ name: 'w1', ...WORKER, ...behindNat }),
+    ])
+    const desk = mesh.desk(dev)
+    await desk.untilReady('w1')
+    const expected = Array.from({ length: 800_000 }, (_, at) => `${at + 1}\n`).join('')
+    for (const node of [dev, worker]) {
+      await using build = await openJobClient(t, node, { name: node.name })
+      const scriptOf = (name: string) => `cd \${out%/*}; seq 800000 >draft; mv draft .early
+      until [ -e ${join(desk.directory, node.name)} ]; do sleep 0.1; done; echo ${name} >$out`
+      const running: Promise<JobOutcome>[] = []
+      for (const name of ['library', 'dependent']) {
+        const early = Promise.withResolvers<Buffer>()
+        running.push(build.jobs.run(scriptJob(name, scriptOf(name)), t.signal, early.resolve))
+        assert((await early.promise).toString() === expected)
+      }
+      desk.write(node.name, '')
+      assert.deepEqual(await Array.fromAsync(running, build.textOf), ['library\n', 'dependent\n'])
+    }
+  },
+)

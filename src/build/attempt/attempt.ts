@@ -6,6 +6,7 @@ import type { PhaseDurations } from '../../wire/work/journal-records.ts'
 import { encodeLogRecord } from '../../wire/logs/log-record.ts'
 import type { AttemptMeasurements } from '../../wire/jobs/result.ts'
 import type { Lease, Limits, RunningAttempt } from '../../wire/work/work-messages.ts'
+import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import type { Build, BuildSpec } from '../executor/executor.ts'
 import type { InputDownloadMeter } from './input-meter.ts'
 
@@ -35,6 +36,8 @@ export class Attempt {
   #logBytes = 0
   #isOver = false
   build: Build | undefined
+  /** Set if the client of a direct job wants its early output. */
+  onEarly: EarlyOutputSink | undefined
   /** The credentials that the build was given, which are removed from messages about it. */
   credentials: BuildSpec['credentials']
   limits: Limits

@@ -13,6 +13,7 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { SLOT_TERMS_ENV_VAR, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import { traceparentOf } from '../../wire/core/traceparent.ts'
 import { Limits, type Lease } from '../../wire/work/work-messages.ts'
+import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 
 export interface IncomingDirectJob {
   readonly derivation: Derivation
@@ -22,6 +23,7 @@ export interface IncomingDirectJob {
   readonly dropped: AbortSignal
   /** Aborted to kill the job if it is running. */
   readonly cancelled: AbortSignal
+  readonly onEarly?: EarlyOutputSink | undefined
 }
 
 export interface SlotLease {

@@ -116,6 +116,7 @@ export class Slot {
     const { name, jobKey } = lease
     const report = { slot, name, jobKey, action: sha256(lease.action), startedAtWall }
     const started = start({ ...lease, cpus })
+    started.attempt.onEarly = job.onEarly
     this.#job = { ...started, report }
     this.#idleTimer?.cancel()
     reporter.schedule()

@@ -183,9 +183,14 @@ export class Client implements Disposable {
   async *stream(
     path: string,
     signal?: AbortSignal,
-    options: Pick<RequestOptions, 'isBrief' | 'method'> = {},
+    options: Omit<RequestOptions, 'signal' | 'isShown'> = {},
   ): AsyncIterable<Uint8Array> {
-    const response = await this.#patiently(signal, () => this.#open(path, { ...options, signal }))
+    const patienceMs = options.isTriedOnce === true ? 0 : this.#patienceMs
+    const response = await this.#patiently(
+      signal,
+      () => this.#open(path, { ...options, signal }),
+      patienceMs,
+    )
     for await (const piece of response) if (piece instanceof Uint8Array) yield piece
   }
 

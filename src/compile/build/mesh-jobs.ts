@@ -5,7 +5,7 @@ import { MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
-import type { DirectJobApi, JobOutcome, Job, JobApi, Part } from '../../jobs/port.ts'
+import type { JobOutcome, Job, JobApi, Part } from '../../jobs/port.ts'
 import {
   PRIORITY_DEFAULT,
   RequestView,
@@ -15,12 +15,12 @@ import {
 } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 import type { Client } from '../../client/api/client.ts'
 import { submitGraph } from '../../client/submit/submission.ts'
 import { uploadBatches } from '../../client/upload/upload-batch.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import type { DerivationWithBlobs } from '../job/derivation.ts'
+import { directPortOf } from './direct-port.ts'
 
 const UPLOAD_JOBS_MAX = 256
 /** Up to these limits, uploading to a local daemon is faster than first querying for missing blobs. */
@@ -91,10 +91,14 @@ export class RemoteCompileQueue {
     return this.queue.slotCount > 0 || this.queue.hasUnreported ? FAIL_OVER_MS : 0
   }
 
-  /** Uploads a job's inputs and runs it. Throws MESH0304 if the request is cancelled, or the mesh's error. */
+  /**
+   * Uploads a job's inputs and runs it. Calls `onEarly` at most once. Throws MESH0304 if the request is cancelled, or the
+   * mesh's error.
+   */
   async run(
     submittable: DerivationWithBlobs,
     signal: AbortSignal,
+    onEarly?: Job['onEarly'],
   ): Promise<JobOutcome & { readonly name: string }> {
     await this.#upload(submittable)
     // The build may have finished locally during the upload. A request opened now would never be closed.
@@ -104,7 +108,13 @@ export class RemoteCompileQueue {
     const name = this.queue.has(derivation.name)
       ? randomId(this.#client.context.random, derivation.name, 4)
       : derivation.name
-    return this.#ended(name, this.queue.run(this.#jobOf(submittable, name, signal), this.#port))
+    let isDelivered = false
+    const once = (bytes: Buffer): void => {
+      if (!isDelivered) onEarly?.(bytes)
+      isDelivered = true
+    }
+    const job = { ...this.#jobOf(submittable, name, signal), onEarly: onEarly && once }
+    return this.#ended(name, this.queue.run(job, this.#port))
   }
 
   /** Reruns a job whose output was lost. Throws the errors of `run`, or MESH0501 if the root does not support this. */
@@ -214,18 +224,3 @@ export class RemoteCompileQueue {
     }
   }
 }
-
-const directPortOf = (client: Client): DirectJobApi => ({
-  run: (job, signal) =>
-    client.json(DirectJobOutcome, '/api/direct-jobs', {
-      ...{
-        method: 'POST',
-        contentType: 'application/json',
-        body: Buffer.from(JSON.stringify(job)),
-      },
-      ...{ isLong: true, isTriedOnce: true, signal },
-    }),
-  async release(session) {
-    await client.send(z.unknown(), 'POST', '/api/direct-jobs/release', { session })
-  },
-})

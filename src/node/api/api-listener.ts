@@ -228,7 +228,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     },
     direct: (by) => ({
       // Node shutdown does not cancel the job: its client may wait for the result at another endpoint.
-      run: (job, signal) => parts.direct.run(job, principalOf(by).user, signal),
+      run: (job, signal, onEarly) => parts.direct.run(job, principalOf(by).user, signal, onEarly),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
     hits: (query, by, signal) => fetchCacheHits(parts, query, principalOf(by), ending(signal)),

@@ -37,7 +37,7 @@ import type { LogOptions } from '../logs/logs.ts'
 import { problemDocumentOf } from '../process/problem.ts'
 import { Uploads } from '../../store/uploads.ts'
 import { addStorageRoutes, type StorageDeps } from './storage.ts'
-import { inlineSmallOutputs } from './small-outputs.ts'
+import { directJobEvents, inlineSmallOutputs } from './direct-responses.ts'
 import { storeBatch } from './blob-batch.ts'
 import { addLocalBuildRoutes } from './local-builds.ts'
 import { addNixRoutes, type NixEndpoint } from './nix.ts'
@@ -267,6 +267,14 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       backend.store,
       await backend.direct(askerOf(request)).run(job, abortOnDisconnect(reply.raw)),
     )
+  })
+  app.post('/api/direct-jobs/stream', (request, reply) => {
+    const job = parseWith(DirectJob, request.body, 'direct job')
+    const signal = abortOnDisconnect(reply.raw)
+    const events = directJobEvents(backend.store, (onEarly) =>
+      backend.direct(askerOf(request)).run(job, signal, onEarly),
+    )
+    void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
   })
   app.post('/api/direct-jobs/release', async (request) => {
     const release = parseWith(ReleaseSlotsRequest, request.body, 'release of slots')

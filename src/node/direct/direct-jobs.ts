@@ -8,6 +8,7 @@ import { jobKey, resolveDerivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { DirectJob, DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { DirectJobTransport, type DirectJobTransportDeps } from './job-routes.ts'
 import { serveDirectJobs, type ServeDirectJobsDeps } from './job-server.ts'
 import { workerResponseOf, outcomeFromWorkerResponse } from './outcomes.ts'
@@ -27,7 +28,12 @@ export interface DirectJobs {
    * Runs the job in a slot of its worker. An abort cancels the job, and throws the signal's reason. Throws MESH0210 for a
    * malformed record.
    */
-  run(job: DirectJob, user: string, signal: AbortSignal): Promise<DirectJobOutcome>
+  run(
+    job: DirectJob,
+    user: string,
+    signal: AbortSignal,
+    onEarly?: EarlyOutputSink,
+  ): Promise<DirectJobOutcome>
   /** Ends the session's slots on the workers that got its jobs. Never rejects. */
   release(session: string, user: string): Promise<void>
 }
@@ -72,12 +78,13 @@ class Holder implements DirectJobs {
     { session, worker, derivation }: DirectJob,
     user: string,
     signal: AbortSignal,
+    onEarly?: EarlyOutputSink,
   ): Promise<DirectJobOutcome> {
     const { signer, isRevoked } = this.#deps
     const record = decodeObject(PeerRecord, Buffer.from(worker, 'base64'), 'record of a worker')
     const resolved = resolveDerivation(derivation, () => undefined)
     if (resolved === undefined || isRevoked(record.peerId)) return { kind: 'bounced' }
-    const job = { session, user, derivation, resolved }
+    const job = { session, user, derivation, resolved, onEarly }
     if (record.peerId === signer.peerId)
       return await raceWithAbort(this.#runHere(job, signal), signal)
     const link =
@@ -96,12 +103,18 @@ class Holder implements DirectJobs {
   }
 
   async #runHere(
-    { session, user, derivation, resolved }: OutgoingJob,
+    { session, user, derivation, resolved, onEarly }: OutgoingJob,
     signal: AbortSignal,
   ): Promise<DirectJobOutcome> {
     const { peerId } = this.#deps.signer
     const pool = await this.#deps.slots?.poolFor({ holder: peerId, session, user }, derivation)
-    const done = await pool?.run({ derivation, peers: [], dropped: signal, cancelled: signal })
+    const done = await pool?.run({
+      derivation,
+      peers: [],
+      dropped: signal,
+      cancelled: signal,
+      onEarly,
+    })
     return outcomeFromWorkerResponse(workerResponseOf(0, done), {
       name: derivation.name,
       key: jobKey(resolved),

@@ -6,9 +6,15 @@ import type { JobRunner, LeasedSlots } from '../../build/slots/leased-slots.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
-import { SlotHolderMessage, JOB_CALLS_MAX, WorkerResponse } from '../../wire/work/job-messages.ts'
+import {
+  SlotHolderMessage,
+  JOB_CALLS_MAX,
+  WorkerMessage,
+  WorkerResponse,
+} from '../../wire/work/job-messages.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { decodeUnverifiedResult } from '../../wire/jobs/result.ts'
+import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { InlineBlobs, storeInlineBlobs } from './inline-blobs.ts'
 import { MessageStream } from './message-stream.ts'
 import { workerResponseOf } from './outcomes.ts'
@@ -102,11 +108,14 @@ class JobServer {
     const { id, derivation, record } = message
     if (record?.peerId === this.#channel.remotePeer) this.#peers = [record]
     const pool = await this.#admit(message)
+    const sendEarly: EarlyOutputSink = (piece) =>
+      this.#stream.send(encodeObject(WorkerMessage, { type: 'early', id, ...piece }))
     const job = {
       derivation,
       peers: this.#peers,
       dropped: dropped.signal,
       cancelled: cancelled.signal,
+      onEarly: message.wantsEarly && sendEarly,
     }
     const answer = workerResponseOf(id, await pool?.run(job))
     if (answer.type !== 'built' || dropped.signal.aborted) return answer

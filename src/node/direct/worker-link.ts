@@ -13,10 +13,12 @@ import {
   SlotHolderMessage,
   JOB_CALLS_MAX,
   JOB_MESSAGE_BYTES_MAX,
-  WorkerResponse,
+  WorkerMessage,
+  type WorkerResponse,
 } from '../../wire/work/job-messages.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf } from '../../wire/core/tree.ts'
+import { EARLY_OUTPUT_BYTES_MAX, type EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { InlineBlobs, SentBlobTracker, storeInlineBlobs } from './inline-blobs.ts'
 import { MessageStream } from './message-stream.ts'
 import { outcomeFromWorkerResponse } from './outcomes.ts'
@@ -40,6 +42,7 @@ export interface OutgoingJob {
   readonly user: string
   readonly derivation: Derivation
   readonly resolved: ResolvedDerivation
+  readonly onEarly?: EarlyOutputSink | undefined
 }
 
 interface Call {
@@ -55,6 +58,8 @@ export class WorkerLink {
   readonly #stream: MessageStream
   readonly #seen = new SentBlobTracker()
   readonly #calls = new Map<number, (answer: WorkerResponse | undefined) => void>()
+  /** The calls that still expect pieces of an early output. */
+  readonly #early = new Map<number, { readonly sink: EarlyOutputSink; bytesLeft: number }>()
   readonly #sessions = new BoundedMap<string, true>(SESSIONS_MAX)
   /** Serializes the packing and sending of jobs, since each omits the blobs sent with earlier jobs. */
   #turn: Promise<unknown> = Promise.resolve()
@@ -106,7 +111,7 @@ export class WorkerLink {
   }
 
   async #send(
-    { resolved, ...job }: OutgoingJob,
+    { resolved, onEarly, ...job }: OutgoingJob,
     cargo: InlineBlobs,
     signal: AbortSignal,
   ): Promise<Call | undefined> {
@@ -120,8 +125,11 @@ export class WorkerLink {
       ...job,
       blobs: cargo.blobs.splice(0),
       ...news,
+      ...(onEarly && { wantsEarly: true }),
     })
     if (call === undefined) return undefined
+    if (onEarly !== undefined)
+      this.#early.set(call.id, { sink: onEarly, bytesLeft: EARLY_OUTPUT_BYTES_MAX })
     this.#sentRecord = record
     this.#sessions.setNewest(`${job.session} ${job.user}`, true)
     return call
@@ -170,7 +178,9 @@ export class WorkerLink {
 
   async #read(): Promise<void> {
     await this.#stream.read((bytes) => {
-      const answer = decodeObject(WorkerResponse, bytes, 'answer of a worker')
+      const answer = decodeObject(WorkerMessage, bytes, 'answer of a worker')
+      if (answer.type === 'early') return this.#passEarly(answer.id, answer)
+      this.#early.delete(answer.id)
       this.#calls.get(answer.id)?.(answer)
       if (this.#calls.delete(answer.id) && this.#calls.size === 0) this.#closeWhenIdle()
     })
@@ -178,6 +188,14 @@ export class WorkerLink {
     this.#idleTimer?.cancel()
     for (const resolve of this.#calls.values()) resolve(undefined)
     this.#calls.clear()
+  }
+
+  #passEarly(id: number, piece: Parameters<EarlyOutputSink>[0]): void {
+    const early = this.#early.get(id)
+    if (early === undefined || piece.bytes.byteLength === 0) return
+    early.bytesLeft -= piece.bytes.byteLength
+    if (early.bytesLeft >= 0) void early.sink(piece)
+    if (piece.isLast) this.#early.delete(id)
   }
 
   #closeWhenIdle(): void {

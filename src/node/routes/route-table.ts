@@ -231,6 +231,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'POST /api/blobs/fetch': post('readBlobs', 'Fetch files and trees to this node', 'Entries', 'FetchAnswer'),
     'POST /api/cache-hits': post('submit', 'Look up jobs at a keeper, and fetch their outputs', 'HitQuery', 'Hits'),
     'POST /api/direct-jobs': post('submit', 'Run a job in a slot of its session', 'DirectJob', 'DirectOutcome'),
+    'POST /api/direct-jobs/stream': post('submit', 'Run a job in a slot, and stream its early output', 'DirectJob', 'DirectEvent lines'),
     'POST /api/direct-jobs/release': post('submit', 'End the slots of a session', 'SlotRelease', 'SlotRelease'),
     'GET /ac/{hex}': get('readResults', 'Get the signed action cache entry of an action', 'application/cbor', { others: { 400: 'The digest is malformed.', 404: 'The action cache has no entry.' } }),
   },

@@ -1,4 +1,4 @@
-/** A direct job between a client and its node: `POST /api/direct-jobs`, and `POST /api/direct-jobs/release`. */
+/** A direct job between a client and its node: `POST /api/direct-jobs` and the routes below it. */
 import * as z from 'zod'
 import { JobResult } from './api.ts'
 import { DerivationJson } from '../jobs/derivation.ts'
@@ -30,6 +30,13 @@ export const DirectJobOutcome = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('lost'), mayHaveStarted: z.boolean() }),
 ])
 export type DirectJobOutcome = z.infer<typeof DirectJobOutcome>
+
+/** A line of `POST /api/direct-jobs/stream`: the pieces of the job's early output, if any, and then the outcome. */
+export const DirectJobEvent = z.discriminatedUnion('kind', [
+  z.object({ kind: z.literal('early'), bytes: z.base64(), isLast: z.boolean() }),
+  ...DirectJobOutcome.options,
+])
+export type DirectJobEvent = z.infer<typeof DirectJobEvent>
 
 /** Releases the session's slots. The response waits briefly for the workers to report their jobs to the root. */
 export const ReleaseSlotsRequest = z.object({ session: SessionId })

@@ -14,3 +14,18 @@ export function isCompile({ argv, image }: Pick<Action, 'argv' | 'image'>): bool
     image !== undefined && shell === '/bin/sh' && option === '-c' && name === COMPILE_SCRIPT_NAME
   )
 }
+
+/**
+ * The early output: one file that a direct job can send to its client while it still runs. The script writes
+ * `EARLY_OUTPUT_DRAFT` and renames it to this path, so its image needs `mv`. Both are in /build/out, the only directory
+ * of a compile that the worker sees. The file is not part of the job's result, and is not sent if it is empty.
+ */
+export const EARLY_OUTPUT_FILE = '/build/out/.early'
+export const EARLY_OUTPUT_DRAFT = `${EARLY_OUTPUT_FILE}.draft`
+export const EARLY_OUTPUT_BYTES_MAX = 64 * 1024 * 1024
+
+/** Receives an early output in pieces, in order. The last piece may never arrive. */
+export type EarlyOutputSink = (piece: {
+  readonly bytes: Uint8Array<ArrayBuffer>
+  readonly isLast: boolean
+}) => Promise<void> | void

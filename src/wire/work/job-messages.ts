@@ -33,6 +33,7 @@ export const SlotHolderMessage = z.discriminatedUnion('type', [
     blobs: Carried,
     /** The sender's peer record; sent with the first job and after a change. */
     record: PeerRecord.optional(),
+    wantsEarly: z.literal(true).optional(),
   }),
   z.object({ type: z.literal('cancel'), id }),
   z.object({ type: z.literal('release'), ...caller }),
@@ -55,6 +56,12 @@ export const WorkerResponse = z.discriminatedUnion('type', [
   z.object({ type: z.literal('reported'), id }),
 ])
 export type WorkerResponse = z.infer<typeof WorkerResponse>
+
+/** A response, or before it a piece of the early output of a job with `wantsEarly`. */
+export const WorkerMessage = z.discriminatedUnion('type', [
+  ...WorkerResponse.options,
+  z.object({ type: z.literal('early'), id, bytes: z.instanceof(Uint8Array), isLast: z.boolean() }),
+])
 
 /** An X25519 key for one tunnel, signed by its node. */
 export const TunnelHello = z.object({

@@ -17,6 +17,7 @@ import { DirectJobOutcome } from '../../../src/wire/api/direct-jobs.ts'
 import {
   SlotHolderMessage,
   TunnelHello,
+  WorkerMessage,
   WorkerResponse,
 } from '../../../src/wire/work/job-messages.ts'
 import { signResult } from '../../../src/wire/jobs/result.ts'
@@ -128,7 +129,7 @@ async function playHolder(dice: Dice): Promise<void> {
   const link = new WorkerLink({ clock, log, store, self: () => record, onBuilt() {} }, channel)
   const outcomes = Promise.all(IDS.map(() => link.run(JOB, never)))
   await sendAll(dice, clock, peer, () =>
-    hostileBytes(dice, ANSWERS, cbor(), (bytes) => decodeObject(WorkerResponse, bytes, 'answer')),
+    hostileBytes(dice, ANSWERS, cbor(), (bytes) => decodeObject(WorkerMessage, bytes, 'answer')),
   )
   for (const outcome of await mustEnd('the jobs', outcomes)) DirectJobOutcome.parse(outcome)
   await mustEnd('the stream', link.closed)

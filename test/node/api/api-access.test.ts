@@ -39,6 +39,7 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
     'POST /api/cache-hits',
     'POST /api/direct-jobs',
     'POST /api/direct-jobs/release',
+    'POST /api/direct-jobs/stream',
     'PUT /api/requests/:id',
     'POST /api/nix/objects',
     'POST /api/nix/serve',
