@@ -194,7 +194,7 @@ async function openApi(
     transferred: () => ({ sent: blobs.served.bytes, ...blobs.fetcher.totals }),
     mirror: () => mirror?.stats(),
     lookups: () => blobs.index.counts,
-    relayedBytes: () => local.relayedBytes,
+    relayedBytes: () => local.relayedBytes + parts.blobs.forwardedBytes,
     bucket: () => local.bucket.summary() ?? parts.saver?.state(),
     copies: () => local.copies(),
     copyCounts: () => parts.replicator.counts,

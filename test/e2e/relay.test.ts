@@ -72,7 +72,7 @@ async function check(
   assert.deepEqual(blobsOf(root), [])
   // The input tree, its directory, its file and the big file, plus the output's blobs, which share the big file.
   assert(blobsOf(store).length >= 6, 'both ways led through the store')
-  return { root, desk, worker }
+  return { root, store, desk, worker }
 }
 
 test(
@@ -80,17 +80,19 @@ test(
   { timeout: 120_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-    const { root, desk, worker } = await check(mesh, {
+    const { root, store, desk, worker } = await check(mesh, {
       hub: {},
       outer: (_machine, parent) => ({
         args: ['--http', 'none'],
         parents: parent === undefined ? [] : [parent],
       }),
     })
-    const relayed = async (): Promise<number> => {
-      const metrics = await (await fetch(`${root.file.http}/metrics`)).text()
+    const relayedAt = async ({ file }: Daemon): Promise<number> => {
+      const metrics = await (await fetch(`${file.http}/metrics`)).text()
       return Number(/^mesh_relayed_bytes_total (\d+)$/m.exec(metrics)?.[1])
     }
+    // The root's pull and the worker's forward request race, and the node that starts the download counts it.
+    const relayed = async (): Promise<number> => (await relayedAt(root)) + (await relayedAt(store))
     // The replicator may have copied the blobs of the job before anybody asked, which does not count.
     const before = await relayed()
     const cid = await printed(desk, 'put', desk.write('other', BIG.toUpperCase()))

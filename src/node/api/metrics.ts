@@ -265,7 +265,7 @@ export function openMetrics(source: MetricsSource): { metrics(): Promise<string>
   )
   counter(
     ['mesh_relayed_bytes_total'],
-    'Blob bytes that this coordinator had relayed between nodes through a store node.',
+    'Blob bytes relayed between nodes through a store node. The coordinator or the store node counts each transfer, so sum over all nodes.',
     [],
     (c) => c.inc(source.relayedBytes()),
   )

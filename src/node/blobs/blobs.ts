@@ -102,6 +102,8 @@ export class BlobTransfers implements AsyncDisposable {
   readonly bulk: BulkPeers | undefined
   readonly #swarms: Swarms | undefined
   readonly #isStore: boolean
+  /** Bytes downloaded for peers that cannot reach the holder, except those that a coordinator's `pull` reports. */
+  forwardedBytes = 0
 
   constructor(
     deps: BlobTransfersDeps,
@@ -465,6 +467,9 @@ export class BlobTransfers implements AsyncDisposable {
               sourcesOf: (peers) => this.sourcesOf(peers),
               sizeAt: (sources, digest, signal) => this.#sizeAt(sources, digest, signal),
               announce: (root) => this.#announceRoot(root),
+              onForwarded: (byteCount) => {
+                this.forwardedBytes += byteCount
+              },
             })
           : {}),
       },

@@ -17,6 +17,8 @@ interface Deps extends Pick<CasLinkOptions, 'encodedListOf'> {
     signal: AbortSignal,
   ) => Promise<number | undefined>
   readonly announce: (root: BlobRef) => void
+  /** Counts the bytes that this node downloads for a peer's forward request. */
+  readonly onForwarded: (byteCount: number) => void
 }
 
 export function createUploadHandlers(
@@ -37,7 +39,8 @@ export function createUploadHandlers(
       if (only?.size === 0) return deps.sizeAt(deps.sourcesOf(from), only.digest, signal)
       const large = only !== undefined && isChunked(only.size) ? only : undefined
       if (large !== undefined && lists.has(large.digest)) return undefined
-      const fetched = fetcher.fetchAll(refs, { hints: deps.sourcesOf(from), signal })
+      const meter = { missing: (): void => undefined, came: deps.onForwarded }
+      const fetched = fetcher.fetchAll(refs, { hints: deps.sourcesOf(from), signal, meter })
       const entered = Promise.withResolvers<ChunkList>()
       using _ = large && swarms?.onEntered(large.digest, entered.resolve)
       const list = await Promise.race([entered.promise, fetched.then(() => undefined)])
