@@ -14,6 +14,11 @@
  * A driver surveys the machine for linkers, SDKs and other compilers; toolchain.ts checks what comes of that. So a process
  * with the argument MESH_TRACE_DRIVER logs no path until it opens MESH_TRACE_SOURCE, as clang does.
  *
+ * For rustc, MESH_TRACE_OUT_DIR names the output directory, and there are more lines:
+ *
+ *   e PATH  is the program of a process  s NAME       was to be started by rustc itself
+ *   m LINE  came from a proc macro       c            a macro asked for an absolute path
+ *
  * The library is linked without a C library, and so loads with any version of it.
  */
 #define _GNU_SOURCE
@@ -21,20 +26,30 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <link.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
+#include <sys/auxv.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
+#include <time.h>
 #include <unistd.h>
 
 /* Lowest descriptor for the log, above those that shell scripts and make's jobserver use by number. */
 #define LOG_FD_MIN 200
 
 static long log_fd = -1;
-static const char *log_path, *source, *temporary;
+static const char *log_path, *source, *temporary, *out_dir;
 static char last_temporary[PATH_MAX];
 static int is_surveying;
+/* In rustc: the number of objects that were loaded at the start. Any later one is a proc macro, or a library of one. */
+static int own_objects;
+/* The return address of the wrapped call. */
+static __thread __attribute__((tls_model("initial-exec"))) const void *caller;
+
+static void log_line(char kind, const char *text);
 
 static char *variable(const char *name)
 {
@@ -66,6 +81,23 @@ static void discard_log(void)
 	log_fd = -1;
 }
 
+/* Counts the loaded objects before the one that contains `caller`. */
+static int count_until_caller(struct dl_phdr_info *object, size_t size, void *count)
+{
+	(void)size;
+	for (const ElfW(Phdr) *part = object->dlpi_phdr; part < object->dlpi_phdr + object->dlpi_phnum; part++)
+		if (part->p_type == PT_LOAD && (ElfW(Addr))caller - object->dlpi_addr - part->p_vaddr < part->p_memsz) return 1;
+	++*(int *)count;
+	return 0;
+}
+
+/* A proc macro contains its own copy of Rust's standard library, so it calls the C library directly. */
+static int is_macro(void)
+{
+	int count = 0;
+	return own_objects > 0 && dl_iterate_phdr(count_until_caller, &count) && count >= own_objects;
+}
+
 __attribute__((constructor)) static void start(void)
 {
 	const char *driver = variable("MESH_TRACE_DRIVER");
@@ -78,6 +110,10 @@ __attribute__((constructor)) static void start(void)
 	syscall(SYS_close, fd);
 	if (log_fd < 0 || driver == NULL || source == NULL || temporary == NULL) discard_log();
 	else is_surveying = has_argument(driver);
+	if ((out_dir = variable("MESH_TRACE_OUT_DIR")) == NULL) return;
+	log_line('e', (const char *)getauxval(AT_EXECFN));
+	caller = NULL;
+	if (has_argument("--crate-name")) dl_iterate_phdr(count_until_caller, &own_objects);
 }
 
 /* ---- lines ---- */
@@ -87,8 +123,9 @@ static void log_part(char kind, const char *text, size_t size)
 	static const char refused[] = "a name with a line break";
 	if (log_fd < 0) return;
 	if (memchr(text, '\n', size) != NULL) kind = '!', text = refused, size = sizeof refused - 1;
-	const struct iovec line[] = {{&kind, 1}, {(void *)text, size}, {(void *)"\n", 1}};
-	if (syscall(SYS_writev, log_fd, line, 3) != (long)size + 2) discard_log();
+	size_t mark = (size_t)is_macro();
+	const struct iovec line[] = {{(void *)"m", mark}, {&kind, 1}, {(void *)text, size}, {(void *)"\n", 1}};
+	if (syscall(SYS_writev, log_fd, line, 4) != (long)(mark + size + 2)) discard_log();
 }
 
 static void log_line(char kind, const char *text)
@@ -96,11 +133,24 @@ static void log_line(char kind, const char *text)
 	log_part(kind, text, strlen(text));
 }
 
+static int is_within(const char *path, const char *directory)
+{
+	size_t size = strlen(directory);
+	return !strncmp(path, directory, size) && (path[size] == '/' || path[size] == 0);
+}
+
+/* rustc and linkers count the CPUs, and keep files with random names beside the libraries in the output directory. */
+static int is_rust_noise(const char *path)
+{
+	if (!is_within(path, out_dir)) return is_within(path, "/proc") || is_within(path, "/sys");
+	const char *name = path + strlen(out_dir), *end = strrchr(name, '.');
+	return end == NULL || strrchr(name, '/') != name || (strcmp(end, ".rlib") && strcmp(end, ".rmeta") && strcmp(end, ".so") && strcmp(end, ".a"));
+}
+
 static int is_logged(const char *path)
 {
 	if (log_fd < 0 || is_surveying || path == NULL || *path == 0 || !strcmp(path, last_temporary)) return 0;
-	size_t size = strlen(temporary);
-	return strncmp(path, temporary, size) != 0 || (path[size] != '/' && path[size] != 0);
+	return !is_within(path, temporary) && (out_dir == NULL || is_macro() || !is_rust_noise(path));
 }
 
 /* Resolves `path` against the directory descriptor `base`, using `full` as a buffer. Returns NULL on failure. */
@@ -156,6 +206,7 @@ static void log_open(int base, const char *path, int flags, int is_open)
 	if (!is_logged(path)) return;
 	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
 	else if (is_open) log_line('r', path);
+	else if (out_dir != NULL) log_line('-', path);
 	else log_first_missing(path);
 }
 
@@ -168,7 +219,24 @@ static void log_stream(const char *path, const char *mode, int is_open)
 
 static void log_removal(const char *path, int is_removed)
 {
-	if (!is_removed && is_logged(path)) log_line('x', path);
+	if ((!is_removed || is_macro()) && is_logged(path)) log_line('x', path);
+}
+
+static void log_of_macro(char kind, const char *text)
+{
+	if (is_macro()) log_line(kind, text);
+}
+
+static void log_start(const char *program)
+{
+	if (own_objects > 0) log_line('s', program);
+}
+
+static void log_resolved(const char *path, int is_found)
+{
+	if (!is_macro()) return;
+	log_lookup('+', AT_FDCWD, path, is_found);
+	log_line('c', "");
 }
 
 /* ---- the functions of the C library ---- */
@@ -182,8 +250,12 @@ static void log_removal(const char *path, int is_removed)
 #define FORWARD(name, arguments, logging) \
 	static __typeof__(traced_##name) *real; \
 	if (real == NULL) real = (__typeof__(real))dlsym(RTLD_NEXT, #name); \
-	__auto_type result = real arguments; \
+	LOGGED(real arguments, logging)
+
+#define LOGGED(call, logging) \
+	__auto_type result = call; \
 	int error = errno; \
+	caller = __builtin_return_address(0); \
 	logging; \
 	errno = error; \
 	return result;
@@ -231,14 +303,30 @@ WRAP(void *, gmtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, localtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
 WRAP(void *, gmtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
 
-/* Allocators call these while `dlsym` allocates, so they are not forwarded. */
-DEFINE(char *, getenv, (const char *name))
+/* rustc itself calls these too, without an effect on its outputs. */
+WRAP(char *, getcwd, (char *path, size_t size), (path, size), log_of_macro('c', ""))
+WRAP(int, mkdir, (const char *path, mode_t mode), (path, mode), log_of_macro('w', path))
+WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_macro('w', to))
+WRAP(int, socket, (int domain, int type, int protocol), (domain, type, protocol), log_of_macro('!', "the network"))
+WRAP(int, getaddrinfo, (const char *host, const char *port, const void *hints, void *found), (host, port, hints, found), log_of_macro('!', "the network"))
+WRAP(int, gethostname, (char *name, size_t size), (name, size), log_of_macro('!', "the host name"))
+WRAP(int, uname, (void *names), (names), log_of_macro('!', "the host name"))
+WRAP(uid_t, getuid, (void), (), log_of_macro('!', "the user"))
+WRAP(uid_t, geteuid, (void), (), log_of_macro('!', "the user"))
+WRAP(int, posix_spawnp, (void *pid, const char *name, const void *files, const void *how, const void *words, const void *variables), (pid, name, files, how, words, variables), log_start(name))
+WRAP(pid_t, fork, (void), (), if (result != 0) log_of_macro('s', "a program"))
+
+/* `dlsym` may find an old version of this function, which cannot allocate its result. */
+DEFINE(char *, realpath, (const char *path, char *full))
 {
-	log_line('v', name);
-	return variable(name);
+	if (full == NULL) { LOGGED(canonicalize_file_name(path), log_resolved(path, result != NULL)) }
+	FORWARD(realpath, (path, full), log_resolved(path, result != NULL))
 }
 
-DEFINE(char *, secure_getenv, (const char *name))
-{
-	return traced_getenv(name);
-}
+/* Allocators call these while `dlsym` allocates, so they are not forwarded. */
+#define REPLACE(type, name, parameters, call, logging) DEFINE(type, name, parameters) { LOGGED((type)call, logging) }
+
+REPLACE(char *, getenv, (const char *name), variable(name), log_line('v', name))
+REPLACE(char *, secure_getenv, (const char *name), variable(name), log_line('v', name))
+REPLACE(ssize_t, readlink, (const char *path, char *target, size_t size), syscall(SYS_readlinkat, AT_FDCWD, path, target, size), log_resolved(path, result >= 0 || error == EINVAL))
+REPLACE(int, clock_gettime, (clockid_t clock, void *now), syscall(SYS_clock_gettime, clock, now), if (clock == CLOCK_REALTIME) log_of_macro('t', ""))
