@@ -136,6 +136,8 @@ static void mix_file(const char *path)
 static int is_of_process(const char *variable)
 {
 	static const char *const beginnings[] = {"FAKE", "HOME=", "LD_", "NODE_", "OPENSSL_", "PSEUDO_", "SSL_", "TMPDIR=", "TZ=", "UV_"};
+	/* cargo sets this for each target directory and build script. Compilers get the value of their own command. */
+	if (compiler != NULL && !strncmp(variable, "LD_LIBRARY_PATH=", strlen("LD_LIBRARY_PATH="))) return 0;
 	for (size_t i = 0; i < sizeof beginnings / sizeof *beginnings; i++)
 		if (!strncmp(variable, beginnings[i], strlen(beginnings[i]))) return 1;
 	const char *end = strchr(variable, '=');

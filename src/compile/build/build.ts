@@ -23,7 +23,12 @@ import type { Settings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
 import { CompileTimeEstimator } from './compile-times.ts'
-import { Dispatcher, type CompileCapacity, type DispatchedCompileResult } from './dispatcher.ts'
+import {
+  Dispatcher,
+  type Claim,
+  type CompileCapacity,
+  type DispatchedCompileResult,
+} from './dispatcher.ts'
 import { hasBuildEnded, type BuildIdentity } from './identity.ts'
 import { InvalidationStampFetcher } from './invalidation-stamp.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
@@ -63,6 +68,14 @@ export interface LocalCompileResult extends TracedCompilerOutput {
   readonly ms: number
   readonly startWallMs: number
 }
+
+interface PlacementHooks {
+  readonly runHere: (stop: AbortSignal, claim: Claim) => Promise<LocalCompileResult>
+  /** Receives the job's early output, unless a local compiler races it. */
+  readonly onEarly: ((bytes: Buffer) => void) | undefined
+}
+
+type JobOptions = Partial<Pick<PlacementHooks, 'onEarly'> & { readonly signal: AbortSignal }>
 
 interface Deps {
   readonly context: Context
@@ -168,17 +181,20 @@ export class Build {
   /** Runs a compile locally or on the mesh. Throws MESH0304 if the build was cancelled, or the mesh's error. */
   place(
     plan: PlannedCompile,
-    runHere: (stop: AbortSignal) => Promise<LocalCompileResult>,
+    { runHere, onEarly }: PlacementHooks,
     signal: AbortSignal,
   ): Promise<DispatchedCompileResult<RemoteCompileResult, LocalCompileResult>> {
     const { job, object, checkJob } = plan
     const compilerKey = compilerKeyOf(checkJob)
-    const send = async (stop: AbortSignal): Promise<RemoteCompileResult> => {
+    const send = async (stop: AbortSignal, claim: Claim): Promise<RemoteCompileResult> => {
       // Read the cache invalidation stamp before the job runs, so that a later invalidation applies to its result.
       void this.stamp.first()
       const [, ended] = await Promise.all([
         this.#check(plan, compilerKey),
-        this.#run(job, object, stop),
+        this.#run(job, object, {
+          signal: stop,
+          onEarly: onEarly && ((bytes) => (claim() ? onEarly(bytes) : undefined)),
+        }),
       ])
       return ended
     }
@@ -236,12 +252,12 @@ export class Build {
   }
 
   /** Runs a job on the mesh. If the mesh cannot run jobs, looks for the result on the cache keepers. */
-  async #run(job: Job, name: string, signal?: AbortSignal): Promise<RemoteCompileResult> {
+  async #run(job: Job, name: string, options: JobOptions = {}): Promise<RemoteCompileResult> {
     const { clock } = this.#deps.context
     const submittable = this.#deps.derivations.of(job, name)
     if (this.#down === undefined || clock.nowMs() >= this.#down.untilMs)
       try {
-        return await this.#submit(submittable, signal)
+        return await this.#submit(submittable, options)
       } catch (error) {
         if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
           this.#down = { error, untilMs: Infinity }
@@ -261,11 +277,11 @@ export class Build {
 
   async #submit(
     submittable: DerivationWithBlobs,
-    signal = new AbortController().signal,
+    { signal = new AbortController().signal, onEarly }: JobOptions,
   ): Promise<RemoteCompileResult> {
     const { client, request } = await this.#connected.get()
     signal.throwIfAborted()
-    const result = await request.run(submittable, signal)
+    const result = await request.run(submittable, signal, onEarly)
     try {
       return await this.#download(client, result)
     } catch (error) {

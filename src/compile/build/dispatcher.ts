@@ -33,13 +33,19 @@ interface Local {
   readonly code: number | null
 }
 
+/**
+ * Reserves a compile for one side, before that side gives an early output to the build tool. Both sides need not produce
+ * equal bytes, so the rest must come from the same run. Returns false if the other side may write the outputs.
+ */
+export type Claim = () => boolean
+
 export interface CompileTask<R, L> {
   /** The path of the object, which identifies the compile across builds. */
   readonly object: string
   /** Runs the compile on the mesh. Keeps the result in memory, since the local compiler may be writing the outputs. */
-  readonly send: (signal: AbortSignal) => Promise<R>
+  readonly send: (signal: AbortSignal, claim: Claim) => Promise<R>
   /** Runs the compile locally. Settles only after all compiler processes have exited. */
-  readonly runHere: (signal: AbortSignal) => Promise<L>
+  readonly runHere: (signal: AbortSignal, claim: Claim) => Promise<L>
   /** Whether the mesh has a cached result. Never rejects. */
   readonly isCached: () => Promise<boolean>
 }
@@ -51,6 +57,7 @@ export type DispatchedCompileResult<R, L> =
 interface Ticket<R, L>
   extends CompileTask<R, L>, PromiseWithResolvers<DispatchedCompileResult<R, L>> {
   readonly stop: AbortController
+  isClaimed?: boolean
   estimate?: CompileTimeEstimate
   sent?: { readonly atMs: number; readonly expectedMs: number }
   local?: { readonly atMs: number; readonly ended: Promise<void> }
@@ -183,7 +190,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     const mayStart = this.#here.size < state.idleCpusMax && !this.#expectsHits()
     // Duplicate the most recently sent remote compiles locally first, since they are the least likely to have started.
     for (const ticket of mayStart ? [...this.#sent].toReversed() : []) {
-      if (ticket.local !== undefined || ticket.sent === undefined) continue
+      if (ticket.local !== undefined || ticket.sent === undefined || ticket.isClaimed) continue
       const { atMs, expectedMs } = ticket.sent
       const mayWin = isWorthRacing(nowMs - atMs, expectedMs, this.#estimateOf(ticket).localMs)
       const isDue = state.isStalled || state.isCold || (isQuiet && mayWin)
@@ -193,7 +200,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     for (const ticket of this.#here) {
       if (!isQuiet || state.isStalled || this.#sent.size >= (state.cpus ?? 1)) return
       const ranMs = nowMs - (ticket.local?.atMs ?? nowMs)
-      if (ticket.sent !== undefined || ranMs < HEAD_START_MS) continue
+      if (ticket.sent !== undefined || ticket.isClaimed || ranMs < HEAD_START_MS) continue
       const { localMs, isWorkerMeasured } = this.#estimateOf(ticket)
       if (!isWorkerMeasured || isWorthRacing(ranMs, localMs, this.#remoteMs(ticket, state)))
         this.#send(ticket, state)
@@ -219,7 +226,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     const { signal } = ticket.stop
     this.#here.add(ticket)
     const ended = ticket
-      .runHere(signal)
+      .runHere(signal, () => (ticket.isClaimed = !signal.aborted))
       .then((result) => {
         ticket.resolve({ where: 'here', result, wasSent: ticket.sent !== undefined })
         return result.code === 0
@@ -249,7 +256,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       const { cached, bytes, buildMs = 0 } = result
       this.#hitAtMs = cached ? clock.nowMs() : undefined
       // If the remote compile fails while a local duplicate runs, wait for the local result.
-      if (bytes === undefined && ticket.local !== undefined) return
+      if ((bytes === undefined || ticket.isClaimed) && ticket.local !== undefined) return
       ticket.resolve({ where: 'mesh', result })
       if (ticket.local !== undefined) this.#remove(ticket, LOST)
       if (!isTimed || cached || bytes === undefined || buildMs === 0) return
@@ -261,7 +268,8 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       settle()
       this.dispatch()
     }
-    ticket.send(ticket.stop.signal).then(
+    const claim: Claim = () => ticket.local === undefined && (ticket.isClaimed = true)
+    ticket.send(ticket.stop.signal, claim).then(
       (result) => end(() => take(result)),
       (error: unknown) => end(() => ticket.local === undefined && ticket.reject(error)),
     )

@@ -3,6 +3,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { LocalCompileResult } from '../build/build.ts'
+import type { Claim } from '../build/dispatcher.ts'
 import type { FileIndex, FileNode } from '../inputs/file-index.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import type { LocalCache } from '../job/local-cache.ts'
@@ -57,8 +58,12 @@ export interface Language<P extends KeyedCompile> {
   describe(plan: P): CompileDescription
   /** Writes and prints a result if it is valid on this machine, and otherwise returns the reason. Throws OutdatedPlanError. */
   deliver(plan: P, result: Result): Promise<string | undefined>
+  /** Gives the early output of a running job to the build tool, if it is valid. */
+  readonly deliverEarly?: ((plan: P, result: Result) => Promise<void>) | undefined
+  /** The plan whose early output the build tool has got. The compile can then neither be planned again nor start afresh. */
+  readonly announced?: P | undefined
   /** Runs the local compiler under the tracer. Returns undefined if the original command must run instead. */
-  runLocally(plan: P, signal: AbortSignal): Promise<TracedCompilerOutput | undefined>
+  runLocally(plan: P, signal: AbortSignal, claim: Claim): Promise<TracedCompilerOutput | undefined>
   /** Verifies a successful local compile. Reads the outputs synchronously, since the build tool may then change them. */
   pack(plan: P, compiled: LocalCompileResult): Promise<CacheableResult>
   print(plan: P, printed: Pick<Result, 'stdout' | 'stderr'>): Promise<void>

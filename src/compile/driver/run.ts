@@ -10,6 +10,7 @@ import {
   type LocalCompileResult,
   type RemoteCompileResult,
 } from '../build/build.ts'
+import type { Claim } from '../build/dispatcher.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { LocalOnly } from '../local/local-only.ts'
@@ -71,12 +72,15 @@ export class Run<P extends KeyedCompile> {
           )
         } catch (error) {
           if (!(error instanceof OutdatedPlanError)) throw error
+          if (this.#language.announced) break
         }
       }
       throw new LocalOnly('its inputs keep changing')
     } catch (error) {
       signal.throwIfAborted()
       if (!(error instanceof LocalOnly)) await this.#allowFallback(error)
+      const { announced } = this.#language
+      if (announced !== undefined) return await this.#runHere(announced, reasonOf(error))
       return await this.#become(reasonOf(error))
     }
   }
@@ -97,7 +101,7 @@ export class Run<P extends KeyedCompile> {
     if (reason !== undefined) return await this.#runHere(plan, reason)
     let placement
     try {
-      placement = await build.place(plan, (stop) => this.#compile(plan, IDLE_CPU, stop), signal)
+      placement = await this.#place(plan)
     } catch (error) {
       signal.throwIfAborted()
       if (error instanceof LocalOnly) throw error
@@ -114,8 +118,34 @@ export class Run<P extends KeyedCompile> {
     return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
   }
 
+  async #place(plan: P): ReturnType<Build['place']> {
+    const { deliverEarly } = this.#language
+    let delivering: Promise<void> | undefined
+    const onEarly = (bytes: Buffer): void => {
+      const result = decodeResult(bytes)
+      delivering = this.#checkUnchanged(plan)
+        .then(() => result && deliverEarly?.(plan, result))
+        // The whole result meets the same problem, and reports it.
+        .catch(() => undefined)
+    }
+    try {
+      return await this.#deps.build.place(
+        plan,
+        {
+          runHere: (stop, claim) => this.#compile(plan, IDLE_CPU, stop, claim),
+          onEarly: deliverEarly && onEarly,
+        },
+        this.#deps.signal,
+      )
+    } finally {
+      await delivering
+    }
+  }
+
   /** Throws OutdatedPlanError if inputs changed since planning: make would never rebuild the stale but newer object. */
   async #checkUnchanged(plan: P): Promise<void> {
+    // Only cargo takes early outputs, and it compares sources with the start of a compile, not with its end.
+    if (this.#language.announced) return
     await this.#checkToolchain(plan)
     await plan.index.refresh()
     if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
@@ -167,11 +197,16 @@ export class Run<P extends KeyedCompile> {
   }
 
   /** Runs the local compiler and prints nothing. Throws LocalOnly. */
-  async #compile(plan: P, reason: string, signal: AbortSignal): Promise<LocalCompileResult> {
+  async #compile(
+    plan: P,
+    reason: string,
+    signal: AbortSignal,
+    claim: Claim = () => true,
+  ): Promise<LocalCompileResult> {
     const { context } = this.#deps
     const startMs = context.clock.nowMs()
     const startWallMs = context.clock.wallMs()
-    const printed = await this.#language.runLocally(plan, signal)
+    const printed = await this.#language.runLocally(plan, signal, claim)
     signal.throwIfAborted()
     if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
     const ms = context.clock.nowMs() - startMs

@@ -2,11 +2,20 @@
  * An in-memory cache of the file system: each file's stat data and digest, and the names missing from each directory.
  * After `refresh`, each entry is checked against the disk before its first use, except within `presuming`.
  */
-import { lstatSync, readdirSync, readFileSync, readlinkSync, statSync, type Stats } from 'node:fs'
+import {
+  lstatSync,
+  readdirSync,
+  readFileSync,
+  readlinkSync,
+  readSync,
+  statSync,
+  type Stats,
+} from 'node:fs'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
-import { sha256, type Digest } from '../../wire/core/digest.ts'
+import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
+import { Hasher, sha256, type Digest } from '../../wire/core/digest.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { splitPath, type SplitPath } from './split-path.ts'
 
@@ -223,7 +232,7 @@ export class FileIndex {
   /** Returns a file's digest, hashing the file unless the digest is cached. Throws LocalOnly. */
   digestOf(node: FileNode, stored: DigestStore): Digest {
     if (node.digest !== undefined) return node.digest
-    if (node.isRacy || node.size < STORED_BYTES_MIN) return (node.digest = sha256(read(node)))
+    if (node.isRacy || node.size < STORED_BYTES_MIN) return (node.digest = hash(node))
     const identity = [
       node.path,
       node.device,
@@ -233,8 +242,14 @@ export class FileIndex {
       node.modifiedAtMs,
     ].join()
     node.digest = stored.get(identity)
-    if (node.digest === undefined) stored.set(identity, (node.digest = sha256(read(node))))
+    if (node.digest === undefined) stored.set(identity, (node.digest = hash(node)))
     return node.digest
+  }
+
+  /** Spares a file that was just written from being hashed at each use. Only for files that are replaced, never edited. */
+  trustTimestamps(node: FileNode): void {
+    // A file system with whole seconds may give a replacement the same inode and time.
+    if (node.changedAtMs % 1000 !== 0) node.isRacy = false
   }
 
   /** Reads a source file, and records the digest of exactly these bytes. Throws LocalOnly. */
@@ -289,6 +304,24 @@ function readTarget({ path }: FileNode): string {
   const target = readlinkSync(path)
   if (target.includes('\uFFFD')) throw new LocalOnly(`the target of ${path} is not UTF-8`)
   return target
+}
+
+/** Reads large files in pieces, since the libraries of a compiler have hundreds of megabytes. */
+function hash(node: FileNode): Digest {
+  const { path, size } = node
+  if (size <= PIECE_BYTES || size > FILE_BYTES_MAX) return sha256(read(node))
+  const hasher = new Hasher()
+  const piece = Buffer.allocUnsafe(PIECE_BYTES)
+  let total = 0
+  try {
+    using file = openFile(path, 'r')
+    for (let count; total <= size && (count = readSync(file.fd, piece)) > 0; total += count)
+      hasher.update(piece.subarray(0, count))
+  } catch (error) {
+    throw new LocalOnly(`${path} cannot be read`, { cause: error })
+  }
+  if (total !== size) throw new LocalOnly(`${path} changed while it was read`)
+  return hasher.digest()
 }
 
 function read({ path, kind, size }: FileNode, bytesMax = FILE_BYTES_MAX): Buffer {

@@ -24,14 +24,16 @@ export const TRACER_PATH_IN_IMAGE = '/.mesh-trace.so'
 const LAYERS_KNOWN_MAX = 256
 
 /**
- * Shell script that runs a compile on a worker; its arguments are the compiler command. It finds the outputs by mtime
+ * Returns the script of a job around `run`, which runs the compiler command in its arguments. It finds the outputs by mtime
  * in the directories listed in `$mesh_outputs` (one per line), since all image files share one old mtime. The file
  * access trace is sorted, so that concurrent compiler passes do not make the result nondeterministic.
  */
-const SCRIPT = `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
+export const jobScript = (
+  run: string,
+): string => `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
 cd "$mesh_cwd" || exit 125
 : >${TRACE_FILE}.log
-LD_PRELOAD=${TRACER_PATH_IN_IMAGE} MESH_TRACE=${TRACE_FILE}.log "$@" >${STDOUT_FILE} 2>${STDERR_FILE} || { code=$?; cat ${STDOUT_FILE}; cat ${STDERR_FILE} >&2; exit $code; }
+${run}
 LC_ALL=C sort -u ${TRACE_FILE}.log >${TRACE_FILE} || exit 125
 IFS='
 '
@@ -45,6 +47,10 @@ for place; do
 done
 shift $count
 { wc -c -- "$@" && echo && exec cat -- "$@"; } >"$out"`
+
+const SCRIPT = jobScript(
+  `LD_PRELOAD=${TRACER_PATH_IN_IMAGE} MESH_TRACE=${TRACE_FILE}.log "$@" >${STDOUT_FILE} 2>${STDERR_FILE} || { code=$?; cat ${STDOUT_FILE}; cat ${STDERR_FILE} >&2; exit $code; }`,
+)
 
 /** An entry of the file system as it was when the compile was planned. */
 export type LayerEntry = { readonly path: string } & (
@@ -76,6 +82,8 @@ export function layerOf(entries: readonly LayerEntry[]): Layer {
 
 /** Everything that determines a compile job's result. */
 export interface Job {
+  /** A script from `jobScript`, if the compiler needs more than to be started. */
+  readonly script?: string
   readonly words: readonly string[]
   readonly cwd: string
   readonly env: Readonly<Record<string, string>>
@@ -121,7 +129,7 @@ export class CompileDerivationBuilder {
       derivation: {
         name: derivedId(stem, JSON.stringify([job.words, env, image]), 10),
         builder: '/bin/sh',
-        args: ['-c', SCRIPT, COMPILE_SCRIPT_NAME, ...job.words],
+        args: ['-c', job.script ?? SCRIPT, COMPILE_SCRIPT_NAME, ...job.words],
         env,
         inputs: {},
         outputs: ['out'],

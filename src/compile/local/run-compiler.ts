@@ -14,9 +14,14 @@ export interface CompilerOutput {
   readonly stderr: Buffer
 }
 
+export interface CompilerProcess extends Pick<Context, 'cwd' | 'env' | 'gone'> {
+  /** Sees the diagnostics as they are printed. */
+  readonly onStderr?: ((piece: Buffer) => void) | undefined
+}
+
 /** Runs a local compiler. Returns undefined if it cannot be started or exceeds the output limit. */
 export async function runCompiler(
-  { cwd, env, gone }: Pick<Context, 'cwd' | 'env' | 'gone'>,
+  { cwd, env, gone, onStderr }: CompilerProcess,
   [program = '', ...words]: readonly string[],
   input = '',
 ): Promise<CompilerOutput | undefined> {
@@ -27,6 +32,7 @@ export async function runCompiler(
     process.kill(gone === undefined ? child.pid : -child.pid, 'SIGTERM')
   }
   gone?.addEventListener('abort', stop)
+  if (onStderr !== undefined) child.stderr.pause().on('data', onStderr)
   // A compiler need not read its input.
   child.stdin.on('error', () => undefined).end(input)
   try {

@@ -11,6 +11,14 @@ export interface Trace {
   readonly removed: string[]
   readonly variables: string[]
   readonly dates: string[]
+  /** The programs of all processes. Only the trace of rustc has this field and the next three. */
+  readonly programs: string[]
+  /** The programs that rustc tried to start, as it named them. */
+  readonly started: string[]
+  /** Has an entry if the working directory or a real path was asked for. */
+  readonly absolutePaths: string[]
+  /** The lines that came from proc macros, which form a log of their own. */
+  readonly macroLines: string[]
   readonly untraceable: string[]
 }
 
@@ -23,9 +31,13 @@ const FIELDS: Readonly<Record<string, keyof Trace>> = {
   x: 'removed',
   v: 'variables',
   t: 'dates',
+  e: 'programs',
+  s: 'started',
+  c: 'absolutePaths',
+  m: 'macroLines',
 }
 
-export function parseTrace(log: Buffer): Trace {
+export function parseTrace(log: Buffer | string): Trace {
   const text = log.toString()
   const trace: Trace = {
     read: [],
@@ -36,6 +48,10 @@ export function parseTrace(log: Buffer): Trace {
     removed: [],
     variables: [],
     dates: [],
+    programs: [],
+    started: [],
+    absolutePaths: [],
+    macroLines: [],
     untraceable: text.includes('\uFFFD') ? ['a name that is not UTF-8'] : [],
   }
   for (const line of text.split('\n'))

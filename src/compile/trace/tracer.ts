@@ -4,9 +4,8 @@ import { join, resolve } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { findProgram, type CProgram } from '../../install/c-program.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
-import type { Context } from '../../client/invocation/context.ts'
 import { LocalOnly } from '../local/local-only.ts'
-import { runCompiler, type CompilerOutput } from '../local/run-compiler.ts'
+import { runCompiler, type CompilerOutput, type CompilerProcess } from '../local/run-compiler.ts'
 import { tracerEnvironment } from './trace.ts'
 
 export const TRACER: CProgram = {
@@ -32,7 +31,7 @@ export async function findTracer(cacheDirectory: string): Promise<string> {
 
 /** Runs the compiler with the tracer preloaded. Throws LocalOnly. */
 export async function runTraced(
-  where: Pick<Context, 'cwd' | 'env' | 'gone'>,
+  where: CompilerProcess,
   words: readonly string[],
   { tracer, source }: { readonly tracer: string; readonly source: string },
 ): Promise<TracedCompilerOutput | undefined> {
