@@ -230,7 +230,12 @@ const CASES: readonly Case[] = [
     source: PLAIN,
     command: `echo fun:twice > list; ${compile('-fsanitize=undefined -fsanitize-ignorelist=list')}`,
   },
-  { name: '-march=native', isLocal: true, source: PLAIN, command: compile('-march=native') },
+  {
+    name: '-march=native',
+    ...(process.arch === 'x64' ? {} : { isLocal: true }),
+    source: PLAIN,
+    command: compile('-g -march=native'),
+  },
   { name: '-Wp,-MD', source: `#include <stdio.h>\n${PLAIN}`, command: compile('-Wp,-MD,.a.o.d') },
   {
     name: 'a response file',
@@ -307,13 +312,6 @@ const CASES: readonly Case[] = [
     name: 'CPATH',
     source: `#include <b.h>\n${IF_X}`,
     command: `mkdir i; echo '#define X' > i/b.h; CPATH=i ${compile('-MD')}`,
-  },
-  {
-    name: 'a precompiled header',
-    only: 'clang',
-    isLocal: true,
-    source: IF_X,
-    command: `echo '#define X' > b.h; $CC -x c-header b.h -o b.h.gch; ${compile('-include b.h')}; rm b.h.gch`,
   },
   {
     // gcc's precompiled headers are not reproducible.

@@ -7,6 +7,8 @@ import { BuildReport } from '../../src/wire/jobs/build-report.ts'
 import type { Workplace } from '../cli/mesh-process.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
+export type Place = Pick<Workplace, 'directory' | 'env'>
+
 export interface Said {
   readonly code: number | string
   readonly stdout: string
@@ -15,7 +17,7 @@ export interface Said {
 
 /** Runs a bash command with `mesh` in PATH. */
 export function shell(
-  place: Workplace,
+  place: Place,
   command: string,
   env: Readonly<Record<string, string>> = {},
 ): Promise<Said> {
@@ -41,7 +43,7 @@ export const projectDirectory = () => mkdtempDisposableSync('/var/tmp/mesh-proje
 const Stats = z.object({ build: BuildReport.extend({ requests: z.array(z.string()) }) })
 
 /** Returns the statistics of the most recent build. */
-export async function lastBuild(place: Workplace, env: Readonly<Record<string, string>> = {}) {
+export async function lastBuild(place: Place, env: Readonly<Record<string, string>> = {}) {
   const { stdout } = await succeeds(place, 'mesh cc --stats --json', env)
   return Stats.parse(JSON.parse(stdout)).build
 }

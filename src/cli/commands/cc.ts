@@ -11,7 +11,7 @@ import { settingsOf } from '../../compile/local/settings.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { isCompilerWrapper } from '../../compile/cc/launchers.ts'
+import { isCompilerWrapper, skipStandIn } from '../../compile/cc/launchers.ts'
 
 const CACHE = /(?:^|\/)s?ccache$/
 const STATS_ROWS_MAX = 10
@@ -24,7 +24,8 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
       hints: ['mesh cc --help'],
     })
   // Drop a ccache or sccache prefix, since mesh's cache replaces it.
-  const words = CACHE.test(given[0] ?? '') ? given.slice(1) : given
+  const [program = '', ...rest] = CACHE.test(given[0] ?? '') ? given.slice(1) : given
+  const words = [skipStandIn(program, context.env), ...rest]
   if (isCompilerWrapper(words[0] ?? '', context.env)) return await context.become(words)
   const expanded = expandResponseFiles(words, context.cwd)
   const command = expanded && parseCompileCommand(expanded.words, context.cwd)

@@ -67,10 +67,14 @@ export class CcCompile implements Language<Plan> {
   async runLocally(plan: Plan, signal: AbortSignal): Promise<TracedCompilerOutput | undefined> {
     const { cwd, env, stderr } = this.#deps.context
     if (plan.command.colour === 'recorded' && stderr.isTty) return undefined
-    return await runTraced({ cwd, env, gone: signal }, plan.localWords, {
-      tracer: plan.toolchain.tracer,
-      source: plan.command.source,
-    })
+    return await runTraced(
+      { cwd, env: { ...env, MESH_TRACE_OUTPUTS: '1' }, gone: signal },
+      plan.localWords,
+      {
+        tracer: plan.toolchain.tracer,
+        source: plan.command.source,
+      },
+    )
   }
 
   /** A local compile is cached if its traced file accesses match the predicted inputs, and those are unchanged. */

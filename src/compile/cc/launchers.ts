@@ -86,6 +86,17 @@ export function isCompilerWrapper(program: string, { PATH = '' }: Context['env']
   return PATH.includes(marker) && findOnPath(program, PATH)?.includes(marker) === true
 }
 
+/** Replaces a link to ccache or distcc that has a compiler's name with the compiler that it would run. */
+export function skipStandIn(program: string, { PATH = '' }: Context['env']): string {
+  if (!/ccache|distcc|icecc/.test(program + PATH)) return program
+  const isStandIn = (path: string): boolean =>
+    STAND_IN.test(basename(ifAccessible(() => realpathSync(path)) ?? ''))
+  const candidates = PATH.split(':').flatMap((one) => findOnPath(basename(program), one) ?? [])
+  const found = program.includes('/') ? program : candidates[0]
+  if (found?.startsWith('/') !== true || !isStandIn(found)) return program
+  return candidates.find((path) => !isStandIn(path)) ?? program
+}
+
 function writeLaunchers(
   context: Context,
   directory: string,

@@ -63,8 +63,23 @@ export type LayerEntry = { readonly path: string } & (
       readonly executable: boolean
       /** The file's path on this machine. */
       readonly from: string
+      /** The contents of a file that exists only in the job. */
+      readonly bytes?: Buffer
     }
 )
+
+export function generatedFile(path: string, text: string): LayerEntry {
+  const bytes = Buffer.from(text)
+  return {
+    path,
+    kind: 'file',
+    digest: sha256(bytes),
+    size: bytes.byteLength,
+    executable: false,
+    from: path,
+    bytes,
+  }
+}
 
 export interface Layer {
   /** Serialized form with one line per entry, used to compare layers. */
@@ -178,7 +193,8 @@ function treeOf({ entries }: Layer, listings: DirectoryListingCache): Tree {
     else {
       const { digest, size, executable, from } = one
       put(path, { kind: 'file', digest, size, executable })
-      upload.add(fileBlob(from, { digest, size }))
+      if (one.bytes !== undefined) upload.addBytes(digest, one.bytes)
+      else upload.add(fileBlob(from, { digest, size }))
     }
   }
   return { entry: listings.encode(upload, root), blobs: upload.blobs }

@@ -6,10 +6,13 @@
  *   + PATH  exists                       x PATH       was to be removed, and did not exist
  *   - PATH  does not exist               v NAME       was looked up in the environment
  *   d PATH  was listed                   t            a time was turned into a date
- *   ! CALL  cannot be described by these lines
+ *   o PATH  was written                  ! CALL       cannot be described by these lines
  *
  * MESH_TRACE names the log, which must exist. A process that cannot write the log removes it, so no log is incomplete.
- * Temporary files are left out, since their names are random.
+ * Temporary files are left out, since their names are random. For the same reason, only MESH_TRACE_OUTPUTS turns on the `o`
+ * lines, and `x` lines for files that did exist.
+ *
+ * MESH_TRACE_TIMES may name a file with lines of `SECONDS PATH`. The compiler then sees these modification times.
  *
  * A driver surveys the machine for linkers, SDKs and other compilers; toolchain.ts checks what comes of that. So a process
  * with the argument MESH_TRACE_DRIVER logs no path until it opens MESH_TRACE_SOURCE, as clang does.
@@ -32,6 +35,8 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/auxv.h>
+#include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
 #include <time.h>
@@ -43,7 +48,14 @@
 static long log_fd = -1;
 static const char *log_path, *source, *temporary, *out_dir;
 static char last_temporary[PATH_MAX];
-static int is_surveying;
+static int is_surveying, logs_outputs;
+
+static struct file_time {
+	dev_t device;
+	ino_t inode;
+	time_t seconds;
+} *file_times;
+static size_t file_time_count;
 /* In rustc: the number of objects that were loaded at the start. Any later one is a proc macro, or a library of one. */
 static int own_objects;
 /* The return address of the wrapped call. */
@@ -98,6 +110,24 @@ static int is_macro(void)
 	return own_objects > 0 && dl_iterate_phdr(count_until_caller, &count) && count >= own_objects;
 }
 
+static int load_file_times(const char *path)
+{
+	struct stat status;
+	long fd = syscall(SYS_openat, AT_FDCWD, path, O_RDONLY | O_CLOEXEC);
+	size_t size = (size_t)syscall(SYS_lseek, fd, 0L, SEEK_END);
+	char *text = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE, (int)fd, 0);
+	syscall(SYS_close, fd);
+	file_times = mmap(NULL, size * sizeof *file_times, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+	if (text == MAP_FAILED || file_times == MAP_FAILED) return 0;
+	for (char *at = text, *end; (end = memchr(at, '\n', size - (size_t)(at - text))) != NULL; at = end + 1) {
+		time_t seconds = 0;
+		for (*end = 0; *at >= '0' && *at <= '9'; at++) seconds = seconds * 10 + (*at - '0');
+		if (*at != ' ' || syscall(SYS_newfstatat, AT_FDCWD, at + 1, &status, 0) != 0) return 0;
+		file_times[file_time_count++] = (struct file_time){status.st_dev, status.st_ino, seconds};
+	}
+	return 1;
+}
+
 __attribute__((constructor)) static void start(void)
 {
 	const char *driver = variable("MESH_TRACE_DRIVER");
@@ -110,6 +140,9 @@ __attribute__((constructor)) static void start(void)
 	syscall(SYS_close, fd);
 	if (log_fd < 0 || driver == NULL || source == NULL || temporary == NULL) discard_log();
 	else is_surveying = has_argument(driver);
+	logs_outputs = variable("MESH_TRACE_OUTPUTS") != NULL;
+	const char *times = variable("MESH_TRACE_TIMES");
+	if (times != NULL && !load_file_times(times)) discard_log();
 	if ((out_dir = variable("MESH_TRACE_OUT_DIR")) == NULL) return;
 	log_line('e', (const char *)getauxval(AT_EXECFN));
 	caller = NULL;
@@ -191,9 +224,15 @@ static void log_first_missing(const char *path)
 	log_part('-', path, size);
 }
 
+static void log_output(const char *path)
+{
+	if (logs_outputs && path != NULL) log_line('o', path);
+}
+
 static void log_write(const char *path)
 {
 	const char *slash = strrchr(path, '/');
+	if (!strcmp(path, "/dev/null")) return;
 	if (slash == NULL) log_line('w', ".");
 	else log_part('w', path, (size_t)(slash - path) + 1);
 }
@@ -203,6 +242,7 @@ static void log_open(int base, const char *path, int flags, int is_open)
 	if (is_surveying && is_open && !strcmp(path, source)) is_surveying = 0;
 	char full[PATH_MAX];
 	path = path_at(base, path, full);
+	if (is_open && (flags & O_ACCMODE) != O_RDONLY) log_output(path);
 	if (!is_logged(path)) return;
 	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
 	else if (is_open) log_line('r', path);
@@ -219,7 +259,7 @@ static void log_stream(const char *path, const char *mode, int is_open)
 
 static void log_removal(const char *path, int is_removed)
 {
-	if ((!is_removed || is_macro()) && is_logged(path)) log_line('x', path);
+	if ((!is_removed || logs_outputs || is_macro()) && is_logged(path)) log_line('x', path);
 }
 
 static void log_of_macro(char kind, const char *text)
@@ -237,6 +277,18 @@ static void log_resolved(const char *path, int is_found)
 	if (!is_macro()) return;
 	log_lookup('+', AT_FDCWD, path, is_found);
 	log_line('c', "");
+}
+
+static void set_file_time(struct stat *status, int is_found)
+{
+	int is_set = 0;
+	for (size_t at = 0; is_found && at < file_time_count; at++) {
+		const struct file_time *one = &file_times[at];
+		if (one->inode != status->st_ino || one->device != status->st_dev) continue;
+		if (is_set && status->st_mtime != one->seconds) log_line('!', "the times of two equal files");
+		status->st_mtime = one->seconds;
+		is_set = 1;
+	}
 }
 
 /* ---- the functions of the C library ---- */
@@ -274,6 +326,9 @@ static void log_resolved(const char *path, int is_found)
 
 #define WRAP_TEST(name, parameters, arguments, base) WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0))
 
+#define WRAP_STAT(name, parameters, arguments, base) \
+	WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0); set_file_time(status, result == 0))
+
 /* These functions have a second name for large files. Programs that were built before glibc 2.33 call `__xstat`. */
 #define WRAP_FILES(bits) \
 	WRAP_OPEN(open##bits, (const char *path, int flags, ...), (path, flags, mode), AT_FDCWD) \
@@ -283,12 +338,14 @@ static void log_resolved(const char *path, int is_found)
 	WRAP(void *, fopen##bits, (const char *path, const char *mode), (path, mode), log_stream(path, mode, result != NULL)) \
 	WRAP(void *, freopen##bits, (const char *path, const char *mode, void *old), (path, mode, old), log_stream(path, mode, result != NULL)) \
 	WRAP(int, mkstemp##bits, (char *path), (path), strncpy(last_temporary, path, sizeof last_temporary - 1)) \
-	WRAP_TEST(stat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
-	WRAP_TEST(lstat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
-	WRAP_TEST(fstatat##bits, (int base, const char *path, void *status, int flags), (base, path, status, flags), base) \
-	WRAP_TEST(__xstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
-	WRAP_TEST(__lxstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
-	WRAP_TEST(__fxstatat##bits, (int version, int base, const char *path, void *status, int flags), (version, base, path, status, flags), base)
+	WRAP(int, fstat##bits, (int fd, void *status), (fd, status), set_file_time(status, result == 0)) \
+	WRAP(int, __fxstat##bits, (int version, int fd, void *status), (version, fd, status), set_file_time(status, result == 0)) \
+	WRAP_STAT(stat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
+	WRAP_STAT(lstat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
+	WRAP_STAT(fstatat##bits, (int base, const char *path, void *status, int flags), (base, path, status, flags), base) \
+	WRAP_STAT(__xstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
+	WRAP_STAT(__lxstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
+	WRAP_STAT(__fxstatat##bits, (int version, int base, const char *path, void *status, int flags), (version, base, path, status, flags), base)
 
 WRAP_FILES()
 WRAP_FILES(64)
@@ -306,7 +363,7 @@ WRAP(void *, gmtime_r, (const void *time, void *date), (time, date), log_line('t
 /* rustc itself calls these too, without an effect on its outputs. */
 WRAP(char *, getcwd, (char *path, size_t size), (path, size), log_of_macro('c', ""))
 WRAP(int, mkdir, (const char *path, mode_t mode), (path, mode), log_of_macro('w', path))
-WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_macro('w', to))
+WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_macro('w', to); if (result == 0) log_output(to))
 WRAP(int, socket, (int domain, int type, int protocol), (domain, type, protocol), log_of_macro('!', "the network"))
 WRAP(int, getaddrinfo, (const char *host, const char *port, const void *hints, void *found), (host, port, hints, found), log_of_macro('!', "the network"))
 WRAP(int, gethostname, (char *name, size_t size), (name, size), log_of_macro('!', "the host name"))

@@ -9,6 +9,8 @@ export interface Trace {
   readonly writtenDirectories: string[]
   /** Files that the compiler would have removed if they had existed. */
   readonly removed: string[]
+  /** Files that a local compile wrote, including temporary ones. */
+  readonly written: string[]
   readonly variables: string[]
   readonly dates: string[]
   /** The programs of all processes. Only the trace of rustc has this field and the next three. */
@@ -29,6 +31,7 @@ const FIELDS: Readonly<Record<string, keyof Trace>> = {
   d: 'listed',
   w: 'writtenDirectories',
   x: 'removed',
+  o: 'written',
   v: 'variables',
   t: 'dates',
   e: 'programs',
@@ -46,6 +49,7 @@ export function parseTrace(log: Buffer | string): Trace {
     listed: [],
     writtenDirectories: [],
     removed: [],
+    written: [],
     variables: [],
     dates: [],
     programs: [],
@@ -64,8 +68,8 @@ export function tracerEnvironment(
   words: readonly string[],
   source: string,
 ): Record<string, string> {
-  const responseFile = words.includes('-c') ? undefined : words.find((word) => word.startsWith('@'))
-  return { MESH_TRACE_DRIVER: responseFile ?? '-c', MESH_TRACE_SOURCE: source }
+  const marker = words.includes('-c') ? '-c' : words.find((word) => word.startsWith('@'))
+  return { MESH_TRACE_DRIVER: marker ?? source, MESH_TRACE_SOURCE: source }
 }
 
 /** Variables that compilers read, and that may differ between this machine and a job. */

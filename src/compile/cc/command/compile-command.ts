@@ -1,6 +1,10 @@
 /** Reads a command line of gcc or clang: what it compiles, where it looks for headers, and what it writes. Pure. */
 import { basename } from 'node:path'
+import { sourceTypeOf, type SourceType } from './languages.ts'
 import {
+  CONFIGURATION_OPTION,
+  OUTPUT_OPTION,
+  TOOLCHAIN_PATH_OPTION,
   EXPLICIT_COLOUR_OPTION,
   COLOUR_INCOMPATIBLE_OPTION,
   JOINED_OPTION,
@@ -11,7 +15,8 @@ import {
   OPTION_WITH_VALUE,
 } from './options.ts'
 
-type Language = 'c' | 'c++' | 'assembler-with-cpp'
+/** `header` is a precompiled header, `scan` is gcc's scan for modules, and `none` is `-fsyntax-only`. */
+type Output = 'object' | 'assembly' | 'header' | 'scan' | 'none'
 
 export interface HeaderOptions {
   /** The arguments of `-I` and `-iquote`. */
@@ -24,14 +29,24 @@ export interface HeaderOptions {
   readonly defines: readonly string[]
 }
 
-export interface CompileCommand extends HeaderOptions {
+export interface CompileCommand extends HeaderOptions, SourceType {
   readonly program: string
-  readonly language: Language
   readonly source: string
+  readonly output: Output
+  /** The path of the main output, whatever its kind. */
   readonly object: string
   readonly dependencyFile: string | undefined
   /** Values of other options that may be paths: `list` of `-fsanitize-ignorelist=list`. */
   readonly values: readonly string[]
+  /** The subset of `values` that the compiler may read. */
+  readonly inputValues: readonly string[]
+  /** The paths at which clang looks for a precompiled header. */
+  readonly precompiled: readonly string[]
+  readonly plugins: readonly string[]
+  /** The values of toolchain options that are paths. */
+  readonly toolchainPaths: readonly string[]
+  /** The values of `-B`. */
+  readonly programPrefixes: readonly string[]
   /** The remaining options, excluding values passed as separate arguments. */
   readonly options: readonly string[]
   readonly toolchainOptions: readonly string[]
@@ -47,10 +62,7 @@ export interface CompileCommand extends HeaderOptions {
 }
 
 const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
-const CXX_COMPILER = /\+\+(?:-[\d.]+)?$/
-const CXX_SOURCE = /\.(?:cc|cp|cxx|cpp|CPP|c\+\+|C)$/
-/** Options that stop the compiler before it produces an object. */
-const STOPS_EARLY = /^-(?:[ES]|MM?|###)$/
+const IN_SYSROOT = /^(?:=|\$SYSROOT)/
 /** Matches the feature probes of configure, CMake and Meson, which are small and may be expected to fail. */
 const TRIAL = /(?:^|\/)(?:conftest\.|CMakeFiles\/(?:CMakeTmp|CMakeScratch)\/|meson-private\/)/
 
@@ -62,6 +74,8 @@ interface Option {
   readonly value: string | undefined
   /** The arguments that pass this option to the compiler driver. */
   readonly words: readonly string[]
+  /** Whether the option bypasses the driver through `-Xclang`. */
+  readonly isInternal: boolean
 }
 
 const valuesIn = (all: readonly Option[], ...names: readonly string[]): string[] =>
@@ -70,7 +84,7 @@ const valuesIn = (all: readonly Option[], ...names: readonly string[]): string[]
 const headerOptionsIn = (all: readonly Option[]): HeaderOptions => ({
   includeDirectories: valuesIn(all, '-I', '-iquote'),
   systemDirectories: valuesIn(all, '-isystem', '-idirafter'),
-  forced: valuesIn(all, '-include', '-imacros'),
+  forced: valuesIn(all, '-include', '--include', '-imacros'),
   defines: valuesIn(all, '-D'),
 })
 
@@ -78,7 +92,7 @@ const headerOptionsIn = (all: readonly Option[]): HeaderOptions => ({
 export const readHeaderOptions = (words: readonly string[]): HeaderOptions =>
   headerOptionsIn(optionsOf(words))
 
-/** Parses a compile to an object file. Returns undefined for other commands, such as links, probes and `-E`. */
+/** Parses a compile. Returns undefined for other commands, such as links, probes and `-E`. */
 export function parseCompileCommand(
   words: readonly string[],
   cwd: string,
@@ -88,51 +102,67 @@ export function parseCompileCommand(
   const all = optionsOf(rest)
   const valuesOf = (name: string): string[] => valuesIn(all, name)
   const has = (pattern: RegExp): boolean => all.some(({ name }) => pattern.test(name))
-  if (!has(/^-c$/) || has(STOPS_EARLY)) return undefined
   // An operand that is not a source may be the value of an unknown option.
   let given: string | undefined
   const operands = all.flatMap(({ name, value = '' }) => {
     if (name === '-x') given = value
     if (name !== '') return []
-    return [{ word: value, language: languageOf(given, value, program) }]
+    return [{ word: value, type: sourceTypeOf(given, value, program) }]
   })
-  const main = operands.findLast((one) => one.language !== undefined)
-  if (main?.language === undefined) return undefined
-  const { word: source, language } = main
+  const main = operands.findLast((one) => one.type !== undefined)
+  if (main?.type === undefined) return undefined
+  const { word: source, type } = main
   const extra = operands.find((one) => one !== main)
-  const object = valuesOf('-o').at(-1) ?? `${basename(source).replace(/\.[^.]*$/, '')}.o`
+  const output = outputOf(has, type.form === 'header' && extra === undefined)
+  if (output === undefined) return undefined
+  const object = valuesOf('-o').at(-1) ?? defaultOutputOf(source, output, has(/^-emit-llvm$/))
   if (TRIAL.test(`${cwd}/${source}`)) return undefined
   if ([source, object].some((path) => /^(?:-?$|\/dev\/null$)/.test(path))) return undefined
 
   const others = all.filter(({ name }) => !PARSED.has(name))
   const special = others.filter(
-    ({ name }) => !SELF_CONTAINED_OPTION.test(name) && !TOOLCHAIN_OPTION.test(name),
+    (one) =>
+      one.isInternal ||
+      CONFIGURATION_OPTION.test(one.name) ||
+      !(SELF_CONTAINED_OPTION.test(one.name) || isOfToolchain(one)),
   )
   const dependencyFiles = valuesOf('-MF')
   const headerOptions = headerOptionsIn(all)
-  const { includeDirectories, systemDirectories } = headerOptions
   const refused =
     others.find(({ name }) => LOCAL_ONLY_OPTION.test(name))?.name ??
-    special.find(({ name }) => !REMOTABLE_OPTION.test(name))?.name ??
-    // `-I-` (splits the search path) and sysroot-relative include directories force a local compile.
-    [...includeDirectories, ...systemDirectories].find((path) =>
-      /^(?:-$|=|\$SYSROOT)/.test(path),
-    ) ??
+    special.find(({ name, isInternal }) => !isInternal && !REMOTABLE_OPTION.test(name))?.name ??
     (new Set(dependencyFiles).size > 1 || dependencyFiles.includes('-') ? '-MF' : undefined)
+  const named = special.filter(({ name }) => !CONFIGURATION_OPTION.test(name))
   return {
     program,
-    language,
+    ...type,
+    output,
     source,
     object,
     dependencyFile: has(/^-MM?D$/)
       ? (dependencyFiles[0] ?? `${object.replace(/\.[^./]*$/, '')}.d`)
       : undefined,
     ...headerOptions,
-    values: special.flatMap(({ name, value = name }) => pathsIn(value)),
+    includeDirectories: [...headerOptions.includeDirectories, ...dataDirectoriesIn(special)],
+    values: named.flatMap(pathsIn),
+    inputValues: named.filter(({ name }) => !OUTPUT_OPTION.test(name)).flatMap(pathsIn),
+    precompiled: all.flatMap(precompiledIn),
+    plugins: special.flatMap(
+      ({ name, value }) =>
+        (name === '-load' ? value : /^-f(?:pass-)?plugin=(.+)$/s.exec(name)?.[1]) ?? [],
+    ),
+    toolchainPaths: others.flatMap(({ name, value = '' }) =>
+      TOOLCHAIN_PATH_OPTION.test(name) ? [value] : [],
+    ),
+    programPrefixes: valuesOf('-B'),
     options: others.map(({ name }) => name),
-    toolchainOptions: others.flatMap((one) => (TOOLCHAIN_OPTION.test(one.name) ? one.words : [])),
-    preprocessWords: all.flatMap((one) => (/^-(?:[co]$|M|fdeps-)/.test(one.name) ? [] : one.words)),
-    isPlain: special.length === 0,
+    toolchainOptions: all.flatMap((one) => (isOfToolchain(one) ? one.words : [])),
+    preprocessWords: all.flatMap((one) =>
+      /^-(?:[coSP]$|M|fdeps-|emit-|fsyntax-only)/.test(one.name) || OUTPUT_OPTION.test(one.name)
+        ? []
+        : one.words,
+    ),
+    isPlain: special.length === 0 && output === 'object' && type.form === 'source',
     hasDebugInfo: has(/^-g(?!0$)|^-Wa,.*-g/),
     colour: has(EXPLICIT_COLOUR_OPTION)
       ? 'fixed'
@@ -146,13 +176,60 @@ export function parseCompileCommand(
   }
 }
 
-/** Returns the possible paths in an option: its value, and PATH in a list such as `sarif:version=2,file=PATH`. */
-const pathsIn = (option: string): string[] =>
-  [/=(.+)$/s, /[:,]file=([^,]+)/].flatMap((pattern) => pattern.exec(option)?.[1] ?? [])
+function outputOf(has: (pattern: RegExp) => boolean, isHeader: boolean): Output | undefined {
+  if (has(/^-(?:MM?|###)$/)) return undefined
+  if (has(/^-E$/)) return has(/^-fdeps-file=/) && has(/^-o$/) ? 'scan' : undefined
+  if (has(/^-fsyntax-only$/)) return 'none'
+  if (has(/^-S$/)) return isHeader ? undefined : 'assembly'
+  if (isHeader) return 'header'
+  if (!has(/^-c$/)) return undefined
+  return has(/^-emit-pch$/) ? 'header' : 'object'
+}
+
+function defaultOutputOf(source: string, output: Output, isLlvm: boolean): string {
+  if (output === 'header') return `${source}.gch`
+  const [text, binary] = isLlvm ? ['ll', 'bc'] : ['s', 'o']
+  return `${basename(source).replace(/\.[^.]*$/, '')}.${output === 'assembly' ? text : binary}`
+}
+
+/** Include directories within the sysroot count as toolchain options, so that the compiler resolves them. */
+const isOfToolchain = ({ name, value = '', isInternal }: Option): boolean =>
+  (TOOLCHAIN_OPTION.test(name) && !(isInternal && name.startsWith('-m'))) ||
+  (IN_SYSROOT.test(value) && /^-(?:I|isystem|iquote|idirafter)$/.test(name))
+
+/** Returns the possible paths in an option: its value, and the items of a list such as `sarif:version=2,file=PATH`. */
+function pathsIn({ name, value }: Option): string[] {
+  const items = (value === undefined ? [name] : [name, value]).flatMap((one) => [
+    one,
+    ...one.split(','),
+  ])
+  const paths = items.flatMap((item) => [
+    item.replace(/^@/, ''),
+    item.slice(item.indexOf('=') + 1),
+    item.slice(item.lastIndexOf('=') + 1),
+  ])
+  return [...new Set(paths)].filter((path) => /^[^-]/.test(path))
+}
+
+/** Returns the directories that are searched for `#embed` and by the assembler. */
+function dataDirectoriesIn(options: readonly Option[]): string[] {
+  const forAssembler = options.flatMap(({ name, value = '' }) =>
+    name === '-Xassembler' ? [value] : name.startsWith('-Wa,') ? name.split(',').slice(1) : [],
+  )
+  return [
+    ...valuesIn(optionsOf(forAssembler), '-I'),
+    ...options.flatMap(({ name }) => /^--embed-dir=(.+)$/s.exec(name)?.[1] ?? []),
+  ]
+}
+
+function precompiledIn({ name, value = '', isInternal }: Option): string[] {
+  if (name === '-include-pch') return [value]
+  return /^--?include$/.test(name) && !isInternal ? [`${value}.pch`, `${value}.gch`] : []
+}
 
 const PARSED: ReadonlySet<string> = new Set([
   ...['', '-c', '-o', '-x', '-D', '-U', '-I', '-iquote', '-isystem', '-idirafter'],
-  ...['-include', '-imacros', '-MF', '-MT', '-MQ'],
+  ...['-include', '--include', '-imacros', '-MF', '-MT', '-MQ'],
 ])
 
 /** Parses arguments into options. Those passed via `-Wp,`, `-Xpreprocessor` or `-Xclang` count as driver options. */
@@ -162,6 +239,8 @@ function optionsOf(words: readonly string[]): Option[] {
     const word = words[at] ?? ''
     if (word === '-Xpreprocessor' || word === '-Xclang')
       inner.push({ word: words[(at += 1)] ?? '', by: word })
+    else if (word.startsWith('-Xclang='))
+      inner.push({ word: word.slice('-Xclang='.length), by: '-Xclang' })
     else if (word.startsWith('-Wp,'))
       for (const part of word.split(',').slice(1)) inner.push({ word: part, by: '-Xpreprocessor' })
     else inner.push({ word, by: undefined })
@@ -174,14 +253,22 @@ function optionsOf(words: readonly string[]): Option[] {
       void options.push({
         name,
         value,
+        isInternal: by === '-Xclang',
         words: by === undefined ? own : own.flatMap((one) => [by, one]),
       })
     const [, joined, joinedValue] = JOINED_OPTION.exec(word) ?? []
+    // No source follows -Xclang, so a word without a dash is the value of the option before it.
+    const hasInternalValue =
+      by === '-Xclang' &&
+      inner[at + 1]?.by === by &&
+      (word.startsWith('-plugin-arg-') ||
+        word === '-target-feature' ||
+        inner[at + 1]?.word.startsWith('-') === false)
     if (by === '-Xpreprocessor' && /^-MM?D$/.test(word)) {
       // When passed directly to the preprocessor, -MD and -MMD take a file name.
       add(word, undefined, [])
       add('-MF', next(), [])
-    } else if (OPTION_WITH_VALUE.test(word) || word === '-include-pch') {
+    } else if (OPTION_WITH_VALUE.test(word) || hasInternalValue) {
       const value = next()
       add(word, value, [word, value])
     } else if (joined !== undefined) add(joined.replace(/=$/, ''), joinedValue, [word])
@@ -189,17 +276,4 @@ function optionsOf(words: readonly string[]): Option[] {
     else add('', word, [word])
   }
   return options
-}
-
-function languageOf(
-  given: string | undefined,
-  source: string,
-  program: string,
-): Language | undefined {
-  if (given === 'c' || given === 'c++' || given === 'assembler-with-cpp') return given
-  if (given !== undefined && given !== 'none') return undefined
-  if (CXX_SOURCE.test(source)) return 'c++'
-  if (source.endsWith('.S')) return 'assembler-with-cpp'
-  if (!source.endsWith('.c')) return undefined
-  return CXX_COMPILER.test(program) ? 'c++' : 'c'
 }

@@ -3,19 +3,29 @@
 const anyOf = (patterns: string): RegExp =>
   new RegExp(`^(?:${patterns.trim().split(/\s+/).join('|')})$`, 's')
 
-export const OPTION_WITH_VALUE = anyOf(`
-  -[oxDUIALl] -M[FTQ] -i(?:system|quote|dirafter|nclude|macros|sysroot) --sysroot --param -target -mllvm
-  -Xassembler -Xlinker
+export const OPTION_WITH_VALUE = anyOf(String.raw`
+  -[oxDUIALlBGTuze] -M[FTQJ] -i(?:system|quote|dirafter|nclude|nclude-pch|macros|sysroot) --sysroot --param -target -mllvm
+  -i(?:prefix|withprefix|withprefixbefore|withsysroot|multilib|system-after|vfsoverlay) -(?:cxx|stdlib\+\+)-isystem
+  -Xassembler -Xlinker --?specs --config -gcc-toolchain -resource-dir --include -arch -meabi -mthread-model -rpath
+  --?serialize-diagnostics -aux-info -dump(?:base|base-ext|dir) -fdebug-compilation-dir -wrapper
 `)
 /** Matches an option joined to its value, such as `-Idir`. */
 export const JOINED_OPTION =
-  /^(-[oxDUIA]|-M[FTQ]|-i(?:system|quote|dirafter|nclude(?!-pch)|macros|sysroot)|--sysroot=|--param=)(.+)$/s
+  /^(-o(?!bject-file-name=|paque-pointers$)|-[xDUIAB]|-M[FTQ]|-i(?:system(?:-after)?|quote|dirafter|nclude(?!-pch)|macros|sysroot|prefix|withprefix(?:before)?|withsysroot)|--(?:sysroot|param|include|config|gcc-toolchain|gcc-install-dir)=|--?specs=|-resource-dir=)(.+)$/s
 
+/** Toolchain options whose value is a path. */
+export const TOOLCHAIN_PATH_OPTION = anyOf(String.raw`
+  -B --sysroot -i(?:sysroot|prefix|system-after) -(?:cxx|stdlib\+\+)-isystem --?gcc-toolchain --gcc-install-dir
+  -resource-dir --?specs --config
+`)
 /** Options that decide which programs the driver runs and where it looks for headers. */
 export const TOOLCHAIN_OPTION = anyOf(String.raw`
-  -m(?!llvm).* --target=.* -target --sysroot -isysroot --gcc-(?:toolchain|install-dir)=.* -stdlib=.*
-  -nostd(?:inc(?:\+\+)?|libinc) -nobuiltininc -(?:f|fno-|no-)?integrated-as
+  ${TOOLCHAIN_PATH_OPTION.source} -m(?!llvm).* --target=.* -target -arch -E[BL] --?stdlib=.* --gcc-triple=.* --driver-mode=g..
+  -nostd(?:inc(?:\+\+)?|libinc) -nobuiltininc -(?:f|fno-|no-)?integrated-as -(?:no-)?canonical-prefixes
+  -i(?:withprefix|withprefixbefore|withsysroot|multilib) -iplugindir=.* --no-default-config --no-sysroot-suffix
 `)
+/** Options that name a file with further options, which may have any effect. */
+export const CONFIGURATION_OPTION = anyOf('--?specs --config')
 
 /** Names of `-f` and `-fno-` options that touch no extra files. A name ending in `=` takes any value. */
 const PLAIN_FEATURES = String.raw`
@@ -35,7 +45,8 @@ const PLAIN_FEATURES = String.raw`
   inline(?:-functions(?:-called-once)?|-small-functions)? inline-limit= (?:unroll|peel|unswitch)-loops
   (?:tree|ipa)-[a-z-]+ (?:slp-)?vectorize align-(?:functions|jumps|labels|loops)(?:=\d+)? optimize-sibling-calls
   reorder-(?:blocks|functions) use-ld= (?:max-errors|error-limit)= message-length=
-  diagnostics-(?:color(?:=\w+)?|show-(?:option|caret)) color-diagnostics
+  diagnostics-(?:color(?:=\w+)?|show-(?:option|caret)) color-diagnostics crash-diagnostics(?:-dir)?=
+  gnu-unique unique-section-names complete-member-pointers canonical-system-headers pch-instantiate-templates
 `.replaceAll(/=(?=\s)/g, '=.*')
 
 /**
@@ -46,7 +57,9 @@ export const SELF_CONTAINED_OPTION = anyOf(String.raw`
   -O(?:[0-9gsz]|fast)? -g(?:[0-3]|gdb[0-3]?|dwarf(?:-[2-5])?|line-tables-only|(?:no-)?(?:column-info|strict-dwarf))?
   -W(?![ap],).* -w --?pedantic(?:-errors)? -Qunused-arguments --?std=.+ -ansi -pthread -pipe -undef -MM?D -MP -A --param
   -m(?!llvm)[\w+.,=-]+ -Wa(?:,--noexecstack|,--gdwarf-?\d|,--defsym[,=]\w+=\w+|,-m[\w+.=-]+)+
-  -[lL].* -(?:shared|static|rdynamic|pie|no-pie|static-lib\S+|s)
+  -Wa,--(?:fatal-warnings|no-warn) -[lL](?!oad$).* -(?:shared|static|rdynamic|pie|no-pie|static-pie|(?:static|shared)-lib\S+|s)
+  -no(?:stdlib(?:\+\+)?|startfiles|defaultlibs|libc) --?(?:rtlib|unwindlib|ld-path)=.* -Xlinker -rpath -[uze] -T.* -G\d*
+  --(?:start|end)-no-unused-arguments -Q[ny]
   -f(?:no-)?(?:${PLAIN_FEATURES.trim().split(/\s+/).join('|')})
 `)
 
@@ -54,24 +67,34 @@ export const SELF_CONTAINED_OPTION = anyOf(String.raw`
  * Options that may touch extra files but can still run remotely. Files that they name are uploaded, and extra outputs
  * next to the object are downloaded.
  */
-export const REMOTABLE_OPTION = anyOf(`-[fg].* --?coverage -pg? -mllvm -trigraphs`)
-
-/**
- * Options that keep a compile local although they match the lists above: they depend on this machine, read files that
- * the command line does not name, or write to places that are not collected.
- */
-export const LOCAL_ONLY_OPTION = anyOf(String.raw`
-  -m.*=native\b.* -module.* -f(?:profile-(?:use|instr-use|sample-use)|auto-profile|branch-probabilities)(?:=.*)?
-  -f(?:implicit-|cxx-|builtin-|prebuilt-)?module(?!s-ts$|-mapper=).* -fpch-(?!instantiate-templates$).* -fms-compatibility
-  -f(?:time|mem|lto|profile|p(?:re|ost)-ipa-mem)-report.* -fproc-stat-report.* -fopt-info.*=.* -fdump-.*=.*
-  -fsyntax-only -fcompare-debug.* -fpreprocessed -fplugin-arg-.* -fthinlto-index=.* -fopenmp-targets=.* -foffload.*
-  -fdiagnostics-absolute-paths -fcrash-diagnostics.* -gen-.* -gmodules -framework
+export const REMOTABLE_OPTION = anyOf(String.raw`
+  -[fgOR].* --?coverage -pg? -mllvm -trigraphs -Wa,.* -Xassembler -[SEHPC] -CC -d[ADpP] -emit-llvm -include-pch -remap
+  -traditional-cpp -ObjC(?:\+\+)? --?serialize-diagnostics -aux-info -dump(?:base|base-ext|dir) -ivfsoverlay --?specs --config
+  --(?:no-)?system-header-prefix=.* --warning-suppression-mappings=.* --embed-dir=.* -object-file-name=.* -no-pthread
+`)
+/** Remotable options whose value is not an input: the compiler or the compiled program writes there. */
+export const OUTPUT_OPTION = anyOf(`
+  --?serialize-diagnostics -aux-info -Wa,-a[a-z]*=[^,]* -fdiagnostics-(?:add|set)-output=.*
+  -f(?:deps-file|deps-target|optimization-record-file|time-trace|thin-link-bitcode|profile-note|profile-instr-generate)=.*
 `)
 
-/** Options under which mesh must not add a colour flag: it would end up in the object, or change line wrapping. */
+/**
+ * Options that keep a compile local although they match the lists above: they measure this machine, read files that
+ * the command line does not name, or append to files.
+ */
+export const LOCAL_ONLY_OPTION = anyOf(String.raw`
+  -module.* -f(?:implicit-|cxx-|builtin-|prebuilt-)?module(?!s-ts$|s$|-mapper=|-name=).* -emit-(?:\w+-)?module.*
+  -f(?:time|mem|lto|profile|p(?:re|ost)-ipa-mem)-report.* -fproc-stat-report.* -fopt-info.*=(?!std(?:out|err)$).* -fdump-.*=.*
+  -fcompare-debug.* -fthinlto-index=.* -fopenmp-targets=.* -foffload.* -gen-.* -gmodules -framework
+`)
+
+/** Options under which clang records the command line in the object. gcc leaves out the options that mesh adds. */
+export const RECORDING_OPTION = anyOf(
+  '-[fg]record-(?:command-line|gcc-switches) -fembed-bitcode.* -gcodeview.*',
+)
+/** Options under which a colour flag would change line wrapping or another output. */
 export const COLOUR_INCOMPATIBLE_OPTION = anyOf(`
-  -[fg]record-(?:command-line|gcc-switches) -fembed-bitcode.* -gcodeview.* -fplugin=.* -fmessage-length=0*[1-9].*
-  -fdiagnostics-(?:add|set)-output=.*
+  -fmessage-length=0*[1-9].* -fdiagnostics-(?:add|set)-output=.* -frecord-gcc-switches -ast-dump.* --?serialize-diagnostics
 `)
 /** Options that turn colours on or off regardless of the terminal. */
 export const EXPLICIT_COLOUR_OPTION = anyOf(`

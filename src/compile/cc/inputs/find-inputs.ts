@@ -60,6 +60,8 @@ export interface InputSearchOptions {
   /** Further files that are read if they exist, but not included. */
   readonly data: readonly string[]
   readonly outputDirectories: readonly string[]
+  /** The precompiled header that the compile writes. gcc empties it before looking for one to use. */
+  readonly replaced?: string | undefined
   readonly reported: Reported | undefined
 }
 
@@ -94,11 +96,12 @@ class Finder {
   }
 
   inputs(): Inputs {
-    const { command, sources, builtIns, data, outputDirectories } = this.#search
+    const { command, sources, builtIns, data, outputDirectories, replaced } = this.#search
     const system = [...command.systemDirectories, ...builtIns.searchDirectories]
     const systemDirectories = system.flatMap((path) => this.#addDirectory(path) ?? [])
     for (const path of command.includeDirectories) this.#addDirectory(path)
-    for (const path of outputDirectories) this.#take(this.#cwd, path)
+    for (const path of outputDirectories)
+      if (this.#index.walk(this.#cwd, path)?.node.kind === 'dir') this.#take(this.#cwd, path)
     for (const path of data) this.#take(this.#cwd, path)
     if (!sources.every((source) => this.#include(this.#cwd, splitPath(source))))
       throw new LocalOnly('the source does not exist')
@@ -116,6 +119,8 @@ class Finder {
       for (; done < this.#sources.length; done += 1) this.#followLiterals(done)
       this.#followMacros()
     }
+    const old = replaced === undefined ? undefined : this.#index.walk(this.#cwd, replaced)?.node
+    if (old !== undefined && !this.#seen.has(old)) this.#nodes.delete(old)
     const all = this.#sources.map((source) => source.directives)
     return {
       nodes: this.#nodes,

@@ -2,7 +2,7 @@
  * Probes a compiler for the programs that its driver runs, their libraries, and its header search path. A worker gets
  * exactly these files, at the same paths.
  */
-import { realpathSync } from 'node:fs'
+import { existsSync, realpathSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { readElf } from '../../../formats/elf.ts'
 import { findOnPath } from '../../../io/fs/find-program.ts'
@@ -13,12 +13,17 @@ import { LocalOnly } from '../../local/local-only.ts'
 import { runCompiler, type CompilerOutput } from '../../local/run-compiler.ts'
 import { parseTrace, cacheKeyVariables } from '../../trace/trace.ts'
 import { runTraced } from '../../trace/tracer.ts'
+import { readSmallTextFile } from '../command/response-files.ts'
+import { charsetModulesOf, convertsCharsets, findPlugins } from './loaded-libraries.ts'
+import { resolveNativeCpu, type NativeCpu } from './native-cpu.ts'
 import type { CompilerDefaults } from './find-inputs.ts'
 import { findRuntimeDependencies } from '../../inputs/program-files.ts'
 
 /** Programs that a job's script needs in addition to the compiler. */
 const SCRIPT_PROGRAMS = ['cat', 'cp', 'sort', 'wc']
 const SCRIPT_PATH = '/usr/bin:/bin'
+/** Names that a driver looks for below a prefix of `-B` or `COMPILER_PATH`. */
+const BELOW_PREFIX = ['as', 'cc1', 'cc1plus', 'objcopy', 'specs', 'include']
 const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
 /** An invalid source whose error message reveals the language and quotation marks of diagnostics. */
 const FAULTY_SOURCE = 'int a = b;\n'
@@ -26,8 +31,15 @@ const FAULTY_SOURCE = 'int a = b;\n'
 export interface Toolchain extends CompilerDefaults {
   /** Files and directories to send, as the programs name them. */
   readonly paths: readonly string[]
-  /** Directories watched for changes, because their contents affect the compiler driver's behaviour. */
+  /** Paths that options name. They are sent too, but a directory among them may change freely. */
+  readonly named: readonly string[]
+  /** Paths watched for changes, because their contents affect the compiler driver's behaviour. */
   readonly watched: readonly string[]
+  readonly plugins: readonly string[]
+  /** The replacement for the command's `-march=native`, if it has the option and there is one. */
+  readonly nativeCpu: NativeCpu | undefined
+  /** Whether a specs or configuration file asks for this machine's CPU. */
+  readonly isConfiguredNative: boolean
   readonly tracer: string
   readonly variables: readonly string[]
   /** Environment variables for a remote job. */
@@ -103,10 +115,32 @@ export async function probeToolchain(
       `${untraceable} cannot be traced: it is linked statically, or for another system`,
     )
   const tools = SCRIPT_PROGRAMS.map((name) => findOnPath(name, SCRIPT_PATH) ?? `/bin/${name}`)
+  const asGiven = commandLinesOf(planned)
+  const plugins = await findPlugins(
+    command,
+    asGiven,
+    isClang ? undefined : async () => (await ask([...driver, '-print-file-name=plugin'])).trim(),
+  )
   const programs = findRuntimeDependencies(
-    [...compilers, '/bin/sh', ...tools, ...pluginsOf(command, cwd)],
+    [
+      ...compilers,
+      '/bin/sh',
+      ...tools,
+      ...plugins.map((one) => resolve(cwd, one)).filter((one) => existsSync(one)),
+    ],
     env,
   )
+  const nativeCpu = await resolveNativeCpu(command, {
+    isClang,
+    planned: asGiven,
+    planWith: async (words) => commandLinesOf(await ask([...checkWords, ...words])),
+    dumpSpecs: () => ask([program, '-dumpspecs']),
+  })
+  const configuration = withIncludedFiles(
+    matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
+    cwd,
+  )
+  const prefixes = [...command.programPrefixes, ...prefixesIn(env)]
 
   const [installation] = matches(/^Selected GCC installation: (.*)$/gm)
   const shared = matches(/ -resource-dir "?([^\s"]+)/g).map((one) => join(one, 'share'))
@@ -116,9 +150,12 @@ export async function probeToolchain(
   const isUtf8 = quotation === '‘'
   const hasLocale = isUtf8 && readdirOrEmptySync(UTF8_LOCALE).length > 0
   const directories = new Set(compilers.map((one) => dirname(one)))
-  const expected = commandLinesOf(planned)
+  const expected = nativeCpu?.planned ?? asGiven
   return {
     isClang,
+    plugins,
+    nativeCpu,
+    isConfiguredNative: configuration.values().some((text) => /(?:^|[\s:])-m\w+=native/.test(text)),
     searchDirectories: [
       ...matches(/^ (.+)$/gm, searchList),
       ...matches(/^ignoring (?:nonexistent|duplicate) directory "(.*)"$/gm),
@@ -132,14 +169,22 @@ export async function probeToolchain(
       ...programs.paths.flatMap((one) =>
         one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
       ),
-      ...matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
+      ...configuration.keys(),
+      // The driver reaches these by their own spellings, which may pass through other directories.
+      ...[program, ...passes].filter((one) => /^[^/].*\/|\/\.\.\//.test(one)),
+      ...plugins,
+      ...(convertsCharsets(command) ? charsetModulesOf(programs.paths) : []),
       // clang recognises an installation of gcc by this file, and has the ignore lists of its sanitizers in `share`.
       ...(installation === undefined ? [] : [`${installation}/crtbegin.o`]),
       ...matches(/^Candidate multilib: (.*);/gm).map((one) => `${installation}/${one}/crtbegin.o`),
       ...shared.flatMap((one) => readdirOrEmptySync(one).map((name) => join(one, name))),
       ...(hasLocale ? localeFiles() : []),
     ],
-    watched: installation === undefined ? [] : [`${installation}/..`],
+    named: [...command.toolchainPaths, ...prefixes],
+    watched: [
+      ...(installation === undefined ? [] : [`${installation}/..`]),
+      ...prefixes.flatMap((one) => BELOW_PREFIX.flatMap((name) => [one + name, `${one}/${name}`])),
+    ],
     tracer,
     variables,
     env: {
@@ -163,7 +208,7 @@ export async function probeToolchain(
     hasSameMessages: quotation !== undefined && isUtf8 === hasLocale,
     knowsSourceDateEpoch: major >= (isClang ? 16 : 7),
     check: {
-      words: checkWords,
+      words: [...checkWords, ...(nativeCpu?.words ?? [])],
       expected,
       accepts: (stderr) => commandLinesOf(stderr) === expected,
     },
@@ -181,13 +226,23 @@ function loads(program: string, library: string): boolean {
 export const splitsDwarf = ({ options }: CompileCommand): boolean =>
   options.some((option) => option.startsWith('-gsplit-dwarf'))
 
-export const pluginsOf = ({ options }: CompileCommand, cwd: string): string[] =>
-  options.flatMap((option) => {
-    const [, plugin] = /^-f(?:pass-)?plugin=(.+)$/s.exec(option) ?? []
-    if (plugin === undefined) return []
-    if (!plugin.includes('/')) throw new LocalOnly(`${option} names no path`)
-    return [resolve(cwd, plugin)]
-  })
+/** Returns the prefixes that variables add to those of `-B`. */
+export const prefixesIn = (env: Where['env']): string[] =>
+  ['COMPILER_PATH', 'GCC_EXEC_PREFIX'].flatMap((name) => env[name]?.split(':') ?? [])
+
+/** Returns the text of each configuration file by its path, and of the files that clang's include with `@FILE`. */
+function withIncludedFiles(paths: readonly string[], cwd: string): Map<string, string> {
+  const texts = new Map(paths.map((path) => [path, '']))
+  for (const path of texts.keys()) {
+    const text = readSmallTextFile(resolve(cwd, path)) ?? ''
+    texts.set(path, text)
+    for (const [, name = ''] of text.matchAll(/(?:^|\s)(?:@|--config=)(?:<CFGDIR>\/?)?(\S+)/g)) {
+      const included = resolve(cwd, dirname(path), name)
+      if (!texts.has(included)) texts.set(included, '')
+    }
+  }
+  return texts
+}
 
 /** The commands in the output of `-###`, without the options that name the working directory. */
 const commandLinesOf = (printed: string): string =>

@@ -8,14 +8,15 @@ import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { findTracer } from '../../trace/tracer.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
-import { probeToolchain, pluginsOf, splitsDwarf, type Toolchain } from './toolchain.ts'
+import { convertsCharsets } from './loaded-libraries.ts'
+import { probeToolchain, prefixesIn, splitsDwarf, type Toolchain } from './toolchain.ts'
 
 const KNOWN_MAX = 64
 /** Lifetime of a probe result. It is limited because new files, such as `specs`, also affect the driver. */
 const FRESH_MS = 60_000
 const VARIABLES = [
   ...['PATH', 'LD_LIBRARY_PATH', 'LANG', 'LANGUAGE', 'LC_ALL', 'LC_CTYPE', 'LC_MESSAGES'],
-  ...['CPATH', 'C_INCLUDE_PATH', 'CPLUS_INCLUDE_PATH'],
+  ...['CPATH', 'C_INCLUDE_PATH', 'CPLUS_INCLUDE_PATH', 'COMPILER_PATH', 'GCC_EXEC_PREFIX'],
 ]
 
 interface Known {
@@ -46,8 +47,15 @@ export class ToolchainCache {
     const { program, language, toolchainOptions } = command
     const path = env['PATH'] ?? '/usr/bin:/bin'
     const key = JSON.stringify([
-      [program, language, toolchainOptions, splitsDwarf(command), pluginsOf(command, cwd)],
-      [toolchainDependsOnCwd(command, path) && cwd, VARIABLES.map((name) => env[name])],
+      [
+        program,
+        language,
+        toolchainOptions,
+        splitsDwarf(command),
+        convertsCharsets(command),
+        command.plugins,
+      ],
+      [toolchainDependsOnCwd(command, env) && cwd, VARIABLES.map((name) => env[name])],
     ])
     let known = this.#known.get(key)
     const isExpired = this.#clock.nowMs() - (known?.atMs ?? 0) >= FRESH_MS
@@ -75,9 +83,17 @@ export class ToolchainCache {
   }
 
   /** The files of a toolchain, with the links and directories on the way to them. */
-  nodesOf({ paths, searchDirectories }: Toolchain, cwd: string): Set<FileNode> {
+  nodesOf(
+    { paths, named, searchDirectories }: Toolchain,
+    cwd: string,
+    isTied: boolean,
+  ): Set<FileNode> {
     const passed: FileNode[] = []
-    for (const path of [...paths, ...searchDirectories.filter((one) => one.startsWith('/'))]) {
+    for (const path of [
+      ...paths,
+      ...named,
+      ...searchDirectories.filter((one) => isTied || one.startsWith('/')),
+    ]) {
       const way: FileNode[] = []
       const node = this.#index.walk(this.#index.root, absolute(path, cwd), way)?.node
       if (node !== undefined) passed.push(...way, node)
@@ -124,13 +140,15 @@ function locate(program: string, where: { readonly path: string; readonly cwd: s
 
 /** Whether the working directory decides which programs or which system headers a command gets. */
 export function toolchainDependsOnCwd(
-  { program, toolchainOptions }: CompileCommand,
-  path: string,
+  { program, toolchainPaths, plugins, options }: CompileCommand,
+  env: Context['env'],
 ): boolean {
-  const isRelative = (word: string, at: number): boolean =>
-    /^--(?:sysroot|gcc-[\w-]+)=(?!\/)|^-isysroot[^/]/.test(word) ||
-    ((toolchainOptions[at - 1] ?? '').endsWith('sysroot') && !word.startsWith('/'))
-  return (
-    /^(?!\/).*\//.test(program) || /(?:^|:)(?!\/)/.test(path) || toolchainOptions.some(isRelative)
-  )
+  const paths = [
+    ...[program, ...plugins].filter((one) => one.includes('/')),
+    ...options.flatMap((option) => /^-iplugindir=(.*)/s.exec(option)?.[1] ?? []),
+    ...toolchainPaths,
+    ...prefixesIn(env),
+    ...(env['PATH']?.split(':') ?? []),
+  ]
+  return paths.some((path) => !path.startsWith('/'))
 }

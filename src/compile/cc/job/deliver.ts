@@ -1,10 +1,18 @@
 /** Puts the result of a job where the local compiler would have put it, and turns a local compile into such a result. */
-import { existsSync, lstatSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  existsSync,
+  lstatSync,
+  readFileSync,
+  realpathSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { basename, dirname, resolve } from 'node:path'
 import { randomId } from '../../../base/random.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { LocalOnly } from '../../local/local-only.ts'
-import type { Trace } from '../../trace/trace.ts'
+import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
 import { rewriteDepfilePaths } from './dependency-file.ts'
 import type { Plan } from './plan.ts'
@@ -38,7 +46,10 @@ export async function writeCompileOutputs(
   if (stderr.byteLength > 0 && plan.command.colour === 'recorded' && showsColour(context))
     throw new LocalOnly('its messages need colours, which cannot be added to this command')
   const object = files.get(plan.object)
-  if (object === undefined) throw new LocalOnly('the mesh returned no object')
+  if (object === undefined && plan.command.output !== 'none')
+    throw new LocalOnly('the mesh returned no object')
+  if (plan.times.entries().some(([node, atMs]) => node.modifiedAtMs !== atMs))
+    throw new LocalOnly('an input changed during the compile')
   const others = [...files].filter(([path]) => path !== plan.object)
   const removed = trace.removed
     .map((path) => resolve(plan.cwd, fromRelocatedPath(path, plan.relocation)))
@@ -48,9 +59,9 @@ export async function writeCompileOutputs(
   )
   if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
   for (const path of removed) rmSync(path, { force: true })
+  for (const [path, bytes] of others) write(context, path, bytes)
   // Write the object last, because make treats the compile as complete once the object exists.
-  for (const [path, bytes] of [...others, [plan.object, object] as const])
-    write(context, path, bytes)
+  if (object !== undefined) write(context, plan.object, object)
   await printCompilerOutput(context, plan, { stdout, stderr })
 }
 
@@ -65,20 +76,38 @@ export async function printCompilerOutput(
   await context.stderr.write(isStripped ? replaced(stderr, COLOURS, '') : stderr)
 }
 
-/** Converts a successful local compile to a job result. Returns undefined if some outputs may be unknown. */
+/** Converts a successful local compile to a job result. Returns undefined if it cannot be replayed. */
 export function packLocalCompileResult(
   plan: Plan,
   { stdout, stderr, trace }: TracedCompilerOutput,
 ): Result | undefined {
-  if (!plan.command.isPlain || !plan.toolchain.hasSameMessages) return undefined
-  const paths = [plan.object, ...(plan.dependencyFile === undefined ? [] : [plan.dependencyFile])]
+  if (!plan.toolchain.hasSameMessages) return undefined
+  const paths = plan.command.isPlain
+    ? [plan.object, ...(plan.dependencyFile === undefined ? [] : [plan.dependencyFile])]
+    : writtenFilesOf(plan, trace)
+  if (!paths.every((path) => path === plan.object || mayWrite(plan, path))) return undefined
   const result = {
     stdout,
     stderr,
-    trace,
+    trace: withoutOutputs(trace),
     files: new Map(paths.map((path) => [path, readFileSync(path)])),
   }
   return plan.relocation === undefined ? result : moved(plan, result, 'shared')
+}
+
+/** Removes the lines about files that a local compile wrote or replaced, which the trace of a job does not have. */
+function withoutOutputs(trace: Buffer): Buffer {
+  const lines = new Set(trace.toString('latin1').split('\n'))
+  const kept = [...lines].filter((line) => !/^[ox]/.test(line) || !lines.has(`o${line.slice(1)}`))
+  return Buffer.from(kept.join('\n'), 'latin1')
+}
+
+/** Returns the real paths of the files that a local compile has left. */
+function writtenFilesOf({ cwd }: Plan, trace: Buffer): string[] {
+  return parseTrace(trace)
+    .written.map((path) => (path.startsWith('/') ? path : `${cwd}/${path}`))
+    .filter((path) => path !== '/dev/null' && existsSync(path))
+    .map((path) => `${realpathSync.native(dirname(path))}/${basename(path)}`)
 }
 
 const showsColour = ({ stderr, env }: Context): boolean =>

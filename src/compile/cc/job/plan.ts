@@ -15,7 +15,17 @@ import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
 import { ToolchainCache, toolchainDependsOnCwd } from '../inputs/toolchains.ts'
 import { tracerEnvironment } from '../../trace/trace.ts'
-import { layerOf, TRACER_PATH_IN_IMAGE, type Job, type LayerEntry } from '../../job/derivation.ts'
+import { RECORDING_OPTION } from '../command/options.ts'
+import { findPrecompiledHeaders, timedFilesOf } from '../inputs/clang-precompiled.ts'
+import { NATIVE_SPECS_IN_IMAGE, nativeOptionsOf } from '../inputs/native-cpu.ts'
+import { profilesOf } from '../inputs/profiles.ts'
+import {
+  generatedFile,
+  layerOf,
+  TRACER_PATH_IN_IMAGE,
+  type Job,
+  type LayerEntry,
+} from '../../job/derivation.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import {
   isInside,
@@ -29,7 +39,7 @@ import type { KeyedCompile } from '../../driver/language.ts'
 
 /** Variables by which gcc and clang run other programs, take further options or write further files. */
 const STEERING = [
-  ...['COMPILER_PATH', 'GCC_EXEC_PREFIX', 'GCC_COMPARE_DEBUG', 'GCC_EXTRA_DIAGNOSTIC_OUTPUT'],
+  ...['CXX_MODULE_MAPPER', 'GCC_COMPARE_DEBUG', 'GCC_EXTRA_DIAGNOSTIC_OUTPUT'],
   ...['DEPENDENCIES_OUTPUT', 'SUNPRO_DEPENDENCIES', 'CCC_OVERRIDE_OPTIONS', 'CL', 'SDKROOT'],
   ...['CC_PRINT_OPTIONS', 'CC_PRINT_HEADERS', 'CC_PRINT_PROC_STAT', 'CC_LOG_DIAGNOSTICS'],
 ]
@@ -37,6 +47,9 @@ const STEERING = [
 const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-\w+)(?:\/|$)/
 /** Matches a CMake module map for a source that neither exports nor imports a module. */
 const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
+
+const TIMES_IN_IMAGE = '/.mesh-times.txt'
+const OBJC_VARIABLES = ['OBJC_INCLUDE_PATH', 'OBJCPLUS_INCLUDE_PATH']
 
 export interface PlanRequest {
   readonly context: Pick<Context, 'cwd' | 'env' | 'gone'>
@@ -53,6 +66,8 @@ export interface Plan extends KeyedCompile {
   readonly command: CompileCommand
   readonly toolchain: Toolchain
   readonly inputs: Inputs
+  /** The modification times, in ms, that the job reproduces for clang's precompiled headers. */
+  readonly times: ReadonlyMap<FileNode, number>
   /** Whether the cache key includes the current date, for `__DATE__`. */
   readonly usesDate: boolean
   /** The local command line that produces the same diagnostics as the remote job. */
@@ -97,13 +112,22 @@ export class Planner {
       throw new LocalOnly(
         `${command.program} is or runs a wrapper, which may add options: name the compiler itself`,
       )
-    if (toolchain.isClang && command.language === 'assembler-with-cpp' && command.hasDebugInfo)
+    if (
+      toolchain.isClang &&
+      command.language === 'assembler-with-cpp' &&
+      command.form === 'source' &&
+      command.hasDebugInfo
+    )
       throw new LocalOnly('clang records its temporary directory in assembled debug information')
     const planWith = (answer?: PreprocessorFindings): Plan =>
       this.#planWith(asked, { toolchain, answer, mayRelocate })
+    // Only the contents of presumed files are confirmed later, so times that are part of the key must be current.
+    const mayBeTimed =
+      toolchain.isClang && (command.output === 'header' || command.options.includes('-include-pch'))
     const guessWith = (answer?: PreprocessorFindings): Plan =>
-      this.#index.presuming(presumedSinceMs, () => planWith(answer))
+      this.#index.presuming(mayBeTimed ? Infinity : presumedSinceMs, () => planWith(answer))
     const plan = guessWith()
+    if (command.form === 'preprocessed') return plan
     if (!plan.inputs.isUnsure && !plan.inputs.mentionsClock) return plan
 
     // Reuse the cached preprocessor result if it still leads to the same files.
@@ -125,8 +149,15 @@ export class Planner {
     asked: PlanRequest,
     how: { toolchain: Toolchain; answer: PreprocessorFindings | undefined; mayRelocate: boolean },
   ): Plan {
-    const { context, command, words, responseFiles, images, cache } = asked
+    const { context, words, responseFiles, images, cache } = asked
     const { toolchain, answer } = how
+    const { isClang, nativeCpu } = toolchain
+    const headers = findPrecompiledHeaders(this.#index, asked.command, {
+      cwd: context.cwd,
+      builtIns: toolchain,
+      digests: cache.digests,
+    })
+    const command = refined(asked.command, toolchain, headers.length > 0)
     const cwd = command.hasDebugInfo || !command.isPlain ? this.#spelledCwd(context) : context.cwd
     const written = [command.object, command.dependencyFile ?? command.object]
     const outputDirectories = [
@@ -134,15 +165,33 @@ export class Planner {
       ...(command.isPlain ? [] : ['.', ...command.values.flatMap((path) => [dirname(path), path])]),
     ]
     const inputs = findInputs(this.#index, {
-      command,
+      command: {
+        ...command,
+        forced: [
+          ...command.forced,
+          ...headers.flatMap((one) => one.inputs.map(({ path }) => path)),
+        ],
+      },
       sources: [command.source],
       builtIns: toolchain,
       cwd,
-      data: [...responseFiles, ...command.values],
+      data: [
+        ...responseFiles,
+        ...command.inputValues,
+        ...moduleProbesOf(command, toolchain),
+        ...headers.map(({ path }) => path),
+        ...profilesOf(command, { cwd, isClang }),
+      ],
+      replaced: command.output === 'header' && !isClang ? command.object : undefined,
       outputDirectories,
       reported: answer,
     })
-    checkInputs(this.#index, inputs, { command, toolchain })
+    if (inputs.dependsOnTimes)
+      throw new LocalOnly('#pragma GCC dependency compares modification times')
+    const timed = isClang ? timedFilesOf(this.#index, command, { inputs, headers }) : []
+    const times = timed
+      .map((one) => `${Math.floor(one.modifiedAtMs / 1000)} ${one.path}\n`)
+      .join('')
     const realOf = (path: string): string | undefined => {
       const node = this.#index.walk(inputs.cwd, path)?.node
       return node?.kind === 'dir' ? node.path : undefined
@@ -155,8 +204,8 @@ export class Planner {
     if (inputs.nodes.values().some(({ path }) => path === object || path === dependencyFile))
       throw new LocalOnly('an output is also an input')
 
-    const toolchainNodes = this.#toolchains.nodesOf(toolchain, context.cwd)
-    const isTied = toolchainDependsOnCwd(command, toolchain.env['PATH'] ?? '')
+    const isTied = toolchainDependsOnCwd(command, toolchain.env)
+    const toolchainNodes = this.#toolchains.nodesOf(toolchain, context.cwd, isTied)
     const relocation =
       how.mayRelocate && !isTied && responseFiles.length === 0
         ? relocationOf({ command, words, inputs, toolchainNodes, isClang: toolchain.isClang })
@@ -173,6 +222,9 @@ export class Planner {
     const toolchainLayer = layerOf([
       ...toolchainNodes.values().map(place),
       { ...place(tracer), path: TRACER_PATH_IN_IMAGE },
+      ...(nativeCpu?.specs === undefined
+        ? []
+        : [generatedFile(NATIVE_SPECS_IN_IMAGE, nativeCpu.specs)]),
     ])
     const addsColour = command.colour === 'addable'
     const localWords = addsColour ? [...words, '-fdiagnostics-color=always'] : words
@@ -181,18 +233,26 @@ export class Planner {
     const inJob = (word: string): string =>
       relocation === undefined ? word : word.replace(relocation.base, CANONICAL_PROJECT_DIRECTORY)
     const job: Job = {
-      words: localWords.map(inJob),
+      words: [...localWords.map(inJob), ...(nativeCpu?.words ?? [])],
       cwd: toRelocatedPath(cwd, relocation),
       env: {
         ...toolchain.env,
         ...clock.env,
+        ...(times === '' ? {} : { MESH_TRACE_TIMES: TIMES_IN_IMAGE }),
         ...tracerEnvironment(words, inJob(command.source)),
         ...(colours === undefined ? {} : { GCC_COLORS: colours }),
       },
       outputDirectories: [...new Set(outputDirectories.flatMap((path) => realOf(path) ?? []))].map(
         (path) => toRelocatedPath(path, relocation) || '/',
       ),
-      layers: [layerOf(project.map(place)), layerOf(system.map(place)), toolchainLayer],
+      layers: [
+        layerOf([
+          ...project.map(place),
+          ...(times === '' ? [] : [generatedFile(TIMES_IN_IMAGE, times)]),
+        ]),
+        layerOf(system.map(place)),
+        toolchainLayer,
+      ],
       images,
     }
     const described = JSON.stringify({ ...job, layers: [clock.date, toolchain.check.expected] })
@@ -203,6 +263,7 @@ export class Planner {
       index: this.#index,
       inputs,
       placed,
+      times: new Map(timed.map((one) => [one, one.modifiedAtMs])),
       usesDate: (clock.date ?? clock.env) !== undefined,
       checkJob: {
         words: toolchain.check.words,
@@ -218,7 +279,10 @@ export class Planner {
       cwd: inputs.cwd.path,
       object,
       dependencyFile: command.dependencyFile && dependencyFile,
-      localReason: clock.date === undefined ? sandboxClashOf(job) : 'it uses __DATE__',
+      localReason:
+        clock.date === undefined
+          ? (nativeReasonOf(command, toolchain, headers.length > 0) ?? sandboxClashOf(job))
+          : 'it uses __DATE__',
       changedAtMs: [...inputs.nodes].reduce(
         (last, node) => (node.kind === 'dir' ? last : Math.max(last, node.changedAtMs)),
         0,
@@ -260,9 +324,12 @@ export class Planner {
 function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
   const { localReason, options, object, dependencyFile = object } = command
   if (localReason !== undefined) throw new LocalOnly(localReason)
-  const variable = STEERING.find((name) => (env[name] ?? '') !== '')
+  const steering = command.language.startsWith('objective')
+    ? [...STEERING, ...OBJC_VARIABLES]
+    : STEERING
+  const variable = steering.find((name) => (env[name] ?? '') !== '')
   if (variable !== undefined) throw new LocalOnly(`${variable} is set`)
-  if (options.includes('-fmodules-ts')) {
+  if (command.output !== 'scan' && enablesModules(command)) {
     const map = options.findLast((option) => option.startsWith('-fmodule-mapper='))?.split('=')[1]
     const text = map === undefined ? undefined : readSmallTextFile(resolve(cwd, map))
     if (text === undefined || !NO_MODULES.test(text)) throw new LocalOnly('it uses modules')
@@ -275,16 +342,51 @@ function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
     throw new LocalOnly('a path has a line break or is not UTF-8')
 }
 
-/** Throws LocalOnly if the compile depends on input mtimes (`#pragma GCC dependency`, clang's precompiled headers). */
-function checkInputs(
-  index: FileIndex,
-  { cwd, dependsOnTimes }: Inputs,
-  { command, toolchain }: Pick<Plan, 'command' | 'toolchain'>,
-): void {
-  if (dependsOnTimes) throw new LocalOnly('#pragma GCC dependency compares modification times')
-  const forced = toolchain.isClang ? [...toolchain.forced, ...command.forced] : []
-  if (forced.some((path) => index.walk(cwd, `${path}.pch`) ?? index.walk(cwd, `${path}.gch`)))
-    throw new LocalOnly('clang checks the modification times of precompiled headers')
+const enablesModules = ({ options }: CompileCommand): boolean =>
+  options.some((option) => /^-fmodules(?:-ts)?$/.test(option))
+
+/** With modules enabled, gcc 16 looks for this header, to see whether a header unit can replace a standard header. */
+const moduleProbesOf = (command: CompileCommand, { searchDirectories }: Toolchain): string[] =>
+  enablesModules(command)
+    ? [...command.includeDirectories, ...command.systemDirectories, ...searchDirectories].map(
+        (one) => `${one}/bits/stdc++.h`,
+      )
+    : []
+
+const recordsCommand = ({ options }: CompileCommand): boolean =>
+  options.some((option) => RECORDING_OPTION.test(option))
+
+/** Corrects the properties of a command that depend on the compiler or on files. */
+function refined(
+  command: CompileCommand,
+  { isClang, plugins }: Toolchain,
+  usesPrecompiled: boolean,
+): CompileCommand {
+  // clang warns that a colour option is unused when it only assembles.
+  const onlyAssembles = command.language === 'assembler-with-cpp' && command.form === 'preprocessed'
+  // A plug-in may record any option. Fedora's annobin records only those for hardening.
+  const mayRecordColour =
+    plugins.some((path) => !path.endsWith('annobin.so')) ||
+    (isClang && (onlyAssembles || command.output === 'header' || recordsCommand(command)))
+  return {
+    ...command,
+    isPlain: command.isPlain && !usesPrecompiled,
+    colour: command.colour === 'addable' && mayRecordColour ? 'recorded' : command.colour,
+  }
+}
+
+/** Returns a reason if the compile targets this machine's CPU, and a worker cannot give the same bytes. */
+function nativeReasonOf(
+  command: CompileCommand,
+  { isClang, nativeCpu, isConfiguredNative }: Toolchain,
+  usesPrecompiled: boolean,
+): string | undefined {
+  if (!isConfiguredNative && nativeOptionsOf(command).length === 0) return undefined
+  const wouldDiffer =
+    nativeCpu === undefined ||
+    (isClang && (recordsCommand(command) || command.options.includes('-target-feature'))) ||
+    (nativeCpu.repeatsFeatures === true && (usesPrecompiled || command.output === 'header'))
+  return isConfiguredNative || wouldDiffer ? 'it targets the CPU of this machine' : undefined
 }
 
 /**
