@@ -60,6 +60,8 @@ export interface RequestOptions {
   readonly isFresh?: boolean
   /** Omits job events from a request's event stream. */
   readonly isBrief?: boolean
+  /** A bearer token to send in place of the caller's own credentials. */
+  readonly token?: string | undefined
   readonly signal?: AbortSignal | undefined
 }
 
@@ -276,6 +278,7 @@ export class Client implements Disposable {
       path,
       headers: {
         ...aim.headers,
+        ...(options.token === undefined ? {} : { authorization: `Bearer ${options.token}` }),
         ...(contentType === undefined ? {} : { 'content-type': contentType }),
         ...(contentRange === undefined ? {} : { 'content-range': contentRange }),
         ...(length === undefined ? {} : { 'content-length': length }),

@@ -9,7 +9,7 @@ import type { JobOutcome } from '../../jobs/port.ts'
 import { Status } from '../../wire/api/api.ts'
 import { CACHE_LOOKUP_JOBS_MAX, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { sha256 } from '../../wire/core/digest.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
@@ -18,7 +18,8 @@ import type { Context } from '../../client/invocation/context.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
 import type { CompileDerivationBuilder, DerivationWithBlobs, Job } from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
-import { decodeResult } from '../job/result.ts'
+import type { ManifestMatch, SplitKey } from '../job/manifest.ts'
+import { decodeResult, type Result } from '../job/result.ts'
 import type { Settings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
@@ -34,6 +35,7 @@ import { InvalidationStampFetcher } from './invalidation-stamp.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
 import { RemoteCompileQueue } from './mesh-jobs.ts'
 import { CompilerUploadTracker } from './new-compilers.ts'
+import { SharedManifests } from './shared-manifests.ts'
 import type { PlannedCompile } from '../job/planned-compile.ts'
 
 const TICK_MS = 500
@@ -61,6 +63,14 @@ const compilerKeyOf = ({ words, cwd, layers }: Job): string =>
 /** A finished remote job. `bytes` is its encoded result, or undefined if it failed. */
 export interface RemoteCompileResult extends JobOutcome {
   readonly bytes: Buffer | undefined
+  /** Set if the result is that of another job, found in a shared manifest. */
+  readonly isEquivalent?: true
+}
+
+/** The keys by which a compile is found in a manifest. */
+interface ManifestKeys {
+  readonly key: Digest
+  readonly split: SplitKey | undefined
 }
 
 export interface LocalCompileResult extends TracedCompilerOutput {
@@ -90,6 +100,7 @@ interface Deps {
 interface Connection {
   readonly client: Client
   readonly request: RemoteCompileQueue
+  readonly manifests: SharedManifests
   readonly lookUp: (
     derivation: Derivation,
   ) => Promise<CacheLookupResponse['outputs'][number] | undefined>
@@ -180,13 +191,13 @@ export class Build {
 
   /** Runs a compile locally or on the mesh. Throws MESH0304 if the build was cancelled, or the mesh's error. */
   place(
-    plan: PlannedCompile,
+    plan: PlannedCompile & ManifestKeys,
     { runHere, onEarly }: PlacementHooks,
     signal: AbortSignal,
   ): Promise<DispatchedCompileResult<RemoteCompileResult, LocalCompileResult>> {
     const { job, object, checkJob } = plan
     const compilerKey = compilerKeyOf(checkJob)
-    const send = async (stop: AbortSignal, claim: Claim): Promise<RemoteCompileResult> => {
+    const run = async (stop: AbortSignal, claim: Claim): Promise<RemoteCompileResult> => {
       // Read the cache invalidation stamp before the job runs, so that a later invalidation applies to its result.
       void this.stamp.first()
       const [, ended] = await Promise.all([
@@ -198,9 +209,64 @@ export class Build {
       ])
       return ended
     }
-    const isCached = (): Promise<boolean> => this.#isCached(job).catch(() => false)
+    const send = (stop: AbortSignal, claim: Claim): Promise<RemoteCompileResult> =>
+      this.#runUnlessShared(plan, (until) => run(until, claim), stop)
+    const isCached = async (): Promise<boolean> => {
+      const shared = this.#findShared(plan)
+      return (await this.#isCached(job).catch(() => false)) || (await shared).length > 0
+    }
     void this.#findCompiler(checkJob, compilerKey)
     return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
+  }
+
+  /** Lists a verified result of the mesh in the shared manifest. */
+  share(
+    split: SplitKey,
+    { key, result }: { readonly key: Digest; readonly result: Result },
+    { outputs, isEquivalent }: RemoteCompileResult,
+  ): void {
+    const out = outputs?.['out']
+    if (out?.kind !== 'file' || isEquivalent) return
+    const blob = { digest: out.digest, size: out.size }
+    this.#connection?.manifests.add(split, result, { key, blob })
+  }
+
+  /** Returns the shared results of equivalent jobs, or none if the action cache should have this very job. Never rejects. */
+  async #findShared({ key, split }: ManifestKeys): Promise<ManifestMatch[]> {
+    if (split === undefined || hasCode(this.#down?.error, 'MESH0304')) return []
+    const connection = await this.#connected.get().catch(() => undefined)
+    const matches = (await connection?.manifests.find(split)) ?? []
+    return matches.some((match) => match.key === key) ? [] : matches
+  }
+
+  /** Reads the shared manifest while the job is submitted, so that a miss does not wait. A match withdraws the job. */
+  async #runUnlessShared(
+    keys: ManifestKeys,
+    run: (stop: AbortSignal) => Promise<RemoteCompileResult>,
+    stop: AbortSignal,
+  ): Promise<RemoteCompileResult> {
+    const withdrawn = new AbortController()
+    const finding = this.#findShared(keys)
+    const running = run(AbortSignal.any([stop, withdrawn.signal]))
+    // A mesh that has no worker for the job may still have a result.
+    const ended = running.then(
+      () => [],
+      (error: unknown) => (hasCode(error, 'MESH0301', 'MESH0302') ? finding : []),
+    )
+    const matches = await Promise.race([finding, ended])
+    if (matches.length === 0) return await running
+    withdrawn.abort(new Error('an equivalent job has a result'))
+    const { client } = await this.#connected.get()
+    for (const match of matches) {
+      if (match.blob === undefined) continue
+      const outputs = { out: { kind: 'file', executable: false, ...match.blob } } as const
+      const found = await this.#download(client, { cached: true, node: null, outputs }).catch(
+        () => undefined,
+      )
+      const result = found?.bytes && decodeResult(found.bytes)
+      if (found && result && match.accepts(result)) return { ...found, isEquivalent: true }
+    }
+    return await run(stop)
   }
 
   /** Marks the compiler as already uploaded if the mesh has cached the job that tests this compiler on a worker. */
@@ -246,7 +312,7 @@ export class Build {
     this.#deps.onEnd()
     const connection = await this.#connected.ifOpen()
     if (connection === undefined) return
-    await connection.request.close({ isLast })
+    await Promise.all([connection.request.close({ isLast }), connection.manifests.flush()])
     if (this.#deps.isResident) this.log.add({ ended: 'request' })
     connection.client[Symbol.dispose]()
   }
@@ -353,7 +419,12 @@ export class Build {
             })
           ).outputs,
       )
-    this.#connection = { client, request, lookUp: lookUp(false), peek: lookUp(true) }
+    const manifests = new SharedManifests({
+      client,
+      stamp: this.stamp,
+      token: this.#deps.settings.cacheToken,
+    })
+    this.#connection = { client, request, manifests, lookUp: lookUp(false), peek: lookUp(true) }
     const endIfIdle = (): void => {
       if (this.#activeCount === 0) void this.end({ isLast: true })
     }

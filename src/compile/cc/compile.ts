@@ -7,8 +7,10 @@ import {
   type LanguageDeps,
 } from '../driver/language.ts'
 import type { CompileDescription } from '../driver/miss-reason.ts'
+import type { FileNode } from '../inputs/file-index.ts'
+import type { SplitKey } from '../job/manifest.ts'
 import type { Result } from '../job/result.ts'
-import { parseTrace } from '../trace/trace.ts'
+import { parseTrace, type Trace } from '../trace/trace.ts'
 import { runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import {
   writeCompileOutputs,
@@ -18,6 +20,7 @@ import {
 } from './job/deliver.ts'
 import { Planner, type PlanRequest, type Plan } from './job/plan.ts'
 import { CANONICAL_PROJECT_DIRECTORY } from './job/relocation.ts'
+import { splitKeyOf } from './job/split-key.ts'
 import { findTraceMismatch } from './job/verify.ts'
 
 /** Shared by all compiles of the process, usually the resident client. */
@@ -25,6 +28,8 @@ let planner: Planner | undefined
 
 export class CcCompile implements Language<Plan> {
   readonly #deps: LanguageDeps & PlanRequest
+  /** The input files that each verified result has used. */
+  readonly #used = new WeakMap<Result, ReadonlySet<FileNode>>()
   #mayRelocate = true
 
   constructor(deps: LanguageDeps & PlanRequest) {
@@ -49,11 +54,24 @@ export class CcCompile implements Language<Plan> {
     }
   }
 
+  splitKey(plan: Plan): SplitKey | undefined {
+    return splitKeyOf(plan, (result) => {
+      if (!this.#used.has(result)) this.#verify(plan, result, parseTrace(result.trace), true)
+      return this.#used.get(result)
+    })
+  }
+
+  #verify(plan: Plan, result: Result, trace: Trace, isHermetic: boolean): string | undefined {
+    const observed = { trace, outputs: result.files, isHermetic, used: new Set<FileNode>() }
+    const mismatch = findTraceMismatch(plan, observed, this.#deps.context.env)
+    if (mismatch === undefined) this.#used.set(result, observed.used)
+    return mismatch
+  }
+
   async deliver(plan: Plan, result: Result): Promise<string | undefined> {
     const { context } = this.#deps
     const trace = parseTrace(result.trace)
-    const observed = { trace, outputs: result.files, isHermetic: true }
-    const mismatch = findTraceMismatch(plan, observed, context.env)
+    const mismatch = this.#verify(plan, result, trace, true)
     try {
       if (mismatch === undefined) await writeCompileOutputs(context, plan, result, trace)
       return mismatch
@@ -83,8 +101,7 @@ export class CcCompile implements Language<Plan> {
     const after = result && (await this.plan().catch(() => undefined))
     if (!result || after?.key !== plan.key || after.changedAtMs > compiled.startWallMs)
       return { mismatch: undefined }
-    const observed = { trace: parseTrace(compiled.trace), outputs: result.files, isHermetic: false }
-    const mismatch = findTraceMismatch(after, observed, this.#deps.context.env)
+    const mismatch = this.#verify(after, result, parseTrace(compiled.trace), false)
     return mismatch === undefined ? { key: plan.key, result } : { mismatch }
   }
 

@@ -7,6 +7,7 @@ import type { Claim } from '../build/dispatcher.ts'
 import type { FileIndex, FileNode } from '../inputs/file-index.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import type { LocalCache } from '../job/local-cache.ts'
+import type { SplitKey } from '../job/manifest.ts'
 import type { PlannedCompile } from '../job/planned-compile.ts'
 import type { Result } from '../job/result.ts'
 import type { Settings } from '../local/settings.ts'
@@ -56,6 +57,8 @@ export interface Language<P extends KeyedCompile> {
   /** Files that were checked after `presumedSinceMs` need no new check; the driver checks them before it uses a result. */
   plan(presumedSinceMs?: number): Promise<P>
   describe(plan: P): CompileDescription
+  /** Lets compiles that differ only in unused inputs share a result. */
+  splitKey?(plan: P): SplitKey | undefined
   /** Writes and prints a result if it is valid on this machine, and otherwise returns the reason. Throws OutdatedPlanError. */
   deliver(plan: P, result: Result): Promise<string | undefined>
   /** Gives the early output of a running job to the build tool, if it is valid. */

@@ -2,6 +2,7 @@
 import { statSync } from 'node:fs'
 import { relative, resolve } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import {
@@ -14,10 +15,17 @@ import type { Claim } from '../build/dispatcher.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { LocalOnly } from '../local/local-only.ts'
-import { findResult, LOCAL_RESULT_STAMP, storeResult } from '../job/cached-results.ts'
+import {
+  findEquivalentResult,
+  findResult,
+  listResult,
+  LOCAL_RESULT_STAMP,
+  storeResult,
+} from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
+import type { SplitKey } from '../job/manifest.ts'
 import { missReason } from './miss-reason.ts'
-import { decodeResult, encodeResult } from '../job/result.ts'
+import { decodeResult, encodeResult, type Result } from '../job/result.ts'
 import { parseTrace } from '../trace/trace.ts'
 import type { Settings } from '../local/settings.ts'
 import {
@@ -52,6 +60,8 @@ export class Run<P extends KeyedCompile> {
   readonly #language: Language<P>
   readonly #images: Entry[] = []
   #miss: string | undefined
+  /** The split key of the current plan. Computed only after its full key has missed. */
+  #split: SplitKey | undefined
 
   constructor(deps: RunDeps<P>) {
     const { context, settings } = deps
@@ -88,7 +98,10 @@ export class Run<P extends KeyedCompile> {
   async #run(plan: P): Promise<number> {
     const { context, build, settings, signal } = this.#deps
     const plannedAtMs = context.clock.nowMs()
-    const hit = await findResult(this.#cache, plan.key, () => build.stamp.current())
+    const stamp = (): Promise<string | undefined> => build.stamp.current()
+    const exact = await findResult(this.#cache, plan.key, stamp)
+    const split = (this.#split = exact ? undefined : this.#language.splitKey?.(plan))
+    const hit = split ? await findEquivalentResult(this.#cache, split, stamp) : exact
     if (hit !== undefined) {
       await this.#checkToolchain(plan)
       if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
@@ -130,7 +143,7 @@ export class Run<P extends KeyedCompile> {
     }
     try {
       return await this.#deps.build.place(
-        plan,
+        { ...plan, split: this.#split },
         {
           runHere: (stop, claim) => this.#compile(plan, IDLE_CPU, stop, claim),
           onEarly: deliverEarly && onEarly,
@@ -170,6 +183,8 @@ export class Run<P extends KeyedCompile> {
         throw (await this.#language.plan()).key === plan.key
           ? new LocalOnly(mismatch)
           : new OutdatedPlanError()
+      this.#list(plan.key, result)
+      if (this.#split) this.#deps.build.share(this.#split, { key: plan.key, result }, ended)
       if (cached) this.#miss = undefined
       return this.record({
         outcome: cached ? 'remoteHit' : 'remote',
@@ -223,7 +238,13 @@ export class Run<P extends KeyedCompile> {
     const packed = await this.#language.pack(plan, compiled)
     if ('mismatch' in packed) return packed.mismatch
     storeResult(this.#cache, packed.key, encodeResult(packed.result), LOCAL_RESULT_STAMP)
+    this.#list(packed.key, packed.result)
     return undefined
+  }
+
+  #list(key: Digest, result: Result): void {
+    if (this.#split)
+      listResult(this.#cache, this.#split, { key, result }, this.#deps.context.random)
   }
 
   async #finish(plan: P, compiled: LocalCompileResult, reason: string): Promise<number> {

@@ -19,7 +19,7 @@ import { randomFraction, type Random } from '../../base/random.ts'
 import { isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
 import type { DigestStore } from '../inputs/file-index.ts'
 
-type Kind = 'result' | 'answer' | 'digest' | 'last' | 'stamp' | 'time'
+type Kind = 'result' | 'manifest' | 'answer' | 'digest' | 'last' | 'stamp' | 'time'
 
 const CHECKSUM_BYTES = 4
 /** Disk block size, to which file sizes are rounded up. */

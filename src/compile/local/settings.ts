@@ -17,6 +17,8 @@ export interface Settings {
   readonly idleCpusMax: number
   readonly directory: string
   readonly bytesMax: number
+  /** A token for the named cache that holds shared manifests. */
+  readonly cacheToken: string | undefined
 }
 
 /** Reads the settings from the environment. Throws MESH0002 for an invalid value. */
@@ -42,6 +44,7 @@ export function settingsOf(env: Context['env']): Settings {
     isLocal,
     hasFallback: hasFallback || isLocal,
     idleCpusMax: hasFallback ? Math.min(CPUS, cpus ?? CPUS) : 0,
+    cacheToken: read('MESH_CC_CACHE_TOKEN', (text) => text, 'a token'),
     directory: cacheDirectoryOf(env, { variable: 'MESH_CC_CACHE', name: 'cc' }),
     bytesMax:
       read(

@@ -35,6 +35,8 @@ interface Reported {
 export interface Inputs {
   /** Files, links and directories that must exist for the compile. Only files have their contents sent. */
   readonly nodes: ReadonlySet<FileNode>
+  /** The headers and directories among `nodes` that only an include leads to. */
+  readonly optional: readonly FileNode[]
   readonly cwd: FileNode
   readonly systemDirectories: readonly FileNode[]
   /** Names that are absolute or have `..`, each with the directory that it was found from. */
@@ -114,6 +116,7 @@ class Finder {
       this.#include(this.#cwd, splitPath(path))
       this.#includeFromSearchPath(splitPath(path))
     }
+    const namedCount = this.#nodes.size
     // Iterate to a fixed point: macros in later files may resolve computed includes in earlier files.
     for (let done = 0; done < this.#sources.length;) {
       for (; done < this.#sources.length; done += 1) this.#followLiterals(done)
@@ -124,6 +127,9 @@ class Finder {
     const all = this.#sources.map((source) => source.directives)
     return {
       nodes: this.#nodes,
+      optional: [...this.#nodes]
+        .slice(namedCount)
+        .filter((node) => node.kind === 'dir' || this.#seen.has(node)),
       cwd: this.#cwd,
       systemDirectories,
       escapes: this.#escapes,

@@ -68,6 +68,8 @@ export interface Plan extends KeyedCompile {
   readonly inputs: Inputs
   /** The modification times, in ms, that the job reproduces for clang's precompiled headers. */
   readonly times: ReadonlyMap<FileNode, number>
+  /** The parts of the cache key that are not in the job. */
+  readonly conditions: readonly unknown[]
   /** Whether the cache key includes the current date, for `__DATE__`. */
   readonly usesDate: boolean
   /** The local command line that produces the same diagnostics as the remote job. */
@@ -255,7 +257,8 @@ export class Planner {
       ],
       images,
     }
-    const described = JSON.stringify({ ...job, layers: [clock.date, toolchain.check.expected] })
+    const conditions = [clock.date, toolchain.check.expected]
+    const described = JSON.stringify({ ...job, layers: conditions })
     return {
       command,
       toolchain,
@@ -264,6 +267,7 @@ export class Planner {
       inputs,
       placed,
       times: new Map(timed.map((one) => [one, one.modifiedAtMs])),
+      conditions,
       usesDate: (clock.date ?? clock.env) !== undefined,
       checkJob: {
         words: toolchain.check.words,

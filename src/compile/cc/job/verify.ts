@@ -21,6 +21,8 @@ export interface TracedCompile {
   readonly outputs: Pick<ReadonlySet<string>, 'has'>
   /** Whether the compile ran in a sandbox, or its result has been verified before. */
   readonly isHermetic: boolean
+  /** Receives the input files that the compile read or found. */
+  readonly used: Set<FileNode>
 }
 
 /** Returns why the result must not be used or cached, or undefined if it is valid. Throws LocalOnly. */
@@ -40,7 +42,7 @@ export function findTraceMismatch(
 
 function fileMismatchOf(
   plan: Plan,
-  { trace, outputs, isHermetic }: TracedCompile,
+  { trace, outputs, isHermetic, used }: TracedCompile,
 ): string | undefined {
   const { index, inputs, relocation, job, command } = plan
   const here = (path: string): string => fromRelocatedPath(path, relocation)
@@ -66,7 +68,6 @@ function fileMismatchOf(
       ? []
       : readdirOrEmptySync(directory.path).map((name) => `${path}/${name}`)
   })
-  const used = new Set<FileNode>()
   // The cache key covers all files of a named image.
   const mayUseImage = isHermetic && job.images.length > 0
   for (const paths of [trace.read, trace.found, listed])
