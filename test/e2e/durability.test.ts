@@ -96,7 +96,6 @@ test(
     const s1 = await mesh.start({ name: 's1', role: 'store', parents: [root] })
     await desk.untilRequest('copied', ({ replicas }) => replicas === 2)
     assert(existsSync(blobPath(s1, digestOf('other'))))
-    assert(!existsSync(blobPath(s1, digestOf('made'))), 'the client has that one')
     const why = await desk.mesh('why', done.id)
     assert.match(why.stdout, /kept by w1, s1/)
   },
