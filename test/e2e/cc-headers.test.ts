@@ -119,7 +119,7 @@ for (const compiler of ['gcc', 'clang'] as const)
       for (const [at, form] of HIDDEN_FORMS.entries())
         writeFileSync(join(top, `src/hidden${at}.c`), `${NAMES.map(form).join('\n')}\nint last;\n`)
       writeFileSync(join(top, 'always.h'), ALWAYS)
-      writeFileSync(join(top, 'src/main.c'), `${SOURCE}\nint last;\n`)
+      writeFileSync(join(top, 'src/main.c'), `${SOURCE}\n#if 0\n#include "unread.h"\n#endif\nint last;\n`)
       const resultOf = (launcher: string, source: string) =>
         shell(
           desk,
@@ -132,6 +132,8 @@ for (const compiler of ['gcc', 'clang'] as const)
       const objects = new Set<string>()
       for (const [round, changes] of rounds.entries()) {
         for (const [at, one] of changes.entries()) apply(top, one, `GUARD_${round}_${at}`)
+        // The full key of main.c changes in each round, so its only hits come from the manifest.
+        writeFileSync(join(top, 'src/unread.h'), `int round${round};\n`)
         // Every third round fills the cache with results of this machine.
         const launcher = `MESH_CC_LOCAL=${Number(round % 3 === 2)} mesh cc`
         for (const source of ['main', `hidden${Math.floor(round / 2) % HIDDEN_FORMS.length}`]) {
