@@ -119,7 +119,10 @@ for (const compiler of ['gcc', 'clang'] as const)
       for (const [at, form] of HIDDEN_FORMS.entries())
         writeFileSync(join(top, `src/hidden${at}.c`), `${NAMES.map(form).join('\n')}\nint last;\n`)
       writeFileSync(join(top, 'always.h'), ALWAYS)
-      writeFileSync(join(top, 'src/main.c'), `${SOURCE}\n#if 0\n#include "unread.h"\n#endif\nint last;\n`)
+      writeFileSync(
+        join(top, 'src/main.c'),
+        `${SOURCE}\n#if 0\n#include "unread.h"\n#endif\nint last;\n`,
+      )
       const resultOf = (launcher: string, source: string) =>
         shell(
           desk,

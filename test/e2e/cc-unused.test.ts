@@ -71,8 +71,8 @@ test(
   { skip: lacks('bash', 'gcc'), timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-const root = await mesh.start({ name: 'root', role: 'root,store' })
-const desk = mesh.desk(root)
+    const root = await mesh.start({ name: 'root', role: 'root,store' })
+    const desk = mesh.desk(root)
     const join = async (name: string, role: string) => {
       await succeeds(
         desk,
@@ -83,7 +83,7 @@ const desk = mesh.desk(root)
       return mesh.desk(node)
     }
     await succeeds(desk, 'mesh cache create mesh-cc')
-await untilCache(root, 'a keeper', ({ nodes }) => nodes.length > 0, 'mesh-cc')
+    await untilCache(root, 'a keeper', ({ nodes }) => nodes[0]?.entries === 0, 'mesh-cc')
     const token = (await succeeds(desk, 'mesh token pass --cache mesh-cc --write')).stdout.trim()
     const [dev] = await Promise.all([join('dev', 'client'), join('w1', 'worker')])
     writeProject(dev)

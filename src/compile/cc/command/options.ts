@@ -39,7 +39,7 @@ const PLAIN_FEATURES = String.raw`
   strict-(?:aliasing|overflow|enums) wrapv trapv delete-null-pointer-checks allow-store-data-races lifetime-dse
   (?:un)?signed-(?:char|bitfields) short-(?:enums|wchar) ms-extensions gnu89-inline gnu-keywords asm permissive
   builtin(?:-\w+)? freestanding hosted operator-names char8_t coroutines concepts sized-deallocation aligned-new
-  (?:template|constexpr)-depth= elide-constructors use-cxa-atexit
+  (?:template|constexpr)-depth= elide-constructors use-cxa-atexit (?:reg|pcc)-struct-return
   (?:fast|rounding|trapping|associative|reciprocal)-math math-errno finite-math-only unsafe-math-optimizations
   signed-zeros fp-contract= excess-precision=
   inline(?:-functions(?:-called-once)?|-small-functions)? inline-limit= (?:unroll|peel|unswitch)-loops
