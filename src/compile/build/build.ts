@@ -239,34 +239,37 @@ export class Build {
     return matches.some((match) => match.key === key) ? [] : matches
   }
 
-  /** Reads the shared manifest while the job is submitted, so that a miss does not wait. A match withdraws the job. */
+  /** Reads the shared manifest while the job is submitted, so that a miss does not wait. A hit withdraws the job. */
   async #runUnlessShared(
     keys: ManifestKeys,
     run: (stop: AbortSignal) => Promise<RemoteCompileResult>,
     stop: AbortSignal,
   ): Promise<RemoteCompileResult> {
     const withdrawn = new AbortController()
-    const finding = this.#findShared(keys)
+    const finding = this.#downloadShared(keys).catch(() => undefined)
     const running = run(AbortSignal.any([stop, withdrawn.signal]))
-    // A mesh that has no worker for the job may still have a result.
+    // The manifest may still have a result if another build has withdrawn the same job, or no worker takes it.
     const ended = running.then(
-      () => [],
-      (error: unknown) => (hasCode(error, 'MESH0301', 'MESH0302') ? finding : []),
+      ({ bytes }) => (bytes === undefined ? finding : undefined),
+      (error: unknown) => (hasCode(error, 'MESH0301', 'MESH0302') ? finding : undefined),
     )
-    const matches = await Promise.race([finding, ended])
-    if (matches.length === 0) return await running
+    const found = await Promise.race([finding, ended])
+    if (found === undefined) return await running
     withdrawn.abort(new Error('an equivalent job has a result'))
-    const { client } = await this.#connected.get()
-    for (const match of matches) {
+    return found
+  }
+
+  /** Returns the first result in the shared manifest that is valid on this machine. */
+  async #downloadShared(keys: ManifestKeys): Promise<RemoteCompileResult | undefined> {
+    for (const match of await this.#findShared(keys)) {
       if (match.blob === undefined) continue
+      const { client } = await this.#connected.get()
       const outputs = { out: { kind: 'file', executable: false, ...match.blob } } as const
-      const found = await this.#download(client, { cached: true, node: null, outputs }).catch(
-        () => undefined,
-      )
-      const result = found?.bytes && decodeResult(found.bytes)
-      if (found && result && match.accepts(result)) return { ...found, isEquivalent: true }
+      const found = await this.#download(client, { cached: true, node: null, outputs })
+      const result = found.bytes && decodeResult(found.bytes)
+      if (result && match.accepts(result)) return { ...found, isEquivalent: true }
     }
-    return await run(stop)
+    return undefined
   }
 
   /** Marks the compiler as already uploaded if the mesh has cached the job that tests this compiler on a worker. */
