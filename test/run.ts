@@ -38,6 +38,7 @@ const IDLE = { cpusMin: 0.25, windowMs: 1_000 }
  */
 const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] = [
   // The slowest files: they wait for leases and timeouts, or build and install a lot.
+  ['test/e2e/rust', 'each'],
   ['test/e2e/storage', 'each'],
   ['test/e2e/roots/failover', 'each'],
   ['test/e2e/vm/vm', 'each'],

@@ -13,6 +13,7 @@ import { findTool } from '../../src/io/fs/tool-path.ts'
 const PACKAGES = {
   '/bin/busybox': 'busybox-static',
   '/etc/services': 'netbase',
+  '/usr/bin/cargo': 'cargo rustc',
   '/usr/bin/chromium': 'chromium',
   '/usr/lib/ipxe/ipxe.efi': 'ipxe',
   '/usr/share/OVMF/OVMF_CODE_4M.fd': 'ovmf',
@@ -82,6 +83,8 @@ export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
 export const ARM64_KERNEL = placeOf('MESH_TEST_ARM64_KERNEL', 'kernel-arm64')
 export const GUEST_TOOLS = placeOf('MESH_TEST_GUEST_TOOLS', 'guest-tools')
 export const NEWER_COMPILERS = placeOf('MESH_NEWER_COMPILERS', 'compilers')
+export const NEWER_RUST = placeOf('MESH_NEWER_RUST', 'rust')
+export const RUST_PROJECTS = placeOf('MESH_RUST_PROJECTS', 'rust-projects')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
 export const NEWER_ETCD = join(placeOf('MESH_NEWER_ETCD', 'etcd'), 'bin')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
@@ -146,10 +149,20 @@ const MADE = {
     command: `scripts/newer-etcd.sh ${join(NEWER_ETCD, '..')}`,
     after: ['mmdebstrap'],
   },
+  'Rust projects': {
+    isThere: () => has(join(RUST_PROJECTS, 'ripgrep')),
+    command: `scripts/rust-projects.sh ${RUST_PROJECTS}`,
+    after: [],
+  },
   // These come last, since Debian has no package of the micromamba that their scripts need.
   'newer compilers': {
     isThere: () => has(join(NEWER_COMPILERS, 'bin/clang++')),
     command: `scripts/newer-compilers.sh ${NEWER_COMPILERS}`,
+    after: [],
+  },
+  'a newer Rust': {
+    isThere: () => has(join(NEWER_RUST, 'bin/cargo')),
+    command: `scripts/newer-rust.sh ${NEWER_RUST}`,
     after: [],
   },
   'an S3 server': {

@@ -1,4 +1,5 @@
 /** `mesh cc`: runs a compiler on the mesh, with a cache on this machine. Anything but a compile runs here unchanged. */
+import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
@@ -8,6 +9,8 @@ import { CcCompile } from '../../compile/cc/compile.ts'
 import { compile } from '../../compile/driver/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
+import { RustCompile } from '../../compile/rust/compile.ts'
+import { parseRustCommand } from '../../compile/rust/inputs/command.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -27,6 +30,14 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
   const [program = '', ...rest] = CACHE.test(given[0] ?? '') ? given.slice(1) : given
   const words = [skipStandIn(program, context.env), ...rest]
   if (isCompilerWrapper(words[0] ?? '', context.env)) return await context.become(words)
+  const crate = parseRustCommand(words)
+  if (crate !== undefined)
+    return await compile(context, args, {
+      words,
+      source: crate.source,
+      name: `${context.env['CARGO_PKG_NAME'] ?? crate.stem} (${basename(crate.source)})`,
+      open: (deps) => new RustCompile({ ...deps, command: crate }),
+    })
   const expanded = expandResponseFiles(words, context.cwd)
   const command = expanded && parseCompileCommand(expanded.words, context.cwd)
   if (expanded === undefined || command === undefined) return await context.become(given)

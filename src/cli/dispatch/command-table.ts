@@ -207,7 +207,8 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMin: 0,
     operandsMax: Infinity,
     takesAll: true,
-    sentence: 'Run make with its C and C++ compiles on the mesh: short for mesh with -- make.',
+    sentence:
+      'Run make with its C, C++ and Rust compiles on the mesh: short for mesh with -- make.',
     examples: [
       ['mesh make', 'with as many jobs as fit the mesh'],
       ['mesh make -C build -k check', 'all arguments go to make; options of mesh come before make'],
@@ -223,13 +224,14 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMin: 1,
     operandsMax: Infinity,
     isCommand: true,
-    sentence: 'Run a build with its C and C++ compiles on the mesh, and print a summary.',
+    sentence: 'Run a build with its C, C++ and Rust compiles on the mesh, and print a summary.',
     examples: [
       [
         'mesh with -- cmake -B build -G Ninja',
         'cmake and meson record the compiler: configure this way too',
       ],
       ['mesh with -- ninja -C build', 'with as many jobs as fit the mesh'],
+      ['mesh with -- cargo build --release', 'also check, test and clippy'],
     ],
     options: [
       {

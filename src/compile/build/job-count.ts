@@ -22,6 +22,7 @@ export function withJobCount(
   const flags = env['MAKEFLAGS'] ?? ''
   const told = {
     CMAKE_BUILD_PARALLEL_LEVEL: String(jobs),
+    CARGO_BUILD_JOBS: String(jobs),
     ...env,
     MAKEFLAGS: JOB_OPTION.test(flags) ? flags : `${flags} -j${jobs}`.trim(),
   }

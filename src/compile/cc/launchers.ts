@@ -44,7 +44,7 @@ export function writeCompilerWrappers(
   context: Context,
   cacheDirectory: string,
 ): Record<string, string> {
-  const { PATH = '/usr/bin:/bin' } = context.env
+  const { PATH = '/usr/bin:/bin', RUSTC_WRAPPER = '' } = context.env
   const home = join(cacheDirectory, LAUNCHERS)
   const directories = PATH.split(':').filter((one) => one.startsWith('/') && !one.startsWith(home))
   const compilers = new Map<string, string>()
@@ -58,9 +58,11 @@ export function writeCompilerWrappers(
     }
   // Builds with other compilers in PATH get another directory.
   const directory = join(home, derivedId('path', JSON.stringify([...compilers.values()])))
+  const forCargo = join(home, 'rustc-wrapper')
   const places = [directory]
   try {
     writeLaunchers(context, directory, compilers)
+    write(context, forCargo, scriptOf())
     for (const [bin, own] of Map.groupBy(compilers, ([, path]) => dirname(path))) {
       if (SYSTEM_DIRECTORIES.includes(bin)) continue
       // Do not name the directory `bin`: CMake searches for packages next to every `bin` directory in PATH.
@@ -76,7 +78,13 @@ export function writeCompilerWrappers(
     })
   }
   // Disable ccache, which would preprocess locally and mistake the launcher for the compiler.
-  return { PATH: [...places, PATH].join(':'), CCACHE_DISABLE: '1' }
+  return {
+    PATH: [...places, PATH].join(':'),
+    CCACHE_DISABLE: '1',
+    // A wrapper that is no cache, such as that of a coverage tool, changes the compile and so stays.
+    RUSTC_WRAPPER:
+      RUSTC_WRAPPER === '' || STAND_IN.test(basename(RUSTC_WRAPPER)) ? forCargo : RUSTC_WRAPPER,
+  }
 }
 
 /** Whether a command's program is a launcher, which calls `mesh cc` itself. */
@@ -129,12 +137,13 @@ function hasClient(): boolean {
   return MAIN !== SOURCE_MAIN || statSync(source).mtimeMs <= statSync(CLIENT).mtimeMs
 }
 
-function scriptOf(compiler: string): string {
+/** Without a compiler, the script takes it as its first argument. */
+function scriptOf(...compiler: readonly string[]): string {
   const mesh = hasClient() ? [CLIENT, process.execPath, MAIN] : [MESH]
   // Fall back to the real compiler, so that builds configured with this script still work if mesh is uninstalled.
   return `#!/bin/sh
-[ -x ${shellQuote(mesh[0] ?? '')} ] || exec ${shellQuote(compiler)} "$@"
-exec ${[...mesh, 'cc', compiler].map(shellQuote).join(' ')} "$@"
+[ -x ${shellQuote(mesh[0] ?? '')} ] || exec ${compiler.map(shellQuote).join(' ')} "$@"
+exec ${[...mesh, 'cc', ...compiler].map(shellQuote).join(' ')} "$@"
 `
 }
 

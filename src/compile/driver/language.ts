@@ -75,7 +75,8 @@ export interface Language<P extends KeyedCompile> {
 export interface CompilerCall<P extends KeyedCompile> {
   /** The command as it was given. */
   readonly words: readonly string[]
-  /** The path that names the compile in statistics. */
   readonly source: string
+  /** Names the compile in statistics, in place of the path of its source. */
+  readonly name?: string
   open(deps: LanguageDeps): Language<P>
 }

@@ -11,6 +11,8 @@ const NAMED_MAX = 3
 export interface CompileDescription {
   readonly words: readonly string[]
   readonly env: Readonly<Record<string, string>>
+  /** Set if a value in `env` may be a secret. Other members see the reasons for misses. */
+  readonly hidesValues?: true
   /** Any text that changes with the compiler. */
   readonly compiler: string
   /** The text of the input layers, with the paths of this machine. */
@@ -39,11 +41,18 @@ export function missReason(cache: LocalCache, object: string, compile: CompileDe
 function differenceOf(
   before: readonly string[],
   now: readonly string[],
-  { cwd, project }: CompileDescription,
+  { cwd, project, hidesValues }: CompileDescription,
 ): string {
   const changeOfList = (at: number): string => {
     const [old, current] = [before, now].map((one) => new Set<string>(JSON.parse(one[at] ?? '[]')))
     if (old === undefined || current === undefined) return ''
+    if (at === 1 && hidesValues) {
+      const names = old
+        .symmetricDifference(current)
+        .values()
+        .map((pair) => pair.replace(/=.*/s, ''))
+      return formatTruncatedList([...new Set(names)], NAMED_MAX)
+    }
     const named = (words: ReadonlySet<string>, verb: string): string[] =>
       words.size === 0 ? [] : [`${formatTruncatedList([...words], NAMED_MAX)} ${verb}`]
     const parts = [

@@ -274,10 +274,14 @@ export class Run<P extends KeyedCompile> {
   }
 
   record(how: Omit<CompileLogEntry, 'file' | 'miss'>, code = 0): number {
-    const { build, source, context } = this.#deps
+    const { build, source, name, context } = this.#deps
     const path = resolve(context.cwd, source)
     const near = relative(context.cwd, path)
-    build.log.add({ file: near.length < path.length ? near : path, ...how, miss: this.#miss })
+    build.log.add({
+      file: name ?? (near.length < path.length ? near : path),
+      ...how,
+      miss: this.#miss,
+    })
     return code
   }
 }

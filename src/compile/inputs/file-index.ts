@@ -174,6 +174,21 @@ export class FileIndex {
     return this.stillExists(parent) && parent.kind === 'dir' && this.#child(parent, name) === node
   }
 
+  /** Returns a text that changes when one of the paths is changed, created or removed. */
+  stampOf(paths: readonly string[]): string {
+    const identityOf = (path: string): string => {
+      try {
+        const node = this.walk(this.root, path)?.node
+        return node === undefined ? '' : `${node.inode}:${node.changedAtMs}`
+      } catch (error) {
+        // PATH may have directories that this user cannot enter.
+        if (error instanceof LocalOnly) return ''
+        throw error
+      }
+    }
+    return paths.map(identityOf).join()
+  }
+
   targetOf(link: FileNode): string {
     return (link.target ??= readTarget(link))
   }

@@ -110,6 +110,18 @@ export interface Job {
   readonly images: readonly Entry[]
 }
 
+/** A sandbox has directories of its own at these paths. */
+const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-tmp)(?:\/|$)/
+
+/** Returns why a job cannot have its files at their paths, if it cannot. */
+export function sandboxClashOf({ layers }: Job): string | undefined {
+  for (const { entries } of layers) {
+    const clash = entries.find(({ path }) => OF_SANDBOX.test(path))
+    if (clash !== undefined) return `a sandbox has its own ${OF_SANDBOX.exec(clash.path)?.[0]}`
+  }
+  return undefined
+}
+
 export interface DerivationWithBlobs {
   readonly derivation: Derivation
   /** The blobs of each layer, by the digest of the layer. */

@@ -17,11 +17,6 @@
  * A driver surveys the machine for linkers, SDKs and other compilers; toolchain.ts checks what comes of that. So a process
  * with the argument MESH_TRACE_DRIVER logs no path until it opens MESH_TRACE_SOURCE, as clang does.
  *
- * For rustc, MESH_TRACE_OUT_DIR names the output directory, and there are more lines:
- *
- *   e PATH  is the program of a process  s NAME       was to be started by rustc itself
- *   m LINE  came from a proc macro       c            a macro asked for an absolute path
- *
  * The library is linked without a C library, and so loads with any version of it.
  */
 #define _GNU_SOURCE
@@ -29,12 +24,9 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
-#include <link.h>
 #include <stdarg.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <sys/auxv.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
@@ -46,7 +38,7 @@
 #define LOG_FD_MIN 200
 
 static long log_fd = -1;
-static const char *log_path, *source, *temporary, *out_dir;
+static const char *log_path, *source, *temporary;
 static char last_temporary[PATH_MAX];
 static int is_surveying, logs_outputs;
 
@@ -56,12 +48,15 @@ static struct file_time {
 	time_t seconds;
 } *file_times;
 static size_t file_time_count;
-/* In rustc: the number of objects that were loaded at the start. Any later one is a proc macro, or a library of one. */
-static int own_objects;
 /* The return address of the wrapped call. */
 static __thread __attribute__((tls_model("initial-exec"))) const void *caller;
 
-static void log_line(char kind, const char *text);
+/* mesh-trace-rust.c includes this file, and defines these. */
+#ifndef FOR_RUST
+#define FOR_RUST 0
+static int is_macro(void) { return 0; }
+static int is_noise(const char *path) { (void)path; return 0; }
+#endif
 
 static char *variable(const char *name)
 {
@@ -93,23 +88,6 @@ static void discard_log(void)
 	log_fd = -1;
 }
 
-/* Counts the loaded objects before the one that contains `caller`. */
-static int count_until_caller(struct dl_phdr_info *object, size_t size, void *count)
-{
-	(void)size;
-	for (const ElfW(Phdr) *part = object->dlpi_phdr; part < object->dlpi_phdr + object->dlpi_phnum; part++)
-		if (part->p_type == PT_LOAD && (ElfW(Addr))caller - object->dlpi_addr - part->p_vaddr < part->p_memsz) return 1;
-	++*(int *)count;
-	return 0;
-}
-
-/* A proc macro contains its own copy of Rust's standard library, so it calls the C library directly. */
-static int is_macro(void)
-{
-	int count = 0;
-	return own_objects > 0 && dl_iterate_phdr(count_until_caller, &count) && count >= own_objects;
-}
-
 static int load_file_times(const char *path)
 {
 	struct stat status;
@@ -128,7 +106,7 @@ static int load_file_times(const char *path)
 	return 1;
 }
 
-__attribute__((constructor)) static void start(void)
+__attribute__((constructor(101))) static void start(void)
 {
 	const char *driver = variable("MESH_TRACE_DRIVER");
 	log_path = variable("MESH_TRACE");
@@ -143,10 +121,6 @@ __attribute__((constructor)) static void start(void)
 	logs_outputs = variable("MESH_TRACE_OUTPUTS") != NULL;
 	const char *times = variable("MESH_TRACE_TIMES");
 	if (times != NULL && !load_file_times(times)) discard_log();
-	if ((out_dir = variable("MESH_TRACE_OUT_DIR")) == NULL) return;
-	log_line('e', (const char *)getauxval(AT_EXECFN));
-	caller = NULL;
-	if (has_argument("--crate-name")) dl_iterate_phdr(count_until_caller, &own_objects);
 }
 
 /* ---- lines ---- */
@@ -172,18 +146,10 @@ static int is_within(const char *path, const char *directory)
 	return !strncmp(path, directory, size) && (path[size] == '/' || path[size] == 0);
 }
 
-/* rustc and linkers count the CPUs, and keep files with random names beside the libraries in the output directory. */
-static int is_rust_noise(const char *path)
-{
-	if (!is_within(path, out_dir)) return is_within(path, "/proc") || is_within(path, "/sys");
-	const char *name = path + strlen(out_dir), *end = strrchr(name, '.');
-	return end == NULL || strrchr(name, '/') != name || (strcmp(end, ".rlib") && strcmp(end, ".rmeta") && strcmp(end, ".so") && strcmp(end, ".a"));
-}
-
 static int is_logged(const char *path)
 {
 	if (log_fd < 0 || is_surveying || path == NULL || *path == 0 || !strcmp(path, last_temporary)) return 0;
-	return !is_within(path, temporary) && (out_dir == NULL || is_macro() || !is_rust_noise(path));
+	return !is_within(path, temporary) && !is_noise(path);
 }
 
 /* Resolves `path` against the directory descriptor `base`, using `full` as a buffer. Returns NULL on failure. */
@@ -246,7 +212,7 @@ static void log_open(int base, const char *path, int flags, int is_open)
 	if (!is_logged(path)) return;
 	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
 	else if (is_open) log_line('r', path);
-	else if (out_dir != NULL) log_line('-', path);
+	else if (FOR_RUST) log_line('-', path);
 	else log_first_missing(path);
 }
 
@@ -265,18 +231,6 @@ static void log_removal(const char *path, int is_removed)
 static void log_of_macro(char kind, const char *text)
 {
 	if (is_macro()) log_line(kind, text);
-}
-
-static void log_start(const char *program)
-{
-	if (own_objects > 0) log_line('s', program);
-}
-
-static void log_resolved(const char *path, int is_found)
-{
-	if (!is_macro()) return;
-	log_lookup('+', AT_FDCWD, path, is_found);
-	log_line('c', "");
 }
 
 static void set_file_time(struct stat *status, int is_found)
@@ -359,31 +313,10 @@ WRAP(void *, localtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, gmtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, localtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
 WRAP(void *, gmtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
-
-/* rustc itself calls these too, without an effect on its outputs. */
-WRAP(char *, getcwd, (char *path, size_t size), (path, size), log_of_macro('c', ""))
-WRAP(int, mkdir, (const char *path, mode_t mode), (path, mode), log_of_macro('w', path))
 WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_macro('w', to); if (result == 0) log_output(to))
-WRAP(int, socket, (int domain, int type, int protocol), (domain, type, protocol), log_of_macro('!', "the network"))
-WRAP(int, getaddrinfo, (const char *host, const char *port, const void *hints, void *found), (host, port, hints, found), log_of_macro('!', "the network"))
-WRAP(int, gethostname, (char *name, size_t size), (name, size), log_of_macro('!', "the host name"))
-WRAP(int, uname, (void *names), (names), log_of_macro('!', "the host name"))
-WRAP(uid_t, getuid, (void), (), log_of_macro('!', "the user"))
-WRAP(uid_t, geteuid, (void), (), log_of_macro('!', "the user"))
-WRAP(int, posix_spawnp, (void *pid, const char *name, const void *files, const void *how, const void *words, const void *variables), (pid, name, files, how, words, variables), log_start(name))
-WRAP(pid_t, fork, (void), (), if (result != 0) log_of_macro('s', "a program"))
-
-/* `dlsym` may find an old version of this function, which cannot allocate its result. */
-DEFINE(char *, realpath, (const char *path, char *full))
-{
-	if (full == NULL) { LOGGED(canonicalize_file_name(path), log_resolved(path, result != NULL)) }
-	FORWARD(realpath, (path, full), log_resolved(path, result != NULL))
-}
 
 /* Allocators call these while `dlsym` allocates, so they are not forwarded. */
 #define REPLACE(type, name, parameters, call, logging) DEFINE(type, name, parameters) { LOGGED((type)call, logging) }
 
 REPLACE(char *, getenv, (const char *name), variable(name), log_line('v', name))
 REPLACE(char *, secure_getenv, (const char *name), variable(name), log_line('v', name))
-REPLACE(ssize_t, readlink, (const char *path, char *target, size_t size), syscall(SYS_readlinkat, AT_FDCWD, path, target, size), log_resolved(path, result >= 0 || error == EINVAL))
-REPLACE(int, clock_gettime, (clockid_t clock, void *now), syscall(SYS_clock_gettime, clock, now), if (clock == CLOCK_REALTIME) log_of_macro('t', ""))

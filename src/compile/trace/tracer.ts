@@ -14,18 +14,24 @@ export const TRACER: CProgram = {
   isPreloaded: true,
 }
 
+export const RUST_TRACER: CProgram = {
+  name: 'mesh-trace-rust.so',
+  sources: ['../compile/trace/mesh-trace-rust.c', ...TRACER.sources],
+  isPreloaded: true,
+}
+
 export interface TracedCompilerOutput extends CompilerOutput {
   /** The tracer's log; empty if the compiler could not be traced. */
   readonly trace: Buffer
 }
 
 /** Returns the tracer's path. In a source checkout, compiles it into `cacheDirectory` first. Throws LocalOnly. */
-export async function findTracer(cacheDirectory: string): Promise<string> {
+export async function findTracer(cacheDirectory: string, tracer = TRACER): Promise<string> {
   try {
     mkdirSync(cacheDirectory, { recursive: true, mode: 0o700 })
-    return await findProgram(TRACER, cacheDirectory)
+    return await findProgram(tracer, cacheDirectory)
   } catch (error) {
-    throw new LocalOnly(`${TRACER.name} cannot be built: ${messageOf(error)}`, { cause: error })
+    throw new LocalOnly(`${tracer.name} cannot be built: ${messageOf(error)}`, { cause: error })
   }
 }
 

@@ -64,7 +64,7 @@ export class ToolchainCache {
       const hasSameVariables = toolchain.variables.every(
         (name) => env[name] === toolchain.env[name],
       )
-      if (hasSameVariables && this.#stampOf(watched) === stamp)
+      if (hasSameVariables && this.#index.stampOf(watched) === stamp)
         return isExpired ? { ...toolchain, isExpired } : toolchain
     }
     const found = locate(program, { path, cwd })
@@ -73,7 +73,7 @@ export class ToolchainCache {
     )
     const asked = asking.then((toolchain) => {
       const watched = watchedPathsOf(toolchain, { cwd, path })
-      return { toolchain, watched, stamp: this.#stampOf(watched) }
+      return { toolchain, watched, stamp: this.#index.stampOf(watched) }
     })
     known = { asked, atMs: this.#clock.nowMs(), isUsable: false }
     this.#known.setNewest(key, known)
@@ -99,20 +99,6 @@ export class ToolchainCache {
       if (node !== undefined) passed.push(...way, node)
     }
     return new Set(passed)
-  }
-
-  #stampOf(paths: readonly string[]): string {
-    const identityOf = (path: string): string => {
-      try {
-        const node = this.#index.walk(this.#index.root, path)?.node
-        return node === undefined ? '' : `${node.inode}:${node.changedAtMs}`
-      } catch (error) {
-        // PATH may have directories that this user cannot enter.
-        if (error instanceof LocalOnly) return ''
-        throw error
-      }
-    }
-    return paths.map(identityOf).join()
   }
 }
 

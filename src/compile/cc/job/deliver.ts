@@ -1,17 +1,9 @@
 /** Puts the result of a job where the local compiler would have put it, and turns a local compile into such a result. */
-import {
-  existsSync,
-  lstatSync,
-  readFileSync,
-  realpathSync,
-  renameSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs'
+import { existsSync, lstatSync, readFileSync, realpathSync, rmSync } from 'node:fs'
 import { basename, dirname, resolve } from 'node:path'
-import { randomId } from '../../../base/random.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { replaceFile } from '../../local/replace-file.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
 import { rewriteDepfilePaths } from './dependency-file.ts'
@@ -59,9 +51,9 @@ export async function writeCompileOutputs(
   )
   if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
   for (const path of removed) rmSync(path, { force: true })
-  for (const [path, bytes] of others) write(context, path, bytes)
+  for (const [path, bytes] of others) replaceFile(context, path, bytes)
   // Write the object last, because make treats the compile as complete once the object exists.
-  if (object !== undefined) write(context, plan.object, object)
+  if (object !== undefined) replaceFile(context, plan.object, object)
   await printCompilerOutput(context, plan, { stdout, stderr })
 }
 
@@ -160,18 +152,4 @@ function mayWrite({ command, job, relocation, cwd, dependencyFile }: Plan, path:
   const isInput = job.layers.some(({ entries }) => entries.some((one) => one.path === there))
   const stems = [command.object, command.source].map((one) => basename(one).replace(/\.[^.]*$/, ''))
   return !isInput && stems.some((stem) => basename(path).startsWith(`${stem}.`))
-}
-
-function write({ random }: Context, path: string, bytes: Buffer): void {
-  const draft = `${dirname(path)}/.${randomId(random, 'mesh')}`
-  try {
-    writeFileSync(draft, bytes)
-    // Unlink the old file first, as the assembler does: renaming over it would make ext4 flush the new one to disk.
-    rmSync(path, { force: true })
-    renameSync(draft, path)
-  } catch (error) {
-    rmSync(draft, { force: true })
-    // Fall back to the compiler, which can overwrite a file in a read-only directory or report the error itself.
-    throw new LocalOnly(`${path} cannot be replaced`, { cause: error })
-  }
 }

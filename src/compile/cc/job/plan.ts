@@ -22,6 +22,7 @@ import { profilesOf } from '../inputs/profiles.ts'
 import {
   generatedFile,
   layerOf,
+  sandboxClashOf,
   TRACER_PATH_IN_IMAGE,
   type Job,
   type LayerEntry,
@@ -43,8 +44,6 @@ const STEERING = [
   ...['DEPENDENCIES_OUTPUT', 'SUNPRO_DEPENDENCIES', 'CCC_OVERRIDE_OPTIONS', 'CL', 'SDKROOT'],
   ...['CC_PRINT_OPTIONS', 'CC_PRINT_HEADERS', 'CC_PRINT_PROC_STAT', 'CC_LOG_DIAGNOSTICS'],
 ]
-/** A sandbox has directories of its own at these paths. */
-const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-\w+)(?:\/|$)/
 /** Matches a CMake module map for a source that neither exports nor imports a module. */
 const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
 
@@ -417,16 +416,6 @@ function splitInputs(
     digests.has(cachedParsedSource(file)?.digest) ? 'equal' : 'other',
   )
   return { system: other, project: [...project, ...equal] }
-}
-
-function sandboxClashOf({ layers }: Job): string | undefined {
-  for (const { entries } of layers) {
-    const clash = entries.find(
-      ({ path }) => OF_SANDBOX.test(path) && !isInside(path, CANONICAL_PROJECT_DIRECTORY),
-    )
-    if (clash !== undefined) return `a sandbox has its own ${OF_SANDBOX.exec(clash.path)?.[0]}`
-  }
-  return undefined
 }
 
 /** Handles clock macros as ccache does: results with `__DATE__` are valid for one day; `__TIME__` prevents caching. */

@@ -1,0 +1,245 @@
+/** The steps of a compile by rustc, as the driver calls them. */
+import { readFileSync } from 'node:fs'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
+import type { LocalCompileResult } from '../build/build.ts'
+import type { Claim } from '../build/dispatcher.ts'
+import {
+  OutdatedPlanError,
+  type CacheableResult,
+  type Language,
+  type LanguageDeps,
+} from '../driver/language.ts'
+import type { CompileDescription } from '../driver/miss-reason.ts'
+import { FileIndex, type FileNode } from '../inputs/file-index.ts'
+import { layerOf } from '../job/derivation.ts'
+import type { Result } from '../job/result.ts'
+import { LocalOnly } from '../local/local-only.ts'
+import { replaceFile } from '../local/replace-file.ts'
+import { findTracer, runTraced, RUST_TRACER, type TracedCompilerOutput } from '../trace/tracer.ts'
+import type { RustCommand } from './inputs/command.ts'
+import { findToolchain } from './inputs/toolchain.ts'
+import { localEnvironment } from './inputs/variables.ts'
+import {
+  loadExtraInputs,
+  NO_EXTRA_INPUTS,
+  storeExtraInputs,
+  withMore,
+  type ExtraInputs,
+} from './job/extra-inputs.ts'
+import { announcedIn, isOutput, metadataNoticeEnd, moved } from './job/outputs.ts'
+import { planRustCompile, type RustPlan } from './job/plan.ts'
+import { verify } from './job/verify.ts'
+
+/** A macro may stop at each file that a job lacks. After this many jobs, a local compile finds the rest at once. */
+const JOBS_MAX = 3
+const REAL_PATHS: ExtraInputs = { ...NO_EXTRA_INPUTS, needsRealPaths: true }
+const METADATA_CHANGED =
+  'error: mesh had to compile this crate a second time, and its metadata changed; run cargo again (MESH0406)\n'
+
+/** Shared by all compiles of the process, usually the resident client. */
+let sharedIndex: FileIndex | undefined
+
+export class RustCompile implements Language<RustPlan> {
+  announced: RustPlan | undefined
+  readonly deliverEarly: Language<RustPlan>['deliverEarly']
+  readonly #deps: LanguageDeps & { readonly command: RustCommand }
+  #extra: ExtraInputs
+  #jobCount = 0
+  #localReason: string | undefined
+  /** The digest of the metadata that cargo was told about. */
+  #metadata: Digest | undefined
+
+  constructor(deps: LanguageDeps & { readonly command: RustCommand }) {
+    this.#deps = deps
+    this.#extra = loadExtraInputs(deps.cache, deps.command)
+    if (deps.command.isPipelined)
+      this.deliverEarly = (plan, result) => this.#deliverMetadata(plan, result)
+  }
+
+  async plan(presumedSinceMs = Infinity): Promise<RustPlan> {
+    const { context, command, cache, settings } = this.#deps
+    if (command.localReason !== undefined) throw new LocalOnly(command.localReason)
+    const index = (sharedIndex ??= new FileIndex(context.clock))
+    const { directory } = settings
+    const [tracer] = await Promise.all([findTracer(directory, RUST_TRACER), index.refresh()])
+    const probe = {
+      cwd: context.cwd,
+      env: localEnvironment(context.env),
+      index,
+      cache,
+      tracer,
+      directory,
+    }
+    const compiler = await findToolchain({ ...probe, command: { ...command, links: false } })
+    const tools = command.links ? await findToolchain({ ...probe, command }) : compiler
+    const plan = index.presuming(presumedSinceMs, () =>
+      planRustCompile({ ...this.#deps, index, tracer, compiler, tools, extra: this.#extra }),
+    )
+    return { ...plan, localReason: plan.localReason ?? this.#localReason }
+  }
+
+  describe({ localWords, variables, job, inputs, placed }: RustPlan): CompileDescription {
+    const { cwd } = this.#deps.context
+    return {
+      words: localWords,
+      env: Object.fromEntries(
+        Object.entries(variables).map(([name, value]) => [name, sha256(value)]),
+      ),
+      hidesValues: true,
+      compiler: job.layers
+        .slice(1)
+        .map(({ text }) => text)
+        .join(''),
+      files: layerOf([...inputs.nodes].flatMap((node) => placed.get(node) ?? [])).text,
+      cwd,
+      project: cwd,
+    }
+  }
+
+  async deliver(plan: RustPlan, shared: Result): Promise<string | undefined> {
+    const { uncacheable, lacking, hasFailed } = verify(plan, shared, this.#deps.context)
+    if (uncacheable !== undefined) throw new LocalOnly(uncacheable)
+    const result = lacking || hasFailed ? undefined : moved(plan, shared, 'here')
+    if (result !== undefined) {
+      if (!this.#keepsMetadata(result.files.get(metadataPathOf(plan))))
+        throw new LocalOnly('its metadata changed between two runs')
+      this.#write(plan, result)
+      await this.print(plan, result)
+      return undefined
+    }
+    const reason = lacking?.reason ?? 'it failed on the mesh'
+    if (this.#localReason !== undefined) return reason
+    // A job misses a file that it has if it looks for the file by its real path.
+    const hasLearned = lacking
+      ? this.#learn(lacking) || this.#learn(REAL_PATHS)
+      : !hasFailed && this.#learn(REAL_PATHS)
+    if (this.announced !== undefined)
+      throw new LocalOnly(lacking?.reason ?? 'it depends on its real paths')
+    if (!hasLearned || (this.#jobCount += 1) === JOBS_MAX) this.#localReason = reason
+    throw new OutdatedPlanError()
+  }
+
+  async runLocally(
+    plan: RustPlan,
+    signal: AbortSignal,
+    claim: Claim,
+  ): Promise<TracedCompilerOutput | undefined> {
+    const { context, command } = this.#deps
+    const readMetadata = (): Buffer | undefined =>
+      ifAccessible(() => readFileSync(metadataPathOf(plan)))
+    const isRepeated = this.announced !== undefined
+    let stderr = Buffer.alloc(0)
+    const onStderr = (piece: Buffer): void => {
+      if (this.announced !== undefined || !command.isPipelined) return
+      stderr = Buffer.concat([stderr, piece])
+      // A failed write means that cargo is gone, which also aborts the compile.
+      if (metadataNoticeEnd(stderr) > 0 && claim())
+        this.#announce(plan, stderr, readMetadata()).catch(() => undefined)
+    }
+    const env = { ...localEnvironment(context.env), MESH_TRACE_OUT_DIR: command.outDirectory }
+    const printed = await runTraced(
+      { cwd: context.cwd, env, gone: signal, onStderr },
+      plan.localWords,
+      { tracer: plan.tracer, source: '' },
+    )
+    if (printed?.code === 0 && isRepeated && !this.#keepsMetadata(readMetadata()))
+      return { ...printed, code: 1, stderr: Buffer.from(METADATA_CHANGED) }
+    // After an announcement the driver cannot fall back to the original command, which would show a fatal signal.
+    if (printed?.code !== null || this.announced === undefined) return printed
+    return {
+      ...printed,
+      code: 1,
+      stderr: Buffer.concat([printed.stderr, Buffer.from('error: a signal ended rustc\n')]),
+    }
+  }
+
+  /** A local compile has seen all files, so its result is stored under the key that has all that it used. */
+  async pack(first: RustPlan, compiled: LocalCompileResult): Promise<CacheableResult> {
+    try {
+      const local = {
+        ...compiled,
+        files: new Map(announcedIn(compiled.stderr).map((path) => [path, readFileSync(path)])),
+      }
+      let plan = await this.plan()
+      if (plan.key !== first.key) return { mismatch: undefined }
+      for (;;) {
+        const { uncacheable, lacking } = verify(plan, local, this.#deps.context)
+        if (uncacheable !== undefined) return { mismatch: uncacheable }
+        if (plan.inputs.nodes.values().some((node) => this.#wasEdited(plan, node, compiled)))
+          return { mismatch: undefined }
+        const result = lacking ? undefined : moved(plan, local, 'job')
+        if (result !== undefined) return { key: plan.key, result }
+        if (!this.#learn(lacking ?? REAL_PATHS)) return { mismatch: lacking?.reason }
+        plan = await this.plan()
+      }
+    } catch (error) {
+      if (error instanceof LocalOnly) return { mismatch: error.message }
+      throw error
+    }
+  }
+
+  async print(
+    _plan: RustPlan,
+    { stdout, stderr }: Pick<Result, 'stdout' | 'stderr'>,
+  ): Promise<void> {
+    const { context } = this.#deps
+    if (stdout.byteLength > 0) await context.stdout.write(stdout)
+    await context.stderr.write(stderr.subarray(this.announced ? metadataNoticeEnd(stderr) : 0))
+  }
+
+  #wasEdited(
+    { inputs, portable }: RustPlan,
+    node: FileNode,
+    { startWallMs }: LocalCompileResult,
+  ): boolean {
+    const isListed = (): boolean =>
+      this.#extra.listed.some((path) => inputs.find(portable.toHere(path)) === node)
+    return node.changedAtMs > startWallMs && (node.kind !== 'dir' || isListed())
+  }
+
+  /** Returns whether anything was new. */
+  #learn(more: ExtraInputs): boolean {
+    const all = withMore(this.#extra, more)
+    if (all !== undefined)
+      storeExtraInputs(this.#deps.cache, this.#deps.command, (this.#extra = all))
+    return all !== undefined
+  }
+
+  async #deliverMetadata(plan: RustPlan, shared: Result): Promise<void> {
+    const { uncacheable, lacking } = verify(plan, shared, this.#deps.context)
+    const result = (uncacheable ?? lacking) ? undefined : moved(plan, shared, 'here')
+    if (result === undefined) return
+    this.#write(plan, result)
+    await this.#announce(plan, result.stderr, result.files.get(metadataPathOf(plan)))
+  }
+
+  async #announce(plan: RustPlan, stderr: Buffer, metadata: Buffer | undefined): Promise<void> {
+    this.announced = plan
+    this.#metadata = metadata && sha256(metadata)
+    await this.#deps.context.stderr.write(stderr.subarray(0, metadataNoticeEnd(stderr)))
+  }
+
+  /** Dependent crates are already being compiled against announced metadata. A job that ran twice may have other bytes. */
+  #keepsMetadata(bytes: Buffer | undefined): boolean {
+    return this.announced === undefined || (bytes !== undefined && sha256(bytes) === this.#metadata)
+  }
+
+  #write(plan: RustPlan, { files, stderr }: Result): void {
+    const foreign = files.keys().find((path) => !isOutput(plan, path))
+    if (foreign !== undefined) throw new LocalOnly(`it writes ${foreign}`)
+    if (files.size === 0 || !announcedIn(stderr).every((path) => files.has(path)))
+      throw new LocalOnly('the mesh returned no object')
+    for (const [path, bytes] of files)
+      if (this.announced === undefined || path !== metadataPathOf(plan))
+        replaceFile(
+          this.#deps.context,
+          path,
+          bytes,
+          /\.(?:d|rmeta|rlib|a)$/.test(path) ? 0o666 : 0o777,
+        )
+  }
+}
+
+const metadataPathOf = ({ command }: RustPlan): string =>
+  `${command.outDirectory}/lib${command.stem}.rmeta`

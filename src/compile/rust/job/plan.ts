@@ -1,0 +1,250 @@
+/** Turns a command of rustc into a job, and computes the key of its result. */
+import { readFileSync } from 'node:fs'
+import { basename, dirname, resolve } from 'node:path'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
+import type { KeyedCompile, LanguageDeps } from '../../driver/language.ts'
+import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
+import {
+  layerOf,
+  sandboxClashOf,
+  TRACER_PATH_IN_IMAGE,
+  type Job,
+  type Layer,
+  type LayerEntry,
+} from '../../job/derivation.ts'
+import { LocalOnly } from '../../local/local-only.ts'
+import {
+  codegenValuesOf,
+  searchPathOf,
+  valuesOf,
+  wordsOf,
+  type RustCommand,
+} from '../inputs/command.ts'
+import { InputSet } from '../inputs/input-set.ts'
+import { addCrates, addNamedFiles, cratesIn } from '../inputs/libraries.ts'
+import {
+  containsToken,
+  isPublicFile,
+  isSecretVariable,
+  registryTokensOf,
+} from '../inputs/secrets.ts'
+import { addSources, type SourceVariables } from '../inputs/sources.ts'
+import { SCRIPT_PATH, type RustToolchain } from '../inputs/toolchain.ts'
+import { affectsCompiler, REPLACED, variablesOfCargo } from '../inputs/variables.ts'
+import type { ExtraInputs } from './extra-inputs.ts'
+import { buildDirectoryOf, Relocation, relocationOf } from './relocation.ts'
+import { RUST_SCRIPT } from './script.ts'
+
+export interface RustPlanRequest extends LanguageDeps {
+  readonly command: RustCommand
+  readonly index: FileIndex
+  readonly tracer: string
+  /** The toolchain without a linker, and the one for this command. */
+  readonly compiler: RustToolchain
+  readonly tools: RustToolchain
+  readonly extra: ExtraInputs
+}
+
+export interface RustPlan extends KeyedCompile {
+  readonly command: RustCommand
+  readonly localWords: readonly string[]
+  readonly tracer: string
+  readonly inputs: InputSet
+  readonly sources: SourceVariables
+  /** The variables in the key, with their values on this machine. */
+  readonly variables: Readonly<Record<string, string>>
+  readonly relocation: Relocation
+  /** The relocation that applies unless the crate needs its real paths. */
+  readonly portable: Relocation
+  /** Whether the job lacks the terminal's width, which is only right if it prints no diagnostics. */
+  readonly omitsWidth: boolean
+}
+
+/** Throws LocalOnly. */
+export function planRustCompile(asked: RustPlanRequest): RustPlan {
+  const { context, command, index, extra, tools, compiler, tracer, images } = asked
+  const { cwd, env } = context
+  if (/[\n\uFFFD]/.test(cwd + command.outDirectory))
+    throw new LocalOnly('a path has a line break or is not UTF-8')
+  const inputs = new InputSet(index, cwd)
+  const roots = [
+    cwd,
+    env['CARGO_MANIFEST_DIR'] ?? cwd,
+    buildDirectoryOf(command),
+    tools.sysroot,
+  ].flatMap((path) => inputs.find(path)?.path ?? [])
+  const isWanted = (file: FileNode): boolean => isPublicFile(file, roots)
+  const sources = addSources(inputs, command.source, { env, isWanted })
+  const portable = relocationOf(command, {
+    cwd,
+    ...sources,
+    isReal: (path) => inputs.find(path)?.path === path,
+  })
+  const relocation = extra.needsRealPaths ? new Relocation() : portable
+  const { toJob } = relocation
+  addPredicted(inputs, asked)
+  const predicted = new Set(inputs.nodes)
+  for (const path of extra.paths) inputs.add(portable.toHere(path))
+  for (const directory of extra.listed.map(portable.toHere)) {
+    for (const name of ['.', ...readdirOrEmptySync(resolve(cwd, directory))])
+      inputs.add(`${directory}/${name}`)
+    for (const path of inputs.filesBelow(directory)) inputs.add(path)
+  }
+
+  const placed = new Map<FileNode, LayerEntry>()
+  const layerWith = (nodes: Iterable<FileNode>, ...more: readonly LayerEntry[]): Layer => {
+    const entries = [...more]
+    for (const node of nodes) {
+      if (placed.has(node)) continue
+      const entry = entryOf(node, asked)
+      placed.set(node, entry)
+      entries.push(relocated(entry, relocation))
+    }
+    return layerOf(entries.toSorted((a, b) => (a.path < b.path ? -1 : 1)))
+  }
+  const nodesOf = ({ paths }: RustToolchain): Set<FileNode> => {
+    const set = new InputSet(index, '/')
+    for (const path of paths) set.add(path)
+    return set.nodes
+  }
+  const tracerFile = inputs.find(tracer)
+  if (tracerFile === undefined) throw new LocalOnly(`${tracer} is gone`)
+  const compilerLayer = layerWith(nodesOf(compiler), {
+    ...entryOf(tracerFile, asked),
+    path: TRACER_PATH_IN_IMAGE,
+  })
+  const linkerLayer = layerWith(command.links ? nodesOf(tools) : [])
+  const variables = variablesOf(asked, sources)
+  const searchPaths = ({ programDirectories, libraryDirectories }: RustToolchain): string[] => [
+    `PATH=${[...programDirectories.map(toJob), SCRIPT_PATH].join(':')}`,
+    `LD_LIBRARY_PATH=${libraryDirectories.map(toJob).join(':')}`,
+  ]
+  // Lints are capped for dependencies, so these hardly ever print.
+  const mayOmitWidth = !extra.needsRealPaths && valuesOf(command, '--cap-lints').includes('allow')
+  const options = command.options.filter(([name]) => !mayOmitWidth || name !== '--diagnostic-width')
+  const job: Job = {
+    script: RUST_SCRIPT,
+    words: [
+      ...Object.entries(variables).map(([name, value]) => `${name}=${toJob(value)}`),
+      ...searchPaths(tools),
+      `MESH_TRACE_OUT_DIR=${toJob(command.outDirectory)}`,
+      toJob(tools.program),
+      ...wordsOf(relocation.optionsInJob(options)),
+    ],
+    cwd: toJob(cwd),
+    env: { PATH: SCRIPT_PATH, mesh_early: command.isPipelined ? command.stem : '' },
+    outputDirectories: [toJob(command.outDirectory)],
+    layers: [layerWith(inputs.nodes), linkerLayer, compilerLayer],
+    images,
+  }
+  const isNative = codegenValuesOf(command, /^target-cpu$/).at(-1) === 'native'
+  const unforeseen = inputs.nodes
+    .difference(predicted)
+    .values()
+    .find((one) => one.kind === 'file' && !isWanted(one))
+  const secret = unforeseen?.path ?? findSecret(inputs, variables, registryTokensOf(env))
+  return {
+    ...{ command, index, inputs, sources, variables, placed, relocation, portable, job, tracer },
+    localWords: [tools.program, ...wordsOf(command.options)],
+    omitsWidth: options.length < command.options.length,
+    object: `${command.outDirectory}/${command.stem}`,
+    checkJob: {
+      ...{
+        script: RUST_SCRIPT,
+        cwd: '/',
+        env: { PATH: SCRIPT_PATH },
+        outputDirectories: [],
+        images,
+      },
+      words: [...searchPaths(compiler), toJob(compiler.program), '--version'],
+      layers: [layerOf([]), compilerLayer],
+    },
+    toolchain: { check: { accepts: (stderr) => stderr === '' } },
+    localReason:
+      (secret && `it reads ${secret}, which may be a secret`) ??
+      (isNative ? 'it targets the CPU of this machine' : sandboxClashOf(job)),
+    key: sha256(
+      [
+        JSON.stringify({ ...job, layers: isNative && cpuModel() }),
+        ...job.layers.map(({ text }) => text),
+      ].join('\n'),
+    ),
+  }
+}
+
+function addPredicted(
+  inputs: InputSet,
+  { context, command, cache, compiler }: RustPlanRequest,
+): void {
+  const { CARGO_MANIFEST_DIR = context.cwd, CLIPPY_CONF_DIR = CARGO_MANIFEST_DIR } = context.env
+  for (const path of ['.', command.outDirectory, ...searchPathOf(command, 'crates')])
+    inputs.add(path)
+  if (command.links) for (const path of searchPathOf(command, 'native')) inputs.add(path)
+  const ofSysroot = new Set(cratesIn(compiler.paths.map((path) => basename(path))).keys())
+  const hasMacros = addCrates(inputs, command, { digests: cache.digests, ofSysroot })
+  addNamedFiles(inputs, command, buildDirectoryOf(command))
+  if (hasMacros || command.isClippy) inputs.add(`${CARGO_MANIFEST_DIR}/Cargo.toml`)
+  if (!command.isClippy) return
+  inputs.add('Cargo.toml')
+  for (let node = inputs.add(CLIPPY_CONF_DIR); node && node !== node.parent; node = node.parent)
+    for (const name of ['clippy.toml', '.clippy.toml']) inputs.add(`${node.path}/${name}`)
+}
+
+function variablesOf(
+  { context: { env }, command, tools, extra }: RustPlanRequest,
+  { named }: SourceVariables,
+): Record<string, string> {
+  const names = [
+    ...variablesOfCargo(env, command.isClippy),
+    ...tools.variables.filter(affectsCompiler),
+    ...named,
+    ...extra.variables,
+  ]
+  return Object.fromEntries(
+    names
+      .toSorted()
+      .flatMap((name) =>
+        typeof env[name] !== 'string' || REPLACED.test(name) ? [] : [[name, env[name]]],
+      ),
+  )
+}
+
+const findSecret = (
+  { nodes }: InputSet,
+  variables: RustPlan['variables'],
+  tokens: readonly string[],
+): string | undefined =>
+  Object.entries(variables).find(([name, value]) => isSecretVariable(name, value, tokens))?.[0] ??
+  nodes.values().find((node) => node.kind === 'file' && containsToken(node, tokens))?.path
+
+function entryOf(node: FileNode, { index, cache }: RustPlanRequest): LayerEntry {
+  const { path, size, isExecutable: executable } = node
+  if (node.kind === 'dir') return { path, kind: 'dir' }
+  if (node.kind === 'link') return { path, kind: 'link', target: index.targetOf(node) }
+  return {
+    path,
+    kind: 'file',
+    digest: index.digestOf(node, cache.digests),
+    size,
+    executable,
+    from: path,
+  }
+}
+
+function relocated(entry: LayerEntry, { toJob }: Relocation): LayerEntry {
+  const path = toJob(entry.path)
+  if (entry.kind !== 'link') return path === entry.path ? entry : { ...entry, path }
+  const target = toJob(resolve(dirname(entry.path), entry.target))
+  return {
+    ...entry,
+    path,
+    target: resolve(dirname(path), entry.target) === target ? entry.target : target,
+  }
+}
+
+const cpuModel = (): string[] => [
+  ...new Set(
+    readFileSync('/proc/cpuinfo', 'latin1').match(/^(?:model|flags|Features|CPU part|isa).*/gm),
+  ),
+]

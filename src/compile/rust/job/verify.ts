@@ -1,0 +1,150 @@
+/** Compares the trace of a compile with this machine, and finds what the key lacks. */
+import { basename, dirname, resolve } from 'node:path'
+import type { Context } from '../../../client/invocation/context.ts'
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
+import type { FileNode } from '../../inputs/file-index.ts'
+import type { Result } from '../../job/result.ts'
+import { parseTrace, type Trace } from '../../trace/trace.ts'
+import { searchPathOf } from '../inputs/command.ts'
+import { affectsCompiler, REPLACED } from '../inputs/variables.ts'
+import type { ExtraInputs } from './extra-inputs.ts'
+import { variablesInDepInfo } from './outputs.ts'
+import type { RustPlan } from './plan.ts'
+import { isWithin } from './relocation.ts'
+import { FAILED } from './script.ts'
+
+const NO_INPUTS = /^\/dev\/(?:null|tty|u?random)$/
+
+export interface Verdict {
+  /** Why no result of this compile can be used, whatever the key covers. */
+  readonly uncacheable: string | undefined
+  /** The inputs that the key must also cover, with the reason for the user. */
+  readonly lacking: (ExtraInputs & { readonly reason: string }) | undefined
+  readonly hasFailed: boolean
+}
+
+/** The paths in the result may be those of the job or of this machine. Throws LocalOnly. */
+export function verify(
+  plan: RustPlan,
+  result: Result,
+  { cwd, env }: Pick<Context, 'cwd' | 'env'>,
+): Verdict {
+  const { relocation, portable, sources } = plan
+  const own = parseTrace(result.trace)
+  const macros = parseTrace(own.macroLines.join('\n'))
+  const byEnvMacro = variablesInDepInfo(plan, result)
+  const ofCrate = [...macros.variables, ...byEnvMacro]
+  const hasFailed = own.untraceable.includes(FAILED)
+  const uncacheable = findUntraceable(plan, { own, macros, ofCrate })
+  if (uncacheable !== undefined) return { uncacheable, lacking: undefined, hasFailed }
+
+  const variables = [...own.variables.filter(affectsCompiler), ...ofCrate].filter(
+    (name) => env[name] !== plan.variables[name],
+  )
+  const paths = [...findUncovered(plan, withoutSearches(plan, own)), ...findUncovered(plan, macros)]
+  const allListed = macros.listed.map(relocation.toHere)
+  const listed = allListed.filter((path) =>
+    ['.', ...readdirOrEmptySync(resolve(cwd, path))].some(
+      (name) => !isListedInJob(plan, `${path}/${name}`),
+    ),
+  )
+  const isMoved = (path = ''): boolean => relocation.toJob(path) !== path
+  const needsRealPaths =
+    [...macros.variables, ...byEnvMacro.filter((name) => !sources.onlyInPaths.has(name))].some(
+      (name) => isMoved(env[name]),
+    ) ||
+    [...macros.read, ...macros.found, ...macros.missing, ...macros.listed].some((path) =>
+      isMoved(relocation.toHere(path)),
+    ) ||
+    (macros.absolutePaths.length > 0 && isMoved(cwd)) ||
+    allListed.some((path) => relocation.roots.some(([root]) => isWithin(root, resolve(cwd, path))))
+  const [first = needsRealPaths ? cwd : undefined] = [...variables, ...paths, ...listed]
+  return {
+    uncacheable,
+    hasFailed,
+    lacking:
+      first === undefined
+        ? undefined
+        : {
+            reason: `it uses ${first}, which mesh did not foresee`,
+            ...{
+              paths: paths.map(portable.toJob),
+              listed: listed.map(portable.toJob),
+              variables,
+              needsRealPaths,
+            },
+          },
+  }
+}
+
+function findUntraceable(
+  plan: RustPlan,
+  {
+    own,
+    macros,
+    ofCrate,
+  }: { readonly own: Trace; readonly macros: Trace; readonly ofCrate: readonly string[] },
+): string | undefined {
+  const { command, relocation } = plan
+  const [started] = [...macros.started, ...(command.links ? [] : own.started)]
+  const program =
+    started ?? own.programs.map(relocation.toHere).find((path) => !isCovered(plan, path))
+  if (program !== undefined) return `it runs ${program}`
+  const call = [...macros.untraceable, ...own.untraceable].find((one) => one !== FAILED)
+  if (call !== undefined) return `it uses ${call}, which cannot be traced`
+  if (macros.dates.length > 0) return 'it reads the clock'
+  const variable = ofCrate.find((name) => REPLACED.test(name))
+  if (variable !== undefined) return `it reads ${variable}`
+  const [written] = [
+    ...own.writtenDirectories.filter(
+      (path) => !['/dev/', `${command.outDirectory}/`].includes(relocation.toHere(path)),
+    ),
+    ...macros.writtenDirectories,
+    ...macros.removed,
+  ]
+  if (written !== undefined) return `it writes to ${relocation.toHere(written)}`
+  return own.read.some((path) => relocation.toHere(path) === command.source)
+    ? undefined
+    : `${command.program} cannot be traced`
+}
+
+/**
+ * Drops rustc's look at its outputs and at the crates in the search path, which change throughout a build. A crate that
+ * it uses has a hash that the metadata of a direct dependency names.
+ */
+function withoutSearches({ command, relocation, inputs }: RustPlan, trace: Trace): Trace {
+  const searched = new Set([command.outDirectory, ...searchPathOf(command, 'crates')])
+  const isElsewhere = (path: string): boolean => !searched.has(dirname(relocation.toHere(path)))
+  const isInput = (path: string): boolean =>
+    !basename(path).startsWith(`lib${command.stem}.`) && (command.links || !path.endsWith('.rlib'))
+  const isFile = (path: string): boolean =>
+    !NO_INPUTS.test(path) && inputs.find(relocation.toHere(path))?.kind === 'file'
+  return {
+    ...trace,
+    read: trace.read.filter((path) => isElsewhere(path) || isInput(path)),
+    found: trace.found.filter((path) => isElsewhere(path) && isFile(path)),
+    missing: trace.missing.filter(isElsewhere),
+  }
+}
+
+/** Returns the paths that exist here though the compile missed them, and those that it used though the key lacks them. */
+function findUncovered(plan: RustPlan, { read, found, missing }: Trace): string[] {
+  const here = (paths: readonly string[]): string[] =>
+    paths.filter((path) => !NO_INPUTS.test(path)).map(plan.relocation.toHere)
+  return [
+    ...here(missing).filter((path) => plan.inputs.find(path) !== undefined),
+    ...here([...read, ...found]).filter((path) => !isCovered(plan, path)),
+  ]
+}
+
+/** A directory needs no place in the key, since each use of a result checks that it exists. */
+function isCovered({ inputs, placed }: RustPlan, path: string): boolean {
+  const way: FileNode[] = []
+  const node = inputs.find(path, way)
+  return node !== undefined && [node, ...way].every((one) => one.kind === 'dir' || placed.has(one))
+}
+
+function isListedInJob(plan: RustPlan, path: string): boolean {
+  const node = plan.inputs.find(path)
+  return node !== undefined && plan.placed.has(node) && isCovered(plan, path)
+}

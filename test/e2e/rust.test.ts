@@ -1,0 +1,201 @@
+/** `mesh with -- cargo` gives the files and messages of cargo alone. `SEED` and `ROUNDS` choose other random edits. */
+import assert from 'node:assert/strict'
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import fc from 'fast-check'
+import { lacks, NEWER_RUST } from '../support/needs.ts'
+import { withWarmProcess } from '../support/warm-process.ts'
+import { outcomesOf, projectDirectory, shell } from './compiles.ts'
+import { Checkout, macro, manifest, WORKSPACE } from './crates.ts'
+import { openMesh } from './meshes.ts'
+
+const SEED = Number(process.env['SEED'] ?? 1)
+const ROUNDS = Number(process.env['ROUNDS'] ?? 4)
+const skip = lacks('bash', 'cc', 'a newer Rust', '/usr/bin/cargo')
+const reasonsOf = (rows: readonly { reason: string }[]) =>
+  rows.map(({ reason }) => reason).toSorted()
+
+/** Each edit has three states, so that earlier ones return. */
+const EDITS: Record<string, (checkout: Checkout, n: number) => unknown> = {
+  module: (checkout, n) => checkout.write({ 'base/src/outer/inner.rs': `pub const N: u8 = ${n};` }),
+  included: (checkout, n) => checkout.write({ 'base/text.txt': `text ${n}` }),
+  script: (checkout, n) => checkout.write({ 'generated/input.txt': `input ${n}` }),
+  native: (checkout, n) =>
+    checkout.write({ 'generated/native.s': WORKSPACE['generated/native.s'].replace('0', `${n}`) }),
+  feature: ({ env }, n) => (env['FEATURES'] = n === 0 ? '' : 'loud'),
+  ...Object.fromEntries([
+    ...['optional.txt', 'assets/second'].map((name) => [
+      name,
+      (checkout: Checkout, n: number) =>
+        n === 0
+          ? rmSync(join(checkout.directory, name), { force: true })
+          : checkout.write({ [name]: `${n}` }),
+    ]),
+    ...['OF_MACRO', 'OF_SOURCE'].map((name) => [
+      name,
+      ({ env }: Checkout, n: number) =>
+        n === 0 ? Reflect.deleteProperty(env, name) : (env[name] = `${n}`),
+    ]),
+  ]),
+}
+
+test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, async (t) => {
+  await using mesh = await openMesh(t)
+  const desk = mesh.desk(await mesh.start({ name: 'solo', role: 'root,store,worker', cpus: 2 }))
+  await desk.untilReady('solo')
+  using _ = withWarmProcess(desk)
+  using top = projectDirectory()
+  const open = (name: string, env = {}) =>
+    new Checkout(desk, join(top.path, name), { RUST_BIN: join(NEWER_RUST, 'bin'), ...env })
+  const first = open('first one').write(WORKSPACE)
+
+  await t.test(
+    'libraries, macros, build scripts and programs are distributed and cached',
+    async () => {
+      const build = await first.compare()
+      assert.deepEqual([outcomesOf(build), build.local], [{ remote: 6 }, []])
+      assert.deepEqual(outcomesOf(await first.build()), { localHit: 6 })
+    },
+  )
+
+  await t.test('a file and a variable that a macro can do without are in the key', async () => {
+    first.write({ 'optional.txt': 'there' }).env['OF_MACRO'] = 'set'
+    assert.deepEqual(outcomesOf(await first.build()), { localHit: 5, remote: 1 })
+    const { stdout } = await first.run('target/debug/app')
+    assert.equal(stdout, '0 text None false input input 0 Some("there") Some("set") 1\n')
+    const { misses } = await first
+      .write({ 'optional.txt': 'edited', 'base/src/unused.rs': 'unread' })
+      .build()
+    assert.deepEqual(reasonsOf(misses), ['optional.txt changed'])
+  })
+
+  await t.test('tests and clippy with its configuration run on the mesh', async () => {
+    first.write({ 'clippy.toml': 'disallowed-names = ["unused"]' })
+    for (const command of ['cargo test --no-run', 'cargo clippy']) {
+      const { local, counts } = await first.compare(command)
+      assert.deepEqual([local, counts.remote > 0], [[], true], command)
+    }
+  })
+
+  await t.test(`random edits give the results of cargo alone (seed ${SEED})`, async () => {
+    const edit = fc.tuple(fc.constantFrom(...Object.entries(EDITS)), fc.nat(2))
+    const round = fc.tuple(
+      fc.array(edit, { minLength: 1, maxLength: 4 }),
+      fc.constantFrom('0', '0', '1'),
+    )
+    for (const [edits, isLocal] of fc.sample(round, { seed: SEED, numRuns: ROUNDS })) {
+      for (const [[, apply], n] of edits) apply(first, n)
+      first.env['MESH_CC_LOCAL'] = isLocal
+      const { local } = await first.compare('cargo build --features="$FEATURES"')
+      assert.deepEqual(
+        reasonsOf(local).filter((one) => one !== 'MESH_CC_LOCAL is set'),
+        [],
+      )
+    }
+  })
+
+  await t.test(
+    'with remapped paths, another user has hits, except where a path is in the program',
+    async () => {
+      const checkoutOf = (name: string) =>
+        open(name, {
+          RUSTFLAGS: `--remap-path-prefix=${join(top.path, name)}=/src`,
+          MESH_CC_CACHE: join(top.path, `cache-${name}`),
+        }).write({
+          ...WORKSPACE,
+          'src/main.rs':
+            'const N: usize = env!("CARGO_MANIFEST_DIR").len(); fn main() { print!("{N}") }',
+        })
+      await checkoutOf('ann').build()
+      assert.deepEqual(outcomesOf(await checkoutOf('bernard').compare()), {
+        remoteHit: 5,
+        remote: 1,
+      })
+    },
+  )
+
+  await t.test('dependencies are hits in another checkout without any setting', async () => {
+    const checkoutOf = (name: string) =>
+      open(name).write({
+        'Cargo.toml': manifest('user', '[dependencies]\nmiddle = { path = "../ann/middle" }'),
+        'src/lib.rs': '',
+      })
+    await checkoutOf('one').build()
+    assert.deepEqual(outcomesOf(await checkoutOf('two').compare()), { localHit: 2, remote: 1 })
+  })
+
+  await t.test(
+    'what a macro gets from this machine keeps its crate here, and no secret reaches a node',
+    async () => {
+      const SECRET = 'cio-not-for-the-mesh'
+      const uses = {
+        token: 'std::env::var("CARGO_REGISTRY_TOKEN").ok()',
+        hidden: 'std::fs::read_to_string(".env").ok()',
+        program: 'std::process::Command::new("true").status().is_ok()',
+        all: 'std::env::vars().count()',
+        clock: 'std::time::UNIX_EPOCH.elapsed().is_ok()',
+        writer: 'std::fs::write("examples/written", "").is_ok()',
+      }
+      const checkout = open('private', { CARGO_REGISTRY_TOKEN: SECRET }).write({
+        'Cargo.toml': manifest('macros', '[lib]\nproc-macro = true'),
+        '.env': SECRET,
+        'src/lib.rs': Object.entries(uses)
+          .map((one) => macro(...one))
+          .join(''),
+        'copy.txt': SECRET,
+        'examples/copied.rs': 'fn main() { print!(include_str!("../copy.txt")) }',
+        ...Object.fromEntries(
+          Object.keys(uses).map((name) => [
+            `examples/${name}.rs`,
+            `fn main() { print!(macros::${name}!()) }`,
+          ]),
+        ),
+      })
+      assert.deepEqual(reasonsOf((await checkout.build('cargo check --examples')).local), [
+        `it reads ${checkout.directory}/.env, which may be a secret`,
+        `it reads ${checkout.directory}/copy.txt, which may be a secret`,
+        'it reads CARGO_REGISTRY_TOKEN, which may be a secret',
+        'it reads the clock',
+        'it runs true',
+        'it uses the list of all variables, which cannot be traced',
+        'it writes to examples/',
+      ])
+      assert.equal((await shell(desk, `grep -rl ${SECRET} ${mesh.directory}/solo`)).stdout, '')
+    },
+  )
+
+  await t.test('an error is that of rustc, and an incremental crate stays here', async () => {
+    const checkout = open('small').write({
+      'Cargo.toml': manifest('small'),
+      'src/lib.rs': 'const N: u8 = "";',
+    })
+    assert.deepEqual(outcomesOf(await checkout.compare('cargo check', 101)), { failed: 1 })
+    checkout.write({ 'src/lib.rs': '' }).env['CARGO_INCREMENTAL'] = '1'
+    assert.deepEqual(reasonsOf((await checkout.build()).local), ['it is compiled incrementally'])
+  })
+
+  await t.test("Debian's rustc works too", async () => {
+    const build = await open('debian', { RUST_BIN: '/usr/bin' }).write(WORKSPACE).compare()
+    assert.deepEqual([outcomesOf(build), build.local], [{ remote: 6 }, []])
+  })
+
+  for (const MESH_CC_LOCAL of ['0', '1'])
+    await t.test(
+      `cargo starts a dependent crate during code generation (MESH_CC_LOCAL=${MESH_CC_LOCAL})`,
+      async () => {
+        const checkout = open(`pipeline${MESH_CC_LOCAL}`, { MESH_CC_LOCAL }).write({
+          'Cargo.toml': manifest('second', '[dependencies]\nendless = { path = "endless" }'),
+          'src/lib.rs': 'pub const N: u8 = endless::N;',
+          'endless/Cargo.toml': manifest('endless'),
+          // The assembler would need many minutes for this.
+          'endless/src/lib.rs': String.raw`pub const N: u8 = 1; std::arch::global_asm!(".rept 1000000\n.rept 1000\n.set n, 1\n.endr\n.endr");`,
+        })
+        const { stdout } = await checkout.run(`{
+        set -m; mesh with -- cargo build -j2 &
+        until [ -e target/debug/deps/libsecond-*.rlib ] || [ $SECONDS -gt 90 ]; do sleep 0.05; done
+        ls target/debug/deps; kill -- -$!; wait; }`)
+        assert.deepEqual(stdout.match(/^lib\w+(?=-\w+\.rlib)/gm), ['libsecond'])
+      },
+    )
+})
