@@ -11,6 +11,7 @@ import { LocalCache } from '../../compile/job/local-cache.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
 import { parseRustCommand } from '../../compile/rust/inputs/command.ts'
+import { distributorOptionsFor } from '../../compile/lto/link.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -40,7 +41,11 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
     })
   const expanded = expandResponseFiles(words, context.cwd)
   const command = expanded && parseCompileCommand(expanded.words, context.cwd)
-  if (expanded === undefined || command === undefined) return await context.become(given)
+  if (expanded === undefined || command === undefined)
+    return await context.become([
+      ...given,
+      ...(await distributorOptionsFor(context, expanded?.words ?? words, words)),
+    ])
   return await compile(context, args, {
     words,
     source: command.source,

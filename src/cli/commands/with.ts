@@ -41,7 +41,13 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   const { code, problem } = await runCommand({
     words,
     cwd,
-    env: { ...env, ...routeOf(context, args), ...launchers, [BUILD_PID_ENV]: String(pid) },
+    env: {
+      ...env,
+      ...routeOf(context, args),
+      ...launchers,
+      ...(args.flag('thinlto') && { MESH_CC_THINLTO: '1' }),
+      [BUILD_PID_ENV]: String(pid),
+    },
     hasTerminal: stdout.isTty || stderr.isTty,
   })
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)

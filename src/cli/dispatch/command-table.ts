@@ -240,6 +240,10 @@ export const COMMANDS: readonly CommandSpec[] = [
         value: 'N',
         text: 'jobs at once (default: twice the CPUs of the mesh, plus the local ones)',
       },
+      {
+        name: 'thinlto',
+        text: 'also run the ThinLTO back ends of links by clang and lld on the mesh',
+      },
     ],
     exit: "CMD's own.",
     load: async () => (await import('../commands/with.ts')).withMesh,
@@ -271,6 +275,23 @@ export const COMMANDS: readonly CommandSpec[] = [
     ],
     exit: "COMPILER's own: it runs here where the mesh cannot run it.",
     load: async () => (await import('../commands/cc.ts')).cc,
+  },
+  {
+    name: 'thinlto',
+    operands: 'FILE',
+    operandsMin: 1,
+    operandsMax: 1,
+    sentence: "Run the ThinLTO back ends in lld's job file on the mesh, with a cache.",
+    examples: [
+      ['mesh with --thinlto -- make', 'lld then runs this command'],
+      [
+        'LDFLAGS="-fthinlto-distributor=/usr/bin/mesh -Xthinlto-distributor=thinlto"',
+        'without mesh with',
+      ],
+    ],
+    options: [],
+    exit: 'That of the first back end that fails, or 0.',
+    load: async () => (await import('../commands/thinlto.ts')).thinlto,
   },
   {
     name: 'jobserver',
@@ -1285,7 +1306,19 @@ export const COMMAND_SYNONYMS: Readonly<Record<string, string>> = {
 export const COMMAND_GROUPS: readonly (readonly [title: string, names: readonly string[]])[] = [
   [
     'Build',
-    ['submit', 'wait', 'run', 'make', 'with', 'cc', 'jobserver', 'nix-serve', 'cancel', 'graph'],
+    [
+      'submit',
+      'wait',
+      'run',
+      'make',
+      'with',
+      'cc',
+      'thinlto',
+      'jobserver',
+      'nix-serve',
+      'cancel',
+      'graph',
+    ],
   ],
   [
     'Inspect',

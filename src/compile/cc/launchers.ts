@@ -22,7 +22,7 @@ import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { isCompiler } from './command/compile-command.ts'
 
-const MESH = join(import.meta.dirname, '../../../bin/mesh')
+export const MESH = join(import.meta.dirname, '../../../bin/mesh')
 const SOURCE_MAIN = join(import.meta.dirname, '../../cli/main.ts')
 /** Wrappers call the C client directly, to avoid starting a shell for bin/mesh. In a checkout, `npm ci` compiles it. */
 const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)

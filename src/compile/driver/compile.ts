@@ -1,5 +1,6 @@
 /** Runs a compile as part of its build. Builds live as long as the process, usually the resident client. */
 import { hasCode } from '../../base/errors.ts'
+import { mapLimited } from '../../io/async/map-limited.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { Build } from '../build/build.ts'
@@ -9,8 +10,11 @@ import { CompileDerivationBuilder } from '../job/derivation.ts'
 import { settingsOf, type Settings } from '../local/settings.ts'
 import type { CompilerCall, KeyedCompile } from './language.ts'
 import { Run } from './run.ts'
+import { sharedContext } from './shared-context.ts'
 
 const EXIT_INTERRUPTED = 130
+/** Bounds the plans that one command keeps in memory. */
+const CALLS_AT_ONCE = 512
 /** Variables and options that choose a daemon. */
 const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
 const ROUTE_OPTIONS = ['node', 'socket', 'data']
@@ -19,11 +23,39 @@ const cpus = new LocalCompileLimiter()
 const derivations = new CompileDerivationBuilder()
 const builds = new Map<string, Build>()
 
+type RunCall<P extends KeyedCompile> = (call: CompilerCall<P>, context: Context) => Promise<number>
+
 /** Runs one compiler command, and resolves to its exit status. */
-export async function compile<P extends KeyedCompile>(
+export function compile<P extends KeyedCompile>(
   context: Context,
   args: Arguments,
   call: CompilerCall<P>,
+): Promise<number> {
+  return inBuild<P>(context, args, (run) => run(call, context))
+}
+
+/** Runs compiler commands concurrently. Starts no more after a failure, and resolves to the exit status of the first. */
+export function compileAll<P extends KeyedCompile>(
+  context: Context,
+  args: Arguments,
+  calls: readonly CompilerCall<P>[],
+): Promise<number> {
+  return inBuild<P>(context, args, async (run, signal) => {
+    const shared = sharedContext(context, signal)
+    let exit = 0
+    await mapLimited(calls, CALLS_AT_ONCE, async (call) => {
+      signal.throwIfAborted()
+      const code = exit || (await run(call, shared))
+      exit ||= code
+    })
+    return exit
+  })
+}
+
+async function inBuild<P extends KeyedCompile>(
+  context: Context,
+  args: Arguments,
+  work: (run: RunCall<P>, signal: AbortSignal) => Promise<number>,
 ): Promise<number> {
   const settings = settingsOf(context.env)
   const identity = findEnclosingBuild(context)
@@ -34,12 +66,19 @@ export async function compile<P extends KeyedCompile>(
   // The resident background process does not get the user's Ctrl-C, so it treats a disconnect as an interrupt.
   const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
   const signal = context.gone ?? interrupted.signal
-  const run = new Run({ ...call, context, settings, build, cpus, signal })
+  const runCall: RunCall<P> = async (call, own) => {
+    const run = new Run({ ...call, context: own, settings, build, cpus, signal })
+    try {
+      return await run.untilDone(args.all('image'))
+    } catch (error) {
+      if (!signal.aborted && !hasCode(error, 'MESH0304')) run.record({ outcome: 'failed' })
+      throw error
+    }
+  }
   try {
-    return await run.untilDone(args.all('image'))
+    return await work(runCall, signal)
   } catch (error) {
     if (interrupted.signal.aborted) return EXIT_INTERRUPTED
-    if (!signal.aborted && !hasCode(error, 'MESH0304')) run.record({ outcome: 'failed' })
     throw error
   } finally {
     listening?.[Symbol.dispose]()

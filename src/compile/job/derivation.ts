@@ -68,7 +68,7 @@ export type LayerEntry = { readonly path: string } & (
     }
 )
 
-export function generatedFile(path: string, text: string): LayerEntry {
+export function generatedFile(path: string, text: string | Buffer): LayerEntry {
   const bytes = Buffer.from(text)
   return {
     path,

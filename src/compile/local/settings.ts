@@ -15,6 +15,8 @@ export interface Settings {
   readonly hasFallback: boolean
   /** Maximum number of idle local CPUs to use alongside the mesh. With 0, every cache miss runs remotely. */
   readonly idleCpusMax: number
+  /** Whether ThinLTO links get mesh as their distributor. */
+  readonly distributesThinLto: boolean
   readonly directory: string
   readonly bytesMax: number
   /** A token for the named cache that holds shared manifests. */
@@ -45,6 +47,7 @@ export function settingsOf(env: Context['env']): Settings {
     hasFallback: hasFallback || isLocal,
     idleCpusMax: hasFallback ? Math.min(CPUS, cpus ?? CPUS) : 0,
     cacheToken: read('MESH_CC_CACHE_TOKEN', (text) => text, 'a token'),
+    distributesThinLto: read('MESH_CC_THINLTO', parseSwitch, '0 or 1') ?? false,
     directory: cacheDirectoryOf(env, { variable: 'MESH_CC_CACHE', name: 'cc' }),
     bytesMax:
       read(
