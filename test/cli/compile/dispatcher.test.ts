@@ -11,7 +11,10 @@ import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { SimClock } from '../../sim/sim-clock.ts'
 
-type Started<T> = PromiseWithResolvers<T> & { readonly signal: AbortSignal }
+type Started<T> = PromiseWithResolvers<T> & {
+  readonly signal: AbortSignal
+  readonly claim: () => boolean
+}
 const BUILT: RemoteOutcome = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
 
 /** Builds that share `stored` run on one machine. */
@@ -34,8 +37,8 @@ function openBuild(given: Partial<CompileCapacity> = {}, stored = new Map<string
   })
   const starter =
     <T>(all: Started<T>[]) =>
-    (signal: AbortSignal) => {
-      const run = { ...Promise.withResolvers<T>(), signal }
+    (signal: AbortSignal, claim: () => boolean) => {
+      const run = { ...Promise.withResolvers<T>(), signal, claim }
       all.push(run)
       return run.promise
     }
@@ -172,4 +175,25 @@ test('cc: the request is cancelled when the last compile is interrupted, not bef
   assert.deepEqual([facts.abandonedCount, here[0]?.signal.aborted], [0, true])
   callers[1]?.abort()
   assert.deepEqual([facts.abandonedCount, sent[0]?.signal.aborted], [1, true])
+})
+
+test('cc: a job whose early output was delivered gets no local rival', async () => {
+  const { facts, place, after, sent } = openBuild({ isStalled: true })
+  facts.runnable = 9
+  place()
+  assert.deepEqual([await after(), sent[0]?.claim()], [[1, 0], true])
+  facts.runnable = 0
+  assert.deepEqual(await after(60_000), [1, 0])
+})
+
+test('cc: a local compile that has announced an output beats an earlier result of the mesh', async () => {
+  const { place, after, sent, here, ended } = openBuild()
+  place()
+  assert.deepEqual(await after(60_000), [1, 1])
+  assert.deepEqual([sent[0]?.claim(), here[0]?.claim()], [false, true])
+  sent[0]?.resolve(BUILT)
+  await after()
+  here[0]?.resolve({ code: 0 })
+  await after()
+  assert.deepEqual(ended, ['here'])
 })

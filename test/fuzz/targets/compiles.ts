@@ -7,6 +7,8 @@ import {
 } from '../../../src/compile/cc/inputs/macro-names.ts'
 import { rewriteDepfilePaths } from '../../../src/compile/cc/job/dependency-file.ts'
 import { decodeResult, encodeResult } from '../../../src/compile/job/result.ts'
+import { parseRustCommand } from '../../../src/compile/rust/inputs/command.ts'
+import { scanRustSource } from '../../../src/compile/rust/inputs/sources.ts'
 import { parseTrace } from '../../../src/compile/trace/trace.ts'
 import { TEXT, type Decoder } from '../target.ts'
 
@@ -53,6 +55,22 @@ export const COMPILES: readonly Decoder[] = [
       Buffer.from('-c -x c a.c -o a.o -I i -DA=1 -Wp,-MD,a.d -Xclang -fa=b:file=c -Wa,-mx'),
     ],
     run: (bytes) => parseCompileCommand(['gcc', ...Buffer.from(bytes).toString().split(' ')], '/p'),
+  },
+  {
+    name: 'rust-source',
+    form: TEXT,
+    samples: [
+      Buffer.from('#[path = "a/b.rs"] mod r#c; // d\ninclude!(concat!(env!("E"), "/f.rs"));'),
+    ],
+    run: (bytes) => scanRustSource(Buffer.from(bytes).toString()),
+  },
+  {
+    name: 'rust-command',
+    form: TEXT,
+    samples: [
+      Buffer.from('--crate-name a a.rs --json=artifacts --out-dir /t -Copt_level=3 -L b=/t --test'),
+    ],
+    run: (bytes) => parseRustCommand(['rustc', ...Buffer.from(bytes).toString().split(' ')]),
   },
   {
     name: 'compile-result',
