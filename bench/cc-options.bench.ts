@@ -5,8 +5,9 @@
  * Needs MESH_NEWER_COMPILERS. BENCH_CCACHES lists the ccache programs to compare with, separated by colons.
  */
 import assert from 'node:assert/strict'
-import { writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
+import * as z from 'zod'
 import { openCluster } from '../scripts/cluster.ts'
 import { lastBuild, projectDirectory, succeeds, type Place } from '../test/e2e/compiles.ts'
 import { COMPILERS, openCase, OPTION_CASES } from '../test/e2e/option-cases.ts'
@@ -33,7 +34,10 @@ cmake_language(DEFER CALL precompile)
 `
 const SOME_SOURCES = ['clean', 'eval_env', 'state', 'util']
 /** gcc's precompiled headers are left out, because two runs of gcc never write the same one. */
-const SUMS = String.raw`find . -type f -regextype egrep -regex '.*(\.(o|dwo|pch|ddi)|/ninja|/ninja_test)' | sort | xargs sha256sum`
+const SUMS = String.raw`find . -type f ! -path '*/_CMakeLTOTest*' -regextype egrep -regex '.*(\.(o|dwo|pch|ddi)|/ninja|/ninja_test)' | sort | xargs sha256sum`
+/** Makes each rule that names the compiler write its CPU time beside its output. */
+const RECORD_TIMES = String.raw`sed -i '/^ *command = .*++ /s/$/ \&\& times > $out.times/' $(find . -name '*.ninja')`
+const Commands = z.array(z.object({ command: z.string(), output: z.string() }))
 const IS_COMPILE = /^\S*\+\+ .* -[cE] /
 
 interface Build {
@@ -50,7 +54,7 @@ const withCmake = (compiler: keyof typeof CXX, sources: string): Build => ({
   configure: (
     prefix,
   ) => `${prefix} cmake -G Ninja -S ${sources} -DCMAKE_CXX_COMPILER=${CXX[compiler]} -DCMAKE_CXX_STANDARD=23 \\
-    -DCMAKE_CXX_SCAN_FOR_MODULES=ON -DCMAKE_BUILD_TYPE=RelWithDebInfo -DCMAKE_PROJECT_ninja_INCLUDE=$PWD/../precompile.cmake
+    -DCMAKE_CXX_SCAN_FOR_MODULES=ON -DCMAKE_BUILD_TYPE=Debug -DCMAKE_PROJECT_ninja_INCLUDE=$PWD/../precompile.cmake
     touch -d 2001-01-01 CMakeFiles/*/cmake_pch.*`,
   targets: 'ninja ninja_test',
   test: './ninja_test',
@@ -82,11 +86,17 @@ async function measure(
       )
     ).stdout
   await bash(`find . -mindepth 1 -delete; ${configure('')}`)
-  const steps: { command: string; seconds: number }[] = []
-  for (const command of (await bash(`ninja -t commands ${targets}`)).trim().split('\n')) {
-    const times = await bash(`TIMEFORMAT='%U %S'; { time (${command}) >&3 2>&3; } 3>&2 2>&1`)
-    steps.push({ command, seconds: times.split(' ').reduce((sum, one) => sum + Number(one), 0) })
-  }
+  await bash(`${RECORD_TIMES}; ninja ${targets} >&2`)
+  const steps = Commands.parse(JSON.parse(await bash('ninja -t compdb'))).flatMap(
+    ({ command, output }) => {
+      const path = join(place.directory, 'build', `${output}.times`)
+      if (!existsSync(path)) return []
+      const times = [...readFileSync(path, 'utf8').matchAll(/(\d+)m([\d.]+)s/g)]
+      return [
+        { command, seconds: times.reduce((sum, [, m, s]) => sum + Number(m) * 60 + Number(s), 0) },
+      ]
+    },
+  )
   const expected = await bash(SUMS)
   const compiles = steps.filter(({ command }) => IS_COMPILE.test(command))
   const scans = steps.filter(({ command }) => command.includes('clang-scan-deps'))

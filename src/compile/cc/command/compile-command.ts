@@ -64,7 +64,8 @@ export interface CompileCommand extends HeaderOptions, SourceType {
 const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
 const IN_SYSROOT = /^(?:=|\$SYSROOT)/
 /** Matches the feature probes of configure, CMake and Meson, which are small and may be expected to fail. */
-const TRIAL = /(?:^|\/)(?:conftest\.|CMakeFiles\/(?:CMakeTmp|CMakeScratch)\/|meson-private\/)/
+const TRIAL =
+  /(?:^|\/)(?:conftest\.|CMakeFiles\/(?:CMakeTmp|CMakeScratch|_CMakeLTOTest-\w+)\/|meson-private\/)/
 
 export const isCompiler = (program: string): boolean => COMPILER.test(basename(program))
 

@@ -234,7 +234,12 @@ export class Planner {
     const inJob = (word: string): string =>
       relocation === undefined ? word : word.replace(relocation.base, CANONICAL_PROJECT_DIRECTORY)
     const job: Job = {
-      words: [...localWords.map(inJob), ...(nativeCpu?.words ?? [])],
+      words: [
+        ...localWords.map(inJob),
+        ...(nativeCpu?.words ?? []),
+        // Without -c, gcc looks for its linker plug-in, which is not sent.
+        ...(command.output === 'none' && !isClang ? ['-fno-use-linker-plugin'] : []),
+      ],
       cwd: toRelocatedPath(cwd, relocation),
       env: {
         ...toolchain.env,
