@@ -1,7 +1,7 @@
 /** Reads and writes the blocks and records of LLVM's bitstream container (llvm.org/docs/BitCodeFormat.html). Pure. */
 
 const ID = { endBlock: 0, enterBlock: 1, defineAbbreviation: 2, record: 3, firstAbbreviation: 4 }
-const ENCODING = { fixed: 1, variable: 2, array: 3, char6: 4 }
+const ENCODING = { fixed: 1, variable: 2, array: 3, char6: 4, blob: 5 }
 const CHAR6 = 'abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._'
 
 export interface Block {
@@ -13,10 +13,10 @@ export interface Block {
   readonly end: number
 }
 
-/** A record's code, followed by its operands. Only values that may not fit a number are bigints. */
+/** A record's code, followed by its operands. A blob is given as its start and end offset. Only values that may not fit a number are bigints. */
 export type BitRecord = (number | bigint)[]
 
-type Operand = 'array' | (() => number | bigint)
+type Operand = 'array' | 'blob' | (() => number | bigint)
 
 /** Describes the top level of a file, after its magic number. */
 export const topLevelOf = ({ byteLength }: Buffer): Block => ({
@@ -26,7 +26,7 @@ export const topLevelOf = ({ byteLength }: Buffer): Block => ({
   end: byteLength,
 })
 
-/** Yields a block's records and inner blocks. Throws RangeError for malformed bytes, blobs and shared abbreviations. */
+/** Yields a block's records and inner blocks. Throws RangeError for malformed bytes and shared abbreviations. */
 export function* entriesOf(
   bytes: Buffer,
   { idWidth, start, end }: Block,
@@ -112,6 +112,13 @@ class BitReader {
     return { id, idWidth, start, end }
   }
 
+  #skipBlob(): [start: number, end: number] {
+    const length = this.variable(6)
+    const start = Math.ceil(this.#at / 32) * 4
+    this.#at = Math.ceil((start + length) / 4) * 32
+    return [start, start + length]
+  }
+
   operand(): Operand {
     if (this.fixed(1) === 1) {
       const literal = this.variable(8)
@@ -119,6 +126,7 @@ class BitReader {
     }
     const encoding = this.fixed(3)
     if (encoding === ENCODING.array) return 'array'
+    if (encoding === ENCODING.blob) return 'blob'
     if (encoding === ENCODING.char6) return () => CHAR6.charCodeAt(this.fixed(6))
     const width = this.variable(5)
     if (encoding === ENCODING.fixed) return () => this.fixed(width)
@@ -131,7 +139,8 @@ class BitReader {
     const record: BitRecord = []
     for (const [at, read] of operands.entries()) {
       const element = operands[at + 1]
-      if (read !== 'array') record.push(read())
+      if (read === 'blob') record.push(...this.#skipBlob())
+      else if (read !== 'array') record.push(read())
       else if (typeof element === 'function') return record.concat(this.list(6, element))
       else throw new RangeError('an array has no element type')
     }

@@ -93,6 +93,7 @@ export const OPTION_CASES: readonly OptionCase[] = [
     '-g -Xclang -fdebug-compilation-dir -Xclang . --serialize-diagnostics d.dia -emit-llvm',
     /clang/,
   ),
+  simple('-g -ffile-compilation-dir=/proc/self/cwd', /clang/),
   simple('-x objective-c', /clang/),
   simple('-Wa,-adhln=list -aux-info protos -fcallgraph-info', /gcc/),
   simple('-fexec-charset=GB18030', /gcc/),
@@ -165,6 +166,13 @@ export const OPTION_CASES: readonly OptionCase[] = [
     setup: GCC_PLUGIN,
     command: compile('-iplugindir=. -fplugin=show -fplugin-arg-show-file=data'),
     change: 'echo 2 > data',
+  },
+  {
+    name: 'a plug-in that a spec loads conditionally',
+    only: /gcc/,
+    setup: `${GCC_PLUGIN}; printf '*cc1_options:\\n+ %%{O2:-fplugin=./show.so -fplugin-arg-show-file=a.c}\\n' > own`,
+    command: compile('-O2 -specs=own'),
+    change: GCC_PLUGIN.replace('fgetc', '1 + fgetc'),
   },
   {
     name: 'a plug-in of -Xclang -load',

@@ -62,6 +62,8 @@ export interface CompileCommand extends HeaderOptions, SourceType {
 }
 
 const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
+/** Options whose paths are only recorded, never opened. */
+const RENAMES = /^-f\w+-(?:prefix-map|compilation-dir)\b/
 const IN_SYSROOT = /^(?:=|\$SYSROOT)/
 /** Matches the feature probes of configure, CMake and Meson, which are small and may be expected to fail. */
 const TRIAL =
@@ -133,7 +135,9 @@ export function parseCompileCommand(
     others.find(({ name }) => LOCAL_ONLY_OPTION.test(name))?.name ??
     special.find(({ name, isInternal }) => !isInternal && !REMOTABLE_OPTION.test(name))?.name ??
     (new Set(dependencyFiles).size > 1 || dependencyFiles.includes('-') ? '-MF' : undefined)
-  const named = special.filter(({ name }) => !CONFIGURATION_OPTION.test(name))
+  const named = special.filter(
+    ({ name }) => !CONFIGURATION_OPTION.test(name) && !RENAMES.test(name),
+  )
   return {
     program,
     ...type,

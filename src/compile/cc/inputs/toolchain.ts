@@ -170,6 +170,8 @@ export async function probeToolchain(
         one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
       ),
       ...configuration.keys(),
+      // A spec may load a plug-in only under an option that the probe does not have.
+      ...matches(/-fplugin=([^\s};]*\/[^\s};]+)/g, [...configuration.values()].join('\n')),
       // The driver reaches these by their own spellings, which may pass through other directories.
       ...[program, ...passes].filter((one) => /^[^/].*\/|\/\.\.\//.test(one)),
       ...plugins,
