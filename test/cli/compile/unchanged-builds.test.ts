@@ -10,9 +10,10 @@ import { Workplace } from '../mesh-process.ts'
 
 test('cc: a compile with an unknown option and its value is queued and counted, with a reason', () => {
   for (const [options, reason] of [
-    ['-Xclang -plugin-arg-style -Xclang strict', 'it has the option -plugin-arg-style'],
+    ['-Xclang -plugin-arg-style -Xclang strict', undefined],
     ['-MJ f', 'it has the option -MJ'],
-    ['-Xclang -fdebug-compilation-dir -Xclang .', 'it has the further operand .'],
+    ['-Xclang -fdebug-compilation-dir -Xclang .', undefined],
+    ['--unknown value', 'it has the option --unknown'],
     ['b.c', 'it has the further operand b.c'],
     ['-L dir', undefined],
   ]) {

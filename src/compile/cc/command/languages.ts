@@ -2,7 +2,7 @@
 import { extname } from 'node:path'
 
 const LANGUAGES = ['c', 'c++', 'objective-c', 'objective-c++', 'assembler-with-cpp'] as const
-export type Language = (typeof LANGUAGES)[number]
+type Language = (typeof LANGUAGES)[number]
 
 export interface SourceType {
   readonly language: Language
