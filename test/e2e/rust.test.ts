@@ -12,7 +12,7 @@ import { openMesh } from './meshes.ts'
 
 const SEED = Number(process.env['SEED'] ?? 1)
 const ROUNDS = Number(process.env['ROUNDS'] ?? 4)
-const skip = lacks('bash', 'cc', 'a newer Rust', '/usr/bin/cargo')
+const skip = lacks('bash', 'cc', 'script', 'a newer Rust', '/usr/bin/cargo')
 const reasonsOf = (rows: readonly { reason: string }[]) =>
   rows.map(({ reason }) => reason).toSorted()
 
@@ -148,7 +148,7 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
         ...Object.fromEntries(
           Object.keys(uses).map((name) => [
             `examples/${name}.rs`,
-            `fn main() { print!(macros::${name}!()) }`,
+            `fn main() { print!("{}", macros::${name}!()) }`,
           ]),
         ),
       })
@@ -161,6 +161,16 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
         'it uses the list of all variables, which cannot be traced',
         'it writes to examples/',
       ])
+      for (const status of ['modified().ok()', 'permissions()']) {
+        checkout.write({
+          'src/lib.rs': macro('token', `std::fs::metadata("Cargo.toml").unwrap().${status}`),
+        })
+        const { local } = await checkout.compare('cargo check --example token')
+        assert.match(
+          reasonsOf(local).join(),
+          /^it loads libmacros-\w+\.so, which may use the times/,
+        )
+      }
       assert.equal((await shell(desk, `grep -rl ${SECRET} ${mesh.directory}/solo`)).stdout, '')
     },
   )
@@ -175,10 +185,47 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
     assert.deepEqual(reasonsOf((await checkout.build()).local), ['it is compiled incrementally'])
   })
 
-  await t.test("Debian's rustc works too", async () => {
-    const build = await open('debian', { RUST_BIN: '/usr/bin' }).write(WORKSPACE).compare()
-    assert.deepEqual([outcomesOf(build), build.local], [{ remote: 6 }, []])
+  await t.test('a secret keeps a crate here only while it is read', async () => {
+    const checkout = open('once', { AUTHORIZATION: 'secret' }).write({
+      'Cargo.toml': manifest('once'),
+    })
+    const after = async (text: string) =>
+      outcomesOf(await checkout.write({ 'src/lib.rs': text }).build())
+    assert.deepEqual(
+      await after('pub const A: Option<&str> = option_env!(concat!("AUTHOR", "IZATION"));'),
+      { local: 1 },
+    )
+    await after('// This compile shows that the variable is unused.')
+    assert.deepEqual(await after(''), { remote: 1 })
   })
+
+  await t.test(
+    'neither a target directory with `..` nor the width of the terminal prevents a hit',
+    async () => {
+      const checkout = open('narrow', { CARGO_TARGET_DIR: '../narrow/target' }).write({
+        'Cargo.toml': manifest('narrow'),
+        'src/main.rs': 'fn main() {}',
+      })
+      const at = async (width: number) =>
+        outcomesOf(await checkout.build(`script -qec 'stty cols ${width}; cargo build' /dev/null`))
+      assert.deepEqual([await at(80), await at(120)], [{ remote: 1 }, { localHit: 1 }])
+      checkout.write({ 'src/main.rs': 'fn main() { let unused = 1; }' })
+      assert.deepEqual([await at(80), await at(120)], [{ remote: 1 }, { remote: 1 }])
+    },
+  )
+
+  await t.test(
+    "Debian's rustc, whose macros share its standard library, is traced too",
+    async () => {
+      const build = await open('debian', { RUST_BIN: '/usr/bin', OF_MACRO: 'set' })
+        .write({
+          ...WORKSPACE,
+          'src/main.rs': 'fn main() { print!("{} {}", middle::text(), macros::variable!()) }',
+        })
+        .compare()
+      assert.deepEqual([outcomesOf(build), build.local], [{ remote: 6 }, []])
+    },
+  )
 
   for (const MESH_CC_LOCAL of ['0', '1'])
     await t.test(

@@ -109,7 +109,8 @@ export class Run<P extends KeyedCompile> {
       if ((await this.#language.deliver(plan, hit)) === undefined)
         return this.record({ outcome: 'localHit' })
     }
-    this.#miss ??= missReason(this.#cache, plan.object, this.#language.describe(plan))
+    const miss = missReason(this.#cache, plan.object, this.#language.describe(plan))
+    this.#miss ??= miss
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
     if (reason !== undefined) return await this.#runHere(plan, reason)
     let placement

@@ -137,7 +137,7 @@ export class RustCompile implements Language<RustPlan> {
       if (metadataNoticeEnd(stderr) > 0 && claim())
         this.#announce(plan, stderr, readMetadata()).catch(() => undefined)
     }
-    const env = { ...localEnvironment(context.env), MESH_TRACE_OUT_DIR: command.outDirectory }
+    const env = { ...localEnvironment(context.env), ...plan.tracerEnv }
     const printed = await runTraced(
       { cwd: context.cwd, env, gone: signal, onStderr },
       plan.localWords,
@@ -163,6 +163,11 @@ export class RustCompile implements Language<RustPlan> {
       }
       let plan = await this.plan()
       if (plan.key !== first.key) return { mismatch: undefined }
+      if (this.#extra !== NO_EXTRA_INPUTS) {
+        // Forget the inputs that the crate no longer uses: a secret among them would keep it local.
+        storeExtraInputs(this.#deps.cache, this.#deps.command, (this.#extra = NO_EXTRA_INPUTS))
+        plan = await this.plan()
+      }
       for (;;) {
         const { uncacheable, lacking } = verify(plan, local, this.#deps.context)
         if (uncacheable !== undefined) return { mismatch: uncacheable }

@@ -1,6 +1,6 @@
 /*
- * mesh-trace.c for rustc, whose proc macros can do anything. MESH_TRACE_OUT_DIR names rustc's output directory. The log
- * has these further lines:
+ * mesh-trace.c for rustc, whose proc macros can do anything. MESH_TRACE_OUT_DIR names rustc's output directory, and
+ * MESH_TRACE_REAL_OUT_DIR its real path. The log has these further lines:
  *
  *   e PATH  is the program of a process      s NAME  was to be started by rustc or a macro
  *   m LINE  came from a proc macro           c       a macro asked for an absolute path
@@ -16,7 +16,7 @@ static int is_noise(const char *path);
 #include <stdlib.h>
 #include <sys/auxv.h>
 
-static const char *out_dir;
+static const char *out_dir, *real_out_dir;
 /* In rustc: the number of objects that were loaded at the start. Any later one is a proc macro, or a library of one. */
 static int own_objects;
 
@@ -74,6 +74,7 @@ static int is_macro(void)
 __attribute__((constructor(102))) static void start_rust(void)
 {
 	out_dir = variable("MESH_TRACE_OUT_DIR");
+	real_out_dir = variable("MESH_TRACE_REAL_OUT_DIR");
 	log_line('e', (const char *)getauxval(AT_EXECFN));
 	if (has_argument("--crate-name")) own_objects = owner_of(NULL).index;
 }
@@ -82,8 +83,9 @@ __attribute__((constructor(102))) static void start_rust(void)
 static int is_noise(const char *path)
 {
 	if (out_dir == NULL || is_macro()) return 0;
-	if (!is_within(path, out_dir)) return is_within(path, "/proc") || is_within(path, "/sys");
-	const char *name = path + strlen(out_dir), *end = strrchr(name, '.');
+	const char *directory = real_out_dir != NULL && is_within(path, real_out_dir) ? real_out_dir : out_dir;
+	if (!is_within(path, directory)) return is_within(path, "/proc") || is_within(path, "/sys");
+	const char *name = path + strlen(directory), *end = strrchr(name, '.');
 	return end == NULL || strchr(name, '.') != end || strrchr(name, '/') != name || (strcmp(end, ".rlib") && strcmp(end, ".rmeta") && strcmp(end, ".so") && strcmp(end, ".a"));
 }
 

@@ -70,7 +70,8 @@ export function parseRustCommand([program = '', ...rest]: readonly string[]):
   | RustCommand
   | undefined {
   const isClippy = basename(program) === 'clippy-driver'
-  if (!RUSTC.test(basename(isClippy ? (rest.shift() ?? '') : program))) return undefined
+  const isWrapped = !RUSTC.test(basename(program))
+  if (!RUSTC.test(basename(isWrapped ? (rest.shift() ?? '') : program))) return undefined
   const options = parseOptions(rest)
   const all = (name: string): string[] => valuesOf({ options }, name)
   const [[source], [crate], [outDirectory]] = [all(''), all('--crate-name'), all('--out-dir')]
@@ -92,9 +93,12 @@ export function parseRustCommand([program = '', ...rest]: readonly string[]):
     ...{ program, isClippy, options, source, outDirectory, links },
     stem: crate + (codegenValuesOf({ options }, /^extra-filename$/).at(-1) ?? ''),
     isPipelined: emit.includes('metadata') && emit.includes('link'),
-    localReason: isIncremental
-      ? 'it is compiled incrementally'
-      : unsupported && `it has the option ${wordsOf([unsupported]).join(' ')}`,
+    localReason:
+      isWrapped && !isClippy
+        ? `${program} is or runs a wrapper, which may add options: name the compiler itself`
+        : isIncremental
+          ? 'it is compiled incrementally'
+          : unsupported && `it has the option ${wordsOf([unsupported]).join(' ')}`,
   }
 }
 

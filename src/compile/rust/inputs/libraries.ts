@@ -1,6 +1,7 @@
 /** Predicts the compiled crates and native libraries that a crate needs. */
 import { readSync } from 'node:fs'
 import { BoundedMap } from '../../../base/bounded-map.ts'
+import { readSymbolNames } from '../../../formats/elf.ts'
 import { openFile } from '../../../io/fs/file-io.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
@@ -16,6 +17,9 @@ const HASH_IN_METADATA = /(?<=-)[\da-f]{16}(?=\u00C1)/g
 const METADATA_HEAD_BYTES = 512 * 1024
 const CRATE_FILE = /^(lib\w+-([\da-f]{16}))\.(?:rmeta|rlib|so)$/
 const LINKER_INPUT = /\.(?:a|o|x|lds?|so[.\d]*)$/
+/** The mangled names of the functions that give a file's times, permissions or owner. */
+const FILE_STATUS =
+  /2fs8Metadata\d+(?:modified|created|accessed|permissions)|MetadataExt\S{0,4}?\d(?:st_)?(?:[acm]time|mode|[ug]id)/
 
 const hashes = new BoundedMap<Digest, string>(8_192)
 /** For each directory, the names of its crates by their hashes. */
@@ -66,6 +70,12 @@ export function addCrates(
     }
   }
   return hasMacros
+}
+
+/** Whether a proc macro may use more of a file's status than its type and size. The rest differs in a job. */
+export function mayUseFileStatus({ path }: FileNode): boolean {
+  const names = readSymbolNames(path)
+  return names === undefined || FILE_STATUS.test(names.toString('latin1'))
 }
 
 /** Maps the hashes of the crates among these file names to the names without extension. */

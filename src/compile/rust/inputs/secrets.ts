@@ -5,7 +5,7 @@ import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 
 const SECRET_NAME =
-  /^CARGO_REGISTR(?:Y|IES)_|^(?!CARGO_BIN_EXE_).*(?:TOKEN|SECRET|PASSW|CREDENTIAL|KEY$|AUTH(?!OR))/i
+  /^CARGO_REGISTR(?:Y|IES)_|^(?!CARGO_BIN_EXE_).*(?:TOKEN|SECRET|PASSW|CREDENTIAL|KEY$|AUTH(?!ORS?(?:_|$)))/i
 const URL_WITH_PASSWORD = /:\/\/[^/\s]*:[^/\s]*@/
 const REGISTRY_TOKEN = /^CARGO_REGISTR(?:Y|IES_\w+)_(?:TOKEN|SECRET_KEY)$/
 /** A shorter value is a placeholder, and would occur in files by chance. */

@@ -13,6 +13,8 @@ const ExtraInputs = z.object({
   variables: z.array(z.string()),
   /** Whether the result depends on real paths, so that the job cannot be relocated. */
   needsRealPaths: z.boolean(),
+  /** Whether the crate has warnings, whose layout depends on the terminal's width. */
+  needsWidth: z.boolean(),
 })
 export type ExtraInputs = z.infer<typeof ExtraInputs>
 
@@ -21,6 +23,7 @@ export const NO_EXTRA_INPUTS: ExtraInputs = {
   listed: [],
   variables: [],
   needsRealPaths: false,
+  needsWidth: false,
 }
 
 const keyOf = ({ stem, options }: RustCommand): Digest =>
@@ -45,6 +48,7 @@ export function withMore(known: ExtraInputs, more: ExtraInputs): ExtraInputs | u
     listed: union('listed'),
     variables: union('variables'),
     needsRealPaths: known.needsRealPaths || more.needsRealPaths,
+    needsWidth: known.needsWidth || more.needsWidth,
   }
   return JSON.stringify(all) === JSON.stringify(known) ? undefined : all
 }

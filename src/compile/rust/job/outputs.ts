@@ -16,6 +16,8 @@ const unquoted = (json: string): string => z.string().parse(JSON.parse(json))
 export const announcedIn = (stderr: Buffer): string[] =>
   [...stderr.toString().matchAll(NOTICE)].map((match) => unquoted(match[2] ?? ''))
 
+export const diagnosticsIn = (stderr: Buffer): string => stderr.toString().replaceAll(NOTICE, '')
+
 /** Returns the number of bytes up to the end of the notice about the metadata, or 0. */
 export function metadataNoticeEnd(stderr: Buffer): number {
   const at = stderr.indexOf(METADATA_NOTICE_END)
@@ -35,13 +37,12 @@ export function variablesInDepInfo({ command }: RustPlan, { files }: Result): st
 
 /** Rewrites the paths of a result. Returns undefined if it would then differ from a compile at the new place. */
 export function moved(
-  { relocation, omitsWidth }: RustPlan,
+  { relocation }: RustPlan,
   result: Result,
   to: 'here' | 'job',
 ): Result | undefined {
   const stderr = result.stderr.toString()
-  const diagnostics = stderr.replaceAll(NOTICE, '')
-  if (omitsWidth && diagnostics !== '') return undefined
+  const diagnostics = diagnosticsIn(result.stderr)
   if (relocation.roots.length === 0) return result
   const move = to === 'here' ? relocation.toHere : relocation.toJob
   const prefixes = to === 'here' ? [FIXED_PREFIX] : relocation.roots.map(([here]) => `${here}/`)

@@ -14,13 +14,7 @@ import {
   type LayerEntry,
 } from '../../job/derivation.ts'
 import { LocalOnly } from '../../local/local-only.ts'
-import {
-  codegenValuesOf,
-  searchPathOf,
-  valuesOf,
-  wordsOf,
-  type RustCommand,
-} from '../inputs/command.ts'
+import { codegenValuesOf, searchPathOf, wordsOf, type RustCommand } from '../inputs/command.ts'
 import { InputSet } from '../inputs/input-set.ts'
 import { addCrates, addNamedFiles, cratesIn } from '../inputs/libraries.ts'
 import {
@@ -50,6 +44,7 @@ export interface RustPlan extends KeyedCompile {
   readonly command: RustCommand
   readonly localWords: readonly string[]
   readonly tracer: string
+  readonly tracerEnv: Readonly<Record<string, string>>
   readonly inputs: InputSet
   readonly sources: SourceVariables
   /** The variables in the key, with their values on this machine. */
@@ -120,15 +115,20 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     `PATH=${[...programDirectories.map(toJob), SCRIPT_PATH].join(':')}`,
     `LD_LIBRARY_PATH=${libraryDirectories.map(toJob).join(':')}`,
   ]
-  // Lints are capped for dependencies, so these hardly ever print.
-  const mayOmitWidth = !extra.needsRealPaths && valuesOf(command, '--cap-lints').includes('allow')
-  const options = command.options.filter(([name]) => !mayOmitWidth || name !== '--diagnostic-width')
+  const tracerEnv = {
+    MESH_TRACE_OUT_DIR: command.outDirectory,
+    MESH_TRACE_REAL_OUT_DIR: inputs.find(command.outDirectory)?.path ?? command.outDirectory,
+  }
+  const options = command.options.filter(
+    ([name]) => extra.needsWidth || name !== '--diagnostic-width',
+  )
   const job: Job = {
     script: RUST_SCRIPT,
     words: [
-      ...Object.entries(variables).map(([name, value]) => `${name}=${toJob(value)}`),
+      ...Object.entries({ ...variables, ...tracerEnv }).map(
+        ([name, value]) => `${name}=${toJob(value)}`,
+      ),
       ...searchPaths(tools),
-      `MESH_TRACE_OUT_DIR=${toJob(command.outDirectory)}`,
       toJob(tools.program),
       ...wordsOf(relocation.optionsInJob(options)),
     ],
@@ -146,6 +146,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   const secret = unforeseen?.path ?? findSecret(inputs, variables, registryTokensOf(env))
   return {
     ...{ command, index, inputs, sources, variables, placed, relocation, portable, job, tracer },
+    tracerEnv,
     localWords: [tools.program, ...wordsOf(command.options)],
     omitsWidth: options.length < command.options.length,
     object: `${command.outDirectory}/${command.stem}`,

@@ -6,14 +6,16 @@ import type { FileNode } from '../../inputs/file-index.ts'
 import type { Result } from '../../job/result.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import { searchPathOf } from '../inputs/command.ts'
+import { mayUseFileStatus } from '../inputs/libraries.ts'
 import { affectsCompiler, REPLACED } from '../inputs/variables.ts'
 import type { ExtraInputs } from './extra-inputs.ts'
-import { variablesInDepInfo } from './outputs.ts'
+import { diagnosticsIn, variablesInDepInfo } from './outputs.ts'
 import type { RustPlan } from './plan.ts'
 import { isWithin } from './relocation.ts'
 import { FAILED } from './script.ts'
 
 const NO_INPUTS = /^\/dev\/(?:null|tty|u?random)$/
+const MACRO_FILE = /^lib\w+-[\da-f]{16}\.so$/
 
 export interface Verdict {
   /** Why no result of this compile can be used, whatever the key covers. */
@@ -42,7 +44,9 @@ export function verify(
     (name) => env[name] !== plan.variables[name],
   )
   const paths = [...findUncovered(plan, withoutSearches(plan, own)), ...findUncovered(plan, macros)]
-  const allListed = macros.listed.map(relocation.toHere)
+  const allListed = macros.listed
+    .filter((path) => !macros.missing.includes(path) || plan.inputs.find(relocation.toHere(path)))
+    .map(relocation.toHere)
   const listed = allListed.filter((path) =>
     ['.', ...readdirOrEmptySync(resolve(cwd, path))].some(
       (name) => !isListedInJob(plan, `${path}/${name}`),
@@ -58,7 +62,13 @@ export function verify(
     ) ||
     (macros.absolutePaths.length > 0 && isMoved(cwd)) ||
     allListed.some((path) => relocation.roots.some(([root]) => isWithin(root, resolve(cwd, path))))
-  const [first = needsRealPaths ? cwd : undefined] = [...variables, ...paths, ...listed]
+  const needsWidth = plan.omitsWidth && !hasFailed && diagnosticsIn(result.stderr) !== ''
+  const [first = needsRealPaths ? cwd : undefined] = [
+    ...variables,
+    ...paths,
+    ...listed,
+    ...(needsWidth ? ['--diagnostic-width'] : []),
+  ]
   return {
     uncacheable,
     hasFailed,
@@ -72,6 +82,7 @@ export function verify(
               listed: listed.map(portable.toJob),
               variables,
               needsRealPaths,
+              needsWidth,
             },
           },
   }
@@ -103,6 +114,10 @@ function findUntraceable(
     ...macros.removed,
   ]
   if (written !== undefined) return `it writes to ${relocation.toHere(written)}`
+  if (macros.read.length + macros.found.length > 0)
+    for (const node of plan.inputs.nodes)
+      if (MACRO_FILE.test(node.name) && mayUseFileStatus(node))
+        return `it loads ${node.name}, which may use the times or permissions of files`
   return own.read.some((path) => relocation.toHere(path) === command.source)
     ? undefined
     : `${command.program} cannot be traced`
@@ -113,7 +128,12 @@ function findUntraceable(
  * it uses has a hash that the metadata of a direct dependency names.
  */
 function withoutSearches({ command, relocation, inputs }: RustPlan, trace: Trace): Trace {
-  const searched = new Set([command.outDirectory, ...searchPathOf(command, 'crates')])
+  const searched = new Set(
+    [command.outDirectory, ...searchPathOf(command, 'crates')].flatMap((path) => [
+      path,
+      inputs.find(path)?.path,
+    ]),
+  )
   const isElsewhere = (path: string): boolean => !searched.has(dirname(relocation.toHere(path)))
   const isInput = (path: string): boolean =>
     !basename(path).startsWith(`lib${command.stem}.`) && (command.links || !path.endsWith('.rlib'))
