@@ -242,6 +242,9 @@ export class Scheduler {
       case 'cancel':
         submissions.cancel(event.request)
         return
+      case 'build':
+        this.#parts.openRequests.update(event)
+        return
       case 'report':
         this.#parts.openRequests.report(event.request, event)
         return

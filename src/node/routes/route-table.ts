@@ -99,6 +99,9 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       description:
         'The client chooses the full id: `r-` and 6 to 32 lower-case letters or digits. Submitting the same id again returns the same request. With `partOf` the graph is a part of an open request, and the response is that request.',
     }),
+    'POST /api/builds': post('submit', 'Open, describe or end the request of a build tool', 'BuildUpdate', 'RequestView', {
+      description: 'The request then ends only by a verdict, a cancel, or five minutes without a call.',
+    }),
     'POST /api/dry-run': post('submit', 'Show what a graph would build', 'Submission', 'DryRun'),
     'GET /api/requests': get('look', 'List requests, newest first', 'RequestView[]', {
       query: z.object({

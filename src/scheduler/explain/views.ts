@@ -311,6 +311,7 @@ export function requestView(
     priority: request.boost ?? request.wire.priority,
     ...heldView(request.hold),
     ...ofParts,
+    ...(request.inParts?.build && { build: request.inParts.build }),
   }
 }
 
@@ -319,6 +320,7 @@ function exitOf(request: Request): number {
   if (request.state === 'cancelled') return EXIT.cancelled
   if (request.state !== 'failed') return EXIT.ok
   const { inParts, steps } = request
+  if (inParts?.build?.verdict?.exit !== undefined) return EXIT.buildFailed
   if ((inParts?.report?.counts.failed ?? 0) > 0) return EXIT.buildFailed
   // No job failed, so the request failed because its client timed out.
   if (inParts?.failed.size === 0) return EXIT.temporary

@@ -8,6 +8,8 @@ import {
   type Graph,
 } from '../../wire/jobs/derivation.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
+import { isInvocationTitle, type BuildUpdate } from '../../wire/jobs/build-details.ts'
+import { awaitsFirstPart } from './make-request.ts'
 import type { Request } from './model.ts'
 import type { State } from './state.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
@@ -29,10 +31,30 @@ export function requestForPart(state: State, part: RequestWire, partOf: string):
     named === undefined ? { kind: 'new', id: partOf } : destinationAt(named, part)
   if (to.kind !== 'new' || !hasActions(part)) return to
   for (const request of state.active) {
-    const shared = isSameInvocation(request.wire, part) ? destinationAt(request, part) : undefined
-    if (shared?.kind === 'open') return shared
+    if (request.wire.graph.name !== part.graph.name) continue
+    const shared = destinationAt(request, part)
+    if (
+      shared.kind === 'new' ? shared.id === request.wire.id : isSameInvocation(request.wire, part)
+    )
+      return shared
   }
   return to
+}
+
+type Owner = Pick<RequestWire, 'user' | 'holder'>
+
+const isOwnedBy = (wire: RequestWire, { user, holder }: Owner): boolean =>
+  wire.user === user && (wire.holder ?? holder) === holder
+
+/** Returns the requests of a build, oldest first. An invocation has one for each priority. O(requests) for an invocation. */
+export function requestsOfBuild(
+  state: State,
+  build: Pick<BuildUpdate, 'id' | 'title'> & Owner,
+): Request[] {
+  const candidates = isInvocationTitle(build.title)
+    ? [...state.requests.values().filter(({ wire }) => wire.graph.name === build.title)]
+    : [state.requests.get(build.id) ?? []].flat()
+  return candidates.filter(({ wire, inParts }) => inParts !== undefined && isOwnedBy(wire, build))
 }
 
 const hasActions = ({ graph }: RequestWire): boolean => graph.derivations.some(isRemoteAction)
@@ -47,9 +69,10 @@ const isSameInvocation = (request: RequestWire, part: RequestWire): boolean =>
 function destinationAt(request: Request, part: RequestWire): PartDestination {
   const { wire, inParts, steps } = request
   const isOwn =
-    wire.user === part.user &&
-    (wire.holder ?? part.holder) === part.holder &&
-    (wire.entry.peerId === part.entry.peerId || isSameInvocation(wire, part))
+    isOwnedBy(wire, part) &&
+    (awaitsFirstPart(request) ||
+      wire.entry.peerId === part.entry.peerId ||
+      isSameInvocation(wire, part))
   const own = { kind: 'new', id: part.id } as const
   if (inParts === undefined || !isOwn) return own
   if (request.state === 'cancelled') return { kind: 'cancelled', request }
@@ -57,6 +80,7 @@ function destinationAt(request: Request, part: RequestWire): PartDestination {
   const hasRoom =
     steps.size + derivations.length <= DERIVATIONS_MAX && inParts.partIds.length < PARTS_MAX
   if (!inParts.isOpen || !hasRoom) return own
+  if (awaitsFirstPart(request)) return { kind: 'new', id: wire.id }
   const wanted = [...new Set(part.graph.wanted)].filter((name) => !steps.has(name))
   return { kind: 'open', request, graph: { ...part.graph, derivations, wanted } }
 }

@@ -1,5 +1,6 @@
 /** The input and output of the scheduler: events, effects, and the desired state of a node. */
 import type { EncodedAction } from '../../wire/jobs/action.ts'
+import type { BuildUpdate } from '../../wire/jobs/build-details.ts'
 import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { JournalRecord, NodeRef, RequestWire } from '../../wire/work/journal-records.ts'
@@ -45,6 +46,7 @@ export type Event =
   | { type: 'submit'; request: RequestWire }
   | { type: 'cancel'; request: string }
   /** A heartbeat from an open request's client; `isLast` marks the end of the build. */
+  | ({ type: 'build' } & BuildUpdate & Pick<RequestWire, 'user' | 'holder'>)
   | ({ type: 'report'; request: string } & BuildReportRequest)
   | { type: 'slot-report'; peerId: string; jobs: readonly ReportedDirectJob[] }
   /** A client hands these direct jobs over to the root for scheduling. */

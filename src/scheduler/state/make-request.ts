@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { derivedId } from '../../base/random.ts'
 import { dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
+import { PRIORITY_DEFAULT } from '../../wire/api/api.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import { graphMemoryWeight } from './admission-limits.ts'
 import type { Request, Step, SessionRef } from './model.ts'
@@ -51,6 +52,25 @@ export function makeOpenRequest(wire: RequestWire, seq: number): Request {
   const graph = { ...wire.graph, derivations: [], wanted: [] }
   return withoutSteps({ ...wire, graph, keepGoing: true }, seq, makeOpenRequestState())
 }
+
+/** Creates the request of a build that has no job yet, and so no entry node. */
+export function makeEmptyBuild(
+  id: string,
+  {
+    title: name,
+    ...by
+  }: Pick<RequestWire, 'user' | 'holder' | 'submittedAtWall'> & { title: string },
+  seq: number,
+): Request {
+  const graph: Graph = { v: 1, name, derivations: [], wanted: [] }
+  const entry = { peerId: '', name: '' }
+  return makeOpenRequest(
+    { id, ...by, entry, graph, priority: PRIORITY_DEFAULT, keepGoing: true, noWait: false },
+    seq,
+  )
+}
+
+export const awaitsFirstPart = ({ inParts }: Request): boolean => inParts?.partIds.length === 0
 
 /** Returns the request's full graph, including the derivations of all parts. */
 export function graphOf(request: Request): Graph {

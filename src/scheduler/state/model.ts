@@ -4,6 +4,7 @@
  */
 import type { EncodedAction } from '../../wire/jobs/action.ts'
 import type { AttemptState, Failure, WaitReasonKind } from '../../wire/api/api.ts'
+import type { BuildDescription } from '../../wire/jobs/build-details.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Derivation, ResolvedDerivation } from '../../wire/jobs/derivation.ts'
@@ -143,6 +144,8 @@ export interface OpenRequestState {
   readonly partIds: string[]
   /** The client's latest build report. Volatile while the request is open. */
   report: BuildReport | undefined
+  /** Set if the build tool has promised a verdict. Until then `events` is volatile. */
+  build?: BuildDescription
   /** Steps that are waiting for their inputs or for their job. */
   readonly unfinished: Set<Step>
   readonly failed: Set<Step>
@@ -151,7 +154,8 @@ export interface OpenRequestState {
 
 export interface Request {
   /** The request as submitted. For an open request its graph is empty; use `graphOf`. */
-  readonly wire: RequestWire
+  /** Replaced once, by the first part of a build that was opened without jobs. */
+  wire: RequestWire
   /** State of an open request; undefined for a request that was submitted whole. */
   readonly inParts: OpenRequestState | undefined
   /** Sequence number that orders requests by when they were accepted. */

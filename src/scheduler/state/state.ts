@@ -18,7 +18,14 @@ import { Estimates } from './estimates.ts'
 import { ImageNameTable } from './images.ts'
 import { recordRunStatistics, restoreRunStatistics, type RunStatistics } from './run-statistics.ts'
 import { makeAttempt, makeJob } from './make-job.ts'
-import { addSteps, makeOpenRequest, makeRequest, sessionOf } from './make-request.ts'
+import {
+  addSteps,
+  awaitsFirstPart,
+  makeEmptyBuild,
+  makeOpenRequest,
+  makeRequest,
+  sessionOf,
+} from './make-request.ts'
 import {
   isStepUnfinished,
   isAttemptLive,
@@ -201,24 +208,41 @@ export class State implements RunStatistics {
   }
 
   #accept(wire: RequestWire, part: string | undefined): void {
-    if (this.requests.has(wire.id)) return
+    const known = this.requests.get(wire.id)
     const make = part === undefined ? makeRequest : makeOpenRequest
-    const request = make(wire, (this.#requestSeq += 1))
-    this.#tables.requests.set(wire.id, request)
-    this.#tables.active.add(request)
-    for (const step of request.steps.loaded()) this.#tables.steps.set(step.id, step)
+    if (known === undefined) this.#insert(make(wire, (this.#requestSeq += 1)))
+    else if (awaitsFirstPart(known))
+      known.wire = { ...make(wire, known.seq).wire, submittedAtWall: known.wire.submittedAtWall }
+    else return
     if (part !== undefined)
       this.#add({ request: wire.id, part, graph: wire.graph, session: sessionOf(wire) })
   }
 
+  #insert(request: Request): void {
+    this.#tables.requests.set(request.wire.id, request)
+    this.#tables.active.add(request)
+    for (const step of request.steps.loaded()) this.#tables.steps.set(step.id, step)
+  }
+
   #add({
+    build,
+    opener,
     request: id,
     part,
     graph,
     session,
   }: Omit<Extract<JournalRecord, { type: 'added' }>, 'type'>): void {
+    if (opener !== undefined && !this.requests.has(id))
+      this.#insert(makeEmptyBuild(id, opener, (this.#requestSeq += 1)))
     const request = this.requests.get(id)
     if (request?.inParts === undefined) return
+    if (build !== undefined) {
+      request.inParts.build = build
+      // The request may have closed earlier, for example when the tool abandoned its last job.
+      if (build.verdict !== undefined && request.state !== 'active')
+        request.state = build.verdict.state
+      return
+    }
     request.inParts.partIds.push(part)
     this.#tables.parts.set(part, request)
     if (graph === undefined) return

@@ -1,4 +1,4 @@
-/** Closes an open request when its client sends the final report or times out. */
+/** Closes an open request when its client sends the final report or a verdict, or times out. */
 import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { formatDuration } from '../../base/units.ts'
 import {
@@ -6,6 +6,9 @@ import {
   OPEN_REQUEST_ABANDONED_MS,
   type BuildReportRequest,
 } from '../../wire/jobs/build-report.ts'
+import { isInvocationTitle, type BuildDescription } from '../../wire/jobs/build-details.ts'
+import { requestsOfBuild } from '../state/destination.ts'
+import type { Event } from '../state/events.ts'
 import type { SchedulerContext } from '../state/ledger.ts'
 import type { Request } from '../state/model.ts'
 import type { RequestFinisher } from './requests.ts'
@@ -64,10 +67,51 @@ export class OpenRequests {
       share === undefined
         ? active.filter((node) => node !== UNKNOWN_NODES).length > 1
         : active.length > 0
-    if (hasOthers) return
+    if (hasOthers || request.inParts.build !== undefined) return
     if (isInterrupted === true && (request.inParts.report?.counts.failed ?? 0) === 0)
       this.#requests.close(request, 'cancelled')
     else this.#close(request)
+  }
+
+  /** Describes the requests of a build, and opens one if it has none. */
+  update(event: Extract<Event, { type: 'build' }>): void {
+    const { state, moment } = this.#ledger
+    const { id, title, user, holder, report } = event
+    if (requestsOfBuild(state, event).length === 0 && state.requestOrPart(id) === undefined) {
+      const opener = { title, user, ...(holder && { holder }), submittedAtWall: moment.wallMs }
+      this.#ledger.fact({ type: 'added', request: id, part: id, build: {}, opener })
+      const opened = state.requests.get(id)
+      if (opened !== undefined) opened.rootBytesBefore = moment.ownBlobBytes
+    }
+    const requests = requestsOfBuild(state, event)
+    const known = requests[0]?.inParts?.build
+    const { details = known?.details, events = known?.events } = event
+    for (const request of requests) {
+      const { verdict = request.inParts?.build?.verdict } = event
+      // A command fails when its request is cancelled. Bazel also cancels by itself, when a local action fails.
+      const wasStopped =
+        request.state === 'cancelled' && verdict?.state === 'failed' && !isInvocationTitle(title)
+      this.report(request.wire.id, { report, isLast: false })
+      this.#describe(request, {
+        ...(details && { details }),
+        ...(events && { events }),
+        ...(verdict && { verdict: wasStopped ? { ...verdict, state: 'cancelled' } : verdict }),
+      })
+    }
+  }
+
+  #describe(request: Request, build: BuildDescription): void {
+    const {
+      wire: { id },
+      inParts,
+    } = request
+    if (inParts === undefined) return
+    const durable = (one: BuildDescription | undefined): string =>
+      JSON.stringify(one && [one.details, one.verdict, one.verdict && one.events])
+    if (durable(inParts.build) === durable(build)) inParts.build = build
+    else this.#ledger.fact({ type: 'added', request: id, part: id, build })
+    if (build.verdict !== undefined && inParts.isOpen)
+      this.#requests.close(request, build.verdict.state)
   }
 
   #sharesOf(request: Request): BuildReportAggregator {
@@ -83,7 +127,7 @@ export class OpenRequests {
       this.#deadlines.delete(request)
       return
     }
-    if (request.unsettledCount > 0) {
+    if (request.unsettledCount > 0 || request.inParts.build !== undefined) {
       activity.idleSinceMs = undefined
       this.#deadlines.set(request, activity.heardMs + OPEN_REQUEST_ABANDONED_MS)
       return
@@ -95,11 +139,17 @@ export class OpenRequests {
   tick(): void {
     for (const request of this.#deadlines.takeDue(this.#ledger.moment.nowMs)) {
       if (request.inParts?.isOpen !== true) continue
+      const silence = formatDuration(OPEN_REQUEST_ABANDONED_MS)
+      const { build } = request.inParts
+      if (build !== undefined) {
+        const text = `its client sent nothing for ${silence}`
+        this.#describe(request, { verdict: { state: 'failed', text }, ...build })
+        continue
+      }
       if (request.unsettledCount === 0) {
         this.#close(request)
         continue
       }
-      const silence = formatDuration(OPEN_REQUEST_ABANDONED_MS)
       this.#ledger.notice(request, `its client sent nothing for ${silence}; its jobs were stopped`)
       // Close as `failed` rather than `cancelled`, so that a client that was only suspended can open a new request.
       this.#requests.close(request, 'failed')

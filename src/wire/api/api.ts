@@ -1,5 +1,6 @@
 /** The JSON bodies of the HTTP API between a daemon and its clients. docs/openapi.json says which route uses which. */
 import * as z from 'zod'
+import { BuildDescription } from '../jobs/build-details.ts'
 import { BucketState } from '../blobs/bucket.ts'
 import { ReplicationStatus } from '../blobs/copies.ts'
 import { BlobRefJson, DigestHex } from '../core/digest.ts'
@@ -257,6 +258,8 @@ export const RequestView = z.object({
   held: HeldView.optional(),
   /** Whether the request accepts more parts. Set only for requests submitted in parts. */
   isOpen: z.boolean().optional(),
+  /** What the build tool has reported. Absent for a caller who may not read the request. */
+  build: BuildDescription.optional(),
 })
 export type RequestView = z.infer<typeof RequestView>
 

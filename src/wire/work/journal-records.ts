@@ -6,6 +6,7 @@
  */
 import * as z from 'zod'
 import { Failure, Priority, WaitLimitMs } from '../api/api.ts'
+import { BuildDescription } from '../jobs/build-details.ts'
 import { BuildReport } from '../jobs/build-report.ts'
 import { decodeObject, encodeObject } from '../codec/cbor.ts'
 import { BlobRefWire, DigestBytes, sha256, type Digest } from '../core/digest.ts'
@@ -174,6 +175,12 @@ export const JournalRecord = z.discriminatedUnion('type', [
   /** A further part of an open request. `graph` has the derivations that are new, and is absent if none is. */
   z.object({
     type: z.literal('added'),
+    /** Makes this record a description and no part. A new type of record would keep a root of 0.1 from taking over. */
+    build: BuildDescription.optional(),
+    /** Opens the request without jobs. Its first part is then `accepted` as usual. */
+    opener: RequestWire.pick({ user: true, holder: true, submittedAtWall: true })
+      .extend({ title: text(256) })
+      .optional(),
     request: RequestId,
     part: RequestId,
     /** The client session that submitted these jobs, and the node that they were submitted to. */

@@ -72,7 +72,8 @@ export class ApiAuthorizer {
       message: '',
       logTail: '',
     }))
-    return { ...view, outputs: {}, failures }
+    const { build: _build, ...shown } = view
+    return { ...shown, outputs: {}, failures }
   }
 
   /** Redacts a job's error messages and action digests (which unlock outputs through /ac) for unauthorized readers. */

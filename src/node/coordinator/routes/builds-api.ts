@@ -1,0 +1,38 @@
+/** `POST /api/builds`: a build tool opens its request, describes it, and gives its verdict. */
+import { MeshError } from '../../../base/errors.ts'
+import { requestsOfBuild } from '../../../scheduler/state/destination.ts'
+import type { Request } from '../../../scheduler/state/model.ts'
+import type { BuildUpdate } from '../../../wire/jobs/build-details.ts'
+import type { Principal } from '../../trust/principals.ts'
+import type { SchedulerDriver } from '../driver/driver.ts'
+import { awaitReportedJobLookups } from './direct-api.ts'
+
+/** Builds without jobs do not count towards the limits of the queue. */
+const OPEN_BUILDS_OF_USER_MAX = 1_000
+
+/** Returns the build's first request. Throws MESH0303, or MESH0604 if the id belongs to another request. */
+export async function updateBuild(
+  driver: SchedulerDriver,
+  update: BuildUpdate,
+  { user, holder }: Pick<Principal, 'user' | 'holder'>,
+): Promise<Request> {
+  const { state } = driver.scheduler
+  const event = { type: 'build', ...update, user, holder } as const
+  const known = requestsOfBuild(state, event)
+  const isOpenBuild = ({ wire, inParts }: Request): boolean =>
+    wire.user === user && inParts?.build !== undefined
+  if (known.length === 0 && [...state.active].filter(isOpenBuild).length >= OPEN_BUILDS_OF_USER_MAX)
+    throw new MeshError(
+      'MESH0303',
+      `${user} has ${OPEN_BUILDS_OF_USER_MAX} unfinished builds, which is the limit`,
+    )
+  if (update.verdict !== undefined)
+    for (const one of known) await awaitReportedJobLookups(driver, one)
+  await driver.applyDurably(event)
+  const [request] = requestsOfBuild(state, event)
+  if (request === undefined)
+    throw new MeshError('MESH0604', `request ${update.id} is not a build of ${user}`, {
+      hints: ['choose another id'],
+    })
+  return request
+}
