@@ -16,6 +16,7 @@ import { BuildUpdate } from '../src/wire/jobs/build-details.ts'
 import { BuildReport, BuildReportRequest } from '../src/wire/jobs/build-report.ts'
 import * as bucket from '../src/wire/blobs/bucket.ts'
 import * as handOver from '../src/wire/caches/hand-over.ts'
+import * as logins from '../src/wire/api/logins.ts'
 import * as catalog from '../src/wire/caches/cache-catalog.ts'
 import * as caches from '../src/wire/caches/caches.ts'
 import { Audits, JobDiff } from '../src/wire/jobs/comparisons.ts'
@@ -180,6 +181,11 @@ const SCHEMAS = {
   PlanOrder: handOver.HandOverPlanRequest,
   OfferOrder: handOver.HandOverOfferRequest,
   PackedAnswer: handOver.EncodedHandOverResponse,
+  LoginProviders: logins.LoginProviders,
+  LoginStartRequest: logins.LoginStartRequest,
+  LoginStartResponse: logins.LoginStartResponse,
+  LoginRequest: logins.LoginRequest,
+  LoginResponse: logins.LoginResponse,
   GrantOrder: catalog.OidcGrantRequest,
   GrantMade: catalog.OidcGrantResponse,
   // No code parses these responses.

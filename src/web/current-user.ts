@@ -5,6 +5,9 @@ import type { WhoAmI } from '../wire/api/members.ts'
 
 export const CurrentUserContext = createContext<WhoAmI | undefined>(undefined)
 
+/** Returns whether the user is a guest who may read builds and nothing else. */
+export const readsOnlyBuilds = (who: WhoAmI | undefined): boolean => who?.roles.length === 0
+
 /** Returns a permission check. Its `owner` argument is the user who submitted the request in question. */
 export function usePermissionCheck(): (operation: string, owner?: string) => boolean {
   const who = useContext(CurrentUserContext)

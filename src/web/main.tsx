@@ -23,7 +23,7 @@ import { RequestListPage } from './pages/requests.tsx'
 import { StorePage } from './pages/store.tsx'
 import { usePageRoute, type PageRoute } from './route.ts'
 import { later } from './time.ts'
-import { CurrentUserContext } from './current-user.ts'
+import { CurrentUserContext, readsOnlyBuilds } from './current-user.ts'
 
 /** Navigation entries: first path segment, title, and the required permission if any. */
 const PAGES: readonly (readonly [page: string, title: string, needs?: string])[] = [
@@ -63,8 +63,12 @@ function pageOf({ page, id, query }: PageRoute) {
 }
 
 function App() {
-  const place = usePageRoute()
+  const route = usePageRoute()
   const who = useWho()
+  const place = readsOnlyBuilds(who) && route.page === '' ? { ...route, page: 'requests' } : route
+  const pages = PAGES.filter(([page, , needs]) =>
+    readsOnlyBuilds(who) ? page === 'requests' : needs === undefined || who?.may?.includes(needs),
+  )
   const title = PAGES.find(([page]) => page === place.page)?.[1] ?? 'Job'
   // Set a default title that pages may override. Changing only the query must not reset it.
   useLayoutEffect(() => {
@@ -80,21 +84,19 @@ function App() {
           mesh
         </Link>
         <nav aria-label="Pages">
-          {PAGES.filter(([, , needs]) => needs === undefined || who?.may?.includes(needs)).map(
-            ([page, text]) => (
-              <a
-                key={page}
-                href={`/${page}`}
-                aria-current={
-                  page === place.page || (page === 'requests' && place.page === 'jobs')
-                    ? 'page'
-                    : undefined
-                }
-              >
-                {text}
-              </a>
-            ),
-          )}
+          {pages.map(([page, text]) => (
+            <a
+              key={page}
+              href={`/${page}`}
+              aria-current={
+                page === place.page || (page === 'requests' && place.page === 'jobs')
+                  ? 'page'
+                  : undefined
+              }
+            >
+              {text}
+            </a>
+          ))}
         </nav>
         <Connected />
         {who !== undefined && (
@@ -105,7 +107,7 @@ function App() {
       </header>
       <main id="main" tabIndex={-1}>
         {pageOf(place)}
-        <CliEquivalentNote place={place} />
+        {!readsOnlyBuilds(who) && <CliEquivalentNote place={place} />}
       </main>
     </CurrentUserContext.Provider>
   )

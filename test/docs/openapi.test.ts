@@ -334,7 +334,16 @@ async function callOperations(client: CheckingClient): Promise<void> {
     await client.call(`POST /api/roots/{id}/${verb}`, { id: 'root', error: 409 })
   await client.call('POST /api/renewals', { body: { certificate: '' }, error: 400 })
   await client.call('POST /api/confirm-restore', { error: 409 })
-  await client.call('POST /api/passes', { body: { ttlMs: 60_000 } })
+  const { pass } = z
+    .object({ pass: z.string() })
+    .parse(await client.call('POST /api/passes', { body: { ttlMs: 60_000 } }))
+  for (const path of ['/login/finish', '/api/logins'])
+    await client.call(`POST ${path}`, { body: { token: pass } })
+  for (const path of ['/login/start', '/api/login-starts'])
+    await client.call(`POST ${path}`, {
+      body: { provider: 'none', origin: 'https://mesh.example' },
+      error: 403,
+    })
   const { code } = z.object({ code: z.string() }).parse(await client.call('POST /api/sessions'))
   await client.call('POST /login', { body: code })
   await client.call('POST /logout')

@@ -112,6 +112,7 @@ test('config: without any setting one machine is root, worker and store on loopb
       certificateMs: 30 * 24 * 3600 * 1000,
       cacheTags: [],
       oidc: [],
+      login: [],
     },
     log: { level: 'info', format: 'json' },
     drainDeadlineMs: 30_000,

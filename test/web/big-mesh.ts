@@ -10,6 +10,7 @@ import { LiveQueries } from '../../src/node/api/live/live.ts'
 import { openPublicServer } from '../../src/node/api/public-server.ts'
 import { openWebAuthenticator } from '../../src/node/api/web/access.ts'
 import { WebListener } from '../../src/node/api/web/listener.ts'
+import { RootLogins } from '../../src/node/api/web/root-logins.ts'
 import { BrowserSessions } from '../../src/node/api/web/sessions.ts'
 import { parseApiResponse } from '../../src/wire/work/api-response.ts'
 import {
@@ -72,6 +73,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
     { directory: place.path, peerId: ROOT.peerId },
   )
   const web = new WebListener({
+    logins: new RootLogins({ clock, principals, sessions, ask: async () => ({ providers: [] }) }),
     ...{ clock, log, access, sessions, signer: ROOT, server: tls.digest },
     doorkeeper: { answer: unasked },
     programs: { find: unasked },

@@ -23,10 +23,11 @@ export interface Tab extends AsyncDisposable {
   expectSilence(): void
 }
 
-/** Opens the login link in a new browser context. */
+/** Opens the link in a new browser context. Unless it is a login link, `logIn` has to get past the login page. */
 export async function openTab(
   url: string,
   options: Parameters<Browser['newContext']>[0] = {},
+  logIn?: (page: Page) => Promise<void>,
 ): Promise<Tab> {
   browser ??= chromium.launch({ executablePath: PROGRAM, args: ['--no-sandbox'] })
   const opened = await browser
@@ -34,7 +35,7 @@ export async function openTab(
   context.setDefaultTimeout(WAIT_MS)
   const page = await context.newPage()
   const { origin } = new URL(url)
-  const wrong: string[] = []
+  let wrong: string[] = []
   let isSilent = false
   page.on('request', (request) => {
     const to = new URL(request.url())
@@ -46,7 +47,12 @@ export async function openTab(
     if (!isSilent || !ALONE.test(message.text())) wrong.push(`console: ${message.text()}`)
   })
   await page.goto(url)
-  await page.waitForURL((to) => to.pathname !== '/login')
+  if (logIn !== undefined) {
+    await logIn(page)
+    // A login visits the provider, and the login page probes for a session.
+    wrong = wrong.filter((text) => !/^request to|status of 40[34]/.test(text))
+  }
+  await page.waitForURL((to) => to.origin === origin && !to.pathname.startsWith('/login'))
   return {
     page,
     context,

@@ -3,6 +3,7 @@ import * as z from 'zod'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { formatTimeLimit, parseDuration } from '../../base/units.ts'
 import {
+  BUILDS_TOKEN_SCOPE,
   NIX_CACHE_NAME,
   CACHE_TOKEN_MS_DEFAULT,
   CACHE_TOKEN_MS_MAX,
@@ -58,10 +59,15 @@ export async function makeCacheToken(
   const { token, unconfirmed } = await requireCacheSupport(
     client,
     client.send(CacheTokenResponse, 'POST', PATH, order).catch((error: unknown) => {
-      if (cache !== NIX_CACHE_NAME || !hasCode(error, 'MESH0601')) throw error
-      throw new MeshError('MESH0604', 'the root is too old to make tokens for the Nix cache', {
-        hints: ['upgrade the root and the endpoints'],
-      })
+      if (![NIX_CACHE_NAME, BUILDS_TOKEN_SCOPE].includes(cache) || !hasCode(error, 'MESH0601'))
+        throw error
+      throw new MeshError(
+        'MESH0604',
+        `the root is too old to make tokens for ${cache === NIX_CACHE_NAME ? 'the Nix cache' : 'the dashboard'}`,
+        {
+          hints: ['upgrade the root and the endpoints'],
+        },
+      )
     }),
   )
   if (args.flag('json')) await printJson(context.stdout, { v: 1, pass, ...token, unconfirmed })
@@ -91,7 +97,7 @@ export async function listCacheTokens(
   const all = await requireCacheSupport(client, fetchCacheTokens(client))
   const tokens = all.filter((token) => token.cache === name)
   // Fail on a misspelled cache name instead of printing an empty list.
-  if (tokens.length === 0 && name !== NIX_CACHE_NAME)
+  if (tokens.length === 0 && name !== NIX_CACHE_NAME && name !== BUILDS_TOKEN_SCOPE)
     await fetchCache(client, name, TIME_RANGE_DEFAULT)
   return printList(context, args, tokens, {
     empty: `you can see no token of the cache ${name}: mesh token pass --cache ${name}`,

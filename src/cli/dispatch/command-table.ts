@@ -853,7 +853,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'cache',
         value: 'NAME',
         completes: 'CACHE',
-        text: 'pass: a token that can only read this cache (Nix: mesh.nix); ls: its tokens',
+        text: 'pass: a token that only reads this cache, mesh.nix or mesh.builds; ls: its tokens',
       },
       { name: 'write', text: 'with --cache: it also writes (operators only)' },
       {

@@ -8,14 +8,15 @@ import {
   TIME_RANGE_LABELS,
   urlsOf,
 } from '../../views/cache-traffic.ts'
-import type {
-  CacheChangeResponse,
-  CacheDetail,
-  CacheNodeView,
-  CacheTokenView,
-  CacheView,
-  TrafficSeries,
-  Traffic,
+import {
+  BUILDS_TOKEN_SCOPE,
+  type CacheChangeResponse,
+  type CacheDetail,
+  type CacheNodeView,
+  type CacheTokenView,
+  type CacheView,
+  type TrafficSeries,
+  type Traffic,
 } from '../../wire/caches/caches.ts'
 import { bar, sparkline } from '../../client/text/bars.ts'
 import { paint, printableLine, statusSymbol, type Style } from '../../client/text/style.ts'
@@ -258,13 +259,13 @@ export const cacheTokenColumns = (options: ViewOptions): Column<CacheTokenView>[
 export function cacheTokenCreatedLine(token: CacheTokenView): string {
   const life = formatTimeLimit(Date.parse(token.expiresAt) - Date.parse(token.createdAt))
   return printableLine(
-    `note: this token ${token.mayWrite ? 'reads and writes' : 'reads'} the cache ${token.cache} for ${life}, and is shown only once. To revoke it: mesh token revoke ${token.id}`,
+    `note: this token ${token.mayWrite ? 'reads and writes' : 'reads'} ${scopeOf(token.cache)} for ${life}, and is shown only once. To revoke it: mesh token revoke ${token.id}`,
   )
 }
 
 export function cacheTokenRevokedLines({ id, name, cache, mayWrite }: CacheTokenView): string[] {
   return [
-    `${id} is revoked and can no longer use the cache ${cache}`,
+    `${id} is revoked and can no longer use ${scopeOf(cache)}`,
     ...(mayWrite
       ? [
           `its entries stay; to remove all entries of its writer: mesh cache clear ${cache} --by token:${name}`,
@@ -272,3 +273,6 @@ export function cacheTokenRevokedLines({ id, name, cache, mayWrite }: CacheToken
       : []),
   ].map(printableLine)
 }
+
+const scopeOf = (cache: string): string =>
+  cache === BUILDS_TOKEN_SCOPE ? 'the builds on the dashboard' : `the cache ${cache}`

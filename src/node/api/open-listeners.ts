@@ -32,6 +32,7 @@ import { listenOnSocket } from './unix-socket.ts'
 import { openWebAuthenticator } from './web/access.ts'
 import { WebListener } from './web/listener.ts'
 import type { MeshExecutables } from './web/program-file.ts'
+import { RootLogins } from './web/root-logins.ts'
 import { BrowserSessions } from './web/sessions.ts'
 import { SharedLogins } from './web/shared-logins.ts'
 import { OutputTreeIndex } from './output-trees.ts'
@@ -111,7 +112,13 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     { principals, sessions, random },
     { directory: config.data },
   )
+  const logins = new RootLogins({
+    ...{ clock, principals, sessions },
+    ask: async (by, path, body) =>
+      queryCoordinator({ coordinator: (await ready.promise).coordinator, by }, path, body),
+  })
   const web = new WebListener({
+    logins,
     clock,
     log,
     access,

@@ -1,4 +1,4 @@
-/** The root's `[[trust.oidc]]` tables: which OIDC tokens from CI systems are accepted, and with what permissions. */
+/** The root's `[[trust.oidc]]` tables: which OIDC tokens of CI jobs and people are accepted, and with what permissions. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { CacheName, CACHES_MAX, WriterName } from '../../wire/caches/caches.ts'
@@ -8,6 +8,10 @@ import { missingOidcClaimOf } from './public-issuers.ts'
 const RULES_MAX = 256
 const PATTERNS_MAX = 64
 export const OIDC_VALIDITY_MS_MAX = 24 * 3600_000
+/** The levels of access to the dashboard, from the least to the most. */
+export const DASHBOARD_ACCESS = ['builds', 'client', 'operator'] as const
+/** Claims that are the same for all accounts of a provider. */
+const COMMON_CLAIMS: ReadonlySet<string> = new Set(['iss', 'aud', 'azp', 'email_verified'])
 
 /** Requires HTTPS except on loopback, since the issuer's server determines which tokens are trusted. */
 export function isIssuerUrl(text: string): boolean {
@@ -44,6 +48,10 @@ const Rule = z.strictObject({
     .boolean('expected true or false')
     .default(false)
     .describe('allow remote execution and the Nix cache, as the role client does'),
+  dashboard: z
+    .enum(DASHBOARD_ACCESS, 'expected "builds", "client" or "operator"')
+    .optional()
+    .describe('lets people log in: builds only reads builds; client and operator add that role'),
   isolation: z
     .literal('vm', 'expected "vm"')
     .optional()
@@ -70,7 +78,7 @@ const patternsOf = (claims: z.infer<typeof Rule>['claims']): OidcRule['claims'] 
     Object.entries(claims).map(([claim, patterns]) => [claim, [patterns].flat().map(String)]),
   )
 
-/** Schema that rejects a rule which grants permissions to every repository of a public CI service. */
+/** Schema that rejects a rule which grants permissions to every repository of a public CI service, or to every account. */
 const ClosedRule = Rule.superRefine(({ name, issuer, claims, read, write, submit }, context) => {
   const claim = missingOidcClaimOf(issuer, patternsOf(claims))
   if (claim === undefined || (!submit && read.length + write.length === 0)) return
@@ -79,7 +87,19 @@ const ClosedRule = Rule.superRefine(({ name, issuer, claims, read, write, submit
     path: ['claims'],
     message: `the rule ${name} admits any repository at ${issuer}; add the ${claim} of yours`,
   })
-})
+}).refine(
+  ({ dashboard, claims }) =>
+    dashboard === undefined ||
+    Object.entries(patternsOf(claims)).some(
+      ([claim, patterns]) =>
+        !COMMON_CLAIMS.has(claim) && patterns.every((one) => /[^*?@.]/.test(one)),
+    ),
+  {
+    path: ['claims'],
+    error:
+      'the rule admits every account of the provider; add a claim such as { email = "*@example.com" }',
+  },
+)
 
 export const OidcSettings = z
   .array(ClosedRule)
@@ -100,6 +120,7 @@ export interface OidcRule {
   readonly read: readonly string[]
   readonly write: readonly string[]
   readonly maySubmit: boolean
+  readonly dashboard?: (typeof DASHBOARD_ACCESS)[number]
   readonly requiresVm: boolean
   readonly validMs: number
   readonly ageMsMax?: number | undefined
@@ -118,11 +139,13 @@ export const oidcRulesOf = (rules: z.infer<typeof OidcSettings>): OidcRule[] =>
       'valid-for': validFor,
       'max-age': maxAge,
       isolation,
+      dashboard,
     }) => ({
       requiresVm: isolation === 'vm',
       ...{ name, issuer, audience, maySubmit: submit, validMs: parseDuration(validFor) ?? 0 },
       claims: patternsOf(claims),
       ...(maxAge !== undefined && { ageMsMax: parseDuration(maxAge) ?? 0 }),
+      ...(dashboard !== undefined && { dashboard }),
       read: [read].flat(),
       write: [write].flat(),
     }),

@@ -9,6 +9,7 @@ import {
   type Policy,
   type VmPolicy,
 } from '../../wire/trust/trust-fact.ts'
+import { LoginSettings, type LoginProvider } from './login-settings.ts'
 import { oidcRulesOf, OidcSettings, type OidcRule } from './oidc-settings.ts'
 
 const CERTIFICATE_MS_MIN = 60_000
@@ -57,6 +58,7 @@ export const TrustSettings = z.strictObject({
     .default('30d')
     .describe('certificate validity: how long a member may be offline'),
   oidc: OidcSettings,
+  login: LoginSettings,
 })
 export type TrustSettings = z.infer<typeof TrustSettings>
 
@@ -68,6 +70,7 @@ export interface TrustConfig {
   /** Tags of which a store node needs at least one to hold caches. Empty allows all store nodes. */
   readonly cacheTags: readonly string[]
   readonly oidc: readonly OidcRule[]
+  readonly login: readonly LoginProvider[]
 }
 
 export function trustConfigOf(settings: TrustSettings): TrustConfig {
@@ -80,5 +83,6 @@ export function trustConfigOf(settings: TrustSettings): TrustConfig {
     certificateMs,
     cacheTags: settings['cache-tags'],
     oidc: oidcRulesOf(settings.oidc),
+    login: settings.login,
   }
 }

@@ -104,12 +104,14 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     }),
     'POST /api/dry-run': post('submit', 'Show what a graph would build', 'Submission', 'DryRun'),
     'GET /api/requests': get('look', 'List requests, newest first', 'RequestView[]', {
+      isForGuests: true,
       query: z.object({
         ...{ state: states(RequestState), user, limit },
         outputs: z.literal('0').optional().describe('Omit the outputs.'),
       }),
     }),
     'GET /api/requests/{id}': get('look', 'Get a request', 'RequestView', {
+      isForGuests: true,
       description:
         'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures.',
       query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
@@ -146,6 +148,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
   },
   Jobs: {
     'GET /api/jobs': get('look', 'List jobs, newest request first', 'JobView[]', {
+      isForGuests: true,
       query: z.object({
         request: text('The id of a request, or a unique prefix of it.'),
         ...{ state: states(JobState), user, limit },
@@ -154,7 +157,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
         after: text('The id of a job; the list begins behind it.'),
       }),
     }),
-    'GET /api/jobs/{id}': get('look', 'Get a job', 'JobView'),
+    'GET /api/jobs/{id}': get('look', 'Get a job', 'JobView', { isForGuests: true }),
     'GET /api/jobs/{id}/why': get('look', 'Explain why a job waits', 'Why', {
       query: z.object({ node: text('Explain it for this node only.') }),
     }),
@@ -275,6 +278,9 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       isBodyOptional: true,
     }),
     'POST /login': post('public', 'Exchange a login code for a session cookie', TEXT, 'Empty'),
+    'GET /login/providers': get('public', 'List the OIDC providers of the login page', 'LoginProviders'),
+    'POST /login/start': post('public', 'Start a login at an OIDC provider', 'LoginStartRequest', 'LoginStartResponse'),
+    'POST /login/finish': post('public', 'Exchange a token or the response of a provider for a session cookie', 'LoginRequest', 'Empty'),
     'POST /logout': { summary: 'End the session of a browser', needs: 'public', status: 303 },
     'GET /api/tokens': get('members', 'List join tokens', 'TokenView[]'),
     'POST /api/tokens': post('members', 'Create a join token', 'TokenOrder', 'TokenMade', {
@@ -363,6 +369,10 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'POST /api/bucket-bring': post('holdCaches', 'Have outputs copied to a node with a bucket', 'BringOrder', 'Brought'),
     'POST /api/cache-report': post('look', 'Report the use of caches', 'CacheReport', 'Empty'),
     'POST /api/oidc-grants': post('look', 'Exchange an OIDC token for a grant', 'GrantOrder', 'GrantMade'),
+    'GET /api/oidc-providers': get('answer', 'List the OIDC providers for a browser', 'LoginProviders'),
+    'POST /api/login-starts': post('answer', 'Start the login of a browser', 'LoginStartRequest', 'LoginStartResponse'),
+    // The handler writes the audit entry, in the name of the person instead of the node.
+    'POST /api/logins': post('answer', 'Log a browser in', 'LoginRequest', 'LoginResponse', { isSecret: true }),
     'POST /api/power-work': post('power', 'Report and fetch power commands', 'PowerReport', 'PowerWork'),
     'POST /api/releases': post('build', 'Fetch the secrets of an attempt', 'ReleaseOrder', 'ReleaseAnswer'),
     'POST /api/slot-reports': post('build', 'Report the jobs of slots', 'SlotReport', 'SlotsReported'),

@@ -19,11 +19,15 @@ const OWN_MACHINE =
 
 /** Returns a MESH0603 error that lists the roles `operation` needs. `owner` is the user who owns the target. */
 export function permissionDeniedError(
-  { user, roles }: Principal,
+  { user, roles, grant }: Principal,
   operation: OperationName,
   owner?: string,
 ): MeshError {
   const { text, roles: needed } = OPERATIONS[operation]
+  if (grant !== undefined && roles.length === 0)
+    return new MeshError('MESH0603', `${user} may only read builds, and may not ${text}`, {
+      hints: ['ask an operator for more access'],
+    })
   const whose = owner === undefined ? '' : ` (this is of ${owner})`
   return new MeshError(
     'MESH0603',

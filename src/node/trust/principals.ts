@@ -19,6 +19,7 @@ import {
   type CallerProof,
 } from '../../wire/trust/proof.ts'
 import { hasPermission, type Role } from '../../wire/trust/roles.ts'
+import { isGuestOf } from './guests.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
 /** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
@@ -35,6 +36,8 @@ export interface Principal {
   readonly holder?: string | undefined
   readonly roles: readonly Role[]
   readonly tags: readonly string[]
+  /** Set for a guest, who may read all builds: the id of the rule or token that admitted them, in hex. */
+  readonly grant?: string
 }
 
 /** The identity attached to a call. At least one of `principal` and `proof` is set. */
@@ -65,6 +68,8 @@ export interface CallerAuthenticatorDeps {
 }
 
 export class CallerAuthenticator {
+  /** Returns whether a guest's rule or token still exists. Set only at the leading root. */
+  isGrantInForce: ((grant: string) => boolean) | undefined
   readonly #deps: CallerAuthenticatorDeps
   readonly #seen = new Map<Digest, number>()
 
@@ -112,7 +117,9 @@ export class CallerAuthenticator {
       user: principal.user,
       subject,
       roles: [...principal.roles],
-      nonce: new Uint8Array(random.bytes(8)),
+      nonce: new Uint8Array(
+        principal.grant === undefined ? random.bytes(8) : Buffer.from(principal.grant, 'hex'),
+      ),
       notAfterWallMs: clock.wallMs() + lifeMs,
     }
     return signCallerProof(said, signer)
@@ -166,6 +173,12 @@ export class CallerAuthenticator {
       said.certificate === null || book === undefined
         ? this.#vouchedFor(said, via)
         : certified(said, book.admit(said.certificate, said.holder, nowWallMs))
+    if (principal.grant !== undefined && this.isGrantInForce?.(principal.grant) === false)
+      throw new MeshError(
+        'MESH0603',
+        `the rule or token that admitted ${said.user} is no longer in force`,
+        { hints: ['log in again'] },
+      )
     return { said, principal: attenuated(principal, said) }
   }
 
@@ -202,7 +215,12 @@ const attenuated = (principal: Principal, { roles }: CallerProof): Principal => 
   roles: principal.roles.filter((role) => roles?.includes(role) ?? true),
 })
 
-function certified({ user }: CallerProof, { name, holder, roles, tags }: Certificate): Principal {
+function certified(
+  { user, nonce }: CallerProof,
+  { name, holder, roles, tags }: Certificate,
+): Principal {
+  if (isGuestOf({ name, roles }, user))
+    return { user, holder, roles, tags, grant: Buffer.from(nonce).toString('hex') }
   // Only relays may sign for any `NAME/…` user: others could invent users to get more than their fair share.
   const isKnown = hasPermission(roles, 'relay')
     ? user === name || user.startsWith(`${name}/`)

@@ -229,6 +229,8 @@ function WhyCard({ id }: { readonly id: string }) {
     why: `/api/jobs/${id}/why`,
   })
   const { why } = answers
+  // A guest who only reads builds may not see the machines.
+  if (problem?.status === 403) return null
   if (why === undefined)
     return problem === undefined ? <Loading /> : <ProblemNote problem={problem} />
   const { columns, rows } = buildNodeMatchTable(why)

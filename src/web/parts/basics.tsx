@@ -1,6 +1,7 @@
 /** Basic components shared by all pages. */
 import { createContext, Fragment, type ComponentChildren } from 'preact'
 import { useContext, useEffect, useState } from 'preact/hooks'
+import { CurrentUserContext, readsOnlyBuilds } from '../current-user.ts'
 import { formatDuration, plural } from '../../base/units.ts'
 import type { Problem, RequestView } from '../../wire/api/api.ts'
 import { every, now } from '../time.ts'
@@ -17,7 +18,9 @@ export function Link({
   children,
   ...more
 }: With & { readonly to: string; readonly class?: string }) {
-  if (useContext(StandaloneReportContext)) return <span {...more}>{children}</span>
+  const isDenied =
+    readsOnlyBuilds(useContext(CurrentUserContext)) && /^\/(?:nodes|queue|caches)\b/.test(to)
+  if (useContext(StandaloneReportContext) || isDenied) return <span {...more}>{children}</span>
   return (
     <a href={to} {...more}>
       {children}

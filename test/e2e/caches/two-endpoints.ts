@@ -12,14 +12,22 @@ import { order, untilReplicas } from './cache-client.ts'
 
 const hostOf = ({ file }: Daemon): string => new URL(file.http ?? '').host
 
-export async function openTwoEndpoints(t: TestContext) {
+/** `configure` returns the root's configuration file for the proxy's origin. Such a root can be reloaded. */
+export async function openTwoEndpoints(
+  t: TestContext,
+  configure?: (origin: string) => Promise<string>,
+) {
   const stack = new AsyncDisposableStack()
   t.after(() => stack.disposeAsync())
   const mesh = stack.use(await openMesh(t))
   const tls = certify(mesh.directory, '127.0.0.1')
   const port = await freePort()
   const origin = `https://127.0.0.1:${port}`
-  const root = await mesh.start({ name: 'root', role: 'root' })
+  const root = await mesh.start({
+    name: 'root',
+    role: 'root',
+    ...(configure && { isProcess: true, args: ['--config', await configure(origin)] }),
+  })
   await Promise.all(['a', 'b'].map((name) => joinRoot(mesh, root, { name, role: 'store,client' })))
   const startEndpoint = (name: string): Promise<Daemon> =>
     mesh.start({ name, args: ['--endpoint-plain', '--http-url', origin], isProcess: name === 'a' })

@@ -12,6 +12,7 @@ import { BlobAccessGate } from '../../../src/node/blobs/gate.ts'
 import { openPublicServer } from '../../../src/node/api/public-server.ts'
 import { bearerTokenPath, openWebAuthenticator } from '../../../src/node/api/web/access.ts'
 import { WebListener } from '../../../src/node/api/web/listener.ts'
+import { RootLogins } from '../../../src/node/api/web/root-logins.ts'
 import { BrowserSessions } from '../../../src/node/api/web/sessions.ts'
 import { CallerAuthenticator, type Caller } from '../../../src/node/trust/principals.ts'
 import { permissionsOfCertificate } from '../../../src/node/trust/peer-permissions.ts'
@@ -55,6 +56,12 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const access = await openWebAuthenticator({ principals, sessions, random }, { directory })
   const tls = await openTlsIdentity({ clock, random }, { directory, peerId: ROOT.peerId })
   const web = new WebListener({
+    logins: new RootLogins({
+      clock,
+      principals,
+      sessions,
+      ask: () => assert.fail('no guest logs in'),
+    }),
     clock,
     log,
     access,

@@ -36,3 +36,11 @@ test('oidc: a rule is accepted if it restricts the repository owner, has a priva
     assert.equal(refusalOf(issuer, { ref }), '')
   assert.equal(refusalOf(GITHUB, { event_name: 'pull_request_target' }, { isolation: 'vm' }), '')
 })
+
+test('oidc: a dashboard rule that admits every account of a provider is refused', () => {
+  const refusal = (claims: object): string =>
+    refusalOf('https://sso.example', claims, { dashboard: 'builds' })
+  for (const claims of [{ email_verified: true }, { email: '*@*' }, { aud: 'a', sub: '*' }])
+    assert.match(refusal(claims), /admits every account/)
+  assert.equal(refusal({ email: '*@example.com' }), '')
+})

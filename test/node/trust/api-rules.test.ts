@@ -75,6 +75,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   submit: ['POST dry-run', 'POST images/ID/pull', 'POST object-places', 'POST renewals'],
   nameImages: ['POST images/ID', 'POST images/ID/remove'],
   drain: ['POST nodes/drain', 'POST nodes/undrain', 'POST nodes/forget', 'POST nodes/check'],
+  answer: ['GET oidc-providers', 'POST login-starts', 'POST logins'],
   find: ['POST hand-over-plan'],
   writeBlobs: ['POST hand-over-offer'],
   slots: ['POST nodes/slots'],

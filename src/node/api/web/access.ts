@@ -18,7 +18,12 @@ import {
   READ_PROOF_HEADER,
 } from '../../../wire/trust/proof.ts'
 import { writePrivate } from '../../../io/fs/private-file.ts'
-import type { Caller, CallerAuthenticator, SignedCallKind } from '../../trust/principals.ts'
+import type {
+  Caller,
+  CallerAuthenticator,
+  Principal,
+  SignedCallKind,
+} from '../../trust/principals.ts'
 import type { BrowserSessions } from './sessions.ts'
 
 /** Name of the token file beside node.json, regenerated at each startup. */
@@ -70,18 +75,29 @@ export class WebAuthenticator {
   }
 
   /** Returns the caller's user name before the body is read. Throws MESH0603 without valid credentials. */
-  admit({ headers }: Shown): string {
-    const { proof, principal } = this.#shownIn(headers)
-    if (proof === undefined) return principal?.user ?? ''
-    return this.#deps.principals.identify(proof, undefined).principal.user
+  admit(shown: Shown): string {
+    return this.#principalOf(shown)?.user ?? ''
   }
 
+  #principalOf({ headers }: Shown): Principal | undefined {
+    const { proof, principal } = this.#shownIn(headers)
+    return proof === undefined
+      ? principal
+      : this.#deps.principals.identify(proof, undefined).principal
+  }
+
+  /** Returns whether the caller is a member. Guests are not. */
   isMember(shown: Shown): boolean {
+    const principal = this.verified(shown)
+    return principal !== undefined && principal.grant === undefined
+  }
+
+  /** Returns the caller, or undefined without valid credentials. */
+  verified(shown: Shown): Principal | undefined {
     try {
-      this.admit(shown)
-      return true
+      return this.#principalOf(shown)
     } catch (error) {
-      if (error instanceof MeshError) return false
+      if (error instanceof MeshError) return undefined
       throw error
     }
   }

@@ -13,12 +13,12 @@ import { addressPrefixOf } from '../../../base/network-of.ts'
 import { lazyResource } from '../../../base/on-demand.ts'
 import { TokenBuckets, type TokenBucketOptions } from '../../../base/token-bucket.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
+import { LOGIN_BODY_BYTES_MAX, LOGIN_CALLBACK_PATH } from '../../../wire/api/logins.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import { isDashboardPath } from '../../../views/dashboard-paths.ts'
 import type { Signer } from '../../../wire/core/signature.ts'
 import { Handshake, HandshakeResponse } from '../../../wire/trust/handshake.ts'
-import { READ_ONLY_PROOF_SCOPE } from '../../../wire/trust/proof.ts'
 import {
   signHandshakeResponse,
   HANDSHAKE_PATH,
@@ -29,15 +29,10 @@ import type { PeerAuthorizer } from '../../trust/peer-authorizer.ts'
 import { problemDocumentOf } from '../../process/problem.ts'
 import type { WebAuthenticator } from './access.ts'
 import { loadAssets, type Asset, type Assets } from './assets.ts'
-import {
-  isBuildLogPath,
-  dashboardPage,
-  ICON,
-  LOG_PATH_PREFIX,
-  loginPage,
-  LOGIN_SCRIPT,
-} from './pages.ts'
+import { isBuildLogPath, dashboardPage, ICON, LOG_PATH_PREFIX, loginPage } from './pages.ts'
 import { INSTALL_PATH, type MeshExecutables } from './program-file.ts'
+import { LOGIN_SCRIPT } from './login-script.ts'
+import type { RootLogins } from './root-logins.ts'
 import type { BrowserSessions } from './sessions.ts'
 import { isForwarded, isPeerSameUserOrRoot } from '../local-peer.ts'
 
@@ -65,6 +60,7 @@ export interface WebListenerDeps {
   readonly log: Logger
   readonly access: WebAuthenticator
   readonly sessions: BrowserSessions
+  readonly logins: RootLogins
   readonly doorkeeper: Pick<PeerAuthorizer, 'answer'>
   readonly signer: Signer
   /** SHA-256 of this server's TLS certificate. */
@@ -102,10 +98,13 @@ export class WebListener {
   async serve(request: IncomingMessage, response: ServerResponse): Promise<void> {
     for (const [name, value] of Object.entries(HEADERS)) response.setHeader(name, value)
     const path = pathOf(request)
-    const isGreeting = request.method === 'POST' && (path === HANDSHAKE_PATH || path === '/login')
+    const isGreeting =
+      path.startsWith('/login/') ||
+      (request.method === 'POST' && (path === HANDSHAKE_PATH || path === '/login'))
     try {
       this.#limit(isGreeting ? this.#greetings : this.#questions, request, response)
       await this.#deps.sessions.ready(request.headers.cookie)
+      if (!PATHS.has(path)) await this.#deps.logins.guard(request.headers.cookie, response)
       if (path === HANDSHAKE_PATH) await this.#greet(request, response)
       else if (isPage(path)) await this.#page(path, request, response)
       else if (path.startsWith(INSTALL_PATH)) await this.#install(path, response)
@@ -212,16 +211,20 @@ export class WebListener {
   /** Serves a dashboard page, or redirects to the login with a return address. */
   async #show(request: IncomingMessage, response: ServerResponse): Promise<void> {
     const { access, sessions } = this.#deps
-    if (sessions.find(request.headers.cookie) === undefined) {
+    if (
+      sessions.find(request.headers.cookie) === undefined ||
+      access.verified(request) === undefined
+    ) {
       const to = request.url === '/' ? '' : `?to=${encodeURIComponent(request.url ?? '/')}`
       return redirect(response, `/login${to}`)
     }
-    access.askerOf(request, READ_ONLY_PROOF_SCOPE, 'question')
     send(response, 200, HTML, dashboardPage(versionsOf(await this.#loadAssets())))
   }
 
   async #page(path: string, request: IncomingMessage, response: ServerResponse): Promise<void> {
-    const { sessions } = this.#deps
+    const { sessions, logins } = this.#deps
+    const text = async (bytesMax: number): Promise<string> =>
+      Buffer.from(await this.#body(request, bytesMax)).toString()
     // Behind a reverse proxy, only the Origin header shows whether the browser uses TLS.
     const isSecure =
       request.socket instanceof TLSSocket || request.headers.origin?.startsWith('https:') === true
@@ -235,11 +238,21 @@ export class WebListener {
       case 'GET /login.js':
         return send(response, 200, 'text/javascript', LOGIN_SCRIPT)
       case 'GET /login':
+      case `GET ${LOGIN_CALLBACK_PATH}`:
         return send(response, 200, HTML, loginPage(versionsOf(await this.#loadAssets())))
       case 'POST /login': {
-        const code = Buffer.from(await this.#body(request, CODE_BYTES_MAX)).toString()
+        const code = await text(CODE_BYTES_MAX)
         response.setHeader('set-cookie', await sessions.redeem(code, { isSecure }))
-        return send(response, 200, 'application/json', '{}')
+        return sendJson(response, {})
+      }
+      case 'GET /login/providers':
+        return sendJson(response, await logins.providers())
+      case 'POST /login/start':
+        return sendJson(response, await logins.start(await text(LOGIN_BODY_BYTES_MAX)))
+      case 'POST /login/finish': {
+        const body = await text(LOGIN_BODY_BYTES_MAX)
+        response.setHeader('set-cookie', await logins.finish(body, { isSecure }))
+        return sendJson(response, {})
       }
       case 'POST /logout':
         await sessions.end(request.headers.cookie)
@@ -277,6 +290,10 @@ const PATHS: ReadonlySet<string> = new Set([
   '/icon.svg',
   '/login',
   '/login.js',
+  '/login/providers',
+  '/login/start',
+  '/login/finish',
+  LOGIN_CALLBACK_PATH,
   '/logout',
   HANDSHAKE_PATH,
 ])
@@ -292,6 +309,9 @@ function send(
   response.writeHead(status, { 'content-type': type, 'cache-control': 'no-store' })
   response.end(body)
 }
+
+const sendJson = (response: ServerResponse, value: object): void =>
+  send(response, 200, 'application/json', JSON.stringify(value))
 
 function redirect(response: ServerResponse, location: string): void {
   response.writeHead(303, { location, 'cache-control': 'no-store' })

@@ -1,40 +1,6 @@
-/**
- * The two HTML documents: the login page, and the frame that the dashboard (`src/web`) fills. The login page's script
- * reads the code from the link's fragment, which no server or log sees.
- */
+/** The two HTML documents: the login page, and the frame that the dashboard (`src/web`) fills. */
 
 export const LOG_PATH_PREFIX = '/logs/'
-
-/**
- * The login page's script. Not a module: browsers fetch those with an Origin header, so behind a misconfigured reverse
- * proxy the script would be refused and could not display the reason.
- */
-export const LOGIN_SCRIPT = `const say = (text) => { document.querySelector('#state').textContent = text }
-const to = new URLSearchParams(location.search).get('to') ?? '/'
-const enter = (hash) =>
-  location.replace(new URL(to, location.origin).origin === location.origin ? to + hash : '/')
-async function login(code) {
-  say('Logging in…')
-  const answer = await fetch('/login', { method: 'POST', body: code })
-  if (answer.ok) return enter('')
-  const [text, type] = [await answer.text(), answer.headers.get('content-type') ?? '']
-  if (type.includes('json')) say(JSON.parse(text).detail)
-  else say(type.startsWith('text/plain') ? text : 'the node answered ' + answer.status)
-}
-// A cross-site link sends no cookie, and the user may have logged in from another tab.
-async function look() {
-  if (!document.hidden && (await fetch('/api/whoami')).ok) enter(location.hash)
-}
-const code = location.hash.slice(1)
-// A fragment that names a log line is not a login code.
-if (code === '' || /^L\\d+$/.test(code)) {
-  look()
-  document.addEventListener('visibilitychange', look)
-} else {
-  history.replaceState(null, '', location.pathname + location.search)
-  login(code)
-}
-`
 
 export const ICON = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 32 32"><rect width="32" height="32" rx="7" fill="#2f6fde"/><path d="M16 9 8.5 22h15z" fill="none" stroke="#fff" stroke-width="2"/><g fill="#fff"><circle cx="16" cy="9" r="3.4"/><circle cx="8.5" cy="22" r="3.4"/><circle cx="23.5" cy="22" r="3.4"/></g></svg>
 `
@@ -68,8 +34,14 @@ export const loginPage = (versions: Versions): string =>
     `<main class="login">
 <h1>mesh</h1>
 <p id="state" role="status">You are not logged in here.</p>
-<p>Ask for a link on a machine where <code>mesh</code> works:</p>
-<p><code>mesh dashboard</code></p>
+<p id="hints"></p>
+<div id="providers"></div>
+<form>
+<label for="token">Token</label>
+<input id="token" type="password" autocomplete="off" required>
+<button>Log in</button>
+</form>
+<p>If you have mesh, <code>mesh dashboard</code> logs you in.</p>
 </main>
 <script src="/login.js"></script>`,
   )

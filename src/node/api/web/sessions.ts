@@ -1,5 +1,5 @@
 /**
- * Browser sessions: a one-time login link yields a cookie that page scripts cannot read and other sites cannot use.
+ * Browser sessions: a login yields a cookie that page scripts cannot read and other sites cannot use.
  * Sessions survive a restart of the node; only the hash of a cookie is stored.
  */
 import { join } from 'node:path'
@@ -10,12 +10,12 @@ import { MeshError } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import type { Random } from '../../../base/random.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
+import { SESSION_MS_MAX } from '../../../wire/api/logins.ts'
 import { DigestHex, sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { Caller, CallerAuthenticator } from '../../trust/principals.ts'
 import type { SharedLogins } from './shared-logins.ts'
 
 const CODE_MS = 5 * 60_000
-const SESSION_MS = 12 * 3600_000
 /** Maximum numbers of valid login codes and sessions; the oldest is evicted. */
 const CODES_MAX = 1_000
 const SESSIONS_MAX = 10_000
@@ -25,6 +25,14 @@ interface Held {
   readonly asker: Caller
   readonly untilWallMs: number
 }
+
+interface CookieOptions {
+  readonly isSecure: boolean
+  readonly lifeMs: number
+}
+
+const withAttributes = (cookie: string, { isSecure, lifeMs }: CookieOptions): string =>
+  `${cookie}; Path=/; HttpOnly; SameSite=Strict; Max-Age=${Math.ceil(lifeMs / 1000)}${isSecure ? '; Secure' : ''}`
 
 const Kept = z.object({
   v: z.literal(1),
@@ -83,15 +91,24 @@ export class BrowserSessions {
     const { shared, principals } = this.#deps
     // Share the login with other endpoints only if they can verify the user, which takes a certificate.
     if (shared !== undefined && (asker.proof ?? asker.principal?.holder) !== undefined)
-      return shared.add('link', principals.prove(asker, null, CODE_MS + SESSION_MS), CODE_MS)
+      return shared.add('link', principals.prove(asker, null, CODE_MS + SESSION_MS_MAX), CODE_MS)
     return this.#keep(this.#codes, asker, CODE_MS)
   }
 
   /** Exchanges a login code for a Set-Cookie value. Throws MESH0111 if the code is used or expired. */
   async redeem(code: string, options: { readonly isSecure: boolean }): Promise<string> {
     const cookie = (await this.#redeemShared(code)) ?? this.#redeemOwn(code)
-    const secure = options.isSecure ? '; Secure' : ''
-    return `${cookie}; Path=/; HttpOnly; SameSite=Strict; Max-Age=${SESSION_MS / 1000}${secure}`
+    return withAttributes(cookie, { ...options, lifeMs: SESSION_MS_MAX })
+  }
+
+  /** Starts a session for a verified bearer token, and returns the Set-Cookie value. */
+  async begin(proof: Uint8Array<ArrayBuffer>, options: CookieOptions): Promise<string> {
+    const { shared } = this.#deps
+    const secret =
+      (await shared?.add('session', proof, options.lifeMs)) ??
+      this.#keep(this.#sessions, { proof }, options.lifeMs)
+    if (shared === undefined) this.#write()
+    return withAttributes(`${shared?.cookie ?? this.#cookie}=${secret}`, options)
   }
 
   async #redeemShared(code: string): Promise<string | undefined> {
@@ -99,7 +116,10 @@ export class BrowserSessions {
     await shared?.caughtUp()
     const proof = shared?.find('link', code)
     if (shared === undefined || proof === undefined) return undefined
-    const [secret] = await Promise.all([shared.add('session', proof, SESSION_MS), shared.end(code)])
+    const [secret] = await Promise.all([
+      shared.add('session', proof, SESSION_MS_MAX),
+      shared.end(code),
+    ])
     return `${shared.cookie}=${secret}`
   }
 
@@ -111,7 +131,7 @@ export class BrowserSessions {
       throw new MeshError('MESH0111', 'this login link was used, or is older than 5 minutes', {
         hints: ['make another: mesh dashboard'],
       })
-    const secret = this.#keep(this.#sessions, held.asker, SESSION_MS)
+    const secret = this.#keep(this.#sessions, held.asker, SESSION_MS_MAX)
     this.#write()
     return `${this.#cookie}=${secret}`
   }

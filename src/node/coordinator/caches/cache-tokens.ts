@@ -5,6 +5,7 @@ import { randomId, type Random } from '../../../base/random.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import { CACHE_TOKENS_MAX } from '../../../wire/caches/cache-catalog.ts'
 import {
+  BUILDS_TOKEN_SCOPE,
   NIX_CACHE_NAME,
   CreateCacheTokenRequest,
   type CacheTokenResponse,
@@ -16,7 +17,12 @@ import type { Revocation } from '../../../wire/trust/trust-fact.ts'
 import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
-import { cacheNamed, type CacheRegistry, type StoredCacheToken } from './cache-registry.ts'
+import {
+  cacheNamed,
+  type CacheRegistry,
+  type CacheState,
+  type StoredCacheToken,
+} from './cache-registry.ts'
 import type { CacheCatalogPublisher } from './catalog-feed.ts'
 
 /** Maximum number of usable tokens for a member who is not an operator. */
@@ -33,6 +39,10 @@ interface TokensDeps {
 const mayManage = (principal: Principal, { by }: StoredCacheToken): boolean =>
   hasPermission(principal.roles, 'writeCaches') || belongsToPrincipal(by, principal)
 
+/** An older root allowed a real cache of this name, whose tokens must not open the dashboard. */
+const isForBuilds = ({ caches }: CacheState, { cache }: Pick<StoredCacheToken, 'cache'>): boolean =>
+  cache === BUILDS_TOKEN_SCOPE && !caches.some(({ name }) => name === cache)
+
 export class CacheTokens {
   readonly #deps: TokensDeps
 
@@ -43,6 +53,17 @@ export class CacheTokens {
   list(principal: Principal): CacheTokenView[] {
     const own = this.#deps.book.state.tokens.filter((token) => mayManage(principal, token))
     return own.map((token) => this.#viewOf(token)).toReversed()
+  }
+
+  /** Returns the usable tokens that let a guest read builds. */
+  forBuilds(): StoredCacheToken[] {
+    const { book, isSuspended } = this.#deps
+    return book.state.tokens.filter(
+      (token) =>
+        isForBuilds(book.state, token) &&
+        this.#viewOf(token).state === 'usable' &&
+        !isSuspended(token),
+    )
   }
 
   async create(call: UserCall): Promise<CacheTokenResponse> {
@@ -66,7 +87,14 @@ export class CacheTokens {
       isRevoked: false,
     }
     await book.grant((state) => {
-      if (token.cache !== NIX_CACHE_NAME) cacheNamed(state, token.cache)
+      if (isForBuilds(state, token)) {
+        if (!hasPermission(call.principal.roles, 'readOthers'))
+          throw permissionDeniedError(call.principal, 'readOthers')
+        if (token.mayWrite)
+          throw new MeshError('MESH0604', `a token for ${BUILDS_TOKEN_SCOPE} can only read`, {
+            hints: ['omit --write'],
+          })
+      } else if (token.cache !== NIX_CACHE_NAME) cacheNamed(state, token.cache)
       else if (token.mayWrite && !state.caches.some((cache) => cache.name === NIX_CACHE_NAME))
         throw new MeshError('MESH0604', `a token for ${NIX_CACHE_NAME} can only read`, {
           hints: ['Nix uploads with the token of a member: mesh token pass'],

@@ -19,6 +19,7 @@ import {
 } from '../../../wire/caches/cache-catalog.ts'
 import {
   EVICTION_AGE_MS_DEFAULT,
+  BUILDS_TOKEN_SCOPE,
   NIX_CACHE_NAME,
   CacheName,
   CacheSettingsRequest,
@@ -50,6 +51,7 @@ import {
 import { CacheTokens } from './cache-tokens.ts'
 import { CacheViews } from './cache-views.ts'
 import { CacheCatalogPublisher, type CacheCatalogPublisherDeps } from './catalog-feed.ts'
+import { LoginsApi } from './logins-api.ts'
 import type { OidcGrants } from './oidc-grants.ts'
 import { TrafficHistory } from './traffic-history.ts'
 
@@ -65,7 +67,7 @@ export interface CachesApiDeps extends Pick<
   readonly principals: CallerAuthenticator
 }
 
-type Settings = Pick<TrustConfig, 'oidc' | 'cacheTags'>
+type Settings = Pick<TrustConfig, 'oidc' | 'login' | 'cacheTags'>
 
 /** Loads the cache registry and traffic history. Throws MESH0104 and MESH0109. */
 export async function openCachesApi(
@@ -82,6 +84,7 @@ export async function openCachesApi(
 
 class CachesApi implements AsyncDisposable {
   readonly tokens: CacheTokens
+  readonly logins: LoginsApi
   readonly #deps: CachesApiDeps
   readonly #book: CacheRegistry
   readonly #history: TrafficHistory
@@ -119,6 +122,7 @@ class CachesApi implements AsyncDisposable {
     }))
     this.#views = new CacheViews({ book, feed, history })
     this.tokens = new CacheTokens({ ...deps, book, feed, isSuspended })
+    this.logins = new LoginsApi({ ...deps, tokens: this.tokens }, settings)
     this.#grants = lazyResource(
       async () =>
         new (await import('./oidc-grants.ts')).OidcGrants(
@@ -140,6 +144,7 @@ class CachesApi implements AsyncDisposable {
   async reload(settings: Settings): Promise<void> {
     const areRulesNew = !isDeepStrictEqual(settings.oidc, this.#settings.oidc)
     this.#settings = settings
+    await this.logins.reload(settings)
     if (areRulesNew)
       await this.#book.restrict((_, version) => {
         this.#rulesVersion = version
@@ -182,10 +187,14 @@ class CachesApi implements AsyncDisposable {
 
   async create(asked: string, call: UserCall): Promise<CacheChangeResponse> {
     const name = parseWith(CacheName, asked, 'name of a cache')
-    if (name === NIX_CACHE_NAME)
-      throw new MeshError('MESH0604', `the name ${name} stands for the binary cache of Nix`, {
-        hints: ['choose another name'],
-      })
+    if (name === NIX_CACHE_NAME || name === BUILDS_TOKEN_SCOPE)
+      throw new MeshError(
+        'MESH0604',
+        `the name ${name} stands for ${name === NIX_CACHE_NAME ? 'the binary cache of Nix' : 'the builds on the dashboard'}`,
+        {
+          hints: ['choose another name'],
+        },
+      )
     const order = parseWith(CacheSettingsRequest, bodyOf(call), 'cache')
     const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = EVICTION_AGE_MS_DEFAULT } = order
     const made = { by: callerNameOf(call), atWallMs: this.#deps.clock.wallMs() }
@@ -365,6 +374,7 @@ class CachesApi implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#following[Symbol.dispose]()
+    await this.logins[Symbol.asyncDispose]()
     await this.#history.store()
   }
 }

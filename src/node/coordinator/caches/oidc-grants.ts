@@ -22,12 +22,17 @@ import type { Document } from '../../state/documents.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
 import { vmOnlyUserName } from '../../trust/vm-policy.ts'
 import { CLOCK_TOLERANCE_MS, OidcIssuer } from './oidc-issuer.ts'
-import { isSameIssuer, claimMismatchOf, rightsOf, type Claims } from './oidc-rules.ts'
+import {
+  isSameIssuer,
+  claimMismatchOf,
+  REASONS_CHARS_MAX,
+  rightsOf,
+  type Claims,
+} from './oidc-rules.ts'
 
 /** Maximum number of OIDC tokens whose first use is remembered. An evicted one is valid only until its own expiry. */
 const SEEN_MAX = 20_000
 const USER_CHARS_MAX = 180
-const REASONS_CHARS_MAX = 600
 const Seen = z.array(z.tuple([DigestBytes, WallMs])).max(SEEN_MAX)
 
 interface GrantsDeps {

@@ -16,8 +16,8 @@ const STALE_MS = 24 * 3600_000
 const GAP_MS = 1_000
 /** Time after a failed fetch during which cached keys are used without a refresh. */
 const DOWN_MS = 10_000
-const ANSWER_MS = 4_000
-const DOCUMENT_BYTES_MAX = 1024 * 1024
+export const ANSWER_MS = 4_000
+export const DOCUMENT_BYTES_MAX = 1024 * 1024
 /** Maximum clock skew between the issuer and the root. */
 export const CLOCK_TOLERANCE_MS = 60_000
 

@@ -1,6 +1,13 @@
 /** The rights that the rules of `[[trust.oidc]]` give the holder of a verified token. Pure. */
+import { MeshError } from '../../../base/errors.ts'
 import { matchesGlob } from '../../../base/glob.ts'
-import type { OidcRule } from '../../config/oidc-settings.ts'
+import { truncateText } from '../../../base/shortened.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
+import type { Role } from '../../../wire/trust/roles.ts'
+import { DASHBOARD_ACCESS, type OidcRule } from '../../config/oidc-settings.ts'
+
+export const REASONS_CHARS_MAX = 600
+const PERSON_CHARS_MAX = 80
 
 export type Claims = Readonly<Record<string, unknown>>
 
@@ -13,6 +20,9 @@ const textsOf = (claim: unknown): string[] =>
     .flat()
     .flatMap((one) => (['string', 'number', 'boolean'].includes(typeof one) ? [String(one)] : []))
 
+const hasVerifiedEmail = (claims: Claims): boolean =>
+  textsOf(claims['email_verified']).join() === 'true'
+
 /** Describes the first claim, if any, that does not match the rule, without revealing the expected value. */
 export function claimMismatchOf(rule: OidcRule, claims: Claims): string | undefined {
   const shown = (name: string): string => `${name} is ${JSON.stringify(claims[name]) ?? 'absent'}`
@@ -24,6 +34,9 @@ export function claimMismatchOf(rule: OidcRule, claims: Claims): string | undefi
     if (!patterns.some((pattern) => values.some((value) => matchesGlob(pattern, value))))
       return shown(name)
   }
+  // Many providers let a person enter any address.
+  if (rule.dashboard !== undefined && 'email' in rule.claims && !hasVerifiedEmail(claims))
+    return shown('email_verified')
   return undefined
 }
 
@@ -65,4 +78,44 @@ export function rightsOf(
     requiresVm: matching.some(({ requiresVm }) => requiresVm),
     notAfterWallMs: Math.min(...rules.map(endOf)),
   }
+}
+
+/** Adds the UserInfo claims to those of the ID token. `email_verified` counts only for the address that it came with. */
+export function mergeClaims(idToken: Claims, userInfo: Claims): Claims {
+  const merged = { ...userInfo, ...idToken }
+  const source = [idToken, userInfo].find(
+    (one) => one['email'] === merged['email'] && 'email_verified' in one,
+  )
+  return { ...merged, email_verified: source?.['email_verified'] }
+}
+
+/** Returns a person's verified address, or else their subject, as one segment of a user name. */
+export function personOf(claims: Claims): string {
+  const [email] = hasVerifiedEmail(claims) ? textsOf(claims['email']) : []
+  const name = email ?? `sub:${String(claims['sub'])}`
+  const safe = name.replaceAll(/[^\w@.+:|-]/g, '_').slice(0, PERSON_CHARS_MAX)
+  // The hash keeps different people apart whose names were changed to the same text.
+  return safe === name ? name : `${safe}~${sha256(name).slice(0, 24)}`
+}
+
+/** Returns the matching rule that gives a person the most access to the dashboard. Throws MESH0603 if none gives any. */
+export function dashboardAccessOf(
+  rules: readonly OidcRule[],
+  claims: Claims,
+): { readonly rule: OidcRule; readonly roles: readonly Role[]; readonly requiresVm: boolean } {
+  const matching = rules.filter((rule) => claimMismatchOf(rule, claims) === undefined)
+  const requiresVm = matching.some((rule) => rule.requiresVm)
+  for (const access of DASHBOARD_ACCESS.toReversed()) {
+    const rule = matching.find(({ dashboard }) => dashboard === access)
+    if (rule !== undefined) return { rule, roles: access === 'builds' ? [] : [access], requiresVm }
+  }
+  const mismatches = rules.flatMap((rule) => (rule.dashboard ? claimMismatchOf(rule, claims) : []))
+  const reasons = [...new Set(mismatches)].join(', ') || 'no rule sets dashboard'
+  throw new MeshError(
+    'MESH0603',
+    `no rule admits ${personOf(claims)}: ${truncateText(reasons, REASONS_CHARS_MAX)}`,
+    {
+      hints: ['ask an operator for a rule in [[trust.oidc]]'],
+    },
+  )
 }

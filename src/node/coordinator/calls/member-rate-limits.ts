@@ -15,7 +15,11 @@ const TIME = { perSecond: 100, burst: 5_000 }
 /** Rate limit on one member's submitted bytes, all of which go into the journal. */
 const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 256 * 1024 * 1024 }
 
-type Asking = Pick<Principal, 'user'>
+type Asking = Pick<Principal, 'user' | 'grant'>
+
+/** Guests are named below the root, but must not use up the time of its other users, such as CI jobs. */
+const accountOf = ({ user, grant }: Asking): string =>
+  grant === undefined ? memberOfUser(user) : user
 
 export class MemberRateLimits {
   readonly #clock: Clock
@@ -28,15 +32,15 @@ export class MemberRateLimits {
   }
 
   /** Charges the rest of this event loop turn to the member. Throws MESH0605 if the member's budget is used up. */
-  begin({ user }: Asking): void {
-    const member = memberOfUser(user)
+  begin(asking: Asking): void {
+    const member = accountOf(asking)
     throwIfRateLimited(this.#time.waitMs(member), `the queries of ${member} take too much time`)
     this.#time.begin(member)
   }
 
   /** Resolves when the member's time budget allows another event stream update. */
-  turn({ user }: Asking): Promise<void> {
-    return new Promise((resolve) => this.#time.next(memberOfUser(user), resolve))
+  turn(asking: Asking): Promise<void> {
+    return new Promise((resolve) => this.#time.next(accountOf(asking), resolve))
   }
 
   /** Charges the graph's size to the member. Throws MESH0605 if the member exceeds the rate limit. */

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { MeshError } from '../../../base/errors.ts'
 import type { JobView, RequestView } from '../../../wire/api/api.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
-import type { Permission } from '../../routes/route.ts'
+import type { Route } from '../../routes/route.ts'
 import { permissionDeniedError, isSubmitter, type Submitter } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
@@ -24,12 +24,16 @@ export class ApiAuthorizer {
 
   /** Throws MESH0603 unless the principal may call the route. */
   check(
-    { name, needs: rule }: { readonly name: string; readonly needs: Permission },
+    {
+      name,
+      needs: rule,
+      isForGuests,
+    }: { readonly name: string } & Pick<Route, 'needs' | 'isForGuests'>,
     id: string,
     principal: Principal,
   ): void {
     assert(rule !== 'public' && rule !== 'machine', `the coordinator cannot serve ${name}`)
-    if (rule === 'nothing') return
+    if (rule === 'nothing' || (isForGuests && principal.grant !== undefined)) return
     if (rule !== 'read' && rule !== 'steer') {
       if (!hasPermission(principal.roles, rule)) throw permissionDeniedError(principal, rule)
       return
@@ -55,7 +59,7 @@ export class ApiAuthorizer {
 
   /** Returns whether the principal may read the submitter's logs, outputs and derivations. */
   mayRead({ roles, ...principal }: Principal, submitter: Submitter): boolean {
-    if (hasPermission(roles, 'readOthers')) return true
+    if (hasPermission(roles, 'readOthers') || principal.grant !== undefined) return true
     return (
       hasPermission(roles, 'own') && (isSubmitter(submitter, principal) || this.#deps.openLogs())
     )

@@ -72,7 +72,7 @@ export class CoordinatorApi {
     const to = collection === 'nodes' ? '' : id
     const { nowMs } = this.#parts.driver.moment()
     return this.#orders.obey({ route, to, call, nowMs }, async () => {
-      this.#parts.rules.check({ name, needs: route.needs }, id, principal)
+      this.#parts.rules.check({ ...route, name }, id, principal)
       return handler(this.#parts, { call, id, query })
     })
   }

@@ -368,6 +368,9 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/cache-sync': ({ caches }, { call }) => caches().sync(call),
   'POST /api/cache-report': ({ caches }, { call }) => caches().report(call),
   'POST /api/oidc-grants': ({ caches }, { call }) => caches().grant(call),
+  'GET /api/oidc-providers': ({ caches }) => caches().logins.providers(),
+  'POST /api/login-starts': ({ caches }, { call }) => caches().logins.start(call),
+  'POST /api/logins': ({ caches, audit }, { call }) => caches().logins.finish(call, audit),
   'POST /api/power-work': ({ power }, { call }) => power.work(call),
   'POST /api/releases': ({ secretsApi }, { call }) => secretsApi.release(call),
   async 'POST /api/doubts'({ actions }, { call }): Promise<InvalidationResponse> {

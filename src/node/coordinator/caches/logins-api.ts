@@ -1,0 +1,225 @@
+/** Logs browsers in at the root, by the OIDC rules and tokens that also guard the caches. See ADR 40. */
+import { isDeepStrictEqual } from 'node:util'
+import type { Clock } from '../../../base/clock.ts'
+import { MeshError, messageOf } from '../../../base/errors.ts'
+import { lazyResource, type LazyResource } from '../../../base/on-demand.ts'
+import type { Random } from '../../../base/random.ts'
+import { TokenBuckets } from '../../../base/token-bucket.ts'
+import {
+  LoginRequest,
+  LoginStartRequest,
+  SESSION_MS_MAX,
+  type LoginProviders,
+  type LoginResponse,
+  type LoginStartResponse,
+  type OidcCallback,
+} from '../../../wire/api/logins.ts'
+import { BUILDS_TOKEN_SCOPE } from '../../../wire/caches/caches.ts'
+import { parseWith } from '../../../wire/codec/cbor.ts'
+import { sha256, type Digest } from '../../../wire/core/digest.ts'
+import { BEARER_TOKEN_PREFIX } from '../../../wire/trust/proof.ts'
+import type { Role } from '../../../wire/trust/roles.ts'
+import type { LoginProvider } from '../../config/login-settings.ts'
+import type { OidcRule } from '../../config/oidc-settings.ts'
+import type { TrustConfig } from '../../config/trust-settings.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
+import { guestNameOf } from '../../trust/guests.ts'
+import type { CallerAuthenticator } from '../../trust/principals.ts'
+import { vmOnlyUserName } from '../../trust/vm-policy.ts'
+import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
+import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import type { CacheTokens } from './cache-tokens.ts'
+import type { OidcCodeFlow } from './oidc-code-flow.ts'
+import { dashboardAccessOf, personOf } from './oidc-rules.ts'
+
+/** Rate of audit entries per user, so that logins cannot flush the audit log. Unidentified visitors count as one user. */
+const AUDITED = { perSecond: 0.1, burst: 200 }
+
+type Settings = Pick<TrustConfig, 'oidc' | 'login'>
+
+interface LoginsDeps {
+  readonly clock: Clock
+  readonly random: Random
+  readonly principals: CallerAuthenticator
+  readonly tokens: Pick<CacheTokens, 'forBuilds'>
+}
+
+interface Provider {
+  readonly settings: LoginProvider
+  readonly flow: LazyResource<OidcCodeFlow>
+}
+
+interface Session {
+  readonly user: string
+  readonly proof: Uint8Array
+  readonly lifeMs: number
+  /** Names the rule or token for the audit log. */
+  readonly note: string
+}
+
+/** Shortens the digest of a rule or token to the 16 bytes that fit into a proof's nonce. */
+const grantIdOf = (digest: Digest): string => digest.slice(0, 32)
+
+const grantIdOfRule = (provider: LoginProvider, rule: OidcRule): string =>
+  grantIdOf(sha256(JSON.stringify([provider.name, provider.issuer, provider['client-id'], rule])))
+
+export class LoginsApi implements AsyncDisposable {
+  readonly #deps: LoginsDeps
+  readonly #audited = new TokenBuckets(AUDITED)
+  #providers: readonly Provider[] = []
+  #rules: readonly OidcRule[] = []
+  #ruleGrants = new Set<string>()
+
+  constructor(deps: LoginsDeps, settings: Settings) {
+    this.#deps = deps
+    this.#configure(settings)
+    deps.principals.isGrantInForce = (id) =>
+      this.#ruleGrants.has(id) ||
+      deps.tokens.forBuilds().some(({ digest }) => grantIdOf(digest) === id)
+  }
+
+  async reload(settings: Settings): Promise<void> {
+    const before = this.#providers
+    this.#configure(settings)
+    await closeAll(before.filter((one) => !this.#providers.includes(one)))
+  }
+
+  #configure({ login, oidc }: Settings): void {
+    this.#rules = oidc
+    this.#ruleGrants = new Set(login.flatMap((one) => oidc.map((rule) => grantIdOfRule(one, rule))))
+    this.#providers = login.map(
+      (settings) =>
+        this.#providers.find((one) => isDeepStrictEqual(one.settings, settings)) ?? {
+          settings,
+          flow: lazyResource(
+            async () =>
+              new (await import('./oidc-code-flow.ts')).OidcCodeFlow(this.#deps.clock, settings),
+          ),
+        },
+    )
+  }
+
+  providers(): LoginProviders {
+    return { providers: this.#providers.map(({ settings }) => settings.name) }
+  }
+
+  async start(call: UserCall): Promise<LoginStartResponse> {
+    const { provider, origin } = parseWith(LoginStartRequest, bodyOf(call), 'login')
+    const secret = Buffer.from(this.#deps.random.bytes(32)).toString('base64url')
+    const flow = await this.#providerNamed(provider).flow.get()
+    return { url: await flow.start(origin, secret), secret }
+  }
+
+  /** Returns a session, and audits the login or its refusal. Throws MESH0504, MESH0603 and MESH0605. */
+  async finish(call: UserCall, audit: AuditLog): Promise<LoginResponse> {
+    const { clock } = this.#deps
+    const request = parseWith(LoginRequest, bodyOf(call), 'login')
+    const entry = { by: '(unknown)', did: 'dashboard login', to: callerNameOf(call) }
+    let session: Session
+    try {
+      session =
+        'token' in request
+          ? this.#byToken(request.token)
+          : await this.#byProvider(request, (user) => (entry.by = user))
+    } catch (error) {
+      if (this.#audited.take(entry.by, clock.nowMs()) === 0)
+        await audit.add({ ...entry, denied: messageOf(error).replaceAll(/\p{C}/gu, '?') })
+      throw error
+    }
+    const { user, proof, lifeMs, note } = session
+    throwIfRateLimited(this.#audited.take(user, clock.nowMs()), `${user} logs in too often`)
+    await audit.add({ ...entry, by: user, note })
+    return { proof: Buffer.from(proof).toString('base64'), lifeMs }
+  }
+
+  async #byProvider(
+    callback: OidcCallback,
+    onIdentified: (user: string) => void,
+  ): Promise<Session> {
+    const { settings, flow } = this.#providerNamed(callback.provider)
+    const claims = await (await flow.get()).finish(callback)
+    const name = guestNameOf(settings.name, personOf(claims))
+    onIdentified(this.#userOf(name))
+    const { rule, roles, requiresVm } = dashboardAccessOf(this.#rules, claims)
+    const lifeMs = Math.min(rule.validMs, rule.ageMsMax ?? Infinity)
+    return {
+      ...this.#admit(
+        requiresVm ? vmOnlyUserName(name) : name,
+        roles,
+        grantIdOfRule(settings, rule),
+        lifeMs,
+      ),
+      note: `rule ${rule.name}: ${rule.dashboard}`,
+    }
+  }
+
+  #byToken(text: string): Session {
+    if (text.startsWith(BEARER_TOKEN_PREFIX)) return this.#byMemberToken(text)
+    const { clock, tokens } = this.#deps
+    const digest = sha256(text)
+    const token = tokens.forBuilds().find((one) => one.digest === digest)
+    if (token === undefined)
+      throw tokenRefusal('it is unknown, expired, revoked, or made for another purpose')
+    const lifeMs = token.notAfterWallMs - clock.wallMs()
+    return {
+      ...this.#admit(guestNameOf('token', token.name), [], grantIdOf(digest), lifeMs),
+      note: `token ${token.id}: builds`,
+    }
+  }
+
+  #byMemberToken(text: string): Session {
+    const { clock, principals } = this.#deps
+    const proof = Buffer.from(text.slice(BEARER_TOKEN_PREFIX.length), 'base64url')
+    try {
+      const { said, principal } = principals.identify(proof, undefined)
+      const lifeMs = Math.min(said.notAfterWallMs - clock.wallMs(), SESSION_MS_MAX)
+      if (said.subject !== null) throw new Error('it is not a bearer token')
+      if (lifeMs <= 0) throw new Error('it has expired')
+      return { user: principal.user, proof, lifeMs, note: 'bearer token' }
+    } catch (error) {
+      throw tokenRefusal(messageOf(error))
+    }
+  }
+
+  #admit(
+    name: string,
+    roles: readonly Role[],
+    grant: string,
+    allowedMs: number,
+  ): Omit<Session, 'note'> {
+    const user = this.#userOf(name)
+    const lifeMs = Math.max(0, Math.floor(Math.min(allowedMs, SESSION_MS_MAX)))
+    const principal = { user, roles, tags: [], grant }
+    return { user, lifeMs, proof: this.#deps.principals.prove({ principal }, null, lifeMs) }
+  }
+
+  #userOf(guest: string): string {
+    return `${this.#deps.principals.node.user}/${guest}`
+  }
+
+  #providerNamed(name: string): Provider {
+    const provider = this.#providers.find(({ settings }) => settings.name === name)
+    if (provider !== undefined) return provider
+    throw new MeshError(
+      'MESH0603',
+      `[[trust.login]] at the root has no provider ${JSON.stringify(name)}`,
+      {
+        hints: ['reload the login page'],
+      },
+    )
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#deps.principals.isGrantInForce = undefined
+    await closeAll(this.#providers)
+  }
+}
+
+async function closeAll(providers: readonly Provider[]): Promise<void> {
+  for (const { flow } of providers) await (await flow.ifOpen())?.[Symbol.asyncDispose]()
+}
+
+const tokenRefusal = (reason: string): MeshError =>
+  new MeshError('MESH0603', `this token does not open the dashboard: ${reason}`, {
+    hints: [`ask an operator for one: mesh token pass --cache ${BUILDS_TOKEN_SCOPE}`],
+  })

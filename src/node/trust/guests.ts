@@ -1,0 +1,22 @@
+/**
+ * A guest is a person without a certificate whom the root has logged in to the dashboard. The session is an ordinary
+ * bearer token of the root, marked by its user name, so older nodes can parse and forward it. Its nonce identifies the
+ * rule or token that admitted the guest. See ADR 40.
+ */
+import type { Certificate } from '../../wire/trust/certificate.ts'
+import { vmOnlyUserName } from './vm-policy.ts'
+
+/** The prefix cannot clash with member names, which contain no colon. */
+const PREFIX = 'login:'
+
+/** Returns a guest's name below the root's name. `source` is the name of a provider, or `token`. */
+export const guestNameOf = (source: string, person: string): string =>
+  `${PREFIX}${source}/${person}`
+
+/** Returns whether a proof for `user`, signed by the holder of the certificate, is a guest's session. */
+export const isGuestOf = (
+  { name, roles }: Pick<Certificate, 'name' | 'roles'>,
+  user: string,
+): boolean =>
+  roles.includes('root') &&
+  [PREFIX, vmOnlyUserName(PREFIX)].some((prefix) => user.startsWith(`${name}/${prefix}`))
