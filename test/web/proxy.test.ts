@@ -94,7 +94,7 @@ test(
     await using other = await proxy(otherPort, { 'proxy_set_header Host mesh.localhost;': '' })
     const login = await tab.context.newPage()
     await login.goto(
-      `${other.url.replace('http://127.0.0.1', 'https://mesh.localhost')}/login#code`,
+      `${other.url.replace('http://127.0.0.1', 'https://mesh.localhost')}/login#${'c'.repeat(43)}`,
     )
     await login.getByText('the proxy has to send the header Host: mesh.localhost').waitFor()
   },

@@ -175,6 +175,8 @@ const PUBLIC = [
   http('GET /', ['Cookie: mesh=abc']),
   http('GET /login'),
   http('POST /login', [], 'abc'),
+  http('POST /login/start', [], '{"provider":"a","origin":"https://mesh.example"}'),
+  http('POST /login/finish', [], '{"token":"meshpass1_abc"}'),
   http('POST /logout', ['Cookie: mesh=abc', 'Origin: https://127.0.0.1']),
   http('POST /greeting', [], 'abc'),
   // The beginning of a ClientHello.

@@ -145,7 +145,7 @@ test('web-listener: a session ends after twelve hours, at logout, or when its me
   const ann = await enter({ proof: pass })
   assert.equal(await page(ann), 200)
   port.book.take([say(REVOCATION)])
-  assert.deepEqual([await page(ann), await page(local)], [403, 200])
+  assert.deepEqual([await page(ann), await page(local)], [303, 200])
   port.clock.step(12 * HOUR_MS + 1)
   assert.equal(await page(local), 303)
 })
