@@ -12,6 +12,7 @@ import { ReturnDirectJobsRequest } from '../src/wire/jobs/direct.ts'
 import { SlotReport, SlotReportResponse } from '../src/wire/work/slot-leases.ts'
 import { CacheLookupRequest, CacheLookupResponse } from '../src/wire/jobs/cache-hits.ts'
 import * as api from '../src/wire/api/api.ts'
+import { ActionMisses } from '../src/wire/api/misses.ts'
 import { BuildUpdate } from '../src/wire/jobs/build-details.ts'
 import { BuildReport, BuildReportRequest } from '../src/wire/jobs/build-report.ts'
 import * as bucket from '../src/wire/blobs/bucket.ts'
@@ -92,6 +93,7 @@ const SCHEMAS = {
   RequestView: api.RequestView,
   BuildReport,
   BuildUpdate,
+  ActionMisses,
   ReportOrder: BuildReportRequest,
   Event: api.Event,
   NodeView: api.NodeView,

@@ -6,6 +6,37 @@ import { shortName } from './short-name.ts'
 
 export const isBuild = ({ isOpen }: Pick<RequestView, 'isOpen'>): boolean => isOpen !== undefined
 
+/** The details of a build, with the names of their filters in queries and on the command line. */
+export const BUILD_FIELDS = [
+  { field: 'command', filter: 'command', title: 'Command', text: 'whose command contains this' },
+  {
+    field: 'repository',
+    filter: 'repository',
+    title: 'Repository',
+    text: 'whose repository contains this',
+  },
+  { field: 'branch', filter: 'branch', title: 'Branch', text: 'of this branch' },
+  { field: 'commit', filter: 'commit', title: 'Commit', text: 'whose commit contains this' },
+  { field: 'user', filter: 'for', title: 'For', text: 'that ran for this person' },
+  { field: 'ciRun', filter: 'ci-run', title: 'CI run', text: 'whose CI run contains this' },
+] as const
+
+const TITLE_CHARS_MAX = 80
+
+/** Returns the name to show for a request. Bazel's is an invocation id, so its command and targets replace that. */
+export function titleOf({ name, build }: Pick<RequestView, 'name' | 'build'>): string {
+  const command = build?.details?.command
+  if (command === undefined || !/ [\da-f-]{36}$/.test(name)) return name
+  const title =
+    command
+      .match(/(?:'[^']*'|\S)+/g)
+      ?.filter((word) => !/^'?-/.test(word))
+      .join(' ') || name
+  return title.length > TITLE_CHARS_MAX
+    ? `${title.slice(0, TITLE_CHARS_MAX).toWellFormed()}…`
+    : title
+}
+
 /** The count of one kind of job outcome, shown as a segment of a bar or chart. */
 export interface OutcomeCount {
   readonly kind: string
@@ -61,6 +92,7 @@ export function failureNote(request: RequestView): string {
   const [first] = request.failures
   if (first === undefined) {
     if (!isBuild(request) || request.state !== 'failed') return ''
+    if (request.build?.verdict !== undefined) return request.build.verdict.text
     return request.exit === EXIT.buildFailed
       ? "a compile failed on the client's machine"
       : (request.notices.at(-1) ?? '')

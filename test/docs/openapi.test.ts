@@ -232,6 +232,7 @@ async function callRequests(client: CheckingClient): Promise<void> {
   await client.call('POST /api/direct-jobs/release', { body: { session } })
   await client.call('POST /api/requests/{id}/report', { id: open, body: { report, isLast: true } })
   await client.call('GET /api/requests/{id}/report', { id: open })
+  await client.call('GET /api/requests/{id}/misses', { id: open })
   await client.call('POST /api/builds', {
     body: {
       id: 'r-withoutjobs',

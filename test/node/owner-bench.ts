@@ -166,6 +166,8 @@ export class Bench implements AsyncDisposable {
         certificate: () => undefined,
         standingOf: () => undefined,
       }),
+      dashboard: () => undefined,
+      readTree: async () => [],
       openLogs: () => this.openLogs,
       signal: never,
     })

@@ -14,6 +14,7 @@ import {
   OPEN_REQUEST_ABANDONED_MS,
   type BuildReport,
 } from '../../src/wire/jobs/build-report.ts'
+import type { BuildUpdate } from '../../src/wire/jobs/build-details.ts'
 import { DERIVATIONS_MAX, type Derivation } from '../../src/wire/jobs/derivation.ts'
 import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { derivation, environment, requestId, requestWire, type RequestOptions } from './samples.ts'
@@ -294,3 +295,60 @@ test('open request: endpoints share one request per build tool invocation, and t
   assert.deepEqual(states, ['active', 'cancelled'])
   assert.deepEqual(request.inParts?.report?.counts, { ...counts, localHit: 6, remote: 2 })
 })
+
+const INVOCATION = 'bazel 0b9c7c4e-52f1-4d0a-9a57-3f6f1f4e8a10'
+
+function update(world: World, more: Partial<BuildUpdate> = {}, user = 'ann'): void {
+  world.apply({ type: 'build', id: requestId('build'), title: 'make', user, ...more })
+}
+
+test('build: a request without jobs takes parts, survives a restart, and ends only by its verdict', () => {
+  const world = new World()
+  update(world, { details: { branch: 'main' } })
+  world.restart()
+  world.node('n1')
+  world.pass(OPEN_REQUEST_IDLE_MS)
+  part(world, 'a', { user: 'ann' })
+  world.buildAll()
+  report(world, true, 0)
+  update(world, { verdict: { state: 'done', text: 'forged' } }, 'bob')
+  world.pass(2 * OPEN_REQUEST_IDLE_MS)
+  assert.equal(viewOf(world).state, 'running')
+  const verdict = { state: 'failed', exit: 2, text: 'the link failed' } as const
+  update(world, { verdict })
+  world.restart()
+  const { state, exit, counts, build } = viewOf(world)
+  assert.deepEqual(
+    [state, exit, counts.built, build],
+    ['failed', EXIT.buildFailed, 1, { details: { branch: 'main' }, verdict }],
+  )
+})
+
+test('build: a silent client fails its build, until it gives a verdict after all', () => {
+  const world = new World()
+  update(world)
+  world.pass(OPEN_REQUEST_ABANDONED_MS + 1_000)
+  assert.deepEqual([viewOf(world).state, viewOf(world).exit], ['failed', EXIT.temporary])
+  update(world, { verdict: { state: 'done', text: '' } })
+  world.restart()
+  assert.equal(viewOf(world).state, 'done')
+})
+
+for (const first of ['events', 'action'])
+  test(`build: an invocation is one request, whose verdict overrules a failed action (${first} first)`, () => {
+    const world = new World()
+    const node = world.node('n1')
+    if (first === 'events') update(world, { title: INVOCATION })
+    const wire = requestWire('a', [{ ...job('a'), env: { [ACTION_DIGEST_ENV_VAR]: 'a' } }], {
+      partOf: 'random',
+      user: 'ann',
+    })
+    world.apply({
+      type: 'submit',
+      request: { ...wire, graph: { ...wire.graph, name: INVOCATION } },
+    })
+    node.take()
+    node.fail(node.grantOf('a').attempt.id)
+    update(world, { title: INVOCATION, verdict: { state: 'done', text: 'flaky' } })
+    assert.deepEqual([world.scheduler.state.requests.size, viewOf(world, 'a').state], [1, 'done'])
+  })

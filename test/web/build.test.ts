@@ -244,3 +244,57 @@ test(
     assert.equal(jobs.length, DERIVATIONS_MAX)
   },
 )
+
+test(
+  'build page: details stay text, lead to filters, and are hidden from other users',
+  OPTIONS,
+  async () => {
+    await using mesh = await openBigMesh()
+    const details = {
+      command: `make ${MARKUP}`,
+      repository: 'https://git.example/team/app',
+      commit: '4f2a9c1e',
+      branch: MARKUP,
+      user: 'ann',
+      ciRun: 'data:text/html,run',
+    }
+    const verdict = { state: 'failed', exit: 2, text: 'make exited with 2' }
+    await mesh.bench.call(RequestView, 'POST', '/api/builds', {
+      id: ID,
+      title: 'app: make',
+      details,
+      verdict,
+    })
+    await mesh.bench.call(RequestView, 'POST', '/api/builds', {
+      id: requestId('other'),
+      title: 'lib: make',
+      details: { branch: 'main' },
+    })
+    await using tab = await openTab(await mesh.link())
+    const { page } = tab
+    await visit(page)
+    await page.getByText('make exited with 2').waitFor()
+    assert.deepEqual(
+      (await page.locator('dd').allTextContents()).toSorted(),
+      [verdict.text, ...Object.values(details)].toSorted(),
+    )
+    assert.equal(await page.locator('main img, a[href^="data:"]').count(), 0)
+    await page.getByRole('link', { name: MARKUP }).click()
+    await page.getByRole('link', { name: 'app: make' }).waitFor()
+    assert.equal(await page.getByRole('link', { name: 'lib: make' }).count(), 0)
+
+    const listed = async (query: string) =>
+      (
+        await mesh.bench.api.answer({
+          verb: 'GET',
+          path: `/api/requests${query}`,
+          body: '',
+          principal: BOB,
+          hops: 0,
+        })
+      ).body
+    assert.match(await listed(''), /app: make/)
+    assert.doesNotMatch(await listed(''), /4f2a9c1e/)
+    assert.deepEqual(JSON.parse(await listed('?commit=4f2a')), [])
+  },
+)

@@ -8,12 +8,14 @@ import { refersToRequest, resolveJobs } from '../../client/api/resolve-job.ts'
 import { closestWords } from '../../base/nearest.ts'
 import { plural } from '../../base/units.ts'
 import { fetchCancelReason } from '../views/why-cancelled.ts'
+import { whyMissed } from './why-missed.ts'
 import { whyLines } from '../views/why-view.ts'
 
 const OTHERS_SHOWN_MAX = 5
 
 export async function why(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
+  if (args.flag('missed')) return await whyMissed(client, args)
   const jobs = await resolveJobs(client, args.operand(0))
   const waiting = jobs
     .filter(({ state }) => state === 'waiting')

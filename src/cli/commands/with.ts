@@ -1,11 +1,13 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
-import { resolve } from 'node:path'
+import { basename, resolve } from 'node:path'
 import { sleep } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
 import { RequestView, Status } from '../../wire/api/api.ts'
 import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
-import { openClient } from '../../client/api/client.ts'
+import type { BuildVerdict } from '../../wire/jobs/build-details.ts'
+import { BuildPage } from '../../compile/build/build-page.ts'
+import { openClient, type Client } from '../../client/api/client.ts'
 import { BuildLog, type BuildStats } from '../../compile/build/build-log.ts'
 import { BUILD_PID_ENV, buildIdentityOfProcess } from '../../compile/build/identity.ts'
 import { jobCountFor, withJobCount } from '../../compile/build/job-count.ts'
@@ -20,6 +22,7 @@ const SUMMARY_ROWS_MAX = 3
 /** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
 const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
 const CLOSE_MS_MAX = 3_000
+const PROGRAM_CHARS_MAX = 100
 const POLL_MS = 5
 /** Maps the options that select a daemon to the environment variables that pass them to each compile. */
 const ROUTES = { node: 'MESH_NODE', socket: 'MESH_SOCKET', data: 'MESH_DATA' } as const
@@ -30,14 +33,22 @@ export const make = (context: Context, args: Arguments): Promise<number> =>
 export async function withMesh(context: Context, args: Arguments): Promise<number> {
   const { stdout, stderr, cwd, pid } = context
   const settings = settingsOf(context.env)
-  const jobs =
-    args.parsed(
-      'jobs',
-      (text) => (/^[1-9]\d*$/.test(text) ? Number(text) : undefined),
-      'a number above 0',
-    ) ?? jobCountFor(settings.isLocal ? 0 : await meshCpus(context, args, settings.hasFallback))
+  const given = args.parsed(
+    'jobs',
+    (text) => (/^[1-9]\d*$/.test(text) ? Number(text) : undefined),
+    'a number above 0',
+  )
+  const mesh = settings.isLocal
+    ? undefined
+    : await connect(context, args, { mayFail: settings.hasFallback, isQuiet: given !== undefined })
+  using _ = mesh?.client
+  const jobs = given ?? jobCountFor(mesh?.status.cpus.total ?? 0)
   const launchers = writeCompilerWrappers(context, settings.directory)
   const { words, env } = withJobCount(args.operands, context.env, jobs)
+  const identity = buildIdentityOfProcess(liveStatOf(pid) ?? { pid, startTicks: 0 })
+  const page = mesh?.status.root.connected
+    ? new BuildPage(mesh.client, identity, args.operands)
+    : undefined
   const { code, problem } = await runCommand({
     words,
     cwd,
@@ -51,29 +62,50 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     hasTerminal: stdout.isTty || stderr.isTty,
   })
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
-  const { id } = buildIdentityOfProcess(liveStatOf(pid) ?? { pid, startTicks: 0 })
+  const { id } = identity
   const log = new BuildLog(settings.directory, id)
   const stats = log.stats()
   const isInterrupted = INTERRUPTED.has(code)
-  if (!isInterrupted && log.residentRequest() === 'open') await closeByResident(context, log)
-  else await close(context, args, { stats, isInterrupted })
-  if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats })
-  else if (compileCountOf(stats) > 0) {
+  const isResidentOpen = !isInterrupted && log.residentRequest() === 'open'
+  if (isResidentOpen) await closeByResident(context, log)
+  const hasPage = (await page?.end(verdictOf(args.operands, code), stats)) === true
+  if (!hasPage && !isResidentOpen) await close(context, args, { stats, isInterrupted })
+  const dashboard = hasPage ? mesh?.status.dashboard : undefined
+  const url = dashboard === undefined ? null : `${dashboard}/requests/${id}`
+  if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats, url })
+  else if (compileCountOf(stats) > 0 || code !== 0) {
     const options = { style: stderr.style, width: stderr.columns() }
-    await printLines(stderr, ['', ...statsLines(stats, options, SUMMARY_ROWS_MAX)])
+    await printLines(stderr, [
+      ...(compileCountOf(stats) > 0 ? ['', ...statsLines(stats, options, SUMMARY_ROWS_MAX)] : []),
+      ...(url === null ? [] : ['', `this build: ${url}`]),
+    ])
   }
   return code
 }
 
-/** Returns the mesh's CPU count, or 0 if the mesh is unreachable and the build may fall back to this machine. */
-async function meshCpus(context: Context, args: Arguments, hasFallback: boolean): Promise<number> {
+function verdictOf([program = '']: readonly string[], exit: number): BuildVerdict {
+  const name = basename(program).slice(0, PROGRAM_CHARS_MAX).toWellFormed()
+  if (exit === 0) return { state: 'done', exit, text: `${name} succeeded` }
+  if (INTERRUPTED.has(exit)) return { state: 'cancelled', exit, text: `${name} was interrupted` }
+  return { state: 'failed', exit, text: `${name} exited with ${exit}` }
+}
+
+/** Returns undefined if the mesh is unreachable and the build can go on. With `isQuiet`, the compiles report the problem. */
+async function connect(
+  context: Context,
+  args: Arguments,
+  { mayFail, isQuiet }: { readonly mayFail: boolean; readonly isQuiet: boolean },
+): Promise<{ readonly client: Client; readonly status: Status } | undefined> {
+  let client: Client | undefined
   try {
-    using client = await openClient(context, args)
-    return (await client.json(Status, '/api/status')).cpus.total
+    client = await openClient(context, args)
+    return { client, status: await client.json(Status, '/api/status') }
   } catch (error) {
-    if (!hasFallback) throw error
+    client?.[Symbol.dispose]()
+    if (isQuiet) return undefined
+    if (!mayFail) throw error
     await context.stderr.write(`mesh: the build runs on this machine: ${messageOf(error)}\n`)
-    return 0
+    return undefined
   }
 }
 
@@ -95,7 +127,7 @@ async function closeByResident({ clock }: Context, log: BuildLog): Promise<void>
   while (log.residentRequest() === 'open' && clock.nowMs() < untilMs) await sleep(clock, POLL_MS)
 }
 
-/** Sends the final report and closes the request, instead of waiting for the root's idle timeout. */
+/** Closes the request at a root that takes no verdict, instead of waiting for the root's idle timeout. */
 async function close(
   context: Context,
   args: Arguments,

@@ -1,4 +1,5 @@
 /** All commands of `mesh`: the one place that names them, their options and their help. */
+import { BUILD_FIELDS } from '../../views/build.ts'
 import type { CommandSpec, OptionSpec } from '../../client/invocation/command.ts'
 
 const RUN_RESOURCES = 'the resources for CMD (default: 1 CPU); a size is like "8 GiB"'
@@ -457,6 +458,11 @@ export const COMMANDS: readonly CommandSpec[] = [
         completes: 'waiting|held|running|done|failed|cancelled|active|ended',
         text: 'waiting, held, running, done, failed, cancelled; active, ended',
       },
+      ...BUILD_FIELDS.map(({ filter, text }) => ({
+        name: filter,
+        value: 'TEXT',
+        text: `only builds ${text}`,
+      })),
       ...LIST_OPTIONS,
     ],
     exit: EXIT_QUERY,
@@ -570,8 +576,9 @@ export const COMMANDS: readonly CommandSpec[] = [
       ['mesh why j-4fz8', ''],
       ['mesh why r-k3m9', 'of the waiting jobs of a request'],
       ['mesh why j-4fz8 arm-1', 'only that node, with every value'],
+      ['mesh why --missed r-k3m9', 'what changed since the last run of each action'],
     ],
-    options: [],
+    options: [{ name: 'missed', text: 'explain the cache misses of a build instead' }],
     exit: EXIT_QUERY,
     load: async () => (await import('../commands/why.ts')).why,
   },

@@ -1,6 +1,6 @@
 /** Formats the output of `mesh jobs`, `mesh requests` and `mesh status`. */
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
-import { failureNote } from '../../views/build.ts'
+import { failureNote, titleOf } from '../../views/build.ts'
 import { heldText, jobNote } from '../../views/job-note.ts'
 import { shortName } from '../../views/short-name.ts'
 import {
@@ -150,7 +150,7 @@ export function requestLines(requests: readonly RequestView[], options: ViewOpti
         spare: 4,
         cell: ({ replicas }) => (replicas === null ? '' : String(replicas)),
       },
-      { header: 'NAME', cell: ({ name }) => name },
+      { header: 'NAME', cell: titleOf },
       { header: 'NOTE', cell: requestNote },
     ],
     requests,

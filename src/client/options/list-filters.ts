@@ -1,4 +1,5 @@
 /** Turns the filter options of list commands into an API query. The coordinator applies the filters. */
+import { BUILD_FIELDS } from '../../views/build.ts'
 import { MeshError } from '../../base/errors.ts'
 import { closestWords } from '../../base/nearest.ts'
 import { LIST_ROWS_MAX } from '../../wire/api/api.ts'
@@ -22,7 +23,13 @@ export function filterQuery(args: Arguments, states: readonly string[]): string 
   const asked = statesOf(args, states)
   if (asked !== undefined)
     query.set('state', [...new Set(asked.flatMap((state) => SHOWN[state] ?? state))].join(','))
-  for (const name of ['request', 'user', 'node', 'name']) {
+  for (const name of [
+    'request',
+    'user',
+    'node',
+    'name',
+    ...BUILD_FIELDS.map(({ filter }) => filter),
+  ]) {
     const value = name === 'node' ? nodeFilterOf(args) : args.text(name)
     if (value !== undefined) query.set(name, value)
   }

@@ -115,6 +115,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
         freeBytes: (await diskSpace(config.data)).freeBytes,
       },
       bucket: parts.bucket?.state(),
+      dashboard: config.httpUrl ?? parts.http(),
       copies: parts.local.copies(),
       draining: worker?.isDraining ?? false,
       drain: parts.local.ownDrain,

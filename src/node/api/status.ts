@@ -26,6 +26,7 @@ export const CoordinatorTotals = z.object({
   brokenMachines: z.int().optional(),
   /** Problems with etcd or with other roots. */
   problems: z.array(z.string()).optional(),
+  dashboard: Status.shape.dashboard,
   bucket: Status.shape.bucket,
   copies: Status.shape.copies,
 })
@@ -55,6 +56,7 @@ export async function statusOf(
     readonly store: Status['store']
     readonly bucket?: Status['bucket']
     readonly copies?: Status['copies']
+    readonly dashboard?: string
     readonly draining: boolean
     /** An operator's drain of this node, set here or at an ancestor. */
     readonly drain: Status['drain']
@@ -77,6 +79,7 @@ export async function statusOf(
   const { nodes, cpus, jobs, activeRequests } = totals ?? NOTHING
   const { lost = 0, broken = 0 } = nodes
   const bucket = totals?.bucket ?? own.bucket
+  const dashboard = totals?.dashboard ?? own.dashboard
   const copies = totals?.copies ?? own.copies
   return {
     v: 1,
@@ -95,6 +98,7 @@ export async function statusOf(
     jobs,
     requests: { active: activeRequests, local: coordinator.waiting.size },
     store: own.store,
+    ...(dashboard && { dashboard }),
     ...(bucket && { bucket }),
     ...(copies && { copies }),
     draining: own.draining || own.drain !== undefined,

@@ -55,6 +55,7 @@ import { mayUseSecret } from './pulls/registry-access.ts'
 import type { RegistryConfig } from '../config/registry-settings.ts'
 import { KnownNodesFile } from './journal/known-nodes.ts'
 import { BlobRetentionLeases } from './blobs/lease-sets.ts'
+import { readDirectory } from '../blobs/read-directory.ts'
 import type { Replicator } from '../blobs/replicator.ts'
 import type { ReplicationGoalHandle } from '../blobs/copy-goal.ts'
 import { BlobEffectRunner, type BlobEffectRunnerDeps } from './blobs/blob-effects.ts'
@@ -122,6 +123,8 @@ export interface LocalCoordinatorDeps {
   readonly rootsApi: RootsApi
   /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
   readonly caches: () => CachesApi
+  /** The URL of this node's reverse proxy. */
+  readonly httpUrl?: string | undefined
 }
 
 interface ParentPort {
@@ -435,6 +438,8 @@ class LocalCoordinator implements Coordinator {
       },
       audit,
       tickets: deps.members.tickets,
+      dashboard: () => (deps.members.trust.registrar && deps.caches().endpointUrl) ?? deps.httpUrl,
+      readTree: (ref, root, signal) => readDirectory(deps, ref, { root, signal }),
       openLogs: () => this.#rules.policy?.openLogs ?? false,
       signal: this.#lifetime.signal,
     })

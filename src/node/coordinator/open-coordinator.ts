@@ -101,6 +101,7 @@ export async function openCoordinator(
     )
   const local: LocalCoordinator = await openLocalCoordinator(
     {
+      httpUrl: config.httpUrl,
       ...deps,
       traces,
       rootsApi: rootsApiOf(deps.roots ?? singleRootCluster(self, version), {

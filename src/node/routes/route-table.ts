@@ -3,6 +3,7 @@
  * coordinator and scripts/openapi.ts all read this table.
  */
 import * as z from 'zod'
+import { BUILD_FIELDS } from '../../views/build.ts'
 import { LogQuery } from './log-query.ts'
 import {
   BATCH_CONTENT_TYPE,
@@ -107,6 +108,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       isForGuests: true,
       query: z.object({
         ...{ state: states(RequestState), user, limit },
+        ...Object.fromEntries(BUILD_FIELDS.map(({ filter, text: what }) => [filter, text(`List only builds ${what}; a glob.`)])),
         outputs: z.literal('0').optional().describe('Omit the outputs.'),
       }),
     }),
@@ -139,6 +141,9 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     }),
     ...actions('request', 'RequestView'),
     'POST /api/requests/{id}/return': post('steer', 'Have the root run jobs of a session', 'ReturnedJobs', 'Empty'),
+    'GET /api/requests/{id}/misses': get('read', "Explain the cache misses of Bazel's actions", 'ActionMisses', {
+      query: z.object({ derivation: text('Explain only the job with this name.') }),
+    }),
     'GET /api/requests/{id}/report': get('read', 'Get the last report of a build', 'BuildReport'),
     'POST /api/requests/{id}/report': post('steer', 'Keep an open request open, or close it', 'ReportOrder', 'RequestView'),
     'POST /api/requests/{id}/leave': post('steer', 'Report that the client will not download the outputs', undefined, 'RequestView'),

@@ -7,6 +7,7 @@ import { buildNodeMatchTable } from '../../views/why-table.ts'
 import type { AttemptView, JobView, JobWaitExplanation } from '../../wire/api/api.ts'
 import { useLiveResponses } from '../live.ts'
 import { Log } from '../log/log-view.tsx'
+import { ActionMissesCard } from '../parts/build-details.tsx'
 import { Button, useActionSender } from '../parts/actions.tsx'
 import {
   TimeAgo,
@@ -68,6 +69,7 @@ export function JobPage({ id, run }: { readonly id: string; readonly run: string
           </ol>
         </Card>
       )}
+      {job.attempts.length > 0 && <ActionMissesCard request={job.request} name={job.name} />}
       <Verify job={job} />
       {(attempt !== undefined || job.cached) && (
         <Card

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from 'preact'
 import { useContext, useEffect, useMemo, useState } from 'preact/hooks'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
-import { isBuild } from '../../views/build.ts'
+import { isBuild, titleOf } from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { shortName } from '../../views/short-name.ts'
 import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
@@ -16,6 +16,7 @@ import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import { getJson } from '../api.ts'
 import { useLiveResponses } from '../live.ts'
+import { ActionMissesCard, BuildDetailsCard } from '../parts/build-details.tsx'
 import { Button, useActionSender } from '../parts/actions.tsx'
 import {
   TimeAgo,
@@ -54,7 +55,7 @@ interface Answers {
 export function LiveRequestPage({ id }: { readonly id: string }) {
   const { answers, problem } = useLiveResponses<Answers>({ told: `/api/requests/${id}/events` })
   const { told } = answers
-  useTitle(told?.request?.name)
+  useTitle(told?.request && titleOf(told.request))
   // A user without read access sees only the request's progress.
   if (problem?.code === 'MESH0603') return <OfOthers id={id} />
   if (told?.request === undefined) return <PagePlaceholder title={id} problem={problem} />
@@ -72,7 +73,11 @@ function OfBuild(told: Answers['told']) {
   const { report } = useLiveResponses<{ report: BuildReport }>({
     report: `/api/requests/${told.request.id}/report`,
   }).answers
-  return <RequestPage {...told} report={report} needs={NOTHING} />
+  return (
+    <RequestPage {...told} report={report} needs={NOTHING}>
+      {told.request.endedAt !== null && <ActionMissesCard request={told.request.id} />}
+    </RequestPage>
+  )
 }
 
 function OfGraph(told: Answers['told']) {
@@ -178,12 +183,12 @@ function Compare({
 }
 
 function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
-  const { id, name, user, state, submittedAt, endedAt, counts, held } = request
+  const { id, user, state, submittedAt, endedAt, counts, held } = request
   const fromMs = Date.parse(submittedAt)
   return (
     <>
       <header class="head">
-        <h1>{name}</h1>
+        <h1>{titleOf(request)}</h1>
         <StateBadge state={held === undefined ? state : 'held'} />
         <Levers request={request} />
       </header>
@@ -195,13 +200,15 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
           `; held by ${held.by}${held.reason === '' ? '' : `: ${held.reason}`}`}
       </p>
       {report === undefined ? (
-        <div class="counts">
-          <Progress counts={counts} />
-          <span>
-            {plural(counts.total, 'job')}
-            {request.isOpen === true && ' so far'}: {jobCountsText(counts)}
-          </span>
-        </div>
+        counts.total > 0 && (
+          <div class="counts">
+            <Progress counts={counts} />
+            <span>
+              {plural(counts.total, 'job')}
+              {request.isOpen === true && ' so far'}: {jobCountsText(counts)}
+            </span>
+          </div>
+        )
       ) : (
         <BuildReportCounts request={request} report={report} />
       )}
@@ -269,6 +276,7 @@ export function RequestPage({ request, jobs, notices, needs, report, children }:
   return (
     <>
       <Head request={request} report={report} />
+      <BuildDetailsCard request={request} />
       {notices.map((text) => (
         <p key={text} class="notice">
           {text}
@@ -282,7 +290,7 @@ export function RequestPage({ request, jobs, notices, needs, report, children }:
       {request.endedAt === null && isBuild(request) && <Reasons request={request} jobs={jobs} />}
       {hasEdges && <Dependencies request={request} jobs={jobs} needs={needs} />}
       {children}
-      <Jobs jobs={jobs} />
+      {request.counts.total > 0 && <Jobs jobs={jobs} />}
       <Moved request={request} />
     </>
   )

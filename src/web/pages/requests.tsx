@@ -1,4 +1,5 @@
-/** All requests that the mesh remembers, by state and user. */
+/** All requests that the mesh remembers, by state, user and the details of builds. */
+import { BUILD_FIELDS } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import { useLiveResponses } from '../live.ts'
 import { Card, EmptyState, Loading, ProblemNote } from '../parts/basics.tsx'
@@ -17,19 +18,36 @@ const STATE_TEXTS: Readonly<Record<(typeof STATES)[number], string>> = {
   cancelled: 'cancelled',
 }
 
+const FILTERS = [{ filter: 'user', title: 'By' }, ...BUILD_FIELDS]
+
+function Filter({ filter, title, value }: Record<'filter' | 'title' | 'value', string>) {
+  const draft = useInputDraft(value, (field) => {
+    setQuery({ [filter]: field.value.trim() })
+    return true
+  })
+  return (
+    <label>
+      {title}{' '}
+      <input
+        type="search"
+        size={16}
+        placeholder={filter === 'user' ? 'anybody, or ann*' : 'any'}
+        {...draft}
+      />
+    </label>
+  )
+}
+
 export function RequestListPage({ query }: { readonly query: URLSearchParams }) {
-  const [state, user] = [query.get('state') ?? '', query.get('user') ?? '']
+  const state = query.get('state') ?? ''
   const asked = new URLSearchParams({ limit: String(LIMIT), outputs: '0' })
   if (state !== '') asked.set('state', state)
-  if (user !== '') asked.set('user', user)
+  for (const { filter } of FILTERS)
+    if (query.get(filter)) asked.set(filter, query.get(filter) ?? '')
   const { answers, problem } = useLiveResponses<{ readonly requests: readonly RequestView[] }>({
     requests: `/api/requests?${asked}`,
   })
   const { requests } = answers
-  const draft = useInputDraft(user, ({ value }) => {
-    setQuery({ user: value.trim() })
-    return true
-  })
   return (
     <>
       <h1>Requests</h1>
@@ -46,9 +64,9 @@ export function RequestListPage({ query }: { readonly query: URLSearchParams }) 
             </button>
           ))}
         </span>
-        <label>
-          By <input type="search" placeholder="anybody, or ann*" {...draft} />
-        </label>
+        {FILTERS.map((one) => (
+          <Filter key={one.filter} {...one} value={query.get(one.filter) ?? ''} />
+        ))}
       </div>
       {problem !== undefined && <ProblemNote problem={problem} />}
       <Card>

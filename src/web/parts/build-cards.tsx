@@ -36,6 +36,7 @@ export function BuildReportCounts({
   const listed = parts.map(
     ({ count, label }) => `${count} ${count === 1 ? label.replace(/hits$/, 'hit') : label}`,
   )
+  if (parts.length === 0) return null
   return (
     <div class="counts">
       <span class="progress" aria-hidden="true">
@@ -78,6 +79,7 @@ export function BuildCards({
 function HitsAndMisses({ request, report }: BuildProps) {
   const outcomes = report === undefined ? jobOutcomeCounts(request) : reportedOutcomeCounts(report)
   const total = sumOutcomeCounts(outcomes)
+  if (total + request.counts.total === 0) return null
   const hits =
     report === undefined ? request.counts.cached : report.counts.localHit + report.counts.remoteHit
   return (

@@ -49,7 +49,7 @@ export function Failures({ request, report }: FailuresProps) {
 
 function ReportedFailures({ request, report }: FailuresProps & { readonly report: BuildReport }) {
   const count = report.counts.failed
-  if (count === 0) return null
+  if (count === 0 || request.state === 'done') return null
   return (
     <Card class="failure" title={`${plural(count, jobNounOf(report))} failed`}>
       <ReportedFileList files={report.failed} count={count} />

@@ -1,5 +1,5 @@
 /** The table of requests and their outcomes. */
-import { failureNote } from '../../views/build.ts'
+import { failureNote, titleOf } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import {
   TimeAgo,
@@ -37,8 +37,14 @@ const COLUMNS: readonly Column<RequestView>[] = [
     cell: (request) => (
       <>
         <Link to={`/requests/${request.id}`}>
-          <WrappableName text={request.name} />
+          <WrappableName text={titleOf(request)} />
         </Link>
+        {request.build?.details?.branch !== undefined && (
+          <small class="dim">
+            {' '}
+            <WrappableName text={request.build.details.branch} />
+          </small>
+        )}
         <FailureNote request={request} />
       </>
     ),

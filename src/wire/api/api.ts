@@ -402,6 +402,8 @@ export const Status = z.object({
   jobs: z.object({ waiting: count, running: count }),
   requests: z.object({ active: count, local: count }),
   store: z.object({ blobs: count, bytes: count, freeBytes: count }),
+  /** The dashboard's URL for links to share: that of an endpoint or of the root's proxy, or else this node's. */
+  dashboard: z.string().optional(),
   /** State of the bucket, if the mesh has one. Its problems also appear in `problems`. */
   bucket: BucketState.optional(),
   /** Replication status at the root and the keepers; only this node's while the root does not report it. */

@@ -1,6 +1,7 @@
 /** An unmodified Bazel that builds on the mesh. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
@@ -74,6 +75,29 @@ const buildsWith =
     await bazel.clean()
     const taken = await bazel.build('//app:second', '//app:listed', executorAt(other))
     assert.equal(processesIn(taken.text), '5 remote cache hit, 1 internal')
+
+    // A miss is compared with the last run, whose inputs are on other nodes.
+    const missesAt = async (node: typeof dev, text: string, ...flags: string[]) => {
+      bazel.write('app/name.txt', text)
+      const id = randomUUID()
+      const ran = await bazel.build(
+        '//app:first',
+        executorAt(node),
+        `--invocation_id=${id}`,
+        ...flags,
+      )
+      assert.equal(ran.code, 0, ran.text)
+      return until('the root to hear of the action', async () => {
+        const { stdout } = await mesh.desk(node).mesh('why', '--missed', id)
+        return stdout.startsWith('app_first.Genrule') || stdout.startsWith('action')
+          ? stdout.trimEnd().split('\n  ').slice(1)
+          : undefined
+      })
+    }
+    assert.deepEqual(await missesAt(other, 'moon\n', '--action_env=MY_TOKEN=hidden'), [
+      'variable added: MY_TOKEN=<redacted>',
+      'input changed: app/name.txt',
+    ])
 
     // Other users on this machine need a token.
     const { port } = new URL(dev.file.http ?? '')

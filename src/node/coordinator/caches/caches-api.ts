@@ -154,6 +154,10 @@ class CachesApi implements AsyncDisposable {
     await this.#feed.confirmed()
   }
 
+  get endpointUrl(): string | undefined {
+    return this.#book.state.nodes.find(({ endpoint }) => endpoint?.url !== undefined)?.endpoint?.url
+  }
+
   /** Returns the last reported replication state of each connected keeper except `peerId`. */
   copiesExcept(peerId: string): ReplicationStatus[] {
     return this.#book.state.nodes.flatMap((node) =>

@@ -13,6 +13,7 @@ import {
   type JobView,
   type RequestView,
 } from '../../../wire/api/api.ts'
+import { BUILD_FIELDS } from '../../../views/build.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 
@@ -70,7 +71,22 @@ export function listJobs(
 export function listRequests(
   { scheduler, find, ownerName, moment }: ListQueryContext,
   query: URLSearchParams,
+  mayRead: (request: Request) => boolean,
 ): RequestView[] {
+  const filters = BUILD_FIELDS.filter(({ filter }) => query.get(filter)).map(
+    ({ field, filter }) => {
+      const matches = patternOf(query, filter)
+      const isPartial = field !== 'branch' && field !== 'user'
+      return (request: Request): boolean => {
+        const value = request.inParts?.build?.details?.[field]
+        return (
+          value !== undefined &&
+          mayRead(request) &&
+          (matches(value) || (isPartial && value.includes(query.get(filter) ?? '')))
+        )
+      }
+    },
+  )
   const states = statesOf(query, RequestState.options)
   const isUser = patternOf(query, 'user')
   const limit = parseRowLimit(query)
@@ -81,6 +97,7 @@ export function listRequests(
   for (const request of find.requests(askedFor(query))) {
     if (views.length >= limit) break
     if (!isUser(request.wire.user) || !mayBeMeant(request)) continue
+    if (!filters.every((passes) => passes(request))) continue
     const view = requestView(scheduler, request, ownerName, moment)
     if (states !== undefined && !states.has(view.state)) continue
     views.push(query.get('outputs') === '0' ? { ...view, outputs: {} } : view)

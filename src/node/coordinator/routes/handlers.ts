@@ -1,5 +1,5 @@
 /** The coordinator's handlers for the routes of node/routes/route-table.ts. The caller's permission is already checked. */
-import type { Clock } from '../../../base/clock.ts'
+import { deadline, type Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
@@ -76,6 +76,12 @@ import {
 } from './direct-api.ts'
 import { ReturnDirectJobsRequest } from '../../../wire/jobs/direct.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
+import type { BlobRef } from '../../../wire/core/digest.ts'
+import type { Tree } from '../../../wire/core/tree.ts'
+import { explainMisses } from '../queries/action-misses.ts'
+
+/** How long the explanation of cache misses waits for the directories of inputs. */
+const LISTINGS_MS = 8_000
 
 export interface CoordinatorApiDeps extends Pick<
   PowerApiDeps,
@@ -102,6 +108,9 @@ export interface CoordinatorApiDeps extends Pick<
   /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
   readonly caches: () => CachesApi
   readonly roots: RootsApi
+  /** Returns the URL at which the whole team reaches the dashboard, if there is one. */
+  readonly dashboard: () => string | undefined
+  readonly readTree: (ref: BlobRef, root: BlobRef, signal: AbortSignal) => Promise<Tree>
   readonly clock: Clock
   /** Called when a request's client detaches: it will not download the outputs, and may go offline. */
   readonly onLeft: (request: Request) => void
@@ -152,7 +161,7 @@ const operatorHandlers = OPERATOR_VERBS.flatMap((verb): [string, Handler][] => [
 
 export const HANDLERS: Readonly<Record<string, Handler>> = {
   'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
-  async 'GET /api/totals'({ driver, self, machines, roots, bucket, copies }) {
+  async 'GET /api/totals'({ driver, self, machines, roots, bucket, copies, dashboard }) {
     const { name, peerId } = self()
     const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
     const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -161,6 +170,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
       root: { name, peerId },
       isRecovering,
       brokenMachines,
+      dashboard: dashboard(),
       copies: copies(),
       problems: roots.view().problems,
       bucket: await bucket.currentSummary(),
@@ -193,7 +203,9 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     return dryRun(driver.scheduler, graph, actions)
   },
   'GET /api/requests': (parts, { query, call }) =>
-    listRequests(listsOf(parts), query).map((view) => parts.rules.seen(view, call.principal)),
+    listRequests(listsOf(parts), query, ({ wire }) =>
+      parts.rules.mayRead(call.principal, wire),
+    ).map((view) => parts.rules.seen(view, call.principal)),
   'GET /api/requests/{id}'(parts, { id, query, call }) {
     const request = parts.names.request(id)
     const view = viewOf(parts, request)
@@ -215,6 +227,16 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     if (step === undefined)
       throw new MeshError('MESH0601', `request ${wire.id} has no derivation "${name}"`)
     return { ...wire.graph, derivations: [step.derivation], wanted: [name] }
+  },
+  async 'GET /api/requests/{id}/misses'({ names, rules, clock, readTree }, { id, query, call }) {
+    using limit = deadline(clock, LISTINGS_MS, () => new Error('no node sent the directory'))
+    return await explainMisses({
+      request: names.request(id),
+      name: query.get('derivation'),
+      history: names.requests(),
+      mayRead: ({ wire }) => rules.mayRead(call.principal, wire),
+      readTree: (ref, root) => readTree(ref, root, limit.signal),
+    })
   },
   'GET /api/requests/{id}/report'({ names }, { id }): BuildReport {
     const { wire, inParts } = names.request(id)

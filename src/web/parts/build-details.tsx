@@ -1,0 +1,102 @@
+/** The cards that say where a build comes from, and why its actions missed the cache. */
+import { useEffect, useState } from 'preact/hooks'
+import { BUILD_FIELDS } from '../../views/build.ts'
+import { shortName } from '../../views/short-name.ts'
+import type { RequestView } from '../../wire/api/api.ts'
+import type { ActionMisses } from '../../wire/api/misses.ts'
+import { getJson } from '../api.ts'
+import { Card, Link } from './basics.tsx'
+
+const MISSES_SHOWN = 8
+
+/** Each value leads to the builds that share it. A client's text never becomes the target of a link. */
+export function BuildDetailsCard({ request: { build, state } }: { readonly request: RequestView }) {
+  const { details = {}, verdict } = build ?? {}
+  if (verdict === undefined && Object.keys(details).length === 0) return null
+  return (
+    <Card>
+      <dl class="build-details">
+        {verdict !== undefined && (
+          <div>
+            <dt>Result</dt>
+            <dd class={state === 'failed' ? 'bad' : undefined}>{verdict.text}</dd>
+          </div>
+        )}
+        {BUILD_FIELDS.map(({ field, filter, title }) => {
+          const value = details[field] ?? ''
+          return (
+            value !== '' && (
+              <div key={field}>
+                <dt>{title}</dt>
+                <dd>
+                  {field === 'command' ? (
+                    <code>{value}</code>
+                  ) : (
+                    <Link to={`/requests?${new URLSearchParams({ [filter]: value })}`}>
+                      {value}
+                    </Link>
+                  )}
+                </dd>
+              </div>
+            )
+          )
+        })}
+      </dl>
+    </Card>
+  )
+}
+
+/** Shows the misses of a request, or that of its job `name`. Shows nothing for jobs that are not Bazel's. */
+export function ActionMissesCard({
+  request,
+  name,
+}: {
+  readonly request: string
+  readonly name?: string
+}) {
+  const path = `/api/requests/${request}/misses${name === undefined ? '' : `?derivation=${encodeURIComponent(name)}`}`
+  const [answer, setAnswer] = useState<ActionMisses & { readonly path: string }>()
+  const [isWhole, setWhole] = useState(false)
+  useEffect(() => {
+    getJson<ActionMisses>(path).then(
+      (misses) => setAnswer({ ...misses, path }),
+      // The page's other queries display the error.
+      () => undefined,
+    )
+  }, [path])
+  if (answer?.path !== path || answer.actions.length === 0) return null
+  const { actions, hasMore } = answer
+  return (
+    <Card
+      title={name === undefined ? 'Reasons for cache misses' : 'Why it missed the cache'}
+      aside={
+        actions.length > MISSES_SHOWN && (
+          <button type="button" aria-expanded={isWhole} onClick={() => setWhole(!isWhole)}>
+            {isWhole
+              ? 'Fewer actions'
+              : `${hasMore ? 'The first' : 'All'} ${actions.length} actions`}
+          </button>
+        )
+      }
+    >
+      <ul class="misses">
+        {actions
+          .slice(0, isWhole ? undefined : MISSES_SHOWN)
+          .map(({ job, name: own, earlier, reasons }) => (
+            <li key={job}>
+              <Link to={`/jobs/${job}`}>{shortName(own)}</Link>
+              {earlier !== undefined && (
+                <span class="dim">
+                  , compared with <Link to={`/requests/${earlier.request}`}>{earlier.request}</Link>{' '}
+                  by {earlier.user}
+                </span>
+              )}
+              {reasons.map((reason) => (
+                <div key={reason}>{reason}</div>
+              ))}
+            </li>
+          ))}
+      </ul>
+    </Card>
+  )
+}

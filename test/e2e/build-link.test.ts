@@ -1,0 +1,60 @@
+/** `mesh with` prints the link to a request whose state is that of the command, and which says where it comes from. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { RequestView } from '../../src/wire/api/api.ts'
+import { lacks } from '../support/needs.ts'
+import { shell, succeeds } from './compiles.ts'
+import { openMesh } from './meshes.ts'
+
+test(
+  'with: a failed link fails the request, which has the commit and no credential',
+  { skip: lacks('bash', 'gcc', 'make', 'git'), timeout: 180_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({
+      name: 'root',
+      role: 'root,worker',
+      args: ['--http-url', 'https://mesh.example'],
+    })
+    const desk = mesh.desk(await mesh.start({ name: 'dev', role: 'client', parents: [root] }))
+    await desk.untilReady('root')
+    desk.write('a.c', 'int no_main;\n')
+    desk.write('Makefile', 'a: a.o\n')
+    const { stdout: commit } = await succeeds(
+      desk,
+      `git init -qb topic && git remote add origin https://ann:s3@git.example/app &&
+    git -c user.name=ann -c user.email=ann@git.example commit -qm first --allow-empty && git rev-parse HEAD`,
+    )
+    const { stderr } = await shell(desk, 'mesh make API_TOKEN=s3', {
+      USER: 'ann',
+      CI_JOB_URL: 'https://ci.example/7',
+    })
+    await succeeds(desk, 'mesh with -- true')
+    const listed = async (filter: string) =>
+      RequestView.array().parse(
+        JSON.parse((await succeeds(desk, `mesh requests --json ${filter}`)).stdout),
+      )
+    const [request, ...others] = await listed(`--commit ${commit.slice(0, 7)} --command make`)
+    assert(stderr.endsWith(`this build: https://mesh.example/requests/${request?.id}\n`), stderr)
+    assert.deepEqual([request?.state, request?.counts.failed, others], ['failed', 0, []])
+    assert.deepEqual(request?.build, {
+      details: {
+        command: "make 'API_TOKEN=<redacted>'",
+        repository: 'https://<redacted>@git.example/app',
+        commit: commit.trim(),
+        branch: 'topic',
+        user: 'ann',
+        ciRun: 'https://ci.example/7',
+      },
+      verdict: { state: 'failed', exit: 2, text: 'make exited with 2' },
+    })
+    assert.deepEqual(
+      [(await listed('--branch top*')).length, await listed('--branch top')],
+      [2, []],
+    )
+    assert.equal(
+      (await succeeds(desk, `mesh why --missed ${request?.id}`)).stdout,
+      '1 compile: a.c\n  first compile of this object here\n',
+    )
+  },
+)
