@@ -88,8 +88,9 @@ export const subject: Subject = {
     ]
     await cargo('alone', first)
     const edits = { alone: new Array<number>(), mesh: new Array<number>() }
-    for (let round = 0; round < EDITS; round += 1)
-      for (const tool of ['alone', 'mesh'] as const) {
+    // The tools do not alternate, since cargo probes rustc again whenever its wrapper changes.
+    for (const tool of ['alone', 'mesh'] as const)
+      for (let round = 0; round < EDITS; round += 1) {
         appendFileSync(join(first, 'crates/core/main.rs'), `fn _${tool}_${round}() {}\n`)
         edits[tool].push((await cargo(tool, first)).wall)
       }

@@ -2,6 +2,7 @@
 import { relative } from 'node:path'
 import { formatTruncatedList } from '../../base/units.ts'
 import { sha256 } from '../../wire/core/digest.ts'
+import { TIMES_PATH_IN_IMAGE } from '../job/derivation.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 
 /** Separates the fields of a stored compile description. No path, argument or variable has two consecutive NULs. */
@@ -67,7 +68,7 @@ function differenceOf(
   const [old, current] = [filesOf(before[3]), filesOf(now[3])]
   const shown = (path: string): string =>
     `${path}/`.startsWith(`${project}/`) ? relative(cwd, path) || '.' : path
-  const paths = [...current.keys()]
+  const paths = [...current.keys()].filter((path) => path !== TIMES_PATH_IN_IMAGE)
   const changed = paths.filter((path) => old.has(path) && old.get(path) !== current.get(path))
   const added = paths.filter((path) => !old.has(path))
   const gone = [...old.keys()].filter((path) => !current.has(path))
@@ -77,6 +78,8 @@ function differenceOf(
     [gone, 'disappeared'],
   ] as const)
     if (some.length > 0) return `${formatTruncatedList(some.map(shown), NAMED_MAX)} ${verb}`
+  if (old.get(TIMES_PATH_IN_IMAGE) !== current.get(TIMES_PATH_IN_IMAGE))
+    return 'modification times of precompiled headers changed'
   return 'no result was cached for the same inputs'
 }
 

@@ -21,6 +21,8 @@ import { STDERR_FILE, STDOUT_FILE, TRACE_FILE } from './result.ts'
 /** Location of /tmp inputs in the image. The sandbox mounts its own /tmp, so the script copies them there. */
 const TMP_IN_IMAGE = '/.mesh-tmp'
 export const TRACER_PATH_IN_IMAGE = '/.mesh-trace.so'
+/** Lists the modification times that the tracer shows to the compiler. */
+export const TIMES_PATH_IN_IMAGE = '/.mesh-times.txt'
 const LAYERS_KNOWN_MAX = 256
 
 /**

@@ -80,12 +80,13 @@ export const OUTPUT_OPTION = anyOf(`
 
 /**
  * Options that keep a compile local although they match the lists above: they measure this machine, read files that
- * the command line does not name, or append to files.
+ * the command line does not name, append to files, or transliterate by the locale.
  */
 export const LOCAL_ONLY_OPTION = anyOf(String.raw`
   -module.* -f(?:implicit-|cxx-|builtin-|prebuilt-)?module(?!s-ts$|s$|-mapper=|-name=).* -emit-(?:\w+-)?module.*
   -f(?:time|mem|lto|profile|p(?:re|ost)-ipa-mem)-report.* -fproc-stat-report.* -fopt-info.*=(?!std(?:out|err)$).* -fdump-.*=.*
   -fcompare-debug.* -fthinlto-index=.* -fopenmp-targets=.* -foffload.* -gen-.* -gmodules -framework
+  -f[a-z-]+-charset=.*//.*
 `)
 
 /** Options under which clang records the command line in the object. gcc leaves out the options that mesh adds. */

@@ -23,6 +23,7 @@ import {
   generatedFile,
   layerOf,
   sandboxClashOf,
+  TIMES_PATH_IN_IMAGE,
   TRACER_PATH_IN_IMAGE,
   type Job,
   type LayerEntry,
@@ -47,7 +48,6 @@ const STEERING = [
 /** Matches a CMake module map for a source that neither exports nor imports a module. */
 const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
 
-const TIMES_IN_IMAGE = '/.mesh-times.txt'
 const OBJC_VARIABLES = ['OBJC_INCLUDE_PATH', 'OBJCPLUS_INCLUDE_PATH']
 
 export interface PlanRequest {
@@ -244,7 +244,7 @@ export class Planner {
       env: {
         ...toolchain.env,
         ...clock.env,
-        ...(times === '' ? {} : { MESH_TRACE_TIMES: TIMES_IN_IMAGE }),
+        ...(times === '' ? {} : { MESH_TRACE_TIMES: TIMES_PATH_IN_IMAGE }),
         ...tracerEnvironment(words, inJob(command.source)),
         ...(colours === undefined ? {} : { GCC_COLORS: colours }),
       },
@@ -254,7 +254,7 @@ export class Planner {
       layers: [
         layerOf([
           ...project.map(place),
-          ...(times === '' ? [] : [generatedFile(TIMES_IN_IMAGE, times)]),
+          ...(times === '' ? [] : [generatedFile(TIMES_PATH_IN_IMAGE, times)]),
         ]),
         layerOf(system.map(place)),
         toolchainLayer,

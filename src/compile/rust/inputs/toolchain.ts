@@ -26,6 +26,11 @@ const EMPTY_CRATES = [
   'pub fn main() {}',
   '#![no_std] #![no_main] #[panic_handler] fn stop(_: &core::panic::PanicInfo) -> ! { loop {} }',
 ]
+/** If rust-src is installed, lints read the sources of common macros. A job that lacks them would have to run again. */
+const MACRO_SOURCES = [
+  ...['core/src/macros/mod.rs', 'core/src/panic.rs', 'alloc/src/macros.rs'],
+  ...['std/src/macros.rs', 'std/src/panic.rs', 'std/src/thread/local.rs'],
+].map((path) => `lib/rustlib/src/rust/library/${path}`)
 
 const Paths = z.array(z.string())
 const RustToolchain = z.object({
@@ -170,6 +175,7 @@ function describe(
   const paths = new Set([
     ...used,
     ...trace.found.filter((one) => one.startsWith('/') && !one.startsWith('/dev/')),
+    ...MACRO_SOURCES.map((one) => join(compiler.sysroot, one)),
     ...runtime.paths,
     // The tracer and proc macros need these parts of the C library.
     ...runtime.paths.flatMap((one) =>

@@ -14,7 +14,13 @@ import {
   type LayerEntry,
 } from '../../job/derivation.ts'
 import { LocalOnly } from '../../local/local-only.ts'
-import { codegenValuesOf, searchPathOf, wordsOf, type RustCommand } from '../inputs/command.ts'
+import {
+  codegenValuesOf,
+  searchPathOf,
+  valuesOf,
+  wordsOf,
+  type RustCommand,
+} from '../inputs/command.ts'
 import { InputSet } from '../inputs/input-set.ts'
 import { addCrates, addNamedFiles, cratesIn } from '../inputs/libraries.ts'
 import {
@@ -149,7 +155,8 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     tracerEnv,
     localWords: [tools.program, ...wordsOf(command.options)],
     omitsWidth: options.length < command.options.length,
-    object: `${command.outDirectory}/${command.stem}`,
+    // No such file exists. The path identifies the compile, and its last part names the job.
+    object: `${command.outDirectory}/${command.stem}/${valuesOf(command, '--crate-name').join()}.crate`,
     checkJob: {
       ...{
         script: RUST_SCRIPT,
