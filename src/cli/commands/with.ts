@@ -68,7 +68,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   const isInterrupted = INTERRUPTED.has(code)
   const isResidentOpen = !isInterrupted && log.residentRequest() === 'open'
   if (isResidentOpen) await closeByResident(context, log)
-  const hasPage = (await page?.end(verdictOf(args.operands, code), stats)) === true
+  const hasPage = (await page?.end(verdictOf(args.operands, code, log), stats)) === true
   if (!hasPage && !isResidentOpen) await close(context, args, { stats, isInterrupted })
   const dashboard = hasPage ? mesh?.status.dashboard : undefined
   const url = dashboard === undefined ? null : `${dashboard}/requests/${id}`
@@ -83,10 +83,15 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   return code
 }
 
-function verdictOf([program = '']: readonly string[], exit: number): BuildVerdict {
+function verdictOf(
+  [program = '']: readonly string[],
+  exit: number,
+  { wasCancelled }: BuildLog,
+): BuildVerdict {
   const name = basename(program).slice(0, PROGRAM_CHARS_MAX).toWellFormed()
   if (exit === 0) return { state: 'done', exit, text: `${name} succeeded` }
   if (INTERRUPTED.has(exit)) return { state: 'cancelled', exit, text: `${name} was interrupted` }
+  if (wasCancelled) return { state: 'cancelled', exit, text: 'the build was cancelled on the mesh' }
   return { state: 'failed', exit, text: `${name} exited with ${exit}` }
 }
 

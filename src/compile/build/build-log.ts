@@ -34,6 +34,7 @@ export type CompileLogEntry = z.infer<typeof CompileLogEntry>
 const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
+  z.object({ isCancelled: z.literal(true) }),
   /** End markers: `mesh with` logs its command's exit, then the resident process logs that it closed the request. */
   z.object({ ended: z.enum(['command', 'request']) }),
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
@@ -59,6 +60,8 @@ export const latestBuild = (cacheDirectory: string): string | undefined =>
   logsIn(join(cacheDirectory, 'builds'))[0]
 
 export class BuildLog {
+  /** Whether a compile failed because a user cancelled it, as of the last call of `stats`. */
+  wasCancelled = false
   readonly #path: string
   readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   readonly #misses = new ReasonTally()
@@ -136,6 +139,7 @@ export class BuildLog {
 
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
+    else if ('isCancelled' in line) this.wasCancelled = true
     else if ('request' in line) {
       this.#requests.add(line.request)
       if (line.isResident === true) this.#residentRequest = 'open'

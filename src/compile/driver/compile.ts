@@ -71,7 +71,8 @@ async function inBuild<P extends KeyedCompile>(
     try {
       return await run.untilDone(args.all('image'))
     } catch (error) {
-      if (!signal.aborted && !hasCode(error, 'MESH0304')) run.record({ outcome: 'failed' })
+      if (hasCode(error, 'MESH0304')) build.log.add({ isCancelled: true })
+      else if (!signal.aborted) run.record({ outcome: 'failed' })
       throw error
     }
   }

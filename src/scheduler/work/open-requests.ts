@@ -6,7 +6,7 @@ import {
   OPEN_REQUEST_ABANDONED_MS,
   type BuildReportRequest,
 } from '../../wire/jobs/build-report.ts'
-import { isInvocationTitle, type BuildDescription } from '../../wire/jobs/build-details.ts'
+import type { BuildDescription } from '../../wire/jobs/build-details.ts'
 import { requestsOfBuild } from '../state/destination.ts'
 import type { Event } from '../state/events.ts'
 import type { SchedulerContext } from '../state/ledger.ts'
@@ -88,14 +88,11 @@ export class OpenRequests {
     const { details = known?.details, events = known?.events } = event
     for (const request of requests) {
       const { verdict = request.inParts?.build?.verdict } = event
-      // A command fails when its request is cancelled. Bazel also cancels by itself, when a local action fails.
-      const wasStopped =
-        request.state === 'cancelled' && verdict?.state === 'failed' && !isInvocationTitle(title)
       this.report(request.wire.id, { report, isLast: false })
       this.#describe(request, {
         ...(details && { details }),
         ...(events && { events }),
-        ...(verdict && { verdict: wasStopped ? { ...verdict, state: 'cancelled' } : verdict }),
+        ...(verdict && { verdict }),
       })
     }
   }
