@@ -50,6 +50,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   read: [
     'GET requests/ID/outlook',
     'GET requests/ID/graph',
+    'GET requests/ID/misses',
     'GET requests/ID/report',
     'GET jobs/ID/diff',
     'GET jobs/ID/shell-target',
@@ -72,7 +73,13 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
     'POST jobs/ID/cancel',
     'POST jobs/ID/slots',
   ],
-  submit: ['POST dry-run', 'POST images/ID/pull', 'POST object-places', 'POST renewals'],
+  submit: [
+    'POST builds',
+    'POST dry-run',
+    'POST images/ID/pull',
+    'POST object-places',
+    'POST renewals',
+  ],
   nameImages: ['POST images/ID', 'POST images/ID/remove'],
   drain: ['POST nodes/drain', 'POST nodes/undrain', 'POST nodes/forget', 'POST nodes/check'],
   answer: ['GET oidc-providers', 'POST login-starts', 'POST logins'],
