@@ -13,7 +13,7 @@ import { SlotReport, SlotReportResponse } from '../src/wire/work/slot-leases.ts'
 import { CacheLookupRequest, CacheLookupResponse } from '../src/wire/jobs/cache-hits.ts'
 import * as api from '../src/wire/api/api.ts'
 import { ActionMisses } from '../src/wire/api/misses.ts'
-import { BuildUpdate } from '../src/wire/jobs/build-details.ts'
+import { BuildDescription, BuildUpdate, TokenBuildUpdate } from '../src/wire/jobs/build-details.ts'
 import { BuildReport, BuildReportRequest } from '../src/wire/jobs/build-report.ts'
 import * as bucket from '../src/wire/blobs/bucket.ts'
 import * as handOver from '../src/wire/caches/hand-over.ts'
@@ -49,6 +49,7 @@ import {
   PutSecretRequest,
   SecretView,
 } from '../src/wire/trust/secrets.ts'
+import { BuildTargets, TargetDetail } from '../src/wire/jobs/build-events.ts'
 
 const SCHEMAS = {
   ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
@@ -94,6 +95,10 @@ const SCHEMAS = {
   BuildReport,
   BuildUpdate,
   ActionMisses,
+  BuildDescription,
+  TokenBuildUpdate,
+  BuildTargets,
+  TargetDetail,
   ReportOrder: BuildReportRequest,
   Event: api.Event,
   NodeView: api.NodeView,

@@ -2,8 +2,8 @@
  * Generates the field tables of the protobuf messages that mesh uses, from the schemas of their projects.
  *
  * Usage: npm run protobuf -- DIRECTORY...
- * The directories are protoc's import path: checkouts of bazelbuild/remote-apis, googleapis and gogo/protobuf, and
- * the parent of a checkout of etcd 3.4.
+ * The directories are protoc's import path: checkouts of bazelbuild/remote-apis, bazelbuild/bazel, googleapis and
+ * gogo/protobuf, and the parent of a checkout of etcd 3.4.
  */
 import { execFileSync } from 'node:child_process'
 import { mkdtempDisposableSync, readFileSync, writeFileSync } from 'node:fs'
@@ -23,6 +23,8 @@ const SCHEMAS = [
   'google/bytestream/bytestream.proto',
   'google/rpc/error_details.proto',
   'etcd/etcdserver/etcdserverpb/rpc.proto',
+  'google/devtools/build/v1/publish_build_event.proto',
+  'src/main/java/com/google/devtools/build/lib/buildeventstream/proto/build_event_stream.proto',
 ]
 
 /** For each generated file, its messages and enums by package. */
@@ -46,6 +48,18 @@ const OUTPUTS: Record<string, Record<string, string>> = {
     'google.longrunning': 'Operation GetOperationRequest',
     'google.protobuf': 'Any Duration Timestamp UInt32Value',
     'google.rpc': 'Status PreconditionFailure PreconditionFailure.Violation',
+  },
+  'src/gateway/bes/service-fields.ts': {
+    'google.devtools.build.v1': `PublishBuildToolEventStreamRequest PublishBuildToolEventStreamResponse
+      OrderedBuildEvent StreamId BuildEvent`,
+  },
+  'src/gateway/bes/event-fields.ts': {
+    build_event_stream: `BuildEvent BuildEventId BuildEventId.NamedSetOfFilesId
+      BuildEventId.TargetCompletedId BuildEventId.ActionCompletedId
+      BuildEventId.TestResultId BuildEventId.PatternExpandedId Progress Aborted
+      Aborted.AbortReason BuildStarted UnstructuredCommandLine OptionsParsed WorkspaceStatus
+      WorkspaceStatus.Item BuildMetadata File NamedSetOfFiles ActionExecuted OutputGroup TargetComplete
+      TestStatus TestResult TestResult.ExecutionInfo TestSummary BuildFinished BuildFinished.ExitCode`,
   },
   'src/node/roots/etcd-fields.ts': {
     etcdserverpb: `ResponseHeader RangeRequest RangeResponse PutRequest DeleteRangeRequest RequestOp
@@ -77,9 +91,13 @@ const SCALARS: Partial<Record<ScalarType, string>> = {
 /** Returns the function of gateway/grpc/protobuf.ts that reads and writes the field. */
 function codecOf(field: DescField): string {
   // On the wire, a map is a list of messages.
-  if (field.fieldKind === 'map') return 'parts'
+  if (field.fieldKind === 'map') return 'submessages'
   const single =
-    field.scalar === undefined ? (field.enum === undefined ? 'part' : 'int') : SCALARS[field.scalar]
+    field.scalar === undefined
+      ? field.enum === undefined
+        ? 'submessage'
+        : 'int'
+      : SCALARS[field.scalar]
   if (single === undefined) throw new Error(`${field.toString()} has no codec`)
   return field.fieldKind === 'list' ? `${single}s` : single
 }

@@ -238,6 +238,7 @@ async function openApi(
       book: members.trust.book,
       storeObjects: parts.storeObjects,
       blobs,
+      replicator: parts.replicator,
       logs,
       direct,
       worker,

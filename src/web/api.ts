@@ -15,6 +15,9 @@ export async function getJson<T>(path: string): Promise<T> {
   return await answered<T>(await fetch(path))
 }
 
+/** Fetches text. Throws `ApiError`. */
+export const getText = async (path: string): Promise<string> => textOf(await fetch(path))
+
 /** Posts JSON and returns the response. Throws `ApiError`. */
 export async function postJson<T>(path: string, body: object = {}): Promise<T> {
   const headers = { 'content-type': 'application/json' }
@@ -30,8 +33,12 @@ export function redirectToLogin(): void {
 }
 
 async function answered<T>(response: Response): Promise<T> {
+  return JSON.parse(await textOf(response))
+}
+
+async function textOf(response: Response): Promise<string> {
   const text = await response.text()
-  if (response.ok) return JSON.parse(text)
+  if (response.ok) return text
   throw new ApiError(parseErrorResponse(text, response.status))
 }
 

@@ -233,6 +233,19 @@ async function callRequests(client: CheckingClient): Promise<void> {
   await client.call('POST /api/requests/{id}/report', { id: open, body: { report, isLast: true } })
   await client.call('GET /api/requests/{id}/report', { id: open })
   await client.call('GET /api/requests/{id}/misses', { id: open })
+  await client.call('GET /api/requests/{id}/build', { id: open })
+  const label = '//app:main'
+  for (const [part, asked] of Object.entries({
+    targets: {},
+    console: {},
+    target: { label },
+    file: { label, digest: sha256('') },
+  }))
+    await client.call(`GET /api/requests/{id}/${part}`, { id: open, query: asked, error: 404 })
+  const update = { id: 'r-oftoken', title: 'bazel', verdict: { state: 'done', text: '' } }
+  await client.call('POST /api/token-builds', {
+    body: { update, user: 'token:ci', key: sha256('') },
+  })
   await client.call('POST /api/builds', {
     body: {
       id: 'r-withoutjobs',

@@ -110,7 +110,12 @@ test(
       (await requestOf(failed.name)).failures[0]?.kept ?? assert.fail('nothing is kept'),
     ]
 
-    const streams = ['GET /api/jobs/{id}/log', 'GET /api/requests/{id}/events']
+    const streams = [
+      'GET /api/jobs/{id}/log',
+      ...['events', 'targets', 'target', 'file', 'console'].map(
+        (part) => `GET /api/requests/{id}/${part}`,
+      ),
+    ]
     for (const name of [...Object.keys(HANDLERS), ...streams]) {
       const needs = ROUTES.get(name)?.needs
       const [method = '', pattern = ''] = name.split(' ')

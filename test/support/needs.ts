@@ -91,6 +91,7 @@ export const RUST_PROJECTS = placeOf('MESH_RUST_PROJECTS', 'rust-projects')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
 export const NEWER_ETCD = join(placeOf('MESH_NEWER_ETCD', 'etcd'), 'bin')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
+export const NEWEST_BAZEL = placeOf('MESH_NEWEST_BAZEL', 'bazel9/bazel')
 export const S3_SERVER = join(placeOf('MESH_TEST_S3', 's3'), 'bin/minio')
 
 interface Made {
@@ -171,6 +172,11 @@ const MADE = {
   'an S3 server': {
     isThere: () => has(S3_SERVER),
     command: `scripts/s3-server.sh ${join(S3_SERVER, '../..')}`,
+    after: [],
+  },
+  'the newest Bazel': {
+    isThere: () => has(NEWEST_BAZEL),
+    command: `scripts/newer-bazel.sh ${join(NEWEST_BAZEL, '..')} 9.0.0`,
     after: [],
   },
   'a newer Bazel': {

@@ -59,6 +59,7 @@ export const TOOL_SETTINGS: Readonly<Record<CacheClientTool, (target: Target) =>
       lines: [
         '# Bazel expands no variables here. Write the token to a file that git ignores:',
         `#   echo "build --remote_header='Authorization=Bearer $${TOKEN_VARIABLE}'" > ${BAZEL_TOKEN_FILE}`,
+        `#   echo "build:mesh-events --bes_header='Authorization=Bearer $${TOKEN_VARIABLE}'" >> ${BAZEL_TOKEN_FILE}`,
         `try-import %workspace%/${BAZEL_TOKEN_FILE}`,
         `build --remote_cache=${grpc}`,
         `build --remote_instance_name=${target.name}`,
@@ -68,6 +69,9 @@ export const TOOL_SETTINGS: Readonly<Record<CacheClientTool, (target: Target) =>
         '# it downloads less, and restarts the build in that case. Bazel 4 refuses that configuration.',
         'build --remote_download_outputs=all',
         'build:mesh-lazy --remote_download_outputs=toplevel --experimental_remote_cache_eviction_retries=5',
+        '# With --config=mesh-events each build gets a page. Bazel then fails if no endpoint is reachable.',
+        `build:mesh-events --bes_backend=${grpc}`,
+        `build:mesh-events --bes_results_url=${target.origin}/requests/`,
         '# With --config=mesh-http Bazel uses HTTP, for a proxy that does not pass gRPC on.',
         `build:mesh-http --remote_cache=${urlOf(target)}`,
       ],

@@ -22,6 +22,8 @@ const CONNECTION_WINDOW_BYTES = 16 * WINDOW_BYTES
 const SESSION_MIB_MAX = 64
 /** Maximum length of the error message. Clients accept 8 KiB of trailers by default. */
 const TRAILER_CHARS_MAX = 3_000
+/** Idle time before TCP probes, which end the streams of a client whose machine has vanished. */
+const KEEP_ALIVE_MS = 60_000
 const CONTENT_TYPE = 'application/grpc'
 
 export interface Call {
@@ -32,8 +34,19 @@ export interface Call {
   readonly signal: AbortSignal
 }
 
+/** Many small response messages, which are sent in one write. */
+export interface MessageBatch {
+  readonly batch: readonly Uint8Array[]
+}
+
 /** A handler that yields response messages. A large message may be an array of chunks, to avoid a copy. */
-export type Method = (call: Call) => AsyncIterable<Uint8Array | readonly Uint8Array[]>
+export interface Method {
+  (call: Call): AsyncIterable<Uint8Array | readonly Uint8Array[] | MessageBatch>
+  /** Whether a request message over the size limit is replaced by `OVERSIZED_MESSAGE` instead of failing the call. */
+  readonly skipsOversized?: boolean
+}
+
+export const OVERSIZED_MESSAGE: Uint8Array = new Uint8Array()
 
 /** Returns a connection handler. `methods` is keyed by path: `/package.Service/Method`. */
 export function openGrpc(
@@ -50,7 +63,7 @@ export function openGrpc(
     log.debug({ err: error }, 'connection of a client broke off'),
   )
   server.on('stream', (stream, headers) => void answer({ log, methods }, stream, headers))
-  return (socket) => void server.emit('connection', socket)
+  return (socket) => void server.emit('connection', socket.setKeepAlive(true, KEEP_ALIVE_MS))
 }
 
 async function answer(
@@ -69,9 +82,9 @@ async function answer(
   stream.once('close', onClose)
   stream.on('error', () => undefined)
   const path = headers[':path'] ?? ''
-  const messages = messagesOf(stream)
+  const method = methods.get(path)
+  const messages = messagesOf(stream, method?.skipsOversized === true)
   try {
-    const method = methods.get(path)
     if (method === undefined)
       throw new GrpcError(STATUS.unimplemented, `${path} is not served here`)
     const call = { headers, session, messages, signal: gone.signal }
@@ -79,9 +92,7 @@ async function answer(
       if (isGone(stream)) return
       if (!stream.headersSent) stream.respond(HEADERS, { waitForTrailers: true })
       stream.cork()
-      const pieces = message instanceof Uint8Array ? [message] : message
-      stream.write(headOf(pieces.reduce((sum, { byteLength }) => sum + byteLength, 0)))
-      for (const piece of pieces) stream.write(piece)
+      for (const piece of framed(message)) stream.write(piece)
       stream.uncork()
       await drained(stream)
     }
@@ -144,40 +155,59 @@ function readToEnd(stream: ServerHttp2Stream): Promise<void> {
   })
 }
 
+function framed(message: Uint8Array | readonly Uint8Array[] | MessageBatch): Uint8Array[] {
+  if ('batch' in message) return [Buffer.concat(message.batch.flatMap(framed))]
+  const pieces = message instanceof Uint8Array ? [message] : message
+  return [headOf(pieces.reduce((sum, { byteLength }) => sum + byteLength, 0)), ...pieces]
+}
+
 function headOf(byteLength: number): Buffer {
-  const head = Buffer.alloc(HEAD_BYTES)
+  const head = Buffer.allocUnsafe(HEAD_BYTES)
+  head[0] = 0
   head.writeUInt32BE(byteLength, 1)
   return head
 }
 
-async function* messagesOf(stream: ServerHttp2Stream): AsyncGenerator<Uint8Array> {
+async function* messagesOf(
+  stream: ServerHttp2Stream,
+  skipsOversized: boolean,
+): AsyncGenerator<Uint8Array> {
   let pieces: Buffer[] = []
   let heldBytes = 0
+  let skipBytes = 0
   let neededBytes = HEAD_BYTES
   // Keep the stream open for the response if the method stops reading early.
   const read: AsyncIterable<Buffer> = stream.iterator({ destroyOnReturn: false })
-  for await (const piece of read) {
+  for await (const received of read) {
+    const piece = skipBytes === 0 ? received : received.subarray(skipBytes)
+    skipBytes -= received.byteLength - piece.byteLength
+    if (skipBytes > 0) continue
     pieces.push(piece)
     heldBytes += piece.byteLength
     if (heldBytes < neededBytes) continue
     let held = pieces.length === 1 ? piece : Buffer.concat(pieces)
     for (;;) {
-      neededBytes = held.byteLength < HEAD_BYTES ? HEAD_BYTES : HEAD_BYTES + lengthOf(held)
-      if (held.byteLength < neededBytes) break
-      yield held.subarray(HEAD_BYTES, neededBytes)
+      neededBytes =
+        held.byteLength < HEAD_BYTES ? HEAD_BYTES : HEAD_BYTES + lengthOf(held, skipsOversized)
+      if (neededBytes > HEAD_BYTES + MESSAGE_BYTES_MAX) {
+        skipBytes = Math.max(0, neededBytes - held.byteLength)
+        yield OVERSIZED_MESSAGE
+      } else if (held.byteLength < neededBytes) break
+      else yield held.subarray(HEAD_BYTES, neededBytes)
       held = held.subarray(neededBytes)
     }
     pieces = [held]
     heldBytes = held.byteLength
   }
-  if (heldBytes > 0) throw new GrpcError(STATUS.invalidArgument, 'the call ends within a message')
+  if (heldBytes + skipBytes > 0)
+    throw new GrpcError(STATUS.invalidArgument, 'the call ends within a message')
 }
 
-function lengthOf(head: Buffer): number {
+function lengthOf(head: Buffer, skipsOversized: boolean): number {
   if (head[0] !== 0)
     throw new GrpcError(STATUS.unimplemented, 'messages are taken without compression only')
   const length = head.readUInt32BE(1)
-  if (length <= MESSAGE_BYTES_MAX) return length
+  if (length <= MESSAGE_BYTES_MAX || skipsOversized) return length
   throw new GrpcError(
     STATUS.resourceExhausted,
     `a message has ${length} bytes, at most ${MESSAGE_BYTES_MAX} are taken`,

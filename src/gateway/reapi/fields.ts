@@ -4,13 +4,13 @@ import * as pb from '../grpc/protobuf.ts'
 // Package build.bazel.remote.execution.v2.
 export const DIGEST = { hash: pb.text(1), sizeBytes: pb.int(2) }
 export const ACTION = {
-  commandDigest: pb.submessage(1), inputRootDigest: pb.submessage(2), timeout: pb.submessage(6), doNotCache: pb.bool(7), salt: pb.bytes(9),
-  platform: pb.submessage(10),
+  commandDigest: pb.submessage(1), inputRootDigest: pb.submessage(2), timeout: pb.submessage(6), doNotCache: pb.bool(7),
+  salt: pb.bytes(9), platform: pb.submessage(10),
 }
 export const COMMAND = {
-  arguments: pb.texts(1), environmentVariables: pb.submessages(2), outputFiles: pb.texts(3), outputDirectories: pb.texts(4),
-  outputPaths: pb.texts(7), platform: pb.submessage(5), workingDirectory: pb.text(6), outputNodeProperties: pb.texts(8),
-  outputDirectoryFormat: pb.int(9),
+  arguments: pb.texts(1), environmentVariables: pb.submessages(2), outputFiles: pb.texts(3),
+  outputDirectories: pb.texts(4), outputPaths: pb.texts(7), platform: pb.submessage(5), workingDirectory: pb.text(6),
+  outputNodeProperties: pb.texts(8), outputDirectoryFormat: pb.int(9),
 }
 export const COMMAND_OUTPUT_DIRECTORY_FORMAT = { treeOnly: 0, directoryOnly: 1, treeAndDirectory: 2 } as const
 export const COMMAND_ENVIRONMENT_VARIABLE = { name: pb.text(1), value: pb.text(2) }
@@ -19,29 +19,35 @@ export const PLATFORM_PROPERTY = { name: pb.text(1), value: pb.text(2) }
 export const DIRECTORY = {
   files: pb.submessages(1), directories: pb.submessages(2), symlinks: pb.submessages(3), nodeProperties: pb.submessage(5),
 }
-export const FILE_NODE = { name: pb.text(1), digest: pb.submessage(2), isExecutable: pb.bool(4), nodeProperties: pb.submessage(6) }
+export const FILE_NODE = {
+  name: pb.text(1), digest: pb.submessage(2), isExecutable: pb.bool(4), nodeProperties: pb.submessage(6),
+}
 export const DIRECTORY_NODE = { name: pb.text(1), digest: pb.submessage(2) }
 export const SYMLINK_NODE = { name: pb.text(1), target: pb.text(2), nodeProperties: pb.submessage(4) }
 export const NODE_PROPERTIES = { properties: pb.submessages(1), mtime: pb.submessage(2), unixMode: pb.submessage(3) }
 export const NODE_PROPERTY = { name: pb.text(1), value: pb.text(2) }
 export const TREE = { root: pb.submessage(1), children: pb.submessages(2) }
 export const ACTION_RESULT = {
-  outputFiles: pb.submessages(2), outputFileSymlinks: pb.submessages(10), outputSymlinks: pb.submessages(12), outputDirectories: pb.submessages(3),
-  outputDirectorySymlinks: pb.submessages(11), exitCode: pb.int(4), stdoutRaw: pb.bytes(5), stdoutDigest: pb.submessage(6),
-  stderrRaw: pb.bytes(7), stderrDigest: pb.submessage(8), executionMetadata: pb.submessage(9),
+  outputFiles: pb.submessages(2), outputFileSymlinks: pb.submessages(10), outputSymlinks: pb.submessages(12),
+  outputDirectories: pb.submessages(3), outputDirectorySymlinks: pb.submessages(11), exitCode: pb.int(4),
+  stdoutRaw: pb.bytes(5), stdoutDigest: pb.submessage(6), stderrRaw: pb.bytes(7), stderrDigest: pb.submessage(8),
+  executionMetadata: pb.submessage(9),
 }
 export const OUTPUT_FILE = {
-  path: pb.text(1), digest: pb.submessage(2), isExecutable: pb.bool(4), contents: pb.bytes(5), nodeProperties: pb.submessage(7),
+  path: pb.text(1), digest: pb.submessage(2), isExecutable: pb.bool(4), contents: pb.bytes(5),
+  nodeProperties: pb.submessage(7),
 }
 export const OUTPUT_DIRECTORY = {
   path: pb.text(1), treeDigest: pb.submessage(3), isTopologicallySorted: pb.bool(4), rootDirectoryDigest: pb.submessage(5),
 }
 export const OUTPUT_SYMLINK = { path: pb.text(1), target: pb.text(2), nodeProperties: pb.submessage(4) }
 export const EXECUTED_ACTION_METADATA = {
-  worker: pb.text(1), queuedTimestamp: pb.submessage(2), workerStartTimestamp: pb.submessage(3), workerCompletedTimestamp: pb.submessage(4),
-  inputFetchStartTimestamp: pb.submessage(5), inputFetchCompletedTimestamp: pb.submessage(6), executionStartTimestamp: pb.submessage(7),
-  executionCompletedTimestamp: pb.submessage(8), virtualExecutionDuration: pb.submessage(12), outputUploadStartTimestamp: pb.submessage(9),
-  outputUploadCompletedTimestamp: pb.submessage(10), auxiliaryMetadata: pb.submessages(11),
+  worker: pb.text(1), queuedTimestamp: pb.submessage(2), workerStartTimestamp: pb.submessage(3),
+  workerCompletedTimestamp: pb.submessage(4), inputFetchStartTimestamp: pb.submessage(5),
+  inputFetchCompletedTimestamp: pb.submessage(6), executionStartTimestamp: pb.submessage(7),
+  executionCompletedTimestamp: pb.submessage(8), virtualExecutionDuration: pb.submessage(12),
+  outputUploadStartTimestamp: pb.submessage(9), outputUploadCompletedTimestamp: pb.submessage(10),
+  auxiliaryMetadata: pb.submessages(11),
 }
 export const EXECUTE_REQUEST = {
   instanceName: pb.text(1), skipCacheLookup: pb.bool(3), actionDigest: pb.submessage(6), executionPolicy: pb.submessage(7),
@@ -50,7 +56,8 @@ export const EXECUTE_REQUEST = {
 }
 export const EXECUTION_POLICY = { priority: pb.int(1) }
 export const EXECUTE_RESPONSE = {
-  result: pb.submessage(1), cachedResult: pb.bool(2), status: pb.submessage(3), serverLogs: pb.submessages(4), message: pb.text(5),
+  result: pb.submessage(1), cachedResult: pb.bool(2), status: pb.submessage(3), serverLogs: pb.submessages(4),
+  message: pb.text(5),
 }
 export const EXECUTE_OPERATION_METADATA = {
   stage: pb.int(1), actionDigest: pb.submessage(2), stdoutStreamName: pb.text(3), stderrStreamName: pb.text(4),
@@ -62,8 +69,8 @@ export const GET_ACTION_RESULT_REQUEST = {
   inlineOutputFiles: pb.texts(5), digestFunction: pb.int(6),
 }
 export const UPDATE_ACTION_RESULT_REQUEST = {
-  instanceName: pb.text(1), actionDigest: pb.submessage(2), actionResult: pb.submessage(3), resultsCachePolicy: pb.submessage(4),
-  digestFunction: pb.int(5),
+  instanceName: pb.text(1), actionDigest: pb.submessage(2), actionResult: pb.submessage(3),
+  resultsCachePolicy: pb.submessage(4), digestFunction: pb.int(5),
 }
 export const FIND_MISSING_BLOBS_REQUEST = { instanceName: pb.text(1), blobDigests: pb.submessages(2), digestFunction: pb.int(3) }
 export const FIND_MISSING_BLOBS_RESPONSE = { missingBlobDigests: pb.submessages(2) }
@@ -75,9 +82,12 @@ export const BATCH_READ_BLOBS_REQUEST = {
   instanceName: pb.text(1), digests: pb.submessages(2), acceptableCompressors: pb.ints(3), digestFunction: pb.int(4),
 }
 export const BATCH_READ_BLOBS_RESPONSE = { responses: pb.submessages(1) }
-export const BATCH_READ_BLOBS_RESPONSE_RESPONSE = { digest: pb.submessage(1), data: pb.bytes(2), compressor: pb.int(4), status: pb.submessage(3) }
+export const BATCH_READ_BLOBS_RESPONSE_RESPONSE = {
+  digest: pb.submessage(1), data: pb.bytes(2), compressor: pb.int(4), status: pb.submessage(3),
+}
 export const GET_TREE_REQUEST = {
-  instanceName: pb.text(1), rootDigest: pb.submessage(2), pageSize: pb.int(3), pageToken: pb.text(4), digestFunction: pb.int(5),
+  instanceName: pb.text(1), rootDigest: pb.submessage(2), pageSize: pb.int(3), pageToken: pb.text(4),
+  digestFunction: pb.int(5),
 }
 export const GET_TREE_RESPONSE = { directories: pb.submessages(1), nextPageToken: pb.text(2) }
 export const COMPRESSOR = { identity: 0, zstd: 1, deflate: 2, brotli: 3 } as const
@@ -89,10 +99,11 @@ export const SERVER_CAPABILITIES = {
   lowApiVersion: pb.submessage(4), highApiVersion: pb.submessage(5),
 }
 export const CACHE_CAPABILITIES = {
-  digestFunctions: pb.ints(1), actionCacheUpdateCapabilities: pb.submessage(2), cachePriorityCapabilities: pb.submessage(3),
-  maxBatchTotalSizeBytes: pb.int(4), symlinkAbsolutePathStrategy: pb.int(5), supportedCompressors: pb.ints(6),
-  supportedBatchUpdateCompressors: pb.ints(7), maxCasBlobSizeBytes: pb.int(8), splitBlobSupport: pb.bool(9),
-  spliceBlobSupport: pb.bool(10), fastCdc2020Params: pb.submessage(11), repMaxCdcParams: pb.submessage(12),
+  digestFunctions: pb.ints(1), actionCacheUpdateCapabilities: pb.submessage(2),
+  cachePriorityCapabilities: pb.submessage(3), maxBatchTotalSizeBytes: pb.int(4), symlinkAbsolutePathStrategy: pb.int(5),
+  supportedCompressors: pb.ints(6), supportedBatchUpdateCompressors: pb.ints(7), maxCasBlobSizeBytes: pb.int(8),
+  splitBlobSupport: pb.bool(9), spliceBlobSupport: pb.bool(10), fastCdc2020Params: pb.submessage(11),
+  repMaxCdcParams: pb.submessage(12),
 }
 export const ACTION_CACHE_UPDATE_CAPABILITIES = { updateEnabled: pb.bool(1) }
 export const PRIORITY_CAPABILITIES = { priorities: pb.submessages(1) }
@@ -113,8 +124,8 @@ export const FETCH_BLOB_REQUEST = {
   qualifiers: pb.submessages(5), digestFunction: pb.int(6),
 }
 export const FETCH_BLOB_RESPONSE = {
-  status: pb.submessage(1), uri: pb.text(2), qualifiers: pb.submessages(3), expiresAt: pb.submessage(4), blobDigest: pb.submessage(5),
-  digestFunction: pb.int(6),
+  status: pb.submessage(1), uri: pb.text(2), qualifiers: pb.submessages(3), expiresAt: pb.submessage(4),
+  blobDigest: pb.submessage(5), digestFunction: pb.int(6),
 }
 export const QUALIFIER = { name: pb.text(1), value: pb.text(2) }
 

@@ -44,6 +44,7 @@ import { addNixRoutes, type NixEndpoint } from './nix.ts'
 import { logAsPlainText } from './web/log-text.ts'
 import { LOG_PATH_PREFIX } from './web/pages.ts'
 import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
+import { addBuildEventRoutes } from './build-events.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -232,6 +233,11 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     return (await import('../../../docs/openapi.json', { with: { type: 'json' } })).default
   })
   addStorageRoutes(app, backend.storage)
+  addBuildEventRoutes(app, {
+    store: backend.store,
+    obtain: (digest, options, signal) => backend.obtain(digest, options, signal),
+    ask: (request, path) => backend.answer({ verb: 'GET', path, body: '', by: askerOf(request) }),
+  })
   addLocalBuildRoutes(app, () => backend.takers())
   addNixRoutes(
     app,

@@ -38,6 +38,7 @@ import { SharedLogins } from './web/shared-logins.ts'
 import { OutputTreeIndex } from './output-trees.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
+import type { Replicator } from '../blobs/replicator.ts'
 
 export interface ListenersDeps extends Pick<PublicServerDeps, 'cas' | 'bulk'> {
   readonly clock: Clock
@@ -61,6 +62,7 @@ interface ListenerParts extends Omit<
   readonly metrics: () => Promise<string>
   readonly etcdProblem: () => string | undefined
   readonly caches: LazyCaches
+  readonly replicator: Replicator
 }
 
 export interface Listeners extends AsyncDisposable {

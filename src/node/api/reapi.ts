@@ -1,4 +1,5 @@
-/** The Remote Execution API listener: HTTP/2 on this node's port, for programs on this machine and clients of an endpoint. */
+/** Remote execution and build events: HTTP/2 on this node's port, for programs on this machine and clients of an endpoint. */
+import assert from 'node:assert/strict'
 import type { Http2Session } from 'node:http2'
 import type { Socket } from 'node:net'
 import * as z from 'zod'
@@ -22,13 +23,20 @@ import type { Connection } from '../../gateway/reapi/invocations.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
 import type { OutputTreeIndex } from './output-trees.ts'
+import { buildEventMethods } from '../../gateway/bes/event-service.ts'
+import type { EventSender } from '../../gateway/bes/recording.ts'
+import type { Replicator } from '../blobs/replicator.ts'
+import type { LazyCaches } from '../caches/lazy-caches.ts'
+import { memberSender, tokenSender, type EventSenderDeps } from './event-senders.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
 /** Stand-in connection for calls through a proxy. It never closes, so Bazel invocations end by idle timeout. */
 const PROXY: Connection = { destroyed: false, once: () => undefined }
 
-interface ReapiParts extends Pick<ApiBackendDeps, 'self' | 'signal'> {
+interface ReapiParts extends EventSenderDeps, Pick<ApiBackendDeps, 'signal'> {
+  readonly caches: LazyCaches
+  readonly replicator: Replicator
   readonly uploads: Uploads
   readonly outputs: OutputTreeIndex
   readonly endpointLinks: EndpointLinks
@@ -54,12 +62,16 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
 export function openReapi(
   backend: ApiBackend,
   endpoint: Endpoint,
-  { uploads, outputs, endpointLinks, self, signal: lifetime }: ReapiParts,
+  parts: ReapiParts,
 ): (socket: Socket) => void {
+  const { uploads, outputs, endpointLinks, self, signal: lifetime } = parts
   const { clock, random, store } = backend.nix()
   const own = new WeakMap<Http2Session, Promise<boolean>>()
   /** Resolves the call's credentials. Returns undefined for a cache-only token. */
-  const incoming = async ({ headers, session }: Call): Promise<IncomingApiRequest | undefined> => {
+  const incoming = async (
+    { headers, session }: Call,
+    flag = '--remote_header',
+  ): Promise<IncomingApiRequest | undefined> => {
     endpoint.checkReach(session.socket)
     if (headers.authorization !== undefined) {
       const ofMember = await endpoint.asMember(headers, session.socket)
@@ -75,7 +87,7 @@ export function openReapi(
       : 'this program is of another user'
     throw new GrpcError(
       STATUS.unauthenticated,
-      `${reason}: show a token, as in --remote_header=authorization="Bearer ..."; mesh token pass prints one`,
+      `${reason}: show a token, as in ${flag}=authorization="Bearer ..."; mesh token pass prints one`,
     )
   }
   const admit: ReapiDeps['admit'] = async (call, needs) => {
@@ -111,47 +123,78 @@ export function openReapi(
     outputs.fetch(refs, ({ digest, size }) =>
       backend.obtain(digest, { size, isTree: true, isDue: true }, lifetime),
     )
-  return openGrpc(
-    { log: backend.log },
-    reapiMethods({
-      clock,
-      random,
-      store,
-      uploads,
-      executed: endpoint.executed,
-      system: systemOfKernel(),
-      async obtain(digest, options, signal) {
-        const { size, isTree } = options
-        const isGathered =
-          size !== undefined &&
-          !isTree &&
-          options.isDue !== true &&
-          ((await endpoint.gather([{ digest, size }])) || (await fetchOutputs([{ digest, size }])))
-        return isGathered || (await backend.obtain(digest, options, signal)) !== undefined
-      },
-      async gather(refs) {
-        const gotSome = endpoint.isEnabled && (await endpoint.gather(refs))
-        const rest = gotSome ? await findMissingBlobs(store, refs) : refs
-        // Check that fewer blobs are missing now: fetching an output tree may succeed without supplying any of them.
-        const gotOutputs =
-          (await fetchOutputs(rest)) && (await findMissingBlobs(store, rest)).length < rest.length
-        return gotSome || gotOutputs
-      },
-      onOutputs: (tree, refs) => outputs.add(tree, refs),
-      endpointId: endpoint.isEnabled ? self().peerId : undefined,
-      watchers: {
-        share: (countOf) => endpointLinks.handle('watchers', ({ operation }) => countOf(operation)),
-        areElsewhere: async (operation) =>
-          (await endpointLinks.callAll({ kind: 'watchers', operation })).some((count) => count > 0),
-      },
-      obtainAll: (entries, signal) => backend.obtainAll(entries, signal),
-      cacheStamp: () => cacheStampOf(backend),
-      async fetch(urls, path, signal) {
-        const options = { urls, mirrors: [], sha256: undefined, path, signal }
-        const end = await fetchSource({ clock }, options, () => undefined)
-        return end.kind === 'fetched' ? undefined : end.message
-      },
-      admit,
-    }),
-  )
+  const gather = async (refs: readonly BlobRef[]): Promise<boolean> => {
+    const gotSome = endpoint.isEnabled && (await endpoint.gather(refs))
+    const rest = gotSome ? await findMissingBlobs(store, refs) : refs
+    // Check that fewer blobs are missing now: fetching an output tree may succeed without supplying any of them.
+    const gotOutputs =
+      (await fetchOutputs(rest)) && (await findMissingBlobs(store, rest)).length < rest.length
+    return gotSome || gotOutputs
+  }
+  const senderOf = async (call: Call): Promise<EventSender> => {
+    const { headers } = call
+    const from = await incoming(call, '--bes_header')
+    if (from !== undefined)
+      return memberSender(
+        parts,
+        backend.askerOf(from, { ...NO_CALL, route: String(headers[':path']), needs: 'submit' }),
+      )
+    const credential = endpoint.credentialIn(headers)
+    assert(credential?.kind === 'token')
+    const caches = await parts.caches.get()
+    const { user } = await caches.access.identify(credential)
+    return tokenSender(parts, {
+      user,
+      token: credential.text,
+      open: (name) => caches.open(name, credential),
+    })
+  }
+  const eventMethods = buildEventMethods({
+    ...{ clock, random, store, log: backend.log, signal: lifetime },
+    admit: (call) =>
+      senderOf(call).catch((error: unknown) => {
+        if (hasCode(error, 'MESH0120', 'MESH0605')) return undefined
+        throw error
+      }),
+    async fetch(refs) {
+      await gather(await findMissingBlobs(store, refs))
+      const missing = new Set(await findMissingBlobs(store, refs))
+      return refs.filter((ref) => !missing.has(ref))
+    },
+    replicate: ({ digest, size }) => parts.replicator.add('log', [{ kind: 'dir', digest, size }]),
+  })
+  const methods = reapiMethods({
+    clock,
+    random,
+    store,
+    uploads,
+    executed: endpoint.executed,
+    system: systemOfKernel(),
+    async obtain(digest, options, signal) {
+      const { size, isTree } = options
+      const isGathered =
+        size !== undefined &&
+        !isTree &&
+        options.isDue !== true &&
+        ((await endpoint.gather([{ digest, size }])) || (await fetchOutputs([{ digest, size }])))
+      return isGathered || (await backend.obtain(digest, options, signal)) !== undefined
+    },
+    gather,
+    onOutputs: (tree, refs) => outputs.add(tree, refs),
+    endpointId: endpoint.isEnabled ? self().peerId : undefined,
+    watchers: {
+      share: (countOf) => endpointLinks.handle('watchers', ({ operation }) => countOf(operation)),
+      areElsewhere: async (operation) =>
+        (await endpointLinks.callAll({ kind: 'watchers', operation })).some((count) => count > 0),
+    },
+    obtainAll: (entries, signal) => backend.obtainAll(entries, signal),
+    cacheStamp: () => cacheStampOf(backend),
+    async fetch(urls, path, signal) {
+      const options = { urls, mirrors: [], sha256: undefined, path, signal }
+      const end = await fetchSource({ clock }, options, () => undefined)
+      return end.kind === 'fetched' ? undefined : end.message
+    },
+    admit,
+  })
+  return openGrpc({ log: backend.log }, new Map([...methods, ...eventMethods]))
 }

@@ -88,6 +88,7 @@ import type { PeerPermissions } from '../trust/peer-permissions.ts'
 import type { LocalWorkerLink } from '../worker/own-node.ts'
 import { graphOf } from '../../scheduler/state/make-request.ts'
 import { readSteps } from '../../scheduler/state/archive.ts'
+import { retainedEvents } from './blobs/retained-events.ts'
 
 export interface LocalCoordinatorDeps {
   readonly clock: Clock
@@ -658,9 +659,16 @@ class LocalCoordinator implements Coordinator {
     this.#deps.blobs.index.reached(self.peerId)
     for (const request of this.driver.scheduler.state.requests.values())
       this.#locator.addSources({ ...request.wire, graph: graphOf(request) })
-    this.#locator.addOutputs(this.#wantedSteps())
+    this.#indexOutputs()
     this.#sources.compare()
     this.#imageWatch = this.#deps.replicator.watch(this.#imageKeeper)
+  }
+
+  #indexOutputs(): void {
+    this.#locator.addOutputs(
+      this.#wantedSteps(),
+      retainedEvents(this.driver.scheduler.state.requests.values()),
+    )
   }
 
   *#wantedSteps(): Generator<Step> {
@@ -681,7 +689,7 @@ class LocalCoordinator implements Coordinator {
     this.#ephemeral
       ?.beat()
       .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'members are not forgotten'))
-    this.#locator.addOutputs(this.#wantedSteps())
+    this.#indexOutputs()
     this.#sources.compare()
     this.#leaseSets.beat(this.#lifetime.signal)
     this.pulls.beat()

@@ -15,7 +15,8 @@ export const PUT_REQUEST = {
 }
 export const DELETE_RANGE_REQUEST = { key: pb.bytes(1), rangeEnd: pb.bytes(2), prevKv: pb.bool(3) }
 export const REQUEST_OP = {
-  requestRange: pb.submessage(1), requestPut: pb.submessage(2), requestDeleteRange: pb.submessage(3), requestTxn: pb.submessage(4),
+  requestRange: pb.submessage(1), requestPut: pb.submessage(2), requestDeleteRange: pb.submessage(3),
+  requestTxn: pb.submessage(4),
 }
 export const COMPARE = {
   result: pb.int(1), target: pb.int(2), key: pb.bytes(3), version: pb.int(4), createRevision: pb.int(5),

@@ -17,6 +17,12 @@ import { AuditQuery } from '../../wire/trust/audit-entries.ts'
 import { HISTORY_MINUTES_MAX } from '../../wire/work/timeline.ts'
 import { TokenQuery } from '../../wire/api/members.ts'
 import type { BodyContentType, Permission, Route } from './route.ts'
+import {
+  ConsoleQuery,
+  TargetFileQuery,
+  TargetListQuery,
+  TargetQuery,
+} from '../../wire/jobs/build-events.ts'
 
 const BYTES = 'application/octet-stream'
 const CBOR = 'application/vnd.ipld.dag-cbor'
@@ -139,6 +145,10 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
           ),
       }),
     }),
+    'GET /api/requests/{id}/targets': get('read', 'List the targets and tests of a Bazel build, failures first', 'BuildTargets', { query: TargetListQuery }),
+    'GET /api/requests/{id}/target': get('read', 'Get the test attempts, failed actions and outputs of a target', 'TargetDetail', { query: TargetQuery }),
+    'GET /api/requests/{id}/file': get('read', 'Download a log or output of a target', BYTES, { query: TargetFileQuery }),
+    'GET /api/requests/{id}/console': get('read', 'Get the console output of a Bazel build', TEXT, { query: ConsoleQuery }),
     ...actions('request', 'RequestView'),
     'POST /api/requests/{id}/return': post('steer', 'Have the root run jobs of a session', 'ReturnedJobs', 'Empty'),
     'GET /api/requests/{id}/misses': get('read', "Explain the cache misses of Bazel's actions", 'ActionMisses', {
@@ -364,6 +374,8 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'GET /api/jobs/{id}/shell-target': get('read', 'Get the action of a job for a shell', 'ShellTarget', {
       query: z.object({ attempt: z.int().min(0).default(0) }),
     }),
+    'GET /api/requests/{id}/build': get('read', 'Locate the events of a build', 'BuildDescription'),
+    'POST /api/token-builds': post('answer', 'Update a build for the holder of a cache token', 'TokenBuildUpdate', 'BuildDescription'),
     'GET /api/cache-stamp': get('look', 'Get a stamp that changes with invalidations', 'CacheStamp'),
     'POST /api/objects': post('look', 'Look up store objects by hash', 'ObjectsQuery', 'ObjectPlaces'),
     'POST /api/object-places': post('submit', 'Report uploaded store objects', 'NewObjects', 'ObjectsTaken'),

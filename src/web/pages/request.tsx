@@ -12,6 +12,7 @@ import {
   explainCacheMisses,
 } from '../../views/why-built.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
+import type { BuildDescription } from '../../wire/jobs/build-details.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Graph } from '../../wire/jobs/derivation.ts'
 import { getJson } from '../api.ts'
@@ -33,6 +34,7 @@ import {
   ElapsedTime,
   PagePlaceholder,
 } from '../parts/basics.tsx'
+import { BazelCards } from '../parts/bazel-cards.tsx'
 import { useInputDraft } from '../parts/draft.ts'
 import { BuildCards, BuildReportCounts } from '../parts/build-cards.tsx'
 import { CacheMissCard, cacheHitSummary } from '../parts/cache-miss-card.tsx'
@@ -70,11 +72,18 @@ export function LiveRequestPage({ id }: { readonly id: string }) {
 /** Renders a build's page. Its graph is not downloaded: it is large, and only the build tool knows the edges. */
 function OfBuild(told: Answers['told']) {
   // Ignore errors, since not every client sends a report.
-  const { report } = useLiveResponses<{ report: BuildReport }>({
+  const { report, build } = useLiveResponses<{ report: BuildReport; build: BuildDescription }>({
+    // Details and build events change without an event of the request.
+    build: `/api/requests/${told.request.id}/build`,
     report: `/api/requests/${told.request.id}/report`,
   }).answers
   return (
-    <RequestPage {...told} report={report} needs={NOTHING}>
+    <RequestPage
+      {...told}
+      request={build?.events ? { ...told.request, build } : told.request}
+      report={report}
+      needs={NOTHING}
+    >
       {told.request.endedAt !== null && <ActionMissesCard request={told.request.id} />}
     </RequestPage>
   )
@@ -282,10 +291,13 @@ export function RequestPage({ request, jobs, notices, needs, report, children }:
           {text}
         </p>
       ))}
+      <BazelCards request={request} />
       <Failures request={request} report={report} />
       {request.endedAt === null && !isBuild(request) && <Reasons request={request} jobs={jobs} />}
       <RequestTimeline request={request} jobs={jobs} />
-      {isBuild(request) && <BuildCards request={request} report={report} jobs={jobs} />}
+      {isBuild(request) && (jobs.length > 0 || report !== undefined) && (
+        <BuildCards request={request} report={report} jobs={jobs} />
+      )}
       {/* For a build, the wait reasons appear and disappear often, so they go lower to limit layout shifts. */}
       {request.endedAt === null && isBuild(request) && <Reasons request={request} jobs={jobs} />}
       {hasEdges && <Dependencies request={request} jobs={jobs} needs={needs} />}

@@ -1,7 +1,7 @@
 /** What a build tool says about one of its runs: where it comes from, and how it ended. All of it is the user's text. */
 import * as z from 'zod'
-import { BlobRefJson } from '../core/digest.ts'
-import { isInvocationId, RequestId, text } from '../core/names.ts'
+import { BlobRefJson, DigestHex, Size } from '../core/digest.ts'
+import { isInvocationId, PeerId, RequestId, text } from '../core/names.ts'
 import { BuildReport } from './build-report.ts'
 
 export const BUILD_COMMAND_CHARS_MAX = 2_048
@@ -27,10 +27,13 @@ export const BuildVerdict = z.object({
 })
 export type BuildVerdict = z.infer<typeof BuildVerdict>
 
+/** The tree of a build's events and test logs (build-events.ts), its total size, and the node that stored it. */
+const StoredEvents = BlobRefJson.extend({ totalBytes: Size, node: PeerId.optional() })
+export type StoredEvents = z.infer<typeof StoredEvents>
+
 export const BuildDescription = z.object({
   details: BuildDetails.optional(),
-  /** The blob that leads to Bazel's build events. */
-  events: BlobRefJson.optional(),
+  events: StoredEvents.optional(),
   /** Decides the state of the request, whatever became of its jobs. */
   verdict: BuildVerdict.optional(),
 })
@@ -45,6 +48,17 @@ export const BuildUpdate = BuildDescription.extend({
   report: BuildReport.optional(),
 })
 export type BuildUpdate = z.infer<typeof BuildUpdate>
+
+/** Matches the users of cache tokens. No member's name has a colon. */
+export const TOKEN_USER = /^(?:token|oidc):/
+
+/** An update for the holder of a cache token. `key` is derived from the token, so other nodes cannot change the build. */
+export const TokenBuildUpdate = z.object({
+  update: BuildUpdate,
+  user: text(256).regex(TOKEN_USER),
+  key: DigestHex,
+})
+export type TokenBuildUpdate = z.infer<typeof TokenBuildUpdate>
 
 export const isInvocationTitle = (title: string): boolean =>
   isInvocationId(title.split(' ').at(-1) ?? '')

@@ -55,6 +55,7 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
     'POST /api/sessions',
     'GET /api/requests/:id/events',
     'GET /api/live',
+    ...['targets', 'target', 'file', 'console'].map((part) => `GET /api/requests/:id/${part}`),
     'GET /api/jobs/:id/log',
     'GET /logs/:id',
     ...['nix', 'guix'].flatMap((cache) => [`GET /${cache}/log/:name`, `HEAD /${cache}/log/:name`]),

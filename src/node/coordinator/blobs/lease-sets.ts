@@ -19,6 +19,7 @@ import {
   type NodeRpcCall,
   type CallStatus,
 } from '../../../wire/work/work-messages.ts'
+import { retainedEvents } from './retained-events.ts'
 
 /** Interval at which each node's set of blobs to keep is recomputed. Blobs used in the last hour are always kept. */
 const REFRESH_MS = 20_000
@@ -211,6 +212,8 @@ export function* blobsToRetain(state: State): Generator<Entry> {
     for (const { outputs } of needed ?? steps.values()) yield* Object.values(outputs ?? {})
   }
   for (const { digest, size } of state.images.list()) yield { kind: 'dir', digest, size }
+  for (const { digest, size } of retainedEvents(state.requests.values()))
+    yield { kind: 'dir', digest, size }
   for (const { state: requestState, steps, inParts } of [...state.finished].toReversed())
     if (requestState === 'done' && inParts === undefined)
       for (const { isWanted, outputs, stores } of steps.values())

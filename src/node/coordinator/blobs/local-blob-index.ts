@@ -31,6 +31,7 @@ import {
 import { copyToStoreNode, type SendCopyCommand, type CopyCommand } from './blob-copier.ts'
 import type { Event } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
+import type { StoredEvents } from '../../../wire/jobs/build-details.ts'
 
 /** Maximum number of store nodes suggested for a blob with no known provider. */
 const GUESSES_MAX = 8
@@ -110,11 +111,15 @@ export class LocalBlobIndex {
     )
   }
 
-  /** Records builders and store nodes as providers of the steps' outputs, regardless of the outputs' age. */
-  addOutputs(steps: Iterable<Pick<Step, 'outputs' | 'builtBy' | 'stores'>>): void {
+  /** Records the providers of the steps' outputs and of build events, regardless of their age. */
+  addOutputs(
+    steps: Iterable<Pick<Step, 'outputs' | 'builtBy' | 'stores'>>,
+    events: Iterable<StoredEvents> = [],
+  ): void {
     const nowMs = this.#deps.clock.nowMs()
     if (nowMs < this.#outputsAtMs) return
     this.#outputsAtMs = nowMs + OUTPUTS_MS
+    for (const { digest, node } of events) if (node !== undefined) this.#addAll([digest], node)
     for (const { outputs = {}, builtBy, stores } of steps)
       for (const peerId of [...builtBy.map(({ by }) => by), ...stores.keys()])
         for (const entry of Object.values(outputs)) this.add(entry, peerId)

@@ -2,13 +2,30 @@
 import { MeshError } from '../../../base/errors.ts'
 import { requestsOfBuild } from '../../../scheduler/state/destination.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
-import type { BuildUpdate } from '../../../wire/jobs/build-details.ts'
+import {
+  TOKEN_USER,
+  type BuildUpdate,
+  type TokenBuildUpdate,
+} from '../../../wire/jobs/build-details.ts'
 import type { Principal } from '../../trust/principals.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import { awaitReportedJobLookups } from './direct-api.ts'
+import { sha256 } from '../../../wire/core/digest.ts'
 
 /** Builds without jobs do not count towards the limits of the queue. */
 const OPEN_BUILDS_OF_USER_MAX = 1_000
+
+/** All cache tokens share one limit, because the coordinator does not verify their names. */
+const quotaNameOf = (user: string): string => (TOKEN_USER.test(user) ? 'token:' : user)
+
+/** Returns the owner of a cache token's builds. Its holder has the form of a peer id, but no key pair. */
+export const tokenOwnerOf = ({
+  user,
+  key,
+}: TokenBuildUpdate): Pick<Principal, 'user' | 'holder'> => ({
+  user,
+  holder: `12D3KooW${sha256(key).slice(0, 44).replaceAll('0', 'z')}`,
+})
 
 /** Returns the build's first request. Throws MESH0303, or MESH0604 if the id belongs to another request. */
 export async function updateBuild(
@@ -19,8 +36,15 @@ export async function updateBuild(
   const { state } = driver.scheduler
   const event = { type: 'build', ...update, user, holder } as const
   const known = requestsOfBuild(state, event)
+  // A late update from a broken stream must not replace the events of its finished retry.
+  if (
+    update.verdict === undefined &&
+    update.events !== undefined &&
+    known[0]?.inParts?.build?.verdict?.exit !== undefined
+  )
+    return known[0]
   const isOpenBuild = ({ wire, inParts }: Request): boolean =>
-    wire.user === user && inParts?.build !== undefined
+    quotaNameOf(wire.user) === quotaNameOf(user) && inParts?.build !== undefined
   if (known.length === 0 && [...state.active].filter(isOpenBuild).length >= OPEN_BUILDS_OF_USER_MAX)
     throw new MeshError(
       'MESH0303',

@@ -24,8 +24,8 @@ import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
 import type { BuiltStorePathIndex } from '../blobs/built-objects.ts'
 import type { UploadedStorePathIndex } from '../blobs/uploaded-objects.ts'
-import { updateBuild } from './builds-api.ts'
-import { BuildUpdate } from '../../../wire/jobs/build-details.ts'
+import { tokenOwnerOf, updateBuild } from './builds-api.ts'
+import { BuildUpdate, TokenBuildUpdate } from '../../../wire/jobs/build-details.ts'
 import { BuildReportRequest, type BuildReport } from '../../../wire/jobs/build-report.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { AuditQuery } from '../../../wire/trust/audit-entries.ts'
@@ -196,6 +196,11 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     const update = parseWith(BuildUpdate, bodyOf(call), 'build')
     return viewOf(parts, await updateBuild(parts.driver, update, call.principal))
   },
+  async 'POST /api/token-builds'({ driver }, { call }) {
+    const body = parseWith(TokenBuildUpdate, bodyOf(call), 'build')
+    return (await updateBuild(driver, body.update, tokenOwnerOf(body))).inParts?.build ?? {}
+  },
+  'GET /api/requests/{id}/build': ({ names }, { id }) => names.request(id).inParts?.build ?? {},
   async 'POST /api/dry-run'({ driver, actions }, { call }) {
     const { graph } = parseWith(Submission, bodyOf(call), 'submission')
     checkGraph(graph)

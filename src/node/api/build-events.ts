@@ -1,0 +1,119 @@
+/** The routes that read Bazel's build events. They need only the permission to read the request. */
+import { posix } from 'node:path'
+import { Readable } from 'node:stream'
+import type { FastifyInstance, FastifyRequest, FastifyReply } from 'fastify'
+import { hasCode, MeshError } from '../../base/errors.ts'
+import { EventReader } from '../../gateway/bes/event-reader.ts'
+import { abortOnDisconnect } from '../../io/async/client-left.ts'
+import type { BlobStore } from '../../store/blob-store.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { decodeTree } from '../../wire/core/tree.ts'
+import { BuildDescription } from '../../wire/jobs/build-details.ts'
+import {
+  ConsoleQuery,
+  TargetFileQuery,
+  TargetListQuery,
+  TargetQuery,
+} from '../../wire/jobs/build-events.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
+import type { ApiResponse } from '../../wire/work/work-messages.ts'
+
+const SEGMENT_BYTES_MAX = 32 * 1024 * 1024
+const TEXT = 'text/plain; charset=utf-8'
+
+interface BuildEventRouteDeps {
+  readonly store: BlobStore
+  readonly obtain: (
+    digest: Digest,
+    options: { size: number; isTree: boolean; within: Digest; isDue: boolean },
+    signal: AbortSignal,
+  ) => Promise<unknown>
+  /** Queries the coordinator as the caller of `request`. */
+  readonly ask: (request: FastifyRequest, path: string) => Promise<ApiResponse>
+}
+
+interface OfRequest {
+  Params: { id: string }
+}
+
+export function addBuildEventRoutes(app: FastifyInstance, deps: BuildEventRouteDeps): void {
+  app.get<OfRequest>('/api/requests/:id/targets', async (request, reply) => {
+    const { reader } = await openEvents(deps, request, reply)
+    return reader.targets(parseWith(TargetListQuery, request.query, 'query'))
+  })
+  app.get<OfRequest>('/api/requests/:id/target', async (request, reply) => {
+    const { reader } = await openEvents(deps, request, reply)
+    return reader.target(parseWith(TargetQuery, request.query, 'query').label)
+  })
+  app.get<OfRequest>('/api/requests/:id/console', async (request, reply) => {
+    const { reader } = await openEvents(deps, request, reply)
+    const { tail } = parseWith(ConsoleQuery, request.query, 'query')
+    const body =
+      tail === undefined
+        ? Readable.from(reader.console(), { objectMode: false })
+        : await reader.consoleTail()
+    return reply.type(TEXT).send(body)
+  })
+  app.get<OfRequest>('/api/requests/:id/file', async (request, reply) => {
+    const { reader, fetchFile } = await openEvents(deps, request, reply)
+    const { label, digest } = parseWith(TargetFileQuery, request.query, 'query')
+    const { attempts, outputs } = await reader.target(label)
+    const file = [...attempts.flatMap(({ files }) => files), ...outputs].find(
+      ({ blob }) => blob?.digest === digest,
+    )
+    if (file?.blob === undefined)
+      throw new MeshError('MESH0601', `${label} has no file ${digest} in this build`)
+    await fetchFile(file.blob)
+    const content = await deps.store.open(digest)
+    if (content === undefined)
+      throw new MeshError(
+        'MESH0601',
+        `no connected node has ${file.name}: Bazel did not upload it, or it was evicted`,
+      )
+    // Always a download, so that a browser never renders a build's file as a page of the dashboard.
+    return reply
+      .type('application/octet-stream')
+      .header('content-length', content.sizeBytes)
+      .header(
+        'content-disposition',
+        `attachment; filename="${posix.basename(file.name).replaceAll(/[^\w.+-]/g, '_')}"`,
+      )
+      .send(Readable.from(content, { objectMode: false }))
+  })
+}
+
+/** Throws MESH0603 unless the caller may read the request, and MESH0601 if its events do not exist. */
+async function openEvents(
+  { store, obtain, ask }: BuildEventRouteDeps,
+  request: FastifyRequest<OfRequest>,
+  reply: FastifyReply,
+): Promise<{ reader: EventReader; fetchFile: (ref: BlobRef) => Promise<unknown> }> {
+  const { id } = request.params
+  const signal = abortOnDisconnect(reply.raw)
+  const answer = await ask(request, `/api/requests/${encodeURIComponent(id)}/build`)
+  const { events } = parseWith(BuildDescription, parseApiResponse(answer), 'build')
+  if (events === undefined)
+    throw new MeshError('MESH0601', `request ${id} has no build events`, {
+      hints: ['run Bazel with --bes_backend'],
+    })
+  void reply.header('cache-control', 'no-store')
+  const fetchBlob = ({ digest, size }: BlobRef, isTree = false): Promise<unknown> =>
+    obtain(digest, { size, isTree, within: events.digest, isDue: true }, signal).catch(
+      (error: unknown) => {
+        if (!hasCode(error, 'MESH0501')) throw error
+      },
+    )
+  const read = async ({ digest }: BlobRef): Promise<Uint8Array> => {
+    signal.throwIfAborted()
+    const bytes = await store.read(digest, SEGMENT_BYTES_MAX)
+    if (bytes !== undefined) return bytes
+    throw new MeshError(
+      'MESH0601',
+      `the build events of ${id} have expired, or their nodes are offline`,
+    )
+  }
+  // Fetch the whole tree, because the coordinator may choose any node that has its root to retain it.
+  await fetchBlob(events, true)
+  return { reader: new EventReader(decodeTree(await read(events)), read), fetchFile: fetchBlob }
+}

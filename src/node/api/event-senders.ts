@@ -1,0 +1,86 @@
+/** The rights of the clients that send build events: members, and holders of a token that is only for caches. */
+import type { EventSender } from '../../gateway/bes/recording.ts'
+import { casKey } from '../../gateway/cache/bazel-results.ts'
+import type { NamedCacheHandle } from '../../gateway/cache/open-cache.ts'
+import { RequestView } from '../../wire/api/api.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { EMPTY_DIGEST, sha256 } from '../../wire/core/digest.ts'
+import {
+  BuildDescription,
+  type BuildUpdate,
+  type TokenBuildUpdate,
+} from '../../wire/jobs/build-details.ts'
+import { hasPermission } from '../../wire/trust/roles.ts'
+import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
+import type { Caller } from '../trust/principals.ts'
+import type { ApiBackendDeps } from './api-listener.ts'
+
+export type EventSenderDeps = Pick<ApiBackendDeps, 'coordinator' | 'principals' | 'self' | 'blobs'>
+
+/** Announces the stored events, and names this node as their holder. */
+async function announced(
+  { self, blobs }: EventSenderDeps,
+  update: BuildUpdate,
+): Promise<BuildUpdate> {
+  const { events } = update
+  if (events === undefined) return update
+  blobs.index.announcer.add(events.digest, events.size, 'root')
+  await blobs.index.announcer.known()
+  return { ...update, events: { ...events, node: self().peerId } }
+}
+
+export const memberSender = (deps: EventSenderDeps, by: Caller): EventSender => ({
+  async update(update) {
+    const body = JSON.stringify(await announced(deps, update))
+    return parseWith(
+      RequestView,
+      await queryCoordinator({ ...deps, by }, '/api/builds', body),
+      'request',
+    ).build
+  },
+  readable: async (_instance, refs) => refs,
+})
+
+interface TokenClient {
+  readonly user: string
+  readonly token: string
+  readonly open: (cache: string) => Promise<NamedCacheHandle>
+}
+
+export const tokenSender = (
+  deps: EventSenderDeps,
+  { user, token, open }: TokenClient,
+): EventSender => ({
+  async update(update) {
+    const { node, shared } = deps.principals
+    // A node that may not speak for other users, such as a laptop, records the build as its own.
+    if (!hasPermission(node.roles, 'answer'))
+      return memberSender(deps, { principal: shared }).update(update)
+    const body: TokenBuildUpdate = {
+      update: await announced(deps, update),
+      user,
+      key: sha256(`build owner\n${token}`),
+    }
+    const answer = await queryCoordinator(
+      { ...deps, by: { principal: node } },
+      '/api/token-builds',
+      JSON.stringify(body),
+    )
+    return parseWith(BuildDescription, answer, 'build')
+  },
+  async readable(instance, refs) {
+    if (refs.length === 0) return []
+    const found = await open(instance)
+      .then((cache) =>
+        cache.find(
+          refs.map(({ digest }) => casKey(digest)),
+          { isRead: false },
+        ),
+      )
+      // The files of an unreachable or forbidden cache are listed without a download.
+      .catch(() => [])
+    return refs.filter(
+      ({ digest }, at) => digest === EMPTY_DIGEST || found[at]?.blob.digest === digest,
+    )
+  },
+})
