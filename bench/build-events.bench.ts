@@ -33,8 +33,8 @@ import {
 } from './subject.ts'
 
 const ACTIONS = 1_000
-const WARM_UP_ROUNDS = 2
-const ROUNDS = 9
+const WARM_UP_ROUNDS = 1
+const ROUNDS = 7
 
 /** Builds after `bazel clean` with a cache hit for every action, in turn with and without events. */
 async function cachedBuild(directory: string, node: Daemon): Promise<Figures> {
@@ -103,7 +103,7 @@ async function manyTargets(node: Daemon): Promise<Figures> {
   await using tab = await openTab(`${node.file.http}/login#${code}`)
   const show = async (): Promise<void> => {
     await tab.page.goto(`${node.file.http}/requests/${small.id}`)
-    await tab.page.waitForFunction(`document.body.textContent.includes('10000 built')`)
+    await tab.page.getByText('10000 built').waitFor()
   }
   const samples: number[] = []
   while (samples.length < 5) samples.push(await timed(show))

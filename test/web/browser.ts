@@ -14,7 +14,7 @@ let browser: Promise<Browser> | undefined
 
 /** Errors that are expected while the node is down or starting. */
 const ALONE =
-  /net::ERR_(?:CONNECTION_REFUSED|EMPTY_RESPONSE|CONNECTION_RESET|INCOMPLETE_CHUNKED_ENCODING)|status of 50[234]/
+  /net::ERR_(?:CONNECTION_REFUSED|EMPTY_RESPONSE|CONNECTION_RESET|HTTP2_PROTOCOL_ERROR|INCOMPLETE_CHUNKED_ENCODING)|status of 50[234]/
 
 export interface Tab extends AsyncDisposable {
   readonly page: Page

@@ -25,8 +25,8 @@ const NOTES_MAX = 16
 
 export interface EventWriterDeps {
   readonly store: Pick<BlobStore, 'put'>
-  /** Returns the blobs that the sender may read. Naming any other blob in an event must not make it downloadable. */
-  readonly readable: (refs: readonly BlobRef[]) => Promise<readonly BlobRef[]>
+  /** Changes the files whose blobs the sender may not read: naming a blob must not make it downloadable. */
+  readonly restrict: (files: readonly EventFile[]) => Promise<void>
   /** Fetches blobs into the store, and returns those that it has then. */
   readonly fetch: (refs: readonly BlobRef[]) => Promise<readonly BlobRef[]>
 }
@@ -88,8 +88,7 @@ export class EventWriter {
     this.#pendingConsole = ''
     if (printed !== '' && this.#append('console', printed)) await this.#seal('console')
     const files = rows.flatMap(({ row }) => ('files' in row ? row.files : []))
-    const readable = new Set(await this.#deps.readable(files.flatMap(({ blob }) => blob ?? [])))
-    for (const file of files) if (file.blob && !readable.has(file.blob)) file.blob = undefined
+    await this.#deps.restrict(files)
     for (const { table, row } of rows) {
       const line = `${JSON.stringify(row)}\n`
       this.#bytes.rows += Buffer.byteLength(line)
@@ -123,7 +122,8 @@ export class EventWriter {
     return fileEntry(name, await this.#deps.store.put(Buffer.from(text)))
   }
 
-  #wantLog({ name, blob }: EventFile, share: number): void {
+  #wantLog({ name, blob, awaitedIn }: EventFile, share: number): void {
+    if (awaitedIn !== undefined) return
     if (
       blob === undefined ||
       blob.size === 0 ||

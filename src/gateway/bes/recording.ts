@@ -11,6 +11,7 @@ import type {
   BuildVerdict,
   StoredEvents,
 } from '../../wire/jobs/build-details.ts'
+import type { EventFile } from '../../wire/jobs/build-events.ts'
 import { Message } from '../grpc/protobuf.ts'
 import { BUILD_EVENT, PROGRESS } from './event-fields.ts'
 import { EventRowParser } from './event-rows.ts'
@@ -32,7 +33,7 @@ const NO_VERDICT: BuildVerdict = {
   text: 'Bazel was killed or lost its connection before the build ended',
 }
 
-export interface RecordingDeps extends Omit<EventWriterDeps, 'readable'> {
+export interface RecordingDeps extends Omit<EventWriterDeps, 'restrict'> {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -46,7 +47,7 @@ export interface RecordingDeps extends Omit<EventWriterDeps, 'readable'> {
 export interface EventSender {
   /** Updates the build's request, and returns its description at the coordinator. */
   update(update: BuildUpdate): Promise<BuildDescription | undefined>
-  readable(instance: string, refs: readonly BlobRef[]): Promise<readonly BlobRef[]>
+  restrict(instance: string, files: readonly EventFile[]): Promise<void>
 }
 
 export class BuildRecording {
@@ -70,7 +71,7 @@ export class BuildRecording {
     this.#build = { id: randomId(deps.random, 'r'), title: `bazel ${invocation}` }
     this.#changed = new ConditionVariable(deps.clock)
     this.writer = new EventWriter(
-      { ...deps, readable: (refs) => sender.readable(this.#rows.instance, refs) },
+      { ...deps, restrict: (files) => sender.restrict(this.#rows.instance, files) },
       this.#build.id,
     )
   }

@@ -267,6 +267,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       ),
     readLog: (job, options) => parts.logs.read(job, options),
     obtain,
+    peekCache: async (name, keys) => (await parts.caches.get()).peek(name, keys),
     obtainAll: (entries, signal) => blobs.obtainAll(entries, signal),
     async announceBlobs(refs) {
       const missing = new Set((await store.missing(refs)).map(({ digest }) => digest))

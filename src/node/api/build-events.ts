@@ -4,6 +4,7 @@ import { Readable } from 'node:stream'
 import type { FastifyInstance, FastifyRequest, FastifyReply } from 'fastify'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { EventReader } from '../../gateway/bes/event-reader.ts'
+import { casKey } from '../../gateway/cache/bazel-results.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
@@ -15,6 +16,7 @@ import {
   TargetFileQuery,
   TargetListQuery,
   TargetQuery,
+  type TargetDetail,
 } from '../../wire/jobs/build-events.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import type { ApiResponse } from '../../wire/work/work-messages.ts'
@@ -22,7 +24,11 @@ import type { ApiResponse } from '../../wire/work/work-messages.ts'
 const SEGMENT_BYTES_MAX = 32 * 1024 * 1024
 const TEXT = 'text/plain; charset=utf-8'
 
-interface BuildEventRouteDeps {
+export interface BuildEventRouteDeps {
+  readonly peekCache: (
+    name: string,
+    keys: readonly string[],
+  ) => Promise<({ blob: BlobRef } | undefined)[]>
   readonly store: BlobStore
   readonly obtain: (
     digest: Digest,
@@ -44,7 +50,7 @@ export function addBuildEventRoutes(app: FastifyInstance, deps: BuildEventRouteD
   })
   app.get<OfRequest>('/api/requests/:id/target', async (request, reply) => {
     const { reader } = await openEvents(deps, request, reply)
-    return reader.target(parseWith(TargetQuery, request.query, 'query').label)
+    return targetOf(deps, reader, parseWith(TargetQuery, request.query, 'query').label)
   })
   app.get<OfRequest>('/api/requests/:id/console', async (request, reply) => {
     const { reader } = await openEvents(deps, request, reply)
@@ -58,7 +64,7 @@ export function addBuildEventRoutes(app: FastifyInstance, deps: BuildEventRouteD
   app.get<OfRequest>('/api/requests/:id/file', async (request, reply) => {
     const { reader, fetchFile } = await openEvents(deps, request, reply)
     const { label, digest } = parseWith(TargetFileQuery, request.query, 'query')
-    const { attempts, outputs } = await reader.target(label)
+    const { attempts, outputs } = await targetOf(deps, reader, label)
     const file = [...attempts.flatMap(({ files }) => files), ...outputs].find(
       ({ blob }) => blob?.digest === digest,
     )
@@ -81,6 +87,29 @@ export function addBuildEventRoutes(app: FastifyInstance, deps: BuildEventRouteD
       )
       .send(Readable.from(content, { objectMode: false }))
   })
+}
+
+/** Returns a target, without the blobs whose upload to the sender's cache is still awaited. */
+async function targetOf(
+  { peekCache }: BuildEventRouteDeps,
+  reader: EventReader,
+  label: string,
+): Promise<TargetDetail> {
+  const target = await reader.target(label)
+  const awaited = [...target.outputs, ...target.attempts.flatMap(({ files }) => files)].filter(
+    ({ awaitedIn }) => awaitedIn !== undefined,
+  )
+  const cache = awaited[0]?.awaitedIn
+  if (cache === undefined) return target
+  const keys = awaited.flatMap(({ blob }) => (blob ? [casKey(blob.digest)] : []))
+  const uploaded = new Set(
+    (await peekCache(cache, keys).catch(() => [])).map((value) => value?.blob.digest),
+  )
+  for (const file of awaited) {
+    if (!uploaded.has(file.blob?.digest)) file.blob = undefined
+    file.awaitedIn = undefined
+  }
+  return target
 }
 
 /** Throws MESH0603 unless the caller may read the request, and MESH0601 if its events do not exist. */

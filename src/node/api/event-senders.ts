@@ -38,7 +38,7 @@ export const memberSender = (deps: EventSenderDeps, by: Caller): EventSender => 
       'request',
     ).build
   },
-  readable: async (_instance, refs) => refs,
+  restrict: async () => undefined,
 })
 
 interface TokenClient {
@@ -68,19 +68,21 @@ export const tokenSender = (
     )
     return parseWith(BuildDescription, answer, 'build')
   },
-  async readable(instance, refs) {
-    if (refs.length === 0) return []
-    const found = await open(instance)
-      .then((cache) =>
-        cache.find(
-          refs.map(({ digest }) => casKey(digest)),
-          { isRead: false },
-        ),
-      )
-      // The files of an unreachable or forbidden cache are listed without a download.
-      .catch(() => [])
-    return refs.filter(
-      ({ digest }, at) => digest === EMPTY_DIGEST || found[at]?.blob.digest === digest,
+  async restrict(instance, files) {
+    const named = files.flatMap((file) =>
+      file.blob === undefined || file.blob.digest === EMPTY_DIGEST
+        ? []
+        : [{ file, digest: file.blob.digest }],
     )
+    if (named.length === 0) return
+    try {
+      const keys = named.map(({ digest }) => casKey(digest))
+      const found = await (await open(instance)).find(keys, { isRead: false })
+      for (const [at, { file, digest }] of named.entries())
+        if (found[at]?.blob.digest !== digest) file.awaitedIn = instance
+    } catch {
+      // The files of an unreachable or forbidden cache are listed without a download.
+      for (const { file } of named) file.blob = undefined
+    }
   },
 })

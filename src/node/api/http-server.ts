@@ -44,7 +44,7 @@ import { addNixRoutes, type NixEndpoint } from './nix.ts'
 import { logAsPlainText } from './web/log-text.ts'
 import { LOG_PATH_PREFIX } from './web/pages.ts'
 import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
-import { addBuildEventRoutes } from './build-events.ts'
+import { addBuildEventRoutes, type BuildEventRouteDeps } from './build-events.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -109,6 +109,7 @@ export interface ApiBackend {
   announceBlobs(refs: readonly BlobRef[]): Promise<Digest[]>
   /** Reports a client's uploaded store objects to the coordinator. */
   announce(uploads: UploadReport, by: Caller): Promise<RegisterNixObjectsResponse>
+  readonly peekCache: BuildEventRouteDeps['peekCache']
   readonly storage: StorageDeps
   nix(): NixEndpoint
   /** Returns the registry of local builds that share this node's CPUs; undefined without a worker. */
@@ -234,6 +235,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   })
   addStorageRoutes(app, backend.storage)
   addBuildEventRoutes(app, {
+    peekCache: backend.peekCache,
     store: backend.store,
     obtain: (digest, options, signal) => backend.obtain(digest, options, signal),
     ask: (request, path) => backend.answer({ verb: 'GET', path, body: '', by: askerOf(request) }),

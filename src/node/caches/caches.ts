@@ -159,6 +159,16 @@ export class CacheService implements AsyncDisposable {
     }
   }
 
+  /** Looks up keys for this node itself. A node without an index needs a role that reads caches. */
+  async peek(name: string, keys: readonly string[]): ReturnType<NamedCacheHandle['find']> {
+    const { catalog } = this.#deps
+    const cache = catalog.current?.byName.get(name)
+    const how = { isRead: false }
+    return cache !== undefined && catalog.self?.hasIndex === true
+      ? (await this.#replica.get()).find(cache, keys.map(sha256), how)
+      : (await this.open(name, { kind: 'socket', isShared: false })).find(keys, how)
+  }
+
   async #readable(name: string, identity: CacheIdentity): Promise<CatalogCache> {
     const { catalog } = this.#deps
     if (!identity.mayRead(name))

@@ -25,7 +25,12 @@ export const TargetStatus = z.enum([
 export type TargetStatus = z.infer<typeof TargetStatus>
 
 /** A log or output. `blob` is absent if the file exists only on the client. */
-const EventFile = z.object({ name: Text, blob: BlobRefJson.optional() })
+const EventFile = z.object({
+  name: Text,
+  blob: BlobRefJson.optional(),
+  /** A cache that lacked the blob when the event arrived. The file is served only if its upload has followed. */
+  awaitedIn: Text.optional(),
+})
 export type EventFile = z.infer<typeof EventFile>
 
 export const TargetRow = z.object({

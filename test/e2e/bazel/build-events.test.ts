@@ -154,6 +154,10 @@ test(
           await textOf(id, `file?label=//:t1999&digest=${foreign.digest}`),
           /has no file/,
         )
+        // Newer Bazel uploads in the background, so an output may follow its event.
+        await new CacheClient(b.file.http, { token }).put(`cas/${foreign.digest}`, foreignBytes)
+        const url = `http://mesh/api/requests/${id}/file?label=//:t1999&digest=${foreign.digest}`
+        assert.deepEqual((await send(url, { socketPath: b.file.socket })).body, foreignBytes)
       },
     )
   },

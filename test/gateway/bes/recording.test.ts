@@ -27,7 +27,7 @@ function openWorld(store = openMemoryBlobStore()) {
       const recording = new BuildRecording(
         { ...deps, fetch: async () => [], replicate: () => undefined },
         {
-          readable: async () => [],
+          restrict: async () => undefined,
           async update(update) {
             if (root.isDown) throw new MeshError('MESH0120', 'the root is down')
             return Object.assign(root.build, update)

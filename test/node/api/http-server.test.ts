@@ -43,6 +43,7 @@ async function openNode(parts: Partial<ApiBackend> = {}) {
     shell: unasked,
     readLog: unasked,
     obtain: unasked,
+    peekCache: async () => [],
     obtainAll: unasked,
     announceBlobs: unasked,
     storage: { clock, store, node: 'n', directory: directory.path, obtain: unasked },
