@@ -127,6 +127,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
       shell: unasked,
     },
     ...{ readLog, obtain: unasked, obtainAll: unasked, announceBlobs: unasked, announce: unasked },
+    peekCache: unasked,
     backup: unasked,
     ...{ takers: unasked, nix: unasked, mirrors: unasked, testMirrors: unasked, cas: unasked },
     storage: { clock, store, node: 'root', directory: place.path, obtain: unasked },

@@ -27,7 +27,7 @@ test(
   'build events: two endpoints',
   { timeout: 180_000, skip: lacks('openssl', 'nginx') },
   async (t) => {
-    const { mesh, root, a, b, pass, clientAt, requests } = await openTwoEndpoints(t)
+    const { mesh, root, a, b, origin, ca, pass, clientAt, requests } = await openTwoEndpoints(t)
     const { text: token } = await makeToken(root, { name: 'ci', mayWrite: true })
     const get = (path: string) => send(`http://mesh/${path}`, { socketPath: root.file.socket })
     const textOf = async (id: string, part: string): Promise<string> =>
@@ -156,8 +156,11 @@ test(
         )
         // Newer Bazel uploads in the background, so an output may follow its event.
         await new CacheClient(b.file.http, { token }).put(`cas/${foreign.digest}`, foreignBytes)
-        const url = `http://mesh/api/requests/${id}/file?label=//:t1999&digest=${foreign.digest}`
-        assert.deepEqual((await send(url, { socketPath: b.file.socket })).body, foreignBytes)
+        const url = `${origin}/api/requests/${id}/file?label=//:t1999&digest=${foreign.digest}`
+        assert.deepEqual(
+          (await send(url, { ca, headers: { authorization: `Bearer ${pass}` } })).body,
+          foreignBytes,
+        )
       },
     )
   },
