@@ -13,9 +13,19 @@ import { MESH_SERVE, PROGRAMS } from '../test/support/programs.ts'
 import { findNginx, startNginx } from './nginx.ts'
 import { connectionBytes } from './processes.ts'
 import { startDelayMs } from './start-delay.ts'
-import { compared, figure, median, quantile, timed, type Context, type Subject } from './subject.ts'
+import {
+  compared,
+  figure,
+  isChosen,
+  median,
+  quantile,
+  timed,
+  type Context,
+  type Subject,
+} from './subject.ts'
 
 const ROUNDS = 3
+const STORE_ROUNDS = 7
 const DERIVATIONS = 100
 const SLEEPING = 40
 const SINGLES = 40
@@ -45,23 +55,86 @@ export const subject: Subject = {
     const nginx = await findNginx()
     const hasNix = (await run('/bin/sh', ['-c', 'nix-build --version'])).code === 0
     if (nginx === undefined || !hasNix) throw new Error('needs nginx and Nix (nix-bin)')
-    const one = await costs(1, context)
-    const two = await costs(2, context)
     return {
-      'mesh submit, each, one worker (peer: nix-store -r)': compared(one.submitMs, 'ms', one.nixMs),
-      'mesh submit, each, two workers': figure(two.submitMs, 'ms'),
-      'by mesh-serve, each': figure(one.serveMs, 'ms', 'by ssh-ng: 370-411 ms'),
-      'sleeping 100 ms each, one worker / two workers': compared(
-        one.sleepingMs,
-        'ms',
-        two.sleepingMs,
-      ),
-      ...(await dispatching(context)),
-      ...(await reading(context)),
-      ...(await serving(nginx, context)),
-      ...scanning(),
+      ...(isChosen('builds') && (await building(context))),
+      ...(isChosen('remote store') && (await remoteStore(context))),
+      ...(isChosen('dispatch') && (await dispatching(context))),
+      ...(isChosen('reading') && (await reading(context))),
+      ...(isChosen('binary cache') && (await serving(nginx, context))),
+      ...(isChosen('scanning') && scanning()),
     }
   },
+}
+
+async function building(context: Context) {
+  const one = await costs(1, context)
+  const two = await costs(2, context)
+  return {
+    'mesh submit, each, one worker (peer: nix-store -r)': compared(one.submitMs, 'ms', one.nixMs),
+    'mesh submit, each, two workers': figure(two.submitMs, 'ms'),
+    'by mesh-serve, each': figure(one.serveMs, 'ms', 'by ssh-ng: 370-411 ms'),
+    'sleeping 100 ms each, one worker / two workers': compared(
+      one.sleepingMs,
+      'ms',
+      two.sleepingMs,
+    ),
+  }
+}
+
+/** Compares `--store ssh-ng://` with `mesh submit`, in alternating rounds. Both times include the evaluation. */
+async function remoteStore({ signal, log }: Context) {
+  await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
+  const { dev } = await startSmallMesh(cluster, { workerCount: 1 })
+  const nix = new Nix(cluster.directory)
+  writeFileSync(join(nix.directory, 'many.nix'), MANY)
+  const stores = [
+    '--store',
+    `ssh-ng://localhost?remote-program=${MESH_SERVE}`,
+    '--eval-store',
+    nix.root,
+  ]
+  const each = async (
+    tag: string,
+    build: (args: string[]) => Promise<{ readonly code: number; readonly stderr: string }>,
+  ): Promise<number> =>
+    (await timed(async () => {
+      const { code, stderr } = await build(
+        `many.nix --arg n ${DERIVATIONS} --argstr tag ${tag} --argstr sleep 0`.split(' '),
+      )
+      if (code !== 0) throw new Error(stderr)
+    })) / DERIVATIONS
+  const submitMs: number[] = []
+  const storeMs: number[] = []
+  for (let round = 0; round < STORE_ROUNDS; round++) {
+    submitMs.push(
+      await each(`a${round}`, async (args) => {
+        const files = (await nix.lines('nix-instantiate', ...args)).map((path) => nix.root + path)
+        return cluster.mesh(dev, [
+          'submit',
+          '--progress',
+          'quiet',
+          '-o',
+          join(nix.directory, `r${round}`),
+          ...files,
+        ])
+      }),
+    )
+    storeMs.push(
+      await each(`b${round}`, (args) =>
+        nix.run('nix-build', ['--no-out-link', ...stores, ...args], {
+          MESH_SOCKET: dev.file.socket,
+        }),
+      ),
+    )
+  }
+  log(JSON.stringify({ submitMs, storeMs }))
+  return {
+    'by --store ssh-ng, each (peer: mesh submit)': compared(
+      median(storeMs),
+      'ms',
+      median(submitMs),
+    ),
+  }
 }
 
 /** Measures the median milliseconds per derivation when many are submitted at once. */
@@ -202,7 +275,7 @@ async function copyToNode(nix: Nix, node: Daemon, paths: readonly string[]): Pro
 /** Measures an archive's download rate with curl, in MiB/s. */
 async function rate(url: string, hash: string): Promise<number> {
   const { body } = await request(`${url}/${hash}.narinfo`)
-  const archive = /^URL: (.*)$/m.exec(await body.text())?.[1] ?? ''
+  const archive = /^URL: (.*\.nar)/m.exec(await body.text())?.[1] ?? ''
   const samples: number[] = []
   for (let left = ROUNDS; left > 0; left--)
     samples.push(

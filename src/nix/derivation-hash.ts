@@ -67,6 +67,16 @@ export class DerivationHashes {
     )
   }
 
+  has(path: string): boolean {
+    return this.#known.has(path)
+  }
+
+  /** Returns the hash by which Nix's build results name the outputs of a derivation that was added. */
+  outputHashOf(path: string, derivation: StoreDerivation): string {
+    const fixed = fixedOutput(derivation) && this.#known.get(path)
+    return fixed ?? sha256(printDerivation(masked(this.#withHashes(derivation))))
+  }
+
   /** Replaces input derivation paths with their hashes, merging inputs with equal hashes. */
   #withHashes(derivation: StoreDerivation): StoreDerivation {
     const inputs = new Map<string, Set<string>>()

@@ -18,6 +18,8 @@ export interface NarInfo {
   /** URL of the NAR, relative to the cache. */
   readonly url: string
   readonly compression: string
+  /** The hash and size of the compressed archive. They are printed, but not parsed. */
+  readonly file?: NarHashAndSize | undefined
   readonly signatures: readonly string[]
   /** Base name of the derivation that built the object. */
   readonly deriver?: string | undefined
@@ -85,11 +87,12 @@ function bestArchive(
 export function printNarInfo(info: NarInfo): string {
   const { path, nar, references, url, compression, signatures, contentAddress, caches = [] } = info
   const hash = `sha256:${nixHash(nar)}`
+  const file = compression === 'none' ? nar : info.file
   const lines = [
     `StorePath: ${path}`,
     `URL: ${url}`,
     `Compression: ${compression}`,
-    ...(compression === 'none' ? [`FileHash: ${hash}`, `FileSize: ${nar.sizeBytes}`] : []),
+    ...(file ? [`FileHash: sha256:${nixHash(file)}`, `FileSize: ${file.sizeBytes}`] : []),
     `NarHash: ${hash}`,
     `NarSize: ${nar.sizeBytes}`,
     `References: ${references.map(storeBaseNameOf).join(' ')}`,

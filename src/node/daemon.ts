@@ -237,6 +237,7 @@ async function openApi(
       actions: parts.actions,
       book: members.trust.book,
       storeObjects: parts.storeObjects,
+      nixKeys: parts.nixKeys,
       blobs,
       replicator: parts.replicator,
       logs,

@@ -37,8 +37,13 @@ import { secretsFetcher } from './coordinator/calls/query-secrets.ts'
 import type { RootCluster } from './coordinator/fleet/roots.ts'
 import { CoordinatorProxy } from './coordinator/calls/coordinator-port.ts'
 import { fetchNar } from '../build/inputs/fetch-nar.ts'
+import { CompressedHashes } from '../gateway/nix/compressed-archive.ts'
 import { binaryCache } from '../gateway/nix/binary-cache.ts'
-import { narinfoSigningKeys, readNixKey } from '../gateway/nix/cache-key.ts'
+import {
+  narinfoSigningKeys,
+  readNixKey,
+  type NarinfoSigningKeys,
+} from '../gateway/nix/cache-key.ts'
 import { NixObjectStore } from '../gateway/nix/store-objects.ts'
 import { UpstreamCacheClient } from '../gateway/nix/upstreams.ts'
 import { MeshExecutables } from './api/web/program-file.ts'
@@ -84,6 +89,7 @@ export interface StartupContext {
 
 export interface NodeComponents extends Self, Base, BlobServices, Work {
   readonly storeObjects: NixObjectStore
+  readonly nixKeys: NarinfoSigningKeys
   readonly doors: Listeners
   readonly record: () => PeerRecord
 }
@@ -129,9 +135,12 @@ export async function openNodeComponents(ground: StartupContext): Promise<NodeCo
     ),
     fetchNar: (info) => fetchNar(base.store, info, base.signal),
   })
+  const { nixSecretKeyFile: keyFile } = config
+  const nixKey = keyFile === undefined ? undefined : await readNixKey(keyFile)
+  const nixKeys = narinfoSigningKeys(config.name, self, nixKey)
   const programs = new MeshExecutables({ data: config.data, version: packageVersion() })
   const doors = stack.use(
-    await openPorts(ground, self, base, blobs, { storeObjects, programs, endpointLinks }),
+    await openPorts(ground, self, base, blobs, { storeObjects, nixKeys, programs, endpointLinks }),
   )
   const record: () => PeerRecord = openRecord(ground, self, base, doors)
   self.power.useProvisioner(async () => {
@@ -154,6 +163,7 @@ export async function openNodeComponents(ground: StartupContext): Promise<NodeCo
     ...blobs,
     ...work,
     storeObjects,
+    nixKeys,
     doors,
     record,
   }
@@ -416,15 +426,17 @@ async function openWork(
 
 async function openPorts(
   { clock, random, log, config }: StartupContext,
-  { seed, signer, plane, members }: Self,
+  { signer, plane, members }: Self,
   { store, actions, ownHosts, bucket }: Base,
   { blobs, chunks, mirror }: BlobServices,
   {
     storeObjects,
+    nixKeys,
     programs,
     endpointLinks,
   }: {
     readonly storeObjects: NixObjectStore
+    readonly nixKeys: NarinfoSigningKeys
     readonly endpointLinks: EndpointLinks
     readonly programs: MeshExecutables
   },
@@ -440,11 +452,10 @@ async function openPorts(
       bucket?.isLocal === true && !isLocalConnection(socket) ? undefined : bucket?.presigner,
     log: log.child({ component: 'http' }),
   })
-  const { nixSecretKeyFile: keyFile } = config
-  const nixKey = keyFile === undefined ? undefined : await readNixKey(keyFile)
   const cache = binaryCache({
     objects: storeObjects,
-    keys: narinfoSigningKeys(config.name, { signer, seed }, nixKey),
+    keys: nixKeys,
+    hashes: new CompressedHashes(clock, storeObjects),
     log: log.child({ component: 'nix' }),
   })
   return openListeners(

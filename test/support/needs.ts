@@ -89,6 +89,7 @@ export const NEWER_COMPILERS = placeOf('MESH_NEWER_COMPILERS', 'compilers')
 export const NEWER_RUST = placeOf('MESH_NEWER_RUST', 'rust')
 export const RUST_PROJECTS = placeOf('MESH_RUST_PROJECTS', 'rust-projects')
 export const NEWER_TOOLS = placeOf('MESH_NEWER_TOOLS', 'newer')
+export const NEWER_NIX = join(placeOf('MESH_NEWER_NIX', 'nix'), 'bin')
 export const NEWER_ETCD = join(placeOf('MESH_NEWER_ETCD', 'etcd'), 'bin')
 export const NEWER_BAZEL = placeOf('MESH_NEWER_BAZEL', 'bazel/bazel')
 export const NEWEST_BAZEL = placeOf('MESH_NEWEST_BAZEL', 'bazel9/bazel')
@@ -146,6 +147,11 @@ const MADE = {
   'a newer make and ninja': {
     isThere: () => has(join(NEWER_TOOLS, 'bin/make')),
     command: `scripts/newer-tools.sh ${NEWER_TOOLS}`,
+    after: ['mmdebstrap'],
+  },
+  'a newer Nix': {
+    isThere: () => has(join(NEWER_NIX, 'nix')),
+    command: `scripts/newer-nix.sh ${join(NEWER_NIX, '..')}`,
     after: ['mmdebstrap'],
   },
   'a newer etcd': {

@@ -23,7 +23,7 @@ export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'submit',
     process: 'for progress',
-    operands: 'FILE | FILE.drv...',
+    operands: 'FILE | FILE.drv... | FLAKE#ATTR...',
     completes: 'FILE...',
     operandsMin: 1,
     operandsMax: Infinity,
@@ -121,7 +121,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     operands: '[WORD]...',
     operandsMin: 0,
     operandsMax: Infinity,
-    sentence: 'Act as a remote builder for Nix; Nix starts it as mesh-serve.',
+    sentence: 'Act as a remote builder or store for Nix; Nix starts it as mesh-serve.',
     examples: [
       [
         "nix-build -j0 --builders 'ssh://localhost?remote-program=mesh-serve x86_64-linux - 100'",
@@ -131,6 +131,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     options: [
       { name: 'serve', text: 'ignored: Nix passes it' },
       { name: 'write', text: 'ignored: Nix passes it' },
+      { name: 'stdio', text: 'ignored: Nix passes it' },
     ],
     exit: '0 when Nix has closed its side, 69 no daemon.',
     load: async () => (await import('../commands/nix-serve.ts')).nixServe,

@@ -3,6 +3,7 @@ import { readFileSync, realpathSync, statSync } from 'node:fs'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { METADATA_FILE_BYTES_MAX } from '../../nix/closure.ts'
 import { DerivationHashes, derivationPath } from '../../nix/derivation-hash.ts'
+import { inDependencyOrder, type DrvFile } from '../../nix/derivation-order.ts'
 import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
 import { nameOf, parseStorePath, STORE_DIRECTORIES } from '../../nix/store-path.ts'
 
@@ -58,13 +59,6 @@ function existing<T>(file: string, read: () => T): T {
   }
 }
 
-interface Opened {
-  readonly path: string
-  readonly text: string
-  readonly derivation: StoreDerivation
-  seen: number
-}
-
 /**
  * Yields the derivations and their dependencies, each once, and verifies their paths against their contents. Throws
  * MESH0201, MESH0203, MESH0204 or MESH0205.
@@ -73,31 +67,12 @@ export function* readDerivations(
   files: readonly DrvFileLocation[],
 ): Generator<readonly [path: string, derivation: StoreDerivation]> {
   const hashes = new DerivationHashes()
-  const known = new Set<string>()
-  const open = (path: string, at: string): Opened => {
-    const text = existing(at, () => readDrvFile(at))
-    return { path, text, derivation: parseDerivation(text, at), seen: 0 }
-  }
   for (const { root, path: wanted, copy } of files) {
-    if (known.has(wanted)) continue
-    // Use an explicit stack, because dependency chains can be a thousand levels deep.
-    const stack = [open(wanted, copy ?? root + wanted)]
-    const opening = new Set([wanted])
-    for (let top = stack.at(-1); top !== undefined; top = stack.at(-1)) {
-      const [input] = top.derivation.inputDerivations[top.seen] ?? []
-      if (input === undefined) {
-        hashes.add(top.path, top.derivation, top.text)
-        known.add(top.path)
-        opening.delete(top.path)
-        stack.pop()
-        yield [top.path, top.derivation]
-        continue
-      }
-      top.seen += 1
-      if (known.has(input)) continue
-      if (opening.has(input)) throw new MeshError('MESH0204', `${input} is made from itself`)
-      opening.add(input)
-      stack.push(open(input, root + input))
+    const read = (path: string): DrvFile => {
+      const file = (path === wanted ? copy : undefined) ?? root + path
+      const text = existing(file, () => readDrvFile(file))
+      return { text, derivation: parseDerivation(text, file) }
     }
+    yield* inDependencyOrder(wanted, read, hashes)
   }
 }

@@ -1,47 +1,17 @@
-/**
- * Converts Nix and Guix derivations to a mesh graph. The graph stops at objects that already exist in the mesh, a
- * binary cache or the local store.
- */
-import { readFileSync } from 'node:fs'
-import { MeshError } from '../../base/errors.ts'
-import { isAttributeTrue } from '../../nix/attributes.ts'
-import { parseDerivation, type StoreDerivation } from '../../nix/derivation-text.ts'
+/** Converts derivations in a local Nix or Guix store to a mesh graph. */
 import {
-  EMPTY_IMAGE_TREE,
-  inputNameOfPath,
-  toMeshDerivation,
-  nameOfDerivation,
-  drvTextForWorker,
-  NIX_BUILD_TIME_LIMITS,
-  outputVariableOf,
-} from '../../nix/mesh-derivation.ts'
-import { StoreObjectFetchPlan, type LocateStoreObjects } from '../../nix/object-plan.ts'
-import { hashPartOfPath } from '../../nix/store-path.ts'
-import {
-  DERIVATIONS_MAX,
-  type Derivation,
-  type Graph,
-  type InputRef,
-} from '../../wire/jobs/derivation.ts'
-import { refOfBytes, sha256 } from '../../wire/core/digest.ts'
-import type { Entry } from '../../wire/core/tree.ts'
-import { API_BODY_BYTES_MAX } from '../../wire/work/work-messages.ts'
+  planDerivationGraph,
+  summaryOf,
+  type DerivationSummary,
+} from '../../nix/derivation-graph.ts'
+import { parseDerivation } from '../../nix/derivation-text.ts'
+import { inputNameOfPath } from '../../nix/mesh-derivation.ts'
+import type { LocateStoreObjects } from '../../nix/object-plan.ts'
+import type { InputRef } from '../../wire/jobs/derivation.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import type { GraphPart } from '../../client/upload/graph-source.ts'
 import { LocalNixStoreReader } from './local-objects.ts'
-import { readDerivations, type DrvFileLocation } from './read-derivations.ts'
-
-/** A compact summary of a derivation, since 50,000 may be in memory. */
-interface Known {
-  /** Local path of the `.drv` file. */
-  readonly file: string
-  readonly outputs: ReadonlyMap<string, string>
-  readonly inputs: readonly (readonly [derivation: string, outputs: readonly string[]])[]
-  readonly sources: readonly string[]
-}
-
-/** Maximum JSON size of one request's derivations, leaving space for the rest of the request body. */
-const PART_BYTES_MAX = API_BODY_BYTES_MAX - 1024 * 1024
+import { readDerivations, readDrvFile, type DrvFileLocation } from './read-derivations.ts'
 
 export interface DrvGraphDeps {
   readonly upload: Upload
@@ -49,173 +19,35 @@ export interface DrvGraphDeps {
   readonly partBytesMax?: number
 }
 
-/**
- * Builds the graph for the files and their dependencies. `wanted` maps their store paths to names in the graph. An
- * oversized graph is returned in parts, dependencies first; the next call finds the built outputs. Throws the errors of
- * `readDerivations`, and MESH0205 for missing sources.
- */
+/** Like `planDerivationGraph`. Throws the errors of `readDerivations`, and MESH0205 for missing sources. */
 export async function graphFromDrvFiles(
-  { upload, find, partBytesMax = PART_BYTES_MAX }: DrvGraphDeps,
+  deps: DrvGraphDeps,
   files: readonly DrvFileLocation[],
   wanted: ReadonlyMap<string, string>,
 ): Promise<GraphPart> {
   const copies = new Map(files.map(({ path, copy }) => [path, copy]))
   const root = files[0]?.root ?? ''
-  // This map is in dependency order.
-  const known = new Map<string, Known>()
-  for (const [path, derivation] of readDerivations(files))
-    known.set(path, {
-      file: copies.get(path) ?? root + path,
-      outputs: new Map(derivation.outputs.map((output) => [output.name, output.path])),
-      inputs: derivation.inputDerivations,
-      sources: derivation.inputSources,
-    })
-  const taken = new Set(wanted.values())
-  const plan = new StoreObjectFetchPlan(find, taken)
-  const needed = await toBuild(known, plan, [...wanted.keys()])
-  const names = new Map<string, string>()
-  const objects = new LocalNixStoreReader(upload)
-  const derivations: Derivation[] = []
-  let sizeBytes = 0
-  for (const [path, { file, inputs: made, sources }] of known) {
-    if (!needed.has(path)) continue
-    const name = wanted.get(path) ?? uniqueDerivationName(path, taken)
-    const inputs: Record<string, InputRef> = {}
-    const seen = [...sources]
-    for (const source of sources)
-      inputs[inputNameOfPath(source)] = {
-        kind: 'entry',
-        entry: await objects.closure(root, source),
-      }
-    for (const [input, outputs] of made)
-      for (const output of outputs) {
-        const object = known.get(input)?.outputs.get(output) ?? missing(input)
-        const derivation = names.get(input)
-        seen.push(object)
-        // Name inputs by store path, since different derivations may produce the same object.
-        if (derivation === undefined) Object.assign(inputs, plan.inputsFor([object]))
-        else
-          inputs[inputNameOfPath(object)] = {
-            kind: 'output',
-            derivation,
-            output: outputVariableOf(output),
-          }
-      }
-    const derivation = parseDerivation(readFileSync(file, 'latin1'), file)
-    refuseOpen(path, derivation)
-    const recipe = addBytes(upload, drvTextForWorker(derivation, seen))
-    const whole = toMeshDerivation(derivation, {
-      name,
-      recipe,
-      inputs,
-      run: NIX_BUILD_TIME_LIMITS,
-      where: path,
-    })
-    sizeBytes += JSON.stringify(whole).length
-    const isFull =
-      sizeBytes > partBytesMax || derivations.length + plan.derivations.length >= DERIVATIONS_MAX
-    if (isFull && derivations.length > 0) break
-    derivations.push(whole)
-    names.set(path, name)
-  }
-  const laterCount = needed.size - names.size
-  const asked =
-    laterCount === 0 ? [...wanted.keys()] : neededLater(known, { needed, names, wanted })
-  for (const path of asked) {
-    if (names.has(path)) continue
-    const { outputs } = known.get(path) ?? missing(path)
-    const name = wanted.get(path) ?? missing(path)
-    plan.add(
-      name,
-      new Map([...outputs].map(([output, object]) => [outputVariableOf(output), object])),
-    )
-    names.set(path, name)
-  }
-  upload.addBytes(sha256(EMPTY_IMAGE_TREE), EMPTY_IMAGE_TREE)
-  for (const [digest, bytes] of plan.blobs) upload.addBytes(digest, bytes)
-  const [name = '', ...others] = wanted.values()
-  const graph: Graph = {
-    v: 1,
-    name: others.length === 0 ? name : `${name} and ${others.length} more`,
-    derivations: [...plan.derivations, ...derivations],
-    wanted: asked.map((path) => names.get(path) ?? missing(path)),
-  }
-  return { graph, laterCount }
-}
-
-/** Returns the targets of one batch of a split graph: derivations that the user or a later batch needs. */
-function neededLater(
-  known: ReadonlyMap<string, Known>,
-  {
-    needed,
-    names,
-    wanted,
-  }: {
-    readonly needed: ReadonlySet<string>
-    readonly names: ReadonlyMap<string, string>
-    readonly wanted: ReadonlyMap<string, string>
-  },
-): string[] {
-  const later = [...needed].filter((path) => !names.has(path))
-  const inputs = later.flatMap((path) => known.get(path)?.inputs.map(([input]) => input) ?? [])
-  return [...new Set([...inputs, ...wanted.keys()])].filter((path) => names.has(path))
-}
-
-/** Rejects derivations that opt out of the sandbox, since their outputs depend on the machine. Throws MESH0203. */
-function refuseOpen(path: string, derivation: StoreDerivation): void {
-  const open = ['__noChroot', '__impure'].find((name) => isAttributeTrue(derivation, name))
-  if (open !== undefined)
-    throw new MeshError(
-      'MESH0203',
-      `${path} has ${open}: it would see the machine that builds it`,
-      {
-        hints: [`build it without ${open}, or on one machine by nix-build`],
+  const known = new Map<string, DerivationSummary>()
+  for (const [path, derivation] of readDerivations(files)) known.set(path, summaryOf(derivation))
+  const objects = new LocalNixStoreReader(deps.upload)
+  return planDerivationGraph(
+    {
+      ...deps,
+      read(path) {
+        const file = copies.get(path) ?? root + path
+        return parseDerivation(readDrvFile(file), file)
       },
-    )
-}
-
-/** Returns the derivations whose needed outputs are not available. Queries one graph level at a time. */
-async function toBuild(
-  known: ReadonlyMap<string, Known>,
-  plan: StoreObjectFetchPlan,
-  wanted: readonly string[],
-): Promise<ReadonlySet<string>> {
-  const built = new Set<string>()
-  let level = new Map(wanted.map((path) => [path, [...(known.get(path)?.outputs.keys() ?? [])]]))
-  while (level.size > 0) {
-    const needed = [...level].map(([path, outputs]) => {
-      const { outputs: paths } = known.get(path) ?? missing(path)
-      return [path, outputs.flatMap((output) => paths.get(output) ?? [])] as const
-    })
-    const available = await plan.available(needed.flatMap(([, paths]) => paths))
-    const next = new Map<string, string[]>()
-    for (const [path, paths] of needed) {
-      if (built.has(path) || paths.every((object) => available.has(object))) continue
-      built.add(path)
-      for (const [input, outputs] of known.get(path)?.inputs ?? [])
-        if (!built.has(input))
-          next.set(input, [...new Set([...(next.get(input) ?? []), ...outputs])])
-    }
-    level = next
-  }
-  return built
-}
-
-function missing(path: string): never {
-  throw new Error(`${path} was not read`)
-}
-
-/** Returns a derivation's readable name, with a hash suffix if the name is taken. */
-export function uniqueDerivationName(path: string, taken: Set<string>): string {
-  const plain = nameOfDerivation(path)
-  const hash = hashPartOfPath(path)
-  const name = taken.has(plain) ? `${plain}-${hash.slice(0, 8)}` : plain
-  taken.add(name)
-  return name
-}
-
-function addBytes(upload: Upload, bytes: Uint8Array): Entry {
-  const ref = refOfBytes(bytes)
-  upload.addBytes(ref.digest, bytes)
-  return { kind: 'file', ...ref, executable: false }
+      async inputsFor(sources) {
+        const inputs: Record<string, InputRef> = {}
+        for (const source of sources)
+          inputs[inputNameOfPath(source)] = {
+            kind: 'entry',
+            entry: await objects.closure(root, source),
+          }
+        return inputs
+      },
+    },
+    known,
+    wanted,
+  )
 }

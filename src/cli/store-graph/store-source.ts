@@ -1,6 +1,7 @@
 /** The graph source for Nix or Guix derivations passed to `mesh submit`. */
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
+import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
 import { DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.ts'
@@ -9,7 +10,7 @@ import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
 import { createNixObjectFinder } from './find-objects.ts'
 import { findDerivation, readDrvFile } from './read-derivations.ts'
-import { uniqueDerivationName, graphFromDrvFiles } from './store-graph.ts'
+import { graphFromDrvFiles } from './store-graph.ts'
 
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(

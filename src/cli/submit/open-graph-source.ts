@@ -1,4 +1,5 @@
 /** Detects the kind of the files given to `mesh submit`, and opens them as a graph source. */
+import { existsSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -15,11 +16,22 @@ import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
 
 export async function openGraphSource(context: Context, args: Arguments): Promise<GraphSource> {
-  const files = args.operands.filter((file) => file.endsWith('.drv'))
-  if (args.operands.length > 1 && files.length < args.operands.length)
-    throw new MeshError('MESH0002', 'mesh submit: only .drv files can be submitted together', {
-      hints: ['one FILE may hold many derivations, or submit each by itself'],
-    })
+  const flakes = args.operands.filter(
+    (word) => word.includes('#') && !existsSync(resolve(context.cwd, word)),
+  )
+  const files = args.operands.filter((file) => file.endsWith('.drv') && !flakes.includes(file))
+  if (args.operands.length > 1 && files.length + flakes.length < args.operands.length)
+    throw new MeshError(
+      'MESH0002',
+      'mesh submit: only .drv files and flakes can be submitted together',
+      {
+        hints: ['one FILE may hold many derivations, or submit each by itself'],
+      },
+    )
+  if (flakes.length > 0) {
+    const { evaluateFlakes } = await import('../store-graph/flakes.ts')
+    files.push(...(await evaluateFlakes(context, flakes)))
+  }
   if (files.length > 0) {
     const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
     return openDrvGraphSource(files.map((file) => resolve(context.cwd, file)))

@@ -15,7 +15,9 @@ import { storeBaseNameOf, hashPartOfPath, type StoreDirectory } from '../../nix/
 import type { Digest } from '../../wire/core/digest.ts'
 import type { GuixSigner } from '../../nix/guix-signature.ts'
 import type { NarinfoSigningKeys } from './cache-key.ts'
-import { sendTextResponse, sendArchive } from './responses.ts'
+import type { NarHashAndSize } from '../../nix/nar.ts'
+import { compressed, type CompressedHashes } from './compressed-archive.ts'
+import { sendTextResponse, sendArchive, type Archive } from './responses.ts'
 import { archiveDigestOf } from './uploads.ts'
 import type { NixObjectStore } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
@@ -31,6 +33,7 @@ const CACHES: readonly (readonly [prefix: string, store: StoreDirectory])[] = [
 interface Deps {
   readonly objects: NixObjectStore
   readonly keys: NarinfoSigningKeys
+  readonly hashes: CompressedHashes
   readonly log: Logger
 }
 
@@ -98,7 +101,8 @@ async function answer(
     return
   }
   const [, infoHash, kind] = /^([0-9a-z]{32})\.(narinfo|ls)$/.exec(name) ?? []
-  const [, narHash, sum] = /^nar\/([0-9a-z]{32})-([0-9a-z]{52})\.nar$/.exec(name) ?? []
+  const [, narHash, sum, zstd] =
+    /^nar\/([0-9a-z]{32})-([0-9a-z]{52})\.nar(\.zst)?$/.exec(name) ?? []
   const hash = infoHash ?? narHash
   // Report a miss if no node has the object's content, since only a missing narinfo makes Nix upload it again.
   const here = hash === undefined ? undefined : await deps.objects.findServed(hash, signal)
@@ -115,6 +119,7 @@ async function answer(
         ? infoOf(
             deps.keys,
             found,
+            here && (await deps.hashes.of(here)),
             here ? await deps.objects.uploadInfo(here) : upstream && uploadInfoOf(upstream),
           )
         : guixInfoOf(await deps.keys.guix(), found)
@@ -129,11 +134,12 @@ async function answer(
     })
   }
   if (request.method === 'GET') await deps.objects.obtain(object, signal)
-  await sendArchive(response, request, {
+  const archive: Archive = {
     sizeBytes: object.nar.sizeBytes,
     tag: nixHash(object.nar),
     pour: (take) => deps.objects.pourArchive(object, take, signal),
-  })
+  }
+  await sendArchive(response, request, zstd === undefined ? archive : compressed(archive, signal))
 }
 
 type Described = Pick<StoreObject, 'path' | 'nar' | 'references'>
@@ -163,14 +169,16 @@ function guixInfoOf(key: GuixSigner, { path, nar, references }: Described): stri
 function infoOf(
   { nix }: NarinfoSigningKeys,
   { path, nar, references }: Described,
+  file: NarHashAndSize | undefined,
   { signatures, ...origin }: UploadedNarinfoFields = { signatures: [] },
 ): string {
   return printNarInfo({
     path,
     nar,
     references,
-    url: urlOf({ path, nar }),
-    compression: 'none',
+    url: urlOf({ path, nar }) + (file ? '.zst' : ''),
+    compression: file ? 'zstd' : 'none',
+    file,
     ...origin,
     signatures: [...new Set([...signatures, nix.sign(fingerprintOf({ path, nar, references }))])],
   })

@@ -4,7 +4,8 @@ import { writeAndFlush } from '../../io/async/drained.ts'
 import type { ChunkConsumer } from '../../nix/nar.ts'
 
 export interface Archive {
-  readonly sizeBytes: number
+  /** Undefined if the size is known only after `pour`. */
+  readonly sizeBytes: number | undefined
   /** The ETag. */
   readonly tag: string
   readonly pour: (take: ChunkConsumer) => Promise<void>
@@ -13,12 +14,14 @@ export interface Archive {
 export async function sendArchive(
   response: ServerResponse,
   request: IncomingMessage,
-  { sizeBytes, tag, pour }: Archive,
+  { sizeBytes: knownBytes, tag, pour }: Archive,
 ): Promise<void> {
   // Only open-ended ranges are supported, which clients use to resume a download.
   const [, first] = /^bytes=(\d+)-$/.exec(request.headers.range ?? '') ?? []
   const start = Number(first ?? 0)
-  if (start >= sizeBytes) {
+  // The response to a range must state where the range ends.
+  const sizeBytes = knownBytes ?? (first === undefined ? undefined : await measure(pour))
+  if (sizeBytes !== undefined && start >= sizeBytes) {
     sendTextResponse(response, request, 416, 'the range begins beyond the end\n', {
       'content-range': `bytes */${sizeBytes}`,
     })
@@ -28,8 +31,8 @@ export async function sendArchive(
     'accept-ranges': 'bytes',
     'cache-control': 'public, max-age=31536000, immutable',
     'content-type': 'application/x-nix-nar',
-    'content-length': sizeBytes - start,
-    ...(first === undefined
+    ...(sizeBytes !== undefined && { 'content-length': sizeBytes - start }),
+    ...(first === undefined || sizeBytes === undefined
       ? {}
       : { 'content-range': `bytes ${start}-${sizeBytes - 1}/${sizeBytes}` }),
     etag: `"${tag}"`,
@@ -43,6 +46,12 @@ export async function sendArchive(
     })
   }
   response.end()
+}
+
+async function measure(pour: Archive['pour']): Promise<number> {
+  let sizeBytes = 0
+  await pour(async (piece) => void (sizeBytes += piece.byteLength))
+  return sizeBytes
 }
 
 export function sendTextResponse(

@@ -111,6 +111,20 @@ export class NixObjectStore {
     return this.#known.get(hash)
   }
 
+  /** Looks up objects by store path, and omits those that no node has. */
+  async findAll(
+    paths: readonly string[],
+    signal: AbortSignal,
+  ): Promise<Map<string, LocatedStoreObject>> {
+    const found = new Map<string, LocatedStoreObject>()
+    await mapLimited(paths, LOOKUPS_AT_ONCE, async (path) => {
+      const base = parseStorePath(path)?.base
+      const object = base && (await this.find(hashOf(base), signal))
+      if (object !== undefined && object !== '' && object.path === path) found.set(path, object)
+    })
+    return found
+  }
+
   /** The signatures, deriver and content address with which these contents were uploaded. */
   async uploadInfo(object: StoreObject): Promise<UploadedNarinfoFields | undefined> {
     const { clock, index } = this.#deps

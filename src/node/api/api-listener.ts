@@ -3,6 +3,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
+import type { NarinfoSigningKeys } from '../../gateway/nix/cache-key.ts'
 import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
@@ -65,6 +66,7 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly chunks: ChunkIndex
   readonly actions: ActionCache
   readonly storeObjects: NixObjectStore
+  readonly nixKeys: NarinfoSigningKeys
   readonly blobs: BlobTransfers
   readonly bucket: BucketSaver | undefined
   readonly logs: BuildLogService
@@ -298,7 +300,13 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
         return ref
       },
     },
-    nix: () => ({ clock, random, store, objects: parts.storeObjects }),
+    nix: () => ({
+      clock,
+      random,
+      store,
+      objects: parts.storeObjects,
+      sign: parts.nixKeys.nix.sign,
+    }),
     takers: () => worker?.takers,
     mirrors,
     testMirrors: (query, signal) =>

@@ -1,12 +1,14 @@
-/** Routes for Nix clients that use the mesh as a remote builder, through `mesh-serve` and this node's socket. */
-import { randomId, type Random } from '../../base/random.ts'
+/** Routes for Nix clients that use the mesh as a remote builder or store, through `mesh-serve` and this node's socket. */
+import type { Random } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { writeAndFlush } from '../../io/async/drained.ts'
-import { serveNix, type ServeDeps } from '../../gateway/nix/serve-session.ts'
+import { followBuild } from '../../gateway/nix/follow-build.ts'
+import type { ServeDeps } from '../../gateway/nix/session.ts'
+import { serveNix } from '../../gateway/nix/serve-session.ts'
 import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
-import { eventsOf, type GatewayRequestApi } from '../../gateway/requests.ts'
+import type { GatewayRequestApi } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
 import {
   ObjectLocations,
@@ -15,10 +17,7 @@ import {
 } from '../../wire/jobs/store-objects.ts'
 import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { BLOCKING_WAIT_REASONS } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import { GraphJson } from '../../wire/jobs/derivation.ts'
-import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
 import { problemDocumentOf } from '../process/problem.ts'
@@ -29,13 +28,13 @@ import { BUILD_LOG_ROUTES } from './web/pages.ts'
 
 /** Frame types for the client's standard output and standard error. */
 const FRAME = { output: 1, error: 2 } as const
-const LOG_UNTOLD_MS = 15_000
 
 export interface NixEndpoint {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
   readonly objects: NixObjectStore
+  readonly sign: ServeDeps['sign']
 }
 
 export function addNixRoutes(
@@ -121,11 +120,12 @@ export function addNixRoutes(
       tell,
       signal: gone,
     }
-    const { clock, random, store, objects } = endpoint()
+    const { clock, random, store, objects, sign } = endpoint()
     const requests = requestsOf(request)
-    const build = buildBy({ clock, random }, requests)
+    const build: ServeDeps['build'] = (submission, observer) =>
+      followBuild({ clock, random, objects, requests }, submission, observer)
     const { announce } = requests
-    serveNix({ clock, store, objects, build, announce }, client)
+    serveNix({ clock, store, objects, build, announce, sign }, client)
       .catch((error: unknown) => {
         if (!gone.aborted) tell(Buffer.from(`mesh: ${messageOf(error)}\n`))
       })
@@ -149,66 +149,4 @@ async function logOf(requests: GatewayRequestApi, derivation: string): Promise<B
   const log = objects.find(({ path }) => path === derivation && isDerivation(path))
   if (log === undefined) throw new MeshError('MESH0601', `the mesh has no log of ${derivation}`)
   return log.closure
-}
-
-/** Submits each build as a request, cancelled if its client disconnects. Jobs shared with other requests continue. */
-function buildBy(
-  { clock, random }: Pick<NixEndpoint, 'clock' | 'random'>,
-  requests: GatewayRequestApi,
-): ServeDeps['build'] {
-  return async (graph, onLog, signal) => {
-    const id = randomId(random, 'r')
-    await requests.submit(id, { graph: GraphJson.parse(graph), takesCopy: true })
-    let logging: Promise<void> | undefined
-    let reason = ''
-    try {
-      for await (const event of eventsOf(requests.events(id, signal))) {
-        if (event.type === 'notice' && event.root !== undefined)
-          onLog(Buffer.from(`mesh: ${event.text}\n`))
-        const why = event.type === 'job' ? event.job.why : undefined
-        if (
-          event.type === 'job' &&
-          why &&
-          BLOCKING_WAIT_REASONS.has(why.class) &&
-          why.text !== reason
-        ) {
-          reason = why.text
-          onLog(Buffer.from(`mesh: ${event.job.name} waits: ${reason}: mesh why ${event.job.id}\n`))
-        }
-        const isWanted = event.type === 'job' && graph.wanted.includes(event.job.name)
-        // A cache hit has the log of the original build.
-        if (isWanted && (event.job.attempts.length > 0 || event.job.cached))
-          logging ??= passLog(requests.log(event.job.id, signal), onLog)
-        if (event.type !== 'end') continue
-        // Reading the log may stall while the root, which locates it, is unreachable.
-        const late = clock.setTimer(LOG_UNTOLD_MS, () =>
-          onLog(
-            Buffer.from(
-              'mesh: the build has ended, waiting for the rest of its log; see mesh status\n',
-            ),
-          ),
-        )
-        await logging
-        late.cancel()
-        return event.request
-      }
-    } catch (error) {
-      if (signal.aborted) await requests.cancel(id)
-      throw error
-    }
-    await requests.cancel(id)
-    throw new MeshError('MESH0304', 'the client left')
-  }
-}
-
-async function passLog(
-  log: AsyncIterable<Uint8Array>,
-  onLog: (bytes: Uint8Array) => void,
-): Promise<void> {
-  try {
-    for await (const bytes of buildOutputOf(log)) onLog(bytes)
-  } catch (error) {
-    // Do not reject: the build continues without its log, and this promise may not be awaited yet.
-    onLog(Buffer.from(`mesh: the rest of the log cannot be read: ${messageOf(error)}\n`))
-  }
 }

@@ -358,7 +358,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
   },
   'Nix and Guix': {
     'POST /api/nix/objects': post('submit', 'Locate store paths', 'PathsQuery', 'FoundObjects'),
-    'POST /api/nix/serve': post('submit', 'Run a `nix-store --serve` session', BYTES, BYTES, {
+    'POST /api/nix/serve': post('submit', 'Run a `nix-store --serve` or `nix-daemon` session', BYTES, BYTES, {
       description:
         'The response is a sequence of frames: a u8 kind (1 stdout, 2 stderr), a u32 length (little-endian) and the bytes.',
     }),

@@ -6,10 +6,13 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { openCacheIndex } from '../../../src/node/caches/cache-index.ts'
 import { OWNER } from '../../wire/samples.ts'
-import { serveNix, type ServeDeps } from '../../../src/gateway/nix/serve-session.ts'
+import type { ServeDeps } from '../../../src/gateway/nix/session.ts'
+import { serveNix } from '../../../src/gateway/nix/serve-session.ts'
 import { NixObjectStore } from '../../../src/gateway/nix/store-objects.ts'
 import { UpstreamCacheClient } from '../../../src/gateway/nix/upstreams.ts'
 import { encodeClosure, readClosure } from '../../../src/nix/closure.ts'
+import { derivationPath } from '../../../src/nix/derivation-hash.ts'
+import { fixedOutputPath } from '../../../src/nix/store-path.ts'
 import { parseDerivation, printDerivation } from '../../../src/nix/derivation-text.ts'
 import { toMeshDerivation, NIX_BUILD_TIME_LIMITS } from '../../../src/nix/mesh-derivation.ts'
 import { readNar, blobStoreSink } from '../../../src/nix/nar-reader.ts'
@@ -148,8 +151,37 @@ function sessionFor(path: string): Word[] {
   ].flat()
 }
 
+const framed = (words: readonly Word[]): Word[] => [encoded(words).byteLength, ...words, 0]
+
+function pathInfoOf(path: string, archive: readonly Word[]): Word[] {
+  const bytes = encoded(archive)
+  return [path, '', sha256(bytes), 0, 0, bytes.byteLength, 0, 0, '']
+}
+
+/** Uses each operation of the daemon protocol. */
+function daemonSessionFor(path: string): Word[] {
+  const hex = sha256(path)
+  const out = fixedOutputPath('/nix/store', 'out', { algorithm: 'sha256', hex })
+  const text = `Derive([("out","${out}","sha256","${hex}")],[],["${path}"],"x86_64-linux","/bin/sh",[],[])`
+  const drv = derivationPath('/nix/store', 'out.drv', parseDerivation(text, 'out.drv'), text)
+  const drvArchive = ['nix-archive-1', ...file('contents', text)]
+  return [
+    [0x6e697863, 0x126, 0, 0],
+    [39, ...pathInfoOf(path, ARCHIVE), 0, 0, ...framed([encoded(ARCHIVE)])],
+    [44, 0, 0, ...framed([1, ...pathInfoOf(drv, drvArchive), ...drvArchive])],
+    [1, path, 10, path, 11, path, 26, path, 38, path, 41, drv],
+    [31, 2, path, out, 0],
+    [40, 2, `${drv}!out`, out],
+    [9, 1, `${drv}!*`, 0],
+    [46, 2, `${drv}!out`, path, 0],
+    [36, drv, 1, 'out', out, '', '', 1, path, 'x86_64-linux', '/bin/sh', 1, '-c', 1, 'out', out, 0],
+    [7, 'name', 'text:sha256', 0, 0, ...framed(['text'])],
+    [20],
+  ].flat()
+}
+
 /** A node without peers, upstream caches or workers. */
-async function startServer(): Promise<Started> {
+async function startServer(wordsFor: (path: string) => Word[], expected: RegExp): Promise<Started> {
   const stack = new AsyncDisposableStack()
   const clock = systemClock()
   const store = stack.use(openMemoryBlobStore())
@@ -173,6 +205,7 @@ async function startServer(): Promise<Started> {
   })
   const deps: ServeDeps = {
     ...{ clock, store, objects },
+    sign: () => 'key:signature',
     build: () => Promise.reject(new Error('there is no worker')),
     // Other nodes have to read what this one announces.
     async announce(report) {
@@ -189,10 +222,10 @@ async function startServer(): Promise<Started> {
     return answer
   }
   const pathOf = (number: number): string => `/nix/store/${String(number).padStart(32, '0')}-a`
-  assert.match(await serve(encoded(sessionFor(pathOf(0)))), /nix-archive-1.*there is no worker/s)
+  assert.match(await serve(encoded(wordsFor(pathOf(0)))), expected)
   return {
     async play(dice) {
-      await serve(mutatedWords(dice, sessionFor(pathOf(dice.between(1, 2 ** 30))))).catch(
+      await serve(mutatedWords(dice, wordsFor(pathOf(dice.between(1, 2 ** 30))))).catch(
         checkRefusal,
       )
     },
@@ -220,5 +253,18 @@ export const NIX: readonly Target[] = [
     samples: [...vectors('drv', '.drv'), ...vectors('guix', '.drv.txt')],
     run: checkDerivation,
   },
-  { name: 'nix-serve', start: startServer, isStore: true },
+  {
+    name: 'nix-serve',
+    start: () => startServer(sessionFor, /nix-archive-1.*there is no worker/s),
+    isStore: true,
+  },
+  {
+    name: 'nix-daemon',
+    start: () =>
+      startServer(
+        daemonSessionFor,
+        /key:signature.*nix-archive-1(?:.*there is no worker){3}.*AddToStore.*CollectGarbage/s,
+      ),
+    isStore: true,
+  },
 ]

@@ -1,0 +1,124 @@
+/** Builds one derivation whose inputs are valid, for a Nix that uses the mesh as a remote builder. */
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { StoreDerivation } from '../../nix/derivation-text.ts'
+import {
+  toMeshDerivation,
+  nameOfDerivation,
+  drvTextForWorker,
+  EMPTY_IMAGE_TREE,
+} from '../../nix/mesh-derivation.ts'
+import { StoreObjectFetchPlan } from '../../nix/object-plan.ts'
+import { refOfBytes } from '../../wire/core/digest.ts'
+import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
+import type { Field } from './command-reader.ts'
+import type { BuildObserver, ServeDeps } from './session.ts'
+
+export const STATUS = {
+  built: 0,
+  valid: 2,
+  failed: 3,
+  transient: 6,
+  timedOut: 8,
+  misc: 9,
+  logLimit: 11,
+  nondeterministic: 12,
+} as const
+
+interface SingleBuild {
+  readonly path: string
+  readonly derivation: StoreDerivation
+  readonly run: Derivation['run']
+}
+
+export const wallSeconds = ({ clock }: ServeDeps): number => Math.floor(clock.wallMs() / 1000)
+
+/** Returns Nix's build result: status, message, number of builds, whether they differed, start and end. */
+export async function buildDerivation(
+  deps: ServeDeps,
+  build: SingleBuild,
+  observer: BuildObserver,
+): Promise<Field[]> {
+  const { signal } = observer
+  const startedS = wallSeconds(deps)
+  let status: number
+  let message: string
+  try {
+    const graph = await prepare(deps, build, signal)
+    const ended = await deps.build({ graph, takesCopy: true }, observer)
+    const [failure] = ended.failures
+    status = failure === undefined ? STATUS.built : statusOf(failure.code)
+    message = failure === undefined ? '' : `${failure.code}: ${failure.message}`
+    if (failure?.code === 'MESH0501')
+      message += await lostOf(deps, build.derivation.inputSources, signal)
+  } catch (error) {
+    signal.throwIfAborted()
+    status = STATUS.misc
+    message = messageOf(error)
+  }
+  return [status, message, 1, 0, startedS, wallSeconds(deps)]
+}
+
+/** Marks inputs whose content is gone, so that the client resends them. Returns a hint to retry if there are any. */
+export async function lostOf(
+  deps: ServeDeps,
+  inputs: readonly string[],
+  signal: AbortSignal,
+): Promise<string> {
+  const lost: string[] = []
+  for (const object of (await deps.objects.findAll(inputs, signal)).values())
+    try {
+      await deps.objects.obtain(object, signal)
+    } catch (error) {
+      if (!hasCode(error, 'MESH0501')) throw error
+      lost.push(object.path)
+    }
+  return lost.length === 0
+    ? ''
+    : `; the mesh has lost ${lost[0]}: run the same command again, which sends what is lost`
+}
+
+/** Returns a graph with the derivation and the jobs that fetch its inputs from binary caches. */
+async function prepare(
+  deps: ServeDeps,
+  { path, derivation, run }: SingleBuild,
+  signal: AbortSignal,
+): Promise<Graph> {
+  const { store, objects } = deps
+  const recipe = drvTextForWorker(derivation, derivation.inputSources)
+  const ref = refOfBytes(recipe)
+  await store.put(recipe, ref)
+  await store.put(EMPTY_IMAGE_TREE)
+  const name = nameOfDerivation(path)
+  const plan = new StoreObjectFetchPlan((paths) => objects.locate(paths, signal), new Set([name]))
+  const available = await plan.available(derivation.inputSources)
+  const missing = derivation.inputSources.find((source) => !available.has(source))
+  if (missing !== undefined) throw new MeshError('MESH0501', `no node has the input ${missing}`)
+  const main = toMeshDerivation(derivation, {
+    name,
+    recipe: { kind: 'file', ...ref, executable: false },
+    inputs: plan.inputsFor(derivation.inputSources),
+    run,
+    where: path,
+  })
+  for (const bytes of plan.blobs.values()) await store.put(bytes)
+  return { v: 1, name, derivations: [...plan.derivations, main], wanted: [name] }
+}
+
+function statusOf(code: string): number {
+  switch (code) {
+    case 'MESH0402':
+      return STATUS.timedOut
+    case 'MESH0405':
+      return STATUS.nondeterministic
+    case 'MESH0401':
+    case 'MESH0403':
+    case 'MESH0404':
+    case 'MESH0406':
+    case 'MESH0407':
+    case 'MESH0408':
+    case 'MESH0409':
+      return STATUS.failed
+    default:
+      return STATUS.transient
+  }
+}
