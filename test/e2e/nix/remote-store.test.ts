@@ -49,7 +49,11 @@ for (const [version, prefix, skip] of [
       cpSync(join(local.directory, name), join(directory, name), { recursive: true })
     writeFileSync(join(directory, 'flake.nix'), FLAKE)
     const flake = (name: string): string => `path:${directory}#${name}`
-    const env = { PATH: `${prefix}${process.env['PATH']}`, MESH_SOCKET: node.file.socket }
+    const env = {
+      PATH: `${prefix}${process.env['PATH']}`,
+      MESH_SOCKET: node.file.socket,
+      MESH_WARM: '0',
+    }
     const ok = async (nix: Nix, ...args: string[]): ReturnType<Nix['run']> => {
       const ran = await nix.run('nix', args, env)
       assert.equal(ran.code, 0, ran.stderr)
