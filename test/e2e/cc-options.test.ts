@@ -22,6 +22,16 @@ test(
       )
       assert.deepEqual(outcomesOf(await lastBuild(desk)), { remote: 1 })
     })
+    await t.test('cc: compiles of one process group share no request across caches', async () => {
+      const env = { MESH_CC_CACHE: `${desk.directory}/other` }
+      await succeeds(desk, 'mesh cc gcc -DN=1 -c a.c')
+      await succeeds(desk, 'mesh cc gcc -DN=2 -c a.c', env)
+      const [first, other] = [await lastBuild(desk), await lastBuild(desk, env)]
+      assert.deepEqual(
+        other.requests.map((id) => first.requests.includes(id)),
+        [false],
+      )
+    })
     for (const one of OPTION_CASES) {
       const { quick, name } = one
       if (quick !== undefined)

@@ -41,6 +41,7 @@ test('direct: jobs support logs, failures, cancellation and caching', options, a
     const pid = join(desk.directory, 'pid')
     const long = build.run('long', `echo $$ > ${pid}; exec sleep 600`)
     const { id } = await desk.untilJob('long', 'building')
+    await until('its start', async () => (existsSync(pid) && desk.read('pid') !== '') || undefined)
     assert.match(await printed(desk, 'why', id), /w1/)
     await printed(desk, 'cancel', id)
     assert.equal((await long).outputs, undefined)

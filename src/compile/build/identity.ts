@@ -43,7 +43,10 @@ export function findEnclosingBuild({
   // Without a build tool, identify the build by its process group, whose leader may already have exited.
   const group = self?.group ?? pid
   const leader = liveStatOf(group) ?? { pid: group, startTicks: 0 }
-  return { id: idOf(leader), name: `${basename(cwd)}: cc`, leader, isBuildTool: false }
+  // Each cache has its own build. With a shared id, the first to become idle would close the request of the others.
+  const cache = env['MESH_CC_CACHE']
+  const id = cache ? derivedId('r', `${idOf(leader)} ${cache}`) : idOf(leader)
+  return { id, name: `${basename(cwd)}: cc`, leader, isBuildTool: false }
 }
 
 export function buildIdentityOfProcess(leader: BuildIdentity['leader']): BuildIdentity {
