@@ -110,6 +110,8 @@ export class FakeDaemon implements AsyncDisposable {
   submission: Submission | undefined
   /** An error response for the next request, not counting `/api/cache-stamp`. */
   problem: { status: number; body: unknown } | undefined
+  /** An error response for all submissions. Unlike `problem`, no call in the background can take it. */
+  refusal: FakeDaemon['problem']
   /** Handlers that override the default responses, by route such as `GET /api/jobs`. */
   readonly answers = new Map<string, () => unknown>()
   /** Breaks every stream of events once, after its first event. */
@@ -175,8 +177,10 @@ export class FakeDaemon implements AsyncDisposable {
   }
 
   async #handle(request: IncomingMessage, response: ServerResponse): Promise<void> {
-    if (this.problem !== undefined && request.url !== '/api/cache-stamp') {
-      const { status, body } = this.problem
+    const isSubmission = request.method === 'PUT' && request.url?.startsWith('/api/requests/')
+    const problem = this.problem ?? (isSubmission ? this.refusal : undefined)
+    if (problem !== undefined && request.url !== '/api/cache-stamp') {
+      const { status, body } = problem
       this.problem = undefined
       response
         .writeHead(status, { 'content-type': 'application/problem+json' })

@@ -243,9 +243,12 @@ test('image-capture: the error for a missing tool lists the searched directories
 
 test('image-capture: warns that a rustup proxy is not a toolchain', async () => {
   write('rust/rustup', '#!/bin/sh\n')
-  symlinkSync('rustup', join(directory, 'rust/cargo'))
+  symlinkSync('rustup', join(directory, 'rust/cargo-miri'))
   const path = join(directory, 'rust')
-  const { warnings } = await captureTools({ clock }, ['cargo'], { hasBase: false, path })
+  const { warnings } = await captureTools({ clock }, ['cargo-miri'], { hasBase: false, path })
   assert.deepEqual(warnings.length, 1)
-  assert.match(warnings.join(), /^cargo starts a toolchain of rustup, .* "rustc --print sysroot"/)
+  assert.match(
+    warnings.join(),
+    /^cargo-miri starts a toolchain of rustup, .* "rustc --print sysroot"/,
+  )
 })

@@ -312,11 +312,11 @@ test(
     daemon.release()
     // After such a failure a build skips the mesh for a few seconds. Other settings count as another build.
     place.env['MESH_CC_CACHE_SIZE'] = '0'
-    for (const name of ['four.o', 'five.o']) {
-      const body = { code: 'MESH0211', detail: 'the source is too large' }
-      daemon.problem = { status: 413, body }
-      assert.match(await compile(name), /^mesh cc: compiled here: .*the source is too large/)
-    }
+    daemon.refusal = { status: 413, body: { code: 'MESH0211', detail: 'the source is too large' } }
+    const printed = [await compile('four.o'), await compile('five.o')]
+    daemon.refusal = undefined
+    for (const line of printed)
+      assert.match(line, /^mesh cc: compiled here: .*the source is too large/)
   },
 )
 
