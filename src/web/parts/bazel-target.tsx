@@ -137,7 +137,9 @@ export function LogText({ path, version }: EventSource) {
     () => parseAnsiStyles((value ?? '').slice(-SHOWN_CHARS_MAX).trimEnd()),
     [value],
   )
-  useEffect(() => void box.current?.scrollTo(0, box.current.scrollHeight), [value])
+  useEffect(() => {
+    box.current?.scrollTo(0, box.current.scrollHeight)
+  }, [value])
   if (problem !== undefined) return <ProblemNote problem={problem} />
   return (
     <pre class="log-text" tabIndex={0} ref={box}>
