@@ -17,9 +17,9 @@ const HASH_IN_METADATA = /(?<=-)[\da-f]{16}(?=\u00C1)/g
 const METADATA_HEAD_BYTES = 512 * 1024
 const CRATE_FILE = /^(lib\w+-([\da-f]{16}))\.(?:rmeta|rlib|so)$/
 const LINKER_INPUT = /\.(?:a|o|x|lds?|so[.\d]*)$/
-/** The mangled names of the functions that give a file's times, permissions or owner. */
+/** The functions that give a file's times, permissions or owner, in the legacy and the v0 mangling. */
 const FILE_STATUS =
-  /2fs8Metadata\d+(?:modified|created|accessed|permissions)|MetadataExt\S{0,4}?\d(?:st_)?(?:[acm]time|mode|[ug]id)/
+  /2fs\w{0,12}8Metadata\d+(?:modified|created|accessed|permissions)|MetadataExt\S{0,4}?\d{1,2}(?:st_)?(?:[acm]time|mode|[ug]id)/
 
 const hashes = new BoundedMap<Digest, string>(8_192)
 /** For each directory, the names of its crates by their hashes. */
