@@ -49,6 +49,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
   read: [
     'GET requests/ID/outlook',
+    'GET requests/ID/build',
     'GET requests/ID/graph',
     'GET requests/ID/misses',
     'GET requests/ID/report',
@@ -82,7 +83,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
   nameImages: ['POST images/ID', 'POST images/ID/remove'],
   drain: ['POST nodes/drain', 'POST nodes/undrain', 'POST nodes/forget', 'POST nodes/check'],
-  answer: ['GET oidc-providers', 'POST login-starts', 'POST logins'],
+  answer: ['GET oidc-providers', 'POST login-starts', 'POST logins', 'POST token-builds'],
   find: ['POST hand-over-plan'],
   writeBlobs: ['POST hand-over-offer'],
   slots: ['POST nodes/slots'],
