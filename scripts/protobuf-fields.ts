@@ -59,7 +59,8 @@ const OUTPUTS: Record<string, Record<string, string>> = {
       BuildEventId.TestResultId BuildEventId.PatternExpandedId Progress Aborted
       Aborted.AbortReason BuildStarted UnstructuredCommandLine OptionsParsed WorkspaceStatus
       WorkspaceStatus.Item BuildMetadata File NamedSetOfFiles ActionExecuted OutputGroup TargetComplete
-      TestStatus TestResult TestResult.ExecutionInfo TestSummary BuildFinished BuildFinished.ExitCode`,
+      TestStatus TestResult TestResult.ExecutionInfo TestSummary BuildFinished BuildFinished.ExitCode
+      BuildMetrics BuildMetrics.ActionSummary BuildMetrics.ActionSummary.RunnerCount`,
   },
   'src/node/roots/etcd-fields.ts': {
     etcdserverpb: `ResponseHeader RangeRequest RangeResponse PutRequest DeleteRangeRequest RequestOp

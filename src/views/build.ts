@@ -54,6 +54,7 @@ export function reportedOutcomeCounts({ unit, counts }: BuildReport): OutcomeCou
           // Bazel sees a hit on its local node as a remote hit too.
           { kind: 'remoteHit', label: 'remote cache hits', count: localHit + remoteHit },
           { kind: 'remote', label: 'executed on the mesh', count: remote },
+          { kind: 'local', label: 'executed locally', count: local },
         ]
       : [
           { kind: 'localHit', label: 'local cache hits', count: localHit },
@@ -94,7 +95,7 @@ export function failureNote(request: RequestView): string {
     if (!isBuild(request) || request.state !== 'failed') return ''
     if (request.build?.verdict !== undefined) return request.build.verdict.text
     return request.exit === EXIT.buildFailed
-      ? "a compile failed on the client's machine"
+      ? "the build failed on the client's machine"
       : (request.notices.at(-1) ?? '')
   }
   const name = shortName(first.name)

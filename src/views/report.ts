@@ -1,5 +1,6 @@
 /** The data and HTML of the page that `mesh report` writes. */
 import type { JobView, RequestView } from '../wire/api/api.ts'
+import type { ActionMisses } from '../wire/api/misses.ts'
 import type { BuildReport } from '../wire/jobs/build-report.ts'
 
 export interface Report {
@@ -10,6 +11,7 @@ export interface Report {
   /** For each job, why it missed the cache. */
   readonly reasons: readonly (readonly [name: string, reason: string])[]
   readonly build?: BuildReport | undefined
+  readonly misses?: ActionMisses | undefined
 }
 
 /** Ends the request and all running attempts at time `at`, so that durations in the static page do not grow. */

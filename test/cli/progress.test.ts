@@ -430,6 +430,6 @@ test("progress: a build's row notes that it is open or why it failed", () => {
     noteOf({ ...failing, state: 'done' }),
     'util.o and 29 more failed on the mesh, but the build succeeded',
   )
-  assert.equal(noteOf({ state: 'failed', exit: 1 }), "a compile failed on the client's machine")
+  assert.equal(noteOf({ state: 'failed', exit: 1 }), "the build failed on the client's machine")
   assert.equal(noteOf({ state: 'failed', exit: 75, notices: ['it was silent'] }), 'it was silent')
 })

@@ -105,6 +105,11 @@ async function checkBuilds(t: TestContext, program: string): Promise<void> {
       return classes.leased.bytes >= totalBytes || undefined
     })
   })
+  await t.test('a fully cached build', async () => {
+    await start('clean').exit
+    await build(0, 'build', '//:good')
+    await shows('1 action: 1 remote cache hit', 'main')
+  })
   await t.test('a flaky test', async () => {
     await build(0, 'test', '//:flaky', '--flaky_test_attempts=2')
     for (const text of [/attempt 1 failed/, /attempt 2 passed/, 'lost a race']) await shows(text)

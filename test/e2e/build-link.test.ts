@@ -56,5 +56,17 @@ test(
       (await succeeds(desk, `mesh why --missed ${request?.id}`)).stdout,
       '1 compile: a.c\n  first compile of this object here\n',
     )
+    const [empty] = await listed('--command true')
+    assert.match((await shell(desk, `mesh why ${empty?.id}`)).stderr, /has no job on the mesh/)
+
+    await shell(desk, 'rm a.o; mesh make a.o $DEPLOY_KEY CFLAGS="-DAPI_TOKEN=s3 -DK=$DEPLOY_KEY"', {
+      DEPLOY_KEY: 'value-of-a-key',
+    })
+    const [last] = await listed('--command a.o')
+    assert.doesNotMatch(JSON.stringify(last), /value-of/)
+    assert.equal(
+      (await succeeds(desk, `mesh why --missed ${last?.id}`)).stdout,
+      '1 compile: a.c\n  options changed: -DAPI_TOKEN=<redacted>, -DK=<redacted> added\n',
+    )
   },
 )

@@ -1,6 +1,7 @@
 /** All fuzz targets. To add a decoder, list its name, samples and function in a file under targets/. */
 import type { Target } from './target.ts'
 import { BLOBS } from './targets/blobs.ts'
+import { BUILD_EVENTS } from './targets/build-events.ts'
 import { BULK } from './targets/bulk.ts'
 import { COMPILES } from './targets/compiles.ts'
 import { BUCKET } from './targets/bucket.ts'
@@ -24,6 +25,7 @@ export const TARGETS: readonly Target[] = [
   ...FILES,
   ...NIX,
   ...GRPC,
+  ...BUILD_EVENTS,
   ...LINKS,
   ...JOBS,
   ...BLOBS,

@@ -1,7 +1,6 @@
 /** What the comparison of two runs of an action names, and what it hides. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { withoutCredentials } from '../../src/base/credentials.ts'
 import { differencesOf } from '../../src/gateway/reapi/action-differences.ts'
 import { derivation } from '../scheduler/samples.ts'
 
@@ -31,16 +30,12 @@ test("misses: nothing that only another user's run has is named", async () => {
   ])
 })
 
-test('credentials: values of secret names and logins in URLs are removed from commands', () => {
-  const secret = [
-    '-DAPI_KEY=*',
-    '--token',
-    '*',
-    '--define=DB_PASSWORD=*',
-    'https://*@host/a',
-    'Authorization: *',
-  ]
-  const plain = ['AUTHOR=ann', 'ssh://git@host/a', '//auth:token', '--keep-going', 'all']
-  const filled = (value: string) => [...secret.map((word) => word.replace('*', value)), ...plain]
-  assert.deepEqual(withoutCredentials(filled('ann:s3')), filled('<redacted>'))
+test('misses: the value of a secret variable is hidden in arguments too', async () => {
+  const run = (value: string) => action(`API_TOKEN=${value} deploy --as=${value}`)
+  const how = { mayReadEarlier: true, readTree: async () => [] }
+  assert.deepEqual(await differencesOf(run('old-value'), run('new-value'), how), [
+    'variable changed: API_TOKEN=<redacted> (was <redacted>)',
+    'argument added: --as=<redacted>',
+    'argument removed: --as=<redacted>',
+  ])
 })

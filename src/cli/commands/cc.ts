@@ -2,7 +2,7 @@
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
-import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
+import { latestBuild } from '../../compile/build/build-log.ts'
 import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
 import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
 import { CcCompile } from '../../compile/cc/compile.ts'
@@ -60,8 +60,7 @@ async function manage(context: Context, args: Arguments): Promise<number> {
   const settings = settingsOf(context.env)
   const cache = new LocalCache(context, settings)
   if (args.flag('clear')) cache.clear()
-  const id = args.flag('stats') ? latestBuild(settings.directory) : undefined
-  const build = id === undefined ? null : new BuildLog(settings.directory, id).stats()
+  const build = (args.flag('stats') ? latestBuild(settings.directory) : undefined)?.stats() ?? null
   const usage = { directory: settings.directory, ...(await cache.usage()) }
   if (args.flag('json')) {
     await printJson(stdout, { v: 1, build, cache: usage })

@@ -11,6 +11,7 @@ import {
   explainCacheMisses,
 } from '../../views/why-built.ts'
 import { RequestView, type JobView } from '../../wire/api/api.ts'
+import { ActionMisses } from '../../wire/api/misses.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import { fetchBuildReport } from '../../client/api/fetch-report.ts'
@@ -35,7 +36,14 @@ export async function report(context: Context, args: Arguments): Promise<number>
     jobs,
     // Omit the graph of an open request (make, Bazel): it is large, has no edges, and cannot be compared.
     ...(isBuild(request)
-      ? { needs: [], reasons: [], build }
+      ? {
+          needs: [],
+          reasons: [],
+          build,
+          misses: await ignoreNotFound(
+            client.json(ActionMisses, `/api/requests/${request.id}/misses`),
+          ),
+        }
       : await ofGraph(client, request, jobs)),
   }
   const page = reportPage(freezeReportAt(told, new Date(context.clock.wallMs()).toISOString()), {

@@ -52,6 +52,10 @@ export async function resolveJobs(client: Client, text: string): Promise<[JobVie
   const exact = ofRequest ?? named
   const [first, ...rest] =
     exact.length > 0 || name === undefined ? exact : await byShortName(client, request, name)
+  if (first === undefined && (name === undefined || ofRequest !== undefined))
+    throw new MeshError('MESH0601', `the build ${text} has no job on the mesh`, {
+      hints: [`see its result: mesh dashboard ${text}`],
+    })
   if (first === undefined)
     throw new MeshError('MESH0601', `there is no job ${JSON.stringify(text)}`, {
       hints: ['see them all: mesh jobs'],

@@ -29,6 +29,7 @@ const CompileLogEntry = z.object({
   node: z.string().optional(),
   miss: z.string().optional(),
   local: z.string().optional(),
+  atWallMs: z.number().optional(),
 })
 export type CompileLogEntry = z.infer<typeof CompileLogEntry>
 const Line = z.union([
@@ -55,9 +56,12 @@ const logsIn = (directory: string): string[] =>
     .toSorted((a, b) => b.atMs - a.atMs)
     .map(({ name }) => name)
 
-/** The id of the build that compiled last. */
-export const latestBuild = (cacheDirectory: string): string | undefined =>
-  logsIn(join(cacheDirectory, 'builds'))[0]
+/** Returns the log of the build that compiled last. A newer file may only have the end marker of an earlier build. */
+export function latestBuild(cacheDirectory: string): BuildLog | undefined {
+  return logsIn(join(cacheDirectory, 'builds'))
+    .map((id) => new BuildLog(cacheDirectory, id))
+    .toSorted((a, b) => b.lastCompileWallMs() - a.lastCompileWallMs())[0]
+}
 
 export class BuildLog {
   /** Whether a compile failed because a user cancelled it, as of the last call of `stats`. */
@@ -74,6 +78,7 @@ export class BuildLog {
   #hasCommandEnded = false
   #residentRequest: 'open' | 'closed' | undefined
   #readBytes = 0
+  #lastCompileWallMs = 0
 
   constructor(cacheDirectory: string, id: string) {
     this.#path = join(cacheDirectory, 'builds', id)
@@ -96,6 +101,11 @@ export class BuildLog {
   residentRequest(): 'open' | 'closed' | undefined {
     quietly(() => this.#readNew())
     return this.#residentRequest
+  }
+
+  lastCompileWallMs(): number {
+    quietly(() => this.#readNew())
+    return this.#lastCompileWallMs
   }
 
   /** Calls back when `mesh with` reports the end of its command. Does nothing where the file cannot be watched. */
@@ -147,7 +157,8 @@ export class BuildLog {
       if (line.ended === 'command') this.#hasCommandEnded = true
       else this.#residentRequest = 'closed'
     } else {
-      const { outcome, ms, node, miss, local } = line
+      const { outcome, ms, node, miss, local, atWallMs = 0 } = line
+      this.#lastCompileWallMs = atWallMs
       const file = bounded(line.file)
       this.#counts[outcome] += 1
       if (miss !== undefined) this.#misses.add(bounded(miss), file)

@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { deadline, type Timer } from '../../base/clock.ts'
-import { withoutCredentials } from '../../base/credentials.ts'
+import { Redactor } from '../../base/credentials.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { quoteIfNeeded } from '../../base/quote.ts'
 import type { Client } from '../../client/api/client.ts'
@@ -76,7 +76,7 @@ async function readDetails({ cwd, env }: Context, words: readonly string[]): Pro
     git('rev-parse', 'HEAD', '--abbrev-ref', 'HEAD'),
     git('config', 'remote.origin.url'),
   ])
-  const command = withoutCredentials(words).map(quoteIfNeeded).join(' ')
+  const command = Redactor.ofVariables(env).learn(words).words(words).map(quoteIfNeeded).join(' ')
   return buildDetailsOf(
     { command, repository, commit, branch: branch === 'HEAD' ? undefined : branch },
     env,

@@ -1,5 +1,6 @@
 /** The per-process state of one build: its connection, open request and report. */
 import type { Timer } from '../../base/clock.ts'
+import { Redactor } from '../../base/credentials.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { lazyResource } from '../../base/on-demand.ts'
 import { verifyBlobStream } from '../../files/checked-bytes.ts'
@@ -110,6 +111,8 @@ interface Connection {
 
 export class Build {
   readonly log: BuildLog
+  /** Removes the credentials of the build's environment from what goes into its report. */
+  readonly redactor: Redactor
   readonly stamp: InvalidationStampFetcher
   readonly #deps: Deps
   readonly #identity: BuildIdentity
@@ -138,6 +141,7 @@ export class Build {
     this.#identity = identity
     this.log = new BuildLog(settings.directory, identity.id)
     this.log.begin(identity.name)
+    this.redactor = Redactor.ofVariables(context.env)
     const cache = new LocalCache(context, settings)
     this.#times = new CompileTimeEstimator(cache)
     this.stamp = new InvalidationStampFetcher({

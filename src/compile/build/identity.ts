@@ -3,6 +3,7 @@ import { readFileSync, readlinkSync } from 'node:fs'
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
+import { Redactor } from '../../base/credentials.ts'
 import { derivedId } from '../../base/random.ts'
 import { bootId, liveStatOf, readUnlessExited, type ProcessStat } from '../../proc/process-stat.ts'
 import type { Context } from '../../client/invocation/context.ts'
@@ -51,8 +52,9 @@ export function findEnclosingBuild({
 
 export function buildIdentityOfProcess(leader: BuildIdentity['leader']): BuildIdentity {
   const { pid } = leader
-  const words =
-    readUnlessExited(() => readFileSync(`/proc/${pid}/cmdline`, 'utf8'))?.split('\0') ?? []
+  const read = (file: string): string[] =>
+    readUnlessExited(() => readFileSync(`/proc/${pid}/${file}`, 'utf8'))?.split('\0') ?? []
+  const words = new Redactor().learn(read('environ')).words(read('cmdline'))
   const start = words.findIndex((word) => word === '--' || BUILD_TOOL.test(basename(word)))
   const [program = 'build', ...rest] = words.slice(
     words[start] === '--' ? start + 1 : Math.max(0, start),

@@ -1,5 +1,6 @@
 /** Explains a cache miss by comparing a compile with the last miss for the same object. */
 import { relative } from 'node:path'
+import type { Redactor } from '../../base/credentials.ts'
 import { formatTruncatedList } from '../../base/units.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { TIMES_PATH_IN_IMAGE } from '../job/derivation.ts'
@@ -24,9 +25,19 @@ export interface CompileDescription {
 }
 
 /** Returns why the compile missed the cache, and records the compile for comparison with the next miss. */
-export function missReason(cache: LocalCache, object: string, compile: CompileDescription): string {
+export function missReason(
+  cache: LocalCache,
+  object: string,
+  compile: CompileDescription,
+  redactor: Redactor,
+): string {
+  // The digest after a NUL tells two redacted words apart, and is never shown.
+  const words = compile.words.map((word, at) => {
+    const shown = redactor.word(word, compile.words[at - 1])
+    return shown === word ? word : `${shown}\0${sha256(word)}`
+  })
   const now = [
-    JSON.stringify(compile.words),
+    JSON.stringify(words),
     JSON.stringify(Object.entries(compile.env).map((pair) => pair.join('='))),
     sha256(compile.compiler),
     compile.files,
@@ -55,7 +66,14 @@ function differenceOf(
       return formatTruncatedList([...new Set(names)], NAMED_MAX)
     }
     const named = (words: ReadonlySet<string>, verb: string): string[] =>
-      words.size === 0 ? [] : [`${formatTruncatedList([...words], NAMED_MAX)} ${verb}`]
+      words.size === 0
+        ? []
+        : [
+            `${formatTruncatedList(
+              Array.from(words, (word) => word.split('\0')[0] ?? ''),
+              NAMED_MAX,
+            )} ${verb}`,
+          ]
     const parts = [
       ...named(current.difference(old), 'added'),
       ...named(old.difference(current), 'removed'),

@@ -109,7 +109,7 @@ export class Run<P extends KeyedCompile> {
       if ((await this.#language.deliver(plan, hit)) === undefined)
         return this.record({ outcome: 'localHit' })
     }
-    const miss = missReason(this.#cache, plan.object, this.#language.describe(plan))
+    const miss = missReason(this.#cache, plan.object, this.#language.describe(plan), build.redactor)
     this.#miss ??= miss
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
     if (reason !== undefined) return await this.#runHere(plan, reason)
@@ -281,7 +281,9 @@ export class Run<P extends KeyedCompile> {
     build.log.add({
       file: name ?? (near.length < path.length ? near : path),
       ...how,
+      local: how.local && build.redactor.text(how.local),
       miss: this.#miss,
+      atWallMs: context.clock.wallMs(),
     })
     return code
   }

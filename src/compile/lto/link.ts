@@ -63,6 +63,7 @@ export async function distributorOptionsFor(
     file: linker[linker.indexOf('-o') + 1] ?? '',
     outcome: 'local',
     local: `ThinLTO ran in the linker: ${obstacle}`,
+    atWallMs: context.clock.wallMs(),
   })
   return []
 }

@@ -94,3 +94,16 @@ export const BUILD_FINISHED = {
   anomalyReport: pb.submessage(4), failureDetail: pb.submessage(6),
 }
 export const BUILD_FINISHED_EXIT_CODE = { name: pb.text(1), code: pb.int(2) }
+export const BUILD_METRICS = {
+  actionSummary: pb.submessage(1), memoryMetrics: pb.submessage(2), targetMetrics: pb.submessage(3),
+  packageMetrics: pb.submessage(4), timingMetrics: pb.submessage(5), cumulativeMetrics: pb.submessage(6),
+  artifactMetrics: pb.submessage(7), buildGraphMetrics: pb.submessage(8), workerMetrics: pb.submessages(9),
+  networkMetrics: pb.submessage(10), workerPoolMetrics: pb.submessage(11), dynamicExecutionMetrics: pb.submessage(12),
+  remoteAnalysisCacheStatistics: pb.submessage(13),
+}
+export const BUILD_METRICS_ACTION_SUMMARY = {
+  actionsCreated: pb.int(1), actionsCreatedNotIncludingAspects: pb.int(3), actionsExecuted: pb.int(2),
+  actionData: pb.submessages(4), remoteCacheHits: pb.int(5), runnerCount: pb.submessages(6),
+  actionCacheStatistics: pb.submessage(7),
+}
+export const BUILD_METRICS_ACTION_SUMMARY_RUNNER_COUNT = { name: pb.text(1), count: pb.int(2), execKind: pb.text(3) }

@@ -1,5 +1,5 @@
 /** Collects the details and the verdict of a build from Bazel's events. The client's environment is never stored. */
-import { withoutCredentials } from '../../base/credentials.ts'
+import { Redactor } from '../../base/credentials.ts'
 import {
   BUILD_COMMAND_CHARS_MAX,
   BUILD_DETAIL_CHARS_MAX,
@@ -7,14 +7,17 @@ import {
   type BuildVerdict,
 } from '../../wire/jobs/build-details.ts'
 import { buildDetailsOf } from '../../wire/jobs/build-origin.ts'
+import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Message } from '../grpc/protobuf.ts'
+import { actionReportOf } from './action-counts.ts'
 import * as proto from './event-fields.ts'
 import { FAILURE_MESSAGE } from './event-rows.ts'
-import { EventRedactor } from './redactor.ts'
 
 const { BUILD_EVENT: EVENT } = proto
 const EXIT_INTERRUPTED = 8
 const CLIENT_VARIABLE = /^--client_env=([^=]+)=(.*)$/s
+/** The client passes each word of a bazelrc file to its server in this option. */
+const RC_PREFIX = /^--default_override=\d+:[^=]*=/
 /** The customary keys of `--build_metadata` and of a workspace status command. */
 const DETAIL_KEYS = new Map<string, keyof BuildDetails>([
   ['REPO_URL', 'repository'],
@@ -30,10 +33,11 @@ const DETAIL_KEYS = new Map<string, keyof BuildDetails>([
 ])
 
 export class InvocationFacts {
-  readonly redactor = new EventRedactor()
+  readonly redactor = new Redactor()
   /** Whether the redactor has seen all options. */
   hasOptions = false
   verdict: BuildVerdict | undefined
+  report: BuildReport | undefined
   readonly #command = { verb: '', patterns: '', options: '' }
   #ofEnvironment: BuildDetails = {}
   #ofWorkspace: BuildDetails = {}
@@ -44,7 +48,7 @@ export class InvocationFacts {
     if (started) this.#command.verb = this.#joined([started.get(proto.BUILD_STARTED.command)])
     const args = event.get(EVENT.unstructuredCommandLine)?.get(proto.UNSTRUCTURED_COMMAND_LINE.args)
     if (args) {
-      this.redactor.learn(args)
+      this.redactor.learn(args.map((word) => word.replace(RC_PREFIX, '')))
       const variables = args
         .map((word) => CLIENT_VARIABLE.exec(word)?.slice(1))
         .filter((pair) => pair !== undefined)
@@ -64,6 +68,8 @@ export class InvocationFacts {
     if (status) this.#ofWorkspace = detailsIn(status.get(proto.WORKSPACE_STATUS.item))
     const metadata = event.get(EVENT.buildMetadata)
     if (metadata) this.#ofMetadata = detailsIn(metadata.get(proto.BUILD_METADATA.metadata))
+    const metrics = event.get(EVENT.buildMetrics)
+    if (metrics) this.report = actionReportOf(metrics)
     const finished = event.get(EVENT.finished)
     if (finished) this.verdict = this.#verdictOf(finished)
   }
@@ -78,7 +84,7 @@ export class InvocationFacts {
   }
 
   #joined(words: readonly string[]): string {
-    return this.redactor.text(withoutCredentials(words).join(' ')).slice(0, BUILD_COMMAND_CHARS_MAX)
+    return this.redactor.words(words).join(' ').slice(0, BUILD_COMMAND_CHARS_MAX)
   }
 
   #verdictOf(finished: Message): BuildVerdict | undefined {

@@ -187,6 +187,7 @@ export class BuildRecording {
     await this.#sender.update({
       ...this.#build,
       ...(isNew && { details: this.#facts.details(), events, verdict }),
+      ...(verdict && { report: this.#facts.report }),
     })
     this.#published = events
   }

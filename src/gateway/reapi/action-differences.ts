@@ -4,7 +4,7 @@ import type { BlobRef } from '../../wire/core/digest.ts'
 import { sameEntry, type Entry, type Tree } from '../../wire/core/tree.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { ACTION_DIGEST_ENV_VAR } from '../../wire/jobs/remote-action.ts'
-import { withoutCredentials } from '../../base/credentials.ts'
+import { Redactor } from '../../base/credentials.ts'
 
 const NAMED_MAX = 5
 const WORD_CHARS_MAX = 200
@@ -64,10 +64,8 @@ export async function differencesOf(
   return ['its outputs, working directory, salt or exec_properties changed']
 }
 
-const shown = (word: string): string => {
-  const text = withoutCredentials([word]).join('')
-  return text.length > WORD_CHARS_MAX ? `${text.slice(0, WORD_CHARS_MAX).toWellFormed()}…` : text
-}
+const clipped = (text: string): string =>
+  text.length > WORD_CHARS_MAX ? `${text.slice(0, WORD_CHARS_MAX).toWellFormed()}…` : text
 
 function describe(
   noun: string,
@@ -83,6 +81,11 @@ function describe(
 
 function commandChanges(before: Derivation, now: Derivation, how: Comparison): string[] {
   const [old, current] = [partsOfAction(before), partsOfAction(now)]
+  // A word that is removed because it is another user's secret would confirm a guess.
+  const redactor = new Redactor().learn(
+    how.mayReadEarlier ? [...now.args, ...before.args] : now.args,
+  )
+  const shown = (word: string): string => clipped(redactor.word(word))
   const variables: Changes = {
     changed: [],
     added: [],
@@ -100,7 +103,7 @@ function commandChanges(before: Derivation, now: Derivation, how: Comparison): s
   }
   return [
     ...describe('variable', variables, how),
-    ...argumentChanges(old.command, current.command, how),
+    ...argumentChanges(old.command, current.command, how, redactor),
   ]
 }
 
@@ -108,24 +111,26 @@ function argumentChanges(
   old: readonly string[],
   current: readonly string[],
   how: Comparison,
+  redactor: Redactor,
 ): string[] {
   if (old.join('\0') === current.join('\0')) return []
   const onlyIn = (words: readonly string[], others: readonly string[]): string[] => {
     const known = new Set(others)
-    return withoutCredentials(words)
+    return redactor
+      .words(words)
       .filter((_, at) => !known.has(words[at] ?? ''))
-      .map(shown)
+      .map(clipped)
   }
   // Comparing sets would let one action test thousands of guesses about another user's command.
   const reasons = how.mayReadEarlier
     ? describe('argument', { added: onlyIn(current, old), removed: onlyIn(old, current) }, how)
     : []
   if (reasons.length > 0) return reasons
-  const first = withoutCredentials(current).find((_, at) => current[at] !== old[at])
+  const first = redactor.words(current).find((_, at) => current[at] !== old[at])
   return [
     first === undefined
       ? 'the last arguments were removed'
-      : `the first argument that differs: ${shown(first)}`,
+      : `the first argument that differs: ${clipped(first)}`,
   ]
 }
 

@@ -2,11 +2,12 @@
 import { useMemo } from 'preact/hooks'
 import type { Report as Told } from '../../views/report.ts'
 import { StandaloneReportContext } from '../parts/basics.tsx'
+import { ActionMissList } from '../parts/build-details.tsx'
 import { CacheMissCard } from '../parts/cache-miss-card.tsx'
 import { RequestPage } from './request.tsx'
 
 export function StandaloneReportPage({ report }: { readonly report: Told }) {
-  const { request, jobs, needs, reasons, build } = report
+  const { request, jobs, needs, reasons, build, misses } = report
   const [needed, built] = useMemo(() => [new Map(needs), new Map(reasons)], [report])
   return (
     <StandaloneReportContext.Provider value>
@@ -19,6 +20,7 @@ export function StandaloneReportPage({ report }: { readonly report: Told }) {
           needs={needed}
         >
           {built.size > 0 && <CacheMissCard request={request} reasons={built} />}
+          {misses && <ActionMissList {...misses} />}
         </RequestPage>
       </main>
     </StandaloneReportContext.Provider>

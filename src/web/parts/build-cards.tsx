@@ -57,7 +57,8 @@ export function BuildCards({
   report,
   jobs,
 }: BuildProps & { readonly jobs: readonly JobView[] }) {
-  const slowest = useMemo(() => report?.slowest ?? slowestOf(jobs), [report ?? jobs])
+  const reported = report?.slowest.length === 0 ? undefined : report?.slowest
+  const slowest = useMemo(() => reported ?? slowestOf(jobs), [reported ?? jobs])
   const things = report === undefined ? 'jobs' : report.unit === 'action' ? 'actions' : 'files'
   const local = report?.local ?? []
   return (

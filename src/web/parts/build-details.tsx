@@ -56,7 +56,6 @@ export function ActionMissesCard({
 }) {
   const path = `/api/requests/${request}/misses${name === undefined ? '' : `?derivation=${encodeURIComponent(name)}`}`
   const [answer, setAnswer] = useState<ActionMisses & { readonly path: string }>()
-  const [isWhole, setWhole] = useState(false)
   useEffect(() => {
     getJson<ActionMisses>(path).then(
       (misses) => setAnswer({ ...misses, path }),
@@ -64,11 +63,19 @@ export function ActionMissesCard({
       () => undefined,
     )
   }, [path])
-  if (answer?.path !== path || answer.actions.length === 0) return null
-  const { actions, hasMore } = answer
+  return answer?.path === path ? <ActionMissList {...answer} isOfJob={name !== undefined} /> : null
+}
+
+export function ActionMissList({
+  actions,
+  hasMore,
+  isOfJob = false,
+}: ActionMisses & { readonly isOfJob?: boolean }) {
+  const [isWhole, setWhole] = useState(false)
+  if (actions.length === 0) return null
   return (
     <Card
-      title={name === undefined ? 'Reasons for cache misses' : 'Why it missed the cache'}
+      title={isOfJob ? 'Why it missed the cache' : 'Reasons for cache misses'}
       aside={
         actions.length > MISSES_SHOWN && (
           <button type="button" aria-expanded={isWhole} onClick={() => setWhole(!isWhole)}>

@@ -1,5 +1,5 @@
 /** Completes the details of a build from the variables of GitHub Actions, GitLab, Buildkite, CircleCI and Jenkins. */
-import { withoutCredentials } from '../../base/credentials.ts'
+import { Redactor } from '../../base/credentials.ts'
 import {
   BUILD_COMMAND_CHARS_MAX,
   BUILD_DETAIL_CHARS_MAX,
@@ -44,7 +44,7 @@ export function buildDetailsOf(
       const text =
         field === 'command'
           ? value.slice(0, BUILD_COMMAND_CHARS_MAX)
-          : withoutCredentials([value]).join('').slice(0, BUILD_DETAIL_CHARS_MAX)
+          : new Redactor().word(value).slice(0, BUILD_DETAIL_CHARS_MAX)
       return [[field, text.replaceAll('\0', '').toWellFormed()]]
     }),
   )

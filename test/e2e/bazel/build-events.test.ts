@@ -13,6 +13,7 @@ import {
   failedAttempt,
   fileSet,
   finished,
+  metrics,
   printed,
   publish,
   streamOf,
@@ -80,6 +81,27 @@ test(
         assert.deepEqual(filesWith('s3cr3t-in', mesh.directory), [])
       },
     )
+
+    await t.test('a build without jobs has the counts of Bazel', async () => {
+      const id = randomUUID()
+      const rows = {
+        total: 31,
+        internal: 16,
+        'disk cache hit': 8,
+        'remote cache hit': 4,
+        worker: 2,
+        local: 1,
+      }
+      await publish(clientAt(a, token).grpc, streamOf(id, [finished(0), metrics(rows)]))
+      await endOf(id)
+      assert.deepEqual(JSON.parse(await textOf(id, 'report')).counts, {
+        localHit: 0,
+        remoteHit: 4,
+        remote: 0,
+        local: 3,
+        failed: 0,
+      })
+    })
 
     await t.test('an unknown token and a gap in the sequence are refused', async () => {
       const stream = streamOf(randomUUID(), [printed('a'), finished(0)])

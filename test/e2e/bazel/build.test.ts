@@ -98,6 +98,9 @@ const buildsWith =
       'variable added: MY_TOKEN=<redacted>',
       'input changed: app/name.txt',
     ])
+    const [latest] = JSON.parse((await mesh.desk(other).mesh('requests', '--json')).stdout)
+    const report = await mesh.desk(other).mesh('report', latest.id, '--out', '-')
+    assert(report.stdout.includes('input changed: app/name.txt'), report.stderr)
 
     // Other users on this machine need a token.
     const { port } = new URL(dev.file.http ?? '')

@@ -78,6 +78,23 @@ export const failedAttempt = (label: string, files: Record<string, BlobRef>): Ui
     ),
   )
 
+export function metrics(counts: Record<string, number>): Uint8Array {
+  const RUNNER = bep.BUILD_METRICS_ACTION_SUMMARY_RUNNER_COUNT
+  const rows = Object.entries(counts).map(([name, count]) =>
+    encode(set(RUNNER.name, name), set(RUNNER.count, count)),
+  )
+  return event(
+    nested(ID.buildMetrics),
+    nested(
+      EVENT.buildMetrics,
+      nested(
+        bep.BUILD_METRICS.actionSummary,
+        set(bep.BUILD_METRICS_ACTION_SUMMARY.runnerCount, rows),
+      ),
+    ),
+  )
+}
+
 export const finished = (exit: number): Uint8Array =>
   event(
     nested(ID.buildFinished),

@@ -199,7 +199,11 @@ function checkRetryOfAll(request: Request, rebind: boolean): void {
     'MESH0604',
     `request ${request.wire.id} is ${request.state}: nothing to retry`,
     {
-      hints: [`build it with other userlands: mesh retry ${request.wire.id} --rebind`],
+      hints: [
+        request.inParts === undefined
+          ? `build it with other userlands: mesh retry ${request.wire.id} --rebind`
+          : 'run its build tool again',
+      ],
     },
   )
 }
