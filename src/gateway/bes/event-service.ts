@@ -3,7 +3,7 @@
  * unacknowledged events, so after a broken connection any endpoint receives the whole stream again.
  */
 import { isInvocationId } from '../../wire/core/names.ts'
-import { encode, Message, set } from '../grpc/protobuf.ts'
+import { encode, encodeEach, Message, set } from '../grpc/protobuf.ts'
 import { OVERSIZED_MESSAGE, type Call, type MessageBatch, type Method } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
 import { unary } from '../grpc/unary.ts'
@@ -49,13 +49,11 @@ export function buildEventMethods(deps: EventServiceDeps): [string, Method][] {
     const sender = await deps.admit(call)
     const { stream, first, last } = await receive(call, (invocation) => record(sender, invocation))
     const { streamId, sequenceNumber } = proto.PUBLISH_BUILD_TOOL_EVENT_STREAM_RESPONSE
-    const prefix = encode(set(streamId, stream))
+    const prefix = set(streamId, stream)
     for (let from = first; from <= last; from += ACKS_PER_WRITE) {
       const length = Math.min(ACKS_PER_WRITE, last - from + 1)
       yield {
-        batch: Array.from({ length }, (_, at) =>
-          Buffer.concat([prefix, encode(set(sequenceNumber, from + at))]),
-        ),
+batch: encodeEach(Array.from({ length }, (_, at) => [prefix, set(sequenceNumber, from + at)])),
       }
     }
   }

@@ -162,3 +162,15 @@ export function encode(...pairs: readonly FieldWriter[]): Uint8Array<ArrayBuffer
   for (const pair of pairs) pair(writer)
   return writer.finish()
 }
+
+/** Encodes many small messages into one buffer, since a writer for each would cost more than its message. */
+export function encodeEach(messages: readonly (readonly FieldWriter[])[]): Uint8Array[] {
+  const writer = new BinaryWriter()
+  for (const pairs of messages) {
+    writer.fork()
+    for (const pair of pairs) pair(writer)
+    writer.join()
+  }
+  const reader = new BinaryReader(writer.finish())
+  return messages.map(() => reader.bytes())
+}
