@@ -70,9 +70,9 @@ export const subject: Subject = {
       log(`${tool} ${words.join(' ')}: ${Math.round(ms)} ms, ${cpu.toFixed(2)} s of CPU time here`)
       return { wall: ms / 1000, cpu }
     }
-    const clean = (tool: Tool, cwd: string): ReturnType<typeof cargo> => {
+    const clean = (tool: Tool, cwd: string, ...words: string[]): ReturnType<typeof cargo> => {
       rmSync(join(cwd, 'target'), { recursive: true, force: true })
-      return cargo(tool, cwd, '--release')
+      return cargo(tool, cwd, '--release', ...words)
     }
     const toolchain = await cargo('mesh', first, '--package=itoa')
     const alone = await clean('alone', first)
@@ -86,6 +86,13 @@ export const subject: Subject = {
       await clean('sccache', first),
       await clean('sccache', second),
     ]
+    const shared = async (tool: Tool): Promise<number> => {
+      const buildIn = (cwd: string): ReturnType<typeof cargo> =>
+        clean(tool, cwd, `--config=build.rustflags=["--remap-path-prefix=${cwd}=/src"]`)
+      await buildIn(first)
+      return (await buildIn(second)).wall
+    }
+    const [remapped, peerRemapped] = [await shared('mesh'), await shared('sccache')]
     await cargo('alone', first)
     const edits = { alone: new Array<number>(), mesh: new Array<number>() }
     // The tools do not alternate, since cargo probes rustc again whenever its wrapper changes.
@@ -100,6 +107,7 @@ export const subject: Subject = {
       'cold, CPU time of the developer (peer: cargo alone)': compared(cold.cpu, 's', alone.cpu),
       'cached (peer: sccache)': compared(cached.wall, 's', peerCached.wall),
       'second checkout (peer: sccache)': compared(elsewhere.wall, 's', peerElsewhere.wall),
+      'second checkout, remapped (peer: sccache)': compared(remapped, 's', peerRemapped),
       'edit of one crate (peer: cargo alone)': compared(
         median(edits.mesh),
         's',
