@@ -53,7 +53,9 @@ export function buildEventMethods(deps: EventServiceDeps): [string, Method][] {
     for (let from = first; from <= last; from += ACKS_PER_WRITE) {
       const length = Math.min(ACKS_PER_WRITE, last - from + 1)
       yield {
-batch: encodeEach(Array.from({ length }, (_, at) => [prefix, set(sequenceNumber, from + at)])),
+        batch: encodeEach(
+          Array.from({ length }, (_, at) => [prefix, set(sequenceNumber, from + at)]),
+        ),
       }
     }
   }
