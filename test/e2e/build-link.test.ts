@@ -1,10 +1,15 @@
 /** `mesh with` prints the link to a request whose state is that of the command, and which says where it comes from. */
 import assert from 'node:assert/strict'
+import { randomUUID } from 'node:crypto'
 import { test } from 'node:test'
+import { z } from 'zod'
 import { RequestView } from '../../src/wire/api/api.ts'
+import { finished, printed, publish, streamOf } from '../gateway/bes/events.ts'
+import { connectTo } from '../gateway/reapi/grpc-client.ts'
 import { lacks } from '../support/needs.ts'
+import { send } from './caches/cache-client.ts'
 import { shell, succeeds } from './compiles.ts'
-import { openMesh } from './meshes.ts'
+import { freePort, openMesh, tcp, until } from './meshes.ts'
 
 test(
   'with: a failed link fails the request, which has the commit and no credential',
@@ -67,6 +72,56 @@ test(
     assert.equal(
       (await succeeds(desk, `mesh why --missed ${last?.id}`)).stdout,
       '1 compile: a.c\n  options changed: -DAPI_TOKEN=<redacted>, -DK=<redacted> added\n',
+    )
+  },
+)
+
+test(
+  'builds: a verdict from an outage of the root reaches it later',
+  { skip: lacks('bash', 'gcc'), timeout: 180_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()), isProcess: true }
+    const root = await mesh.start(ofRoot)
+    const dev = await mesh.start({ name: 'dev', role: 'worker', parents: [root] })
+    const desk = mesh.desk(dev)
+    await desk.untilReady('dev')
+    desk.write('a.c', 'int a;\n')
+    const building = shell(
+      desk,
+      `mesh with -- sh -c 'until [ -e gate ]; do sleep 0.1; done; gcc -c a.c'`,
+    )
+    await desk.untilRequest('opened', ({ build }) => build !== undefined)
+    await root.kill()
+    await until('the node to coordinate itself', () => desk.ask(z.unknown(), '/api/totals'))
+    desk.write('gate', '')
+    assert.equal((await building).code, 0)
+    const local = await desk.untilRequest('done here', ({ build }) => build?.verdict?.exit === 0)
+    assert(local.counts.total > 0)
+    await using bazel = connectTo(dev.file.http ?? '')
+    await publish(bazel, streamOf(randomUUID(), [printed('offline\n'), finished(3)]))
+
+    const back = await mesh.start(ofRoot)
+    for (const place of [mesh.desk(back), desk]) {
+      const requests = await until('both verdicts', async () => {
+        const all = await place.ask(RequestView.array(), '/api/requests')
+        return all?.filter(({ endedAt }) => endedAt !== null).length === 2 ? all : undefined
+      })
+      assert.deepEqual(
+        requests.map(({ state, build }) => `${state} ${build?.verdict?.exit}`).toSorted(),
+        ['done 0', 'failed 3'],
+      )
+    }
+    const { id } = await desk.untilRequest(
+      'with events',
+      ({ build }) => build?.events !== undefined,
+    )
+    assert.equal(
+      String(
+        (await send(`http://mesh/api/requests/${id}/console`, { socketPath: back.file.socket }))
+          .body,
+      ),
+      'offline\n',
     )
   },
 )

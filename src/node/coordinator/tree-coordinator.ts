@@ -58,6 +58,7 @@ import {
   type Caller,
   type CallerAuthenticator,
 } from '../trust/principals.ts'
+import { BuildUpdateRouter, isBuildUpdate } from './uplink/build-updates.ts'
 import { forwardNodeCommands } from './uplink/forward-node-commands.ts'
 import { syncImagePins } from './blobs/image-pins.ts'
 import { HandOverResponse } from '../../wire/caches/hand-over.ts'
@@ -122,6 +123,7 @@ class TreeCoordinator implements Coordinator {
   readonly #deps: TreeCoordinatorDeps
   readonly #local: LocalCoordinator
   readonly #outgoing: OutgoingRequests
+  readonly #builds: BuildUpdateRouter
   readonly #uplink: Uplink
   readonly #unshared = new UnreportedResults()
 
@@ -129,6 +131,7 @@ class TreeCoordinator implements Coordinator {
     const { clock, random, log, local, self } = deps
     this.#deps = deps
     this.#local = local
+    this.#builds = new BuildUpdateRouter({ local, askUp: (call) => this.#askUp(call) })
     this.#outgoing = new OutgoingRequests({
       clock,
       log,
@@ -193,6 +196,7 @@ class TreeCoordinator implements Coordinator {
     this.#local.beat()
     this.#uplink.beat()
     if (this.#unshared.size > 0) void this.#share()
+    if (this.#uplink.link() !== undefined) void this.#builds.resend()
     if (this.waiting.size === 0) return
     if (this.#isHead) this.#outgoing.adopt()
     else if (this.#uplink.link() !== undefined) this.#outgoing.forwardSoon()
@@ -363,6 +367,7 @@ class TreeCoordinator implements Coordinator {
   }
 
   async answer(call: ApiCall): Promise<ApiResponse> {
+    if (isBuildUpdate(call) && !this.#uplink.isTop) return this.#builds.answer(call)
     const id = idIn(call.path)
     // If the parents form a cycle, this node's cancellation of a request's upstream copy comes back here. Refuse it.
     if (
