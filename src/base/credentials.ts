@@ -45,7 +45,13 @@ export class Redactor {
       const bare = value.replace(/^(?:[\w-]+=)?(?:Bearer |Basic )?/i, '')
       const passwords =
         word.match(URL_LOGIN)?.map((login) => login.slice(login.indexOf(':') + 1)) ?? []
-      return [...value.split(/\r?\n/), bare, ...passwords]
+      const plain = [...value.split(/\r?\n/), bare, ...passwords]
+      // Messages quote commands for a shell or as JSON.
+      return plain.flatMap((one) => [
+        one,
+        one.replaceAll("'", "'\\''"),
+        JSON.stringify(one).slice(1, -1),
+      ])
     })
     const secrets = values
       .filter(({ length }) => length >= LEARNED_CHARS.min)

@@ -26,3 +26,11 @@ test('credentials: the long value of a secret variable is removed from any text'
     'true <redacted> /home/ann -Wp,-DSECRET=<redacted> end',
   )
 })
+
+test('credentials: a quoted value is removed too', () => {
+  const redactor = Redactor.ofVariables({ DB_PASSWORD: `abc'def"123` })
+  assert.equal(
+    redactor.text(String.raw`'abc'\''def"123' "abc'def\"123"`),
+    `'<redacted>' "<redacted>"`,
+  )
+})
