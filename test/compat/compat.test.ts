@@ -96,6 +96,7 @@ for (const [title, release, rootPrograms, workerPrograms] of [
     )
     assert.deepEqual([state, jobs], ['done', { built: 1, cached: 0, failed: 0, cancelled: 0 }])
     assert.equal(desk.read('result/fresh'), 'new\n')
+    assert.deepEqual(lastJson(await desk.mesh('requests', '--branch', 'none', '--json')), [])
     assert.equal((await client(root, 'logs', `${request}/fresh`)).stdout, 'said\n')
     assert.partialDeepStrictEqual(await ask(root, 'status'), { v: 1, name: 'root', problems: [] })
   })

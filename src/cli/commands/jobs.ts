@@ -1,6 +1,7 @@
 /** `mesh jobs` and `mesh requests`: filtered lists, job details, and aliases of the operator actions. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
+import { BUILD_FIELDS } from '../../views/build.ts'
 import { JobState, JobView, LIST_ROWS_MAX, RequestView } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -75,13 +76,17 @@ export async function requests(context: Context, args: Arguments): Promise<numbe
   // The prefix filter runs on the client, so the limit must be applied after it.
   const query = filterQuery(prefix === undefined ? args : args.without('limit'), REQUEST_STATES)
   const all = await client.json(z.array(RequestView), `/api/requests${query}`, { isShown: true })
-  const rows = all.filter(
-    ({ id, name }) =>
-      prefix === undefined ||
-      id.startsWith(prefix) ||
-      id.startsWith(`r-${prefix}`) ||
-      name === prefix,
-  )
+  // A root of version 0.1 ignores these filters, and has no build that could match them.
+  const needsDetails = BUILD_FIELDS.some(({ filter }) => args.text(filter))
+  const rows = all
+    .filter(({ build }) => !needsDetails || build !== undefined)
+    .filter(
+      ({ id, name }) =>
+        prefix === undefined ||
+        id.startsWith(prefix) ||
+        id.startsWith(`r-${prefix}`) ||
+        name === prefix,
+    )
   // The state filter may hide all matches, so check with the coordinator whether the name exists.
   if (prefix !== undefined && rows.length === 0)
     await checkNameExists(client.json(RequestView, `/api/requests/${encodeURIComponent(prefix)}`))
