@@ -31,6 +31,10 @@ export class BuildReporter {
     })
   }
 
+  async flush(): Promise<void> {
+    await Promise.all(this.#deps.needed().map((id) => this.send(id, { isLast: false })))
+  }
+
   stop(): void {
     this.#timer?.cancel()
   }

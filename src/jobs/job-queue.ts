@@ -181,6 +181,11 @@ export class JobQueue {
     await Promise.all(open.map((id) => this.#reporter.send(id, { isLast })))
   }
 
+  /** Sends the build's statistics now. Never rejects. */
+  flushReport(): Promise<void> {
+    return this.#reporter.flush()
+  }
+
   /** Fails all unfinished jobs, and cancels their requests. Later jobs go into a new request. Never rejects. */
   async cancel(reason: unknown): Promise<void> {
     const requests = this.#streams.leaveAll()

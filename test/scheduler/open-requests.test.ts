@@ -324,6 +324,22 @@ test('build: a request without jobs takes parts, survives a restart, and ends on
   )
 })
 
+for (const [failure, remote] of [
+  ['compile', 1],
+  ['test', 2],
+] as const)
+  test(`build: a failed ${failure} is counted once beside Bazel's own counts`, () => {
+    const world = new World()
+    update(world)
+    report(world, false, 1)
+    const counts = { localHit: 0, remoteHit: 7, remote, local: 2, failed: 0 }
+    update(world, {
+      report: { unit: 'action', counts, misses: [], local: [], slowest: [], failed: [] },
+    })
+    const request = world.scheduler.state.requests.get(requestId('build'))
+    assert.deepEqual(request?.inParts?.report?.counts, { ...counts, remote: 1, failed: 1 })
+  })
+
 test('build: a silent client fails its build, until it gives a verdict after all', () => {
   const world = new World()
   update(world)

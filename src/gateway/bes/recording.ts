@@ -39,6 +39,8 @@ export interface RecordingDeps extends Omit<EventWriterDeps, 'restrict'> {
   readonly log: Logger
   /** Aborts when the node stops. */
   readonly signal: AbortSignal
+  /** Sends this node's statistics of the build's actions, which a closed request would ignore. Never rejects. */
+  readonly flushReports: (title: string) => Promise<void>
   /** Copies the final tree to a store node in the background. */
   readonly replicate: (tree: BlobRef) => void
 }
@@ -148,6 +150,7 @@ export class BuildRecording {
         await this.#changed.until(hasEnded, delayMs, signal)
       }
       if (this.#state === 'disconnected' && (await this.#isResent())) return
+      await this.#deps.flushReports(this.#build.title)
       await this.#publishVerdict()
       // Bazel does not wait for the logs, which may have to come from other nodes.
       if (await this.writer.keepLogs()) await this.#publishVerdict()

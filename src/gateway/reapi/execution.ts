@@ -33,7 +33,7 @@ import {
 } from './client-encoding.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
 import { InputRootConverter, MissingBlobsError } from './input-roots.ts'
-import { InvocationTracker, type Connection, type Invocation } from './invocations.ts'
+import type { InvocationTracker, Connection, Invocation } from './invocations.ts'
 import { inProcessJobApi, ROOT_WAIT_POLICY } from './job-port.ts'
 import { LocalResultCache, type EncodedActionResult } from './local-result-cache.ts'
 import {
@@ -62,7 +62,7 @@ const ENDED_MAX = 1_000
 export interface ExecutionDeps extends ResponseDeps {
   readonly random: Random
   readonly executed: Pick<ExecutionResultCache, 'add' | 'find'>
-  readonly endpointId: string | undefined
+  readonly invocations: InvocationTracker
   /** Shares watcher counts between endpoints, since a client may reattach to its operation at another one. */
   readonly watchers: {
     share(countOf: (operation: string) => number): void
@@ -124,7 +124,6 @@ export class ExecutionService {
   readonly #deps: ExecutionDeps
   readonly #speakers: ReadonlyMap<ClientEncoding, Speaker>
   readonly known: LocalResultCache
-  readonly #invocations: InvocationTracker
   readonly #images = new ActionImageResolver()
   readonly #operations = new Map<string, Operation>()
   /** Names of finished operations, oldest first. */
@@ -139,13 +138,12 @@ export class ExecutionService {
       }),
     )
     this.known = new LocalResultCache(deps)
-    this.#invocations = new InvocationTracker(deps)
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
   /** Records a cache lookup, which keeps its invocation active. Returns a function that counts it as a hit. */
   lookedUp({ user, headers, connection }: Client): () => void {
-    const invocation = this.#invocations.of(user, parseClientMetadata(headers), connection)
+    const invocation = this.#deps.invocations.of(user, parseClientMetadata(headers), connection)
     return () => invocation?.countHit()
   }
 
@@ -155,7 +153,7 @@ export class ExecutionService {
     const { random, clock } = this.#deps
     const id = randomId(random, 'r')
     const caller = parseClientMetadata(headers)
-    const invocation = this.#invocations.of(user, caller, connection)
+    const invocation = this.#deps.invocations.of(user, caller, connection)
     return this.#start(
       {
         name: id,
@@ -221,7 +219,7 @@ export class ExecutionService {
     const caller = parseClientMetadata(headers)
     const isShared =
       request.isOpen === true && request.user === user && request.name === caller.invocation
-    const invocation = isShared ? this.#invocations.of(user, caller, connection) : undefined
+    const invocation = isShared ? this.#deps.invocations.of(user, caller, connection) : undefined
     if (invocation !== undefined) invocation.isResumed = true
     const resume = async (operation: Operation): Promise<Finished> => {
       if (request.user === user) operation.cache = await writableCache(client, instance)

@@ -66,6 +66,11 @@ export class InvocationTracker {
     invocation.called(connection)
     return invocation
   }
+
+  /** Sends the statistics of an invocation now. Never rejects. */
+  async flushReports(title: string): Promise<void> {
+    for (const one of this.#active.values()) if (one.title === title) await one.flushReports()
+  }
 }
 
 export class Invocation implements EnclosingBuild {
@@ -162,6 +167,10 @@ export class Invocation implements EnclosingBuild {
 
   report(): BuildReport {
     return this.#report
+  }
+
+  async flushReports(): Promise<void> {
+    await Promise.all(this.#queues.values().map((queue) => queue.flushReport()))
   }
 
   #endLater(): void {

@@ -23,6 +23,7 @@ import type { Connection } from '../../gateway/reapi/invocations.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
 import type { OutputTreeIndex } from './output-trees.ts'
+import { InvocationTracker } from '../../gateway/reapi/invocations.ts'
 import { buildEventMethods } from '../../gateway/bes/event-service.ts'
 import type { EventSender } from '../../gateway/bes/recording.ts'
 import type { Replicator } from '../blobs/replicator.ts'
@@ -149,6 +150,11 @@ export function openReapi(
       open: (name) => caches.open(name, credential),
     })
   }
+  const invocations = new InvocationTracker({
+    clock,
+    random,
+    endpointId: endpoint.isEnabled ? self().peerId : undefined,
+  })
   const eventMethods = buildEventMethods({
     ...{ clock, random, store, log: backend.log, signal: lifetime },
     admit: (call) =>
@@ -161,6 +167,7 @@ export function openReapi(
       const missing = new Set(await findMissingBlobs(store, refs))
       return refs.filter((ref) => !missing.has(ref))
     },
+    flushReports: (title) => invocations.flushReports(title),
     replicate: ({ digest, size }) => parts.replicator.add('log', [{ kind: 'dir', digest, size }]),
   })
   const methods = reapiMethods({
@@ -181,7 +188,7 @@ export function openReapi(
     },
     gather,
     onOutputs: (tree, refs) => outputs.add(tree, refs),
-    endpointId: endpoint.isEnabled ? self().peerId : undefined,
+    invocations,
     watchers: {
       share: (countOf) => endpointLinks.handle('watchers', ({ operation }) => countOf(operation)),
       areElsewhere: async (operation) =>

@@ -12,7 +12,7 @@ import type { Event } from '../state/events.ts'
 import type { SchedulerContext } from '../state/ledger.ts'
 import type { Request } from '../state/model.ts'
 import type { RequestFinisher } from './requests.ts'
-import { BuildReportAggregator } from './shared-reports.ts'
+import { BuildReportAggregator, withFinalCounts } from './shared-reports.ts'
 
 /** Placeholder for the entry nodes that served a request before a restart, until they have had time to report. */
 const UNKNOWN_NODES = ''
@@ -88,7 +88,10 @@ export class OpenRequests {
     const { details = known?.details, events = known?.events } = event
     for (const request of requests) {
       const { verdict = request.inParts?.build?.verdict } = event
-      this.report(request.wire.id, { report, isLast: false })
+      this.report(request.wire.id, {
+        report: report && withFinalCounts(request, report),
+        isLast: false,
+      })
       this.#describe(request, {
         ...(details && { details }),
         ...(events && { events }),

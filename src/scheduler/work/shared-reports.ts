@@ -5,6 +5,7 @@ import {
   REPORT_SLOWEST_MAX,
   type BuildReport,
 } from '../../wire/jobs/build-report.ts'
+import type { Request } from '../state/model.ts'
 
 /** Maximum number of nodes, and of reports, per request; the least recently updated is evicted. */
 const SHARES_MAX = 256
@@ -53,4 +54,21 @@ export class BuildReportAggregator {
       failed: all.flatMap(({ failed }) => failed).slice(0, REPORT_SLOWEST_MAX),
     }
   }
+}
+
+/** Completes the nodes' report with Bazel's counts, which cover all hits and local actions but name no failures. */
+export function withFinalCounts(
+  { inParts, failedCount }: Request,
+  final: BuildReport,
+): BuildReport {
+  if (final.unit !== 'action') return final
+  const ofNodes = inParts?.report
+  // The last report of another endpoint may be a few seconds old.
+  const failed = Math.max(failedCount, ofNodes?.counts.failed ?? 0)
+  // Bazel counts a failed test as executed, but no other failed action.
+  const remote = Math.max(
+    final.counts.remote - failed,
+    Math.min(final.counts.remote, ofNodes?.counts.remote ?? 0),
+  )
+  return { ...(ofNodes ?? final), counts: { ...final.counts, remote, failed } }
 }

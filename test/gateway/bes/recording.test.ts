@@ -25,7 +25,12 @@ function openWorld(store = openMemoryBlobStore()) {
     root,
     start: (): BuildRecording => {
       const recording = new BuildRecording(
-        { ...deps, fetch: async () => [], replicate: () => undefined },
+        {
+          ...deps,
+          flushReports: async () => undefined,
+          fetch: async () => [],
+          replicate: () => undefined,
+        },
         {
           restrict: async () => undefined,
           async update(update) {

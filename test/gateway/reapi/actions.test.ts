@@ -13,6 +13,7 @@ import { ActionResultBuilder } from '../../../src/gateway/reapi/action-result.ts
 import { INPUT_ROOT_PATH } from '../../../src/gateway/reapi/action-script.ts'
 import { derivationOf } from '../../../src/gateway/reapi/action-derivation.ts'
 import { ExecutionService } from '../../../src/gateway/reapi/execution.ts'
+import { InvocationTracker } from '../../../src/gateway/reapi/invocations.ts'
 import { InputRootConverter, MissingBlobsError } from '../../../src/gateway/reapi/input-roots.ts'
 import { REAPI_PACKAGE, digestMessage } from '../../../src/gateway/reapi/messages.ts'
 import { describeExceededLimit } from '../../../src/build/executor/limit-failure.ts'
@@ -73,7 +74,7 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     obtainAll: () => Promise.resolve(),
     gather: () => Promise.resolve(false),
     executed: { add: async () => undefined, find: async () => undefined },
-    endpointId: undefined,
+    invocations: new InvocationTracker({ clock, random: systemRandom() }),
     onOutputs: () => undefined,
     watchers: { share: () => undefined, areElsewhere: async () => false },
     cacheStamp: () => Promise.resolve(''),
