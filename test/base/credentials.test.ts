@@ -19,11 +19,11 @@ test('credentials: the long value of a secret variable is removed from any text'
   const redactor = Redactor.ofVariables({
     NPM_TOKEN: 'abcd1234',
     USE_AUTH: 'true',
-    HOME: '/home/ann',
+    HOME: '/opt/project',
   })
   assert.equal(
-    redactor.text('true abcd1234 /home/ann -Wp,-DSECRET=1 end'),
-    'true <redacted> /home/ann -Wp,-DSECRET=<redacted> end',
+    redactor.text('true abcd1234 /opt/project -Wp,-DSECRET=1 end'),
+    'true <redacted> /opt/project -Wp,-DSECRET=<redacted> end',
   )
 })
 

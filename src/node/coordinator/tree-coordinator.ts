@@ -58,7 +58,7 @@ import {
   type Caller,
   type CallerAuthenticator,
 } from '../trust/principals.ts'
-import { BuildUpdateRouter, isBuildUpdate } from './uplink/build-updates.ts'
+import { BuildUpdateRouter, isBuildUpdate } from './build-update-router.ts'
 import { forwardNodeCommands } from './uplink/forward-node-commands.ts'
 import { syncImagePins } from './blobs/image-pins.ts'
 import { HandOverResponse } from '../../wire/caches/hand-over.ts'

@@ -2,16 +2,12 @@
  * Routes the updates of builds on a node with parents. A build that spans an outage of the root has a request there, and
  * may have another at this node. Both need its verdict, which the client does not stay to repeat.
  */
-import { BoundedMap } from '../../../base/bounded-map.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
-import {
-  BuildUpdate,
-  isInvocationTitle,
-  TokenBuildUpdate,
-} from '../../../wire/jobs/build-details.ts'
-import type { ApiResponse } from '../../../wire/work/work-messages.ts'
-import type { ApiCall } from '../calls/coordinator.ts'
-import type { LocalCoordinator } from '../local-coordinator.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { BuildUpdate, isInvocationTitle, TokenBuildUpdate } from '../../wire/jobs/build-details.ts'
+import type { ApiResponse } from '../../wire/work/work-messages.ts'
+import type { ApiCall } from './calls/coordinator.ts'
+import type { LocalCoordinator } from './local-coordinator.ts'
 
 const KEPT_VERDICTS_MAX = 100
 const Update = BuildUpdate.or(TokenBuildUpdate.transform(({ update }) => update))
