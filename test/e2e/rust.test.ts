@@ -161,7 +161,12 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
         'it uses the list of all variables, which cannot be traced',
         'it writes to examples/',
       ])
-      for (const status of ['modified().ok()', 'permissions()']) {
+      for (const [status, level] of [
+        ['modified().ok()', '0'],
+        ['permissions()', '0'],
+        ['permissions().readonly()', '3'],
+      ] as const) {
+        checkout.env['CARGO_PROFILE_DEV_BUILD_OVERRIDE_OPT_LEVEL'] = level
         checkout.write({
           'src/lib.rs': macro('token', `std::fs::metadata("Cargo.toml").unwrap().${status}`),
         })

@@ -20,6 +20,9 @@ const LINKER_INPUT = /\.(?:a|o|x|lds?|so[.\d]*)$/
 /** The functions that give a file's times, permissions or owner, in the legacy and the v0 mangling. */
 const FILE_STATUS =
   /2fs\w{0,12}8Metadata\d+(?:modified|created|accessed|permissions)|MetadataExt\S{0,4}?\d{1,2}(?:st_)?(?:[acm]time|mode|[ug]id)/
+/** Every macro calls the empty `<() as Encode>::encode`. Without that symbol, the functions above may be inlined too. */
+const UNOPTIMIZED =
+  /\$LP\$\$RP\$\$u20\$as\$u20\$proc_macro\.\.bridge\.\.rpc\.\.Encode|6bridge3rpcuI\w{0,12}6Encode/
 
 const hashes = new BoundedMap<Digest, string>(8_192)
 /** For each directory, the names of its crates by their hashes. */
@@ -74,8 +77,8 @@ export function addCrates(
 
 /** Whether a proc macro may use more of a file's status than its type and size. The rest differs in a job. */
 export function mayUseFileStatus({ path }: FileNode): boolean {
-  const names = readSymbolNames(path)
-  return names === undefined || FILE_STATUS.test(names.toString('latin1'))
+  const names = readSymbolNames(path)?.toString('latin1') ?? ''
+  return !UNOPTIMIZED.test(names) || FILE_STATUS.test(names)
 }
 
 /** Maps the hashes of the crates among these file names to the names without extension. */
