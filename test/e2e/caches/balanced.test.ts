@@ -169,6 +169,9 @@ test(
       (await keyNamed('qa-1')).file,
       path,
     )
+    const basic = { authorization: `Basic ${btoa(`:${pass}`)}` }
+    const { body } = await send(`${origin}/nix/public-key`, { ca, headers: basic })
+    assert.match(String(body), /^\S+:[\w+/]{43}=\n$/)
     for (const { file } of [a, b]) {
       assert.match(String((await narinfo(file.http, derivation)).body), /^CA: text:sha256:/m)
       await until(
