@@ -4,6 +4,7 @@ import { randomUUID } from 'node:crypto'
 import { existsSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { formatDuration } from '../../src/base/units.ts'
 import { TOOL_SETTINGS } from '../../src/cli/cache/tool-settings.ts'
 import { Storage } from '../../src/wire/blobs/storage.ts'
 import { makeToken, order } from '../e2e/caches/cache-client.ts'
@@ -64,6 +65,9 @@ async function checkBuilds(t: TestContext, program: string): Promise<void> {
     assert.equal(await run.exit, exit, run.output())
     await follow(run)
     await state(exit === 0 ? 'done' : 'failed')
+    const elapsedMs = Math.round(1000 * Number(/Elapsed time: ([\d.]+)s/.exec(run.output())?.[1]))
+    assert.equal((await requests())[0]?.build?.verdict?.durationMs, elapsedMs)
+    await page.getByText(`took ${formatDuration(elapsedMs)}`).waitFor()
   }
   const shows = (text: string | RegExp, within = '.target'): Promise<void> =>
     page.locator(within).getByText(text).first().waitFor()

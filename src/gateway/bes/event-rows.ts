@@ -159,7 +159,8 @@ function testOutcomeOf(event: Message): Omit<TargetRow, 'label'> | undefined {
 const testStatusOf = (status: number, isCached: boolean): TargetStatus =>
   isCached && status === TEST_STATUS.passed ? 'cached' : (TEST_STATES.get(status) ?? 'failed')
 
-function millisecondsOf(duration: Message | undefined): number | undefined {
+/** Reads a Duration, or a Timestamp, which has the same fields. */
+export function millisecondsOf(duration: Message | undefined): number | undefined {
   if (duration === undefined) return undefined
   const ms = Math.round(duration.get(DURATION.seconds) * 1e3 + duration.get(DURATION.nanos) / 1e6)
   return Number.isSafeInteger(ms) && ms >= 0 ? ms : undefined

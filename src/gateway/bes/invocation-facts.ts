@@ -11,7 +11,7 @@ import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import { actionReportOf } from './action-counts.ts'
 import * as proto from './event-fields.ts'
-import { FAILURE_MESSAGE } from './event-rows.ts'
+import { FAILURE_MESSAGE, millisecondsOf } from './event-rows.ts'
 
 const { BUILD_EVENT: EVENT } = proto
 const EXIT_INTERRUPTED = 8
@@ -39,13 +39,17 @@ export class InvocationFacts {
   verdict: BuildVerdict | undefined
   report: BuildReport | undefined
   readonly #command = { verb: '', patterns: '', options: '' }
+  #startMs: number | undefined
   #ofEnvironment: BuildDetails = {}
   #ofWorkspace: BuildDetails = {}
   #ofMetadata: BuildDetails = {}
 
   add(event: Message, id: Message): void {
     const started = event.get(EVENT.started)
-    if (started) this.#command.verb = this.#joined([started.get(proto.BUILD_STARTED.command)])
+    if (started) {
+      this.#command.verb = this.#joined([started.get(proto.BUILD_STARTED.command)])
+      this.#startMs = millisecondsOf(started.get(proto.BUILD_STARTED.startTime))
+    }
     const args = event.get(EVENT.unstructuredCommandLine)?.get(proto.UNSTRUCTURED_COMMAND_LINE.args)
     if (args) {
       this.redactor.learn(args.map((word) => word.replace(RC_PREFIX, '')))
@@ -97,9 +101,13 @@ export class InvocationFacts {
       .replaceAll('_', ' ')
     const message = finished.get(proto.BUILD_FINISHED.failureDetail)?.get(FAILURE_MESSAGE) || name
     const text = this.redactor.text(message.includes(name) ? message : `${name}: ${message}`)
+    const startMs = this.#startMs
+    const endMs = millisecondsOf(finished.get(proto.BUILD_FINISHED.finishTime))
+    const isTimed = startMs !== undefined && endMs !== undefined && endMs >= startMs
     return {
       state: exit === 0 ? 'done' : exit === EXIT_INTERRUPTED ? 'cancelled' : 'failed',
       exit,
+      ...(isTimed && { durationMs: endMs - startMs }),
       text: text.replaceAll('\0', '').slice(0, BUILD_DETAIL_CHARS_MAX).toWellFormed(),
     }
   }

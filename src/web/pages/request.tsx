@@ -31,7 +31,6 @@ import {
   ProblemNote,
   Progress,
   StateBadge,
-  ElapsedTime,
   PagePlaceholder,
 } from '../parts/basics.tsx'
 import { BazelCards } from '../parts/bazel-cards.tsx'
@@ -41,6 +40,7 @@ import { CacheMissCard, cacheHitSummary } from '../parts/cache-miss-card.tsx'
 import { Failures } from '../parts/failures.tsx'
 import { JobGraph } from '../parts/graph.tsx'
 import { JobTable, stateOfJob } from '../parts/job-table.tsx'
+import { RequestDuration } from '../parts/request-table.tsx'
 import { RequestTimeline } from '../parts/request-timeline.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { now } from '../time.ts'
@@ -204,7 +204,7 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
       <p class="dim">
         <code>{id}</code> by <Link to={`/requests?user=${encodeURIComponent(user)}`}>{user}</Link>,
         submitted <TimeAgo atMs={fromMs} />, {endedAt === null ? 'takes ' : 'took '}
-        <ElapsedTime fromMs={fromMs} toMs={endedAt === null ? null : Date.parse(endedAt)} />
+        <RequestDuration request={request} />
         {held !== undefined &&
           `; held by ${held.by}${held.reason === '' ? '' : `: ${held.reason}`}`}
       </p>

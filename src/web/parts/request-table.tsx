@@ -12,6 +12,18 @@ import {
 } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
 
+export function RequestDuration({ request }: { readonly request: RequestView }) {
+  const { submittedAt, endedAt, build } = request
+  const durationMs = build?.verdict?.durationMs
+  if (durationMs !== undefined) return <ElapsedTime fromMs={0} toMs={durationMs} />
+  return (
+    <ElapsedTime
+      fromMs={Date.parse(submittedAt)}
+      toMs={endedAt === null ? null : Date.parse(endedAt)}
+    />
+  )
+}
+
 function FailureNote({ request }: { readonly request: RequestView }) {
   const [first] = request.failures
   const note = failureNote(request)
@@ -62,12 +74,7 @@ const COLUMNS: readonly Column<RequestView>[] = [
   {
     title: 'Took',
     class: 'number wide',
-    cell: ({ submittedAt, endedAt }) => (
-      <ElapsedTime
-        fromMs={Date.parse(submittedAt)}
-        toMs={endedAt === null ? null : Date.parse(endedAt)}
-      />
-    ),
+    cell: (request) => <RequestDuration request={request} />,
   },
   {
     title: 'Submitted',

@@ -23,6 +23,8 @@ export const BuildVerdict = z.object({
   state: z.enum(['done', 'failed', 'cancelled']),
   /** The exit code of the build tool. */
   exit: z.int().optional(),
+  /** As the build tool measured it. The request can be opened much later than the build began. */
+  durationMs: z.int().min(0).optional(),
   text: text(BUILD_DETAIL_CHARS_MAX),
 })
 export type BuildVerdict = z.infer<typeof BuildVerdict>
