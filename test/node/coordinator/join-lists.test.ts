@@ -23,8 +23,18 @@ test('lists: requests of two coordinators are merged by time and cut to the limi
 test('lists: jobs of two coordinators are concatenated in order', () => {
   const joined = mergeListResponses(
     '/api/jobs?limit=3',
-    answer({ n: 1 }, { n: 2 }),
-    answer({ n: 3 }, { n: 4 }),
+    answer({ id: 'j-1' }, { id: 'j-2' }),
+    answer({ id: 'j-3' }, { id: 'j-4' }),
   )
-  assert.deepEqual(JSON.parse(joined.body), [{ n: 1 }, { n: 2 }, { n: 3 }])
+  assert.deepEqual(JSON.parse(joined.body), [{ id: 'j-1' }, { id: 'j-2' }, { id: 'j-3' }])
+})
+
+test('lists: a build that both coordinators know is listed once', () => {
+  const later = at('a', '2026-01-01T00:00:02Z')
+  const { body } = mergeListResponses(
+    '/api/requests',
+    answer(at('a', '2026-01-01T00:00:01Z')),
+    answer(later),
+  )
+  assert.deepEqual(JSON.parse(body), [later])
 })
