@@ -71,18 +71,23 @@ static int find_daemon(int count, char **arguments)
 	return fd < 0 ? connect_to("/run/mesh/node.sock") : fd;
 }
 
-static void write_all(int fd, const char *bytes, size_t size)
+/* Returns 0 if the reader has closed its end. */
+static int write_all(int fd, const char *bytes, size_t size)
 {
 	while (size > 0) {
 		ssize_t count = write(fd, bytes, size);
 		if (count < 0 && errno == EINTR) continue;
-		if (count <= 0) exit(EXIT_UNAVAILABLE); /* the reader has exited */
+		if (count <= 0) return 0;
 		bytes += count;
 		size -= (size_t)count;
 	}
+	return 1;
 }
 
-/* Forwards input from Nix as one chunk of the HTTP request. Returns 0 at EOF. */
+/*
+ * Forwards input from Nix as one chunk of the HTTP request. Returns 0 at EOF. A failed write is ignored, because a
+ * daemon that has hung up may have sent an error first, which Nix must still get.
+ */
 static int pass_input(int daemon)
 {
 	ssize_t count = read(STDIN_FILENO, buffer, sizeof buffer);
@@ -133,7 +138,7 @@ static int pass_output(int daemon)
 	while (left > 0) {
 		size_t part = left < sizeof buffer ? left : sizeof buffer;
 		if (!read_exactly(daemon, buffer, part)) return 0;
-		write_all(head[0] == 2 ? STDERR_FILENO : STDOUT_FILENO, buffer, part);
+		if (!write_all(head[0] == 2 ? STDERR_FILENO : STDOUT_FILENO, buffer, part)) exit(EXIT_UNAVAILABLE);
 		left -= part;
 	}
 	return 1;
