@@ -143,6 +143,8 @@ export class Election implements AsyncDisposable {
       } catch (error) {
         if (!hasCode(error, 'MESH0117')) throw error
         this.#note('tick', error)
+        // A restored etcd may lack the lease, which only a renewal finds out.
+        this.#renewedAtMs = -Infinity
       }
       await pause.wait(
         this.#term === undefined || this.#failures.size > 0 ? TICK_MS : LEADER_TICK_MS,

@@ -117,7 +117,8 @@ for (const { title, programs, skip, bump } of [
         await using root = await electOn(etcd.urls, '/alone')
         const restoreEarly = await etcd.snapshot()
         await append(root, 1)
-        await using standby = standOn(etcd.urls, '/alone', 'other')
+        // The early snapshot lacks this lease, whose renewal is not due during the test.
+        await using standby = standOn(etcd.urls, '/alone', 'other', 3_600)
         const { election } = standby
         await until('the standby', async () => election.state.live.has('other') || undefined)
         const restoreLate = await etcd.snapshot()
@@ -126,6 +127,7 @@ for (const { title, programs, skip, bump } of [
         await restoreEarly(...bump)
         await etcd.control('del', '/alone/roots/leader')
         await until('no leader', async () => election.state.leader === undefined || undefined)
+        await until('a new lease', async () => election.state.live.has('other') || undefined)
         for (let reads = 0; reads < 2; reads++) await election.changed.wait(60_000)
         assert.equal(election.state.leader, undefined)
         assert.match(election.problem ?? '', /^etcd has gone back .* restore a later snapshot/)
