@@ -26,13 +26,13 @@ export class BuildReporter {
     this.#timer ??= this.#deps.clock.setTimer(REPORT_MS, () => {
       this.#timer = undefined
       const ids = this.#deps.needed()
-      for (const id of ids) void this.send(id, { isLast: false })
+      void this.flush(ids)
       if (ids.length > 0) this.start()
     })
   }
 
-  async flush(): Promise<void> {
-    await Promise.all(this.#deps.needed().map((id) => this.send(id, { isLast: false })))
+  async flush(ids: readonly string[] = this.#deps.needed()): Promise<void> {
+    await Promise.all(ids.map((id) => this.send(id, { isLast: false })))
   }
 
   stop(): void {

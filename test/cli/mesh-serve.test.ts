@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempDisposable, open } from 'node:fs/promises'
+import { open } from 'node:fs/promises'
 import { createServer } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { test } from 'node:test'
+import { temporaryDirectory } from '../store/support.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH_SERVE } from '../support/programs.ts'
 
@@ -15,7 +15,7 @@ test(
   'mesh-serve: Nix gets the whole response of a daemon that no longer reads',
   { skip: lacks('cc') },
   async () => {
-    await using directory = await mkdtempDisposable(join(tmpdir(), 'mesh-serve-'))
+    using directory = temporaryDirectory()
     const path = join(directory.path, 'node.sock')
     const frame = '\u0001\u0001\0\0\0x'
     await using daemon = createServer({ pauseOnConnect: true }, (socket) => {

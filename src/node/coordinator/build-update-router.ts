@@ -3,6 +3,7 @@
  * may have another at this node. Both need its verdict, which the client does not stay to repeat.
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
+import { requestsNamed } from '../../scheduler/state/destination.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { BuildUpdate, isInvocationTitle, TokenBuildUpdate } from '../../wire/jobs/build-details.ts'
 import type { ApiResponse } from '../../wire/work/work-messages.ts'
@@ -59,9 +60,7 @@ export class BuildUpdateRouter {
   #isCoordinatedHere({ id, title }: BuildUpdate): boolean {
     const { local } = this.#deps
     if (!isInvocationTitle(title)) return local.ownsRequest(id)
-    return local.driver.scheduler.state.requests
-      .values()
-      .some(({ wire }) => wire.graph.name === title)
+    return requestsNamed(local.driver.scheduler.state, title).length > 0
   }
 }
 

@@ -46,13 +46,17 @@ type Owner = Pick<RequestWire, 'user' | 'holder'>
 const isOwnedBy = (wire: RequestWire, { user, holder }: Owner): boolean =>
   wire.user === user && (wire.holder ?? holder) === holder
 
+export const requestsNamed = (state: State, name: string): Request[] => [
+  ...state.requests.values().filter(({ wire }) => wire.graph.name === name),
+]
+
 /** Returns the requests of a build, oldest first. An invocation has one for each priority. O(requests) for an invocation. */
 export function requestsOfBuild(
   state: State,
   build: Pick<BuildUpdate, 'id' | 'title'> & Owner,
 ): Request[] {
   const candidates = isInvocationTitle(build.title)
-    ? [...state.requests.values().filter(({ wire }) => wire.graph.name === build.title)]
+    ? requestsNamed(state, build.title)
     : [state.requests.get(build.id) ?? []].flat()
   return candidates.filter(({ wire, inParts }) => inParts !== undefined && isOwnedBy(wire, build))
 }

@@ -1,4 +1,5 @@
 /** The table of requests and their outcomes. */
+import { formatDuration } from '../../base/units.ts'
 import { failureNote, titleOf } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import {
@@ -15,7 +16,7 @@ import { Table, type Column } from './table.tsx'
 export function RequestDuration({ request }: { readonly request: RequestView }) {
   const { submittedAt, endedAt, build } = request
   const durationMs = build?.verdict?.durationMs
-  if (durationMs !== undefined) return <ElapsedTime fromMs={0} toMs={durationMs} />
+  if (durationMs !== undefined) return <>{formatDuration(durationMs)}</>
   return (
     <ElapsedTime
       fromMs={Date.parse(submittedAt)}
