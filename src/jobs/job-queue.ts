@@ -195,6 +195,11 @@ export class JobQueue {
     await Promise.allSettled(requests.map(({ id }) => this.#port.cancel(id)))
   }
 
+  /** Sends later jobs into a new request, if they would join this one. */
+  avoid(request: string): void {
+    if (request === this.#id) this.#beginAnew()
+  }
+
   #beginAnew(): void {
     this.#id = randomId(this.#deps.random, 'r')
     this.#ended.clear()

@@ -39,7 +39,14 @@ export async function openJobClient(
   const client = await ownClient(t, { ready: file })
   const id = derivedId('r', name)
   const report = () => ({ counts, misses: [], local: [], slowest: [], failed: [] })
-  const jobs = new RemoteCompileQueue(client, { id, name, isResident, report, onRequest() {} })
+  const jobs = new RemoteCompileQueue(client, {
+    id,
+    name,
+    isResident,
+    ownCancels: new Set<string>(),
+    report,
+    onRequest() {},
+  })
   return {
     ...{ id, client, jobs },
     run: (job: string, script: string, signal = new AbortController().signal) =>

@@ -5,6 +5,7 @@
 import { appendFileSync, mkdirSync, readSync, rmSync, statSync, watch } from 'node:fs'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
@@ -16,7 +17,9 @@ import {
   type BuildReport,
   type ReasonCounts,
 } from '../../wire/jobs/build-report.ts'
+import type { OwnCancels } from './cancellation.ts'
 
+const OWN_CANCELS_MAX = 100_000
 /** Number of build logs to keep; older logs are removed. */
 const BUILDS_KEPT = 20
 const OTHER_REASONS = 'other reasons'
@@ -36,6 +39,8 @@ const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
   z.object({ isCancelled: z.literal(true) }),
+  z.object({ ownCancel: z.string() }),
+  z.object({ isMeshDown: z.boolean() }),
   /** End markers: `mesh with` logs its command's exit, then the resident process logs that it closed the request. */
   z.object({ ended: z.enum(['command', 'request']) }),
   z.object({ request: z.string(), isResident: z.boolean().optional() }),
@@ -66,6 +71,19 @@ export function latestBuild(cacheDirectory: string): BuildLog | undefined {
 export class BuildLog {
   /** Whether a compile failed because a user cancelled it, as of the last call of `stats`. */
   wasCancelled = false
+  /** Whether the build has stopped waiting for the mesh, as of the last call of `stats`. */
+  isMeshDown = false
+  readonly ownCancels: OwnCancels = {
+    add: (id) => {
+      this.#ownCancels.setNewest(id, true)
+      this.add({ ownCancel: id })
+    },
+    has: (id) => {
+      quietly(() => this.#readNew())
+      return this.#ownCancels.has(id)
+    },
+  }
+  readonly #ownCancels = new BoundedMap<string, true>(OWN_CANCELS_MAX)
   readonly #path: string
   readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   readonly #misses = new ReasonTally()
@@ -150,6 +168,8 @@ export class BuildLog {
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
     else if ('isCancelled' in line) this.wasCancelled = true
+    else if ('ownCancel' in line) this.#ownCancels.setNewest(line.ownCancel, true)
+    else if ('isMeshDown' in line) this.isMeshDown = line.isMeshDown
     else if ('request' in line) {
       this.#requests.add(line.request)
       if (line.isResident === true) this.#residentRequest = 'open'

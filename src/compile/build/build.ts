@@ -1,8 +1,10 @@
 /** The per-process state of one build: its connection, open request and report. */
-import type { Timer } from '../../base/clock.ts'
+import { deadline, type Timer } from '../../base/clock.ts'
 import { Redactor } from '../../base/credentials.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { lazyResource } from '../../base/on-demand.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { verifyBlobStream } from '../../files/checked-bytes.ts'
 import { batched } from '../../io/async/batcher.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
@@ -24,6 +26,7 @@ import { decodeResult, type Result } from '../job/result.ts'
 import type { Settings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
+import { CancelledByUser } from './cancellation.ts'
 import { CompileTimeEstimator } from './compile-times.ts'
 import {
   Dispatcher,
@@ -37,6 +40,13 @@ import type { LocalCompileLimiter } from './local-cpus.ts'
 import { RemoteCompileQueue } from './mesh-jobs.ts'
 import { CompilerUploadTracker } from './new-compilers.ts'
 import { SharedManifests } from './shared-manifests.ts'
+import {
+  MeshWatchdog,
+  noRoot,
+  STRICT_WAIT_LIMITS,
+  WAIT_LIMITS,
+  type WaitLimits,
+} from './watchdog.ts'
 import type { PlannedCompile } from '../job/planned-compile.ts'
 
 const TICK_MS = 500
@@ -45,8 +55,10 @@ const STATUS_MS = 30_000
 const LOOSE_IDLE_MS = 10_000
 /** A build tool that compiles nothing for this long, such as `make run`, has its request closed. */
 const TOOL_IDLE_MS = 4 * 60_000
-/** How long compiles skip the mesh after a mesh-wide error. */
-const DOWN_MS = 5_000
+/** Without the root, a miss that takes longer shows that the keepers are unreachable too. */
+const KEEPER_MISS_MS = 1_000
+/** How long the end of a build may take. A compile with its own process delays the build tool by that. */
+const CLOSE_MS = { resident: 60_000, own: 5_000, silent: 500 }
 /** If the job that tests the compiler on a worker takes longer than this, the compiler is presumably still uploading. */
 const CHECK_MS = 1_000
 /** Matches mesh-wide error codes: those of the daemon, root, membership and worker pool. */
@@ -76,6 +88,7 @@ interface ManifestKeys {
 
 export interface LocalCompileResult extends TracedCompilerOutput {
   readonly code: number
+  readonly hasCrashed: boolean
   readonly ms: number
   readonly startWallMs: number
 }
@@ -127,7 +140,11 @@ export class Build {
   readonly #connected = lazyResource(() => this.#connect())
   #connection: Connection | undefined
   #status: Status | undefined
-  #down: { readonly error: unknown; readonly untilMs: number } | undefined
+  readonly #limits: WaitLimits
+  readonly #watchdog: MeshWatchdog
+  #cancelled: CancelledByUser | undefined
+  #areKeepersSilent = false
+  #pullCount = 0
   readonly #ended = new AbortController()
   readonly #startMs: number
   #timer: Timer
@@ -151,6 +168,23 @@ export class Build {
         ? undefined
         : () => openClient(context, deps.args, { patienceMs: 0 }),
     })
+    this.#limits = settings.hasFallback ? WAIT_LIMITS : STRICT_WAIT_LIMITS
+    this.#watchdog = new MeshWatchdog(
+      {
+        clock: context.clock,
+        probe: async (signal) => {
+          // Uploads may occupy all connections of the build's client.
+          using client = await openClient(context, deps.args, { patienceMs: 0 })
+          return await client.json(Status, '/api/status', { signal })
+        },
+        isWorking: () => this.#pullCount > 0 || this.#connection?.request.isWorking === true,
+        onChange: (isMeshDown) => {
+          this.#areKeepersSilent = false
+          this.log.add({ isMeshDown })
+        },
+      },
+      this.#limits,
+    )
     this.#dispatcher = new Dispatcher({
       clock: context.clock,
       cpus,
@@ -183,17 +217,22 @@ export class Build {
 
   /** Resolves an image name once per build. */
   image(name: string): Promise<Entry> {
-    const image =
-      this.#images.get(name) ??
-      this.#connected.get().then(async ({ client }): Promise<Entry> => {
-        const { digest, size } = await resolveOrPullImage(client, name, { system: thisSystem() })
-        return { kind: 'dir', digest, size }
-      })
-    this.#images.set(name, image)
+    let image = this.#images.get(name)
+    if (image === undefined) {
+      this.#pullCount += 1
+      image = this.#watchdog
+        .guard(async (): Promise<Entry> => {
+          const { client } = await this.#connected.get()
+          const { digest, size } = await resolveOrPullImage(client, name, { system: thisSystem() })
+          return { kind: 'dir', digest, size }
+        })
+        .finally(() => (this.#pullCount -= 1))
+      this.#images.set(name, image)
+    }
     return image
   }
 
-  /** Runs a compile locally or on the mesh. Throws MESH0304 if the build was cancelled, or the mesh's error. */
+  /** Runs a compile locally or on the mesh. Throws CancelledByUser, or the mesh's error. */
   place(
     plan: PlannedCompile & ManifestKeys,
     { runHere, onEarly }: PlacementHooks,
@@ -237,7 +276,7 @@ export class Build {
 
   /** Returns the shared results of equivalent jobs, or none if the action cache should have this very job. Never rejects. */
   async #findShared({ key, split }: ManifestKeys): Promise<ManifestMatch[]> {
-    if (split === undefined || hasCode(this.#down?.error, 'MESH0304')) return []
+    if (split === undefined || this.#cancelled) return []
     const connection = await this.#connected.get().catch(() => undefined)
     const matches = (await connection?.manifests.find(split)) ?? []
     return matches.some((match) => match.key === key) ? [] : matches
@@ -252,10 +291,13 @@ export class Build {
     const withdrawn = new AbortController()
     const finding = this.#downloadShared(keys).catch(() => undefined)
     const running = run(AbortSignal.any([stop, withdrawn.signal]))
+    const late = { limitMs: this.#limits.nodeMs, late: undefined }
+    const lastChance = (): typeof finding =>
+      withTimeoutFallback(this.#deps.context.clock, finding, late)
     // The manifest may still have a result if another build has withdrawn the same job, or no worker takes it.
     const ended = running.then(
-      ({ bytes }) => (bytes === undefined ? finding : undefined),
-      (error: unknown) => (hasCode(error, 'MESH0301', 'MESH0302') ? finding : undefined),
+      ({ bytes }) => (bytes === undefined ? lastChance() : undefined),
+      (error: unknown) => (hasCode(error, 'MESH0301', 'MESH0302') ? lastChance() : undefined),
     )
     const found = await Promise.race([finding, ended])
     if (found === undefined) return await running
@@ -296,12 +338,11 @@ export class Build {
     // If the local daemon is a worker, mesh jobs already use this machine's CPUs, so local compiles are limited.
     const isWorker =
       this.#connection?.client.isHere === true && this.#status?.roles.includes('worker') === true
-    const isCancelled = hasCode(this.#down?.error, 'MESH0304')
-    const isCold = this.#newCompilers.size > 0
+    const isCold = this.#newCompilers.size > 0 || this.#watchdog.isSilent
     return {
       isCold,
       cpus: this.#status?.cpus.total,
-      idleCpusMax: isCancelled
+      idleCpusMax: this.#cancelled
         ? 0
         : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
       isStalled:
@@ -317,49 +358,77 @@ export class Build {
     this.stamp[Symbol.dispose]()
     this.#times.save()
     this.#deps.onEnd()
-    const connection = await this.#connected.ifOpen()
-    if (connection === undefined) return
-    await Promise.all([connection.request.close({ isLast }), connection.manifests.flush()])
-    if (this.#deps.isResident) this.log.add({ ended: 'request' })
-    connection.client[Symbol.dispose]()
+    this.#watchdog[Symbol.dispose]()
+    const { context, isResident } = this.#deps
+    const closing = this.#connected
+      .ifOpen()
+      .then((connection) =>
+        Promise.all([connection?.request.close({ isLast }), connection?.manifests.flush()]),
+      )
+    const limitMs = CLOSE_MS[isResident ? 'resident' : this.#watchdog.isSilent ? 'silent' : 'own']
+    await withTimeoutFallback<unknown>(context.clock, closing, { limitMs, late: undefined })
+    if (isResident && this.#connection) this.log.add({ ended: 'request' })
+    this.#connection?.client[Symbol.dispose]()
   }
 
-  /** Runs a job on the mesh. If the mesh cannot run jobs, looks for the result on the cache keepers. */
-  async #run(job: Job, name: string, options: JobOptions = {}): Promise<RemoteCompileResult> {
-    const { clock } = this.#deps.context
+  /** Runs a job on the mesh. Without the root, looks for the result on the cache keepers. */
+  async #run(
+    job: Job,
+    name: string,
+    { signal, onEarly }: JobOptions = {},
+  ): Promise<RemoteCompileResult> {
+    if (this.#cancelled) throw this.#cancelled
     const submittable = this.#deps.derivations.of(job, name)
-    if (this.#down === undefined || clock.nowMs() >= this.#down.untilMs)
-      try {
-        return await this.#submit(submittable, options)
-      } catch (error) {
-        if (hasCode(error, 'MESH0304') && this.#identity.isBuildTool)
-          this.#down = { error, untilMs: Infinity }
-        else if (isMeshWideError(error)) this.#down = { error, untilMs: clock.nowMs() + DOWN_MS }
-        else throw error
-      }
-    const { error } = this.#down
-    const connection = hasCode(error, 'MESH0120') ? this.#connection : undefined
-    const outputs = await connection?.lookUp(submittable.derivation).catch(() => undefined)
-    if (!connection || !outputs) throw error
-    return this.#download(connection.client, {
-      cached: true,
-      node: null,
-      outputs,
-    })
+    try {
+      return await this.#watchdog.guard((stop) => this.#submit(submittable, stop, onEarly), signal)
+    } catch (error) {
+      if (error instanceof CancelledByUser && this.#identity.isBuildTool) this.#cancelled = error
+      if (isMeshWideError(error)) this.#watchdog.reportOutage(error)
+      const kept = hasCode(error, 'MESH0120') && (await this.#askKeepers(submittable.derivation))
+      if (kept) return kept
+      throw error
+    }
+  }
+
+  async #askKeepers(derivation: Derivation): Promise<RemoteCompileResult | undefined> {
+    if (this.#connection === undefined || this.#areKeepersSilent) return undefined
+    const { client, lookUp } = this.#connection
+    const { clock } = this.#deps.context
+    const startMs = clock.nowMs()
+    using limit = deadline(clock, this.#limits.nodeMs, noRoot)
+    const finding = lookUp(derivation).then((outputs) =>
+      outputs ? this.#download(client, { cached: true, node: null, outputs }) : undefined,
+    )
+    const found = await raceWithAbort(finding, limit.signal).catch(() => undefined)
+    if (!found && this.#deps.settings.hasFallback && clock.nowMs() - startMs > KEEPER_MISS_MS)
+      this.#areKeepersSilent = true
+    return found
   }
 
   async #submit(
     submittable: DerivationWithBlobs,
-    { signal = new AbortController().signal, onEarly }: JobOptions,
+    signal: AbortSignal,
+    onEarly: JobOptions['onEarly'],
   ): Promise<RemoteCompileResult> {
     const { client, request } = await this.#connected.get()
     signal.throwIfAborted()
+    const take = async (outcome: JobOutcome): Promise<RemoteCompileResult> => {
+      if (!outcome.outputs && !outcome.failure) throw await request.whyCancelled(outcome)
+      return await this.#download(client, outcome)
+    }
     const result = await request.run(submittable, signal, onEarly)
     try {
-      return await this.#download(client, result)
+      return await take(result)
     } catch (error) {
       if (!hasCode(error, 'MESH0501')) throw error
-      return this.#download(client, await request.rebuild(submittable, result.name, signal))
+      return take(await request.rebuild(submittable, result.name, signal))
+    }
+  }
+
+  async *#reportingProgress(pieces: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+    for await (const piece of pieces) {
+      this.#watchdog.progressed()
+      yield piece
     }
   }
 
@@ -372,7 +441,8 @@ export class Build {
     const [, inline] = blobs?.find(([digest]) => digest === out.digest) ?? []
     const given = Buffer.from(inline ?? '', 'base64')
     if (sha256(given) === out.digest) return { ...result, bytes: given }
-    const bytes = await collectBytes(verifyBlobStream(client.blob(out), out), RESULT_BYTES_MAX)
+    const pieces = this.#reportingProgress(client.blob(out))
+    const bytes = await collectBytes(verifyBlobStream(pieces, out), RESULT_BYTES_MAX)
     return { ...result, bytes: Buffer.from(bytes.buffer) }
   }
 
@@ -412,6 +482,7 @@ export class Build {
     const request = new RemoteCompileQueue(client, {
       ...this.#identity,
       isResident: this.#deps.isResident,
+      ownCancels: this.log.ownCancels,
       report: () => this.log.stats(),
       onRequest: (id) => this.log.add({ request: id, isResident: this.#deps.isResident }),
     })

@@ -31,6 +31,8 @@ export interface RemoteOutcome {
 
 interface Local {
   readonly code: number | null
+  /** The compiler was killed or lacked memory, so its exit code says nothing about the source. */
+  readonly hasCrashed?: boolean
 }
 
 /**
@@ -60,7 +62,8 @@ interface Ticket<R, L>
   isClaimed?: boolean
   estimate?: CompileTimeEstimate
   sent?: { readonly atMs: number; readonly expectedMs: number }
-  local?: { readonly atMs: number; readonly ended: Promise<void> }
+  local?: { readonly atMs: number; readonly ended: Promise<void> } | undefined
+  hasCrashedHere?: boolean
 }
 
 export interface CompileCapacity {
@@ -70,7 +73,7 @@ export interface CompileCapacity {
   readonly idleCpusMax: number
   /** The workers are busy with other builds, or are still fetching the compiler. */
   readonly isStalled: boolean
-  /** The mesh is not known to have the compiler. */
+  /** The mesh is not known to have the compiler, or is silent. */
   readonly isCold: boolean
 }
 
@@ -191,6 +194,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     // Duplicate the most recently sent remote compiles locally first, since they are the least likely to have started.
     for (const ticket of mayStart ? [...this.#sent].toReversed() : []) {
       if (ticket.local !== undefined || ticket.sent === undefined || ticket.isClaimed) continue
+      if (ticket.hasCrashedHere) continue
       const { atMs, expectedMs } = ticket.sent
       const mayWin = isWorthRacing(nowMs - atMs, expectedMs, this.#estimateOf(ticket).localMs)
       const isDue = state.isStalled || state.isCold || (isQuiet && mayWin)
@@ -228,7 +232,9 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     const ended = ticket
       .runHere(signal, () => (ticket.isClaimed = !signal.aborted))
       .then((result) => {
-        ticket.resolve({ where: 'here', result, wasSent: ticket.sent !== undefined })
+        ticket.hasCrashedHere = result.hasCrashed === true && !ticket.isClaimed
+        if (!ticket.hasCrashedHere)
+          ticket.resolve({ where: 'here', result, wasSent: ticket.sent !== undefined })
         return result.code === 0
       }, ticket.reject)
       .then((hasSucceeded) => {
@@ -236,12 +242,19 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
         // A local compile killed because the remote one finished first gives a lower bound on its duration.
         const wasSlow = signal.reason === LOST && ms > this.#estimateOf(ticket).localMs
         if (hasSucceeded === true || wasSlow) times.add(ticket.object, 'local', ms)
-        this.#remove(ticket, LOST)
+        if (ticket.hasCrashedHere && !signal.aborted) this.#leaveToMesh(ticket)
+        else this.#remove(ticket, LOST)
         cpu[Symbol.dispose]()
         this.dispatch()
       })
     ticket.local = { atMs, ended }
     return true
+  }
+
+  #leaveToMesh(ticket: Ticket<R, L>): void {
+    ticket.local = undefined
+    this.#here.delete(ticket)
+    if (!this.#sent.has(ticket)) this.#send(ticket, this.#deps.state())
   }
 
   #send(ticket: Ticket<R, L>, state: CompileCapacity): void {

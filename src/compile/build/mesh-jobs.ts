@@ -7,6 +7,8 @@ import { batched } from '../../io/async/batcher.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
 import type { JobOutcome, Job, JobApi, Part } from '../../jobs/port.ts'
 import {
+  CacheValidityStamp,
+  JobView,
   PRIORITY_DEFAULT,
   RequestView,
   Status,
@@ -20,7 +22,9 @@ import { submitGraph } from '../../client/submit/submission.ts'
 import { uploadBatches } from '../../client/upload/upload-batch.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import type { DerivationWithBlobs } from '../job/derivation.ts'
+import { cancellationOf, CancelledByUser, type OwnCancels } from './cancellation.ts'
 import { directPortOf } from './direct-port.ts'
+import { noRoot } from './watchdog.ts'
 
 const UPLOAD_JOBS_MAX = 256
 /** Up to these limits, uploading to a local daemon is faster than first querying for missing blobs. */
@@ -35,14 +39,16 @@ const UPLOADED_MAX = 500_000
 const NOT_SOON: ReadonlySet<WaitReasonKind> = new Set(['away', 'drain', 'quarantined', 'refused'])
 /** Wait reasons that mean the workers are busy with other requests. */
 const CROWDED: ReadonlySet<WaitReasonKind> = new Set(['busy', 'share', 'reserved', 'power'])
-
-const noRoot = (): MeshError => new MeshError('MESH0120', 'the root cannot be reached')
+/** Further wait reasons of a healthy mesh. */
+const DELIBERATE: ReadonlySet<WaitReasonKind> = new Set(['held', 'faster', 'locality'])
+const CANCEL_PATH = /^\/api\/\w+\/([^/]+)\/cancel$/
 
 interface Owner {
   readonly id: string
   readonly name: string
   /** Whether this is the resident process. A process that serves a single compile does not use slots. */
   readonly isResident: boolean
+  readonly ownCancels: OwnCancels
   report(): BuildReport
   onRequest(id: string): void
 }
@@ -55,17 +61,26 @@ export class RemoteCompileQueue {
   readonly #owner: Owner
   readonly #port: JobApi
   readonly #uploaded = new Set<Digest>()
-  readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly DerivationWithBlobs[]) =>
-    this.#send(jobs),
-  )
+  readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly DerivationWithBlobs[]) => {
+    this.#uploadCount += 1
+    return this.#send(jobs).finally(() => (this.#uploadCount -= 1))
+  })
+  #uploadCount = 0
+  /** The requests whose jobs run or wait for their turn. */
+  readonly #working = new Set<string>()
+  #withdrawing: Promise<void> | undefined
+  #isRootLost = false
   #request: RequestView | undefined
   #isClosed = false
 
   constructor(client: Client, owner: Owner) {
     this.#client = client
     this.#owner = owner
-    const post = (path: string, body?: unknown): Promise<unknown> =>
-      client.send(z.unknown(), 'POST', path, body)
+    const post = (path: string, body?: unknown): Promise<unknown> => {
+      const [, cancelled] = CANCEL_PATH.exec(path) ?? []
+      if (cancelled !== undefined) owner.ownCancels.add(cancelled)
+      return client.send(z.unknown(), 'POST', path, body)
+    }
     this.#port = {
       submit: (_id, part) => this.#submit(part),
       cancel: (id) => post(`/api/requests/${id}/cancel`),
@@ -87,14 +102,17 @@ export class RemoteCompileQueue {
     })
   }
 
+  /** An upload counts as work, because it fails by itself when it stalls. */
+  get isWorking(): boolean {
+    return this.#uploadCount + this.#working.size > 0
+  }
+
   get #patienceMs(): number {
+    if (this.#isRootLost) return 0
     return this.queue.slotCount > 0 || this.queue.hasUnreported ? FAIL_OVER_MS : 0
   }
 
-  /**
-   * Uploads a job's inputs and runs it. Calls `onEarly` at most once. Throws MESH0304 if the request is cancelled, or the
-   * mesh's error.
-   */
+  /** Uploads a job's inputs and runs it. Calls `onEarly` at most once. Throws the mesh's error. */
   async run(
     submittable: DerivationWithBlobs,
     signal: AbortSignal,
@@ -133,6 +151,21 @@ export class RemoteCompileQueue {
     )
   }
 
+  /** Asks the root why a job has ended with neither outputs nor a failure. */
+  async whyCancelled({ job }: JobOutcome): Promise<MeshError> {
+    const client = this.#client
+    const id =
+      job === undefined
+        ? this.#request?.id
+        : (await client.json(JobView, `/api/jobs/${job}`)).request
+    const request = await client.json(RequestView, `/api/requests/${id}`)
+    await this.#withdrawing
+    const error = cancellationOf(request, job, this.#owner.ownCancels)
+    if (request.endedAt !== null && !(error instanceof CancelledByUser))
+      this.queue.avoid(request.id)
+    return error
+  }
+
   close(options: { readonly isLast: boolean }): Promise<void> {
     this.#isClosed = true
     return this.queue.close(options)
@@ -149,12 +182,6 @@ export class RemoteCompileQueue {
     const ending = await running
     // An input is missing, perhaps evicted by the daemon, so forget which blobs were already uploaded.
     if (ending.failure?.code === 'MESH0501') this.#uploaded.clear()
-    const { id, state } = this.#request ?? {}
-    if (ending.job === undefined && ending.outputs === undefined && ending.failure === undefined)
-      throw new MeshError(
-        state === 'cancelled' ? 'MESH0304' : 'MESH0001',
-        `the request ${id} is ${state}`,
-      )
     return { ...ending, name }
   }
 
@@ -188,8 +215,9 @@ export class RemoteCompileQueue {
     let view = first
     while (view.accepted === 'local') {
       const isOverdue = context.clock.nowMs() - sinceMs >= this.#patienceMs
-      if (isOverdue && !(await client.json(Status, '/api/status')).root.connected) {
-        await this.#port.cancel(first.id).catch(() => undefined)
+      if (isOverdue && !(await this.#reachesRoot())) {
+        this.#isRootLost = true
+        await (this.#withdrawing = this.#withdraw(first.id, part.partOf ?? first.id))
         throw noRoot()
       }
       await sleep(context.clock, ASK_MS)
@@ -198,8 +226,24 @@ export class RemoteCompileQueue {
         return first
       })
     }
+    this.#isRootLost = false
     if (view.isOpen === true && view.id !== this.#request?.id) this.#owner.onRequest(view.id)
     return (this.#request = view)
+  }
+
+  /** A node or relay that has lost its parents answers in the root's place, but knows no invalidations. */
+  async #reachesRoot(): Promise<boolean> {
+    if (!(await this.#client.json(Status, '/api/status')).root.connected) return false
+    const stamp = await this.#client
+      .json(CacheValidityStamp, '/api/cache-stamp')
+      .catch(() => undefined)
+    return stamp?.invalidations !== null
+  }
+
+  /** Removes a part from the node's outbox. If the root has got the part meanwhile, that cancels its whole request. */
+  async #withdraw(part: string, request: string): Promise<void> {
+    const { data } = RequestView.safeParse(await this.#port.cancel(part).catch(() => undefined))
+    if (data?.accepted !== 'local') this.#owner.ownCancels.add(data?.id ?? request)
   }
 
   async *#events(id: string, signal: AbortSignal): AsyncGenerator<Event> {
@@ -211,6 +255,9 @@ export class RemoteCompileQueue {
         if (event.type === 'request') {
           const why = event.request.why?.class ?? 'other'
           this.isCrowded = CROWDED.has(why) && this.queue.slotCount === 0
+          if (event.request.counts.running > 0 || CROWDED.has(why) || DELIBERATE.has(why))
+            this.#working.add(id)
+          else this.#working.delete(id)
           if (NOT_SOON.has(why))
             void this.queue.cancel(
               new MeshError('MESH0302', 'no worker takes jobs now; see mesh nodes'),
@@ -220,6 +267,7 @@ export class RemoteCompileQueue {
       }
     } finally {
       this.isCrowded = false
+      this.#working.delete(id)
       if (this.#request?.isOpen !== undefined) this.#uploaded.clear()
     }
   }

@@ -1,9 +1,9 @@
 /** Runs a compile as part of its build. Builds live as long as the process, usually the resident client. */
-import { hasCode } from '../../base/errors.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { Build } from '../build/build.ts'
+import { CancelledByUser } from '../build/cancellation.ts'
 import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
 import { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { CompileDerivationBuilder } from '../job/derivation.ts'
@@ -71,7 +71,7 @@ async function inBuild<P extends KeyedCompile>(
     try {
       return await run.untilDone(args.all('image'))
     } catch (error) {
-      if (hasCode(error, 'MESH0304')) build.log.add({ isCancelled: true })
+      if (error instanceof CancelledByUser) build.log.add({ isCancelled: true })
       else if (!signal.aborted) run.record({ outcome: 'failed' })
       throw error
     }

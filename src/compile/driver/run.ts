@@ -1,16 +1,11 @@
 /** One compile: from the local cache, else on the mesh or an idle local CPU, else by running the original command. */
-import { statSync } from 'node:fs'
 import { relative, resolve } from 'node:path'
-import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import {
-  type Build,
-  isMeshWideError,
-  type LocalCompileResult,
-  type RemoteCompileResult,
-} from '../build/build.ts'
+import type { Build, LocalCompileResult, RemoteCompileResult } from '../build/build.ts'
+import { CancelledByUser } from '../build/cancellation.ts'
 import type { Claim } from '../build/dispatcher.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
@@ -24,9 +19,11 @@ import {
 } from '../job/cached-results.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { SplitKey } from '../job/manifest.ts'
+import { allowFallback } from './fallback.ts'
 import { missReason } from './miss-reason.ts'
 import { decodeResult, encodeResult, type Result } from '../job/result.ts'
 import { parseTrace } from '../trace/trace.ts'
+import { hasCrashed } from '../local/run-compiler.ts'
 import type { Settings } from '../local/settings.ts'
 import {
   isOutdated,
@@ -36,14 +33,13 @@ import {
   type Language,
 } from './language.ts'
 
-/** Smaller sources are assumed to be configure probes, some of which treat any output as a failure. */
-const TRIAL_BYTES_MAX = 1024
 /** A compile whose inputs change this often while it waits for the mesh runs locally. */
 const ATTEMPTS_MAX = 4
 /** A local cache hit that took longer rechecks its inputs for edits. A real compiler races with edits too. */
 const UNCHECKED_MS_MAX = 20
 const IDLE_CPU = 'a CPU was idle'
 const WON_RACE = 'it ended here before the mesh answered'
+const CRASHED = 'its first run here was killed or crashed'
 const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 
 interface RunDeps<P extends KeyedCompile> extends CompilerCall<P> {
@@ -88,10 +84,10 @@ export class Run<P extends KeyedCompile> {
       throw new LocalOnly('its inputs keep changing')
     } catch (error) {
       signal.throwIfAborted()
-      if (!(error instanceof LocalOnly)) await this.#allowFallback(error)
+      const reason = await allowFallback(this.#deps, error)
       const { announced } = this.#language
-      if (announced !== undefined) return await this.#runHere(announced, reasonOf(error))
-      return await this.#become(reasonOf(error))
+      if (announced !== undefined) return await this.#runHere(announced, reason)
+      return await this.#become(reason)
     }
   }
 
@@ -120,12 +116,12 @@ export class Run<P extends KeyedCompile> {
       signal.throwIfAborted()
       if (error instanceof LocalOnly) throw error
       // The failure may be an upload rejected because a file changed after hashing, so check for changed inputs.
-      if (!hasCode(error, 'MESH0304')) await this.#checkUnchanged(plan)
-      await this.#allowFallback(error)
-      return await this.#runHere(plan, reasonOf(error))
+      if (!(error instanceof CancelledByUser)) await this.#checkUnchanged(plan)
+      return await this.#runHere(plan, await allowFallback(this.#deps, error))
     }
     if (placement.where === 'mesh')
       return await this.#take(plan, placement.result, await build.stamp.first())
+    if (placement.result.hasCrashed) return await this.#runHere(plan, CRASHED)
     const storing = this.#store(plan, placement.result).catch(() => undefined)
     // The resident process writes the cache in the background.
     if (context.gone === undefined) await storing
@@ -135,7 +131,10 @@ export class Run<P extends KeyedCompile> {
   async #place(plan: P): ReturnType<Build['place']> {
     const { deliverEarly } = this.#language
     let delivering: Promise<void> | undefined
+    let isOver = false
     const onEarly = (bytes: Buffer): void => {
+      // A job may outlast its placement, and a local compiler then writes the outputs.
+      if (isOver) return
       const result = decodeResult(bytes)
       delivering = this.#checkUnchanged(plan)
         .then(() => result && deliverEarly?.(plan, result))
@@ -152,6 +151,7 @@ export class Run<P extends KeyedCompile> {
         this.#deps.signal,
       )
     } finally {
+      isOver = true
       await delivering
     }
   }
@@ -192,7 +192,8 @@ export class Run<P extends KeyedCompile> {
         ...(node === null ? {} : { ms: buildMs, node }),
       })
     }
-    if (failure === undefined) throw new MeshError('MESH0304', `the job ${job} was cancelled`)
+    if (failure === undefined)
+      throw new MeshError('MESH0403', `the result of the job ${job} cannot be read`)
     await this.#checkUnchanged(plan)
     // Retry locally, because the failure may come from a header that was not uploaded.
     if (settings.hasFallback)
@@ -208,7 +209,12 @@ export class Run<P extends KeyedCompile> {
   async #runHere(plan: P, reason: string): Promise<number> {
     const { signal } = this.#deps
     using _ = await this.#deps.cpus.acquire(signal)
-    const compiled = await this.#compile(plan, reason, signal)
+    let compiled = await this.#compile(plan, reason, signal)
+    if (compiled.hasCrashed) {
+      // The original command decides, since the tracer may be the cause. It would repeat an announcement, though.
+      if (this.#language.announced === undefined) throw new LocalOnly(CRASHED)
+      compiled = await this.#compile(plan, reason, signal)
+    }
     return await this.#finish(plan, compiled, (await this.#store(plan, compiled)) ?? reason)
   }
 
@@ -224,13 +230,13 @@ export class Run<P extends KeyedCompile> {
     const startWallMs = context.clock.wallMs()
     const printed = await this.#language.runLocally(plan, signal, claim)
     signal.throwIfAborted()
-    if (printed === undefined || printed.code === null) throw new LocalOnly(reason)
+    if (printed === undefined) throw new LocalOnly(reason)
     const ms = context.clock.nowMs() - startMs
     const trace = parseTrace(printed.trace)
     // If the compiler read stdin or /dev/fd, run the original command instead: this run lacked the caller's descriptors.
     const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
     if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
-    return { ...printed, code: printed.code, ms, startWallMs }
+    return { ...printed, code: printed.code ?? 1, hasCrashed: hasCrashed(printed), ms, startWallMs }
   }
 
   /** Caches a local compile if it is verified. Resolves to the mismatch, if any. */
@@ -262,18 +268,6 @@ export class Run<P extends KeyedCompile> {
     return await context.become(words, cpu)
   }
 
-  /** Rethrows the error if local fallback is not allowed, and otherwise prints a warning. */
-  async #allowFallback(error: unknown): Promise<void> {
-    const { context, settings, source } = this.#deps
-    if (!settings.hasFallback || hasCode(error, 'MESH0304')) throw error
-    const size = statSync(resolve(context.cwd, source), { throwIfNoEntry: false })?.size
-    const isTrial = !context.stderr.isTty && (size ?? 0) < TRIAL_BYTES_MAX
-    const line = reasonOf(error)
-    const isShared = isMeshWideError(error) || hasCode(error, 'MESH0406')
-    if (!isTrial && (!isShared || context.isDue?.(line) !== false))
-      await context.stderr.write(`mesh cc: compiled here: ${line}\n`)
-  }
-
   record(how: Omit<CompileLogEntry, 'file' | 'miss'>, code = 0): number {
     const { build, source, name, context } = this.#deps
     const path = resolve(context.cwd, source)
@@ -287,10 +281,4 @@ export class Run<P extends KeyedCompile> {
     })
     return code
   }
-}
-
-function reasonOf(error: unknown): string {
-  const [reason = ''] = messageOf(error).split('\n')
-  const [hint] = error instanceof MeshError ? error.hints : []
-  return hint === undefined ? reason : `${reason} (${hint})`
 }

@@ -7,6 +7,10 @@ import type { Context } from '../../client/invocation/context.ts'
 /** Maximum output per stream, sized for a preprocessed source. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
 
+/** What gcc, clang, rustc and linkers print if one of their processes was killed, or lacked memory or space. */
+const CRASH =
+  /\bkilled\b|signal terminated|(?:with|due to|a) signal\b|signal: \d|unable to execute|\bcc1\w*$|out of memory|memory exhausted|cannot allocate|no space left/im
+
 export interface CompilerOutput {
   /** Exit code; null if the process was killed by a signal. */
   readonly code: number | null
@@ -19,6 +23,13 @@ export interface CompilerProcess extends Pick<Context, 'cwd' | 'env' | 'gone'> {
   readonly onStderr?: ((piece: Buffer) => void) | undefined
 }
 
+/** Whether a compiler has failed for another reason than an error in its input, so that another run may succeed. */
+export function hasCrashed({ code, stderr }: CompilerOutput): boolean {
+  if (code === 0) return false
+  const text = stderr.toString()
+  return code !== 1 || text === '' || CRASH.test(text)
+}
+
 /** Runs a local compiler. Returns undefined if it cannot be started or exceeds the output limit. */
 export async function runCompiler(
   { cwd, env, gone, onStderr }: CompilerProcess,
@@ -28,8 +39,15 @@ export async function runCompiler(
   // Use a separate process group, so that the compiler's subprocesses can be killed with the driver.
   const child = spawn(program, words, { cwd, env, detached: gone !== undefined })
   const stop = (): void => {
-    if (child.pid === undefined || child.exitCode !== null || child.signalCode !== null) return
-    process.kill(gone === undefined ? child.pid : -child.pid, 'SIGTERM')
+    if (child.pid === undefined) return
+    try {
+      // A stopped process acts on SIGTERM only when it continues.
+      for (const signal of ['SIGTERM', 'SIGCONT'] as const)
+        if (gone === undefined) child.kill(signal)
+        else process.kill(-child.pid, signal)
+    } catch {
+      // All its processes have exited.
+    }
   }
   gone?.addEventListener('abort', stop)
   if (onStderr !== undefined) child.stderr.pause().on('data', onStderr)

@@ -197,3 +197,14 @@ test('cc: a local compile that has announced an output beats an earlier result o
   await after()
   assert.deepEqual(ended, ['here'])
 })
+
+test('cc: the mesh decides a compile whose local compiler was killed', async () => {
+  const { place, after, sent, here, ended } = openBuild()
+  place()
+  const killed = { code: 1, hasCrashed: true }
+  here[0]?.resolve(killed)
+  assert.deepEqual([await after(60_000), ended], [[1, 1], []])
+  sent[0]?.resolve(BUILT)
+  await after()
+  assert.deepEqual(ended, ['mesh'])
+})

@@ -198,7 +198,8 @@ export class OutgoingRequests implements AsyncDisposable {
         () => new MeshError('MESH0120', 'the parent did not answer in time'),
       )
       try {
-        if (isReached()) this.#offered.add(request.id)
+        // To cancel the parent's copy of a part would cancel its whole build.
+        if (isReached() && request.partOf === undefined) this.#offered.add(request.id)
         const owner = await handOver(request, { via: undefined, hops: 0, signal: limit.signal })
         // Log parts at debug level, since a build has thousands of them.
         const level = request.partOf === undefined ? 'info' : 'debug'

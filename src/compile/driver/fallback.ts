@@ -1,0 +1,46 @@
+/**
+ * The rule of ADR 42: whatever goes wrong in mesh, the compile runs on this machine, and one line says why. The only
+ * exceptions are a person's cancel and MESH_CC_FALLBACK=0. build/watchdog.ts and mesh-client.c turn hangs into errors.
+ */
+import { statSync } from 'node:fs'
+import { resolve } from 'node:path'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { isMeshWideError } from '../build/build.ts'
+import { CancelledByUser } from '../build/cancellation.ts'
+import { LocalOnly } from '../local/local-only.ts'
+import type { Settings } from '../local/settings.ts'
+
+/** Smaller sources are assumed to be configure probes, some of which treat any output as a failure. */
+const TRIAL_BYTES_MAX = 1024
+
+interface Compile {
+  readonly context: Context
+  readonly settings: Pick<Settings, 'hasFallback'>
+  readonly source: string
+}
+
+/** Returns the reason for compiling locally after `error`, or rethrows the error if the compile must fail. */
+export async function allowFallback(compile: Compile, error: unknown): Promise<string> {
+  const { context, settings, source } = compile
+  const reason = reasonOf(error)
+  // Nothing went wrong: the compile is of a kind that always stays here.
+  if (error instanceof LocalOnly) return reason
+  if (!settings.hasFallback || error instanceof CancelledByUser) throw error
+  const isShared = isMeshWideError(error) || hasCode(error, 'MESH0406')
+  if (mayWarn(context, source) && (!isShared || context.isDue?.(reason) !== false))
+    await context.stderr.write(`mesh cc: compiled here: ${reason}\n`)
+  return reason
+}
+
+export function mayWarn({ cwd, stderr }: Context, source: string): boolean {
+  if (stderr.isTty || source.endsWith('.rs')) return true
+  return (ifAccessible(() => statSync(resolve(cwd, source)))?.size ?? 0) >= TRIAL_BYTES_MAX
+}
+
+function reasonOf(error: unknown): string {
+  const [reason = ''] = messageOf(error).split('\n')
+  const [hint] = error instanceof MeshError ? error.hints : []
+  return hint === undefined ? reason : `${reason} (${hint})`
+}
