@@ -5,8 +5,9 @@ import { MeshError } from '../../base/errors.ts'
 import { COPY_REASONS, type CopyReason } from '../../wire/blobs/copies.ts'
 
 export const COPIES_QUEUED_MAX = 4_096
+/** While this many transfers run, only those with a reserved place start. */
 export const COPIES_RUNNING_MAX = 48
-/** Concurrency limit per copy reason. Each is below the total, so hung transfers cannot starve other reasons. */
+/** Concurrency limit per copy reason. */
 const SLOTS: Readonly<Record<CopyReason, number>> = {
   'hand-over': 8,
   request: 32,
@@ -20,6 +21,9 @@ const SLOTS: Readonly<Record<CopyReason, number>> = {
   bucket: 4,
   log: 2,
 }
+
+/** Each reason has places of its own, so that hung transfers of other reasons cannot starve it. */
+const reservedFor = (reason: CopyReason): number => (reason === 'hand-over' ? SLOTS[reason] : 1)
 
 type Turn = PromiseWithResolvers<void>
 
@@ -55,7 +59,8 @@ export class CopyQueue {
     let freeCount = this.#lanes.reduce((free, lane) => free - lane.runningCount, COPIES_RUNNING_MAX)
     for (const lane of this.#lanes)
       for (const turn of lane.waiting) {
-        if (freeCount === 0 || lane.runningCount === SLOTS[lane.reason]) break
+        if (lane.runningCount >= (freeCount > 0 ? SLOTS[lane.reason] : reservedFor(lane.reason)))
+          break
         freeCount -= 1
         lane.runningCount += 1
         lane.waiting.delete(turn)

@@ -33,18 +33,31 @@ test('replicator: the highest priority starts first, and the lowest is dropped f
       new Promise((resolve) => void started.push({ reason, end: () => resolve([]) }))
     return replicator.copy({ reason, entries: [A], route }, never)
   }
-  for (let at = 0; at < COPIES_RUNNING_MAX; at++) void copy(at < 32 ? 'request' : 'source')
+  for (const reason of ['upload', 'output', 'log'] as const) void copy(reason)
+  for (let at = 3; at < COPIES_RUNNING_MAX; at++) void copy(at < 32 ? 'request' : 'source')
   const dropped = copy('log')
   for (let at = 1; at < COPIES_QUEUED_MAX; at++) void copy('output')
-  void copy('hand-over')
+  void copy('upload')
   assert.match((await dropped)[0]?.problem ?? '', /4096 transfers are queued/)
   assert.equal(replicator.state().waiting, COPIES_RUNNING_MAX + COPIES_QUEUED_MAX)
-  started[0]?.end()
+  started.at(-1)?.end()
   await turnOver()
   assert.deepEqual(
     started.slice(COPIES_RUNNING_MAX).map(({ reason }) => reason),
-    ['hand-over'],
+    ['upload'],
   )
+})
+
+test('replicator: hung transfers leave a hand-over all its places, and each other reason one', async () => {
+  using replicator = replicatorOn(new StepClock())
+  const started: Partial<Record<CopyReason, number>> = {}
+  for (const reason of ['request', 'source', 'cache', 'log', 'hand-over'] as const) {
+    const route: CopyBlobsFunction = () =>
+      new Promise(() => void (started[reason] = (started[reason] ?? 0) + 1))
+    for (let at = 0; at < 100; at++) void replicator.copy({ reason, entries: [A], route }, never)
+  }
+  await turnOver()
+  assert.deepEqual(started, { request: 32, source: 16, cache: 1, log: 1, 'hand-over': 8 })
 })
 
 test('replicator: ensure retries only failed entries, sooner when a node connects, and returns those still missing', async () => {
