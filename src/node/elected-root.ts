@@ -6,6 +6,11 @@ import { tmpdir } from 'node:os'
 import { sleep } from '../base/clock.ts'
 import { hasCode, MeshError } from '../base/errors.ts'
 import { keepAlive } from '../base/keep-alive.ts'
+import {
+  HANDED_OVER_MESSAGE,
+  NOT_HANDED_OVER_MESSAGE,
+  standbyDataProblem,
+} from '../views/node-check.ts'
 import type { Config } from './config/config.ts'
 import { identityDirectory } from './process/identity.ts'
 import { openNodeDirectory } from './process/node-directory.ts'
@@ -128,7 +133,12 @@ export async function startElectedRoot(
     },
     drain: async (signal) => running?.drain(signal),
     running: () => running?.running() ?? 0,
-    handBack: async () => running?.handBack(),
+    async handBack() {
+      if (running !== undefined) return running.handBack()
+      const report = log.child({ component: 'hand-over' })
+      if (candidate.isStoreEmpty && leader === undefined) report.info(HANDED_OVER_MESSAGE)
+      else report.warn({ problems: [standbyDataProblem(config.name)] }, NOT_HANDED_OVER_MESSAGE)
+    },
     async stop() {
       isStopping = true
       // If etcd is unreachable, the daemon cannot finish its last writes, so do not wait for it.

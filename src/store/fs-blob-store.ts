@@ -81,6 +81,13 @@ export interface FsBlobStore extends BlobStore {
   leaveToOthers(entries: readonly RetainedEntry[]): Promise<BlobTotals>
   /** Like `has`, but it does not verify the blob: for a caller that reads it next. */
   isListed(digest: Digest): boolean
+  /**
+   * Returns the digests of the intact blobs, marks those as used, and drops damaged ones. Unlike `missing` it looks at
+   * each file, and also hashes those that were not hashed within this time.
+   */
+  verify(refs: readonly BlobRef[], hashedWithinMs: number): Promise<Digest[]>
+  /** Resolves when those of the blobs that are stored would survive a power cut. */
+  sync(refs: readonly BlobRef[]): Promise<void>
   /** Evicts blobs early, unless they are pinned, leased, or (without `isUrgent`) recently used. */
   evict(digests: readonly Digest[], how?: { readonly isUrgent: boolean }): Promise<BlobTotals>
   /** Runs LRU garbage collection. Runs are serialized; a million blobs take seconds. */
@@ -174,6 +181,28 @@ class FileStore implements FsBlobStore {
       else this.#files.use(digest, record)
     }
     return [...missing.values()]
+  }
+
+  async verify(refs: readonly BlobRef[], hashedWithinMs: number): Promise<Digest[]> {
+    const { layout, index, checks } = this.#parts
+    await checks.checkAll(
+      refs,
+      (record, digest) =>
+        checks.wasHashedWithin(record, hashedWithinMs) &&
+        this.#isSound(record, statSync(layout.blob(digest), IF_THERE)),
+    )
+    await index.settle()
+    return refs.flatMap(({ digest, size }) => {
+      const record = this.#files.find(digest)
+      if (record?.sizeBytes !== size) return []
+      this.#files.use(digest, record)
+      return digest
+    })
+  }
+
+  async sync(refs: readonly BlobRef[]): Promise<void> {
+    if (refs.some(({ digest }) => this.#files.find(digest)?.isSynced === false))
+      await this.#parts.checkpoints.flush()
   }
 
   async open(digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> {

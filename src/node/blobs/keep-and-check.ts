@@ -1,20 +1,21 @@
 /** Handles the coordinator's calls to retain blobs and to verify them. */
-import { MeshError } from '../../base/errors.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { BlobLeases } from '../../store/retention/leases.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import { Hasher, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import { blobOf, decodeTree, type Entry } from '../../wire/core/tree.ts'
 import type {
   NodeRpcCall,
   CheckEntriesResponse,
   CallStatus,
 } from '../../wire/work/work-messages.ts'
+import { findUnconfirmed, storeHolder } from './verified-copies.ts'
 
 /** How long blobs are retained if the coordinator does not renew its request. */
 const KEEP_MS = 2 * 3600_000
 
-export type RetentionStore = Pick<FsBlobStore, 'open' | 'read' | 'suspect' | 'leases' | 'pins'>
+type CheckedStore = Pick<FsBlobStore, 'isListed' | 'verify' | 'read'>
+export type RetentionStore = CheckedStore & Pick<FsBlobStore, 'leases' | 'pins'>
 
 /** Updates the set of blobs retained for the coordinator whose peer ID is `owner`. */
 export function keepBlobs(
@@ -33,10 +34,10 @@ export function keepBlobs(
 
 /**
  * Returns the entries that are complete in the store. Reads every byte, since an indexed blob may be missing or
- * corrupt, and reports such blobs to the store.
+ * corrupt, and drops such blobs.
  */
 export async function checkBlobs(
-  store: Pick<RetentionStore, 'open' | 'read' | 'suspect'>,
+  store: CheckedStore,
   entries: readonly Entry[],
   signal: AbortSignal,
 ): Promise<CheckEntriesResponse> {
@@ -51,49 +52,25 @@ export async function checkBlobs(
 
 /** Returns whether all blobs of the entry are intact. `known` caches the result for each blob. */
 async function isWhole(
-  store: Pick<RetentionStore, 'open' | 'read' | 'suspect'>,
+  store: CheckedStore,
   entry: Entry,
   known: Map<Digest, boolean>,
   signal: AbortSignal,
 ): Promise<boolean> {
+  const holder = storeHolder(store, { hashedWithinMs: 0 })
   const open: Entry[] = [entry]
   for (let next = open.pop(); next !== undefined; next = open.pop()) {
     const blob = blobOf(next)
     if (blob === undefined) continue
     signal.throwIfAborted()
     const before = known.get(blob.digest)
-    const isFine = before ?? (await isUndamaged(store, blob, signal))
+    const isFine = before ?? (await findUnconfirmed([blob], [holder])).length === 0
     known.set(blob.digest, isFine)
-    if (!isFine) {
-      store.suspect(blob.digest)
-      return false
-    }
+    if (!isFine) return false
     if (next.kind !== 'dir') continue
     const bytes = await store.read(blob.digest, OBJECT_BYTES_MAX)
     if (bytes === undefined) return false
     for (const { entry: child } of decodeTree(bytes)) open.push(child)
   }
   return true
-}
-
-async function isUndamaged(
-  store: Pick<RetentionStore, 'open'>,
-  { digest, size }: BlobRef,
-  signal: AbortSignal,
-): Promise<boolean> {
-  try {
-    const reader = await store.open(digest)
-    if (reader === undefined) return false
-    await using opened = reader
-    if (opened.sizeBytes !== size) return false
-    const hasher = new Hasher()
-    for await (const bytes of opened) {
-      signal.throwIfAborted()
-      hasher.update(bytes)
-    }
-    return hasher.digest() === digest
-  } catch (error) {
-    if (error instanceof MeshError && error.code === 'MESH0502') return false
-    throw error
-  }
 }

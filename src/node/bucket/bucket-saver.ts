@@ -5,6 +5,7 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import {
   isPackDeletable,
@@ -18,6 +19,7 @@ import { BATCH_ENTRIES_MAX, type BucketState, type ContentRef } from '../../wire
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
+import { bucketHolder, findUnconfirmed, type CopyHolder } from '../blobs/verified-copies.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
 import type { CacheReplica } from '../caches/open-replica.ts'
 import { bucketState } from './bucket-state.ts'
@@ -31,6 +33,8 @@ const ROUND_MS = 1_000
 /** Maximum age of the cached bucket listing, before a write and when idle. Scaled by the listing's page count. */
 const LISTING_MS = { writing: 2_000, idle: 30_000 }
 const LISTING_MS_MAX = 600_000
+/** Maximum time that another node's hand-over waits for a listing. After that, it sends its blobs instead. */
+const CONFIRM_MS = 5_000
 const OBJECTS_PER_REQUEST = 1_000
 const RETRY = { firstMs: 1_000, maxMs: 30_000 }
 /** Time without failures after which the retry backoff is reset. */
@@ -53,12 +57,11 @@ export interface BucketSaverDeps {
 }
 
 /** The contents of the bucket, according to a fresh listing. */
-export interface BucketContents {
-  /** Whether the bucket has all entries of this node's caches, with their values. */
+export interface BucketContents extends CopyHolder {
+  /** Whether the bucket has all entries of this node's caches. */
   readonly hasCaches: boolean
   /** The outputs on this node that cached results refer to, saved or not. */
   readonly outputs: readonly ContentRef[]
-  has(ref: BlobRef): boolean
   hasPin(digest: Digest): boolean
 }
 
@@ -68,7 +71,7 @@ interface Unsaved {
   readonly isLastKeeper: boolean
 }
 
-export class BucketSaver implements AsyncDisposable {
+export class BucketSaver implements CopyHolder, AsyncDisposable {
   readonly #deps: BucketSaverDeps
   readonly #lifetime = new AbortController()
   readonly #pace = new TokenBuckets(SMALL_PACKS)
@@ -153,25 +156,45 @@ export class BucketSaver implements AsyncDisposable {
     return this.state()
   }
 
+  /** Confirms blobs by a recent listing. Confirms none while the bucket fails or is slow. */
+  async confirm(refs: readonly BlobRef[]): Promise<readonly Digest[]> {
+    const { clock, bucket } = this.#deps
+    const holder = bucketHolder(bucket.reader)
+    if ((await holder.confirm(refs)).length === 0) return []
+    const listed = this.#inTurn(() => this.#refreshAfter(LISTING_MS.writing)).then(
+      () => holder.confirm(refs),
+      () => [],
+    )
+    return withTimeoutFallback(clock, listed, { limitMs: CONFIRM_MS, late: [] })
+  }
+
   /**
    * Lists the bucket. If `unsaved` is given, also saves its outputs, all holds and all cache entries immediately.
-   * Throws MESH0510 to MESH0512.
+   * `scope` selects the cached results whose outputs count. Throws MESH0510 to MESH0512.
    */
-  settle(unsaved: Unsaved | undefined, limit: AbortSignal): Promise<BucketContents> {
+  settle(
+    unsaved: Unsaved | undefined,
+    scope: 'recent' | 'all',
+    limit: AbortSignal,
+  ): Promise<BucketContents> {
     const signal = AbortSignal.any([limit, this.#lifetime.signal])
     return raceWithAbort(
-      this.#inTurn(() => this.#settle(unsaved, signal)),
+      this.#inTurn(() => this.#settle(unsaved, scope, signal)),
       signal,
     )
   }
 
-  async #settle(unsaved: Unsaved | undefined, signal: AbortSignal): Promise<BucketContents> {
+  async #settle(
+    unsaved: Unsaved | undefined,
+    scope: 'recent' | 'all',
+    signal: AbortSignal,
+  ): Promise<BucketContents> {
     const { bucket, caches } = this.#deps
     signal.throwIfAborted()
     await this.#refresh()
     const replica = await (await caches.ifOpen())?.indexed()
     await this.#noteLosses(replica)
-    const outputs = await this.#cachedOutputs(replica, signal)
+    const outputs = await this.#cachedOutputs(replica, scope, signal)
     if (unsaved !== undefined) {
       while (await this.#holds.round(signal)) signal.throwIfAborted()
       if (replica !== undefined && (this.#root.savesCaches || unsaved.isLastKeeper))
@@ -186,29 +209,31 @@ export class BucketSaver implements AsyncDisposable {
     return {
       outputs,
       hasCaches: replica === undefined || !this.#caches.isBehind(replica),
-      has: ({ digest, size }) => bucket.reader.sizeOf(digest) === size,
+      ...bucketHolder(bucket.reader),
       hasPin: (digest) => held.has(digest),
     }
   }
 
   async #cachedOutputs(
     replica: CacheReplica | undefined,
+    scope: 'recent' | 'all',
     signal: AbortSignal,
   ): Promise<ContentRef[]> {
-    const outputs = replica === undefined ? [] : await this.#caches.outputsOf(replica, signal)
+    const outputs =
+      replica === undefined ? [] : await this.#caches.outputsOf(replica, scope, signal)
     return outputs.filter(({ digest }) => this.#deps.store.isListed(digest))
   }
 
   /** Uploads the local blobs that the bucket lacks. Does not rewrite blobs in old packs or fetch from other nodes. */
   async #saveAbsent(entries: readonly ContentRef[], signal: AbortSignal): Promise<void> {
-    const { reader } = this.#deps.bucket
+    const holder = bucketHolder(this.#deps.bucket.reader)
     let absent: BlobRef[] = []
     for await (const [, refs = []] of gatherBlobs(
       { ...this.#gatherer, bring: async () => undefined },
       entries,
     )) {
       signal.throwIfAborted()
-      for (const ref of refs) if (reader.sizeOf(ref.digest) !== ref.size) absent.push(ref)
+      for (const ref of await findUnconfirmed(refs, [holder])) absent.push(ref)
       if (absent.length < BLOBS_PER_SAVE) continue
       await this.#writer.save(absent, [], signal)
       absent = []
@@ -239,7 +264,7 @@ export class BucketSaver implements AsyncDisposable {
     if (!this.#mustRewind || replica === undefined) return
     await this.#caches.rewind(replica)
     const { signal } = this.#lifetime
-    await this.#saveAbsent(await this.#cachedOutputs(replica, signal), signal)
+    await this.#saveAbsent(await this.#cachedOutputs(replica, 'recent', signal), signal)
     this.#mustRewind = false
   }
 

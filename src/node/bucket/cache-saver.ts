@@ -12,7 +12,7 @@ import type { OpenBucket } from './open-bucket.ts'
 /** An entry's last-use time is saved again after this long, or after `USE_SHARE` of the cache's maximum age if sooner. */
 const USE_MS = 3600_000
 const USE_SHARE = 1 / 8
-/** Maximum number of recent index changes that are searched for outputs. */
+/** Maximum number of recent index changes that are searched for outputs, unless all are asked for. */
 const SEARCHED_ENTRIES_MAX = 50_000
 const MERGED = 'bucket merged'
 
@@ -46,12 +46,17 @@ export class CacheSaver {
    * Returns the outputs and logs of cached results, and the indexed Nix paths. Uses the local index, since the root may
    * be offline or have forgotten the jobs.
    */
-  async outputsOf({ table }: CacheReplica, signal: AbortSignal): Promise<ReferencedBlob[]> {
+  async outputsOf(
+    { table }: CacheReplica,
+    scope: 'recent' | 'all',
+    signal: AbortSignal,
+  ): Promise<ReferencedBlob[]> {
     const count = (await table.caches()).reduce((sum, id) => sum + table.usageOf(id).entries, 0)
     const outputs: ReferencedBlob[] = []
     const { head } = table
     for (
-      let after = count > SEARCHED_ENTRIES_MAX ? head - SEARCHED_ENTRIES_MAX : 0;
+      let after =
+        scope === 'recent' && count > SEARCHED_ENTRIES_MAX ? head - SEARCHED_ENTRIES_MAX : 0;
       after < head;
     ) {
       signal.throwIfAborted()

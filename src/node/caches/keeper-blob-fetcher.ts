@@ -3,7 +3,6 @@ import { deadline, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import type { BlobSource } from '../../store/blob-source.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { RECENTLY_USED_MS } from '../../store/retention/gc-plan.ts'
 import {
@@ -22,6 +21,13 @@ import {
   type CopyBlobsFunction,
 } from '../blobs/copy-routes.ts'
 import type { Replicator } from '../blobs/replicator.ts'
+import {
+  bucketHolder,
+  findUnconfirmed,
+  storeHolder,
+  type BucketCopies,
+  type CopyHolder,
+} from '../blobs/verified-copies.ts'
 import type { CachePeers } from './cache-peers.ts'
 import { CopySpaceBudget } from './copy-space-budget.ts'
 import type { BlobFetchPass } from './keeper-goal.ts'
@@ -49,16 +55,18 @@ export interface KeeperBlobFetcherDeps {
   readonly blobs: Pick<BlobTransfers, 'obtain'> & {
     readonly index: Pick<BlobTransfers['index'], 'locate' | 'recordsOf'>
   }
-  readonly bucket?: { readonly source: Pick<BlobSource, 'lacksAll'> } | undefined
+  readonly bucket?: { readonly reader: BucketCopies } | undefined
 }
 
 export class KeeperBlobFetcher {
   readonly #deps: KeeperBlobFetcherDeps
   readonly #room: CopySpaceBudget
+  readonly #bucket: CopyHolder
 
   constructor(deps: KeeperBlobFetcherDeps) {
     this.#deps = deps
     this.#room = new CopySpaceBudget(deps)
+    this.#bucket = bucketHolder(deps.bucket?.reader)
   }
 
   /** Fetches cache values from peers, without the root. The cache quotas bound the disk space used. */
@@ -74,7 +82,7 @@ export class KeeperBlobFetcher {
       const refs = entries.filter((entry) => entry.kind !== 'symlink')
       await peers.gather(refs)
       return failedCopiesOf(
-        refs.filter((ref) => !store.isListed(ref.digest) && !this.#isInBucket(ref)),
+        await findUnconfirmed(refs, [storeHolder(store), this.#bucket]),
         NO_SOURCE,
       )
     }
@@ -120,7 +128,8 @@ export class KeeperBlobFetcher {
       )
     })
     await raceWithAbort(gathering, signal)
-    for (const entry of lacking) if (this.#isInBucket(entry)) missing.delete(entry)
+    const saved = new Set(await this.#bucket.confirm(lacking))
+    for (const entry of lacking) if (saved.has(entry.digest)) missing.delete(entry)
     await mapLimited(
       await this.#byHolders(rest(), pass, signal),
       HOLDERS_AT_ONCE,
@@ -195,20 +204,16 @@ export class KeeperBlobFetcher {
     return this.#deps.clock.wallMs() - usedAtWallMs < RECENTLY_USED_MS
   }
 
-  #isInBucket(ref: BlobRef): boolean {
-    const { source } = this.#deps.bucket ?? {}
-    return source !== undefined && (ref.size === 0 || source.lacksAll?.([ref]) === false)
-  }
-
   #skips({ kind }: BlobFetchPass): boolean {
     return kind === 'audit' && this.#room.bytesBelow('audit') <= 0
   }
 
   #storeFor({ kind }: BlobFetchPass): Pick<FsBlobStore, 'missing' | 'read'> {
     const { store } = this.#deps
-    if (kind === 'new') return store
+    // Verifying old entries would mark all their blobs as used. The scrubber finds their damage instead.
+    const holder = storeHolder(store, { isIndexOnly: kind !== 'new' })
     return {
-      missing: async (refs) => refs.filter(({ digest }) => !store.isListed(digest)),
+      missing: (refs) => findUnconfirmed(refs, [holder]),
       read: (digest, bytesMax) => store.read(digest, bytesMax),
     }
   }

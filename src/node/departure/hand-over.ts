@@ -3,18 +3,28 @@ import type { Logger } from 'pino'
 import { deadline, sleep } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import { describeDataAtRisk } from '../../views/node-check.ts'
+import {
+  describeDataAtRisk,
+  HANDED_OVER_MESSAGE,
+  NOT_HANDED_OVER_MESSAGE,
+} from '../../views/node-check.ts'
 import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import {
   HandOverPlan,
   EncodedHandOverResponse,
+  markUnsafeToRemove,
+  safeToRemove,
   type HandOverResponse,
   type HandOverCall,
   type NodeRemovalCheck,
   type HandOverPlanRequest,
 } from '../../wire/caches/hand-over.ts'
+import type { CopyProof } from '../../wire/blobs/copies.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
+import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { HandOverReceiver, type HandOverReceiverDeps } from './offer-receiver.ts'
-import { HandOverPass, markUnsafeToRemove, type HandOverPassDeps } from './pass.ts'
+import { HandOverPass, type HandOverPassDeps } from './pass.ts'
 import type { HandOverPassOptions } from './successors.ts'
 
 const PLAN_MS = 10_000
@@ -26,16 +36,22 @@ const FAILED_PASSES_MAX = 4
 const SAFE_PASSES_MAX = 3
 /** Maximum time that a call waits for `mesh nodes check`, which then continues in the background. */
 const ANSWER_MS = 8_000
-const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: false }
+/** Without the root's plan a node cannot tell which blobs are needed, so all count as needed. */
+const NO_PLAN: HandOverPlan = { successors: [], outputs: [], sources: [], images: [], isCut: true }
 
 export interface HandOverDeps extends HandOverPassDeps, HandOverReceiverDeps {
   readonly log: Logger
+  readonly saver: BucketSaver | undefined
+  readonly blobs: Pick<BlobTransfers, 'obtain' | 'push'> & {
+    readonly index: Pick<BlobTransfers['index'], 'stores'>
+  }
   readonly isOnlyRoot: boolean
 }
 
 interface Passed {
   readonly check: NodeRemovalCheck
   readonly copiedBlobs: number
+  readonly offered?: ReadonlySet<Digest> | undefined
   /** Number of available successors; undefined if the root is offline. */
   readonly successorCount: number | undefined
 }
@@ -62,24 +78,37 @@ export class HandOver {
         if (this.#isLeaving) throw new MeshError('MESH0108', 'the node is stopping')
         return { lacking: await this.#taker.answer(call.from, call.offer) }
       case 'check':
-        return this.#check({ copies: call.handsOver, signal: this.#deps.signal })
+        return this.#check({ copies: call.handsOver })
     }
   }
 
-  async #check(options: HandOverPassOptions): Promise<HandOverResponse> {
+  async #check(options: Pick<HandOverPassOptions, 'copies'>): Promise<HandOverResponse> {
     const { clock, isOnlyRoot } = this.#deps
     const running =
       this.#checks.get(options.copies) ??
-      this.#pass(options).finally(() => this.#checks.delete(options.copies))
+      this.#runCheck(options).finally(() => this.#checks.delete(options.copies))
     this.#checks.set(options.copies, running)
     using limit = deadline(clock, ANSWER_MS, () => new Error('the check goes on'))
     try {
       const { check } = await raceWithAbort(running, limit.signal)
       const state = 'the node is the only root, and has the CA key and the members; see mesh backup'
-      return { check: isOnlyRoot ? markUnsafeToRemove(check, state) : check }
+      return { check: isOnlyRoot ? markUnsafeToRemove(check, state) : check, isVerified: true }
     } catch (error) {
       if (limit.signal.aborted) return {}
       throw error
+    }
+  }
+
+  /** A check has no deadline, so the successors hash each copy once after its start. */
+  async #runCheck({ copies }: Pick<HandOverPassOptions, 'copies'>): Promise<Passed> {
+    const { clock, signal } = this.#deps
+    const startMs = clock.nowMs()
+    const proof = (): CopyProof => ({ hashedWithinMs: Math.floor(clock.nowMs() - startMs) })
+    let passed: Passed | undefined
+    for (let count = 1; ; count++) {
+      passed = await this.#pass({ copies, proof, signal, offered: passed?.offered })
+      if (passed.check.isSafe || passed.copiedBlobs === 0 || count === FAILED_PASSES_MAX)
+        return passed
     }
   }
 
@@ -91,11 +120,16 @@ export class HandOver {
     readonly rootWaitMs: number
     readonly signal: AbortSignal
   }): Promise<void> {
-    const { clock } = this.#deps
+    const { clock, self } = this.#deps
     this.#isLeaving = true
     let rootSeenAtMs = clock.nowMs()
     for (let failed = 0, safe = 0; ;) {
-      this.#last = await this.#pass({ copies: true, signal })
+      const options = { copies: true, proof: () => ({}), signal, offered: this.#last?.offered }
+      this.#last = await this.#pass(options).catch((error: unknown) => ({
+        check: markUnsafeToRemove(safeToRemove(self().name), messageOf(error)),
+        copiedBlobs: 0,
+        successorCount: undefined,
+      }))
       const { check, copiedBlobs, successorCount } = this.#last
       this.#copiedBlobs += copiedBlobs
       if (successorCount !== undefined) rootSeenAtMs = clock.nowMs()
@@ -119,11 +153,11 @@ export class HandOver {
     if (this.#last === undefined) return
     const { check, successorCount } = this.#last
     const copiedBlobs = this.#copiedBlobs
-    if (check.isSafe) return log.info({ copiedBlobs }, 'hand-over finished')
+    if (check.isSafe) return log.info({ copiedBlobs }, HANDED_OVER_MESSAGE)
     // No warning for a standalone node, which always keeps its data.
     log[isOnlyRoot && successorCount === 0 ? 'info' : 'warn'](
       { copiedBlobs, left: describeDataAtRisk(check), problems: check.problems },
-      'data was not handed over; keep the data directory',
+      NOT_HANDED_OVER_MESSAGE,
     )
   }
 
@@ -135,18 +169,35 @@ export class HandOver {
     } catch (error) {
       problem = `the root was not reached: ${messageOf(error)}`
     }
-    // With neither the root nor a cache index, a store node cannot tell which blobs are needed, so all count as needed.
-    const isCut =
-      this.#deps.self().roles.includes('store') && this.#deps.caches.catalog.self?.hasIndex !== true
-    const pass = new HandOverPass(this.#deps, plan ?? { ...NO_PLAN, isCut }, options)
-    const check = await pass.run()
     if (plan === undefined && !this.#isLeaving) throw new MeshError('MESH0120', problem)
+    const first = await this.#copyAbsent(plan ?? NO_PLAN, options)
+    const pass = new HandOverPass(this.#deps, plan ?? NO_PLAN, {
+      ...options,
+      offered: first?.offered ?? options.offered,
+    })
+    const check = await pass.run()
     const successorCount = plan?.successors.length
+    const hasProblem = successorCount === undefined || (successorCount === 0 && !check.isSafe)
     return {
-      check: check.isSafe || (successorCount ?? 0) > 0 ? check : markUnsafeToRemove(check, problem),
-      copiedBlobs: pass.copiedBlobs,
+      check: hasProblem ? markUnsafeToRemove(check, problem) : check,
+      copiedBlobs: (first?.copiedBlobs ?? 0) + pass.copiedBlobs,
+      offered: pass.offered.size > 0 ? pass.offered : options.offered,
       successorCount,
     }
+  }
+
+  /** Begins a hand-over with the data that has no copy at all, since verifying the rest may use up the deadline. */
+  async #copyAbsent(
+    plan: HandOverPlan,
+    options: HandOverPassOptions,
+  ): Promise<HandOverPass | undefined> {
+    if (!options.copies || options.offered !== undefined) return undefined
+    const pass = new HandOverPass(this.#deps, plan, {
+      ...options,
+      proof: () => ({ isIndexOnly: true }),
+    })
+    await pass.run()
+    return pass
   }
 
   async #wholePlan(signal: AbortSignal): Promise<HandOverPlan> {

@@ -2,83 +2,102 @@
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { truncateText } from '../../base/shortened.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { isCacheEntryLive, mergeCacheEntries } from '../../store/caches/entry-rules.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { retainedToBlobEntry, findIncompleteEntries } from '../../store/incomplete-entries.ts'
 import { PROBLEM_CHARS_MAX } from '../../wire/blobs/bucket.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
-import type { BlobRef } from '../../wire/core/digest.ts'
-import type { HandOverOfferResponse, HandOverOffer } from '../../wire/caches/hand-over.ts'
+import { encodeObject } from '../../wire/codec/cbor.ts'
+import { sha256, type BlobRef } from '../../wire/core/digest.ts'
+import { HandOverOffer, type HandOverOfferResponse } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import { downloadCopier } from '../blobs/copy-routes.ts'
 import type { Replicator } from '../blobs/replicator.ts'
+import { findUnconfirmed, storeHolder, type CopyHolder } from '../blobs/verified-copies.ts'
 import { isImagePin } from '../bucket/hold-controller.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
 
-/** Maximum time that an offer waits for its download, which then continues in the background. */
+/** Maximum time that an offer waits for downloads and hashing, which then continue in the background. */
 const ANSWER_MS = 8_000
+/** Maximum number of offers in progress; further ones fail. */
+const OFFERS_MAX = 1_024
+const NO_ENTRIES = { entries: [], position: 0, log: 0 }
 
 export interface HandOverReceiverDeps {
   readonly clock: Clock
   readonly store: FsBlobStore
-  readonly blobs: BlobTransfers
+  readonly blobs: Pick<BlobTransfers, 'obtain'>
+  /** This node's bucket. */
+  readonly saver: CopyHolder | undefined
   readonly replicator: Replicator
-  readonly caches: LazyCaches
+  readonly caches: Pick<LazyCaches, 'index' | 'get' | 'ifOpen'> & {
+    readonly catalog: Pick<LazyCaches['catalog'], 'self' | 'current' | 'refresh' | 'wake'>
+  }
   readonly signal: AbortSignal
 }
 
 export class HandOverReceiver {
   readonly #deps: HandOverReceiverDeps
-  /** One running download for each offering node. */
-  readonly #pulls = new Map<string, { problem?: string }>()
-  readonly #pulled: ConditionVariable
+  /** The offers in progress, by sender and digest. A repeated offer joins its first call. */
+  readonly #running = new Map<string, Promise<HandOverOfferResponse>>()
 
   constructor(deps: HandOverReceiverDeps) {
     this.#deps = deps
-    this.#pulled = new ConditionVariable(deps.clock)
   }
 
   async answer(from: PeerRecord, offer: HandOverOffer): Promise<HandOverOfferResponse> {
-    const { takes, blobs = [], entries, pin, countsBucket = false } = offer
-    const store = countsBucket ? this.#deps.blobs.served : this.#deps.store
-    const pull = takes && blobs.length > 0 ? await this.#pull(from, blobs) : { isBusy: false }
-    const lacking: BlobRef[] = []
-    for (const blob of blobs) if (!(await store.has(blob.digest))) lacking.push(blob)
+    const { blobs = [], entries = [], pin, proof } = offer
+    // The permitted age of a hash grows between the repetitions of an offer.
+    const stable =
+      proof?.hashedWithinMs === undefined ? offer : { ...offer, proof: { hashedWithinMs: 0 } }
+    const key = from.peerId + sha256(encodeObject(HandOverOffer, stable))
+    if (!this.#running.has(key) && this.#running.size >= OFFERS_MAX)
+      throw new MeshError('MESH0605', `${OFFERS_MAX} offers are in progress already`)
+    const running =
+      this.#running.get(key) ?? this.#answer(from, offer).finally(() => this.#running.delete(key))
+    this.#running.set(key, running)
+    const late = {
+      ...NO_ENTRIES,
+      isBusy: true,
+      blobs: blobs.map(({ digest }) => digest),
+      entries: [...entries.keys()],
+      lacksPin: pin !== undefined,
+    }
+    return withTimeoutFallback(this.#deps.clock, running, { limitMs: ANSWER_MS, late })
+  }
+
+  async #answer(from: PeerRecord, offer: HandOverOffer): Promise<HandOverOfferResponse> {
+    const { store, saver } = this.#deps
+    const { takes, blobs = [], entries, pin, proof, countsBucket = false } = offer
+    const pulled = takes ? await this.#pull(from, blobs) : {}
+    const holders = [storeHolder(store, proof), ...(countsBucket && saver ? [saver] : [])]
+    const lacking = await findUnconfirmed(blobs, holders)
+    const isVerified = proof?.isIndexOnly !== true
+    if (isVerified) await store.sync(blobs)
     return {
-      ...pull,
+      ...{ ...pulled, isBusy: false, isVerified },
       blobs: lacking.map(({ digest }) => digest),
       lacksPin: pin !== undefined && !(await this.#hasPin(pin, { takes })),
-      ...(entries
-        ? await this.#compare(from, entries, { takes })
-        : { entries: [], position: 0, log: 0 }),
+      ...(entries ? await this.#compare(from, entries, { takes }) : NO_ENTRIES),
     }
   }
 
   async #pull(
     from: PeerRecord,
     refs: readonly BlobRef[],
-  ): Promise<Pick<HandOverOfferResponse, 'isBusy' | 'problem'>> {
+  ): Promise<Pick<HandOverOfferResponse, 'problem'>> {
     const { replicator, blobs, signal } = this.#deps
-    const { peerId } = from
-    const pull = this.#pulls.get(peerId) ?? {}
-    const download = async (): Promise<void> => {
-      this.#pulls.set(peerId, pull)
-      const entries = refs.map((ref) => retainedToBlobEntry({ ...ref, kind: 'file' }))
-      const [missing] = await replicator.copy(
-        { reason: 'hand-over', entries, route: downloadCopier(blobs, [from]) },
-        signal,
-      )
-      if (missing)
-        pull.problem = truncateText(missing.problem, PROBLEM_CHARS_MAX - 1).toWellFormed()
-      this.#pulls.delete(peerId)
-      this.#pulled.ring()
-    }
-    if (!this.#pulls.has(peerId)) void download()
-    const isDone = await this.#pulled.until(() => !this.#pulls.has(peerId), ANSWER_MS, signal)
-    return { ...pull, isBusy: !isDone }
+    const entries = refs.map((ref) => retainedToBlobEntry({ ...ref, kind: 'file' }))
+    const [failed] = await replicator.copy(
+      { reason: 'hand-over', entries, route: downloadCopier(blobs, [from]) },
+      signal,
+    )
+    return failed
+      ? { problem: truncateText(failed.problem, PROBLEM_CHARS_MAX - 1).toWellFormed() }
+      : {}
   }
 
   async #hasPin(pin: Pin, { takes }: Pick<HandOverOffer, 'takes'>): Promise<boolean> {
@@ -106,6 +125,7 @@ export class HandOverReceiver {
     if (open === undefined)
       throw new MeshError('MESH0505', 'the node has no index of the caches yet')
     if (takes) await open.replica.merge(entries)
+    await open.table.sync()
     const isLacking = (entry: CacheEntry): boolean => {
       const cache = caches.index.scope.shared(entry.cache)
       if (cache === undefined) return true

@@ -1,15 +1,15 @@
 /**
- * One pass over a node's data, which finds everything that neither the bucket nor a staying store node has.
+ * One pass over a node's data, which finds everything that neither the bucket nor a staying store node confirms.
  * `mesh nodes check` only counts that data; a hand-over copies it first, and counts the rest.
  */
-import { hasCode, messageOf } from '../../base/errors.ts'
-import { truncateText } from '../../base/shortened.ts'
+import { messageOf } from '../../base/errors.ts'
 import { listReachableBlobs } from '../../store/reachable-blobs.ts'
 import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
-import { PROBLEM_CHARS_MAX, PROBLEMS_MAX, type ContentRef } from '../../wire/blobs/bucket.ts'
+import type { ContentRef } from '../../wire/blobs/bucket.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
+  markUnsafeToRemove,
   REPORT_ITEMS_MAX,
   OFFERED_BLOBS_MAX,
   type HandOverPlan,
@@ -18,18 +18,18 @@ import {
 } from '../../wire/caches/hand-over.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
 import type { Entry } from '../../wire/core/tree.ts'
+import { findUnconfirmed } from '../blobs/verified-copies.ts'
 import type { BucketSaver, BucketContents } from '../bucket/bucket-saver.ts'
 import { isImagePin } from '../bucket/hold-controller.ts'
-import type { LazyCaches } from '../caches/lazy-caches.ts'
+import type { HandOverReceiverDeps } from './offer-receiver.ts'
 import { Successors, type HandOverPassOptions, type SuccessorsDeps } from './successors.ts'
 
 const ENTRIES_PER_OFFER = 256
 /** Maximum number of digests tracked for deduplication; beyond it, shared blobs may be counted twice. */
 const SEEN_MAX = 500_000
 
-export interface HandOverPassDeps extends SuccessorsDeps {
-  readonly caches: LazyCaches
-  readonly saver: BucketSaver | undefined
+export interface HandOverPassDeps extends SuccessorsDeps, Pick<HandOverReceiverDeps, 'caches'> {
+  readonly saver: Pick<BucketSaver, 'settle'> | undefined
   readonly recentOutputs: () => readonly Entry[]
 }
 
@@ -59,6 +59,10 @@ export class HandOverPass {
     return this.#successors.copiedBlobs
   }
 
+  get offered(): ReadonlySet<Digest> {
+    return this.#seen
+  }
+
   /** Runs the pass, starting with data that cannot be rebuilt. After an abort, reports all unconfirmed data. */
   async run(): Promise<NodeRemovalCheck> {
     const { store, caches, self, recentOutputs } = this.#deps
@@ -73,15 +77,15 @@ export class HandOverPass {
       if (left.length > 0) this.#lone.images.push(image.name)
     }
     const replica = await (await caches.ifOpen())?.indexed()
-    const unsaved = this.#bucket?.hasCaches === true ? undefined : replica
+    const hasUnsaved = replica !== undefined && this.#bucket?.hasCaches !== true
     const isRootsIndex = replica === undefined && caches.index.scope.isRoot
-    if (unsaved !== undefined || isRootsIndex) await this.#entries()
+    if (hasUnsaved || isRootsIndex) await this.#entries()
     const keepsAll = isCut || (self().roles.includes('store') && this.#bucket === undefined)
     if (keepsAll && successors.length === 0 && this.#bucket === undefined) this.#countStore()
     else {
       // Readers of a cache look for its values only at the nodes that serve caches.
       const isValue = ({ digest }: BlobRef): boolean => replica?.table.isValue(digest) === true
-      if (unsaved !== undefined) await this.#placeAll(store.list(), isValue, this.#keepers)
+      if (replica !== undefined) await this.#placeAll(store.list(), isValue, this.#keepers)
       await this.#placeAll(
         this.#below([...sources.filter(isHere), ...outputs, ...(this.#bucket?.outputs ?? [])]),
         () => true,
@@ -93,10 +97,14 @@ export class HandOverPass {
   }
 
   async #settleBucket(outputs: readonly ContentRef[]): Promise<void> {
-    const { copies, signal } = this.#options
+    const { copies, proof, signal } = this.#options
     const unsaved = copies ? { outputs, isLastKeeper: this.#keepers.length === 0 } : undefined
     try {
-      this.#bucket = await this.#deps.saver?.settle(unsaved, signal)
+      this.#bucket = await this.#deps.saver?.settle(
+        unsaved,
+        proof().isIndexOnly === true ? 'recent' : 'all',
+        signal,
+      )
     } catch (error) {
       this.#problems.push(`the bucket failed: ${messageOf(error)}`)
     }
@@ -113,17 +121,21 @@ export class HandOverPass {
     if (this.#bucket?.hasPin(digest) === true) return
     const pin = { digest, size, kind, label, atWall }
     const { successors } = this.#plan
-    for (const to of successors)
-      if ((await this.#successors.offer(to, { takes: false, pin }))?.lacksPin === false) return
     const refs = await this.#blobsOf(pin)
+    const hasBlobs = async (to: Successor): Promise<boolean> =>
+      (await this.#successors.place(refs, [to], { countsBucket: false })).length === 0
+    const hasPin = async (
+      to: Successor,
+      { takes }: { readonly takes: boolean },
+    ): Promise<boolean> => (await this.#successors.offer(to, { takes, pin }))?.lacksPin === false
+    for (const to of successors)
+      if ((await hasPin(to, { takes: false })) && (await hasBlobs(to))) return
     const { roles } = this.#deps.self()
     if (!roles.includes('store') && !roles.includes('root'))
       this.#problems.push('only the pins of store nodes are handed over; run mesh pin on one')
     else if (this.#options.copies)
-      for (const to of successors) {
-        await this.#successors.place(refs, [to], { countsBucket: false })
-        if ((await this.#successors.offer(to, { takes: true, pin }))?.lacksPin === false) return
-      }
+      for (const to of successors)
+        if ((await hasBlobs(to)) && (await hasPin(to, { takes: true }))) return
     this.#lone.pins.push(cidOf(digest, kind === 'dir' ? 'object' : 'raw'))
   }
 
@@ -158,16 +170,13 @@ export class HandOverPass {
     }
   }
 
-  /** Returns the entry's local blobs; empty if one of its trees is missing or invalid. */
+  /** Returns the entry's local blobs. Of an incomplete tree, they may be the part that no other node has. */
   async #blobsOf(root: ContentRef): Promise<BlobRef[]> {
     const { store } = this.#deps
-    try {
-      const refs = await listReachableBlobs(store, [retainedToBlobEntry(root)])
-      return refs.filter(({ digest, size }) => size > 0 && store.isListed(digest))
-    } catch (error) {
-      if (hasCode(error, 'MESH0210', 'MESH0211', 'MESH0501', 'MESH0502')) return []
-      throw error
-    }
+    const refs = await listReachableBlobs(store, [retainedToBlobEntry(root)], {
+      mayBePartial: true,
+    })
+    return refs.filter(({ digest, size }) => size > 0 && store.isListed(digest))
   }
 
   async *#below(roots: readonly ContentRef[]): AsyncGenerator<BlobRef> {
@@ -192,7 +201,7 @@ export class HandOverPass {
 
   /** Offers the blobs to the successors. Counts and returns the blobs that still exist only on this node. */
   async #place(refs: readonly BlobRef[], nodes: readonly Successor[]): Promise<BlobRef[]> {
-    const unsaved = refs.filter((ref) => this.#bucket?.has(ref) !== true)
+    const unsaved = await findUnconfirmed(refs, this.#bucket ? [this.#bucket] : [])
     // Rely on the successors' view of the bucket only if this node has no access to it; its own listing is newer.
     const countsBucket = this.#deps.saver === undefined
     const left = await this.#successors.place(unsaved, nodes, { countsBucket })
@@ -213,10 +222,19 @@ export class HandOverPass {
   #report(): NodeRemovalCheck {
     const { blobs, bytes, images, pins } = this.#lone
     const caches = [...this.#loneEntries].map(([name, entries]) => ({ name, entries }))
-    const isSafe = this.#isComplete && blobs + images.length + pins.length + caches.length === 0
+    const { hasCopiedAgain } = this.#successors
+    const isSafe =
+      this.#isComplete &&
+      !hasCopiedAgain &&
+      blobs + images.length + pins.length + caches.length === 0
     const problems = [
       ...(this.#options.signal.aborted
         ? ['the time ran out, so the counts may be incomplete; raise --drain-deadline']
+        : []),
+      ...(hasCopiedAgain
+        ? [
+            'blobs had to be copied twice, so the other store nodes may lack space for all; see mesh du there',
+          ]
         : []),
       ...new Set(this.#problems),
       ...[...this.#successors.problems].map(([name, problem]) => `${name}: ${problem}`),
@@ -230,14 +248,3 @@ export class HandOverPass {
     return isSafe ? check : markUnsafeToRemove(check, ...problems)
   }
 }
-
-export const markUnsafeToRemove = (
-  check: NodeRemovalCheck,
-  ...problems: readonly string[]
-): NodeRemovalCheck => ({
-  ...check,
-  isSafe: false,
-  problems: [...problems, ...check.problems]
-    .slice(0, PROBLEMS_MAX)
-    .map((problem) => truncateText(problem, PROBLEM_CHARS_MAX - 1).toWellFormed()),
-})

@@ -1,9 +1,10 @@
 /** Asks the store nodes that stay which data they lack, and copies that data to them. One instance serves one pass. */
-import { hasCode, messageOf } from '../../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
+import { retainedToBlobEntry, type BlobEntry } from '../../store/incomplete-entries.ts'
 import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
-import type { BlobRef } from '../../wire/core/digest.ts'
+import type { CopyProof } from '../../wire/blobs/copies.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   HandOverOfferResponse,
   HandOverOffer,
@@ -13,14 +14,22 @@ import {
   type Successor,
 } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import { blobOf } from '../../wire/core/tree.ts'
+import type { BlobTransfers } from '../blobs/blobs.ts'
 import { uploadCopier } from '../blobs/copy-routes.ts'
+import { transferTimeoutMs } from '../blobs/transfer-limit.ts'
+import { copyUntilConfirmed, findUnconfirmed, type CopyHolder } from '../blobs/verified-copies.ts'
 import type { HandOverReceiverDeps } from './offer-receiver.ts'
+
+/** How long a successor may answer that it is busy with one offer, plus the time to transfer its blobs. */
+const BUSY_MS = 600_000
+const UNVERIFIED_PROBLEM =
+  'it or the root is too old to verify its copies, so only a transfer confirms them; use --hand-over, or upgrade both'
 
 export interface SuccessorsDeps extends Pick<
   HandOverReceiverDeps,
-  'store' | 'blobs' | 'replicator'
+  'clock' | 'store' | 'replicator'
 > {
+  readonly blobs: Pick<BlobTransfers, 'push'>
   readonly self: () => PeerRecord
   /** Sends an API request to the root as this node. */
   readonly ask: (path: string, body: string) => Promise<unknown>
@@ -29,6 +38,9 @@ export interface SuccessorsDeps extends Pick<
 export interface HandOverPassOptions {
   /** Whether to copy data; false for a read-only check. */
   readonly copies: boolean
+  readonly proof: () => CopyProof
+  /** The blobs that the previous pass has offered. */
+  readonly offered?: ReadonlySet<Digest> | undefined
   readonly signal: AbortSignal
 }
 
@@ -36,10 +48,12 @@ export class Successors {
   /** The last error of each node, by node name. */
   readonly problems = new Map<string, string>()
   copiedBlobs = 0
+  /** Whether a blob of the previous pass had to be copied. Its successor may be evicting one copy to take the next. */
+  hasCopiedAgain = false
   readonly #deps: SuccessorsDeps
   readonly #options: HandOverPassOptions
   readonly #failed = new Set<Successor>()
-  /** Successors that lack the hand-over protocol, or whose relay does. Only a successful upload confirms their copies. */
+  /** Successors that lack the hand-over protocol, or whose relay does. */
   readonly #old = new Set<Successor>()
   readonly #takesNoUploads = new Set<Successor>()
 
@@ -50,22 +64,19 @@ export class Successors {
 
   /** Offers data to a successor through the root. Returns the data that the successor lacks, or undefined on failure. */
   async offer(to: Successor, offer: HandOverOffer): Promise<HandOverOfferResponse | undefined> {
-    const { ask, self } = this.#deps
+    const { clock } = this.#deps
     const { signal } = this.#options
     if (signal.aborted || this.#failed.has(to) || this.#old.has(to)) return undefined
-    const order: HandOverOfferRequest = {
-      node: self().peerId,
-      to: to.record.peerId,
-      offer: Buffer.from(encodeObject(HandOverOffer, offer)).toString('base64'),
-    }
+    const limitMs = transferTimeoutMs(BUSY_MS, (offer.blobs ?? []).map(fileOf))
+    const endMs = clock.nowMs() + limitMs
     try {
-      const answer = await raceWithAbort(ask('/api/hand-over-offer', JSON.stringify(order)), signal)
-      const { packed } = parseWith(EncodedHandOverResponse, answer, 'answer to an offer')
-      const lacking = decodeObject(
-        HandOverOfferResponse,
-        Buffer.from(packed, 'base64'),
-        'answer to an offer',
-      )
+      let lacking = await this.#send(to, offer)
+      for (; lacking.isBusy; lacking = await this.#send(to, offer))
+        if (clock.nowMs() >= endMs)
+          throw new MeshError(
+            'MESH0505',
+            `it was busy with one offer for ${Math.floor(limitMs / 60_000)} min`,
+          )
       if (lacking.problem !== undefined) this.problems.set(to.record.name, lacking.problem)
       return lacking
     } catch (error) {
@@ -79,59 +90,86 @@ export class Successors {
     }
   }
 
-  /** Offers the blobs to the successors, and returns the blobs that no successor has afterwards. */
+  async #send(to: Successor, offer: HandOverOffer): Promise<HandOverOfferResponse> {
+    const { ask, self } = this.#deps
+    const { proof, signal } = this.#options
+    const order: HandOverOfferRequest = {
+      node: self().peerId,
+      to: to.record.peerId,
+      offer: Buffer.from(encodeObject(HandOverOffer, { ...offer, proof: proof() })).toString(
+        'base64',
+      ),
+    }
+    const answer = await raceWithAbort(ask('/api/hand-over-offer', JSON.stringify(order)), signal)
+    const { packed } = parseWith(EncodedHandOverResponse, answer, 'answer to an offer')
+    return decodeObject(HandOverOfferResponse, Buffer.from(packed, 'base64'), 'answer to an offer')
+  }
+
+  /** Offers the blobs to the successors, and returns the blobs that no successor confirms afterwards. */
   async place(
     refs: readonly BlobRef[],
     nodes: readonly Successor[],
-    { countsBucket }: Pick<HandOverOffer, 'countsBucket'>,
+    { countsBucket }: { readonly countsBucket: boolean },
   ): Promise<BlobRef[]> {
     const left: BlobRef[] = []
     for (let at = 0; at < refs.length; at += OFFERED_BLOBS_MAX) {
-      let blobs = refs.slice(at, at + OFFERED_BLOBS_MAX)
-      for (const to of nodes) blobs = await this.#lacking(to, blobs, { takes: false, countsBucket })
-      if (this.#options.copies) for (const to of nodes) blobs = await this.#copy(to, blobs)
+      const holders = nodes.map((to) => this.#holderOf(to, countsBucket))
+      let blobs = await findUnconfirmed(refs.slice(at, at + OFFERED_BLOBS_MAX), holders)
+      if (this.#options.copies) blobs = await copyUntilConfirmed(blobs, holders)
       // Skip blobs that were evicted or found damaged in the meantime.
       left.push(...blobs.filter(({ digest }) => this.#deps.store.isListed(digest)))
     }
     return left
   }
 
-  async #lacking(
-    to: Successor,
-    refs: BlobRef[],
-    how: Pick<HandOverOffer, 'takes' | 'countsBucket'>,
-  ): Promise<BlobRef[]> {
-    let blobs = refs
-    while (blobs.length > 0) {
-      const answer = await this.offer(to, { ...how, blobs })
-      if (answer === undefined) break
-      const lacking = new Set(answer.blobs)
-      blobs = blobs.filter(({ digest }) => lacking.has(digest))
-      if (!answer.isBusy) break
+  /** The successor as the holder of one batch. After `receive`, it downloads the blobs that the upload did not bring. */
+  #holderOf(to: Successor, countsBucket: boolean): CopyHolder {
+    const { proof, offered } = this.#options
+    let takes = false
+    let uploaded = new Set<Digest>()
+    let lacked = new Set<Digest>()
+    return {
+      receive: async (refs) => {
+        takes = true
+        uploaded = new Set(await this.#upload(to, refs))
+      },
+      confirm: async (refs) => {
+        const offer = { takes, blobs: [...refs], countsBucket: countsBucket && !takes }
+        const answer = await this.offer(to, offer)
+        if (answer === undefined) return this.#old.has(to) ? [...uploaded] : []
+        const lacking = new Set(answer.blobs)
+        const listed = new Set(refs.map(({ digest }) => digest)).difference(lacking)
+        const copied = listed.intersection(lacked)
+        lacked = lacking
+        this.copiedBlobs += copied.size
+        this.hasCopiedAgain ||= offered !== undefined && !copied.isDisjointFrom(offered)
+        if (!copied.isSubsetOf(uploaded)) this.#takesNoUploads.add(to)
+        if (answer.isVerified === true || proof().isIndexOnly === true) return [...listed]
+        // An older node verifies its own copy only before it skips a transfer.
+        const isTransferred = takes && answer.problem === undefined
+        const verified = isTransferred ? listed : listed.intersection(uploaded.union(copied))
+        if (!takes && listed.size > 0 && !this.#options.copies)
+          this.problems.set(to.record.name, UNVERIFIED_PROBLEM)
+        return [...verified]
+      },
     }
-    return blobs
   }
 
-  /** Uploads the blobs. The successor then confirms them, and downloads those that did not arrive. */
-  async #copy(to: Successor, refs: BlobRef[]): Promise<BlobRef[]> {
+  /** Returns the digests of the blobs that the successor has accepted. */
+  async #upload(to: Successor, refs: readonly BlobRef[]): Promise<Digest[]> {
     const { signal } = this.#options
-    if (refs.length === 0 || signal.aborted || this.#failed.has(to)) return refs
-    const unsent = this.#takesNoUploads.has(to) ? refs : await this.#upload(to, refs)
-    if (this.#old.has(to)) return unsent
-    const left = await this.#lacking(to, refs, { takes: true })
-    if (left.length < unsent.length) this.#takesNoUploads.add(to)
-    this.copiedBlobs += refs.length - left.length
-    return left
-  }
-
-  async #upload({ record }: Successor, refs: readonly BlobRef[]): Promise<BlobRef[]> {
-    const entries = refs.map((ref) => retainedToBlobEntry({ ...ref, kind: 'file' }))
-    const route = uploadCopier(this.#deps, async () => [record])
+    if (signal.aborted || this.#failed.has(to) || this.#takesNoUploads.has(to)) return []
+    const entries = refs.map(fileOf)
+    const route = uploadCopier(this.#deps, async () => [to.record])
     const missing = await this.#deps.replicator.copy(
       { reason: 'hand-over', entries, route },
-      this.#options.signal,
+      signal,
     )
-    if (missing[0] !== undefined) this.problems.set(record.name, missing[0].problem)
-    return missing.flatMap(({ entry }) => blobOf(entry) ?? [])
+    if (missing[0] !== undefined) this.problems.set(to.record.name, missing[0].problem)
+    const failed = new Set(missing.map(({ entry }) => entry))
+    return entries.flatMap((entry) => (failed.has(entry) ? [] : entry.digest))
   }
 }
+
+const fileOf = ({ digest, size }: BlobRef): BlobEntry =>
+  retainedToBlobEntry({ digest, size, kind: 'file' })

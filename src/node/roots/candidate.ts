@@ -6,6 +6,7 @@ import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { decodeTextOrThrow } from '../../base/text.ts'
+import { isStoreEmpty } from '../../store/fs/store-contents.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import { ROOTS_MAX, type EtcdLocation } from '../../wire/trust/roots.ts'
 import type { Config } from '../config/config.ts'
@@ -63,6 +64,8 @@ export interface ElectionCandidate extends AsyncDisposable {
   readonly place: EtcdLocation
   readonly space: EtcdKeyspace
   readonly election: Election
+  /** Whether the store had neither blobs nor pins at the start. */
+  readonly isStoreEmpty: boolean
   /** Finishes migrating local state to etcd. Call this after winning a term. */
   settle(term: Term): Promise<void>
   /** Records a rollback if this root won the election on an older state than it had seen before. */
@@ -143,6 +146,7 @@ export async function openCandidate(
     version: packageVersion(),
     instance,
     settings: await settingDigests(config),
+    isStoreEmpty: await isStoreEmpty(join(data, 'store')).catch(() => false),
   }
   const election = stack.use(
     new Election(
@@ -173,7 +177,7 @@ export async function openCandidate(
   const following = stack.use(follow(election, remember))
   const closing = stack.move()
   return {
-    ...{ identity, place, space, election },
+    ...{ identity, place, space, election, isStoreEmpty: self.isStoreEmpty },
     async noteLoss(documents) {
       const fromWallMs = election.wentBackTo?.atWallMs
       if (fromWallMs !== undefined)

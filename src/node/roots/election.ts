@@ -303,6 +303,7 @@ export class Election implements AsyncDisposable {
 
   #win(lease: number): void {
     const { log, space } = this.#deps
+    this.#options = { ...this.#options, self: { ...this.#options.self, isStoreEmpty: false } }
     this.#guard = new BackgroundLeaseRenewer(log, space.client, lease)
     if (this.isBehind) this.wentBackTo = this.state.position
     this.#term = new Term(

@@ -113,6 +113,14 @@ export class Leadership implements RootCluster {
     return listed(this.#candidate.election)
   }
 
+  isEmptyStandby(name: string): boolean {
+    // The record of a restarting root is from before it led.
+    return (
+      this.#named(name).isStoreEmpty === true &&
+      !this.#candidate.election.state.restarting.has(name)
+    )
+  }
+
   health(): RootsHealth {
     return {
       ...healthOf(this.#candidate.election),

@@ -34,6 +34,8 @@ const Known = RootInfo.extend({
   instance: z.string(),
   /** Digests of the mesh-wide settings that the root asks for. Older roots have none. */
   settings: z.record(z.string(), z.string()).optional(),
+  /** Whether the root's store had neither blobs nor pins when it became a standby. Older roots do not say. */
+  isStoreEmpty: z.boolean().optional(),
   isRemoved: z.boolean().optional(),
 })
 export type KnownRoot = z.infer<typeof Known>

@@ -7,7 +7,7 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
-import { packKey, PIECE_BYTES } from '../../wire/caches/bucket-format.ts'
+import { packKey, PIECE_BYTES, pieceCountOf } from '../../wire/caches/bucket-format.ts'
 import { cidOf, Hasher, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobRange } from '../blob-store.ts'
@@ -24,7 +24,7 @@ interface ReaderDeps {
   readonly clock: Clock
   readonly objects: ObjectStore
   readonly index: PackIndex
-  readonly view: Pick<BucketView, 'noteDamage' | 'unreadable'>
+  readonly view: Pick<BucketView, 'noteDamage' | 'unreadable' | 'doomed'>
   /** Called when a failed read has suspended reads from the bucket. */
   readonly onFailure: () => void
   /** Aborts when the node stops. */
@@ -55,6 +55,16 @@ export class BucketReader {
     const size = this.#copiesOf(digest, 0)[0]?.blobBytes
     if (size === undefined || size <= PIECE_BYTES) return size
     return this.extentsOf({ digest, size }) && size
+  }
+
+  /** Whether each piece of the blob is in a readable pack that is not marked for deletion. */
+  keeps({ digest, size }: BlobRef): boolean {
+    if (size === 0) return true
+    const isKept = ({ pack, blobBytes }: PieceLocation): boolean =>
+      blobBytes === size && !this.#deps.view.doomed.has(pack)
+    for (let number = 0; number < pieceCountOf(size); number++)
+      if (!this.#copiesOf(digest, number).some(isKept)) return false
+    return this.failure === undefined
   }
 
   /** Returns the extents that cover a range of the blob, in order; undefined if a piece is missing. */

@@ -63,6 +63,12 @@ export class BlobSyncScheduler {
     if (this.#unsynced.size >= UNSYNCED_MAX) await this.#run()
   }
 
+  /** Resolves when all blobs that were added so far are durable. */
+  async flush(): Promise<void> {
+    await this.#running
+    await this.#run()
+  }
+
   #run(): Promise<void> {
     this.#running ??= this.#syncAll().finally(() => {
       this.#running = undefined

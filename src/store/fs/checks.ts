@@ -49,17 +49,25 @@ export class BlobVerifier {
     return checkedAtMs >= this.#openedAtMs && this.#deps.useTimeMs() - checkedAtMs < BELIEVED_MS
   }
 
-  /** Returns whether the blob was just hashed. This rate-limits rechecks, which any client can trigger. */
-  isFresh({ checkedAtMs }: BlobRecord): boolean {
-    return this.#deps.useTimeMs() - checkedAtMs < FRESH_MS
+  wasHashedWithin({ checkedAtMs }: BlobRecord, ms: number): boolean {
+    return this.#deps.useTimeMs() - checkedAtMs < ms
   }
 
-  /** Verifies the blobs that were not checked recently, and drops corrupt ones. */
-  async checkAll(refs: readonly BlobRef[]): Promise<void> {
+  /** Returns whether the blob was just hashed. This rate-limits rechecks, which any client can trigger. */
+  isFresh(record: BlobRecord): boolean {
+    return this.wasHashedWithin(record, FRESH_MS)
+  }
+
+  /** Hashes the blobs that are not trusted, by default those that were not checked recently, and drops corrupt ones. */
+  async checkAll(
+    refs: readonly BlobRef[],
+    isTrusted: (record: BlobRecord, digest: Digest) => boolean = (record) =>
+      this.isBelieved(record),
+  ): Promise<void> {
     await mapLimited(inJobs(refs), JOBS_AT_ONCE, async (digests) => {
       const open = digests.filter((digest) => {
         const record = this.#deps.index.find(digest)
-        return record !== undefined && !this.isBelieved(record)
+        return record !== undefined && !isTrusted(record, digest)
       })
       await this.#hashOnce(open)
     })

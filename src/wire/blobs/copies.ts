@@ -17,6 +17,14 @@ export const COPY_REASONS = [
 ] as const
 export type CopyReason = (typeof COPY_REASONS)[number]
 
+/** What a store does before it confirms a copy. By default its file must be unchanged, and hashed within a day. */
+export const CopyProof = z.object({
+  /** Only looks into the index. This finds absent blobs quickly, and never justifies deleting another copy. */
+  isIndexOnly: z.boolean().optional(),
+  hashedWithinMs: z.int().min(0).optional(),
+})
+export type CopyProof = z.infer<typeof CopyProof>
+
 const COPY_PROBLEMS_MAX = 16
 export const COPY_PROBLEM_CHARS_MAX = 1_024
 

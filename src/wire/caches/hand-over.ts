@@ -1,6 +1,8 @@
 /** Messages for finding the data that exists only on one node, and handing it over to other nodes. */
 import * as z from 'zod'
+import { truncateText } from '../../base/shortened.ts'
 import { BucketState, PROBLEM_CHARS_MAX, PROBLEMS_MAX, ContentRef } from '../blobs/bucket.ts'
+import { CopyProof } from '../blobs/copies.ts'
 import { CACHE_ITEMS_MAX, CacheEntry } from './cache-messages.ts'
 import { OBJECT_BYTES_MAX } from '../codec/cbor.ts'
 import { BlobRefWire, DigestBytes } from '../core/digest.ts'
@@ -35,6 +37,22 @@ export const NodeRemovalCheck = z.object({
   problems: z.array(text(PROBLEM_CHARS_MAX)).max(PROBLEMS_MAX),
 })
 export type NodeRemovalCheck = z.infer<typeof NodeRemovalCheck>
+
+export const safeToRemove = (node: string): NodeRemovalCheck => ({
+  ...{ node, isSafe: true, blobs: 0, bytes: 0 },
+  ...{ images: [], pins: [], caches: [], problems: [] },
+})
+
+export const markUnsafeToRemove = (
+  check: NodeRemovalCheck,
+  ...problems: readonly string[]
+): NodeRemovalCheck => ({
+  ...check,
+  isSafe: false,
+  problems: [...problems, ...check.problems]
+    .slice(0, PROBLEMS_MAX)
+    .map((problem) => truncateText(problem, PROBLEM_CHARS_MAX - 1).toWellFormed()),
+})
 
 /** `POST /api/nodes/check`. The client repeats the call until the answer has `check`. */
 export const RemovalCheckRequest = z.object({ name: text(128), handsOver: z.boolean().optional() })
@@ -75,6 +93,7 @@ export const HandOverOffer = z.object({
   countsBucket: z.boolean().optional(),
   entries: z.array(CacheEntry).max(CACHE_ITEMS_MAX).optional(),
   pin: Pin.optional(),
+  proof: CopyProof.optional(),
 })
 export type HandOverOffer = z.infer<typeof HandOverOffer>
 
@@ -87,8 +106,10 @@ export const HandOverOfferResponse = z.object({
   position: count,
   /** Id of the change log that `position` refers to. */
   log: z.number(),
-  /** The successor is still downloading, and the offer is to be repeated. */
+  /** The successor is still downloading or verifying, and the offer is to be repeated. */
   isBusy: z.boolean(),
+  /** Whether the other blobs are verified and synced. Older nodes answer from their index, and older roots drop this. */
+  isVerified: z.boolean().optional(),
   problem: text(PROBLEM_CHARS_MAX).optional(),
 })
 export type HandOverOfferResponse = z.infer<typeof HandOverOfferResponse>
@@ -109,6 +130,8 @@ export const HandOverCall = z.discriminatedUnion('kind', [
 export type HandOverCall = z.infer<typeof HandOverCall>
 
 export const HandOverResponse = RemovalCheckProgress.extend({
+  /** Whether `check` counts only verified copies, unlike that of an older node. */
+  isVerified: z.boolean().optional(),
   lacking: HandOverOfferResponse.optional(),
   bucket: BucketState.optional(),
 })

@@ -10,7 +10,6 @@ import { StepClock, log, never, temporaryDirectory } from '../../store/support.t
 
 interface Place {
   readonly store: FsBlobStore
-  readonly suspected: Digest[]
   /** A directory with two files, one of them in a directory. */
   readonly tree: Entry
   readonly inner: Digest
@@ -43,20 +42,11 @@ async function open(t: TestContext): Promise<Place> {
       { name: 'outer', entry: file(outer) },
     ]),
   )
-  const suspected: Digest[] = []
   return {
     store,
-    suspected,
     tree: { kind: 'dir', ...tree },
     inner: inner.digest,
-    async check(...entries) {
-      const watched = {
-        open: store.open.bind(store),
-        read: store.read.bind(store),
-        suspect: (digest: Digest) => void suspected.push(digest),
-      }
-      return (await checkBlobs(watched, entries, never)).held
-    },
+    check: async (...entries) => (await checkBlobs(store, entries, never)).held,
     async pathOf(digest) {
       const path = await store.pathOf(digest, false)
       assert(path !== undefined)
@@ -66,16 +56,15 @@ async function open(t: TestContext): Promise<Place> {
 }
 
 test('check-blobs: a complete tree is reported as present, and a missing blob is not', async (t) => {
-  const { tree, check, suspected } = await open(t)
+  const { tree, check } = await open(t)
   assert(tree.kind === 'dir')
   const absent: Entry = { kind: 'file', digest: sha256('absent'), size: 6, executable: false }
   assert.deepEqual(await check(tree, absent), [tree.digest])
-  assert.deepEqual(suspected, [absent.digest])
 })
 
-test('check-blobs: a tree with a missing, corrupt or truncated file is reported as absent, and the store is notified', async (t) => {
+test('check-blobs: a tree with a missing, corrupt or truncated file is reported as absent, and the file is dropped', async (t) => {
   for (const harm of ['gone', 'damaged', 'short'] as const) {
-    const { tree, inner, check, pathOf, suspected } = await open(t)
+    const { tree, inner, check, pathOf, store } = await open(t)
     const path = await pathOf(inner)
     if (harm === 'gone') rmSync(path)
     else {
@@ -83,7 +72,7 @@ test('check-blobs: a tree with a missing, corrupt or truncated file is reported 
       writeFileSync(path, Buffer.alloc(harm === 'short' ? 10 : 300_000, 'other'))
     }
     assert.deepEqual(await check(tree), [], harm)
-    assert.deepEqual(suspected, [inner], harm)
+    assert.equal(store.isListed(inner), false, harm)
   }
 })
 

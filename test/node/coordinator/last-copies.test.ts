@@ -23,7 +23,11 @@ const lone = fileEntry('lone')
 const shared = fileEntry('shared')
 const gone = fileEntry('gone')
 
-function sleeping(stores: readonly PeerRecord[], isTaken = true) {
+function sleeping(
+  stores: readonly PeerRecord[],
+  isTaken = true,
+  atOther = (): Entry[] => [shared],
+) {
   const held = new Map([
     [lone, [sleeper]],
     [shared, [sleeper, other]],
@@ -40,9 +44,15 @@ function sleeping(stores: readonly PeerRecord[], isTaken = true) {
       [...held].flatMap(([entry, peers]) =>
         blobOf(entry)?.digest === digest ? peers.map(({ peerId }) => peerId) : [],
       ),
-    check: async (_peerId, entries) => ({
-      held: entries.flatMap((entry) => (entry === gone ? [] : (blobOf(entry)?.digest ?? []))),
-    }),
+    check: async (peerId, entries) => {
+      const intact =
+        peerId === sleeper.peerId ? [lone, shared] : peerId === other.peerId ? atOther() : carried
+      return {
+        held: entries.flatMap((entry) =>
+          intact.includes(entry) ? (blobOf(entry)?.digest ?? []) : [],
+        ),
+      }
+    },
     carry: async (_peerId, { entries }) => {
       if (isTaken) carried.push(...entries)
       return { ok: isTaken, bytes: 4, message: 'the disk is full' }
@@ -68,4 +78,12 @@ test('last-copies: a machine stays powered on if no store node accepts the blobs
     (await sleeping([store], false).why()) ?? '',
     /^it alone has 1 file of jobs, and store did not take them: pull at store: the disk is full/,
   )
+})
+
+test('last-copies: a copy in the index does not count if its node has lost it, or does not answer', async () => {
+  for (const atOther of [() => [], () => assert.fail('the link has closed')]) {
+    const { carried, why } = sleeping([store], true, atOther)
+    assert.equal(await why(), undefined)
+    assert.deepEqual(carried, [lone, shared])
+  }
 })

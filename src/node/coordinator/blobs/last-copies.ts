@@ -4,11 +4,17 @@ import { nextTurn } from '../../../io/async/map-limited.ts'
 import { outputEntriesOf } from '../../../scheduler/nodes/stores.ts'
 import { allJobsOfStep } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
+import { isBlobEntry, type BlobEntry } from '../../../store/incomplete-entries.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import { blobOf, type Entry } from '../../../wire/core/tree.ts'
+import type { Entry } from '../../../wire/core/tree.ts'
 import { CHECK_ENTRIES_MAX } from '../../../wire/work/work-messages.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
+import {
+  copyUntilConfirmed,
+  findUnconfirmed,
+  type CopyHolder,
+} from '../../blobs/verified-copies.ts'
 import type { RemoteBlobCopier, RemoteBlobCopierDeps } from './blob-copier.ts'
 import { blobsToRetain } from './lease-sets.ts'
 import { requestSourcesOf } from './local-blob-index.ts'
@@ -19,9 +25,7 @@ import { readSteps } from '../../../scheduler/state/archive.ts'
 const ENTRIES_PER_TURN = 1_000
 
 export interface SaveLastCopiesDeps
-  extends
-    Pick<RemoteBlobCopierDeps, 'providersOf' | 'recordOf'>,
-    Pick<BlobEffectRunnerDeps, 'check'> {
+  extends Pick<RemoteBlobCopierDeps, 'providersOf'>, Pick<BlobEffectRunnerDeps, 'check'> {
   readonly replicator: Replicator
   readonly carrier: RemoteBlobCopier
   /** Returns the entries that may still be requested, possibly with duplicates. */
@@ -57,40 +61,58 @@ export async function saveLastCopies(
   holder: PeerRecord,
   signal: AbortSignal,
 ): Promise<string | undefined> {
-  const { stores, check, replicator, carrier } = deps
-  const lone = await loneEntries(deps, holder.peerId)
-  const others = stores().filter(({ peerId }) => peerId !== holder.peerId)
-  const [store] = others
-  const route = carrier.routeTo(() => others, [holder.peerId])
-  for (let at = 0; at < lone.length; at += CHECK_ENTRIES_MAX) {
-    const asked = lone.slice(at, at + CHECK_ENTRIES_MAX)
-    const held = new Set((await check(holder.peerId, asked, signal)).held)
-    const entries = asked.filter((entry) => {
-      const digest = blobOf(entry)?.digest
-      return digest !== undefined && held.has(digest)
-    })
-    if (entries.length === 0) continue
-    const what = `it alone has ${plural(entries.length, 'file')} of jobs`
-    if (store === undefined) return `${what}, and no store node is there to take them`
-    const [missing] = await replicator.copy({ reason: 'hand-over', entries, route }, signal)
-    if (missing !== undefined)
-      return `${what}, and ${store.name} did not take them: ${missing.problem}`
+  const { stores, check, replicator, carrier, providersOf } = deps
+  const isOther = ({ peerId }: PeerRecord): boolean => peerId !== holder.peerId
+  const problems: string[] = []
+  const confirmAt = (peerId: string, entries: readonly BlobEntry[]): Promise<Digest[]> =>
+    check(peerId, entries, signal).then(
+      ({ held }) => held,
+      () => [],
+    )
+  const asProvider = ({ peerId }: PeerRecord): CopyHolder<BlobEntry> => ({
+    async confirm(entries) {
+      const indexed = entries.filter(({ digest }) => providersOf(digest).includes(peerId))
+      return indexed.length === 0 ? [] : confirmAt(peerId, indexed)
+    },
+  })
+  const asSuccessor = (store: PeerRecord): CopyHolder<BlobEntry> => ({
+    confirm: (entries) => confirmAt(store.peerId, entries),
+    async receive(entries) {
+      const route = carrier.routeTo(() => [store], [holder.peerId])
+      const [failed] = await replicator.copy({ reason: 'hand-over', entries, route }, signal)
+      problems.push(`${store.name} did not take them: ${failed?.problem ?? 'it confirmed no copy'}`)
+    },
+  })
+  const all = await entriesAt(deps, holder.peerId)
+  for (let at = 0; at < all.length; at += CHECK_ENTRIES_MAX) {
+    const batch = all.slice(at, at + CHECK_ENTRIES_MAX)
+    const lone = await findUnconfirmed(
+      batch,
+      carrier.holdersOf(batch).filter(isOther).map(asProvider),
+    )
+    if (lone.length === 0) continue
+    const held = new Set((await check(holder.peerId, lone, signal)).held)
+    const left = await copyUntilConfirmed(
+      lone.filter(({ digest }) => held.has(digest)),
+      stores().filter(isOther).map(asSuccessor),
+    )
+    const [problem = 'no store node is there to take them'] = problems.splice(0)
+    if (left.length > 0)
+      return `it alone has ${plural(left.length, 'file')} of jobs, and ${problem}`
   }
   return undefined
 }
 
-async function loneEntries(
-  { wanted, providersOf, recordOf }: SaveLastCopiesDeps,
-  holder: string,
-): Promise<Entry[]> {
-  const lone = new Map<Digest, Entry>()
+async function entriesAt(
+  { wanted, providersOf }: SaveLastCopiesDeps,
+  peerId: string,
+): Promise<BlobEntry[]> {
+  const found = new Map<Digest, BlobEntry>()
   let seen = 0
   for (const entry of wanted()) {
     if (++seen % ENTRIES_PER_TURN === 0) await nextTurn()
-    const digest = blobOf(entry)?.digest
-    if (digest === undefined || lone.has(digest)) continue
-    const there = providersOf(digest).filter((peerId) => recordOf(peerId) !== undefined)
-    if (there.length === 1 && there[0] === holder) lone.set(digest, entry)
+    if (isBlobEntry(entry) && providersOf(entry.digest).includes(peerId))
+      found.set(entry.digest, entry)
   }
-  return [...lone.values()]
+  return [...found.values()]
 }

@@ -2,6 +2,7 @@
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
+import { standbyDataProblem } from '../../../views/node-check.ts'
 import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
 import { decodeObject, encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
@@ -12,6 +13,8 @@ import {
   HandOverOffer,
   HandOverOfferRequest,
   HandOverPlanRequest,
+  markUnsafeToRemove,
+  safeToRemove,
   SUCCESSORS_MAX,
   HAND_OVER_ENTRIES_MAX,
   type RemovalCheckProgress,
@@ -42,7 +45,7 @@ interface DeparturesDeps {
   readonly driver: SchedulerDriver
   readonly calls: Pick<DescendantRpcClient, 'recordOf' | 'handOver'>
   readonly self: () => PeerRecord
-  readonly roots: Pick<RootsApi, 'view'>
+  readonly roots: Pick<RootsApi, 'view' | 'isEmptyStandby'>
   readonly hasParents: boolean
   readonly providersOf: (digest: Digest) => readonly string[]
   /** Chooses the keepers again, and returns all nodes that serve caches. */
@@ -170,20 +173,14 @@ export class NodeShutdownTracker {
       'node to check',
     )
     const root = roots.view().roots.find((one) => one.name === name)
-    // A standby root is safe to remove: its state is in etcd, and it serves no blobs.
-    if (root?.state === 'standby')
+    if (root?.state === 'standby') {
+      const check = safeToRemove(name)
       return {
-        check: {
-          node: name,
-          isSafe: true,
-          blobs: 0,
-          bytes: 0,
-          images: [],
-          pins: [],
-          caches: [],
-          problems: [],
-        },
+        check: roots.isEmptyStandby(name)
+          ? check
+          : markUnsafeToRemove(check, standbyDataProblem(name)),
       }
+    }
     const { nodes, members } = driver.scheduler
     const known = [...nodes.values(), ...members.all].flatMap(({ record }) =>
       record.name === name || record.peerId === name ? record.peerId : [],
@@ -204,8 +201,15 @@ export class NodeShutdownTracker {
           )
         : new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, { hints })
     using limit = this.#limit(CALL_MS)
-    const { check } = await calls.handOver(peerId, { kind: 'check', handsOver }, limit.signal)
-    return check === undefined ? {} : { check: { ...check, node: root?.name ?? check.node } }
+    const { check, isVerified = false } = await calls.handOver(
+      peerId,
+      { kind: 'check', handsOver },
+      limit.signal,
+    )
+    if (check === undefined) return {}
+    const named = { ...check, node: root?.name ?? check.node }
+    const problem = `${name} is too old to ask for verified copies; upgrade it, and check again`
+    return { check: isVerified ? named : markUnsafeToRemove(named, problem) }
   }
 
   /** Queries a node's bucket state. Returns undefined if its version lacks the query; throws on timeout. */

@@ -32,6 +32,8 @@ export interface RootCluster {
   /** Waits briefly until `list` has the roots that have started by now. */
   refresh(): Promise<void>
   view(): RootsView
+  /** Whether this standby has reported that it has neither blobs nor pins. */
+  isEmptyStandby(name: string): boolean
   health(): RootsHealth
   settings(): readonly RootSettings[]
   /** Transfers leadership to the named root. The response still shows the old leader. */
@@ -39,7 +41,7 @@ export interface RootCluster {
   remove(name: string): Promise<RootsView>
 }
 
-type Engine = Pick<RootCluster, 'view' | 'move' | 'remove'>
+type Engine = Pick<RootCluster, 'view' | 'isEmptyStandby' | 'move' | 'remove'>
 
 export interface RootsApi extends Engine {
   settings(): RootsView['settings']
@@ -71,6 +73,7 @@ export function rootsApiOf(
       await beforeMove?.()
       return engine.move(name)
     },
+    isEmptyStandby: (name) => engine.isEmptyStandby(name),
     remove: (name) => engine.remove(name),
     settings: () => members.settings?.values,
     async confirmRestore() {
@@ -101,6 +104,7 @@ export function singleRootCluster(self: () => PeerRecord, version: string): Engi
         problems: [],
       }
     },
+    isEmptyStandby: () => false,
     move: refuse,
     remove: refuse,
   }

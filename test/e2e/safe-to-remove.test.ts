@@ -1,0 +1,82 @@
+/** A node is called safe to remove only if its data has verified copies elsewhere. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { startEtcd } from '../support/etcd.ts'
+import { lacks } from '../support/needs.ts'
+import { rotAt } from '../support/rot.ts'
+import { succeed } from './bucket/bucket-mesh.ts'
+import { checked, retire, retireSafely } from './departures.ts'
+import { openMesh, type Desk } from './meshes.ts'
+import { SeveralRoots, untilRoots } from './roots/several-roots.ts'
+
+const TEXT = 'the only release'
+
+function put(desk: Desk): Promise<string> {
+  desk.write('file', TEXT)
+  return succeed(desk, 'put', 'file')
+}
+
+async function assertGets(desk: Desk, cid: string): Promise<void> {
+  await succeed(desk, 'get', cid, '-o', 'got')
+  assert.equal(desk.read('got'), TEXT)
+}
+
+test('safe to remove: a damaged copy does not count, and a hand-over replaces it', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const desk = mesh.desk(root)
+  const store = { role: 'store', parents: [root] }
+  const a = await mesh.start({ ...store, name: 'a', isProcess: true })
+  const b = await mesh.start({ ...store, name: 'b' })
+  await desk.untilReady('a', 'b')
+  const cid = await put(mesh.desk(a))
+  assert((await checked(desk, 'a', '--hand-over')).isSafe)
+
+  rotAt(b, Buffer.from(TEXT))
+  const { isSafe, blobs } = await checked(desk, 'a')
+  assert.deepEqual([isSafe, blobs], [false, 1])
+  assert((await checked(desk, 'a', '--hand-over')).isSafe)
+
+  await b.stop()
+  rotAt(b, Buffer.from(TEXT))
+  const restarted = await mesh.start({ ...store, name: 'b' })
+  await desk.untilReady('b')
+  await retireSafely(a)
+  await assertGets(mesh.desk(restarted), cid)
+})
+
+test('safe to remove: a worker that cannot reach the root does not report a finished hand-over', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const options = { name: 'w', role: 'worker', parents: [root] }
+  const worker = await mesh.start(options)
+  await mesh.desk(root).untilReady('w')
+  await succeed(mesh.desk(worker), 'run', '--', 'echo', TEXT)
+  await worker.stop()
+  await root.stop()
+  // After a restart, only the root can tell the worker which of its blobs are outputs.
+  const last = await retire(await mesh.start({ ...options, isProcess: true }))
+  assert.match(last, /the root was not reached.*data was not handed over/)
+})
+
+test(
+  'safe to remove: a standby root that has blobs from its time as the leader is not',
+  { skip: lacks('etcd', 'etcdctl') },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    await using etcd = await startEtcd(mesh.directory)
+    const roots = new SeveralRoots(mesh)
+    const first = await roots.start('r1', '--etcd', etcd.urls.join())
+    const [atFirst, atSecond] = [mesh.desk(first), mesh.desk(await roots.add('r2'))]
+    await untilRoots(atFirst, 'r1:leader', 'r2:standby')
+    assert((await checked(atFirst, 'r2')).isSafe)
+    await succeed(atFirst, 'pin', await put(atFirst))
+    await succeed(atFirst, 'root', 'move', 'r2')
+    await roots.leader('r1')
+    await untilRoots(atFirst, 'r1:standby', 'r2:leader')
+    const { isSafe, problems } = await checked(atSecond, 'r1', '--hand-over')
+    assert.equal(isSafe, false)
+    assert.match(problems.join(), /mesh root move r1/)
+    assert.match(await retire(first), /data was not handed over/)
+  },
+)

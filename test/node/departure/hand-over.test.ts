@@ -1,0 +1,135 @@
+/** What a hand-over counts as a copy, and what it reports when it cannot know. */
+import assert from 'node:assert/strict'
+import { readFileSync, rmSync } from 'node:fs'
+import { test } from 'node:test'
+import { MeshError } from '../../../src/base/errors.ts'
+import { readCheckpoint } from '../../../src/store/fs/layout.ts'
+import { encodeTree } from '../../../src/wire/core/tree.ts'
+import { refOf } from '../../contract/blob-store.ts'
+import { blobPathAt, rotAt } from '../../support/rot.ts'
+import { openTwoStores } from './two-stores.ts'
+
+const [ONE, TWO] = [Buffer.from('first blob'), Buffer.from('second blob')]
+const COPYING = { handsOver: true }
+const FINISHED = /hand-over finished/
+
+test('hand-over: a pin whose other copy is damaged is at risk until the copy is replaced', async (t) => {
+  const { a, b, check } = await openTwoStores(t)
+  for (const { store } of [a, b])
+    store.pins.add({ ...(await store.put(ONE)), kind: 'file', label: '', atWall: '' })
+  assert((await check()).isSafe)
+  rotAt(b, ONE)
+  const { isSafe, blobs, pins } = await check()
+  assert.deepEqual([isSafe, blobs, pins.length], [false, 1, 1])
+  assert((await check(COPYING)).isSafe)
+  assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
+})
+
+test('hand-over: a stop replaces a copy whose file was deleted', async (t) => {
+  const { a, b, leave } = await openTwoStores(t)
+  for (const { store } of [a, b]) await store.put(ONE)
+  rmSync(blobPathAt(b, ONE))
+  assert.match(await leave(), FINISHED)
+  assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
+})
+
+test('hand-over: a confirmed copy is synced, and is no longer idle', async (t) => {
+  const { clock, a, b, check } = await openTwoStores(t)
+  for (const { store } of [a, b]) await store.put(ONE)
+  clock.step(1_000)
+  assert((await check()).isSafe)
+  assert.equal(readCheckpoint(`${b.directory}/store`).atWallMs, clock.wallMs())
+  await b.store.put(TWO)
+  clock.step(2 * 3600_000)
+  assert((await check()).isSafe)
+  await b.store.collect({ freeBytes: Infinity, takesRecent: true })
+  assert.deepEqual(
+    [ONE, TWO].map((bytes) => b.store.isListed(refOf(bytes).digest)),
+    [true, false],
+  )
+})
+
+test('hand-over: a successor that evicts one copy to take the next is not enough', async (t) => {
+  const { a, b, network, check } = await openTwoStores(t)
+  for (const bytes of [ONE, TWO]) await a.store.put(bytes)
+  await b.store.put(ONE)
+  const { copy } = network
+  network.copy = async (entries) => {
+    for await (const { digest } of b.store.list()) await b.store.delete(digest)
+    await copy(entries)
+  }
+  const { isSafe, problems } = await check(COPYING)
+  assert.equal(isSafe, false)
+  assert.match(problems.join(), /copied twice/)
+})
+
+test('hand-over: absent blobs are copied first, and a deadline during the verification is reported', async (t) => {
+  const { a, b, network, leave } = await openTwoStores(t)
+  await a.store.put(ONE)
+  const deadline = new AbortController()
+  const { offer } = network
+  network.offer = (offered) => {
+    if (offered.proof?.isIndexOnly === true) return offer(offered)
+    deadline.abort()
+    return new Promise(() => undefined)
+  }
+  assert.match(await leave(deadline.signal), /the time ran out.*not handed over/)
+  assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
+})
+
+test('hand-over: a successor that does not verify confirms a copy only by a transfer', async (t) => {
+  const { a, b, network, check } = await openTwoStores(t)
+  for (const { store } of [a, b]) await store.put(ONE)
+  const { offer } = network
+  network.offer = (offered) => offer({ ...offered, proof: { isIndexOnly: true } })
+  assert.match((await check()).problems.join(), /^b: .* too old to verify/)
+  assert((await check(COPYING)).isSafe)
+  network.copy = () => Promise.reject(new Error('no route'))
+  assert.deepEqual((await check(COPYING)).problems, ['b: no route'])
+})
+
+test('hand-over: a successor whose disk hangs confirms nothing, and is given up', async (t) => {
+  const { clock, a, b, check } = await openTwoStores(t)
+  for (const { store } of [a, b]) await store.put(ONE)
+  const verify = t.mock.method(b.store, 'verify', () => new Promise(() => undefined))
+  const { isSafe, problems } = await clock.run(check(), 3_000)
+  assert.deepEqual([isSafe, problems], [false, ['b: it was busy with one offer for 10 min']])
+  assert.equal(verify.mock.callCount(), 1)
+})
+
+test('hand-over: a worker waits for the root, and is not finished without it', async (t) => {
+  const { clock, a, b, plan, network, leave } = await openTwoStores(t, 'worker')
+  plan.outputs.push({ ...(await a.store.put(ONE)), kind: 'file' })
+  network.plan = () => assert.fail('it is offline')
+  assert.match(await leave(), /1 blob.*the root was not reached.*not handed over/)
+  let count = 0
+  network.plan = () => (++count < 3 ? assert.fail('it is offline') : plan)
+  assert(clock.nowMs() >= 10_000)
+  assert.match(await leave(), FINISHED)
+  assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
+})
+
+test('hand-over: below a root that makes no plans, all blobs of a worker count', async (t) => {
+  const { a, b, network, leave } = await openTwoStores(t, 'worker')
+  await a.store.put(ONE)
+  network.plan = network.offer = () => assert.fail(new MeshError('MESH0601', 'no such route'))
+  assert.match(await leave(), FINISHED)
+  assert.deepEqual(readFileSync(blobPathAt(b, ONE)), ONE)
+})
+
+test('hand-over: the blobs of an incomplete tree count', async (t) => {
+  const { a, plan, check } = await openTwoStores(t, 'worker')
+  const tree = encodeTree([
+    { name: 'absent', entry: { kind: 'dir', ...refOf(TWO) } },
+    { name: 'file', entry: { kind: 'file', executable: false, ...(await a.store.put(ONE)) } },
+  ])
+  plan.outputs.push({ ...(await a.store.put(tree)), kind: 'dir' })
+  assert.equal((await check()).blobs, 2)
+})
+
+test('hand-over: a pass that fails is reported, not the pass before it', async (t) => {
+  const { a, leave } = await openTwoStores(t)
+  assert.match(await leave(), FINISHED)
+  t.mock.method(a.store, 'list', () => assert.fail('the index cannot be read'))
+  assert.match(await leave(), /the index cannot be read.*not handed over/)
+})
