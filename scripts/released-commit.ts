@@ -1,2 +1,2 @@
 /** The commit of the last release, against which compatibility is tested. */
-export const RELEASED_COMMIT = 'bb48960ea304690d66b5ae3fa24227e93b0fb58f'
+export const RELEASED_COMMIT = 'f966cd375647b511efbc02df9ae773bdedeede30'

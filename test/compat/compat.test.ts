@@ -11,6 +11,7 @@ import { invocationHeaders, RemoteClient } from '../gateway/reapi/remote-client.
 import {
   LAST_RELEASE,
   OLDER_RELEASE,
+  RELEASE_0_1,
   releasedPrograms,
   releasesWith,
   unpackData,
@@ -101,7 +102,7 @@ for (const [title, release, rootPrograms, workerPrograms] of [
     assert.partialDeepStrictEqual(await ask(root, 'status'), { v: 1, name: 'root', problems: [] })
   })
 
-for (const release of [OLDER_RELEASE, LAST_RELEASE])
+for (const release of [OLDER_RELEASE, RELEASE_0_1, LAST_RELEASE])
   test(
     `compat: a worker of ${release} runs the actions of this version`,
     { timeout: 120_000 },

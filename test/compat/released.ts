@@ -1,4 +1,4 @@
-/** Fixtures made by `scripts/released.ts`: the programs of two releases, and each release's data directories. */
+/** Fixtures made by `scripts/released.ts`: the programs of three releases, and each release's data directories. */
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
@@ -36,6 +36,8 @@ function unpack(packed: Buffer, directory: string): void {
 }
 
 export const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
+/** This release has no slots, hand-over, replicated results or build events. */
+export const RELEASE_0_1 = 'bb48960'
 /** This release has no open requests, named caches, registries, buckets, virtual machines or standby roots. */
 export const OLDER_RELEASE = '2ed2e75'
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { releasedPrograms } from '../compat/released.ts'
+import { RELEASE_0_1, releasedPrograms } from '../compat/released.ts'
 import { startEtcd } from '../support/etcd.ts'
 import { lacks } from '../support/needs.ts'
 import { keysIn, startS3Server } from '../support/s3-server.ts'
@@ -122,7 +122,11 @@ test(
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root' })
     const [old, node] = await Promise.all([
-      startStore(mesh, root, { name: 'old', role: 'store', programs: await releasedPrograms() }),
+      startStore(mesh, root, {
+        name: 'old',
+        role: 'store',
+        programs: await releasedPrograms(RELEASE_0_1),
+      }),
       startStore(mesh, root, { name: 'new', role: 'store' }),
     ])
     const cid = await put(mesh.desk(node), 'loose')

@@ -4,7 +4,7 @@ import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { run } from '../../../scripts/cluster.ts'
-import { releasedPrograms } from '../../compat/released.ts'
+import { RELEASE_0_1, releasedPrograms } from '../../compat/released.ts'
 import { startEtcd } from '../../support/etcd.ts'
 import { lacks } from '../../support/needs.ts'
 import { MESH_NODE } from '../../support/programs.ts'
@@ -111,7 +111,7 @@ test(
   { timeout: 240_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-    const released = { programs: await releasedPrograms() }
+    const released = { programs: await releasedPrograms(RELEASE_0_1) }
     const ofRoot = { name: 'root', role: 'root', listen: tcp(await freePort()) }
     let root = await mesh.start({ ...ofRoot, ...released })
     const ofWorker = { name: 'w1', role: 'worker,store', parents: [root] }
