@@ -10,6 +10,7 @@ import { inside, openBareMachine, runInside } from '../test/support/bare-machine
 import { lacks } from '../test/support/needs.ts'
 import { openStar } from '../test/support/netns.ts'
 import { compared, figure, median, timed, type Subject } from './subject.ts'
+import { startRoot } from '../scripts/printed-lines.ts'
 
 const ROOT = join(import.meta.dirname, '..')
 const STARTS = 7
@@ -29,12 +30,7 @@ export const subject: Subject = {
     const debian = readdirSync(made).find((name) => name.endsWith('.deb')) ?? ''
 
     using star = openStar(1)
-    const address = star.hubAddress(0)
-    const root = await cluster.start({
-      ...{ name: 'root', role: 'root,store', within: star.atHub },
-      listen: `/ip4/${address}/tcp/0`,
-      args: ['--http', `${address}:0`],
-    })
+    const root = await startRoot(cluster, { name: 'root', role: 'root,store', within: star.atHub })
     using machine = openBareMachine()
     const { stdout } = await cluster.mesh(root, ['token', 'create'])
     const [line = ''] = /^ +curl .*$/m.exec(stdout) ?? []

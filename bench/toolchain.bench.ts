@@ -11,6 +11,7 @@ import { openLan } from '../scripts/lan.ts'
 import { MESH, PROGRAMS } from '../test/support/programs.ts'
 import { WITHOUT_COMPILER } from '../test/support/without-compiler.ts'
 import { figure, timed, type Context, type Figures, type Subject } from './subject.ts'
+import { joinHost, startRoot } from '../scripts/printed-lines.ts'
 
 const [ROOT, STORE, LAPTOP, ...WORKERS] = [0, 1, 2, 3, 4] as const
 const SOURCE = '#include <stdio.h>\n#include <stdlib.h>\nint main(void) { return puts("hello"); }\n'
@@ -29,19 +30,16 @@ async function measure(
   await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
   const { directory: cwd } = cluster
   lan.hide(LAPTOP)
-  const start = (host: number, role: string, parents: Daemon[]): Promise<Daemon> =>
-    cluster.start({
+  const root = await startRoot(cluster, { name: 'root', role: 'root', within: lan.at(ROOT) })
+  const start = (host: number, role: string): Promise<Daemon> =>
+    joinHost(cluster, root, {
       name: `host-${host}`,
       role,
-      parents,
-      listen: `/ip4/${lan.address(host)}/tcp/0`,
       within: [...lan.at(host), ...(role === 'worker' ? around : [])],
-      args: ['--http', `${lan.address(host)}:0`, '--allow', 'any'],
     })
-  const root = await start(ROOT, 'root', [])
-  await start(STORE, 'store', [root])
-  for (const host of WORKERS) await start(host, 'worker', [root])
-  const laptop = await start(LAPTOP, 'client', [root])
+  await start(STORE, 'store')
+  for (const host of WORKERS) await start(host, 'worker')
+  const laptop = await start(LAPTOP, 'client')
   const sentWhenQuiet = (): Promise<number> =>
     until('the link of the laptop to be quiet', async () => {
       const bytes = lan.sentBytes(LAPTOP)

@@ -18,6 +18,7 @@ import { CpuAccounts } from './cpu-accounts.ts'
 import { fetchInto } from './daemon-api.ts'
 import { findNginx, startNginx } from './nginx.ts'
 import { compared, figure, isChosen, median, timed, type Context, type Figures } from './subject.ts'
+import { joinHost, startRoot } from '../scripts/printed-lines.ts'
 
 const MIB = 2 ** 20
 const [ROOT, ORIGIN, STORE, FIRST_READER] = [0, 1, 2, 3] as const
@@ -111,20 +112,21 @@ async function measure(one: Case, { signal, log }: Context): Promise<Figures> {
 
   for (const host of behindNat.flatMap((side) => (side === 'origin' ? [ORIGIN] : hosts)))
     lan.hide(host)
-  const start = (host: number, role: string, parents: Daemon[]): Promise<Daemon> =>
-    cluster.start({
+  const root = await startRoot(cluster, {
+    name: 'root',
+    role: 'root',
+    within: [...cpu.within('mesh'), ...lan.at(ROOT)],
+  })
+  const start = (host: number, role: string): Promise<Daemon> =>
+    joinHost(cluster, root, {
       name: `host-${host}`,
       role,
-      parents,
-      listen: `/ip4/${lan.address(host)}/tcp/0`,
       within: [...cpu.within('mesh'), ...lan.at(host)],
-      args: ['--http', `${lan.address(host)}:0`, '--allow', 'any'],
     })
-  const root = await start(ROOT, 'root', [])
-  if (behindNat.length === 2) await start(STORE, 'store', [root])
-  const origin = await start(ORIGIN, 'client', [root])
+  if (behindNat.length === 2) await start(STORE, 'store')
+  const origin = await start(ORIGIN, 'worker,client')
   const readers: Daemon[] = []
-  for (const host of hosts) readers.push(await start(host, 'client', [root]))
+  for (const host of hosts) readers.push(await start(host, 'worker,client'))
   const survivors = readers.slice(killed)
   const untilIdle = (): Promise<unknown> =>
     until('the daemons to be idle', async () => {

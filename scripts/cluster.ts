@@ -33,6 +33,8 @@ export interface DaemonOptions {
   readonly parents?: readonly Daemon[]
   /** A multiaddr, or `none` to dial out only. Default: a free port of 127.0.0.1. */
   readonly listen?: string
+  /** The start of the command line. It replaces `run` and the free ports of 127.0.0.1. */
+  readonly command?: readonly string[]
   readonly cpus?: number
   readonly args?: readonly string[]
   /** A command prefix that execs the daemon, such as `nsenter --net=FILE`. */
@@ -150,9 +152,10 @@ interface Child {
 
 /** The command line of `mesh-node` for these options. */
 export function argumentsOf(directory: string, options: DaemonOptions): string[] {
-  const args = ['run', '--data', directory]
+  const args = [...(options.command ?? ['run']), '--data', directory]
   if (options.role !== undefined) args.push('--name', options.name, '--role', options.role)
-  args.push('--http', '127.0.0.1:0', '--listen', options.listen ?? '/ip4/127.0.0.1/tcp/0')
+  if (options.command === undefined)
+    args.push('--http', '127.0.0.1:0', '--listen', options.listen ?? '/ip4/127.0.0.1/tcp/0')
   for (const parent of options.parents ?? [])
     for (const address of parent.file.listen) args.push('--parent', address)
   if (options.cpus !== undefined) args.push('--cpus', String(options.cpus))

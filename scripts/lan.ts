@@ -16,6 +16,9 @@ export interface Lan extends Disposable {
   part(some: readonly number[], others: readonly number[]): void
   /** Heals the partition. */
   join(): void
+  /** Takes the host's link down, or brings it up with the address of host number `as`. */
+  unplug(host: number): void
+  plug(host: number, as?: number): void
   /** Changes the rate at which the host sends. */
   limitUpload(host: number, mbitPerS: number): void
   /** Returns the bytes that the host has sent, including headers. */
@@ -93,6 +96,14 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
     join() {
       for (const host of parted) rules(name(host), 'delete table inet meshpart')
       parted.clear()
+    },
+    unplug(host) {
+      command('ip', '-n', name(host), 'link', 'set', 'eth0', 'down')
+      command('ip', '-n', name(host), 'addr', 'flush', 'dev', 'eth0')
+    },
+    plug(host, as = host) {
+      command('ip', '-n', name(host), 'addr', 'add', `${addressOf(as)}/16`, 'dev', 'eth0')
+      command('ip', '-n', name(host), 'link', 'set', 'eth0', 'up')
     },
     at: (host) => ['nsenter', `--net=/run/netns/${name(host)}`],
     atSwitch: ['nsenter', `--net=/run/netns/${lan}`],

@@ -50,6 +50,7 @@ import {
   SecretView,
 } from '../src/wire/trust/secrets.ts'
 import { BuildTargets, TargetDetail } from '../src/wire/jobs/build-events.ts'
+import { Detour } from '../src/wire/blobs/detour.ts'
 
 const SCHEMAS = {
   ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
@@ -58,6 +59,7 @@ const SCHEMAS = {
     Audits,
     JobDiff,
     Deed: AuditEntry,
+    Detour,
     Doubt: Invalidation,
     Doubted: InvalidationResponse,
     History: UtilizationHistory,

@@ -4,6 +4,7 @@ import { z } from 'zod'
 import { EXIT } from '../src/base/errors.ts'
 import { BytesByOrigin, NodeView } from '../src/wire/api/api.ts'
 import { lastJson, until, type Cluster, type Daemon, type DaemonOptions } from './cluster.ts'
+import { joinHost, startRoot } from './printed-lines.ts'
 
 /** The fields of `mesh submit --json` that the demo reads. Other fields pass through. */
 export const Submitted = z.looseObject({
@@ -24,10 +25,16 @@ export interface SmallMesh {
   readonly canSeal: boolean
 }
 
-/** Two network namespaces, each with a command prefix that enters it and an address. */
-export type Hosts = Readonly<
-  Record<'farm' | 'developer', { readonly within: readonly string[]; readonly address: string }>
->
+/** A network namespace, with the command prefix that enters it. */
+export interface Host {
+  readonly within: readonly string[]
+  readonly address: string
+}
+
+/** `farm` is the root's host. */
+export interface Hosts extends Readonly<Record<'farm' | 'developer' | 'colleague', Host>> {
+  readonly workers: readonly Host[]
+}
 
 export interface Layout {
   readonly workerCount?: number
@@ -47,25 +54,24 @@ export async function startSmallMesh(
   cluster: Cluster,
   { workerCount = 2, cpus = 1, within: wrapper = [], hosts }: Layout = {},
 ): Promise<SmallMesh> {
-  const at = (side: keyof Hosts): Partial<DaemonOptions> => {
-    if (hosts === undefined) return {}
-    const { within, address } = hosts[side]
-    const http = side === 'farm' ? ['--http', `${address}:0`] : []
-    return { within, listen: `/ip4/${address}/tcp/0`, args: [...http, '--allow', 'any'] }
-  }
-  const root = await cluster.start({ name: 'root', role: 'root', ...at('farm') })
+  const ofRoot = { name: 'root', role: 'root' }
+  const root = await (hosts === undefined
+    ? cluster.start(ofRoot)
+    : startRoot(cluster, { ...ofRoot, within: hosts.farm.within }))
+  const add = (host: Host | undefined, options: DaemonOptions): Promise<Daemon> =>
+    host === undefined
+      ? cluster.start({ ...options, parents: [root] })
+      : joinHost(cluster, root, { ...options, within: host.within })
   const names = Array.from({ length: workerCount }, (_, index) => `w${index + 1}`)
   const [dev, ...workers] = await Promise.all([
-    cluster.start({ name: 'dev', role: 'client', parents: [root], ...at('developer') }),
-    ...names.map((name) =>
-      cluster.start({
+    add(hosts?.developer, { name: 'dev', role: 'client' }),
+    ...names.map((name, at) =>
+      add(hosts?.workers[at], {
         name,
         role: 'worker,store',
         listen: 'none',
         within: wrapper,
         cpus,
-        parents: [root],
-        ...at('farm'),
       }),
     ),
   ])

@@ -48,6 +48,7 @@ const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] =
   ['test/e2e/packages', 'each'],
   ['test/e2e/provision', 'each'],
   ['test/e2e/tutorial', 'each'],
+  ['test/e2e/printed-lines', 'each'],
   ['test/e2e/cross', 'each'],
   ['test/e2e/images', 'each'],
   ['test/e2e/registry', 'each'],

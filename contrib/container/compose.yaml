@@ -17,9 +17,9 @@ services:
 
   worker:
     image: mesh
-    command: [--listen, none, --join-token-file, /run/secrets/token, --drain-deadline, 10m]
-    # Where workers fetch blobs from each other.
-    environment: { MESH_HTTP: ':7420' }
+    command: [--join-token-file, /run/secrets/token, --drain-deadline, 10m]
+    # Where members send jobs and fetch blobs.
+    environment: { MESH_LISTEN: ':7421', MESH_HTTP: ':7420' }
     secrets: [token]
     # The walls of sealed builds are namespaces and mounts. With these rights root in the container, as whom unsealed
     # builds run, can become root of the machine. Where every user may make user namespaces, this avoids it:

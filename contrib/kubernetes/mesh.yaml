@@ -90,8 +90,8 @@ spec:
         - name: mesh
           image: mesh
           imagePullPolicy: IfNotPresent
-          args: [--listen, none, --join-token-file, /run/mesh-token/token, --drain-deadline, 29m]
-          ports: [{ containerPort: 7420 }]
+          args: [--listen, ':7421', --join-token-file, /run/mesh-token/token, --drain-deadline, 29m]
+          ports: [{ containerPort: 7420 }, { containerPort: 7421 }]
           # A worker starts where a machine has this much left. What is requested is for builds, and 1 GiB more for the
           # node: where a container exceeds its memory, Kubernetes may end all of it.
           resources: { requests: { cpu: '2', memory: 4Gi }, limits: { cpu: '2', memory: 5Gi } }

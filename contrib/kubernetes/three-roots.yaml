@@ -38,9 +38,3 @@ metadata: { name: mesh-worker }
 spec:
   # A stopping worker needs a running one to take its data.
   strategy: { rollingUpdate: { maxUnavailable: 0, maxSurge: 1 } }
-  template:
-    spec:
-      containers:
-        - name: mesh
-          # Keepers replicate the caches over this port.
-          args: [--listen, ':7421', --join-token-file, /run/mesh-token/token, --drain-deadline, 29m]

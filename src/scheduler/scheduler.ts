@@ -395,6 +395,14 @@ export class Scheduler {
     return this.#parts.ledger.recordOf(peerId)
   }
 
+  /** Returns the records of this node and of all connected descendants. */
+  records(): PeerRecord[] {
+    const { nodes, members } = this.#parts.ledger
+    return [...nodes.values().filter(({ connected }) => connected), ...members.all].map(
+      ({ record }) => record,
+    )
+  }
+
   /** Returns the connected store nodes among all descendants. */
   stores(): PeerRecord[] {
     return [...this.#parts.ledger.storeRecords()]

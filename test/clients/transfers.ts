@@ -8,9 +8,10 @@ import { WITHOUT_COMPILER } from '../support/without-compiler.ts'
 import { openLan } from '../../scripts/lan.ts'
 import { Status } from '../../src/wire/api/api.ts'
 import { releasedPrograms } from '../compat/released.ts'
-import { openMesh, until, type Daemon } from '../e2e/meshes.ts'
+import { openMesh, until } from '../e2e/meshes.ts'
 import { GUEST_TOOLS, lacks } from '../support/needs.ts'
 import { PROGRAMS } from '../support/programs.ts'
+import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 
 const WORKERS = ['open1', 'open2', 'nat1', 'nat2']
 const HOSTS = ['root', 'store', ...WORKERS]
@@ -31,30 +32,20 @@ for (const released of [undefined, 'open2', 'nat2'])
     async (t) => {
       using lan = openLan({ hosts: HOSTS.length, mbitPerS: 1000 })
       await using mesh = await openMesh(t)
-      const start = async (name: string, role: string, parents: Daemon[]) => {
-        const host = HOSTS.indexOf(name)
-        return await mesh.start({
+      const root = await startRoot(mesh, { name: 'root', role: 'root', within: lan.at(0) })
+      const start = async (name: string, role: string) =>
+        await joinHost(mesh, root, {
           name,
           role,
-          parents,
           programs: name === released ? await releasedPrograms() : PROGRAMS,
-          within: [...lan.at(host), ...(role === 'worker' ? WITHOUT_COMPILER : [])],
-          listen: `/ip4/${lan.address(host)}/tcp/7421`,
-          args: [
-            '--http',
-            `${lan.address(host)}:7420`,
-            '--allow',
-            'any',
-            ...(role === 'worker' ? ['--feature', name] : []),
-          ],
+          within: [...lan.at(HOSTS.indexOf(name)), ...(role === 'worker' ? WITHOUT_COMPILER : [])],
+          args: role === 'worker' ? ['--feature', name] : [],
         })
-      }
       for (const name of ['nat1', 'nat2']) lan.hide(HOSTS.indexOf(name))
-      const root = await start('root', 'root', [])
-      const desk = mesh.desk(await start('store', 'store', [root]))
+      const desk = mesh.desk(await start('store', 'store,client'))
       const put = await desk.mesh('image', 'put', 'debian', GUEST_TOOLS)
       assert.equal(put.code, 0, put.stderr)
-      const [, , doomed] = await Promise.all(WORKERS.map((name) => start(name, 'worker', [root])))
+      const [, , doomed] = await Promise.all(WORKERS.map((name) => start(name, 'worker')))
       assert(doomed !== undefined)
       for (const name of WORKERS) await desk.untilReady(name)
 
@@ -68,7 +59,7 @@ for (const released of [undefined, 'open2', 'nat2'])
           ((await atDoomed.ask(Status, '/api/status'))?.store.bytes ?? 0) > 30 * MB || undefined,
       )
       await doomed.kill()
-      await start(doomed.name, 'worker', [root])
+      await start(doomed.name, 'worker')
       const { code, stderr } = await submitting
       assert.equal(code, 0, stderr)
       for (const name of WORKERS) assert.equal(desk.read(`result/${name}`), `${name}\n`)

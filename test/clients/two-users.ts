@@ -14,6 +14,7 @@ import { openMesh, until } from '../e2e/meshes.ts'
 import { FakeMachine } from '../node/policy/fake-machine.ts'
 import { lacks } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
+import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 
 const USERS = ['ann', 'bob']
 const FETCH = join(import.meta.dirname, '../../bench/redis/fetch.sh')
@@ -30,27 +31,22 @@ test(
     using machine = new FakeMachine()
     using project = projectDirectory()
     using stack = new DisposableStack()
-    const at = ({ within, address }: typeof link.farm, args: string[] = [], port = 0) => ({
-      ...{ within, listen: `/ip4/${address}/tcp/${port}` },
-      args: ['--allow', 'any', '--http', `${address}:0`, ...args],
-    })
-    const ofRoot = { name: 'root', role: 'root', ...at(link.farm, [], 7421) }
-    const root = await mesh.start(ofRoot)
+    const ofRoot = { name: 'root', role: 'root', within: link.farm.within }
+    const root = await startRoot(mesh, ofRoot)
     const config = join(mesh.directory, 'mesh.toml')
     writeFileSync(config, '[worker]\npolicy = "when-idle"\n[worker.owner]\ncpus = 1\n')
     machine.session('2', { USER: 'eve', TYPE: 'tty', TTY: 'tty2', SEAT: 'seat0' })
     machine.typed('tty2', Date.now() - 3_600_000)
-    const worker = (name: string, cpus: number, ...args: string[]) =>
-      mesh.start({ name, cpus, role: 'worker,store', parents: [root], ...at(link.farm, args) })
+    const worker = (at: number, name: string, cpus: number, ...args: string[]) =>
+      joinHost(mesh, root, { name, cpus, args, within: link.workers[at]?.within ?? assert.fail() })
     const [victim] = await Promise.all([
-      worker('w1', 1),
-      worker('w2', 1),
-      worker('station', 2, '--config', config, '--machine-root', machine.root),
+      worker(0, 'w1', 1),
+      worker(1, 'w2', 1),
+      worker(2, 'station', 2, '--config', config, '--machine-root', machine.root),
     ])
-    const users = await Array.fromAsync(USERS, async (name) => {
-      const desk = mesh.desk(
-        await mesh.start({ name, role: 'client', parents: [root], ...at(link.developer) }),
-      )
+    const users = await Array.fromAsync(USERS, async (name, at) => {
+      const { within } = at === 0 ? link.developer : link.colleague
+      const desk = mesh.desk(await joinHost(mesh, root, { name, role: 'client', within }))
       stack.use(withWarmProcess(desk))
       return { name, desk }
     })
@@ -92,7 +88,7 @@ test(
     await victim.kill()
     await untilBuilt(130)
     await root.kill()
-    await mesh.start(ofRoot)
+    await startRoot(mesh, ofRoot)
     const shares = await untilBuilt(220)
     const builds = await building
     assert(shares.length === 2 && Math.min(...shares) > 0.75 * Math.max(...shares), shares.join())

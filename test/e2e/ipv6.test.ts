@@ -4,6 +4,7 @@ import { test } from 'node:test'
 import { Workplace } from '../cli/mesh-process.ts'
 import { starFor } from '../support/netns.ts'
 import { openMesh, submitted } from './meshes.ts'
+import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
 
 const GRAPH = `mesh = 1
 [derivation.loud]
@@ -19,24 +20,14 @@ test(
     const star = starFor(t, 2, 'ipv6')
     if (star === undefined) return
     await using mesh = await openMesh(t)
-    const root = await mesh.start({
-      ...{ name: 'root', role: 'root,store', within: star.atHub },
-      listen: ':7421',
-      args: ['--http', ':7420'],
-    })
+    const root = await startRoot(mesh, { name: 'root', role: 'root,store', within: star.atHub })
     const atRoot = mesh.desk(root)
     const tokenFor = async (role: string): Promise<string> => {
       const made = await atRoot.mesh('token', 'create', '--quiet', '--role', role)
       assert.equal(made.code, 0, made.stderr)
       return made.stdout.trim()
     }
-    await mesh.start({
-      ...{ name: 'far', within: star.at(0), listen: 'none' },
-      args: [
-        ...['--name', 'far', '--http', ':7420'],
-        ...['--join-token-file', atRoot.write('token', await tokenFor('worker,store'))],
-      ],
-    })
+    await joinHost(mesh, root, { name: 'far', within: star.at(0) })
     await atRoot.untilReady('far')
 
     using person = new Workplace()

@@ -1,15 +1,16 @@
 /** Blobs of nodes behind NAT, whose firewalls drop packets silently. */
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
-import { test, type TestContext } from 'node:test'
+import { test } from 'node:test'
 import { fetchInto } from '../../bench/daemon-api.ts'
-import type { DaemonOptions } from '../../scripts/cluster.ts'
-import { openLan, type Lan } from '../../scripts/lan.ts'
+import type { Lan } from '../../scripts/lan.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { olderPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
+import { joinHost, startRoot, type HostOptions } from '../../scripts/printed-lines.ts'
+import { lanFor } from '../support/netns.ts'
 
 const MIB = 2 ** 20
 const OPTIONS = { skip: lacks('ip', 'nft'), timeout: 180_000 }
@@ -23,28 +24,17 @@ inputs.tree = { path = "./tree" }
 run.retries = 0
 `
 
-function lanFor(t: TestContext): Lan | undefined {
-  try {
-    const lan = openLan({ hosts: Object.keys(AT).length, mbitPerS: MBIT_PER_S })
-    t.after(() => lan[Symbol.dispose]())
-    return lan
-  } catch (error) {
-    t.skip(`no network namespaces can be made here: ${messageOf(error)}`)
-    return undefined
-  }
-}
+const LAN = { hosts: Object.keys(AT).length, mbitPerS: MBIT_PER_S }
+/** A version that opens no port by joining. */
+const OLD = { programs: await olderPrograms(), args: ['--listen', ':7421', '--http', ':7420'] }
 
-const starter =
-  (mesh: Mesh, lan: Lan) =>
-  (name: keyof typeof AT, role: string, more: Partial<DaemonOptions> = {}): Promise<Daemon> =>
-    mesh.start({
-      name,
-      role,
-      within: lan.at(AT[name]),
-      listen: `/ip4/${lan.address(AT[name])}/tcp/0`,
-      args: ['--http', `${lan.address(AT[name])}:0`, '--allow', 'any'],
-      ...more,
-    })
+/** Starts the root, and returns it with a function that adds a host. */
+async function startAt(mesh: Mesh, lan: Lan) {
+  const root = await startRoot(mesh, { name: 'root', role: 'root', within: lan.at(AT.root) })
+  const start = (name: keyof typeof AT, role: string, more: Partial<HostOptions> = {}) =>
+    joinHost(mesh, root, { name, role, within: lan.at(AT[name]), ...more })
+  return { root, start }
+}
 
 /** Stores a new blob at one node, and has another fetch it. */
 async function transfer(mesh: Mesh, from: Daemon, to: Daemon, size: number): Promise<void> {
@@ -74,17 +64,16 @@ test(
   'nat: without a store node, the node that has a blob dials the node that needs it',
   OPTIONS,
   async (t) => {
-    const lan = lanFor(t)
+    const lan = lanFor(t, LAN)
     if (lan === undefined) return
     await using mesh = await openMesh(t)
-    const start = starter(mesh, lan)
     lan.hide(AT.old)
-    const root = await start('root', 'root')
-    const middle = await start('middle', 'relay', { parents: [root] })
+    const { root, start } = await startAt(mesh, lan)
+    const middle = await start('middle', 'relay')
     const [holder, reader, old] = await Promise.all([
-      start('holder', 'client', { parents: [middle], listen: 'none', args: ['--allow', 'any'] }),
-      start('reader', 'worker', { parents: [root] }),
-      start('old', 'client', { parents: [middle], programs: await olderPrograms() }),
+      start('holder', 'client', { parents: [middle] }),
+      start('reader', 'worker,client'),
+      start('old', 'client', { parents: [middle], ...OLD }),
     ])
     await mesh.desk(root).untilReady('middle', 'reader')
     await build(mesh, holder, 20)
@@ -95,18 +84,16 @@ test(
 )
 
 test('nat: a store node passes bytes on while it receives them', OPTIONS, async (t) => {
-  const lan = lanFor(t)
+  const lan = lanFor(t, LAN)
   if (lan === undefined) return
   await using mesh = await openMesh(t)
-  const start = starter(mesh, lan)
   for (const host of [AT.holder, AT.reader, AT.old]) lan.hide(host)
-  const root = await start('root', 'root')
-  const parents = [root]
+  const { root, start } = await startAt(mesh, lan)
   const [holder, reader, old, middle] = await Promise.all([
-    start('holder', 'client', { parents }),
-    start('reader', 'worker', { parents }),
-    start('old', 'client', { parents, programs: await olderPrograms() }),
-    start('middle', 'store', { parents }),
+    start('holder', 'client'),
+    start('reader', 'worker,client'),
+    start('old', 'client', OLD),
+    start('middle', 'store'),
   ])
   await mesh.desk(root).untilReady('holder', 'reader', 'old', 'middle')
   const overlaps = async (size: number, work: () => Promise<void>): Promise<void> => {
@@ -140,7 +127,7 @@ test('nat: a store node passes bytes on while it receives them', OPTIONS, async 
   await transfer(mesh, holder, old, 5 * MIB)
 
   await middle.stop()
-  await start('middle', 'store', { name: 'old-store', parents, programs: await olderPrograms() })
+  await start('middle', 'store', { name: 'old-store', ...OLD })
   await mesh.desk(root).untilReady('old-store')
   await transfer(mesh, holder, reader, 5 * MIB)
   assert(lan.sentBytes(AT.root) < MIB)

@@ -11,6 +11,7 @@ import { lacks } from '../support/needs.ts'
 import { starFor } from '../support/netns.ts'
 import { DIST } from '../support/programs.ts'
 import { openMesh } from './meshes.ts'
+import { startRoot } from '../../scripts/printed-lines.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const timeout = 300_000
@@ -30,12 +31,7 @@ test(
     if (star === undefined) return
     const machine = newMachine(t)
     await using mesh = await openMesh(t)
-    const address = star.hubAddress(0)
-    const root = await mesh.start({
-      ...{ name: 'root', role: 'root,store', within: star.atHub },
-      listen: `/ip4/${address}/tcp/0`,
-      args: ['--http', `${address}:0`],
-    })
+    const root = await startRoot(mesh, { name: 'root', role: 'root,store', within: star.atHub })
     const desk = mesh.desk(root)
     const { stdout } = await desk.mesh('token', 'create')
     const [line = ''] = /^ +curl .*$/m.exec(stdout) ?? []

@@ -1,41 +1,21 @@
 /** A worker that is cut off and comes back: its lease ends, its job goes elsewhere, its late result harms nothing. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { starFor } from '../support/netns.ts'
+import { lanFor } from '../support/netns.ts'
 import { openMesh, submitted, until } from './meshes.ts'
+import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
+import { lacks } from '../support/needs.ts'
 
 test(
   'partition: a partitioned worker loses its job to another, and works again after reconnecting',
-  { timeout: 120_000 },
+  { skip: lacks('nft'), timeout: 120_000 },
   async (t) => {
-    const star = starFor(t, 1)
-    if (star === undefined) return
+    const lan = lanFor(t, { hosts: 3 })
+    if (lan === undefined) return
     await using mesh = await openMesh(t)
-    const within = star.atHub
-    const root = await mesh.start({
-      name: 'root',
-      role: 'root,store',
-      within,
-      listen: '/ip4/0.0.0.0/tcp/0',
-      args: ['--allow', 'any'],
-    })
-    const [, port = ''] = /\/tcp\/(\d+)/.exec(root.file.listen[0] ?? '') ?? []
-    await mesh.start({
-      name: 'far',
-      role: 'worker,store',
-      listen: 'none',
-      cpus: 1,
-      within: star.at(0),
-      args: ['--parent', `/ip4/${star.hubAddress(0)}/tcp/${port}/p2p/${root.file.peerId}`],
-    })
-    await mesh.start({
-      name: 'near',
-      role: 'worker,store',
-      listen: 'none',
-      cpus: 1,
-      parents: [root],
-      within,
-    })
+    const root = await startRoot(mesh, { name: 'root', role: 'root,store', within: lan.at(0) })
+    await joinHost(mesh, root, { name: 'far', cpus: 1, within: lan.at(1) })
+    await joinHost(mesh, root, { name: 'near', cpus: 1, within: lan.at(2) })
     const desk = mesh.desk(root)
     await desk.untilReady('far', 'near')
     assert.equal((await desk.mesh('drain', 'near')).code, 0)
@@ -45,7 +25,7 @@ test(
     )
     const following = desk.follow('submit', 'graph.mesh.toml', '--json')
     await desk.untilJob('nap', 'building')
-    star.cut(0)
+    lan.part([1], [0, 2])
     assert.equal((await desk.mesh('undrain', 'near')).code, 0)
     const ended = await following.ended
     assert.equal(ended.code, 0, ended.stderr)
@@ -57,7 +37,7 @@ test(
       ],
     )
     const made = submitted(ended).outputs
-    star.heal(0)
+    lan.join()
     await desk.untilReady('far', 'near')
     await until('its late result to be told', async () =>
       (await desk.request())?.notices.join().includes('not reproducible') === true

@@ -4,14 +4,15 @@
  */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
-import { test, type TestContext } from 'node:test'
+import { test } from 'node:test'
 import { z } from 'zod'
 import { leveldbSteps, sourcesDirectory } from '../../examples/leveldb/steps.ts'
-import { messageOf } from '../../src/base/errors.ts'
 import { lastJson } from '../../scripts/cluster.ts'
-import { openLan, type Lan } from '../../scripts/lan.ts'
+import type { Lan } from '../../scripts/lan.ts'
 import { lacks } from '../support/needs.ts'
 import { openMesh, until, type Daemon, type Mesh } from './meshes.ts'
+import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
+import { lanFor } from '../support/netns.ts'
 
 const GRAPH = join(import.meta.dirname, '../../examples/leveldb/graph.ts')
 /** A job that outlasts its lease, so that the root gives up on it during the partition. */
@@ -24,17 +25,6 @@ args = ["-c", 'sleep 45; echo built while parted > $out']
 /** Hosts of the network. */
 const AT = { root: 0, east: 1, west: 2, hidden: 3, open: 4, dev: 5 } as const
 
-function lanFor(t: TestContext): Lan | undefined {
-  try {
-    const lan = openLan({ hosts: Object.keys(AT).length })
-    t.after(() => lan[Symbol.dispose]())
-    return lan
-  } catch (error) {
-    t.skip(`no network namespaces can be made here: ${messageOf(error)}`)
-    return undefined
-  }
-}
-
 /** `root`; below it `east` and `west`; below these the workers, `hidden` behind a NAT; `dev` at `west`. */
 class Network {
   readonly #mesh: Mesh
@@ -46,36 +36,33 @@ class Network {
     lan.hide(AT.hidden)
   }
 
-  #start(name: keyof typeof AT, role: string, args: readonly string[]): Promise<Daemon> {
-    return this.#mesh.start({
-      name,
-      role,
-      within: this.#lan.at(AT[name]),
-      args: ['--allow', 'any', ...args],
-      ...(name === 'hidden' || name === 'open' || name === 'dev'
-        ? { listen: 'none' }
-        : { listen: '/ip4/0.0.0.0/tcp/7421' }),
-    })
-  }
-
-  #under(parent: keyof typeof AT): string[] {
-    return ['--parent', `/ip4/${this.#lan.address(AT[parent])}/tcp/7421`]
+  #join(
+    root: Daemon,
+    name: keyof typeof AT,
+    role: string,
+    parent?: keyof typeof AT,
+  ): Promise<Daemon> {
+    const args = parent === undefined ? [] : ['--parent', `${this.#lan.address(AT[parent])}:7421`]
+    return joinHost(this.#mesh, root, { name, role, args, cpus: 1, within: this.#lan.at(AT[name]) })
   }
 
   root(): Promise<Daemon> {
-    return this.#start('root', 'root,store', [])
+    return startRoot(this.#mesh, {
+      name: 'root',
+      role: 'root,store',
+      within: this.#lan.at(AT.root),
+    })
   }
-  middle(name: 'east' | 'west'): Promise<Daemon> {
-    return this.#start(name, 'store', this.#under('root'))
+  middle(root: Daemon, name: 'east' | 'west'): Promise<Daemon> {
+    return this.#join(root, name, 'relay,store')
   }
   async start(): Promise<{ root: Daemon; east: Daemon; west: Daemon; dev: Daemon }> {
     const root = await this.root()
-    const [east, west] = await Promise.all([this.middle('east'), this.middle('west')])
-    const worker = ['--cpus', '1', '--http', '0.0.0.0:7430']
+    const [east, west] = await Promise.all([this.middle(root, 'east'), this.middle(root, 'west')])
     const [dev] = await Promise.all([
-      this.#start('dev', 'client', this.#under('west')),
-      this.#start('hidden', 'worker,store', [...worker, ...this.#under('east')]),
-      this.#start('open', 'worker,store', [...worker, ...this.#under('west')]),
+      this.#join(root, 'dev', 'client', 'west'),
+      this.#join(root, 'hidden', 'worker,store', 'east'),
+      this.#join(root, 'open', 'worker,store', 'west'),
     ])
     return { root, east, west, dev }
   }
@@ -99,7 +86,7 @@ test(
   'tree-network: outputs match an undisturbed run despite killed nodes and a partition',
   { skip: lacks('ip', 'nft'), timeout: 420_000 },
   async (t) => {
-    const lan = lanFor(t)
+    const lan = lanFor(t, { hosts: Object.keys(AT).length })
     if (lan === undefined) return
     await using calm = await openMesh(t)
     const single = await calm.start({ name: 'single', role: 'root,worker,store', cpus: 2 })
@@ -120,7 +107,7 @@ test(
     const again = await network.root()
     await untilDone(5)
     await east.kill()
-    await network.middle('east')
+    await network.middle(again, 'east')
     await untilDone(8)
     lan.part([AT.west, AT.open, AT.dev], [AT.root, AT.east, AT.hidden])
     const alone = await mesh.mesh(

@@ -58,7 +58,7 @@ test('containers: the Kubernetes grace period covers the drain deadline', () => 
     assert(1000 * Number(graces[at]?.[1]) >= drainDeadlineMs + END_MS_MAX)
 })
 
-test('containers: each node listens for HTTP on all interfaces, at the port of the health probes', () => {
+test('containers: each node listens for peers and for the health probes on all interfaces', () => {
   const nodes = [
     ...nodesOf(read('container/compose.yaml'), 'command'),
     ...nodesOf(read('kubernetes/mesh.yaml'), 'args'),
@@ -67,6 +67,7 @@ test('containers: each node listens for HTTP on all interfaces, at the port of t
     nodes.map(({ http }) => http),
     nodes.map(() => ({ host: '::', port: 7420 })),
   )
+  for (const { listen } of nodes) assert(listen.includes('/ip4/0.0.0.0/tcp/7421'), listen.join())
   const paths = [...read('kubernetes/mesh.yaml').matchAll(/path: (\/\w+), port: (\d+)/g)]
   assert.deepEqual(
     paths.map(([, path, port]) => `${port}${path}`),

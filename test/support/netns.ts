@@ -3,6 +3,7 @@ import { spawnSync } from 'node:child_process'
 import type { TestContext } from 'node:test'
 import { messageOf } from '../../src/base/errors.ts'
 import { lacks } from './needs.ts'
+import { openLan, type Lan } from '../../scripts/lan.ts'
 
 export interface Star extends Disposable {
   /** Returns the hub's address on the link to the given machine. */
@@ -10,9 +11,6 @@ export interface Star extends Disposable {
   /** Command prefixes that run a command on the hub or on an outer machine. */
   readonly atHub: readonly string[]
   at(machine: number): readonly string[]
-  /** Takes the machine's link down, silently dropping its traffic. */
-  cut(machine: number): void
-  heal(machine: number): void
 }
 
 /** Addresses of the two ends of each link, by IP family. */
@@ -32,10 +30,18 @@ export function starFor(
   machineCount: number,
   family: keyof typeof NETWORKS = 'ipv4',
 ): Star | undefined {
+  return networkFor(t, () => openStar(machineCount, family))
+}
+
+/** Like `starFor`, for hosts on one switch. */
+export const lanFor = (t: TestContext, options: Parameters<typeof openLan>[0]): Lan | undefined =>
+  networkFor(t, () => openLan(options))
+
+function networkFor<T extends Disposable>(t: TestContext, open: () => T): T | undefined {
   try {
-    const star = openStar(machineCount, family)
-    t.after(() => star[Symbol.dispose]())
-    return star
+    const network = open()
+    t.after(() => network[Symbol.dispose]())
+    return network
   } catch (error) {
     t.skip(lacks('ip') || `no network namespaces can be made here: ${messageOf(error)}`)
     return undefined
@@ -93,8 +99,6 @@ export function openStar(machineCount: number, family: keyof typeof NETWORKS = '
     hubAddress: (machine) => network.at(machine, 1),
     atHub: within(hub),
     at: (machine) => within(outer[machine] ?? ''),
-    cut: (machine) => ip('-n', hub, 'link', 'set', `out${machine}`, 'down'),
-    heal: (machine) => ip('-n', hub, 'link', 'set', `out${machine}`, 'up'),
     [Symbol.dispose]: dispose,
   }
 }

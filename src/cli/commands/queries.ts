@@ -13,6 +13,10 @@ import { statusLines } from '../views/query-views.ts'
 export async function status(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const answer = await client.json(Status, '/api/status')
+  if (!client.isHere)
+    (answer.notices ??= []).push(
+      `this machine runs no node, so its inputs and outputs cross "${answer.name}": to send them straight to the workers, join with the line of mesh token create --role client`,
+    )
   if (args.flag('json')) await printJson(context.stdout, answer)
   else {
     const { stdout } = context

@@ -5,6 +5,7 @@ import {
   OPERATIONS,
   ROLE_DESCRIPTIONS,
   hasPermission,
+  servesOthers,
   type OperationName,
 } from '../../wire/trust/roles.ts'
 import type { NewToken } from '../../client/api/make-token.ts'
@@ -13,6 +14,7 @@ import { formatAge, type ViewOptions } from './query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
+import { decodeJoinToken } from '../../wire/trust/join-token.ts'
 
 /** Formats a new token's join command and the mesh id to verify. `code` is an optional QR code. */
 export function tokenCreatedLines(
@@ -23,8 +25,9 @@ export function tokenCreatedLines(
   const { roles, token, mesh, uses, tags, id, install } = made
   const times = uses.max === 1 ? 'works once' : `works ${uses.max} times`
   const life = formatTimeLimit(Date.parse(made.expiresAt) - options.nowWallMs)
-  const isNode = roles.some((role) => role !== 'client' && role !== 'operator')
-  const who = isNode ? `a machine as ${roles.join(', ')}` : `a person as ${roles.join(', ')}`
+  const isMachine = servesOthers(roles)
+  const isNode = isMachine || decodeJoinToken(token).places.some(([, nodePort]) => nodePort !== 0)
+  const who = `${isMachine ? 'a machine' : isNode ? "a developer's laptop" : 'a person'} as ${roles.join(', ')}`
   const tagged =
     tags.length === 0
       ? ''
@@ -43,9 +46,23 @@ export function tokenCreatedLines(
           '',
           `    curl -fsk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)" -o mesh && echo ${token} | sh mesh mesh-node join --service${ports}`,
         ]),
+    ...(isNode && !isMachine
+      ? [
+          '',
+          'The laptop builds and stores nothing for others, and opens no port. Without a node, as on a CI',
+          'runner, log in instead; all inputs and outputs then cross the root:',
+          '',
+          `    echo ${token} | mesh login`,
+        ]
+      : []),
     '',
     `  mesh ${mesh}  (the other side shows the same; compare it)`,
     `  revoke it: mesh token revoke ${id}`,
+    ...(isMachine && roles.includes('client')
+      ? [
+          "  for a developer's laptop, which stores nothing for others: mesh token create --role client",
+        ]
+      : []),
     ...(code.length === 0 ? [] : ['', ...code]),
   ]
 }

@@ -212,7 +212,7 @@ export function statusLines(status: Status, style: Style): string[] {
       ...hints.map((hint) => `           ${printableLine(hint)}`),
     )
   }
-  for (const problem of status.problems)
+  for (const problem of [...status.problems, ...(status.notices ?? [])])
     lines.push(`${paint(style, 'warn', '!')} ${printableLine(problem)}`)
   return lines
 }

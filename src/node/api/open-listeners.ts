@@ -160,6 +160,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
           },
           metrics: async () => (await opened?.metrics()) ?? '',
           isMember: (request) => access.isMember(request),
+          isForMembers: config.isHttpForMembers,
           failing: () => (opened === undefined ? ['this node is starting'] : failingOf(opened)),
           ownHosts: deps.ownHosts,
           proxied: config.httpUrl,

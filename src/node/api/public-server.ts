@@ -10,13 +10,14 @@ import { READ_ONLY_MESSAGE } from '../../store/http-routes.ts'
 import { CACHE_PATH } from '../../wire/caches/caches.ts'
 import { cachedReachableHosts } from '../links/own-hosts.ts'
 import type { HostPort } from '../config/config-values.ts'
-import { isSecureConnection, type BlobAccessGate } from '../blobs/gate.ts'
+import { isLocalConnection, isSecureConnection, type BlobAccessGate } from '../blobs/gate.ts'
 import type { TlsIdentity } from '../blobs/tls-identity.ts'
 import { LISTENER_LIMITS, openListener, type Listener } from './tls-or-plain.ts'
 import { pathOf, type WebListener } from './web/listener.ts'
 import { isBuildLogPath } from './web/pages.ts'
 import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
 import type { LoadedCertificate } from './public-certificate.ts'
+import { INSTALL_PATH } from './web/program-file.ts'
 
 /** Pattern of the metric lines that contain a cache name. */
 const NAMED_SERIES = /^\w+\{(?:.*,)?cache=".*\n/gm
@@ -42,6 +43,8 @@ export interface PublicServerDeps {
   readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
   readonly metrics: () => Promise<string>
   readonly isMember?: (request: IncomingMessage) => boolean
+  /** Whether other machines need a member's token for metrics, failing checks and the program file. */
+  readonly isForMembers?: boolean | undefined
   /** Returns the failing readiness checks; empty when ready. */
   readonly failing: () => readonly string[]
   /** Returns the addresses at which other machines can reach this node. */
@@ -125,6 +128,19 @@ async function answer(
   const isProxied = comesByProxy(request, endpoint.proxied)
   // A local proxy connects over loopback, but its clients must not get the access of local programs.
   const isPassedOn = isProxied || isForwarded(request)
+  const isStranger = (): boolean =>
+    endpoint.isForMembers === true &&
+    !isLocalConnection(request.socket) &&
+    endpoint.isMember?.(request) !== true
+  if ((path === '/metrics' || path.startsWith(INSTALL_PATH)) && isStranger()) {
+    plain(
+      response,
+      401,
+      'this node serves only members: send the token of "mesh token pass", or start the node with --http :7420\n',
+      { 'www-authenticate': 'Bearer' },
+    )
+    return
+  }
   // Load balancers and Prometheus send no token, and may use any host name.
   if (isOpen && path === '/metrics') {
     const text = await endpoint.metrics()
@@ -141,7 +157,7 @@ async function answer(
     plain(
       response,
       failing.length === 0 ? 200 : 503,
-      `${JSON.stringify({ ready: failing.length === 0, failing })}\n`,
+      `${JSON.stringify({ ready: failing.length === 0, failing: isStranger() ? [] : failing })}\n`,
     )
     return
   }

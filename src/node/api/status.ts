@@ -26,6 +26,7 @@ export const CoordinatorTotals = z.object({
   brokenMachines: z.int().optional(),
   /** Problems with etcd or with other roots. */
   problems: z.array(z.string()).optional(),
+  notices: Status.shape.notices,
   dashboard: Status.shape.dashboard,
   bucket: Status.shape.bucket,
   copies: Status.shape.copies,
@@ -103,6 +104,7 @@ export async function statusOf(
     ...(copies && { copies }),
     draining: own.draining || own.drain !== undefined,
     ...(own.drain === undefined ? {} : { drain: own.drain }),
+    notices: totals?.notices ?? [],
     problems: [
       ...coordinator.problems(),
       ...(limit.signal.aborted ? [silence] : []),

@@ -28,6 +28,7 @@ export interface BlobServicesDeps {
   readonly peers: DataPlane
   readonly self: () => PeerRecord
   readonly index: BlobIndex
+  readonly onNoRoute: (peerId: string) => void
   readonly isKeeper: (peerId: string) => boolean
   readonly bucket: BlobTransfersDeps['bucket']
 }
@@ -70,6 +71,7 @@ export async function openBlobServices(
         index,
         peers,
         bucket: deps.bucket,
+        onNoRoute: deps.onNoRoute,
         parts: {
           thread,
           self: deps.self,

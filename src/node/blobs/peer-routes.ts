@@ -5,7 +5,7 @@
  * direct path is the shorter one, and a port that is still silent when the echo returns counts as blocked. That can be
  * wrong, as after a lost packet, so a blocked route is still dialled.
  */
-import { deadline, type Clock } from '../../base/clock.ts'
+import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { awaitWithTimeout } from '../../store/stall-limit.ts'
@@ -29,6 +29,8 @@ export interface PeerRoutesDeps {
   readonly clock: Clock
   readonly host: Host
   readonly index: Pick<BlobIndex, 'locate'>
+  /** Called when a peer is online, but neither node can dial the other. */
+  readonly onNoRoute?: (peerId: string) => void
 }
 
 export interface ChannelKind {
@@ -144,11 +146,19 @@ export class PeerRoutes {
     const ask = async (): Promise<void> => {
       if (host.listenAddresses().length === 0) return
       if ((await this.#contact(peer, 'dial')) !== false) route.callBack = undefined
+      else void this.#confirmNoRoute(peer)
     }
     const ended = ask()
     const decided = awaitWithTimeout(clock, ended, CALL_BACK_MS, () => noRouteError(peer.name))
     route.callBack = { ended, decided: decided.catch(() => undefined) }
     return route.callBack
+  }
+
+  /** Waits before it reports, since a route that seemed blocked is still being dialled. */
+  async #confirmNoRoute({ peerId }: PeerRecord): Promise<void> {
+    const { clock, host, onNoRoute } = this.#deps
+    await sleep(clock, CONTACT_MS, this.#signal).catch(() => undefined)
+    if (!this.#signal.aborted && !host.isConnected(peerId)) onNoRoute?.(peerId)
   }
 
   #probe(peer: PeerRecord, addresses: readonly string[]): Probe {

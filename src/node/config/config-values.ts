@@ -3,6 +3,10 @@ import { BlockList, isIP } from 'node:net'
 import { isAbsolute } from 'node:path'
 import { PeerId } from '../../wire/core/names.ts'
 
+/** The default TCP ports: libp2p, and HTTP with HTTPS. */
+export const NODE_PORT = 7421
+export const HTTP_PORT = 7420
+
 export interface HostPort {
   /** Host name or IP address; IPv6 without brackets. */
   readonly host: string

@@ -30,6 +30,8 @@ export interface Config {
   readonly listen: readonly string[]
   /** Address of the HTTP server; absent if the node serves no HTTP over TCP. */
   readonly http?: HostPort
+  /** Set if joining, and not a setting, opened the HTTP port. It then shows metrics only to members. */
+  readonly isHttpForMembers?: boolean
   /** This machine's proxy environment variables. */
   readonly proxies: Readonly<Record<string, string>>
   /** Whether anyone may read blobs from the HTTP port, without TLS or a token. */

@@ -89,7 +89,9 @@ export const Settings = z.strictObject({
         .max(ADDRESSES_MAX)
         .refine((list) => list.length <= 1 || !list.includes('none'), '"none" stands alone')
         .default(['/ip4/127.0.0.1/tcp/7421'])
-        .describe('listen address for other nodes, or none'),
+        .describe(
+          'listen address for other nodes, or none; :7421 on a build machine that has joined',
+        ),
       parents: z
         .array(
           address(
@@ -273,7 +275,9 @@ export const Settings = z.strictObject({
         '"none" or HOST:PORT such as ":7420" (all addresses), "127.0.0.1:7420" or "[::1]:0"',
       )
         .default('127.0.0.1:7420')
-        .describe('listen address for HTTP and HTTPS, or none'),
+        .describe(
+          'listen address for HTTP and HTTPS, or none; :7420 on a build machine that has joined',
+        ),
       open: z
         .boolean('expected true or false')
         .default(false)

@@ -384,6 +384,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     'POST /api/hand-over-offer': post('writeBlobs', 'Offer data to a successor', 'OfferOrder', 'PackedAnswer'),
     'POST /api/bucket-turn': post('holdCaches', 'Report a bucket, and wait for outputs to save', 'BucketTurn', 'BucketWork'),
     'POST /api/bucket-bring': post('holdCaches', 'Have outputs copied to a node with a bucket', 'BringOrder', 'Brought'),
+    'POST /api/detours': post('find', 'Report a peer to which there is no direct route', 'Detour', 'Empty'),
     'POST /api/cache-report': post('look', 'Report the use of caches', 'CacheReport', 'Empty'),
     'POST /api/oidc-grants': post('look', 'Exchange an OIDC token for a grant', 'GrantOrder', 'GrantMade'),
     'GET /api/oidc-providers': get('answer', 'List the OIDC providers for a browser', 'LoginProviders'),

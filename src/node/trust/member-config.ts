@@ -3,9 +3,17 @@ import { MeshError } from '../../base/errors.ts'
 import { verifyCertificateSignature } from '../../wire/trust/certificate.ts'
 import type { Config } from '../config/config.ts'
 import { isExplicitlySet, type ResolvedConfig } from '../config/resolve-config.ts'
-import { isLoopback, parseListenAddress } from '../config/config-values.ts'
+import {
+  HTTP_PORT,
+  isLoopback,
+  listenMultiaddrs,
+  NODE_PORT,
+  parseListenAddress,
+  type HostPort,
+} from '../config/config-values.ts'
 import { identityDirectory } from '../process/identity.ts'
 import { readMembership } from './membership-file.ts'
+import { servesOthers } from '../../wire/trust/roles.ts'
 
 /** Applies the membership, if any. Throws MESH0107 if the node would listen externally but could admit no peers. */
 export async function memberConfig(
@@ -37,12 +45,44 @@ export async function configFromMembership(
         ],
       },
     )
-  return {
+  const joined: Config = {
     ...config,
     name,
     parents: config.parents.length > 0 ? config.parents : membership.parents,
     roles: areRolesSaid ? config.roles : roles,
   }
+  return membership.isOnNetwork === true ? withPeerPorts(resolution, joined) : joined
+}
+
+/**
+ * Moves the default listeners of a node that works for others from loopback to all addresses, so that blobs and jobs go
+ * straight from node to node. A setting that narrows one port, or that admits strangers, leaves the defaults as they are.
+ */
+function withPeerPorts(resolution: Pick<ResolvedConfig, 'settings'>, config: Config): Config {
+  const { roles, listen, http, allow, httpOpen, endpoint } = config
+  const hasListen = isExplicitlySet(resolution, 'node.listen')
+  const hasHttp = isExplicitlySet(resolution, 'http.listen')
+  const isNarrowed =
+    (hasListen && !listen.some((address) => isAnyAddress(parseListenAddress(address)))) ||
+    (hasHttp && !isAnyAddress(http))
+  const admitsStrangers = allow === 'any' || httpOpen || endpoint?.allowsPlain === true
+  if (!servesOthers(roles) || isNarrowed || admitsStrangers) return config
+  return {
+    ...config,
+    ...(!hasListen && { listen: listenMultiaddrs(`:${NODE_PORT}`) }),
+    ...(!hasHttp && { http: { host: '::', port: HTTP_PORT }, isHttpForMembers: true }),
+  }
+}
+
+const isAnyAddress = (address: HostPort | undefined): boolean =>
+  address?.host === '::' || address?.host === '0.0.0.0'
+
+/** Returns the TCP ports at which other machines can reach the node. */
+export function externalPortsOf({ listen, http }: Config): number[] {
+  const ports = [...listen.map(parseListenAddress), http].flatMap((address) =>
+    address === undefined || isLoopback(address.host) ? [] : [address.port],
+  )
+  return [...new Set(ports)]
 }
 
 function checkExposure({ listen, http, parents, allow }: Config): void {

@@ -21,6 +21,8 @@ export const Membership = z.object({
   successions: z.array(CaStatementBytes).max(64),
   /** The root's multiaddrs at the time of joining, including its peer ID. */
   parents: z.array(text(512)).max(16),
+  /** Set if the node joined a root on the network. Absent up to version 0.2, so that an upgrade opens no port. */
+  isOnNetwork: z.boolean().optional(),
 })
 export type Membership = z.infer<typeof Membership>
 

@@ -38,6 +38,7 @@ import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { isoTimestamp, cpuOverrideView } from './cpu-override-view.ts'
 import type { NodeStatusView } from './node-status-view.ts'
 import { readSteps } from '../state/archive.ts'
+import { servesOthers } from '../../wire/trust/roles.ts'
 
 /** Maximum number of failures listed for an open request. */
 const FAILURES_IN_PARTS_MAX = 20
@@ -393,6 +394,7 @@ export function schedulerTotals(scheduler: ReadonlyScheduler): {
   }
   const cpus = { total: 0, busy: 0 }
   for (const node of scheduler.nodes.values()) {
+    if (isOfflineClient(node)) continue
     nodes[node.state] += 1
     if (!node.connected) continue
     const { total, busy } = subtreeCpuCounts(node)
@@ -415,3 +417,7 @@ export function waitReasonOf(
 ): WaitReason | undefined {
   return scheduler.explainer.reasonOf(step, nowMs)
 }
+
+/** Laptops come and go, and nothing of others depends on them. So one that is offline is no fault of the mesh. */
+export const isOfflineClient = ({ state, record }: NodeEntry): boolean =>
+  state === 'lost' && !servesOthers(record.roles)

@@ -14,6 +14,7 @@ import type { SchedulerContext } from '../state/ledger.ts'
 import type { JobClassQueues } from './queue.ts'
 import { NO_PEER_IDS, executingNodeOf, type Job, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
+import { canDial } from '../../wire/trust/peer-addresses.ts'
 
 /** How long a pair of nodes counts as unreachable after each successive failure. */
 const NO_WAY_MS = [5_000, 15_000, 60_000, 120_000] as const
@@ -248,16 +249,6 @@ export class InputReachability {
     }
   }
 }
-
-/** Whether `to` has an address that `from` could dial, judging only by their peer records. */
-function canDial(from: PeerRecord, to: PeerRecord): boolean {
-  if (from.peerId === to.peerId) return true
-  const isNear =
-    from.loopback === undefined || to.loopback === undefined || from.loopback === to.loopback
-  const addresses = to.http === null ? to.addresses : [...to.addresses, to.http]
-  return addresses.some((address) => isNear || !LOOPBACK.test(address))
-}
-const LOOPBACK = /^(?:\/ip4\/127\.|\/ip6\/::1\/|https?:\/\/(?:127\.|localhost\b|\[::1\]))/
 
 /** Returns the job's input blobs; with `place`, only those used on that system. */
 function inputsOf({ resolved }: Job, place: ExecutionPlatform | undefined): JobInputBlob[] {

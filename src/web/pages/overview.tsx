@@ -35,7 +35,7 @@ interface Answers {
 
 const PATHS = {
   top: '/api/top#totals,nodes,waiting,users',
-  status: '/api/status#problems,root,name',
+  status: '/api/status#problems,notices,root,name',
   requests: `/api/requests?limit=${REQUESTS_SHOWN}&outputs=0`,
   timeline: '/api/timeline',
   history: '/api/history?minutes=60',
@@ -159,6 +159,7 @@ function Attention({
     ...(status?.problems ?? [])
       .filter(isOwnLine)
       .map((text) => ({ key: text, tone: 'bad', text: <>{text}</> })),
+    ...(status?.notices ?? []).map((text) => ({ key: text, tone: 'warn', text: <>{text}</> })),
     ...top.waiting
       .filter((reason) => STUCK.has(reason.class))
       .map(({ text, count, oldestMs }) => ({

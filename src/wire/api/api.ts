@@ -412,6 +412,8 @@ export const Status = z.object({
   /** Who drained this node, and why; absent if it is not drained. */
   drain: DrainMark.optional(),
   problems: z.array(z.string()),
+  /** Conditions that make the mesh slower but may be intended, such as nodes without a direct route. */
+  notices: z.array(z.string()).optional(),
 })
 export type Status = z.infer<typeof Status>
 

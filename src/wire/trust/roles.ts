@@ -100,3 +100,7 @@ export const permittedOperationsOf = (roles: readonly Role[]): string[] =>
   Object.entries(OPERATIONS).flatMap(([name, operation]) =>
     operation.roles.some((role) => roles.includes(role)) ? [name] : [],
   )
+
+/** Returns whether a member with these roles works for others, unlike a developer's laptop or a login. */
+export const servesOthers = (roles: readonly Role[]): boolean =>
+  roles.some((role) => role !== 'client' && role !== 'operator')

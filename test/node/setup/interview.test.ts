@@ -126,7 +126,7 @@ test('init: an invalid answer is explained and the question is repeated', async 
   assert.deepEqual(tomlOf(result), {
     node: {
       data: '/ann/mesh',
-      listen: ['none'],
+      listen: [':7421'],
       parents: [PARENT],
       roles: ['worker'],
     },

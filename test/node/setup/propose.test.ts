@@ -96,7 +96,7 @@ const ROWS: readonly Row[] = [
     values: {
       'node.roles': ['worker'],
       'node.parents': [PARENT],
-      'node.listen': ['none'],
+      'node.listen': [':7421'],
       'worker.policy': 'when-idle',
       'worker.owner.cpus': 2,
       'worker.memory': '12 GiB',

@@ -32,6 +32,7 @@ import { copyToStoreNode, type SendCopyCommand, type CopyCommand } from './blob-
 import type { Event } from '../../../wire/api/api.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import type { StoredEvents } from '../../../wire/jobs/build-details.ts'
+import { relievesRoot } from '../../../wire/trust/peer-addresses.ts'
 
 /** Maximum number of store nodes suggested for a blob with no known provider. */
 const GUESSES_MAX = 8
@@ -202,7 +203,7 @@ export class LocalBlobIndex {
     for (const entry of inputEntriesOfAction(action)) {
       const blob = blobOf(entry)
       if (blob === undefined) continue
-      const indexes = named.indexesOf(this.#reachableOf(blob.digest))
+      const indexes = named.indexesOf(this.#sourcesOf(blob.digest))
       if (indexes.length > 0) hints.push([blob.digest, indexes])
     }
     return { hints, peers: named.peers }
@@ -215,6 +216,12 @@ export class LocalBlobIndex {
 
   #reachableOf(digest: Digest): PeerRecord[] {
     return this.#recordsOf(this.providersOf(digest))
+  }
+
+  /** Returns the providers that `asker` should read from. If they fail, `#relay` still finds the root's copy. */
+  #sourcesOf(digest: Digest, asker?: string): PeerRecord[] {
+    const others = this.#reachableOf(digest).filter(({ peerId }) => peerId !== asker)
+    return others.some(relievesRoot) ? others.filter((node) => !isRootStore(node)) : others
   }
 
   /** Returns the names of the blob's offline providers. */
@@ -266,7 +273,7 @@ export class LocalBlobIndex {
     const watch = new Set(question.watch)
     for (const ref of refs) {
       const { digest } = ref
-      const others = this.#reachableOf(digest).filter(({ peerId }) => peerId !== asker)
+      const others = this.#sourcesOf(digest, asker)
       const swarm = named.indexesOf(this.#joinSwarm(ref, asker, others.length > 0))
       if (swarm.length > 0) located.swarm.push([digest, swarm])
       const awayNames = others.length === 0 ? this.#awayOf(digest) : []
@@ -300,7 +307,7 @@ export class LocalBlobIndex {
     if (blobs.length === 0 || blobs.length > countMax) return undefined
     const named = new NamedPeers()
     const providers = blobs.flatMap(({ digest }): [Digest, number[]][] => {
-      const others = this.#reachableOf(digest).filter(({ peerId }) => peerId !== asker)
+      const others = this.#sourcesOf(digest, asker)
       return others.length === 0 ? [] : [[digest, named.indexesOf(others)]]
     })
     return { peers: named.peers, providers }
@@ -371,6 +378,9 @@ export class LocalBlobIndex {
     return bytes
   }
 }
+
+const isRootStore = ({ roles }: PeerRecord): boolean =>
+  roles.includes('root') && roles.includes('store')
 
 /** A message's deduplicated list of peers, which its other fields refer to by index. */
 class NamedPeers {

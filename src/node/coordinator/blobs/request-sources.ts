@@ -4,6 +4,8 @@ import type { Replicator } from '../../blobs/replicator.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { RemoteBlobCopier } from './blob-copier.ts'
 import { requestSourcesOf } from './local-blob-index.ts'
+import { relievesRoot } from '../../../wire/trust/peer-addresses.ts'
+import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 
 interface RequestSourcesDeps {
   readonly driver: SchedulerDriver
@@ -35,10 +37,16 @@ export class RequestSourceReplicator {
     const wanted = new AbortController()
     this.#wanted.set(request, wanted)
     const entries = isStore(entry.peerId) ? [] : requestSourcesOf(request.wire)
-    const route = carrier.routeTo(() => driver.scheduler.stores(), [entry.peerId])
+    const route = carrier.routeTo(() => inCopyOrder(driver.scheduler.stores()), [entry.peerId])
     void replicator.ensure({ reason: 'source', entries, route }, wanted.signal).then((missing) => {
       this.#wanted.delete(request)
       if (missing.length === 0 && !signal.aborted) driver.apply({ type: 'detachable', request: id })
     })
   }
+}
+
+/** Workers will read the copy, so another store node is tried before the root. Only one is, since all may be behind NAT. */
+function inCopyOrder(stores: readonly PeerRecord[]): readonly PeerRecord[] {
+  const first = stores.find(relievesRoot)
+  return first === undefined ? stores : [first, ...stores.filter((store) => store !== first)]
 }

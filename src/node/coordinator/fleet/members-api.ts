@@ -22,7 +22,7 @@ import {
   type TokenView,
   type WhoAmI,
 } from '../../../wire/api/members.ts'
-import { permittedOperationsOf, type Role } from '../../../wire/trust/roles.ts'
+import { permittedOperationsOf, servesOthers, type Role } from '../../../wire/trust/roles.ts'
 import { seal } from '../../../wire/trust/sealed-box.ts'
 import { shortId } from '../../../wire/trust/short-id.ts'
 import {
@@ -244,9 +244,9 @@ export class MembersApi {
         )
       const [nodes, https] = [portOf(1), portOf(2)]
       if (address.port === 0) return [address.host, nodes, https]
-      return isForPeople(roles)
-        ? [address.host, nodes, address.port]
-        : [address.host, address.port, https]
+      return servesOthers(roles)
+        ? [address.host, address.port, https]
+        : [address.host, nodes, address.port]
     })
   }
 
@@ -330,10 +330,6 @@ const isoOf = (wallMs: number): string => new Date(wallMs).toISOString()
 const rankOf = ([host]: RootAddress): number =>
   (isLoopback(host) ? 4 : 0) + (isIP(host) === 6 ? 1 : 0)
 
-/** Returns whether the roles are those of a user, who joins over HTTPS rather than the node port. */
-const isForPeople = (roles: readonly Role[]): boolean =>
-  roles.every((role) => role === 'client' || role === 'operator')
-
 /** Warns if other machines could not use the token. An explicit loopback address is taken as a forwarded port. */
 function noticesOf(
   roles: readonly Role[],
@@ -341,13 +337,14 @@ function noticesOf(
   { isNamed, isForOthers }: { readonly isNamed: boolean } & Pick<MembersApiDeps, 'isForOthers'>,
 ): string[] {
   const isReached = ([host, nodes, https]: RootAddress): boolean =>
-    (isNamed || !isLoopback(host)) && (isForPeople(roles) ? https : nodes) !== 0
+    (isNamed || !isLoopback(host)) && (servesOthers(roles) ? nodes : https) !== 0
   if (places.some(isReached)) return []
-  const isStartedSo = isForPeople(roles) ? isForOthers?.http : isForOthers?.nodes
+  const isStartedSo = servesOthers(roles) ? isForOthers?.nodes : isForOthers?.http
   if (isStartedSo === true)
     return [
       'only this machine reaches the root, for it has no address in a network: connect it, or name the address that others use with --address',
     ]
-  const flag = isForPeople(roles) ? '--http :7420' : '--listen :7421 --http :7420'
-  return [`only this machine reaches the root: for others to use the token, start it with ${flag}`]
+  return [
+    'only this machine reaches the root: for others to use the token, start it with --listen :7421 --http :7420',
+  ]
 }

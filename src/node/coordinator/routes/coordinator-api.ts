@@ -17,6 +17,7 @@ import { SecretsApi } from './secrets-api.ts'
 import { CpuOverrideApi } from './slots-api.ts'
 import { TopApi } from './top-api.ts'
 import type { UserCall } from '../calls/user-call.ts'
+import { Detours } from '../fleet/detours.ts'
 
 export class CoordinatorApi {
   readonly #parts: RouteHandlerDeps
@@ -31,6 +32,7 @@ export class CoordinatorApi {
     this.#parts = {
       ...deps,
       names,
+      detours: new Detours(),
       rules: new ApiAuthorizer({ names, openLogs: deps.openLogs }),
       operator: new OperatorApi({ driver, names, selfName }),
       slots: new CpuOverrideApi({ driver, names }),

@@ -79,6 +79,8 @@ import { graphOf } from '../../../scheduler/state/make-request.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
 import type { Tree } from '../../../wire/core/tree.ts'
 import { explainMisses } from '../queries/action-misses.ts'
+import { Detour } from '../../../wire/blobs/detour.ts'
+import type { Detours } from '../fleet/detours.ts'
 
 /** How long the explanation of cache misses waits for the directories of inputs. */
 const LISTINGS_MS = 8_000
@@ -130,6 +132,7 @@ export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly top: TopApi
   readonly secretsApi: SecretsApi
   readonly power: PowerApi
+  readonly detours: Detours
 }
 
 interface RouteCall {
@@ -161,7 +164,7 @@ const operatorHandlers = OPERATOR_VERBS.flatMap((verb): [string, Handler][] => [
 
 export const HANDLERS: Readonly<Record<string, Handler>> = {
   'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
-  async 'GET /api/totals'({ driver, self, machines, roots, bucket, copies, dashboard }) {
+  async 'GET /api/totals'({ driver, self, machines, roots, bucket, copies, dashboard, detours }) {
     const { name, peerId } = self()
     const isRecovering = driver.moment().nowMs < driver.scheduler.recoveringUntilMs
     const brokenMachines = machines?.machines.filter(({ broken }) => broken !== null).length
@@ -173,8 +176,17 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
       dashboard: dashboard(),
       copies: copies(),
       problems: roots.view().problems,
+      notices: detours.notices(driver.scheduler.records(), driver.moment().nowMs),
       bucket: await bucket.currentSummary(),
     }
+  },
+  'POST /api/detours'({ driver, detours }, { call }) {
+    const { node, peer } = parseWith(Detour, bodyOf(call), 'detour')
+    const [one, other] = [call.principal.holder ?? node, peer].map((id) =>
+      driver.scheduler.recordOf(id),
+    )
+    if (one !== undefined && other !== undefined) detours.add([one, other], driver.moment().nowMs)
+    return {}
   },
   'GET /api/top': ({ top }) => top.view(),
   'GET /api/timeline': ({ driver }, { query }) =>

@@ -2,9 +2,24 @@
 import type { Config } from '../../config/config.ts'
 import { formatPolicyToml } from '../../config/policy-settings.ts'
 import { tomlOf, type ResolvedConfig } from '../../config/resolve-config.ts'
+import { HTTP_PORT } from '../../config/config-values.ts'
 
-/** Settings that default to values from the node's membership. */
-const OF_MEMBERSHIP: ReadonlySet<string> = new Set(['name', 'roles', 'parents'])
+/** Returns the value of a setting that the node's membership decides, or undefined for any other. */
+function joinedValueOf(
+  { section, key, source }: ResolvedConfig['settings'][number],
+  config: Config,
+): unknown {
+  const name = `${section}.${key}`
+  // A member always uses the name in its certificate, even if another is configured.
+  if (name === 'node.name') return config.name
+  if (source !== 'default') return undefined
+  return {
+    'node.roles': config.roles,
+    'node.parents': config.parents,
+    'node.listen': config.listen,
+    'http.listen': config.isHttpForMembers === true ? `:${HTTP_PORT}` : undefined,
+  }[name]
+}
 
 /** Formats the effective configuration as TOML, with each value's source. `config` includes membership values. */
 export function formatEffectiveConfig({ settings, file }: ResolvedConfig, config: Config): string {
@@ -13,11 +28,7 @@ export function formatEffectiveConfig({ settings, file }: ResolvedConfig, config
   for (const setting of settings) {
     if (setting.section !== section) lines.push('', `[${setting.section}]`)
     section = setting.section
-    // A member always uses the name in its certificate, even if another is configured.
-    const isOpen =
-      setting.section === 'node' && (setting.source === 'default' || setting.key === 'name')
-    const isJoined = isOpen && OF_MEMBERSHIP.has(setting.key)
-    const toml = isJoined ? tomlOf(Reflect.get(config, setting.key)) : setting.toml
+    const toml = tomlOf(joinedValueOf(setting, config)) ?? setting.toml
     const source = toml === setting.toml ? setting.source : 'the mesh that it has joined'
     const assignment =
       toml === undefined ? `# ${setting.key} is not set` : `${setting.key} = ${toml}`

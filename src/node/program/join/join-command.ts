@@ -8,6 +8,7 @@ import type { ProcessServices } from '../node-system.ts'
 import { joinHelp, parseJoinArgs } from './join-args.ts'
 import type { JoinResult } from './join-mesh.ts'
 import { formatJoinResult, joinNode } from './join-node.ts'
+import { configFromMembership, externalPortsOf } from '../../trust/member-config.ts'
 
 const TOKEN_BYTES_MAX = 4096
 
@@ -41,10 +42,11 @@ export async function joinCommand(
     service === undefined ? await join() : await service.withServiceStopped(system, join)
   const runs = switches.has('run') || service !== undefined
   if (switches.has('json')) system.out(`${JSON.stringify(joinedJson(joined))}\n`)
-  else
-    system.err(
-      formatJoinResult(joined, config, { runs, configFile: line.flags.get('config')?.at(-1) }),
-    )
+  else {
+    const ports = externalPortsOf((await configFromMembership(resolution, config)) ?? config)
+    const configFile = line.flags.get('config')?.at(-1)
+    system.err(formatJoinResult(joined, config, { runs, configFile, ports }))
+  }
   if (service !== undefined && unit !== undefined) return await service.startService(system, unit)
   if (!switches.has('run')) return EXIT.ok
   const { runDaemon } = await import('../commands/run-daemon.ts')

@@ -156,8 +156,9 @@ function resultOf(
   const parents = token.places
     .flatMap(multiaddrOf)
     .map((multiaddr) => `${multiaddr}/p2p/${token.root}`)
+  const isOnNetwork = !isLoopback(address.split('/')[2] ?? '')
   return {
-    membership: { v: 1, mesh: says.mesh, certificate, successions, parents },
+    membership: { v: 1, mesh: says.mesh, certificate, successions, parents, isOnNetwork },
     certificate: says,
     root,
     address,

@@ -112,7 +112,16 @@ async function checkFree(data: string, own: Identity, { root }: JoinToken): Prom
 export function formatJoinResult(
   { certificate, root, address, standby }: JoinResult,
   { data, name: wanted }: Config,
-  { runs, configFile }: { readonly runs: boolean; readonly configFile?: string | undefined },
+  {
+    runs,
+    configFile,
+    ports = [],
+  }: {
+    readonly runs: boolean
+    readonly configFile?: string | undefined
+    /** The ports at which the node will listen for other machines. */
+    readonly ports?: readonly number[]
+  },
 ): string {
   const file = configFile === undefined ? '' : `--config ${quoteIfNeeded(configFile)} `
   const flags = `${file}--data ${quoteIfNeeded(data)}`
@@ -129,6 +138,11 @@ export function formatJoinResult(
       : [
           `  not "${wanted}": another member is called so, or this one had a name`,
           `  if "${wanted}" was this machine before: mesh nodes revoke ${wanted}, then mesh nodes forget ${wanted}, and join with --new-key`,
+        ]),
+    ...(ports.length === 0
+      ? []
+      : [
+          `  the node listens for members at TCP ${ports.join(' and ')}: let them through its firewall`,
         ]),
     ...(runs
       ? []

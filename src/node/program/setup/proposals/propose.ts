@@ -19,10 +19,11 @@ export function proposeSettings(
   answers: WizardAnswers,
 ): ProposedSetting[] {
   const proposed = proposeRoles(machine, answers)
-  const roles: readonly string[] = answers.roles ?? [proposed.value].flat().map(String)
+  const names: readonly string[] = answers.roles ?? [proposed.value].flat().map(String)
+  const roles = ROLES.filter((role) => names.includes(role))
   return [
     ...(answers.roles === undefined ? [proposed] : []),
-    ...proposeConnection(answers.place),
+    ...proposeConnection(answers.place, roles),
     ...(roles.includes('worker') ? proposeWorker(machine, measured, answers) : []),
     ...proposeStore(machine),
   ].toSorted((a, b) => rank(a) - rank(b))
