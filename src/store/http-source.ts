@@ -38,6 +38,7 @@ import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
 import { decodeContentEncoding, withExactLength, parseBatch } from './http-body.ts'
 import { openRedirectingAgent, withoutPassword } from './external-http.ts'
 import { pinnedConnector, type PeerTlsCredentials } from './pinned-connector.ts'
+import { withKeepAliveLimit } from './keep-alives.ts'
 import { awaitWithTimeout, withStallLimit } from './stall-limit.ts'
 
 const BACKSTOP_MS = 30_000
@@ -239,7 +240,7 @@ class Http implements HttpSource {
       throw new SourceError('failed', `announced ${length} bytes of ${expectedLength}`)
     }
     const body = decodeContentEncoding(response.body, encoding)
-    return withExactLength(this.#guard(body, signal), {
+    return withExactLength(withKeepAliveLimit(this.#clock, this.#guard(body, signal), ref.size), {
       skipBytes,
       lengthBytes: endBytes - offsetBytes,
     })

@@ -150,7 +150,7 @@ export class BulkSocket {
     }
     if (this.#activeAtMs - this.#reportedAtMs < REPORT_MS) return
     this.#reportedAtMs = this.#activeAtMs
-    this.#receiver.reportAll()
+    this.#receiver.reportAll(this.#reader.receiving)
   }
 
   #onFrame(type: number, request: number, body: Buffer): void {

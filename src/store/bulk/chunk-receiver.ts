@@ -20,6 +20,8 @@ interface Download extends ChunkRequest {
 export class ChunkReceiver {
   readonly #emit: (event: ConnectionEvent) => void
   readonly #downloads = new Map<number, Download>()
+  /** The request that last got data since the previous report, even if it has ended. */
+  #served: number | undefined
 
   constructor(emit: (event: ConnectionEvent) => void) {
     this.#emit = emit
@@ -36,6 +38,7 @@ export class ChunkReceiver {
 
   /** Handles incoming bytes of a request; ignores them if the request has ended. */
   take(request: number, bytes: Buffer): void {
+    if (bytes.byteLength > 0) this.#served = request
     const download = this.#downloads.get(request)
     if (download === undefined) return
     download.unreported.byteCount += bytes.byteLength
@@ -57,9 +60,11 @@ export class ChunkReceiver {
     this.#report(request, download, end)
   }
 
-  /** Reports progress for all requests, including queued ones, so that none counts as stalled. */
-  reportAll(): void {
+  /** Reports on all requests. `receiving` is the one whose data frame has partly arrived. */
+  reportAll(receiving: number | undefined): void {
+    this.#served ??= receiving
     for (const [request, download] of this.#downloads) this.#report(request, download, undefined)
+    this.#served = undefined
   }
 
   close(message: string): void {
@@ -67,7 +72,10 @@ export class ChunkReceiver {
   }
 
   #report(request: number, download: Download, end: BulkDownloadOutcome | undefined): void {
-    this.#emit({ type: 'progress', request, end, ...download.unreported })
+    // The peer serves requests in the order of their numbers, which wrap around, and skips those that it still checks.
+    const isQueued = this.#served !== undefined && (request - this.#served) >>> 0 < 2 ** 31
+    const isAdvancing = download.unreported.byteCount > 0 || (isQueued && end === undefined)
+    this.#emit({ type: 'progress', request, end, isAdvancing, ...download.unreported })
     download.unreported = { byteCount: 0, chunkCount: 0 }
   }
 }

@@ -80,6 +80,14 @@ export class FrameReader {
     this.#onFrame = onFrame
   }
 
+  /** The request whose data frame has partly arrived. On a slow link a frame takes seconds. */
+  get receiving(): number | undefined {
+    const type = this.#body && this.#head.readUInt8(0)
+    return type === FRAME_TYPE.data || type === FRAME_TYPE.compressed
+      ? this.#head.readUInt32BE(1)
+      : undefined
+  }
+
   /** Consumes bytes and calls `onFrame` for each complete frame. Throws MESH0210 for an invalid frame. */
   add(bytes: Buffer, end = bytes.byteLength): void {
     for (let at = 0; ; this.#filled = 0) {

@@ -45,6 +45,8 @@ export type BulkDownloadOutcome =
 export interface ChunkDownloadProgress {
   readonly byteCount: number
   readonly chunkCount: number
+  /** Whether data arrived for this request or for one ahead of it. If not, the peer has only shown that it is alive. */
+  readonly isAdvancing: boolean
 }
 
 export type ConnectionEvent =

@@ -6,10 +6,13 @@ import { MeshError } from '../../base/errors.ts'
 import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
 import { CorruptPieceError } from '../check-digest.ts'
+import { hashingMsMax } from '../keep-alives.ts'
 import { readFully } from './file-reads.ts'
 
 /** While verification is pending, one byte is emitted at this interval so that the consumer does not time out. */
 const SIGN_OF_LIFE_MS = 1_000
+/** The reader fails with MESH0505 if verification takes this much longer than hashing can. */
+const HELD_MS = 60_000
 /** Double buffering: one buffer is filled while the other is being sent. */
 const BUFFERS = 2
 
@@ -114,7 +117,8 @@ export class FileReader implements BlobReader {
     let rest = bytes
     if (this.#held !== undefined) {
       const { clock, proof } = this.#held
-      for (;;) {
+      const limitMs = HELD_MS + hashingMsMax(this.sizeBytes)
+      for (const startMs = clock.nowMs(); ;) {
         const ending = new AbortController()
         const silence = sleep(clock, SIGN_OF_LIFE_MS, ending.signal).then(
           () => 'unknown' as const,
@@ -124,6 +128,11 @@ export class FileReader implements BlobReader {
         if (isWhole === true) break
         if (isWhole === false)
           throw new MeshError('MESH0502', `${this.#path} is damaged, and was dropped`)
+        if (clock.nowMs() - startMs >= limitMs)
+          throw new MeshError(
+            'MESH0505',
+            `${this.#path} was not hashed within ${Math.floor(limitMs / 1000)} s; check the disk`,
+          )
         if (rest.byteLength < 2) continue
         yield rest.subarray(0, 1)
         rest = rest.subarray(1)

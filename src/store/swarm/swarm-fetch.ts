@@ -20,6 +20,7 @@ import { asSourceError, SourceQueue } from '../fetch/source-queue.ts'
 import type { PartialBlob } from '../partial/partial-blobs.ts'
 import type { BulkConnection } from '../bulk/bulk-connection.ts'
 import { WeightedSemaphore } from '../byte-window.ts'
+import { hashingMsMax } from '../keep-alives.ts'
 import { awaitWithTimeout } from '../stall-limit.ts'
 import { ChunkStreamSplitter } from './chunk-cutter.ts'
 import type { ChunkRequestOutcome, ChunkRun } from './picker.ts'
@@ -96,6 +97,8 @@ export class SwarmFetch implements SwarmDownloader {
   #openedAtMs: number
   #paceAtMs: number
   #paceBytes = 0
+  /** When a keep-alive last excused the lack of progress. */
+  #excusedAtMs = -Infinity
   #timer: Timer | undefined
   #peersTimer: Timer | undefined
 
@@ -206,7 +209,8 @@ export class SwarmFetch implements SwarmDownloader {
         this.#paceBytes = 0
       }
       if (idleMs >= patienceMs || isSlow) void this.#open()
-      if (nowMs - this.#progressAtMs >= STUCK_MS && this.#isExhausted && !this.#isInOrder)
+      const silentMs = nowMs - Math.max(this.#progressAtMs, this.#excusedAtMs)
+      if (silentMs >= STUCK_MS && this.#isExhausted && !this.#isInOrder)
         this.#ended.resolve('no sources')
       this.#watch()
     })
@@ -382,8 +386,9 @@ export class SwarmFetch implements SwarmDownloader {
       first,
       count,
       signal,
-      onProgress: ({ byteCount, chunkCount }) => {
-        this.#noteBytes(source, to, byteCount)
+      onProgress: ({ byteCount, chunkCount, isAdvancing }) => {
+        if (isAdvancing) this.#noteBytes(source, to, byteCount)
+        else if (!signal.aborted) this.#noteKeepAlive(to)
         for (const last = next + chunkCount; next < last; next++) this.#swarm.core.got(next, to)
         if (chunkCount > 0 && next < first + count) this.#swarm.step()
       },
@@ -533,6 +538,14 @@ export class SwarmFetch implements SwarmDownloader {
     this.#paceBytes += byteCount
     this.#swarm.core.progress(from, nowMs)
     this.#options.onBytes(source, byteCount)
+  }
+
+  /** Keeps waiting for a holder that may still be hashing the blob. Other sources are added meanwhile. */
+  #noteKeepAlive(from: string): void {
+    const nowMs = this.#deps.clock.nowMs()
+    if (nowMs - this.#progressAtMs > hashingMsMax(this.#partial.ref.size)) return
+    this.#excusedAtMs = nowMs
+    this.#swarm.core.progress(from, nowMs)
   }
 
   /** Writes a chunk, then releases its write slot and buffer. */
