@@ -8,6 +8,7 @@ import { openCacheIndex, type CacheIndex } from '../../src/node/caches/cache-ind
 import { fileDocument } from '../../src/node/state/documents.ts'
 import { signEntries, blobsReferencedBy } from '../../src/store/caches/built-in.ts'
 import { CACHE_DB_OPTIONS, openLevel } from '../../src/store/open-level.ts'
+import type { CachedResult } from '../../src/store/results/action-cache.ts'
 import { isResultWithdrawn, mergeWithdrawals } from '../../src/store/results/withdrawals.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { BlobRefWire, digestBytes, sha256 } from '../../src/wire/core/digest.ts'
@@ -180,6 +181,84 @@ for (const isConfirmed of [false, true])
     await copy(keeper, second)
     assert.deepEqual(await hits(second), [])
   })
+
+/** Results of separate jobs, which one worker has built one after another. */
+const series = (count: number, output: string): CachedResult[] =>
+  Array.from({ length: count }, (_, at) =>
+    built(`${at}`, output, { jobKey: sha256(`${at}`), endedAtWallMs: (at + 1) * 1e6 }),
+  )
+
+async function countHits(
+  index: CacheIndex,
+  all: readonly CachedResult[],
+): Promise<Record<string, number>> {
+  const counts: Record<string, number> = {}
+  for (const { result } of all)
+    for (const output of (await hits(index, result.jobKey)).map(String))
+      counts[output] = (counts[output] ?? 0) + 1
+  return counts
+}
+
+test('action cache: replacements that no keeper confirms cost no other result, and no local cache', async () => {
+  using mesh = newMesh()
+  await using keeper = await mesh.keeper()
+  await using first = await mesh.root('r1', { isConfirmed: false })
+  const all = series(300, 'old')
+  await first.actions.keep(all)
+  await copy(first, keeper)
+  const { invalidations } = first.actions
+  mesh.clock.step(1_000)
+  await first.actions.keep(series(300, 'new').filter((_, at) => at % 2 === 0))
+  assert.deepEqual(await countHits(first, all), { old: 150, new: 150 })
+
+  await using second = await mesh.root('r2')
+  await copy(keeper, second)
+  assert.deepEqual(await countHits(second, all), { old: 150 })
+  await second.actions.confirmReplacements()
+  await copy(second, keeper)
+  assert.deepEqual(await countHits(keeper, all), { old: 150 })
+  assert.equal(await keeper.actions.find(sha256('0')), undefined)
+  await second.actions.keep(series(1, 'again'))
+  await copy(second, keeper)
+  assert.deepEqual(await countHits(keeper, all), { old: 150, again: 1 })
+  for (const { actions } of [first, second]) assert.equal(actions.invalidations, invalidations)
+})
+
+test('action cache: more replacements than the root can list cost other results only in a fail-over before a keeper has them', async () => {
+  using mesh = newMesh()
+  await using keeper = await mesh.keeper()
+  const all = series(1_010, 'old')
+  const sample = all.slice(0, 4)
+  {
+    await using root = await mesh.root('r1', { isConfirmed: false })
+    await root.actions.keep(all)
+    await copy(root, keeper)
+    await root.actions.keep(series(1_010, 'new').filter((_, at) => at !== 2))
+  }
+  await using restarted = await mesh.root('r1')
+  assert.deepEqual(await countHits(restarted, sample), { old: 1, new: 3 })
+  await using early = await mesh.root('r2')
+  await copy(keeper, early)
+  assert.deepEqual(await countHits(early, sample), {})
+
+  await copy(restarted, keeper)
+  await restarted.actions.confirmReplacements()
+  await using late = await mesh.root('r3')
+  await copy(keeper, late)
+  assert.deepEqual(await countHits(late, sample), { old: 1, new: 3 })
+})
+
+test('action cache: of too many invalidated time ranges, the two nearest are merged', () => {
+  const times = [...Array.from({ length: 128 }, (_, at) => at * 1e6), 50e6 + 10]
+  const marks = mergeWithdrawals(
+    [],
+    times.map((ms) => ({ builder: 'w1', sinceWallMs: ms, untilWallMs: ms, atWallMs: 1 })),
+  )
+  assert.equal(
+    marks.reduce((sum, mark) => sum + mark.untilWallMs - mark.sinceWallMs, 0),
+    10,
+  )
+})
 
 test("action cache: invalidating one builder's results for a period holds at keepers, at the next root and after a restore", async () => {
   using mesh = newMesh()

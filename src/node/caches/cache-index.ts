@@ -49,8 +49,10 @@ export async function openCacheIndex(
   })
   const state = new DurableActionCacheState(withdrawals)
   // Another leader may have changed the built-in caches, so invalidate the local entries until a keeper resends them.
-  if (state.isOutdated(table.id, wasRestored))
+  if (state.isOutdated(table.id, wasRestored)) {
+    state.withdrawUnlisted()
     await table.invalidate(Object.values(scope.own).map(({ id }) => id))
+  }
   const replica = stack.use(new Replica({ clock, table, scope }))
   const keepers = new KeeperLookups({ clock, log, table, replica, scope })
   const beforeWrite = (): Promise<void> => state.claim(table.id)

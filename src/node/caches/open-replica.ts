@@ -83,6 +83,13 @@ export function openCacheReplica(
     if (table.isRefilling && others.every(({ node }) => replication.hasRead(node.record.peerId)))
       await table.endRefill()
   }
+  let confirming: Promise<void> | undefined
+  const onRead = (): void => {
+    confirming ??= actions
+      .confirmReplacements()
+      .catch((error: unknown) => log.warn({ err: error }, 'replaced results were not confirmed'))
+      .finally(() => (confirming = undefined))
+  }
   replica.onChange = deps.onChange
   const copier = openKeeper({ ...deps, table, grown: replica.grown })
   const replication: Replication = new Replication({
@@ -92,6 +99,7 @@ export function openCacheReplica(
     replica,
     copier,
     onCaughtUp,
+    onRead,
   })
   const sweeper = new CacheSweeper({ ...deps, table, scope, replica })
   const running = sweeper.run(lifetime.signal)

@@ -50,6 +50,8 @@ interface ReplicationDeps {
   readonly onChange: () => void
   /** Called when the log of a node was read to its end. */
   readonly onCaughtUp: () => Promise<void>
+  /** Called when another replica that keeps up with this node's log asks for more. */
+  readonly onRead: () => void
 }
 
 export class Replication {
@@ -151,6 +153,7 @@ export class Replication {
     follower.confirmed = after
     follower.isBehind &&= after < follower.sentAll
     follower.hasBuiltIn = log !== undefined
+    if (follower.hasBuiltIn && !follower.isBehind) this.#deps.onRead()
     this.#confirmed.ring()
     const isDue = (): boolean => table.head !== after || (!mayWait && !replica.isLoading())
     await replica.grown.until(isDue, POLL_MS, signal)

@@ -2,8 +2,13 @@
 import * as z from 'zod'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { readPrivateObject } from '../../io/fs/private-file.ts'
-import { ResultWithdrawals, type ResultWithdrawal } from '../../store/results/withdrawals.ts'
-import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
+import type { Replacement } from '../../store/results/action-cache.ts'
+import {
+  joinWithdrawals,
+  mergeWithdrawals,
+  ResultWithdrawal,
+  ResultWithdrawals,
+} from '../../store/results/withdrawals.ts'
 import { encodeObject } from '../../wire/codec/cbor.ts'
 import { DigestBytes, isDigest, type Digest } from '../../wire/core/digest.ts'
 import type { Document } from '../state/documents.ts'
@@ -20,11 +25,23 @@ const Stored = z.object({
     .array(z.tuple([DigestBytes, z.int()]))
     .max(REPLACED_MAX)
     .optional(),
+  /** The replacements that no other replica has confirmed. */
+  unconfirmed: z
+    .object({
+      /** They are this many at the end of `replaced`. */
+      count: z.int().min(1).max(REPLACED_MAX),
+      /** Whether there were more than that list holds. */
+      isCut: z.boolean(),
+      /** Covers all their old results. */
+      mark: ResultWithdrawal,
+    })
+    .optional(),
 })
 
 export class DurableActionCacheState {
   readonly #document: Document | undefined
   #stored: z.infer<typeof Stored> = { replica: 0, withdrawals: [] }
+  readonly unconfirmed = new Set<Digest>()
   readonly replaced = new BoundedMap<Digest, number>(REPLACED_MAX)
   #claiming: Promise<void> | undefined
 
@@ -40,6 +57,8 @@ export class DurableActionCacheState {
     this.#stored = readPrivateObject(Stored, document, texts) ?? this.#stored
     this.replaced.clear()
     for (const [key, wallMs] of this.#stored.replaced ?? []) this.replaced.set(key, wallMs)
+    const confirmedCount = this.replaced.size - (this.#stored.unconfirmed?.count ?? 0)
+    for (const key of [...this.replaced.keys()].slice(confirmedCount)) this.unconfirmed.add(key)
   }
 
   get withdrawals(): ResultWithdrawal[] {
@@ -52,9 +71,40 @@ export class DurableActionCacheState {
     return this.#write()
   }
 
-  addReplaced(entries: readonly CacheEntry[]): Promise<void> {
-    for (const { key, writtenAtWallMs } of entries) this.replaced.setNewest(key, writtenAtWallMs)
+  addReplaced(replacements: readonly Replacement[]): Promise<void> {
+    const before = this.#stored.unconfirmed
+    for (const { key, writtenAtWallMs } of replacements) {
+      this.replaced.setNewest(key, writtenAtWallMs)
+      this.unconfirmed.add(key)
+    }
+    const isCut = before?.isCut === true || this.unconfirmed.size > REPLACED_MAX
+    for (const key of this.unconfirmed) if (!this.replaced.has(key)) this.unconfirmed.delete(key)
+    const mark = [...replacements, ...(before ? [before] : [])]
+      .map((one) => one.mark)
+      .reduce(joinWithdrawals)
+    this.#stored = { ...this.#stored, unconfirmed: { count: this.unconfirmed.size, isCut, mark } }
     return this.#write()
+  }
+
+  async confirmReplaced(confirm: () => Promise<boolean>): Promise<void> {
+    const before = this.#stored.unconfirmed
+    if (!(await confirm())) return
+    const { unconfirmed, ...rest } = this.#stored
+    if (unconfirmed !== before) return
+    this.#stored = rest
+    this.unconfirmed.clear()
+    // Listed keys cost the next leader nothing, so their confirmation can wait for the next write.
+    if (unconfirmed?.isCut === true) await this.#write()
+  }
+
+  /** Call when the replica that was written last is gone. Replacements that only it knew are withdrawn by their period. */
+  withdrawUnlisted(): void {
+    const { unconfirmed, withdrawals } = this.#stored
+    if (unconfirmed?.isCut === true)
+      this.#stored = {
+        ...this.#stored,
+        withdrawals: mergeWithdrawals(withdrawals, [unconfirmed.mark]),
+      }
   }
 
   /** Returns whether this replica of the action cache may be stale, because a leader has since written to another. */

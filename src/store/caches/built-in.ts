@@ -78,7 +78,7 @@ export function blobsReferencedBy({ cache, blob, group, inline }: CacheEntry): {
       const { path, closure } = decodeObject(NixPathIndexEntry, inline, 'indexed store path')
       return { blobs: [{ kind: path.endsWith('.drv') ? 'file' : 'dir', ...closure }] }
     }
-    // The only entry without a `group` is the list of invalidated results, which references no blobs.
+    // Entries without a `group` are tombstones and the list of invalidated results, which reference no blobs.
     if (group === undefined) return { blobs: [] }
     const { outputs, log, builder } = decodeUnverifiedResult(decodeSignedResult(inline))
     const blobs = Object.values(outputs).flatMap((output): ReferencedBlob[] =>

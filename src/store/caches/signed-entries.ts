@@ -160,6 +160,15 @@ export class SignedEntries {
     await this.#write(values.filter(({ key }) => table.find(this.#own.id, key) === undefined))
   }
 
+  /** Writes the values whose keys have no entry as new as theirs. Throws MESH0503. */
+  async supersede(values: readonly TimestampedCacheValue[]): Promise<void> {
+    const stored = this.#stored(this.#own, { keys: values.map(({ key }) => key) })
+    const times = new Map(stored.map(({ key, writtenAtWallMs }) => [key, writtenAtWallMs]))
+    await this.#write(
+      values.filter(({ key, writtenAtWallMs }) => (times.get(key) ?? -1) < writtenAtWallMs),
+    )
+  }
+
   async #write(values: readonly TimestampedCacheValue[]): Promise<CacheEntry[]> {
     const { signer, table, replica, beforeWrite } = this.#deps
     if (values.length === 0) return []

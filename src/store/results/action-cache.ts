@@ -46,13 +46,27 @@ export function isResultTrusted(book: Revocations, result: ActionResult): boolea
   return revocation === undefined || latestBuildTimeWall(result) < revocation.sinceWallMs
 }
 
+/** A result that was replaced by another one of its action. */
+export interface Replacement extends Pick<CacheEntry, 'key' | 'writtenAtWallMs'> {
+  /** Covers the old result, in case its key cannot be remembered. */
+  readonly mark: ResultWithdrawal
+}
+
+/** The value of an entry that only displaces a replaced result. Older nodes ignore it as invalid. */
+const TOMBSTONE = new Uint8Array()
+const isTombstone = ({ inline }: InlineEntry): boolean => inline.byteLength === 0
+
 interface ActionCacheDeps extends SignedEntriesDeps {
   readonly book: Revocations
   /** The root's durable record of invalidated and recently replaced results, which other replicas may miss. */
   readonly state: {
     readonly withdrawals: ResultWithdrawal[]
     readonly replaced: ReadonlyMap<Digest, number>
-    addReplaced(entries: readonly CacheEntry[]): Promise<void>
+    /** The keys in `replaced` whose replacement no other replica is known to have. */
+    readonly unconfirmed: ReadonlySet<Digest>
+    addReplaced(replacements: readonly Replacement[]): Promise<void>
+    /** Empties `unconfirmed` if `confirm` returns true, and nothing was replaced meanwhile. */
+    confirmReplaced(confirm: () => Promise<boolean>): Promise<void>
     setWithdrawals(marks: ResultWithdrawal[]): Promise<void>
   }
 }
@@ -74,7 +88,7 @@ export class ActionCache {
     this.entries = new SignedEntries(
       deps,
       'results',
-      (entry) => entry.key === WITHDRAWALS_KEY || isSound(entry),
+      (entry) => entry.key === WITHDRAWALS_KEY || isTombstone(entry) || isSound(entry),
     )
   }
 
@@ -117,9 +131,11 @@ export class ActionCache {
     const { book, state } = this.#deps
     const marks = [...state.withdrawals, ...found.flatMap(marksIn)]
     const seen = new Set([WITHDRAWALS_KEY])
-    return found.flatMap(({ key, inline, writtenAtWallMs }) => {
+    return found.flatMap((entry) => {
+      const { key, inline, writtenAtWallMs } = entry
       if (seen.has(key) || writtenAtWallMs <= (state.replaced.get(key) ?? -1)) return []
       seen.add(key)
+      if (isTombstone(entry)) return []
       const signed = decodeSignedResult(inline)
       const result = decodeUnverifiedResult(signed)
       const isValid =
@@ -142,17 +158,36 @@ export class ActionCache {
     )
     if (replaced.length === 0) return
     const contents = new Map(all.map(({ result }) => [result.action, [result.outputs, result.log]]))
-    const marks = replaced.flatMap(({ key, inline, writtenAtWallMs }): ResultWithdrawal[] => {
+    const changed = replaced.flatMap((entry): Replacement[] => {
+      if (isTombstone(entry)) return []
+      const { key, inline, writtenAtWallMs } = entry
       const old = decodeUnverifiedResult(decodeSignedResult(inline))
       if (isDeepStrictEqual([old.outputs, old.log], contents.get(key))) return []
       const during = { sinceWallMs: old.endedAtWallMs, untilWallMs: old.endedAtWallMs }
-      return [{ builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }]
+      const mark = { builder: old.builder.name, ...during, atWallMs: writtenAtWallMs + 1 }
+      return [{ key, writtenAtWallMs, mark }]
     })
-    if (marks.length === 0) return
-    // Unless a replica confirms the new results, invalidate the old ones, or it could serve them after a fail-over.
+    if (changed.length > 0)
+      await Promise.all([this.#deps.state.addReplaced(changed), this.confirmReplacements()])
+  }
+
+  /**
+   * Waits briefly until another replica has all replacements. If a new result was lost with a former leader, a tombstone
+   * takes its place, or the keepers would have the old one for good.
+   */
+  async confirmReplacements(): Promise<void> {
     const { keepers, state } = this.#deps
-    const [isConfirmed] = await Promise.all([keepers.confirmWrites(), state.addReplaced(replaced)])
-    if (!isConfirmed) await this.publishWithdrawals(marks)
+    if (state.unconfirmed.size === 0) return
+    await state.confirmReplaced(async () => {
+      await this.entries.supersede(
+        [...state.unconfirmed].map((key) => ({
+          key,
+          inline: TOMBSTONE,
+          writtenAtWallMs: (state.replaced.get(key) ?? 0) + 1,
+        })),
+      )
+      return keepers.confirmWrites()
+    })
   }
 
   /** Invalidates a builder's results from the period `during`, and counts them with a full scan. */

@@ -13,7 +13,7 @@ const WITHDRAWALS_MAX = 128
 /** Key of the cache entry that replicates the list of result invalidations. */
 export const WITHDRAWALS_KEY = sha256('withdrawals')
 
-const ResultWithdrawal = Invalidation.extend({
+export const ResultWithdrawal = Invalidation.extend({
   /** The node whose results are invalid; null for all nodes. */
   builder: text(256).nullable(),
   /** Time of the invalidation; results written at or after it stay valid. */
@@ -53,19 +53,25 @@ export function mergeWithdrawals(
   )
 }
 
-/** Merges two invalidations if over the limit; preferably of one builder, so no worker can invalidate others' results. */
+/** Over the limit, merges the two nearest marks; preferably of one builder, so that it cannot invalidate others' results. */
 function bounded(marks: ResultWithdrawal[]): ResultWithdrawal[] {
   if (marks.length <= WITHDRAWALS_MAX) return marks
   const [most = []] = [...Map.groupBy(marks, ({ builder }) => builder).values()].toSorted(
     (a, b) => b.length - a.length,
   )
-  const [a, b] = most.length > 1 ? most : marks
+  const sorted = (most.length > 1 ? most : marks).toSorted((a, b) => a.sinceWallMs - b.sinceWallMs)
+  const gaps = sorted.map(
+    ({ untilWallMs }, at) => (sorted[at + 1]?.sinceWallMs ?? Infinity) - untilWallMs,
+  )
+  const [a, b] = sorted.slice(gaps.indexOf(Math.min(...gaps)))
   if (a === undefined || b === undefined) return marks
-  const joined = {
-    builder: a.builder === b.builder ? a.builder : null,
-    sinceWallMs: Math.min(a.sinceWallMs, b.sinceWallMs),
-    untilWallMs: Math.max(a.untilWallMs, b.untilWallMs),
-    atWallMs: Math.max(a.atWallMs, b.atWallMs),
-  }
-  return [joined, ...marks.filter((mark) => mark !== a && mark !== b)]
+  return [joinWithdrawals(a, b), ...marks.filter((mark) => mark !== a && mark !== b)]
 }
+
+/** Returns the narrowest mark that covers both. */
+export const joinWithdrawals = (a: ResultWithdrawal, b: ResultWithdrawal): ResultWithdrawal => ({
+  builder: a.builder === b.builder ? a.builder : null,
+  sinceWallMs: Math.min(a.sinceWallMs, b.sinceWallMs),
+  untilWallMs: Math.max(a.untilWallMs, b.untilWallMs),
+  atWallMs: Math.max(a.atWallMs, b.atWallMs),
+})
