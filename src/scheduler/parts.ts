@@ -75,6 +75,7 @@ import { OpenRequests } from './work/open-requests.ts'
 import { Sessions } from './work/sessions.ts'
 import { SlotProvisioner } from './work/slot-supply.ts'
 import { DirectJobAdmission } from './work/clearing.ts'
+import { UnrecordedJobs } from './work/unrecorded-jobs.ts'
 import { DirectJobRecorder } from './work/slot-reports.ts'
 import { SlotRecalls } from './plan/recalls.ts'
 
@@ -188,7 +189,14 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     moreMemory,
     requests,
   })
-  const slotReports = new DirectJobRecorder(ledger, { sessions, slotSupply, outcomes, queues })
+  const unrecorded = new UnrecordedJobs(ledger)
+  const slotReports = new DirectJobRecorder(ledger, {
+    unrecorded,
+    sessions,
+    slotSupply,
+    outcomes,
+    queues,
+  })
   const leases = new LeaseExpirer(ledger, { occupancy, attempts })
   const freshness = new CacheFreshnessChecker(ledger)
   const results = new CacheHitHandler(ledger, {
@@ -415,6 +423,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     slotSupply,
     clearing,
     slotReports,
+    unrecorded,
     recalls,
     moreMemory,
     auditCandidates,

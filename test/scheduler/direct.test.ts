@@ -324,3 +324,50 @@ test('direct jobs in slots do not starve an ordinary job, even one that needs th
     assert.deepEqual(buildsOn(node), ['x'])
   }
 })
+
+const auditedIn = ({ unrecorded }: World): string[] =>
+  unrecorded.flatMap(({ user, node, jobs }) => jobs.map(({ name }) => `${user} ${node} ${name}`))
+
+test('jobs that a slot runs and its client never submits are stopped and audited once', () => {
+  const { world, node, slot } = begin()
+  const running = slotJob(slot, derivation('long'), 'running')
+  const renamed = { ...derivation('other'), name: 'a' }
+  report(
+    node,
+    ...[derivation('short'), renamed, b].map((job) => slotJob(slot, job, 'built')),
+    running,
+  )
+  world.pass(5_000)
+  addPart(world, 'ann', [b])
+  assert.deepEqual([world.scheduler.slotReports.isUnwanted(running), auditedIn(world)], [false, []])
+  for (let round = 0; round < 8; round++) {
+    addPart(world, 'ann', [derivation(`more${round}`)])
+    report(node, running)
+    world.pass(10_000)
+  }
+  assert.equal(world.scheduler.slotReports.isUnwanted(running), true)
+  assert.deepEqual(auditedIn(world), ['ann w short', 'ann w a', 'ann w long'])
+})
+
+test('a cancel does not hide the jobs that were never submitted', () => {
+  const { world, node, slot } = begin()
+  report(node, slotJob(slot, derivation('before'), 'built'))
+  world.cancel('ann')
+  report(node, slotJob(slot, a, 'built'), slotJob(slot, derivation('after'), 'built'))
+  world.pass(31_000)
+  assert.deepEqual(auditedIn(world), ['ann w before', 'ann w after'])
+})
+
+test('a job that was stopped because its part came late runs again', () => {
+  const { world, node, slot } = begin()
+  const late = derivation('late')
+  report(node, slotJob(slot, late, 'running'))
+  world.pass(31_000)
+  report(node, slotJob(slot, late, { kind: 'cancelled' }))
+  addPart(world, 'ann', [late])
+  obey(node, 10_000)
+  assert.deepEqual(
+    buildsOn(node).filter((name) => name === 'late'),
+    ['late'],
+  )
+})

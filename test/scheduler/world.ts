@@ -69,6 +69,7 @@ export class World {
   readonly holders = new Map<Digest, Set<string>>()
   /** Peers that do not respond to blob queries. */
   readonly silent = new Set<string>()
+  readonly unrecorded: Extract<Effect, { type: 'unrecorded' }>[] = []
   readonly #checks: Extract<Effect, { type: 'check' }>[] = []
   readonly #lookups: Extract<Effect, { type: 'lookup' }>[] = []
 
@@ -102,6 +103,7 @@ export class World {
         ])
       if (effect.type === 'lookup') this.#lookups.push(effect)
       if (effect.type === 'copy') this.copies.push(effect.copy)
+      if (effect.type === 'unrecorded') this.unrecorded.push(effect)
       if (effect.type === 'check') this.#checks.push(effect)
     }
     if (this.isSyncing) this.syncedSeq = this.scheduler.state.factSeq

@@ -60,6 +60,7 @@ import type { Replicator } from '../blobs/replicator.ts'
 import type { ReplicationGoalHandle } from '../blobs/copy-goal.ts'
 import { BlobEffectRunner, type BlobEffectRunnerDeps } from './blobs/blob-effects.ts'
 import { RemoteBlobCopier, type RemoteBlobCopierDeps } from './blobs/blob-copier.ts'
+import { auditUnrecordedJobs } from './routes/direct-api.ts'
 import { saveLastCopies, blobsToPreserve } from './blobs/last-copies.ts'
 import { SubtreeQueries } from './children/survey.ts'
 import { problemResponse } from '../process/problem.ts'
@@ -220,6 +221,7 @@ class LocalCoordinator implements Coordinator {
         this.bucket.offer(result, { isNew: false })
       },
       onFailureLog: (attempt, failureLog) => this.#objects.learnLog(attempt, failureLog),
+      onUnrecorded: (runs) => void auditUnrecordedJobs(deps.members.audit, runs),
       onRequestEnd:
         deps.traces && ((request) => deps.traces?.take(this.driver, request, self().name)),
       onWaiting: () => this.#api.power.jobsWait(),

@@ -144,6 +144,15 @@ export type Effect =
   | { type: 'copy'; copy: OutputCopy }
   /** Query whether the peers have complete copies of the entries; respond with `checked`. */
   | { type: 'check'; attempt: string; asks: readonly BlobCheckQuery[] }
+  /** Write to the audit log that a slot of the request ran jobs which were never submitted. */
+  | ({ type: 'unrecorded' } & UnrecordedRuns)
+
+export interface UnrecordedRuns {
+  readonly request: string
+  readonly user: string
+  readonly node: string
+  readonly jobs: readonly Pick<SlotJob, 'name' | 'jobKey'>[]
+}
 
 export interface OutputCopy {
   readonly id: string

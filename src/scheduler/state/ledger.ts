@@ -11,7 +11,10 @@ import { State } from './state.ts'
 import { ToolSearchRegistry } from './searches.ts'
 
 /** Effects that components request explicitly, rather than through journal records or dirty sets. */
-type Errand = Extract<Effect, { type: 'lookup' | 'commit' | 'found' | 'copy' | 'check' }>
+type Errand = Extract<
+  Effect,
+  { type: 'lookup' | 'commit' | 'found' | 'copy' | 'check' | 'unrecorded' }
+>
 
 export interface SchedulerContextOptions {
   /** Peer id of the node that runs this scheduler. */

@@ -18,6 +18,7 @@ import { mustRunOnce } from './clearing.ts'
 import { isResultOfAttempt, type AttemptOutcomeHandler } from './outcomes.ts'
 import type { SlotDemand, Sessions } from './sessions.ts'
 import type { SlotProvisioner } from './slot-supply.ts'
+import type { UnrecordedJobs } from './unrecorded-jobs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
 
@@ -31,6 +32,7 @@ interface Parts {
   readonly slotSupply: SlotProvisioner
   readonly outcomes: AttemptOutcomeHandler
   readonly queues: JobClassQueues
+  readonly unrecorded: UnrecordedJobs
 }
 
 export class DirectJobRecorder {
@@ -44,22 +46,26 @@ export class DirectJobRecorder {
 
   /** Processes a worker's job reports, ignoring those for slots that it does not run. */
   take(peerId: string, jobs: readonly ReportedDirectJob[]): void {
-    const { state, moment } = this.#ledger
-    const { sessions, slotSupply } = this.#parts
+    const { state } = this.#ledger
+    const { sessions, unrecorded } = this.#parts
     for (const reported of jobs) {
       this.#cacheAfterCancel(peerId, reported)
-      const slot = state.attempts.get(reported.slot)
-      const demand = slot?.job.slot && sessions.demandOf.get(slot.job)
-      if (slot === undefined || demand === undefined || executingNodeOf(slot).peerId !== peerId)
-        continue
-      demand.reportedAtMs = moment.nowMs
-      const step = stepOf(demand, reported.name)
-      const { early } = demand.session
-      if (step !== undefined && !this.#isEarly(step)) this.#record(step, slot, reported)
-      else if (early.get(reported.name)?.reported.result === undefined)
-        early.setNewest(reported.name, { slot, reported })
-      if (reported.isLast === true) slotSupply.startsNothing(demand, slot)
+      const slot = state.attempts.get(reported.slot) ?? state.stoppedSlots.get(reported.slot)
+      if (slot?.job.slot === undefined || executingNodeOf(slot).peerId !== peerId) continue
+      const demand = sessions.demandOf.get(slot.job)
+      if (demand !== undefined && state.attempts.has(slot.id)) this.#takeOne(demand, slot, reported)
+      unrecorded.note(slot, reported, demand?.session)
     }
+  }
+
+  #takeOne(demand: SlotDemand, slot: Attempt, reported: ReportedDirectJob): void {
+    demand.reportedAtMs = this.#ledger.moment.nowMs
+    const step = stepOf(demand, reported.name)
+    const { early } = demand.session
+    if (step !== undefined && !this.#isEarly(step)) this.#record(step, slot, reported)
+    else if (early.get(reported.name)?.reported.result === undefined)
+      early.setNewest(reported.name, { slot, reported })
+    if (reported.isLast === true) this.#parts.slotSupply.startsNothing(demand, slot)
   }
 
   /** Caches a result that arrives just after its request was cancelled, so that the next build gets a hit. */
@@ -97,15 +103,16 @@ export class DirectJobRecorder {
   resume(job: Job, { isHit } = { isHit: false }): void {
     for (const step of job.waiters) {
       const { name } = step.derivation
-      const early = this.#parts.sessions.find(step.request, step.session)?.early
-      const found = early?.get(name)
+      const session = this.#parts.sessions.find(step.request, step.session)
+      const found = session?.early.get(name)
       if (found === undefined) continue
-      early?.delete(name)
+      session?.early.delete(name)
       const { slot, reported } = found
       if (isHit ? reported.result === undefined : !reported.finished && !isAttemptLive(slot))
         continue
       job.keepsCached = isHit
       this.#record(step, slot, reported)
+      this.#parts.unrecorded.note(slot, reported, session)
     }
   }
 
@@ -114,6 +121,7 @@ export class DirectJobRecorder {
     const { attempts } = this.#ledger.state
     const attempt = running && attempts.get(running.attempt)
     if (attempt !== undefined) return attempt.state === 'cancelled'
+    if (running !== undefined && this.#parts.unrecorded.isRefused(running.attempt)) return true
     const slot = attempts.get(id)
     const demand = slot && this.#parts.sessions.demandOf.get(slot.job)
     if (demand === undefined) return false

@@ -166,6 +166,7 @@ export class Driver {
         case 'fact':
         case 'commit':
         case 'found':
+        case 'unrecorded':
         case 'step':
         case 'request':
           break

@@ -31,6 +31,7 @@ import type { NodeEntry } from '../../../scheduler/state/node-entry.ts'
 import type {
   BlobCheckQuery,
   OutputCopy,
+  UnrecordedRuns,
   DesiredNodeState,
   Effect,
   Event,
@@ -88,6 +89,7 @@ export interface SchedulerDriverDeps {
   /** Called for each committed or cached result, with the node that should have its outputs. */
   readonly onResult: (result: ActionResult, peerId: string) => void
   readonly onFailureLog?: (attempt: string, log: BlobRef) => void
+  readonly onUnrecorded?: (runs: UnrecordedRuns) => void
   /** Called when a request ends, possibly more than once. */
   readonly onRequestEnd?: ((request: Request) => void) | undefined
   /** Called when jobs start waiting for a node. */
@@ -544,6 +546,9 @@ export class SchedulerDriver {
           break
         case 'check':
           this.#deps.onCheck(effect.attempt, effect.asks)
+          break
+        case 'unrecorded':
+          this.#deps.onUnrecorded?.(effect)
           break
         case 'step':
           this.timeline.take(effect.step)

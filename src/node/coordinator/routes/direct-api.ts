@@ -1,5 +1,7 @@
 /** The root's API for direct jobs: worker reports, and the response to a part submitted by a session. */
 import { MeshError } from '../../../base/errors.ts'
+import { plural } from '../../../base/units.ts'
+import type { UnrecordedRuns } from '../../../scheduler/state/events.ts'
 import {
   isStepUnfinished,
   executingNodeOf,
@@ -10,6 +12,7 @@ import { decodeObject, parseWith } from '../../../wire/codec/cbor.ts'
 import type { DirectSessionUpdate } from '../../../wire/jobs/direct.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import { SlotJobs, SlotReport } from '../../../wire/work/slot-leases.ts'
+import type { AuditLog } from '../../trust/audit-log.ts'
 import { bodyOf, type UserCall } from '../calls/user-call.ts'
 import { DirectJobUpdates } from '../driver/direct-feed.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
@@ -66,6 +69,16 @@ export async function handleSlotReport(
       job.running && slotReports.isUnwanted(job) ? [job.running.attempt] : [],
     ),
   }
+}
+
+/** Never rejects. The count comes first, since the log cuts a long note. */
+export function auditUnrecordedJobs(
+  audit: Pick<AuditLog, 'add'>,
+  { request, user, node, jobs }: UnrecordedRuns,
+): Promise<void> {
+  const names = jobs.map(({ name, jobKey }) => `${name} (${jobKey.slice(0, 12)})`).join(', ')
+  const note = `${plural(jobs.length, 'job')} on ${node}: ${names}`
+  return audit.add({ by: user, did: 'run-unsubmitted', to: request, note })
 }
 
 /** Returns the session state for a submitted part. Later parts get an empty one, to avoid racing the event stream. */
