@@ -6,6 +6,7 @@ import { systemRandom } from '../base/random.ts'
 import { drained } from '../io/async/drained.ts'
 import type { Context, Output } from '../client/invocation/context.ts'
 import { runCommandLine, printCommandError } from './dispatch/run-command-line.ts'
+import { callerEnvironment } from './jobserver/caller-environment.ts'
 import { styleOf } from '../client/text/style.ts'
 
 /** Exit code of a program that writes to a closed pipe (128 + SIGPIPE). */
@@ -16,10 +17,11 @@ const COLUMNS_DEFAULT = 80
 const ROWS_DEFAULT = 24
 
 function makeContext(argv: readonly string[]): Context {
+  const env = callerEnvironment()
   return {
     clock: systemClock(),
     random: systemRandom(),
-    env: process.env,
+    env,
     cwd: workingDirectory(),
     pid: process.pid,
     stdout: makeOutput(process.stdout, argv),
@@ -42,7 +44,6 @@ function makeContext(argv: readonly string[]): Context {
       using _ = held
       const { runCommand } = await import('./jobserver/command-process.ts')
       const hasTerminal = process.stdout.isTTY || process.stderr.isTTY
-      const { env } = process
       const { code, problem } = await runCommand({ words, env, cwd: process.cwd(), hasTerminal })
       if (problem !== undefined) console.error(`mesh: ${problem}`)
       return code

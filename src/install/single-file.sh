@@ -8,6 +8,18 @@ case $file in /*) ;; *) file=$PWD/$file ;; esac
 name=${0##*/}
 case ${1:-} in mesh | mesh-node | mesh-serve) name=$1; shift ;; esac
 case $name in mesh-node | mesh-serve) ;; *) name=mesh ;; esac
+# A shell drops variables such as `a-b`, so commands that start the user's programs get a copy: see caller-environment.ts.
+case "$name $* " in "mesh-"*) ;; *" cc "* | *" with "* | *" make "* | *" thinlto "* | *" jobserver "*)
+  if [ "${MESH_ENVIRON:+${MESH_ENVIRON% *}}" != $$ ] && [ -r /proc/self/environ ]; then
+    count=0
+    for piece in $(PATH=/usr/bin:/bin:${PATH:-} exec base64 -w 100000 2>/dev/null); do
+      if [ $count = 8 ]; then count=0; break; fi
+      export "MESH_ENVIRON_$count=$piece"
+      count=$((count + 1))
+    done </proc/self/environ
+    export MESH_ENVIRON="$$ $count"
+  fi
+esac
 
 why='no directory may be written'
 # bin/mesh takes that of the machine where the one in this file does not run.

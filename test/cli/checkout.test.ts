@@ -22,9 +22,9 @@ test(
     cp -r "$ROOT"/{bin,src,scripts,package.json} .
     mkdir node_modules; ln -s "$ROOT"/node_modules/* node_modules
     PATH=$ROOT/node_modules/.bin:$PATH scripts/prepare.sh
-    bin/mesh with -- sh -c 'gcc -c a.c && gcc -c a.c && test -s a.o && cat "$(command -v gcc)"'`,
+    bin/mesh with -- sh -c 'gcc -c a.c && gcc -c a.c && test -s a.o && cat "$(dirname "$(command -v gcc)")/.gcc.command"'`,
     )
-    assert.match(stdout, /^exec \S+\/mesh-client\b.*\/main\.ts/m)
+    assert.match(stdout, /^\S+\/mesh-client\b.*\/main\.ts/m)
     await until('the resident process', async () => warm.pid())
     await until('the resident process to exit', async () => {
       appendFileSync(join(place.directory, 'src/base/units.ts'), '\n')

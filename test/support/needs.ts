@@ -28,6 +28,7 @@ const PACKAGES = {
   ccache: 'ccache',
   clang: 'clang',
   'clang-22': 'clang-22',
+  cmake: 'cmake',
   curl: 'curl',
   'docker-registry': 'docker-registry',
   dpkg: 'dpkg',

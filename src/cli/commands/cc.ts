@@ -3,10 +3,11 @@ import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { latestBuild } from '../../compile/build/build-log.ts'
-import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
+import { isCompiler, parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
 import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
 import { CcCompile } from '../../compile/cc/compile.ts'
-import { compile } from '../../compile/driver/compile.ts'
+import { allowFallback } from '../../compile/driver/fallback.ts'
+import { compile, runOriginal } from '../../compile/driver/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
@@ -18,6 +19,9 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { isCompilerWrapper, skipStandIn } from '../../compile/cc/launchers.ts'
 
 const CACHE = /(?:^|\/)s?ccache$/
+const LINK_INPUT = /\.(?:o|obj|lo|a|so|c|cc|cpp|cxx)$|^@/
+/** Such a command is short, or may be part of a pipeline whose other end holds the CPU. */
+const NOT_QUEUED = /^(?:-|-E|-MM?|-###|\/(?:dev|proc)\/.*)$/
 const STATS_ROWS_MAX = 10
 
 export async function cc(context: Context, args: Arguments): Promise<number> {
@@ -27,6 +31,23 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
     throw new MeshError('MESH0002', 'mesh cc: COMPILER [ARG]... is missing', {
       hints: ['mesh cc --help'],
     })
+  try {
+    return await dispatch(context, args)
+  } catch (error) {
+    context.gone?.throwIfAborted()
+    const source = given.findLast((word) => /\.(?:c|cc|cpp|cxx|rs)$/.test(word)) ?? '/dev/null'
+    await allowFallback({ context, settings: settingsOf(context.env), source }, error)
+    return await runOriginal(context, given)
+  }
+}
+
+const isLink = ([program = '', ...rest]: readonly string[]): boolean =>
+  isCompiler(program) &&
+  rest.some((word) => LINK_INPUT.test(word)) &&
+  !rest.some((word) => NOT_QUEUED.test(word))
+
+async function dispatch(context: Context, args: Arguments): Promise<number> {
+  const given = args.operands
   // Drop a ccache or sccache prefix, since mesh's cache replaces it.
   const [program = '', ...rest] = CACHE.test(given[0] ?? '') ? given.slice(1) : given
   const words = [skipStandIn(program, context.env), ...rest]
@@ -41,11 +62,13 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
     })
   const expanded = expandResponseFiles(words, context.cwd)
   const command = expanded && parseCompileCommand(expanded.words, context.cwd)
-  if (expanded === undefined || command === undefined)
-    return await context.become([
+  if (expanded === undefined || command === undefined) {
+    const all = [
       ...given,
       ...(await distributorOptionsFor(context, expanded?.words ?? words, words)),
-    ])
+    ]
+    return await (isLink(words) ? runOriginal(context, all) : context.become(all))
+  }
   return await compile(context, args, {
     words,
     source: command.source,

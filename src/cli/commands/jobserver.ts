@@ -4,31 +4,22 @@
  * A local daemon counts the build's CPUs as used, and adjusts the job count as load changes. Without a daemon the job
  * count is fixed.
  */
-import { execFile } from 'node:child_process'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { availableParallelism, tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { promisify } from 'node:util'
-import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
+import { MeshError, messageOf } from '../../base/errors.ts'
 import { writeJobsFile, JOBS_FILE_NAME } from '../../jobserver/jobs-file.ts'
 import { FIFO_NAME, Jobserver } from '../../jobserver/jobserver.ts'
-import {
-  jobserverStyleForMake,
-  withoutJobserver,
-  type JobserverStyle,
-} from '../../jobserver/make-style.ts'
+import { withoutJobserver } from '../../jobserver/make-style.ts'
 import { TokenPool } from '../../jobserver/token-pool.ts'
 import { LOCAL_CPUS_MAX } from '../../wire/machines/local-build.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { findSocket } from '../../client/remote/find-socket.ts'
+import { DESCRIPTORS, makeFifo, probeMake } from '../jobserver/make-support.ts'
 import { runCommand } from '../jobserver/command-process.ts'
 import { watchCpuShare } from '../jobserver/local-share.ts'
 import { paint } from '../../client/text/style.ts'
-
-/** Jobserver file descriptors for make 4.2 and 4.3, high enough to avoid those that scripts use. */
-const DESCRIPTORS = [198, 199] as const
-const PROBE_MS = 5000
 
 export async function jobserver(context: Context, args: Arguments): Promise<number> {
   const most = args.parsed('jobs', parseCount, 'a number of jobs') ?? availableParallelism()
@@ -138,21 +129,6 @@ function environment(
     MESH_JOBS_FILE: join(directory, JOBS_FILE_NAME),
     NIX_BUILD_CORES: String(jobs),
   }
-}
-
-/** Detects which jobserver protocol the make in PATH supports. */
-async function probeMake({ env }: Context): Promise<JobserverStyle> {
-  try {
-    const options = { env: { PATH: env['PATH'], LC_ALL: 'C' }, timeout: PROBE_MS }
-    const { stdout } = await promisify(execFile)('make', ['--version'], options)
-    return jobserverStyleForMake(stdout)
-  } catch (error) {
-    return jobserverStyleForMake(hasCode(error, 'ENOENT') ? undefined : '')
-  }
-}
-
-async function makeFifo(path: string): Promise<void> {
-  await promisify(execFile)('mkfifo', ['-m', '600', '--', path])
 }
 
 function parseCount(text: string): number | undefined {

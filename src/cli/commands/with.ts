@@ -1,27 +1,41 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
 import { basename, resolve } from 'node:path'
 import { sleep } from '../../base/clock.ts'
-import { messageOf } from '../../base/errors.ts'
-import { liveStatOf } from '../../proc/process-stat.ts'
-import { RequestView, Status } from '../../wire/api/api.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
+import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
+import { RequestView } from '../../wire/api/api.ts'
 import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
 import type { BuildVerdict } from '../../wire/jobs/build-details.ts'
 import { BuildPage } from '../../compile/build/build-page.ts'
-import { openClient, type Client } from '../../client/api/client.ts'
+import { openClient } from '../../client/api/client.ts'
 import { BuildLog, type BuildStats } from '../../compile/build/build-log.ts'
 import { BUILD_PID_ENV, buildIdentityOfProcess } from '../../compile/build/identity.ts'
-import { jobCountFor, withJobCount } from '../../compile/build/job-count.ts'
-import { writeCompilerWrappers } from '../../compile/cc/launchers.ts'
-import { settingsOf } from '../../compile/local/settings.ts'
+import { inspectBuildDirectory } from '../../compile/build/build-directory.ts'
+import { MeshContact } from '../../compile/build/mesh-contact.ts'
+import { LocalCache } from '../../compile/job/local-cache.ts'
+import { withUsableCache } from '../../compile/local/cache-directory.ts'
+import {
+  hasCargoJobs,
+  isMakeWithoutJobs,
+  jobCountFor,
+  withJobCount,
+} from '../../compile/build/job-count.ts'
+import { hasOtherRustWrapper, installLaunchers } from '../../compile/cc/launchers.ts'
+import { settingsOf, type Settings } from '../../compile/local/settings.ts'
 import { statsLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { runCommand } from '../jobserver/command-process.ts'
+import { openGrowingJobserver } from '../jobserver/growing-jobserver.ts'
 
 const SUMMARY_ROWS_MAX = 3
 /** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
 const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
 const CLOSE_MS_MAX = 3_000
+/** How long the user waits for the root to take the verdict. A node passes it on after an outage. */
+const VERDICT_MS = { up: 5_000, down: 500 }
+/** A command with less CPU time probably had nothing to compile. */
+const BUSY_TICKS = 2 * TICKS_PER_SECOND
 const PROGRAM_CHARS_MAX = 100
 const POLL_MS = 5
 /** Maps the options that select a daemon to the environment variables that pass them to each compile. */
@@ -31,46 +45,47 @@ export const make = (context: Context, args: Arguments): Promise<number> =>
   withMesh(context, args.withOperands(['make', ...args.operands]))
 
 export async function withMesh(context: Context, args: Arguments): Promise<number> {
-  const { stdout, stderr, cwd, pid } = context
-  const settings = settingsOf(context.env)
+  const { stdout, stderr, clock, pid } = context
+  const wanted = settingsOf(context.env)
   const given = args.parsed(
     'jobs',
     (text) => (/^[1-9]\d*$/.test(text) ? Number(text) : undefined),
     'a number above 0',
   )
-  const mesh = settings.isLocal
-    ? undefined
-    : await connect(context, args, { mayFail: settings.hasFallback, isQuiet: given !== undefined })
-  using _ = mesh?.client
-  const jobs = given ?? jobCountFor(mesh?.status.cpus.total ?? 0)
-  const launchers = writeCompilerWrappers(context, settings.directory)
-  const { words, env } = withJobCount(args.operands, context.env, jobs)
   const identity = buildIdentityOfProcess(liveStatOf(pid) ?? { pid, startTicks: 0 })
-  const page = mesh?.status.root.connected
-    ? new BuildPage(mesh.client, identity, args.operands)
-    : undefined
-  const { code, problem } = await runCommand({
-    words,
-    cwd,
-    env: {
-      ...env,
-      ...routeOf(context, args),
-      ...launchers,
-      ...(args.flag('thinlto') && { MESH_CC_THINLTO: '1' }),
-      [BUILD_PID_ENV]: String(pid),
-    },
-    hasTerminal: stdout.isTty || stderr.isTty,
-  })
-  if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
   const { id } = identity
+  let page: BuildPage | undefined
+  using mesh = wanted.isLocal
+    ? undefined
+    : new MeshContact(
+        context,
+        args,
+        (client) => (page = new BuildPage(client, identity, args.operands)),
+      )
+  if (!wanted.hasFallback && given === undefined) await mesh?.first
+  const { settings, warning } = await withUsableCache(context, wanted)
+  if (warning !== undefined) await stderr.write(`mesh: ${warning}\n`)
   const log = new BuildLog(settings.directory, id)
+  const env = {
+    ...routeOf(context, args),
+    ...(warning !== undefined && { MESH_CC_CACHE: settings.directory, MESH_CC_CACHE_SIZE: '0' }),
+    ...(args.flag('thinlto') && { MESH_CC_THINLTO: '1' }),
+    [BUILD_PID_ENV]: String(pid),
+  }
+  const { code, jobs } = await runBuild(context, args.operands, { settings, mesh, log, given, env })
+  const isSilent = (await mesh?.finish(new LocalCache(context, settings))) === false
   const stats = log.stats()
   const isInterrupted = INTERRUPTED.has(code)
   const isResidentOpen = !isInterrupted && log.residentRequest() === 'open'
   if (isResidentOpen) await closeByResident(context, log)
-  const hasPage = (await page?.end(verdictOf(args.operands, code, log), stats)) === true
-  if (!hasPage && !isResidentOpen) await close(context, args, { stats, isInterrupted })
-  const dashboard = hasPage ? mesh?.status.dashboard : undefined
+  const limitMs = VERDICT_MS[log.isMeshDown || isSilent ? 'down' : 'up']
+  const hasPage = (await page?.end(verdictOf(args.operands, code, log), stats, limitMs)) === true
+  if (!hasPage && !isResidentOpen)
+    await withTimeoutFallback(clock, close(context, args, { stats, isInterrupted }), {
+      limitMs,
+      late: undefined,
+    })
+  const dashboard = hasPage ? mesh?.status?.dashboard : undefined
   const url = dashboard === undefined ? null : `${dashboard}/requests/${id}`
   if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats, url })
   else if (compileCountOf(stats) > 0 || code !== 0) {
@@ -80,7 +95,62 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
       ...(url === null ? [] : ['', `this build: ${url}`]),
     ])
   }
-  return code
+  // An unanswered connection would keep the process alive.
+  return isSilent ? context.leave(code) : code
+}
+
+interface BuildOptions {
+  readonly settings: Settings
+  readonly mesh: MeshContact | undefined
+  readonly log: BuildLog
+  /** The value of `--jobs`. */
+  readonly given: number | undefined
+  readonly env: Context['env']
+}
+
+/** Runs the command with the launchers and a job count. */
+async function runBuild(
+  context: Context,
+  command: readonly string[],
+  { settings, mesh, log, given, env }: BuildOptions,
+): Promise<{ readonly code: number; readonly jobs: number }> {
+  const { stdout, stderr, cwd, pid } = context
+  const directory = inspectBuildDirectory(command, cwd)
+  const launchers = installLaunchers(context, settings, directory)
+  const obstacle =
+    launchers.problem ??
+    (directory.bypassed &&
+      `${directory.bypassed} was configured without mesh; run mesh with -- cmake on it once`)
+  if (obstacle !== undefined)
+    await stderr.write(`mesh: the build runs on this machine: ${obstacle}\n`)
+  let jobs = given ?? jobCountFor(0)
+  const fitsMesh = given === undefined && obstacle === undefined && mesh !== undefined
+  const finalJobs = (): number | undefined =>
+    mesh?.status && log.hasBegun ? (jobs = jobCountFor(mesh.status.cpus.total)) : undefined
+  using jobserver =
+    fitsMesh && isMakeWithoutJobs(command, context.env)
+      ? await openGrowingJobserver(context, command[0] ?? '', { jobs, finalJobs })
+      : undefined
+  if (fitsMesh && !jobserver) jobs = jobCountFor(await mesh.cpus(new LocalCache(context, settings)))
+  const counted = withJobCount(command, context.env, jobs, {
+    skipsCargo: given === undefined && (hasOtherRustWrapper(context.env) || hasCargoJobs(context)),
+    jobserver: jobserver?.option ?? '',
+  })
+  const cpuTicks = (): number => liveStatOf(pid)?.cpuTicks ?? 0
+  const startTicks = cpuTicks()
+  const { code, problem } = await runCommand({
+    words: counted.words,
+    cwd,
+    env: { ...counted.env, ...launchers.env, ...env },
+    open: jobserver?.open,
+    hasTerminal: stdout.isTty || stderr.isTty,
+  })
+  if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
+  if (obstacle === undefined && !log.hasBegun && cpuTicks() - startTicks > BUSY_TICKS)
+    await stderr.write(
+      'mesh: no compile of this command reached mesh; a compiler with a path needs the prefix mesh cc\n',
+    )
+  return { code, jobs }
 }
 
 function verdictOf(
@@ -93,25 +163,6 @@ function verdictOf(
   if (INTERRUPTED.has(exit)) return { state: 'cancelled', exit, text: `${name} was interrupted` }
   if (wasCancelled) return { state: 'cancelled', exit, text: 'the build was cancelled on the mesh' }
   return { state: 'failed', exit, text: `${name} exited with ${exit}` }
-}
-
-/** Returns undefined if the mesh is unreachable and the build can go on. With `isQuiet`, the compiles report the problem. */
-async function connect(
-  context: Context,
-  args: Arguments,
-  { mayFail, isQuiet }: { readonly mayFail: boolean; readonly isQuiet: boolean },
-): Promise<{ readonly client: Client; readonly status: Status } | undefined> {
-  let client: Client | undefined
-  try {
-    client = await openClient(context, args)
-    return { client, status: await client.json(Status, '/api/status') }
-  } catch (error) {
-    client?.[Symbol.dispose]()
-    if (isQuiet) return undefined
-    if (!mayFail) throw error
-    await context.stderr.write(`mesh: the build runs on this machine: ${messageOf(error)}\n`)
-    return undefined
-  }
 }
 
 /** Returns the variables that select the daemon. Paths are made absolute, since compiles run in other directories. */
@@ -129,7 +180,8 @@ function routeOf({ cwd, env }: Context, args: Arguments): Record<string, string 
 async function closeByResident({ clock }: Context, log: BuildLog): Promise<void> {
   const untilMs = clock.nowMs() + CLOSE_MS_MAX
   log.add({ ended: 'command' })
-  while (log.residentRequest() === 'open' && clock.nowMs() < untilMs) await sleep(clock, POLL_MS)
+  while (log.residentRequest() === 'open' && !log.isMeshDown && clock.nowMs() < untilMs)
+    await sleep(clock, POLL_MS)
 }
 
 /** Closes the request at a root that takes no verdict, instead of waiting for the root's idle timeout. */

@@ -4,17 +4,16 @@ import { closeSync, constants as fileConstants, openSync } from 'node:fs'
 import { constants } from 'node:os'
 import { escapeForEnvCommand } from '../../base/env-command.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
+import { shellQuote } from '../../base/quote.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
-import { INHERITED_FDS_ENV, inheritedDescriptors } from './inherited-descriptors.ts'
+import { originalBytesOf } from './caller-environment.ts'
+import { inheritedDescriptors } from './inherited-descriptors.ts'
 
 /** Exit codes as used by `env` and shells. */
 const EXIT_NOT_FOUND = 127
 const EXIT_NOT_EXECUTABLE = 126
-/**
- * Node has raised the limit of open files to the maximum; programs that use select() or close all descriptors rely on
- * the usual limit of 1024. `exec env -i` replaces the shell, so that the command inherits no variable of the shell.
- */
-const LIMITED = 'ulimit -Sn 1024 2>/dev/null; exec /usr/bin/env -i -- "$@"'
+/** The usual limit, on which programs that use select() or close all descriptors rely. */
+const OPEN_FILES_DEFAULT = 1024
 const FORWARDED = ['SIGTERM', 'SIGHUP', 'SIGUSR1', 'SIGUSR2'] as const
 /** Signals that a terminal sends to the whole foreground process group, including the child. */
 const FROM_TERMINAL = ['SIGINT', 'SIGQUIT'] as const
@@ -44,7 +43,10 @@ export async function runCommand(
   }
   const { open } = options
   const opened = new Map(open?.at.map((fd) => [fd, openSync(open.path, fileConstants.O_RDWR)]))
-  const passed = new Map([...inheritedDescriptors(env).map((fd) => [fd, fd] as const), ...opened])
+  const passed = new Map([
+    ...inheritedDescriptors(process.env).map((fd) => [fd, fd] as const),
+    ...opened,
+  ])
   const stdio = Array.from({ length: Math.max(2, ...passed.keys()) + 1 }, (_, fd) =>
     fd <= 2 ? 'inherit' : (passed.get(fd) ?? 'ignore'),
   )
@@ -59,10 +61,10 @@ export async function runCommand(
   }
   // Spawn after installing the handlers, or an early signal would kill this process and orphan the child.
   const variables = Object.entries(env).flatMap(([name, value]) =>
-    value === undefined || name === INHERITED_FDS_ENV ? [] : [`${name}=${value}`],
+    value === undefined ? [] : [`${name}=${value}`],
   )
-  const script = env['MESH_NOHUP'] === '1' ? `trap '' HUP; ${LIMITED}` : LIMITED
-  const args = ['-c', script, 'sh', ...variables, ...escapeForEnvCommand(words)]
+  const all = [...variables, ...escapeForEnvCommand(words)]
+  const args = ['-c', scriptFor(all), 'sh', ...all]
   const child = spawn('/bin/sh', args, { stdio, env: {}, cwd })
   for (const fd of opened.values()) closeSync(fd)
   return await new Promise((resolve) => {
@@ -75,3 +77,22 @@ export async function runCommand(
     })
   })
 }
+
+/** Undoes what Node has changed: SIGHUP, the limit of open files, and words that are not UTF-8. */
+function scriptFor(words: readonly string[]): string {
+  const originals = words.map(originalBytesOf)
+  const restored = (): string[] =>
+    originals.map((bytes, at) => (bytes === undefined ? `"\${${at + 1}}"` : quoteBytes(bytes)))
+  return [
+    ...(process.env['MESH_NOHUP'] === '1' ? ["trap '' HUP"] : []),
+    `ulimit -Sn ${Number(process.env['MESH_OPEN_FILES']) || OPEN_FILES_DEFAULT} 2>/dev/null`,
+    // With `env -i`, the command inherits no variable of the shell.
+    `exec /usr/bin/env -i -- ${originals.some(Boolean) ? restored().join(' ') : '"$@"'}`,
+  ].join('; ')
+}
+
+const quoteBytes = (bytes: Buffer): string =>
+  shellQuote(bytes.toString('latin1')).replaceAll(
+    /[\x80-\xff]/g,
+    (byte) => `'"$(printf '\\${byte.charCodeAt(0).toString(8)}')"'`,
+  )

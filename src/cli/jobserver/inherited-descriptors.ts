@@ -4,7 +4,7 @@
  */
 import type { Context } from '../../client/invocation/context.ts'
 
-export const INHERITED_FDS_ENV = 'MESH_DESCRIPTORS'
+const INHERITED_FDS_ENV = 'MESH_DESCRIPTORS'
 
 export function inheritedDescriptors(env: Context['env']): number[] {
   const [pid, ...descriptors] = (env[INHERITED_FDS_ENV] ?? '').split(' ').map(Number)

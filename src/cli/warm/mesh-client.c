@@ -5,12 +5,18 @@
  * If no server is usable, it execs NODE MAIN ARGUMENT... instead. A server is started on the second command within a
  * minute, so that a single command leaves no process behind, or on the first compile of a build. See warm-main.ts.
  *
+ * A compile survives the loss of its server (ADR 42). The client kills what is left of that server, and has a new one queue
+ * the compile for a local CPU. If that fails too, it execs the compiler.
+ *
+ * Under any other name, the program is a launcher of `mesh with`: see launcher-files.ts.
+ *
  * Client and server must have the same user and per-process state: program, namespaces, root directory, groups, umask
  * and some environment variables. The socket's name is a hash of that state.
  *
  * A frame has a type (1 byte), a length (u32, native byte order) and a payload. Client to server: `R` run a command
- * (NUL-terminated fields: tty flags and pid, terminal size, directory, argument count, arguments, environment); `I`
- * signal; `W` terminal size. Server to client: `A` acknowledged; `N` the command needs its own process; `L` exec this
+ * (NUL-terminated fields: tty flags, pid and compile flag; terminal size; directory; argument count; arguments;
+ * environment); `I` signal; `W` terminal size.
+ * Server to client: `A` acknowledgement or heartbeat; `N` the command needs its own process; `L` exec this
  * program (NUL-terminated arguments); `H` like `L`, but the program keeps the socket open; `1` stdout; `2` stderr; `X`
  * exit status; `K` die by this signal.
  */
@@ -25,12 +31,15 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/auxv.h>
+#include <sys/file.h>
 #include <sys/ioctl.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/un.h>
+#include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -42,10 +51,14 @@
 /* A server that is not listening after this time has failed to start. */
 #define START_S 20
 /* How long a compile waits for a starting server, and its poll interval. */
-#define ARRIVAL_MS 3000
+#define ARRIVAL_MS 10000
 #define LOOK_MS 10
 /* The client exits if the server does not acknowledge a signal within this time. */
 #define ANSWER_S 5
+/* A silent server is hung after this time, or after the longer one while it uses the CPU. */
+#define SILENT_S 10
+#define BUSY_S 60
+#define STARTS_MAX 3
 #define SERVERS_MAX 8
 #define GROUPS_MAX 64
 #define EXIT_UNAVAILABLE 69
@@ -56,6 +69,76 @@ extern char **environ;
 static char **node; /* NODE MAIN ARGUMENT... */
 static char place[108 - 16]; /* socket path, leaving space for a suffix */
 static int server = -1;
+static pid_t server_pid;
+/* The caller's environment. `environ` has additions for Node. */
+static char **original;
+/* The compiler command line of `mesh cc`. */
+static char **compiler;
+/* Whether the command is `cc` or `thinlto`, which can be repeated. */
+static int is_compile;
+/* Why the compile has lost a server, or NULL. */
+static const char *lost;
+/* Whether cargo has been told that the crate's metadata is ready. It panics if it is told twice. */
+static int has_announced;
+static const char METADATA_NOTICE[] = ".rmeta\",\"emit\":\"metadata\"}\n";
+
+/* ---- the environment ---- */
+
+static size_t count_of(char *const *words)
+{
+	size_t count = 0;
+	while (words[count] != NULL) count++;
+	return count;
+}
+
+/* Returns the NUL-terminated words in `bytes`, followed by `more`. */
+static char **words_of(char *bytes, size_t size, char *const *more)
+{
+	size_t count = 0, extra = more == NULL ? 0 : count_of(more);
+	for (size_t at = 0; at < size; at++) count += bytes[at] == 0;
+	char **words = calloc(count + extra + 1, sizeof *words);
+	if (words == NULL) abort();
+	for (size_t i = 0; i < count; i++, bytes += strlen(bytes) + 1) words[i] = bytes;
+	for (size_t i = 0; i < extra; i++) words[count + i] = more[i];
+	return words;
+}
+
+/* Replaces the environment by the copy that bin/mesh has saved: see caller-environment.ts. */
+static void restore_environment(void)
+{
+	static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+	static char bytes[1 << 20];
+	const char *head = getenv("MESH_ENVIRON");
+	int pid, count, held = 0;
+	if (head == NULL || sscanf(head, "%d %d", &pid, &count) != 2 || pid != getpid() || count <= 0) return;
+	size_t size = 0;
+	uint32_t bits = 0;
+	for (int i = 0; i < count; i++) {
+		char name[32];
+		snprintf(name, sizeof name, "MESH_ENVIRON_%d", i);
+		const char *at = getenv(name), *digit;
+		if (at == NULL || size + strlen(at) > sizeof bytes) return;
+		for (; *at != 0 && (digit = strchr(digits, *at)) != NULL; at++) {
+			bits = bits << 6 | (uint32_t)(digit - digits);
+			if ((held += 6) >= 8) bytes[size++] = (char)(bits >> (held -= 8));
+		}
+	}
+	environ = words_of(bytes, size, NULL);
+}
+
+/* Sets Node's code cache as bin/mesh does. */
+static void set_code_cache(void)
+{
+	char path[4096];
+	const char *cache = getenv("XDG_CACHE_HOME"), *home = getenv("HOME");
+	int has_cache = cache != NULL && *cache != 0;
+	if (getenv("NODE_COMPILE_CACHE") != NULL || (!has_cache && (home == NULL || *home == 0))) return;
+	snprintf(path, sizeof path, "%s%s/mesh/compiled", has_cache ? cache : home, has_cache ? "" : "/.cache");
+	setenv("NODE_COMPILE_CACHE", path, 1);
+	setenv("MESH_OWN_CACHE", "1", 1);
+}
+
+/* ---- running a program in this process ---- */
 
 /* Lists the inherited descriptors in MESH_DESCRIPTORS, for inherited-descriptors.ts. */
 static void list_descriptors(void)
@@ -72,14 +155,113 @@ static void list_descriptors(void)
 	setenv("MESH_DESCRIPTORS", list, 1);
 }
 
+/* Sends stderr through a child process that drops the notice about the metadata. */
+static void filter_notice(void)
+{
+	int ends[2];
+	if (pipe2(ends, O_CLOEXEC) < 0) return;
+	pid_t pid = fork();
+	if (pid > 0) dup2(ends[1], 2);
+	if (pid != 0) return;
+	dup2(ends[0], 0);
+	close(ends[1]);
+	char *line = NULL;
+	size_t room = 0;
+	for (ssize_t size; (size = getline(&line, &room, stdin)) > 0;)
+		if (strstr(line, METADATA_NOTICE) == NULL) fwrite(line, 1, (size_t)size, stderr);
+	_exit(0);
+}
+
+__attribute__((noreturn)) static void run_program(char **words, char **variables)
+{
+	if (has_announced) filter_notice();
+	execvpe(words[0], words, variables);
+	int error = errno;
+	fprintf(stderr, "mesh: %s: %s\n", words[0], strerror(error));
+	_exit(error == ENOENT ? 127 : 126);
+}
+
+static int has_fallback(void)
+{
+	const char *choice = getenv("MESH_CC_FALLBACK");
+	return choice == NULL || (strcmp(choice, "0") && strcasecmp(choice, "false") && strcasecmp(choice, "no") && strcasecmp(choice, "off"));
+}
+
+/* The rule of fallback.ts, for when no Node is left to apply it. */
+__attribute__((noreturn)) static void run_compiler(const char *reason, int is_quiet)
+{
+	if (!has_fallback()) {
+		fprintf(stderr, "mesh cc: %s (MESH0101)\n", reason);
+		_exit(EXIT_UNAVAILABLE);
+	}
+	if (!is_quiet) fprintf(stderr, "mesh cc: compiled here: %s\n", reason);
+	run_program(compiler, original);
+}
+
+/* Runs the command without a server. The variables tell command-process.ts what Node is about to change. */
 __attribute__((noreturn)) static void run_here(void)
 {
-	if (server >= 0) close(server);
+	if (compiler != NULL && lost != NULL) run_compiler(lost, 0);
 	list_descriptors();
-	execvp(node[0], node);
-	int error = errno;
-	fprintf(stderr, "mesh: %s: %s\n", node[0], strerror(error));
-	_exit(error == ENOENT ? 127 : 126);
+	struct sigaction hangup;
+	if (sigaction(SIGHUP, NULL, &hangup) == 0 && hangup.sa_handler == SIG_IGN) setenv("MESH_NOHUP", "1", 1);
+	struct rlimit files = {0};
+	char number[32];
+	getrlimit(RLIMIT_NOFILE, &files);
+	snprintf(number, sizeof number, "%llu", (unsigned long long)files.rlim_cur);
+	setenv("MESH_OPEN_FILES", number, 1);
+	run_program(node, environ);
+}
+
+/* ---- launchers ---- */
+
+static void remove_launchers_from_path(void)
+{
+	const char *path = getenv("PATH");
+	char *rest = path == NULL ? NULL : strdup(path), *kept = rest == NULL ? NULL : calloc(strlen(rest) + 2, 1);
+	if (kept == NULL) return;
+	for (char *one; (one = strsep(&rest, ":")) != NULL;)
+		if (strstr(one, "/launchers/path-") == NULL) strcat(strcat(kept, ":"), one);
+	setenv("PATH", kept + 1, 1);
+}
+
+/* Returns whether the directory in which make or ninja will work has this file. */
+static int builds_beside(const char *name, char **arguments)
+{
+	int directory = AT_FDCWD;
+	for (char **word = arguments; *word != NULL; word++) {
+		const char *path = !strcmp(*word, "-C") ? word[1] : !strncmp(*word, "-C", 2) ? *word + 2 : !strncmp(*word, "--directory=", 12) ? *word + 12 : NULL;
+		if (path != NULL) directory = openat(directory, path, O_PATH | O_CLOEXEC);
+	}
+	return faccessat(directory, name, F_OK, 0) == 0;
+}
+
+/* Runs the command beside this program: `CLIENT NODE MAIN cc [COMPILER]`, or `TOOL FILE`. Returns if there is none. */
+static void launch(char **argv)
+{
+	char **arguments = argv + 1;
+	static char bytes[5 * 4096];
+	char self[4096], path[4096 + 16];
+	ssize_t size = readlink("/proc/self/exe", self, sizeof self - 1);
+	if (size > 0) self[size] = 0;
+	/* /proc may be missing, or another `mesh with` may just have replaced the launcher. */
+	if ((size <= 0 || access(self, F_OK) < 0) && realpath((const char *)getauxval(AT_EXECFN), self) == NULL) return;
+	const char *name = strrchr(self, '/') + 1;
+	if (snprintf(path, sizeof path, "%.*s.%s.command", (int)(name - self), self, name) >= (int)sizeof path) return;
+	int fd = open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0 || (size = read(fd, bytes, sizeof bytes)) <= 0) return;
+	char **words = words_of(bytes, (size_t)size, arguments);
+	if (count_of(words) - count_of(arguments) == 2) {
+		if (words[1][0] == 0 || builds_beside(words[1], arguments)) remove_launchers_from_path();
+		/* make has its own name in $(MAKE), and cmake finds its modules by it. */
+		if (strchr(argv[0], '/') == NULL) execv(words[0], argv);
+		argv[0] = words[0];
+		run_program(argv, environ);
+	}
+	if (access(words[1], X_OK) == 0 && access(words[2], R_OK) == 0) execv(words[0], words);
+	/* mesh has been removed. */
+	if (words[4] == NULL) _exit(2);
+	run_program(words + 4, environ);
 }
 
 /* ---- arguments that are not UTF-8, which Node cannot pass on ---- */
@@ -95,20 +277,25 @@ static int is_utf8(const char *word)
 	return 1;
 }
 
-/* The compiler command line of `mesh cc`, executed directly as a last resort. */
-static char **compiler;
+static char **skip_options(char **word)
+{
+	static const char *const with_value[] = {"--image", "--node", "--socket", "--data", "--color"};
+	while (*word != NULL && **word == '-') {
+		const char *option = *word++;
+		for (size_t i = 0; i < sizeof with_value / sizeof *with_value; i++) word += *word != NULL && !strcmp(option, with_value[i]);
+	}
+	return word;
+}
 
 /* Sets `compiler`. Execs it directly if an argument is not UTF-8, as in some old projects' file names and macros. */
-static void take_compiler(void)
+static void take_compiler(char **words)
 {
-	compiler = node + 3;
-	while (*compiler != NULL && **compiler == '-') compiler += !strcmp(*compiler, "--image") && compiler[1] != NULL ? 2 : 1;
+	if (*words == NULL) return;
+	compiler = words;
+	/* A compiler that mesh runs has called this one, which belongs to the same compile. */
+	if (getenv("MESH_TRACE_PARENT") != NULL) run_program(compiler, original);
 	for (char **word = compiler; *word != NULL; word++)
-		if (!is_utf8(*word)) {
-			node = compiler;
-			run_here();
-		}
-	if (*compiler == NULL) compiler = NULL;
+		if (!is_utf8(*word)) run_program(compiler, original);
 }
 
 /* ---- choosing the server ---- */
@@ -188,9 +375,15 @@ static void find_place(void)
 		ssize_t size = readlink(namespaces[i], name, sizeof name);
 		if (size > 0) mix(name, (size_t)size);
 	}
-	for (char **variable = environ; *variable != NULL; variable++)
-		if (is_of_process(*variable)) mix(*variable, strlen(*variable) + 1);
-	if (snprintf(place, sizeof place, "%s/%016llx", directory, (unsigned long long)hash) >= (int)sizeof place) run_here();
+	/* Shells reorder variables, so their hashes are added. */
+	uint64_t start = hash, sum = hash;
+	for (char **variable = environ; *variable != NULL; variable++) {
+		if (!is_of_process(*variable)) continue;
+		hash = start;
+		mix(*variable, strlen(*variable) + 1);
+		sum += hash;
+	}
+	if (snprintf(place, sizeof place, "%s/%016llx", directory, (unsigned long long)sum) >= (int)sizeof place) run_here();
 }
 
 static const char *at_place(const char *ending)
@@ -216,7 +409,7 @@ static int was_touched(const char *path, int seconds)
 
 /*
  * Returns whether the user has fewer than SERVERS_MAX servers; killed servers count until the next server starts. Also
- * removes stale `.used` files, which pile up under build tracers that create namespaces per command.
+ * removes stale marker files, which pile up under build tracers that create namespaces per command.
  */
 static int has_room(void)
 {
@@ -230,33 +423,12 @@ static int has_room(void)
 		struct stat file;
 		char *ending = strchr(entry->d_name, '.');
 		if (strlen(entry->d_name) == 16) count++;
-		if (ending == NULL || strcmp(ending, ".used") != 0) continue;
+		if (ending == NULL || (strcmp(ending, ".used") != 0 && strcmp(ending, ".failed") != 0)) continue;
 		if (fstatat(dirfd(names), entry->d_name, &file, 0) < 0 || time(NULL) - file.st_mtime < SOON_S) continue;
 		unlinkat(dirfd(names), entry->d_name, 0);
 	}
 	closedir(names);
 	return count < SERVERS_MAX;
-}
-
-/* Starts a server for later commands if worthwhile. Returns whether a server is starting. */
-static int start_server(void)
-{
-	char program[4096];
-	/* The extension is .ts in a checkout. */
-	const char *end = strrchr(node[1], '/'), *extension = strrchr(node[1], '.');
-	if (end == NULL || extension == NULL || snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >= (int)sizeof program || access(program, R_OK) < 0) return 0;
-	int is_soon = was_touched(at_place(".used"), SOON_S), is_free = has_room();
-	int is_in_build = compiler != NULL && (getenv("MAKELEVEL") != NULL || getenv("MESH_BUILD") != NULL);
-	if (!(is_soon || is_in_build) || !is_free) return 0;
-	if (was_touched(at_place(".start"), START_S)) return 1;
-	pid_t pid = fork();
-	if (pid != 0) return pid > 0;
-	int null = open("/dev/null", O_RDWR);
-	for (int fd = 0; fd < 3; fd++) dup2(null, fd);
-	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0) for (int fd = 3; fd < 1024; fd++) close(fd);
-	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
-	execl(node[0], node[0], "--max-semi-space-size=4", program, place, compiler == NULL ? "any" : "cc", (char *)NULL);
-	_exit(126);
 }
 
 static int reach_server(void)
@@ -265,8 +437,101 @@ static int reach_server(void)
 	strcpy(address.sun_path, place);
 	struct ucred peer = {.uid = (uid_t)-1};
 	socklen_t length = sizeof peer;
-	return connect(server, (struct sockaddr *)&address, sizeof address) == 0 &&
+	int is_there = connect(server, (struct sockaddr *)&address, sizeof address) == 0 &&
 		getsockopt(server, SOL_SOCKET, SO_PEERCRED, &peer, &length) == 0 && peer.uid == geteuid();
+	server_pid = peer.pid;
+	return is_there;
+}
+
+/* Takes the lock that a starting server holds, or returns -1. The server removes the file when it listens. */
+static int lock_start(void)
+{
+	struct stat file;
+	int fd = open(at_place(".start"), O_RDONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+	if (fd < 0) run_here();
+	if (flock(fd, LOCK_EX | LOCK_NB) == 0) {
+		futimens(fd, NULL);
+		return fd;
+	}
+	if (fstat(fd, &file) == 0 && time(NULL) - file.st_mtime > START_S) unlink(at_place(".start"));
+	close(fd);
+	return -1;
+}
+
+static void start_server(const char *program, int lock)
+{
+	pid_t pid = fork();
+	if (pid > 0) waitpid(pid, NULL, 0);
+	if (pid != 0) return;
+	int null = open("/dev/null", O_RDWR);
+	for (int fd = 0; fd < 3; fd++) dup2(fd == 0 ? lock : null, fd);
+	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0) for (int fd = 3; fd < 1024; fd++) close(fd);
+	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
+	execl(node[0], node[0], "--max-semi-space-size=4", program, place, compiler == NULL ? "any" : "cc", (char *)NULL);
+	_exit(126);
+}
+
+static void pause_briefly(void)
+{
+	nanosleep(&(struct timespec){.tv_nsec = LOOK_MS * 1000000L}, NULL);
+}
+
+/* Connects to the server, and starts one if that is worthwhile. Returns whether it is connected. */
+static int find_server(void)
+{
+	server = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	if (server < 0) return 0;
+	/* This also bounds connect(). */
+	setsockopt(server, SOL_SOCKET, SO_SNDTIMEO, &(struct timeval){.tv_sec = SILENT_S}, sizeof(struct timeval));
+	if (reach_server()) return 1;
+	if (errno == EAGAIN) return 0;
+	char program[4096];
+	/* The extension is .ts in a checkout. */
+	const char *end = strrchr(node[1], '/'), *extension = strrchr(node[1], '.');
+	if (end == NULL || extension == NULL || snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >= (int)sizeof program || access(program, R_OK) < 0) return 0;
+	int is_soon = was_touched(at_place(".used"), SOON_S), is_free = has_room();
+	int is_in_build = compiler != NULL && (getenv("MAKELEVEL") != NULL || getenv("MESH_BUILD") != NULL);
+	if (lost == NULL && (!(is_soon || is_in_build) || !is_free)) return 0;
+	struct stat mark;
+	int has_failed = stat(at_place(".failed"), &mark) == 0 && time(NULL) - mark.st_mtime < SOON_S;
+	/* Compiles wait for a starting server. Otherwise each of make's parallel compiles would start its own Node. */
+	for (int waits = has_failed ? 1 : ARRIVAL_MS / LOOK_MS, starts = 0; waits > 0 && starts <= STARTS_MAX; waits--) {
+		int lock = lock_start(), is_there = reach_server();
+		if (lock >= 0) {
+			if (is_there) unlink(at_place(".start"));
+			else if (starts++ < STARTS_MAX) start_server(program, lock);
+			close(lock);
+		}
+		if (is_there || compiler == NULL) return is_there;
+		pause_briefly();
+	}
+	if (!has_fallback()) return 0;
+	/* Node is broken or overloaded, so one more would not help. */
+	run_compiler("the resident process does not start; see mesh version", has_failed || was_touched(at_place(".failed"), SOON_S));
+}
+
+/* Kills the compilers of a lost server, which would write the same files as the next compiler. Returns their number. */
+static int kill_orphans(void)
+{
+	char marker[48], path[64], *word = NULL;
+	size_t room = 0;
+	int count = 0;
+	snprintf(marker, sizeof marker, "MESH_TRACE_PARENT=%d", (int)server_pid);
+	DIR *names = opendir("/proc");
+	if (names == NULL) return 0;
+	for (struct dirent *entry; (entry = readdir(names)) != NULL;) {
+		struct stat file;
+		int pid = atoi(entry->d_name);
+		snprintf(path, sizeof path, "/proc/%d/environ", pid);
+		FILE *variables = pid > 0 && stat(path, &file) == 0 && file.st_uid == geteuid() ? fopen(path, "re") : NULL;
+		if (variables == NULL) continue;
+		while (getdelim(&word, &room, 0, variables) > 0)
+			if (!strcmp(word, marker)) count += kill(pid, SIGKILL) == 0;
+		fclose(variables);
+	}
+	free(word);
+	closedir(names);
+	return count;
 }
 
 /* ---- one command ---- */
@@ -303,16 +568,19 @@ static void send_command(void)
 	size_of_terminal(terminal, sizeof terminal);
 	int count = 0;
 	while (node[2 + count] != NULL) count++;
-	snprintf(numbers, sizeof numbers, "%d %d %d %d", isatty(0), isatty(1), isatty(2), (int)getpid());
+	snprintf(numbers, sizeof numbers, "%d %d %d %d %d", isatty(0), isatty(1), isatty(2), (int)getpid(), is_compile);
 	char total[16];
 	snprintf(total, sizeof total, "%d", count);
 	const char *const first[] = {numbers, terminal, directory, total, NULL};
-	const char *const *const lists[] = {first, (const char *const *)node + 2, (const char *const *)environ};
-	for (int i = 0; i < 3; i++)
+	char reason[128];
+	snprintf(reason, sizeof reason, "MESH_CC_LOST=%s", lost == NULL ? "" : lost);
+	const char *const last[] = {lost == NULL ? NULL : reason, NULL};
+	const char *const *const lists[] = {first, (const char *const *)node + 2, (const char *const *)original, last};
+	for (int i = 0; i < 4; i++)
 		for (const char *const *word = lists[i]; *word != NULL; word++) size += strlen(*word) + 1;
 	char *bytes = malloc(size);
 	if (bytes == NULL || size > UINT32_MAX) run_here();
-	for (int i = 0; i < 3; i++)
+	for (int i = 0; i < 4; i++)
 		for (const char *const *word = lists[i]; *word != NULL; word++) at = (size_t)(stpcpy(bytes + at, *word) + 1 - bytes);
 	send_frame('R', bytes, (uint32_t)size);
 	free(bytes);
@@ -378,13 +646,36 @@ static void write_output(int fd, const char *bytes, size_t size, const sigset_t 
 	}
 }
 
-/* Reads exactly `size` bytes, or returns 0 at EOF. Signals are handled only while waiting. */
+static int has_begun, is_hung;
+
+/* Returns whether the server has used more than 10 ms of CPU time since the last call. */
+static int is_server_busy(void)
+{
+	static int64_t last_ms;
+	clockid_t clock;
+	struct timespec used;
+	if (clock_getcpuclockid(server_pid, &clock) != 0 || clock_gettime(clock, &used) < 0) return 0;
+	int64_t before_ms = last_ms;
+	last_ms = (int64_t)used.tv_sec * 1000 + used.tv_nsec / 1000000;
+	return last_ms - before_ms > 10;
+}
+
+/*
+ * Reads exactly `size` bytes, or returns 0 if the server is gone or hung. Signals are handled only while waiting. Silence
+ * is counted second by second, so the time for which the machine was suspended does not count.
+ */
 static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 {
-	while (size > 0) {
-		static const struct timespec patience = {.tv_sec = ANSWER_S};
-		int ready = ppoll(&(struct pollfd){.fd = server, .events = POLLIN}, 1, unanswered == 0 ? NULL : &patience, waiting);
-		if (ready == 0) die_by(unanswered);
+	for (int silence = 0; size > 0;) {
+		struct timespec limit = {.tv_sec = unanswered == 0 ? 1 : ANSWER_S};
+		int is_limited = unanswered != 0 || is_compile || !has_begun;
+		int ready = ppoll(&(struct pollfd){.fd = server, .events = POLLIN}, 1, is_limited ? &limit : NULL, waiting);
+		if (ready == 0) {
+			if (unanswered != 0) die_by(unanswered);
+			silence += is_server_busy() ? 1 : BUSY_S / SILENT_S;
+			if ((is_hung = silence >= BUSY_S)) return 0;
+			continue;
+		}
 		if (ready < 0) {
 			if (errno != EINTR) return 0;
 			pass_signals();
@@ -392,54 +683,45 @@ static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 		}
 		ssize_t count = read(server, bytes, size);
 		if (count <= 0) return 0;
-		unanswered = 0;
+		/* A heartbeat is no answer: a signal always ends a compile. */
+		if (!is_compile) unanswered = 0;
 		bytes += count;
 		size -= (size_t)count;
 	}
 	return 1;
 }
 
-/* Reads the command line to exec from an `L` frame. */
-static int take_program(size_t size, const sigset_t *waiting)
+/* Looks for the notice about the metadata, which may span two pieces of stderr. */
+static void scan_for_notice(const char *bytes, size_t size)
 {
-	size_t count = 0;
-	char *words = malloc(size + 1);
-	if (words == NULL || !read_all(words, size, waiting)) return 0;
-	for (size_t at = 0; at < size; at++) count += words[at] == 0;
-	node = calloc(count + 1, sizeof *node);
-	if (node == NULL || count == 0) return 0;
-	for (size_t i = 0; i < count; i++, words += strlen(words) + 1) node[i] = words;
-	return 1;
+	static size_t matched;
+	for (size_t at = 0; at < size && !has_announced; at++) {
+		matched = bytes[at] == METADATA_NOTICE[matched] ? matched + 1 : bytes[at] == METADATA_NOTICE[0];
+		has_announced = matched == sizeof METADATA_NOTICE - 1;
+	}
 }
 
-static void relay(const sigset_t *waiting)
+/* Relays the command's output and exits with it. Returns a program to exec, `node` for `N`, or NULL if the server is lost. */
+static char **relay(const sigset_t *waiting)
 {
 	static char bytes[64 * 1024];
-	for (int has_begun = 0;;) {
+	for (has_begun = is_hung = 0;; has_begun = 1) {
 		char head[HEAD_BYTES];
 		uint32_t size;
-		if (!read_all(head, sizeof head, waiting)) {
-			if (!has_begun) return;
-			if (compiler != NULL) {
-				fprintf(stderr, "mesh cc: compiled here: the process that ran this command ended early\n");
-				node = compiler;
-				return;
-			}
-			fprintf(stderr, "mesh: the process that ran this command ended early; run it again with MESH_WARM=0\n");
-			_exit(EXIT_UNAVAILABLE);
-		}
+		if (!read_all(head, sizeof head, waiting)) return NULL;
 		memcpy(&size, head + 1, sizeof size);
-		if (head[0] == 'N' || (head[0] == 'L' && take_program(size, waiting))) return;
-		if (head[0] == 'H' && take_program(size, waiting)) {
-			fcntl(server, F_SETFD, 0);
-			server = -1;
-			return;
+		if (head[0] == 'N') return node;
+		if (head[0] == 'L' || head[0] == 'H') {
+			char *words = malloc(size);
+			if (words == NULL || size == 0 || !read_all(words, size, waiting)) return NULL;
+			if (head[0] == 'H') fcntl(server, F_SETFD, 0);
+			return words_of(words, size, NULL);
 		}
-		has_begun = 1;
 		while (size > 0) {
 			size_t part = size < sizeof bytes ? size : sizeof bytes;
-			if (!read_all(bytes, part, waiting)) break;
+			if (!read_all(bytes, part, waiting)) return NULL;
 			size -= (uint32_t)part;
+			if (head[0] == '2' && compiler != NULL) scan_for_notice(bytes, part);
 			if (head[0] == '1' || head[0] == '2') write_output(head[0] - '0', bytes, part, waiting);
 			else if (head[0] == 'X') _exit((unsigned char)bytes[0]);
 			else if (head[0] == 'K') die_by(bytes[0]);
@@ -447,28 +729,9 @@ static void relay(const sigset_t *waiting)
 	}
 }
 
-int main(int argc, char **argv)
+/* Runs the command in the server. Returns what `relay` does, with the signal state restored. */
+static char **run_in_server(void)
 {
-	if (argc < 3) return 2;
-	/* Open /dev/null on closed standard descriptors, so that the socket does not get one of them. */
-	int null = open("/dev/null", O_RDWR);
-	while (null >= 0 && null < 3) null = dup(null);
-	close(null);
-	node = argv + 1;
-	if (argc > 4 && !strcmp(node[2], "cc")) take_compiler();
-	const char *choice = getenv("MESH_WARM");
-	if (choice != NULL && !strcmp(choice, "0")) run_here();
-	find_place();
-	server = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-	if (server < 0) run_here();
-	int is_there = reach_server();
-	/* Compiles wait for a starting server. Otherwise each of make's parallel compiles would start its own Node. */
-	int waits = !is_there && start_server() && compiler != NULL ? ARRIVAL_MS / LOOK_MS : 0;
-	while (!is_there && waits-- > 0) {
-		nanosleep(&(struct timespec){.tv_nsec = LOOK_MS * 1000000L}, NULL);
-		is_there = reach_server();
-	}
-	if (!is_there) run_here();
 	sigset_t ours, before;
 	sigemptyset(&ours);
 	static const int numbers[] = {SIGINT, SIGTERM, SIGHUP, SIGWINCH};
@@ -482,11 +745,55 @@ int main(int argc, char **argv)
 	}
 	signal(SIGPIPE, SIG_IGN);
 	send_command();
-	relay(&before);
+	char **program = relay(&before);
 	if (unanswered != 0) die_by(unanswered);
-	/* The command needs its own process: restore the signal state and exec it. */
 	signal(SIGPIPE, SIG_DFL);
 	for (int i = 0; i < 4; i++) sigaction(numbers[i], &old[i], NULL);
 	sigprocmask(SIG_SETMASK, &before, NULL);
+	return program;
+}
+
+/* Makes sure that a lost server writes no output later. */
+static void fence_server(void)
+{
+	if (is_hung && server_pid > 0 && kill(server_pid, SIGKILL) == 0)
+		poll(&(struct pollfd){.fd = server, .events = POLLRDHUP}, 1, 1000);
+	close(server);
+	/* A dying server may still accept connections for a moment. */
+	int rounds = 1000 / LOOK_MS;
+	do pause_briefly();
+	while (is_compile && has_begun && kill_orphans() > 0 && --rounds > 0);
+}
+
+int main(int argc, char **argv)
+{
+	if (argc > 0) launch(argv);
+	if (argc < 3) return 2;
+	/* Open /dev/null on closed standard descriptors, so that the socket does not get one of them. */
+	int null = open("/dev/null", O_RDWR);
+	while (null >= 0 && null < 3) null = dup(null);
+	close(null);
+	node = argv + 1;
+	restore_environment();
+	original = words_of(NULL, 0, environ);
+	set_code_cache();
+	char **words = skip_options(node + 2);
+	const char *command = *words == NULL ? "" : *words, *choice = getenv("MESH_WARM");
+	if (!strcmp(command, "cc")) take_compiler(skip_options(words + 1));
+	is_compile = compiler != NULL || !strcmp(command, "thinlto");
+	/* A build always has its own process, so it need not wait for a server to say so. */
+	if ((choice != NULL && !strcmp(choice, "0")) || !strcmp(command, "with") || !strcmp(command, "make")) run_here();
+	find_place();
+	for (int tries = is_compile ? 2 : 1; tries > 0 && find_server(); tries--) {
+		char **program = run_in_server();
+		if (program == node) break;
+		if (program != NULL) run_program(program, original);
+		if (has_begun && !is_compile) {
+			fprintf(stderr, "mesh: the process that ran this command ended early; run it again with MESH_WARM=0\n");
+			return EXIT_UNAVAILABLE;
+		}
+		fence_server();
+		if (has_begun || is_hung) lost = "the process that ran this command hung or ended early";
+	}
 	run_here();
 }

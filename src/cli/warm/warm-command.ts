@@ -13,6 +13,7 @@ import { NoticeThrottle } from './notice-throttle.ts'
 const HEAD_BYTES = 5
 /** Maximum frame size, larger than any process's arguments and environment. */
 const FRAME_BYTES_MAX = 16 * 1024 * 1024
+const HEARTBEAT_MS = 2_000
 const SIZE_DEFAULT = { columns: 80, rows: 24 } as const
 /** Arguments that the resident process cannot handle: stdin, /dev/fd paths, and JS or TS files (Node caches modules). */
 const OF_CALLER = /^-$|(?:^|=)\/(?:dev\/(?:fd|std)|proc\/self)|\.[cm]?[jt]s$/
@@ -22,6 +23,8 @@ interface Call {
   readonly env: Readonly<Record<string, string>>
   readonly cwd: string
   readonly pid: number
+  /** The client runs the command elsewhere if this process falls silent or hangs up. */
+  readonly isCompile: boolean
   readonly isTty: readonly [stdin: boolean, stdout: boolean, stderr: boolean]
 }
 
@@ -60,6 +63,7 @@ export class ResidentCommandRunner {
   /** Reports an uncaught error and ends the command. */
   async fail(error: unknown): Promise<void> {
     if (this.#call === undefined || this.#gone.signal.aborted) return
+    if (this.#call.isCompile) return void this.#socket.destroy()
     this.#end('X', await printCommandError(this.#contextOf(this.#call), this.#call.argv, error))
   }
 
@@ -85,6 +89,13 @@ export class ResidentCommandRunner {
     if (this.#isFull || needsProcess(call)) return this.#end('N', 0)
     this.#call = call
     this.#send('A', Buffer.alloc(0))
+    const clock = systemClock()
+    const beat = (): void => {
+      if (this.#gone.signal.aborted) return
+      this.#send('A', Buffer.alloc(0))
+      clock.setTimer(HEARTBEAT_MS, beat)
+    }
+    if (call.isCompile) clock.setTimer(HEARTBEAT_MS, beat)
     try {
       this.#end('X', await runCommandLine(this.#contextOf(call), call.argv))
     } catch (error) {
@@ -192,7 +203,7 @@ function readCall(body: Buffer, size: { columns: number; rows: number }): Call {
     .toString()
     .split('\0')
     .slice(0, -1)
-  const [stdin, stdout, stderr, pid = 0] = terminals.split(' ').map(Number)
+  const [stdin, stdout, stderr, pid = 0, compiles] = terminals.split(' ').map(Number)
   readSize(window, size)
   const argc = Number(count)
   return {
@@ -205,6 +216,7 @@ function readCall(body: Buffer, size: { columns: number; rows: number }): Call {
     ),
     cwd,
     pid,
+    isCompile: compiles === 1,
     isTty: [stdin === 1, stdout === 1, stderr === 1],
   }
 }

@@ -2,7 +2,7 @@
  * The record of one build on this machine: a file with a line for each compile. Any number of processes may append to it,
  * and the statistics are computed from it alone.
  */
-import { appendFileSync, mkdirSync, readSync, rmSync, statSync, watch } from 'node:fs'
+import { appendFileSync, existsSync, mkdirSync, readSync, rmSync, statSync, watch } from 'node:fs'
 import { dirname, join } from 'node:path'
 import * as z from 'zod'
 import { BoundedMap } from '../../base/bounded-map.ts'
@@ -109,6 +109,11 @@ export class BuildLog {
       for (const old of logsIn(directory).slice(BUILDS_KEPT)) rmSync(join(directory, old))
     })
     this.add({ name })
+  }
+
+  /** Whether a compile has reached mesh. */
+  get hasBegun(): boolean {
+    return existsSync(this.#path)
   }
 
   add(line: z.infer<typeof Line>): void {

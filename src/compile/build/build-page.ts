@@ -14,8 +14,7 @@ import type { BuildStats } from './build-log.ts'
 import type { BuildIdentity } from './identity.ts'
 
 const HEARTBEAT_MS = 60_000
-/** The command has ended, so its user should not wait long for git or for a silent root. */
-const END_MS_MAX = 10_000
+const GIT_MS_MAX = 10_000
 
 export class BuildPage {
   readonly #client: Client
@@ -32,11 +31,11 @@ export class BuildPage {
   }
 
   /** Returns whether the root has the verdict. A root of version 0.1 takes none. */
-  async end(verdict: BuildVerdict, report: BuildStats): Promise<boolean> {
+  async end(verdict: BuildVerdict, report: BuildStats, limitMs: number): Promise<boolean> {
     this.#timer?.cancel()
     using limit = deadline(
       this.#client.context.clock,
-      END_MS_MAX,
+      limitMs,
       () => new Error('the root is silent'),
     )
     const ids = new Set([this.#identity.id, ...report.requests])
@@ -68,7 +67,7 @@ export class BuildPage {
 
 async function readDetails({ cwd, env }: Context, words: readonly string[]): Promise<BuildDetails> {
   const git = (...args: string[]): Promise<string[]> =>
-    promisify(execFile)('git', args, { cwd, env, timeout: END_MS_MAX }).then(
+    promisify(execFile)('git', args, { cwd, env, timeout: GIT_MS_MAX }).then(
       ({ stdout }) => stdout.split('\n'),
       () => [], // git is missing, or this is no checkout.
     )

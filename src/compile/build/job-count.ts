@@ -1,30 +1,59 @@
 /** Computes the parallelism of a build under `mesh with`, and passes it to the build tool. */
+import { readFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
-import { basename } from 'node:path'
+import { basename, dirname, join } from 'node:path'
+import * as z from 'zod'
+import { parseTomlValue } from '../../formats/toml-value.ts'
 import type { Context } from '../../client/invocation/context.ts'
 
 /** Two jobs per worker CPU: one running and one in transit. */
 const JOBS_PER_MESH_CPU = 2
-/** Cap per local CPU, because link steps and generators run locally and share the build tool's job limit. */
+/** Cap per local CPU, because generators and tests run locally and share the build tool's job limit. */
 const JOBS_PER_LOCAL_CPU_MAX = 32
-const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)/
+const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)|^[a-zA-Z]*j\d+\b/
+const CargoJobs = z.object({ build: z.object({ jobs: z.union([z.number(), z.string()]) }) })
 
 export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
   Math.min(meshCpus * JOBS_PER_MESH_CPU + localCpus, localCpus * JOBS_PER_LOCAL_CPU_MAX)
+
+const hasMakeJobs = ({ MAKEFLAGS = '', GNUMAKEFLAGS = '' }: Context['env']): boolean =>
+  JOB_OPTION.test(MAKEFLAGS) || JOB_OPTION.test(GNUMAKEFLAGS)
+
+export const isMakeWithoutJobs = (
+  [program = '', ...rest]: readonly string[],
+  env: Context['env'],
+): boolean =>
+  /^g?make$/.test(basename(program)) && !hasMakeJobs(env) && !JOB_OPTION.test(rest.join(' '))
+
+/** Whether cargo's configuration has `build.jobs`, which a variable would override. */
+export function hasCargoJobs({ cwd, env }: Pick<Context, 'cwd' | 'env'>): boolean {
+  const directories = [env['CARGO_HOME'] ?? join(env['HOME'] ?? '/', '.cargo'), '/.cargo']
+  for (let at = cwd; at !== dirname(at); at = dirname(at)) directories.push(join(at, '.cargo'))
+  return directories
+    .flatMap((one) => [join(one, 'config.toml'), join(one, 'config')])
+    .some((path) => {
+      try {
+        return CargoJobs.safeParse(parseTomlValue(readFileSync(path, 'utf8'))).success
+      } catch {
+        return false // The file is missing, or cargo will report its error.
+      }
+    })
+}
 
 /** Adds the job count to a command and its environment, unless the user has set one. */
 export function withJobCount(
   words: readonly string[],
   env: Context['env'],
   jobs: number,
+  { skipsCargo = false, jobserver = '' } = {},
 ): { readonly words: readonly string[]; readonly env: Context['env'] } {
   const [program = '', ...rest] = words
   const flags = env['MAKEFLAGS'] ?? ''
   const told = {
     CMAKE_BUILD_PARALLEL_LEVEL: String(jobs),
-    CARGO_BUILD_JOBS: String(jobs),
+    ...(!skipsCargo && { CARGO_BUILD_JOBS: String(jobs) }),
     ...env,
-    MAKEFLAGS: JOB_OPTION.test(flags) ? flags : `${flags} -j${jobs}`.trim(),
+    MAKEFLAGS: hasMakeJobs(env) ? env['MAKEFLAGS'] : `${flags} -j${jobs} ${jobserver}`.trim(),
   }
   // These build tools take the job count only as an option. The user's own option comes later and wins.
   const name = basename(program)

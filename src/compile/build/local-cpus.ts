@@ -1,22 +1,36 @@
-/** Bounds the compiles that run on this machine, for all builds of one process. */
+/** Bounds the compiles and links that run on this machine, for all builds of one process. */
 import { readFileSync } from 'node:fs'
-import { availableParallelism } from 'node:os'
+import { availableParallelism, freemem, totalmem } from 'node:os'
+
+/** The memory that a compile or link is assumed to need. */
+const JOB_BYTES = 512 * 1024 ** 2
+
+function capacity(): number {
+  const bytes = Math.min(totalmem(), process.constrainedMemory() || Infinity)
+  return Math.max(1, Math.min(availableParallelism(), Math.floor(bytes / JOB_BYTES)))
+}
 
 export class LocalCompileLimiter {
   readonly #total: number
   readonly #runnable: () => number
+  readonly #freeBytes: () => number
   readonly #waiting = new Set<() => void>()
   #used = 0
 
-  constructor({ total = availableParallelism(), runnable = otherRunnableThreads } = {}) {
+  constructor({ total = capacity(), runnable = otherRunnableThreads, freeBytes = freemem } = {}) {
     this.#total = total
     this.#runnable = runnable
+    this.#freeBytes = freeBytes
+  }
+
+  get #hasRoom(): boolean {
+    return this.#used === 0 || (this.#used < this.#total && this.#freeBytes() >= JOB_BYTES)
   }
 
   /** Waits for a CPU, for a compile that must run locally. */
   async acquire(signal?: AbortSignal): Promise<Disposable> {
     signal?.throwIfAborted()
-    if (this.#used < this.#total) return this.#take()
+    if (this.#hasRoom) return this.#take()
     const { promise, resolve, reject } = Promise.withResolvers<Disposable>()
     const leave = (): void => {
       this.#waiting.delete(turn)
@@ -39,7 +53,7 @@ export class LocalCompileLimiter {
 
   /** Takes a CPU that no other compile uses, regardless of load, for a compile that the mesh cannot run soon. */
   acquireFree(usedMax: number): Disposable | undefined {
-    return this.#used < Math.min(usedMax, this.#total) ? this.#take() : undefined
+    return this.#used < usedMax && this.#hasRoom ? this.#take() : undefined
   }
 
   #take(): Disposable {
@@ -50,10 +64,11 @@ export class LocalCompileLimiter {
         if (isReleased) return
         isReleased = true
         this.#used -= 1
-        const [turn] = this.#waiting
-        if (turn === undefined) return
-        this.#waiting.delete(turn)
-        turn()
+        for (const turn of this.#waiting) {
+          if (!this.#hasRoom) return
+          this.#waiting.delete(turn)
+          turn()
+        }
       },
     }
   }

@@ -1,36 +1,21 @@
 /**
- * The launchers that `mesh with` puts first in PATH: one script for each compiler, with the compiler's name. cmake records
- * their paths, so they stay in the cache directory and also work outside of `mesh with`.
+ * The launchers of `mesh with`: one in PATH for each compiler, and prefixes for cargo and cmake. Build directories
+ * record their paths, so they are kept outside the cache, and work without `mesh with` and after mesh is removed.
  */
-import {
-  existsSync,
-  mkdirSync,
-  readFileSync,
-  realpathSync,
-  renameSync,
-  statSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs'
+import { accessSync, constants, realpathSync, symlinkSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import { shellQuote } from '../../base/quote.ts'
-import { derivedId, randomId } from '../../base/random.ts'
+import { derivedId } from '../../base/random.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { CMAKE, MAKE_OR_NINJA, type BuildDirectory } from '../build/build-directory.ts'
+import { spareDirectory } from '../local/cache-directory.ts'
+import type { Settings } from '../local/settings.ts'
 import { isCompiler } from './command/compile-command.ts'
+import { hasClient, LauncherWriter } from './launcher-files.ts'
 
-export const MESH = join(import.meta.dirname, '../../../bin/mesh')
-const SOURCE_MAIN = join(import.meta.dirname, '../../cli/main.ts')
-/** Wrappers call the C client directly, to avoid starting a shell for bin/mesh. In a checkout, `npm ci` compiles it. */
-const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
-  ? [join(import.meta.dirname, '../../../node_modules/.cache/mesh-client'), SOURCE_MAIN]
-  : [
-      join(import.meta.dirname, `../../cli/warm/mesh-client-${process.arch}`),
-      join(import.meta.dirname, '../../cli/main.js'),
-    ]
 const LAUNCHERS = 'launchers'
 /** Matches compiler wrappers that masquerade under a compiler's name. */
 const STAND_IN = /^(?:s?ccache|distcc|icecc)/
@@ -39,59 +24,124 @@ const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
 /** The parts of an installation that clang's driver looks for beside `bin`; the last pattern is a target triple. */
 const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
 
-/** Writes the launchers and returns the environment variables that make a build use them. Throws MESH0503. */
-export function writeCompilerWrappers(
+const MARKER = `/${LAUNCHERS}/path-`
+const CMAKE_VARIABLES = ['C', 'CXX', 'OBJC', 'OBJCXX'].flatMap((language) =>
+  ['COMPILER', 'LINKER'].map((tool) => `CMAKE_${language}_${tool}_LAUNCHER`),
+)
+
+/** A wrapper that is no cache, such as that of a coverage tool, changes the compile and so stays. */
+export const hasOtherRustWrapper = ({ RUSTC_WRAPPER = '' }: Context['env']): boolean =>
+  RUSTC_WRAPPER !== '' &&
+  !STAND_IN.test(basename(RUSTC_WRAPPER)) &&
+  !RUSTC_WRAPPER.endsWith(`/${LAUNCHERS}/rustc-wrapper`)
+
+/** Writes the launchers, and returns the variables that make a build use them. Throws MESH0503 only without a fallback. */
+export function installLaunchers(
   context: Context,
-  cacheDirectory: string,
-): Record<string, string> {
-  const { PATH = '/usr/bin:/bin', RUSTC_WRAPPER = '' } = context.env
-  const home = join(cacheDirectory, LAUNCHERS)
-  const directories = PATH.split(':').filter((one) => one.startsWith('/') && !one.startsWith(home))
-  const compilers = new Map<string, string>()
-  for (const directory of directories)
+  settings: Settings,
+  build: BuildDirectory,
+): { readonly env: Context['env']; readonly problem?: string } {
+  let problem = ''
+  for (const home of homesOf(context.env, settings, build))
+    try {
+      return { env: installAt(context, home, build) }
+    } catch (error) {
+      problem ||= `the launchers cannot be written: ${messageOf(error)}`
+    }
+  if (settings.hasFallback) return { env: {}, problem }
+  throw new MeshError('MESH0503', problem, {
+    hints: ['name another directory with XDG_STATE_HOME'],
+  })
+}
+
+function* homesOf(
+  env: Context['env'],
+  { directory }: Settings,
+  build: BuildDirectory,
+): Iterable<string> {
+  const { HOME = '', XDG_STATE_HOME = '' } = env
+  const inCache = join(directory, LAUNCHERS)
+  if (build.launchers === inCache) yield inCache
+  const state = XDG_STATE_HOME.startsWith('/') ? XDG_STATE_HOME : join(HOME, '.local/state')
+  if (state.startsWith('/')) yield join(state, 'mesh', process.arch, LAUNCHERS)
+  yield inCache
+  const spare = spareDirectory(env)
+  if (spare !== undefined) yield join(spare, LAUNCHERS)
+}
+
+function installAt(context: Context, home: string, build: BuildDirectory): Context['env'] {
+  const { env } = context
+  const { PATH = '/usr/bin:/bin' } = env
+  const writer = new LauncherWriter(context, home)
+  const prefix = writer.forCompiler(join(home, 'mesh-cc'))
+  // Fails on a file system that is mounted `noexec`.
+  accessSync(prefix, constants.X_OK)
+  // cmake deletes its cache if PATH leads to another compiler than the one that it has recorded.
+  const isRecorded = build.launchers !== undefined
+  const places = build.usesCmake && !isRecorded ? [] : writeForPath(writer, home, PATH)
+  // ccache splits its variable at spaces.
+  const prefixed = [
+    ...(isRecorded ? [] : CMAKE_VARIABLES),
+    ...(/\s/.test(prefix) ? [] : ['CCACHE_PREFIX']),
+  ]
+  if (!build.usesCmake && hasClient()) places.push(writeForCmake(writer, home, PATH))
+  return {
+    ...Object.fromEntries(prefixed.map((name) => [name, env[name] ?? prefix])),
+    PATH: [...places, PATH].join(':'),
+    // ccache would preprocess locally, and mistake the launcher for the compiler.
+    CCACHE_DISABLE: '1',
+    ...(!hasOtherRustWrapper(env) && {
+      RUSTC_WRAPPER: writer.forCompiler(join(home, 'rustc-wrapper')),
+    }),
+  }
+}
+
+function programsIn(PATH: string, matches: (name: string) => boolean): Map<string, string> {
+  const programs = new Map<string, string>()
+  for (const directory of PATH.split(':').filter(
+    (one) => one.startsWith('/') && !one.includes(MARKER),
+  ))
     for (const name of readdirOrEmptySync(directory).filter(
-      (one) => isCompiler(one) && !compilers.has(one),
+      (one) => matches(one) && !programs.has(one),
     )) {
       const path = findOnPath(name, directory)
       if (path !== undefined && !STAND_IN.test(basename(realpathSync(path))))
-        compilers.set(name, path)
+        programs.set(name, path)
     }
+  return programs
+}
+
+/** Hides the launchers from a cmake that a script starts, or that make or ninja starts to regenerate its files. */
+function writeForCmake(writer: LauncherWriter, home: string, PATH: string): string {
+  const tools = programsIn(PATH, (name) => CMAKE.test(name) || MAKE_OR_NINJA.test(name))
+  const directory = join(home, derivedId('path', JSON.stringify([...tools.values()])))
+  for (const [name, path] of tools)
+    writer.withoutLaunchers(join(directory, name), path, CMAKE.test(name) ? '' : 'CMakeCache.txt')
+  return directory
+}
+
+/** Writes a launcher for each compiler in PATH, and returns their directories. */
+function writeForPath(writer: LauncherWriter, home: string, PATH: string): string[] {
+  const compilers = programsIn(PATH, isCompiler)
   // Builds with other compilers in PATH get another directory.
   const directory = join(home, derivedId('path', JSON.stringify([...compilers.values()])))
-  const forCargo = join(home, 'rustc-wrapper')
   const places = [directory]
-  try {
-    writeLaunchers(context, directory, compilers)
-    write(context, forCargo, scriptOf())
-    for (const [bin, own] of Map.groupBy(compilers, ([, path]) => dirname(path))) {
-      if (SYSTEM_DIRECTORIES.includes(bin)) continue
-      // Do not name the directory `bin`: CMake searches for packages next to every `bin` directory in PATH.
-      const place = join(directory, derivedId('.prefix', bin), 'compilers')
-      writeLaunchers(context, place, own)
-      linkInstallation(bin, place)
-      places.unshift(place)
-    }
-  } catch (error) {
-    throw new MeshError('MESH0503', `the launchers cannot be written: ${messageOf(error)}`, {
-      where: directory,
-      hints: ['name another directory with MESH_CC_CACHE'],
-    })
+  for (const [name, path] of compilers) writer.forCompiler(join(directory, name), path)
+  for (const [bin, own] of Map.groupBy(compilers, ([, path]) => dirname(path))) {
+    if (SYSTEM_DIRECTORIES.includes(bin)) continue
+    // Do not name the directory `bin`: CMake searches for packages next to every `bin` directory in PATH.
+    const place = join(directory, derivedId('.prefix', bin), 'compilers')
+    for (const [name, path] of own) writer.forCompiler(join(place, name), path)
+    linkInstallation(bin, place)
+    places.unshift(place)
   }
-  // Disable ccache, which would preprocess locally and mistake the launcher for the compiler.
-  return {
-    PATH: [...places, PATH].join(':'),
-    CCACHE_DISABLE: '1',
-    // A wrapper that is no cache, such as that of a coverage tool, changes the compile and so stays.
-    RUSTC_WRAPPER:
-      RUSTC_WRAPPER === '' || STAND_IN.test(basename(RUSTC_WRAPPER)) ? forCargo : RUSTC_WRAPPER,
-  }
+  return places
 }
 
 /** Whether a command's program is a launcher, which calls `mesh cc` itself. */
 export function isCompilerWrapper(program: string, { PATH = '' }: Context['env']): boolean {
-  const marker = `/${LAUNCHERS}/path-`
-  if (program.includes('/')) return program.includes(marker)
-  return PATH.includes(marker) && findOnPath(program, PATH)?.includes(marker) === true
+  if (program.includes('/')) return program.includes(MARKER)
+  return PATH.includes(MARKER) && findOnPath(program, PATH)?.includes(MARKER) === true
 }
 
 /** Replaces a link to ccache or distcc that has a compiler's name with the compiler that it would run. */
@@ -103,15 +153,6 @@ export function skipStandIn(program: string, { PATH = '' }: Context['env']): str
   const found = program.includes('/') ? program : candidates[0]
   if (found?.startsWith('/') !== true || !isStandIn(found)) return program
   return candidates.find((path) => !isStandIn(path)) ?? program
-}
-
-function writeLaunchers(
-  context: Context,
-  directory: string,
-  compilers: Iterable<readonly [name: string, path: string]>,
-): void {
-  mkdirSync(directory, { recursive: true, mode: 0o700 })
-  for (const [name, path] of compilers) write(context, join(directory, name), scriptOf(path))
 }
 
 /**
@@ -129,28 +170,4 @@ function linkInstallation(bin: string, place: string): void {
       } catch (error) {
         if (!hasCode(error, 'EEXIST')) throw error
       }
-}
-
-function hasClient(): boolean {
-  if (!existsSync(CLIENT)) return false
-  const source = join(import.meta.dirname, '../../cli/warm/mesh-client.c')
-  return MAIN !== SOURCE_MAIN || statSync(source).mtimeMs <= statSync(CLIENT).mtimeMs
-}
-
-/** Without a compiler, the script takes it as its first argument. */
-function scriptOf(...compiler: readonly string[]): string {
-  const mesh = hasClient() ? [CLIENT, process.execPath, MAIN] : [MESH]
-  // Fall back to the real compiler, so that builds configured with this script still work if mesh is uninstalled.
-  return `#!/bin/sh
-[ -x ${shellQuote(mesh[0] ?? '')} ] || exec ${compiler.map(shellQuote).join(' ')} "$@"
-exec ${[...mesh, 'cc', ...compiler].map(shellQuote).join(' ')} "$@"
-`
-}
-
-/** An unchanged launcher keeps its modification time, which build tools may compare. */
-function write({ random }: Context, path: string, script: string): void {
-  if (ifAccessible(() => readFileSync(path, 'utf8')) === script) return
-  const draft = `${path}.${randomId(random, 'new')}`
-  writeFileSync(draft, script, { mode: 0o755 })
-  renameSync(draft, path)
 }

@@ -7,8 +7,11 @@ import { CancelledByUser } from '../build/cancellation.ts'
 import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
 import { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { CompileDerivationBuilder } from '../job/derivation.ts'
+import { withUsableCache } from '../local/cache-directory.ts'
 import { settingsOf, type Settings } from '../local/settings.ts'
 import type { CompilerCall, KeyedCompile } from './language.ts'
+import { mayWarn } from './fallback.ts'
+import { OriginalCommands } from './original-commands.ts'
 import { Run } from './run.ts'
 import { sharedContext } from './shared-context.ts'
 
@@ -20,6 +23,7 @@ const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
 const ROUTE_OPTIONS = ['node', 'socket', 'data']
 
 const cpus = new LocalCompileLimiter()
+const originals = new OriginalCommands(cpus)
 const derivations = new CompileDerivationBuilder()
 const builds = new Map<string, Build>()
 
@@ -33,6 +37,10 @@ export function compile<P extends KeyedCompile>(
 ): Promise<number> {
   return inBuild<P>(context, args, (run) => run(call, context))
 }
+
+/** Runs a command unchanged when a local CPU is free. A link that rustc or a script starts uses the CPU of its caller. */
+export const runOriginal = (context: Context, words: readonly string[]): Promise<number> =>
+  originals.cpuAbove(context.pid) ? context.become(words) : originals.run(context, words)
 
 /** Runs compiler commands concurrently. Starts no more after a failure, and resolves to the exit status of the first. */
 export function compileAll<P extends KeyedCompile>(
@@ -57,7 +65,9 @@ async function inBuild<P extends KeyedCompile>(
   args: Arguments,
   work: (run: RunCall<P>, signal: AbortSignal) => Promise<number>,
 ): Promise<number> {
-  const settings = settingsOf(context.env)
+  // A wrapper only waits for this compile, which may need its CPU.
+  originals.cpuAbove(context.pid)?.[Symbol.dispose]()
+  const { settings, warning } = await withUsableCache(context, settingsOf(context.env))
   const identity = findEnclosingBuild(context)
   const build = buildOf(context, args, { settings, identity })
   using _ = build.enter()
@@ -67,7 +77,9 @@ async function inBuild<P extends KeyedCompile>(
   const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
   const signal = context.gone ?? interrupted.signal
   const runCall: RunCall<P> = async (call, own) => {
-    const run = new Run({ ...call, context: own, settings, build, cpus, signal })
+    if (warning !== undefined && mayWarn(own, call.source) && own.isDue?.(warning) !== false)
+      await own.stderr.write(`mesh cc: ${warning}\n`)
+    const run = new Run({ ...call, context: own, settings, build, cpus, originals, signal })
     try {
       return await run.untilDone(args.all('image'))
     } catch (error) {

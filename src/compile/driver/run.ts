@@ -20,6 +20,7 @@ import {
 import { LocalCache } from '../job/local-cache.ts'
 import type { SplitKey } from '../job/manifest.ts'
 import { allowFallback } from './fallback.ts'
+import type { OriginalCommands } from './original-commands.ts'
 import { missReason } from './miss-reason.ts'
 import { decodeResult, encodeResult, type Result } from '../job/result.ts'
 import { parseTrace } from '../trace/trace.ts'
@@ -44,6 +45,7 @@ const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 
 interface RunDeps<P extends KeyedCompile> extends CompilerCall<P> {
   readonly cpus: LocalCompileLimiter
+  readonly originals: OriginalCommands
   readonly context: Context
   readonly settings: Settings
   readonly build: Build
@@ -69,6 +71,9 @@ export class Run<P extends KeyedCompile> {
   async untilDone(imageNames: readonly string[]): Promise<number> {
     const { build, settings, signal } = this.#deps
     try {
+      // mesh-client.c sends a compile again with this reason after it has lost a resident process.
+      const lost = this.#deps.context.env['MESH_CC_LOST']
+      if (lost !== undefined) throw new MeshError('MESH0101', lost)
       if (!settings.isLocal)
         this.#images.push(...(await Promise.all(imageNames.map((name) => build.image(name)))))
       for (let attempt = 0; attempt < ATTEMPTS_MAX; attempt += 1) {
@@ -93,6 +98,7 @@ export class Run<P extends KeyedCompile> {
 
   async #run(plan: P): Promise<number> {
     const { context, build, settings, signal } = this.#deps
+    this.#checkEncoding(Object.keys(plan.job.env))
     const plannedAtMs = context.clock.nowMs()
     const stamp = (): Promise<string | undefined> => build.stamp.current()
     const exact = await findResult(this.#cache, plan.key, stamp)
@@ -233,10 +239,17 @@ export class Run<P extends KeyedCompile> {
     if (printed === undefined) throw new LocalOnly(reason)
     const ms = context.clock.nowMs() - startMs
     const trace = parseTrace(printed.trace)
+    this.#checkEncoding(trace.variables)
     // If the compiler read stdin or /dev/fd, run the original command instead: this run lacked the caller's descriptors.
     const stream = [...trace.read, ...trace.missing].find((path) => OF_CALLER.test(path))
     if (stream !== undefined) throw new LocalOnly(`it reads ${stream}`)
     return { ...printed, code: printed.code ?? 1, hasCrashed: hasCrashed(printed), ms, startWallMs }
+  }
+
+  /** Node garbles bytes that are not UTF-8, so only the original command gets such a variable. */
+  #checkEncoding(variables: readonly string[]): void {
+    const name = variables.find((one) => this.#deps.context.env[one]?.includes('\uFFFD'))
+    if (name !== undefined) throw new LocalOnly(`${name} is not UTF-8`)
   }
 
   /** Caches a local compile if it is verified. Resolves to the mismatch, if any. */
@@ -263,9 +276,8 @@ export class Run<P extends KeyedCompile> {
   /** Runs the original compiler command with the caller's streams and file descriptors. */
   async #become(reason: string): Promise<number> {
     const { context, words, signal } = this.#deps
-    const cpu = await this.#deps.cpus.acquire(signal)
     this.record({ outcome: 'local', local: reason })
-    return await context.become(words, cpu)
+    return await this.#deps.originals.run(context, words, signal)
   }
 
   record(how: Omit<CompileLogEntry, 'file' | 'miss'>, code = 0): number {

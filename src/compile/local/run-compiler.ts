@@ -37,7 +37,12 @@ export async function runCompiler(
   input = '',
 ): Promise<CompilerOutput | undefined> {
   // Use a separate process group, so that the compiler's subprocesses can be killed with the driver.
-  const child = spawn(program, words, { cwd, env, detached: gone !== undefined })
+  const child = spawn(program, words, {
+    cwd,
+    // By this variable, mesh-client.c finds the compilers of a lost process, and stays out of their own compiler calls.
+    env: { ...env, MESH_TRACE_PARENT: String(process.pid) },
+    detached: gone !== undefined,
+  })
   const stop = (): void => {
     if (child.pid === undefined) return
     try {

@@ -5,7 +5,7 @@ import { BuildLog } from '../build/build-log.ts'
 import { findEnclosingBuild } from '../build/identity.ts'
 import { isCompiler } from '../cc/command/compile-command.ts'
 import { expandResponseFiles } from '../cc/command/response-files.ts'
-import { MESH } from '../cc/launchers.ts'
+import { MESH } from '../cc/launcher-files.ts'
 import { runCompiler } from '../local/run-compiler.ts'
 import { settingsOf } from '../local/settings.ts'
 

@@ -1,0 +1,66 @@
+/** Replaces a cache directory that cannot be used. */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { lstatSync, mkdirSync } from 'node:fs'
+import { join } from 'node:path'
+import { BoundedMap } from '../../base/bounded-map.ts'
+import { deadline } from '../../base/clock.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import type { Settings } from './settings.ts'
+
+const PROBE_MS = 3_000
+const RETRY_MS = 60_000
+const KNOWN_MAX = 64
+const PROBE = 'umask 77; { [ -d "$0" ] || mkdir -p "$0"; } && true >>"$0/writable"'
+
+const known = new BoundedMap<string, { problem: Promise<string | undefined>; untilMs: number }>(
+  KNOWN_MAX,
+)
+
+/** Returns the settings to build with, and a warning if they have no local cache. */
+export async function withUsableCache(
+  context: Context,
+  settings: Settings,
+): Promise<{ readonly settings: Settings; readonly warning?: string }> {
+  const { directory } = settings
+  const nowMs = context.clock.nowMs()
+  let entry = known.get(directory)
+  if (entry === undefined || nowMs >= entry.untilMs)
+    known.setNewest(directory, (entry = { problem: probe(context, directory), untilMs: Infinity }))
+  const problem = await entry.problem
+  if (problem === undefined) return { settings }
+  entry.untilMs = Math.min(entry.untilMs, nowMs + RETRY_MS)
+  return {
+    settings: { ...settings, directory: spareDirectory(context.env) ?? directory, bytesMax: 0 },
+    warning: `building without the local cache: ${directory} ${problem}; name another directory with MESH_CC_CACHE`,
+  }
+}
+
+/** Uses a child process, since a call into a hung file system would keep this process from exiting. */
+async function probe({ clock, env }: Context, directory: string): Promise<string | undefined> {
+  const PATH = `/usr/bin:/bin:${env['PATH'] ?? '/run/current-system/sw/bin'}`
+  const child = spawn('/bin/sh', ['-c', PROBE, directory], { stdio: 'ignore', env: { PATH } })
+  using limit = deadline(clock, PROBE_MS, () => new Error('timeout'))
+  await once(child, 'exit', { signal: limit.signal }).catch(() => undefined)
+  if (!limit.signal.aborted) return (child.exitCode ?? 0) > 0 ? 'cannot be written' : undefined
+  child.kill('SIGKILL')
+  child.unref()
+  return `has not answered for ${PROBE_MS / 1000} s`
+}
+
+/** A private directory beside the sockets of mesh-client.c, for the statistics and the launchers. */
+export function spareDirectory({ XDG_RUNTIME_DIR = '' }: Context['env']): string | undefined {
+  const uid = process.geteuid?.()
+  for (const parent of [join(XDG_RUNTIME_DIR, 'mesh'), `/tmp/mesh-${uid}`])
+    try {
+      if (!parent.startsWith('/')) continue
+      mkdirSync(parent, { recursive: true, mode: 0o700 })
+      const found = lstatSync(parent)
+      if (!found.isDirectory() || found.uid !== uid || (found.mode & 0o022) !== 0) continue
+      mkdirSync(join(parent, 'cc'), { recursive: true, mode: 0o700 })
+      return join(parent, 'cc')
+    } catch {
+      // The next place may work.
+    }
+  return undefined
+}
