@@ -10,7 +10,7 @@ import { freePort } from '../e2e/meshes.ts'
 import { temporaryDirectory } from '../store/support.ts'
 import { openTab, type Tab } from './browser.ts'
 
-const SECRET = 'secret-of-the-client'
+const SECRET = 'secret-of_the.client'
 const ACCOUNTS: Readonly<Record<string, object>> = {
   ann: { email: 'ann@example.com', email_verified: true },
   olga: { email: 'olga@example.com', email_verified: true, groups: ['staff', 'infra'] },
@@ -45,6 +45,10 @@ export async function startLoginProvider(
     findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, ...ACCOUNTS[sub] }) }),
   })
   provider.use(async (context, next) => {
+    // GitLab and Google compare the secret without unescaping it.
+    const [, basic] = /^Basic (.+)/.exec(context.get('authorization')) ?? []
+    if (basic !== undefined && atob(basic) !== `mesh:${SECRET}`)
+      context.throw(401, 'invalid_client')
     await next()
     // The provider's pages would load a font from the internet.
     if (typeof context.body === 'string')

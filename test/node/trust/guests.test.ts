@@ -43,3 +43,20 @@ test('guests: a rule for CI admits nobody, but its isolation applies', () => {
     requiresVm: true,
   })
 })
+
+test('guests: a wildcard address admits no private Google account', () => {
+  const issuer = 'https://accounts.google.com'
+  const patterns = ['*@example.com', 'bob@example.org', '*@ci.iam.gserviceaccount.com']
+  const rules = oidcRulesOf(
+    OidcSettings.parse([
+      { name: 'staff', issuer, audience: 'mesh', claims: { email: patterns }, dashboard: 'builds' },
+    ]),
+  )
+  const ruleFor = (claims: object): string =>
+    dashboardAccessOf(rules, { iss: issuer, aud: 'mesh', email_verified: true, ...claims }).rule
+      .name
+  assert.throws(() => ruleFor({ email: 'ann@example.com' }), /hd is absent/)
+  assert.equal(ruleFor({ email: 'ann@example.com', hd: 'example.com' }), 'staff')
+  assert.equal(ruleFor({ email: 'bob@example.org' }), 'staff')
+  assert.equal(ruleFor({ email: 'runner@ci.iam.gserviceaccount.com' }), 'staff')
+})

@@ -21,6 +21,12 @@ const REASON_CHARS_MAX = 400
 const derive = (secret: string, use: 'state' | 'nonce' | 'verifier'): string =>
   createHmac('sha256', secret).update(use).digest('base64url')
 
+/** The library also escapes `-`, `_` and `.`, which the ids and secrets of GitLab and Google have. Those do not unescape. */
+const basicAuthentication =
+  (secret: string): client.ClientAuth =>
+  (_server, { client_id: id }, _body, headers) =>
+    headers.set('authorization', `Basic ${btoa([id, secret].map(encodeURIComponent).join(':'))}`)
+
 export class OidcCodeFlow implements AsyncDisposable {
   readonly #clock: Clock
   readonly #provider: LoginProvider
@@ -112,7 +118,7 @@ export class OidcCodeFlow implements AsyncDisposable {
     const { 'client-secret-file': file, 'client-auth': method } = this.#provider
     if (file === undefined) return client.None()
     const secret = (await readFile(file, 'utf8')).trim()
-    return method === 'post' ? client.ClientSecretPost(secret) : client.ClientSecretBasic(secret)
+    return method === 'post' ? client.ClientSecretPost(secret) : basicAuthentication(secret)
   }
 
   /** Unlike the global `fetch`, this one uses the machine's proxies and CAs, and limits the response's size. */

@@ -8,6 +8,8 @@ import { DASHBOARD_ACCESS, type OidcRule } from '../../config/oidc-settings.ts'
 
 export const REASONS_CHARS_MAX = 600
 const PERSON_CHARS_MAX = 80
+const GOOGLE_ISSUER = 'https://accounts.google.com'
+const GOOGLE_ADDRESS = /(?:@gmail|[@.]gserviceaccount)\.com$/
 
 export type Claims = Readonly<Record<string, unknown>>
 
@@ -37,7 +39,24 @@ export function claimMismatchOf(rule: OidcRule, claims: Claims): string | undefi
   // Many providers let a person enter any address.
   if (rule.dashboard !== undefined && 'email' in rule.claims && !hasVerifiedEmail(claims))
     return shown('email_verified')
-  return undefined
+  return isPrivateGoogleAccount(rule, claims)
+    ? `${shown('hd')}, as in a private Google account`
+    : undefined
+}
+
+/**
+ * A private Google account can have a company's address, which stays verified after its holder has left. Only `hd` shows
+ * that the company manages the account. An address that the rule spells out is admitted all the same.
+ */
+function isPrivateGoogleAccount(
+  { issuer, claims: { email: patterns } }: OidcRule,
+  claims: Claims,
+): boolean {
+  if (patterns === undefined || !isSameIssuer(issuer, GOOGLE_ISSUER)) return false
+  const [email = ''] = textsOf(claims['email'])
+  return (
+    !patterns.includes(email) && !GOOGLE_ADDRESS.test(email) && textsOf(claims['hd']).join() === ''
+  )
 }
 
 export interface OidcRights {
