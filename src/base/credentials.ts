@@ -1,8 +1,22 @@
-/** Recognizes credentials in variables and command lines, by their names and by the form of URLs. */
+/**
+ * Removes credentials from variables, command lines and messages. No list of secret names is complete, so the value of a
+ * variable on a command line is hidden unless its name is known to be harmless, or the user has allowed it.
+ */
+import { matchesGlob } from './glob.ts'
 
 const REDACTED = '<redacted>'
 const SECRET_NAME =
-  /token|secret|passw|credential|cookie|(?:^|[_-])(?:pass|pat|headers?)$|key$|auth(?!ors?(?:[_-]|$))/i
+  /token|secret|passw|passphrase|passcode|credential|cookie|webhook|(?:^|[_-])(?:pass|pat|pw|pin|jwt|dsn|headers?)$|[_-]pwd$|key$|auth(?!ors?(?:[_-]|$))/i
+/** `NAME=value` as make and env take it, or in an option such as Bazel's `--repo_env` and `--define`. */
+const VARIABLE =
+  /^(?:--(?:(?!client_)\w+_env|env|define)=)?([A-Za-z_][\w.-]*)[:+?]?=(?!(?:\d|true|false|on|off|yes|no|y|n|)$)/i
+const SETTING_OPTION = /^(?:-[CLlZ]|--(?:cfg|extern|param|emit))$/
+const PUBLIC_NAME =
+  /^(?:(?:HOST)?(?:CC|CXX|CPP|AR|AS|LD)|\w*FLAGS|\w*LIBS|\w*PATH|\w*DIR|\w*HOME|PWD|PREFIX|O|ARCH|CROSS_COMPILE|LANG|LC_\w+|TZ|TERM|USER|AUTHOR|SOURCE_DATE_EPOCH)$/
+const ALLOWED_NAMES = /^(?:--build_metadata=|(?:--client_env=)?MESH_)ALLOW_ENV=(.*)/
+const ALLOWED_NAMES_MAX = 256
+/** An option that passes a variable on, with a value of its own or with that of the client. */
+const ENV_OPTION = /^--(?!client_)\w+_env=([^=]+)/
 const URL_LOGIN = /(?<=:\/\/)(?!git@)[^/\s]+(?=@)/g
 const SETTING = /(?<![\w.-])([\w.-]+)(?:=|: )/g
 const OPTION_WITH_VALUE = /(?<![\w-])-[\w-]+=\S+/g
@@ -23,15 +37,13 @@ function secretOffsetIn(word: string, previous = ''): number | undefined {
   return found && found.index + found[0].length
 }
 
-function withoutSecret(word: string, previous?: string): string {
-  const offset = secretOffsetIn(word, previous)
-  return offset === undefined ? word : word.slice(0, offset) + REDACTED
-}
+export const withoutUrlLogins = (text: string): string => text.replaceAll(URL_LOGIN, REDACTED)
 
 /** Removes credentials where they follow their names, and the values that it has learned wherever they occur. */
 export class Redactor {
   /** Longest first, because one secret may contain another. */
   #secrets: readonly string[] = []
+  #allowed: readonly string[] = []
 
   static ofVariables(env: Readonly<Record<string, string | undefined>>): Redactor {
     return new Redactor().learn(Object.entries(env).map((pair) => pair.join('=')))
@@ -39,8 +51,13 @@ export class Redactor {
 
   /** Takes a command line, or variables as `NAME=value`. */
   learn(words: readonly string[]): this {
+    const allowed = words.flatMap((word) => ALLOWED_NAMES.exec(word)?.[1]?.split(',') ?? [])
+    this.#allowed = [...this.#allowed, ...allowed].slice(0, ALLOWED_NAMES_MAX)
+    const passed = new Set(words.flatMap((word) => ENV_OPTION.exec(word)?.[1] ?? []))
     const values = words.flatMap((word, at) => {
-      const value = word.slice(secretOffsetIn(word, words[at - 1]) ?? word.length)
+      const [prefix, name = ''] = /^--\w+_env=([^=]+)=/.exec(word) ?? []
+      const ofVariable = passed.has(name) && !this.#isPublic(name) ? prefix?.length : undefined
+      const value = word.slice(secretOffsetIn(word, words[at - 1]) ?? ofVariable ?? word.length)
       // A tool may print a header without its name and scheme, or one line of a key.
       const bare = value.replace(/^(?:[\w-]+=)?(?:Bearer |Basic )?/i, '')
       const passwords =
@@ -63,7 +80,7 @@ export class Redactor {
   }
 
   word(word: string, previous?: string): string {
-    return this.#withoutValues(withoutSecret(word, previous))
+    return this.#withoutValues(this.#withoutSecret(word, previous))
   }
 
   words(words: readonly string[]): string[] {
@@ -71,12 +88,26 @@ export class Redactor {
   }
 
   text(text: string): string {
-    return this.#withoutValues(text).replaceAll(OPTION_WITH_VALUE, (word) => withoutSecret(word))
+    return this.#withoutValues(text).replaceAll(OPTION_WITH_VALUE, (word) =>
+      this.#withoutSecret(word),
+    )
+  }
+
+  #isPublic(name: string): boolean {
+    return PUBLIC_NAME.test(name) || this.#allowed.some((pattern) => matchesGlob(pattern, name))
+  }
+
+  #withoutSecret(word: string, previous?: string): string {
+    // Options of a compiler, such as `-C opt-level=s` and `--cfg feature="std"`, only look like variables.
+    const [prefix, name] = (!SETTING_OPTION.test(previous ?? '') && VARIABLE.exec(word)) || []
+    const offset =
+      name === undefined || this.#isPublic(name) ? secretOffsetIn(word, previous) : prefix?.length
+    return offset === undefined ? word : word.slice(0, offset) + REDACTED
   }
 
   #withoutValues(text: string): string {
-    return this.#secrets
-      .reduce((rest, secret) => rest.replaceAll(secret, REDACTED), text)
-      .replaceAll(URL_LOGIN, REDACTED)
+    return withoutUrlLogins(
+      this.#secrets.reduce((rest, secret) => rest.replaceAll(secret, REDACTED), text),
+    )
   }
 }

@@ -81,9 +81,12 @@ function authorizationIn(url: string): string | undefined {
   return `Basic ${Buffer.from(text).toString('base64')}`
 }
 
+/** Hides the password, or else the user name, which some servers take as a token. */
 export function withoutPassword(url: string): string {
   const shown = new URL(url)
-  if (shown.password === '') return url
-  shown.password = '***'
+  if (shown.username === '' && shown.password === '') return url
+  shown[shown.password === '' ? 'username' : 'password'] = '***'
   return shown.href
 }
+
+export const hasLogin = (url: string): boolean => withoutPassword(url) !== url

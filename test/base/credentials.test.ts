@@ -34,3 +34,42 @@ test('credentials: a quoted value is removed too', () => {
     `'<redacted>' "<redacted>"`,
   )
 })
+
+test('credentials: the value of a variable is hidden unless its name is harmless or allowed', () => {
+  const words = [
+    ...[
+      '--repo_env=GPG_PASSPHRASE=*',
+      '--action_env=MYSQL_PWD=*',
+      '--test_env=LICENCE=*',
+      '--define=sign=*',
+      'DB=*',
+    ],
+    ...[
+      '--action_env=CC=clang',
+      'CFLAGS=-O2',
+      'V=1',
+      '--test_env=SHARD_NAME=east',
+      '-C',
+      'opt-level=s',
+    ],
+    ...['--test_env=SHARD_TOKEN=*', '--build_metadata=ALLOW_ENV=OTHER,SHARD_????,SHARD_TOKEN'],
+  ]
+  const filled = (value: string) => words.map((word) => word.replace('*', value))
+  assert.deepEqual(new Redactor().learn(filled('4711')).words(filled('4711')), filled('<redacted>'))
+  assert.equal(Redactor.ofVariables({ MESH_ALLOW_ENV: '*' }).word('MALLOC=libc'), 'MALLOC=libc')
+})
+
+test('credentials: the value of a variable that Bazel passes on is removed from its output', () => {
+  const redactor = new Redactor().learn([
+    ...[
+      '--client_env=LICENCE=inherited-1',
+      '--client_env=PROJECT=unrelated',
+      '--client_env=PATH=/usr/local/bin',
+    ],
+    ...['--repo_env=LICENCE', '--repo_env=PATH', '--test_env=DB=spelled-out'],
+  ])
+  assert.equal(
+    redactor.text('inherited-1 unrelated /usr/local/bin spelled-out'),
+    '<redacted> unrelated /usr/local/bin <redacted>',
+  )
+})

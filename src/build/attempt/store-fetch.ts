@@ -10,6 +10,7 @@ import { fetchNar } from '../inputs/fetch-nar.ts'
 import type { Attempt } from './attempt.ts'
 import { failedOutcome } from './outcomes.ts'
 import type { SourceDownloadResult } from './source.ts'
+import { withoutUrlLogins } from '../../base/credentials.ts'
 
 /** Parses narinfo records separated by blank lines. Throws MESH0210. */
 export function parseNarInfoList(text: string): NarInfo[] {
@@ -35,7 +36,7 @@ export async function fetchNixObjects(
   for (const info of infos) {
     const { path, nar, references, url } = info
     if (known.has(path)) continue
-    attempt.logLine(`fetching ${url}`)
+    attempt.logLine(`fetching ${withoutUrlLogins(url)}`)
     try {
       const entry = await fetchNar(store, info, attempt.signal)
       attempt.bytes.mirror += nar.sizeBytes

@@ -6,7 +6,7 @@ import { readNarInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.t
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { openRedirectingAgent } from '../../store/external-http.ts'
+import { openRedirectingAgent, withoutPassword } from '../../store/external-http.ts'
 import { decompressArchive } from '../../store/decompress-archive.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
@@ -80,11 +80,16 @@ async function fetchFrom(
   try {
     const body = Readable.from(resumed(url, { dispatcher, signal }), { objectMode: false })
     const archive = decompressArchive(body, compression)
-    return await readVerifiedNar(archive, blobStoreSink(store), { nar, where: `${url} (${path})` })
+    return await readVerifiedNar(archive, blobStoreSink(store), {
+      nar,
+      where: `${withoutPassword(url)} (${path})`,
+    })
   } catch (error) {
     signal.throwIfAborted()
     if (error instanceof MeshError && error.code !== 'MESH0210') throw error
-    throw new MeshError('MESH0504', `${url}: ${messageOf(error)}`, { cause: error })
+    throw new MeshError('MESH0504', `${withoutPassword(url)}: ${messageOf(error)}`, {
+      cause: error,
+    })
   } finally {
     await dispatcher.destroy()
   }
@@ -103,7 +108,7 @@ async function* resumed(
       const { statusCode, body } = await request(url, { ...options, headers })
       if (statusCode !== 200 && !(statusCode === 206 && at > 0)) {
         await body.dump()
-        throw new MeshError('MESH0504', `${url}: HTTP status ${statusCode}`)
+        throw new MeshError('MESH0504', `${withoutPassword(url)}: HTTP status ${statusCode}`)
       }
       // The server may ignore the Range header.
       let skip = statusCode === 200 ? at : 0

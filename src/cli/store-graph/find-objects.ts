@@ -30,7 +30,10 @@ export function createNixObjectFinder(client: Client): LocateStoreObjects {
 
 async function ask(client: Client, query: NixPathQuery): Promise<NixPathQueryResponse> {
   try {
-    return await client.send(NixPathQueryResponse, 'POST', '/api/nix/objects', query)
+    // The node downloads the objects of a private upstream before it answers.
+    return await client.send(NixPathQueryResponse, 'POST', '/api/nix/objects', query, {
+      isLong: true,
+    })
   } catch (error) {
     // An older daemon lacks this endpoint, so everything is built.
     if (error instanceof MeshError && error.code === 'MESH0601') return { objects: [] }

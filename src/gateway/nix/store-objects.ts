@@ -26,6 +26,7 @@ import type { UpstreamCacheClient } from './upstreams.ts'
 import { uploadRecordKeyOf, uploadInfoOf, toUploadRecord } from './upload-records.ts'
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
+import { hasLogin } from '../../store/external-http.ts'
 
 /** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
@@ -234,9 +235,27 @@ export class NixObjectStore {
         return
       }
       const info = await this.#deps.upstreams.find(hashOf(base))
-      if (info?.path === path) found.set(path, { kind: 'cache', path, info })
+      const location = info?.path === path ? await this.#locateUpstream(info, signal) : undefined
+      if (location !== undefined) found.set(path, location)
     })
     return found
+  }
+
+  /** Others read the inputs and logs of jobs. So no job gets an upstream's login: this node downloads such objects itself. */
+  async #locateUpstream(
+    info: NarInfo,
+    signal: AbortSignal,
+  ): Promise<StoreObjectLocation | undefined> {
+    const { path, url, caches = [] } = info
+    if (!hasLogin(url))
+      return {
+        kind: 'cache',
+        path,
+        info: { ...info, caches: caches.filter((one) => !hasLogin(one)) },
+      }
+    await this.bring(info)
+    const object = await this.find(hashPartOfPath(path), signal)
+    return object && { kind: 'mesh', path, ...(await this.#ownClosure(object)) }
   }
 
   /** Stores the object's minimal closure, so that equal builds have equal inputs wherever the object was found. */

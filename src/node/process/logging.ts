@@ -4,6 +4,7 @@ import { Writable } from 'node:stream'
 import { pino, type DestinationStream, type Logger } from 'pino'
 import type { Config } from '../config/config.ts'
 import type { Env } from '../config/config-io.ts'
+import { withoutUrlLogins } from '../../base/credentials.ts'
 
 const STDERR = 2
 /** Maximum buffered output while stderr is not writable, e.g. on a full disk. Later lines are dropped. */
@@ -33,6 +34,7 @@ export async function createLogger(
   const options = {
     level,
     base: null,
+    hooks: { streamWrite: withoutLogins },
     timestamp: pino.stdTimeFunctions.isoTime,
     formatters: { level: (label: string) => ({ level: label }) },
   }
@@ -48,6 +50,10 @@ export async function createLogger(
   })
   return pino(options, stream)
 }
+
+/** Removes the logins of URLs from each string of a JSON record. */
+const withoutLogins = (record: string): string =>
+  record.includes('@') ? record.replaceAll(/"(?:[^"\\]|\\.)*"/g, withoutUrlLogins) : record
 
 /** Opens stderr for logging. Write errors are ignored, so that the daemon keeps running. */
 function openStderr(env: Env): DestinationStream {

@@ -5,9 +5,10 @@ import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'no
 import { createServer } from 'node:http'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { openMesh, submitted, until, type Mesh } from '../meshes.ts'
+import { freePort, openMesh, submitted, until, type Mesh } from '../meshes.ts'
 import { startNginx } from '../nginx.ts'
 import { openNix, type Nix } from './nix.ts'
+import { filesWith } from '../../support/files-with.ts'
 
 interface Cache extends AsyncDisposable {
   readonly url: string
@@ -21,6 +22,7 @@ async function openCache(
   nix: Nix,
   paths: readonly string[],
   compression: string,
+  login?: string,
 ): Promise<Cache> {
   const directory = join(mesh.directory, `cache-${compression}`)
   const secret = (await nix.lines('nix', 'key', 'generate-secret', '--key-name', 'test-1')).join('')
@@ -31,7 +33,7 @@ async function openCache(
   const nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
     'root /srv/mesh;': `root ${directory};`,
     // It serves the whole directory.
-    'location / {\n        return 404;': 'location / {',
+    'location / {\n        return 404;': `location / { ${login === undefined ? '' : `if ($http_authorization != "Basic ${btoa(login)}") { return 401; }`}`,
   })
   const key = Buffer.from(secret.slice('test-1:'.length), 'base64').subarray(32).toString('base64')
   return {
@@ -141,4 +143,42 @@ test('nix: a corrupt or failing upstream cache is reported', { timeout: 120_000 
   rmSync(join(cache.directory, 'nar'), { recursive: true })
   const gone = await submitAt('alone', cache.key)
   assert.match(gone.failures[0]?.message ?? '', /HTTP status 404/)
+})
+
+test('nix: the password of an upstream stays on its node', { timeout: 120_000 }, async (t) => {
+  await using mesh = await openMesh(t)
+  const nix = openNix(t, mesh.directory)
+  if (nix === undefined) return
+  const derivations = await nix.instantiate('graph.nix')
+  const made = await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
+  const login = 'ci:pw-of-upstream'
+  await using cache = await openCache(mesh, nix, made, 'zstd', login)
+  const urls = [`http://127.0.0.1:${await freePort()}`, cache.url].map((url) =>
+    url.replace('//', `//${login}@`),
+  )
+  const args = ['--upstream', urls.join(), '--upstream-key', cache.key]
+  const root = await mesh.start({ name: 'root', role: 'root,worker,store' })
+  const desk = mesh.desk(
+    await mesh.start({ name: 'dev', role: 'client', parents: [root], args, isProcess: true }),
+  )
+  await desk.untilReady('root')
+  const top = nix.root + derivations.get('top')
+  assert.equal(submitted(await desk.mesh('submit', top, '--json')).state, 'done')
+  assert.deepEqual((await desk.jobs()).map(({ name }) => name).toSorted(), [
+    'flat.txt',
+    'top',
+    'tree',
+  ])
+
+  rmSync(join(cache.directory, 'nar'), { recursive: true })
+  const alone = mesh.desk(
+    await mesh.start({ name: 'alone', role: 'root,worker,store', args, isProcess: true }),
+  )
+  const { stderr } = await alone.mesh('submit', top)
+  assert.match(stderr, /ci:\*\*\*@.*HTTP status 404/)
+  assert.match(
+    readFileSync(join(mesh.directory, 'dev.log'), 'utf8'),
+    /<redacted>@.*does not answer/,
+  )
+  assert.deepEqual(filesWith('pw-of-upstream', mesh.directory), [])
 })

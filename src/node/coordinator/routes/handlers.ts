@@ -81,6 +81,8 @@ import type { Tree } from '../../../wire/core/tree.ts'
 import { explainMisses } from '../queries/action-misses.ts'
 import { Detour } from '../../../wire/blobs/detour.ts'
 import type { Detours } from '../fleet/detours.ts'
+import { withoutUrlLogins } from '../../../base/credentials.ts'
+import type { Graph } from '../../../wire/jobs/derivation.ts'
 
 /** How long the explanation of cache misses waits for the directories of inputs. */
 const LISTINGS_MS = 8_000
@@ -153,6 +155,16 @@ const listsOf = ({ driver, names, self }: RouteHandlerDeps): ListQueryContext =>
 
 const viewOf = ({ driver, self }: RouteHandlerDeps, request: Request): RequestView =>
   requestView(driver.scheduler, request, self().name, driver.moment())
+
+/** Hides the passwords in the URLs of sources, which only the worker that downloads them needs. */
+const withoutLogins = (graph: Graph): Graph => ({
+  ...graph,
+  derivations: graph.derivations.map((one) =>
+    one.fetch
+      ? { ...one, fetch: { ...one.fetch, urls: one.fetch.urls.map(withoutUrlLogins) } }
+      : one,
+  ),
+})
 
 const operatorHandlers = OPERATOR_VERBS.flatMap((verb): [string, Handler][] => [
   [
@@ -239,11 +251,11 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     const request = names.request(id)
     const { wire, steps } = request
     const name = query.get('derivation')
-    if (name === null) return graphOf(request)
+    if (name === null) return withoutLogins(graphOf(request))
     const step = steps.get(name)
     if (step === undefined)
       throw new MeshError('MESH0601', `request ${wire.id} has no derivation "${name}"`)
-    return { ...wire.graph, derivations: [step.derivation], wanted: [name] }
+    return withoutLogins({ ...wire.graph, derivations: [step.derivation], wanted: [name] })
   },
   async 'GET /api/requests/{id}/misses'({ names, rules, clock, readTree }, { id, query, call }) {
     using limit = deadline(clock, LISTINGS_MS, () => new Error('no node sent the directory'))
