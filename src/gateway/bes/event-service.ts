@@ -16,6 +16,8 @@ export const BUILD_EVENT_SERVICE = '/google.devtools.build.v1.PublishBuildEvent'
 const FULL_RECORDINGS_MAX = 256
 /** Beyond this number, streams are acknowledged and dropped. */
 const RECORDINGS_MAX = 1_024
+/** A user's first streams have places beyond both limits, so that another user's flood does not cost them. */
+const RESERVED = { ofUser: 4, total: 256 }
 const ACKS_PER_WRITE = 512
 
 interface EventServiceDeps extends RecordingDeps {
@@ -24,14 +26,20 @@ interface EventServiceDeps extends RecordingDeps {
 }
 
 export function buildEventMethods(deps: EventServiceDeps): [string, Method][] {
-  let recordingCount = 0
+  const running = new Set<{ readonly user: string; readonly isReserved: boolean }>()
   const record = (
     sender: EventSender | undefined,
     invocation: string,
   ): BuildRecording | undefined => {
     if (!isInvocationId(invocation))
       throw new GrpcError(STATUS.invalidArgument, 'the invocation id of the stream is not a UUID')
-    if (sender === undefined || recordingCount >= RECORDINGS_MAX) {
+    const recordingCount = running.size
+    const reserved = [...running].filter((one) => one.isReserved)
+    const isReserved =
+      recordingCount >= FULL_RECORDINGS_MAX &&
+      reserved.length < RESERVED.total &&
+      [...running].filter(({ user }) => user === sender?.user).length < RESERVED.ofUser
+    if (sender === undefined || (recordingCount >= RECORDINGS_MAX && !isReserved)) {
       deps.log.warn(
         { invocation, recordingCount, isVerified: sender !== undefined },
         'build events are dropped',
@@ -39,10 +47,11 @@ export function buildEventMethods(deps: EventServiceDeps): [string, Method][] {
       return undefined
     }
     const recording = new BuildRecording(deps, sender, invocation)
-    recordingCount += 1
-    if (recordingCount > FULL_RECORDINGS_MAX)
+    const place = { user: sender.user, isReserved }
+    running.add(place)
+    if (recordingCount >= FULL_RECORDINGS_MAX && !isReserved)
       recording.writer.cut(`the node was receiving over ${FULL_RECORDINGS_MAX} builds`)
-    void recording.run().finally(() => (recordingCount -= 1))
+    void recording.run().finally(() => running.delete(place))
     return recording
   }
   async function* publish(call: Call): AsyncGenerator<MessageBatch> {

@@ -37,9 +37,9 @@ export class InvocationFacts {
   /** Whether the redactor has seen all options. */
   hasOptions = false
   verdict: BuildVerdict | undefined
+  startMs: number | undefined
   report: BuildReport | undefined
   readonly #command = { verb: '', patterns: '', options: '' }
-  #startMs: number | undefined
   #ofEnvironment: BuildDetails = {}
   #ofWorkspace: BuildDetails = {}
   #ofMetadata: BuildDetails = {}
@@ -48,7 +48,7 @@ export class InvocationFacts {
     const started = event.get(EVENT.started)
     if (started) {
       this.#command.verb = this.#joined([started.get(proto.BUILD_STARTED.command)])
-      this.#startMs = millisecondsOf(started.get(proto.BUILD_STARTED.startTime))
+      this.startMs = millisecondsOf(started.get(proto.BUILD_STARTED.startTime))
     }
     const args = event.get(EVENT.unstructuredCommandLine)?.get(proto.UNSTRUCTURED_COMMAND_LINE.args)
     if (args) {
@@ -101,7 +101,7 @@ export class InvocationFacts {
       .replaceAll('_', ' ')
     const message = finished.get(proto.BUILD_FINISHED.failureDetail)?.get(FAILURE_MESSAGE) || name
     const text = this.redactor.text(message.includes(name) ? message : `${name}: ${message}`)
-    const startMs = this.#startMs
+    const { startMs } = this
     const endMs = millisecondsOf(finished.get(proto.BUILD_FINISHED.finishTime))
     const isTimed = startMs !== undefined && endMs !== undefined && endMs >= startMs
     return {

@@ -47,6 +47,7 @@ export interface RecordingDeps extends Omit<EventWriterDeps, 'restrict'> {
 
 /** The authenticated sender of a stream. */
 export interface EventSender {
+  readonly user: string
   /** Updates the build's request, and returns its description at the coordinator. */
   update(update: BuildUpdate): Promise<BuildDescription | undefined>
   restrict(instance: string, files: readonly EventFile[]): Promise<void>
@@ -164,7 +165,7 @@ export class BuildRecording {
   /** Waits for Bazel to resend the stream, to any node, and returns whether it has. */
   async #isResent(): Promise<boolean> {
     await sleep(this.#deps.clock, RESEND_MS, this.#deps.signal)
-    const events = (await this.#sender.update(this.#build))?.events
+    const events = (await this.#update({}))?.events
     return events !== undefined && events.digest !== this.#published?.digest
   }
 
@@ -187,12 +188,15 @@ export class BuildRecording {
     const events = await this.#snapshot()
     const isNew = verdict !== undefined || events?.digest !== this.#published?.digest
     // An idle stream sends only a heartbeat, since its client may have moved to another endpoint.
-    await this.#sender.update({
-      ...this.#build,
+    await this.#update({
       ...(isNew && { details: this.#facts.details(), events, verdict }),
       ...(verdict && { report: this.#facts.report }),
     })
     this.#published = events
+  }
+
+  #update(update: Partial<BuildUpdate>): Promise<BuildDescription | undefined> {
+    return this.#sender.update({ ...this.#build, startedAtWall: this.#facts.startMs, ...update })
   }
 
   async #snapshot(): Promise<StoredEvents | undefined> {

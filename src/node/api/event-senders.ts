@@ -30,6 +30,7 @@ async function announced(
 }
 
 export const memberSender = (deps: EventSenderDeps, by: Caller): EventSender => ({
+  user: by.principal?.user ?? '',
   async update(update) {
     const body = JSON.stringify(await announced(deps, update))
     return parseWith(
@@ -51,6 +52,7 @@ export const tokenSender = (
   deps: EventSenderDeps,
   { user, token, open }: TokenClient,
 ): EventSender => ({
+  user,
   async update(update) {
     const { node, shared } = deps.principals
     // A node that may not speak for other users, such as a laptop, records the build as its own.

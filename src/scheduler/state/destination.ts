@@ -8,7 +8,11 @@ import {
   type Graph,
 } from '../../wire/jobs/derivation.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import { isInvocationTitle, type BuildUpdate } from '../../wire/jobs/build-details.ts'
+import {
+  isInvocationTitle,
+  type BuildDescription,
+  type BuildUpdate,
+} from '../../wire/jobs/build-details.ts'
 import { awaitsFirstPart } from './make-request.ts'
 import type { Request } from './model.ts'
 import type { State } from './state.ts'
@@ -53,12 +57,26 @@ export const requestsNamed = (state: State, name: string): Request[] => [
 /** Returns the requests of a build, oldest first. An invocation has one for each priority. O(requests) for an invocation. */
 export function requestsOfBuild(
   state: State,
-  build: Pick<BuildUpdate, 'id' | 'title'> & Owner,
+  build: Pick<BuildUpdate, 'id' | 'title' | 'startedAtWall'> & Owner,
 ): Request[] {
   const candidates = isInvocationTitle(build.title)
     ? requestsNamed(state, build.title)
     : [state.requests.get(build.id) ?? []].flat()
-  return candidates.filter(({ wire, inParts }) => inParts !== undefined && isOwnedBy(wire, build))
+  return candidates.filter(
+    ({ wire, inParts }) =>
+      inParts !== undefined && isOwnedBy(wire, build) && isSameRun(inParts.build, build),
+  )
+}
+
+/** Nodes of version 0.2 send no start. */
+function isSameRun(
+  known: BuildDescription | undefined,
+  { startedAtWall }: Pick<BuildUpdate, 'startedAtWall'>,
+): boolean {
+  if (known === undefined || startedAtWall === undefined) return true
+  return known.startedAtWall === undefined
+    ? known.verdict?.exit === undefined
+    : known.startedAtWall === startedAtWall
 }
 
 const hasActions = ({ graph }: RequestWire): boolean => graph.derivations.some(isRemoteAction)

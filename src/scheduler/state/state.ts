@@ -39,13 +39,14 @@ import {
 } from './model.ts'
 import { DurableNodeState } from './durable-node-state.ts'
 import { resolveStep } from './resolved.ts'
-import { hasFailedDependency, setPhase, StateTables, type RequestHistory } from './tables.ts'
+import { hasFailedDependency, setPhase, StateTables } from './tables.ts'
 import { stepsToRetry } from './steps-to-retry.ts'
 import { UsageTable } from './usage.ts'
 import { VerificationHistory, hasVoted, votesWantedBy } from './votes.ts'
 import { makeSlot } from './make-slot.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ReadonlyPagedMap } from './paged-map.ts'
+import type { RequestHistory } from './request-history.ts'
 
 /** Notices kept per request; later ones are dropped. */
 const NOTICES_MAX = 50
@@ -91,7 +92,7 @@ export class State implements RunStatistics {
   }
 
   /** Returns the list of finished requests whose retention limits apply to this one; open requests have their own. */
-  historyOf(request: Request): Readonly<RequestHistory> {
+  historyOf(request: Request): Pick<RequestHistory, 'nextToEvict'> {
     return this.#tables.historyOf(request)
   }
 

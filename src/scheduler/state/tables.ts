@@ -15,12 +15,7 @@ import { updateStepCounts } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 import { PagedMap } from './paged-map.ts'
 import { StepArchive } from './archive.ts'
-
-/** Finished requests in order of completion, and their total weight, a measure of memory use. */
-export interface RequestHistory {
-  readonly requests: Set<Request>
-  weight: number
-}
+import { RequestHistory } from './request-history.ts'
 
 export class StateTables {
   readonly requests = new Map<string, Request>()
@@ -39,8 +34,8 @@ export class StateTables {
   readonly finished = new Set<Request>()
   /** Finished requests by kind; each kind has its own retention limits. */
   readonly histories: Readonly<Record<'whole' | 'inParts', RequestHistory>> = {
-    whole: { requests: new Set(), weight: 0 },
-    inParts: { requests: new Set(), weight: 0 },
+    whole: new RequestHistory(),
+    inParts: new RequestHistory(),
   }
   /** Number of attempts pruned so far. */
   forgottenCount = 0
@@ -74,11 +69,9 @@ export class StateTables {
   }
 
   finish(request: Request): void {
-    const history = this.historyOf(request)
     this.active.delete(request)
     this.finished.add(request)
-    history.requests.add(request)
-    history.weight += request.weight
+    this.historyOf(request).add(request)
   }
 
   historyOf({ inParts }: Request): RequestHistory {
@@ -86,9 +79,8 @@ export class StateTables {
   }
 
   #leaveHistory(request: Request): void {
-    const history = this.historyOf(request)
     this.finished.delete(request)
-    if (history.requests.delete(request)) history.weight -= request.weight
+    this.historyOf(request).delete(request)
   }
 
   /** Resets the steps to their initial state, and reactivates the request if it had finished. */

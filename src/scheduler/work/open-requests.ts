@@ -85,7 +85,11 @@ export class OpenRequests {
     }
     const requests = requestsOfBuild(state, event)
     const known = requests[0]?.inParts?.build
-    const { details = known?.details, events = known?.events } = event
+    const {
+      details = known?.details,
+      events = known?.events,
+      startedAtWall = known?.startedAtWall,
+    } = event
     for (const request of requests) {
       const { verdict = request.inParts?.build?.verdict } = event
       this.report(request.wire.id, {
@@ -93,6 +97,7 @@ export class OpenRequests {
         isLast: false,
       })
       this.#describe(request, {
+        ...(startedAtWall !== undefined && { startedAtWall }),
         ...(details && { details }),
         ...(events && { events }),
         ...(verdict && { verdict }),
@@ -107,7 +112,9 @@ export class OpenRequests {
     } = request
     if (inParts === undefined) return
     const durable = (one: BuildDescription | undefined): string =>
-      JSON.stringify(one && [one.details, one.verdict, one.verdict && one.events])
+      JSON.stringify(
+        one && [one.startedAtWall, one.details, one.verdict, one.verdict && one.events],
+      )
     if (durable(inParts.build) === durable(build)) inParts.build = build
     else this.#ledger.fact({ type: 'added', request: id, part: id, build })
     if (build.verdict !== undefined && inParts.isOpen)

@@ -3,13 +3,15 @@ import type { Failure } from '../../wire/api/api.ts'
 import type { SchedulerContext } from '../state/ledger.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { Request, Step } from '../state/model.ts'
+import type { HistoryLimits } from '../state/request-history.ts'
 
-/** Maximum number of finished requests kept for `mesh jobs`; the oldest is evicted. */
-const FINISHED_REQUESTS_MAX = 10_000
 export const FINISHED_STEPS_MAX = 10_000
-/** Maximum number of finished open requests kept. A separate limit, so that they do not evict other requests. */
 export const FINISHED_OPEN_REQUESTS_MAX = 1_000
-const FINISHED_STEPS_IN_PARTS_MAX = 40_000
+/** Open requests have limits of their own, so that they do not evict other requests. */
+const HISTORY_LIMITS = {
+  whole: { countOfOwnerMax: 10_000, countMax: 10_000, weightMax: FINISHED_STEPS_MAX },
+  inParts: { countOfOwnerMax: FINISHED_OPEN_REQUESTS_MAX, countMax: 4_000, weightMax: 40_000 },
+} satisfies Record<string, HistoryLimits>
 
 export class RequestFinisher {
   readonly #ledger: SchedulerContext
@@ -37,16 +39,13 @@ export class RequestFinisher {
     this.#evict(request)
   }
 
-  /** Evicts the oldest finished requests of the same kind as `last` down to the limits, but never `last` itself. */
+  /** Evicts finished requests of the same kind as `last` down to the limits, but never `last` itself. */
   #evict(last: Request): void {
     const history = this.#ledger.state.historyOf(last)
-    const [countMax, weightMax] =
-      last.inParts === undefined
-        ? [FINISHED_REQUESTS_MAX, FINISHED_STEPS_MAX]
-        : [FINISHED_OPEN_REQUESTS_MAX, FINISHED_STEPS_IN_PARTS_MAX]
-    for (const request of history.requests) {
-      const { size } = history.requests
-      if (size <= 1 || (size <= countMax && history.weight <= weightMax)) return
+    const limits = HISTORY_LIMITS[last.inParts === undefined ? 'whole' : 'inParts']
+    for (;;) {
+      const request = history.nextToEvict(last, limits)
+      if (request === undefined) return
       this.#ledger.fact({ type: 'evicted', request: request.wire.id })
     }
   }

@@ -34,6 +34,8 @@ const StoredEvents = BlobRefJson.extend({ totalBytes: Size, node: PeerId.optiona
 export type StoredEvents = z.infer<typeof StoredEvents>
 
 export const BuildDescription = z.object({
+  /** The start by the build tool's clock, which tells two builds with one invocation id apart. */
+  startedAtWall: z.int().min(0).optional(),
   details: BuildDetails.optional(),
   events: StoredEvents.optional(),
   /** Decides the state of the request, whatever became of its jobs. */

@@ -16,6 +16,7 @@ import {
   metrics,
   printed,
   publish,
+  started,
   streamOf,
 } from '../../gateway/bes/events.ts'
 import { filesWith } from '../../support/files-with.ts'
@@ -79,6 +80,38 @@ test(
           'early <redacted>\nsplit <redacted> https://<redacted>@host/x\nlate',
         )
         assert.deepEqual(filesWith('s3cr3t-in', mesh.directory), [])
+      },
+    )
+
+    await t.test(
+      'a reused invocation id is another build, but a repeated stream is not',
+      async () => {
+        const id = randomUUID()
+        for (const [seconds, exit] of [
+          [100, 1],
+          [200, 0],
+          [200, 0],
+        ] as const)
+          await publish(
+            clientAt(a, token).grpc,
+            streamOf(id, [started(seconds), printed(`at ${seconds}`), finished(exit)]),
+          )
+        const builds = await until('both verdicts', async () => {
+          const named = (await requests()).filter(({ name }) => name.endsWith(id))
+          return named[0]?.build?.verdict?.exit === 0 ? named : undefined
+        })
+        assert.deepEqual(
+          await Array.fromAsync(builds, async (one) => [
+            one.state,
+            one.build?.verdict?.exit,
+            await textOf(one.id, 'console'),
+          ]),
+          [
+            ['done', 0, 'at 200'],
+            ['failed', 1, 'at 100'],
+          ],
+        )
+        assert.equal(await textOf(id, 'console'), 'at 200')
       },
     )
 

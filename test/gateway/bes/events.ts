@@ -3,7 +3,7 @@ import * as bep from '../../../src/gateway/bes/event-fields.ts'
 import { BUILD_EVENT_SERVICE } from '../../../src/gateway/bes/event-service.ts'
 import * as bes from '../../../src/gateway/bes/service-fields.ts'
 import { encode, Message, set, type FieldWriter } from '../../../src/gateway/grpc/protobuf.ts'
-import { ANY } from '../../../src/gateway/reapi/fields.ts'
+import { ANY, TIMESTAMP } from '../../../src/gateway/reapi/fields.ts'
 import type { BlobRef } from '../../../src/wire/core/digest.ts'
 import type { GrpcClient } from '../reapi/grpc-client.ts'
 
@@ -22,6 +22,12 @@ const filesOf = (files: Record<string, BlobRef>): Uint8Array[] =>
       set(bep.FILE.name, name),
       set(bep.FILE.uri, `bytestream://mesh/main/blobs/${digest}/${size}`),
     ),
+  )
+
+export const started = (seconds: number): Uint8Array =>
+  event(
+    nested(ID.started),
+    nested(EVENT.started, nested(bep.BUILD_STARTED.startTime, set(TIMESTAMP.seconds, seconds))),
   )
 
 export const printed = (text: string): Uint8Array =>

@@ -32,6 +32,7 @@ function openWorld(store = openMemoryBlobStore()) {
           replicate: () => undefined,
         },
         {
+          user: 'ann',
           restrict: async () => undefined,
           async update(update) {
             if (root.isDown) throw new MeshError('MESH0120', 'the root is down')

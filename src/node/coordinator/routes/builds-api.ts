@@ -14,9 +14,8 @@ import { sha256 } from '../../../wire/core/digest.ts'
 
 /** Builds without jobs do not count towards the limits of the queue. */
 const OPEN_BUILDS_OF_USER_MAX = 1_000
-
-/** All cache tokens share one limit, because the coordinator does not verify their names. */
-const quotaNameOf = (user: string): string => (TOKEN_USER.test(user) ? 'token:' : user)
+/** The coordinator does not verify the names of cache tokens, so they also have a limit together. */
+const OPEN_BUILDS_OF_TOKENS_MAX = 4_000
 
 /** Returns the owner of a cache token's builds. Its holder has the form of a peer id, but no key pair. */
 export const tokenOwnerOf = ({
@@ -43,13 +42,7 @@ export async function updateBuild(
     known[0]?.inParts?.build?.verdict?.exit !== undefined
   )
     return known[0]
-  const isOpenBuild = ({ wire, inParts }: Request): boolean =>
-    quotaNameOf(wire.user) === quotaNameOf(user) && inParts?.build !== undefined
-  if (known.length === 0 && [...state.active].filter(isOpenBuild).length >= OPEN_BUILDS_OF_USER_MAX)
-    throw new MeshError(
-      'MESH0303',
-      `${user} has ${OPEN_BUILDS_OF_USER_MAX} unfinished builds, which is the limit`,
-    )
+  if (known.length === 0) checkOpenBuilds(state.active, user)
   if (update.verdict !== undefined)
     for (const one of known) await awaitReportedJobLookups(driver, one)
   await driver.applyDurably(event)
@@ -59,4 +52,15 @@ export async function updateBuild(
       hints: ['choose another id'],
     })
   return request
+}
+
+function checkOpenBuilds(active: Iterable<Request>, user: string): void {
+  const users = [...active].flatMap(({ wire, inParts }) => (inParts?.build ? wire.user : []))
+  const check = (who: string, limit: number, isCounted: (other: string) => boolean): void => {
+    if (users.filter(isCounted).length >= limit)
+      throw new MeshError('MESH0303', `${who} ${limit} unfinished builds, which is the limit`)
+  }
+  check(`${user} has`, OPEN_BUILDS_OF_USER_MAX, (other) => other === user)
+  if (TOKEN_USER.test(user))
+    check('the cache tokens have', OPEN_BUILDS_OF_TOKENS_MAX, (other) => TOKEN_USER.test(other))
 }
