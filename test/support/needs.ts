@@ -161,7 +161,7 @@ const MADE = {
     after: ['mmdebstrap'],
   },
   'Rust projects': {
-    isThere: () => has(join(RUST_PROJECTS, 'ripgrep')),
+    isThere: () => has(join(RUST_PROJECTS, 'vendor-1.63')),
     command: `scripts/rust-projects.sh ${RUST_PROJECTS}`,
     after: [],
   },
