@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { compileProgram, CROSS_COMPILERS, findCompiler } from '../src/install/c-program.ts'
 import { SANDBOX_HELPER } from '../src/build/sandbox/helper-program.ts'
 import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../src/build/vm/vm-programs.ts'
-import { RUST_TRACER, TRACER } from '../src/compile/trace/tracer.ts'
+import { PLUGIN_TRACER, TRACER } from '../src/install/tracers.ts'
 import { bundle } from './bundle.ts'
 import { compileSmallParts } from './compile-small.ts'
 
@@ -32,7 +32,13 @@ export async function buildDist(
         continue
       }
       compileSmallParts(dist.path, arch, compiler)
-      for (const program of [SANDBOX_HELPER, VM_LAUNCHER_PROGRAM, GUEST_INIT, TRACER, RUST_TRACER])
+      for (const program of [
+        SANDBOX_HELPER,
+        VM_LAUNCHER_PROGRAM,
+        GUEST_INIT,
+        TRACER,
+        PLUGIN_TRACER,
+      ])
         await compileProgram(program, join(dist.path, 'build/sandbox'), arch, { isStrict: true })
     }
     return dist

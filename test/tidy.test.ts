@@ -154,7 +154,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'uplink',
   ],
   client: ['text', 'invocation', 'options', 'remote', 'api', 'outputs', 'upload', 'submit'],
-  compile: ['local', 'trace', 'inputs', 'job', 'build', 'driver', 'cc', 'lto', 'rust'],
+  compile: ['local', 'trace', 'inputs', 'job', 'plugins', 'build', 'driver', 'cc', 'lto', 'rust'],
   'compile/rust': ['inputs', 'job'],
   'compile/cc': ['command', 'inputs', 'job'],
   io: ['async', 'fs', 'net', 'process'],

@@ -47,6 +47,7 @@ import {
 import { ClosureCache } from './attempt/closure-cache.ts'
 import { LogArchiver, type LogArchiverDeps } from './attempt/log-archiver.ts'
 import { signedResult } from './attempt/results.ts'
+import { withTracer } from './attempt/tracer-input.ts'
 import { InputDownloadMeter } from './attempt/input-meter.ts'
 import type { BuildEnd, BuildSpec, IsolationBackend } from './executor/executor.ts'
 import { withoutSecrets } from './credentials/output-redactor.ts'
@@ -412,7 +413,8 @@ export class Worker {
     askCredentials: ReturnType<typeof credentialsFor>,
   ): Promise<AttemptEnd> {
     const { lease, signal } = attempt
-    const { action } = builder
+    using traced = await withTracer(this.#deps, builder.action)
+    const { action } = traced ?? builder
     const { trees, systems = [], speed } = this.#deps
     using laid = await materializeInputs({ trees, systems }, action, lease.host ?? action.system)
     const credentials = await askCredentials(signal)

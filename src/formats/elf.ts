@@ -59,41 +59,15 @@ const DT_STRTAB = 5
 const DT_SONAME = 14
 const DT_RPATH = 15
 const DT_RUNPATH = 29
-const SHT_SYMTAB = 2
-/** Offsets by word size: `table` and `count` in the file's header, the others in a section's. */
-const SECTION_FIELDS = {
-  32: { table: 32, count: 48, offset: 16, size: 20, link: 24, end: 40 },
-  64: { table: 40, count: 60, offset: 24, size: 32, link: 40, end: 64 },
-}
 
 /** Reads up to `length` bytes at offset `at`. */
-type Read = (at: number, length: number) => Buffer
+export type Read = (at: number, length: number) => Buffer
 
 /** Parses the file at `path`, following symlinks. Returns undefined unless it is a readable, regular ELF file. */
-export const readElf = (path: string): Elf | undefined => withFile(path, parse)
+export const readElf = (path: string): Elf | undefined => withElfFile(path, parse)
 
-/** Returns the string table of a file's symbols. A stripped file has none. */
-export function readSymbolNames(path: string): Buffer | undefined {
-  return withFile(path, (read) => {
-    const head = read(0, HEADER_BYTES)
-    const bits = parse(read)?.bits
-    if (bits === undefined) return undefined
-    const words = new Words(head[5] === 1, bits)
-    const at = SECTION_FIELDS[bits]
-    const part = (offset: number, size: number): Buffer | undefined =>
-      Number.isSafeInteger(offset) && size <= STRINGS_BYTES_MAX ? read(offset, size) : undefined
-    const table =
-      part(words.long(head, at.table), words.half(head, at.count) * at.end) ?? Buffer.alloc(0)
-    const sections: Buffer[] = []
-    for (let start = 0; start + at.end <= table.byteLength; start += at.end)
-      sections.push(table.subarray(start, start + at.end))
-    const symbols = sections.find((one) => words.word(one, 4) === SHT_SYMTAB)
-    const names = symbols && sections[words.word(symbols, at.link)]
-    return names && part(words.long(names, at.offset), words.long(names, at.size))
-  })
-}
-
-function withFile<T>(path: string, use: (read: Read) => T | undefined): T | undefined {
+/** Returns undefined unless `path` is a readable, regular file. */
+export function withElfFile<T>(path: string, use: (read: Read) => T | undefined): T | undefined {
   let file: number
   try {
     file = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)

@@ -74,3 +74,49 @@ test(
     }
   },
 )
+
+const POPULAR = {
+  'Cargo.toml': manifest(
+    'popular',
+    `[dependencies]
+    serde = { version = "1", features = ["derive"] }
+    serde_json = "1"
+    tokio = { version = "1", features = ["macros", "rt"] }
+    clap = { version = "4", features = ["derive"] }`,
+  ),
+  'src/main.rs': `use clap::Parser;
+    #[derive(Parser, serde::Serialize)] #[command(version)] struct Options { #[arg(long)] count: u8 }
+    #[tokio::main(flavor = "current_thread")]
+    async fn main() { print!("{}", serde_json::to_string(&Options::parse()).unwrap()) }`,
+}
+
+for (const [name, RUST_BIN, vendor, options] of [
+  [
+    'newer',
+    join(NEWER_RUST, 'bin'),
+    'vendor',
+    ['', '--release', '-Zbuild-dir-new-layout -Zno-embed-metadata'],
+  ],
+  ["Debian's", '/usr/bin', 'vendor-1.63', ['', '--release']],
+] as const)
+  test(
+    `rust: serde, tokio and clap are distributed and cached with ${name} cargo`,
+    { skip: skip || lacks('/usr/bin/cargo'), timeout: 3_600_000 },
+    async (t) => {
+      await using mesh = await openMesh(t)
+      const desk = mesh.desk(await mesh.start({ name: 'solo', role: 'root,store,worker', cpus: 2 }))
+      await desk.untilReady('solo')
+      using _ = withWarmProcess(desk)
+      using top = projectDirectory()
+      useDebianCrates(top.path, vendor)
+      for (const option of options) {
+        const env = { RUST_BIN, ...(option.includes('-Z') && { RUSTC_BOOTSTRAP: '1' }) }
+        const checkout = new Checkout(desk, top.path, env).write(POPULAR)
+        const first = await checkout.compare(`cargo build ${option}`)
+        const second = await checkout.build(`cargo build ${option}`)
+        console.log(name, option, outcomesOf(first), outcomesOf(second))
+        assert.deepEqual([first.local, Object.keys(outcomesOf(second))], [[], ['localHit']])
+        assert.equal((await checkout.run('target/*/popular --count 7')).stdout, '{"count":7}')
+      }
+    },
+  )

@@ -64,7 +64,7 @@ export const WORKSPACE = {
 }
 
 /** The digest and mode of each output, and the text of each dep-info file. */
-const OUTPUTS = String.raw`find target -type f \( -path '*/deps/*' -o -name 'build_script_*' \) -printf '%m %p\n' \
+const OUTPUTS = String.raw`find target -type f \( -path '*/deps/*' -o -name 'build_script_*' -o -path '*/build/*/*/out/*' \) -printf '%m %p\n' \
   \( -name '*.d' -exec cat {} + -o -exec sha256sum {} + \)`
 
 export class Checkout {

@@ -78,11 +78,11 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
   const { SANDBOX_HELPER } = await import('../../src/build/sandbox/helper-program.ts')
-  const { RUST_TRACER, TRACER } = await import('../../src/compile/trace/tracer.ts')
+  const { PLUGIN_TRACER, TRACER } = await import('../../src/install/tracers.ts')
   // Without a compiler, daemons run without the helper, as they would in production.
   const compiler = findCompiler(process.arch)
   if (compiler !== undefined) {
-    for (const program of [SANDBOX_HELPER, TRACER, RUST_TRACER])
+    for (const program of [SANDBOX_HELPER, TRACER, PLUGIN_TRACER])
       await compileProgram(program, join(directory, 'dist/build/sandbox'), process.arch, {
         isStrict: true,
       })

@@ -23,6 +23,7 @@ import type { CompileDerivationBuilder, DerivationWithBlobs, Job } from '../job/
 import { LocalCache } from '../job/local-cache.ts'
 import type { ManifestMatch, SplitKey } from '../job/manifest.ts'
 import { decodeResult, type Result } from '../job/result.ts'
+import { TracerChoice } from '../job/tracer-choice.ts'
 import type { Settings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
@@ -136,6 +137,7 @@ export class Build {
   /** Start times of the unfinished jobs that verify a worker's compiler. */
   readonly #checking = new Map<string, number>()
   readonly #newCompilers = new CompilerUploadTracker()
+  readonly #tracer = new TracerChoice()
   readonly #images = new Map<string, Promise<Entry>>()
   readonly #connected = lazyResource(() => this.#connect())
   #connection: Connection | undefined
@@ -371,11 +373,15 @@ export class Build {
     this.#connection?.client[Symbol.dispose]()
   }
 
+  #run(job: Job, name: string, options: JobOptions = {}): Promise<RemoteCompileResult> {
+    return this.#tracer.run(job, (one) => this.#runOnce(one, name, options))
+  }
+
   /** Runs a job on the mesh. Without the root, looks for the result on the cache keepers. */
-  async #run(
+  async #runOnce(
     job: Job,
     name: string,
-    { signal, onEarly }: JobOptions = {},
+    { signal, onEarly }: JobOptions,
   ): Promise<RemoteCompileResult> {
     if (this.#cancelled) throw this.#cancelled
     const submittable = this.#deps.derivations.of(job, name)

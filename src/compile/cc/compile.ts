@@ -1,4 +1,6 @@
 /** The steps of a compile by gcc or clang, as the driver calls them. */
+import { readFileSync } from 'node:fs'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import type { LocalCompileResult } from '../build/build.ts'
 import {
   OutdatedPlanError,
@@ -10,6 +12,7 @@ import type { CompileDescription } from '../driver/miss-reason.ts'
 import type { FileNode } from '../inputs/file-index.ts'
 import type { SplitKey } from '../job/manifest.ts'
 import type { Result } from '../job/result.ts'
+import { listSecretOutput } from '../job/secret-outputs.ts'
 import { parseTrace, type Trace } from '../trace/trace.ts'
 import { runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import {
@@ -73,8 +76,10 @@ export class CcCompile implements Language<Plan> {
     const trace = parseTrace(result.trace)
     const mismatch = this.#verify(plan, result, trace, true)
     try {
-      if (mismatch === undefined) await writeCompileOutputs(context, plan, result, trace)
-      return mismatch
+      if (mismatch !== undefined) return mismatch
+      await writeCompileOutputs(context, plan, result, trace)
+      this.#listIfSecret(plan)
+      return undefined
     } catch (error) {
       if (!(error instanceof PathDependentResultError)) throw error
       this.#mayRelocate = false
@@ -84,8 +89,9 @@ export class CcCompile implements Language<Plan> {
 
   async runLocally(plan: Plan, signal: AbortSignal): Promise<TracedCompilerOutput | undefined> {
     const { cwd, env, stderr } = this.#deps.context
-    if (plan.command.colour === 'recorded' && stderr.isTty) return undefined
-    return await runTraced(
+    if (plan.command.colour === 'recorded' && stderr.isTty && plan.secret === undefined)
+      return undefined
+    const printed = await runTraced(
       { cwd, env: { ...env, MESH_TRACE_OUTPUTS: '1' }, gone: signal },
       plan.localWords,
       {
@@ -93,6 +99,13 @@ export class CcCompile implements Language<Plan> {
         source: plan.command.source,
       },
     )
+    this.#listIfSecret(plan)
+    return printed
+  }
+
+  #listIfSecret({ secret, object }: Plan): void {
+    const bytes = secret === undefined ? undefined : ifAccessible(() => readFileSync(object))
+    if (bytes !== undefined) listSecretOutput(this.#deps.settings, bytes)
   }
 
   /** A local compile is cached if its traced file accesses match the predicted inputs, and those are unchanged. */

@@ -8,9 +8,15 @@ import { basename } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { derivedId } from '../../base/random.ts'
 import { SMALL_FILE_BYTES, type IngestedBlob } from '../../files/ingest.ts'
-import { COMPILE_SCRIPT_NAME } from '../../wire/jobs/compile-action.ts'
+import {
+  COMPILE_SCRIPT_NAME,
+  NO_TRACER_EXIT,
+  TRACER_VARIABLE,
+  workerTracerPath,
+} from '../../wire/jobs/compile-action.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
+import { VariableName } from '../../wire/core/names.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
 import type { Folder } from '../../files/folder.ts'
@@ -20,7 +26,6 @@ import { STDERR_FILE, STDOUT_FILE, TRACE_FILE } from './result.ts'
 
 /** Location of /tmp inputs in the image. The sandbox mounts its own /tmp, so the script copies them there. */
 const TMP_IN_IMAGE = '/.mesh-tmp'
-export const TRACER_PATH_IN_IMAGE = '/.mesh-trace.so'
 /** Lists the modification times that the tracer shows to the compiler. */
 export const TIMES_PATH_IN_IMAGE = '/.mesh-times.txt'
 const LAYERS_KNOWN_MAX = 256
@@ -32,7 +37,8 @@ const LAYERS_KNOWN_MAX = 256
  */
 export const jobScript = (
   run: string,
-): string => `[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
+): string => `[ -f "$${TRACER_VARIABLE}" ] || { echo "this worker lacks $${TRACER_VARIABLE}, so the client sends its own" >&2; exit ${NO_TRACER_EXIT}; }
+[ ! -d ${TMP_IN_IMAGE} ] || cp -Rp ${TMP_IN_IMAGE}/. /tmp || exit 125
 cd "$mesh_cwd" || exit 125
 : >${TRACE_FILE}.log
 ${run}
@@ -51,7 +57,7 @@ shift $count
 { wc -c -- "$@" && echo && exec cat -- "$@"; } >"$out"`
 
 const SCRIPT = jobScript(
-  `LD_PRELOAD=${TRACER_PATH_IN_IMAGE} MESH_TRACE=${TRACE_FILE}.log "$@" >${STDOUT_FILE} 2>${STDERR_FILE} || { code=$?; cat ${STDOUT_FILE}; cat ${STDERR_FILE} >&2; exit $code; }`,
+  `LD_PRELOAD=$${TRACER_VARIABLE} MESH_TRACE=${TRACE_FILE}.log "$@" >${STDOUT_FILE} 2>${STDERR_FILE} || { code=$?; cat ${STDOUT_FILE}; cat ${STDERR_FILE} >&2; exit $code; }`,
 )
 
 /** An entry of the file system as it was when the compile was planned. */
@@ -110,7 +116,25 @@ export interface Job {
   readonly layers: readonly Layer[]
   /** Named images, which lie below the layers. */
   readonly images: readonly Entry[]
+  /** This machine's tracer, for workers that have none. Only its name, in `env`, belongs to a key. */
+  readonly ownTracer?: LayerEntry
 }
+
+/** Makes a job ask its worker for a tracer with the name, and so the version, of this machine's. */
+export const tracedBy = (ownTracer: LayerEntry, job: Job): Job => ({
+  ...job,
+  env: { ...job.env, [TRACER_VARIABLE]: workerTracerPath(basename(ownTracer.path)) },
+  ownTracer,
+})
+
+/** Returns the key in the local cache. `conditions` is whatever else the result depends on. */
+export const cacheKeyOf = (job: Job, conditions: unknown): Digest =>
+  sha256(
+    [
+      JSON.stringify({ ...job, ownTracer: undefined, layers: conditions }),
+      ...job.layers.map(({ text }) => text),
+    ].join('\n'),
+  )
 
 /** A sandbox has directories of its own at these paths. */
 const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-tmp)(?:\/|$)/
@@ -123,6 +147,8 @@ export function sandboxClashOf({ layers }: Job): string | undefined {
   }
   return undefined
 }
+
+const isShellVariable = (name: string): boolean => VariableName.safeParse(name).success
 
 export interface DerivationWithBlobs {
   readonly derivation: Derivation
@@ -149,16 +175,28 @@ export class CompileDerivationBuilder {
         : [at === 0 ? treeOf(layer, this.#listings) : this.#knownTreeOf(layer)],
     )
     const image = [...trees.map(({ entry }) => entry), ...job.images]
-    const env = { ...job.env, mesh_cwd: job.cwd, mesh_outputs: job.outputDirectories.join('\n') }
+    // A shell drops variables with names such as `a-b`, so `env` sets those.
+    const { plain = [], other = [] } = Object.groupBy(Object.entries(job.env), ([name]) =>
+      isShellVariable(name) ? 'plain' : 'other',
+    )
+    const words =
+      other.length === 0
+        ? job.words
+        : ['env', '--', ...other.map((pair) => pair.join('=')), ...job.words]
+    const env = {
+      ...Object.fromEntries(plain),
+      mesh_cwd: job.cwd,
+      mesh_outputs: job.outputDirectories.join('\n'),
+    }
     const stem = basename(output)
       .replaceAll(/[^\w.+-]|^[.-]/g, '_')
       .slice(0, 100)
     return {
       blobs: new Map(trees.map(({ entry, blobs }) => [entry.digest, blobs])),
       derivation: {
-        name: derivedId(stem, JSON.stringify([job.words, env, image]), 10),
+        name: derivedId(stem, JSON.stringify([words, env, image]), 10),
         builder: '/bin/sh',
-        args: ['-c', job.script ?? SCRIPT, COMPILE_SCRIPT_NAME, ...job.words],
+        args: ['-c', job.script ?? SCRIPT, COMPILE_SCRIPT_NAME, ...words],
         env,
         inputs: {},
         outputs: ['out'],

@@ -153,9 +153,13 @@ export class BackEndCompile implements Language<BackEndPlan> {
       '/proc/self/fd',
       '/dev/urandom',
     ])
-    const path = [...trace.read, ...trace.found, ...trace.missing, ...trace.listed].find(
-      (one) => !inputs.has(one) && !known.has(resolve(cwd, one)),
-    )
+    const path = [
+      ...trace.read,
+      ...trace.found,
+      ...trace.missing,
+      ...trace.listed,
+      ...trace.loaded,
+    ].find((one) => !inputs.has(one) && !known.has(resolve(cwd, one)))
     return path && `it uses ${path}, which mesh did not foresee`
   }
 }

@@ -1,19 +1,14 @@
 /** Turns a back end into a job whose files have fixed names, so that its key depends only on their contents. */
 import { resolve } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
-import { sha256 } from '../../wire/core/digest.ts'
 import { parseCompileCommand } from '../cc/command/compile-command.ts'
 import type { Toolchain } from '../cc/inputs/toolchain.ts'
 import { ToolchainCache } from '../cc/inputs/toolchains.ts'
 import type { KeyedCompile, LanguageDeps } from '../driver/language.ts'
 import { FileIndex, type FileNode } from '../inputs/file-index.ts'
-import {
-  generatedFile,
-  layerOf,
-  TRACER_PATH_IN_IMAGE,
-  type Job,
-  type LayerEntry,
-} from '../job/derivation.ts'
+import { generatedFile, layerOf, cacheKeyOf, tracedBy, type LayerEntry } from '../job/derivation.ts'
+import { findFileWith, secretValuesOf } from '../inputs/secret-values.ts'
+import { findSecretOutput } from '../job/secret-outputs.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { tracerEnvironment } from '../trace/trace.ts'
 import { moduleNameOf, operandsOf, pathFrom, PROFILE_OPTION, type BackEnd } from './job-file.ts'
@@ -61,8 +56,8 @@ export class BackEndPlanner {
         .nodesOf(toolchain, cwd, false)
         .values()
         .map((node) => files.place(node)),
-      { ...files.place(files.find(toolchain.tracer)), path: TRACER_PATH_IN_IMAGE },
     ])
+    const tracer = files.place(files.find(toolchain.tracer))
     const source = inputs.get(module)?.path ?? ''
     const words = [
       program,
@@ -71,34 +66,35 @@ export class BackEndPlanner {
       ),
       ...operandsOf({ module: source, index: JOB_INDEX, object: JOB_OBJECT }),
     ]
-    const job: Job = {
+    const job = tracedBy(tracer, {
       words,
       cwd: JOB_DIRECTORY,
       env: { ...toolchain.env, ...tracerEnvironment(words, source) },
       outputDirectories: [JOB_DIRECTORY],
       layers: [layerOf([...inputs.values()]), programs],
       images,
-    }
+    })
+    const secret =
+      findSecretOutput(deps.settings, [...inputs.values()]) ??
+      findFileWith(
+        secretValuesOf(deps.context),
+        [module, ...backEnd.imports].map((name) => files.find(name)),
+      )?.path
     return {
       ...{ job, toolchain, inputs, index: this.#index, placed: files.placed },
       command: { program },
       // The real object has a temporary name, but compile times and reasons for misses need a lasting one.
       object: `${resolve(cwd, backEnd.linkerOutput)}/${moduleNameOf(module)}.lto`,
-      checkJob: {
+      checkJob: tracedBy(tracer, {
         words: toolchain.check.words,
         cwd: '/',
         env: { ...toolchain.env, LC_ALL: 'C', MESH_TRACE_DRIVER: '-###', MESH_TRACE_SOURCE: '' },
         outputDirectories: [],
         layers: [layerOf([]), programs],
         images,
-      },
-      localReason: undefined,
-      key: sha256(
-        JSON.stringify([
-          { ...job, layers: job.layers.map(({ text }) => text) },
-          toolchain.check.expected,
-        ]),
-      ),
+      }),
+      localReason: secret && `it reads ${moduleNameOf(secret)}, which may be a secret`,
+      key: cacheKeyOf(job, toolchain.check.expected),
     }
   }
 

@@ -1,5 +1,6 @@
 /** The steps of a compile by rustc, as the driver calls them. */
 import { readFileSync } from 'node:fs'
+import { PLUGIN_TRACER } from '../../install/tracers.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { LocalCompileResult } from '../build/build.ts'
@@ -16,14 +17,17 @@ import { layerOf } from '../job/derivation.ts'
 import type { Result } from '../job/result.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { replaceFile } from '../local/replace-file.ts'
-import { findTracer, runTraced, RUST_TRACER, type TracedCompilerOutput } from '../trace/tracer.ts'
+import { parseTrace, pluginTraceOf } from '../trace/trace.ts'
+import { findTracer, runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import type { RustCommand } from './inputs/command.ts'
+import { findSecretAmong, markOutputs, unmarkOutputs } from './inputs/secrets.ts'
 import { findToolchain } from './inputs/toolchain.ts'
 import { localEnvironment } from './inputs/variables.ts'
 import {
   loadExtraInputs,
   NO_EXTRA_INPUTS,
   storeExtraInputs,
+  unitKeyOf,
   withMore,
   type ExtraInputs,
 } from './job/extra-inputs.ts'
@@ -44,6 +48,7 @@ export class RustCompile implements Language<RustPlan> {
   announced: RustPlan | undefined
   readonly deliverEarly: Language<RustPlan>['deliverEarly']
   readonly #deps: LanguageDeps & { readonly command: RustCommand }
+  readonly #unit: Digest
   #extra: ExtraInputs
   #jobCount = 0
   #localReason: string | undefined
@@ -52,7 +57,8 @@ export class RustCompile implements Language<RustPlan> {
 
   constructor(deps: LanguageDeps & { readonly command: RustCommand }) {
     this.#deps = deps
-    this.#extra = loadExtraInputs(deps.cache, deps.command)
+    this.#unit = unitKeyOf(deps.command, deps.context)
+    this.#extra = loadExtraInputs(deps.cache, this.#unit)
     if (deps.command.isPipelined)
       this.deliverEarly = (plan, result) => this.#deliverMetadata(plan, result)
   }
@@ -62,7 +68,7 @@ export class RustCompile implements Language<RustPlan> {
     if (command.localReason !== undefined) throw new LocalOnly(command.localReason)
     const index = (sharedIndex ??= new FileIndex(context.clock))
     const { directory } = settings
-    const [tracer] = await Promise.all([findTracer(directory, RUST_TRACER), index.refresh()])
+    const [tracer] = await Promise.all([findTracer(directory, PLUGIN_TRACER), index.refresh()])
     const probe = {
       cwd: context.cwd,
       env: localEnvironment(context.env),
@@ -76,10 +82,12 @@ export class RustCompile implements Language<RustPlan> {
     const plan = index.presuming(presumedSinceMs, () =>
       planRustCompile({ ...this.#deps, index, tracer, compiler, tools, extra: this.#extra }),
     )
+    // The mark must be there even if the original command runs after all.
+    if (plan.inheritedSecret !== undefined) markOutputs(command, plan.inheritedSecret)
     return { ...plan, localReason: plan.localReason ?? this.#localReason }
   }
 
-  describe({ localWords, variables, job, inputs, placed }: RustPlan): CompileDescription {
+  describe({ localWords, variables, job, inputs, placed, withheld }: RustPlan): CompileDescription {
     const { cwd } = this.#deps.context
     return {
       words: localWords,
@@ -91,13 +99,15 @@ export class RustCompile implements Language<RustPlan> {
         .slice(1)
         .map(({ text }) => text)
         .join(''),
-      files: layerOf([...inputs.nodes].flatMap((node) => placed.get(node) ?? [])).text,
+      files: layerOf([...inputs.nodes].flatMap((node) => placed.get(node) ?? []).concat(withheld))
+        .text,
       cwd,
       project: cwd,
     }
   }
 
   async deliver(plan: RustPlan, shared: Result): Promise<string | undefined> {
+    const secret = this.#markSecret(plan, shared.trace)
     const { uncacheable, lacking, hasFailed } = verify(plan, shared, this.#deps.context)
     if (uncacheable !== undefined) throw new LocalOnly(uncacheable)
     const result = lacking || hasFailed ? undefined : moved(plan, shared, 'here')
@@ -105,6 +115,7 @@ export class RustCompile implements Language<RustPlan> {
       if (!this.#keepsMetadata(result.files.get(metadataPathOf(plan))))
         throw new LocalOnly('its metadata changed between two runs')
       this.#write(plan, result)
+      if (secret === undefined) unmarkOutputs(plan.command)
       await this.print(plan, result)
       return undefined
     }
@@ -130,19 +141,21 @@ export class RustCompile implements Language<RustPlan> {
       ifAccessible(() => readFileSync(metadataPathOf(plan)))
     const isRepeated = this.announced !== undefined
     let stderr = Buffer.alloc(0)
-    const onStderr = (piece: Buffer): void => {
+    const onStderr = (piece: Buffer, readTrace: () => Buffer): void => {
       if (this.announced !== undefined || !command.isPipelined) return
       stderr = Buffer.concat([stderr, piece])
       // A failed write means that cargo is gone, which also aborts the compile.
       if (metadataNoticeEnd(stderr) > 0 && claim())
-        this.#announce(plan, stderr, readMetadata()).catch(() => undefined)
+        this.#announce(plan, { stderr, trace: readTrace() }, readMetadata()).catch(() => undefined)
     }
     const env = { ...localEnvironment(context.env), ...plan.tracerEnv }
-    const printed = await runTraced(
-      { cwd: context.cwd, env, gone: signal, onStderr },
-      plan.localWords,
-      { tracer: plan.tracer, source: '' },
-    )
+    const printed = await runTraced({ cwd: context.cwd, env, gone: signal }, plan.localWords, {
+      tracer: plan.tracer,
+      source: '',
+      onStderr,
+    })
+    if (printed && this.#markSecret(plan, printed.trace) === undefined && printed.code === 0)
+      unmarkOutputs(command)
     if (printed?.code === 0 && isRepeated && !this.#keepsMetadata(readMetadata()))
       return { ...printed, code: 1, stderr: Buffer.from(METADATA_CHANGED) }
     // After an announcement the driver cannot fall back to the original command, which would show a fatal signal.
@@ -165,7 +178,11 @@ export class RustCompile implements Language<RustPlan> {
       if (plan.key !== first.key) return { mismatch: undefined }
       if (this.#extra !== NO_EXTRA_INPUTS) {
         // Forget the inputs that the crate no longer uses: a secret among them would keep it local.
-        storeExtraInputs(this.#deps.cache, this.#deps.command, (this.#extra = NO_EXTRA_INPUTS))
+        storeExtraInputs(
+          this.#deps.cache,
+          this.#unit,
+          (this.#extra = { ...NO_EXTRA_INPUTS, asked: this.#extra.asked }),
+        )
         plan = await this.plan()
       }
       for (;;) {
@@ -193,6 +210,21 @@ export class RustCompile implements Language<RustPlan> {
     await context.stderr.write(stderr.subarray(this.announced ? metadataNoticeEnd(stderr) : 0))
   }
 
+  /** Marks the outputs if the compile has asked for a secret, and returns that. Call it before cargo can use them. */
+  #markSecret(
+    { command, roots, relocation, inheritedSecret, foreseen }: RustPlan,
+    log: Buffer,
+  ): string | undefined {
+    const own = parseTrace(log)
+    const { variables, read, missing } = pluginTraceOf(own)
+    const known = new Set(foreseen.values().map(({ path }) => path))
+    const paths = [...own.read, ...read, ...missing].map(relocation.toHere)
+    const secret =
+      inheritedSecret ?? findSecretAmong({ variables, paths, roots, known }, this.#deps.context)
+    if (secret !== undefined) markOutputs(command, secret)
+    return secret
+  }
+
   #wasEdited(
     { inputs, portable }: RustPlan,
     node: FileNode,
@@ -206,8 +238,7 @@ export class RustCompile implements Language<RustPlan> {
   /** Returns whether anything was new. */
   #learn(more: ExtraInputs): boolean {
     const all = withMore(this.#extra, more)
-    if (all !== undefined)
-      storeExtraInputs(this.#deps.cache, this.#deps.command, (this.#extra = all))
+    if (all !== undefined) storeExtraInputs(this.#deps.cache, this.#unit, (this.#extra = all))
     return all !== undefined
   }
 
@@ -216,10 +247,15 @@ export class RustCompile implements Language<RustPlan> {
     const result = (uncacheable ?? lacking) ? undefined : moved(plan, shared, 'here')
     if (result === undefined) return
     this.#write(plan, result)
-    await this.#announce(plan, result.stderr, result.files.get(metadataPathOf(plan)))
+    await this.#announce(plan, result, result.files.get(metadataPathOf(plan)))
   }
 
-  async #announce(plan: RustPlan, stderr: Buffer, metadata: Buffer | undefined): Promise<void> {
+  async #announce(
+    plan: RustPlan,
+    { stderr, trace }: Pick<Result, 'stderr' | 'trace'>,
+    metadata: Buffer | undefined,
+  ): Promise<void> {
+    if (this.#markSecret(plan, trace) === undefined) unmarkOutputs(plan.command)
     this.announced = plan
     this.#metadata = metadata && sha256(metadata)
     await this.#deps.context.stderr.write(stderr.subarray(0, metadataNoticeEnd(stderr)))

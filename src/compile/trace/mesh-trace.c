@@ -7,6 +7,9 @@
  *   - PATH  does not exist               v NAME       was looked up in the environment
  *   d PATH  was listed                   t            a time was turned into a date
  *   o PATH  was written                  ! CALL       cannot be described by these lines
+ *   l PATH  was loaded as a plug-in, or as a library of one
+ *
+ * A change to what is logged needs a new TRACE_VERSION in install/tracers.ts.
  *
  * MESH_TRACE names the log, which must exist. A process that cannot write the log removes it, so no log is incomplete.
  * Temporary files are left out, since their names are random. For the same reason, only MESH_TRACE_OUTPUTS turns on the `o`
@@ -24,6 +27,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <link.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -51,11 +55,13 @@ static size_t file_time_count;
 /* The return address of the wrapped call. */
 static __thread __attribute__((tls_model("initial-exec"))) const void *caller;
 
-/* mesh-trace-rust.c includes this file, and defines these. */
-#ifndef FOR_RUST
-#define FOR_RUST 0
-static int is_macro(void) { return 0; }
+/* mesh-trace-plugins.c includes this file, and defines these. */
+#ifndef FOR_PLUGINS
+static const int is_rust = 0, hosts_plugins = 1;
+static int is_plugin(void) { return 0; }
 static int is_noise(const char *path) { (void)path; return 0; }
+static void log_status(int is_found) { (void)is_found; }
+#define find_next(name) dlsym(RTLD_NEXT, name)
 #endif
 
 static char *variable(const char *name)
@@ -125,12 +131,13 @@ __attribute__((constructor(101))) static void start(void)
 
 /* ---- lines ---- */
 
-static void log_part(char kind, const char *text, size_t size)
+/* If this were inlined, its array would prevent tail calls. */
+__attribute__((noinline)) static void log_part(char kind, const char *text, size_t size)
 {
 	static const char refused[] = "a name with a line break";
 	if (log_fd < 0) return;
 	if (memchr(text, '\n', size) != NULL) kind = '!', text = refused, size = sizeof refused - 1;
-	size_t mark = (size_t)is_macro();
+	size_t mark = (size_t)is_plugin();
 	const struct iovec line[] = {{(void *)"m", mark}, {&kind, 1}, {(void *)text, size}, {(void *)"\n", 1}};
 	if (syscall(SYS_writev, log_fd, line, 4) != (long)(mark + size + 2)) discard_log();
 }
@@ -138,6 +145,11 @@ static void log_part(char kind, const char *text, size_t size)
 static void log_line(char kind, const char *text)
 {
 	log_part(kind, text, strlen(text));
+}
+
+static void log_of_plugin(char kind, const char *text)
+{
+	if (is_plugin()) log_line(kind, text);
 }
 
 static int is_within(const char *path, const char *directory)
@@ -148,8 +160,8 @@ static int is_within(const char *path, const char *directory)
 
 static int is_logged(const char *path)
 {
-	if (log_fd < 0 || is_surveying || path == NULL || *path == 0 || !strcmp(path, last_temporary)) return 0;
-	return !is_within(path, temporary) && !is_noise(path);
+	if (log_fd < 0 || is_surveying || path == NULL || *path == 0) return 0;
+	return is_plugin() || (strcmp(path, last_temporary) && !is_within(path, temporary) && !is_noise(path));
 }
 
 /* Resolves `path` against the directory descriptor `base`, using `full` as a buffer. Returns NULL on failure. */
@@ -172,7 +184,7 @@ static void log_lookup(char kind, int base, const char *path, int is_found)
 {
 	char full[PATH_MAX];
 	path = path_at(base, path, full);
-	if (is_logged(path)) log_line(is_found ? kind : '-', path);
+	if (is_logged(path)) log_line(is_found ? kind : kind == '+' && is_plugin() ? '?' : '-', path);
 }
 
 /* Most headers are looked for in directories that do not exist. One line for `DIRECTORY/` stands for all of them. */
@@ -210,32 +222,30 @@ static void log_open(int base, const char *path, int flags, int is_open)
 	path = path_at(base, path, full);
 	if (is_open && (flags & O_ACCMODE) != O_RDONLY) log_output(path);
 	if (!is_logged(path)) return;
+	if ((flags & (O_ACCMODE | O_CREAT)) != 0 && (flags & (O_TRUNC | O_EXCL)) != O_TRUNC) log_of_plugin('!', "a file to update");
 	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
 	else if (is_open) log_line('r', path);
-	else if (FOR_RUST) log_line('-', path);
+	else if (is_rust) log_line('-', path);
 	else log_first_missing(path);
 }
 
 static void log_stream(const char *path, const char *mode, int is_open)
 {
+	if (strchr(mode, *mode == 'r' ? '+' : 'x') != NULL) log_of_plugin('!', "a file to update");
 	if (*mode == 'r') log_lookup('r', AT_FDCWD, path, is_open);
 	else if (*mode == 'a' && is_logged(path)) log_line('!', "a file to append to");
-	else log_open(AT_FDCWD, path, O_WRONLY, is_open);
+	else log_open(AT_FDCWD, path, O_WRONLY | O_TRUNC, is_open);
 }
 
 static void log_removal(const char *path, int is_removed)
 {
-	if ((!is_removed || logs_outputs || is_macro()) && is_logged(path)) log_line('x', path);
+	if ((!is_removed || logs_outputs || is_plugin()) && is_logged(path)) log_line('x', path);
 }
 
-static void log_of_macro(char kind, const char *text)
-{
-	if (is_macro()) log_line(kind, text);
-}
-
-static void set_file_time(struct stat *status, int is_found)
+static void handle_status(struct stat *status, int is_found)
 {
 	int is_set = 0;
+	log_status(is_found);
 	for (size_t at = 0; is_found && at < file_time_count; at++) {
 		const struct file_time *one = &file_times[at];
 		if (one->inode != status->st_ino || one->device != status->st_dev) continue;
@@ -245,6 +255,19 @@ static void set_file_time(struct stat *status, int is_found)
 	}
 }
 
+/* Counts the loaded objects, and logs those after the first `known`. */
+struct objects {
+	int count, known;
+};
+
+static int log_object(struct dl_phdr_info *object, size_t size, void *data)
+{
+	struct objects *objects = data;
+	(void)size;
+	if (objects->count++ >= objects->known) log_line(hosts_plugins ? 'l' : 'r', object->dlpi_name);
+	return 0;
+}
+
 /* ---- the functions of the C library ---- */
 
 /* The assembler name keeps a definition apart from the declarations and inline wrappers of the system's headers. */
@@ -252,11 +275,19 @@ static void set_file_time(struct stat *status, int is_found)
 	type traced_##name parameters __asm__(#name); \
 	type traced_##name parameters
 
-/* Calls the real function, and then `logging`, which can use its `result`. */
-#define FORWARD(name, arguments, logging) \
+#define FIND_REAL(name) \
 	static __typeof__(traced_##name) *real; \
-	if (real == NULL) real = (__typeof__(real))dlsym(RTLD_NEXT, #name); \
-	LOGGED(real arguments, logging)
+	if (real == NULL) real = (__typeof__(real))find_next(#name);
+
+/* The dynamic loader looks at its caller's address. Compilers without the attribute make a tail call at -O2. */
+#if __has_attribute(musttail)
+#define TAIL_CALL __attribute__((musttail)) return
+#else
+#define TAIL_CALL return
+#endif
+
+/* Calls the real function, and then `logging`, which can use its `result`. */
+#define FORWARD(name, arguments, logging) FIND_REAL(name) LOGGED(real arguments, logging)
 
 #define LOGGED(call, logging) \
 	__auto_type result = call; \
@@ -278,10 +309,11 @@ static void set_file_time(struct stat *status, int is_found)
 		FORWARD(name, arguments, log_open(base, path, flags, result >= 0)) \
 	}
 
-#define WRAP_TEST(name, parameters, arguments, base) WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0))
+#define WRAP_TEST(name, parameters, arguments, base) \
+	WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0); if (mode != F_OK) log_status(result == 0 || error != ENOENT))
 
 #define WRAP_STAT(name, parameters, arguments, base) \
-	WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0); set_file_time(status, result == 0))
+	WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0); handle_status(status, result == 0))
 
 /* These functions have a second name for large files. Programs that were built before glibc 2.33 call `__xstat`. */
 #define WRAP_FILES(bits) \
@@ -291,9 +323,9 @@ static void set_file_time(struct stat *status, int is_found)
 	WRAP(int, __openat##bits##_2, (int base, const char *path, int flags), (base, path, flags), log_open(base, path, flags, result >= 0)) \
 	WRAP(void *, fopen##bits, (const char *path, const char *mode), (path, mode), log_stream(path, mode, result != NULL)) \
 	WRAP(void *, freopen##bits, (const char *path, const char *mode, void *old), (path, mode, old), log_stream(path, mode, result != NULL)) \
-	WRAP(int, mkstemp##bits, (char *path), (path), strncpy(last_temporary, path, sizeof last_temporary - 1)) \
-	WRAP(int, fstat##bits, (int fd, void *status), (fd, status), set_file_time(status, result == 0)) \
-	WRAP(int, __fxstat##bits, (int version, int fd, void *status), (version, fd, status), set_file_time(status, result == 0)) \
+	WRAP(int, mkstemp##bits, (char *path), (path), strncpy(last_temporary, path, sizeof last_temporary - 1); log_of_plugin('!', "mkstemp")) \
+	WRAP(int, fstat##bits, (int fd, void *status), (fd, status), handle_status(status, result == 0)) \
+	WRAP(int, __fxstat##bits, (int version, int fd, void *status), (version, fd, status), handle_status(status, result == 0)) \
 	WRAP_STAT(stat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
 	WRAP_STAT(lstat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
 	WRAP_STAT(fstatat##bits, (int base, const char *path, void *status, int flags), (base, path, status, flags), base) \
@@ -303,17 +335,38 @@ static void set_file_time(struct stat *status, int is_found)
 
 WRAP_FILES()
 WRAP_FILES(64)
-WRAP_TEST(statx, (int base, const char *path, int flags, unsigned mask, void *status), (base, path, flags, mask, status), base)
+WRAP(int, statx, (int base, const char *path, int flags, unsigned mask, void *status), (base, path, flags, mask, status), log_lookup('+', base, path, result == 0); log_status(result == 0))
 WRAP_TEST(access, (const char *path, int mode), (path, mode), AT_FDCWD)
 WRAP_TEST(faccessat, (int base, const char *path, int mode, int flags), (base, path, mode, flags), base)
-WRAP(void *, opendir, (const char *path), (path), log_lookup('d', AT_FDCWD, path, result != NULL); if (result == NULL) log_of_macro('d', path))
+WRAP(void *, opendir, (const char *path), (path), log_lookup('d', AT_FDCWD, path, result != NULL); if (result == NULL) log_of_plugin('d', path))
 WRAP(int, unlink, (const char *path), (path), log_removal(path, result == 0))
 WRAP(int, chdir, (const char *path), (path), if (!is_surveying) log_line('!', "another working directory"))
 WRAP(void *, localtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, gmtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, localtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
 WRAP(void *, gmtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
-WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_macro('w', to); if (result == 0) log_output(to))
+WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_plugin('!', "rename"); if (result == 0) log_output(to))
+
+__attribute__((noinline)) static void *load_and_log(void *(*load)(const char *, int), const char *path, int flags)
+{
+	struct objects objects = {0, INT_MAX};
+	dl_iterate_phdr(log_object, &objects);
+	is_surveying = 0; /* clang starts its plug-ins before it opens the source. */
+	void *handle = load(path, flags);
+	objects = (struct objects){0, objects.count};
+	caller = NULL;
+	dl_iterate_phdr(log_object, &objects);
+	return handle;
+}
+
+DEFINE(void *, dlopen, (const char *path, int flags))
+{
+	FIND_REAL(dlopen)
+	caller = __builtin_return_address(0);
+	if (path != NULL && strchr(path, '/') != NULL && !is_plugin()) return load_and_log(real, path, flags);
+	if (path != NULL) log_line('!', "dlopen");
+	TAIL_CALL real(path, flags);
+}
 
 /* Allocators call these while `dlsym` allocates, so they are not forwarded. */
 #define REPLACE(type, name, parameters, call, logging) DEFINE(type, name, parameters) { LOGGED((type)call, logging) }

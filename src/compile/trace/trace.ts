@@ -13,15 +13,23 @@ export interface Trace {
   readonly written: string[]
   readonly variables: string[]
   readonly dates: string[]
-  /** The programs of all processes. Only the trace of rustc has this field and the next three. */
+  /** Plug-ins, proc macros and their libraries. */
+  readonly loaded: string[]
+  readonly untraceable: string[]
+  /** The programs of all processes. Only mesh-trace-plugins.c fills this field and the following ones. */
   readonly programs: string[]
-  /** The programs that rustc tried to start, as it named them. */
+  /** The programs that the compiler tried to start, as it named them. */
   readonly started: string[]
   /** Has an entry if the working directory or a real path was asked for. */
   readonly absolutePaths: string[]
-  /** The lines that came from proc macros, which form a log of their own. */
-  readonly macroLines: string[]
-  readonly untraceable: string[]
+  /** The lines that came from plug-ins, which form a log of their own. */
+  readonly pluginLines: string[]
+  /** Paths that a plug-in tested without opening them, and that do not exist. */
+  readonly absent: string[]
+  /** The arguments of `dlsym`. */
+  readonly symbols: string[]
+  /** The call stacks with which a plug-in got the status of a file. */
+  readonly statusStacks: string[]
 }
 
 const FIELDS: Readonly<Record<string, keyof Trace>> = {
@@ -37,7 +45,11 @@ const FIELDS: Readonly<Record<string, keyof Trace>> = {
   e: 'programs',
   s: 'started',
   c: 'absolutePaths',
-  m: 'macroLines',
+  m: 'pluginLines',
+  l: 'loaded',
+  '?': 'absent',
+  y: 'symbols',
+  S: 'statusStacks',
 }
 
 export function parseTrace(log: Buffer | string): Trace {
@@ -55,13 +67,19 @@ export function parseTrace(log: Buffer | string): Trace {
     programs: [],
     started: [],
     absolutePaths: [],
-    macroLines: [],
+    pluginLines: [],
+    loaded: [],
+    absent: [],
+    symbols: [],
+    statusStacks: [],
     untraceable: text.includes('\uFFFD') ? ['a name that is not UTF-8'] : [],
   }
   for (const line of text.split('\n'))
     if (line !== '') trace[FIELDS[line.charAt(0)] ?? 'untraceable'].push(line.slice(1))
   return trace
 }
+
+export const pluginTraceOf = ({ pluginLines }: Trace): Trace => parseTrace(pluginLines.join('\n'))
 
 /** The variables that tell the tracer which process is the driver, and where its compile begins. */
 export function tracerEnvironment(

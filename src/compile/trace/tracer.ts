@@ -2,23 +2,12 @@
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
-import { findProgram, type CProgram } from '../../install/c-program.ts'
+import { findProgram } from '../../install/c-program.ts'
+import { TRACER } from '../../install/tracers.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import { runCompiler, type CompilerOutput, type CompilerProcess } from '../local/run-compiler.ts'
 import { tracerEnvironment } from './trace.ts'
-
-export const TRACER: CProgram = {
-  name: 'mesh-trace.so',
-  sources: ['../compile/trace/mesh-trace.c'],
-  isPreloaded: true,
-}
-
-export const RUST_TRACER: CProgram = {
-  name: 'mesh-trace-rust.so',
-  sources: ['../compile/trace/mesh-trace-rust.c', ...TRACER.sources],
-  isPreloaded: true,
-}
 
 export interface TracedCompilerOutput extends CompilerOutput {
   /** The tracer's log; empty if the compiler could not be traced. */
@@ -39,7 +28,16 @@ export async function findTracer(cacheDirectory: string, tracer = TRACER): Promi
 export async function runTraced(
   where: CompilerProcess,
   words: readonly string[],
-  { tracer, source }: { readonly tracer: string; readonly source: string },
+  {
+    tracer,
+    source,
+    onStderr,
+  }: {
+    readonly tracer: string
+    readonly source: string
+    /** Sees the diagnostics as they are printed, and can read the trace so far. */
+    readonly onStderr?: (piece: Buffer, readTrace: () => Buffer) => void
+  },
 ): Promise<TracedCompilerOutput | undefined> {
   using cleanup = new DisposableStack()
   let directory: string
@@ -59,7 +57,13 @@ export async function runTraced(
     MESH_TRACE: join(directory, 'log'),
     LD_PRELOAD: `${join(directory, TRACER.name)} ${where.env['LD_PRELOAD'] ?? ''}`,
   }
-  const printed = await runCompiler({ ...where, env }, words)
-  const lines = ifAccessible(() => readFileSync(env.MESH_TRACE, 'latin1'))?.split('\n')
-  return printed && { ...printed, trace: Buffer.from([...new Set(lines)].join('\n'), 'latin1') }
+  const readTrace = (): Buffer => {
+    const lines = ifAccessible(() => readFileSync(env.MESH_TRACE, 'latin1'))?.split('\n')
+    return Buffer.from([...new Set(lines)].join('\n'), 'latin1')
+  }
+  const printed = await runCompiler(
+    { ...where, env, onStderr: onStderr && ((piece) => onStderr(piece, readTrace)) },
+    words,
+  )
+  return printed && { ...printed, trace: readTrace() }
 }

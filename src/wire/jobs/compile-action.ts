@@ -15,6 +15,13 @@ export function isCompile({ argv, image }: Pick<Action, 'argv' | 'image'>): bool
   )
 }
 
+/** The variable with the path of the library that traces the compiler. */
+export const TRACER_VARIABLE = 'mesh_tracer'
+/** A worker puts its own tracer of this name here, if the variable has this path. */
+export const workerTracerPath = (name: string): string => `/build/in/${name}`
+/** The script's exit code if the tracer is not there. */
+export const NO_TRACER_EXIT = 123
+
 /**
  * The early output: one file that a direct job can send to its client while it still runs. The script writes
  * `EARLY_OUTPUT_DRAFT` and renames it to this path, so its image needs `mv`. Both are in /build/out, the only directory

@@ -64,6 +64,9 @@ export interface CompileCommand extends HeaderOptions, SourceType {
 const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
 /** Options whose paths are only recorded, never opened. */
 const RENAMES = /^-f\w+-(?:prefix-map|compilation-dir)\b/
+/** Options whose values are keywords or labels. A file that happens to have such a name must not be uploaded. */
+const NAMES_NO_INPUT =
+  /^-(?:dump(?:base|base-ext)|main-file-name|object-file-name=.*|(?![^=]*(?:list|file|plugin|map|path|embed|instrument))[fgOR][^=]*=[^./]*)$/
 const IN_SYSROOT = /^(?:=|\$SYSROOT)/
 /** Matches the feature probes of configure, CMake and Meson, which are small and may be expected to fail. */
 const TRIAL =
@@ -150,7 +153,9 @@ export function parseCompileCommand(
     ...headerOptions,
     includeDirectories: [...headerOptions.includeDirectories, ...dataDirectoriesIn(special)],
     values: named.flatMap(pathsIn),
-    inputValues: named.filter(({ name }) => !OUTPUT_OPTION.test(name)).flatMap(pathsIn),
+    inputValues: named
+      .filter(({ name }) => !OUTPUT_OPTION.test(name) && !NAMES_NO_INPUT.test(name))
+      .flatMap(pathsIn),
     precompiled: all.flatMap(precompiledIn),
     plugins: special.flatMap(
       ({ name, value }) =>

@@ -37,7 +37,10 @@ export interface Inputs {
   readonly nodes: ReadonlySet<FileNode>
   /** The headers and directories among `nodes` that only an include leads to. */
   readonly optional: readonly FileNode[]
+  /** The files among `nodes` that the command does not name. */
+  readonly guessed: readonly FileNode[]
   readonly cwd: FileNode
+  readonly searchDirectories: ReadonlySet<FileNode>
   readonly systemDirectories: readonly FileNode[]
   /** Names that are absolute or have `..`, each with the directory that it was found from. */
   readonly escapes: readonly (readonly [from: FileNode, path: string])[]
@@ -125,12 +128,13 @@ class Finder {
     const old = replaced === undefined ? undefined : this.#index.walk(this.#cwd, replaced)?.node
     if (old !== undefined && !this.#seen.has(old)) this.#nodes.delete(old)
     const all = this.#sources.map((source) => source.directives)
+    const found = [...this.#nodes].slice(namedCount)
     return {
       nodes: this.#nodes,
-      optional: [...this.#nodes]
-        .slice(namedCount)
-        .filter((node) => node.kind === 'dir' || this.#seen.has(node)),
+      optional: found.filter((node) => node.kind === 'dir' || this.#seen.has(node)),
+      guessed: found.filter(({ kind }) => kind === 'file'),
       cwd: this.#cwd,
+      searchDirectories: this.#directories,
       systemDirectories,
       escapes: this.#escapes,
       hasAbsoluteName: this.#hasAbsoluteName,

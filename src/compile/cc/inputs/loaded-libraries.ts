@@ -1,4 +1,4 @@
-/** Finds the libraries that a compiler loads at run time, which the tracer cannot see: plug-ins and character sets. */
+/** Finds the libraries that a compiler loads at run time: plug-ins and character sets. */
 import { realpathSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'

@@ -20,7 +20,7 @@ import type { CompilerDefaults } from './find-inputs.ts'
 import { findRuntimeDependencies } from '../../inputs/program-files.ts'
 
 /** Programs that a job's script needs in addition to the compiler. */
-const SCRIPT_PROGRAMS = ['cat', 'cp', 'sort', 'wc']
+const SCRIPT_PROGRAMS = ['cat', 'cp', 'env', 'sort', 'wc']
 const SCRIPT_PATH = '/usr/bin:/bin'
 /** Names that a driver looks for below a prefix of `-B` or `COMPILER_PATH`. */
 const BELOW_PREFIX = ['as', 'cc1', 'cc1plus', 'objcopy', 'specs', 'include']
@@ -36,6 +36,7 @@ export interface Toolchain extends CompilerDefaults {
   /** Paths watched for changes, because their contents affect the compiler driver's behaviour. */
   readonly watched: readonly string[]
   readonly plugins: readonly string[]
+  readonly mayLoadPlugins: boolean
   /** The replacement for the command's `-march=native`, if it has the option and there is one. */
   readonly nativeCpu: NativeCpu | undefined
   /** Whether a specs or configuration file asks for this machine's CPU. */
@@ -121,12 +122,21 @@ export async function probeToolchain(
     asGiven,
     isClang ? undefined : async () => (await ask([...driver, '-print-file-name=plugin'])).trim(),
   )
+  const configuration = withIncludedFiles(
+    matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
+    cwd,
+  )
+  // A spec may load a plug-in only under an option that the probe does not have.
+  const loadable = [
+    ...plugins,
+    ...matches(/-fplugin=([^\s};]*\/[^\s};]+)/g, [...configuration.values()].join('\n')),
+  ]
   const programs = findRuntimeDependencies(
     [
       ...compilers,
       '/bin/sh',
       ...tools,
-      ...plugins.map((one) => resolve(cwd, one)).filter((one) => existsSync(one)),
+      ...loadable.map((one) => resolve(cwd, one)).filter((one) => existsSync(one)),
     ],
     env,
   )
@@ -136,10 +146,6 @@ export async function probeToolchain(
     planWith: async (words) => commandLinesOf(await ask([...checkWords, ...words])),
     dumpSpecs: () => ask([program, '-dumpspecs']),
   })
-  const configuration = withIncludedFiles(
-    matches(/^(?:Reading specs from|Configuration file:) (.*)$/gm),
-    cwd,
-  )
   const prefixes = [...command.programPrefixes, ...prefixesIn(env)]
 
   const [installation] = matches(/^Selected GCC installation: (.*)$/gm)
@@ -154,6 +160,7 @@ export async function probeToolchain(
   return {
     isClang,
     plugins,
+    mayLoadPlugins: loadable.length > 0,
     nativeCpu,
     isConfiguredNative: configuration.values().some((text) => /(?:^|[\s:])-m\w+=native/.test(text)),
     searchDirectories: [
@@ -170,11 +177,9 @@ export async function probeToolchain(
         one.endsWith('/libc.so.6') ? [`${dirname(one)}/libdl.so.2`] : [],
       ),
       ...configuration.keys(),
-      // A spec may load a plug-in only under an option that the probe does not have.
-      ...matches(/-fplugin=([^\s};]*\/[^\s};]+)/g, [...configuration.values()].join('\n')),
       // The driver reaches these by their own spellings, which may pass through other directories.
       ...[program, ...passes].filter((one) => /^[^/].*\/|\/\.\.\//.test(one)),
-      ...plugins,
+      ...loadable,
       ...(convertsCharsets(command) ? charsetModulesOf(programs.paths) : []),
       // clang recognises an installation of gcc by this file, and has the ignore lists of its sanitizers in `share`.
       ...(installation === undefined ? [] : [`${installation}/crtbegin.o`]),

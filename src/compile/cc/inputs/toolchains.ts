@@ -2,6 +2,7 @@
 import { basename, dirname, resolve } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
+import { PLUGIN_TRACER } from '../../../install/tracers.ts'
 import { findProgram } from '../../../io/fs/find-program.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
@@ -71,7 +72,10 @@ export class ToolchainCache {
     const asking = findTracer(cacheDirectory).then((tracer) =>
       probeToolchain({ cwd, env }, command, { found, tracer }),
     )
-    const asked = asking.then((toolchain) => {
+    const asked = asking.then(async (probed) => {
+      const toolchain = probed.mayLoadPlugins
+        ? { ...probed, tracer: await findTracer(cacheDirectory, PLUGIN_TRACER) }
+        : probed
       const watched = watchedPathsOf(toolchain, { cwd, path })
       return { toolchain, watched, stamp: this.#index.stampOf(watched) }
     })

@@ -12,6 +12,9 @@ import type { Settings } from '../../local/settings.ts'
 import { PreprocessorFindings, runPreprocessor } from '../inputs/run-preprocessor.ts'
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
 import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
+import { withoutGuesses, type CheckedInputs } from '../inputs/guesses.ts'
+import { findFileWith, findValueIn, secretValuesOf } from '../../inputs/secret-values.ts'
+import { findSecretOutput } from '../../job/secret-outputs.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
 import { ToolchainCache, toolchainDependsOnCwd } from '../inputs/toolchains.ts'
 import { tracerEnvironment } from '../../trace/trace.ts'
@@ -24,7 +27,8 @@ import {
   layerOf,
   sandboxClashOf,
   TIMES_PATH_IN_IMAGE,
-  TRACER_PATH_IN_IMAGE,
+  cacheKeyOf,
+  tracedBy,
   type Job,
   type LayerEntry,
 } from '../../job/derivation.ts'
@@ -48,6 +52,7 @@ const STEERING = [
 /** Matches a CMake module map for a source that neither exports nor imports a module. */
 const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
 
+const HIDDEN_DATA = /\/\.(?:[^/]*$|(?:ssh|gnupg|aws)\/)/
 const OBJC_VARIABLES = ['OBJC_INCLUDE_PATH', 'OBJCPLUS_INCLUDE_PATH']
 
 export interface PlanRequest {
@@ -64,7 +69,9 @@ export interface PlanRequest {
 export interface Plan extends KeyedCompile {
   readonly command: CompileCommand
   readonly toolchain: Toolchain
-  readonly inputs: Inputs
+  readonly inputs: CheckedInputs
+  /** A secret that the compile reads, which makes its outputs secrets too. */
+  readonly secret: string | undefined
   /** The modification times, in ms, that the job reproduces for clang's precompiled headers. */
   readonly times: ReadonlyMap<FileNode, number>
   /** The parts of the cache key that are not in the job. */
@@ -129,16 +136,19 @@ export class Planner {
       this.#index.presuming(mayBeTimed ? Infinity : presumedSinceMs, () => planWith(answer))
     const plan = guessWith()
     if (command.form === 'preprocessed') return plan
-    if (!plan.inputs.isUnsure && !plan.inputs.mentionsClock) return plan
+    const { isUnsure, mentionsClock, doubtful } = plan.inputs
+    if (!isUnsure && !mentionsClock && doubtful.length === 0) return plan
 
     // Reuse the cached preprocessor result if it still leads to the same files.
-    const answerKey = sha256(`${plan.key} ${context.cwd}`)
+    const answerKey = sha256(
+      `${plan.key} ${context.cwd} ${doubtful.map(({ path }) => path).join()}`,
+    )
     const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
     const earlier = PreprocessorFindings.safeParse(JSON.parse(text)).data
     const again = earlier && guessWith(earlier)
     if (again !== undefined && again.key === keyThen) return again
     const askedAtMs = this.#clock.wallMs()
-    const answer = await runPreprocessor(context, command)
+    const answer = await runPreprocessor(context, command, toolchain.tracer)
     await this.#index.refresh()
     const sure = planWith(answer)
     if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
@@ -165,7 +175,7 @@ export class Planner {
       ...written.map((path) => dirname(path)),
       ...(command.isPlain ? [] : ['.', ...command.values.flatMap((path) => [dirname(path), path])]),
     ]
-    const inputs = findInputs(this.#index, {
+    const scanned = findInputs(this.#index, {
       command: {
         ...command,
         forced: [
@@ -187,6 +197,13 @@ export class Planner {
       outputDirectories,
       reported: answer,
     })
+    const inputs = withoutGuesses(
+      this.#index,
+      scanned,
+      command.form === 'preprocessed'
+        ? { files: [], assemblerInputs: [Buffer.from(command.source).toString('latin1')] }
+        : answer,
+    )
     if (inputs.dependsOnTimes)
       throw new LocalOnly('#pragma GCC dependency compares modification times')
     const timed = isClang ? timedFilesOf(this.#index, command, { inputs, headers }) : []
@@ -222,7 +239,6 @@ export class Planner {
     if (tracer === undefined) throw new LocalOnly(`${toolchain.tracer} is gone`)
     const toolchainLayer = layerOf([
       ...toolchainNodes.values().map(place),
-      { ...place(tracer), path: TRACER_PATH_IN_IMAGE },
       ...(nativeCpu?.specs === undefined
         ? []
         : [generatedFile(NATIVE_SPECS_IN_IMAGE, nativeCpu.specs)]),
@@ -233,7 +249,7 @@ export class Planner {
     const colours = context.env['GCC_COLORS']
     const inJob = (word: string): string =>
       relocation === undefined ? word : word.replace(relocation.base, CANONICAL_PROJECT_DIRECTORY)
-    const job: Job = {
+    const job = tracedBy(place(tracer), {
       words: [
         ...localWords.map(inJob),
         ...(nativeCpu?.words ?? []),
@@ -260,27 +276,28 @@ export class Planner {
         toolchainLayer,
       ],
       images,
-    }
+    })
+    const secret = findSecret(asked, job, { project, inputs })
     const conditions = [clock.date, toolchain.check.expected]
-    const described = JSON.stringify({ ...job, layers: conditions })
     return {
       command,
       toolchain,
       job,
       index: this.#index,
       inputs,
+      secret,
       placed,
       times: new Map(timed.map((one) => [one, one.modifiedAtMs])),
       conditions,
       usesDate: (clock.date ?? clock.env) !== undefined,
-      checkJob: {
+      checkJob: tracedBy(place(tracer), {
         words: toolchain.check.words,
         cwd: isTied ? context.cwd : '/',
         env: { ...toolchain.env, LC_ALL: 'C', MESH_TRACE_DRIVER: '-###', MESH_TRACE_SOURCE: '' },
         outputDirectories: [],
         layers: [layerOf(isTied ? [{ path: context.cwd, kind: 'dir' }] : []), toolchainLayer],
         images,
-      },
+      }),
       localWords,
       addsColour,
       relocation,
@@ -288,14 +305,16 @@ export class Planner {
       object,
       dependencyFile: command.dependencyFile && dependencyFile,
       localReason:
-        clock.date === undefined
-          ? (nativeReasonOf(command, toolchain, headers.length > 0) ?? sandboxClashOf(job))
-          : 'it uses __DATE__',
+        secret !== undefined
+          ? `it reads ${secret}, which may be a secret`
+          : clock.date === undefined
+            ? (nativeReasonOf(command, toolchain, headers.length > 0) ?? sandboxClashOf(job))
+            : 'it uses __DATE__',
       changedAtMs: [...inputs.nodes].reduce(
         (last, node) => (node.kind === 'dir' ? last : Math.max(last, node.changedAtMs)),
         0,
       ),
-      key: sha256([described, ...job.layers.map(({ text }) => text)].join('\n')),
+      key: cacheKeyOf(job, conditions),
     }
   }
 
@@ -348,6 +367,20 @@ function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
       throw new LocalOnly(`${path} is not a regular file`)
   if (/[\n\uFFFD]/.test(cwd + object + dependencyFile))
     throw new LocalOnly('a path has a line break or is not UTF-8')
+}
+
+function findSecret(
+  { context, settings }: PlanRequest,
+  { words, layers }: Job,
+  { project, inputs }: { readonly project: readonly FileNode[]; readonly inputs: CheckedInputs },
+): string | undefined {
+  const secrets = secretValuesOf(context)
+  return (
+    findValueIn(secrets, words) ??
+    inputs.doubtful.find((file) => HIDDEN_DATA.test(file.path) && inputs.nodes.has(file))?.path ??
+    findSecretOutput(settings, layers[0]?.entries ?? []) ??
+    findFileWith(secrets, project)?.path
+  )
 }
 
 const enablesModules = ({ options }: CompileCommand): boolean =>

@@ -46,6 +46,7 @@ export function splitKeyOf(
     !command.isPlain || command.options.some((option) => RECORDS_STYLE.test(option))
   const fixed = {
     ...job,
+    ownTracer: undefined,
     words: [basename(program), ...words],
     env: Object.entries(job.env).filter(([name]) => !STYLE_VARIABLES.includes(name)),
     layers: [

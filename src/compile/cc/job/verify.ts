@@ -7,13 +7,17 @@ import { allGetSeparateInodes } from '../../../files/equal-files.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
-import { cacheKeyVariables, type Trace } from '../../trace/trace.ts'
+import { findPluginMismatch } from '../../plugins/verify.ts'
+import { cacheKeyVariables, pluginTraceOf, type Trace } from '../../trace/trace.ts'
 import type { Plan } from './plan.ts'
 import { toRelocatedPath, fromRelocatedPath } from './relocation.ts'
 import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 
 /** Paths that are not inputs. Compilers use them to generate random names and to locate themselves. */
 const NO_INPUTS = new Set(['/dev/null', '/dev/urandom', '/proc/self/fd', '/proc/self/exe'])
+
+/** Variables that a worker or the job's script sets, whatever this machine has. */
+const SET_IN_JOB = /^(?:HOME|TMPDIR|TZ|(?:OLD)?PWD|LD_PRELOAD|out|MESH_.*|mesh_.*)$/
 
 export interface TracedCompile {
   readonly trace: Trace
@@ -37,7 +41,47 @@ export function findTraceMismatch(
   if (trace.dates.length > 0 && !plan.usesDate) return 'it reads the clock'
   const variable = cacheKeyVariables(trace).find((name) => env[name] !== plan.job.env[name])
   if (variable !== undefined) return `${variable} is set`
-  return fileMismatchOf(plan, observed)
+  return trace.loaded.length + trace.pluginLines.length === 0
+    ? fileMismatchOf(plan, observed)
+    : mismatchWithPlugins(plan, observed, env)
+}
+
+function mismatchWithPlugins(
+  plan: Plan,
+  observed: TracedCompile,
+  env: Context['env'],
+): string | undefined {
+  const { index, inputs, placed, toolchain, job } = plan
+  const nodeAt = (path: string): FileNode | undefined =>
+    index.walk(inputs.cwd, fromRelocatedPath(path, plan.relocation))?.node
+  const loaded: FileNode[] = []
+  for (const path of observed.trace.loaded) {
+    const node = nodeAt(path)
+    if (node === undefined || !placed.has(node) || !toolchain.mayLoadPlugins)
+      return `it uses ${path}, which mesh did not foresee`
+    loaded.push(node)
+  }
+  const trace = pluginTraceOf(observed.trace)
+  const mismatch = findPluginMismatch({ loaded, trace, placed, tracer: toolchain.tracer })
+  if (mismatch !== undefined) return mismatch
+  // Unlike the compiler, a plug-in may put any variable, and any name in a directory, into the object.
+  const variable = trace.variables.find(
+    (name) => env[name] !== job.env[name] || SET_IN_JOB.test(name),
+  )
+  if (variable !== undefined) return `${variable} is set`
+  const [path] = [...trace.listed, ...trace.removed, ...trace.found.filter((one) => !nodeAt(one))]
+  if (path !== undefined) return `it uses ${path}, which mesh did not foresee`
+  const { read, found, missing, writtenDirectories } = observed.trace
+  return fileMismatchOf(plan, {
+    ...observed,
+    trace: {
+      ...observed.trace,
+      read: [...read, ...trace.read],
+      found: [...found, ...trace.found],
+      missing: [...missing, ...trace.missing, ...trace.absent],
+      writtenDirectories: [...writtenDirectories, ...trace.writtenDirectories],
+    },
+  })
 }
 
 function fileMismatchOf(

@@ -12,6 +12,7 @@ const WITH_VALUE = new Set([
     '-L',
     '-l',
     '-C',
+    '-Z',
     '--remap-path-prefix',
     '--remap-path-scope',
   ],
@@ -20,7 +21,7 @@ const WITH_VALUE = new Set([
 ])
 /** Options that write files which rustc does not announce, or that read or print what a trace does not show. */
 const UNSUPPORTED =
-  /^-C (?:save-temps|remark|split-debuginfo=(?!off)|link-args?=.*-(?:Map|dependency-file|out-implib|reproduce))|^--emit (?!dep-info(?:,metadata|,link)+$)/
+  /^-C (?:save-temps|remark|split-debuginfo=(?!off)|link-args?=.*-(?:Map|dependency-file|out-implib|reproduce|plugin(?!-opt)))|^-Z (?!embed-metadata(?:=\w+)?$)|^--emit (?!dep-info(?:,metadata|,link)+$)/
 /** The linkers of these systems write further files. */
 const FOREIGN_LINKER = /windows|apple|emscripten|uefi/
 
@@ -110,7 +111,7 @@ function parseOptions(words: readonly string[]): RustOption[] {
       /^(--[^=]*)(?:=(.*))?$/s.exec(word) ?? /^(-.?)(.+)?$/s.exec(word) ?? []
     const name = spelled === '--codegen' ? '-C' : spelled
     if (name === '') options.push(['', word])
-    else if (!WITH_VALUE.has(name) && name !== '-Z') options.push([word])
+    else if (!WITH_VALUE.has(name)) options.push([word])
     else {
       const value = joined ?? words[(at += 1)] ?? ''
       options.push([

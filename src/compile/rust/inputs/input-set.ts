@@ -8,6 +8,8 @@ export const INPUTS_MAX = 50_000
 /** All methods throw LocalOnly. */
 export class InputSet {
   readonly nodes = new Set<FileNode>()
+  /** Files of which a job gets only the name, as an empty file, unless they are also in `nodes`. */
+  readonly names = new Set<FileNode>()
   readonly index: FileIndex
   readonly #cwd: FileNode
 
@@ -21,12 +23,15 @@ export class InputSet {
   }
 
   /** Adds a path if it exists. A directory is added without its entries. */
-  add(path: string): FileNode | undefined {
+  add(path: string, { isNameOnly } = { isNameOnly: false }): FileNode | undefined {
     const way: FileNode[] = []
     const node = this.find(path, way)
     if (node === undefined) return undefined
-    for (const one of [...way, node]) if (one !== this.index.root) this.nodes.add(one)
-    if (this.nodes.size > INPUTS_MAX) throw new LocalOnly(`it has more than ${INPUTS_MAX} inputs`)
+    for (const one of [...way, node])
+      if (one !== this.index.root)
+        (isNameOnly && one.kind === 'file' ? this.names : this.nodes).add(one)
+    if (this.nodes.size + this.names.size > INPUTS_MAX)
+      throw new LocalOnly(`it has more than ${INPUTS_MAX} inputs`)
     return node
   }
 

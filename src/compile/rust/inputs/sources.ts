@@ -68,25 +68,24 @@ export function addSources(
     const node = inputs.find(path)
     if (node?.kind !== 'file' || (path !== root && !isWanted(node))) return
     inputs.add(path)
-    if (path === root || path.endsWith('.rs')) files.set(node, path)
+    if (!files.has(node) && (path === root || path.endsWith('.rs'))) files.set(node, path)
   }
   const addAllBelow = (directory: string): void => {
     for (const path of inputs.filesBelow(directory)) if (path.endsWith('.rs')) add(path)
   }
   // The scan does not tell which inline module contains which, so each name is tried within each other one.
-  const addModules = (
-    directory: string,
-    names: readonly string[],
-    seen = new Set<FileNode>(),
-  ): void => {
+  const addModules = (directory: string, mentions: Mentions, seen = new Set<FileNode>()): void => {
     const node = inputs.find(directory)
     if (node?.kind !== 'dir' || seen.has(node)) return
     seen.add(node)
-    for (const name of names) {
+    // `#[path]` within an inline module is relative to that module's directory.
+    for (const { base, path } of mentions.paths)
+      if (base === undefined && path.endsWith('.rs')) add(`${directory}/${path}`)
+    for (const name of mentions.modules) {
       if (name.startsWith('$')) addAllBelow(directory)
       add(`${directory}/${name}.rs`)
       add(`${directory}/${name}/mod.rs`)
-      addModules(`${directory}/${name}`, names, seen)
+      addModules(`${directory}/${name}`, mentions, seen)
     }
   }
   const { OUT_DIR, CARGO_MANIFEST_DIR = '.' } = env
@@ -97,7 +96,8 @@ export function addSources(
   const count = (name: string, by: number): void =>
     void valueUses.set(name, (valueUses.get(name) ?? 0) + by)
   for (const [node, file] of files) {
-    const { modules, paths, variables } = mentionsOf(inputs, node)
+    const mentions = mentionsOf(inputs, node)
+    const { paths, variables } = mentions
     const directories = [dirname(file), file.replace(/\.rs$/, '')]
     for (const name of variables) count(name, 1)
     for (const { base, path } of paths) {
@@ -109,7 +109,7 @@ export function addSources(
       for (const one of bases) add(one + path)
       if (base === undefined) directories.push(`${dirname(file)}/${path}`)
     }
-    for (const directory of directories) addModules(directory, modules)
+    for (const directory of directories) addModules(directory, mentions)
   }
   const named = new Set(valueUses.keys())
   return {

@@ -6,6 +6,8 @@ import { ifAccessible } from '../../../io/fs/if-accessible.ts'
 type Env = Context['env']
 
 const OF_PACKAGE = /^(?:CARGO_(?:PKG_\w+|MANIFEST_\w+|CRATE_NAME|BIN_NAME)|OUT_DIR)$/
+/** Variables that cargo sets for some crates. They are in a job if its sources name them. */
+export const OF_CARGO = /^CARGO(?:_BIN_EXE_.+|_TARGET_TMPDIR|_PRIMARY_PACKAGE)?$/
 const OF_CLIPPY = /^(?:CLIPPY_\w+|CARGO_PRIMARY_PACKAGE)$/
 /** mesh sets or removes these for the compiler, so no result may depend on their values. */
 export const REPLACED =
@@ -20,15 +22,19 @@ const OF_WRAPPERS = /\/launchers\/path-|\/(?:s?ccache|distcc|icecc)(?:\/bin)?\/?
 export const affectsCompiler = (name: string): boolean =>
   !REPLACED.test(name) && !WITHOUT_EFFECT.test(name)
 
+/** Returns what the package's build script printed. cargo's two layouts of its build directory have different files for that. */
+export const buildScriptOutputOf = ({ OUT_DIR }: Env): string =>
+  (OUT_DIR === undefined ? [] : ['output', 'run/stdout'])
+    .map((name) => ifAccessible(() => readFileSync(`${OUT_DIR}/../${name}`, 'utf8')) ?? '')
+    .join('\n')
+
 /** Returns the names of the variables that cargo and the crate's build script have set for it. */
 export function variablesOfCargo(env: Env, isClippy: boolean): string[] {
-  const { OUT_DIR } = env
-  const printed = OUT_DIR && ifAccessible(() => readFileSync(`${OUT_DIR}/../output`, 'utf8'))
   return [
     ...Object.keys(env).filter(
       (name) => OF_PACKAGE.test(name) || (isClippy && OF_CLIPPY.test(name)),
     ),
-    ...(printed?.match(/(?<=^cargo::?rustc-env=)[^=\n]+/gm) ?? []),
+    ...(buildScriptOutputOf(env).match(/(?<=^cargo::?rustc-env=)[^=\n]+/gm) ?? []),
   ]
 }
 

@@ -2,14 +2,20 @@
 import { readFileSync } from 'node:fs'
 import { basename, dirname, resolve } from 'node:path'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
-import { sha256 } from '../../../wire/core/digest.ts'
 import type { KeyedCompile, LanguageDeps } from '../../driver/language.ts'
 import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import {
+  findFileWith,
+  findValueIn,
+  isSecretVariable,
+  secretValuesOf,
+} from '../../inputs/secret-values.ts'
+import {
+  generatedFile,
   layerOf,
   sandboxClashOf,
-  TRACER_PATH_IN_IMAGE,
-  type Job,
+  cacheKeyOf,
+  tracedBy,
   type Layer,
   type LayerEntry,
 } from '../../job/derivation.ts'
@@ -22,17 +28,12 @@ import {
   type RustCommand,
 } from '../inputs/command.ts'
 import { InputSet } from '../inputs/input-set.ts'
-import { addCrates, addNamedFiles, cratesIn } from '../inputs/libraries.ts'
-import {
-  containsToken,
-  isPublicFile,
-  isSecretVariable,
-  registryTokensOf,
-} from '../inputs/secrets.ts'
+import { addCrates, addMacroLibraries, addNamedFiles, cratesIn } from '../inputs/libraries.ts'
+import { findInheritedSecret, isPlainSource, isPublicFile, isPublished } from '../inputs/secrets.ts'
 import { addSources, type SourceVariables } from '../inputs/sources.ts'
 import { SCRIPT_PATH, type RustToolchain } from '../inputs/toolchain.ts'
-import { affectsCompiler, REPLACED, variablesOfCargo } from '../inputs/variables.ts'
-import type { ExtraInputs } from './extra-inputs.ts'
+import { affectsCompiler, OF_CARGO, REPLACED, variablesOfCargo } from '../inputs/variables.ts'
+import { stateOf, type ExtraInputs } from './extra-inputs.ts'
 import { buildDirectoryOf, Relocation, relocationOf } from './relocation.ts'
 import { RUST_SCRIPT } from './script.ts'
 
@@ -60,6 +61,16 @@ export interface RustPlan extends KeyedCompile {
   readonly portable: Relocation
   /** Whether the job lacks the terminal's width, which is only right if it prints no diagnostics. */
   readonly omitsWidth: boolean
+  /** The directories whose files may be uploaded. */
+  readonly roots: readonly string[]
+  /** The toolchain and the predicted inputs. */
+  readonly foreseen: ReadonlySet<FileNode>
+  /** Files that an earlier compile asked for, and that have changed since. The job lacks them. */
+  readonly withheld: readonly LayerEntry[]
+  /** An input that contains a secret, or was made from one. */
+  readonly inheritedSecret: string | undefined
+  /** Takes a path as `ExtraInputs` has it. Throws LocalOnly. */
+  stateOfFile(path: string): string
 }
 
 /** Throws LocalOnly. */
@@ -69,13 +80,12 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   if (/[\n\uFFFD]/.test(cwd + command.outDirectory))
     throw new LocalOnly('a path has a line break or is not UTF-8')
   const inputs = new InputSet(index, cwd)
-  const roots = [
-    cwd,
-    env['CARGO_MANIFEST_DIR'] ?? cwd,
-    buildDirectoryOf(command),
-    tools.sysroot,
-  ].flatMap((path) => inputs.find(path)?.path ?? [])
-  const isWanted = (file: FileNode): boolean => isPublicFile(file, roots)
+  const packageDirectory = env['CARGO_MANIFEST_DIR'] ?? cwd
+  const roots = [cwd, packageDirectory, buildDirectoryOf(command), tools.sysroot].flatMap(
+    (path) => inputs.find(path)?.path ?? [],
+  )
+  const published = isPublished(packageDirectory) ? inputs.find(packageDirectory)?.path : undefined
+  const isWanted = (file: FileNode): boolean => isPlainSource(file.path, published)
   const sources = addSources(inputs, command.source, { env, isWanted })
   const portable = relocationOf(command, {
     cwd,
@@ -84,17 +94,33 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   })
   const relocation = extra.needsRealPaths ? new Relocation() : portable
   const { toJob } = relocation
-  addPredicted(inputs, asked)
+  const { crates, macroDirectories } = addPredicted(inputs, asked)
   const predicted = new Set(inputs.nodes)
-  for (const path of extra.paths) inputs.add(portable.toHere(path))
-  for (const directory of extra.listed.map(portable.toHere)) {
-    for (const name of ['.', ...readdirOrEmptySync(resolve(cwd, directory))])
-      inputs.add(`${directory}/${name}`)
-    for (const path of inputs.filesBelow(directory)) inputs.add(path)
+  const stateOfFile = (path: string): string => {
+    const node = inputs.find(portable.toHere(path))
+    return stateOf(path, node?.kind === 'file' ? index.digestOf(node, asked.cache.digests) : '')
   }
+  const wasAsked = new Set(extra.asked)
+  const withheld: LayerEntry[] = []
+  for (const path of extra.paths) {
+    const node = inputs.find(portable.toHere(path))
+    if (node === undefined) continue
+    if (isWanted(node) || wasAsked.has(stateOfFile(path))) inputs.add(portable.toHere(path))
+    else withheld.push(entryOf(node, asked))
+  }
+  const named = extra.listed
+    .map(portable.toHere)
+    .flatMap((directory) => [
+      ...['.', ...readdirOrEmptySync(resolve(cwd, directory))].map(
+        (name) => `${directory}/${name}`,
+      ),
+      ...inputs.filesBelow(directory),
+    ])
+  for (const path of [...named, ...extra.tested.map(portable.toHere)])
+    inputs.add(path, { isNameOnly: true })
 
   const placed = new Map<FileNode, LayerEntry>()
-  const layerWith = (nodes: Iterable<FileNode>, ...more: readonly LayerEntry[]): Layer => {
+  const layerWith = (nodes: Iterable<FileNode>, more: readonly LayerEntry[] = []): Layer => {
     const entries = [...more]
     for (const node of nodes) {
       if (placed.has(node)) continue
@@ -111,11 +137,13 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   }
   const tracerFile = inputs.find(tracer)
   if (tracerFile === undefined) throw new LocalOnly(`${tracer} is gone`)
-  const compilerLayer = layerWith(nodesOf(compiler), {
-    ...entryOf(tracerFile, asked),
-    path: TRACER_PATH_IN_IMAGE,
-  })
+  const ownTracer = entryOf(tracerFile, asked)
+  const compilerLayer = layerWith(nodesOf(compiler))
   const linkerLayer = layerWith(command.links ? nodesOf(tools) : [])
+  const foreseen = predicted.union(placed)
+  const emptyFiles = [...inputs.names]
+    .filter((node) => !inputs.nodes.has(node) && !placed.has(node))
+    .map(({ path }) => generatedFile(toJob(path), ''))
   const variables = variablesOf(asked, sources)
   const searchPaths = ({ programDirectories, libraryDirectories }: RustToolchain): string[] => [
     `PATH=${[...programDirectories.map(toJob), SCRIPT_PATH].join(':')}`,
@@ -128,36 +156,48 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
   const options = command.options.filter(
     ([name]) => extra.needsWidth || name !== '--diagnostic-width',
   )
-  const job: Job = {
+  const job = tracedBy(ownTracer, {
     script: RUST_SCRIPT,
     words: [
       ...Object.entries({ ...variables, ...tracerEnv }).map(
         ([name, value]) => `${name}=${toJob(value)}`,
       ),
-      ...searchPaths(tools),
+      ...searchPaths({
+        ...tools,
+        libraryDirectories: [...tools.libraryDirectories, ...macroDirectories],
+      }),
       toJob(tools.program),
       ...wordsOf(relocation.optionsInJob(options)),
     ],
     cwd: toJob(cwd),
     env: { PATH: SCRIPT_PATH, mesh_early: command.isPipelined ? command.stem : '' },
     outputDirectories: [toJob(command.outDirectory)],
-    layers: [layerWith(inputs.nodes), linkerLayer, compilerLayer],
+    layers: [layerWith(inputs.nodes, emptyFiles), linkerLayer, compilerLayer],
     images,
-  }
+  })
   const isNative = codegenValuesOf(command, /^target-cpu$/).at(-1) === 'native'
   const unforeseen = inputs.nodes
-    .difference(predicted)
+    .difference(foreseen)
     .values()
-    .find((one) => one.kind === 'file' && !isWanted(one))
-  const secret = unforeseen?.path ?? findSecret(inputs, variables, registryTokensOf(env))
+    .find((one) => one.kind === 'file' && !isPublicFile(one.path, roots))
+  const secrets = secretValuesOf(context)
+  const inheritedSecret =
+    findInheritedSecret(crates, env) ?? findFileWith(secrets, inputs.nodes)?.path
+  const secret =
+    unforeseen?.path ??
+    Object.entries(variables).find(([name, value]) =>
+      isSecretVariable(name, value, secrets),
+    )?.[0] ??
+    inheritedSecret ??
+    findValueIn(secrets, job.words)
   return {
     ...{ command, index, inputs, sources, variables, placed, relocation, portable, job, tracer },
-    tracerEnv,
+    ...{ tracerEnv, roots, inheritedSecret, stateOfFile, withheld, foreseen },
     localWords: [tools.program, ...wordsOf(command.options)],
     omitsWidth: options.length < command.options.length,
     // No such file exists. The path identifies the compile, and its last part names the job.
     object: `${command.outDirectory}/${command.stem}/${valuesOf(command, '--crate-name').join()}.crate`,
-    checkJob: {
+    checkJob: tracedBy(ownTracer, {
       ...{
         script: RUST_SCRIPT,
         cwd: '/',
@@ -167,36 +207,43 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
       },
       words: [...searchPaths(compiler), toJob(compiler.program), '--version'],
       layers: [layerOf([]), compilerLayer],
-    },
+    }),
     toolchain: { check: { accepts: (stderr) => stderr === '' } },
     localReason:
       (secret && `it reads ${secret}, which may be a secret`) ??
       (isNative ? 'it targets the CPU of this machine' : sandboxClashOf(job)),
-    key: sha256(
-      [
-        JSON.stringify({ ...job, layers: isNative && cpuModel() }),
-        ...job.layers.map(({ text }) => text),
-      ].join('\n'),
-    ),
+    key: cacheKeyOf(job, isNative && cpuModel()),
   }
 }
 
 function addPredicted(
   inputs: InputSet,
   { context, command, cache, compiler }: RustPlanRequest,
-): void {
+): { readonly crates: ReadonlySet<FileNode>; readonly macroDirectories: readonly string[] } {
   const { CARGO_MANIFEST_DIR = context.cwd, CLIPPY_CONF_DIR = CARGO_MANIFEST_DIR } = context.env
   for (const path of ['.', command.outDirectory, ...searchPathOf(command, 'crates')])
     inputs.add(path)
   if (command.links) for (const path of searchPathOf(command, 'native')) inputs.add(path)
-  const ofSysroot = new Set(cratesIn(compiler.paths.map((path) => basename(path))).keys())
-  const hasMacros = addCrates(inputs, command, { digests: cache.digests, ofSysroot })
+  const { digests } = cache
+  const ofCompiler = compiler.paths.map((path) => basename(path))
+  const crates = addCrates(inputs, command, {
+    digests,
+    ofSysroot: new Set(cratesIn(ofCompiler).keys()),
+  })
+  const macros = [...crates].filter(({ name }) => name.endsWith('.so'))
+  const macroDirectories = addMacroLibraries(inputs, macros, {
+    digests,
+    env: context.env,
+    ofCompiler,
+  })
   addNamedFiles(inputs, command, buildDirectoryOf(command))
-  if (hasMacros || command.isClippy) inputs.add(`${CARGO_MANIFEST_DIR}/Cargo.toml`)
-  if (!command.isClippy) return
-  inputs.add('Cargo.toml')
-  for (let node = inputs.add(CLIPPY_CONF_DIR); node && node !== node.parent; node = node.parent)
-    for (const name of ['clippy.toml', '.clippy.toml']) inputs.add(`${node.path}/${name}`)
+  if (macros.length > 0 || command.isClippy) inputs.add(`${CARGO_MANIFEST_DIR}/Cargo.toml`)
+  if (command.isClippy) {
+    inputs.add('Cargo.toml')
+    for (let node = inputs.add(CLIPPY_CONF_DIR); node && node !== node.parent; node = node.parent)
+      for (const name of ['clippy.toml', '.clippy.toml']) inputs.add(`${node.path}/${name}`)
+  }
+  return { crates, macroDirectories }
 }
 
 function variablesOf(
@@ -206,8 +253,8 @@ function variablesOf(
   const names = [
     ...variablesOfCargo(env, command.isClippy),
     ...tools.variables.filter(affectsCompiler),
-    ...named,
-    ...extra.variables,
+    ...named.values().filter((name) => OF_CARGO.test(name)),
+    ...extra.variables.filter((name) => extra.asked.includes(stateOf(name, env[name] ?? ''))),
   ]
   return Object.fromEntries(
     names
@@ -217,14 +264,6 @@ function variablesOf(
       ),
   )
 }
-
-const findSecret = (
-  { nodes }: InputSet,
-  variables: RustPlan['variables'],
-  tokens: readonly string[],
-): string | undefined =>
-  Object.entries(variables).find(([name, value]) => isSecretVariable(name, value, tokens))?.[0] ??
-  nodes.values().find((node) => node.kind === 'file' && containsToken(node, tokens))?.path
 
 function entryOf(node: FileNode, { index, cache }: RustPlanRequest): LayerEntry {
   const { path, size, isExecutable: executable } = node

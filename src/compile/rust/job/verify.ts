@@ -4,18 +4,17 @@ import type { Context } from '../../../client/invocation/context.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import type { Result } from '../../job/result.ts'
-import { parseTrace, type Trace } from '../../trace/trace.ts'
+import { findPluginMismatch } from '../../plugins/verify.ts'
+import { parseTrace, pluginTraceOf, type Trace } from '../../trace/trace.ts'
 import { searchPathOf } from '../inputs/command.ts'
-import { mayUseFileStatus } from '../inputs/libraries.ts'
 import { affectsCompiler, REPLACED } from '../inputs/variables.ts'
-import type { ExtraInputs } from './extra-inputs.ts'
+import { stateOf, type ExtraInputs } from './extra-inputs.ts'
 import { diagnosticsIn, variablesInDepInfo } from './outputs.ts'
 import type { RustPlan } from './plan.ts'
 import { isWithin } from './relocation.ts'
 import { FAILED } from './script.ts'
 
 const NO_INPUTS = /^\/dev\/(?:null|tty|u?random)$/
-const MACRO_FILE = /^lib\w+-[\da-f]{16}\.so$/
 
 export interface Verdict {
   /** Why no result of this compile can be used, whatever the key covers. */
@@ -33,7 +32,7 @@ export function verify(
 ): Verdict {
   const { relocation, portable, sources } = plan
   const own = parseTrace(result.trace)
-  const macros = parseTrace(own.macroLines.join('\n'))
+  const macros = pluginTraceOf(own)
   const byEnvMacro = variablesInDepInfo(plan, result)
   const ofCrate = [...macros.variables, ...byEnvMacro]
   const hasFailed = own.untraceable.includes(FAILED)
@@ -43,7 +42,15 @@ export function verify(
   const variables = [...own.variables.filter(affectsCompiler), ...ofCrate].filter(
     (name) => env[name] !== plan.variables[name],
   )
-  const paths = [...findUncovered(plan, withoutSearches(plan, own)), ...findUncovered(plan, macros)]
+  const paths = [
+    ...findUncovered(plan, withoutSearches(plan, own)),
+    ...findUncovered(plan, { ...macros, found: [] }),
+  ]
+  const tested = findUncovered(
+    plan,
+    { read: [], found: macros.found, missing: macros.absent },
+    plan.inputs.names,
+  )
   const allListed = macros.listed
     .filter((path) => !macros.missing.includes(path) || plan.inputs.find(relocation.toHere(path)))
     .map(relocation.toHere)
@@ -57,8 +64,8 @@ export function verify(
     [...macros.variables, ...byEnvMacro.filter((name) => !sources.onlyInPaths.has(name))].some(
       (name) => isMoved(env[name]),
     ) ||
-    [...macros.read, ...macros.found, ...macros.missing, ...macros.listed].some((path) =>
-      isMoved(relocation.toHere(path)),
+    [...macros.read, ...macros.found, ...macros.missing, ...macros.absent, ...macros.listed].some(
+      (path) => isMoved(relocation.toHere(path)),
     ) ||
     (macros.absolutePaths.length > 0 && isMoved(cwd)) ||
     allListed.some((path) => relocation.roots.some(([root]) => isWithin(root, resolve(cwd, path))))
@@ -66,6 +73,7 @@ export function verify(
   const [first = needsRealPaths ? cwd : undefined] = [
     ...variables,
     ...paths,
+    ...tested,
     ...listed,
     ...(needsWidth ? ['--diagnostic-width'] : []),
   ]
@@ -79,8 +87,13 @@ export function verify(
             reason: `it uses ${first}, which mesh did not foresee`,
             ...{
               paths: paths.map(portable.toJob),
+              tested: tested.map(portable.toJob),
               listed: listed.map(portable.toJob),
               variables,
+              asked: [
+                ...paths.map((path) => plan.stateOfFile(portable.toJob(path))),
+                ...variables.map((name) => stateOf(name, env[name] ?? '')),
+              ],
               needsRealPaths,
               needsWidth,
             },
@@ -101,9 +114,22 @@ function findUntraceable(
   const program =
     started ?? own.programs.map(relocation.toHere).find((path) => !isCovered(plan, path))
   if (program !== undefined) return `it runs ${program}`
-  const call = [...macros.untraceable, ...own.untraceable].find((one) => one !== FAILED)
+  const call = own.untraceable.find((one) => one !== FAILED)
   if (call !== undefined) return `it uses ${call}, which cannot be traced`
-  if (macros.dates.length > 0) return 'it reads the clock'
+  const loaded: FileNode[] = []
+  for (const path of own.loaded.map(relocation.toHere)) {
+    const node = plan.inputs.find(path)
+    if (node === undefined || !plan.placed.has(node))
+      return `it uses ${path}, which mesh did not foresee`
+    loaded.push(node)
+  }
+  const mismatch = findPluginMismatch({
+    loaded,
+    trace: macros,
+    placed: plan.placed,
+    tracer: plan.tracer,
+  })
+  if (mismatch !== undefined) return mismatch
   const variable = ofCrate.find((name) => REPLACED.test(name))
   if (variable !== undefined) return `it reads ${variable}`
   const [written] = [
@@ -114,10 +140,6 @@ function findUntraceable(
     ...macros.removed,
   ]
   if (written !== undefined) return `it writes to ${relocation.toHere(written)}`
-  if (macros.read.length + macros.found.length > 0)
-    for (const node of plan.inputs.nodes)
-      if (MACRO_FILE.test(node.name) && mayUseFileStatus(node))
-        return `it loads ${node.name}, which may use the times or permissions of files`
   return own.read.some((path) => relocation.toHere(path) === command.source)
     ? undefined
     : `${command.program} cannot be traced`
@@ -148,23 +170,37 @@ function withoutSearches({ command, relocation, inputs }: RustPlan, trace: Trace
 }
 
 /** Returns the paths that exist here though the compile missed them, and those that it used though the key lacks them. */
-function findUncovered(plan: RustPlan, { read, found, missing }: Trace): string[] {
+function findUncovered(
+  plan: RustPlan,
+  { read, found, missing }: Pick<Trace, 'read' | 'found' | 'missing'>,
+  names?: ReadonlySet<FileNode>,
+): string[] {
   const here = (paths: readonly string[]): string[] =>
     paths.filter((path) => !NO_INPUTS.test(path)).map(plan.relocation.toHere)
   return [
     ...here(missing).filter((path) => plan.inputs.find(path) !== undefined),
-    ...here([...read, ...found]).filter((path) => !isCovered(plan, path)),
+    ...here([...read, ...found]).filter((path) => !isCovered(plan, path, names)),
   ]
 }
 
 /** A directory needs no place in the key, since each use of a result checks that it exists. */
-function isCovered({ inputs, placed }: RustPlan, path: string): boolean {
+function isCovered(
+  { inputs, placed }: RustPlan,
+  path: string,
+  names?: ReadonlySet<FileNode>,
+): boolean {
   const way: FileNode[] = []
   const node = inputs.find(path, way)
-  return node !== undefined && [node, ...way].every((one) => one.kind === 'dir' || placed.has(one))
+  return (
+    node !== undefined &&
+    [node, ...way].every((one) => one.kind === 'dir' || placed.has(one) || names?.has(one))
+  )
 }
 
 function isListedInJob(plan: RustPlan, path: string): boolean {
   const node = plan.inputs.find(path)
-  return node !== undefined && plan.placed.has(node) && isCovered(plan, path)
+  const { names } = plan.inputs
+  return (
+    node !== undefined && (plan.placed.has(node) || names.has(node)) && isCovered(plan, path, names)
+  )
 }
