@@ -14,9 +14,9 @@ export type Arch = keyof typeof NODEJS_BINARY_PATHS
 
 /** Packages that are loaded at run time instead of being bundled. */
 export const UNBUNDLED_PACKAGES = ['classic-level', 'pino-pretty']
-/** Files to omit from the unbundled packages: sources, types, docs, and addons for other platforms. */
+/** Files to omit from the unbundled packages: sources, types and docs. */
 const UNUSED =
-  /\.(?:musl\.node|d\.ts|map|md|markdown|ts|gyp|gypi|cc|h)$|\/(?:test|tests|example|examples|benchmark|benchmarks|docs|deps|\.github)\//
+  /\.(?:d\.ts|map|md|markdown|ts|gyp|gypi|cc|h)$|\/(?:test|tests|example|examples|benchmark|benchmarks|docs|deps|\.github)\//
 
 const Manifest = z.object({ dependencies: z.record(z.string(), z.string()).default({}) })
 

@@ -51,6 +51,7 @@ function expecting(obtain: InputDownloader) {
       return { path: '/nowhere', release: () => undefined }
     },
     hasWritable: false,
+    acquireLayer: () => assert.fail(),
     acquireWritable: () => assert.fail(),
     trim: async () => undefined,
     distrust: () => undefined,

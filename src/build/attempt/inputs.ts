@@ -121,23 +121,19 @@ export async function materializeInputs(
   { mayOverlay = true }: { readonly mayOverlay?: boolean } = {},
 ): Promise<MaterializedInputs> {
   using held = new DisposableStack()
-  const linked = isCompile(action) ? 'layer' : 'link'
-  const pathOf = async (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> => {
-    const materialised = await trees.acquire(
-      entry,
-      action.argv[0] === NIX_STORE_BUILDER ? 'object' : linked,
-    )
-    held.defer(() => materialised.release())
-    return materialised.path
-  }
+  const linked =
+    action.argv[0] === NIX_STORE_BUILDER ? 'object' : isCompile(action) ? 'layer' : 'link'
+  const hold = async (acquiring: ReturnType<typeof trees.acquire>): Promise<string> =>
+    held.adopt(await acquiring, (tree) => tree.release()).path
+  const pathOf = (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> =>
+    hold(trees.acquire(entry, linked))
+  const layerOf: PathOf = action.vm ? pathOf : (entry) => hold(trees.acquireLayer(entry, linked))
   const inputs: BuildInput[] = []
   const isOverlaid = mayOverlay && trees.hasWritable && isRemoteAction(action)
   let overlay: string | undefined
   for (const [path, entry] of action.inputs) {
     if (isOverlaid && path === ACTION_INPUTS && entry.kind === 'dir') {
-      const writable = await trees.acquireWritable(entry)
-      held.defer(() => writable.release())
-      overlay = writable.path
+      overlay = await hold(trees.acquireWritable(entry))
       continue
     }
     inputs.push({
@@ -148,7 +144,7 @@ export async function materializeInputs(
           : { kind: entry.kind, hostPath: await pathOf(entry) },
     })
   }
-  const layers = action.image && (await layersOf(action.image, pathOf))
+  const layers = action.image && (await layersOf(action.image, layerOf))
   const guest = action.vm && (await guestOf(action.vm, host, pathOf))
   // In a VM, the host need not be able to run the image's programs.
   const image = layers && (guest ? { layers } : imageRoot(layers, runnableOf(systems, host)))

@@ -39,6 +39,8 @@ export interface SandboxChoice {
   readonly program: string
   /** Why builds cannot use an image as their root; undefined if they can. */
   readonly imageProblem?: string | undefined
+  /** Set if the build's user must own the layers of an image, because the kernel or file system cannot map IDs. */
+  readonly needsOwnedLayers?: boolean | undefined
 }
 
 export interface BuildInput {
@@ -358,6 +360,7 @@ const Choice: z.ZodType<SandboxChoice> = z.object({
   reasons: z.array(z.string()),
   program: z.string(),
   imageProblem: z.string().optional(),
+  needsOwnedLayers: z.boolean().optional(),
 })
 /** A message from the executor process to the daemon. `ready` is sent first, and only once. */
 const ExecutorReport = z.discriminatedUnion('type', [

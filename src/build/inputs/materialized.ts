@@ -78,8 +78,11 @@ type DirEntry = Extract<Entry, { kind: 'dir' }>
  * seldom needed twice, so it may be patched into a similar tree.
  */
 type Linked = 'link' | 'object' | 'layer'
-/** How a tree is materialized. A `writable` tree links to copies of the blobs, and may be patched into a similar tree. */
-type How = Linked | 'writable'
+/**
+ * How a tree is materialized. A `writable` tree links to copies of the blobs that the build's user owns, and may be patched
+ * into a similar tree. So does an `owned` one, which has the modes and times of a `layer`.
+ */
+type How = Linked | 'writable' | 'owned'
 
 interface TreesOptions {
   readonly directory: string
@@ -87,6 +90,8 @@ interface TreesOptions {
   readonly bytesMax?: number
   /** The user that builds run as, who owns writable trees. Set only if the sandbox can mount overlays. */
   readonly writableBy?: { readonly uid: number; readonly gid: number } | undefined
+  /** Whether that user must also own the layers of images. */
+  readonly needsOwnedLayers?: boolean | undefined
 }
 
 interface Materialised {
@@ -99,6 +104,8 @@ interface Materialised {
 export interface MaterializedTrees extends AsyncDisposable {
   /** Materializes an entry. Throws MESH0501 if a blob is not in the store, and MESH0503 if the disk is full. */
   acquire(entry: MountableEntry, how?: Linked): Promise<Materialised>
+  /** Like `acquire`, for a layer of the image that a sandbox mounts as its root. */
+  acquireLayer(entry: DirEntry, how: Linked): Promise<Materialised>
   /** Whether writable trees are supported, which requires a sandbox that can mount overlays. */
   readonly hasWritable: boolean
   /** Materializes a tree with writable files owned by the build user. Use it only as the lower layer of an overlay. */
@@ -158,6 +165,7 @@ class Trees implements MaterializedTrees {
   readonly #entriesMax: number
   readonly #bytesMax: number
   readonly #writableBy: TreesOptions['writableBy']
+  readonly #needsOwnedLayers: boolean
   readonly #pool: WritableCopyPool
   /** Cached trees by digest and kind of materialization, least recently used first. */
   readonly #kept = new Map<string, KeptTree>()
@@ -175,6 +183,7 @@ class Trees implements MaterializedTrees {
 
   constructor(deps: TreesDeps, options: TreesOptions) {
     this.#writableBy = options.writableBy
+    this.#needsOwnedLayers = options.needsOwnedLayers ?? false
     this.#pool = new WritableCopyPool({
       clock: deps.clock,
       newPath: () => this.#newTemporary(),
@@ -211,6 +220,10 @@ class Trees implements MaterializedTrees {
       return { path, release: () => undefined }
     }
     return await this.#acquire(entry, how)
+  }
+
+  acquireLayer(entry: DirEntry, how: Linked): Promise<Materialised> {
+    return this.#acquire(entry, this.#needsOwnedLayers ? 'owned' : how)
   }
 
   get hasWritable(): boolean {
@@ -268,7 +281,7 @@ class Trees implements MaterializedTrees {
     const distrustCount = this.#distrustCount
     let donor: Donor | undefined
     try {
-      const mayPatch = how === 'layer' || how === 'writable'
+      const mayPatch = how !== 'link' && how !== 'object'
       const patched = mayPatch ? await this.#patch(entry, how) : undefined
       if (how === 'writable' && patched === undefined) donor = await this.#takeDonor(entry)
       const { equal, ...laid } = patched ?? (await this.#lay(entry, temporary, how, donor))
@@ -437,18 +450,22 @@ class Trees implements MaterializedTrees {
       isBesideCore,
     }: { readonly equal: DuplicateFileTracker; readonly isBesideCore: boolean },
   ): Promise<MaterializeResult> {
-    const owner = how === 'writable' ? this.#writableBy : undefined
+    const isLinked = how !== 'writable' && how !== 'owned'
+    const owner = isLinked ? undefined : this.#writableBy
     const input: MaterializeInput = {
       directories,
-      timeSeconds: owner === undefined ? FILE_TIME_SECONDS : WRITABLE_TIME_SECONDS,
+      timeSeconds: how === 'writable' ? WRITABLE_TIME_SECONDS : FILE_TIME_SECONDS,
       directoryMode: how === 'object' ? 0o555 : undefined,
-      writable: owner && { ...owner, pool: this.#pool.open({ isBesideCore }) },
+      writable: owner && {
+        ...owner,
+        pool: this.#pool.open({ isBesideCore }),
+        isReadOnly: how === 'owned',
+      },
     }
     const listingBytes = directories.reduce((sum, { tree }) => sum + tree.byteLength, 0)
-    const isLinked = how !== 'writable'
     const isFew =
       listingBytes <= LINKED_HERE_BYTES_MAX &&
-      (isLinked || (how === 'writable' && fileBytesOf(directories) <= COPIED_HERE_BYTES_MAX))
+      (isLinked || fileBytesOf(directories) <= COPIED_HERE_BYTES_MAX)
     const workers = isFew ? inlineFileWorkers() : this.#workers
     const workBytes = isLinked ? listingBytes * BYTES_PER_LISTING_BYTE : undefined
     const job = workers.start('lay-directories', input, workBytes)

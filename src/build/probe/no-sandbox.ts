@@ -1,5 +1,8 @@
 /** Explains why a machine has no sandbox, and how its operator can fix that. */
-import { readFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
+import { release } from 'node:os'
+import { dirname } from 'node:path'
+import { fileSystemTypeOf } from '../../io/fs/disk-space.ts'
 import { FORBIDDEN_METHOD_REASON, type SandboxChoice } from '../executor/executor-protocol.ts'
 
 /** Sysctls that restrict namespaces to root, as on Ubuntu 24.04 and later: name, blocking value, working value. */
@@ -20,9 +23,39 @@ export function noSandboxNotice(
   const why =
     setting === undefined
       ? `${tried}; mesh-node guess-env shows what works`
-      : `${setting[0]} is ${setting[1]}, so that only root can make them: run the node as root, or sudo sysctl -w ${setting[0]}=${setting[2]} and start it again`
+      : `${setting[0]} is ${setting[1]}, so that only root can make them: run the node as root, or sudo sysctl -w ${setting[0]}=${setting[2]} (to keep it, also in /etc/sysctl.d) and start it again`
   return `builds have no sandbox here, and most builds require one: ${why}`
 }
+
+/** Returns why a node with a sandbox runs no jobs in images. `data` is its data directory. */
+export function noImagesNotice(
+  { method, reasons, imageProblem }: Pick<SandboxChoice, 'method' | 'reasons' | 'imageProblem'>,
+  data: string,
+): string | undefined {
+  if (method === 'none' || imageProblem === undefined) return undefined
+  const fileSystem = unfitFileSystemOf(data)
+  const why =
+    fileSystem === undefined
+      ? `${method === 'helper' ? imageProblem : reasons[0]}; they need Linux 5.12 with overlayfs, and this is ${release()}`
+      : `${data} is on ${fileSystem}, which cannot hold an overlay: stop the node, move that directory to a local disk, and set node.data (--data)`
+  return `no compiles, Nix builds or jobs in images run here: ${why}`
+}
+
+/** File systems that overlayfs refuses as its upper directory, by the magic numbers of statfs(2). */
+const UNFIT_FILE_SYSTEMS = new Map([
+  [0x6969, 'NFS'],
+  [0xff53_4d42, 'SMB'],
+  [0xfe53_4d42, 'SMB'],
+  [0x00c3_6400, 'CephFS'],
+  [0xf15f, 'eCryptfs'],
+  [0x794c_7630, 'overlayfs'],
+])
+
+/** The directory may not exist yet. */
+const unfitFileSystemOf = (path: string): string | undefined =>
+  existsSync(path)
+    ? UNFIT_FILE_SYSTEMS.get(fileSystemTypeOf(path))
+    : unfitFileSystemOf(dirname(path))
 
 function readSetting(name: string): string | undefined {
   try {

@@ -32,6 +32,8 @@ export interface OfferedResources {
   readonly environments: readonly Environment[]
   /** Why this node can run no builds at all, in one line. */
   readonly obstacle: string | undefined
+  /** Why it can run only some kinds of builds. This is also the first of `notices`. */
+  readonly limitation?: string | undefined
   /** One line for each setting that cannot be honored, and for each error of a facts program. */
   readonly notices: readonly string[]
 }
@@ -47,7 +49,7 @@ export function offeredResourcesOf(options: {
   readonly environments: readonly Environment[]
   /** Whether hermetic builds get full isolation. */
   readonly isSecure: boolean
-  /** The notice that explains a missing sandbox. */
+  /** The notice that explains a missing sandbox, or missing images. */
   readonly noWalls?: string | undefined
   /** VM support for each guest system, the machine's own system first. */
   readonly vms?: readonly GuestVmSupport[] | undefined
@@ -113,6 +115,7 @@ export function offeredResourcesOf(options: {
             .toSorted(),
         }
       }),
+    limitation: noWalls,
     notices,
   }
 }

@@ -244,7 +244,7 @@ static int wall_in(struct spec *spec)
 	if (spec->shared_size > 0 && !take_places(spec)) spec->shared_size = 0;
 	int namespaces = (spec->shared_size > 0 ? 0 : CLONE_NEWNS) | CLONE_NEWIPC | CLONE_NEWUTS | (spec->is_init ? 0 : CLONE_NEWPID) | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
 	/* This must precede the new PID namespace, while child PIDs still match /proc. */
-	if (as_root && spec->layer_count > 0) spec->id_map = open_id_map(spec);
+	if (as_root && needs_id_map(spec)) spec->id_map = open_id_map(spec);
 	if (as_root) check(unshare(namespaces), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
 	else enter_user_namespace(0, 0, spec->uid, spec->gid, namespaces); /* mounting devpts needs a root user in the namespace */
 	struct network network = spec->offers_network ? watch_network() : (struct network){-1, -1, -1};

@@ -153,6 +153,13 @@ static void place_credentials(const struct spec *spec, int root, int as_root)
 	mount_at(root, tree, "/build/credentials", S_IFDIR);
 }
 
+/* An overlay takes ID-mapped layers only since Linux 5.19. Before, the daemon makes copies that the build owns. */
+static int needs_id_map(const struct spec *spec)
+{
+	struct stat layer;
+	return spec->layer_count > 0 && (stat(spec->layers[0], &layer) < 0 || layer.st_uid != spec->uid);
+}
+
 /* Opens a user namespace that maps our IDs to the build's, for ID-mapped mounts of root-owned layers. */
 static int open_id_map(const struct spec *spec)
 {
@@ -185,12 +192,11 @@ static int open_id_map(const struct spec *spec)
 }
 
 /* Mounts the layers as an overlay at `./merged`. The build owns all their files, and its writes go to `changes`. */
-static void mount_layers(const struct spec *spec)
+static void mount_layers(const struct spec *spec, int as_root)
 {
 	char options[256] = "lowerdir=";
 	struct attributes attributes = {.set = ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, .propagation = MS_PRIVATE};
-	int as_root = spec->id_map >= 0;
-	if (as_root) {
+	if (spec->id_map >= 0) {
 		attributes.set |= ATTR_IDMAP;
 		attributes.userns = (uint64_t)spec->id_map;
 	}
@@ -200,7 +206,7 @@ static void mount_layers(const struct spec *spec)
 		check(mkdir(name, 0755), "mkdir for a layer");
 		int tree = (int)syscall(NR_OPEN_TREE, AT_FDCWD, spec->layers[i], TREE_CLONE | TREE_CLOEXEC | TREE_NOFOLLOW);
 		check(tree, "open_tree %s", spec->layers[i]);
-		check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes), "mount_setattr %s (an image needs Linux 5.19 and a file system that maps owners)", spec->layers[i]);
+		check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes), "mount_setattr %s (needs Linux 5.12)", spec->layers[i]);
 		check(syscall(NR_MOVE_MOUNT, tree, "", AT_FDCWD, name, MOVE_FROM_EMPTY_PATH), "mount the layer %s", spec->layers[i]);
 		close(tree);
 		if (i > 0) strcat(options, ":");
@@ -237,7 +243,7 @@ static void begin_root(const struct spec *spec, int as_root)
 	check(chdir(spec->root), "chdir %s", spec->root);
 	if (spec->layer_count > 0) {
 		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
-		mount_layers(spec);
+		mount_layers(spec, as_root);
 	}
 	int root = open_root();
 	place_mounts(spec, 0, root);

@@ -4,7 +4,7 @@
  * Nothing is inferred from versions or settings: kernels, containers and security modules forbid namespaces in too many
  * ways. A method that fails the trial is reported with its exact error.
  */
-import { chmod, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
+import { chmod, chown, mkdir, mkdtemp, readdir, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { messageOf } from '../../base/errors.ts'
 import { removeTree } from '../../files/threads/remove-job.ts'
@@ -70,11 +70,11 @@ export async function probeSandbox(
       }
       const choice = { method, program, reasons }
       const trial = { ...deps, sandbox: choice }
-      const trials = [tryOut(trial, directory), problemOfImages(trial, directory)] as const
+      const trials = [tryOut(trial, directory), probeImages(trial, directory)] as const
       // Wait for both probe builds, even if one fails, before trying the next sandbox method.
       await Promise.allSettled(trials)
-      const [isFiltered, imageProblem] = await Promise.all(trials)
-      return { ...choice, isFiltered, imageProblem }
+      const [isFiltered, images] = await Promise.all(trials)
+      return { ...choice, isFiltered, ...images }
     } catch (error) {
       reasons.push(
         `${method}: ${messageOf(error)
@@ -86,8 +86,22 @@ export async function probeSandbox(
   return { method: 'none', program: '', reasons, imageProblem: 'there is no sandbox' }
 }
 
+async function probeImages(
+  deps: TrialDeps,
+  directory: string,
+): Promise<Pick<SandboxChoice, 'imageProblem' | 'needsOwnedLayers'>> {
+  const imageProblem = await problemOfImages(deps, directory, { isOwned: false })
+  if (imageProblem === undefined || deps.layout.uid === process.geteuid?.()) return { imageProblem }
+  const remaining = await problemOfImages(deps, directory, { isOwned: true })
+  return remaining === undefined ? { needsOwnedLayers: true } : { imageProblem: remaining }
+}
+
 /** Runs a test program in a minimal image. Returns the error, or undefined on success. */
-async function problemOfImages(deps: TrialDeps, directory: string): Promise<string | undefined> {
+async function problemOfImages(
+  deps: TrialDeps,
+  directory: string,
+  { isOwned }: { readonly isOwned: boolean },
+): Promise<string | undefined> {
   if (deps.sandbox.method !== 'helper') return `the sandbox ${deps.sandbox.method} has no images`
   const kind = PROBE_ELF_TARGETS.get(systemOfKernel())
   if (kind === undefined) return `no trial program for ${systemOfKernel()}`
@@ -95,6 +109,7 @@ async function problemOfImages(deps: TrialDeps, directory: string): Promise<stri
   const layer = await mkdtemp(join(directory, 'trial-'))
   try {
     await chmod(layer, 0o755)
+    if (isOwned) await chown(layer, deps.layout.uid, deps.layout.gid)
     await writeFile(join(layer, 'trial'), generateProbeElf(kind), { mode: 0o755 })
     const { end } = await runTrial(deps, attempt, {
       isolation: 'image',

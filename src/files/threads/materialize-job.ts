@@ -59,6 +59,8 @@ interface Writable {
   readonly uid: number
   readonly gid: number
   readonly pool: string
+  /** Gives the copies the modes of the store's files. */
+  readonly isReadOnly?: boolean
 }
 
 /** Requests the store path of each file. Files that turn out to be missing are requested once more. */
@@ -113,6 +115,7 @@ export function* materializeDirectoriesJob(input: MaterializeInput): Materialize
       else if (entry.kind === 'symlink') {
         symlinkSync(entry.target, to)
         lutimesSync(to, timeSeconds, timeSeconds)
+        if (writable !== undefined) lchownSync(to, writable.uid, writable.gid)
       } else {
         mkdirSync(to)
         below.push({ path: to, ref: { digest: entry.digest, size: entry.size } })
@@ -196,22 +199,19 @@ class Placer {
   *#linkToPool(
     { path: from, isCopied }: MaterializeSource,
     placement: Placement,
-    { pool, uid, gid }: Writable,
+    { pool, uid, gid, isReadOnly = false }: Writable,
   ): Generator<undefined, void> {
     const { to, entry } = placement
-    const shared = `${pool}/${entry.digest}${entry.executable ? '.x' : ''}`
+    const mode = (entry.executable ? 0o555 : 0o444) | (isReadOnly ? 0 : 0o200)
+    const shared = `${pool}/${entry.digest}.${mode}`
     const isShared = !isCopied && entry.size > 0
     if (isShared && isLinked(shared, to)) return
-    yield* this.#copy(from, placement)
+    yield* this.#copyBytes(from, to, entry.size)
+    finish(to, mode, this.#timeSeconds)
     lchownSync(to, uid, gid)
     if (!isShared || !isLinked(to, shared)) return
     this.pooled.count += 1
     this.pooled.bytes += entry.size
-  }
-
-  *#copy(from: string, { to, entry }: Placement): Generator<undefined, void> {
-    yield* this.#copyBytes(from, to, entry.size)
-    finish(to, entry.executable ? 0o755 : 0o644, this.#timeSeconds)
   }
 
   /** Copies a file, as a reflink if the file system supports it. */

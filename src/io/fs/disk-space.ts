@@ -20,6 +20,8 @@ export async function diskSpace(path: string): Promise<DiskSpace> {
 /** Synchronous `diskSpace`, which is cheaper for frequent callers. */
 export const diskSpaceSync = (path: string): DiskSpace => diskSpaceOfStatfs(statfsSync(path))
 
+export const fileSystemTypeOf = (path: string): number => statfsSync(path).type
+
 /** `frsize` is missing in older versions of Node, and 0 on some file systems: blocks are then counted in units of `bsize`. */
 export function diskSpaceOfStatfs({
   blocks,

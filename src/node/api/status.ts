@@ -104,7 +104,8 @@ export async function statusOf(
     ...(copies && { copies }),
     draining: own.draining || own.drain !== undefined,
     ...(own.drain === undefined ? {} : { drain: own.drain }),
-    notices: totals?.notices ?? [],
+    // A notice about this machine alone is already among its problems.
+    notices: (totals?.notices ?? []).filter((text) => !text.startsWith(`${own.record.name}: `)),
     problems: [
       ...coordinator.problems(),
       ...(limit.signal.aborted ? [silence] : []),

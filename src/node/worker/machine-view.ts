@@ -7,6 +7,7 @@ import type { MachineProperty } from '../../build/probe/machine-property.ts'
 import { formatVmSupport, type GuestVmSupport } from '../../build/probe/vm-offer.ts'
 import { MAC_ADDRESSES_PROPERTY } from '../power/machine-state.ts'
 import {
+  BUILDS_PROPERTY,
   FACTS_MAX,
   VM_SUPPORT_PROPERTY,
   vmPropertyNameOf,
@@ -59,7 +60,10 @@ export function describeMachine(options: {
     ),
     ...offered.systems.map(({ system, how, why }) => probed(system, how, why)),
     ...(macs.length === 0 ? [] : [probed(MAC_ADDRESSES_PROPERTY, macs.join(' '), 'network cards')]),
-    ...(offered.obstacle === undefined ? [] : [probed('builds', 'none', offered.obstacle)]),
+    ...(offered.obstacle === undefined ? [] : [probed(BUILDS_PROPERTY, 'none', offered.obstacle)]),
+    ...(offered.obstacle !== undefined || offered.limitation === undefined
+      ? []
+      : [probed(BUILDS_PROPERTY, 'some', offered.limitation)]),
     ...offered.notices.map((notice, at): MachineFact => ({
       name: `notice-${at + 1}`,
       value: notice,

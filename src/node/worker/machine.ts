@@ -17,7 +17,7 @@ import { imageEnvironments } from '../../build/inputs/image-root.ts'
 import { collectCustomFacts, type CustomFacts } from '../../build/probe/custom-facts.ts'
 import { probeBuildCapabilities, type BuildCapabilities } from '../../build/probe/machine-facts.ts'
 import { findColocatedNodes } from '../../build/probe/other-nodes.ts'
-import { noSandboxNotice } from '../../build/probe/no-sandbox.ts'
+import { noImagesNotice, noSandboxNotice } from '../../build/probe/no-sandbox.ts'
 import {
   offeredResourcesOf,
   type DeclaredResources,
@@ -324,7 +324,7 @@ export class Machine implements Disposable {
       custom: this.#custom,
       environments: [...this.#userland.environments, ...images],
       isSecure: controls.isSecure,
-      noWalls: noSandboxNotice(sandbox),
+      noWalls: noSandboxNotice(sandbox) ?? noImagesNotice(sandbox, this.#options.data),
       vms: this.#vms,
     })
   }

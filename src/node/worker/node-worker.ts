@@ -92,6 +92,7 @@ export async function openNodeWorker(
       {
         directory: join(config.data, 'trees'),
         writableBy: executor.sandbox.imageProblem === undefined ? buildUserIds() : undefined,
+        needsOwnedLayers: executor.sandbox.needsOwnedLayers,
       },
     ),
   )
@@ -451,8 +452,8 @@ function tellLimits({ sandbox, controls }: Executor, log: Logger): void {
       },
       'the kernel does not enforce all build limits here',
     )
-  if (sandbox.imageProblem !== undefined)
-    log.info({ reason: sandbox.imageProblem }, 'builds cannot have images as their roots')
+  if (sandbox.needsOwnedLayers === true)
+    log.info('the files of images are copied once, since this kernel or file system cannot map IDs')
   if (sandbox.method === 'none')
     log.warn(
       'builds run without a sandbox: this node serves only derivations that say sealed = false',

@@ -12,6 +12,8 @@ export const MachineFact = z.object({
 })
 export type MachineFact = z.infer<typeof MachineFact>
 
+/** Name of the property that says why a worker runs only some builds, or none. Other workers lack it. */
+export const BUILDS_PROPERTY = 'builds'
 /** Name of the property that says whether a node can run VMs, and if not, why. */
 export const VM_SUPPORT_PROPERTY = 'vm'
 /** Returns the name of the VM property for one guest system, reported by nodes with VMs enabled. */

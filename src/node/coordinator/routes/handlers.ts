@@ -83,6 +83,7 @@ import { Detour } from '../../../wire/blobs/detour.ts'
 import type { Detours } from '../fleet/detours.ts'
 import { withoutUrlLogins } from '../../../base/credentials.ts'
 import type { Graph } from '../../../wire/jobs/derivation.ts'
+import { limitedWorkerNotices } from '../../../scheduler/explain/limited-workers.ts'
 
 /** How long the explanation of cache misses waits for the directories of inputs. */
 const LISTINGS_MS = 8_000
@@ -188,7 +189,10 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
       dashboard: dashboard(),
       copies: copies(),
       problems: roots.view().problems,
-      notices: detours.notices(driver.scheduler.records(), driver.moment().nowMs),
+      notices: [
+        ...limitedWorkerNotices(driver.scheduler),
+        ...detours.notices(driver.scheduler.records(), driver.moment().nowMs),
+      ],
       bucket: await bucket.currentSummary(),
     }
   },

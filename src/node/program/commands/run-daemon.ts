@@ -1,7 +1,7 @@
 /** `mesh-node run`: the daemon's process lifecycle, from start through signals and drain to the exit code. */
 import { get } from 'node:http'
 import { constants } from 'node:os'
-import { EXIT } from '../../../base/errors.ts'
+import { EXIT, hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import type { Config } from '../../config/config.ts'
 import { isExplicitlySet } from '../../config/resolve-config.ts'
 import type { Daemon, DaemonDeps, ProcessServices, Signal } from '../node-system.ts'
@@ -112,7 +112,11 @@ async function startDaemon(
     // On a terminal `runNode` prints the error, so do not log it too.
     if (config.log.format === 'json')
       deps.log.fatal({ err: error }, 'the daemon could not be started')
-    throw error
+    if (!hasCode(error, 'ERR_DLOPEN_FAILED')) throw error
+    throw new MeshError('MESH0104', `LevelDB does not load on this machine: ${messageOf(error)}`, {
+      hints: ['a node needs libstdc++, and glibc 2.28 or, on x86-64 only, the musl of Alpine'],
+      cause: error,
+    })
   }
 }
 

@@ -12,7 +12,7 @@ import { openHostEnvironment } from '../../../build/host/host-environment.ts'
 import { imageEnvironments } from '../../../build/inputs/image-root.ts'
 import { collectCustomFacts, NO_CUSTOM_FACTS } from '../../../build/probe/custom-facts.ts'
 import { probeMachine } from '../../../build/probe/machine-facts.ts'
-import { noSandboxNotice } from '../../../build/probe/no-sandbox.ts'
+import { noImagesNotice, noSandboxNotice } from '../../../build/probe/no-sandbox.ts'
 import { offeredResourcesOf } from '../../../build/probe/offered.ts'
 import { probeRootfs, type RootfsFacts } from '../../../build/probe/root-facts.ts'
 import { removeTree } from '../../../files/threads/remove-job.ts'
@@ -122,7 +122,7 @@ async function guess(
       custom,
       environments: [...userland.environments, ...images],
       isSecure: executor?.controls.isSecure ?? false,
-      noWalls: noSandboxNotice(sandbox),
+      noWalls: noSandboxNotice(sandbox) ?? noImagesNotice(sandbox, config.data),
       vms: config.vm.isWanted ? vms : [],
     })
     const { kernelRoots } = config.vm
