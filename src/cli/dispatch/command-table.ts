@@ -228,10 +228,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     isCommand: true,
     sentence: 'Run a build with its C, C++ and Rust compiles on the mesh, and print a summary.',
     examples: [
-      [
-        'mesh with -- cmake -B build -G Ninja',
-        'cmake and meson record the compiler: configure this way too',
-      ],
+      ['mesh with -- cmake -B build -G Ninja', 'once for each build directory of cmake'],
       ['mesh with -- ninja -C build', 'with as many jobs as fit the mesh'],
       ['mesh with -- cargo build --release', 'also check, test and clippy'],
     ],
