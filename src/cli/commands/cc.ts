@@ -3,7 +3,7 @@ import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { latestBuild } from '../../compile/build/build-log.ts'
-import { isCompiler, parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
+import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
 import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
 import { CcCompile } from '../../compile/cc/compile.ts'
 import { allowFallback } from '../../compile/driver/fallback.ts'
@@ -19,7 +19,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { isCompilerWrapper, skipStandIn } from '../../compile/cc/launchers.ts'
 
 const CACHE = /(?:^|\/)s?ccache$/
-const LINK_INPUT = /\.(?:o|obj|lo|a|so|c|cc|cpp|cxx)$|^@/
+const INPUT = /\.(?:o|obj|lo|a|so|c|cc|cpp|cxx)$|^@/
 /** Such a command is short, or may be part of a pipeline whose other end holds the CPU. */
 const NOT_QUEUED = /^(?:-|-E|-MM?|-###|\/(?:dev|proc)\/.*)$/
 const STATS_ROWS_MAX = 10
@@ -41,10 +41,9 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
   }
 }
 
-const isLink = ([program = '', ...rest]: readonly string[]): boolean =>
-  isCompiler(program) &&
-  rest.some((word) => LINK_INPUT.test(word)) &&
-  !rest.some((word) => NOT_QUEUED.test(word))
+/** Whether a command links, or compiles with a compiler that mesh does not know. */
+const needsCpu = ([, ...rest]: readonly string[]): boolean =>
+  rest.some((word) => INPUT.test(word)) && !rest.some((word) => NOT_QUEUED.test(word))
 
 async function dispatch(context: Context, args: Arguments): Promise<number> {
   const given = args.operands
@@ -67,7 +66,7 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
       ...given,
       ...(await distributorOptionsFor(context, expanded?.words ?? words, words)),
     ]
-    return await (isLink(words) ? runOriginal(context, all) : context.become(all))
+    return await (needsCpu(words) ? runOriginal(context, all) : context.become(all))
   }
   return await compile(context, args, {
     words,

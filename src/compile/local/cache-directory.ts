@@ -1,7 +1,7 @@
 /** Replaces a cache directory that cannot be used. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { lstatSync, mkdirSync } from 'node:fs'
+import { existsSync, lstatSync, mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { deadline } from '../../base/clock.ts'
@@ -11,11 +11,14 @@ import type { Settings } from './settings.ts'
 const PROBE_MS = 3_000
 const RETRY_MS = 60_000
 const KNOWN_MAX = 64
-const PROBE = 'umask 77; { [ -d "$0" ] || mkdir -p "$0"; } && true >>"$0/writable"'
+const PROBE = 'umask 77; { [ -d "$0/builds" ] || mkdir -p "$0/builds"; } && true >>"$0/writable"'
 
-const known = new BoundedMap<string, { problem: Promise<string | undefined>; untilMs: number }>(
-  KNOWN_MAX,
-)
+interface Verdict {
+  readonly problem: Promise<string | undefined>
+  isOutdated?: () => boolean
+}
+
+const known = new BoundedMap<string, Verdict>(KNOWN_MAX)
 
 /** Returns the settings to build with, and a warning if they have no local cache. */
 export async function withUsableCache(
@@ -23,13 +26,17 @@ export async function withUsableCache(
   settings: Settings,
 ): Promise<{ readonly settings: Settings; readonly warning?: string }> {
   const { directory } = settings
-  const nowMs = context.clock.nowMs()
-  let entry = known.get(directory)
-  if (entry === undefined || nowMs >= entry.untilMs)
-    known.setNewest(directory, (entry = { problem: probe(context, directory), untilMs: Infinity }))
-  const problem = await entry.problem
-  if (problem === undefined) return { settings }
-  entry.untilMs = Math.min(entry.untilMs, nowMs + RETRY_MS)
+  const { clock } = context
+  let verdict = known.get(directory)
+  if (verdict === undefined || verdict.isOutdated?.() === true)
+    known.setNewest(directory, (verdict = { problem: probe(context, directory) }))
+  const problem = await verdict.problem
+  if (problem === undefined) {
+    verdict.isOutdated ??= () => !existsSync(join(directory, 'writable'))
+    return { settings }
+  }
+  const untilMs = clock.nowMs() + RETRY_MS
+  verdict.isOutdated ??= () => clock.nowMs() >= untilMs
   return {
     settings: { ...settings, directory: spareDirectory(context.env) ?? directory, bytesMax: 0 },
     warning: `building without the local cache: ${directory} ${problem}; name another directory with MESH_CC_CACHE`,
