@@ -7,10 +7,16 @@ import type { HistoryLimits } from '../state/request-history.ts'
 
 export const FINISHED_STEPS_MAX = 10_000
 export const FINISHED_OPEN_REQUESTS_MAX = 1_000
+const FINISHED_BUILDS_MAX = 4_000
+const FINISHED_STEPS_IN_PARTS_MAX = 40_000
 /** Open requests have limits of their own, so that they do not evict other requests. */
 const HISTORY_LIMITS = {
   whole: { countOfOwnerMax: 10_000, countMax: 10_000, weightMax: FINISHED_STEPS_MAX },
-  inParts: { countOfOwnerMax: FINISHED_OPEN_REQUESTS_MAX, countMax: 4_000, weightMax: 40_000 },
+  inParts: {
+    countOfOwnerMax: FINISHED_OPEN_REQUESTS_MAX,
+    countMax: FINISHED_BUILDS_MAX,
+    weightMax: FINISHED_STEPS_IN_PARTS_MAX,
+  },
 } satisfies Record<string, HistoryLimits>
 
 export class RequestFinisher {
