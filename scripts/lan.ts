@@ -19,6 +19,8 @@ export interface Lan extends Disposable {
   /** Takes the host's link down, or brings it up with the address of host number `as`. */
   unplug(host: number): void
   plug(host: number, as?: number): void
+  /** Sends a signal to all processes of the host. */
+  signal(host: number, signal: NodeJS.Signals): void
   /** Changes the rate at which the host sends. */
   limitUpload(host: number, mbitPerS: number): void
   /** Returns the bytes that the host has sent, including headers. */
@@ -96,6 +98,11 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
     join() {
       for (const host of parted) rules(name(host), 'delete table inet meshpart')
       parted.clear()
+    },
+    signal(host, signal) {
+      const pids = command('ip', 'netns', 'pids', name(host)).split('\n').filter(Boolean)
+      // Some of them may have ended by now, so the exit code does not count.
+      spawnSync('kill', ['-s', signal, ...pids])
     },
     unplug(host) {
       command('ip', '-n', name(host), 'link', 'set', 'eth0', 'down')
