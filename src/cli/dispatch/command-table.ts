@@ -818,7 +818,7 @@ export const COMMANDS: readonly CommandSpec[] = [
     sentence:
       'Make join tokens (create) and bearer tokens for the API or a cache (pass); list, revoke.',
     examples: [
-      ['mesh token create', 'the command that adds a machine; a person: --role client'],
+      ['mesh token create', 'the line that adds a build machine; a laptop: --role client'],
       [
         'mesh token pass --cache main --write',
         'for build tools; without --cache: in your own name, for curl',

@@ -8,7 +8,7 @@
  * A compile survives the loss of its server (ADR 42). The client kills what is left of that server, and has a new one queue
  * the compile for a local CPU. If that fails too, it execs the compiler.
  *
- * Under any other name, the program is a launcher of `mesh with`: see launcher-files.ts.
+ * A copy with a file `.NAME.command` beside it is a launcher of `mesh with`: see launcher-files.ts.
  *
  * Client and server must have the same user and per-process state: program, namespaces, root directory, groups, umask
  * and some environment variables. The socket's name is a hash of that state.
@@ -16,9 +16,9 @@
  * A frame has a type (1 byte), a length (u32, native byte order) and a payload. Client to server: `R` run a command
  * (NUL-terminated fields: tty flags, pid and compile flag; terminal size; directory; argument count; arguments;
  * environment); `I` signal; `W` terminal size.
- * Server to client: `A` acknowledgement or heartbeat; `N` the command needs its own process; `L` exec this
- * program (NUL-terminated arguments); `H` like `L`, but the program keeps the socket open; `1` stdout; `2` stderr; `X`
- * exit status; `K` die by this signal.
+ * Server to client: `A` acknowledgement or heartbeat; `N` the command needs its own process; `L` exec this program
+ * (NUL-terminated arguments); `H` like `L`, but the program keeps the socket open; `1` stdout; `2` stderr; `X` exit
+ * status; `K` die by this signal.
  */
 #define _GNU_SOURCE
 #include <dirent.h>

@@ -1,6 +1,6 @@
 /**
- * The launchers of `mesh with`: one in PATH for each compiler, and prefixes for cargo and cmake. Build directories
- * record their paths, so they are kept outside the cache, and work without `mesh with` and after mesh is removed.
+ * The launchers of `mesh with`: one in PATH for each compiler, and prefixes for cargo and cmake. Build directories record
+ * their paths, so they are kept outside the cache, and work without `mesh with` and after mesh is removed.
  */
 import { accessSync, constants, realpathSync, symlinkSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'

@@ -86,7 +86,8 @@ test("mesh starts programs with its caller's environment, byte for byte", needs(
   delete place.env['NODE_COMPILE_CACHE']
   await succeeds(
     place,
-    `mkdir tools; cp /usr/bin/env tools/x-gcc; cp -a ${PROGRAMS}/.. plain; rm plain/dist/cli/warm/mesh-client-*`,
+    `mkdir tools; cp /usr/bin/env tools/x-gcc; cp -a ${PROGRAMS}/.. plain; rm plain/dist/cli/warm/mesh-client-*
+    cp -a ${PROGRAMS}/.. @ID@; install plain/dist/install/single-file.sh single`,
   )
   const seenBy = async (command: string) => {
     const { stdout } = await succeeds(
@@ -97,7 +98,7 @@ test("mesh starts programs with its caller's environment, byte for byte", needs(
       .split('\n')
       .filter(
         (line) =>
-          !/^(?:MESH_(?:BUILD|WARM)|PATH|MAKEFLAGS|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
+          !/^(?:MESH_(?:BUILD|WARM|PROGRAMS)|PATH|MAKEFLAGS|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
             line,
           ),
       )
@@ -110,6 +111,7 @@ test("mesh starts programs with its caller's environment, byte for byte", needs(
     'mesh cc',
     'MESH_WARM=0 mesh with --',
     'plain/bin/mesh with --',
+    'MESH_PROGRAMS=$PWD ./single with --',
   ])
     assert.deepEqual(await seenBy(`${prefix} x-gcc`), expected, prefix)
   const { stdout } = await succeeds(place, 'ulimit -Sn 777; mesh with -- sh -c "ulimit -Sn"')
