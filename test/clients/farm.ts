@@ -61,7 +61,7 @@ export class Farm {
     return this.#mesh.desk(await this.roots.leader())
   }
 
-  async add(role: Role): Promise<Daemon> {
+  async add(role: Role, onStart?: (node: Daemon) => void): Promise<Daemon> {
     const name = `${role}${++this.#count}`
     if (role !== 'root') await joinRoot(this.#mesh, await this.roots.leader(), { name, role })
     const node = await (role === 'root'
@@ -71,6 +71,7 @@ export class Farm {
           isProcess: true,
           ...(role === 'store' ? { args: ['--endpoint'] } : { listen: 'none', cpus: 1 }),
         }))
+    onStart?.(node)
     this.nodes.set(node, role)
     await this.#untilReady()
     return node

@@ -1,4 +1,7 @@
-/** Replaces every node in a seeded order under load, and kills keepers in between. MESH_STORM_SEED and MESH_STORM_ROUNDS vary it. */
+/**
+ * Replaces every node in a seeded order under load, and kills keepers in between, also while copies are pending.
+ * MESH_STORM_SEED and MESH_STORM_ROUNDS vary it.
+ */
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { test } from 'node:test'
@@ -6,6 +9,7 @@ import { Status } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { throwAway } from '../e2e/bucket/bucket-mesh.ts'
 import { CacheClient, makeToken, order, untilReplicas } from '../e2e/caches/cache-client.ts'
+import { checked } from '../e2e/departures.ts'
 import { openMesh, until, type Daemon, type Desk } from '../e2e/meshes.ts'
 import { printed } from '../e2e/roots/several-roots.ts'
 import { startEtcd } from '../support/etcd.ts'
@@ -59,6 +63,36 @@ async function killKeeper(farm: Farm, salt: string): Promise<string> {
   return victim.name
 }
 
+/**
+ * Kills a keeper whose check has passed once new copies are pending, and then its replacement, which is still copying.
+ * `doomed` gets each of them as soon as the mesh no longer vouches for the cache writes that it accepts.
+ */
+async function killWhileCopying(farm: Farm, salt: string, doomed: Set<Daemon>): Promise<string> {
+  const desk = await farm.atLeader()
+  const stores = storesOf(farm)
+  await untilReplicas(await farm.roots.leader(), ...stores.map(({ name }) => name).toSorted())
+  const kill = async (node: Daemon): Promise<string> => {
+    const waiting = await until(
+      'pending copies',
+      async () => (await desk.ask(Status, '/api/status'))?.copies?.waiting || undefined,
+      COPIED_MS_MAX,
+    )
+    farm.nodes.delete(node)
+    await throwAway(node)
+    return `${node.name} with ${waiting} pending copies`
+  }
+  const [victim = assert.fail('no keeper runs')] = shuffled(stores, salt)
+  doomed.add(victim)
+  const check = await checked(desk, victim.name, '--hand-over')
+  assert(check.isSafe, JSON.stringify(check))
+  const killed = [
+    await kill(victim),
+    await kill(await farm.add('store', (node) => doomed.add(node))),
+  ]
+  await farm.add('store')
+  return killed.join(' and ')
+}
+
 test(
   `replacement storm: no data is lost when all nodes are replaced under load (seed ${SEED})`,
   { timeout: 3_600_000, skip: LACKS_TOOLS },
@@ -76,19 +110,24 @@ test(
     const client = await farm.add('client')
     const results: string[] = []
     const keys: string[] = []
+    const doomed = new Set<Daemon>()
+    const unconfirmed: string[] = []
     const over = new AbortController()
 
     const load = async (desk: Desk): Promise<void> => {
       while (!over.signal.aborted) {
         results.push(await runJob(desk, results.length))
-        for (const key of Array.from({ length: WRITES_PER_JOB }, () => randomUUID()))
-          // A write to an endpoint that is being killed fails, and does not count.
-          if (
-            (await cacheAt(String(keys.length))
-              .put(key, key)
-              .catch(() => 0)) === 200
+        for (const key of Array.from({ length: WRITES_PER_JOB }, () => randomUUID())) {
+          const [node = assert.fail('no keeper runs')] = shuffled(
+            storesOf(farm),
+            String(keys.length + unconfirmed.length),
           )
-            keys.push(key)
+          // A write to an endpoint that is being killed fails, and does not count.
+          const status = await new CacheClient(node.file.http, { token })
+            .put(key, key)
+            .catch(() => 0)
+          if (status === 200) (doomed.has(node) ? unconfirmed : keys).push(key)
+        }
       }
     }
     const storm = async (): Promise<void> => {
@@ -98,11 +137,13 @@ test(
         )
         const kills = Array.from({ length: KILLS_PER_ROUND }, () => 'kill' as const)
         for (const [at, step] of shuffled(
-          [...others, ...kills, 'store', 'store'] as const,
+          [...others, ...kills, 'kill early', 'store', 'store'] as const,
           String(round),
         ).entries()) {
           over.signal.throwIfAborted()
           if (step === 'kill') t.diagnostic(`killed ${await killKeeper(farm, `${round} ${at}`)}`)
+          else if (step === 'kill early')
+            t.diagnostic(`killed ${await killWhileCopying(farm, `${round} ${at}`, doomed)}`)
           else {
             const node =
               step === 'store' ? (storesOf(farm)[0] ?? assert.fail('no keeper runs')) : step
@@ -127,6 +168,9 @@ test(
     for (const [at, result] of results.entries())
       if ((await runJob(desk, at)) !== result) lost.push(`job ${at}`)
     assert.deepEqual(lost, [])
+    let keptCount = 0
+    for (const key of unconfirmed) if ((await cacheAt(key).get(key)) === key) keptCount += 1
+    t.diagnostic(`${keptCount} of ${unconfirmed.length} unconfirmed cache writes were kept too`)
     await farm.assertOnlyHits(first)
   },
 )

@@ -1,10 +1,13 @@
 /** A node is called safe to remove only if its data has verified copies elsewhere. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { releasedPrograms } from '../compat/released.ts'
 import { startEtcd } from '../support/etcd.ts'
 import { lacks } from '../support/needs.ts'
 import { rotAt } from '../support/rot.ts'
-import { succeed } from './bucket/bucket-mesh.ts'
+import { startS3Server } from '../support/s3-server.ts'
+import { succeed, untilLoaded } from './bucket/bucket-mesh.ts'
+import { order, send, untilCache } from './caches/cache-client.ts'
 import { checked, retire, retireSafely } from './departures.ts'
 import { openMesh, type Desk } from './meshes.ts'
 import { SeveralRoots, untilRoots } from './roots/several-roots.ts'
@@ -78,5 +81,55 @@ test(
     assert.equal(isSafe, false)
     assert.match(problems.join(), /mesh root move r1/)
     assert.match(await retire(first), /data was not handed over/)
+  },
+)
+
+test('safe to remove: the answers of version 0.2 do not count, and a transfer to it replaces a damaged copy', async (t) => {
+  await using mesh = await openMesh(t)
+  const root = await mesh.start({ name: 'root', role: 'root' })
+  const desk = mesh.desk(root)
+  const store = { role: 'store', parents: [root] }
+  const ofOld = {
+    ...store,
+    name: 'old',
+    isProcess: true,
+    programs: await releasedPrograms('f966cd3'),
+  }
+  const [node, old] = await Promise.all([
+    mesh.start({ ...store, name: 'new', isProcess: true }),
+    mesh.start(ofOld),
+  ])
+  await desk.untilReady('new', 'old')
+  const cid = await put(mesh.desk(node))
+  await put(mesh.desk(old))
+  assert.match((await checked(desk, 'old')).problems.join(), /too old to ask for verified copies/)
+  await old.stop()
+  rotAt(old, Buffer.from(TEXT))
+  const restarted = await mesh.start(ofOld)
+  await desk.untilReady('old')
+  assert.equal((await checked(desk, 'new')).isSafe, false)
+  assert((await checked(desk, 'new', '--hand-over')).isSafe)
+  await node.kill()
+  await assertGets(mesh.desk(restarted), cid)
+})
+
+test(
+  'safe to remove: a cache value that was too large for the bucket is at risk',
+  { skip: lacks('an S3 server') },
+  async (t) => {
+    await using server = await startS3Server()
+    await using bucket = await server.createBucket('small')
+    await using mesh = await openMesh(t)
+    const root = await mesh.start({ name: 'root', role: 'root' })
+    await order(root, 'caches/main', {})
+    const args = [...bucket.args, '--bucket-quota', '16MiB']
+    const node = await mesh.start({ name: 'a', role: 'store', parents: [root], args })
+    await untilLoaded(mesh.desk(node))
+    await untilCache(root, 'a keeper', ({ nodes }) => nodes.some(({ name }) => name === 'a'))
+    const write = { socketPath: node.file.socket, method: 'PUT' }
+    const value = 'x'.repeat(9 * 1024 * 1024)
+    assert.equal((await send('http://mesh/cache/main/key', write, value)).status, 200)
+    const { isSafe, bytes } = await checked(mesh.desk(root), 'a', '--hand-over')
+    assert.deepEqual([isSafe, bytes], [false, value.length])
   },
 )

@@ -4,12 +4,14 @@ import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'
 import { MeshError } from '../../../src/base/errors.ts'
 import {
+  deletionMarkKey,
   encodeRecord,
   Hold,
   PackHeader,
   PIECE_BYTES,
 } from '../../../src/wire/caches/bucket-format.ts'
 import { refOfBytes, sha256 } from '../../../src/wire/core/digest.ts'
+import { never } from '../support.ts'
 import { memoryObjects, openNode } from './memory-objects.ts'
 
 const QUOTA = 2 ** 30
@@ -84,4 +86,17 @@ test('packs: after a failed read the bucket counts as empty', async () => {
   isDown = true
   await assert.rejects(node.read(refOfBytes(bytes)), { code: 'MESH0501' })
   assert.equal(await node.read(refOfBytes(bytes)), undefined)
+})
+
+test('packs: a blob in a pack that is marked for deletion is not a copy, until it is written again', async () => {
+  const all = new Map<string, Buffer>()
+  await using node = await openNode(memoryObjects(all), QUOTA)
+  const bytes = randomBytes(100)
+  const [ref = assert.fail()] = await node.save(bytes)
+  assert(node.reader.keeps(ref))
+  for (const pack of node.view.packs.keys()) all.set(deletionMarkKey(pack), Buffer.alloc(0))
+  await node.view.refresh(never)
+  assert.deepEqual([node.reader.keeps(ref), await node.read(ref)], [false, bytes])
+  await node.save(bytes)
+  assert(node.reader.keeps(ref))
 })
