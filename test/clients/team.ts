@@ -104,11 +104,16 @@ test(
       const crates = await atLaptop(ripgrep('cargo', 2))
       assert.equal(await atLaptop(redis('mesh make', 'CALM')), objects)
       assert(((await atRoot.request())?.counts.built ?? 0) > 50)
-      assert.equal(await atLaptop(ripgrep('mesh with -- cargo', 2)), crates)
+      // All hosts share this machine's CPUs, so local compiles would end before the workers have the compiler.
+      assert.equal(await atLaptop(ripgrep('MESH_CC_LOCAL_CPUS=0 mesh with -- cargo', 2)), crates)
       assert(((await atRoot.request())?.counts.built ?? 0) > 10)
       await submitGraph()
       assert(lan.sentBytes(ROOT) < 5 * MB, `${lan.sentBytes(ROOT)} bytes`)
       assert.doesNotMatch(await atLaptop('mesh status'), /^!/m)
+      assert.match(
+        await atLaptop(`curl -s ${lan.address(ROOT)}:7420/metrics`),
+        /^mesh_relayed_bytes_total 0$/m,
+      )
     })
 
     let address = LAPTOP

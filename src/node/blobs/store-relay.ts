@@ -23,7 +23,7 @@ interface StoreRelayDeps {
   readonly log: Logger
   readonly health: SourceHealth
   readonly index: Pick<BlobIndexClient, 'locate' | 'recentStores'>
-  readonly peers: PeerSources
+  readonly peers: Pick<PeerSources, 'of' | 'recordsOf' | 'linkTo' | 'attribute'>
 }
 
 interface Copy {
@@ -56,7 +56,8 @@ export class StoreRelay implements FetchRelay, Disposable {
   }
 
   async find(others: readonly BlobSource[]): Promise<readonly BlobSource[]> {
-    const hopeful = others.filter((source) => !this.#deps.health.isDoubtful(source))
+    // A detour does not help a holder that is busy or on a slow link: it would send everything once more.
+    const hopeful = others.filter((source) => !this.#deps.health.hasOnlyFailed(source))
     if (others.length === 0 || (await firstReachableSource(hopeful)) !== undefined || this.#isOver)
       return []
     const { early, done } = await (this.#copy ??= this.#begin(others))

@@ -176,6 +176,12 @@ export class SourceHealth {
     return (this.#health.get(source.name)?.failuresInRow ?? 0) > 0
   }
 
+  /** Returns whether the source has failed, not just been slow, and has never delivered bytes. */
+  hasOnlyFailed(source: BlobSource): boolean {
+    const hasFailed = (this.#health.get(source.name)?.delivered ?? 1) < 1
+    return hasFailed && this.isDoubtful(source) && !this.hasGiven(source)
+  }
+
   /** Returns whether the source is probably unreachable, e.g. firewalled, and should be tried after the others. */
   isClosed(source: BlobSource, nowMs: number): boolean {
     const untilMs = this.#health.get(source.name)?.suspendedUntilMs ?? 0
