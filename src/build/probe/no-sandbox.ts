@@ -15,14 +15,14 @@ const SETTINGS = [
 /** Returns a one-line notice, or undefined if a sandbox works or is disabled on purpose. */
 export function noSandboxNotice(
   { method, reasons }: Pick<SandboxChoice, 'method' | 'reasons'>,
-  { isRoot = process.geteuid?.() === 0, read = readSetting } = {},
+  { isRoot = process.geteuid?.() === 0, read = readSetting, kernel = release() } = {},
 ): string | undefined {
   const [tried] = reasons.filter((reason) => !reason.endsWith(FORBIDDEN_METHOD_REASON))
   if (method !== 'none' || tried === undefined) return undefined
   const setting = isRoot ? undefined : SETTINGS.find(([name, closed]) => read(name) === closed)
   const why =
     setting === undefined
-      ? `${tried}; mesh-node guess-env shows what works`
+      ? `${tooOldKernel(kernel) ?? tried}; mesh-node guess-env shows what works`
       : `${setting[0]} is ${setting[1]}, so that only root can make them: run the node as root, or sudo sysctl -w ${setting[0]}=${setting[2]} (to keep it, also in /etc/sysctl.d) and start it again`
   return `builds have no sandbox here, and most builds require one: ${why}`
 }
@@ -36,10 +36,16 @@ export function noImagesNotice(
   const fileSystem = unfitFileSystemOf(data)
   const why =
     fileSystem === undefined
-      ? `${method === 'helper' ? imageProblem : reasons[0]}; they need Linux 5.12 with overlayfs, and this is ${release()}`
+      ? (tooOldKernel(release()) ?? (method === 'helper' ? imageProblem : reasons[0]))
       : `${data} is on ${fileSystem}, which cannot hold an overlay: stop the node, move that directory to a local disk, and set node.data (--data)`
   return `no compiles, Nix builds or jobs in images run here: ${why}`
 }
+
+/** The version only explains a failed trial, since distributions backport system calls. */
+const tooOldKernel = (kernel: string): string | undefined =>
+  kernel.localeCompare('5.12', 'en', { numeric: true }) < 0
+    ? `the sandbox helper needs Linux 5.12 or newer, and this is ${kernel}`
+    : undefined
 
 /** File systems that overlayfs refuses as its upper directory, by the magic numbers of statfs(2). */
 const UNFIT_FILE_SYSTEMS = new Map([

@@ -28,3 +28,14 @@ test('no sandbox: there is no notice if a sandbox works or is disabled', () => {
     undefined,
   )
 })
+
+test('no sandbox: the notice names a kernel that is too old', () => {
+  const isBlamed = (kernel: string) =>
+    noSandboxNotice(none, { isRoot: true, kernel })?.includes(
+      `5.12 or newer, and this is ${kernel}`,
+    )
+  assert.deepEqual(
+    ['5.4.0-216-generic', '5.10.0-32-amd64', '5.12.0', '5.15.0-91-generic', '6.1.0'].map(isBlamed),
+    [true, true, false, false, false],
+  )
+})
