@@ -6,7 +6,7 @@ import { matchesGlob } from './glob.ts'
 
 const REDACTED = '<redacted>'
 const SECRET_NAME =
-  /token|secret|passw|passphrase|passcode|credential|cookie|webhook|(?:^|[_-])(?:pass|pat|pw|pin|jwt|dsn|headers?)$|[_-]pwd$|key$|auth(?!ors?(?:[_-]|$))/i
+  /token|secret|passw|passphrase|passcode|credential|cookie|webhook|(?:^|[_-])(?:pass|pat|pw|pin|jwt|dsn)$|[_-]pwd$|key$|auth(?!ors?(?:[_-]|$))/i
 /** `NAME=value` as make and env take it, or in an option such as Bazel's `--repo_env` and `--define`. */
 const VARIABLE =
   /^(?:--(?:(?!client_)\w+_env|env|define)=)?([A-Za-z_][\w.-]*)[:+?]?=(?!(?:\d|true|false|on|off|yes|no|y|n|)$)/i
@@ -26,16 +26,21 @@ const LEARNED_VALUES_MAX = 1_024
 /** Shorter values, such as `true`, would match ordinary text. They are removed only where they follow their name. */
 const LEARNED_CHARS = { min: 8, max: 16 * 1024 }
 
+const isSecretSetting = (name: string): boolean =>
+  isSecretName(name) || /(?:^|[_-])headers?$/i.test(name)
+
 /** Returns the offset from which the rest of a word is a secret, as in `--define=TOKEN=…` or after `--token`. */
 function secretOffsetIn(word: string, previous = ''): number | undefined {
   const [, wrapper = '', option = ''] = BARE_OPTION.exec(previous) ?? []
   const isValue = word.startsWith(wrapper) && !/^(?:-|\/\/)/.test(word.slice(wrapper.length))
-  if (isValue && SECRET_NAME.test(option)) return wrapper.length
+  if (isValue && isSecretSetting(option)) return wrapper.length
   const isLogin = (isValue && /^(?:-u|--user)$/.test(option)) || /(?:^|=)--user=/.test(word)
   if (isLogin && word.includes(':')) return word.indexOf(':') + 1
-  const found = word.matchAll(SETTING).find(([, name = '']) => SECRET_NAME.test(name))
+  const found = word.matchAll(SETTING).find(([, name = '']) => isSecretSetting(name))
   return found && found.index + found[0].length
 }
+
+export const isSecretName = (name: string): boolean => SECRET_NAME.test(name)
 
 export const withoutUrlLogins = (text: string): string => text.replaceAll(URL_LOGIN, REDACTED)
 

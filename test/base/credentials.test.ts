@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { Redactor } from '../../src/base/credentials.ts'
+import { isSecretVariable } from '../../src/compile/inputs/secret-values.ts'
 
 test('credentials: values of secret names and logins are removed from commands', () => {
   for (const words of [
@@ -72,4 +73,22 @@ test('credentials: the value of a variable that Bazel passes on is removed from 
     redactor.text('inherited-1 unrelated /usr/local/bin spelled-out'),
     '<redacted> unrelated /usr/local/bin <redacted>',
   )
+})
+
+test('credentials: pages and compiles know the same names of secrets', () => {
+  const secrets = ['GPG_PASSPHRASE', 'MYSQL_PWD', 'SENTRY_DSN']
+  const names = [
+    ...secrets,
+    'PWD',
+    'OLDPWD',
+    'DEP_Z_HEADERS',
+    'CARGO_FEATURE_PIN',
+    'CARGO_PKG_AUTHORS',
+  ]
+  assert.deepEqual(
+    names.filter((name) => isSecretVariable(name, 'x')),
+    secrets,
+  )
+  for (const name of secrets)
+    assert.equal(new Redactor().word(`-D${name}=x`), `-D${name}=<redacted>`)
 })

@@ -5,9 +5,11 @@ import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { FileNode } from './file-index.ts'
+import { isSecretName } from '../../base/credentials.ts'
 
-const SECRET_NAME =
-  /^CARGO_REGISTR(?:Y|IES)_|^(?!CARGO_(?:BIN_EXE|FEATURE)_).*(?:TOKEN|SECRET|PASSW|CREDENTIAL|KEY$|AUTH(?!ORS?(?:_|$)))/i
+const OF_REGISTRY = /^CARGO_REGISTR(?:Y|IES)_/
+/** These end in a name from the project, which may look like that of a secret. */
+const NOT_SECRET = /^CARGO_(?:BIN_EXE|FEATURE)_/
 const URL_WITH_PASSWORD = /:\/\/[^/\s]*:[^/\s]*@/
 const REGISTRY_TOKEN = /^CARGO_REGISTR(?:Y|IES_\w+)_(?:TOKEN|SECRET_KEY)$/
 /** A shorter value, such as `postgres`, may occur in files by chance. */
@@ -29,7 +31,8 @@ export const isSecretVariable = (
   value: string,
   secrets: SecretValues = new Map(),
 ): boolean =>
-  SECRET_NAME.test(name) ||
+  OF_REGISTRY.test(name) ||
+  (isSecretName(name) && !NOT_SECRET.test(name)) ||
   URL_WITH_PASSWORD.test(value) ||
   findValueIn(secrets, [value]) !== undefined
 
