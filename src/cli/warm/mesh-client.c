@@ -759,7 +759,6 @@ static void fence_server(void)
 	if (is_hung && server_pid > 0 && kill(server_pid, SIGKILL) == 0)
 		poll(&(struct pollfd){.fd = server, .events = POLLRDHUP}, 1, 1000);
 	close(server);
-	/* A dying server may still accept connections for a moment. */
 	int rounds = 1000 / LOOK_MS;
 	do pause_briefly();
 	while (is_compile && has_begun && kill_orphans() > 0 && --rounds > 0);
@@ -784,7 +783,8 @@ int main(int argc, char **argv)
 	/* A build always has its own process, so it need not wait for a server to say so. */
 	if ((choice != NULL && !strcmp(choice, "0")) || !strcmp(command, "with") || !strcmp(command, "make")) run_here();
 	find_place();
-	for (int tries = is_compile ? 2 : 1; tries > 0 && find_server(); tries--) {
+	/* A dying server may still take the second connection. */
+	for (int tries = is_compile ? 3 : 1; tries > 0 && find_server(); tries--) {
 		char **program = run_in_server();
 		if (program == node) break;
 		if (program != NULL) run_program(program, original);

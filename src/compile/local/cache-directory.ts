@@ -9,7 +9,9 @@ import type { Context } from '../../client/invocation/context.ts'
 import type { Settings } from './settings.ts'
 
 const PROBE_MS = 3_000
-const RETRY_MS = 60_000
+/** A directory is probed again after this multiple of the time that its failed probe took. */
+const RETRY_FACTOR = 20
+const RETRY_MS_MIN = 1_000
 const KNOWN_MAX = 64
 const PROBE = 'umask 77; { [ -d "$0/builds" ] || mkdir -p "$0/builds"; } && true >>"$0/writable"'
 
@@ -27,6 +29,7 @@ export async function withUsableCache(
 ): Promise<{ readonly settings: Settings; readonly warning?: string }> {
   const { directory } = settings
   const { clock } = context
+  const startMs = clock.nowMs()
   let verdict = known.get(directory)
   if (verdict === undefined || verdict.isOutdated?.() === true)
     known.setNewest(directory, (verdict = { problem: probe(context, directory) }))
@@ -35,7 +38,7 @@ export async function withUsableCache(
     verdict.isOutdated ??= () => !existsSync(join(directory, 'writable'))
     return { settings }
   }
-  const untilMs = clock.nowMs() + RETRY_MS
+  const untilMs = startMs + Math.max(RETRY_MS_MIN, RETRY_FACTOR * (clock.nowMs() - startMs))
   verdict.isOutdated ??= () => clock.nowMs() >= untilMs
   return {
     settings: { ...settings, directory: spareDirectory(context.env) ?? directory, bytesMax: 0 },
