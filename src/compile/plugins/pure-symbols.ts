@@ -17,7 +17,7 @@ const MEMORY = String.raw`
 const TEXT = String.raw`
   (?:str|wcs)(?:n?(?:len|cmp|casecmp|cpy|cat|dup)|l(?:cpy|cat)|r?chr|chrnul|(?:case)?str|c?spn|pbrk|sep|tok(?:_r)?) stpn?cpy
   strto(?:u?ll?|[df]|ld|[iu]max) ato(?:i|ll?|f) l{0,2}(?:abs|div) (?:frexp|ldexp|modf|scalbn|copysign)[fl]? (?:hton|ntoh)[ls]
-  (?:__xpg_)?(?:strerror(?:_r)?|basename) dirname gai_strerror __ctype_(?:b|tolower|toupper)_loc to(?:lower|upper)
+  (?:__xpg_)?(?:strerror(?:_r)?|basename) dirname fnmatch gai_strerror __ctype_(?:b|tolower|toupper)_loc to(?:lower|upper)
   is(?:alnum|alpha|blank|cntrl|x?digit|graph|lower|print|punct|space|upper) v?(?:s|sn|as|f|d)?printf v?[sf]scanf`
 const THREADS = String.raw`
   _*pthread_(?:(?:attr|mutex|mutexattr|cond|condattr|rwlock|key)_\w+|create|join|detach|self|equal|once|[gs]etspecific)
