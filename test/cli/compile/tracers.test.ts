@@ -38,7 +38,7 @@ test('tracers: dlopen and dlsym still see their caller', { skip: lacks('cc') }, 
     { cwd },
   )
   const printed = globSync(`${DIST}/build/sandbox/*/mesh-trace*.so`).map((LD_PRELOAD) =>
-    execFileSync('./a.out', { cwd, env: { LD_PRELOAD }, encoding: 'utf8' }),
+    execFileSync(join(cwd, 'a.out'), { cwd, env: { LD_PRELOAD }, encoding: 'utf8' }),
   )
   assert.deepEqual(printed, ['1 1', '1 1'])
 })
