@@ -35,6 +35,8 @@ const ARCHES = { x64: 'amd64', arm64: 'arm64' } as const
 
 const [out, arch] = withArch(process.argv.slice(2), 'npm run package:deb -- DIRECTORY')
 const stage = mkdtempSync(join(tmpdir(), 'mesh-debian-'))
+// The package records this mode for `/`, and `dpkg-deb --extract` applies it.
+chmodSync(stage, 0o755)
 const put = (path: string, content: string | Uint8Array, mode = 0o644): void => {
   const target = join(stage, path)
   mkdirSync(dirname(target), { recursive: true })

@@ -119,6 +119,7 @@ test(
       stdio: 'pipe',
     })
     const [name = ''] = readdirSync(made).filter((file) => file.endsWith('.deb'))
+    assert.match(String(execFileSync('dpkg-deb', ['--contents', join(made, name)])), /^drwxr-xr-x /)
     // The package of a test is not compressed.
     const bare = ['control', 'data'].map((part) => `uses-no-compression-for-${part}-tarball`)
     const { stdout } = spawnSync(
