@@ -12,6 +12,7 @@ export interface Lan extends Disposable {
   readonly atSwitch: readonly [string, string]
   /** Blocks inbound connections to the host, as NAT would. */
   hide(host: number): void
+  unhide(host: number): void
   /** Partitions two groups of hosts, silently dropping their packets. */
   part(some: readonly number[], others: readonly number[]): void
   /** Heals the partition. */
@@ -76,6 +77,7 @@ export function openLan(options: { readonly hosts: number; readonly mbitPerS?: n
           }
         }`,
       ),
+    unhide: (host) => rules(name(host), 'delete table inet meshnat'),
     part(some, others) {
       const list = others.map(addressOf).join(', ')
       for (const host of some) {

@@ -110,10 +110,13 @@ export async function openNodeComponents(ground: StartupContext): Promise<NodeCo
   const { plane: peers, port: index } = self
   const isKeeper = (peerId: string): boolean =>
     self.catalog.current?.nodes.get(peerId)?.isKeeper === true
-  const onNoRoute = (peer: string): void =>
-    void self.port.order('/api/detours', JSON.stringify({ node: self.signer.peerId, peer }))
+  const onRoute = (peer: string, isBlocked: boolean): void =>
+    void self.port.order(
+      '/api/detours',
+      JSON.stringify({ node: self.signer.peerId, peer, isBlocked }),
+    )
   const blobs = await openBlobServices(
-    { ...ground, ...base, peers, index, isKeeper, onNoRoute, self: () => record() },
+    { ...ground, ...base, peers, index, isKeeper, onRoute, self: () => record() },
     config,
     stack,
   )

@@ -328,7 +328,7 @@ async function callCaches(client: CheckingClient, node: string): Promise<void> {
     body: { node, state, isWell: true, wantsBatch: false, hasCacheIndex: false },
     error: 403,
   })
-  await client.call('POST /api/detours', { body: { node, peer: node } })
+  await client.call('POST /api/detours', { body: { node, peer: node, isBlocked: true } })
   await client.call('POST /api/bucket-bring', { body: { node, entries: [] }, error: 403 })
   await client.call('POST /api/nodes/check', { body: { name: 'root' } })
   await client.call('POST /api/hand-over-plan', { body: { node, isLeaving: false }, error: 403 })

@@ -44,7 +44,7 @@ export function tokenCreatedLines(
           '',
           'A machine without mesh gets it from this one, joins, and starts it at each boot:',
           '',
-          `    curl -fsk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)" -o mesh && echo ${token} | sh mesh mesh-node join --service${ports}`,
+          `    curl -fk --pinnedpubkey sha256//${install.pin} "${install.url}$(uname -m)" -o mesh && echo ${token} | sh mesh mesh-node join --service${ports}`,
         ]),
     ...(isNode && !isMachine
       ? [

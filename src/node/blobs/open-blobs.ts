@@ -28,7 +28,7 @@ export interface BlobServicesDeps {
   readonly peers: DataPlane
   readonly self: () => PeerRecord
   readonly index: BlobIndex
-  readonly onNoRoute: (peerId: string) => void
+  readonly onRoute: (peerId: string, isBlocked: boolean) => void
   readonly isKeeper: (peerId: string) => boolean
   readonly bucket: BlobTransfersDeps['bucket']
 }
@@ -71,7 +71,7 @@ export async function openBlobServices(
         index,
         peers,
         bucket: deps.bucket,
-        onNoRoute: deps.onNoRoute,
+        onRoute: deps.onRoute,
         parts: {
           thread,
           self: deps.self,

@@ -29,8 +29,8 @@ export interface PeerRoutesDeps {
   readonly clock: Clock
   readonly host: Host
   readonly index: Pick<BlobIndex, 'locate'>
-  /** Called when a peer is online, but neither node can dial the other. */
-  readonly onNoRoute?: (peerId: string) => void
+  /** Called when a peer is online, but neither node can dial the other, and again when they have connected. */
+  readonly onRoute?: (peerId: string, isBlocked: boolean) => void
 }
 
 export interface ChannelKind {
@@ -59,6 +59,7 @@ export class PeerRoutes {
   readonly #deps: PeerRoutesDeps
   readonly #signal: AbortSignal
   readonly #routes = new BoundedMap<string, Route>(ROUTES_MAX)
+  readonly #reportedBlocked = new BoundedMap<string, true>(ROUTES_MAX)
 
   constructor(deps: PeerRoutesDeps, signal: AbortSignal) {
     this.#deps = deps
@@ -116,19 +117,25 @@ export class PeerRoutes {
     const isBlocked = await this.#isDialBlocked(peer)
     // Close only the channel: the connection stays open, and the peer opens its own channel on it.
     const dial = this.#dial(peer, CAS, this.#signal).then((channel) => channel.close())
+    dial.catch(() => this.#reportIfBlocked(peer))
     if (!isBlocked) return dial
-    dial.catch(() => undefined)
     throw noRouteError(peer.name)
   }
 
-  #dial(
+  async #dial(
     { peerId, addresses }: PeerRecord,
     { protocol, frameBytesMax }: ChannelKind,
     signal: AbortSignal,
   ): Promise<FrameChannel> {
     const best = this.#routes.get(peerId)?.libp2p?.address
     const ordered = addresses.toSorted((a, b) => Number(b === best) - Number(a === best))
-    return this.#deps.host.open({ peerId, addresses: ordered }, protocol, { frameBytesMax, signal })
+    const { host, onRoute } = this.#deps
+    const channel = await host.open({ peerId, addresses: ordered }, protocol, {
+      frameBytesMax,
+      signal,
+    })
+    if (this.#reportedBlocked.delete(peerId)) onRoute?.(peerId, false)
+    return channel
   }
 
   async #isDialBlocked(peer: PeerRecord): Promise<boolean> {
@@ -146,7 +153,7 @@ export class PeerRoutes {
     const ask = async (): Promise<void> => {
       if (host.listenAddresses().length === 0) return
       if ((await this.#contact(peer, 'dial')) !== false) route.callBack = undefined
-      else void this.#confirmNoRoute(peer)
+      else void this.#reportIfBlocked(peer)
     }
     const ended = ask()
     const decided = awaitWithTimeout(clock, ended, CALL_BACK_MS, () => noRouteError(peer.name))
@@ -155,10 +162,12 @@ export class PeerRoutes {
   }
 
   /** Waits before it reports, since a route that seemed blocked is still being dialled. */
-  async #confirmNoRoute({ peerId }: PeerRecord): Promise<void> {
-    const { clock, host, onNoRoute } = this.#deps
+  async #reportIfBlocked({ peerId }: PeerRecord): Promise<void> {
+    const { clock, host, onRoute } = this.#deps
     await sleep(clock, CONTACT_MS, this.#signal).catch(() => undefined)
-    if (!this.#signal.aborted && !host.isConnected(peerId)) onNoRoute?.(peerId)
+    if (this.#signal.aborted || host.isConnected(peerId)) return
+    this.#reportedBlocked.setNewest(peerId, true)
+    onRoute?.(peerId, true)
   }
 
   #probe(peer: PeerRecord, addresses: readonly string[]): Probe {

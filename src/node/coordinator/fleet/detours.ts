@@ -19,10 +19,12 @@ interface ReportedDetour {
 export class Detours {
   readonly #reported = new BoundedMap<string, ReportedDetour>(DETOURS_MAX)
 
-  add(pair: readonly [PeerRecord, PeerRecord], nowMs: number): void {
+  update(pair: readonly [PeerRecord, PeerRecord], isBlocked: boolean, nowMs: number): void {
     if (!pair.some(listensOnNetwork)) return
     const between = pair.toSorted((a, b) => a.name.localeCompare(b.name))
-    this.#reported.setNewest(between.map(({ peerId }) => peerId).join(), { between, atMs: nowMs })
+    const key = between.map(({ peerId }) => peerId).join()
+    if (isBlocked) this.#reported.setNewest(key, { between, atMs: nowMs })
+    else this.#reported.delete(key)
   }
 
   /** Returns one line for each finding. `nodes` are the records of all connected nodes. */
@@ -68,7 +70,7 @@ function firewallNotice(
       const ports = [port, URL.parse(http ?? '')?.port].filter(Boolean)
       return `${name} (${host}, TCP ${ports.join(' and ')})`
     })
-  return `${between.map(({ name }) => name).join(' and ')} could not connect ${formatDuration(nowMs - atMs)} ago, ${effectOf(nodes, between)}: open the firewall or NAT in front of ${targets.join(' or ')}`
+  return `${between.map(({ name }) => name).join(' and ')} could not connect ${formatDuration(nowMs - atMs)} ago, ${effectOf(nodes, between)}: open the firewall or NAT in front of ${targets.join(' and ')}`
 }
 
 function effectOf(nodes: readonly PeerRecord[], cutOff: readonly PeerRecord[]): string {

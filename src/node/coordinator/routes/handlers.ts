@@ -197,11 +197,12 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     }
   },
   'POST /api/detours'({ driver, detours }, { call }) {
-    const { node, peer } = parseWith(Detour, bodyOf(call), 'detour')
+    const { node, peer, isBlocked } = parseWith(Detour, bodyOf(call), 'detour')
     const [one, other] = [call.principal.holder ?? node, peer].map((id) =>
       driver.scheduler.recordOf(id),
     )
-    if (one !== undefined && other !== undefined) detours.add([one, other], driver.moment().nowMs)
+    if (one !== undefined && other !== undefined)
+      detours.update([one, other], isBlocked, driver.moment().nowMs)
     return {}
   },
   'GET /api/top': ({ top }) => top.view(),

@@ -60,7 +60,11 @@ export function rootUnreachableError(parents: readonly ParentStatus[]): MeshErro
   const hints = [...new Set(parents.flatMap((parent) => parent.hints))].slice(0, HINTS_MAX)
   return new MeshError('MESH0120', `the root cannot be reached: ${tried.join('; ')}`, {
     hints: [
-      ...(hints.length > 0 ? hints : ['what was accepted is kept and sent when the root is back']),
+      ...(hints.length > 0
+        ? hints
+        : [
+            'submitted requests are kept and sent when the root is back; repeat other commands then',
+          ]),
       'see more: mesh status',
     ],
   })

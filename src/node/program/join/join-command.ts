@@ -1,4 +1,5 @@
 /** `mesh-node join`. */
+import { dirname } from 'node:path'
 import { EXIT } from '../../../base/errors.ts'
 import { wordWrapText } from '../../../base/fold.ts'
 import { decodeJoinToken } from '../../../wire/trust/join-token.ts'
@@ -9,6 +10,7 @@ import { joinHelp, parseJoinArgs } from './join-args.ts'
 import type { JoinResult } from './join-mesh.ts'
 import { formatJoinResult, joinNode } from './join-node.ts'
 import { configFromMembership, externalPortsOf } from '../../trust/member-config.ts'
+import { quoteIfNeeded } from '../../../base/quote.ts'
 
 const TOKEN_BYTES_MAX = 4096
 
@@ -46,6 +48,15 @@ export async function joinCommand(
     const ports = externalPortsOf((await configFromMembership(resolution, config)) ?? config)
     const configFile = line.flags.get('config')?.at(-1)
     system.err(formatJoinResult(joined, config, { runs, configFile, ports }))
+    const file = system.env['MESH_FILE']
+    if (
+      file !== undefined &&
+      service === undefined &&
+      !system.env['PATH']?.split(':').includes(dirname(file))
+    )
+      system.err(
+        `  only --service installs mesh; run its commands as: sh ${quoteIfNeeded(file)} status\n`,
+      )
   }
   if (service !== undefined && unit !== undefined) return await service.startService(system, unit)
   if (!switches.has('run')) return EXIT.ok
