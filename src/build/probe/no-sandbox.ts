@@ -47,7 +47,7 @@ const tooOldKernel = (kernel: string): string | undefined =>
     ? `the sandbox helper needs Linux 5.12 or newer, and this is ${kernel}`
     : undefined
 
-/** File systems that overlayfs refuses as its upper directory, by the magic numbers of statfs(2). */
+/** File systems that overlayfs refuses as its upper directory, by their numbers in linux/magic.h. */
 const UNFIT_FILE_SYSTEMS = new Map([
   [0x6969, 'NFS'],
   [0xff53_4d42, 'SMB'],

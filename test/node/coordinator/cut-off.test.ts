@@ -48,7 +48,10 @@ test("cut-off: the error names the root's address once, with the reason", async 
   await assert.rejects(mesh(env, 'jobs'), {
     code: 'MESH0120',
     message: `the root cannot be reached: ${NOWHERE}: connect ECONNREFUSED`,
-    hints: ['what was accepted is kept and sent when the root is back', 'see more: mesh status'],
+    hints: [
+      'submitted requests are kept and sent when the root is back; repeat other commands then',
+      'see more: mesh status',
+    ],
   })
   assert.match(
     await mesh(env, 'status'),
