@@ -57,6 +57,9 @@ for (const [name, source, options = ''] of [
   ['#embed of a macro', '#define F "b.h"\n#embed F suffix(,0)'],
   ['a variadic wrapper', '#define HAS(a...) __has_include(a)\n#if HAS("b.h")\n#endif'],
   ['a chain of macros', '#define A B\n#define B "b.h"\n#include A'],
+  ['a stringified argument', '#define S(x) #x\n#include S(b.h)'],
+  ['a macro between angle brackets', '#define N b\n#define A <N.h>\n#include A', '-I.'],
+  ['a name with a space', '#define A "a b.h"\n#define A "b.h"\n#include A'],
   ['a macro of the command line', '#include A', '-DA="b.h"'],
   ['a macro for the preprocessor', '#include A', '-Wp,-DA="b.h"'],
   ['__has_include', '#if defined(__has_include) && __has_include ( "b.h" )\n#endif'],
@@ -77,8 +80,11 @@ test('cc inputs: includes that need the preprocessor are flagged, not guessed', 
     return scan(new FileIndex(systemClock()), place.top)
   }
   for (const source of [
-    '#define S(x) #x\n#include S(b.h)',
-    '#define D sub\n#define A <D/b.h>\n#include A',
+    '#define S(x) #x\n#include S(a  b.h)',
+    '#define S(...) #__VA_ARGS__\n#include S(a,b.h)',
+    '#define S(x) #x\n#define T(x) S(x)\n#include T(__GNUC__.h)',
+    `#define D(x) x x\n#include ${'D('.repeat(30)}a${')'.repeat(30)}`,
+    `#define P(x) x##x\n#define D(x) P(x)\n#include ${'D('.repeat(30)}a${')'.repeat(30)}`,
     '#include __FILE__',
     '??=include "b.h"',
     String.raw`asm(".incbin \"" NAME "\"");`,

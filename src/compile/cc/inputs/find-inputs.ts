@@ -111,7 +111,7 @@ class Finder {
     if (!sources.every((source) => this.#include(this.#cwd, splitPath(source))))
       throw new LocalOnly('the source does not exist')
     const definitions = [...builtIns.defines, ...command.defines].map(
-      (define) => `#define ${define.replace('=', ' ')}\n`,
+      (define) => `#define ${define.includes('=') ? define.replace('=', ' ') : `${define} 1`}\n`,
     )
     const directives = new Directives(Buffer.from(definitions.join('')).toString('latin1'))
     this.#sources.push({ directory: this.#cwd, directives })
@@ -167,12 +167,15 @@ class Finder {
     const sources = [...this.#sources]
     const files = sources.map(({ directives }) => directives)
     const everywhere = (): FileNode[] => [...new Set(sources.map(({ directory }) => directory))]
-    for (const { directory, directives } of sources)
-      for (const text of directives.computed) {
-        const names = expandHeaderNames(text, files)
-        this.#isUnsure ||= names === undefined
-        for (const name of names ?? []) this.#follow(name, [directory])
-      }
+    const computed = sources.flatMap(({ directory, directives }) =>
+      directives.computed.map((text) => ({ text, directory })),
+    )
+    for (const [text, uses] of Map.groupBy(computed, (use) => use.text)) {
+      const names = expandHeaderNames(text, files)
+      this.#isUnsure ||= names === undefined
+      const beside = [...new Set(uses.map(({ directory }) => directory))]
+      for (const name of names ?? []) this.#follow(name, beside)
+    }
     const { tested, isComplete } = findHasIncludeTargets(files)
     this.#hasComputedTest = !isComplete
     for (const { file, name } of tested) {

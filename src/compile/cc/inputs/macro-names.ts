@@ -2,43 +2,44 @@
  * Resolves header names that depend on macros: `#include NAME` and the arguments of `__has_include`. Considers every
  * definition of a macro in every file, ignoring conditionals.
  */
-import { parseHeaderLiteral, type Directives, type HeaderName } from './directives.ts'
+import { parseHeaderLiteral, type Directives, type HeaderName, type Macro } from './directives.ts'
+import { expansionsOf } from './macro-expansions.ts'
 
 const BUILT_IN_TESTS = ['__has_include', '__has_include_next', '__has_embed']
+/** What remains of a macro in the combination that leaves it undefined. */
+const UNEXPANDED_CALL = /\w\(.*\)/
 const BUILT_IN = /^__\w+__$/
-const IDENTIFIER = /^[A-Za-z_$][\w$]*$/
 
 /** Returns the header names that `text` may expand to, or undefined if that requires a real preprocessor. */
 export function expandHeaderNames(
   text: string,
   files: readonly Directives[],
-  seen = new Set<string>(),
 ): HeaderName[] | undefined {
-  const macrosOf = (name: string): ReturnType<Directives['macros']> =>
-    files.flatMap((file) => file.macros(name))
-  const literal = parseHeaderLiteral(text)
-  if (literal !== undefined) {
-    // The preprocessor expands macros inside a computed `<...>` header name, so give up if the name contains one.
-    const words = literal.startsWith('<') ? (literal.match(/[A-Za-z_$][\w$]*/g) ?? []) : []
-    return words.some((word) => BUILT_IN.test(word) || macrosOf(word).length > 0)
-      ? undefined
-      : [literal]
-  }
   // A header name starts with a macro, `<` or `"`. Anything else is "#include" in a comment, as in glibc's limits.h.
-  if (!/^[\w$<"\\\u0080-\u00FF]/.test(text) || seen.has(text)) return []
+  if (!/^[\w$<"\\\u0080-\u00FF]/.test(text)) return []
+  const known = new Map<string, Macro[]>()
+  const definitionsOf = (name: string): Macro[] => {
+    const macros = known.get(name) ?? distinctDefinitions(name, files)
+    known.set(name, macros)
+    return macros
+  }
   // An undefined macro yields no file name: the line is either unreachable or an error.
   const [first = ''] = /^[\w$]*/.exec(text) ?? []
-  const isBuiltIn = BUILT_IN.test(first)
-  if (first !== '' && !isBuiltIn && macrosOf(first).length === 0) return []
-  if (!IDENTIFIER.test(text) || isBuiltIn) return undefined
-  seen.add(text)
-  const names: HeaderName[] = []
-  for (const { parameters, body } of macrosOf(text)) {
-    const some = parameters === undefined ? expandHeaderNames(body, files, seen) : []
-    if (some === undefined) return undefined
-    names.push(...some)
-  }
-  return names
+  if (first !== '' && !BUILT_IN.test(first) && definitionsOf(first).length === 0) return []
+  const names = expansionsOf(text, definitionsOf)?.flatMap((one) => parseHeaderLiteral(one) ?? [])
+  // Compilers differ in the white space that they keep when they assemble a name from tokens.
+  const isCertain = (name: HeaderName): boolean =>
+    !/\s/.test(name.replace(UNEXPANDED_CALL, '')) ||
+    name === text ||
+    known.values().some((macros) => macros.some(({ body }) => body === name))
+  return names?.every(isCertain) === true ? names : undefined
+}
+
+function distinctDefinitions(name: string, files: readonly Directives[]): Macro[] {
+  const macros = new Map<string, Macro>()
+  for (const file of files)
+    for (const macro of file.macros(name)) macros.set(JSON.stringify(macro), macro)
+  return [...macros.values()]
 }
 
 export interface HasIncludeTarget {

@@ -1,6 +1,6 @@
 /**
- * Runs the local preprocessor for the few sources whose text alone does not tell what they read: includes that take
- * function-like macros, computed names for the assembler, files that are not plainly source, and a mention of `__DATE__`
+ * Runs the local preprocessor for the few sources whose text alone does not tell what they read: includes that the scan
+ * cannot expand, computed names for the assembler, files that are not plainly source, and a mention of `__DATE__`
  * that may never be expanded.
  */
 import * as z from 'zod'
