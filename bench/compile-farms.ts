@@ -69,7 +69,11 @@ class Servers implements AsyncDisposable {
   }
 
   start([program = '', ...args]: readonly string[], env: Record<string, string> = {}): void {
-    const all = { PATH: '/usr/sbin:/usr/bin:/bin', TMPDIR: this.directory, ...env }
+    const all = {
+      PATH: `/usr/sbin:/usr/bin:/bin:${process.env['PATH']}`,
+      TMPDIR: this.directory,
+      ...env,
+    }
     this.#started.push(spawn(program, args, { stdio: 'ignore', env: all }))
   }
 
@@ -96,7 +100,7 @@ export async function startDistcc({ cpus = 1, hosts: link }: Layout = {}): Promi
         '--port',
         String(port),
         '-j',
-        String(link === undefined ? cpus : cpus * 2),
+        String(link?.isSlow ? cpus * 2 : cpus),
         '--enable-tcp-insecure',
       ],
       ...['--log-file', join(servers.directory, `${port}.log`)],
@@ -113,7 +117,7 @@ export async function startDistcc({ cpus = 1, hosts: link }: Layout = {}): Promi
     env: {
       // Over a slow link, a second job is transferred while the first one runs.
       DISTCC_HOSTS: hosts
-        .map((host) => `${host}/${link === undefined ? cpus : `${cpus * 2},lzo`}`)
+        .map((host) => `${host}/${link?.isSlow ? `${cpus * 2},lzo` : cpus}`)
         .join(' '),
       DISTCC_FALLBACK: '0',
       DISTCC_DIR: servers.directory,

@@ -42,6 +42,7 @@ export async function openSlowLink(): Promise<Hosts & AsyncDisposable> {
   const kept = stack.move()
   const hostOf = (at: number): Host => ({ within: lan.at(at), address: lan.address(at) })
   return {
+    isSlow: true,
     farm: hostOf(FARM),
     workers: WORKERS.map(hostOf),
     developer: hostOf(LAPTOP),

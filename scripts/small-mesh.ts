@@ -34,6 +34,8 @@ export interface Host {
 /** `farm` is the root's host. */
 export interface Hosts extends Readonly<Record<'farm' | 'developer' | 'colleague', Host>> {
   readonly workers: readonly Host[]
+  /** Set if the laptops have a slow link. */
+  readonly isSlow?: true
 }
 
 export interface Layout {
