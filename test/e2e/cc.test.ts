@@ -62,6 +62,11 @@ test(
     assert.match(here.stderr, /a\.c:4:22: warning: unused variable ‘unused’/)
     assert(built.stderr.startsWith(here.stderr), built.stderr)
     assert.match(built.stderr, /^p: make: 2 compiles.*\n +compiled on the mesh +█+ +2 100%$/m)
+    assert.match(
+      built.stderr,
+      /^ +elapsed +█.*\n +without mesh +█.*\(estimate\)\n +compiles on workers +█/m,
+    )
+    assert.partialDeepStrictEqual((await lastBuild(desk)).timing, { untimed: 0, meshCpus: 2 })
 
     const reasonsAfter = async (command: string) => {
       await succeeds(desk, `cd p; ${command}`)
@@ -80,6 +85,7 @@ test(
     const [id = ''] = (await lastBuild(desk)).requests
     const waited = await succeeds(desk, `mesh wait ${id}`)
     assert.match(waited.stderr, /^ +2 +options changed: -DX added /m)
+    assert.match(waited.stderr, /^ +compiles on workers +█/m)
     assert.match((await succeeds(desk, `mesh jobs show ${id}/a.o`)).stdout, /^a\.o-\w{10} \(j-/)
     const page = await succeeds(desk, `mesh report ${id} -o build.html; cat build.html`)
     assert(page.stdout.includes('"reason":"options changed: -DX added"'))
@@ -92,6 +98,7 @@ test(
     )
     assert.equal(again.stderr, here.stderr)
     assert.deepEqual(outcomesOf(await lastBuild(desk)), { localHit: 2 })
+    assert.equal((await lastBuild(desk)).timing?.untimed, 0)
   },
 )
 

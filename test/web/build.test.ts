@@ -42,6 +42,15 @@ const REPORT: BuildReport = {
     { file: MARKUP, ms: 3_000, node: null },
   ],
   failed: [],
+  timing: {
+    elapsedMs: 70_000,
+    compileMs: { remote: 400_000, cached: 0, local: 0 },
+    untimed: 0,
+    estimatedAloneMs: { min: 200_000, max: 200_000 },
+    estimatedWaitMs: { machine: 0, steps: 10_000, link: 0, workers: 60_000, order: 0, jobs: 0 },
+    localCpus: 2,
+    meshCpus: 8,
+  },
 }
 
 /** Adds the compiles of `f<from>.o` and the following objects. */
@@ -124,6 +133,11 @@ test('build: the page updates as jobs and reports arrive', OPTIONS, async (t) =>
         .getByText('123 compiles so far: 90 local cache hits, 1 remote cache hit,')
         .waitFor()
       await page.getByText('hit rate 74%').waitFor()
+      await cardOf(page, 'Build time').getByText('mesh saved an estimated 2m10s.').waitFor()
+      assert.deepEqual(await rowsOf(page, 'What limited the build'), [
+        'the workers 1m00s (estimate)',
+        'other local steps 10s (estimate)',
+      ])
       assert.deepEqual(await rowsOf(page, 'Cache hits and misses'), [
         'local cache hits 90 73%',
         'remote cache hits 1 1%',

@@ -15,6 +15,7 @@ import { MeshContact } from '../../compile/build/mesh-contact.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
 import {
+  effectiveJobCount,
   hasCargoJobs,
   isMakeWithoutJobs,
   jobCountFor,
@@ -114,7 +115,8 @@ async function runBuild(
   command: readonly string[],
   { settings, mesh, log, given, env }: BuildOptions,
 ): Promise<{ readonly code: number; readonly jobs: number }> {
-  const { stdout, stderr, cwd, pid } = context
+  const { stdout, stderr, cwd, pid, clock } = context
+  const startMs = clock.nowMs()
   const directory = inspectBuildDirectory(command, cwd)
   const launchers = installLaunchers(context, settings, directory)
   const obstacle =
@@ -145,6 +147,15 @@ async function runBuild(
     open: jobserver?.open,
     hasTerminal: stdout.isTty || stderr.isTty,
   })
+  if (log.hasBegun) {
+    log.add({ commandMs: clock.nowMs() - startMs, atWallMs: clock.wallMs() })
+    log.add({
+      capacity: {
+        jobs: jobserver ? jobs : effectiveJobCount(counted.words, counted.env),
+        meshCpus: mesh?.status?.cpus.total || undefined,
+      },
+    })
+  }
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
   if (obstacle === undefined && !log.hasBegun && cpuTicks() - startTicks > BUSY_TICKS)
     await stderr.write(

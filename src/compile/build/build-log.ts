@@ -9,6 +9,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
+import { assessBuild, type BuildAssessment } from '../../views/build-assessment.ts'
 import {
   REPORT_FILES_MAX,
   REPORT_REASONS_MAX,
@@ -18,11 +19,19 @@ import {
   type ReasonCounts,
 } from '../../wire/jobs/build-report.ts'
 import type { OwnCancels } from './cancellation.ts'
+import { BuildCapacity, BuildTimeline, MeshWait } from './timeline.ts'
 
 const OWN_CANCELS_MAX = 100_000
 /** Number of build logs to keep; older logs are removed. */
 const BUILDS_KEPT = 20
 const OTHER_REASONS = 'other reasons'
+const TIME_KINDS = {
+  localHit: 'cached',
+  remoteHit: 'cached',
+  remote: 'remote',
+  local: 'local',
+  failed: 'local',
+} as const
 
 const CompileLogEntry = z.object({
   file: z.string(),
@@ -33,11 +42,18 @@ const CompileLogEntry = z.object({
   miss: z.string().optional(),
   local: z.string().optional(),
   atWallMs: z.number().optional(),
+  /** The time from the call of the compiler until `atWallMs`. */
+  spanMs: z.number().optional(),
+  /** For a cache hit: how long the last compile of the object took. */
+  cachedMs: z.number().optional(),
+  wait: MeshWait.optional(),
 })
 export type CompileLogEntry = z.infer<typeof CompileLogEntry>
 const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
+  z.object({ capacity: BuildCapacity }),
+  z.object({ commandMs: z.number(), atWallMs: z.number() }),
   z.object({ isCancelled: z.literal(true) }),
   z.object({ ownCancel: z.string() }),
   z.object({ isMeshDown: z.boolean() }),
@@ -50,6 +66,7 @@ export interface BuildStats extends BuildReport {
   readonly name: string
   /** Ids of the build's requests. There are several only if the build was very large or paused for a long time. */
   readonly requests: readonly string[]
+  readonly assessment?: BuildAssessment
 }
 
 const logsIn = (directory: string): string[] =>
@@ -90,6 +107,8 @@ export class BuildLog {
   readonly #local = new ReasonTally()
   readonly #requests = new Set<string>()
   readonly #failed: string[] = []
+  readonly #timeline = new BuildTimeline()
+  #capacity: BuildCapacity = {}
   #slowest: BuildReport['slowest'] = []
   #name = ''
   #piece: Buffer | undefined
@@ -146,6 +165,7 @@ export class BuildLog {
   /** Returns the build's statistics, reading only the lines appended since the last call. */
   stats(): BuildStats {
     quietly(() => this.#readNew())
+    const timing = this.#timeline.timing(this.#capacity)
     return {
       name: this.#name,
       requests: [...this.#requests],
@@ -154,6 +174,7 @@ export class BuildLog {
       local: this.#local.list(),
       slowest: this.#slowest,
       failed: [...this.#failed],
+      ...(timing && { timing, assessment: assessBuild(timing) }),
     }
   }
 
@@ -172,6 +193,9 @@ export class BuildLog {
 
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
+    else if ('capacity' in line) this.#capacity = { ...this.#capacity, ...line.capacity }
+    else if ('commandMs' in line)
+      this.#timeline.cover(line.atWallMs - line.commandMs, line.atWallMs)
     else if ('isCancelled' in line) this.wasCancelled = true
     else if ('ownCancel' in line) this.#ownCancels.setNewest(line.ownCancel, true)
     else if ('isMeshDown' in line) this.isMeshDown = line.isMeshDown
@@ -182,7 +206,15 @@ export class BuildLog {
       if (line.ended === 'command') this.#hasCommandEnded = true
       else this.#residentRequest = 'closed'
     } else {
-      const { outcome, ms, node, miss, local, atWallMs = 0 } = line
+      const { outcome, ms, node, miss, local, atWallMs = 0, spanMs, cachedMs, wait } = line
+      if (spanMs !== undefined)
+        this.#timeline.add({
+          startMs: atWallMs - spanMs,
+          endMs: atWallMs,
+          kind: TIME_KINDS[outcome],
+          compileMs: ms ?? cachedMs,
+          wait,
+        })
       this.#lastCompileWallMs = atWallMs
       const file = bounded(line.file)
       this.#counts[outcome] += 1

@@ -1,4 +1,5 @@
 /** The per-process state of one build: its connection, open request and report. */
+import { availableParallelism } from 'node:os'
 import { deadline, type Timer } from '../../base/clock.ts'
 import { Redactor } from '../../base/credentials.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
@@ -41,6 +42,7 @@ import type { LocalCompileLimiter } from './local-cpus.ts'
 import { RemoteCompileQueue } from './mesh-jobs.ts'
 import { CompilerUploadTracker } from './new-compilers.ts'
 import { SharedManifests } from './shared-manifests.ts'
+import type { MeshWait } from './timeline.ts'
 import {
   MeshWatchdog,
   noRoot,
@@ -70,6 +72,9 @@ const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
 
 export const isMeshWideError = (error: unknown): boolean =>
   error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
+
+const isSharedAndFull = ({ cpus, requests }: Status): boolean =>
+  requests.active > 1 && cpus.busy >= cpus.total
 
 const compilerKeyOf = ({ words, cwd, layers }: Job): string =>
   JSON.stringify([words, cwd, layers.at(-1)?.text])
@@ -128,10 +133,10 @@ export class Build {
   /** Removes the credentials of the build's environment from what goes into its report. */
   readonly redactor: Redactor
   readonly stamp: InvalidationStampFetcher
+  readonly times: CompileTimeEstimator
   readonly #deps: Deps
   readonly #identity: BuildIdentity
   readonly #dispatcher: Dispatcher<RemoteCompileResult, LocalCompileResult>
-  readonly #times: CompileTimeEstimator
   /** Jobs that compare a worker's compiler with the local compiler, keyed by command line and compiler. */
   readonly #checks = new Map<string, Promise<void>>()
   /** Start times of the unfinished jobs that verify a worker's compiler. */
@@ -147,6 +152,7 @@ export class Build {
   #cancelled: CancelledByUser | undefined
   #areKeepersSilent = false
   #pullCount = 0
+  #crowdedMs = 0
   readonly #ended = new AbortController()
   readonly #startMs: number
   #timer: Timer
@@ -160,9 +166,10 @@ export class Build {
     this.#identity = identity
     this.log = new BuildLog(settings.directory, identity.id)
     this.log.begin(identity.name)
+    this.log.add({ capacity: { localCpus: availableParallelism() } })
     this.redactor = Redactor.ofVariables(context.env)
     const cache = new LocalCache(context, settings)
-    this.#times = new CompileTimeEstimator(cache)
+    this.times = new CompileTimeEstimator(cache)
     this.stamp = new InvalidationStampFetcher({
       clock: context.clock,
       cache,
@@ -190,7 +197,7 @@ export class Build {
     this.#dispatcher = new Dispatcher({
       clock: context.clock,
       cpus,
-      times: this.#times,
+      times: this.times,
       state: () => this.#meshState(),
       onAbandoned: () =>
         void this.#connection?.request.queue.cancel(new Error('the compile was interrupted')),
@@ -262,6 +269,20 @@ export class Build {
     }
     void this.#findCompiler(checkJob, compilerKey)
     return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
+  }
+
+  /** Starts to measure a wait for the mesh. The returned function ends it. */
+  measureWait(): (outcome: JobOutcome) => MeshWait {
+    const { clock } = this.#deps.context
+    const startMs = clock.nowMs()
+    const loop = performance.eventLoopUtilization()
+    const crowdedMs = this.#crowdedMs
+    return (outcome) => ({
+      ms: clock.nowMs() - startMs,
+      workerMs: outcome.cached ? 0 : (outcome.attempt?.phases.build ?? outcome.buildMs ?? 0),
+      busyMs: Math.max(0, Math.round(performance.eventLoopUtilization(loop).active)),
+      crowdedMs: this.#crowdedMs - crowdedMs,
+    })
   }
 
   /** Lists a verified result of the mesh in the shared manifest. */
@@ -358,7 +379,7 @@ export class Build {
     this.#timer.cancel()
     this.#ended.abort()
     this.stamp[Symbol.dispose]()
-    this.#times.save()
+    this.times.save()
     this.#deps.onEnd()
     this.#watchdog[Symbol.dispose]()
     const { context, isResident } = this.#deps
@@ -529,11 +550,16 @@ export class Build {
     }
     this.#timer = clock.setTimer(TICK_MS, () => this.#tick())
     if (this.#connection === undefined) return
-    const { client } = this.#connection
+    const { client, request } = this.#connection
+    if (request.isCrowded || (this.#status && isSharedAndFull(this.#status)))
+      this.#crowdedMs += TICK_MS
     if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
       this.#statusAtMs = nowMs
       client.json(Status, '/api/status').then(
-        (status) => (this.#status = status),
+        (status) => {
+          this.#status = status
+          if (status.cpus.total > 0) this.log.add({ capacity: { meshCpus: status.cpus.total } })
+        },
         // Daemon errors are reported through the jobs.
         () => undefined,
       )

@@ -18,6 +18,8 @@ export interface CompileTimeEstimate {
 
 type Store = Pick<LocalCache, 'get' | 'set'>
 
+const sampleOf = (ms: number): number => Math.max(1, Math.round(ms))
+
 const averaged = (average: number, sample: number): number =>
   average + WEIGHT * (Math.min(sample, average * OUTLIER) - average)
 
@@ -53,17 +55,28 @@ export class CompileTimeEstimator {
     }
   }
 
-  add(object: string, where: 'local' | 'worker', ms: number): void {
+  /** Returns the last measured time of an object, preferably on this machine. */
+  measuredMs(object: string): number | undefined {
+    const [local, worker] = this.#read(sha256(object))
+    return local ?? worker
+  }
+
+  /** Stores the time of one object and returns both of its times. Leaves the averages alone, which probes would skew. */
+  remember(object: string, where: 'local' | 'worker', ms: number): (number | undefined)[] {
     const key = sha256(object)
     const times = this.#read(key)
-    const sample = Math.max(1, Math.round(ms))
-    times[where === 'local' ? 0 : 1] = sample
-    const [local, worker] = times
+    times[where === 'local' ? 0 : 1] = sampleOf(ms)
+    this.#write(key, times)
+    return times
+  }
+
+  add(object: string, where: 'local' | 'worker', ms: number): void {
+    const sample = sampleOf(ms)
+    const [local, worker] = this.remember(object, where, ms)
     if (local !== undefined && worker !== undefined)
       this.#ratio = averaged(this.#ratio, worker / local)
     this.#typicalMs = averaged(this.#typicalMs, where === 'local' ? sample : sample / this.#ratio)
     this.#hasChanged = true
-    this.#write(key, times)
   }
 
   addOverhead(ms: number): void {

@@ -272,9 +272,9 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       if ((bytes === undefined || ticket.isClaimed) && ticket.local !== undefined) return
       ticket.resolve({ where: 'mesh', result })
       if (ticket.local !== undefined) this.#remove(ticket, LOST)
-      if (!isTimed || cached || bytes === undefined || buildMs === 0) return
+      if (cached || bytes === undefined || buildMs === 0) return
       times.add(ticket.object, 'worker', buildMs)
-      if (hasFreeCpu) times.addOverhead(clock.nowMs() - atMs - buildMs)
+      if (isTimed && hasFreeCpu) times.addOverhead(clock.nowMs() - atMs - buildMs)
     }
     const end = (settle: () => void): void => {
       this.#sent.delete(ticket)

@@ -11,6 +11,8 @@ const JOBS_PER_MESH_CPU = 2
 /** Cap per local CPU, because generators and tests run locally and share the build tool's job limit. */
 const JOBS_PER_LOCAL_CPU_MAX = 32
 const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)|^[a-zA-Z]*j\d+\b/
+const JOB_COUNT = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs|--parallel)(?:[= ]?(\d{1,9}))?(?=\s|$)/g
+const JOBS_BY_OPTION = /^(?:ninja(?:-build)?|samu|scons)$/
 const CargoJobs = z.object({ build: z.object({ jobs: z.union([z.number(), z.string()]) }) })
 
 export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
@@ -40,6 +42,22 @@ export function hasCargoJobs({ cwd, env }: Pick<Context, 'cwd' | 'env'>): boolea
     })
 }
 
+/** Returns the job count that a command runs with. It is unknown for a script, which may set its own. */
+export function effectiveJobCount(
+  [program = '', ...rest]: readonly string[],
+  env: Context['env'],
+): number | undefined {
+  const name = basename(program)
+  const inherited = new Map([
+    ['make', `${env['GNUMAKEFLAGS'] ?? ''} ${env['MAKEFLAGS'] ?? ''}`],
+    ['cargo', `-j${env['CARGO_BUILD_JOBS'] ?? ''}`],
+    ['cmake', `-j${env['CMAKE_BUILD_PARALLEL_LEVEL'] ?? ''}`],
+  ]).get(name === 'gmake' ? 'make' : name)
+  if (inherited === undefined && !JOBS_BY_OPTION.test(name) && name !== 'meson') return undefined
+  const options = [...[inherited, ...rest].join(' ').matchAll(JOB_COUNT)]
+  return Number(options.at(-1)?.[1]) || undefined
+}
+
 /** Adds the job count to a command and its environment, unless the user has set one. */
 export function withJobCount(
   words: readonly string[],
@@ -57,8 +75,7 @@ export function withJobCount(
   }
   // These build tools take the job count only as an option. The user's own option comes later and wins.
   const name = basename(program)
-  if (/^(?:ninja(?:-build)?|samu|scons)$/.test(name))
-    return { words: [program, `-j${jobs}`, ...rest], env: told }
+  if (JOBS_BY_OPTION.test(name)) return { words: [program, `-j${jobs}`, ...rest], env: told }
   if (name === 'meson' && rest[0] === 'compile')
     return { words: [program, 'compile', `-j${jobs}`, ...rest.slice(1)], env: told }
   return { words, env: told }

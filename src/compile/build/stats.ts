@@ -1,14 +1,17 @@
 /** The statistics of a build for a terminal: `mesh cc --stats`, and the summary of `mesh with`. Pure. */
 import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
 import { reportedOutcomeCounts, percentOf, jobNounOf } from '../../views/build.ts'
-import type { ReasonCounts } from '../../wire/jobs/build-report.ts'
+import { assessBuild, limitBars, timeBars, type TimeBar } from '../../views/build-assessment.ts'
+import type { BuildTiming, ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { bar } from '../../client/text/bars.ts'
 import { printableLine, type Style } from '../../client/text/style.ts'
 import { table, type TableOptions } from '../../client/text/table.ts'
+import { wrap } from '../../client/text/wrap.ts'
 import type { BuildStats } from './build-log.ts'
 
 const LABEL_COLUMNS = 20
 const BAR_COLUMNS = 24
+const TEXT_COLUMNS = 100
 const FILES_NAMED = 3
 
 export const compileCountOf = ({ counts }: BuildStats): number =>
@@ -44,6 +47,7 @@ export function statsLines(
           slowest.slice(0, rowsMax),
           options,
         ),
+    ...(stats.timing ? timingSections(stats.timing, options) : []),
     failed.length === 0 ? [] : [`failed: ${printableLine(formatTruncatedList(failed))}`],
   ].filter((lines) => lines.length > 0)
   return sections.flatMap((lines, at) => (at === 0 ? lines : ['', ...lines]))
@@ -55,6 +59,27 @@ function chartOf(stats: BuildStats, style: Style): string[] {
     const figures = `${String(count).padStart(String(total).length)} ${percentOf(count, total).padStart(4)}`
     return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
   })
+}
+
+function timingSections(
+  timing: BuildTiming,
+  { style, width = TEXT_COLUMNS }: TableOptions,
+): string[][] {
+  const { summary, advice } = assessBuild(timing)
+  const section = (title: string, bars: readonly TimeBar[]): string[] => {
+    const wholeMs = Math.max(timing.elapsedMs, ...bars.map(({ ms }) => ms))
+    return [
+      ...wrap(title, Math.min(width, TEXT_COLUMNS)),
+      ...bars.map(
+        ({ label, ms, text }) =>
+          `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, ms, wholeMs, BAR_COLUMNS)}  ${text}`,
+      ),
+    ]
+  }
+  return [
+    section(summary, timeBars(timing)),
+    advice === null ? [] : section(advice, limitBars(timing)),
+  ]
 }
 
 function reasonLines(

@@ -57,6 +57,8 @@ export class Run<P extends KeyedCompile> {
   readonly #cache: LocalCache
   readonly #language: Language<P>
   readonly #images: Entry[] = []
+  readonly #startMs: number
+  #wait: CompileLogEntry['wait']
   #miss: string | undefined
   /** The split key of the current plan. Computed only after its full key has missed. */
   #split: SplitKey | undefined
@@ -64,6 +66,7 @@ export class Run<P extends KeyedCompile> {
   constructor(deps: RunDeps<P>) {
     const { context, settings } = deps
     this.#deps = deps
+    this.#startMs = context.clock.nowMs()
     this.#cache = new LocalCache(context, settings)
     this.#language = deps.open({ context, settings, cache: this.#cache, images: this.#images })
   }
@@ -109,12 +112,13 @@ export class Run<P extends KeyedCompile> {
       if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
       if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
       if ((await this.#language.deliver(plan, hit)) === undefined)
-        return this.record({ outcome: 'localHit' })
+        return this.record({ outcome: 'localHit', cachedMs: build.times.measuredMs(plan.object) })
     }
     const miss = missReason(this.#cache, plan.object, this.#language.describe(plan), build.redactor)
     this.#miss ??= miss
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
     if (reason !== undefined) return await this.#runHere(plan, reason)
+    const endWait = build.measureWait()
     let placement
     try {
       placement = await this.#place(plan)
@@ -125,8 +129,10 @@ export class Run<P extends KeyedCompile> {
       if (!(error instanceof CancelledByUser)) await this.#checkUnchanged(plan)
       return await this.#runHere(plan, await allowFallback(this.#deps, error))
     }
-    if (placement.where === 'mesh')
+    if (placement.where === 'mesh') {
+      this.#wait = endWait(placement.result)
       return await this.#take(plan, placement.result, await build.stamp.first())
+    }
     if (placement.result.hasCrashed) return await this.#runHere(plan, CRASHED)
     const storing = this.#store(plan, placement.result).catch(() => undefined)
     // The resident process writes the cache in the background.
@@ -196,6 +202,7 @@ export class Run<P extends KeyedCompile> {
       return this.record({
         outcome: cached ? 'remoteHit' : 'remote',
         ...(node === null ? {} : { ms: buildMs, node }),
+        ...(cached && { cachedMs: this.#deps.build.times.measuredMs(plan.object) }),
       })
     }
     if (failure === undefined)
@@ -221,6 +228,7 @@ export class Run<P extends KeyedCompile> {
       if (this.#language.announced === undefined) throw new LocalOnly(CRASHED)
       compiled = await this.#compile(plan, reason, signal)
     }
+    if (compiled.code === 0) this.#deps.build.times.remember(plan.object, 'local', compiled.ms)
     return await this.#finish(plan, compiled, (await this.#store(plan, compiled)) ?? reason)
   }
 
@@ -290,6 +298,8 @@ export class Run<P extends KeyedCompile> {
       local: how.local && build.redactor.text(how.local),
       miss: this.#miss,
       atWallMs: context.clock.wallMs(),
+      spanMs: Math.max(1, context.clock.nowMs() - this.#startMs),
+      wait: this.#wait,
     })
     return code
   }

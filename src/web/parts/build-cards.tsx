@@ -8,9 +8,10 @@ import {
   sumOutcomeCounts,
   jobNounOf,
 } from '../../views/build.ts'
+import { assessBuild, limitBars, timeBars, type TimeBar } from '../../views/build-assessment.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
-import type { BuildReport, ReasonCounts } from '../../wire/jobs/build-report.ts'
+import type { BuildReport, BuildTiming, ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { Card, EmptyState, Link, WrappableName } from './basics.tsx'
 
 const REASONS_SHOWN = 6
@@ -62,17 +63,51 @@ export function BuildCards({
   const things = report === undefined ? 'jobs' : report.unit === 'action' ? 'actions' : 'files'
   const local = report?.local ?? []
   return (
-    <div class="columns">
-      <div>
-        <HitsAndMisses request={request} report={report} />
-        <ReasonsCard title="Reasons for cache misses" reasons={report?.misses ?? []} />
-      </div>
-      {slowest.length + local.length > 0 && (
+    <>
+      {report?.timing && <TimingCards timing={report.timing} />}
+      <div class="columns">
         <div>
-          <Slowest title={`Slowest ${things}`} rows={slowest} />
-          <ReasonsCard title="Compiled locally" reasons={local} />
+          <HitsAndMisses request={request} report={report} />
+          <ReasonsCard title="Reasons for cache misses" reasons={report?.misses ?? []} />
         </div>
-      )}
+        {slowest.length + local.length > 0 && (
+          <div>
+            <Slowest title={`Slowest ${things}`} rows={slowest} />
+            <ReasonsCard title="Compiled locally" reasons={local} />
+          </div>
+        )}
+      </div>
+    </>
+  )
+}
+
+function TimingCards({ timing }: { readonly timing: BuildTiming }) {
+  const { summary, advice } = assessBuild(timing)
+  const card = (title: string, sentence: string, bars: readonly TimeBar[]) => {
+    const wholeMs = Math.max(timing.elapsedMs, ...bars.map(({ ms }) => ms))
+    return (
+      <div>
+        <Card title={title}>
+          <p>{sentence}</p>
+          <ul class="path outcomes">
+            {bars.map(({ label, ms, text }) => (
+              <li key={label}>
+                <span>{label}</span>
+                <span class="length">
+                  <i style={{ width: `${(100 * ms) / wholeMs}%` }} />
+                </span>
+                <span class="number">{text}</span>
+              </li>
+            ))}
+          </ul>
+        </Card>
+      </div>
+    )
+  }
+  return (
+    <div class="columns">
+      {card('Build time', summary, timeBars(timing))}
+      {advice !== null && card('What limited the build', advice, limitBars(timing))}
     </div>
   )
 }

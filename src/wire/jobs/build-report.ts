@@ -23,6 +23,32 @@ const ReasonCounts = z
   )
 export type ReasonCounts = z.infer<typeof ReasonCounts>
 
+/** The elapsed time by what limited the build. `steps` is the time in which mesh had no compile. */
+export const BuildWaits = z.object({
+  machine: count,
+  steps: count,
+  link: count,
+  workers: count,
+  order: count,
+  jobs: count,
+})
+export type BuildWaits = z.infer<typeof BuildWaits>
+
+const BuildTiming = z.object({
+  elapsedMs: count,
+  /** The sums of the compilers' run times. A cache hit counts with the last compile of its object. */
+  compileMs: z.object({ remote: count, cached: count, local: count }),
+  /** The number of compiles whose run time is unknown. The sums and `estimatedAloneMs` omit them. */
+  untimed: count,
+  /** The elapsed time without mesh: with all local CPUs in use, and with the observed parallelism. */
+  estimatedAloneMs: z.object({ min: count, max: count }),
+  estimatedWaitMs: BuildWaits.optional(),
+  localCpus: count,
+  meshCpus: count.optional(),
+  jobs: count.optional(),
+})
+export type BuildTiming = z.infer<typeof BuildTiming>
+
 export const BuildReport = z.object({
   /** The unit of the counts: `compile` by default, `action` for Remote Execution API clients. */
   unit: z.enum(['compile', 'action']).optional(),
@@ -43,6 +69,8 @@ export const BuildReport = z.object({
     .array(z.object({ file: Text, ms: count, node: Text.nullable() }))
     .max(REPORT_SLOWEST_MAX),
   failed: z.array(Text).max(REPORT_SLOWEST_MAX),
+  /** Older clients and Remote Execution API clients omit it, and older roots drop it. */
+  timing: BuildTiming.optional(),
 })
 export type BuildReport = z.infer<typeof BuildReport>
 

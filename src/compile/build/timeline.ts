@@ -1,0 +1,163 @@
+/** Works out what a build waited for, from where its compiles were at each moment. Pure. */
+import * as z from 'zod'
+import type { BuildTiming } from '../../wire/jobs/build-report.ts'
+
+/** Neighbouring intervals are merged when there are more. */
+const INTERVALS_MAX = 1_024
+const FIRST_WIDTH_MS = 50
+/** CPUs or job slots count as full from this utilization, since there are gaps between jobs. */
+const FULL = 0.75
+
+const duration = z.number().min(0)
+/** The time for which a compile waited for the mesh's result. */
+export const MeshWait = z.object({
+  ms: duration,
+  /** The part in which the job held a worker's CPU. */
+  workerMs: duration,
+  /** The part in which this process was busy, and so could neither send nor receive. */
+  busyMs: duration,
+  /** The part in which other builds occupied the workers. */
+  crowdedMs: duration,
+})
+export type MeshWait = z.infer<typeof MeshWait>
+
+export interface TimedCompile {
+  readonly startMs: number
+  readonly endMs: number
+  readonly kind: keyof BuildTiming['compileMs']
+  /** The compiler's run time, if known. For a cache hit, that of the object's last compile. */
+  readonly compileMs: number | undefined
+  readonly wait?: MeshWait | undefined
+}
+
+export const BuildCapacity = z.object({
+  localCpus: z.int().min(1).optional(),
+  meshCpus: z.int().min(0).optional(),
+  jobs: z.int().min(1).optional(),
+})
+export type BuildCapacity = z.infer<typeof BuildCapacity>
+
+/** `work` is compile time, spread over the compile's span. The others are the states of an unfinished compile. */
+const MEASURES = ['here', 'held', 'transit', 'crowded', 'running', 'work'] as const
+type Interval = Record<(typeof MEASURES)[number], number>
+
+export class BuildTimeline {
+  readonly #compileMs = { remote: 0, cached: 0, local: 0 }
+  #intervals = new Map<number, Interval>()
+  #widthMs = FIRST_WIDTH_MS
+  #startMs = Infinity
+  #endMs = -Infinity
+  #longestMs = 0
+  #untimed = 0
+  #hasUsedMesh = false
+
+  /** Extends the build to include this time. */
+  cover(startMs: number, endMs: number): void {
+    this.#startMs = Math.min(this.#startMs, startMs)
+    this.#endMs = Math.max(this.#endMs, endMs)
+    while (this.#endMs - this.#startMs > this.#widthMs * INTERVALS_MAX) {
+      const narrow = this.#intervals
+      this.#intervals = new Map()
+      this.#widthMs *= 2
+      for (const [at, interval] of narrow)
+        for (const name of MEASURES) this.#at(Math.floor(at / 2))[name] += interval[name]
+    }
+  }
+
+  add({ startMs, endMs, kind, compileMs, wait }: TimedCompile): void {
+    this.cover(startMs, endMs)
+    if (compileMs === undefined) this.#untimed += 1
+    else {
+      this.#compileMs[kind] += Math.round(compileMs)
+      this.#longestMs = Math.max(this.#longestMs, compileMs)
+      this.#spread('work', startMs, endMs, compileMs / (endMs - startMs))
+    }
+    // The workers' clocks may differ from this one, so only durations are used, in their usual order.
+    const sentMs = Math.max(startMs, endMs - (wait?.ms ?? 0))
+    this.#spread('here', startMs, sentMs, 1)
+    if (wait === undefined || wait.ms === 0) return
+    this.#hasUsedMesh = true
+    const runMs = Math.max(sentMs, endMs - wait.workerMs)
+    const crowded = Math.min(1, wait.crowdedMs / wait.ms)
+    const held = (1 - crowded) * Math.min(1, wait.busyMs / wait.ms)
+    this.#spread('crowded', sentMs, runMs, crowded)
+    this.#spread('held', sentMs, runMs, held)
+    this.#spread('transit', sentMs, runMs, 1 - crowded - held)
+    this.#spread('running', runMs, endMs, 1)
+  }
+
+  timing({ localCpus, meshCpus, jobs }: BuildCapacity): BuildTiming | undefined {
+    if (localCpus === undefined || this.#intervals.size === 0) return undefined
+    const elapsedMs = this.#endMs - this.#startMs
+    const waits = { machine: 0, steps: elapsedMs, link: 0, workers: 0, order: 0, jobs: 0 }
+    let asObservedMs = 0
+    for (const [at, { here, held, transit, crowded, running, work }] of this.#intervals) {
+      const open = here + held + transit + crowded + running
+      const ms = Math.min(open, this.#overlapMs(at, this.#startMs, this.#endMs))
+      if (ms <= 0) continue
+      const fills = (used: number, count = Infinity): boolean =>
+        count > 0 && used / ms >= FULL * count
+      waits.steps -= ms
+      asObservedMs += work / Math.min(localCpus, open / ms)
+      if (fills(running, meshCpus)) {
+        waits.workers += ms
+        continue
+      }
+      // A compile that runs beside free CPUs shows that the build tool started too few.
+      const tooFew = fills(open, jobs) ? 'jobs' : 'order'
+      const share = ms / open
+      waits[fills(here, localCpus) ? 'machine' : tooFew] += here * share
+      waits[fills(here, localCpus) && here > running ? 'machine' : tooFew] += running * share
+      waits.machine += held * share
+      waits.link += transit * share
+      waits.workers += crowded * share
+    }
+    const { remote, cached, local } = this.#compileMs
+    const parallelMs = (remote + cached + local) / Math.min(localCpus, jobs ?? Infinity)
+    const leastMs = Math.max(this.#longestMs, parallelMs)
+    return {
+      elapsedMs: whole(elapsedMs),
+      compileMs: { remote, cached, local },
+      untimed: this.#untimed,
+      estimatedAloneMs: {
+        min: whole(waits.steps + leastMs),
+        max: whole(waits.steps + Math.max(leastMs, asObservedMs)),
+      },
+      // Without the size of the mesh, a queue for the workers would look like a slow link.
+      ...((meshCpus !== undefined || !this.#hasUsedMesh) && {
+        estimatedWaitMs: {
+          machine: whole(waits.machine),
+          steps: whole(waits.steps),
+          link: whole(waits.link),
+          workers: whole(waits.workers),
+          order: whole(waits.order),
+          jobs: whole(waits.jobs),
+        },
+      }),
+      localCpus,
+      ...(meshCpus !== undefined && { meshCpus }),
+      ...(jobs !== undefined && { jobs }),
+    }
+  }
+
+  #spread(name: keyof Interval, fromMs: number, toMs: number, weight: number): void {
+    if (toMs <= fromMs || weight <= 0) return
+    for (let at = Math.floor(fromMs / this.#widthMs); at * this.#widthMs < toMs; at += 1)
+      this.#at(at)[name] += weight * this.#overlapMs(at, fromMs, toMs)
+  }
+
+  #overlapMs(at: number, fromMs: number, toMs: number): number {
+    return Math.min(toMs, (at + 1) * this.#widthMs) - Math.max(fromMs, at * this.#widthMs)
+  }
+
+  #at(at: number): Interval {
+    let interval = this.#intervals.get(at)
+    if (interval === undefined) {
+      interval = { here: 0, held: 0, transit: 0, crowded: 0, running: 0, work: 0 }
+      this.#intervals.set(at, interval)
+    }
+    return interval
+  }
+}
+
+const whole = (ms: number): number => Math.max(0, Math.round(ms))

@@ -1,0 +1,120 @@
+/** Says whether mesh helped a build and what limited it, for the terminal and the dashboard. Pure. */
+import { formatDuration, plural } from '../base/units.ts'
+import { BuildWaits, type BuildTiming } from '../wire/jobs/build-report.ts'
+
+/** Smaller differences are within the error of the estimate. */
+const MARGIN = { ratio: 1.15, ms: 500 }
+/** A shorter build needs no advice. */
+const ADVICE_MS_MIN = 1_000
+
+type Limit = keyof BuildWaits
+
+const LIMITS: Record<Limit, string> = {
+  machine: 'this machine',
+  steps: 'other local steps',
+  link: 'the link to the mesh',
+  workers: 'the workers',
+  order: "the build's order",
+  jobs: 'the job count',
+}
+
+export interface BuildAssessment {
+  readonly effect: 'faster' | 'slower' | 'unclear' | 'unused'
+  readonly summary: string
+  readonly limit: Limit | null
+  readonly advice: string | null
+}
+
+export interface TimeBar {
+  readonly label: string
+  readonly ms: number
+  readonly text: string
+}
+
+export function assessBuild(timing: BuildTiming): BuildAssessment {
+  const limit = limitsOf(timing)[0]?.limit ?? null
+  const advice = limit && `Limited mostly by ${LIMITS[limit]}: ${adviceFor(limit, timing)}`
+  return { ...effectOf(timing), limit, advice }
+}
+
+const exceeds = (ms: number, otherMs: number): boolean =>
+  ms > otherMs * MARGIN.ratio && ms > otherMs + MARGIN.ms
+
+function effectOf(timing: BuildTiming): Pick<BuildAssessment, 'effect' | 'summary'> {
+  const { elapsedMs, compileMs, untimed, estimatedAloneMs } = timing
+  const { min, max } = estimatedAloneMs
+  const unknown = `the time of ${plural(untimed, 'compile')} is unknown`
+  if (exceeds(min, elapsedMs)) {
+    const saved = `mesh saved an estimated ${rangeOf(min - elapsedMs, max - elapsedMs)}`
+    return {
+      effect: 'faster',
+      summary: untimed > 0 ? `${saved} or more: ${unknown}.` : `${saved}.`,
+    }
+  }
+  if (untimed > 0)
+    return { effect: 'unclear', summary: `mesh cannot tell whether it helped: ${unknown}.` }
+  if (exceeds(elapsedMs, max)) {
+    const lost = rangeOf(elapsedMs - max, elapsedMs - min)
+    return { effect: 'slower', summary: `mesh made this build slower by an estimated ${lost}.` }
+  }
+  if (compileMs.remote + compileMs.cached === 0)
+    return { effect: 'unused', summary: 'mesh did not help: every compile ran on this machine.' }
+  return { effect: 'unclear', summary: 'By this estimate, mesh made no clear difference.' }
+}
+
+function adviceFor(
+  limit: Limit,
+  { meshCpus = 0, localCpus, jobs, compileMs }: BuildTiming,
+): string {
+  const advice: Record<Limit, string> = {
+    machine:
+      compileMs.local > compileMs.remote + compileMs.cached
+        ? 'it did most of the compiling. See the reasons for local compiles.'
+        : `it was busy with the inputs and results of compiles. Stop other programs, or use a machine with more than ${plural(localCpus, 'CPU')}.`,
+    steps:
+      'linking, scripts and commands that mesh cannot distribute. Shorten them; more workers will not help.',
+    link: 'compiles waited for transfers and round trips. A first build also uploads the compiler; if it happens again, raise the job count or build nearer to the workers.',
+    workers: `this build or others occupied their ${plural(meshCpus, 'CPU')}. Add workers, or see mesh nodes.`,
+    order: `too few compiles were ready at once. ${jobs === undefined ? 'Check the job count (-j), and split' : 'Split'} the slowest files or remove dependencies between targets.`,
+    jobs: `only ${plural(jobs ?? 1, 'job')} could run at once. Raise -j or --jobs.`,
+  }
+  return advice[limit]
+}
+
+/** Returns the limits that held the build for at least a twentieth of its time, the longest first. */
+function limitsOf({ elapsedMs, estimatedWaitMs }: BuildTiming): { limit: Limit; ms: number }[] {
+  if (estimatedWaitMs === undefined || elapsedMs < ADVICE_MS_MIN) return []
+  return BuildWaits.keyof()
+    .options.map((limit) => ({ limit, ms: estimatedWaitMs[limit] }))
+    .filter(({ ms }) => ms >= elapsedMs / 20)
+    .toSorted((a, b) => b.ms - a.ms)
+}
+
+const rangeOf = (minMs: number, maxMs: number): string =>
+  [...new Set([minMs, maxMs].map(formatDuration))].join(' to ')
+
+const barOf = (label: string, ms: number, text = formatDuration(ms)): TimeBar => ({
+  label,
+  ms,
+  text,
+})
+
+export function timeBars(timing: BuildTiming): TimeBar[] {
+  const { elapsedMs, compileMs, untimed, estimatedAloneMs } = timing
+  const { remote, cached, local } = compileMs
+  const { min, max } = estimatedAloneMs
+  const alone = untimed > 0 ? `${formatDuration(min)} or more` : rangeOf(min, max)
+  const isEstimated = untimed === 0 || exceeds(min, elapsedMs)
+  return [
+    barOf('elapsed', elapsedMs),
+    ...(isEstimated ? [barOf('without mesh', min, `${alone} (estimate)`)] : []),
+    barOf('compiles on workers', remote),
+    barOf('compiles from caches', cached, `${formatDuration(cached)} (estimate)`),
+    barOf('compiles run locally', local),
+  ].filter(({ ms }) => ms > 0)
+}
+
+export const limitBars = (timing: BuildTiming): TimeBar[] =>
+  limitsOf(timing).map(({ limit, ms }) =>
+    barOf(LIMITS[limit], ms, `${formatDuration(ms)} (estimate)`),
+  )

@@ -1,0 +1,91 @@
+/** From the times of a build's compiles to its assessment. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { effectiveJobCount } from '../../../src/compile/build/job-count.ts'
+import {
+  BuildTimeline,
+  type BuildCapacity,
+  type MeshWait,
+  type TimedCompile,
+} from '../../../src/compile/build/timeline.ts'
+import { assessBuild, timeBars } from '../../../src/views/build-assessment.ts'
+import { BuildReport } from '../../../src/wire/jobs/build-report.ts'
+
+const CAPACITY = { localCpus: 2, meshCpus: 8, jobs: 18 }
+
+function remote(startMs: number, ms: number, wait: Partial<MeshWait> = {}): TimedCompile {
+  const whole = { ms, workerMs: 1_000, busyMs: 0, crowdedMs: 0, ...wait }
+  return { startMs, endMs: startMs + ms, kind: 'remote', compileMs: whole.workerMs, wait: whole }
+}
+
+const times = (length: number, make: (at: number) => TimedCompile): TimedCompile[] =>
+  Array.from({ length }, (_, at) => make(at))
+
+function timingOf(compiles: readonly TimedCompile[], capacity: BuildCapacity = {}) {
+  const timeline = new BuildTimeline()
+  for (const compile of compiles) timeline.add(compile)
+  return BuildReport.shape.timing.unwrap().parse(timeline.timing({ ...CAPACITY, ...capacity }))
+}
+
+const QUEUED = times(16, (at) => remote(0, at < 8 ? 1_000 : 2_000))
+const CHAIN = times(5, (at) => remote(at * 1_000, 1_000))
+
+for (const [name, limit, effect, compiles, capacity] of [
+  ['a queue for full workers', 'workers', 'faster', QUEUED],
+  ['a mesh of unknown size', null, 'faster', QUEUED, { meshCpus: undefined }],
+  ['other builds', 'workers', 'slower', [remote(0, 5_000, { crowdedMs: 4_000 })]],
+  ['slow transfers', 'link', 'slower', times(4, () => remote(0, 5_000))],
+  ['a busy client', 'machine', 'slower', times(4, () => remote(0, 5_000, { busyMs: 4_500 }))],
+  ['slow preparation', 'machine', 'slower', times(4, () => remote(0, 5_000, { ms: 1_000 }))],
+  ['a chain of dependencies', 'order', 'unclear', CHAIN],
+  ['-j1', 'jobs', 'unclear', CHAIN, { jobs: 1 }],
+  ['a long generator', 'steps', 'unclear', [remote(0, 1_000), remote(9_000, 1_000)]],
+  [
+    'local compiles',
+    'machine',
+    'unused',
+    times(2, () => ({ startMs: 0, endMs: 2_000, kind: 'local', compileMs: 2_000 })),
+  ],
+] as const)
+  test(`timeline: the assessment of ${name}`, () => {
+    assert.partialDeepStrictEqual(assessBuild(timingOf(compiles, capacity)), { limit, effect })
+  })
+
+test('timeline: a cache hit counts only with a measured time', () => {
+  const hit = { startMs: 0, endMs: 2_000, kind: 'cached', compileMs: undefined } as const
+  const unknown = timingOf([hit])
+  assert.equal(
+    assessBuild(unknown).summary,
+    'mesh cannot tell whether it helped: the time of 1 compile is unknown.',
+  )
+  assert.deepEqual(timeBars(unknown), [{ label: 'elapsed', ms: 2_000, text: '2s' }])
+  assert.equal(
+    assessBuild(timingOf([hit, { ...hit, compileMs: 9_000 }])).summary,
+    'mesh saved an estimated 7s or more: the time of 1 compile is unknown.',
+  )
+})
+
+test('timeline: merging the intervals of a long build loses no time', () => {
+  assert.partialDeepStrictEqual(timingOf(times(5_000, (at) => remote(1e12 + at * 1_500, 1_500))), {
+    elapsedMs: 7_500_000,
+    estimatedAloneMs: { min: 2_500_000, max: 5_000_000 },
+    estimatedWaitMs: { order: 5_000_000, link: 2_500_000, steps: 0 },
+  })
+})
+
+test("job count: the user's last option wins, and a script's is unknown", () => {
+  for (const [command, jobs] of [
+    ['make', 18],
+    ['make -sj2', 2],
+    ['make -j', undefined],
+    ['ninja -j18 -j 3', 3],
+    ['cargo build', 6],
+    ['cargo build --jobs=4', 4],
+    ['./build.sh', undefined],
+  ] as const)
+    assert.equal(
+      effectiveJobCount(command.split(' '), { MAKEFLAGS: '-j18', CARGO_BUILD_JOBS: '6' }),
+      jobs,
+      command,
+    )
+})
