@@ -91,8 +91,10 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats, url })
   else if (compileCountOf(stats) > 0 || code !== 0) {
     const options = { style: stderr.style, width: stderr.columns() }
+    // The charts of times would push a compiler's error off the screen.
+    const shown = code === 0 ? stats : { ...stats, timing: undefined }
     await printLines(stderr, [
-      ...(compileCountOf(stats) > 0 ? ['', ...statsLines(stats, options, SUMMARY_ROWS_MAX)] : []),
+      ...(compileCountOf(stats) > 0 ? ['', ...statsLines(shown, options, SUMMARY_ROWS_MAX)] : []),
       ...(url === null ? [] : ['', `this build: ${url}`]),
     ])
   }

@@ -272,14 +272,15 @@ export class Build {
   }
 
   /** Starts to measure a wait for the mesh. The returned function ends it. */
-  measureWait(): (outcome: JobOutcome) => MeshWait {
+  measureWait(): (outcome?: JobOutcome) => MeshWait {
     const { clock } = this.#deps.context
     const startMs = clock.nowMs()
     const loop = performance.eventLoopUtilization()
     const crowdedMs = this.#crowdedMs
     return (outcome) => ({
       ms: clock.nowMs() - startMs,
-      workerMs: outcome.cached ? 0 : (outcome.attempt?.phases.build ?? outcome.buildMs ?? 0),
+      workerMs:
+        !outcome || outcome.cached ? 0 : (outcome.attempt?.phases.build ?? outcome.buildMs ?? 0),
       busyMs: Math.max(0, Math.round(performance.eventLoopUtilization(loop).active)),
       crowdedMs: this.#crowdedMs - crowdedMs,
     })

@@ -49,7 +49,7 @@ export class BuildTimeline {
   #endMs = -Infinity
   #longestMs = 0
   #untimed = 0
-  #hasUsedMesh = false
+  #hasUsedWorkers = false
 
   /** Extends the build to include this time. */
   cover(startMs: number, endMs: number): void {
@@ -76,7 +76,7 @@ export class BuildTimeline {
     const sentMs = Math.max(startMs, endMs - (wait?.ms ?? 0))
     this.#spread('here', startMs, sentMs, 1)
     if (wait === undefined || wait.ms === 0) return
-    this.#hasUsedMesh = true
+    this.#hasUsedWorkers ||= wait.workerMs > 0
     const runMs = Math.max(sentMs, endMs - wait.workerMs)
     const crowded = Math.min(1, wait.crowdedMs / wait.ms)
     const held = (1 - crowded) * Math.min(1, wait.busyMs / wait.ms)
@@ -124,7 +124,7 @@ export class BuildTimeline {
         max: whole(waits.steps + Math.max(leastMs, asObservedMs)),
       },
       // Without the size of the mesh, a queue for the workers would look like a slow link.
-      ...((meshCpus !== undefined || !this.#hasUsedMesh) && {
+      ...((meshCpus !== undefined || !this.#hasUsedWorkers) && {
         estimatedWaitMs: {
           machine: whole(waits.machine),
           steps: whole(waits.steps),

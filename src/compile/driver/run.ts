@@ -125,6 +125,7 @@ export class Run<P extends KeyedCompile> {
     } catch (error) {
       signal.throwIfAborted()
       if (error instanceof LocalOnly) throw error
+      this.#wait = endWait()
       // The failure may be an upload rejected because a file changed after hashing, so check for changed inputs.
       if (!(error instanceof CancelledByUser)) await this.#checkUnchanged(plan)
       return await this.#runHere(plan, await allowFallback(this.#deps, error))
