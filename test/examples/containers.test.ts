@@ -27,7 +27,7 @@ function nodesOf(text: string, key: string): Config[] {
   const lists = [...text.matchAll(new RegExp(`^ +${key}:\\s+\\[(--[^\\]]+)\\]`, 'gm'))]
   const nodes = lists.map(({ 1: list = '', index }, at) => {
     const part = text.slice(index, lists[at + 1]?.index)
-    const variables = part.matchAll(/(?:name: )?(MESH_\w+)(?:, value)?: ([^ }]+) \}/g)
+    const variables = part.matchAll(/(?:name: )?(MESH_\w+)(?:, value)?: ([^ ,}]+)(?:,| \})/g)
     return loadConfig(
       list.split(/,(?! ?store)\s*/).map((word) => word.trim().replaceAll("'", '')),
       Object.fromEntries(
