@@ -33,6 +33,12 @@ for (const [name, compiler, source, isCached] of [
     '#embed of a computed name',
     `${NEWER}/clang`,
     '#define S(x) #x\nchar a[] = {\n#embed S(assets/logo.txt)\n};',
+    true,
+  ],
+  [
+    '#embed of a name that the scan cannot compute',
+    `${NEWER}/clang`,
+    '#define S(x, ...) #x\nchar a[] = {\n#embed S(assets/logo.txt, 1, 2)\n};',
     false,
   ],
 ] as const)
