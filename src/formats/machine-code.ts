@@ -18,7 +18,8 @@ const X86_INSTRUCTIONS = {
 }
 
 /**
- * What follows each opcode in 64-bit mode. `m`: ModRM. `1`-`4`, `8`: that many bytes. `z`: a word of the operand size,
+ * The table lists the bytes that follow each opcode in 64-bit mode.
+ * `m`: ModRM. `1`-`4`, `8`: that many bytes. `z`: a word of the operand size,
  * up to 4 bytes; `v`: up to 8. `B`, `Z`: ModRM, then `1` or `z`. `p` is a prefix, and `?` is invalid or an escape.
  */
 const ONE_BYTE = `

@@ -27,7 +27,7 @@ interface Library {
   readonly ref: BlobRef
 }
 
-/** One entry for each tracer and architecture. */
+/** The map has one entry for each tracer and architecture. */
 const libraries = new Map<string, Promise<Library | undefined>>()
 
 /** Returns the action with the tracer that it asks for as an input, or undefined if this worker has no such tracer. */

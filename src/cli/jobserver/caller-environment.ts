@@ -7,7 +7,7 @@ import { readFileSync } from 'node:fs'
 import type { Context } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
-/** What bin/mesh and mesh-client.c add for this process. */
+/** Matches the variables that bin/mesh and mesh-client.c add for this process. */
 const OWN = /^MESH_(?:ENVIRON\w*|DESCRIPTORS|NOHUP|OPEN_FILES|OWN_CACHE)$/
 
 function savedCopy(): Buffer | undefined {

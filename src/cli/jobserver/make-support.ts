@@ -1,4 +1,4 @@
-/** What it takes to offer a jobserver to the make of this machine. */
+/** Helpers for offering a jobserver to the make of this machine. */
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { hasCode } from '../../base/errors.ts'

@@ -7,7 +7,7 @@ import type { Context } from '../../client/invocation/context.ts'
 /** Maximum output per stream, sized for a preprocessed source. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
 
-/** What gcc, clang, rustc and linkers print if one of their processes was killed, or lacked memory or space. */
+/** Matches the messages of gcc, clang, rustc and linkers for a process that was killed, or lacked memory or space. */
 const CRASH =
   /\bkilled\b|signal terminated|(?:with|due to|a) signal\b|signal: \d|unable to execute|\bcc1\w*$|out of memory|memory exhausted|cannot allocate|no space left/im
 

@@ -8,7 +8,7 @@ const SOURCE =
   /\.(?:[chit](?:pp|xx|cc|\+\+)?|cc|hh|in[cl]|def|mm?|s|cuh?|moc|gch|yy?|ll?|rl|re|gperf|pyx|xs)$/i
 const PRIVATE_NAME = /(?:^|[._-])(?:secrets?|credentials|passwords?)\./i
 
-/** What the local preprocessor has shown. */
+/** The files that a compile uses, according to the local preprocessor. */
 interface Uses {
   readonly files: readonly string[]
   readonly assemblerInputs: readonly string[]

@@ -6,7 +6,7 @@ import { parseHeaderLiteral, type Directives, type HeaderName, type Macro } from
 import { expansionsOf } from './macro-expansions.ts'
 
 const BUILT_IN_TESTS = ['__has_include', '__has_include_next', '__has_embed']
-/** What remains of a macro in the combination that leaves it undefined. */
+/** Matches a macro call that stayed in a name, because the expansion assumed that the macro is undefined. */
 const UNEXPANDED_CALL = /\w\(.*\)/
 const BUILT_IN = /^__\w+__$/
 
