@@ -6,14 +6,12 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import { lazyResource } from '../../base/on-demand.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { verifyBlobStream } from '../../files/checked-bytes.ts'
 import { batched } from '../../io/async/batcher.ts'
-import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import { Status } from '../../wire/api/api.ts'
 import { CACHE_LOOKUP_JOBS_MAX, CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
-import { sha256, type Digest } from '../../wire/core/digest.ts'
+import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
@@ -68,7 +66,6 @@ const CHECK_MS = 1_000
 const OF_WHOLE_MESH = /^MESH0(?:1\d\d|30[123]|60[35])$/
 /** How long a checked file is assumed unchanged. A longer time would waste more jobs on files edited mid-build. */
 const PRESUMED_MS_MAX = 2_000
-const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
 
 export const isMeshWideError = (error: unknown): boolean =>
   error instanceof MeshError && OF_WHOLE_MESH.test(error.code)
@@ -333,9 +330,9 @@ export class Build {
   async #downloadShared(keys: ManifestKeys): Promise<RemoteCompileResult | undefined> {
     for (const match of await this.#findShared(keys)) {
       if (match.blob === undefined) continue
-      const { client } = await this.#connected.get()
+      const { request } = await this.#connected.get()
       const outputs = { out: { kind: 'file', executable: false, ...match.blob } } as const
-      const found = await this.#download(client, { cached: true, node: null, outputs })
+      const found = await this.#download(request, { cached: true, node: null, outputs })
       const result = found.bytes && decodeResult(found.bytes)
       if (result && match.accepts(result)) return { ...found, isEquivalent: true }
     }
@@ -420,12 +417,12 @@ export class Build {
 
   async #askKeepers(derivation: Derivation): Promise<RemoteCompileResult | undefined> {
     if (this.#connection === undefined || this.#areKeepersSilent) return undefined
-    const { client, lookUp } = this.#connection
+    const { request, lookUp } = this.#connection
     const { clock } = this.#deps.context
     const startMs = clock.nowMs()
     using limit = deadline(clock, this.#limits.nodeMs, noRoot)
     const finding = lookUp(derivation).then((outputs) =>
-      outputs ? this.#download(client, { cached: true, node: null, outputs }) : undefined,
+      outputs ? this.#download(request, { cached: true, node: null, outputs }) : undefined,
     )
     const found = await raceWithAbort(finding, limit.signal).catch(() => undefined)
     if (!found && this.#deps.settings.hasFallback && clock.nowMs() - startMs > KEEPER_MISS_MS)
@@ -438,11 +435,11 @@ export class Build {
     signal: AbortSignal,
     onEarly: JobOptions['onEarly'],
   ): Promise<RemoteCompileResult> {
-    const { client, request } = await this.#connected.get()
+    const { request } = await this.#connected.get()
     signal.throwIfAborted()
     const take = async (outcome: JobOutcome): Promise<RemoteCompileResult> => {
       if (!outcome.outputs && !outcome.failure) throw await request.whyCancelled(outcome)
-      return await this.#download(client, outcome)
+      return await this.#download(request, outcome)
     }
     const result = await request.run(submittable, signal, onEarly)
     try {
@@ -453,25 +450,17 @@ export class Build {
     }
   }
 
-  async *#reportingProgress(pieces: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
-    for await (const piece of pieces) {
-      this.#watchdog.progressed()
-      yield piece
-    }
-  }
-
-  async #download(client: Client, { blobs, ...result }: JobOutcome): Promise<RemoteCompileResult> {
+  async #download(
+    request: RemoteCompileQueue,
+    { blobs, ...result }: JobOutcome,
+  ): Promise<RemoteCompileResult> {
     const { failure } = result
     if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
       throw new MeshError('MESH0301', failure.message)
     const out = result.outputs?.['out']
     if (out?.kind !== 'file') return { ...result, bytes: undefined }
-    const [, inline] = blobs?.find(([digest]) => digest === out.digest) ?? []
-    const given = Buffer.from(inline ?? '', 'base64')
-    if (sha256(given) === out.digest) return { ...result, bytes: given }
-    const pieces = this.#reportingProgress(client.blob(out))
-    const bytes = await collectBytes(verifyBlobStream(pieces, out), RESULT_BYTES_MAX)
-    return { ...result, bytes: Buffer.from(bytes.buffer) }
+    const onProgress = (): void => this.#watchdog.progressed()
+    return { ...result, bytes: await request.download(out, { blobs, onProgress }) }
   }
 
   /**

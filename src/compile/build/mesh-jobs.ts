@@ -16,7 +16,7 @@ import {
   type WaitReasonKind,
 } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { Client } from '../../client/api/client.ts'
 import { submitGraph } from '../../client/submit/submission.ts'
 import { uploadBatches } from '../../client/upload/upload-batch.ts'
@@ -25,6 +25,8 @@ import type { DerivationWithBlobs } from '../job/derivation.ts'
 import { cancellationOf, CancelledByUser, type OwnCancels } from './cancellation.ts'
 import { directPortOf } from './direct-port.ts'
 import { noRoot } from './watchdog.ts'
+import { verifyBlobStream } from '../../files/checked-bytes.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
 
 const UPLOAD_JOBS_MAX = 256
 /** Up to these limits, uploading to a local daemon is faster than first querying for missing blobs. */
@@ -42,6 +44,14 @@ const CROWDED: ReadonlySet<WaitReasonKind> = new Set(['busy', 'share', 'reserved
 /** Further wait reasons of a healthy mesh. */
 const DELIBERATE: ReadonlySet<WaitReasonKind> = new Set(['held', 'faster', 'locality'])
 const CANCEL_PATH = /^\/api\/\w+\/([^/]+)\/cancel$/
+const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
+
+interface DownloadOptions {
+  /** The blobs that came with the job's outcome. */
+  readonly blobs?: JobOutcome['blobs']
+  readonly signal?: AbortSignal | undefined
+  readonly onProgress?: () => void
+}
 
 interface Owner {
   readonly id: string
@@ -148,6 +158,27 @@ export class RemoteCompileQueue {
     return this.#ended(
       name,
       this.queue.resume(this.#jobOf(submittable, name, signal), this.#port, request),
+    )
+  }
+
+  /** Returns the verified bytes of an output. Needs no open request. Throws MESH0501 if no node has it. */
+  async download(
+    ref: BlobRef,
+    { blobs, signal, onProgress }: DownloadOptions = {},
+  ): Promise<Buffer> {
+    const [, inline] = blobs?.find(([digest]) => digest === ref.digest) ?? []
+    const given = Buffer.from(inline ?? '', 'base64')
+    if (sha256(given) === ref.digest) return given
+    const client = this.#client
+    async function* pieces(): AsyncIterable<Uint8Array> {
+      for await (const piece of client.blob(ref)) {
+        signal?.throwIfAborted()
+        onProgress?.()
+        yield piece
+      }
+    }
+    return Buffer.from(
+      (await collectBytes(verifyBlobStream(pieces(), ref), RESULT_BYTES_MAX)).buffer,
     )
   }
 
