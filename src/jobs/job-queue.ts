@@ -1,7 +1,7 @@
 /**
- * The client of an open request, for `mesh cc` and the Remote Execution API. Tracks each job's request until the job
- * ends or is cancelled. If the root leases slots, a session sends jobs directly to workers for lower latency. An older
- * root treats each part as a separate request, so it gets one job per part.
+ * The client of an open request, for `mesh cc` and the Remote Execution API. It feeds the events of the root and
+ * of workers into a `JobTable`, and carries out its effects. An older root treats each part as a separate request, so
+ * it gets one job per part.
  */
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
@@ -9,8 +9,10 @@ import { randomId, type Random } from '../base/random.ts'
 import { ConditionVariable } from '../io/async/alarm.ts'
 import type { Event, JobView, RequestView } from '../wire/api/api.ts'
 import type { BuildReport, BuildReportRequest } from '../wire/jobs/build-report.ts'
+import type { DirectSessionUpdate } from '../wire/jobs/direct.ts'
 import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
 import { BuildReporter } from './build-reporter.ts'
+import { isPending, isWanted, JobTable, type JobRecord, type Session } from './job-table.ts'
 import { PartSender, type PartBatchingMode } from './part-sender.ts'
 import {
   cancelJob,
@@ -21,7 +23,7 @@ import {
 } from './port.ts'
 import { RequestStreams } from './request-streams.ts'
 import type { RootWaitPolicy } from './root-deadline.ts'
-import { Session } from './session.ts'
+import { SlotCalls } from './slot-calls.ts'
 
 /** Batching window for cancellations, and for jobs that clients resume after a restart. */
 const GATHER_MS = 100
@@ -54,22 +56,19 @@ export interface QueueOptions {
   readonly group?: EnclosingBuild
 }
 
-interface Pending extends PromiseWithResolvers<JobOutcome> {
-  readonly job: Job
-  /** The request that accepted the job; undefined until then. */
-  request?: AssignedRequestRef
+interface Caller extends PromiseWithResolvers<JobOutcome> {
   /** The job's latest state. Open requests do not send job events, so it stays unset for them. */
   view?: JobView
-  session?: Session | undefined
 }
 
 export class JobQueue {
   readonly #deps: { readonly clock: Clock; readonly random: Random }
   readonly #options: QueueOptions
-  /** Unfinished jobs by derivation name. A cancelled job stays until its cancellation is sent. */
-  readonly #pending = new Map<string, Pending>()
-  readonly #resumed: [Pending, AssignedRequestRef][] = []
-  readonly #parts: PartSender<Pending>
+  readonly #table: JobTable
+  readonly #callers = new WeakMap<JobRecord, Caller>()
+  readonly #slots: SlotCalls
+  readonly #resumed: [JobRecord, AssignedRequestRef][] = []
+  readonly #parts: PartSender<JobRecord>
   readonly #streams: RequestStreams
   readonly #reporter: BuildReporter
   /** The latest caller's API connection, since the credentials of an earlier caller may have expired. */
@@ -78,15 +77,11 @@ export class JobQueue {
   #root: 'unknown' | 'older' | 'current' = 'unknown'
   /** Id of the request that accepted the latest part. */
   #joinedId: string | undefined
-  /** Slot sessions. The last accepts new jobs; earlier ones belong to requests that are full. */
-  #sessions: Session[] = []
-  /** Results of idempotent jobs by name, kept because a request runs each name only once. */
-  readonly #ended = new Map<string, JobOutcome>()
-  /** Idempotent jobs that were built in slots, and whose results the root does not have yet. */
-  readonly #unreported = new Set<string>()
   readonly #reported: ConditionVariable
   /** Number of running jobs, as last reported by the root. */
   #runningCount = 0
+  /** Number of open jobs when the latest part was sent. */
+  #toldCount = 0
   #wasLastCached = false
   #isGathering = false
 
@@ -102,6 +97,16 @@ export class JobQueue {
     const { clock } = deps
     const { group, patience, areJobsPure = false } = options
     this.#reported = new ConditionVariable(clock)
+    this.#table = new JobTable(areJobsPure)
+    this.#slots = new SlotCalls({
+      clock,
+      table: this.#table,
+      port: () => this.#port,
+      onChange: () => {
+        this.#act()
+        this.#parts.sendMore()
+      },
+    })
     this.#parts = new PartSender({
       clock,
       send: (part) => this.#send(part),
@@ -136,35 +141,37 @@ export class JobQueue {
   }
 
   get slotCount(): number {
-    return this.#sessions.at(-1)?.slotCount ?? 0
+    return this.#table.slotCount
   }
 
   get hasUnreported(): boolean {
-    return this.#unreported.size > 0
+    return this.#table.unreported.size > 0
   }
 
   /** Whether a job of this name is unfinished or was cancelled. */
   has(name: string): boolean {
-    const ending = this.#ended.get(name)
-    return this.#pending.has(name) || (ending !== undefined && !ending.outputs && !ending.failure)
+    const ending = this.#table.outcomes.get(name)
+    return (
+      this.#table.open.has(name) || (ending !== undefined && !ending.outputs && !ending.failure)
+    )
   }
 
   /** Submits a job and waits for it. Rejects if its signal aborts or the mesh cannot run it. */
   run(job: Job, port: JobApi): Promise<JobOutcome> {
-    const ended = this.#ended.get(job.derivation.name)
+    const ended = this.#table.outcomes.get(job.derivation.name)
     if (ended !== undefined) return Promise.resolve(ended)
-    const pending = this.#add(job, port)
-    this.#parts.add(pending)
-    this.#joinSession(pending)
-    return pending.promise
+    const [record, outcome] = this.#add(job, port)
+    this.#parts.add(record)
+    this.#joinSession([record])
+    return outcome
   }
 
   /** Like `run`, for a job that was already submitted to `request`. */
   resume(job: Job, port: JobApi, request: AssignedRequestRef): Promise<JobOutcome> {
-    const pending = this.#add(job, port)
-    this.#resumed.push([pending, request])
+    const [record, outcome] = this.#add(job, port)
+    this.#resumed.push([record, request])
     this.#gather()
-    return pending.promise
+    return outcome
   }
 
   /** Shuts the queue down and rejects unfinished jobs. With `isLast`, also closes the open requests. Never rejects. */
@@ -172,12 +179,15 @@ export class JobQueue {
     // Jobs built in slots may not have been submitted to the root yet.
     if (!this.#parts.isIdle) await this.#parts.flush()
     this.#cancelAbandoned()
-    if (this.#sessions.length > 0) await this.#closeSessions()
+    const sessions = this.#table.closeSessions()
+    this.#act()
+    this.#slots.close()
+    if (sessions.length > 0) await this.#slots.release(sessions)
     if (this.hasUnreported)
       await this.#reported.until(() => !this.hasUnreported || this.#streams.isEmpty, UNREPORTED_MS)
     this.#reporter.stop()
     const open = openIdsOf(this.#streams.leaveAll())
-    this.#reject([...this.#pending.values()], new Error('the build has ended'))
+    this.#reject(this.#table.open.values(), new Error('the build has ended'))
     await Promise.all(open.map((id) => this.#reporter.send(id, { isLast })))
   }
 
@@ -190,7 +200,7 @@ export class JobQueue {
   async cancel(reason: unknown): Promise<void> {
     const requests = this.#streams.leaveAll()
     this.#parts.clear()
-    this.#reject([...this.#pending.values()], reason)
+    this.#reject(this.#table.open.values(), reason)
     this.#beginAnew()
     await Promise.allSettled(requests.map(({ id }) => this.#port.cancel(id)))
   }
@@ -202,69 +212,45 @@ export class JobQueue {
 
   #beginAnew(): void {
     this.#id = randomId(this.#deps.random, 'r')
-    this.#ended.clear()
-    this.#unreported.clear()
+    this.#table.outcomes.clear()
+    this.#table.unreported.clear()
     this.#runningCount = 0
   }
 
-  async #closeSessions(): Promise<void> {
-    await Promise.all(this.#sessions.splice(0).map((session) => session.close()))
+  #act(): void {
+    for (const effect of this.#table.takeEffects())
+      if (effect.kind === 'resolve') this.#callers.get(effect.record)?.resolve(effect.outcome)
+      else if (effect.kind === 'reject') this.#callers.get(effect.record)?.reject(effect.reason)
+      else this.#slots.perform(effect)
   }
 
-  /** Lets the job go directly to a worker, unless it overwrites a cache entry, which must precede the client's result. */
-  #joinSession(pending: Pending): void {
-    const { clock, random } = this.#deps
-    const { group, replacesCached, areJobsPure: mayRunTwice = false } = this.#options
-    if (
-      group === undefined ||
-      replacesCached ||
-      this.#port.direct === undefined ||
-      this.#root === 'older'
-    )
-      return
-    let session = this.#sessions.at(-1)
-    if (session === undefined || (session.request ?? this.#id) !== this.#id) {
-      session = new Session(
-        {
-          clock,
-          port: () => this.#port,
-          onBuilt: (name, ending, isReported) => {
-            this.#end(name, ending)
-            if (mayRunTwice && !isReported) this.#unreported.add(name)
-          },
-          onDemand: () => this.#parts.sendMore(),
-        },
-        { id: randomId(random, 's', 16), mayRunTwice },
-      )
-      this.#sessions.push(session)
-    }
-    if (pending.session === session) return
-    pending.session?.remove(pending.job.derivation.name)
-    pending.session = session
-    if (this.#isPending(pending)) session.add(pending.job)
+  /** Lets jobs go directly to workers, unless they overwrite cache entries, which must precede the client's results. */
+  #joinSession(records: readonly JobRecord[]): void {
+    const { group, replacesCached } = this.#options
+    if (!group || replacesCached || !this.#port.direct || this.#root === 'older') return
+    for (const record of records)
+      this.#table.join(record, this.#id, () => randomId(this.#deps.random, 's', 16))
+    this.#act()
   }
 
-  #isPending(one: Pending): boolean {
-    return this.#pending.get(one.job.derivation.name) === one
-  }
-
-  #add(job: Job, port: JobApi): Pending {
-    const { signal, derivation } = job
+  #add(job: Job, port: JobApi): [JobRecord, Promise<JobOutcome>] {
+    const { signal } = job
     signal.throwIfAborted()
     this.#port = port
-    const pending: Pending = { job, ...Promise.withResolvers<JobOutcome>() }
-    this.#pending.set(derivation.name, pending)
+    const record = this.#table.add(job)
+    const caller = Promise.withResolvers<JobOutcome>()
+    this.#callers.set(record, caller)
     const abandon = (): void => {
-      if (!this.#isPending(pending)) return
-      pending.reject(signal.reason)
-      pending.session?.remove(derivation.name)
-      if (this.#parts.remove(pending)) this.#pending.delete(derivation.name)
-      else this.#gather()
+      if (!isPending(record)) return
+      const isSent = !this.#parts.remove(record)
+      this.#table.fail([record], signal.reason, isSent ? 'abandoned' : 'ended')
+      this.#act()
+      if (isSent) this.#gather()
     }
     signal.addEventListener('abort', abandon, { once: true })
     const forget = (): void => signal.removeEventListener('abort', abandon)
-    pending.promise.then(forget, forget)
-    return pending
+    caller.promise.then(forget, forget)
+    return [record, caller.promise]
   }
 
   #partKind(): PartBatchingMode {
@@ -277,9 +263,9 @@ export class JobQueue {
   #mayGather(unsentCount: number): boolean {
     if (this.#root !== 'current' || this.#wasLastCached) return false
     // Send at once: the build may be over, and its process about to exit.
-    if (this.#pending.size === 0) return false
-    if (this.slotCount > 0) return this.#sessions.at(-1)?.mayGather() === true
-    const queuedCount = this.#pending.size - unsentCount - this.#runningCount
+    if (this.#table.open.size === 0) return false
+    if (this.slotCount > 0) return this.#table.areSlotsFed(this.#toldCount)
+    const queuedCount = this.#table.open.size - unsentCount - this.#runningCount
     // Delay only pure jobs such as compiles: other jobs may need different workers than the busy ones.
     return (
       this.#options.areJobsPure === true &&
@@ -289,11 +275,15 @@ export class JobQueue {
   }
 
   /** Submits a batch of jobs as one part of the request. Never throws. */
-  async #send(part: readonly Pending[]): Promise<void> {
-    for (const one of part) this.#joinSession(one)
+  async #send(part: readonly JobRecord[]): Promise<void> {
+    this.#joinSession(part)
     const session = part[0]?.session
-    const slow = session && this.#deps.clock.setTimer(ROOT_SLOW_MS, () => session.rootIsSlow())
-    session?.partSent()
+    const onSlow = (): void => {
+      this.#table.rootIsSlow()
+      this.#act()
+    }
+    const slow = session && this.#deps.clock.setTimer(ROOT_SLOW_MS, onSlow)
+    this.#toldCount = this.#table.open.size
     try {
       await this.#submit(part, session)
     } catch (error) {
@@ -305,7 +295,7 @@ export class JobQueue {
     slow?.cancel()
   }
 
-  async #submit(part: readonly Pending[], session: Session | undefined): Promise<void> {
+  async #submit(part: readonly JobRecord[], session: Session | undefined): Promise<void> {
     const { group, priority, replacesCached, areJobsPure } = this.#options
     const derivations = part.map(({ job }) => job.derivation)
     const wanted = derivations.map(({ name }) => name)
@@ -317,7 +307,7 @@ export class JobQueue {
       ...{ graph: { v: 1, name, derivations, wanted }, priority, replacesCached, takesCopy: true },
       keepGoing: group !== undefined,
       ...(group && { partOf }),
-      ...(session && { session: session.id, sessionJobs: this.#pending.size }),
+      ...(session && { session: session.id, sessionJobs: this.#table.open.size }),
     })
     if (
       areJobsPure &&
@@ -326,14 +316,10 @@ export class JobQueue {
       partOf !== this.#joinedId
     ) {
       this.#beginAnew()
-      this.#parts.putBack(part.filter((one) => this.#isPending(one)))
+      this.#parts.putBack(part.filter(isPending))
       return
     }
-    if (
-      partOf !== this.#id &&
-      !part.some((one) => this.#isPending(one)) &&
-      !this.#streams.has(request.id)
-    ) {
+    if (partOf !== this.#id && !part.some(isPending) && !this.#streams.has(request.id)) {
       // All jobs were cancelled while the part was in flight.
       await this.#port.cancel(request.id)
       return
@@ -341,24 +327,20 @@ export class JobQueue {
     this.#joinedId = request.id
     this.#runningCount = request.counts?.running ?? 0
     for (const { job } of part) job.onAccepted?.(id)
-    this.#taken(part, request)
-    if (request.direct !== undefined && session?.request === request.id)
-      session.update(request.direct)
+    this.#taken(part, request, request.direct)
   }
 
-  #taken(some: readonly Pending[], request: AssignedRequestRef): void {
+  #taken(
+    some: readonly JobRecord[],
+    request: AssignedRequestRef,
+    update?: DirectSessionUpdate,
+  ): void {
     if (request.accepted === 'owned')
       this.#root = request.isOpen === undefined ? 'older' : 'current'
     // If the old request was full or closed, the root has started a new one.
     if (request.isOpen === true) this.#id = request.id
-    for (const one of some) one.request = request
-    const session = request.isOpen === true ? some[0]?.session : undefined
-    // A session's slots are tied to one request, so a new request needs a new session.
-    if (session !== undefined && (session.request ??= request.id) !== request.id)
-      session.giveBack(
-        request.id,
-        some.map(({ job }) => job.derivation.name),
-      )
+    this.#table.accepted(some, request, update)
+    this.#act()
     if (request.isOpen === true) this.#reporter.start()
     if (!this.#streams.has(request.id)) void this.#streams.follow(request)
     if (some.some(({ job }) => job.signal.aborted)) this.#gather()
@@ -367,58 +349,42 @@ export class JobQueue {
   #hear({ id, accepted }: AssignedRequestRef, event: Event): void {
     if (event.type === 'results') {
       const { results, direct = [] } = event
-      const sessions = this.#sessions.filter(({ request }) => request === id)
-      for (const result of results)
-        if (this.#pending.get(result.name)?.session?.defers(result.name, result) !== true)
-          this.#end(result.name, result)
+      for (const result of results) this.#table.reported(result.name, result)
+      for (const update of direct) this.#table.update(id, update)
       this.#wasLastCached = results.some(({ cached }) => cached)
-      for (const session of sessions) {
-        if (this.#wasLastCached) session.sawHit()
-        for (const update of direct) session.update(update)
-      }
-      this.#parts.sendMore()
+      // An open request's stream outlives a single resumed job, so close it here.
+      if (!this.#options.group && this.#table.open.size === 0) this.#streams.leave(id)
     } else if (event.type === 'job') {
-      const pending = this.#pending.get(event.job.name)
-      if (pending !== undefined) pending.view = event.job
-      pending?.job.onRunning?.(event.job.state === 'running')
+      const record = this.#table.open.get(event.job.name)
+      const caller = record && this.#callers.get(record)
+      if (caller !== undefined) caller.view = event.job
+      record?.job.onRunning?.(event.job.state === 'running')
     } else if (event.type === 'request') {
       this.#runningCount = event.request.counts.running
-      for (const name of event.started ?? []) this.#pending.get(name)?.job.onRunning?.(true)
+      for (const name of event.started ?? []) this.#table.open.get(name)?.job.onRunning?.(true)
       if (accepted === 'owned' || event.request.accepted === 'local') return
       // The local node buffered the part while the root was offline, so its request is known only now.
       this.#streams.leave(id)
       this.#taken(this.#pendingOf(id), event.request)
     } else if (event.type === 'end') {
-      for (const { job, view } of this.#pendingOf(id))
-        this.#end(job.derivation.name, endingIn(event.request, job.derivation.name, view))
-      this.#ended.clear()
+      for (const record of this.#pendingOf(id))
+        this.#table.end(
+          record.name,
+          endingIn(event.request, record.name, this.#callers.get(record)?.view),
+        )
+      this.#table.outcomes.clear()
     }
+    this.#act()
+    if (event.type === 'results') this.#parts.sendMore()
   }
 
-  #end(name: string, ending: JobOutcome): void {
-    const pending = this.#pending.get(name)
-    this.#pending.delete(name)
-    pending?.resolve(ending)
-    pending?.session?.remove(name)
-    this.#unreported.delete(name)
-    if (this.#options.areJobsPure)
-      this.#ended.set(name, { ...ending, attempt: undefined, blobs: undefined })
-    // An open request's stream outlives a single resumed job, so close it here.
-    if (this.#options.group === undefined && pending?.request?.isOpen !== undefined)
-      this.#streams.leave(pending.request.id)
+  #reject(some: Iterable<JobRecord>, reason: unknown): void {
+    this.#table.fail(some, reason)
+    this.#act()
   }
 
-  #reject(some: readonly Pending[], reason: unknown): void {
-    for (const { job } of some) this.#unreported.delete(job.derivation.name)
-    for (const { job, reject, session } of some.filter((one) => this.#isPending(one))) {
-      session?.remove(job.derivation.name)
-      this.#pending.delete(job.derivation.name)
-      reject(reason)
-    }
-  }
-
-  #pendingOf(id: string): Pending[] {
-    return [...this.#pending.values().filter(({ request }) => request?.id === id)]
+  #pendingOf(id: string): JobRecord[] {
+    return [...this.#table.open.values().filter(({ request }) => request?.id === id)]
   }
 
   #gather(): void {
@@ -427,7 +393,7 @@ export class JobQueue {
       // Reopen the streams, because a new stream replays all earlier results.
       const resumed = this.#resumed.splice(0)
       for (const [, { id }] of resumed) this.#streams.leave(id)
-      for (const [pending, request] of resumed) this.#taken([pending], request)
+      for (const [record, request] of resumed) this.#taken([record], request)
       this.#cancelAbandoned()
     }
     if (this.#options.group === undefined) act()
@@ -440,8 +406,7 @@ export class JobQueue {
   /** Cancels aborted jobs, or the whole request if the client has aborted all of them and left. */
   #cancelAbandoned(): void {
     const { group } = this.#options
-    const isWanted = ({ job }: Pending): boolean => !job.signal.aborted
-    const isAnyWanted = this.#pending.values().some(isWanted)
+    const isAnyWanted = this.#table.open.values().some(isWanted)
     for (const { id, isOpen, accepted } of this.#streams.requests) {
       const all = this.#pendingOf(id)
       const abandoned = all.filter((one) => !isWanted(one))
@@ -453,16 +418,16 @@ export class JobQueue {
           ? abandoned.length === all.length
           : !isAnyWanted && group?.mayContinue() === false
       if (!isWhole) {
-        for (const { job } of abandoned) {
-          this.#end(job.derivation.name, { cached: false, node: null })
-          void this.#cancelJob(id, job.derivation.name)
+        for (const { name } of abandoned) {
+          this.#table.end(name, { cached: false, node: null })
+          void this.#cancelJob(id, name)
         }
         if (group === undefined) this.#streams.leave(id)
         continue
       }
       this.#streams.leave(id)
       const isShared = isOpen === true && group?.share !== undefined
-      if (isShared) for (const { job } of abandoned) void this.#cancelJob(id, job.derivation.name)
+      if (isShared) for (const { name } of abandoned) void this.#cancelJob(id, name)
       // Bazel aborts all other actions when one fails; report that as a failure, not a cancellation.
       const hasFailed = isOpen === true && (group?.report().counts.failed ?? 0) > 0
       if (hasFailed) void this.#reporter.send(id, { isLast: true })

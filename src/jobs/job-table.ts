@@ -1,0 +1,313 @@
+/**
+ * The state machine of a client's jobs, without I/O or a clock. Each method records an event, and `takeEffects` says
+ * what to do about it. Only a success completes a job in a slot; the root decides all other outcomes.
+ *
+ *     lookup ──► cleared ◄──► running ──► ended
+ *        │          ▲            │          ▲
+ *        └──► withheld           └──► durable
+ */
+import type { DirectJobOutcome } from '../wire/api/direct-jobs.ts'
+import type { Digest } from '../wire/core/digest.ts'
+import { slotKindOf, type DirectSessionUpdate, type SlotPool } from '../wire/jobs/direct.ts'
+import type { AssignedRequestRef, Job, JobOutcome } from './port.ts'
+
+/** Consecutive cache misses after which pure jobs start without waiting for their cache lookup. */
+const MISSES_MIN = 8
+/** While jobs are this short, each slot has a second one queued at its worker, which hides the round trip. */
+const SHORT_MS = 3_000
+const TRIES_MAX = 4
+
+/** What the root has said of a direct job: nothing yet, that it may go to a slot, or that it may not for now. */
+type Verdict = 'lookup' | 'cleared' | 'withheld'
+
+/** The state of a job whose worker has not answered yet. */
+export interface Run {
+  readonly lane: Lane
+  readonly isQueued: boolean
+  /** The state to which the job returns if the worker does not run it. */
+  verdict: Verdict
+  /** The root's result, which waits for the worker's answer because that has the outputs. */
+  reported?: JobOutcome
+}
+
+/** A `durable` job is left to the root for good. An `abandoned` one has no caller, and waits to be cancelled. */
+type JobState = Verdict | Run | 'durable' | 'abandoned' | 'ended'
+
+export interface JobRecord {
+  readonly job: Job
+  readonly name: string
+  state: JobState
+  tries: number
+  session?: Session
+  /** The kind of slot that can run the job. */
+  shape?: Digest | undefined
+  request?: AssignedRequestRef
+}
+
+/** One worker's slots of one kind. They get no jobs for a while after a rejection or a failed connection. */
+export interface Lane {
+  pool: SlotPool
+  inFlight: number
+  pause?: 'bounced' | 'lost' | undefined
+}
+
+/** The slots that the root has leased for one request. */
+export interface Session {
+  readonly id: string
+  request?: string
+  lanes: Lane[]
+  hasHadSlots?: boolean
+  /** An index of the jobs that wait for a slot, by its kind, by state and in order of arrival. */
+  readonly waiting: Map<Digest, Record<'lookup' | 'cleared', Set<JobRecord>>>
+}
+
+export type SlotEffect =
+  | { kind: 'run'; record: JobRecord; run: Run; session: string }
+  | { kind: 'stop'; run: Run }
+  | { kind: 'return'; records: readonly JobRecord[]; request: string; session: string }
+
+type Effect =
+  | SlotEffect
+  | { kind: 'resolve'; record: JobRecord; outcome: JobOutcome }
+  | { kind: 'reject'; record: JobRecord; reason: unknown }
+
+export const isPending = ({ state }: JobRecord): boolean => state !== 'ended'
+export const isWanted = (record: JobRecord): boolean =>
+  isPending(record) && record.state !== 'abandoned'
+
+export class JobTable {
+  readonly #areJobsPure: boolean
+  readonly #open = new Map<string, JobRecord>()
+  /** Results of pure jobs by name, kept because a request runs each name only once. */
+  readonly outcomes = new Map<string, JobOutcome>()
+  /** Pure jobs that were built in slots, and whose results the root does not have yet. */
+  readonly unreported = new Set<string>()
+  /** The last session takes new jobs; earlier ones belong to requests that are full. */
+  readonly #sessions: Session[] = []
+  readonly #effects: Effect[] = []
+  #missCount = 0
+  /** A moving average of the jobs' durations. */
+  #buildMs: number | undefined
+  /** Whether jobs have early outputs. A new job must then run beside the job that it depends on, and not wait for its slot. */
+  #isPipelined = false
+
+  constructor(areJobsPure: boolean) {
+    this.#areJobsPure = areJobsPure
+  }
+
+  get open(): ReadonlyMap<string, JobRecord> {
+    return this.#open
+  }
+
+  get slotCount(): number {
+    const lanes = this.#sessions.at(-1)?.lanes ?? []
+    return lanes.reduce((sum, { pool, pause }) => sum + (pause ? 0 : pool.slots.length), 0)
+  }
+
+  get #skipsLookups(): boolean {
+    return this.#areJobsPure && this.#missCount >= MISSES_MIN
+  }
+
+  /** Whether the slots have enough work, and the job count that the root last heard is still roughly right. */
+  areSlotsFed(toldCount: number): boolean {
+    const waiting = [...(this.#sessions.at(-1)?.waiting.values() ?? [])]
+    if (waiting.length > 1 || this.#isPipelined) return false
+    if (this.#skipsLookups) return this.#open.size <= 1.5 * toldCount + 1
+    return waiting.some(({ cleared }) => cleared.size > this.slotCount)
+  }
+
+  add(job: Job): JobRecord {
+    const record: JobRecord = { job, name: job.derivation.name, state: 'durable', tries: 0 }
+    this.#open.set(record.name, record)
+    return record
+  }
+
+  /** Lets a job use the slots of the request to which it will be submitted. */
+  join(record: JobRecord, request: string, newId: () => string): void {
+    let session = this.#sessions.at(-1)
+    if (session === undefined || (session.request ?? request) !== request)
+      this.#sessions.push((session = { id: newId(), lanes: [], waiting: new Map() }))
+    if (record.session === session) return
+    if (isWanted(record)) this.#stop(record, 'durable')
+    record.session = session
+    record.shape ??= slotKindOf(record.job.derivation)
+    if (record.shape === undefined || !isWanted(record)) return
+    this.#isPipelined ||= record.job.onEarly !== undefined
+    this.#enter(record, 'lookup')
+  }
+
+  /** Records the answer to a part. Its `update` is dropped if the event stream, which may be newer, has come first. */
+  accepted(
+    part: readonly JobRecord[],
+    request: AssignedRequestRef,
+    update?: DirectSessionUpdate,
+  ): void {
+    for (const record of part) record.request = request
+    const session = part[0]?.session
+    if (session === undefined || request.isOpen !== true) return
+    if (session.request === undefined && update !== undefined) this.update(request.id, update)
+    if ((session.request ??= request.id) !== request.id) this.#return(part, session, request.id)
+  }
+
+  update(request: string, { session: id, cleared, withheld, pools }: DirectSessionUpdate): void {
+    const session = this.#sessions.find((one) => one.id === id)
+    if (session === undefined || (session.request ??= request) !== request) return
+    for (const name of cleared) this.#judge(session, name, 'cleared')
+    for (const name of withheld) this.#judge(session, name, 'withheld')
+    if (pools === undefined) return
+    const before = new Map(session.lanes.map((lane) => [keyOf(lane.pool), lane]))
+    session.lanes = pools
+      .filter(({ slots }) => slots.length > 0)
+      .map((pool) => Object.assign(before.get(keyOf(pool)) ?? { inFlight: 0 }, { pool }))
+    session.hasHadSlots ||= session.lanes.length > 0
+  }
+
+  #judge(session: Session, name: string, verdict: Verdict): void {
+    const record = this.#open.get(name)
+    if (record?.session !== session || record.state === 'durable' || !isWanted(record)) return
+    const run = runOf(record)
+    if (verdict === 'withheld') this.#missCount = 0
+    else if ((run?.verdict ?? record.state) === 'lookup') this.#missCount += 1
+    if (run === undefined) this.#enter(record, verdict)
+    else run.verdict = verdict
+  }
+
+  /** Stops waiting for the root's cache lookups, to keep the slots busy during a fail-over. */
+  rootIsSlow(): void {
+    this.#missCount = MISSES_MIN
+  }
+
+  /** Records a result from the root. */
+  reported(name: string, outcome: JobOutcome): void {
+    const run = runOf(this.#open.get(name))
+    if (outcome.cached) this.#missCount = 0
+    if (run?.lane.pool.name === outcome.node && outcome.outputs) run.reported = outcome
+    else this.end(name, outcome)
+  }
+
+  /** Records a worker's answer. Returns why the lane is now paused until `resume`, if it is. */
+  answered(record: JobRecord, run: Run, answer: DirectJobOutcome): Lane['pause'] {
+    run.lane.inFlight -= 1
+    if (record.state !== run) return undefined
+    this.#enter(record, 'durable')
+    if (answer.kind === 'built') {
+      const { result, blobs } = answer
+      this.#buildMs = 0.75 * (this.#buildMs ?? result.buildMs) + 0.25 * result.buildMs
+      this.end(record.name, { ...result, blobs })
+      if (this.#areJobsPure && run.reported === undefined) this.unreported.add(record.name)
+    } else if (run.reported !== undefined) this.end(record.name, run.reported)
+    else if (answer.kind === 'reported') this.#missCount = 0
+    else {
+      if (answer.kind === 'bounced' && run.isQueued) this.#buildMs = undefined
+      else record.tries += 1
+      if (answer.kind === 'lost' && answer.mayHaveStarted && !this.#areJobsPure)
+        record.tries = TRIES_MAX
+      this.#enter(record, run.verdict)
+      return (run.lane.pause = answer.kind)
+    }
+    return undefined
+  }
+
+  resume(lane: Lane): void {
+    lane.pause = undefined
+  }
+
+  end(name: string, outcome: JobOutcome): void {
+    const record = this.#open.get(name)
+    this.unreported.delete(name)
+    if (this.#areJobsPure)
+      this.outcomes.set(name, { ...outcome, attempt: undefined, blobs: undefined })
+    if (record === undefined) return
+    this.#stop(record, 'ended')
+    this.#effects.push({ kind: 'resolve', record, outcome })
+  }
+
+  fail(
+    records: Iterable<JobRecord>,
+    reason: unknown,
+    state: 'ended' | 'abandoned' = 'ended',
+  ): void {
+    for (const record of records) {
+      this.unreported.delete(record.name)
+      if (!isPending(record)) continue
+      this.#stop(record, state)
+      this.#effects.push({ kind: 'reject', record, reason })
+    }
+  }
+
+  /** Leaves all jobs to the root. Returns the sessions whose slots are to be released. */
+  closeSessions(): string[] {
+    for (const record of this.#open.values().filter(isWanted)) this.#stop(record, 'durable')
+    return this.#sessions.splice(0).flatMap(({ id, hasHadSlots }) => (hasHadSlots ? id : []))
+  }
+
+  /** Assigns waiting jobs to free slots, and returns all that is to be done since the last call. */
+  takeEffects(): Effect[] {
+    for (const session of this.#sessions) this.#dispatch(session)
+    return this.#effects.splice(0)
+  }
+
+  #dispatch(session: Session): void {
+    const returned: JobRecord[] = []
+    for (const [shape, waiting] of session.waiting) {
+      const lanes = session.lanes.filter(({ pool }) => pool.shape === shape)
+      const isCutOff = lanes.length > 0 && lanes.every(({ pause }) => pause === 'lost')
+      for (const verdict of ['cleared', 'lookup'] as const) {
+        if (verdict === 'lookup' && (isCutOff || !this.#skipsLookups)) break
+        for (const record of waiting[verdict]) {
+          if (isCutOff || record.tries >= TRIES_MAX) {
+            if (verdict === 'cleared') returned.push(record)
+            continue
+          }
+          const lane = this.#freeLane(lanes, waiting.cleared.size + waiting.lookup.size)
+          if (lane === undefined) break
+          const run = { lane, verdict, isQueued: loadOf(lane) >= 1 }
+          lane.inFlight += 1
+          this.#enter(record, run)
+          this.#effects.push({ kind: 'run', record, run, session: session.id })
+        }
+      }
+    }
+    if (returned.length > 0 && session.request) this.#return(returned, session, session.request)
+  }
+
+  /** Returns the least loaded worker with capacity. A build's last jobs are not queued at workers, but wait here. */
+  #freeLane(lanes: readonly Lane[], waitingCount: number): Lane | undefined {
+    const mayQueue =
+      !this.#isPipelined && (this.#buildMs ?? Infinity) < SHORT_MS && waitingCount >= lanes.length
+    const least = Math.min(...lanes.map(loadOf))
+    return least < (mayQueue ? 2 : 1) ? lanes.find((lane) => loadOf(lane) === least) : undefined
+  }
+
+  #return(records: readonly JobRecord[], { id }: Session, request: string): void {
+    for (const record of records.filter(isWanted)) this.#stop(record, 'durable')
+    this.#effects.push({ kind: 'return', records, request, session: id })
+  }
+
+  /** Takes a job away from its worker. One that is not pure may be shared, so only the root stops it. */
+  #stop(record: JobRecord, state: JobState): void {
+    const run = runOf(record)
+    if (run !== undefined && this.#areJobsPure) this.#effects.push({ kind: 'stop', run })
+    this.#enter(record, state)
+  }
+
+  /** Makes every change of state, so that the indexes follow. */
+  #enter(record: JobRecord, state: JobState): void {
+    const { session, shape, name } = record
+    record.state = state
+    if (state === 'ended' && this.#open.get(name) === record) this.#open.delete(name)
+    if (session === undefined || shape === undefined) return
+    const waiting = session.waiting.get(shape) ?? { lookup: new Set(), cleared: new Set() }
+    for (const verdict of ['lookup', 'cleared'] as const)
+      if (state === verdict) waiting[verdict].add(record)
+      else waiting[verdict].delete(record)
+    if (waiting.lookup.size + waiting.cleared.size > 0) session.waiting.set(shape, waiting)
+    else session.waiting.delete(shape)
+  }
+}
+
+const runOf = (record: JobRecord | undefined): Run | undefined =>
+  typeof record?.state === 'object' ? record.state : undefined
+const keyOf = ({ shape, peerId }: SlotPool): string => shape + peerId
+const loadOf = ({ inFlight, pool, pause }: Lane): number =>
+  pause ? Infinity : inFlight / pool.slots.length

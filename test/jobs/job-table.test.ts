@@ -1,0 +1,162 @@
+/** Which jobs go to which slots, and what becomes of them in each order of events. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { JobTable, type JobRecord, type Run } from '../../src/jobs/job-table.ts'
+import type { JobOutcome } from '../../src/jobs/port.ts'
+import type { DirectJobOutcome } from '../../src/wire/api/direct-jobs.ts'
+import { slotKindOf } from '../../src/wire/jobs/direct.ts'
+import { derivation } from '../scheduler/samples.ts'
+
+const id = 's-0123456789abcdef'
+const shape = slotKindOf(derivation('any')) ?? assert.fail()
+const LOST = { kind: 'lost', mayHaveStarted: true } as const
+const REQUEST = { id: 'r-any', isOpen: true, accepted: 'owned' } as const
+const BUILT = {
+  kind: 'built',
+  result: { name: 'any', cached: false, node: 'w1', buildMs: 10 },
+} as const
+const REPORTED = { cached: false, node: 'w1', outputs: {} }
+
+function open(mayRunTwice: boolean, ...workers: string[]) {
+  const [sent, returned] = [new Array<string>(), new Array<string>()]
+  const [stopped, outcomes] = [new Array<Run>(), new Array<JobOutcome>()]
+  const runs = new Map<string, [JobRecord, Run]>()
+  const table = new JobTable(mayRunTwice)
+  const pools = workers.map((name) => ({ shape, peerId: name, name, record: name, slots: ['a'] }))
+  const act = (): void => {
+    for (const effect of table.takeEffects())
+      if (effect.kind === 'run') {
+        sent.push(`${effect.record.name}@${effect.run.lane.pool.name}`)
+        runs.set(effect.record.name, [effect.record, effect.run])
+      } else if (effect.kind === 'return') returned.push(...effect.records.map(({ name }) => name))
+      else if (effect.kind === 'stop') stopped.push(effect.run)
+      else if (effect.kind === 'resolve') outcomes.push(effect.outcome)
+  }
+  const add = (name: string): JobRecord => {
+    const { signal } = new AbortController()
+    const record = table.add({ derivation: derivation(name), title: '', signal })
+    table.join(record, REQUEST.id, () => id)
+    act()
+    return record
+  }
+  return {
+    ...{ sent, returned, stopped, outcomes, table, pools, add, act },
+    clear: (...cleared: string[]): JobRecord[] => {
+      const records = cleared.map(add)
+      table.update(REQUEST.id, { session: id, cleared, withheld: [], pools })
+      act()
+      return records
+    },
+    end: (name: string, answer: DirectJobOutcome = BUILT): void => {
+      table.answered(...(runs.get(name) ?? assert.fail(name)), answer)
+      act()
+    },
+  }
+}
+
+test('job table: a slot gets a second job only once jobs are known to be short', () => {
+  const { sent, clear, end } = open(false, 'w1')
+  clear('a', 'b', 'c', 'd')
+  assert.deepEqual(sent, ['a@w1'])
+  end('a')
+  assert.deepEqual(sent, ['a@w1', 'b@w1', 'c@w1'])
+})
+
+for (const mayRunTwice of [true, false]) {
+  const kind = mayRunTwice ? 'a compile' : 'an action'
+
+  test(`job table: after a lost connection ${kind} goes to ${mayRunTwice ? 'another worker' : 'the root'}`, () => {
+    const { sent, returned, clear, end } = open(mayRunTwice, 'w1', 'w2')
+    clear('a')
+    end('a', LOST)
+    assert.deepEqual([sent, returned], mayRunTwice ? [['a@w1', 'a@w2'], []] : [['a@w1'], ['a']])
+  })
+
+  test(`job table: after eight cache misses ${kind} ${mayRunTwice ? 'skips' : 'waits for'} its lookup`, () => {
+    const { sent, table, add, clear, end } = open(mayRunTwice, 'w1')
+    for (const name of 'abcdefgh') {
+      clear(name)
+      end(name)
+    }
+    add('i')
+    table.reported('other', { cached: true, node: null })
+    add('j')
+    assert.deepEqual(sent.slice(8), mayRunTwice ? ['i@w1'] : [])
+  })
+}
+
+test('job table: without a route to any slot, all jobs go back to the root', () => {
+  const { returned, clear, end } = open(true, 'w1')
+  clear('a', 'b')
+  end('a', { ...LOST, mayHaveStarted: false })
+  assert.deepEqual(returned, ['b', 'a'])
+})
+
+test('job table: jobs that the root has approved to run overtake those awaiting a cache lookup, and are sent once', () => {
+  const { sent, table, add, clear, end } = open(false, 'w1')
+  for (const name of 'xyz') add(name)
+  clear('a', 'b', 'c')
+  assert.equal(table.areSlotsFed(0), true)
+  table.update(REQUEST.id, { session: id, cleared: ['a', 'b', 'y'], withheld: ['c'] })
+  for (const name of 'aby') end(name)
+  assert.deepEqual(sent, ['a@w1', 'b@w1', 'y@w1'])
+  assert.equal(table.areSlotsFed(0), false)
+})
+
+test('job table: an update that overtakes the answer to the first part is not lost or undone', () => {
+  const { sent, table, pools, add, act } = open(true, 'w1')
+  const record = add('a')
+  table.update(REQUEST.id, { session: id, cleared: ['a'], withheld: [], pools })
+  table.accepted([record], REQUEST, { session: id, cleared: [], withheld: [], pools: [] })
+  act()
+  assert.deepEqual(sent, ['a@w1'])
+})
+
+test("job table: the root's result waits for the worker's answer, and replaces a lost one", () => {
+  const { outcomes, table, clear, act, end } = open(true, 'w1')
+  clear('a')
+  table.reported('a', REPORTED)
+  act()
+  assert.equal(outcomes.length, 0)
+  end('a', LOST)
+  assert.deepEqual([outcomes, table.unreported.size], [[REPORTED], 0])
+})
+
+test('job table: a compile stays unreported until the root has its result', () => {
+  const { outcomes, table, clear, act, end } = open(true, 'w1')
+  clear('a')
+  end('a')
+  assert.deepEqual([...table.unreported], ['a'])
+  table.reported('a', REPORTED)
+  act()
+  assert.deepEqual([outcomes.length, table.unreported.size], [1, 0])
+})
+
+test('job table: a job that is withheld while it runs is not sent again', () => {
+  const { sent, table, clear, end } = open(true, 'w1', 'w2')
+  clear('a')
+  table.update(REQUEST.id, { session: id, cleared: [], withheld: ['a'] })
+  end('a', { kind: 'bounced' })
+  assert.deepEqual([sent, table.open.get('a')?.state], [['a@w1'], 'withheld'])
+})
+
+test('job table: an abandoned job is stopped only if it is pure, and holds its slot until the answer', () => {
+  for (const isPure of [true, false]) {
+    const { sent, stopped, outcomes, table, clear, act, end } = open(isPure, 'w1')
+    table.fail(clear('a'), new Error('interrupted'), 'abandoned')
+    clear('b')
+    act()
+    assert.deepEqual([sent, stopped.length], [['a@w1'], isPure ? 1 : 0])
+    end('a')
+    assert.deepEqual([sent, outcomes], [['a@w1', 'b@w1'], []])
+  }
+})
+
+test('job table: jobs that land in a new request are left to the root', () => {
+  const { sent, returned, table, add, clear, end } = open(true, 'w1')
+  clear('a')
+  table.accepted([add('b')], { ...REQUEST, id: 'r-next' })
+  table.update('r-next', { session: id, cleared: ['b'], withheld: [] })
+  end('a')
+  assert.deepEqual([sent, returned], [['a@w1'], ['b']])
+})
