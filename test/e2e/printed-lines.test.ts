@@ -150,9 +150,11 @@ test(
     await mesh
       .desk(await joinHost(mesh, root, { ...worker, args: flags.split(' ') }))
       .untilReady('hub')
+    // Any transfer may find the firewall, so its notice can follow without a gap.
     await until(
-      'the notice to end',
-      async () => (await statusOf(desk)).notices?.length === 0 || undefined,
+      'the notice of the closed ports to end',
+      async () =>
+        (await statusOf(desk)).notices?.every((one) => !one.includes('cannot dial')) || undefined,
     )
     await build(desk, randomBytes(MB))
     assert.match(

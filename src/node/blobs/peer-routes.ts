@@ -16,6 +16,7 @@ import { isLoopback } from '../config/config-values.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { isListening } from '../links/probe.ts'
 import type { BlobIndex } from './blob-index-client.ts'
+import { listensOnNetwork } from '../../wire/trust/peer-addresses.ts'
 
 const ROUTES_MAX = 4_096
 /** How long the probe result of a blocked route is cached. `OPEN_MS` applies to other routes. */
@@ -162,8 +163,10 @@ export class PeerRoutes {
   }
 
   /** Waits before it reports, since a route that seemed blocked is still being dialled. */
-  async #reportIfBlocked({ peerId }: PeerRecord): Promise<void> {
+  async #reportIfBlocked({ peerId, addresses }: PeerRecord): Promise<void> {
     const { clock, host, onRoute } = this.#deps
+    // Closed ports are no sign of a firewall, and the peer may have opened one when the report arrives.
+    if (!listensOnNetwork({ addresses: [...addresses, ...host.listenAddresses()] })) return
     await sleep(clock, CONTACT_MS, this.#signal).catch(() => undefined)
     if (this.#signal.aborted || host.isConnected(peerId)) return
     this.#reportedBlocked.setNewest(peerId, true)

@@ -13,8 +13,11 @@ export function canDial(from: PeerRecord, to: PeerRecord): boolean {
   return addresses.some((address) => isNear || !LOOPBACK.test(address))
 }
 
-export const listensOnNetwork = ({ addresses }: PeerRecord): boolean =>
-  addresses.some((address) => !LOOPBACK.test(address))
+export const listensOnNetwork = ({
+  addresses,
+}: {
+  readonly addresses: readonly string[]
+}): boolean => addresses.some((address) => !LOOPBACK.test(address))
 
 /** Whether the node can serve blobs in the root's place, which keeps the root's link and CPU free for scheduling. */
 export const relievesRoot = (node: PeerRecord): boolean =>
