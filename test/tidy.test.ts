@@ -52,7 +52,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
     ],
     packages: ['*'],
   },
-  jobs: { folders: ['io', 'wire', 'base'], packages: ['zod'] },
+  jobs: { folders: ['formats', 'io', 'wire', 'base'], packages: ['zod'] },
   gateway: {
     folders: ['jobs', 'nix', 'store', 'files', 'formats', 'io', 'views', 'wire', 'base'],
     packages: ['*'],

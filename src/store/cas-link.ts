@@ -33,7 +33,7 @@ import { lazySource } from './cas/lazy-source.ts'
 import { CasResponder } from './cas/responder.ts'
 import { CasRequester } from './cas/requester.ts'
 import type { SwarmHandler, SwarmPeerConnection, SwarmMessage } from './cas/swarm-handler.ts'
-import { decompressPiece } from './transfer-compression.ts'
+import { decompressPiece } from '../formats/transfer-compression.ts'
 import { awaitWithTimeout } from './stall-limit.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 

@@ -33,7 +33,7 @@ import type { BlobRange, BlobReader } from './blob-store.ts'
 import type { Presigner } from './bucket/presigner.ts'
 import type { ChunkIndex } from './chunks/chunk-index.ts'
 import type { ReadableStore } from './mirror/pull-through.ts'
-import { BlobCompressor, compressWithZstd } from './transfer-compression.ts'
+import { BlobCompressor, compressWithZstd } from '../formats/transfer-compression.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
 import { openVerified } from './verified-blob.ts'
 

@@ -16,13 +16,9 @@ import type { LocalFileCopier } from '../../store/fetcher.ts'
 import type { FileWithPath } from '../../store/trees/tree-walk.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
+import { pathBelowUsr } from '../../wire/jobs/usr-path.ts'
 
 const COPIES_AT_ONCE = 8
-/** Most distributions have merged /bin and /lib into /usr; an image may still have them apart. */
-const BELOW_USR = /^\/usr(\/.+)$|^(\/(?:s?bin|lib(?:32|64|x32)?)\/.+)$/
-
-/** Whether the path is under /usr, /bin, /sbin or /lib*, so that a worker may find the file on its own machine. */
-export const isBelowUsr = (path: string): boolean => BELOW_USR.test(path)
 
 interface Deps {
   readonly store: Pick<BlobStore, 'has' | 'put'>
@@ -56,9 +52,9 @@ export class HostInputCopier {
     const devices = new Map<string, Promise<number | undefined>>()
     await mapLimited(files, COPIES_AT_ONCE, async ({ ref, path: inTree }) => {
       signal.throwIfAborted()
-      const match = BELOW_USR.exec(inTree)
-      if (match === null) return
-      const path = `${this.#usr}${match[1] ?? match[2]}`
+      const below = pathBelowUsr(inTree)
+      if (below === undefined) return
+      const path = `${this.#usr}${below}`
       if ((await this.#publicDevice(dirname(path), devices)) === undefined) return
       const running =
         this.#running.get(ref.digest) ??

@@ -11,8 +11,8 @@ import { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { DirectJobTransport, type DirectJobTransportDeps } from './job-routes.ts'
 import { serveDirectJobs, type ServeDirectJobsDeps } from './job-server.ts'
-import { workerResponseOf, outcomeFromWorkerResponse } from './outcomes.ts'
-import { WorkerLink, type OutgoingJob } from './worker-link.ts'
+import { workerResponseOf, outcomeFromWorkerResponse } from '../../jobs/stream/outcomes.ts'
+import { WorkerLink, type OutgoingJob } from '../../jobs/stream/worker-link.ts'
 
 /** Maximum number of workers with an open stream; jobs for further workers count as lost. */
 const WORKER_LINKS_MAX = 2_048

@@ -15,9 +15,9 @@ import {
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { decodeUnverifiedResult } from '../../wire/jobs/result.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
-import { InlineBlobs, storeInlineBlobs } from './inline-blobs.ts'
-import { MessageStream } from './message-stream.ts'
-import { workerResponseOf } from './outcomes.ts'
+import { InlineBlobs, storeInlineBlobs } from '../../jobs/stream/inline-blobs.ts'
+import { MessageStream } from '../../jobs/stream/message-stream.ts'
+import { workerResponseOf } from '../../jobs/stream/outcomes.ts'
 
 /** Maximum total size of the unanswered jobs on one stream; further jobs are returned to the sender. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024

@@ -15,7 +15,7 @@ import {
 import type { Digest } from '../../wire/core/digest.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../blob-source.ts'
 import type { BlobStore } from '../blob-store.ts'
-import { PieceCompressor } from '../transfer-compression.ts'
+import { PieceCompressor } from '../../formats/transfer-compression.ts'
 import type { ListingSender } from '../trees/listing-sender.ts'
 import type { SwarmHandler } from './swarm-handler.ts'
 

@@ -11,7 +11,7 @@ import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
-import { tryDecodeTree } from './tree-or-none.ts'
+import { tryDecodeTree } from '../../wire/core/tree-or-none.ts'
 
 /** Maximum bytes read for one response, including the trees that the receiver already has. */
 const READ_BYTES_MAX = 8 * LISTINGS_BYTES_MAX

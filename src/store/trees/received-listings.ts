@@ -3,7 +3,7 @@ import type { BatchBlob } from '../../wire/blobs/blob-batch.ts'
 import { LISTINGS_BYTES_MAX } from '../../wire/blobs/cas-messages.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { Tree } from '../../wire/core/tree.ts'
-import { tryDecodeTree } from './tree-or-none.ts'
+import { tryDecodeTree } from '../../wire/core/tree-or-none.ts'
 
 export class ReceivedListings {
   /** Names of the sources that sent listings. */

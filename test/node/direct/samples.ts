@@ -1,6 +1,6 @@
 /** A direct job, and the lease of a slot for it. */
 import assert from 'node:assert/strict'
-import type { OutgoingJob } from '../../../src/node/direct/worker-link.ts'
+import type { OutgoingJob } from '../../../src/jobs/stream/worker-link.ts'
 import { encodeAction, makeAction } from '../../../src/wire/jobs/action.ts'
 import {
   DEFAULT_LIMITS,

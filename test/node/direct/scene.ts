@@ -6,7 +6,7 @@ import { openMaterializedTrees } from '../../../src/build/inputs/materialized.ts
 import { Worker, type WorkerCommands } from '../../../src/build/worker.ts'
 import { inlineFileWorkers } from '../../../src/files/threads/file-workers.ts'
 import { serveDirectJobs } from '../../../src/node/direct/job-server.ts'
-import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
+import { WorkerLink } from '../../../src/jobs/stream/worker-link.ts'
 import type { BlobStore } from '../../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'

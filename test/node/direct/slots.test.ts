@@ -1,7 +1,7 @@
 /** Jobs in the slots of a real worker, sent over a job stream. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { OutgoingJob } from '../../../src/node/direct/worker-link.ts'
+import type { OutgoingJob } from '../../../src/jobs/stream/worker-link.ts'
 import {
   DEFAULT_LIMITS,
   DEFAULT_NEEDS,

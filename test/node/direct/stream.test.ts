@@ -1,10 +1,10 @@
 /** The job stream: the blobs that it carries, faulty workers, and the route through a store node. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { InlineBlobs, SentBlobTracker } from '../../../src/node/direct/inline-blobs.ts'
-import { outcomeFromWorkerResponse } from '../../../src/node/direct/outcomes.ts'
+import { InlineBlobs, SentBlobTracker } from '../../../src/jobs/stream/inline-blobs.ts'
+import { outcomeFromWorkerResponse } from '../../../src/jobs/stream/outcomes.ts'
 import { acceptTunnel, openTunnel } from '../../../src/node/direct/tunnel.ts'
-import { WorkerLink } from '../../../src/node/direct/worker-link.ts'
+import { WorkerLink } from '../../../src/jobs/stream/worker-link.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import type { FrameChannel } from '../../../src/wire/codec/frame-channel.ts'
 import { COMPILE_SCRIPT_NAME } from '../../../src/wire/jobs/compile-action.ts'

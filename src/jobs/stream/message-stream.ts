@@ -2,10 +2,9 @@
  * The messages of a job stream on a frame channel. A message is compressed and cut into small frames, so that a slow link
  * is not mistaken for a silent peer. The first byte of a frame is its kind, and an empty frame is a heartbeat.
  */
-import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { PieceCompressor, decompressPiece } from '../../store/transfer-compression.ts'
+import { PieceCompressor, decompressPiece } from '../../formats/transfer-compression.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { JOB_MESSAGE_BYTES_MAX } from '../../wire/work/job-messages.ts'
 
@@ -15,9 +14,11 @@ const PIECE_BYTES = 60 * 1024
 const BEAT_MS = 1_000
 const SILENT_BEATS_MAX = 6
 
+export type StreamLog = Record<'info' | 'warn', (fields: object, message: string) => void>
+
 interface MessageStreamDeps {
   readonly clock: Clock
-  readonly log: Logger
+  readonly log: StreamLog
   readonly channel: FrameChannel
   /** Whether calls are open. An idle stream has no heartbeats. */
   readonly isBusy: () => boolean

@@ -1,8 +1,7 @@
 /** Chooses the blobs sent inline with a job or its response. The receiver fetches any others that it needs. */
-import { isBelowUsr } from '../../build/inputs/host-copies.ts'
+import { pathBelowUsr } from '../../wire/jobs/usr-path.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
-import { tryDecodeTree } from '../../store/trees/tree-or-none.ts'
+import { tryDecodeTree } from '../../wire/core/tree-or-none.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -16,7 +15,11 @@ const OUTPUT_BYTES_MAX = 2 * 1024 * 1024
 const SEEN_MAX = 32_768
 const PUTS_AT_ONCE = 32
 
-type Store = Pick<BlobStore, 'read' | 'put'>
+/** A node's store, or the files and outputs of a client's job. */
+export interface JobBlobs {
+  read(digest: Digest, bytesMax: number): Promise<Uint8Array | undefined>
+  put(bytes: Uint8Array, ref: BlobRef): Promise<BlobRef>
+}
 
 /** Shortens a digest to an unboxed integer to save memory. A collision only costs an extra fetch. */
 const shortOf = (digest: Digest): number => Number.parseInt(digest.slice(0, 7), 16)
@@ -42,10 +45,10 @@ export class InlineBlobs {
   readonly blobs: Uint8Array<ArrayBuffer>[] = []
   readonly digests: Digest[] = []
   readonly omitted: BlobRef[] = []
-  readonly #store: Store
+  readonly #store: JobBlobs
   readonly #seen: SentBlobTracker
 
-  constructor(store: Store, seen = new SentBlobTracker()) {
+  constructor(store: JobBlobs, seen = new SentBlobTracker()) {
     this.#store = store
     this.#seen = seen
   }
@@ -54,7 +57,11 @@ export class InlineBlobs {
     // Treat a compile job's first image layer as inputs: it has the project's files, needed even if under /usr.
     const ownLayers = isCompile({ argv: [builder, ...args], image }) ? 1 : 0
     await this.#add([...Object.values(inputs), ...image.slice(0, ownLayers)], INPUT_BYTES_MAX)
-    await this.#add(image.slice(ownLayers), IMAGE_BYTES_MAX, isBelowUsr)
+    await this.#add(
+      image.slice(ownLayers),
+      IMAGE_BYTES_MAX,
+      (path) => pathBelowUsr(path) !== undefined,
+    )
   }
 
   addOutputs(outputs: readonly Entry[]): Promise<void> {
@@ -99,7 +106,10 @@ export class InlineBlobs {
 }
 
 /** Stores the inline blobs of a message. Throws MESH0503 if the disk is full. */
-export function storeInlineBlobs(store: Store, blobs: readonly Uint8Array[]): Promise<BlobRef[]> {
+export function storeInlineBlobs(
+  store: JobBlobs,
+  blobs: readonly Uint8Array[],
+): Promise<BlobRef[]> {
   return mapLimited(blobs, PUTS_AT_ONCE, (bytes) =>
     store.put(bytes, { digest: sha256(bytes), size: bytes.byteLength }),
   )

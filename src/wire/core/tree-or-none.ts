@@ -1,6 +1,6 @@
 /** Lenient decoding of directory listings from peers. */
 import { hasCode } from '../../base/errors.ts'
-import { decodeTree, type Tree } from '../../wire/core/tree.ts'
+import { decodeTree, type Tree } from './tree.ts'
 
 /** Returns undefined for a malformed listing; the tree walk reports the error later. */
 export function tryDecodeTree(bytes: Uint8Array): Tree | undefined {

@@ -1,9 +1,7 @@
 /** The sending end of a stream of direct jobs, on the client's node. */
-import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
@@ -19,8 +17,8 @@ import {
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf } from '../../wire/core/tree.ts'
 import { EARLY_OUTPUT_BYTES_MAX, type EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
-import { InlineBlobs, SentBlobTracker, storeInlineBlobs } from './inline-blobs.ts'
-import { MessageStream } from './message-stream.ts'
+import { InlineBlobs, SentBlobTracker, storeInlineBlobs, type JobBlobs } from './inline-blobs.ts'
+import { MessageStream, type StreamLog } from './message-stream.ts'
 import { outcomeFromWorkerResponse } from './outcomes.ts'
 
 /** Time that an idle stream stays open for the next build. */
@@ -30,8 +28,8 @@ const SESSIONS_MAX = 1_024
 
 export interface WorkerLinkDeps {
   readonly clock: Clock
-  readonly log: Logger
-  readonly store: BlobStore
+  readonly log: StreamLog
+  readonly store: JobBlobs
   readonly self: () => PeerRecord
   /** Called with the digests of each result's blobs, which can be fetched from the worker. */
   readonly onBuilt: (digests: readonly Digest[]) => void
