@@ -25,6 +25,10 @@ import { Planner, type PlanRequest, type Plan } from './job/plan.ts'
 import { CANONICAL_PROJECT_DIRECTORY } from './job/relocation.ts'
 import { splitKeyOf } from './job/split-key.ts'
 import { findTraceMismatch } from './job/verify.ts'
+import { HeaderHistory, headersLackedBy } from './job/header-history.ts'
+
+/** After this many jobs that lacked a header, the next such job makes the local preprocessor find them all. */
+const LEARNING_JOBS_MAX = 2
 
 /** Shared by all compiles of the process, usually the resident client. */
 let planner: Planner | undefined
@@ -33,15 +37,46 @@ export class CcCompile implements Language<Plan> {
   readonly #deps: LanguageDeps & PlanRequest
   /** The input files that each verified result has used. */
   readonly #used = new WeakMap<Result, ReadonlySet<FileNode>>()
+  readonly #planner: Planner
+  readonly #history: HeaderHistory
   #mayRelocate = true
+  #mayGuess: boolean
+  #learntCount = 0
+  /** The plan of the last local run. */
+  #confirmed: Plan | undefined
 
   constructor(deps: LanguageDeps & PlanRequest) {
+    if (planner === undefined || planner.isFull) planner = new Planner(deps.context.clock)
     this.#deps = deps
+    this.#planner = planner
+    this.#history = new HeaderHistory(deps.cache, deps.context.cwd, deps.command)
+    this.#mayGuess = !deps.settings.isLocal
   }
 
   plan(presumedSinceMs = Infinity): Promise<Plan> {
-    planner ??= new Planner(this.#deps.context.clock)
-    return planner.plan(this.#deps, { mayRelocate: this.#mayRelocate, presumedSinceMs })
+    return this.#planner.plan(this.#deps, {
+      mayRelocate: this.#mayRelocate,
+      mayGuess: this.#mayGuess,
+      history: this.#history,
+      presumedSinceMs,
+    })
+  }
+
+  async confirm(plan: Plan): Promise<Plan> {
+    if (!plan.isTentative) return plan
+    this.#mayGuess = false
+    return await this.plan()
+  }
+
+  /** Returns whether a new plan may have what the job of this one lacked. */
+  async #learn(plan: Plan, trace: Trace, { stderr }: Result): Promise<boolean> {
+    if (!plan.isTentative) return false
+    if (this.#learntCount >= LEARNING_JOBS_MAX) this.#planner.distrust(plan)
+    else if (this.#history.add(headersLackedBy(plan, trace, stderr))) {
+      this.#learntCount += 1
+      if ((await this.plan()).key !== plan.key) return true
+    }
+    return (await this.confirm(plan)).key !== plan.key
   }
 
   describe({ localWords, job, relocation, toolchain, cwd }: Plan): CompileDescription {
@@ -75,8 +110,11 @@ export class CcCompile implements Language<Plan> {
     const { context } = this.#deps
     const trace = parseTrace(result.trace)
     const mismatch = this.#verify(plan, result, trace, true)
+    if (mismatch !== undefined && (await this.#learn(plan, trace, result)))
+      throw new OutdatedPlanError()
+    if (mismatch !== undefined) return mismatch
+    if (plan.isTentative) this.#history.keepUsed(trace)
     try {
-      if (mismatch !== undefined) return mismatch
       await writeCompileOutputs(context, plan, result, trace)
       this.#listIfSecret(plan)
       return undefined
@@ -87,7 +125,10 @@ export class CcCompile implements Language<Plan> {
     }
   }
 
-  async runLocally(plan: Plan, signal: AbortSignal): Promise<TracedCompilerOutput | undefined> {
+  async runLocally(guess: Plan, signal: AbortSignal): Promise<TracedCompilerOutput | undefined> {
+    // A local compiler sees all files, so its inputs must be hashed, and its secrets known, before it starts.
+    const plan = (this.#confirmed = await this.confirm(guess))
+    signal.throwIfAborted()
     const { cwd, env, stderr } = this.#deps.context
     if (plan.command.colour === 'recorded' && stderr.isTty && plan.secret === undefined)
       return undefined
@@ -109,7 +150,8 @@ export class CcCompile implements Language<Plan> {
   }
 
   /** A local compile is cached if its traced file accesses match the predicted inputs, and those are unchanged. */
-  async pack(plan: Plan, compiled: LocalCompileResult): Promise<CacheableResult> {
+  async pack(guess: Plan, compiled: LocalCompileResult): Promise<CacheableResult> {
+    const plan = this.#confirmed ?? guess
     const result = packLocalCompileResult(plan, compiled)
     const after = result && (await this.plan().catch(() => undefined))
     if (!result || after?.key !== plan.key || after.changedAtMs > compiled.startWallMs)

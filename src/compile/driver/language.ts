@@ -56,6 +56,8 @@ export type CacheableResult =
 export interface Language<P extends KeyedCompile> {
   /** Files that were checked after `presumedSinceMs` need no new check; the driver checks them before it uses a result. */
   plan(presumedSinceMs?: number): Promise<P>
+  /** Replaces a plan that may lack inputs by one that is complete, at a higher local cost. */
+  confirm?(plan: P): Promise<P>
   describe(plan: P): CompileDescription
   /** Lets compiles that differ only in unused inputs share a result. */
   splitKey?(plan: P): SplitKey | undefined

@@ -34,8 +34,8 @@ import {
   type Language,
 } from './language.ts'
 
-/** A compile whose inputs change this often while it waits for the mesh runs locally. */
-const ATTEMPTS_MAX = 4
+/** A compile that is planned this often, for changed or missing inputs, runs locally. */
+const ATTEMPTS_MAX = 6
 /** A local cache hit that took longer rechecks its inputs for edits. A real compiler races with edits too. */
 const UNCHECKED_MS_MAX = 20
 const IDLE_CPU = 'a CPU was idle'
@@ -212,6 +212,8 @@ export class Run<P extends KeyedCompile> {
     // Retry locally, because the failure may come from a header that was not uploaded.
     if (settings.hasFallback)
       return await this.#runHere(plan, `it failed on the mesh: ${failure.message}`)
+    if (((await this.#language.confirm?.(plan)) ?? plan).key !== plan.key)
+      throw new OutdatedPlanError()
     await this.#language.print(plan, {
       stdout: Buffer.alloc(0),
       stderr: Buffer.from(failure.logTail),
@@ -267,7 +269,7 @@ export class Run<P extends KeyedCompile> {
     const packed = await this.#language.pack(plan, compiled)
     if ('mismatch' in packed) return packed.mismatch
     storeResult(this.#cache, packed.key, encodeResult(packed.result), LOCAL_RESULT_STAMP)
-    this.#list(packed.key, packed.result)
+    if (packed.key === plan.key) this.#list(plan.key, packed.result)
     return undefined
   }
 

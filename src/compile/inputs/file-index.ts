@@ -28,6 +28,8 @@ const TICK_MS = 2_100
 const LINKS_MAX = 40
 /** Maximum total of entries and absent names. The index is reset when it grows larger. */
 const ENTRIES_MAX = 2_000_000
+/** The memory for an entry or absent name, with what callers derive from it. */
+const ENTRY_BYTES = 500
 /** Maximum input size. A compile with a larger input runs locally. */
 const FILE_BYTES_MAX = 1024 * 1024 * 1024
 /** Maximum size of a file that is parsed as source. Data files such as precompiled headers may be larger. */
@@ -61,6 +63,8 @@ export class FileNode {
   absent: Set<string> | undefined
   /** Version of the directory's negative lookup cache; changes whenever a name is removed from it. */
   absentVersion = 0
+  /** Changes with the entry's kind, and with each change of a symlink. */
+  kindVersion = 0
   /** The number of entries when the directory was last listed. */
   listedCount = 0
   target: string | undefined
@@ -78,6 +82,15 @@ export interface ResolvedPath {
   readonly node: FileNode
   readonly directory: FileNode
 }
+
+/** The entries on which the results of some walks depend. */
+export interface WalkRecord {
+  readonly visited: readonly FileNode[]
+  /** The sum of their versions, which only grow. */
+  readonly version: number
+}
+
+const versionOf = (node: FileNode): number => node.absentVersion + node.kindVersion
 
 /** Keeps the digests of large files between processes. */
 export interface DigestStore {
@@ -98,6 +111,8 @@ export class FileIndex {
   /** Links that the current walk has followed. */
   #linkCount = 0
   #refreshing: Promise<void> | undefined
+  #visited: Set<FileNode> | undefined
+  #retainedBytes = 0
 
   /** With `followsLinks`, each symlink appears as its target, under the link's path. */
   constructor(clock: Clock, { followsLinks } = { followsLinks: false }) {
@@ -107,6 +122,16 @@ export class FileIndex {
 
   get root(): FileNode {
     return this.#root
+  }
+
+  /** An estimate of the memory that dropping the index would free. */
+  get memoryBytes(): number {
+    return this.#entryCount * ENTRY_BYTES + this.#retainedBytes
+  }
+
+  /** Counts memory that a caller keeps for as long as the index lives. */
+  retain(bytes: number): void {
+    this.#retainedBytes += bytes
   }
 
   /** Makes all earlier file changes visible. Calls in the same event loop turn share one refresh. */
@@ -155,6 +180,7 @@ export class FileIndex {
       directory = node
       if (name === '..') passed?.push(node)
       const next = name === '..' ? node.parent : this.#child(node, name)
+      this.#visited?.add(node).add(next ?? node)
       if (next === undefined) return undefined
       if (next.kind === 'link') {
         if ((this.#linkCount += 1) > LINKS_MAX) return undefined
@@ -167,10 +193,34 @@ export class FileIndex {
     return { node, directory }
   }
 
+  /** Runs `work`, and records what its walks depend on. Calls cannot be nested. */
+  record(work: () => void): WalkRecord {
+    const visited = (this.#visited = new Set<FileNode>())
+    try {
+      work()
+    } finally {
+      this.#visited = undefined
+    }
+    let version = 0
+    for (const node of visited) version += versionOf(node)
+    return { visited: [...visited], version }
+  }
+
+  /** Whether the recorded walks would reach the same entries now. Updates those entries as a walk does. Throws LocalOnly. */
+  isCurrent({ visited, version }: WalkRecord): boolean {
+    let sum = 0
+    for (const node of visited) {
+      if (!this.stillExists(node)) return false
+      sum += versionOf(node)
+    }
+    return sum === version
+  }
+
   /** Compares an entry and the directories above it with the disk. Throws LocalOnly. */
   stillExists(node: FileNode): boolean {
     const { parent, name } = node
-    if (parent === node || node.epoch === this.#epoch) return true
+    if (parent === node && node.epoch !== this.#epoch) this.#update(node, lstatSync('/'))
+    if (node.epoch === this.#epoch) return true
     return this.stillExists(parent) && parent.kind === 'dir' && this.#child(parent, name) === node
   }
 
@@ -227,6 +277,7 @@ export class FileIndex {
       stat.ino === node.inode &&
       stat.dev === node.device
     if (isSame && !node.isRacy) return
+    if (node.kind !== kindOf(stat) || node.kind === 'link') node.kindVersion += 1
     node.kind = kindOf(stat)
     node.inode = stat.ino
     node.device = stat.dev
@@ -236,7 +287,7 @@ export class FileIndex {
     node.modifiedAtMs = stat.mtimeMs
     node.isRacy = this.#clock.wallMs() - stat.ctimeMs < TICK_MS
     const absentCount = node.absent?.size ?? 0
-    pruneAbsent(node)
+    pruneAbsent(node, this.#stat)
     const droppedCount = absentCount - (node.absent?.size ?? 0)
     this.#entryCount -= droppedCount
     if (droppedCount > 0) node.absentVersion += 1
@@ -279,13 +330,18 @@ export class FileIndex {
  * Keeps the negative cache entries that are still valid after a directory changed. Otherwise, writing an object into a
  * search path directory would force every compile to repeat its lookups there.
  */
-function pruneAbsent(node: FileNode): void {
+function pruneAbsent(node: FileNode, stat: typeof statSync): void {
   const { absent } = node
   node.absent = undefined
   const lookups = LISTING.lookups + node.listedCount / LISTING.entriesPerLookup
-  if (absent === undefined || absent.size < lookups) return
+  if (absent === undefined) return
   let names: string[]
   try {
+    if (absent.size < lookups) {
+      for (const name of absent) if (statOf(`${node.path}/${name}`, stat)) absent.delete(name)
+      node.absent = absent
+      return
+    }
     // Append `/.` so that listing needs the directory's execute permission, just like opening a file in it.
     names = readdirSync(`${node.path}/.`)
   } catch {

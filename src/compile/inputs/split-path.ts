@@ -4,7 +4,7 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 
-const KNOWN_MAX = 200_000
+const KNOWN_MAX = 50_000
 
 export class SplitPath {
   readonly text: string

@@ -11,7 +11,7 @@ import { decodeResult, type Result } from './result.ts'
 export const LOCAL_RESULT_STAMP = 'local'
 
 export function storeResult(cache: LocalCache, key: Digest, bytes: Buffer, stamp: string): void {
-  cache.set('result', key, Buffer.concat([Buffer.from(`${stamp}\n`), bytes]))
+  cache.set('result', key, Buffer.from(`${stamp}\n`), bytes)
 }
 
 export async function findResult(

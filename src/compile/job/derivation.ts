@@ -3,11 +3,10 @@
  * machine at their own paths: one layer each for the project, the system headers and the toolchain, so that a worker
  * materializes the last two once for many compiles.
  */
-import { createReadStream, readFileSync } from 'node:fs'
 import { basename } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { derivedId } from '../../base/random.ts'
-import { SMALL_FILE_BYTES, type IngestedBlob } from '../../files/ingest.ts'
+import type { IngestedBlob } from '../../files/ingest.ts'
 import {
   COMPILE_SCRIPT_NAME,
   NO_TRACER_EXIT,
@@ -19,13 +18,9 @@ import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { VariableName } from '../../wire/core/names.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
-import type { Folder } from '../../files/folder.ts'
-import { Upload } from '../../client/upload/upload.ts'
-import { DirectoryListingCache } from './listings.ts'
+import { TMP_IN_IMAGE, treeOfLayer, type LayerEntry, type LayerTree } from './layer-tree.ts'
 import { STDERR_FILE, STDOUT_FILE, TRACE_FILE } from './result.ts'
 
-/** Location of /tmp inputs in the image. The sandbox mounts its own /tmp, so the script copies them there. */
-const TMP_IN_IMAGE = '/.mesh-tmp'
 /** Lists the modification times that the tracer shows to the compiler. */
 export const TIMES_PATH_IN_IMAGE = '/.mesh-times.txt'
 const LAYERS_KNOWN_MAX = 256
@@ -56,25 +51,22 @@ done
 shift $count
 { wc -c -- "$@" && echo && exec cat -- "$@"; } >"$out"`
 
-const SCRIPT = jobScript(
-  `LD_PRELOAD=$${TRACER_VARIABLE} MESH_TRACE=${TRACE_FILE}.log "$@" >${STDOUT_FILE} 2>${STDERR_FILE} || { code=$?; cat ${STDOUT_FILE}; cat ${STDERR_FILE} >&2; exit $code; }`,
-)
+const COMPILE = `LD_PRELOAD=$${TRACER_VARIABLE} MESH_TRACE=${TRACE_FILE}.log "$@" >${STDOUT_FILE} 2>${STDERR_FILE}`
+const FAIL = `cat ${STDOUT_FILE}; cat ${STDERR_FILE} >&2; exit $code`
+const SCRIPT = jobScript(`${COMPILE} || { code=$?; ${FAIL}; }`)
 
-/** An entry of the file system as it was when the compile was planned. */
-export type LayerEntry = { readonly path: string } & (
-  | { readonly kind: 'dir' }
-  | { readonly kind: 'link'; readonly target: string }
-  | {
-      readonly kind: 'file'
-      readonly digest: Digest
-      readonly size: number
-      readonly executable: boolean
-      /** The file's path on this machine. */
-      readonly from: string
-      /** The contents of a file that exists only in the job. */
-      readonly bytes?: Buffer
-    }
-)
+/** The untraceable call that marks the trace of a compile which has failed for lack of a header. */
+export const LACKED_HEADER = 'a missing header'
+/** For a compile with computed includes. A missing header gives a result, so that the cache tells every client its name. */
+export const TENTATIVE_SCRIPT = jobScript(`${COMPILE} || {
+  code=$?
+  case $code:$(cat ${STDERR_FILE}) in
+    1:*'fatal error: '*': No such file or directory'* | 1:*"' file not found"*) echo '!${LACKED_HEADER}' >>${TRACE_FILE}.log || exit 125 ;;
+    *) ${FAIL} ;;
+  esac
+}`)
+
+export type { LayerEntry }
 
 export function generatedFile(path: string, text: string | Buffer): LayerEntry {
   const bytes = Buffer.from(text)
@@ -156,15 +148,9 @@ export interface DerivationWithBlobs {
   readonly blobs: ReadonlyMap<Digest, readonly IngestedBlob[]>
 }
 
-interface Tree {
-  readonly entry: Entry & { readonly digest: Digest }
-  readonly blobs: readonly IngestedBlob[]
-}
-
 export class CompileDerivationBuilder {
   /** Cache of each image layer's encoded tree, keyed by the digest of the layer's serialized entry list. */
-  readonly #trees = new BoundedMap<Digest, Tree>(LAYERS_KNOWN_MAX)
-  readonly #listings = new DirectoryListingCache()
+  readonly #trees = new BoundedMap<Digest, LayerTree>(LAYERS_KNOWN_MAX)
 
   /** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
   of(job: Job, output: string): DerivationWithBlobs {
@@ -172,7 +158,7 @@ export class CompileDerivationBuilder {
       // The project layer differs for each compile, so it is not cached.
       layer.entries.length === 0
         ? []
-        : [at === 0 ? treeOf(layer, this.#listings) : this.#knownTreeOf(layer)],
+        : [at === 0 ? treeOfLayer(layer.entries) : this.#knownTreeOf(layer)],
     )
     const image = [...trees.map(({ entry }) => entry), ...job.images]
     // A shell drops variables with names such as `a-b`, so `env` sets those.
@@ -214,49 +200,10 @@ export class CompileDerivationBuilder {
     }
   }
 
-  #knownTreeOf(layer: Layer): Tree {
+  #knownTreeOf(layer: Layer): LayerTree {
     const key = sha256(layer.text)
-    const tree = this.#trees.get(key) ?? treeOf(layer, this.#listings)
+    const tree = this.#trees.get(key) ?? treeOfLayer(layer.entries)
     this.#trees.setNewest(key, tree)
     return tree
   }
 }
-
-function treeOf({ entries }: Layer, listings: DirectoryListingCache): Tree {
-  const upload = new Upload()
-  const root: Folder = new Map()
-  const folders = new Map([['', root]])
-  const folderAt = (path: string): Folder => {
-    let folder = folders.get(path)
-    if (folder === undefined) {
-      folders.set(path, (folder = new Map()))
-      put(path, folder)
-    }
-    return folder
-  }
-  const put = (path: string, value: Entry | Folder): void => {
-    const slash = path.lastIndexOf('/')
-    folderAt(path.slice(0, slash)).set(path.slice(slash + 1), value)
-  }
-  for (const one of entries) {
-    const path = one.path.replace(/^\/tmp(?=\/|$)/, TMP_IN_IMAGE)
-    if (one.kind === 'dir') folderAt(path)
-    else if (one.kind === 'link') put(path, { kind: 'symlink', target: one.target })
-    else {
-      const { digest, size, executable, from } = one
-      put(path, { kind: 'file', digest, size, executable })
-      if (one.bytes !== undefined) upload.addBytes(digest, one.bytes)
-      else upload.add(fileBlob(from, { digest, size }))
-    }
-  }
-  return { entry: listings.encode(upload, root), blobs: upload.blobs }
-}
-
-/** The daemon refuses the bytes of a file that has changed since it was hashed. */
-const fileBlob = (path: string, ref: IngestedBlob['ref']): IngestedBlob => ({
-  ref,
-  async *open() {
-    if (ref.size > SMALL_FILE_BYTES) yield* createReadStream(path, { end: ref.size - 1 })
-    else yield readFileSync(path).subarray(0, ref.size)
-  },
-})

@@ -9,7 +9,7 @@ import {
   rmSync,
   unlinkSync,
   utimesSync,
-  writeFileSync,
+  writevSync,
 } from 'node:fs'
 import { readdir, rm, stat } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
@@ -18,6 +18,7 @@ import type { Clock } from '../../base/clock.ts'
 import { randomFraction, type Random } from '../../base/random.ts'
 import { isDigest, sha256, type Digest } from '../../wire/core/digest.ts'
 import type { DigestStore } from '../inputs/file-index.ts'
+import { openFile } from '../../io/fs/file-io.ts'
 
 type Kind = 'result' | 'manifest' | 'answer' | 'digest' | 'last' | 'stamp' | 'time'
 
@@ -66,21 +67,23 @@ export class LocalCache {
     }
   }
 
-  set(kind: Kind, key: Digest, body: Buffer): void {
-    if (body.byteLength >= this.#bytesMax * (1 - KEPT_SHARE)) return
+  set(kind: Kind, key: Digest, ...body: readonly Buffer[]): void {
+    const sizeBytes = body.reduce((sum, piece) => sum + piece.byteLength, 0)
+    if (sizeBytes >= this.#bytesMax * (1 - KEPT_SHARE)) return
     const { random } = this.#deps
     const path = this.#pathOf(kind, key)
     const checksum = Buffer.alloc(CHECKSUM_BYTES)
-    checksum.writeUInt32LE(crc32(body, crc32(key)))
+    checksum.writeUInt32LE(body.reduce((sum, piece) => crc32(piece, sum), crc32(key)))
     try {
       // ext4 flushes a file that replaces another one by rename or truncation, which takes longer than a cache hit.
       if (existsSync(path)) unlinkSync(path)
       else mkdirSync(dirname(path), { recursive: true, mode: 0o700 })
-      writeFileSync(path, Buffer.concat([checksum, body]), { flag: 'wx' })
+      using file = openFile(path, 'wx')
+      writevSync(file.fd, [checksum, ...body])
     } catch {
       // The disk is full or read-only, or another process writes the entry. A partial entry fails its checksum.
     }
-    if (randomFraction(random) * this.#bytesMax * SWEEP_SHARE < body.byteLength + BLOCK_BYTES)
+    if (randomFraction(random) * this.#bytesMax * SWEEP_SHARE < sizeBytes + BLOCK_BYTES)
       void this.sweep().catch(() => undefined)
   }
 

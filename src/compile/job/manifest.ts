@@ -102,10 +102,10 @@ export class Manifest {
     const bytes = Buffer.from(used, 'base64')
     const ids = new Set<number>()
     for (let at = 0; at + ID_BYTES <= bytes.length; at += ID_BYTES) ids.add(bytes.readUInt32LE(at))
-    const lines: string[] = []
-    for (const [name, value] of this.#split.optional)
-      if (ids.has(crc32(name, this.#seed))) lines.push(`${name}\0${value}`)
-    return hash('sha256', `entry ${this.#secret}\0${lines.toSorted().join('\0')}`, 'buffer')
+    const { optional } = this.#split
+    const names = [...optional.keys()].filter((name) => ids.has(crc32(name, this.#seed)))
+    const lines = names.toSorted().map((name) => `${name}\0${optional.get(name)}`)
+    return hash('sha256', `entry ${this.#secret}\0${lines.join('\0')}`, 'buffer')
   }
 }
 

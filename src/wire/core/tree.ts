@@ -6,7 +6,7 @@
  * duplicate name ever reaches a file system.
  */
 import * as z from 'zod'
-import { decodeCanonical, encodeObject } from '../codec/cbor.ts'
+import { decodeCanonical, encodeCbor, encodeObject, encodePooled } from '../codec/cbor.ts'
 import { DigestBytes, DigestHex, Size, type BlobRef, type Digest } from './digest.ts'
 import { text } from './names.ts'
 
@@ -50,10 +50,11 @@ export interface TreeEntry {
 /** A directory listing, sorted by the bytes of the names, without duplicates. */
 export type Tree = readonly TreeEntry[]
 
+const PackedEntry = z.tuple([z.string().refine(isPathSegment, 'not a file name'), EntryWire])
 const Packed = z.object({
   v: z.literal(1),
   entries: z
-    .array(z.tuple([z.string().refine(isPathSegment, 'not a file name'), EntryWire]))
+    .array(PackedEntry)
     .max(TREE_ENTRIES_MAX)
     .refine(
       (entries) =>
@@ -86,6 +87,26 @@ export function encodeTree(entries: Tree): Uint8Array<ArrayBuffer> {
     v: 1,
     entries: sorted.map(({ name, entry }) => [name, entry] as [string, Entry]),
   })
+}
+
+/** An entry that is encoded once for many trees. */
+export interface EncodedTreeEntry {
+  readonly name: string
+  readonly bytes: Uint8Array
+}
+
+export const encodeTreeEntry = (name: string, entry: Entry): EncodedTreeEntry => ({
+  name,
+  bytes: encodePooled(PackedEntry, [name, entry]),
+})
+
+/** Gives the bytes of `encodeTree` for entries with distinct names. */
+export function joinTreeEntries(entries: readonly EncodedTreeEntry[]): Buffer {
+  // The list comes last in a tree, and a zero takes one byte.
+  const withZeros = encodeCbor({ v: 1, entries: entries.map(() => 0) })
+  const head = withZeros.subarray(0, withZeros.byteLength - entries.length)
+  const sorted = entries.toSorted((a, b) => compareNames(a.name, b.name))
+  return Buffer.concat([head, ...sorted.map(({ bytes }) => bytes)])
 }
 
 export const entryIn = (tree: Tree, name: string): Entry | undefined =>

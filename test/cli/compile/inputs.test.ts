@@ -1,6 +1,14 @@
 /** The header scanner finds common forms of includes, and reports those that it cannot resolve. */
 import assert from 'node:assert/strict'
-import { mkdirSync, realpathSync, rmSync, statSync, utimesSync, writeFileSync } from 'node:fs'
+import {
+  mkdirSync,
+  realpathSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../../src/base/clock.ts'
@@ -184,3 +192,47 @@ for (const compiler of ['g++', 'clang'] as const)
       assert.deepEqual([isUnsure, mentionsClock, nodes.size > 300], [false, false, true])
     },
   )
+
+test('cc inputs: a scan searches only for headers that earlier scans have not seen', async (t) => {
+  const walksFor = async (count: number): Promise<number> => {
+    const names = Array.from({ length: count }, (_, at) => `sub/h${at}.h`)
+    const source = names.map((name) => `#include "${name}"\n`).join('')
+    const place = project({
+      'a.c': source,
+      'one/new.h': '',
+      ...Object.fromEntries(names.map((name) => [`two/${name}`, ''])),
+    })
+    const index = new FileIndex(systemClock())
+    scan(index, place.top, '-Ione -Itwo')
+    place.write('a.c', `${source}#include <new.h>\n`)
+    place.write('a.o', '')
+    await index.refresh()
+    const walk = t.mock.method(index, 'walk')
+    assert.equal(scan(index, place.top, '-Ione -Itwo').files.length, count + 2)
+    return walk.mock.callCount()
+  }
+  assert.equal(await walksFor(200), await walksFor(20))
+})
+
+test('cc inputs: a reused index follows a header or directory that becomes something else', async () => {
+  const place = project({
+    'a.c': '#include <x/h>\n#include <x>\n',
+    'p/h': '',
+    'q/h': '',
+    'one/other': '',
+  })
+  const used = new FileIndex({ ...systemClock(), wallMs: () => Date.now() + 3_600_000 })
+  const x = join(place.top, 'one/x')
+  for (const [create, expected] of [
+    [() => place.write('one/x', ''), ['one/x']],
+    [() => place.write('one/x/h', ''), ['one/x/h']],
+    [() => symlinkSync('../p', x), ['p/h']],
+    [() => symlinkSync('./../q', x), ['q/h']],
+    [() => undefined, []],
+  ] as const) {
+    rmSync(x, { recursive: true, force: true })
+    create()
+    await used.refresh()
+    assert.deepEqual(scan(used, place.top, '-Ione').names, ['a.c', ...expected])
+  }
+})

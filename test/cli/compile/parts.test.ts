@@ -16,7 +16,7 @@ import { systemRandom } from '../../../src/base/random.ts'
 import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
 import { jobCountFor, withJobCount } from '../../../src/compile/build/job-count.ts'
 import { rewriteDepfilePaths } from '../../../src/compile/cc/job/dependency-file.ts'
-import { DirectoryListingCache } from '../../../src/compile/job/listings.ts'
+import { treeOfLayer, type LayerEntry } from '../../../src/compile/job/layer-tree.ts'
 import { encodeFolder, type Folder } from '../../../src/files/folder.ts'
 import { LocalCache } from '../../../src/compile/job/local-cache.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
@@ -92,28 +92,33 @@ test('cc: an entry that a crash left partial is a miss, and the next result repl
   }
 })
 
-test('cc: cached directory listings equal freshly encoded ones', () => {
-  const listings = new DirectoryListingCache()
+test('cc: the tree of a layer with reused entries equals a freshly encoded one', () => {
   const file = { kind: 'file', digest: sha256('a'), size: 1, executable: false } as const
-  const link = { kind: 'symlink', target: 'a' } as const
-  for (const entry of [
-    file,
-    { ...file, executable: true },
-    { ...file, digest: sha256('b') },
-    link,
-    file,
-  ]) {
-    const folder: Folder = new Map([['same', new Map([['a.h', file]])]])
-    folder.set('changing', new Map([['a.h', entry]]))
-    const encodedBy = (encode: typeof encodeFolder) => {
-      const blobs: unknown[] = []
-      return [encode({ addBytes: (...blob) => void blobs.push(blob) }, folder), blobs]
+  // CBOR has longer heads for lists of 24 and of 256 items, and UTF-16 sorts the first two names differently.
+  const names = ['\u{1F600}', '\uFF21', ...Array.from({ length: 300 }, (_, at) => `${at}.h`)]
+  const shared = names.map((name): LayerEntry => ({ ...file, path: `/same/${name}`, from: '' }))
+  for (const count of [0, 1, 23, 24, 255, 256, 302])
+    for (const entry of [file, { ...file, executable: true }, { ...file, digest: sha256('b') }]) {
+      const folder: Folder = new Map()
+      folder.set('same', new Map(names.slice(0, count).map((name) => [name, file])))
+      folder.set('.mesh-tmp', new Map([['a.h', entry]]))
+      folder.set('link', { kind: 'symlink', target: 'a' })
+      const listings: string[] = []
+      const tree = treeOfLayer([
+        { kind: 'dir', path: '/same' },
+        ...shared.slice(0, count),
+        { ...entry, path: '/tmp/a.h', from: '' },
+        { kind: 'link', path: '/link', target: 'a' },
+      ])
+      assert.deepEqual(
+        tree.entry,
+        encodeFolder({ addBytes: (digest) => void listings.push(digest) }, folder),
+      )
+      assert.deepEqual(
+        tree.blobs.slice(count + 1).map(({ ref }) => ref.digest),
+        listings,
+      )
     }
-    assert.deepEqual(
-      encodedBy((sink) => listings.encode(sink, folder)),
-      encodedBy(encodeFolder),
-    )
-  }
 })
 
 test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', async () => {

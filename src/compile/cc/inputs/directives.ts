@@ -43,6 +43,12 @@ const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
 /** Trigraphs for `#` and `\`, which only some language standards have. */
 const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
 
+/** The memory for the lists and maps of a typical header. */
+const FIXED_BYTES = 3_000
+/** The answers about macros that one file keeps. */
+const KNOWN_MACROS_MAX = 128
+const NO_MACROS: readonly Macro[] = []
+
 export const parseHeaderLiteral = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
 
 /** Returns the names of the files that the assembler reads, with undefined for each name that is not a literal. */
@@ -98,6 +104,10 @@ export class Directives {
     this.marksOthersOnce ||= ONCE.test(this.#lines)
   }
 
+  get memoryBytes(): number {
+    return FIXED_BYTES + this.#lines.length
+  }
+
   macros(name: string): readonly Macro[] {
     let macros = this.#macros.get(name)
     if (macros === undefined) {
@@ -105,7 +115,8 @@ export class Directives {
         const macro = macroOf(line)
         return macro?.name === name ? [macro] : []
       })
-      this.#macros.set(name, macros)
+      if (this.#macros.size >= KNOWN_MACROS_MAX) this.#macros.clear()
+      this.#macros.set(name, macros.length === 0 ? NO_MACROS : macros)
     }
     return macros
   }
@@ -133,7 +144,10 @@ export class Directives {
 }
 
 const withoutComments = (text: string): string =>
-  text.replaceAll(COMMENT, (_all, kept?: string) => kept ?? ' ').trim()
+  (text.includes('/')
+    ? text.replaceAll(COMMENT, (_all, kept?: string) => kept ?? ' ')
+    : text
+  ).trim()
 
 /** Copies a substring so that it does not keep its parent string in memory. */
 const copyOf = (text: string): string => Buffer.from(text, 'latin1').toString('latin1')

@@ -5,13 +5,12 @@
  * directories, `#include_next` and the compiler's rules for duplicates need no model here: the other machine gets all
  * candidates, and its compiler chooses among them as the local one would.
  */
-import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
 import type { FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.ts'
 import { expandHeaderNames, findHasIncludeTargets } from './macro-names.ts'
-import { SearchPath } from './search-path.ts'
+import { Candidates, HeaderLookups, type Escape, type SearchPath } from './header-lookups.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { directivesOf, pathOfHeader } from './parsed-sources.ts'
 
@@ -26,7 +25,7 @@ export interface CompilerDefaults {
   readonly defines: readonly string[]
 }
 
-/** File names that the preprocessor resolved for `#include MACRO` and for assembler includes. */
+/** File names that the preprocessor or an earlier job found for `#include MACRO` and for assembler includes. */
 interface Reported {
   readonly headers: readonly HeaderName[]
   readonly assemblerInputs: readonly string[]
@@ -42,12 +41,17 @@ export interface Inputs {
   readonly cwd: FileNode
   readonly searchDirectories: ReadonlySet<FileNode>
   readonly systemDirectories: readonly FileNode[]
-  /** Names that are absolute or have `..`, each with the directory that it was found from. */
-  readonly escapes: readonly (readonly [from: FileNode, path: string])[]
+  readonly escapes: readonly Escape[]
   /** A source names a file by an absolute path. */
   readonly hasAbsoluteName: boolean
   /** Whether some included file names can be determined only by running the preprocessor. */
   readonly isUnsure: boolean
+  /** The arguments of the includes that the scan could not expand. */
+  readonly unexpanded: readonly string[]
+  /** Whether a source has a construct that the traces of jobs cannot resolve either. */
+  readonly needsPreprocessor: boolean
+  /** The directories of the files that compute the name of a header. */
+  readonly includers: readonly FileNode[]
   /** The argument of a `__has_include` could not be worked out. */
   readonly hasComputedTest: boolean
   readonly mentionsClock: boolean
@@ -79,22 +83,23 @@ class Finder {
   readonly #index: FileIndex
   readonly #search: InputSearchOptions
   readonly #nodes = new Set<FileNode>()
-  readonly #escapes: [FileNode, string][] = []
+  readonly #escapes: Escape[] = []
   readonly #cwd: FileNode
   readonly #directories = new Set<FileNode>()
-  readonly #searched = new Set<SplitPath>()
-  readonly #passed: FileNode[] = []
+  readonly #lookups: HeaderLookups
+  readonly #unexpanded = new Set<string>()
   /** Included files in the order of their discovery. A file that is reached through links may be here once for each directory. */
   readonly #sources: { readonly directory: FileNode; readonly directives: Directives }[] = []
   readonly #seen = new Map<FileNode, FileNode[]>()
   #searchPath: SearchPath | undefined
-  #isUnsure = false
+  #includers: FileNode[] = []
   #hasComputedTest = false
   #hasAbsoluteName = false
 
   constructor(index: FileIndex, search: InputSearchOptions) {
     this.#index = index
     this.#search = search
+    this.#lookups = new HeaderLookups(index, search.builtIns.isClang)
     const cwd = this.#take(index.root, search.cwd)?.node
     if (cwd?.kind !== 'dir') throw new LocalOnly('the working directory is gone')
     this.#cwd = cwd
@@ -108,15 +113,16 @@ class Finder {
     for (const path of outputDirectories)
       if (this.#index.walk(this.#cwd, path)?.node.kind === 'dir') this.#take(this.#cwd, path)
     for (const path of data) this.#take(this.#cwd, path)
-    if (!sources.every((source) => this.#include(this.#cwd, splitPath(source))))
-      throw new LocalOnly('the source does not exist')
+    for (const source of sources)
+      if (this.#include(this.#lookups.in(this.#cwd), splitPath(source))?.headers.length === 0)
+        throw new LocalOnly('the source does not exist')
     const definitions = [...builtIns.defines, ...command.defines].map(
       (define) => `#define ${define.includes('=') ? define.replace('=', ' ') : `${define} 1`}\n`,
     )
     const directives = new Directives(Buffer.from(definitions.join('')).toString('latin1'))
     this.#sources.push({ directory: this.#cwd, directives })
     for (const path of [...builtIns.forced, ...command.forced]) {
-      this.#include(this.#cwd, splitPath(path))
+      this.#include(this.#lookups.in(this.#cwd), splitPath(path))
       this.#includeFromSearchPath(splitPath(path))
     }
     const namedCount = this.#nodes.size
@@ -129,6 +135,7 @@ class Finder {
     if (old !== undefined && !this.#seen.has(old)) this.#nodes.delete(old)
     const all = this.#sources.map((source) => source.directives)
     const found = [...this.#nodes].slice(namedCount)
+    const needsPreprocessor = all.some((one) => one.needsPreprocessor)
     return {
       nodes: this.#nodes,
       optional: found.filter((node) => node.kind === 'dir' || this.#seen.has(node)),
@@ -138,7 +145,10 @@ class Finder {
       systemDirectories,
       escapes: this.#escapes,
       hasAbsoluteName: this.#hasAbsoluteName,
-      isUnsure: this.#isUnsure || all.some(({ needsPreprocessor }) => needsPreprocessor),
+      isUnsure: this.#unexpanded.size > 0 || needsPreprocessor,
+      unexpanded: [...this.#unexpanded],
+      needsPreprocessor,
+      includers: this.#includers,
       hasComputedTest: this.#hasComputedTest,
       dependsOnTimes: all.some(({ dependsOnTimes }) => dependsOnTimes),
       marksOthersOnce: all.some(({ marksOthersOnce }) => marksOthersOnce),
@@ -157,7 +167,8 @@ class Finder {
   #followLiterals(at: number): void {
     const source = this.#sources[at]
     if (source === undefined) return
-    for (const name of source.directives.includes) this.#follow(name, [source.directory])
+    const beside = [source.directory]
+    for (const name of source.directives.includes) this.#follow(name, beside)
     for (const name of source.directives.assemblerInputs) this.#followForAssembler(name)
     for (const path of source.directives.origins.map(pathOfHeader))
       if (this.#take(this.#cwd, path) !== undefined) this.#hasAbsoluteName ||= path.isAbsolute
@@ -167,12 +178,16 @@ class Finder {
     const sources = [...this.#sources]
     const files = sources.map(({ directives }) => directives)
     const everywhere = (): FileNode[] => [...new Set(sources.map(({ directory }) => directory))]
-    const computed = sources.flatMap(({ directory, directives }) =>
+    const computing = sources.filter(
+      ({ directives }) =>
+        directives.computed.length > 0 || directives.needsPreprocessor || directives.testsFiles,
+    )
+    const computed = computing.flatMap(({ directory, directives }) =>
       directives.computed.map((text) => ({ text, directory })),
     )
     for (const [text, uses] of Map.groupBy(computed, (use) => use.text)) {
       const names = expandHeaderNames(text, files)
-      this.#isUnsure ||= names === undefined
+      if (names === undefined) this.#unexpanded.add(text)
       const beside = [...new Set(uses.map(({ directory }) => directory))]
       for (const name of names ?? []) this.#follow(name, beside)
     }
@@ -182,12 +197,10 @@ class Finder {
       const directory = file === undefined ? undefined : sources[file]?.directory
       this.#follow(name, directory === undefined ? everywhere() : [directory])
     }
+    this.#includers = [...new Set(computing.map(({ directory }) => directory))]
     const { reported } = this.#search
     if (reported === undefined) return
-    const includers = sources.flatMap(({ directory, directives }) =>
-      directives.computed.length > 0 || directives.needsPreprocessor ? [directory] : [],
-    )
-    for (const name of reported.headers) this.#follow(name, includers)
+    for (const name of reported.headers) this.#follow(name, this.#includers)
     for (const name of reported.assemblerInputs) this.#followForAssembler(name)
   }
 
@@ -195,7 +208,8 @@ class Finder {
   #follow(name: HeaderName, beside: readonly FileNode[]): void {
     const path = pathOfHeader(name)
     this.#hasAbsoluteName ||= path.isAbsolute
-    if (name.startsWith('"')) for (const directory of beside) this.#include(directory, path)
+    if (name.startsWith('"'))
+      for (const directory of beside) this.#include(this.#lookups.in(directory), path)
     this.#includeFromSearchPath(path)
   }
 
@@ -205,56 +219,36 @@ class Finder {
   }
 
   #includeFromSearchPath(path: SplitPath): void {
-    if (this.#searched.has(path)) return
-    this.#searched.add(path)
-    const look = (directory: FileNode): void => void this.#include(directory, path)
-    this.#searchPath ??= SearchPath.of(this.#index, [...this.#directories])
-    if (path.isAbsolute) look(this.#cwd)
-    else this.#searchPath.search(path, !this.#search.builtIns.isClang, look)
+    this.#searchPath ??= this.#lookups.searchPath([...this.#directories])
+    this.#include(path.isAbsolute ? this.#lookups.in(this.#cwd) : this.#searchPath, path)
   }
 
-  /** Adds a file as an included source. Returns whether the file exists. */
-  #include(from: FileNode, path: SplitPath): boolean {
-    if (!this.#search.builtIns.isClang) this.#takePrecompiled(from, path.precompiled)
-    const reached = this.#take(from, path)
-    if (reached === undefined) this.#takeLastDirectory(from, path)
-    if (reached === undefined || reached.node.kind === 'dir') return false
-    const { node, directory } = reached
-    const seenIn = this.#seen.get(node)
-    if (seenIn?.includes(directory) === true) return true
-    if (seenIn === undefined) this.#seen.set(node, [directory])
-    else seenIn.push(directory)
-    if (this.#sources.push({ directory, directives: directivesOf(this.#index, node) }) > FILES_MAX)
-      throw new LocalOnly(`it may include more than ${FILES_MAX} files`)
-    return true
+  /** Adds the candidates for a header as included sources, and returns them if they are new. */
+  #include(searchPath: SearchPath, path: SplitPath): Candidates | undefined {
+    const found = this.#lookups.findOnce(searchPath, path)
+    if (found !== undefined) this.#add(found)
+    return found
   }
 
-  /** Adds the deepest existing directory of a missing path, so that a worker's lookup fails at the same component. */
-  #takeLastDirectory(from: FileNode, path: SplitPath): void {
-    let last: SplitPath | undefined
-    for (const directory of path.directories) {
-      if (this.#index.walk(from, directory)?.node.kind !== 'dir') break
-      last = directory
-    }
-    if (last !== undefined) this.#take(from, last)
-  }
-
-  /** gcc takes `NAME.gch` in place of a header, or any file of a directory of that name. */
-  #takePrecompiled(from: FileNode, path: SplitPath): void {
-    const node = this.#take(from, path)?.node
-    if (node?.kind === 'dir')
-      for (const name of readdirOrEmptySync(node.path)) this.#take(node, name)
-  }
-
-  #take(from: FileNode, given: string | SplitPath): ResolvedPath | undefined {
-    const path = typeof given === 'string' ? splitPath(given) : given
-    const passed = this.#passed
-    if (passed.length > 0) passed.length = 0
-    const reached = this.#index.walk(from, path, passed)
-    if (reached === undefined) return undefined
-    for (const node of passed) this.#nodes.add(node)
-    this.#nodes.add(reached.node)
-    if (path.escapes) this.#escapes.push([from, path.text])
+  #take(from: FileNode, path: string | SplitPath): ResolvedPath | undefined {
+    const found = new Candidates()
+    const reached = found.add(this.#index, from, typeof path === 'string' ? splitPath(path) : path)
+    this.#add(found)
     return reached
+  }
+
+  #add({ nodes, escapes, headers }: Candidates): void {
+    for (const node of nodes) this.#nodes.add(node)
+    for (const one of escapes) this.#escapes.push(one)
+    for (const { node, directory } of headers) {
+      const seenIn = this.#seen.get(node)
+      if (seenIn?.includes(directory) === true) continue
+      if (seenIn === undefined) this.#seen.set(node, [directory])
+      else seenIn.push(directory)
+      if (
+        this.#sources.push({ directory, directives: directivesOf(this.#index, node) }) > FILES_MAX
+      )
+        throw new LocalOnly(`it may include more than ${FILES_MAX} files`)
+    }
   }
 }

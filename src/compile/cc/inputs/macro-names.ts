@@ -57,7 +57,8 @@ export function findHasIncludeTargets(files: readonly Directives[]): {
   const tested: HasIncludeTarget[] = []
   // Macros that wrap `__has_include` are added during the iteration, so that nested wrappers are found too.
   const tests = new Set(BUILT_IN_TESTS)
-  const testing = [...files.entries()].filter(([, file]) => file.testsFiles)
+  const testing: [number, Directives][] = []
+  files.forEach((file, at) => file.testsFiles && testing.push([at, file]))
   for (const test of tests)
     for (const [at, file] of BUILT_IN_TESTS.includes(test) ? testing : files.entries())
       for (const { argument, within } of file.tests(test)) {

@@ -6,7 +6,7 @@ import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
 
-const HEADERS_MAX = 200_000
+const HEADERS_MAX = 50_000
 
 interface ParsedSource {
   readonly digest: Digest
@@ -26,6 +26,7 @@ export function directivesOf(index: FileIndex, node: FileNode): Directives {
   const { bytes, digest } = index.readSource(node)
   if (parsed?.digest === digest) return parsed.directives
   const directives = new Directives(bytes.toString('latin1'))
+  index.retain(directives.memoryBytes - (parsed?.directives.memoryBytes ?? 0))
   sources.set(node, { digest, directives })
   return directives
 }

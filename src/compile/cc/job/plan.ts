@@ -26,6 +26,7 @@ import {
   generatedFile,
   layerOf,
   sandboxClashOf,
+  TENTATIVE_SCRIPT,
   TIMES_PATH_IN_IMAGE,
   cacheKeyOf,
   tracedBy,
@@ -42,6 +43,8 @@ import {
 } from './relocation.ts'
 import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 import type { KeyedCompile } from '../../driver/language.ts'
+import { BoundedMap } from '../../../base/bounded-map.ts'
+import { HeaderHistory } from './header-history.ts'
 
 /** Variables by which gcc and clang run other programs, take further options or write further files. */
 const STEERING = [
@@ -54,6 +57,10 @@ const NO_MODULES = /^(?:\s*\$root\s.*)*\s*$/
 
 const HIDDEN_DATA = /\/\.(?:[^/]*$|(?:ssh|gnupg|aws)\/)/
 const OBJC_VARIABLES = ['OBJC_INCLUDE_PATH', 'OBJCPLUS_INCLUDE_PATH']
+
+/** The memory for known files, beyond which a planner is replaced. */
+const MEMORY_BYTES_MAX = 64 * 1024 * 1024
+const DEEP_INCLUDES_MAX = 4_096
 
 export interface PlanRequest {
   readonly context: Pick<Context, 'cwd' | 'env' | 'gone'>
@@ -70,6 +77,8 @@ export interface Plan extends KeyedCompile {
   readonly command: CompileCommand
   readonly toolchain: Toolchain
   readonly inputs: CheckedInputs
+  /** Whether the scan was inconclusive and the preprocessor has not run, so that a job may lack a header. */
+  readonly isTentative: boolean
   /** A secret that the compile reads, which makes its outputs secrets too. */
   readonly secret: string | undefined
   /** The modification times, in ms, that the job reproduces for clang's precompiled headers. */
@@ -94,11 +103,27 @@ export class Planner {
   readonly #clock: Clock
   readonly #index: FileIndex
   readonly #toolchains: ToolchainCache
+  /** The last entry of each file. Jobs that share the object also share its encoding. */
+  readonly #entries = new WeakMap<
+    FileNode,
+    { readonly base: string | undefined; readonly entry: LayerEntry }
+  >()
+  /** The computed includes of compiles that have lacked one header after another. */
+  readonly #deepIncludes = new BoundedMap<string, true>(DEEP_INCLUDES_MAX)
 
   constructor(clock: Clock) {
     this.#clock = clock
     this.#index = new FileIndex(clock)
     this.#toolchains = new ToolchainCache(clock, this.#index)
+  }
+
+  get isFull(): boolean {
+    return this.#index.memoryBytes > MEMORY_BYTES_MAX
+  }
+
+  /** Makes new objects with the computed includes of this plan run the preprocessor at once. */
+  distrust({ inputs }: Plan): void {
+    for (const text of inputs.unexpanded) this.#deepIncludes.set(text, true)
   }
 
   /**
@@ -107,7 +132,12 @@ export class Planner {
    */
   async plan(
     asked: PlanRequest,
-    { mayRelocate = true, presumedSinceMs = Infinity } = {},
+    {
+      mayRelocate = true,
+      mayGuess = true,
+      presumedSinceMs = Infinity,
+      history = new HeaderHistory(asked.cache, asked.context.cwd, asked.command),
+    } = {},
   ): Promise<Plan> {
     const { context, command, cache } = asked
     checkCommand(asked)
@@ -136,8 +166,18 @@ export class Planner {
       this.#index.presuming(mayBeTimed ? Infinity : presumedSinceMs, () => planWith(answer))
     const plan = guessWith()
     if (command.form === 'preprocessed') return plan
-    const { isUnsure, mentionsClock, doubtful } = plan.inputs
-    if (!isUnsure && !mentionsClock && doubtful.length === 0) return plan
+    const { isUnsure, mentionsClock, hasComputedTest, doubtful } = plan.inputs
+    const mayPreprocess = isUnsure || mentionsClock || doubtful.length > 0
+    if (!mayPreprocess && !hasComputedTest) return plan
+    const last = history.get()
+    const isHard =
+      last?.usesClock ?? plan.inputs.unexpanded.some((text) => this.#deepIncludes.has(text))
+    if (!mayPreprocess || (mayGuess && !isHard)) {
+      const guess = last?.headers.length
+        ? guessWith({ headers: last.headers, files: [], assemblerInputs: [], clockMacros: [] })
+        : plan
+      if (!needsPreprocessor(guess)) return { ...guess, isTentative: true }
+    }
 
     // Reuse the cached preprocessor result if it still leads to the same files.
     const answerKey = sha256(
@@ -146,9 +186,15 @@ export class Planner {
     const [keyThen, text = 'null'] = cache.get('answer', answerKey)?.toString().split('\n') ?? []
     const earlier = PreprocessorFindings.safeParse(JSON.parse(text)).data
     const again = earlier && guessWith(earlier)
-    if (again !== undefined && again.key === keyThen) return again
+    const remember = ({ headers, clockMacros }: PreprocessorFindings): void =>
+      history.set({ headers, usesClock: clockMacros.length > 0 })
+    if (earlier !== undefined && again !== undefined && again.key === keyThen) {
+      remember(earlier)
+      return again
+    }
     const askedAtMs = this.#clock.wallMs()
     const answer = await runPreprocessor(context, command, toolchain.tracer)
+    remember(answer)
     await this.#index.refresh()
     const sure = planWith(answer)
     if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
@@ -250,6 +296,7 @@ export class Planner {
     const inJob = (word: string): string =>
       relocation === undefined ? word : word.replace(relocation.base, CANONICAL_PROJECT_DIRECTORY)
     const job = tracedBy(place(tracer), {
+      ...(inputs.isUnsure && { script: TENTATIVE_SCRIPT }),
       words: [
         ...localWords.map(inJob),
         ...(nativeCpu?.words ?? []),
@@ -285,6 +332,7 @@ export class Planner {
       job,
       index: this.#index,
       inputs,
+      isTentative: false,
       secret,
       placed,
       times: new Map(timed.map((one) => [one, one.modifiedAtMs])),
@@ -332,11 +380,19 @@ export class Planner {
     node: FileNode,
     { relocation, cache }: { relocation: Relocation | undefined; cache: LocalCache },
   ): LayerEntry {
+    const last = this.#entries.get(node)
+    if (
+      last?.entry.kind === 'file' &&
+      last.base === relocation?.base &&
+      last.entry.digest === node.digest &&
+      last.entry.executable === node.isExecutable
+    )
+      return last.entry
     const path = toRelocatedPath(node.path, relocation)
     if (node.kind === 'dir') return { path, kind: 'dir' }
     if (node.kind === 'link') return { path, kind: 'link', target: this.#index.targetOf(node) }
     const digest = this.#index.digestOf(node, cache.digests)
-    return {
+    const entry: LayerEntry = {
       path,
       kind: 'file',
       digest,
@@ -344,7 +400,16 @@ export class Planner {
       executable: node.isExecutable,
       from: node.path,
     }
+    this.#entries.set(node, { base: relocation?.base, entry })
+    return entry
   }
+}
+
+/** Only the local preprocessor may release a private file. A source that itself mentions the date probably uses it. */
+function needsPreprocessor({ inputs, index, command }: Plan): boolean {
+  const source = index.walk(inputs.cwd, command.source)?.node
+  const mentionsClock = source && cachedParsedSource(source)?.directives.mentionsClock
+  return inputs.needsPreprocessor || inputs.doubtful.length > 0 || mentionsClock === true
 }
 
 /** Throws LocalOnly if the command or its environment prevents remote compilation. */
