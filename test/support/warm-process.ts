@@ -26,7 +26,7 @@ export function withWarmProcess(place: Workplace): Disposable & { pid(): number 
   return {
     pid,
     [Symbol.dispose]() {
-      // make raises a resource limit, so its commands have a process of their own.
+      // Commands with other limits or variables have a process of their own.
       for (const one of warmPidsIn(runtime)) process.kill(one, 'SIGTERM')
     },
   }

@@ -22,6 +22,9 @@ const CACHE = /(?:^|\/)s?ccache$/
 const INPUT = /\.(?:o|obj|lo|a|so|c|cc|cpp|cxx)$|^@/
 /** Such a command is short, or may be part of a pipeline whose other end holds the CPU. */
 const NOT_QUEUED = /^(?:-|-E|-MM?|-###|\/(?:dev|proc)\/.*)$/
+/** A file that only the caller can open. Macros and prefix maps merely record such a path. */
+const OF_CALLER =
+  /^-$|^(?!-D|-f\w+-(?:prefix-map|compilation-dir)|--remap-path-prefix)(?:.*=|@)?\/(?:dev\/(?:fd|std)|proc\/self)/s
 const STATS_ROWS_MAX = 10
 
 export async function cc(context: Context, args: Arguments): Promise<number> {
@@ -51,6 +54,8 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
   const [program = '', ...rest] = CACHE.test(given[0] ?? '') ? given.slice(1) : given
   const words = [skipStandIn(program, context.env), ...rest]
   if (isCompilerWrapper(words[0] ?? '', context.env)) return await context.become(words)
+  if (context.gone !== undefined && rest.some((word) => OF_CALLER.test(word)))
+    return await context.become(given)
   const crate = parseRustCommand(words)
   if (crate !== undefined)
     return await compile(context, args, {

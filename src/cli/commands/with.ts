@@ -1,6 +1,6 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
 import { basename, resolve } from 'node:path'
-import { sleep } from '../../base/clock.ts'
+import { sleep, type Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 import { RequestView } from '../../wire/api/api.ts'
@@ -26,7 +26,7 @@ import { settingsOf, type Settings } from '../../compile/local/settings.ts'
 import { statsLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { runCommand } from '../jobserver/command-process.ts'
+import { runCommand, type SpawningContext } from '../jobserver/command-process.ts'
 import { openGrowingJobserver } from '../jobserver/growing-jobserver.ts'
 
 const SUMMARY_ROWS_MAX = 3
@@ -59,11 +59,12 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   using mesh = wanted.isLocal
     ? undefined
     : new MeshContact(
-        context,
+        untilGone(context),
         args,
         (client) => (page = new BuildPage(client, identity, args.operands)),
       )
-  if (!wanted.hasFallback && given === undefined) await mesh?.first
+  const ended = exitOfEndedBuild(context)
+  if (!wanted.hasFallback && given === undefined && ended === undefined) await mesh?.first
   const { settings, warning } = await withUsableCache(context, wanted)
   if (warning !== undefined) await stderr.write(`mesh: ${warning}\n`)
   const log = new BuildLog(settings.directory, id)
@@ -73,7 +74,10 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     ...(args.flag('thinlto') && { MESH_CC_THINLTO: '1' }),
     [BUILD_PID_ENV]: String(pid),
   }
-  const { code, jobs } = await runBuild(context, args.operands, { settings, mesh, log, given, env })
+  const { code, jobs } =
+    ended === undefined
+      ? await runBuild(context, args.operands, { settings, mesh, log, given, env })
+      : { code: ended, jobs: undefined }
   const isSilent = (await mesh?.finish(new LocalCache(context, settings))) === false
   const stats = log.stats()
   const isInterrupted = INTERRUPTED.has(code)
@@ -88,7 +92,14 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     })
   const dashboard = hasPage ? mesh?.status?.dashboard : undefined
   const url = dashboard === undefined ? null : `${dashboard}/requests/${id}`
-  if (args.flag('json')) await printJson(stdout, { v: 1, exit: code, jobs, build: stats, url })
+  if (args.flag('json'))
+    await printJson(stdout, {
+      v: 1,
+      exit: code,
+      jobs: jobs ?? given ?? jobCountFor(mesh?.status?.cpus.total ?? 0),
+      build: stats,
+      url,
+    })
   else if (compileCountOf(stats) > 0 || code !== 0) {
     const options = { style: stderr.style, width: stderr.columns() }
     // The charts of times would push a compiler's error off the screen.
@@ -102,6 +113,22 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   return isSilent ? context.leave(code) : code
 }
 
+/** mesh-client.c passes its pid and the exit code if it has run the build, and lost the resident process meanwhile. */
+function exitOfEndedBuild({ env, pid }: Context): number | undefined {
+  const [owner, code] = (env['MESH_BUILD_EXIT'] ?? '').split(' ').map(Number)
+  return owner === pid ? code : undefined
+}
+
+/** Returns a context whose timers end with the caller, so that a killed build sends no more heartbeats. */
+function untilGone(context: Context): Context {
+  const clock: Clock = {
+    ...context.clock,
+    setTimer: (ms, fire) =>
+      context.clock.setTimer(ms, () => (context.gone?.aborted ? undefined : fire())),
+  }
+  return Object.create(context, { clock: { value: clock } })
+}
+
 interface BuildOptions {
   readonly settings: Settings
   readonly mesh: MeshContact | undefined
@@ -113,7 +140,7 @@ interface BuildOptions {
 
 /** Runs the command with the launchers and a job count. */
 async function runBuild(
-  context: Context,
+  context: SpawningContext,
   command: readonly string[],
   { settings, mesh, log, given, env }: BuildOptions,
 ): Promise<{ readonly code: number; readonly jobs: number }> {
@@ -142,13 +169,16 @@ async function runBuild(
   })
   const cpuTicks = (): number => liveStatOf(pid)?.cpuTicks ?? 0
   const startTicks = cpuTicks()
-  const { code, problem } = await runCommand({
-    words: counted.words,
-    cwd,
-    env: { ...counted.env, ...launchers.env, ...env },
-    open: jobserver?.open,
-    hasTerminal: stdout.isTty || stderr.isTty,
-  })
+  const { code, problem } = await runCommand(
+    {
+      words: counted.words,
+      cwd,
+      env: { ...counted.env, ...launchers.env, ...env },
+      open: jobserver?.open,
+      hasTerminal: stdout.isTty || stderr.isTty,
+    },
+    context.spawn,
+  )
   if (log.hasBegun) {
     log.add({ commandMs: clock.nowMs() - startMs, atWallMs: clock.wallMs() })
     log.add({

@@ -5,6 +5,7 @@ import { constants } from 'node:os'
 import { escapeForEnvCommand } from '../../base/env-command.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { shellQuote } from '../../base/quote.ts'
+import type { Context } from '../../client/invocation/context.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
 import { originalBytesOf } from './caller-environment.ts'
 import { inheritedDescriptors } from './inherited-descriptors.ts'
@@ -28,9 +29,15 @@ export interface CommandOptions {
   readonly hasTerminal: boolean
 }
 
+export interface SpawningContext extends Context {
+  /** In the resident process: has the caller run a command as its own child, and returns the exit code. */
+  readonly spawn?: (options: CommandOptions) => Promise<number>
+}
+
 /** Runs the command and returns its exit code. `problem` is set if it could not be started. */
 export async function runCommand(
   options: CommandOptions,
+  spawnInCaller?: SpawningContext['spawn'],
 ): Promise<{ readonly code: number; readonly problem?: string }> {
   const { words, env, cwd } = options
   const [command = ''] = words
@@ -41,6 +48,7 @@ export async function runCommand(
       ? { code: EXIT_NOT_FOUND, problem: `${command}: not found` }
       : { code: EXIT_NOT_EXECUTABLE, problem: `${command}: cannot be executed` }
   }
+  if (spawnInCaller !== undefined) return { code: await spawnInCaller(options) }
   const { open } = options
   const opened = new Map(open?.at.map((fd) => [fd, openSync(open.path, fileConstants.O_RDWR)]))
   const passed = new Map([

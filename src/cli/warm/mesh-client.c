@@ -3,10 +3,13 @@
  * CPU time. `bin/mesh` invokes it as `mesh-client NODE MAIN [ARGUMENT...]`.
  *
  * If no server is usable, it execs NODE MAIN ARGUMENT... instead. A server is started on the second command within a
- * minute, so that a single command leaves no process behind, or on the first compile of a build. See warm-main.ts.
+ * minute, so that a single command leaves no process behind, or by a build. See warm-main.ts.
  *
  * A compile survives the loss of its server (ADR 42). The client kills what is left of that server, and has a new one queue
  * the compile for a local CPU. If that fails too, it execs the compiler.
+ *
+ * For `mesh with`, the server prepares the build and sums it up, but the build is a child of this process. If the server is
+ * lost, the build goes on, and NODE MAIN does the rest.
  *
  * A copy with a file `.NAME.command` beside it is a launcher of `mesh with`: see launcher-files.ts.
  *
@@ -14,17 +17,18 @@
  * and some environment variables. The socket's name is a hash of that state.
  *
  * A frame has a type (1 byte), a length (u32, native byte order) and a payload. Client to server: `R` run a command
- * (NUL-terminated fields: tty flags, pid and compile flag; terminal size; directory; argument count; arguments;
- * environment); `I` signal; `W` terminal size.
+ * (NUL-terminated fields: tty flags, pid and repeat flag; terminal size; directory; argument count; arguments;
+ * environment); `I` signal; `W` terminal size; `E` exit status of the child.
  * Server to client: `A` acknowledgement or heartbeat; `N` the command needs its own process; `L` exec this program
  * (NUL-terminated arguments); `H` like `L`, but the program keeps the socket open; `1` stdout; `2` stderr; `X` exit
- * status; `K` die by this signal.
+ * status; `K` die by this signal; `S` run a child (see `run_child`).
  */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <grp.h>
+#include <libgen.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdint.h>
@@ -50,8 +54,9 @@
 #define SOON_S 60
 /* A server that is not listening after this time has failed to start. */
 #define START_S 20
-/* How long a compile waits for a starting server, and its poll interval. */
+/* How long a compile and `mesh with` wait for a starting server, and their poll interval. */
 #define ARRIVAL_MS 10000
+#define BUILD_ARRIVAL_MS 2000
 #define LOOK_MS 10
 /* The client exits if the server does not acknowledge a signal within this time. */
 #define ANSWER_S 5
@@ -61,6 +66,7 @@
 #define STARTS_MAX 3
 #define SERVERS_MAX 8
 #define GROUPS_MAX 64
+#define USUAL_STACK_BYTES (8 << 20)
 #define EXIT_UNAVAILABLE 69
 #define EXIT_NO_SPACE 73
 #define EXIT_BROKEN_PIPE 141
@@ -76,6 +82,8 @@ static char **original;
 static char **compiler;
 /* Whether the command is `cc` or `thinlto`, which can be repeated. */
 static int is_compile;
+/* Whether the command is `with` or `make`. */
+static int is_build;
 /* Why the compile has lost a server, or NULL. */
 static const char *lost;
 /* Whether cargo has been told that the crate's metadata is ready. It panics if it is told twice. */
@@ -213,7 +221,62 @@ __attribute__((noreturn)) static void run_here(void)
 	run_program(node, environ);
 }
 
+/*
+ * Runs a child as command-process.ts does, and returns its exit status. The fields are a FIFO, two descriptors for it, the
+ * changes to the environment (`NAME=value` or `NAME`), an empty field, and the command.
+ */
+static int run_child(char **fields)
+{
+	static const int numbers[] = {SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGCHLD};
+	sigset_t ours, before;
+	sigemptyset(&ours);
+	for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) {
+		sigaddset(&ours, numbers[i]);
+		if (numbers[i] != SIGHUP) signal(numbers[i], SIG_DFL);
+	}
+	sigprocmask(SIG_BLOCK, &ours, &before);
+	pid_t pid = fork();
+	if (pid == 0) {
+		for (int i = 1; i <= 2 && fields[0][0] != 0; i++) dup2(open(fields[0], O_RDWR | O_CLOEXEC), atoi(fields[i]));
+		environ = original;
+		for (fields += 3; **fields != 0; fields++) {
+			if (strchr(*fields, '=') == NULL) unsetenv(*fields);
+			else putenv(*fields);
+		}
+		sigprocmask(SIG_SETMASK, &before, NULL);
+		run_program(fields + 1, environ);
+	}
+	if (pid < 0) perror("mesh: the command cannot be started");
+	int status = W_EXITCODE(126, 0), has_terminal = isatty(1) || isatty(2);
+	while (pid > 0) {
+		int number = sigwaitinfo(&ours, NULL);
+		if (number == SIGCHLD && waitpid(pid, &status, WNOHANG) != 0) break;
+		/* A terminal signals the whole process group. */
+		if (number > 0 && number != SIGCHLD && !(has_terminal && (number == SIGINT || number == SIGQUIT))) kill(pid, number);
+	}
+	sigprocmask(SIG_SETMASK, &before, NULL);
+	return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
+}
+
 /* ---- launchers ---- */
+
+/*
+ * Returns whether a call of a compiler has no operand, only preprocesses, or has stdin, stdout or /dev/null as its source or
+ * output. commands/cc.ts would run these unchanged too, and decides all doubtful cases.
+ */
+static int is_probe(char **words)
+{
+	int has_operand = 0, preprocesses = 0, may_scan_modules = 0;
+	for (char **at = words + 1; *at != NULL; at++) {
+		const char *word = *at, *last = at[-1];
+		int is_file = *last != '-' || !strcmp(last, "-o") || !strcmp(last, "-c") || !strcmp(last, "-S");
+		if (is_file && (!strcmp(word, "-") || !strcmp(word, "/dev/null"))) return 1;
+		has_operand |= *word != '-' || !strncmp(word, "-Wl,", 4) || !strncmp(word, "-l", 2);
+		preprocesses |= strncmp(last, "-X", 2) && (!strcmp(word, "-E") || !strcmp(word, "-M") || !strcmp(word, "-MM"));
+		may_scan_modules |= *word == '@' || !strncmp(word, "-fdeps-", 7);
+	}
+	return !has_operand || (preprocesses && !may_scan_modules);
+}
 
 static void remove_launchers_from_path(void)
 {
@@ -258,6 +321,7 @@ static void launch(char **argv)
 		argv[0] = words[0];
 		run_program(argv, environ);
 	}
+	if (words[4] != NULL && is_probe(words + 4)) run_program(words + 4, environ);
 	if (access(words[1], X_OK) == 0 && access(words[2], R_OK) == 0) execv(words[0], words);
 	/* mesh has been removed. */
 	if (words[4] == NULL) _exit(2);
@@ -277,6 +341,12 @@ static int is_utf8(const char *word)
 	return 1;
 }
 
+static int are_utf8(char **words)
+{
+	while (*words != NULL && is_utf8(*words)) words++;
+	return *words == NULL;
+}
+
 static char **skip_options(char **word)
 {
 	static const char *const with_value[] = {"--image", "--node", "--socket", "--data", "--color"};
@@ -294,8 +364,8 @@ static void take_compiler(char **words)
 	compiler = words;
 	/* A compiler that mesh runs has called this one, which belongs to the same compile. */
 	if (getenv("MESH_TRACE_PARENT") != NULL) run_program(compiler, original);
-	for (char **word = compiler; *word != NULL; word++)
-		if (!is_utf8(*word)) run_program(compiler, original);
+	/* Options of `mesh cc` itself are left for Node to check. */
+	if (!are_utf8(compiler) || (compiler == node + 3 && is_probe(compiler))) run_program(compiler, original);
 }
 
 /* ---- choosing the server ---- */
@@ -324,7 +394,7 @@ static int is_of_process(const char *variable)
 {
 	static const char *const beginnings[] = {"FAKE", "HOME=", "LD_", "NODE_", "OPENSSL_", "PSEUDO_", "SSL_", "TMPDIR=", "TZ=", "UV_"};
 	/* cargo sets this for each target directory and build script. Compilers get the value of their own command. */
-	if (compiler != NULL && !strncmp(variable, "LD_LIBRARY_PATH=", strlen("LD_LIBRARY_PATH="))) return 0;
+	if ((compiler != NULL || is_build) && !strncmp(variable, "LD_LIBRARY_PATH=", strlen("LD_LIBRARY_PATH="))) return 0;
 	for (size_t i = 0; i < sizeof beginnings / sizeof *beginnings; i++)
 		if (!strncmp(variable, beginnings[i], strlen(beginnings[i]))) return 1;
 	const char *end = strchr(variable, '=');
@@ -365,7 +435,10 @@ static void find_place(void)
 	mix(facts, sizeof facts);
 	for (int resource = 0; resource < RLIMIT_NLIMITS; resource++) {
 		struct rlimit limit = {0};
-		if (getrlimit(resource, &limit) == 0) mix(&limit, sizeof limit);
+		if (getrlimit(resource, &limit) < 0) continue;
+		/* make raises this limit. A compiler that needs more than its server has crashes, and runs again as the original command. */
+		if (resource == RLIMIT_STACK && limit.rlim_cur > USUAL_STACK_BYTES) limit.rlim_cur = USUAL_STACK_BYTES;
+		mix(&limit, sizeof limit);
 	}
 	mix_text("/proc/self/cgroup");
 	if (count > 0) mix(groups, (size_t)count * sizeof *groups);
@@ -467,7 +540,7 @@ static void start_server(const char *program, int lock)
 	for (int fd = 0; fd < 3; fd++) dup2(fd == 0 ? lock : null, fd);
 	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0) for (int fd = 3; fd < 1024; fd++) close(fd);
 	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
-	execl(node[0], node[0], "--max-semi-space-size=4", program, place, compiler == NULL ? "any" : "cc", (char *)NULL);
+	execl(node[0], node[0], "--max-semi-space-size=4", program, place, compiler != NULL || is_build ? "cc" : "any", (char *)NULL);
 	_exit(126);
 }
 
@@ -491,21 +564,21 @@ static int find_server(void)
 	if (end == NULL || extension == NULL || snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >= (int)sizeof program || access(program, R_OK) < 0) return 0;
 	int is_soon = was_touched(at_place(".used"), SOON_S), is_free = has_room();
 	int is_in_build = compiler != NULL && (getenv("MAKELEVEL") != NULL || getenv("MESH_BUILD") != NULL);
-	if (lost == NULL && (!(is_soon || is_in_build) || !is_free)) return 0;
+	if (lost == NULL && (!(is_soon || is_in_build || is_build) || !is_free)) return 0;
 	struct stat mark;
 	int has_failed = stat(at_place(".failed"), &mark) == 0 && time(NULL) - mark.st_mtime < SOON_S;
 	/* Compiles wait for a starting server. Otherwise each of make's parallel compiles would start its own Node. */
-	for (int waits = has_failed ? 1 : ARRIVAL_MS / LOOK_MS, starts = 0; waits > 0 && starts <= STARTS_MAX; waits--) {
+	for (int waits = has_failed ? 1 : (is_build ? BUILD_ARRIVAL_MS : ARRIVAL_MS) / LOOK_MS, starts = 0; waits > 0 && starts <= STARTS_MAX; waits--) {
 		int lock = lock_start(), is_there = reach_server();
 		if (lock >= 0) {
 			if (is_there) unlink(at_place(".start"));
 			else if (starts++ < STARTS_MAX) start_server(program, lock);
 			close(lock);
 		}
-		if (is_there || compiler == NULL) return is_there;
+		if (is_there || (compiler == NULL && !is_build)) return is_there;
 		pause_briefly();
 	}
-	if (!has_fallback()) return 0;
+	if (is_build || !has_fallback()) return 0;
 	/* Node is broken or overloaded, so one more would not help. */
 	run_compiler("the resident process does not start; see mesh version", has_failed || was_touched(at_place(".failed"), SOON_S));
 }
@@ -568,7 +641,7 @@ static void send_command(void)
 	size_of_terminal(terminal, sizeof terminal);
 	int count = 0;
 	while (node[2 + count] != NULL) count++;
-	snprintf(numbers, sizeof numbers, "%d %d %d %d %d", isatty(0), isatty(1), isatty(2), (int)getpid(), is_compile);
+	snprintf(numbers, sizeof numbers, "%d %d %d %d %d", isatty(0), isatty(1), isatty(2), (int)getpid(), is_compile || is_build);
 	char total[16];
 	snprintf(total, sizeof total, "%d", count);
 	const char *const first[] = {numbers, terminal, directory, total, NULL};
@@ -647,6 +720,8 @@ static void write_output(int fd, const char *bytes, size_t size, const sigset_t 
 }
 
 static int has_begun, is_hung;
+/* The exit status of the build, once it has run. */
+static int child_status = -1;
 
 /* Returns whether the server has used more than 10 ms of CPU time since the last call. */
 static int is_server_busy(void)
@@ -668,11 +743,13 @@ static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 {
 	for (int silence = 0; size > 0;) {
 		struct timespec limit = {.tv_sec = unanswered == 0 ? 1 : ANSWER_S};
-		int is_limited = unanswered != 0 || is_compile || !has_begun;
+		int is_limited = unanswered != 0 || is_compile || is_build || !has_begun;
 		int ready = ppoll(&(struct pollfd){.fd = server, .events = POLLIN}, 1, is_limited ? &limit : NULL, waiting);
 		if (ready == 0) {
 			if (unanswered != 0) die_by(unanswered);
 			silence += is_server_busy() ? 1 : BUSY_S / SILENT_S;
+			/* A build that has not started gives up early, since it can start its own Node. */
+			if (is_build && !has_begun && child_status < 0 && silence >= BUSY_S / SILENT_S) return 0;
 			if ((is_hung = silence >= BUSY_S)) return 0;
 			continue;
 		}
@@ -684,7 +761,7 @@ static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 		ssize_t count = read(server, bytes, size);
 		if (count <= 0) return 0;
 		/* A heartbeat is no answer: a signal always ends a compile. */
-		if (!is_compile) unanswered = 0;
+		if (!is_compile && !is_build) unanswered = 0;
 		bytes += count;
 		size -= (size_t)count;
 	}
@@ -701,7 +778,7 @@ static void scan_for_notice(const char *bytes, size_t size)
 	}
 }
 
-/* Relays the command's output and exits with it. Returns a program to exec, `node` for `N`, or NULL if the server is lost. */
+/* Relays the command's output and exits with it. Returns the fields of `L`, `H` or `S`, `node` for `N`, or NULL if the server is lost. */
 static char **relay(const sigset_t *waiting)
 {
 	static char bytes[64 * 1024];
@@ -711,7 +788,7 @@ static char **relay(const sigset_t *waiting)
 		if (!read_all(head, sizeof head, waiting)) return NULL;
 		memcpy(&size, head + 1, sizeof size);
 		if (head[0] == 'N') return node;
-		if (head[0] == 'L' || head[0] == 'H') {
+		if (head[0] == 'L' || head[0] == 'H' || head[0] == 'S') {
 			char *words = malloc(size);
 			if (words == NULL || size == 0 || !read_all(words, size, waiting)) return NULL;
 			if (head[0] == 'H') fcntl(server, F_SETFD, 0);
@@ -729,7 +806,7 @@ static char **relay(const sigset_t *waiting)
 	}
 }
 
-/* Runs the command in the server. Returns what `relay` does, with the signal state restored. */
+/* Runs or continues the command in the server. Returns what `relay` does, with the signal state restored. */
 static char **run_in_server(void)
 {
 	sigset_t ours, before;
@@ -744,7 +821,8 @@ static char **run_in_server(void)
 		if (old[i].sa_handler != SIG_IGN) signal(numbers[i], hear_signal);
 	}
 	signal(SIGPIPE, SIG_IGN);
-	send_command();
+	if (child_status < 0) send_command();
+	else send_frame('E', &(char){(char)child_status}, 1);
 	char **program = relay(&before);
 	if (unanswered != 0) die_by(unanswered);
 	signal(SIGPIPE, SIG_DFL);
@@ -764,6 +842,21 @@ static void fence_server(void)
 	while (is_compile && has_begun && kill_orphans() > 0 && --rounds > 0);
 }
 
+__attribute__((noreturn)) static void run_build(void)
+{
+	char **fields = are_utf8(node) && are_utf8(original) && find_server() ? run_in_server() : NULL;
+	if (fields != NULL && fields != node) {
+		child_status = run_child(fields);
+		run_in_server();
+		/* The server is lost, so it has not removed its FIFO. */
+		if (unlink(fields[0]) == 0) rmdir(dirname(fields[0]));
+		char ended[32];
+		snprintf(ended, sizeof ended, "%d %d", (int)getpid(), child_status);
+		setenv("MESH_BUILD_EXIT", ended, 1);
+	}
+	run_here();
+}
+
 int main(int argc, char **argv)
 {
 	if (argc > 0) launch(argv);
@@ -780,9 +873,10 @@ int main(int argc, char **argv)
 	const char *command = *words == NULL ? "" : *words, *choice = getenv("MESH_WARM");
 	if (!strcmp(command, "cc")) take_compiler(skip_options(words + 1));
 	is_compile = compiler != NULL || !strcmp(command, "thinlto");
-	/* A build always has its own process, so it need not wait for a server to say so. */
-	if ((choice != NULL && !strcmp(choice, "0")) || !strcmp(command, "with") || !strcmp(command, "make")) run_here();
+	is_build = !strcmp(command, "with") || !strcmp(command, "make");
+	if (choice != NULL && !strcmp(choice, "0")) run_here();
 	find_place();
+	if (is_build) run_build();
 	/* A dying server may still take the second connection. */
 	for (int tries = is_compile ? 3 : 1; tries > 0 && find_server(); tries--) {
 		char **program = run_in_server();

@@ -5,9 +5,11 @@ import { constants } from 'node:os'
 import { systemClock } from '../../base/clock.ts'
 import { systemRandom } from '../../base/random.ts'
 import { drained } from '../../io/async/drained.ts'
-import type { Context, Output } from '../../client/invocation/context.ts'
+import type { Output } from '../../client/invocation/context.ts'
 import { runCommandLine, findCommandSpec, printCommandError } from '../dispatch/run-command-line.ts'
 import { styleOf } from '../../client/text/style.ts'
+import type { CommandOptions, SpawningContext } from '../jobserver/command-process.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 import { NoticeThrottle } from './notice-throttle.ts'
 
 const HEAD_BYTES = 5
@@ -23,8 +25,8 @@ interface Call {
   readonly env: Readonly<Record<string, string>>
   readonly cwd: string
   readonly pid: number
-  /** The client runs the command elsewhere if this process falls silent or hangs up. */
-  readonly isCompile: boolean
+  /** Set for compiles and builds, which the client runs elsewhere if this process falls silent or hangs up. */
+  readonly isRepeatable: boolean
   readonly isTty: readonly [stdin: boolean, stdout: boolean, stderr: boolean]
 }
 
@@ -44,6 +46,8 @@ export class ResidentCommandRunner {
   readonly #interrupts = new Set<() => void>()
   readonly #resizes: (() => void)[] = []
   #size: { columns: number; rows: number } = { ...SIZE_DEFAULT }
+  /** Set while the client runs a child. It then reads no frames. */
+  #onChildExit: ((code: number) => void) | undefined
   #pieces: Buffer = Buffer.alloc(0)
 
   constructor(socket: Socket, { isFull }: { readonly isFull: boolean }) {
@@ -63,7 +67,7 @@ export class ResidentCommandRunner {
   /** Reports an uncaught error and ends the command. */
   async fail(error: unknown): Promise<void> {
     if (this.#call === undefined || this.#gone.signal.aborted) return
-    if (this.#call.isCompile) return void this.#socket.destroy()
+    if (this.#call.isRepeatable) return void this.#socket.destroy()
     this.#end('X', await printCommandError(this.#contextOf(this.#call), this.#call.argv, error))
   }
 
@@ -78,6 +82,7 @@ export class ResidentCommandRunner {
       this.#pieces = this.#pieces.subarray(end)
       if (type === 'R') void currentCommand.run(this, () => this.#run(readCall(body, this.#size)))
       else if (type === 'I') this.#interrupt(body.readUInt8(0))
+      else if (type === 'E') this.#onChildExit?.(body.readUInt8(0))
       else if (type === 'W') {
         readSize(body.toString().replace('\0', ''), this.#size)
         for (const listener of this.#resizes) listener()
@@ -92,10 +97,10 @@ export class ResidentCommandRunner {
     const clock = systemClock()
     const beat = (): void => {
       if (this.#gone.signal.aborted) return
-      this.#send('A', Buffer.alloc(0))
+      if (this.#onChildExit === undefined) this.#send('A', Buffer.alloc(0))
       clock.setTimer(HEARTBEAT_MS, beat)
     }
-    if (call.isCompile) clock.setTimer(HEARTBEAT_MS, beat)
+    if (call.isRepeatable) clock.setTimer(HEARTBEAT_MS, beat)
     try {
       this.#end('X', await runCommandLine(this.#contextOf(call), call.argv))
     } catch (error) {
@@ -120,7 +125,21 @@ export class ResidentCommandRunner {
     }
   }
 
-  #contextOf({ argv, env, cwd, pid, isTty: [, out, err] }: Call): Context {
+  async #spawn({ words, env, open }: CommandOptions, own: Call['env']): Promise<number> {
+    const changes = Object.keys({ ...own, ...env })
+      .filter((name) => env[name] !== own[name])
+      .map((name) => (env[name] === undefined ? name : `${name}=${env[name]}`))
+    this.#send(
+      'S',
+      fieldsOf([open?.path ?? '', ...(open?.at ?? ['', '']), ...changes, '', ...words]),
+    )
+    const exit = new Promise<number>((resolve) => (this.#onChildExit = resolve))
+    return await raceWithAbort(exit, this.#gone.signal).finally(
+      () => (this.#onChildExit = undefined),
+    )
+  }
+
+  #contextOf({ argv, env, cwd, pid, isTty: [, out, err] }: Call): SpawningContext {
     const clock = systemClock()
     return {
       clock,
@@ -140,8 +159,9 @@ export class ResidentCommandRunner {
         this.#interrupts.add(listener)
         return { [Symbol.dispose]: () => this.#interrupts.delete(listener) }
       },
+      spawn: (options) => this.#spawn(options, env),
       become: (words, held) => {
-        const program = Buffer.from(words.map((word) => `${word}\0`).join(''))
+        const program = fieldsOf(words)
         if (held === undefined || this.#socket.closed) {
           held?.[Symbol.dispose]()
           this.#end('L', program)
@@ -191,8 +211,12 @@ export class ResidentCommandRunner {
   }
 }
 
+const fieldsOf = (words: readonly (string | number)[]): Buffer =>
+  Buffer.from(words.map((word) => `${word}\0`).join(''))
+
 /** Returns whether the command needs its own process because it uses state outside its `Context`. */
-function needsProcess({ argv, isTty: [, , stderr] }: Call): boolean {
+function needsProcess({ argv, isRepeatable, isTty: [, , stderr] }: Call): boolean {
+  if (isRepeatable) return false
   if (argv.some((arg) => OF_CALLER.test(arg))) return true
   const process = findCommandSpec(argv)?.process
   return process === 'always' || (process === 'for progress' && stderr)
@@ -203,7 +227,7 @@ function readCall(body: Buffer, size: { columns: number; rows: number }): Call {
     .toString()
     .split('\0')
     .slice(0, -1)
-  const [stdin, stdout, stderr, pid = 0, compiles] = terminals.split(' ').map(Number)
+  const [stdin, stdout, stderr, pid = 0, repeats] = terminals.split(' ').map(Number)
   readSize(window, size)
   const argc = Number(count)
   return {
@@ -216,7 +240,7 @@ function readCall(body: Buffer, size: { columns: number; rows: number }): Call {
     ),
     cwd,
     pid,
-    isCompile: compiles === 1,
+    isRepeatable: repeats === 1,
     isTty: [stdin === 1, stdout === 1, stderr === 1],
   }
 }

@@ -2,7 +2,7 @@
  * The resident process, which runs one user's `mesh` commands without the cost of loading and compiling the code each
  * time. mesh-client.c starts it, owns the terminal, and documents the protocol.
  *
- * The arguments are the socket path, and `cc` if a compile is waiting. The process exits after an idle timeout.
+ * The arguments are the socket path, and `cc` if a compile or a build is waiting. The process exits after an idle timeout.
  */
 import { readdirSync, renameSync, rmSync, statSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
