@@ -44,10 +44,7 @@ const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
 const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
 
 /** The memory for the lists and maps of a typical header. */
-const FIXED_BYTES = 3_000
-/** The answers about macros that one file keeps. */
-const KNOWN_MACROS_MAX = 128
-const NO_MACROS: readonly Macro[] = []
+const FIXED_BYTES = 2_000
 
 export const parseHeaderLiteral = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
 
@@ -108,6 +105,10 @@ export class Directives {
     return FIXED_BYTES + this.#lines.length
   }
 
+  macroNames(): Set<string> {
+    return new Set(this.#lines.match(/^[\w$]+/gm))
+  }
+
   macros(name: string): readonly Macro[] {
     let macros = this.#macros.get(name)
     if (macros === undefined) {
@@ -115,8 +116,7 @@ export class Directives {
         const macro = macroOf(line)
         return macro?.name === name ? [macro] : []
       })
-      if (this.#macros.size >= KNOWN_MACROS_MAX) this.#macros.clear()
-      this.#macros.set(name, macros.length === 0 ? NO_MACROS : macros)
+      this.#macros.set(name, macros)
     }
     return macros
   }

@@ -12,7 +12,7 @@ import type { FileIndex, FileNode, ResolvedPath } from '../../inputs/file-index.
 import { expandHeaderNames, findHasIncludeTargets } from './macro-names.ts'
 import { Candidates, HeaderLookups, type Escape, type SearchPath } from './header-lookups.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
-import { directivesOf, pathOfHeader } from './parsed-sources.ts'
+import { directivesOf, macroIndexOf, pathOfHeader } from './parsed-sources.ts'
 
 /** Maximum number of included files. A compile with more runs locally. */
 const FILES_MAX = 20_000
@@ -176,6 +176,7 @@ class Finder {
 
   #followMacros(): void {
     const sources = [...this.#sources]
+    const macros = macroIndexOf(this.#index)
     const files = sources.map(({ directives }) => directives)
     const everywhere = (): FileNode[] => [...new Set(sources.map(({ directory }) => directory))]
     const computing = sources.filter(
@@ -186,12 +187,13 @@ class Finder {
       directives.computed.map((text) => ({ text, directory })),
     )
     for (const [text, uses] of Map.groupBy(computed, (use) => use.text)) {
-      const names = expandHeaderNames(text, files)
+      if (this.#unexpanded.has(text)) continue
+      const names = expandHeaderNames(text, files, macros)
       if (names === undefined) this.#unexpanded.add(text)
       const beside = [...new Set(uses.map(({ directory }) => directory))]
       for (const name of names ?? []) this.#follow(name, beside)
     }
-    const { tested, isComplete } = findHasIncludeTargets(files)
+    const { tested, isComplete } = findHasIncludeTargets(files, macros)
     this.#hasComputedTest = !isComplete
     for (const { file, name } of tested) {
       const directory = file === undefined ? undefined : sources[file]?.directory

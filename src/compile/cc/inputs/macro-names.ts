@@ -2,8 +2,8 @@
  * Resolves header names that depend on macros: `#include NAME` and the arguments of `__has_include`. Considers every
  * definition of a macro in every file, ignoring conditionals.
  */
-import { parseHeaderLiteral, type Directives, type HeaderName, type Macro } from './directives.ts'
-import { expansionsOf } from './macro-expansions.ts'
+import { parseHeaderLiteral, type Directives, type HeaderName } from './directives.ts'
+import { MacroIndex } from './macro-index.ts'
 
 const BUILT_IN_TESTS = ['__has_include', '__has_include_next', '__has_embed']
 /** Matches a macro call that stayed in a name, because the expansion assumed that the macro is undefined. */
@@ -14,32 +14,22 @@ const BUILT_IN = /^__\w+__$/
 export function expandHeaderNames(
   text: string,
   files: readonly Directives[],
+  index = new MacroIndex(),
 ): HeaderName[] | undefined {
   // A header name starts with a macro, `<` or `"`. Anything else is "#include" in a comment, as in glibc's limits.h.
   if (!/^[\w$<"\\\u0080-\u00FF]/.test(text)) return []
-  const known = new Map<string, Macro[]>()
-  const definitionsOf = (name: string): Macro[] => {
-    const macros = known.get(name) ?? distinctDefinitions(name, files)
-    known.set(name, macros)
-    return macros
-  }
   // An undefined macro yields no file name: the line is either unreachable or an error.
   const [first = ''] = /^[\w$]*/.exec(text) ?? []
-  if (first !== '' && !BUILT_IN.test(first) && definitionsOf(first).length === 0) return []
-  const names = expansionsOf(text, definitionsOf)?.flatMap((one) => parseHeaderLiteral(one) ?? [])
+  if (first !== '' && !BUILT_IN.test(first) && index.definitionsIn(files)(first).length === 0)
+    return []
+  const { texts, used } = index.expand(text, files)
+  const names = texts?.flatMap((one) => parseHeaderLiteral(one) ?? [])
   // Compilers differ in the white space that they keep when they assemble a name from tokens.
   const isCertain = (name: HeaderName): boolean =>
     !/\s/.test(name.replace(UNEXPANDED_CALL, '')) ||
     name === text ||
-    known.values().some((macros) => macros.some(({ body }) => body === name))
+    used.values().some((macros) => macros.some(({ body }) => body === name))
   return names?.every(isCertain) === true ? names : undefined
-}
-
-function distinctDefinitions(name: string, files: readonly Directives[]): Macro[] {
-  const macros = new Map<string, Macro>()
-  for (const file of files)
-    for (const macro of file.macros(name)) macros.set(JSON.stringify(macro), macro)
-  return [...macros.values()]
 }
 
 export interface HasIncludeTarget {
@@ -49,7 +39,10 @@ export interface HasIncludeTarget {
 }
 
 /** Returns the headers that `__has_include` tests for. `isComplete` is false if an argument could not be resolved. */
-export function findHasIncludeTargets(files: readonly Directives[]): {
+export function findHasIncludeTargets(
+  files: readonly Directives[],
+  index = new MacroIndex(),
+): {
   readonly tested: HasIncludeTarget[]
   readonly isComplete: boolean
 } {
@@ -76,7 +69,7 @@ export function findHasIncludeTargets(files: readonly Directives[]): {
           ? [literal]
           : usesParameter
             ? undefined
-            : expandHeaderNames(argument, files)
+            : expandHeaderNames(argument, files, index)
         isComplete &&= names !== undefined
         for (const name of names ?? [])
           tested.push({ file: within === undefined ? at : undefined, name })

@@ -5,6 +5,7 @@ import type { FileIndex, FileNode } from '../../inputs/file-index.ts'
 import { splitPath, type SplitPath } from '../../inputs/split-path.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
+import { MacroIndex } from './macro-index.ts'
 
 const HEADERS_MAX = 50_000
 
@@ -16,6 +17,15 @@ interface ParsedSource {
 const sources = new WeakMap<FileNode, ParsedSource>()
 const headers = new BoundedMap<HeaderName, SplitPath>(HEADERS_MAX)
 
+/** Keyed by the file index's root, so that a reset of that index drops the macros. */
+const macroIndexes = new WeakMap<FileNode, MacroIndex>()
+
+export function macroIndexOf(index: FileIndex): MacroIndex {
+  const macros = macroIndexes.get(index.root) ?? new MacroIndex((bytes) => index.retain(bytes))
+  macroIndexes.set(index.root, macros)
+  return macros
+}
+
 /** Returns the version of the file that was parsed last, without reading the disk. */
 export const cachedParsedSource = (node: FileNode): ParsedSource | undefined => sources.get(node)
 
@@ -26,7 +36,7 @@ export function directivesOf(index: FileIndex, node: FileNode): Directives {
   const { bytes, digest } = index.readSource(node)
   if (parsed?.digest === digest) return parsed.directives
   const directives = new Directives(bytes.toString('latin1'))
-  index.retain(directives.memoryBytes - (parsed?.directives.memoryBytes ?? 0))
+  index.retain(directives.memoryBytes)
   sources.set(node, { digest, directives })
   return directives
 }
