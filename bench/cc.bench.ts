@@ -14,7 +14,7 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, run } from '../scripts/cluster.ts'
 import { startSmallMesh, type Layout } from '../scripts/small-mesh.ts'
-import { PROGRAMS } from '../test/support/programs.ts'
+import { MESH, PROGRAMS } from '../test/support/programs.ts'
 import { make, meshFarm, NO_FARM, startDistcc, withPump, type Farm } from './compile-farms.ts'
 import { leveldb, luaFrom, oneLiners, redisFrom, type Project } from './compile-projects.ts'
 import { CpuAccounts } from './cpu-accounts.ts'
@@ -168,8 +168,9 @@ async function overSlowLink(site: Site): Promise<Figures> {
   const directory = join(site.directory, 'edited')
   const args = await lua.prepare(directory, '', 2)
   const byDefault = { ...mesh, env: { ...mesh.env, MESH_CC_FALLBACK: '', MESH_CC_LOCAL_CPUS: '' } }
+  const wrapped = { ...byDefault, launcher: '', within: [MESH] }
   const seconds = new Map(
-    [mesh, distcc, byDefault, NO_FARM].map((farm): [Farm, number[]] => [farm, []]),
+    [mesh, distcc, byDefault, wrapped, NO_FARM].map((farm): [Farm, number[]] => [farm, []]),
   )
   let editCount = 0
   for (let round = 0; round < EDITS; round += 1)
@@ -184,6 +185,11 @@ async function overSlowLink(site: Site): Promise<Figures> {
     '30 ms: one edited file, remote (peer: distcc)': compared(edit(mesh), 's', edit(distcc)),
     '30 ms: one edited file, by default (peer: the compiler)': compared(
       edit(byDefault),
+      's',
+      edit(NO_FARM),
+    ),
+    '30 ms: one edited file, under mesh make (peer: the compiler)': compared(
+      edit(wrapped),
       's',
       edit(NO_FARM),
     ),
