@@ -1,6 +1,6 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
 import { basename, resolve } from 'node:path'
-import { sleep, type Clock } from '../../base/clock.ts'
+import { sleep } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 import { RequestView } from '../../wire/api/api.ts'
@@ -56,12 +56,13 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   const identity = buildIdentityOfProcess(liveStatOf(pid) ?? { pid, startTicks: 0 })
   const { id } = identity
   let page: BuildPage | undefined
+  using pages = new DisposableStack()
   using mesh = wanted.isLocal
     ? undefined
     : new MeshContact(
-        untilGone(context),
+        context,
         args,
-        (client) => (page = new BuildPage(client, identity, args.operands)),
+        (client) => (page = pages.use(new BuildPage(client, identity, args.operands))),
       )
   const ended = exitOfEndedBuild(context)
   if (!wanted.hasFallback && given === undefined && ended === undefined) await mesh?.first
@@ -117,16 +118,6 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
 function exitOfEndedBuild({ env, pid }: Context): number | undefined {
   const [owner, code] = (env['MESH_BUILD_EXIT'] ?? '').split(' ').map(Number)
   return owner === pid ? code : undefined
-}
-
-/** Returns a context whose timers end with the caller, so that a killed build sends no more heartbeats. */
-function untilGone(context: Context): Context {
-  const clock: Clock = {
-    ...context.clock,
-    setTimer: (ms, fire) =>
-      context.clock.setTimer(ms, () => (context.gone?.aborted ? undefined : fire())),
-  }
-  return Object.create(context, { clock: { value: clock } })
 }
 
 interface BuildOptions {

@@ -16,7 +16,7 @@ import type { BuildIdentity } from './identity.ts'
 const HEARTBEAT_MS = 60_000
 const GIT_MS_MAX = 10_000
 
-export class BuildPage {
+export class BuildPage implements Disposable {
   readonly #client: Client
   readonly #identity: BuildIdentity
   readonly #details: Promise<BuildDetails>
@@ -46,6 +46,11 @@ export class BuildPage {
     )
     this.#ended.abort()
     return isSent
+  }
+
+  [Symbol.dispose](): void {
+    this.#timer?.cancel()
+    this.#ended.abort()
   }
 
   #beat(): void {

@@ -57,7 +57,7 @@ export function buildIdentityOfProcess(leader: BuildIdentity['leader']): BuildId
   const words = new Redactor().learn(read('environ')).words(read('cmdline'))
   const start = words.findIndex((word) => word === '--' || BUILD_TOOL.test(basename(word)))
   const [program = 'build', ...rest] = words.slice(
-    words[start] === '--' ? start + 1 : Math.max(0, start),
+    words[start] === '--' ? start + 1 : start < 0 ? commandAfterWith(words) : start,
   )
   // Include only targets: all members see the name, and options and variables may contain secrets.
   const targets = rest.filter(
@@ -71,6 +71,12 @@ export function buildIdentityOfProcess(leader: BuildIdentity['leader']): BuildId
     leader,
     isBuildTool: true,
   }
+}
+
+/** Finds the command of a `mesh with` without `--`. After an option, which may hold a secret, it finds none. */
+function commandAfterWith(words: readonly string[]): number {
+  const at = words.indexOf('with') + 1
+  return words[at]?.startsWith('-') === true ? words.length : at
 }
 
 export const hasBuildEnded = ({ leader }: BuildIdentity): boolean =>

@@ -2,8 +2,10 @@
  * The launchers of `mesh with`: one in PATH for each compiler, and prefixes for cargo and cmake. Build directories record
  * their paths, so they are kept outside the cache, and work without `mesh with` and after mesh is removed.
  */
-import { accessSync, constants, realpathSync, symlinkSync } from 'node:fs'
+import { accessSync, constants, realpathSync, statSync, symlinkSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
+import type { Clock } from '../../base/clock.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { derivedId } from '../../base/random.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
@@ -28,6 +30,13 @@ const MARKER = `/${LAUNCHERS}/path-`
 const CMAKE_VARIABLES = ['C', 'CXX', 'OBJC', 'OBJCXX'].flatMap((language) =>
   ['COMPILER', 'LINKER'].map((tool) => `CMAKE_${language}_${tool}_LAUNCHER`),
 )
+
+const LISTINGS_MAX = 256
+/** A directory that changed this recently may change again with the same timestamp. */
+const RACY_MS = 3_000
+
+/** The compilers and build tools in each directory of PATH, by the directory's identity and time of change. */
+const listings = new BoundedMap<string, readonly string[]>(LISTINGS_MAX)
 
 /** A wrapper that is no cache, such as that of a coverage tool, changes the compile and so stays. */
 export const hasOtherRustWrapper = ({ RUSTC_WRAPPER = '' }: Context['env']): boolean =>
@@ -72,19 +81,20 @@ function* homesOf(
 function installAt(context: Context, home: string, build: BuildDirectory): Context['env'] {
   const { env } = context
   const { PATH = '/usr/bin:/bin' } = env
+  const programs = programsIn(context.clock, PATH)
   const writer = new LauncherWriter(context, home)
   const prefix = writer.forCompiler(join(home, 'mesh-cc'))
   // Fails on a file system that is mounted `noexec`.
   accessSync(prefix, constants.X_OK)
   // cmake deletes its cache if PATH leads to another compiler than the one that it has recorded.
   const isRecorded = build.launchers !== undefined
-  const places = build.usesCmake && !isRecorded ? [] : writeForPath(writer, home, PATH)
+  const places = build.usesCmake && !isRecorded ? [] : writeForPath(writer, home, programs)
   // ccache splits its variable at spaces.
   const prefixed = [
     ...(isRecorded ? [] : CMAKE_VARIABLES),
     ...(/\s/.test(prefix) ? [] : ['CCACHE_PREFIX']),
   ]
-  if (!build.usesCmake && hasClient()) places.push(writeForCmake(writer, home, PATH))
+  if (!build.usesCmake && hasClient()) places.push(writeForCmake(writer, home, programs))
   return {
     ...Object.fromEntries(prefixed.map((name) => [name, env[name] ?? prefix])),
     PATH: [...places, PATH].join(':'),
@@ -96,24 +106,37 @@ function installAt(context: Context, home: string, build: BuildDirectory): Conte
   }
 }
 
-function programsIn(PATH: string, matches: (name: string) => boolean): Map<string, string> {
+type Programs = readonly (readonly [name: string, path: string])[]
+
+const isBuildTool = (name: string): boolean => CMAKE.test(name) || MAKE_OR_NINJA.test(name)
+
+function namesIn(clock: Clock, directory: string): readonly string[] {
+  const found = ifAccessible(() => statSync(directory, { throwIfNoEntry: false }))
+  if (found === undefined) return []
+  const key = `${found.dev} ${found.ino} ${found.ctimeMs}`
+  const names =
+    listings.get(key) ??
+    readdirOrEmptySync(directory).filter((one) => isCompiler(one) || isBuildTool(one))
+  if (clock.wallMs() - found.ctimeMs > RACY_MS) listings.setNewest(key, names)
+  return names
+}
+
+function programsIn(clock: Clock, PATH: string): Programs {
   const programs = new Map<string, string>()
   for (const directory of PATH.split(':').filter(
     (one) => one.startsWith('/') && !one.includes(MARKER),
   ))
-    for (const name of readdirOrEmptySync(directory).filter(
-      (one) => matches(one) && !programs.has(one),
-    )) {
+    for (const name of namesIn(clock, directory).filter((one) => !programs.has(one))) {
       const path = findOnPath(name, directory)
       if (path !== undefined && !STAND_IN.test(basename(realpathSync(path))))
         programs.set(name, path)
     }
-  return programs
+  return [...programs]
 }
 
 /** Hides the launchers from a cmake that a script starts, or that make or ninja starts to regenerate its files. */
-function writeForCmake(writer: LauncherWriter, home: string, PATH: string): string {
-  const tools = programsIn(PATH, (name) => CMAKE.test(name) || MAKE_OR_NINJA.test(name))
+function writeForCmake(writer: LauncherWriter, home: string, programs: Programs): string {
+  const tools = new Map(programs.filter(([name]) => isBuildTool(name)))
   const directory = join(home, derivedId('path', JSON.stringify([...tools.values()])))
   for (const [name, path] of tools)
     writer.withoutLaunchers(join(directory, name), path, CMAKE.test(name) ? '' : 'CMakeCache.txt')
@@ -121,8 +144,8 @@ function writeForCmake(writer: LauncherWriter, home: string, PATH: string): stri
 }
 
 /** Writes a launcher for each compiler in PATH, and returns their directories. */
-function writeForPath(writer: LauncherWriter, home: string, PATH: string): string[] {
-  const compilers = programsIn(PATH, isCompiler)
+function writeForPath(writer: LauncherWriter, home: string, programs: Programs): string[] {
+  const compilers = new Map(programs.filter(([name]) => isCompiler(name)))
   // Builds with other compilers in PATH get another directory.
   const directory = join(home, derivedId('path', JSON.stringify([...compilers.values()])))
   const places = [directory]

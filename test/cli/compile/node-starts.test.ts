@@ -77,9 +77,9 @@ test(
     place.write('a.c', 'int a;\n')
     await succeeds(place, 'mesh make a.o')
     const script = `echo once; gcc -O1 -c a.c; kill -KILL ${warm.pid()}; exit 7`
-    const { code, stdout, stderr } = await shell(place, `mesh with -- sh -c '${script}'`)
+    const { code, stdout, stderr } = await shell(place, `mesh with sh -c '${script}'`)
     assert.deepEqual([code, stdout], [7, 'once\n'])
-    assert.match(stderr, /: 1 compile\b/)
+    assert.match(stderr, /: sh: 1 compile\b/)
   },
 )
 
