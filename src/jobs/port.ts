@@ -54,7 +54,7 @@ export interface Job {
 
 /** A job's outcome; cancelled if it has neither outputs nor a failure. `blobs` are outputs sent inline. */
 export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
-  Partial<Pick<JobResult, 'job' | 'buildMs'>> &
+  Partial<Pick<JobResult, 'job' | 'buildMs' | 'cachedMs'>> &
   Pick<Extract<DirectJobOutcome, { kind: 'built' }>, 'blobs'>
 
 /** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */

@@ -171,10 +171,11 @@ test("open request: a colleague gets a cache hit from the worker's store, and a 
     ['kept', 'echo kept > $out'],
     ['lost', 'echo lost > $out'],
   ] as const
-  await Promise.all([ann.run(...kept), ann.run(...lost)])
+  const [built] = await Promise.all([ann.run(...kept), ann.run(...lost)])
   await ann.jobs.queue.close()
   const hit = await bob.run(...kept)
   assert.deepEqual([hit.cached, await bob.textOf(hit)], [true, 'kept\n'])
+  assert.deepEqual([built.cachedMs, hit.cachedMs], [undefined, built.buildMs ?? assert.fail()])
 
   await worker('w2')
   await mesh.desk(root).untilReady('w2')

@@ -146,6 +146,7 @@ export function makeStep(
     log: undefined,
     exitCode: 0,
     cached: false,
+    cachedMs: undefined,
     rewinds: 0,
     // An audit must bypass the action cache.
     rebuild: request.wire.audits !== undefined,

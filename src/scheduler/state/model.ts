@@ -120,6 +120,8 @@ export interface Step {
   log: BlobRef | undefined
   exitCode: number
   cached: boolean
+  /** Volatile: the build time of the run whose result was a cache hit. */
+  cachedMs: number | undefined
   rewinds: number
   /** Whether to bypass the action cache. Set by a rewind, since the cached result refers to the lost blobs. */
   rebuild: boolean

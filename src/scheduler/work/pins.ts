@@ -17,6 +17,7 @@ export type AssignableResult = Pick<
   readonly log: ActionResult['log'] | null
   readonly builder: Pick<ActionResult['builder'], 'peerId' | 'system'>
   readonly endedAtWallMs?: number
+  readonly usage?: ActionResult['usage']
 }
 
 interface Parts {
@@ -50,6 +51,7 @@ export class StepResultAssigner {
     for (const step of takers) {
       if (!job.waiters.has(step)) continue
       const before = step.outputs
+      step.cachedMs = cached ? result.usage?.wallMs : undefined
       this.#ledger.fact({
         type: 'pinned',
         request: step.request.wire.id,

@@ -21,7 +21,7 @@ const REQUEST_MS = 1_000
 const RESULTS_PER_EVENT_MAX = 256
 
 function resultOf(step: Step, { kind, attempt }: StepOutcome): JobResult {
-  const { outputs, failure } = step
+  const { outputs, failure, cachedMs } = step
   const decisive = kind === 'failed' ? decisiveAttempt(attemptsOf(step)) : attempt
   return {
     name: step.derivation.name,
@@ -29,6 +29,7 @@ function resultOf(step: Step, { kind, attempt }: StepOutcome): JobResult {
     cached: kind === 'cached',
     node: attempt === undefined ? (failure?.node ?? null) : executingNodeOf(attempt).name,
     buildMs: attempt?.usage?.wallMs ?? 0,
+    ...(kind === 'cached' && cachedMs !== undefined ? { cachedMs } : {}),
     ...(jobState(step) === 'done' && outputs !== undefined ? { outputs } : {}),
     ...(failure === undefined ? {} : { failure }),
     ...(decisive === undefined ? {} : { attempt: briefOf(decisive) }),
