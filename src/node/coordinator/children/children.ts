@@ -20,6 +20,7 @@ import { restrictSyncToRoles, requireChildCall } from '../../trust/link-rules.ts
 import type { ConnectingMember } from '../../trust/peer-authorizer.ts'
 import type { PeerPermissions } from '../../trust/peer-permissions.ts'
 import { DuplicateIdentities } from './duplicate-identities.ts'
+import { ChildHeartbeat } from './child-heartbeat.ts'
 
 /** Maximum number of connected children; more are refused. */
 const CHILDREN_MAX = 4_000
@@ -27,6 +28,7 @@ const CHILDREN_MAX = 4_000
 interface Child {
   readonly link: PeerLink
   readonly port: DesiredStateChannel
+  readonly heartbeat: ChildHeartbeat
 }
 
 interface ChildrenDeps {
@@ -137,10 +139,15 @@ export class ChildConnections {
     this.#checkTwin(record, { id: boot, where: record.http ?? 'a machine of an earlier version' })
     let seq = 0
     const port: DesiredStateChannel = {
-      requestDesired: () => link.requestDesired(() => this.desired(link.peerId, (seq += 1))),
+      requestDesired: () =>
+        link.requestDesired(() => {
+          heartbeat.sent()
+          return this.desired(link.peerId, (seq += 1))
+        }),
     }
+    const heartbeat = new ChildHeartbeat(port)
     this.#children.get(link.peerId)?.link.close('the same node has connected again')
-    this.#children.set(link.peerId, { link, port })
+    this.#children.set(link.peerId, { link, port, heartbeat })
     driver.attach(record, { mesh, protocols, features }, boot, port)
     locator.attached(link.peerId)
     onBelow()
@@ -156,6 +163,7 @@ export class ChildConnections {
     })
     return {
       onSync: (message) => {
+        heartbeat.synced()
         const { standingOf, policy, onWork } = this.#deps
         const told = restrictSyncToRoles(message, standingOf(link.peerId), policy())
         const jobCount = driver.endedBy(link.peerId, told)
@@ -231,7 +239,7 @@ export class ChildConnections {
 
   /** Sends every child its desired state, to renew leases and detect dead connections. */
   heartbeat(): void {
-    for (const { port } of this.#children.values()) port.requestDesired()
+    for (const { heartbeat } of this.#children.values()) heartbeat.beat()
   }
 
   /** Closes the link to a node whose machine was powered off, since the node cannot close it. */
