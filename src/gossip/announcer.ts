@@ -19,6 +19,7 @@ import {
 import type { Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
 import type { IndexNodeResolver } from './directory.ts'
+import { BatchDelay } from '../base/batch-delay.ts'
 
 /** Minimum size for announcing a blob. Top-level outputs, sources and logs are announced at any size. */
 export const ANNOUNCE_BYTES_MIN = 64 * 1024
@@ -26,6 +27,7 @@ export const ANNOUNCE_BYTES_MIN = 64 * 1024
 export const ANNOUNCE_INTERVAL_MS_MIN = 250
 /** Batching delay once an index node is up to date. Harmless, since the coordinator already knows job outputs. */
 export const ANNOUNCE_BATCH_MS = 1_000
+const ANNOUNCE_BATCH_MS_MAX = 4_000
 const RENEW_MS = ANNOUNCEMENT_TTL_MS / 4
 /** Maximum wait for index nodes to confirm announcements, since one may be offline. */
 const KNOWN_MS_MAX = 2_000
@@ -46,6 +48,7 @@ interface AnnouncerDeps {
 
 interface Session {
   readonly set: AnnouncedSet
+  readonly delay: BatchDelay
   /** No announcement is sent before this time. */
   pacedUntilMs: number
   renewAtMs: number
@@ -160,6 +163,7 @@ export class Announcer implements Disposable {
   #session(indexNode: string): Session {
     const session = this.#sessions.get(indexNode) ?? {
       set: new AnnouncedSet(),
+      delay: new BatchDelay({ minMs: ANNOUNCE_BATCH_MS, maxMs: ANNOUNCE_BATCH_MS_MAX }),
       pacedUntilMs: 0,
       renewAtMs: 0,
       failures: 0,
@@ -212,7 +216,7 @@ export class Announcer implements Disposable {
       isGood = session.set.answered(held)
       session.renewAtMs = clock.nowMs() + RENEW_MS
       if (announcement.added.length > 0 && !session.set.hasNews)
-        session.pacedUntilMs = sentAtMs + ANNOUNCE_BATCH_MS
+        session.pacedUntilMs = sentAtMs + session.delay.next(sentAtMs)
     } catch (error) {
       log.debug({ err: error, peer: indexNode }, 'blobs were not announced')
     } finally {

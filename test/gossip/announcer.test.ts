@@ -286,3 +286,15 @@ test('announcer: occasional blobs are announced once a second, or at once if a c
   await known
   assert.equal(world.has('p', numbered(14)), true)
 })
+
+test('announcer: a blob each second for a minute costs fewer than 25 messages, and all arrive', async () => {
+  using world = new World()
+  world.use(singleIndexResolver('root'))
+  for (let at = 0; at < 60; at++) {
+    world.announcer.add(numbered(at), BIG, 'root')
+    await world.pass(1_000)
+  }
+  await world.pass(4_000)
+  assert(world.sent.length < 25, `${world.sent.length} messages`)
+  for (let at = 0; at < 60; at++) assert(world.has('root', numbered(at)))
+})

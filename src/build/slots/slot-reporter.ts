@@ -6,8 +6,11 @@ import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
 import type { SlotJob, SlotReportResponse } from '../../wire/work/slot-leases.ts'
 import { HEARTBEAT_MS } from '../../wire/work/work-messages.ts'
+import { BatchDelay } from '../../base/batch-delay.ts'
 
 const REPORT_MS = 1_000
+/** The interval while jobs keep finishing. After 3 s without a report, the root may take a slot for unused. */
+const BUSY_REPORT_MS = 2_000
 /** Rate limit of the immediate reports that an idle worker sends, so that results are cached before the next build. */
 const PROMPT_REPORTS = { perSecond: 0.25, burst: 32 }
 const ANSWER_MS_MAX = 5_000
@@ -41,6 +44,7 @@ export class SlotReporter implements Disposable {
   readonly #deps: SlotReporterDeps
   readonly #unreported: Unreported[] = []
   readonly #prompt = new TokenBuckets(PROMPT_REPORTS)
+  readonly #delay = new BatchDelay({ minMs: REPORT_MS, maxMs: BUSY_REPORT_MS })
   #timer: Timer | undefined
   #pauseMs = REPORT_MS
   #isSending = false
@@ -118,7 +122,8 @@ export class SlotReporter implements Disposable {
     })
     this.#hasFailed = answer === undefined
     if (answer === undefined) return
-    this.#pauseMs = Math.min(HEARTBEAT_MS, Math.max(REPORT_MS, answer.againMs))
+    const delayMs = finished.length > 0 ? this.#delay.next(sentAtMs) : REPORT_MS
+    this.#pauseMs = Math.min(HEARTBEAT_MS, Math.max(delayMs, answer.againMs))
     this.#remove(finished.length)
     onAnswer(answer.cancel, sentAtMs)
   }

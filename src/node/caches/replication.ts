@@ -19,6 +19,7 @@ import {
 import type { CachePeer } from './cache-peers.ts'
 import type { CacheCatalogPoller } from './catalog-follower.ts'
 import type { Keeper } from './open-keeper.ts'
+import { BatchDelay } from '../../base/batch-delay.ts'
 
 /** Maximum duration of a long poll for changes. The response doubles as a keep-alive. */
 const POLL_MS = 20_000
@@ -27,9 +28,10 @@ const ANSWER_MS = POLL_MS + 10_000
 const CONFIRM_MS = 500
 const RETRY_MS = 1_000
 /** Batching delay for changes that no write is waiting on, to avoid one message per job. */
-const GATHER_MS = 200
+const GATHER = { minMs: 200, maxMs: 4_000 }
 
 interface Follower {
+  readonly delay: BatchDelay
   confirmed: number
   /** Whether the follower is lagging. Writes do not wait for a lagging follower. */
   isBehind: boolean
@@ -146,7 +148,7 @@ export class Replication {
     call: Extract<CacheCall, { method: 'changes' }>,
     signal: AbortSignal,
   ): Promise<ChangesResponse> {
-    const { table, scope, replica, catalog } = this.#deps
+    const { clock, table, scope, replica, catalog } = this.#deps
     const { version, mayWait, log, session } = call
     const after = (log ?? table.id) === table.id ? call.after : 0
     const follower = this.#followerOf(signal)
@@ -158,7 +160,7 @@ export class Replication {
     const isDue = (): boolean => table.head !== after || (!mayWait && !replica.isLoading())
     await replica.grown.until(isDue, POLL_MS, signal)
     const isUrgent = (): boolean => this.#awaited > after || table.head - after >= CACHE_ITEMS_MAX
-    if (mayWait) await replica.grown.until(isUrgent, GATHER_MS, signal)
+    if (mayWait) await replica.grown.until(isUrgent, follower.delay.next(clock.nowMs()), signal)
     const isLoading = replica.isLoading()
     const { entries, ...position } = await table.changes(after, CACHE_ITEMS_MAX)
     follower.sentAll = position.hasMore ? Infinity : position.upTo
@@ -181,6 +183,7 @@ export class Replication {
     const known = this.#followers.get(signal)
     if (known !== undefined) return known
     const follower = {
+      delay: new BatchDelay(GATHER),
       confirmed: 0,
       isBehind: true,
       sentAll: this.#deps.table.head,
