@@ -399,7 +399,12 @@ async function openWork(
   ground: StartupContext,
   { signer, port }: Self,
   { workers, store }: Base,
-  { blobs, replicator, machine }: BlobServices & { readonly machine: OpeningMachine | undefined },
+  {
+    blobs,
+    chunks,
+    replicator,
+    machine,
+  }: BlobServices & { readonly machine: OpeningMachine | undefined },
 ): Promise<Work> {
   const { clock, log, config, stack } = ground
   const worker =
@@ -410,6 +415,7 @@ async function openWork(
         log,
         store,
         blobs,
+        chunks,
         workers,
         executor: await machine.executor,
         firstLook: machine.firstLook,

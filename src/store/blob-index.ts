@@ -60,7 +60,8 @@ export class BlobIndex {
   readonly #healer: LevelReopener
   readonly #log: Logger
   readonly #pending = new Map<Digest, Change>()
-  readonly #recent = new BoundedMap<Digest, BlobRecord>(RECENT_MAX)
+  /** What the database has for recently used digests; null if it has no record. */
+  readonly #recent = new BoundedMap<Digest, BlobRecord | null>(RECENT_MAX)
   #writing: Promise<number> | undefined
   #isDraining = false
   #stats: StoreStats
@@ -95,11 +96,10 @@ export class BlobIndex {
   #read(digest: Digest): BlobRecord | undefined {
     this.#healer.check()
     const known = this.#recent.get(digest)
-    if (known !== undefined) return known
+    if (known !== undefined) return known ?? undefined
     const value = this.#db.getSync(keyOf(BLOB, digest))
-    if (value === undefined) return undefined
-    const record = decodeRecord(value)
-    this.#recent.set(digest, record)
+    const record = value && decodeRecord(value)
+    this.#recent.set(digest, record ?? null)
     return record
   }
 
@@ -160,7 +160,7 @@ export class BlobIndex {
     this.#written = stats
     let lastCount = 0
     for (const [digest, change] of changes) {
-      this.#recent.delete(digest)
+      this.#recent.set(digest, change.record ?? null)
       const pending = this.#pending.get(digest)
       if (pending === undefined) continue
       pending.base = change.record

@@ -61,7 +61,7 @@ export interface BlobStore extends AsyncDisposable {
   pathOf(digest: Digest, executable: boolean): Promise<string | undefined>
   /**
    * Hashes and stores bytes. Throws MESH0502, leaving nothing behind, if they do not match `expected`, and MESH0503 if
-   * the disk is full. Concurrent writes of the same blob are safe.
+   * the disk is full. Concurrent writes of the same blob are safe. A stream may reuse its buffer for the next piece.
    */
   put(source: Uint8Array | AsyncIterable<Uint8Array>, expected?: BlobRef): Promise<BlobRef>
   /**

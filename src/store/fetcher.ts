@@ -12,7 +12,7 @@ import { mapLimited } from '../io/async/map-limited.ts'
 import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
 import { isChunked, type ChunkList } from '../wire/blobs/chunk-list.ts'
 import { cidOf, EMPTY_DIGEST, type BlobRef, type Digest } from '../wire/core/digest.ts'
-import { blobOf, decodeTree, type Entry, type Tree } from '../wire/core/tree.ts'
+import { blobOf, type Entry, type Tree } from '../wire/core/tree.ts'
 import {
   CHUNK_LIST_TIMEOUT_MS,
   CONCURRENT_FETCHES_MAX,
@@ -29,13 +29,13 @@ import type { CompleteTreeCache } from './fetch/complete-trees.ts'
 import { hedgedQuery, hedgedFetch } from './fetch/hedge.ts'
 import { TransferInterruptedError, streamFromSources } from './fetch/source-race.ts'
 import { SourceHealth } from './fetch/source-health.ts'
-import { BoundedMap } from '../base/bounded-map.ts'
 import { raceWithAbort } from '../base/or-aborted.ts'
 import { awaitWithTimeout } from './stall-limit.ts'
 import type { Swarms } from './swarm/swarms.ts'
 import { ReceivedListings } from './trees/received-listings.ts'
 import { RecentTrees } from './trees/recent-trees.ts'
 import { TreeWalk, type Directory, type FileWithPath } from './trees/tree-walk.ts'
+import { DecodedListings } from './trees/decoded-listings.ts'
 
 /** Concurrency permits. A request takes one per MiB, so small requests can also fill a high-latency link. */
 const SLOTS = CONCURRENT_FETCHES_MAX
@@ -47,9 +47,6 @@ const BLOB_BYTES_MIN = 4096
 const LOCATE_MS = 2_000
 /** Timeout for a mirror's chunk list, after which the blob is fetched whole. */
 const MIRROR_LIST_MS = 2_000
-/** Maximum number of cached decoded directories (up to about 250 names each). Most jobs of a graph share them. */
-const KNOWN_TREES_MAX = 200
-const KNOWN_TREE_BYTES_MAX = 16 * 1024
 /** Maximum number of refetches of a directory that is evicted before it is read. */
 const REFETCHES_MAX = 3
 
@@ -101,6 +98,8 @@ export interface Fetcher {
   fetchAll(refs: readonly BlobRef[], options: FetchOptions): Promise<FetchedBytes>
   /** Fetches the entries recursively, in two round trips: listings, then files. */
   fetchTrees(entries: readonly Entry[], options: FetchOptions): Promise<FetchedBytes>
+  /** The listings that recent fetches have read. */
+  readonly listings: DecodedListings
   /** Bytes received from peers and mirrors, and the number of corrupt blobs received. */
   readonly totals: { readonly peer: number; readonly mirror: number; readonly wrong: number }
 }
@@ -138,6 +137,7 @@ type AskLocations = () => Promise<ReadonlyMap<Digest, readonly BlobSource[]>>
 
 class StoreFetcher implements Fetcher {
   readonly totals = { peer: 0, mirror: 0, wrong: 0 }
+  readonly listings: DecodedListings
   readonly #deps: FetcherDeps
   readonly #store: BlobStore
   readonly #mirrors: readonly BlobSource[]
@@ -145,12 +145,12 @@ class StoreFetcher implements Fetcher {
   readonly #slots = new WeightedSemaphore({ bytesMax: SLOTS })
   /** Fetches in flight. Only the initiator sees a failure; other waiters then retry on their own. */
   readonly #flights = new Map<Digest, Promise<FetchedBytes>>()
-  readonly #trees = new BoundedMap<Digest, Tree>(KNOWN_TREES_MAX)
   readonly #recent = new RecentTrees()
 
   constructor(deps: FetcherDeps, mirrors: readonly BlobSource[]) {
     this.#deps = deps
     this.#store = deps.store
+    this.listings = new DecodedListings(deps.store)
     this.#mirrors = mirrors
     this.#health = deps.health ?? new SourceHealth({ random: deps.random })
   }
@@ -560,21 +560,14 @@ class StoreFetcher implements Fetcher {
   }
 
   async #readTree(ref: BlobRef, options: FetchOptions): Promise<Tree> {
-    const known = this.#trees.get(ref.digest)
-    const tree = known ?? (await this.#decodeTree(ref, options))
-    if (ref.size <= KNOWN_TREE_BYTES_MAX) this.#trees.setNewest(ref.digest, tree)
-    return tree
-  }
-
-  async #decodeTree(ref: BlobRef, options: FetchOptions): Promise<Tree> {
     if (ref.size > OBJECT_BYTES_MAX)
       throw new MeshError(
         'MESH0210',
         `a tree claims ${ref.size} bytes, the limit is ${OBJECT_BYTES_MAX}`,
       )
     for (let refetches = 0; ; refetches++) {
-      const bytes = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
-      if (bytes !== undefined) return decodeTree(bytes)
+      const tree = await this.listings.read(ref.digest)
+      if (tree !== undefined) return tree
       if (refetches === REFETCHES_MAX)
         throw new MeshError(
           'MESH0503',

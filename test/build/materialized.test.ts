@@ -28,7 +28,9 @@ import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { EMPTY_DIGEST, sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree, type Entry, type Tree } from '../../src/wire/core/tree.ts'
 import { Dice } from '../sim/dice.ts'
-import { temporaryDirectory } from '../store/support.ts'
+import { never, random, temporaryDirectory } from '../store/support.ts'
+import { CompleteTreeCache } from '../../src/store/fetch/complete-trees.ts'
+import { openFetcher } from '../../src/store/fetcher.ts'
 
 const log = pino({ level: 'silent' })
 
@@ -382,3 +384,50 @@ test('a large directory that was patched in place to a new version is not mistak
     tree.release()
   }
 })
+
+for (const headerCount of [150, 1_500])
+  test(`a job with one other header among ${headerCount} costs the store the same few operations`, async (t) => {
+    await using world = await setUp()
+    const { store } = world
+    const clock = systemClock()
+    const complete = new CompleteTreeCache(clock)
+    const fetcher = openFetcher({ store, clock, log, random, complete })
+    await using trees = await openMaterializedTrees(
+      { clock, store, log, listings: fetcher.listings },
+      { directory: join(world.path, 'layers') },
+    )
+    const fileNamed = async (name: string): Promise<Tree[number]> => ({
+      name,
+      entry: { kind: 'file', executable: false, ...(await store.put(Buffer.from(name))) },
+    })
+    const dirWith = async (tree: Tree): Promise<Extract<Entry, { kind: 'dir' }>> => ({
+      kind: 'dir',
+      ...(await store.put(encodeTree(tree))),
+    })
+    const common = Array.from({ length: headerCount }, (_, at) => `${at}.h`)
+    const headers = await Promise.all(common.map(fileNamed))
+    const runWith = async (own: string): Promise<void> => {
+      const entry = await dirWith([...headers, await fileNamed(own)])
+      const layer = await dirWith([{ name: 'include', entry }])
+      await fetcher.fetchTrees([layer], { signal: never })
+      const tree = await trees.acquireLayer(layer, 'layer')
+      assert.deepEqual(new Set(readdirSync(join(tree.path, 'include'))), new Set([...common, own]))
+      tree.release()
+    }
+    await runWith('1st.h')
+    const missing = t.mock.method(store, 'missing')
+    const read = t.mock.method(store, 'read')
+    const pathOf = t.mock.method(store, 'pathOf')
+    await runWith('2nd.h')
+    assert.deepEqual(
+      {
+        lookups: missing.mock.calls.flatMap((call) => call.arguments[0]).length,
+        listingsRead: read.mock.callCount(),
+        filesLinked: pathOf.mock.callCount(),
+      },
+      { lookups: 3, listingsRead: 2, filesLinked: 1 },
+    )
+    await store.delete(sha256('7.h'))
+    complete.forget()
+    await assert.rejects(runWith('3rd.h'), { code: 'MESH0501' })
+  })

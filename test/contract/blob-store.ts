@@ -64,6 +64,19 @@ export function blobStoreContract(name: string, open: () => Promise<BlobStore>):
     })
   }
 
+  withStore('stores a stream that reuses its buffer', async (store) => {
+    const bytes = bytesOf(1_200_000)
+    async function* throughOneBuffer(): AsyncGenerator<Uint8Array> {
+      const buffer = new Uint8Array(100_000)
+      for await (const piece of inPieces(bytes, buffer.length)) {
+        buffer.set(piece)
+        yield buffer
+      }
+    }
+    const { digest } = await store.put(throughOneBuffer(), refOf(bytes))
+    assert.deepEqual(await readAll(await store.open(digest)), bytes)
+  })
+
   withStore('returns stored blobs of any size', async (store) => {
     for (const size of [
       0,

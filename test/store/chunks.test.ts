@@ -361,3 +361,13 @@ test(
     }
   },
 )
+
+test('chunk-index: a skipped blob gets its list only on demand', async () => {
+  await using lab = await openLab()
+  const [skipped, other] = [await lab.store.put(BIG), await lab.store.put(NEXT)]
+  using _ = lab.index.skip(skipped.digest)
+  lab.index.add(skipped)
+  await lab.index.listOf(other.digest)
+  assert.equal(lab.workers.started.length, 1)
+  assert.deepEqual(await lab.index.listOf(skipped.digest), chunkListOf(BIG))
+})

@@ -28,7 +28,7 @@ export function openMemoryBlobStore(options: { readonly bytesMax?: number } = {}
           'MESH0503',
           `no space left: the store holds ${totalBytes} of at most ${bytesMax} bytes`,
         )
-      pieces.push(piece)
+      pieces.push(new Uint8Array(piece))
     }
     const bytes = concatBytes(pieces, guard.sizeBytes)
     const ref = refOfBytes(bytes)

@@ -6,7 +6,7 @@
  * it: otherwise a job could confirm a guess of a private file's contents.
  */
 import { constants, type Stats } from 'node:fs'
-import { lstat, open, readlink } from 'node:fs/promises'
+import { lstat, open, readlink, type FileHandle } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import type { Logger } from 'pino'
 import { mapLimited } from '../../io/async/map-limited.ts'
@@ -17,12 +17,14 @@ import type { FileWithPath } from '../../store/trees/tree-walk.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { hostMounts } from '../sandbox/sandbox-layout.ts'
 import { pathBelowUsr } from '../../wire/jobs/usr-path.ts'
+import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 
 const COPIES_AT_ONCE = 8
 
 interface Deps {
   readonly store: Pick<BlobStore, 'has' | 'put'>
   readonly log: Logger
+  readonly chunks?: Pick<ChunkIndex, 'skip'>
 }
 
 const isPublicFile = (stat: Stats, { size }: BlobRef): boolean =>
@@ -97,12 +99,23 @@ export class HostInputCopier {
       readlink(`/proc/self/fd/${file.fd}`),
     ])
     if (realPath !== path || !isPublicFile(opened, ref)) return
+    // Indexing costs twice as much as copying, and the file's next version will also come from this machine.
+    using _ = this.#deps.chunks?.skip(ref.digest)
     // The store verifies the digest, as it does for a download.
     await store.put(
-      ref.size <= SMALL_BLOB_BYTES_MAX
-        ? await file.readFile()
-        : file.createReadStream({ end: ref.size - 1, highWaterMark: SMALL_BLOB_BYTES_MAX }),
+      ref.size <= SMALL_BLOB_BYTES_MAX ? await file.readFile() : piecesOf(file, ref.size),
       ref,
     )
+  }
+}
+
+/** Reads through one buffer. New buffers for the 30 MB of a compiler would cause several full garbage collections. */
+async function* piecesOf(file: FileHandle, sizeBytes: number): AsyncGenerator<Uint8Array> {
+  const buffer = Buffer.allocUnsafeSlow(SMALL_BLOB_BYTES_MAX)
+  for (let at = 0; at < sizeBytes;) {
+    const { bytesRead } = await file.read(buffer, 0, Math.min(buffer.length, sizeBytes - at), at)
+    if (bytesRead === 0) return
+    at += bytesRead
+    yield buffer.subarray(0, bytesRead)
   }
 }

@@ -34,10 +34,11 @@ import {
   patchTouchesDirectory,
   changedFilesOf,
   sizeOfPatch,
-  TreeDiffs,
+  diffTrees,
   type Patch,
 } from './tree-patch.ts'
 import { DuplicateFileTracker } from './duplicate-files.ts'
+import { DecodedListings } from '../../store/trees/decoded-listings.ts'
 
 /** Limits of the tree cache: total entries, and total bytes that their hard links keep on disk. */
 const KEPT_ENTRIES_MAX = 2_000_000
@@ -131,6 +132,8 @@ interface TreesDeps {
   readonly store: BlobStore
   readonly log: Logger
   readonly workers?: FileWorkers
+  /** The cache of the fetcher, which has just read the listings of a new tree. */
+  readonly listings?: DecodedListings
 }
 
 interface KeptTree {
@@ -173,7 +176,7 @@ class Trees implements MaterializedTrees {
   readonly #withCores = new Map<string, KeptTree>()
   /** Trees that only one build has used, in the order of their release. */
   readonly #patchable = new BoundedMap<string, Patchable>(PATCHABLE_MAX)
-  readonly #diffs: TreeDiffs
+  readonly #listings: DecodedListings
   readonly #making = new Map<string, Promise<KeptTree>>()
   #entryCount = 0
   #bytes = 0
@@ -191,7 +194,7 @@ class Trees implements MaterializedTrees {
     })
     this.#clock = deps.clock
     this.#store = deps.store
-    this.#diffs = new TreeDiffs(deps.store)
+    this.#listings = deps.listings ?? new DecodedListings(deps.store)
     this.#log = deps.log
     this.#workers = deps.workers ?? inlineFileWorkers()
     this.#directory = options.directory
@@ -362,7 +365,8 @@ class Trees implements MaterializedTrees {
     )
     const found = []
     for (const [key, layer] of unused.slice(-DONORS_MAX)) {
-      const patch = await this.#diffs.between(
+      const patch = await diffTrees(
+        this.#listings,
         layer.entry,
         entry,
         Math.min(CHANGES_MAX, layer.tree.entryCount),
@@ -382,8 +386,8 @@ class Trees implements MaterializedTrees {
     const digestAt = async (path: string): Promise<Digest | undefined> => {
       if (digests.has(path)) return digests.get(path)
       const parent = await digestAt(dirname(path))
-      const bytes = parent && (await this.#store.read(parent, OBJECT_BYTES_MAX))
-      const found = bytes && entryIn(decodeTree(bytes), basename(path))
+      const listing = parent && (await this.#listings.read(parent))
+      const found = listing && entryIn(listing, basename(path))
       digests.set(path, found?.kind === 'dir' ? found.digest : undefined)
       return digests.get(path)
     }

@@ -4,25 +4,21 @@
  */
 import { rmdirSync, unlinkSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
-import { BoundedMap } from '../../base/bounded-map.ts'
 import type { FileEntry, DirectoryToMaterialize } from '../../files/threads/materialize-job.ts'
-import type { BlobStore } from '../../store/blob-store.ts'
-import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
-import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import {
-  decodeTree,
+  compareNames,
   encodeTree,
   sameEntry,
   TREE_DEPTH_MAX,
   type Entry,
+  type Tree,
   type TreeEntry,
 } from '../../wire/core/tree.ts'
+import type { DecodedListings } from '../../store/trees/decoded-listings.ts'
 
-const LISTINGS_MAX = 256
-/** Maximum listing size (about 1,000 names) of a changed directory. Above it, the tree is not patched. */
-const LISTING_BYTES_MAX = 80 * 1024
-
-type Listing = ReadonlyMap<string, Entry>
+/** Maximum listing size (about 5,000 names) of a changed directory. Above it, the tree is not patched. */
+const LISTING_BYTES_MAX = 400 * 1024
 
 interface Change {
   /** Path from the tree's root, with a leading slash. */
@@ -44,55 +40,62 @@ export const changedFilesOf = (changes: readonly Pick<Change, 'entry'>[]): FileE
 interface Pair {
   readonly path: string
   readonly depth: number
-  readonly from?: BlobRef
-  readonly to?: BlobRef
+  readonly from: BlobRef | undefined
+  readonly to: BlobRef | undefined
 }
 
-export class TreeDiffs {
-  readonly #store: Pick<BlobStore, 'read'>
-  readonly #listings = new BoundedMap<Digest, Listing>(LISTINGS_MAX)
-
-  constructor(store: Pick<BlobStore, 'read'>) {
-    this.#store = store
-  }
-
-  /** Diffs two trees. Returns undefined if there are more than `changesMax` changes, or a listing is unavailable. */
-  async between(old: BlobRef, wanted: BlobRef, changesMax: number): Promise<Patch | undefined> {
-    const patch: Patch = { removed: [], added: [] }
-    const pairs: Pair[] = [{ path: '', depth: 0, from: old, to: wanted }]
-    for (const pair of pairs) {
-      const [from, to] = [await this.#listingOf(pair.from), await this.#listingOf(pair.to)]
-      if (from === undefined || to === undefined || pair.depth >= TREE_DEPTH_MAX) return undefined
-      const compare = (name: string, before?: Entry, after?: Entry): void => {
-        if (before && after && sameEntry(before, after)) return
-        const path = `${pair.path}/${name}`
-        const below = {
-          ...(before?.kind === 'dir' && { from: before }),
-          ...(after?.kind === 'dir' && { to: after }),
-        }
-        if (below.from ?? below.to) pairs.push({ path, depth: pair.depth + 1, ...below })
-        if (below.from && below.to) return
-        if (before) patch.removed.push({ path, entry: before })
-        if (after) patch.added.push({ path, entry: after })
+/** Diffs two trees. Returns undefined if there are more than `changesMax` changes, or a listing is unavailable. */
+export async function diffTrees(
+  listings: DecodedListings,
+  old: BlobRef,
+  wanted: BlobRef,
+  changesMax: number,
+): Promise<Patch | undefined> {
+  const patch: Patch = { removed: [], added: [] }
+  const pairs: Pair[] = [{ path: '', depth: 0, from: old, to: wanted }]
+  for (const pair of pairs) {
+    const sizeBytes = Math.max(pair.from?.size ?? 0, pair.to?.size ?? 0)
+    if (sizeBytes > LISTING_BYTES_MAX || pair.depth >= TREE_DEPTH_MAX) return undefined
+    const from = pair.from ? await listings.read(pair.from.digest) : []
+    const to = pair.to ? await listings.read(pair.to.digest) : []
+    if (from === undefined || to === undefined) return undefined
+    for (const { name, before, after } of differencesOf(from, to)) {
+      const path = `${pair.path}/${name}`
+      const below = {
+        from: before?.kind === 'dir' ? before : undefined,
+        to: after?.kind === 'dir' ? after : undefined,
       }
-      for (const [name, entry] of from) compare(name, entry, to.get(name))
-      for (const [name, entry] of to) if (!from.has(name)) compare(name, undefined, entry)
-      if (sizeOfPatch(patch) > changesMax) return undefined
+      if (below.from ?? below.to) pairs.push({ path, depth: pair.depth + 1, ...below })
+      if (below.from && below.to) continue
+      if (before) patch.removed.push({ path, entry: before })
+      if (after) patch.added.push({ path, entry: after })
     }
-    return patch
+    if (sizeOfPatch(patch) > changesMax) return undefined
   }
+  return patch
+}
 
-  async #listingOf(ref: BlobRef | undefined): Promise<Listing | undefined> {
-    if (ref === undefined) return new Map()
-    let listing = this.#listings.get(ref.digest)
-    if (listing === undefined) {
-      const bytes = await this.#store.read(ref.digest, OBJECT_BYTES_MAX)
-      if (bytes === undefined || bytes.byteLength > LISTING_BYTES_MAX) return undefined
-      listing = new Map(decodeTree(bytes).map(({ name, entry }) => [name, entry]))
-    }
-    this.#listings.setNewest(ref.digest, listing)
-    return listing
+interface Difference {
+  readonly name: string
+  readonly before: Entry | undefined
+  readonly after: Entry | undefined
+}
+
+/** Compares two listings in one pass, since both are sorted. */
+function differencesOf(from: Tree, to: Tree): Difference[] {
+  const found: Difference[] = []
+  let at = 0
+  for (const { name, entry: after } of to) {
+    let old = from[at]
+    for (; old && old.name !== name && compareNames(old.name, name) < 0; old = from[++at])
+      found.push({ name: old.name, before: old.entry, after: undefined })
+    const before = old?.name === name ? old.entry : undefined
+    if (before) at++
+    if (!before || !sameEntry(before, after)) found.push({ name, before, after })
   }
+  for (const { name, entry } of from.slice(at))
+    found.push({ name, before: entry, after: undefined })
+  return found
 }
 
 /**

@@ -49,12 +49,14 @@ import { VirtualMachines } from './virtual-machines.ts'
 import { HostFilesMonitor } from './host-files.ts'
 import { startFileWatcher } from '../../build/running/file-watcher.ts'
 import { buildUserIds } from '../../build/sandbox/sandbox-layout.ts'
+import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly store: FsBlobStore
   readonly blobs: BlobTransfers
+  readonly chunks: ChunkIndex
   readonly workers: FileWorkers
   readonly executor: Executor
   readonly firstLook: InitialProbe
@@ -88,7 +90,7 @@ export async function openNodeWorker(
   )
   const trees = stack.use(
     await openMaterializedTrees(
-      { clock, store, log, workers },
+      { clock, store, log, workers, listings: deps.blobs.fetcher.listings },
       {
         directory: join(config.data, 'trees'),
         writableBy: executor.sandbox.imageProblem === undefined ? buildUserIds() : undefined,
@@ -141,7 +143,7 @@ export class NodeWorker implements AsyncDisposable {
   constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Parts) {
     const { clock, log, store, blobs, workers, executor, signer, credentials } = deps
     const directory = join(config.data, 'build')
-    const copyLocal = createHostInputCopier({ store, log })
+    const copyLocal = createHostInputCopier({ store, log, chunks: deps.chunks })
     const offersHost = (): boolean =>
       machine.environments.some(({ isolation }) => isolation !== 'image')
     const obtain: DebugShellDeps['obtain'] = (entries, options) =>

@@ -42,6 +42,8 @@ export interface ChunkIndex extends AsyncDisposable {
   keep(list: ChunkList): Promise<void>
   /** Queues a new blob for background indexing. */
   add(ref: BlobRef): void
+  /** Makes `add` ignore the blob until the result is disposed. Its list is still computed on demand. */
+  skip(blob: Digest): Disposable
   readonly chunkCount: number
 }
 
@@ -68,6 +70,7 @@ class StoreChunkIndex implements ChunkIndex {
   readonly #making = new Map<Digest, Promise<Uint8Array | undefined>>()
   readonly #room = new WeightedSemaphore({ bytesMax: LISTS_AT_ONCE })
   readonly #queued = new BoundedMap<Digest, true>(LISTS_QUEUED_MAX)
+  readonly #skipped = new Set<Digest>()
   readonly #closing = new AbortController()
   #background: Promise<void> | undefined
 
@@ -175,8 +178,13 @@ class StoreChunkIndex implements ChunkIndex {
     await this.#note(this.#table.put(list, encodeChunkList(list)))
   }
 
+  skip(blob: Digest): Disposable {
+    this.#skipped.add(blob)
+    return { [Symbol.dispose]: () => void this.#skipped.delete(blob) }
+  }
+
   add({ digest, size }: BlobRef): void {
-    if (!isChunked(size) || this.#closing.signal.aborted) return
+    if (!isChunked(size) || this.#skipped.has(digest) || this.#closing.signal.aborted) return
     this.#queued.set(digest, true)
     this.#background ??= this.#makeQueued()
   }

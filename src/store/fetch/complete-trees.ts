@@ -1,14 +1,15 @@
 /**
- * Caches which directories were recently complete in the store. Most jobs of a build share a toolchain, and looking up
- * each of its blobs takes longer than a small job.
+ * Caches which directories were recently complete in the store, and which files they had. Most jobs of a build share a
+ * toolchain and headers, and looking up each of these blobs takes longer than a small job.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 
 /** Minimum size of a cached tree. Smaller trees are checked in 0.1 ms. */
 const BLOBS_MIN = 32
 export const LARGE_TREE_BLOBS_MIN = 1_000
 const DIRECTORIES_MAX = 50_000
+const FILES_MAX = 20_000
 /** Lifetime of the cache. Real lookups must recur, since they update the last-use times for garbage collection. */
 const KNOWN_COMPLETE_MS = 5 * 60_000
 
@@ -23,6 +24,7 @@ export class CompleteTreeCache {
   readonly #clock: Clock
   readonly #bytes = new Map<Digest, number>()
   readonly #ofLargeTrees = new Set<Digest>()
+  readonly #files = new Set<Digest>()
   #sinceMs = 0
   /** Incremented when blobs are removed from the store. */
   version = 0
@@ -38,6 +40,11 @@ export class CompleteTreeCache {
     return this.#bytes.get(digest)
   }
 
+  /** Whether a complete directory has the file. Call `bytesOf` first, which expires the cache. */
+  hasFile(digest: Digest): boolean {
+    return this.#files.has(digest)
+  }
+
   isOfLargeTree(digest: Digest): boolean {
     return this.#ofLargeTrees.has(digest)
   }
@@ -45,11 +52,17 @@ export class CompleteTreeCache {
   /** Marks directories, listed parents first, as complete. `version` must have been read before the walk. */
   add(
     directories: readonly WalkedDirectory[],
-    { blobCount, version }: { readonly blobCount: number; readonly version: number },
+    {
+      files,
+      blobCount,
+      version,
+    }: { readonly files: readonly BlobRef[]; readonly blobCount: number; readonly version: number },
   ): void {
-    if (blobCount < BLOBS_MIN || version !== this.version) return
+    if (directories.length === 0 || blobCount < BLOBS_MIN || version !== this.version) return
     if (this.#bytes.size + directories.length > DIRECTORIES_MAX) this.#clear()
     if (this.#bytes.size === 0) this.#sinceMs = this.#clock.nowMs()
+    if (this.#files.size + files.length > FILES_MAX) this.#files.clear()
+    for (const { digest } of files.slice(0, FILES_MAX)) this.#files.add(digest)
     for (const { parent, bytes } of directories.toReversed())
       if (parent !== undefined) parent.bytes += bytes
     for (const { digest, bytes } of directories.slice(0, DIRECTORIES_MAX)) {
@@ -65,6 +78,7 @@ export class CompleteTreeCache {
 
   #clear(): void {
     this.#bytes.clear()
+    this.#files.clear()
     this.#ofLargeTrees.clear()
   }
 }

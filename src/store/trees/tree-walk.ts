@@ -39,6 +39,8 @@ export class TreeWalk {
   // Directories seen so far; separate from files, since a file can have the same digest as a directory.
   readonly #directories = new Set<Digest>()
   readonly #files = new Map<Digest, Place>()
+  /** The files that are known to be in the store. */
+  readonly #stored = new Set<Digest>()
   readonly #entered: Directory[] = []
   readonly #found: Directory[] = []
   #hasLargePart = false
@@ -49,6 +51,7 @@ export class TreeWalk {
     for (const entry of entries) this.#meet(entry, '', undefined)
   }
 
+  /** The files that the store may lack. */
   get files(): BlobRef[] {
     return Array.from(this.#files.values(), ({ ref }) => ref)
   }
@@ -59,7 +62,7 @@ export class TreeWalk {
   }
 
   get #blobCount(): number {
-    return this.#directories.size + this.#files.size
+    return this.#directories.size + this.#files.size + this.#stored.size
   }
 
   placed(files: readonly BlobRef[]): FileWithPath[] {
@@ -81,13 +84,20 @@ export class TreeWalk {
 
   /** Records that all blobs are in the store. */
   finish(): void {
-    this.#complete?.add(this.#entered, { blobCount: this.#blobCount, version: this.#version })
+    this.#complete?.add(this.#entered, {
+      files: this.files,
+      blobCount: this.#blobCount,
+      version: this.#version,
+    })
   }
 
   #meet(entry: Entry, name: string, parent: Directory | undefined): void {
     if (entry.kind === 'symlink') return
     const { kind, digest, size } = entry
+    const isStored =
+      kind === 'file' && parent !== undefined && this.#complete?.hasFile(digest) === true
     if ((kind === 'dir' ? this.#directories : this.#files).has(digest)) return
+    if (isStored && this.#stored.has(digest)) return
     if (this.#blobCount >= TREE_BLOBS_MAX)
       throw new MeshError('MESH0211', `a tree has more than ${TREE_BLOBS_MAX} blobs`)
     const depth = parent === undefined ? 0 : parent.depth + 1
@@ -99,6 +109,7 @@ export class TreeWalk {
     this.#hasLargePart ||=
       knownBytes !== undefined && this.#complete?.isOfLargeTree(digest) === true
     if (kind === 'dir') this.#directories.add(digest)
+    else if (isStored) this.#stored.add(digest)
     else this.#files.set(digest, place)
     if (kind === 'dir' && knownBytes === undefined)
       this.#found.push({ ...place, digest, depth, bytes: size })
