@@ -51,6 +51,13 @@ import {
 } from '../src/wire/trust/secrets.ts'
 import { BuildTargets, TargetDetail } from '../src/wire/jobs/build-events.ts'
 import { Detour } from '../src/wire/blobs/detour.ts'
+import {
+  BlobAccess,
+  BlobAccessRequest,
+  NodeAccess,
+  WorkerAccess,
+  WorkerAccessRequest,
+} from '../src/wire/api/node-access.ts'
 
 const SCHEMAS = {
   ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
@@ -125,6 +132,11 @@ const SCHEMAS = {
   DirectEvent: DirectJobEvent,
   DirectOutcome: DirectJobOutcome,
   SlotRelease,
+  BlobAccess,
+  BlobAccessRequest,
+  NodeAccess,
+  WorkerAccess,
+  WorkerAccessRequest,
   ReturnedJobs: ReturnDirectJobsRequest,
   SlotReport,
   SlotsReported: SlotReportResponse,

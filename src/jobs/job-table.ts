@@ -6,10 +6,9 @@
  *        │          ▲            │          ▲
  *        └──► withheld           └──► durable
  */
-import type { DirectJobOutcome } from '../wire/api/direct-jobs.ts'
 import type { Digest } from '../wire/core/digest.ts'
 import { slotKindOf, type DirectSessionUpdate, type SlotPool } from '../wire/jobs/direct.ts'
-import type { AssignedRequestRef, Job, JobOutcome } from './port.ts'
+import type { AssignedRequestRef, Job, JobOutcome, SlotOutcome } from './port.ts'
 
 /** Consecutive cache misses after which pure jobs start without waiting for their cache lookup. */
 const MISSES_MIN = 8
@@ -186,7 +185,7 @@ export class JobTable {
   }
 
   /** Records a worker's answer. Returns why the lane is now paused until `resume`, if it is. */
-  answered(record: JobRecord, run: Run, answer: DirectJobOutcome): Lane['pause'] {
+  answered(record: JobRecord, run: Run, answer: SlotOutcome): Lane['pause'] {
     run.lane.inFlight -= 1
     if (record.state !== run) return undefined
     this.#enter(record, 'durable')

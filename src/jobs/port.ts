@@ -10,13 +10,21 @@ import {
 } from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { Derivation } from '../wire/jobs/derivation.ts'
-import type { DirectJob, DirectJobOutcome } from '../wire/api/direct-jobs.ts'
+import type { DirectJob, WorkerOutcome } from '../wire/api/direct-jobs.ts'
 import type { EarlyOutputSink } from '../wire/jobs/compile-action.ts'
+import type { Digest } from '../wire/core/digest.ts'
 
 export type Part = Omit<Submission, 'noWait'>
 
+interface InlineOutputs {
+  /** The verified blobs that came with a worker's response. */
+  readonly blobs?: ReadonlyMap<Digest, Uint8Array> | undefined
+}
+
+export type SlotOutcome = WorkerOutcome & InlineOutputs
+
 export interface DirectJobApi {
-  run(job: DirectJob, signal: AbortSignal, onEarly?: EarlyOutputSink): Promise<DirectJobOutcome>
+  run(job: DirectJob, signal: AbortSignal, onEarly?: EarlyOutputSink): Promise<SlotOutcome>
   release(session: string): Promise<void>
 }
 
@@ -52,10 +60,10 @@ export interface Job {
   readonly onEarly?: ((bytes: Buffer) => void) | undefined
 }
 
-/** A job's outcome; cancelled if it has neither outputs nor a failure. `blobs` are outputs sent inline. */
+/** A job's outcome; cancelled if it has neither outputs nor a failure. */
 export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
   Partial<Pick<JobResult, 'job' | 'buildMs' | 'cachedMs'>> &
-  Pick<Extract<DirectJobOutcome, { kind: 'built' }>, 'blobs'>
+  InlineOutputs
 
 /** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */
 export async function cancelJob(port: JobApi, request: string, name: string): Promise<void> {

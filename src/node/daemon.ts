@@ -23,6 +23,7 @@ import { isLoopback, parseListenAddress } from './config/config-values.ts'
 import type { MetricsSource } from './api/metrics.ts'
 import { HandOver } from './departure/hand-over.ts'
 import { PlannedStop } from './departure/planned-stop.ts'
+import { ClientAccess } from './direct/client-access.ts'
 import { openDirectJobs } from './direct/direct-jobs.ts'
 import { PROTOCOLS } from './links/links.ts'
 import { BuildLogService } from './logs/logs.ts'
@@ -212,16 +213,15 @@ async function openApi(
     (channel) => blobs.accept(channel),
     (channel) => void logs.serve(channel, signal),
   )
-  const direct = await openDirectJobs(
-    {
-      ...{ clock, log: log.child({ component: 'direct' }), host, store, blobs, signal },
-      signer: parts.signer,
-      self: record,
-      slots: worker?.builds.leased,
-      isRevoked: (peerId) => members.trust.book?.revocationOf(peerId) !== undefined,
-    },
-    { isStore: config.roles.includes('store') },
-  )
+  const { signer, plane, offers } = parts
+  const ofDirect = {
+    ...{ clock, log: log.child({ component: 'direct' }), host, blobs, signal, signer, plane },
+    store: offers.over(store),
+    self: record,
+    slots: worker?.builds.leased,
+    isRevoked: (peerId: string) => members.trust.book?.revocationOf(peerId) !== undefined,
+  }
+  const direct = await openDirectJobs(ofDirect, { isStore: config.roles.includes('store') })
   await parts.doors.open(
     {
       clock,
@@ -242,6 +242,8 @@ async function openApi(
       replicator: parts.replicator,
       logs,
       direct,
+      offers,
+      clientAccess: new ClientAccess(ofDirect),
       worker,
       room: parts.room,
       principals: members.principals,

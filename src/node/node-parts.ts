@@ -439,7 +439,7 @@ async function openPorts(
   { clock, random, log, config }: StartupContext,
   { signer, plane, members }: Self,
   { store, actions, ownHosts, bucket }: Base,
-  { blobs, chunks, mirror }: BlobServices,
+  { blobs, chunks, mirror, offers }: BlobServices,
   {
     storeObjects,
     nixKeys,
@@ -454,7 +454,7 @@ async function openPorts(
 ): Promise<Listeners> {
   const cas = casRoutes({
     store: mirror ?? blobs.served,
-    chunks,
+    chunks: { encodedListOf: offers.awaiting(chunks.encodedListOf.bind(chunks)) },
     actions,
     listings: blobs.listings,
     recheck: (digest) => store.recheck(digest),

@@ -229,6 +229,7 @@ async function callRequests(client: CheckingClient): Promise<void> {
       body: { session, worker: '', derivation: derivation('a') },
       error: 400,
     })
+  await client.call('POST /api/direct-jobs/access', { body: { worker: '' }, error: 400 })
   await client.call('POST /api/direct-jobs/release', { body: { session } })
   await client.call('POST /api/requests/{id}/report', { id: open, body: { report, isLast: true } })
   await client.call('GET /api/requests/{id}/report', { id: open })
@@ -266,6 +267,8 @@ async function callBlobs(client: CheckingClient, from: object): Promise<void> {
     body: Buffer.concat([encodeBlobHeader(ref), Buffer.from('blob')]),
   })
   for (const method of ['GET', 'HEAD']) await client.call(`${method} /cas/{hex}`, { id: digest })
+  await client.call('POST /api/blobs/offers', { body: Buffer.alloc(0) })
+  await client.call('POST /api/blobs/access', { body: [digest] })
   await client.call('POST /api/blobs/announce', { body: [ref] })
   await client.call('POST /api/cache-hits', { body: { derivations: [] } })
   await client.call('POST /api/blobs/fetch', {

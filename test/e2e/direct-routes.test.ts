@@ -24,7 +24,7 @@ test(
     ])
     await mesh.desk(root).untilReady('desk', 'laptop', 'w1')
     for (const node of nodes) {
-      await using build = await openJobClient(t, node, { name: node.name })
+      await using build = await openJobClient(t, node, { name: node.name, reachesWorkers: false })
       // The second output is too large to be inlined in the response.
       for (const size of [100_000, 3_000_000]) {
         const ending = await build.run(

@@ -126,7 +126,7 @@ test('direct: a revoked member can no longer run jobs in its slots', options, as
   ])
   const desk = mesh.desk(root)
   await desk.untilReady('w1', 'dev')
-  await using build = await openJobClient(t, dev)
+  await using build = await openJobClient(t, dev, { reachesWorkers: false })
   const calls = t.mock.method(build.client, 'json')
   const pid = join(desk.directory, 'pid')
   build
@@ -201,7 +201,10 @@ test(
     await desk.untilReady('w1')
     const expected = Array.from({ length: 800_000 }, (_, at) => `${at + 1}\n`).join('')
     for (const node of [dev, worker]) {
-      await using build = await openJobClient(t, node, { name: node.name })
+      await using build = await openJobClient(t, node, {
+        name: node.name,
+        reachesWorkers: node === worker,
+      })
       const scriptOf = (name: string) => `cd \${out%/*}; seq 800000 >draft; mv draft .early
       until [ -e ${join(desk.directory, node.name)} ]; do sleep 0.1; done; echo ${name} >$out`
       const running: Promise<JobOutcome>[] = []

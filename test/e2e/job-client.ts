@@ -10,6 +10,7 @@ import { thisSystem } from '../../src/client/submit/submission.ts'
 import { derivation } from '../scheduler/samples.ts'
 import type { Daemon } from './meshes.ts'
 import { ownClient } from '../node/nodes-here.ts'
+import { MeshError } from '../../src/base/errors.ts'
 
 const counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
 
@@ -30,13 +31,19 @@ export async function textOf(client: Client, { outputs }: JobOutcome) {
   return Buffer.from(await collectBytes(client.blob(out), out.size)).toString()
 }
 
-/** Only a resident client gets slots. */
+/** Only a resident client gets slots. Unless it `reachesWorkers`, it sends their jobs through its node. */
 export async function openJobClient(
   t: TestContext,
-  { file }: Daemon,
-  { name = 'make', isResident = true } = {},
+  node: Daemon | Client,
+  { name = 'make', isResident = true, reachesWorkers = true, patienceMs = 0 } = {},
 ) {
-  const client = await ownClient(t, { ready: file })
+  const client = 'file' in node ? await ownClient(t, { ready: node.file }, patienceMs) : node
+  const send = client.send.bind(client)
+  if (!reachesWorkers)
+    client.send = (schema, method, path, ...rest) =>
+      path === '/api/direct-jobs/access'
+        ? Promise.reject(new MeshError('MESH0601', 'no such route'))
+        : send(schema, method, path, ...rest)
   const id = derivedId('r', name)
   const report = () => ({ counts, misses: [], local: [], slowest: [], failed: [] })
   const jobs = new RemoteCompileQueue(client, {
@@ -44,6 +51,7 @@ export async function openJobClient(
     name,
     isResident,
     ownCancels: new Set<string>(),
+    isCached: async () => false,
     report,
     onRequest() {},
   })
@@ -51,7 +59,11 @@ export async function openJobClient(
     ...{ id, client, jobs },
     run: (job: string, script: string, signal = new AbortController().signal) =>
       jobs.run(scriptJob(job, script), signal),
-    textOf: (ending: JobOutcome) => textOf(client, ending),
-    [Symbol.asyncDispose]: () => jobs.queue.close(),
+    textOf: async ({ outputs, blobs }: JobOutcome) => {
+      const out = outputs?.['out']
+      assert(out?.kind === 'file')
+      return (await jobs.download(out, { blobs })).toString()
+    },
+    [Symbol.asyncDispose]: () => jobs.close({ isLast: true }),
   }
 }

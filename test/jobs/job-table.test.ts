@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { JobTable, type JobRecord, type Run } from '../../src/jobs/job-table.ts'
 import type { JobOutcome } from '../../src/jobs/port.ts'
-import type { DirectJobOutcome } from '../../src/wire/api/direct-jobs.ts'
+import type { WorkerOutcome } from '../../src/wire/api/direct-jobs.ts'
 import { slotKindOf } from '../../src/wire/jobs/direct.ts'
 import { derivation } from '../scheduler/samples.ts'
 
@@ -47,7 +47,7 @@ function open(mayRunTwice: boolean, ...workers: string[]) {
       act()
       return records
     },
-    end: (name: string, answer: DirectJobOutcome = BUILT): void => {
+    end: (name: string, answer: WorkerOutcome = BUILT): void => {
       table.answered(...(runs.get(name) ?? assert.fail(name)), answer)
       act()
     },

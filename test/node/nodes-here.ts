@@ -109,6 +109,7 @@ export async function mesh(env: Context['env'], ...argv: readonly string[]): Pro
 export async function ownClient(
   t: TestContext,
   { ready }: { readonly ready: Pick<Daemon['ready'], 'socket'> },
+  patienceMs = 0,
 ): Promise<Client> {
   return closing(
     t,
@@ -116,6 +117,7 @@ export async function ownClient(
       path: ready.socket,
       connection: connect(ready.socket),
     })),
+    patienceMs,
   )
 }
 
@@ -147,8 +149,12 @@ export async function memberClient(t: TestContext, login: Login): Promise<Client
   return closing(t, await SignedHttpsTransport.open(contextOf(), login, new URL(login.url)))
 }
 
-function closing(t: TestContext, route: ConstructorParameters<typeof Client>[1]): Client {
-  const client = new Client(contextOf(), route, { patienceMs: 0 })
+function closing(
+  t: TestContext,
+  route: ConstructorParameters<typeof Client>[1],
+  patienceMs = 0,
+): Client {
+  const client = new Client(contextOf(), route, { patienceMs })
   t.after(() => client[Symbol.dispose]())
   return client
 }

@@ -121,6 +121,9 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
       pass: unasked,
       hits: unasked,
       direct: unasked,
+      takeOffers: unasked,
+      workerAccess: unasked,
+      blobAccess: unasked,
       status: unasked,
       submit: unasked,
       accept: unasked,
@@ -136,7 +139,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   web.api = api
   const gate = new BlobAccessGate(
     { clock, tokens: { issuer: undefined, first: Promise.resolve() }, isRevoked: () => false },
-    { isOpen: false },
+    { isOpen: false, peerId: '' },
   )
   const server = stack.use(
     await openPublicServer(

@@ -18,6 +18,9 @@ import { printLines, type Context } from '../invocation/context.ts'
 import { selectDaemonTransport } from '../remote/find-route.ts'
 import { UnknownDaemonError } from '../invocation/report-error.ts'
 import type { OutgoingCall, DaemonTransport } from '../remote/route.ts'
+import { openHttpChannel } from '../../io/net/http-channel.ts'
+import type { ChannelOptions } from '../../io/net/stream-channel.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 
 const ANSWER_BYTES_MAX = 256 * 1024 * 1024
 /** A daemon that neither accepts nor sends a byte for this long counts as hung. */
@@ -181,6 +184,16 @@ export class Client implements Disposable {
     response.destroy()
   }
 
+  /** Opens a route whose two bodies stay open. */
+  channel(path: string, options: ChannelOptions, signal: AbortSignal): Promise<FrameChannel> {
+    return this.#patiently(signal, async () => {
+      const aim = await this.#route.aim({ method: 'POST', path, text: '', isLong: true })
+      return openHttpChannel({ ...aim, path, signal }, options, (refusal) =>
+        problemOf(refusal, `POST ${path}`),
+      )
+    })
+  }
+
   /** Streams a response body. Throws ECONNRESET if the body is truncated. */
   async *stream(
     path: string,
@@ -292,9 +305,11 @@ export class Client implements Disposable {
     request.on('error', (error) => reject(signal.aborted ? signal.reason : error))
     if (typeof body === 'function' || (body?.byteLength ?? 0) > PIECE_BYTES) {
       // An early error response takes precedence over the broken pipe that follows it.
-      pipeline(Readable.from(told(piecesOf(body), onSent)), request).catch((error: unknown) => {
-        if (!hasCode(error, ...LOST, 'ERR_STREAM_PREMATURE_CLOSE')) reject(error)
-      })
+      pipeline(Readable.from(told(piecesOf(body), onSent, length)), request).catch(
+        (error: unknown) => {
+          if (!hasCode(error, ...LOST, 'ERR_STREAM_PREMATURE_CLOSE')) reject(error)
+        },
+      )
     } else request.end(body)
     const response = await promise
     if ((response.statusCode ?? 0) >= 400) throw await problemOf(response, `${method} ${path}`)
@@ -341,11 +356,20 @@ async function* piecesOf(body: RequestOptions['body']): AsyncGenerator<Uint8Arra
 async function* told(
   pieces: AsyncIterable<Uint8Array>,
   onSent: () => void,
+  lengthBytes = 0,
 ): AsyncGenerator<Uint8Array> {
+  let sentBytes = 0
   for await (const piece of pieces) {
     yield piece
+    sentBytes += piece.byteLength
     onSent()
   }
+  // The daemon would wait for the rest.
+  if (sentBytes < lengthBytes)
+    throw new MeshError(
+      'MESH0502',
+      `an upload ended after ${sentBytes} of ${lengthBytes} bytes: a file has changed since it was hashed`,
+    )
 }
 
 async function readWhole(

@@ -157,7 +157,7 @@ export class SignedHttpsTransport implements DaemonTransport {
     return this.#aim(asked)
   }
 
-  #aim({ method, path, text, subject }: OutgoingCall): HttpTarget {
+  #aim({ method, path, text, subject, isLong }: OutgoingCall): HttpTarget {
     const { agent, url } = this.#met
     const isOrder = method !== 'GET'
     const proof = isOrder
@@ -167,7 +167,7 @@ export class SignedHttpsTransport implements DaemonTransport {
         )
       : this.#questionProof()
     return {
-      agent,
+      agent: isLong === true ? agent.forLongCalls : agent,
       host: url.hostname,
       headers: {
         host: url.host,

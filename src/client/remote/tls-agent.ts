@@ -4,27 +4,53 @@
  */
 import { Agent, type ClientRequestArgs } from 'node:http'
 import { Duplex } from 'node:stream'
-import { connect, type TLSSocket } from 'node:tls'
-import type { Clock } from '../../base/clock.ts'
+import { connect, createSecureContext, type TLSSocket } from 'node:tls'
+import { setPeerTimeout, type Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { SOCKETS_MAX } from './route.ts'
 
 const CONNECT_MS = 10_000
+/** Half of what a node accepts from one address. */
+const LONG_SOCKETS_MAX = 512
+
+interface TlsAgentOptions {
+  /** The server's certificate, if it is known already. */
+  readonly certificate?: Digest | undefined
+  readonly socketsMax?: number
+  /** Limit for the TCP handshake, for a caller that has another route. */
+  readonly reachMs?: number
+}
 
 export class TlsAgent extends Agent {
   readonly #clock: Clock
   readonly #url: URL
+  readonly #reachMs: number
+  /** With an empty list, Node does not load its root CAs. */
+  readonly #secureContext = createSecureContext({ ca: [], minVersion: 'TLSv1.3' })
+  #forLongCalls: TlsAgent | undefined
   #certificate: Digest | undefined
   /** The socket opened to read the certificate, reused for the first request. */
   #first: TLSSocket | undefined
   /** Sockets with a TLS handshake in progress. */
   readonly #opening = new Set<TLSSocket>()
 
-  constructor(deps: { readonly clock: Clock }, url: URL) {
-    super({ keepAlive: true, maxSockets: SOCKETS_MAX })
+  constructor(
+    deps: { readonly clock: Clock },
+    url: URL,
+    { certificate, socketsMax = SOCKETS_MAX, reachMs = CONNECT_MS }: TlsAgentOptions = {},
+  ) {
+    super({ keepAlive: true, maxSockets: socketsMax })
     this.#clock = deps.clock
     this.#url = url
+    this.#certificate = certificate
+    this.#reachMs = reachMs
+  }
+
+  /** An agent for the same server, so that long calls leave this one's connections free. Use it after the handshake. */
+  get forLongCalls(): TlsAgent {
+    const options = { certificate: this.#certificate, socketsMax: LONG_SOCKETS_MAX }
+    return (this.#forLongCalls ??= new TlsAgent({ clock: this.#clock }, this.#url, options))
   }
 
   /** Returns the sha256 of the server's pinned certificate, connecting if needed. */
@@ -59,6 +85,7 @@ export class TlsAgent extends Agent {
   }
 
   override destroy(): void {
+    this.#forLongCalls?.destroy()
     this.#first?.destroy()
     for (const socket of this.#opening)
       socket.destroy(
@@ -87,24 +114,26 @@ export class TlsAgent extends Agent {
     const socket = connect({
       host: hostname.replace(/^\[|\]$/g, ''),
       port: Number(port || 443),
-      minVersion: 'TLSv1.3',
+      secureContext: this.#secureContext,
       ALPNProtocols: ['http/1.1'],
       // The certificate is pinned instead of being verified against a CA.
       rejectUnauthorized: false,
     })
-    const timer = this.#clock.setTimer(CONNECT_MS, () =>
+    socket.setNoDelay(true)
+    const giveUp = (afterMs: number) => (): void => {
       socket.destroy(
-        new MeshError(
-          'MESH0120',
-          `${this.#url.host} does not answer within ${CONNECT_MS / 1000} s`,
-        ),
-      ),
-    )
+        new MeshError('MESH0120', `${this.#url.host} does not answer within ${afterMs / 1000} s`),
+      )
+    }
+    const timer = this.#clock.setTimer(CONNECT_MS, giveUp(CONNECT_MS))
+    const reach = setPeerTimeout(this.#clock, this.#reachMs, giveUp(this.#reachMs))
+    socket.once('connect', () => reach.cancel())
     // This listener stays attached after the handshake; the socket's consumer still receives later errors.
     socket.on('error', reject)
     this.#opening.add(socket)
     const end = (): void => {
       timer.cancel()
+      reach.cancel()
       this.#opening.delete(socket)
     }
     socket.once('close', end)

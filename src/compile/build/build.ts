@@ -496,13 +496,6 @@ export class Build {
 
   async #connect(): Promise<Connection> {
     const client = await openClient(this.#deps.context, this.#deps.args)
-    const request = new RemoteCompileQueue(client, {
-      ...this.#identity,
-      isResident: this.#deps.isResident,
-      ownCancels: this.log.ownCancels,
-      report: () => this.log.stats(),
-      onRequest: (id) => this.log.add({ request: id, isResident: this.#deps.isResident }),
-    })
     const lookUp = (indexOnly: boolean): Connection['lookUp'] =>
       batched(
         CACHE_LOOKUP_JOBS_MAX,
@@ -514,12 +507,21 @@ export class Build {
             })
           ).outputs,
       )
+    const peek = lookUp(true)
+    const request = new RemoteCompileQueue(client, {
+      ...this.#identity,
+      isResident: this.#deps.isResident,
+      ownCancels: this.log.ownCancels,
+      isCached: (derivation) => peek(derivation).then(Boolean, () => false),
+      report: () => this.log.stats(),
+      onRequest: (id) => this.log.add({ request: id, isResident: this.#deps.isResident }),
+    })
     const manifests = new SharedManifests({
       client,
       stamp: this.stamp,
       token: this.#deps.settings.cacheToken,
     })
-    this.#connection = { client, request, manifests, lookUp: lookUp(false), peek: lookUp(true) }
+    this.#connection = { client, request, manifests, lookUp: lookUp(false), peek }
     const endIfIdle = (): void => {
       if (this.#activeCount === 0) void this.end({ isLast: true })
     }

@@ -1,35 +1,119 @@
-/** Sends direct jobs through the HTTP API of the local node. */
-import * as z from 'zod'
-import { MeshError } from '../../base/errors.ts'
-import { linesOf, type Client } from '../../client/api/client.ts'
-import type { DirectJobApi } from '../../jobs/port.ts'
-import { DirectJobEvent, DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
+/** Sends a build's direct jobs on the resident process's own streams to the workers, or else through its node. */
+import { BoundedMap } from '../../base/bounded-map.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
+import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
+import type { Client } from '../../client/api/client.ts'
+import { NodePort } from '../../client/remote/node-port.ts'
+import type { DirectJobApi, SlotOutcome } from '../../jobs/port.ts'
+import { WorkerLink } from '../../jobs/stream/worker-link.ts'
+import type { Clock } from '../../base/clock.ts'
+import type { DirectJob } from '../../wire/api/direct-jobs.ts'
+import { WorkerAccess } from '../../wire/api/node-access.ts'
+import { decodeObject } from '../../wire/codec/cbor.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
+import { resolveDerivation } from '../../wire/jobs/derivation.ts'
+import { DELEGATION_TTL_MS } from '../../wire/trust/delegation.ts'
+import { PeerRecord } from '../../wire/trust/peer-record.ts'
+import type { JobInputs } from './job-inputs.ts'
+import type { OutputDownloads } from './output-downloads.ts'
+import { throughNode } from './through-node.ts'
 
-const POST = {
-  method: 'POST',
-  contentType: 'application/json',
-  isLong: true,
-  isTriedOnce: true,
-} as const
+const WORKERS_MAX = 2_048
+const RELEASE_MS_MAX = 1_000
+const NO_ACCESS: WorkerAccess = { access: null, user: '', entry: '' }
+/** The client has no log. A job that is lost on a stream runs again. */
+const NO_LOG = { info() {}, warn() {} }
 
-export const directPortOf = (client: Client): DirectJobApi => ({
-  async run(job, signal, onEarly) {
-    const options = { ...POST, body: Buffer.from(JSON.stringify(job)), signal }
-    if (onEarly === undefined)
-      return await client.json(DirectJobOutcome, '/api/direct-jobs', options)
-    let outcome: DirectJobOutcome | undefined
-    for await (const line of linesOf(client.stream('/api/direct-jobs/stream', signal, options))) {
-      const event = parseWith(DirectJobEvent, JSON.parse(line), 'event of a direct job')
-      if (event.kind === 'early')
-        await onEarly({ bytes: Buffer.from(event.bytes, 'base64'), isLast: event.isLast })
-      else outcome = event
-    }
-    if (outcome === undefined)
-      throw new MeshError('MESH0101', `the daemon sent no outcome of ${job.derivation.name}`)
-    return outcome
-  },
-  async release(session) {
-    await client.send(z.unknown(), 'POST', '/api/direct-jobs/release', { session })
-  },
-})
+/** Streams outlast a build, so that the next one sends only what has changed. An evicted one closes when it is idle. */
+const links = new BoundedMap<string, Promise<WorkerLink | undefined>>(WORKERS_MAX)
+
+async function linkOf(
+  clock: Clock,
+  { access, user, entry }: WorkerAccess,
+): Promise<WorkerLink | undefined> {
+  if (access === null) return undefined
+  const key = `${access.peerId} ${access.seq} ${user} ${entry}`
+  let opening = links.get(key)
+  if (opening === undefined) {
+    const record = decodeObject(PeerRecord, Buffer.from(entry, 'base64'), 'record of the node')
+    const deps = { clock, log: NO_LOG, self: () => record, onBuilt() {} }
+    opening = new NodePort(clock, access)
+      .openJobStream()
+      .then((channel) => channel && new WorkerLink(deps, channel))
+    links.set(key, opening)
+    void opening.then((link) => link?.closed).then(() => links.delete(key))
+  }
+  return await opening
+}
+
+export class DirectPort implements DirectJobApi {
+  readonly #client: Client
+  readonly #inputs: JobInputs
+  readonly #downloads: OutputDownloads
+  readonly #throughNode: DirectJobApi
+  /** By the worker's encoded record. */
+  readonly #accesses = new BoundedMap<
+    string,
+    { readonly answer: Promise<WorkerAccess>; readonly untilWallMs: number }
+  >(WORKERS_MAX)
+  /** The streams that this build has used, each with the user's name on it. */
+  readonly #used = new BoundedMap<WorkerLink, string>(WORKERS_MAX)
+
+  constructor(client: Client, inputs: JobInputs, downloads: OutputDownloads) {
+    this.#client = client
+    this.#inputs = inputs
+    this.#downloads = downloads
+    this.#throughNode = throughNode(client)
+  }
+
+  async run(job: DirectJob, signal: AbortSignal, onEarly?: EarlyOutputSink): Promise<SlotOutcome> {
+    const { session, worker, derivation } = job
+    const access = await raceWithAbort(this.#accessTo(worker), signal)
+    const link = await raceWithAbort(linkOf(this.#client.context.clock, access), signal)
+    const resolved = resolveDerivation(derivation, () => undefined)
+    if (link === undefined || resolved === undefined)
+      return await this.#throughNode.run(job, signal, onEarly)
+    const { user } = access
+    this.#used.set(link, user)
+    const blobs = new Map<Digest, Uint8Array>()
+    const outcome = await link.run({ session, user, derivation, resolved, onEarly }, signal, {
+      read: this.#inputs.readerOf(derivation.name),
+      async put(bytes, ref) {
+        blobs.set(ref.digest, bytes)
+        return ref
+      },
+    })
+    if (outcome.kind === 'built') this.#noteOutputs(outcome, worker)
+    return { ...outcome, blobs }
+  }
+
+  #noteOutputs({ result }: Extract<SlotOutcome, { kind: 'built' }>, worker: string): void {
+    for (const output of Object.values(result.outputs ?? {}))
+      if (output.kind === 'file')
+        this.#downloads.builtBy(output.digest, async () => (await this.#accessTo(worker)).access)
+  }
+
+  async release(session: string): Promise<void> {
+    const releases = Array.from(this.#used, ([link, user]) => link.release(session, user))
+    await Promise.all([
+      this.#throughNode.release(session),
+      withTimeoutFallback(this.#client.context.clock, Promise.all(releases), {
+        limitMs: RELEASE_MS_MAX,
+        late: [],
+      }),
+    ])
+  }
+
+  #accessTo(worker: string): Promise<WorkerAccess> {
+    const wallMs = this.#client.context.clock.wallMs()
+    const known = this.#accesses.get(worker)
+    if (known !== undefined && wallMs < known.untilWallMs) return known.answer
+    // An older node lacks the route.
+    const answer = this.#client
+      .send(WorkerAccess, 'POST', '/api/direct-jobs/access', { worker })
+      .catch(() => NO_ACCESS)
+    this.#accesses.set(worker, { answer, untilWallMs: wallMs + DELEGATION_TTL_MS })
+    return answer
+  }
+}

@@ -1,9 +1,8 @@
-/** Runs the compiles of one build through the job queue: uploads their inputs, and gives up when the mesh cannot run them soon. */
+/** Runs the compiles of one build through the job queue: offers their inputs, and gives up when the mesh cannot run them soon. */
 import * as z from 'zod'
 import { sleep } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
-import { batched } from '../../io/async/batcher.ts'
 import { JobQueue } from '../../jobs/job-queue.ts'
 import type { JobOutcome, Job, JobApi, Part } from '../../jobs/port.ts'
 import {
@@ -16,27 +15,23 @@ import {
   type WaitReasonKind,
 } from '../../wire/api/api.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
-import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Client } from '../../client/api/client.ts'
 import { submitGraph } from '../../client/submit/submission.ts'
-import { uploadBatches } from '../../client/upload/upload-batch.ts'
 import { Upload } from '../../client/upload/upload.ts'
 import type { DerivationWithBlobs } from '../job/derivation.ts'
 import { cancellationOf, CancelledByUser, type OwnCancels } from './cancellation.ts'
-import { directPortOf } from './direct-port.ts'
+import { DirectPort } from './direct-port.ts'
 import { noRoot } from './watchdog.ts'
-import { verifyBlobStream } from '../../files/checked-bytes.ts'
-import { collectBytes } from '../../io/async/collect-bytes.ts'
+import type { TransferOptions } from '../../client/remote/node-port.ts'
+import type { Derivation } from '../../wire/jobs/derivation.ts'
+import { JobInputs } from './job-inputs.ts'
+import { OutputDownloads } from './output-downloads.ts'
 
-const UPLOAD_JOBS_MAX = 256
-/** Up to these limits, uploading to a local daemon is faster than first querying for missing blobs. */
-const UNASKED = { bytesMax: 256 * 1024, countMax: 32 }
 /** Poll interval while waiting for a slow root to accept a batch of jobs. */
 const ASK_MS = 500
 /** A build that has slots waits this long for a new leader. Without slots it compiles locally at once. */
 const FAIL_OVER_MS = 15_000
-/** Maximum number of digests remembered as uploaded. The set is cleared when it overflows. */
-const UPLOADED_MAX = 500_000
 /** Wait reasons that a finishing job will not clear. Excludes powered-off machines, which a waiting job may wake. */
 const NOT_SOON: ReadonlySet<WaitReasonKind> = new Set(['away', 'drain', 'quarantined', 'refused'])
 /** Wait reasons that mean the workers are busy with other requests. */
@@ -44,14 +39,8 @@ const CROWDED: ReadonlySet<WaitReasonKind> = new Set(['busy', 'share', 'reserved
 /** Further wait reasons of a healthy mesh. */
 const DELIBERATE: ReadonlySet<WaitReasonKind> = new Set(['held', 'faster', 'locality'])
 const CANCEL_PATH = /^\/api\/\w+\/([^/]+)\/cancel$/
-const RESULT_BYTES_MAX = 2 * 1024 ** 3 - 1
 
-interface DownloadOptions {
-  /** The blobs that came with the job's outcome. */
-  readonly blobs?: JobOutcome['blobs']
-  readonly signal?: AbortSignal | undefined
-  readonly onProgress?: () => void
-}
+type NamedOutcome = JobOutcome & { readonly name: string }
 
 interface Owner {
   readonly id: string
@@ -59,6 +48,8 @@ interface Owner {
   /** Whether this is the resident process. A process that serves a single compile does not use slots. */
   readonly isResident: boolean
   readonly ownCancels: OwnCancels
+  /** Predicts the root's cache lookup. Never rejects. */
+  readonly isCached: (derivation: Derivation) => Promise<boolean>
   report(): BuildReport
   onRequest(id: string): void
 }
@@ -70,12 +61,8 @@ export class RemoteCompileQueue {
   readonly #client: Client
   readonly #owner: Owner
   readonly #port: JobApi
-  readonly #uploaded = new Set<Digest>()
-  readonly #upload = batched(UPLOAD_JOBS_MAX, (jobs: readonly DerivationWithBlobs[]) => {
-    this.#uploadCount += 1
-    return this.#send(jobs).finally(() => (this.#uploadCount -= 1))
-  })
-  #uploadCount = 0
+  readonly #inputs: JobInputs
+  readonly #downloads: OutputDownloads
   /** The requests whose jobs run or wait for their turn. */
   readonly #working = new Set<string>()
   #withdrawing: Promise<void> | undefined
@@ -86,6 +73,8 @@ export class RemoteCompileQueue {
   constructor(client: Client, owner: Owner) {
     this.#client = client
     this.#owner = owner
+    this.#inputs = new JobInputs(client, owner.isCached)
+    this.#downloads = new OutputDownloads(client, owner)
     const post = (path: string, body?: unknown): Promise<unknown> => {
       const [, cancelled] = CANCEL_PATH.exec(path) ?? []
       if (cancelled !== undefined) owner.ownCancels.add(cancelled)
@@ -97,8 +86,7 @@ export class RemoteCompileQueue {
       get: (path) => client.json(z.unknown(), path),
       post,
       events: (id, signal) => this.#events(id, signal),
-      // Use direct jobs only with a local daemon: each holds a connection, and remote connections are limited.
-      direct: owner.isResident && client.isHere ? directPortOf(client) : undefined,
+      direct: owner.isResident ? new DirectPort(client, this.#inputs, this.#downloads) : undefined,
     }
     this.queue = new JobQueue(client.context, this.#port, {
       ...{ id: owner.id, priority: PRIORITY_DEFAULT, replacesCached: false, areJobsPure: true },
@@ -114,7 +102,7 @@ export class RemoteCompileQueue {
 
   /** An upload counts as work, because it fails by itself when it stalls. */
   get isWorking(): boolean {
-    return this.#uploadCount + this.#working.size > 0
+    return this.#inputs.isUploading || this.#working.size > 0
   }
 
   get #patienceMs(): number {
@@ -122,27 +110,50 @@ export class RemoteCompileQueue {
     return this.queue.slotCount > 0 || this.queue.hasUnreported ? FAIL_OVER_MS : 0
   }
 
-  /** Uploads a job's inputs and runs it. Calls `onEarly` at most once. Throws the mesh's error. */
+  /** Runs a job. Calls `onEarly` at most once. Throws the mesh's error, or that of reading an input. */
   async run(
     submittable: DerivationWithBlobs,
     signal: AbortSignal,
     onEarly?: Job['onEarly'],
-  ): Promise<JobOutcome & { readonly name: string }> {
-    await this.#upload(submittable)
-    // The build may have finished locally during the upload. A request opened now would never be closed.
-    if (this.#isClosed) throw new Error('the build has ended')
-    const { derivation } = submittable
-    // Use a unique name: a request runs each name once, and an identical compile may get cancelled.
-    const name = this.queue.has(derivation.name)
-      ? randomId(this.#client.context.random, derivation.name, 4)
-      : derivation.name
+  ): Promise<NamedOutcome> {
     let isDelivered = false
     const once = (bytes: Buffer): void => {
       if (!isDelivered) onEarly?.(bytes)
       isDelivered = true
     }
-    const job = { ...this.#jobOf(submittable, name, signal), onEarly: onEarly && once }
-    return this.#ended(name, this.queue.run(job, this.#port))
+    const start = (job: Job): Promise<JobOutcome> =>
+      this.queue.run({ ...job, onEarly: onEarly && once }, this.#port)
+    const { name: usual } = submittable.derivation
+    const unique = (): string => randomId(this.#client.context.random, usual, 4)
+    // A request runs each name once, and an identical compile may get cancelled.
+    const name = this.#isTaken(usual) ? unique() : usual
+    const outcome = await this.#attempt(submittable, { name, signal, uploadsFirst: false }, start)
+    if (outcome.failure?.code !== 'MESH0501') return outcome
+    // An upload on demand came too late, or the node has evicted an input.
+    return await this.#attempt(submittable, { name: unique(), signal, uploadsFirst: true }, start)
+  }
+
+  #isTaken(name: string): boolean {
+    return this.queue.has(name) || this.#inputs.has(name)
+  }
+
+  /** Keeps the job's inputs available until it has ended. */
+  async #attempt(
+    submittable: DerivationWithBlobs,
+    {
+      name,
+      signal,
+      uploadsFirst,
+    }: { readonly name: string; readonly signal: AbortSignal; readonly uploadsFirst: boolean },
+    start: (job: Job) => Promise<JobOutcome>,
+  ): Promise<NamedOutcome> {
+    const derivation = { ...submittable.derivation, name }
+    using inputs = this.#inputs.open(name, submittable)
+    await (uploadsFirst ? this.#inputs.upload(inputs) : this.#inputs.offer(inputs, derivation))
+    // The build may have finished locally meanwhile. A request opened now would never be closed.
+    if (this.#isClosed) throw new Error('the build has ended')
+    const stop = AbortSignal.any([signal, inputs.failed.signal])
+    return { ...(await start({ derivation, title: this.#owner.name, signal: stop })), name }
   }
 
   /** Reruns a job whose output was lost. Throws the errors of `run`, or MESH0501 if the root does not support this. */
@@ -152,34 +163,23 @@ export class RemoteCompileQueue {
     signal: AbortSignal,
   ): Promise<JobOutcome> {
     const request = this.#request
-    if (request?.isOpen === undefined || this.queue.has(name))
+    if (request?.isOpen === undefined || this.#isTaken(name))
       throw new MeshError('MESH0501', `no node has the output of ${name}`)
-    await this.#port.post(`/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`)
-    return this.#ended(
-      name,
-      this.queue.resume(this.#jobOf(submittable, name, signal), this.#port, request),
-    )
+    return await this.#attempt(submittable, { name, signal, uploadsFirst: true }, async (job) => {
+      await this.#port.post(
+        `/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`,
+      )
+      return await this.queue.resume(job, this.#port, request)
+    })
   }
 
   /** Returns the verified bytes of an output. Needs no open request. Throws MESH0501 if no node has it. */
   async download(
     ref: BlobRef,
-    { blobs, signal, onProgress }: DownloadOptions = {},
+    { blobs, ...options }: Pick<JobOutcome, 'blobs'> & TransferOptions = {},
   ): Promise<Buffer> {
-    const [, inline] = blobs?.find(([digest]) => digest === ref.digest) ?? []
-    const given = Buffer.from(inline ?? '', 'base64')
-    if (sha256(given) === ref.digest) return given
-    const client = this.#client
-    async function* pieces(): AsyncIterable<Uint8Array> {
-      for await (const piece of client.blob(ref)) {
-        signal?.throwIfAborted()
-        onProgress?.()
-        yield piece
-      }
-    }
-    return Buffer.from(
-      (await collectBytes(verifyBlobStream(pieces(), ref), RESULT_BYTES_MAX)).buffer,
-    )
+    const bytes = blobs?.get(ref.digest) ?? (await this.#downloads.get(ref, options))
+    return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   }
 
   /** Asks the root why a job has ended with neither outputs nor a failure. */
@@ -199,38 +199,7 @@ export class RemoteCompileQueue {
 
   close(options: { readonly isLast: boolean }): Promise<void> {
     this.#isClosed = true
-    return this.queue.close(options)
-  }
-
-  #jobOf({ derivation }: DerivationWithBlobs, name: string, signal: AbortSignal): Job {
-    return { derivation: { ...derivation, name }, title: this.#owner.name, signal }
-  }
-
-  async #ended(
-    name: string,
-    running: Promise<JobOutcome>,
-  ): Promise<JobOutcome & { readonly name: string }> {
-    const ending = await running
-    // An input is missing, perhaps evicted by the daemon, so forget which blobs were already uploaded.
-    if (ending.failure?.code === 'MESH0501') this.#uploaded.clear()
-    return { ...ending, name }
-  }
-
-  async #send(jobs: readonly DerivationWithBlobs[]): Promise<never[]> {
-    const client = this.#client
-    const upload = new Upload()
-    for (const job of jobs)
-      for (const [layer, blobs] of job.blobs)
-        if (!this.#uploaded.has(layer))
-          for (const blob of blobs) if (!this.#uploaded.has(blob.ref.digest)) upload.add(blob)
-    const { blobs } = upload
-    const bytes = blobs.reduce((sum, { ref }) => sum + ref.size, 0)
-    if (client.isHere && blobs.length <= UNASKED.countMax && bytes <= UNASKED.bytesMax)
-      await uploadBatches(client, blobs)
-    else await upload.send(client)
-    if (this.#uploaded.size > UPLOADED_MAX) this.#uploaded.clear()
-    for (const { ref } of blobs) this.#uploaded.add(ref.digest)
-    return []
+    return this.queue.close(options).finally(() => this.#inputs[Symbol.dispose]())
   }
 
   /** Submits a part and waits until the root accepts it. Gives up only if the root is disconnected, not if it is slow. */
@@ -299,7 +268,6 @@ export class RemoteCompileQueue {
     } finally {
       this.isCrowded = false
       this.#working.delete(id)
-      if (this.#request?.isOpen !== undefined) this.#uploaded.clear()
     }
   }
 }

@@ -30,6 +30,7 @@ export class MessageStream {
   #pieces: Uint8Array[] = []
   #timer: Timer | undefined
   #silentBeats = 0
+  #hasSentSinceBeat = false
   #isClosed = false
   /** Resolves when all queued messages have been sent. */
   sent: Promise<void> = Promise.resolve()
@@ -55,6 +56,7 @@ export class MessageStream {
       this.unsentBytes -= bytes.byteLength
     }
     this.#watch()
+    this.#hasSentSinceBeat = true
     this.unsentBytes += bytes.byteLength
     this.sent = this.sent.then(sendPieces).catch(() => channel.close())
     return this.sent
@@ -108,7 +110,8 @@ export class MessageStream {
       log.info({ peer: channel.remotePeer }, 'job stream closed because the peer is silent')
       channel.close()
     } else {
-      channel.send(new Uint8Array()).catch(() => channel.close())
+      if (!this.#hasSentSinceBeat) channel.send(new Uint8Array()).catch(() => channel.close())
+      this.#hasSentSinceBeat = false
       this.#watch()
     }
   }

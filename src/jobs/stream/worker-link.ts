@@ -1,4 +1,4 @@
-/** The sending end of a stream of direct jobs, on the client's node. */
+/** The sending end of a stream of direct jobs, in a resident client or its node. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
@@ -6,7 +6,7 @@ import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
+import type { WorkerOutcome } from '../../wire/api/direct-jobs.ts'
 import {
   SlotHolderMessage,
   JOB_CALLS_MAX,
@@ -29,7 +29,7 @@ const SESSIONS_MAX = 1_024
 export interface WorkerLinkDeps {
   readonly clock: Clock
   readonly log: StreamLog
-  readonly store: JobBlobs
+  /** The record of the node that holds the slots. */
   readonly self: () => PeerRecord
   /** Called with the digests of each result's blobs, which can be fetched from the worker. */
   readonly onBuilt: (digests: readonly Digest[]) => void
@@ -74,17 +74,17 @@ export class WorkerLink {
     this.closed = this.#read()
   }
 
-  /** Sends a job to the worker and returns its outcome. Throws only on abort. */
-  async run(job: OutgoingJob, signal: AbortSignal): Promise<DirectJobOutcome> {
-    const cargo = new InlineBlobs(this.#deps.store, this.#seen)
+  /** Sends a job to the worker and returns its outcome. `store` has its inputs and gets its outputs. Throws only on abort. */
+  async run(job: OutgoingJob, signal: AbortSignal, store: JobBlobs): Promise<WorkerOutcome> {
+    const cargo = new InlineBlobs(store, this.#seen)
     const sending = this.#turn.then(() => this.#send(job, cargo, signal))
     this.#turn = sending.then(() => this.#stream.sent).catch(() => undefined)
     try {
       const call = await raceWithAbort(sending, signal)
       const answer = call && (await raceWithAbort(call.answer, signal))
       if (answer === undefined) return { kind: 'lost', mayHaveStarted: call !== undefined }
-      if (answer.type === 'bounced') this.#seen.forget(cargo.digests)
-      return await this.#accept(job, answer)
+      if (answer.type === 'bounced' && !answer.hasKeptBlobs) this.#seen.forget(cargo.digests)
+      return await this.#accept(job, answer, store)
     } catch (error) {
       void sending.then(
         (call) => this.#cancel(call),
@@ -157,7 +157,8 @@ export class WorkerLink {
   async #accept(
     { derivation: { name }, resolved }: OutgoingJob,
     answer: WorkerResponse,
-  ): Promise<DirectJobOutcome> {
+    store: JobBlobs,
+  ): Promise<WorkerOutcome> {
     const outcome = outcomeFromWorkerResponse(answer, {
       name,
       key: jobKey(resolved),
@@ -165,7 +166,7 @@ export class WorkerLink {
     })
     if (answer.type !== 'built' || outcome.kind !== 'built') return outcome
     // A full disk does not fail the job here; downloading its outputs reports the error.
-    const stored = await storeInlineBlobs(this.#deps.store, answer.blobs).catch(() => [])
+    const stored = await storeInlineBlobs(store, answer.blobs).catch(() => [])
     const roots = Object.values(outcome.result.outputs ?? {}).flatMap(
       (entry) => blobOf(entry) ?? [],
     )

@@ -51,6 +51,8 @@ import { DISK_SPACE_HINT } from '../../views/problems.ts'
 import type { StoreSpaceMonitor } from '../worker/store-space-monitor.ts'
 import { RequestBodyLimiter } from './request-body-limiter.ts'
 import type { DirectJobs } from '../direct/direct-jobs.ts'
+import type { ClientAccess } from '../direct/client-access.ts'
+import type { OfferedBlobs } from '../blobs/offered-blobs.ts'
 
 export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly clock: Clock
@@ -71,6 +73,8 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly bucket: BucketSaver | undefined
   readonly logs: BuildLogService
   readonly direct: DirectJobs
+  readonly offers: OfferedBlobs
+  readonly clientAccess: ClientAccess
   readonly worker: NodeWorker | undefined
   readonly room: Pick<StoreSpaceMonitor, 'now'>
   readonly principals: CallerAuthenticator
@@ -234,6 +238,10 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       run: (job, signal, onEarly) => parts.direct.run(job, principalOf(by).user, signal, onEarly),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
+    takeOffers: (channel) => parts.offers.serve(channel),
+    workerAccess: (record, by, place) =>
+      parts.clientAccess.toWorker(record, principalOf(by), place),
+    blobAccess: (digests, by) => parts.clientAccess.toBlobs(digests, principalOf(by), lifetime),
     hits: (query, by, signal) => fetchCacheHits(parts, query, principalOf(by), ending(signal)),
     async invite(by, body) {
       const proxied = config.http === undefined ? undefined : config.httpUrl

@@ -3,7 +3,7 @@ import { Readable } from 'node:stream'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { DirectJobEvent, DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
+import type { DirectJobEvent, DirectJobOutcome, WorkerOutcome } from '../../wire/api/direct-jobs.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 
 const INLINE_BYTES_MAX = 512 * 1024
@@ -11,7 +11,7 @@ const INLINE_BYTES_MAX = 512 * 1024
 /** Inlines a direct job's small output files in the response, which saves the client a call for each. */
 export async function inlineSmallOutputs(
   store: BlobStore,
-  outcome: DirectJobOutcome,
+  outcome: WorkerOutcome,
 ): Promise<DirectJobOutcome> {
   if (outcome.kind !== 'built') return outcome
   const blobs: [Digest, string][] = []
@@ -31,7 +31,7 @@ export async function inlineSmallOutputs(
 /** Runs a job and yields its events as JSON. The size limit of an early output bounds the buffer for a slow client. */
 export async function* directJobEvents(
   store: BlobStore,
-  run: (onEarly: EarlyOutputSink) => Promise<DirectJobOutcome>,
+  run: (onEarly: EarlyOutputSink) => Promise<WorkerOutcome>,
 ): AsyncGenerator<string> {
   const early = new Readable({ objectMode: true, read() {} })
   let hasEnded = false

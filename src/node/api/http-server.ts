@@ -45,6 +45,16 @@ import { logAsPlainText } from './web/log-text.ts'
 import { LOG_PATH_PREFIX } from './web/pages.ts'
 import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
 import { addBuildEventRoutes, type BuildEventRouteDeps } from './build-events.ts'
+import { acceptHttpChannel } from '../../io/net/http-channel.ts'
+import {
+  BlobAccessRequest,
+  WorkerAccessRequest,
+  type BlobAccess,
+  type WorkerAccess,
+} from '../../wire/api/node-access.ts'
+import { OFFER_CHANNEL, OFFERS_PATH } from '../../wire/blobs/offers.ts'
+import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import { isLocalConnection } from '../blobs/gate.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -72,6 +82,10 @@ export interface ApiBackend {
   hits(query: CacheLookupRequest, by: Caller, signal: AbortSignal): Promise<CacheLookupResponse>
   /** Returns the interface through which the caller's direct jobs are sent to slots on workers. */
   direct(by: Caller): DirectJobApi
+  /** Keeps a client's offers of blobs until its channel ends. */
+  takeOffers(channel: FrameChannel): Promise<void>
+  workerAccess(record: string, by: Caller, place: { readonly isLocal: boolean }): WorkerAccess
+  blobAccess(digests: readonly Digest[], by: Caller): Promise<BlobAccess>
   /** Creates a code that logs a browser in as the caller. */
   invite(
     by: Caller,
@@ -288,6 +302,25 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const release = parseWith(ReleaseSlotsRequest, request.body, 'release of slots')
     await backend.direct(askerOf(request)).release(release.session)
     return release
+  })
+  app.post('/api/direct-jobs/access', async (request) => {
+    const { worker } = parseWith(WorkerAccessRequest, request.body, 'request for access')
+    const isLocal = incoming(request).by !== 'tcp' || isLocalConnection(request.socket)
+    return backend.workerAccess(worker, askerOf(request), { isLocal })
+  })
+  app.post('/api/blobs/access', async (request) =>
+    backend.blobAccess(parseWith(BlobAccessRequest, request.body, 'digests'), askerOf(request)),
+  )
+  app.post(OFFERS_PATH, async (request, reply) => {
+    if (!(request.body instanceof Readable))
+      throw new MeshError('MESH0210', 'offers have the content type application/octet-stream')
+    reply.hijack()
+    await backend
+      .takeOffers(acceptHttpChannel(reply.raw, OFFER_CHANNEL))
+      .catch((error: unknown) =>
+        backend.log.info({ err: error }, 'offers of a client were dropped'),
+      )
+    reply.raw.end()
   })
   app.post('/api/blobs/missing', async (request) => {
     const refs = parseWith(BlobRefs, request.body, 'blob references')

@@ -142,6 +142,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
           web,
           cas: deps.cas,
           bulk: deps.bulk,
+          acceptJobs: (from, response) => opened?.direct.accept(from, response) === true,
           cache: async (request, response, how) =>
             (await endpoint()).serveCache(request, response, how),
           binaryCache:

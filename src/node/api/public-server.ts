@@ -18,6 +18,8 @@ import { isBuildLogPath } from './web/pages.ts'
 import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
 import type { LoadedCertificate } from './public-certificate.ts'
 import { INSTALL_PATH } from './web/program-file.ts'
+import type { DirectJobs } from '../direct/direct-jobs.ts'
+import { JOB_STREAM_PATH } from '../../wire/work/job-messages.ts'
 
 /** Pattern of the metric lines that contain a cache name. */
 const NAMED_SERIES = /^\w+\{(?:.*,)?cache=".*\n/gm
@@ -41,6 +43,7 @@ export interface PublicServerDeps {
   readonly http2?: (socket: Socket) => void
   /** Offers the socket to the blob transfer server. Returns whether that server took it. */
   readonly bulk?: ((socket: Socket, protocol: string) => boolean) | undefined
+  readonly acceptJobs?: DirectJobs['accept']
   readonly metrics: () => Promise<string>
   readonly isMember?: (request: IncomingMessage) => boolean
   /** Whether other machines need a member's token for metrics, failing checks and the program file. */
@@ -124,6 +127,8 @@ async function answer(
 ): Promise<void> {
   const { gate, web } = endpoint
   const path = pathOf(request)
+  if (path === JOB_STREAM_PATH && request.method === 'POST')
+    return openJobStream(endpoint, response)
   const isOpen = request.method === 'GET' && request.headers.origin === undefined
   const isProxied = comesByProxy(request, endpoint.proxied)
   // A local proxy connects over loopback, but its clients must not get the access of local programs.
@@ -212,6 +217,16 @@ async function answer(
   else if (await endpoint.cas(request, response)) return
   else if (request.method !== 'GET') plain(response, 405, `${READ_ONLY_MESSAGE}\n`)
   else plain(response, 404, 'not found\n')
+}
+
+async function openJobStream(
+  { gate, acceptJobs }: PublicServerDeps,
+  response: ServerResponse,
+): Promise<void> {
+  const verdict = await gate.delegationOf(response.req)
+  if ('status' in verdict) plain(response, verdict.status, `${verdict.text}\n`, verdict.headers)
+  else if (acceptJobs?.(verdict, response) !== true)
+    plain(response, 503, 'this node takes no job stream now; send the jobs through your node\n')
 }
 
 /** Returns whether an endpoint must refuse a local peer. The node's user and root can read the store anyway. */

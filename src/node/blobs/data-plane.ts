@@ -57,7 +57,7 @@ export async function openDataPlane(
   return {
     tls,
     tokens,
-    gate: new BlobAccessGate({ clock, tokens, isRevoked }, { isOpen: options.isOpen }),
+    gate: new BlobAccessGate({ clock, tokens, isRevoked }, { isOpen: options.isOpen, peerId }),
     sign: (facts) => signRecord({ ...facts, peerId, tls: tls.digest, loopback }),
     find: (record) => book.find(record),
     openHttp({ name, tls: certificate }, url) {

@@ -1,6 +1,6 @@
 /**
- * Access control for reading blobs over TCP. Local clients need no credentials, other nodes need TLS and a token, and
- * `--http-open` allows anyone.
+ * Access control for reading blobs over TCP. Local clients need no credentials, other nodes need TLS and a token, their
+ * clients also a delegation, and `--http-open` allows anyone.
  */
 import type { IncomingMessage } from 'node:http'
 import type { Socket } from 'node:net'
@@ -15,6 +15,11 @@ import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission, OPERATIONS, type OperationName } from '../../wire/trust/roles.ts'
 import { isLoopback } from '../config/config-values.ts'
 import type { AccessTokenSource } from './tokens.ts'
+import {
+  DELEGATION_HEADER,
+  verifyDelegation,
+  type Delegation,
+} from '../../wire/trust/delegation.ts'
 
 /** How long requests wait after startup for this node to learn the token issuer. */
 const FIRST_MS = 5_000
@@ -27,7 +32,9 @@ interface Refusal {
 }
 
 interface Connection {
-  readonly certificate: Digest
+  readonly certificate: Digest | undefined
+  /** The last delegation whose signature was verified. */
+  delegation?: { readonly encoded: string; readonly terms: Delegation }
   /** Peer IDs from the tokens presented on this connection. */
   readonly holders: Set<string>
 }
@@ -37,6 +44,7 @@ export class BlobAccessGate {
   readonly #tokens: Pick<AccessTokenSource, 'issuer' | 'first'>
   readonly #isRevoked: (peerId: string) => boolean
   readonly isOpen: boolean
+  readonly #peerId: string
   /** Promise shared by all requests that wait for the token issuer to be known. */
   #starting: Promise<void> | undefined
   readonly #signed = new BoundedMap<string, AccessToken>(TOKENS_MAX)
@@ -49,17 +57,23 @@ export class BlobAccessGate {
       readonly tokens: Pick<AccessTokenSource, 'issuer' | 'first'>
       readonly isRevoked: (peerId: string) => boolean
     },
-    options: { readonly isOpen: boolean },
+    options: { readonly isOpen: boolean; readonly peerId: string },
   ) {
     this.#clock = deps.clock
     this.#tokens = deps.tokens
     this.#isRevoked = deps.isRevoked
     this.isOpen = options.isOpen
+    this.#peerId = options.peerId
   }
 
   /** Returns the reason to reject the request, or undefined if the request is allowed. */
-  async refusal({ socket, headers, url = '' }: IncomingMessage): Promise<Refusal | undefined> {
+  async refusal(request: IncomingMessage): Promise<Refusal | undefined> {
+    const { socket, headers, url = '' } = request
     if (this.isOpen) return undefined
+    if (DELEGATION_HEADER in headers && url.startsWith('/cas/')) {
+      const verdict = await this.delegationOf(request)
+      return 'status' in verdict ? verdict : undefined
+    }
     if (socket instanceof TLSSocket) {
       const operation = url.startsWith('/ac/') ? 'readResults' : 'readBlobs'
       return this.#refusalOfToken(socket, headers.authorization, operation)
@@ -72,6 +86,44 @@ export class BlobAccessGate {
     }
   }
 
+  /** Authenticates the client of a node, even if blobs are open to all. */
+  async delegationOf({ socket, headers }: IncomingMessage): Promise<Delegation | Refusal> {
+    const token = bearerOf(headers.authorization)
+    const encoded = headers[DELEGATION_HEADER]
+    if (!(socket instanceof TLSSocket) || token === undefined || typeof encoded !== 'string')
+      return unauthorized('Bearer', "a client needs TLS, its node's token and a delegation")
+    try {
+      if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#first())
+      return this.#judgeDelegation(encoded, this.#verified(token), this.#connectionOf(socket))
+    } catch (error) {
+      return invalidToken(error)
+    }
+  }
+
+  #judgeDelegation(
+    encoded: string,
+    { holder, via }: AccessToken,
+    connection: Connection,
+  ): Delegation {
+    if (connection.delegation?.encoded !== encoded)
+      connection.delegation = { encoded, terms: verifyDelegation(encoded) }
+    const { terms } = connection.delegation
+    if (terms.issuer !== holder)
+      throw new MeshError(
+        'MESH0603',
+        `the delegation is from ${terms.issuer}, but the token is for ${holder}`,
+      )
+    if (terms.audience !== this.#peerId)
+      throw new MeshError('MESH0603', `the delegation is for another node, ${terms.audience}`)
+    if (this.#clock.wallMs() > terms.notAfterWallMs + CLOCK_SKEW_MS_MAX)
+      throw new MeshError(
+        'MESH0603',
+        `the delegation expired at ${new Date(terms.notAfterWallMs).toISOString()}`,
+      )
+    this.#bind(connection, [holder, via, terms.member])
+    return terms
+  }
+
   /** Closes the connections of a revoked node, and of nodes that got their token through it. */
   cut(peerId: string): void {
     for (const [socket, { holders }] of this.#connections) if (holders.has(peerId)) socket.destroy()
@@ -82,7 +134,7 @@ export class BlobAccessGate {
     authorization: string | undefined,
     operation: OperationName,
   ): Promise<Refusal | undefined> {
-    const token = /^Bearer +([\w-]+)$/i.exec(authorization ?? '')?.[1]
+    const token = bearerOf(authorization)
     if (token === undefined) return unauthorized('Bearer', 'nodes of the mesh must send a token')
     try {
       if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#first())
@@ -91,8 +143,7 @@ export class BlobAccessGate {
       const text = `${holder} may not ${OPERATIONS[operation].text}: its roles are ${roles.join(', ')}`
       return { status: 403, text, headers: {} }
     } catch (error) {
-      if (!(error instanceof MeshError)) throw error
-      return unauthorized('Bearer error="invalid_token"', error.message)
+      return invalidToken(error)
     }
   }
 
@@ -109,8 +160,26 @@ export class BlobAccessGate {
 
   /** Validates a token. Throws MESH0210 if it is malformed, MESH0603 if it is not accepted here. */
   #judge(token: string, socket: TLSSocket): AccessToken {
+    const said = this.#verified(token)
+    const { holder, via, certificate } = said
+    const connection = this.#connectionOf(socket)
+    if (connection.certificate !== certificate)
+      throw new MeshError('MESH0603', `the token is for ${holder}, who has another certificate`)
+    this.#bind(connection, [holder, via])
+    return said
+  }
+
+  /** Throws MESH0113 if one of the peers is revoked. A later revocation closes the connection. */
+  #bind({ holders }: Connection, peerIds: readonly (string | undefined)[]): void {
+    for (const peerId of peerIds.filter((one) => one !== undefined)) {
+      if (this.#isRevoked(peerId)) throw new MeshError('MESH0113', `${peerId} was revoked`)
+      holders.add(peerId)
+    }
+  }
+
+  #verified(token: string): AccessToken {
     const said = this.#open(token)
-    const { holder, via, certificate, issuer, notAfterWallMs } = said
+    const { issuer, notAfterWallMs } = said
     const expected = this.#tokens.issuer
     if (issuer !== expected)
       throw new MeshError(
@@ -122,13 +191,6 @@ export class BlobAccessGate {
         'MESH0603',
         `the token expired at ${new Date(notAfterWallMs).toISOString()}, by the clock of its issuer`,
       )
-    const connection = this.#connectionOf(socket)
-    if (connection?.certificate !== certificate)
-      throw new MeshError('MESH0603', `the token is for ${holder}, who has another certificate`)
-    for (const peerId of via === undefined ? [holder] : [holder, via]) {
-      if (this.#isRevoked(peerId)) throw new MeshError('MESH0113', `${peerId} was revoked`)
-      connection.holders.add(peerId)
-    }
     return said
   }
 
@@ -142,12 +204,15 @@ export class BlobAccessGate {
     return said
   }
 
-  #connectionOf(socket: TLSSocket): Connection | undefined {
+  #connectionOf(socket: TLSSocket): Connection {
     const known = this.#connections.get(socket)
     if (known !== undefined) return known
     const certificate = socket.getPeerX509Certificate()
-    if (certificate === undefined || socket.destroyed) return undefined
-    const connection = { certificate: sha256(certificate.raw), holders: new Set<string>() }
+    const connection = {
+      certificate: certificate && sha256(certificate.raw),
+      holders: new Set<string>(),
+    }
+    if (socket.destroyed) return connection
     this.#connections.set(socket, connection)
     socket.once('close', () => this.#connections.delete(socket))
     return connection
@@ -165,4 +230,12 @@ export function isLocalConnection({ remoteAddress, localAddress }: Socket): bool
 
 function unauthorized(challenge: string, text: string): Refusal {
   return { status: 401, text, headers: { 'www-authenticate': challenge } }
+}
+
+const bearerOf = (authorization = ''): string | undefined =>
+  /^Bearer +([\w-]+)$/i.exec(authorization)?.[1]
+
+function invalidToken(error: unknown): Refusal {
+  if (!(error instanceof MeshError)) throw error
+  return unauthorized('Bearer error="invalid_token"', error.message)
 }

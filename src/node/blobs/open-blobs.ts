@@ -17,6 +17,7 @@ import { openPullThroughCache } from './mirrors.ts'
 import { BlobTransfers, type BlobTransfersDeps } from './blobs.ts'
 import { uploadCopier } from './copy-routes.ts'
 import { Replicator } from './replicator.ts'
+import { OfferedBlobs } from './offered-blobs.ts'
 
 export interface BlobServicesDeps {
   readonly clock: Clock
@@ -36,6 +37,7 @@ export interface BlobServicesDeps {
 export interface BlobServices {
   readonly chunks: ChunkIndex
   readonly blobs: BlobTransfers
+  readonly offers: OfferedBlobs
   readonly replicator: Replicator
   /** The pull-through cache, if the node has the `mirror` role. */
   readonly mirror: ReturnType<typeof openPullThroughCache> | undefined
@@ -60,23 +62,27 @@ export async function openBlobServices(
     ),
   )
   stack.use(store.onSpace(({ state }) => (state === 'full' ? partials.trim(0) : undefined)))
+  const offers = new OfferedBlobs(clock, store)
   const blobs = stack.use(
     new BlobTransfers(
       {
         clock,
         random,
         log,
-        store,
+        store: offers.over(store),
         host,
         index,
         peers,
-        bucket: deps.bucket,
+        bucket: deps.bucket && { ...deps.bucket, served: offers.over(deps.bucket.served) },
         onRoute: deps.onRoute,
         parts: {
           thread,
           self: deps.self,
           partials,
-          chunks,
+          chunks: {
+            listOf: (digest) => chunks.listOf(digest),
+            encodedListOf: offers.awaiting(chunks.encodedListOf.bind(chunks)),
+          },
           reserve: (ref) => store.reserveParts(ref),
         },
       },
@@ -90,7 +96,8 @@ export async function openBlobServices(
   const replicator = stack.use(
     new Replicator({ clock, log: log.child({ component: 'replicator' }), toStore }, config.name),
   )
-  if (!config.roles.includes('mirror')) return { chunks, blobs, replicator, mirror: undefined }
+  if (!config.roles.includes('mirror'))
+    return { chunks, blobs, offers, replicator, mirror: undefined }
   const mirror = stack.use(
     openPullThroughCache(
       {
@@ -104,5 +111,5 @@ export async function openBlobServices(
       { directory: at('mirror') },
     ),
   )
-  return { chunks, blobs, replicator, mirror }
+  return { chunks, blobs, offers, replicator, mirror }
 }

@@ -53,6 +53,10 @@ export class AccessTokenSource {
     return this.#held?.issuer
   }
 
+  get held(): string | undefined {
+    return this.#held?.text
+  }
+
   /** Resolves when this node has its first access token, and so knows which coordinator issues them. */
   get first(): Promise<void> {
     return this.#first.promise

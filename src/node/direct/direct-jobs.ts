@@ -1,4 +1,5 @@
 /** Direct jobs on a node: sends its clients' jobs to workers, runs other nodes' jobs, and relays job connections. */
+import type { ServerResponse } from 'node:http'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
@@ -6,19 +7,25 @@ import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
 import { jobKey, resolveDerivation } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { DirectJob, DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
+import type { DirectJob, WorkerOutcome } from '../../wire/api/direct-jobs.ts'
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { DirectJobTransport, type DirectJobTransportDeps } from './job-routes.ts'
 import { serveDirectJobs, type ServeDirectJobsDeps } from './job-server.ts'
 import { workerResponseOf, outcomeFromWorkerResponse } from '../../jobs/stream/outcomes.ts'
 import { WorkerLink, type OutgoingJob } from '../../jobs/stream/worker-link.ts'
+import { acceptHttpChannel } from '../../io/net/http-channel.ts'
+import type { Delegation } from '../../wire/trust/delegation.ts'
+import { JOB_FRAME_BYTES_MAX } from '../../wire/work/job-messages.ts'
+import type { Signer } from '../../wire/core/signature.ts'
 
 /** Maximum number of workers with an open stream; jobs for further workers count as lost. */
 const WORKER_LINKS_MAX = 2_048
 const CONNECT_MS_MAX = 5_000
 /** Delay before redialing an unreachable worker. */
 const REDIAL_MS = 2_000
+/** Maximum number of job streams from the clients of one node. */
+const CLIENT_STREAMS_MAX = 128
 const RELEASE_MS_MAX = 1_000
 /** Number of inline blobs that take about as long to store as one job takes to handle. */
 const BLOBS_PER_JOB = 16
@@ -33,14 +40,16 @@ export interface DirectJobs {
     user: string,
     signal: AbortSignal,
     onEarly?: EarlyOutputSink,
-  ): Promise<DirectJobOutcome>
+  ): Promise<WorkerOutcome>
   /** Ends the session's slots on the workers that got its jobs. Never rejects. */
   release(session: string, user: string): Promise<void>
+  /** Serves the job stream of an authenticated client. Returns false, without responding, if it cannot. */
+  readonly accept: (from: Delegation, response: ServerResponse) => boolean
 }
 
 interface DirectDeps extends DirectJobTransportDeps, Pick<ServeDirectJobsDeps, 'isRevoked'> {
   readonly store: BlobStore
-  readonly self: () => PeerRecord
+  readonly signer: Signer
   /** The local worker's slots; undefined on a node without a worker. */
   readonly slots: ServeDirectJobsDeps['slots'] | undefined
 }
@@ -59,10 +68,29 @@ export async function openDirectJobs(
         host.worked(neighbour, 1 + blobCount / BLOBS_PER_JOB)
       return serveDirectJobs({ ...deps, slots, onJob }, channel)
     })
-  return new Holder(deps, routes)
+  const holder = new Holder(deps, routes)
+  const clients = new Set<{ readonly issuer: string }>()
+  return {
+    run: holder.run.bind(holder),
+    release: holder.release.bind(holder),
+    accept({ issuer, user }, response) {
+      const others = [...clients].filter((one) => one.issuer === issuer)
+      if (slots === undefined || others.length >= CLIENT_STREAMS_MAX) return false
+      const client = { issuer }
+      clients.add(client)
+      const channel = acceptHttpChannel(response, {
+        remotePeer: issuer,
+        frameBytesMax: JOB_FRAME_BYTES_MAX,
+      })
+      void serveDirectJobs({ ...deps, slots, user, onJob() {} }, channel).then(() =>
+        clients.delete(client),
+      )
+      return true
+    },
+  }
 }
 
-class Holder implements DirectJobs {
+class Holder {
   readonly #deps: DirectDeps
   readonly #routes: DirectJobTransport
   readonly #links = new Map<string, WorkerLink>()
@@ -79,8 +107,8 @@ class Holder implements DirectJobs {
     user: string,
     signal: AbortSignal,
     onEarly?: EarlyOutputSink,
-  ): Promise<DirectJobOutcome> {
-    const { signer, isRevoked } = this.#deps
+  ): Promise<WorkerOutcome> {
+    const { signer, isRevoked, store } = this.#deps
     const record = decodeObject(PeerRecord, Buffer.from(worker, 'base64'), 'record of a worker')
     const resolved = resolveDerivation(derivation, () => undefined)
     if (resolved === undefined || isRevoked(record.peerId)) return { kind: 'bounced' }
@@ -89,7 +117,7 @@ class Holder implements DirectJobs {
       return await raceWithAbort(this.#runHere(job, signal), signal)
     const link =
       this.#links.get(record.peerId) ?? (await raceWithAbort(this.#connect(record), signal))
-    return (await link?.run(job, signal)) ?? { kind: 'lost', mayHaveStarted: false }
+    return (await link?.run(job, signal, store)) ?? { kind: 'lost', mayHaveStarted: false }
   }
 
   async release(session: string, user: string): Promise<void> {
@@ -105,7 +133,7 @@ class Holder implements DirectJobs {
   async #runHere(
     { session, user, derivation, resolved, onEarly }: OutgoingJob,
     signal: AbortSignal,
-  ): Promise<DirectJobOutcome> {
+  ): Promise<WorkerOutcome> {
     const { peerId } = this.#deps.signer
     const pool = await this.#deps.slots?.poolFor({ holder: peerId, session, user }, derivation)
     const done = await pool?.run({

@@ -10,11 +10,11 @@ import {
   JOB_TUNNEL_PROTOCOL,
 } from '../../wire/work/job-messages.ts'
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
-import type { Signer } from '../../wire/core/signature.ts'
 import type { BlobTransfers } from '../blobs/blobs.ts'
 import { noRouteError } from '../blobs/peer-routes.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { acceptTunnel, openTunnel } from './tunnel.ts'
+import type { DataPlane } from '../blobs/data-plane.ts'
 
 const HANDSHAKE_MS_MAX = 5_000
 const STORES_TRIED_MAX = 4
@@ -27,7 +27,8 @@ export interface DirectJobTransportDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly host: Host
-  readonly signer: Signer
+  readonly plane: Pick<DataPlane, 'tls'>
+  readonly self: () => PeerRecord
   readonly blobs: Pick<BlobTransfers, 'openChannel' | 'index'>
   readonly signal: AbortSignal
 }
@@ -41,7 +42,7 @@ export class DirectJobTransport {
 
   /** Opens a channel to the worker, directly or through a store node. Throws if there is no route. */
   async open(worker: PeerRecord): Promise<FrameChannel> {
-    const { blobs, signer, signal, log } = this.#deps
+    const { blobs, plane, self, signal, log } = this.#deps
     const note = (err: unknown): void =>
       log.debug({ err, peer: worker.name }, 'route of a job stream failed')
     try {
@@ -60,7 +61,7 @@ export class DirectJobTransport {
         })
         return await this.#handshake(channel, async () => {
           await channel.send(encodeObject(PeerRecord, worker))
-          return await openTunnel(channel, signer, worker.peerId)
+          return await openTunnel(channel, { tls: plane.tls, record: self() }, worker)
         })
       } catch (error) {
         note(error)
@@ -73,7 +74,7 @@ export class DirectJobTransport {
     await this.#handle(JOB_PROTOCOL, STREAMS_MAX, (channel) => serve(channel, channel.remotePeer))
     await this.#handle(JOB_TUNNEL_PROTOCOL, TUNNELS_MAX, async (channel) =>
       serve(
-        await this.#handshake(channel, () => acceptTunnel(channel, this.#deps.signer)),
+        await this.#handshake(channel, () => acceptTunnel(channel, this.#deps.plane.tls)),
         channel.remotePeer,
       ),
     )

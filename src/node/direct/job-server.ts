@@ -28,6 +28,8 @@ export interface ServeDirectJobsDeps {
   readonly store: BlobStore
   readonly slots: Pick<LeasedSlots, 'poolFor' | 'release'>
   readonly isRevoked: (peerId: string) => boolean
+  /** The only user for whom a client's stream may speak. A node speaks for all its users. */
+  readonly user?: string | undefined
   /** Called for each leased job, so that its handling does not count against the peer's rate limit. */
   readonly onJob: (blobCount: number) => void
 }
@@ -72,6 +74,9 @@ class JobServer {
       this.#calls.get(id)?.cancelled.abort()
       return
     }
+    const { user = message.user } = this.#deps
+    if (message.user !== user)
+      throw new MeshError('MESH0603', `${user} sent a call of ${message.user}`)
     if (this.#calls.has(id)) throw new MeshError('MESH0210', `call ${id} is open already`)
     // Allow slack: the sender may receive a response before its call is removed here.
     if (this.#calls.size >= 2 * JOB_CALLS_MAX)
@@ -118,6 +123,7 @@ class JobServer {
       onEarly: message.wantsEarly && sendEarly,
     }
     const answer = workerResponseOf(id, await pool?.run(job))
+    if (answer.type === 'bounced' && pool !== undefined) return { ...answer, hasKeptBlobs: true }
     if (answer.type !== 'built' || dropped.signal.aborted) return answer
     const cargo = new InlineBlobs(this.#deps.store)
     if (this.#stream.unsentBytes < HELD_BYTES_MAX)

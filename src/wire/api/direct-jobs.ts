@@ -31,6 +31,11 @@ export const DirectJobOutcome = z.discriminatedUnion('kind', [
 ])
 export type DirectJobOutcome = z.infer<typeof DirectJobOutcome>
 
+/** An outcome without the blobs that the HTTP API adds. */
+export type WorkerOutcome =
+  | Exclude<DirectJobOutcome, { kind: 'built' }>
+  | Omit<Extract<DirectJobOutcome, { kind: 'built' }>, 'blobs'>
+
 /** A line of `POST /api/direct-jobs/stream`: the pieces of the job's early output, if any, and then the outcome. */
 export const DirectJobEvent = z.discriminatedUnion('kind', [
   z.object({ kind: z.literal('early'), bytes: z.base64(), isLast: z.boolean() }),

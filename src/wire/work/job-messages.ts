@@ -7,12 +7,13 @@ import { PhaseDurations } from './journal-records.ts'
 import { text } from '../core/names.ts'
 import { PeerRecord } from '../trust/peer-record.ts'
 import { SignedResult } from '../jobs/result.ts'
-import { Signature } from '../core/signature.ts'
 
 export const JOB_PROTOCOL = '/mesh/job/1'
+/** The path on a worker's HTTP port at which a client with a delegation opens the same stream. */
+export const JOB_STREAM_PATH = '/job-stream'
 /** Protocol from a slot's holder to a forwarding store node. The first frame is the worker's `PeerRecord`. */
 export const JOB_FORWARD_PROTOCOL = '/mesh/job-forward/1'
-/** Protocol from a forwarding store node to the worker: a `TunnelHello` each way, then encrypted job frames. */
+/** Protocol from a forwarding store node to the worker: the bytes of a TLS connection from the holder. */
 export const JOB_TUNNEL_PROTOCOL = '/mesh/job-tunnel/1'
 
 export const JOB_FRAME_BYTES_MAX = 64 * 1024
@@ -51,7 +52,7 @@ export const WorkerResponse = z.discriminatedUnion('type', [
     /** Blobs of the outputs that stay on the worker. */
     omitted: z.array(BlobRefWire).max(INLINE_JOB_BLOBS_MAX),
   }),
-  z.object({ type: z.literal('bounced'), id }),
+  z.object({ type: z.literal('bounced'), id, hasKeptBlobs: z.literal(true).optional() }),
   /** Response to a release of slots, or to a job that produced no result. */
   z.object({ type: z.literal('reported'), id }),
 ])
@@ -62,9 +63,3 @@ export const WorkerMessage = z.discriminatedUnion('type', [
   ...WorkerResponse.options,
   z.object({ type: z.literal('early'), id, bytes: z.instanceof(Uint8Array), isLast: z.boolean() }),
 ])
-
-/** An X25519 key for one tunnel, signed by its node. */
-export const TunnelHello = z.object({
-  key: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength === 32),
-  signature: Signature,
-})

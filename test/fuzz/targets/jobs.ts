@@ -1,4 +1,4 @@
-/** Both ends of a job stream, and the handshake of its tunnel. */
+/** Both ends of a job stream, and a client's offers of inputs. */
 import assert from 'node:assert/strict'
 import { Attempt } from '../../../src/build/attempt/attempt.ts'
 import { slotLeaseOf } from '../../../src/build/slots/job-lease.ts'
@@ -6,7 +6,7 @@ import { LeasedSlots } from '../../../src/build/slots/leased-slots.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { serveDirectJobs } from '../../../src/node/direct/job-server.ts'
 import { MessageStream } from '../../../src/jobs/stream/message-stream.ts'
-import { acceptTunnel } from '../../../src/node/direct/tunnel.ts'
+import { OfferedBlobs } from '../../../src/node/blobs/offered-blobs.ts'
 import { WorkerLink } from '../../../src/jobs/stream/worker-link.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import { decodeAction } from '../../../src/wire/jobs/action.ts'
@@ -16,12 +16,11 @@ import { jobKey } from '../../../src/wire/jobs/derivation.ts'
 import { DirectJobOutcome } from '../../../src/wire/api/direct-jobs.ts'
 import {
   SlotHolderMessage,
-  TunnelHello,
   WorkerMessage,
   WorkerResponse,
 } from '../../../src/wire/work/job-messages.ts'
 import { signResult } from '../../../src/wire/jobs/result.ts'
-import { signBytes } from '../../../src/wire/core/signature.ts'
+import { OfferMessage } from '../../../src/wire/blobs/offers.ts'
 import type { Lease } from '../../../src/wire/work/work-messages.ts'
 import { CALLER, job, slotLease } from '../../node/direct/samples.ts'
 import { hello } from '../../node/hosts.ts'
@@ -45,10 +44,14 @@ const ANSWERS = IDS.flatMap((id): WorkerResponse[] => [
   { type: 'built', id, result, startedAtWall: 1, phases: {}, blobs, omitted: [RESULT.log] },
   { type: id === 0 ? 'bounced' : 'reported', id },
 ]).map((message) => encodeObject(WorkerResponse, message))
-const HELLO = encodeObject(TunnelHello, {
-  key: new Uint8Array(32),
-  signature: signBytes(OWNER, new Uint8Array()),
-})
+const OFFERS = [
+  encodeObject(OfferMessage, {
+    type: 'offer',
+    digests: [RESULT.log.digest],
+    replacesEarlier: true,
+  }),
+  encodeObject(OfferMessage, { type: 'done', id: 0 }),
+]
 
 /** Sends messages, some of them in frames of a wrong kind, and closes the channel. */
 async function sendAll(
@@ -126,8 +129,8 @@ async function playHolder(dice: Dice): Promise<void> {
   const clock = new StepClock()
   const store = openMemoryBlobStore()
   const [channel, peer] = memoryChannels({ remotePeers: [BUILDER.peerId, ''] })
-  const link = new WorkerLink({ clock, log, store, self: () => record, onBuilt() {} }, channel)
-  const outcomes = Promise.all(IDS.map(() => link.run(JOB, never)))
+  const link = new WorkerLink({ clock, log, self: () => record, onBuilt() {} }, channel)
+  const outcomes = Promise.all(IDS.map(() => link.run(JOB, never, store)))
   await sendAll(dice, clock, peer, () =>
     hostileBytes(dice, ANSWERS, cbor(), (bytes) => decodeObject(WorkerMessage, bytes, 'answer')),
   )
@@ -136,16 +139,33 @@ async function playHolder(dice: Dice): Promise<void> {
   assert.deepEqual(clock.pendingMs(), [])
 }
 
-async function playTunnel(dice: Dice): Promise<void> {
+async function playOffers(dice: Dice): Promise<void> {
+  const clock = new StepClock()
+  const store = openMemoryBlobStore()
+  const offers = new OfferedBlobs(clock, store)
   const [channel, peer] = memoryChannels()
-  void peer.send(
-    hostileBytes(dice, [HELLO], cbor(), (bytes) => decodeObject(TunnelHello, bytes, 'hello')),
-  )
-  await assert.rejects(acceptTunnel(channel, BUILDER), MeshError)
+  const serving = offers
+    .serve(channel)
+    .catch((error: unknown) => assert(error instanceof MeshError))
+  const reads: Promise<unknown>[] = []
+  for (let left = dice.between(1, 6); left > 0; left--) {
+    peer
+      .send(
+        hostileBytes(dice, OFFERS, cbor(), (bytes) => decodeObject(OfferMessage, bytes, 'offer')),
+      )
+      .catch(() => undefined)
+    reads.push(offers.over(store).sizeOf(RESULT.log.digest))
+    await turnOver()
+  }
+  clock.step(30_000)
+  await mustEnd('the reads', Promise.all(reads))
+  peer.close()
+  await mustEnd('the channel', serving)
+  assert.deepEqual(clock.pendingMs(), [])
 }
 
 export const JOBS: readonly Machine[] = [
   machine('job-worker', playWorker, { testIterations: 30 }),
   machine('job-holder', playHolder, { testIterations: 30 }),
-  machine('job-tunnel', playTunnel, { testIterations: 30 }),
+  machine('job-offers', playOffers, { testIterations: 30 }),
 ]

@@ -32,12 +32,14 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
     'PUT /cas/:hex',
     'POST /api/blobs',
     'POST /api/blobs/missing',
+    'POST /api/blobs/offers',
     'POST /api/blobs/announce',
   ],
   readResults: ['GET /ac/:hex'],
   submit: [
     'POST /api/cache-hits',
     'POST /api/direct-jobs',
+    'POST /api/direct-jobs/access',
     'POST /api/direct-jobs/release',
     'POST /api/direct-jobs/stream',
     'PUT /api/requests/:id',
@@ -46,6 +48,7 @@ const ROUTES: Readonly<Record<string, readonly string[]>> = {
     'PUT /nix/*',
   ],
   machine: [
+    'POST /api/blobs/access',
     'POST /api/local-builds',
     'GET /api/jobs/:id/shell',
     'POST /api/passes',

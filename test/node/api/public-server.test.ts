@@ -4,16 +4,14 @@ import { once } from 'node:events'
 import { createServer, get, type ClientRequest, type IncomingMessage } from 'node:http'
 import { get as getTls } from 'node:https'
 import { connect, type Socket } from 'node:net'
-import { mkdtemp, rm } from 'node:fs/promises'
-import { networkInterfaces, tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { networkInterfaces } from 'node:os'
 import { test, type TestContext } from 'node:test'
 import { createServer as createTlsServer, TLSSocket } from 'node:tls'
 import { pino } from 'pino'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { BlobAccessGate } from '../../../src/node/blobs/gate.ts'
-import { openTlsIdentity, type TlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
+import type { TlsIdentity } from '../../../src/node/blobs/tls-identity.ts'
 import { openPublicServer } from '../../../src/node/api/public-server.ts'
 import {
   LISTENER_LIMITS,
@@ -33,26 +31,26 @@ import { signerOf } from '../../wire/samples.ts'
 import { rolesFor } from '../../wire/trust/role-table.ts'
 import { never, until } from '../hosts.ts'
 import { ManualClock } from '../manual-clock.ts'
+import { NodePort } from '../../../src/client/remote/node-port.ts'
+import { acceptHttpChannel } from '../../../src/io/net/http-channel.ts'
+import {
+  DELEGATION_HEADER,
+  signDelegation,
+  type Delegation,
+} from '../../../src/wire/trust/delegation.ts'
+import { tlsIdentityOf } from '../../support/tls-identity.ts'
 
 const log = pino({ level: 'silent' })
 const ROOT = signerOf('root')
 const CLIENT = signerOf('client')
+const SERVER = signerOf('server')
+const MEMBER = signerOf('member')
 const LOOPBACK = { host: '127.0.0.1', port: 0 }
 const BLOB = bytesOf(1_000_000)
 
-async function identity(name: string): Promise<TlsIdentity> {
-  const directory = await mkdtemp(join(tmpdir(), 'mesh-tls-'))
-  try {
-    const deps = { clock: systemClock(), random: systemRandom() }
-    return await openTlsIdentity(deps, { directory, peerId: signerOf(name).peerId })
-  } finally {
-    await rm(directory, { recursive: true })
-  }
-}
-
-const SERVER_TLS = await identity('server')
-const CLIENT_TLS = await identity('client')
-const OTHER_TLS = await identity('other')
+const SERVER_TLS = await tlsIdentityOf('server')
+const CLIENT_TLS = await tlsIdentityOf('client')
+const OTHER_TLS = await tlsIdentityOf('other')
 
 /** Starts a server with one blob that accepts tokens issued by the root. */
 async function node(t: TestContext, more: { isOpen?: boolean; host?: string } = {}) {
@@ -68,7 +66,7 @@ async function node(t: TestContext, more: { isOpen?: boolean; host?: string } = 
   } = { issuer: ROOT.peerId, first: Promise.resolve(), sessions: [] }
   const gate = new BlobAccessGate(
     { clock: gateClock, tokens: state, isRevoked: (peerId) => peerId === state.revoked },
-    { isOpen: more.isOpen ?? false },
+    { isOpen: more.isOpen ?? false, peerId: SERVER.peerId },
   )
   const routes = casRoutes({ store, actions: { find: async () => undefined }, log })
   const server = await openPublicServer(
@@ -82,6 +80,8 @@ async function node(t: TestContext, more: { isOpen?: boolean; host?: string } = 
           state.sessions.push(request.socket.isSessionReused())
         return routes(request, response)
       },
+      acceptJobs: (_, response) =>
+        Boolean(acceptHttpChannel(response, { remotePeer: '', frameBytesMax: 1 })),
       metrics: async () => 'metrics\n',
       failing: () => [],
     },
@@ -551,4 +551,73 @@ test('tls-or-plain: a client that disconnects early leaves no timer behind', asy
   }
   assert.equal((await ask(port, '/')).text, 'hello')
   assert.deepEqual(clock.pendingMs(), [])
+})
+
+const delegate = (terms: Partial<Delegation> = {}, by = CLIENT): string =>
+  signDelegation(
+    {
+      audience: SERVER.peerId,
+      user: 'ada',
+      member: MEMBER.peerId,
+      notAfterWallMs: Date.now(),
+      ...terms,
+    },
+    by,
+  )
+
+let seq = 0
+const portOf = (port: number, more = {}): NodePort =>
+  new NodePort(systemClock(), {
+    ...{ peerId: SERVER.peerId, seq: seq++, url: `https://127.0.0.1:${port}`, isStore: true },
+    ...{ certificate: SERVER_TLS.digest, token: mint(), delegation: delegate(), ...more },
+  })
+
+test('public-server: a delegation gives blobs and a job stream, until its node or member is revoked', async (t) => {
+  const { port, store, state, gate } = await node(t)
+  const zeros = await store.put(new Uint8Array(100_000))
+  for (const { peerId } of [CLIENT, MEMBER]) {
+    delete state.revoked
+    const client = portOf(port)
+    assert.equal(await client.download(refOf(Buffer.from('absent')), {}), undefined)
+    for (const one of [ref, zeros])
+      assert.deepEqual(refOf((await client.download(one, {})) ?? assert.fail()), one)
+    const stream = (await client.openJobStream()) ?? assert.fail()
+    gate.cut((state.revoked = peerId))
+    assert.equal(await stream.receive(), undefined)
+    assert.equal(await portOf(port).download(ref, {}), undefined)
+    assert.equal(await portOf(port).openJobStream(), undefined)
+  }
+})
+
+test('public-server: an expired or foreign delegation is refused, even where blobs are open to all', async (t) => {
+  const [closed, open] = [await node(t), await node(t, { isOpen: true })]
+  const askWith = (
+    path: string,
+    { token = mint({ role: 'operator' }), delegation = delegate() },
+  ) => {
+    const headers = { authorization: `Bearer ${token}`, [DELEGATION_HEADER]: delegation }
+    const target = { ...LOOPBACK, port: closed.port, agent: false, rejectUnauthorized: false }
+    return answerOf((listener) => getTls({ ...target, path, headers }, listener))
+  }
+  for (const [wrong, text] of [
+    [{ delegation: delegate({ notAfterWallMs: Date.now() - 600_000 }) }, /delegation expired/],
+    [{ delegation: delegate({ audience: ROOT.peerId }) }, /for another node/],
+    [{ delegation: delegate({}, MEMBER) }, /but the token is for/],
+    [{ delegation: 'garbage' }, /the delegation/],
+    [{ token: mint({ by: CLIENT }) }, /the token is from/],
+    [{ token: mint({ ms: -600_000 }) }, /token expired/],
+  ] as const) {
+    assert.match((await askWith(`/cas/${ref.digest}`, wrong)).text, text)
+    assert.equal(await portOf(open.port, wrong).openJobStream(), undefined)
+  }
+  assert.equal((await askWith(`/ac/${ref.digest}`, {})).status, 401)
+})
+
+test('public-server: a client refuses wrong bytes, and sends nothing to another certificate', async (t) => {
+  const { port, store, state } = await node(t)
+  assert.equal(await portOf(port, { certificate: OTHER_TLS.digest }).download(ref, {}), undefined)
+  assert.deepEqual(state.sessions, [])
+  const small = await store.put(Buffer.from('right'))
+  t.mock.method(store, 'read', async () => Buffer.from('wrong'))
+  assert.equal(await portOf(port).download(small, {}), undefined)
 })

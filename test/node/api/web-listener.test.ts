@@ -74,7 +74,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   web.api = { own: () => assert.fail(), tcp: (_, response) => response.end('the API') }
   const gate = new BlobAccessGate(
     { clock, tokens: { issuer: undefined, first: Promise.resolve() }, isRevoked: () => false },
-    { isOpen: false },
+    { isOpen: false, peerId: '' },
   )
   const server = await openPublicServer(
     {

@@ -6,7 +6,7 @@ import { openMaterializedTrees } from '../../../src/build/inputs/materialized.ts
 import { Worker, type WorkerCommands } from '../../../src/build/worker.ts'
 import { inlineFileWorkers } from '../../../src/files/threads/file-workers.ts'
 import { serveDirectJobs } from '../../../src/node/direct/job-server.ts'
-import { WorkerLink } from '../../../src/jobs/stream/worker-link.ts'
+import { WorkerLink, type OutgoingJob } from '../../../src/jobs/stream/worker-link.ts'
 import type { BlobStore } from '../../../src/store/blob-store.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
@@ -19,6 +19,7 @@ import { BUILDER, OWNER } from '../../wire/samples.ts'
 import { hello } from '../hosts.ts'
 import { ManualClock } from '../manual-clock.ts'
 import { slotLease } from './samples.ts'
+import type { WorkerOutcome } from '../../../src/wire/api/direct-jobs.ts'
 
 export interface Scene extends AsyncDisposable {
   readonly worker: Worker
@@ -32,7 +33,13 @@ export interface Scene extends AsyncDisposable {
     hasUserland: boolean
     cancel: string[]
   }
-  connect(holder?: string): WorkerLink
+  /** With `user`, the stream is that of a client with a delegation. */
+  connect(
+    holder?: string,
+    user?: string,
+  ): Pick<WorkerLink, 'close' | 'release'> & {
+    run(job: OutgoingJob, signal: AbortSignal): Promise<WorkerOutcome>
+  }
   order(orders: Partial<WorkerCommands>): void
   /** Leases a slot to CALLER on OWNER, and gives its attempt. */
   grant(): string
@@ -85,23 +92,35 @@ export async function openScene(checks: readonly string[] = []): Promise<Scene> 
   let slotCount = 0
   return {
     ...{ worker, stores, reports, located, state, order },
-    connect(holder = OWNER.peerId) {
+    connect(holder = OWNER.peerId, user?: string) {
       const [near, far] = memoryChannels({ remotePeers: [BUILDER.peerId, holder] })
       void serveDirectJobs(
-        { clock, log, store, slots: worker.leased, isRevoked: () => state.isRevoked, onJob() {} },
-        far,
-      )
-      const { record } = hello(holder, 'laptop')
-      return new WorkerLink(
         {
           clock,
           log,
-          store: stores.holder,
+          store,
+          user,
+          slots: worker.leased,
+          isRevoked: () => state.isRevoked,
+          onJob() {},
+        },
+        far,
+      )
+      const { record } = hello(holder, 'laptop')
+      const link = new WorkerLink(
+        {
+          clock,
+          log,
           self: () => record,
           onBuilt: (digests) => void located.push(...digests),
         },
         near,
       )
+      return {
+        run: (job, signal) => link.run(job, signal, stores.holder),
+        release: link.release.bind(link),
+        close: () => link.close(),
+      }
     },
     grant() {
       const attempt = `a-slot00${++slotCount}`

@@ -196,3 +196,13 @@ test('acceptance checks can refuse a job in a slot', async () => {
   assert.deepEqual(await scene.connect().run(job('unwelcome'), never), { kind: 'reported' })
   assert.deepEqual(finishedIn(scene), ['unwelcome refused'])
 })
+
+test("a client's stream cannot use the slots of another user of its node", async () => {
+  await using scene = await openScene()
+  scene.grant()
+  assert.equal((await scene.connect(undefined, 'bob').run(job('foreign'), never)).kind, 'lost')
+  const own = scene.connect(undefined, CALLER.user)
+  await own.run(job('own'), never)
+  await own.release(CALLER.session, CALLER.user)
+  assert.deepEqual(finishedIn(scene), ['own built'])
+})

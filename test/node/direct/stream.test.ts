@@ -18,6 +18,8 @@ import { BUILDER, OWNER, RESULT, signerOf } from '../../wire/samples.ts'
 import { hello } from '../hosts.ts'
 import { ManualClock } from '../manual-clock.ts'
 import { job } from './samples.ts'
+import { signRecord } from '../../../src/wire/trust/peer-record.ts'
+import { tlsIdentityOf } from '../../support/tls-identity.ts'
 
 test('a compile job sends new trees and sources inline, but no system headers and no blob twice', async () => {
   const store = openMemoryBlobStore()
@@ -64,13 +66,10 @@ test('an idle connection to a worker stays open, and a worker that is silent dur
   const clock = new ManualClock()
   const { record } = hello(OWNER.peerId, 'laptop')
   const store = openMemoryBlobStore()
-  const link = new WorkerLink(
-    { clock, log, store, self: () => record, onBuilt() {} },
-    memoryChannels()[0],
-  )
+  const link = new WorkerLink({ clock, log, self: () => record, onBuilt() {} }, memoryChannels()[0])
   clock.step(600_000)
   await turnOver()
-  const outcome = link.run(job('a'), never)
+  const outcome = link.run(job('a'), never, store)
   await turnOver()
   clock.step(7_000)
   assert.deepEqual(await outcome, { kind: 'lost', mayHaveStarted: true })
@@ -98,7 +97,16 @@ test('the result of another job or another node is refused', () => {
   })
 })
 
+async function endOf(name: string) {
+  const [signer, tls] = [signerOf(name), await tlsIdentityOf(name)]
+  return {
+    tls,
+    record: signRecord({ ...hello(signer.peerId, name).record, tls: tls.digest }, 1, signer),
+  }
+}
+
 test('a tunnel authenticates both ends, encrypts its frames, and closes on a replayed frame', async () => {
+  const [laptop, w1, other] = await Promise.all([endOf('laptop'), endOf('w1'), endOf('other')])
   const [near, far] = memoryChannels()
   const passed: Uint8Array[] = []
   const recorded: FrameChannel = {
@@ -110,21 +118,30 @@ test('a tunnel authenticates both ends, encrypts its frames, and closes on a rep
     },
   }
   const [holder, worker] = await Promise.all([
-    openTunnel(recorded, OWNER, BUILDER.peerId),
-    acceptTunnel(far, BUILDER),
+    openTunnel(recorded, laptop, w1.record),
+    acceptTunnel(far, w1.tls),
   ])
-  assert.deepEqual([holder.remotePeer, worker.remotePeer], [BUILDER.peerId, OWNER.peerId])
+  assert.deepEqual([holder.remotePeer, worker.remotePeer], [w1.record.peerId, laptop.record.peerId])
   await holder.send(Buffer.from('int main'))
   assert.deepEqual(await worker.receive(), Buffer.from('int main'))
-  const [greeting, frame] = passed
-  assert(greeting && frame && !Buffer.from(frame).includes('int main'))
+  const frame = passed.at(-1)
+  assert(frame && !Buffer.concat(passed).includes('int main'))
   await near.send(frame)
   assert.equal(await worker.receive(), undefined)
 
   const [again, sameWorker] = memoryChannels()
   await Promise.all(passed.map((each) => again.send(each)))
-  assert.equal(await (await acceptTunnel(sameWorker, BUILDER)).receive(), undefined)
-  const [diverted, otherWorker] = memoryChannels()
-  await diverted.send(greeting)
-  await assert.rejects(acceptTunnel(otherWorker, signerOf('other')), { code: 'MESH0123' })
+  await assert.rejects(acceptTunnel(sameWorker, w1.tls), { code: 'MESH0120' })
+  for (const [from, to] of [
+    [laptop, other],
+    [{ ...laptop, tls: other.tls }, w1],
+    [{ ...other, record: { ...laptop.record, tls: other.tls.digest } }, w1],
+  ] as const) {
+    const [first, second] = memoryChannels()
+    await assert.rejects(
+      Promise.all([openTunnel(first, from, w1.record), acceptTunnel(second, to.tls)]),
+      { code: 'MESH0123' },
+    )
+    first.close()
+  }
 })

@@ -1,0 +1,42 @@
+/** Sends direct jobs through the HTTP API of the client's node, which also reaches workers behind NAT. */
+import * as z from 'zod'
+import { MeshError } from '../../base/errors.ts'
+import { linesOf, type Client } from '../../client/api/client.ts'
+import type { DirectJobApi, SlotOutcome } from '../../jobs/port.ts'
+import { DirectJobEvent, DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { sha256 } from '../../wire/core/digest.ts'
+
+const POST = {
+  method: 'POST',
+  contentType: 'application/json',
+  isLong: true,
+  isTriedOnce: true,
+} as const
+
+export const throughNode = (client: Client): DirectJobApi => ({
+  async run(job, signal, onEarly) {
+    const options = { ...POST, body: Buffer.from(JSON.stringify(job)), signal }
+    if (onEarly === undefined)
+      return decoded(await client.json(DirectJobOutcome, '/api/direct-jobs', options))
+    let outcome: DirectJobOutcome | undefined
+    for await (const line of linesOf(client.stream('/api/direct-jobs/stream', signal, options))) {
+      const event = parseWith(DirectJobEvent, JSON.parse(line), 'event of a direct job')
+      if (event.kind === 'early')
+        await onEarly({ bytes: Buffer.from(event.bytes, 'base64'), isLast: event.isLast })
+      else outcome = event
+    }
+    if (outcome === undefined)
+      throw new MeshError('MESH0101', `the daemon sent no outcome of ${job.derivation.name}`)
+    return decoded(outcome)
+  },
+  async release(session) {
+    await client.send(z.unknown(), 'POST', '/api/direct-jobs/release', { session })
+  },
+})
+
+function decoded(outcome: DirectJobOutcome): SlotOutcome {
+  if (outcome.kind !== 'built') return outcome
+  const blobs = (outcome.blobs ?? []).map(([, text]) => Buffer.from(text, 'base64'))
+  return { ...outcome, blobs: new Map(blobs.map((bytes) => [sha256(bytes), bytes])) }
+}
