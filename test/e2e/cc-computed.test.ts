@@ -57,6 +57,8 @@ for (const compiler of ['gcc', 'clang'] as const)
             [await compile('two', 'colleague'), await jobCount('two')],
             [{ remoteHit: 1 }, 3],
           )
+          const { stdout } = await succeeds(desk, 'mesh cc --stats', envOf('colleague'))
+          assert.match(stdout, /compiles from caches/)
           desk.write('lib/x/y/b.h', 'int b = 2;\n')
           assert.deepEqual([await compile('two'), await jobCount('two')], [{ remote: 1 }, 4])
           assert.deepEqual(await compile('two'), { localHit: 1 })

@@ -200,6 +200,8 @@ export class Run<P extends KeyedCompile> {
       this.#list(plan.key, result)
       if (this.#split) this.#deps.build.share(this.#split, { key: plan.key, result }, ended)
       if (cached) this.#miss = undefined
+      if (ended.cachedMs !== undefined)
+        this.#deps.build.times.remember(plan.object, 'worker', ended.cachedMs)
       return this.record({
         outcome: cached ? 'remoteHit' : 'remote',
         ...(node === null ? {} : { ms: buildMs, node }),
