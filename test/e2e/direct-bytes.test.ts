@@ -166,19 +166,19 @@ test('direct: the bytes of a build', { timeout: 180_000 }, async (t) => {
 })
 
 test(
-  'direct: a released worker gets offered inputs, also between two NATs',
+  'direct: a released node gets offered inputs, also between two NATs, and uploads after a false hit',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const hidden = { listen: 'none', parents: [root] }
     const programs = await releasedPrograms()
-    const [desk, laptop] = await Promise.all([
+    const [desk, laptop, old] = await Promise.all([
       mesh.start({ name: 'desk', role: 'client', parents: [root] }),
-      mesh.start({ name: 'laptop', role: 'client', ...hidden }),
+      mesh.start({ name: 'laptop', role: 'client', args: ['--http', 'none'], ...hidden }),
       mesh.start({
         name: 'old',
-        role: 'worker',
+        role: 'worker,client',
         args: ['--isolation', 'host'],
         programs,
         ...hidden,
@@ -193,5 +193,10 @@ test(
         [node.name, node === desk],
       )
     }
+    await using build = await openJobClient(t, old, { name: 'old', expectsHits: true })
+    const job = copyJob('no hit')
+    const outcome = await build.jobs.run(job, t.signal)
+    assert.equal(await build.textOf(outcome), 'no hit')
+    assert.notEqual(outcome.name, job.derivation.name)
   },
 )

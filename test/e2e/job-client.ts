@@ -35,7 +35,13 @@ export async function textOf(client: Client, { outputs }: JobOutcome) {
 export async function openJobClient(
   t: TestContext,
   node: Daemon | Client,
-  { name = 'make', isResident = true, reachesWorkers = true, patienceMs = 0 } = {},
+  {
+    name = 'make',
+    isResident = true,
+    reachesWorkers = true,
+    patienceMs = 0,
+    expectsHits = false,
+  } = {},
 ) {
   const client = 'file' in node ? await ownClient(t, { ready: node.file }, patienceMs) : node
   const send = client.send.bind(client)
@@ -51,7 +57,7 @@ export async function openJobClient(
     name,
     isResident,
     ownCancels: new Set<string>(),
-    isCached: async () => false,
+    isCached: async () => expectsHits,
     report,
     onRequest() {},
   })
