@@ -11,6 +11,8 @@ import { BatchDelay } from '../../base/batch-delay.ts'
 const REPORT_MS = 1_000
 /** The interval while jobs keep finishing. After 3 s without a report, the root may take a slot for unused. */
 const BUSY_REPORT_MS = 2_000
+/** The interval of reports without news. They renew the slots' leases, and their answers name cancelled jobs. */
+const REPEAT_MS = 3_000
 /** Rate limit of the immediate reports that an idle worker sends, so that results are cached before the next build. */
 const PROMPT_REPORTS = { perSecond: 0.25, burst: 32 }
 const ANSWER_MS_MAX = 5_000
@@ -47,6 +49,8 @@ export class SlotReporter implements Disposable {
   readonly #delay = new BatchDelay({ minMs: REPORT_MS, maxMs: BUSY_REPORT_MS })
   #timer: Timer | undefined
   #pauseMs = REPORT_MS
+  /** The running jobs of the last answered report, and when it was sent. */
+  #reported = { state: '', atMs: Number.NEGATIVE_INFINITY }
   #isSending = false
   #isUrgent = false
   #hasFailed = false
@@ -111,6 +115,9 @@ export class SlotReporter implements Disposable {
     const jobs = hasMore ? [] : this.#deps.running().slice(0, RUNNING_MAX)
     if (finished.length + jobs.length === 0) return
     const sentAtMs = clock.nowMs()
+    const state = JSON.stringify(jobs)
+    const hasNews = finished.length > 0 || state !== this.#reported.state
+    if (!hasNews && sentAtMs - this.#reported.atMs < REPEAT_MS) return
     this.#isUrgent = hasMore
     const sending = send([...finished, ...jobs]).catch((error: unknown) => {
       if (!this.#hasFailed) log.info({ err: error }, 'jobs of slots were not reported')
@@ -124,6 +131,7 @@ export class SlotReporter implements Disposable {
     if (answer === undefined) return
     const delayMs = finished.length > 0 ? this.#delay.next(sentAtMs) : REPORT_MS
     this.#pauseMs = Math.min(HEARTBEAT_MS, Math.max(delayMs, answer.againMs))
+    this.#reported = { state, atMs: sentAtMs }
     this.#remove(finished.length)
     onAnswer(answer.cancel, sentAtMs)
   }

@@ -151,6 +151,7 @@ test('a long direct job streams its log, keeps its lease, and can be killed by t
   const queued = link.run(job('queued'), never)
   await scene.pass(2 * LEASE_MS)
   assert.deepEqual(await queued, { kind: 'bounced' })
+  assert(scene.reports.length < (2 * LEASE_MS) / 2_000, `${scene.reports.length} reports`)
   const running = (): string => scene.reports.at(-1)?.at(-1)?.running?.attempt ?? assert.fail()
   await until('the log grows', () => (scene.worker.liveLog(running())?.sizeBytes() ?? 0) > 0)
   aborting.abort(new Error('not needed'))
