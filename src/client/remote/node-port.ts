@@ -21,7 +21,7 @@ import { TlsAgent } from './tls-agent.ts'
 
 const PORTS_MAX = 2_048
 const AGENT = { socketsMax: 64, reachMs: 500 }
-const SILENCE_MS_MAX = 5_000
+const PORT_SILENCE_MS_MAX = 5_000
 /** A port that has failed is not tried again for this long, unless its node restarts. */
 const AVOID_MS = 5 * 60_000
 const POOLED_BYTES_MIN = 256 * 1024
@@ -77,7 +77,11 @@ export class NodePort {
 
   openJobStream(): Promise<FrameChannel | undefined> {
     return this.#attempt(async (target) => {
-      using limit = deadline(this.#clock, SILENCE_MS_MAX, () => new Error('the worker is silent'))
+      using limit = deadline(
+        this.#clock,
+        PORT_SILENCE_MS_MAX,
+        () => new Error('the worker is silent'),
+      )
       return await openHttpChannel(
         { ...target, path: JOB_STREAM_PATH, signal: limit.signal },
         { remotePeer: this.#access.peerId, frameBytesMax: JOB_FRAME_BYTES_MAX },
@@ -102,7 +106,7 @@ export class NodePort {
         path: `/cas/${digest}`,
         headers,
         signal,
-        timeout: SILENCE_MS_MAX,
+        timeout: PORT_SILENCE_MS_MAX,
       })
       request.once('timeout', () => {
         this.#avoid()

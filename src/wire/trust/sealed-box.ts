@@ -57,11 +57,7 @@ export function unseal(box: Uint8Array, { publicKey, privateKey }: BoxKeys): Uin
 }
 
 /** Derives the symmetric key shared with a peer. Throws MESH0210 for an invalid public key. */
-export function sharedKey(
-  own: KeyObject,
-  other: Uint8Array,
-  info: readonly Uint8Array[],
-): Uint8Array {
+function sharedKey(own: KeyObject, other: Uint8Array, info: readonly Uint8Array[]): Uint8Array {
   if (other.byteLength !== BOX_KEY_BYTES)
     throw new MeshError('MESH0210', `a key of X25519 has ${BOX_KEY_BYTES} bytes`)
   const publicKey = createPublicKey({
