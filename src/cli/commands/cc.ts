@@ -2,13 +2,15 @@
 import { basename } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
-import { latestBuild } from '../../compile/build/build-log.ts'
+import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
+import { findEnclosingBuild } from '../../compile/build/identity.ts'
 import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
 import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
 import { CcCompile } from '../../compile/cc/compile.ts'
 import { allowFallback } from '../../compile/driver/fallback.ts'
 import { compile, runOriginal } from '../../compile/driver/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
+import { withUsableCache } from '../../compile/local/cache-directory.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
 import { parseRustCommand } from '../../compile/rust/inputs/command.ts'
@@ -54,8 +56,10 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
   const [program = '', ...rest] = CACHE.test(given[0] ?? '') ? given.slice(1) : given
   const words = [skipStandIn(program, context.env), ...rest]
   if (isCompilerWrapper(words[0] ?? '', context.env)) return await context.become(words)
-  if (context.gone !== undefined && rest.some((word) => OF_CALLER.test(word)))
+  if (context.gone !== undefined && rest.some((word) => OF_CALLER.test(word))) {
+    await recordCompileInCaller(context, words)
     return await context.become(given)
+  }
   const crate = parseRustCommand(words)
   if (crate !== undefined)
     return await compile(context, args, {
@@ -78,6 +82,17 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
     source: command.source,
     open: (deps) => new CcCompile({ ...deps, command, words, responseFiles: expanded.files }),
   })
+}
+
+async function recordCompileInCaller(context: Context, words: readonly string[]): Promise<void> {
+  const command = parseRustCommand(words) ?? parseCompileCommand(words, context.cwd)
+  if (command === undefined) return
+  const { settings } = await withUsableCache(context, settingsOf(context.env))
+  const { id, name } = findEnclosingBuild(context)
+  const log = new BuildLog(settings.directory, id)
+  if (!log.hasBegun) log.begin(name)
+  const local = 'it names a stream or a descriptor of its caller'
+  log.add({ file: command.source, outcome: 'local', local, atWallMs: context.clock.wallMs() })
 }
 
 async function manage(context: Context, args: Arguments): Promise<number> {

@@ -64,7 +64,7 @@ test(
     assert.equal(starts(), 1)
     await succeeds(place, 'mesh make')
     assert.equal(starts(), 0)
-    assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 1 })
+    assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 2 })
   },
 )
 
