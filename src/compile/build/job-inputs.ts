@@ -89,6 +89,11 @@ export class JobInputs implements Disposable {
       await this.#uploadAll(inputs)
   }
 
+  /** Uploads what this build has not uploaded yet. */
+  async store(inputs: OpenInputs): Promise<void> {
+    await this.#uploadAll(inputs)
+  }
+
   /** Uploads whatever the node lacks, since it may have evicted earlier uploads. */
   async upload(inputs: OpenInputs): Promise<void> {
     this.#uploaded.clear()

@@ -67,6 +67,8 @@ export class RemoteCompileQueue {
   readonly #working = new Set<string>()
   #withdrawing: Promise<void> | undefined
   #isRootLost = false
+  /** A root of version 0.2 does not say whether it audits. */
+  #mayBeAudited = true
   #request: RequestView | undefined
   #isClosed = false
 
@@ -153,7 +155,10 @@ export class RemoteCompileQueue {
     // The build may have finished locally meanwhile. A request opened now would never be closed.
     if (this.#isClosed) throw new Error('the build has ended')
     const stop = AbortSignal.any([signal, inputs.failed.signal])
-    return { ...(await start({ derivation, title: this.#owner.name, signal: stop })), name }
+    const outcome = await start({ derivation, title: this.#owner.name, signal: stop })
+    // A worker with the only copy of the inputs could prevent its own audit.
+    if (this.#mayBeAudited && outcome.outputs && !outcome.cached) await this.#inputs.store(inputs)
+    return { ...outcome, name }
   }
 
   /** Reruns a job whose output was lost. Throws the errors of `run`, or MESH0501 if the root does not support this. */
@@ -227,6 +232,7 @@ export class RemoteCompileQueue {
       })
     }
     this.#isRootLost = false
+    this.#mayBeAudited = view.mayBeAudited ?? true
     if (view.isOpen === true && view.id !== this.#request?.id) this.#owner.onRequest(view.id)
     return (this.#request = view)
   }

@@ -267,6 +267,7 @@ class LocalCoordinator implements Coordinator {
       askers: this.#askers,
       self,
       policy: () => this.#rules.policy,
+      hasAudits: deps.auditShare > 0,
       onAccepted: (request, submitted) => {
         this.#locator.addSources(submitted)
         // Most requests end while the client is still connected, so delay replicating their sources until the next heartbeat.

@@ -215,6 +215,8 @@ export type BytesByOrigin = z.infer<typeof BytesByOrigin>
 export const RequestView = z.object({
   /** Changes to the client's slots and direct jobs; present only in the response to a part with a session. */
   direct: DirectSessionUpdate.optional(),
+  /** In the response to a part: its jobs may be built again after their client has left. */
+  mayBeAudited: z.boolean().optional(),
   id: RequestId,
   name: z.string(),
   user: z.string(),

@@ -34,6 +34,7 @@ interface SubmissionsDeps {
   readonly askers: MemberRateLimits
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
+  readonly hasAudits: boolean
   /** Called after acceptance. `submitted` is the whole request, or the part added to an open request. */
   readonly onAccepted: (request: Request, submitted: RequestWire) => void
 }
@@ -108,12 +109,12 @@ export class Submissions {
 
   /** Returns the request's view. For a part it omits failures, which have long logs and arrive with the results. */
   async #viewOf(request: Request, part: RequestWire): Promise<RequestView> {
-    const { driver, self } = this.#deps
+    const { driver, self, hasAudits } = this.#deps
     const direct = await sessionUpdateForPart(driver, request, part)
     const view = requestView(driver.scheduler, request, self().name, driver.moment())
     return request.inParts === undefined
       ? view
-      : { ...view, failures: [], ...(direct && { direct }) }
+      : { ...view, failures: [], ...(direct && { direct }), mayBeAudited: hasAudits }
   }
 
   /** Authenticates and authorizes a forwarded request, and returns it with the signer as its user. */
