@@ -1,6 +1,6 @@
 #!/bin/sh
 # large-projects.sh DIR: puts Debian's Linux, configured as tinyconfig, and a part of its LLVM at DIR, for the bench `large`:
-# MESH_LARGE_PROJECTS=DIR. Needs flex, bison and bc; downloads 300 MB, and installs nothing.
+# MESH_LARGE_PROJECTS=DIR. Needs flex, bison, m4 and bc; downloads 300 MB, and installs nothing.
 set -eu
 mkdir -p "${1:?usage: large-projects.sh DIR}/apt/lists/partial"
 cd "$1/apt"
@@ -10,8 +10,8 @@ if [ ! -d ../linux ]; then
   make -s -C linux-source-6.1 tinyconfig >/dev/null
   make -s -C linux-source-6.1 prepare
   # The bench copies the tree, and builds none of these files.
-  (cd linux-source-6.1 && find arch drivers net sound Documentation tools fs/*/ -type f ! -name 'K*' ! -name 'Makefile*' \
-    ! -path 'arch/x86/*' ! -path 'fs/proc/*' ! -path 'fs/ramfs/*' -delete)
+  (cd linux-source-6.1 && find arch drivers net sound Documentation tools -type f ! -name 'K*' ! -name 'Makefile*' |
+    grep -vE '^(arch/x86|tools/(include|arch/x86)|drivers/(base|char|clocksource|rtc))/' | xargs -d '\n' rm)
   mv linux-source-6.1 ../linux
 fi
 if [ ! -d ../llvm ]; then

@@ -84,3 +84,7 @@ export function connectionBytes(pid: number): number {
   const counts = own.flatMap((line) => [...line.matchAll(/ bytes_(?:sent|received):(\d+)/g)])
   return counts.reduce((sum, [, count]) => sum + Number(count), 0)
 }
+
+/** The highest resident memory that the process has had. */
+export const peakResidentBytes = (pid: number): number =>
+  1024 * Number(/^VmHWM:\s+(\d+) kB$/m.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))?.[1])

@@ -13,7 +13,11 @@ export class WarmClient implements Disposable {
     this.#directory = directory
   }
 
+  get pids(): number[] {
+    return processesOf(join(this.#directory, 'mesh'))
+  }
+
   [Symbol.dispose](): void {
-    for (const pid of processesOf(join(this.#directory, 'mesh'))) process.kill(pid, 'SIGTERM')
+    for (const pid of this.pids) process.kill(pid, 'SIGTERM')
   }
 }
