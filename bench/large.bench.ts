@@ -102,7 +102,7 @@ async function measure(
   ): Promise<string> => {
     const ended = await run('env', [...within, 'sh', '-ec', script], { cwd: top.path, env }, signal)
     if (ended.code !== 0) throw new Error(`${script} ended with ${ended.code}: ${ended.stderr}`)
-    if (ended.stderr !== '') log(ended.stderr)
+    if (script.includes(MESH)) log(ended.stderr)
     return ended.stdout
   }
   // All tools stand in for the compiler in PATH, since another CC would make Linux configure itself again.
