@@ -34,8 +34,8 @@ const DEFINITION = /^([\w$]+)(?:\(([^)]*)\))?(.*)$/
 /** Matches the assembler's `.incbin` and `.include`, including inside C strings. */
 const ASSEMBLER_INPUT =
   /\.inc(?:bin\b(?!\s*[(;,=)])|lude(?=\s*\\?"))(?:(?:\s|\\t)*(\\?")([^"\\\s]+)\1)?/gi
-/** Matches `#line` markers. gcc reads the named file to quote it in diagnostics. */
-const LINE_MARKER = /^[ \t]*#[ \t]*(?:line[ \t]+)?\d+[ \t]+("[^"\r\n]+")/gm
+/** Matches `#line` markers. gcc reads the named file to quote it in diagnostics. A pattern that starts with `^` is slower. */
+const LINE_MARKER = /#(?<=^[ \t]*#)[ \t]*(?:line[ \t]+)?\d+[ \t]+("[^"\r\n]+")/gm
 const EMBED_PARAMETERS = /(?<=^\w+)\s+\w[^]*/
 /** Matches `once` as a possible pragma argument, but not within a sentence or expression. */
 const ONCE = /\bonce[ \t]*(?:[\\"),/]|$)/m
@@ -95,7 +95,8 @@ export class Directives {
     const inputs = assemblerInputsIn(text)
     for (const name of inputs) if (name !== undefined) this.assemblerInputs.push(copyOf(name))
     this.mentionsClock = CLOCK_MACRO.test(text)
-    this.needsPreprocessor = inputs.includes(undefined) || TRIGRAPH.test(text)
+    this.needsPreprocessor =
+      inputs.includes(undefined) || (text.includes('??') && TRIGRAPH.test(text))
     this.dependsOnTimes = /\bGCC\s+dependency\s+\\?["<]/.test(text)
     this.mayBeOnce = ONCE.test(text) && ONCE.test(withoutComments(text))
     this.marksOthersOnce ||= ONCE.test(this.#lines)
