@@ -368,3 +368,20 @@ for (const first of ['events', 'action'])
     update(world, { title: INVOCATION, verdict: { state: 'done', text: 'flaky' } })
     assert.deepEqual([world.scheduler.state.requests.size, viewOf(world, 'a').state], [1, 'done'])
   })
+
+test('build: the report of a build that outlasted its request is kept', () => {
+  const world = new World()
+  update(world)
+  report(world, false, 0)
+  world.pass(OPEN_REQUEST_ABANDONED_MS + 1_000)
+  const counts = { localHit: 0, remoteHit: 0, remote: 4, local: 26, failed: 0 }
+  update(world, {
+    verdict: { state: 'done', text: '' },
+    report: { counts, misses: [], local: [], slowest: [], failed: [] },
+  })
+  world.restart()
+  assert.deepEqual(
+    world.scheduler.state.requests.get(requestId('build'))?.inParts?.report?.counts,
+    counts,
+  )
+})

@@ -227,6 +227,7 @@ export class State implements RunStatistics {
 
   #add({
     build,
+    report,
     opener,
     request: id,
     part,
@@ -242,6 +243,13 @@ export class State implements RunStatistics {
       // The request may have closed earlier, for example when the tool abandoned its last job.
       if (build.verdict !== undefined && request.state !== 'active')
         request.state = build.verdict.state
+      if (report === undefined) return
+      const { report: before } = request.inParts
+      request.inParts.report = report
+      this.#tables.addWeight(
+        request,
+        reportMemoryWeight(report) - (before ? reportMemoryWeight(before) : 0),
+      )
       return
     }
     request.inParts.partIds.push(part)

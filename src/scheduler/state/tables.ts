@@ -74,6 +74,14 @@ export class StateTables {
     this.historyOf(request).add(request)
   }
 
+  /** Changes the weight of a request, which its history may have counted. */
+  addWeight(request: Request, weight: number): void {
+    const isFinished = this.finished.has(request)
+    this.#leaveHistory(request)
+    request.weight += weight
+    if (isFinished) this.finish(request)
+  }
+
   historyOf({ inParts }: Request): RequestHistory {
     return this.histories[inParts === undefined ? 'whole' : 'inParts']
   }

@@ -96,16 +96,25 @@ export class OpenRequests {
         report: report && withFinalCounts(request, report),
         isLast: false,
       })
-      this.#describe(request, {
-        ...(startedAtWall !== undefined && { startedAtWall }),
-        ...(details && { details }),
-        ...(events && { events }),
-        ...(verdict && { verdict }),
-      })
+      this.#describe(
+        request,
+        {
+          ...(startedAtWall !== undefined && { startedAtWall }),
+          ...(details && { details }),
+          ...(events && { events }),
+          ...(verdict && { verdict }),
+        },
+        // A client that gives up on the mesh cancels its request, and compiles the rest locally.
+        request.inParts?.isOpen === false && report?.unit !== 'action' ? report : undefined,
+      )
     }
   }
 
-  #describe(request: Request, build: BuildDescription): void {
+  #describe(
+    request: Request,
+    build: BuildDescription,
+    report?: BuildReportRequest['report'],
+  ): void {
     const {
       wire: { id },
       inParts,
@@ -116,7 +125,8 @@ export class OpenRequests {
         one && [one.startedAtWall, one.details, one.verdict, one.verdict && one.events],
       )
     if (durable(inParts.build) === durable(build)) inParts.build = build
-    else this.#ledger.fact({ type: 'added', request: id, part: id, build })
+    else
+      this.#ledger.fact({ type: 'added', request: id, part: id, build, ...(report && { report }) })
     if (build.verdict !== undefined && inParts.isOpen)
       this.#requests.close(request, build.verdict.state)
   }

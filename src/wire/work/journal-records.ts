@@ -177,6 +177,8 @@ export const JournalRecord = z.discriminatedUnion('type', [
     type: z.literal('added'),
     /** Makes this record a description and no part. A new type of record would keep a root of 0.1 from taking over. */
     build: BuildDescription.optional(),
+    /** With `build`: the client's last report, if the request had closed before it came. */
+    report: BuildReport.optional(),
     /** Opens the request without jobs. Its first part is then `accepted` as usual. */
     opener: RequestWire.pick({ user: true, holder: true, submittedAtWall: true })
       .extend({ title: text(256) })
