@@ -62,6 +62,13 @@ for (const compiler of ['gcc', 'clang'] as const)
           desk.write('lib/x/y/b.h', 'int b = 2;\n')
           assert.deepEqual([await compile('two'), await jobCount('two')], [{ remote: 1 }, 4])
           assert.deepEqual(await compile('two'), { localHit: 1 })
+          const copy = 'mkdir copy; cp -r lib two.c copy; cd copy'
+          const { stderr } = await succeeds(
+            desk,
+            `${copy}; mesh with -- ${compiler} -MD -Ilib -c two.c`,
+            envOf('me'),
+          )
+          assert.match(stderr, /local cache hits[^]*compiles from caches/)
           assert.deepEqual([preprocessorRuns(), preprocessorRuns('colleague')], [0, 0])
         },
       )

@@ -11,6 +11,7 @@ import { allowFallback } from '../../compile/driver/fallback.ts'
 import { compile, runOriginal } from '../../compile/driver/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
+import { NAMES_STREAM } from '../../compile/local/local-only.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
 import { parseRustCommand } from '../../compile/rust/inputs/command.ts'
@@ -91,8 +92,12 @@ async function recordCompileInCaller(context: Context, words: readonly string[])
   const { id, name } = findEnclosingBuild(context)
   const log = new BuildLog(settings.directory, id)
   if (!log.hasBegun) log.begin(name)
-  const local = 'it names a stream or a descriptor of its caller'
-  log.add({ file: command.source, outcome: 'local', local, atWallMs: context.clock.wallMs() })
+  log.add({
+    file: command.source,
+    outcome: 'local',
+    local: NAMES_STREAM,
+    atWallMs: context.clock.wallMs(),
+  })
 }
 
 async function manage(context: Context, args: Arguments): Promise<number> {

@@ -111,10 +111,9 @@ export class Run<P extends KeyedCompile> {
       await this.#checkToolchain(plan)
       if (context.clock.nowMs() - plannedAtMs > UNCHECKED_MS_MAX) await plan.index.refresh()
       if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
-      if ((await this.#language.deliver(plan, hit)) === undefined)
-        return this.record({ outcome: 'localHit', cachedMs: build.times.measuredMs(plan.object) })
+      if ((await this.#language.deliver(plan, hit)) === undefined) return this.#recordLocalHit(plan)
     }
-    const miss = missReason(this.#cache, plan.object, this.#language.describe(plan), build.redactor)
+    const miss = this.#explainMiss(plan)
     this.#miss ??= miss
     const reason = settings.isLocal ? 'MESH_CC_LOCAL is set' : plan.localReason
     if (reason !== undefined) return await this.#runHere(plan, reason)
@@ -139,6 +138,25 @@ export class Run<P extends KeyedCompile> {
     // The resident process writes the cache in the background.
     if (context.gone === undefined) await storing
     return await this.#finish(plan, placement.result, placement.wasSent ? WON_RACE : IDLE_CPU)
+  }
+
+  #explainMiss(plan: P): string {
+    return missReason(
+      this.#cache,
+      plan.object,
+      this.#language.describe(plan),
+      this.#deps.build.redactor,
+    )
+  }
+
+  #recordLocalHit(plan: P): number {
+    const { times } = this.#deps.build
+    // An earlier plan has missed, but the next miss must be compared with this one.
+    if (this.#miss !== undefined) this.#explainMiss(plan)
+    this.#miss = undefined
+    // Another checkout has the result's key, but not the path of its object.
+    const cachedMs = times.measuredMs(plan.object) ?? times.measuredMs(plan.key)
+    return this.record({ outcome: 'localHit', cachedMs })
   }
 
   async #place(plan: P): ReturnType<Build['place']> {
@@ -186,7 +204,7 @@ export class Run<P extends KeyedCompile> {
 
   async #take(plan: P, ended: RemoteCompileResult, stamp: string | undefined): Promise<number> {
     const { context, settings } = this.#deps
-    const { bytes, failure, cached, node, buildMs = 0, job = failure?.job } = ended
+    const { bytes, failure, cached, node, buildMs = 0, cachedMs, job = failure?.job } = ended
     const result = bytes && decodeResult(bytes)
     if (bytes !== undefined && result !== undefined) {
       if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)
@@ -200,12 +218,13 @@ export class Run<P extends KeyedCompile> {
       this.#list(plan.key, result)
       if (this.#split) this.#deps.build.share(this.#split, { key: plan.key, result }, ended)
       if (cached) this.#miss = undefined
-      if (ended.cachedMs !== undefined)
-        this.#deps.build.times.remember(plan.object, 'worker', ended.cachedMs)
+      const { times } = this.#deps.build
+      const workerMs = cached ? cachedMs : buildMs
+      if (workerMs !== undefined) times.remember(plan.key, 'worker', workerMs)
       return this.record({
         outcome: cached ? 'remoteHit' : 'remote',
         ...(node === null ? {} : { ms: buildMs, node }),
-        ...(cached && { cachedMs: this.#deps.build.times.measuredMs(plan.object) }),
+        ...(cached && { cachedMs: times.measuredMs(plan.object) ?? cachedMs }),
       })
     }
     if (failure === undefined)
@@ -271,6 +290,7 @@ export class Run<P extends KeyedCompile> {
     const packed = await this.#language.pack(plan, compiled)
     if ('mismatch' in packed) return packed.mismatch
     storeResult(this.#cache, packed.key, encodeResult(packed.result), LOCAL_RESULT_STAMP)
+    this.#deps.build.times.remember(packed.key, 'local', compiled.ms)
     if (packed.key === plan.key) this.#list(plan.key, packed.result)
     return undefined
   }
