@@ -29,7 +29,7 @@ export function withFigures(page: string): string {
     .join('\n')
 }
 
-/** Returns the README with an updated paragraph of figures between its two markers. */
+/** Returns the README with updated figures between its two markers. */
 export function withSummary(readme: string): string {
   if (!SUMMARY.test(readme)) throw new Error('README.md has no markers for its figures')
   const ratio = (subject: string, name: string): string => {
@@ -37,13 +37,18 @@ export function withSummary(readme: string): string {
     if (value === undefined) throw new Error(`${subject}: ${name} was measured without its peer`)
     return value.toFixed(2)
   }
-  const sentences = [
-    `With all nodes on the same two cores, \`mesh make\` builds LevelDB in ${ratio('cc', 'LevelDB: cold, wall (peer: distcc)')} times the time of distcc, and distcc needs ${ratio('cc', 'LevelDB: ceiling (peer: distcc)')} times the CPU time on the developer's machine.`,
-    `One edited file takes ${ratio('cc', '30 ms: one edited file, by default (peer: the compiler)')} times as long as with the compiler alone.`,
-    `A Bazel action that does nothing takes ${ratio('bazel', 'an action, each (peer: without a mesh)')} times as long as a local one, and such a Nix derivation ${ratio('nix', 'mesh submit, each, one worker (peer: nix-store -r)')} times.`,
-    'See [figures](docs/figures.md) for the method, the missed targets and all other benchmarks.',
+  const both = (name: string): string =>
+    `${ratio('large', `linux: ${name}`)} × for Linux, ${ratio('large', `llvm: ${name}`)} × for LLVM`
+  const lines = [
+    '`mesh make` on parts of Linux and LLVM, with new daemons that all share two cores. Above 1 ×, mesh loses:',
+    '',
+    `- **CPU time that stays on the laptop** in a clean build: ${ratio('large', "linux: misses, the laptop's CPU time (peer: distcc)")} × that of distcc for Linux, and ${ratio('large', "llvm: misses, the laptop's CPU time (peer: the preprocessor)")} × that of the preprocessor alone for LLVM.`,
+    `- **A colleague's first build from the shared cache**, against ccache with nginx: ${both('shared hits, elapsed (peer: ccache with nginx)')}.`,
+    `- **A rebuild from the local cache**, against ccache: ${both('local hits, elapsed (peer: ccache)')}.`,
+    '',
+    `One edited file of a small C project takes ${ratio('cc', '30 ms: one edited file, by default (peer: the compiler)')} × the time of the compiler alone. See [figures](docs/figures.md) for the method, the missed targets, and Rust, Bazel and Nix.`,
   ]
-  return readme.replace(SUMMARY, `$1\n\n${sentences.join(' ')}\n\n$2`)
+  return readme.replace(SUMMARY, `$1\n\n${lines.join('\n')}\n\n$2`)
 }
 
 function figureOf(subject: string, name: string): Figure {
