@@ -46,7 +46,7 @@ export function withSummary(readme: string): string {
     `- **A colleague's first build from the shared cache**, against ccache with nginx: ${both('shared hits, elapsed (peer: ccache with nginx)')}.`,
     `- **A rebuild from the local cache**, against ccache: ${both('local hits, elapsed (peer: ccache)')}.`,
     '',
-    `One edited file of a small C project takes ${ratio('cc', '30 ms: one edited file, by default (peer: the compiler)')} × the time of the compiler alone. See [figures](docs/figures.md) for the method, the missed targets, and Rust, Bazel and Nix.`,
+    `With the mesh 30 ms away, one small edited C file takes ${ratio('cc', '30 ms: one edited file, under mesh make (peer: the compiler)')} × the time of plain make, or ${ratio('cc', '30 ms: one edited file, by default (peer: the compiler)')} × with \`mesh cc\` as a prefix. See [figures](docs/figures.md) for the method, the missed targets, and Rust, Bazel and Nix.`,
   ]
   return readme.replace(SUMMARY, `$1\n\n${lines.join('\n')}\n\n$2`)
 }
