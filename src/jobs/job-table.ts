@@ -16,7 +16,7 @@ const MISSES_MIN = 8
 const SHORT_MS = 3_000
 const TRIES_MAX = 4
 
-/** What the root has said of a direct job: nothing yet, that it may go to a slot, or that it may not for now. */
+/** The root's decision about a direct job: none yet, that it may go to a slot, or that it may not for now. */
 type Verdict = 'lookup' | 'cleared' | 'withheld'
 
 /** The state of a job whose worker has not answered yet. */
@@ -43,7 +43,7 @@ export interface JobRecord {
   request?: AssignedRequestRef
 }
 
-/** One worker's slots of one kind. They get no jobs for a while after a rejection or a failed connection. */
+/** A lane is one worker's slots of one kind. It gets no jobs for a while after a rejection or a failed connection. */
 export interface Lane {
   pool: SlotPool
   inFlight: number

@@ -60,7 +60,7 @@ export class BlobIndex {
   readonly #healer: LevelReopener
   readonly #log: Logger
   readonly #pending = new Map<Digest, Change>()
-  /** What the database has for recently used digests; null if it has no record. */
+  /** The database's records of recently used digests; null if it has none. */
   readonly #recent = new BoundedMap<Digest, BlobRecord | null>(RECENT_MAX)
   #writing: Promise<number> | undefined
   #isDraining = false

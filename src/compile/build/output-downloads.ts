@@ -23,7 +23,7 @@ export class OutputDownloads {
     this.#client.send(BlobAccess, 'POST', '/api/blobs/access', digests).catch(() => []),
   )
 
-  /** A remote node is as good a source as any, and a process with one compile would pay a handshake for one blob. */
+  /** Only a resident process with a local node bypasses it for hits. Other clients would gain less than a TLS handshake costs. */
   constructor(client: Client, { isResident }: { readonly isResident: boolean }) {
     this.#client = client
     this.#isDirect = isResident && client.isHere

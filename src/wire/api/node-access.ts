@@ -1,4 +1,4 @@
-/** What a node tells its client so that the client can connect to another node. */
+/** The addresses and credentials that a node gives its client for connecting to another node. */
 import * as z from 'zod'
 import { DigestHex } from '../core/digest.ts'
 import { PeerId, text } from '../core/names.ts'

@@ -9,7 +9,7 @@ const LOOKUPS_MAX = 40_000
 /** A name that is absolute or has `..`, with the directory that it was found from. */
 export type Escape = readonly [from: FileNode, path: string]
 
-/** What a job needs, so that the compiler's search for a path ends as it does here. */
+/** The files and directories that a job needs, so that the compiler's search for a path ends as it does here. */
 export class Candidates {
   readonly nodes: FileNode[] = []
   readonly escapes: Escape[] = []

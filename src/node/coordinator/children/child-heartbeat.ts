@@ -6,7 +6,7 @@ import type { DesiredStateChannel } from '../driver/driver.ts'
 
 export class ChildHeartbeat {
   readonly #channel: DesiredStateChannel
-  /** What has happened since the last beat. `skipped`: that beat sent nothing. */
+  /** The link's activity since the last beat. `skipped`: that beat sent nothing. */
   #state: 'quiet' | 'synced' | 'answered' | 'skipped' = 'quiet'
 
   constructor(channel: DesiredStateChannel) {
