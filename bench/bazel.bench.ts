@@ -1,17 +1,14 @@
 /**
- * Measures small Bazel actions on two one-CPU workers against local Bazel, and an action with very many inputs.
- * `BENCH_CASES` selects `small actions`, `distant actions` (over a slow link) or `many inputs`.
+ * Measures small Bazel actions on two one-CPU workers against local Bazel.
+ * `BENCH_CASES` selects `small actions` or `distant actions` (over a slow link).
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, run, type Cluster } from '../scripts/cluster.ts'
 import { startSmallMesh, type Hosts, type Layout, type SmallMesh } from '../scripts/small-mesh.ts'
 import { Bazel } from '../test/e2e/bazel/bazel.ts'
-import { invocationHeaders, RemoteClient } from '../test/gateway/reapi/remote-client.ts'
 import { PROGRAMS } from '../test/support/programs.ts'
-import { INPUTS, ManyInputs } from './many-inputs.ts'
-import { cpuSecondsBelow, ownCpuSeconds, residentBytes } from './processes.ts'
+import { cpuSecondsBelow, ownCpuSeconds } from './processes.ts'
 import { openSlowLink } from './slow-link.ts'
 import {
   compared,
@@ -26,8 +23,6 @@ import {
 
 const ROUNDS = 3
 const ACTIONS = 200
-/** A node first syncs the new blobs to its disk. Once it is idle, it gives its free memory back. */
-const REST_MS = 60_000
 
 const RULE = `
 def _many(ctx):
@@ -111,40 +106,6 @@ async function smallActions(
   }
 }
 
-async function largeAction(
-  { dev, workers }: SmallMesh,
-  { log, signal }: Context,
-): Promise<Figures> {
-  const mebibytes = (): number[] => [dev, ...workers].map(({ pid }) => residentBytes(pid) / 2 ** 20)
-  await using client = new RemoteClient(dev.file.http ?? '', invocationHeaders('large'))
-  const inputs = new ManyInputs(client)
-  await client.run('true')
-  const before = mebibytes()
-  const firstMs = await inputs.run('a')
-  log(`${INPUTS} inputs, the first time: ${firstMs.toFixed(0)} ms`)
-  const againMs = await inputs.run('a')
-  const changedMs = await inputs.run('b')
-  const peak = mebibytes()
-  await delay(REST_MS, undefined, { signal })
-  const rested = mebibytes()
-  const grown = (now: readonly number[]): number[] => now.map((one, at) => one - (before[at] ?? 0))
-  const [[devPeak = 0, ...workersPeak], [devKept = 0, ...workersKept]] = [
-    grown(peak),
-    grown(rested),
-  ]
-  return {
-    '50,000 inputs, the first time': figure(firstMs, 'ms'),
-    '50,000 inputs, the second time': figure(againMs, 'ms'),
-    '50,000 inputs, one of them changed': figure(changedMs, 'ms'),
-    'memory that the local node keeps (peer: at once)': compared(devKept, 'MiB', devPeak),
-    'memory that a worker keeps (peer: at once)': compared(
-      Math.max(...workersKept),
-      'MiB',
-      Math.max(...workersPeak),
-    ),
-  }
-}
-
 export const subject: Subject = {
   name: 'bazel',
   async run(context) {
@@ -174,7 +135,6 @@ export const subject: Subject = {
       ...(isChosen('small actions') &&
         (await onNewMesh((cluster, mesh) => smallActions(cluster, mesh, context)))),
       ...(isChosen('distant actions') && (await distant())),
-      ...(isChosen('many inputs') && (await onNewMesh((_, mesh) => largeAction(mesh, context)))),
     }
   },
 }
