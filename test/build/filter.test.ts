@@ -17,14 +17,14 @@ const EXPECTED = {
   init_module: 'EPERM',
   syslog: 'EPERM',
   setns: 'EPERM',
-  'fchmod 4755': 'EPERM',
-  'fchmodat 2755': 'EPERM',
+  'fchmod 4755': 'done',
+  'fchmodat 2755': 'done',
   'fchmod 0755': 'done',
   'fchown 0:0': 'EPERM',
   'fchown 1000:0': 'EPERM',
   'fchown -1:1000': 'done',
   'fchownat 1000:-1': 'done',
-  'openat 4755': 'EPERM',
+  'openat 4755': 'done',
   'openat without O_CREAT': 'done',
   openat2: 'ENOSYS',
   'mknodat 4755': 'EPERM',
@@ -44,7 +44,7 @@ const EXPECTED_I386 = {
   'i386 getpid': 'done',
   'i386 keyctl': 'ENOSYS',
   'i386 bpf': 'EPERM',
-  'i386 fchmod 4755': 'EPERM',
+  'i386 fchmod 4755': 'done',
   'i386 fchmod 0755': 'done',
   'i386 fchown 0:0': 'EPERM',
   'i386 fchown 1000:1000': 'done',
@@ -63,10 +63,13 @@ for (const network of [false, true])
       if (builds.sandbox.isFiltered !== true)
         return context.skip(lacks('cc') || `no filter here: ${builds.sandbox.method}`)
       const hostPath = join(import.meta.dirname, 'forbidden-calls.c')
-      const text = await builds.output('cc -O1 -o calls /build/in/calls.c && ./calls', {
-        network,
-        inputs: [{ path: '/build/in/calls.c', source: { kind: 'file', hostPath } }],
-      })
+      const text = await builds.output(
+        'cc -O1 -o calls /build/in/calls.c && ./calls && find . -perm /6000',
+        {
+          network,
+          inputs: [{ path: '/build/in/calls.c', source: { kind: 'file', hostPath } }],
+        },
+      )
       const answers = Object.fromEntries(
         text
           .trim()
@@ -97,3 +100,26 @@ perl -e 'use IO::Socket::UNIX; my $s = IO::Socket::UNIX->new(Local => "s", Liste
     'x\nok\n',
   )
 })
+
+test(
+  'filter: files with setuid and setgid bits get their other bits, and the log says so once',
+  { skip: lacks('cc') },
+  async () => {
+    await using builds = await Builds.open()
+    const ran = await builds.run(String.raw`set -e; mkdir -p from/directory to; echo x > from/file
+      tar -c --mode=6751 -C from file directory | tar -xp -C to; cd to
+      install -m 4711 file installed
+      touch absolute; chmod 2640 $PWD/absolute
+      perl -e 'use Fcntl; umask 027; sysopen F, "created", O_CREAT | O_WRONLY, 04777 or die; print F "text\n"'
+      stat -c '%a %n' *; cat created
+      perl -e 'chmod 04755, $_ or print "$!\n" for qw(absent /usr/bin/env /proc/self/exe /proc/1/fd/2)'
+      perl -e 'use Fcntl; sysopen F, "/proc/self/mem", O_CREAT | O_RDWR, 04777 or print "$!\n"'`)
+    assert.deepEqual(ran.stdout.trim().split('\n'), [
+      ...['640 absolute', '750 created', '751 directory', '751 file', '711 installed', 'text'],
+      ...['No such file or directory', 'Read-only file system'],
+      ...['Too many levels of symbolic links', 'Too many levels of symbolic links'],
+      'Operation not permitted',
+    ])
+    assert.match(ran.stderr, /^mesh: the sandbox drops setuid and setgid bits.*\n$/)
+  },
+)

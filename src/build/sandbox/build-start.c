@@ -1,4 +1,8 @@
 /* Starts a builder and waits for it, as PID 1 of a namespace; part of mesh-sandbox.c and of ../vm/mesh-init.c. */
+#include <sys/signalfd.h>
+
+#include "mesh-filter.c"
+#include "set-id-calls.c"
 
 #define OPEN_FILES_SOFT 1024u
 /* Well above the descriptors that scripts use. Must match src/build/jobserver/build-jobs.ts. */
@@ -89,17 +93,50 @@ __attribute__((noreturn)) static void run_build(const struct spec *spec)
 	_exit(127);
 }
 
-/* Reports how the builder ended, and returns its status when no other process of the namespace is alive. */
-static int run_and_reap(const struct spec *spec)
+struct start {
+	const struct spec *spec;
+	int is_filtered, listener;
+};
+
+/* Runs with the init's memory and descriptors, so that the init gets the filter's listener but not the filter. */
+static int start_build(void *argument)
 {
-	pid_t build = vfork(); /* cheaper than fork; the child only prepares its exec */
-	check(build, "fork");
-	if (build == 0) run_build(spec);
-	int status;
-	for (pid_t pid = 0; pid != build;) {
-		pid = waitpid(-1, &status, 0);
-		if (pid < 0 && errno != EINTR) fail_errno("wait for the build");
+	struct start *start = argument;
+	if (start->is_filtered) start->listener = apply_filter(start->spec);
+	check(unshare(CLONE_FILES), "unshare the descriptors");
+	run_build(start->spec);
+}
+
+/* Reaps processes and answers the filter until the builder has ended. Returns its status. */
+static int await_build(pid_t build, int listener)
+{
+	sigset_t child;
+	sigemptyset(&child);
+	sigaddset(&child, SIGCHLD);
+	sigprocmask(SIG_BLOCK, &child, NULL);
+	struct pollfd events[] = {{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN}, {.fd = listener, .events = POLLIN}};
+	check(events[0].fd, "signalfd");
+	for (;;) {
+		int status;
+		pid_t pid = waitpid(-1, &status, WNOHANG);
+		check(pid, "wait for the build");
+		if (pid == build) return status;
+		if (pid > 0 || poll(events, 2, -1) < 0) continue;
+		struct signalfd_siginfo received;
+		if (events[0].revents != 0) check(read(events[0].fd, &received, sizeof received), "read a signal");
+		if (events[1].revents & POLLIN) answer_set_id_call(listener);
+		if (events[1].revents & POLLHUP) events[1].fd = -1;
 	}
+}
+
+/* Reports how the builder ended, and returns its status when no other process of the namespace is alive. */
+static int run_and_reap(const struct spec *spec, int is_filtered)
+{
+	static _Alignas(16) char stack[1024 * 1024]; /* execvp may copy the list of arguments to it */
+	struct start start = {spec, is_filtered, -1};
+	pid_t build = clone(start_build, stack + sizeof stack, CLONE_VM | CLONE_VFORK | CLONE_FILES | SIGCHLD, &start);
+	check(build, "fork");
+	int status = await_build(build, start.listener);
 	kill(-1, SIGKILL);
 	while (waitpid(-1, NULL, 0) > 0 || errno == EINTR) continue;
 	if (WIFSIGNALED(status)) tell("signalled", "%d", WTERMSIG(status));

@@ -51,6 +51,7 @@ export function encodeSandboxSpec(
     const group = NIX_BUILD_GIDS[spec.store.directory]
     words.push(
       'fixed-addresses',
+      'refuse-set-id',
       'host',
       'localhost',
       'group-id',

@@ -9,6 +9,7 @@ export const SHARED_C_SOURCES = [
   'root-files.c',
   'build-start.c',
   'mesh-filter.c',
+  'set-id-calls.c',
 ].map((name) => `sandbox/${name}`)
 
 export const HELPER_SOURCE = join(import.meta.dirname, 'mesh-sandbox.c')

@@ -4,7 +4,7 @@
  * The filter blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules, mounts,
  * unusual sockets), and calls that create metadata which a tree cannot store (setuid bits, extended attributes). Calls
  * for which programs have a fallback fail with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's own processes is
- * allowed, because tests use debuggers.
+ * allowed, because tests use debuggers. Most calls with a setuid or setgid bit go to set-id-calls.c instead of failing.
  *
  * The filter is classic BPF, with one section per ABI because call numbers differ. Other ABIs, such as x32, get ENOSYS.
  * 32-bit x86 programs use `socketcall`, whose arguments a filter cannot read, so only the network namespace restricts
@@ -25,6 +25,7 @@
 #define OPEN_MAKES (0100u | 020000000u) /* O_CREAT and O_TMPFILE, the same in all ABIs below */
 #define TERMINAL_INPUT 0x5412u /* TIOCSTI injects input into the caller's terminal */
 #define SPECULATION_ALLOWED 4u /* skip mitigations that slow the build: isolation is between processes */
+#define WAIT_KILLABLE 32u /* no signal interrupts a call that the listener has received */
 
 /* Index of an instruction in the filter. */
 typedef unsigned short place;
@@ -33,6 +34,7 @@ typedef unsigned short place;
 struct filter {
 	struct sock_filter code[RULES_MAX];
 	place first;
+	int has_listener;
 	place allowed, refused; /* the ALLOW and EPERM returns of the current section */
 };
 
@@ -76,15 +78,15 @@ static place check_argument(struct filter *filter, int argument, unsigned short 
 	return load_argument(filter, argument);
 }
 
-static place check_mode(struct filter *filter, int argument)
+static place check_mode(struct filter *filter, int argument, place set_id)
 {
-	return check_argument(filter, argument, BPF_JSET, SET_ID_BITS, filter->refused, filter->allowed);
+	return check_argument(filter, argument, BPF_JSET, SET_ID_BITS, set_id, filter->allowed);
 }
 
 /* Checks the mode of an open call, but only if it creates a file. */
-static place check_open(struct filter *filter, int flags)
+static place check_open(struct filter *filter, int flags, place set_id)
 {
-	place mode = check_mode(filter, flags + 1);
+	place mode = check_mode(filter, flags + 1, set_id);
 	return check_argument(filter, flags, BPF_JSET, OPEN_MAKES, mode, filter->allowed);
 }
 
@@ -149,7 +151,8 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	set_calls(calls, abi->forbidden, filter->refused);
 	set_calls(calls, abi->absent, absent);
 	set_calls(calls, abi->attributes, answer_error(filter, ENOTSUP));
-	place owners = check_owners(filter, 1, gid), mode = check_mode(filter, 1), mode_at = check_mode(filter, 2), socket = check_socket(filter);
+	place set_id = filter->has_listener ? put(filter, BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF) : filter->refused;
+	place owners = check_owners(filter, 1, gid), mode = check_mode(filter, 1, set_id), mode_at = check_mode(filter, 2, set_id), socket = check_socket(filter);
 	set_call(calls, abi->chown, owners);
 	set_call(calls, abi->lchown, owners);
 	set_call(calls, abi->fchown, owners);
@@ -157,12 +160,12 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	set_call(calls, abi->chmod, mode);
 	set_call(calls, abi->fchmod, mode);
 	set_call(calls, abi->creat, mode);
-	set_call(calls, abi->mknod, mode);
+	set_call(calls, abi->mknod, check_mode(filter, 1, filter->refused));
 	set_call(calls, abi->fchmodat, mode_at);
 	set_call(calls, 452 /* fchmodat2 */, mode_at);
-	set_call(calls, abi->mknodat, mode_at);
-	set_call(calls, abi->open, check_open(filter, 1));
-	set_call(calls, abi->openat, check_open(filter, 2));
+	set_call(calls, abi->mknodat, check_mode(filter, 2, filter->refused));
+	set_call(calls, abi->open, check_open(filter, 1, set_id));
+	set_call(calls, abi->openat, check_open(filter, 2, set_id));
 	set_call(calls, abi->ioctl, check_argument(filter, 1, BPF_JEQ, TERMINAL_INPUT, filter->refused, filter->allowed));
 	set_call(calls, abi->socket, socket);
 	set_call(calls, abi->socketpair, socket);
@@ -217,20 +220,34 @@ static const struct abi ABIS[] = {
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333, .open = 5, .openat = 322, .creat = 8, .mknod = 14, .mknodat = 324, .socket = 281, .socketpair = 288, .ioctl = 54},
 };
 #else
-#define NO_ABIS
+static const struct abi ABIS[1]; /* other machines have no filter */
 #endif
 
-/* Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. */
-static void apply_filter(gid_t gid)
+static int install_filter(unsigned flags)
 {
-#ifndef NO_ABIS
-	struct filter filter = {.first = RULES_MAX};
+	struct filter filter = {.first = RULES_MAX, .has_listener = (flags & SECCOMP_FILTER_FLAG_NEW_LISTENER) != 0};
 	place other = answer_error(&filter, ENOSYS);
-	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;) other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], gid), other);
+	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;) other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], getgid()), other);
 	place first = load(&filter, offsetof(struct seccomp_data, arch));
 	struct sock_fprog program = {.len = (unsigned short)(RULES_MAX - first), .filter = filter.code + first};
-	if (syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SPECULATION_ALLOWED, &program) == 0) return;
-	if (errno == EINVAL && syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, 0, &program) == 0) return;
+	return (int)syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, flags, &program);
+}
+
+/*
+ * Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. Returns the
+ * listener for set-id-calls.c, or -1 if the filter refuses those calls. It also does so in a container that has a
+ * listener itself, because the kernel allows only one.
+ */
+static int apply_filter(const struct spec *spec)
+{
+	if (ABIS[0].name == 0) return -1;
+	if (!spec->refuses_set_id) {
+		unsigned flags = SPECULATION_ALLOWED | SECCOMP_FILTER_FLAG_NEW_LISTENER;
+		int listener = install_filter(flags | WAIT_KILLABLE);
+		if (listener < 0) listener = install_filter(flags); /* before Linux 5.19 */
+		if (listener >= 0) return listener;
+	}
+	if (install_filter(SPECULATION_ALLOWED) == 0 || (errno == EINVAL && install_filter(0) == 0)) return -1;
 	if (errno != EINVAL && errno != ENOSYS) fail_errno("apply the filter of system calls");
-#endif
+	return -1;
 }

@@ -17,6 +17,7 @@
  *   terminal              interactive: stay in the user's session, and deliver ^C to the build
  *   linux32               use the 32-bit personality
  *   fixed-addresses       disable address randomization, if permitted
+ *   refuse-set-id         calls with a setuid or setgid bit fail, as under Nix
  *   emulator PROGRAM      a static emulator on the host
  *   binary FORMAT         the emulator's binfmt_misc pattern, `offset:magic:mask`
  *   flags FLAGS           the emulator's binfmt_misc flags
@@ -149,10 +150,8 @@ static void register_emulator(const struct spec *spec, int emulator)
 	close(emulator);
 }
 
-#include "mesh-filter.c"
-
 /* Drops all capabilities permanently, also across exec. */
-static void drop_rights(gid_t gid)
+static void drop_rights(void)
 {
 	/* A new user namespace would be a new set of capabilities, and much more of the kernel to attack. */
 	write_file("/proc/sys/user/max_user_namespaces", "0");
@@ -163,7 +162,6 @@ static void drop_rights(gid_t gid)
 	struct __user_cap_data_struct none[2] = {{0}};
 	check(syscall(SYS_capset, &head, none), "drop the capabilities");
 	check(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "set no_new_privs");
-	apply_filter(gid);
 }
 
 /* ---- the three processes ---- */
@@ -192,7 +190,7 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 	}
 	gid_t inner_gid = spec->inner_gid == 0 ? INNER_ID : spec->inner_gid;
 	enter_user_namespace(INNER_ID, inner_gid, uid, gid, 0);
-	drop_rights(inner_gid);
+	drop_rights();
 	check(prctl(PR_SET_DUMPABLE, 0, 0, 0, 0), "set not dumpable"); /* the build may not trace its init */
 	/* Changing credentials clears the parent-death signal, so set it last. The poll detects an earlier death. */
 	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
@@ -200,7 +198,7 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 	if (poll(parent, 2, 0) != 0) _exit(125);
 	close(lifeline);
 
-	run_and_reap(spec);
+	run_and_reap(spec, 1);
 }
 
 static long long cpu_ms(const struct rusage *usage)

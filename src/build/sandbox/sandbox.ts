@@ -33,7 +33,7 @@ const TRIAL = `[ "$(id -u)" = 1000 ] || exit 2
 if (: > /usr/.mesh) 2>/dev/null || (: > /.mesh) 2>/dev/null; then exit 3; fi
 [ ! -e /root/. ] && [ ! -e /home ] || exit 4
 echo yes > /build/out/out || exit 5
-if chmod 4755 /build/out/out 2>/dev/null; then exit ${UNFILTERED_EXIT}; fi`
+if chmod 4755 /build/out/out 2>/dev/null && [ -u /build/out/out ]; then exit ${UNFILTERED_EXIT}; fi`
 
 export const sandboxDirectory = (dataDirectory: string): string => join(dataDirectory, 'sandbox')
 

@@ -56,7 +56,6 @@
 #include "../../sandbox/spec.c"
 #include "../../sandbox/root-files.c"
 #include "../../sandbox/build-start.c"
-#include "../../sandbox/mesh-filter.c"
 
 static void write_all(int fd, const void *bytes, size_t count)
 {
@@ -297,10 +296,9 @@ __attribute__((noreturn)) static void run_init(struct spec *spec, const struct s
 		check(setresgid(gid, gid, gid), "setresgid");
 		check(setresuid(spec->uid, spec->uid, spec->uid), "setresuid");
 		check(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "set no_new_privs");
-		apply_filter(gid);
 	}
 	tell("begun", "%s", "");
-	_exit(run_and_reap(spec) == 0 ? 0 : 1);
+	_exit(run_and_reap(spec, spec->uid != 0) == 0 ? 0 : 1);
 }
 
 /* Copies one chunk. Returns 0 at EOF. */
