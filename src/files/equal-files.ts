@@ -17,25 +17,62 @@ export const allGetSeparateInodes = (files: readonly Pick<FileEntry, 'size'>[]):
     ({ size }) => size > 0 && size <= TWIN_BYTES_MAX && size * files.length < TWINS_BYTES_MAX,
   )
 
-// Executables get their own key, since the store keeps a separate file for them.
-const keyOf = ({ digest, executable }: FileEntry): string => (executable ? `x${digest}` : digest)
+/**
+ * What must be remembered of a file on disk, packed into one number since there are millions: 30 bits of its digest, its
+ * size, and whether it is a copy. Two files that agree in those bits by chance cost one needless copy.
+ */
+export type FileMark = number
+/** The mark of entries that are never copied. */
+export const NO_MARK: FileMark = 0
+const KEY_UNIT = 4 * TWIN_BYTES_MAX
 
+export function markOf(
+  { digest, size, executable }: FileEntry,
+  { isCopied }: { readonly isCopied: boolean },
+): FileMark {
+  if (size === 0 || size > TWIN_BYTES_MAX) return NO_MARK
+  // Executables get their own key, since the store keeps a separate file for them.
+  const key = (Number.parseInt(digest.slice(0, 8), 16) >>> 2) ^ Number(executable)
+  return key * KEY_UNIT + size * 2 + Number(isCopied)
+}
+
+/** Every file of the tree must be registered once, by either method. */
 export class DuplicateFileDetector {
-  readonly #seen = new Set<string>()
-  #copiedBytes = 0
+  /** Whether one of the files with each key is a hard link. */
+  readonly #hasLink = new Map<number, boolean>()
+  #duplicateBytes = 0
 
-  /** Returns whether a file is a duplicate that should be copied. Call it once for every file of the tree. */
+  /** Registers a new file. Returns whether it should be copied. */
   needsCopy(file: FileEntry): boolean {
-    const { size } = file
-    if (size === 0 || size > TWIN_BYTES_MAX || this.#copiedBytes >= TWINS_BYTES_MAX) return false
-    const key = keyOf(file)
-    const isTwin = this.#seen.has(key)
-    if (isTwin) this.#copiedBytes += Math.max(size, BLOCK_BYTES)
-    else this.#seen.add(key)
-    return isTwin
+    return this.#duplicateBytes < TWINS_BYTES_MAX && this.#add(markOf(file, { isCopied: false }))
   }
 
-  remove(files: readonly FileEntry[]): void {
-    for (const file of files) this.#seen.delete(keyOf(file))
+  /** Registers the files of existing directories. Returns the indexes of those that should be replaced by copies. */
+  addPlaced<D extends { readonly marks: readonly FileMark[] }>(
+    directories: readonly D[],
+  ): [D, number[]][] {
+    const found: [D, number[]][] = []
+    for (const directory of directories) {
+      const indexes: number[] = []
+      directory.marks.forEach((mark, at) => {
+        if (this.#add(mark)) indexes.push(at)
+      })
+      if (this.#duplicateBytes > TWINS_BYTES_MAX) return []
+      if (indexes.length > 0) found.push([directory, indexes])
+    }
+    return found
+  }
+
+  /** Returns whether the file is a second link to one inode. */
+  #add(mark: FileMark): boolean {
+    if (mark === NO_MARK) return false
+    const key = Math.floor(mark / KEY_UNIT)
+    const rest = mark - key * KEY_UNIT
+    const isLink = (rest & 1) === 0
+    const hasLink = this.#hasLink.get(key)
+    if (hasLink !== undefined) this.#duplicateBytes += Math.max(rest >> 1, BLOCK_BYTES)
+    if (hasLink === true) return isLink
+    this.#hasLink.set(key, isLink)
+    return false
   }
 }

@@ -149,7 +149,8 @@ test('materialised: a missing blob fails with MESH0501 and leaves no partial tre
   })
   await world.store.delete(sha256('evicted'))
   await assert.rejects(world.trees.acquire(entry), { code: 'MESH0501' })
-  assert.deepEqual(readdirSync(join(world.path, 'trees/tmp')), [])
+  for (const name of ['tmp', 'tree'])
+    assert.deepEqual(readdirSync(join(world.path, 'trees', name)), [])
   await world.store.put(Buffer.from('evicted'))
   assert.equal(readFileSync(join((await world.trees.acquire(entry)).path, 'b'), 'utf8'), 'evicted')
 })
@@ -297,7 +298,6 @@ test('materialized: a writable tree reuses a large directory from an idle tree',
     assert.notEqual(statSync(at('source')).ino, statSync(at('tools/cc')).ino)
     return { ...tree, inode: statSync(at('tools')).ino }
   }
-  // A tree that was used twice is not patched.
   const [first, again] = [await acquire('a'), await acquire('a')]
   first.release()
   again.release()
@@ -307,7 +307,9 @@ test('materialized: a writable tree reuses a large directory from an idle tree',
   const beside = await acquire('a')
   assert.notEqual(beside.inode, second.inode)
   second.release()
-  assert.notEqual((await acquire('b', 'another cc')).inode, second.inode)
+  const changed = await acquire('b', 'another cc')
+  assert.equal(changed.inode, second.inode)
+  changed.release()
   assert.equal((await acquire('c')).inode, second.inode)
 })
 
@@ -324,7 +326,7 @@ function describeTree(top: string, name = '', inodes = new Map<number, string>()
   ]
 }
 
-for (const how of ['layer', 'writable'] as const)
+for (const how of ['link', 'writable'] as const)
   test(`a tree updated in place equals a newly materialized tree, and a tree in use is not updated: ${how}`, async () => {
     const writableBy = buildUserIds()
     await using world = await setUp({ writableBy })
@@ -354,7 +356,7 @@ for (const how of ['layer', 'writable'] as const)
     for (let round = 0; round < 40; round++) {
       const entry = await dir([common, await any(0), await any(0)])
       const acquire = (from: MaterializedTrees) =>
-        how === 'layer' ? from.acquire(entry, how) : from.acquireWritable(entry)
+        how === 'link' ? from.acquire(entry, how) : from.acquireWritable(entry)
       const layer = await acquire(trees)
       const expected = describeTree((await acquire(fresh)).path)
       assert.deepEqual(describeTree(layer.path), expected)
@@ -371,7 +373,6 @@ test('a large directory that was patched in place to a new version is not mistak
     kind: 'dir' as const,
     ...(await world.store.put(encodeTree(tree))),
   })
-  // The second use of `new` rules out a patch back to `old`.
   for (const target of ['old', 'new', 'new', 'old']) {
     const links = Array.from({ length: 1_000 }, (_, at) => ({
       name: `${at}`,
@@ -410,7 +411,7 @@ for (const headerCount of [150, 1_500])
       const entry = await dirWith([...headers, await fileNamed(own)])
       const layer = await dirWith([{ name: 'include', entry }])
       await fetcher.fetchTrees([layer], { signal: never })
-      const tree = await trees.acquireLayer(layer, 'layer')
+      const tree = await trees.acquireLayer(layer, 'link')
       assert.deepEqual(new Set(readdirSync(join(tree.path, 'include'))), new Set([...common, own]))
       tree.release()
     }

@@ -4,6 +4,8 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { decodeAction, type Action } from '../../wire/jobs/action.ts'
+import { isCompile } from '../../wire/jobs/compile-action.ts'
+import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 import { SLOT_TERMS_ENV_VAR } from '../../wire/work/slot-leases.ts'
 import type { Lease } from '../../wire/work/work-messages.ts'
 import type { MaterializedTrees } from '../inputs/materialized.ts'
@@ -69,6 +71,8 @@ export class InputPrefetcher {
     const { obtain, closures, trees, systems = [] } = this.#deps
     const { signal } = this.#ending
     await obtainInputs(obtain, action, { name: lease.name, hints: lease, signal })
+    // These trees are cheapest when they are assembled from that of the job that frees the CPU.
+    if (isCompile(action) || isRemoteAction(action)) return
     // Materialize the inputs and release them at once; the trees stay cached for the attempt.
     const placed = actionWithStorePaths(action, await parseNixAction(closures, action))
     const laid = await materializeInputs({ trees, systems }, placed, lease.host ?? action.system)

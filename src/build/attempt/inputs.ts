@@ -5,7 +5,6 @@ import { mapLimited } from '../../io/async/map-limited.ts'
 import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { FetchProgressListener } from '../../store/fetcher.ts'
 import { namedInputsOfAction, type Action } from '../../wire/jobs/action.ts'
-import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BytesMoved } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -121,8 +120,7 @@ export async function materializeInputs(
   { mayOverlay = true }: { readonly mayOverlay?: boolean } = {},
 ): Promise<MaterializedInputs> {
   using held = new DisposableStack()
-  const linked =
-    action.argv[0] === NIX_STORE_BUILDER ? 'object' : isCompile(action) ? 'layer' : 'link'
+  const linked = action.argv[0] === NIX_STORE_BUILDER ? 'object' : 'link'
   const hold = async (acquiring: ReturnType<typeof trees.acquire>): Promise<string> =>
     held.adopt(await acquiring, (tree) => tree.release()).path
   const pathOf = (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> =>

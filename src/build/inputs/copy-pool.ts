@@ -10,7 +10,6 @@ const POOL_FILES_MAX = 500_000
 const POOL_BYTES_MAX = 16 * 1024 ** 3
 /** Maximum age of a pool. Unlike the store's blobs, the copies are never re-hashed. */
 const POOL_MS_MAX = 24 * 60 * 60_000
-const BESIDE_CORE = 'beside-core'
 
 export interface WritableCopyPoolDeps {
   readonly clock: Clock
@@ -28,11 +27,8 @@ export class WritableCopyPool {
     this.#deps = deps
   }
 
-  /**
-   * Returns the directory for new copies. A tree that reuses a large subdirectory of another tree (tree-cores.ts) gets
-   * a separate one, so that no copy shares an inode with an identical file in that subdirectory.
-   */
-  open({ isBesideCore }: { readonly isBesideCore: boolean }): string {
+  /** Returns the directory for new copies. */
+  open(): string {
     const nowMs = this.#deps.clock.nowMs()
     const { sinceMs = nowMs, count = 0, bytes = 0 } = this.#current ?? {}
     if (nowMs - sinceMs >= POOL_MS_MAX || count >= POOL_FILES_MAX || bytes >= POOL_BYTES_MAX)
@@ -40,10 +36,9 @@ export class WritableCopyPool {
     if (this.#current === undefined) {
       const path = this.#deps.newPath()
       mkdirSync(path, { mode: 0o700 })
-      mkdirSync(`${path}/${BESIDE_CORE}`)
       this.#current = { path, sinceMs: nowMs, count: 0, bytes: 0 }
     }
-    return isBesideCore ? `${this.#current.path}/${BESIDE_CORE}` : this.#current.path
+    return this.#current.path
   }
 
   added({ count, bytes }: MaterializeResult['pooled']): void {

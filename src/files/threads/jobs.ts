@@ -9,13 +9,7 @@ import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { checkFilesJob, type CheckedFile, type FileToCheck } from './check-job.ts'
-import {
-  materializeDirectoriesJob,
-  type MaterializeResult,
-  type MaterializeInput,
-  type SourcePathsRequest,
-  type MaterializeSource,
-} from './materialize-job.ts'
+import { materializeJob, type MaterializeResult, type MaterializeInput } from './materialize-job.ts'
 import {
   chunkFileJob,
   hashFileJob,
@@ -62,12 +56,7 @@ interface JobTypes {
     Entry,
     readonly ImportedFile[]
   >
-  'lay-directories': JobType<
-    MaterializeInput,
-    MaterializeResult,
-    SourcePathsRequest,
-    readonly MaterializeSource[]
-  >
+  materialize: JobType<MaterializeInput, MaterializeResult>
   'remove-tree': JobType<string, void>
 }
 export type JobName = keyof JobTypes
@@ -92,6 +81,6 @@ export const FILE_JOBS: {
   'write-file': writeFileJob,
   'take-file': importFileJob,
   'take-tree': importTreeJob,
-  'lay-directories': materializeDirectoriesJob,
+  materialize: materializeJob,
   'remove-tree': removeTreeJob,
 }

@@ -1,230 +1,170 @@
-/**
- * The file job that materializes directories from the store: with hard links where nothing can write through them,
- * otherwise with copies. It works level by level: each job fills some directories and reports their subdirectories. It
- * asks its caller for the paths of the store's files.
- */
+/** The file job that creates the files of a tree: as hard links where nothing can write through them, otherwise as copies. */
 import {
   chmodSync,
   closeSync,
   constants,
   copyFileSync,
+  existsSync,
+  fchmodSync,
+  fchownSync,
+  futimesSync,
   lchownSync,
   linkSync,
   lutimesSync,
-  mkdirSync,
   openSync,
   symlinkSync,
   utimesSync,
-  writeFileSync,
   writeSync,
 } from 'node:fs'
-import { join } from 'node:path'
 import { hasCode } from '../../base/errors.ts'
-import type { BlobRef } from '../../wire/core/digest.ts'
-import { decodeTree, type Entry } from '../../wire/core/tree.ts'
+import type { Entry } from '../../wire/core/tree.ts'
 import { readPieces } from './read-jobs.ts'
 
-/** Number of store paths requested per message. */
-const FILES_PER_PART = 1024
-/** Number of entries (under 1 ms) between yields to other jobs. */
+/** Number of entries (about 1 ms) between yields to other jobs. */
 const NAMES_PER_TURN = 64
+/** A copy of up to this size does not yield to other jobs. */
+const SMALL_BYTES = 64 * 1024
 
 /** Error codes of file systems without reflink support. */
 const CANNOT_SHARE = ['ENOTSUP', 'EOPNOTSUPP', 'EXDEV', 'EINVAL', 'ENOTTY', 'ENOSYS']
 
 export type FileEntry = Extract<Entry, { kind: 'file' }>
 
-export interface DirectoryToMaterialize {
-  /** An empty directory that only this job writes to. */
-  readonly path: string
-  /** The directory's encoded listing. */
-  readonly tree: Uint8Array
-}
-
-export interface MaterializeInput {
-  readonly directories: readonly DirectoryToMaterialize[]
-  /** The mtime of all created entries. */
+/** What a listing leaves open. */
+export interface TreeAttributes {
+  /** The mtime of all entries. */
   readonly timeSeconds: number
-  /** Defaults to 0o755. */
-  readonly directoryMode?: number | undefined
-  /** Set if the linked tree is the lower layer of an overlay mount. */
-  readonly writable?: Writable | undefined
+  readonly directoryMode: number
+  /** The mode of files that are not executable. */
+  readonly fileMode: number
+  /** Without an owner, files are hard links to the store's, so their mode and time must be the store's too. */
+  readonly owner?: { readonly uid: number; readonly gid: number } | undefined
 }
 
-/**
- * Options for a tree that the build owns and may write. Store files have the wrong owner and mode, so the tree links to
- * copies in `pool`, which many trees share.
- */
-interface Writable {
-  readonly uid: number
-  readonly gid: number
-  readonly pool: string
-  /** Gives the copies the modes of the store's files. */
-  readonly isReadOnly?: boolean
-}
-
-/** Requests the store path of each file. Files that turn out to be missing are requested once more. */
-export interface SourcePathsRequest {
-  readonly files: readonly FileEntry[]
-}
-
-export interface MaterializeSource {
-  readonly path: string
-  /** Copy this file even in `link` mode. */
+interface FileToPlace {
+  /** The file in the store. */
+  readonly from: string
+  readonly to: string
+  readonly entry: FileEntry
   readonly isCopied: boolean
 }
 
+export interface MaterializeInput {
+  readonly files: readonly FileToPlace[]
+  readonly symlinks: readonly { readonly to: string; readonly target: string }[]
+  /** Directories that get their attributes at the end, unless a file was missed. */
+  readonly directories: readonly string[]
+  readonly attributes: TreeAttributes
+  /** For a tree with an owner: the directory of copies that it links to, which many trees share. */
+  readonly pool: string | undefined
+}
+
 export interface MaterializeResult {
-  /** Subdirectories that were created empty and still have to be filled. */
-  readonly below: readonly { readonly path: string; readonly ref: BlobRef }[]
-  /** Each directory's entry count and total file size, according to its listing. */
-  readonly counts: readonly { readonly entryCount: number; readonly bytes: number }[]
-  /** Number and size of the files added to the shared pool of writable copies. */
+  /** Paths that were not created, because the store's file was missing. */
+  readonly missed: readonly string[]
+  /** Number and size of the files added to the pool. */
   readonly pooled: { readonly count: number; readonly bytes: number }
 }
 
-interface Placement {
-  readonly to: string
-  readonly entry: FileEntry
-}
-
-export type MaterializeJob<T = MaterializeResult> = Generator<
-  SourcePathsRequest | undefined,
-  T,
-  readonly MaterializeSource[] | undefined
->
-
-/** Fills directories from their listings. Throws MESH0210 for a bad listing, and ENOENT for a missing store file. */
-export function* materializeDirectoriesJob(input: MaterializeInput): MaterializeJob {
-  const { directories, timeSeconds, writable, directoryMode = 0o755 } = input
-  const below: { path: string; ref: BlobRef }[] = []
-  const placements: Placement[] = []
-  const counts: MaterializeResult['counts'][number][] = []
-  let entryCount = 0
-  for (const { path, tree } of directories) {
-    const listing = decodeTree(tree)
-    const bytes = listing.reduce(
-      (sum, { entry }) => sum + (entry.kind === 'file' ? entry.size : 0),
-      0,
-    )
-    counts.push({ entryCount: listing.length, bytes })
-    for (const { name, entry } of listing) {
-      if (++entryCount % NAMES_PER_TURN === 0) yield undefined
-      const to = join(path, name)
-      if (entry.kind === 'file') placements.push({ to, entry })
-      else if (entry.kind === 'symlink') {
-        symlinkSync(entry.target, to)
-        lutimesSync(to, timeSeconds, timeSeconds)
-        if (writable !== undefined) lchownSync(to, writable.uid, writable.gid)
-      } else {
-        mkdirSync(to)
-        below.push({ path: to, ref: { digest: entry.digest, size: entry.size } })
-      }
+export function* materializeJob(input: MaterializeInput): Generator<undefined, MaterializeResult> {
+  const { timeSeconds, directoryMode, owner } = input.attributes
+  const linker = new Linker(input)
+  const missed: string[] = []
+  let count = 0
+  for (const file of input.files) {
+    if (++count % NAMES_PER_TURN === 0) yield undefined
+    try {
+      yield* linker.place(file)
+    } catch (error) {
+      if (!hasCode(error, 'ENOENT')) throw error
+      missed.push(file.to)
     }
   }
-  const placer = new Placer(input)
-  for (let at = 0; at < placements.length; at += FILES_PER_PART)
-    yield* placer.placeAll(placements.slice(at, at + FILES_PER_PART))
-  for (const { path } of directories) {
-    finish(path, directoryMode, timeSeconds)
-    if (writable !== undefined) lchownSync(path, writable.uid, writable.gid)
+  for (const { to, target } of input.symlinks) {
+    if (++count % NAMES_PER_TURN === 0) yield undefined
+    symlinkSync(target, to)
+    lutimesSync(to, timeSeconds, timeSeconds)
+    if (owner !== undefined) lchownSync(to, owner.uid, owner.gid)
   }
-  return { below, counts, pooled: placer.pooled }
+  for (const path of missed.length === 0 ? input.directories : []) {
+    if (++count % NAMES_PER_TURN === 0) yield undefined
+    chmodSync(path, directoryMode)
+    utimesSync(path, timeSeconds, timeSeconds)
+    if (owner !== undefined) lchownSync(path, owner.uid, owner.gid)
+  }
+  return { missed, pooled: linker.pooled }
 }
 
-class Placer {
+class Linker {
+  readonly pooled = { count: 0, bytes: 0 }
   /** Replacement link sources for store files that reached the hard link limit, by store path. */
   readonly #copies = new Map<string, string>()
-  readonly #timeSeconds: number
-  readonly #writable: Writable | undefined
-  readonly pooled = { count: 0, bytes: 0 }
+  readonly #attributes: TreeAttributes
+  readonly #pool: string | undefined
   #canShare = true
 
-  constructor({ timeSeconds, writable }: MaterializeInput) {
-    this.#writable = writable
-    this.#timeSeconds = timeSeconds
+  constructor({ attributes, pool }: MaterializeInput) {
+    this.#attributes = attributes
+    this.#pool = pool
   }
 
-  *placeAll(placements: readonly Placement[]): MaterializeJob<void> {
-    const gone = yield* this.#placeWhere(placements, true)
-    if (gone.length > 0) yield* this.#placeWhere(gone, false)
+  /** Empty files are not linked: that saves nothing, and all would share one inode. */
+  place(file: FileToPlace): Generator<undefined, void> {
+    if (file.isCopied || file.entry.size === 0) return this.#copy(file)
+    return this.#pool === undefined ? this.#linkToStore(file) : this.#linkToPool(file, this.#pool)
   }
 
-  /** Links or copies the files. With `mayMiss`, returns those whose source was missing instead of throwing. */
-  *#placeWhere(placements: readonly Placement[], mayMiss: boolean): MaterializeJob<Placement[]> {
-    const gone: Placement[] = []
-    const sources = yield { files: placements.map(({ entry }) => entry) }
-    for (const [at, placement] of placements.entries()) {
-      if (at % NAMES_PER_TURN === NAMES_PER_TURN - 1) yield undefined
-      const source = sources?.[at]
-      if (source === undefined) throw new Error('a question of a job was not answered')
-      try {
-        if (this.#writable === undefined) yield* this.#link(source, placement)
-        else yield* this.#linkToPool(source, placement, this.#writable)
-      } catch (error) {
-        if (!mayMiss || !hasCode(error, 'ENOENT')) throw error
-        gone.push(placement)
-      }
-    }
-    return gone
-  }
-
-  /** Hard-links a store file. Empty files are created instead: linking saves nothing, and all would share one inode. */
-  *#link(
-    { path: from, isCopied }: MaterializeSource,
-    { to, entry }: Placement,
-  ): Generator<undefined, void> {
-    const mode = entry.executable ? 0o555 : 0o444
-    if (entry.size === 0) {
-      writeFileSync(to, '', { flag: 'wx', mode })
-      finish(to, mode, this.#timeSeconds)
-      return
-    }
-    if (isCopied) {
-      yield* this.#copyBytes(from, to, entry.size)
-      finish(to, mode, this.#timeSeconds)
-      return
-    }
+  *#linkToStore(file: FileToPlace): Generator<undefined, void> {
+    const { from, to } = file
     try {
       linkSync(this.#copies.get(from) ?? from, to)
     } catch (error) {
       // The file has reached the hard link limit (65,000 on ext4).
       if (!hasCode(error, 'EMLINK')) throw error
-      yield* this.#copyBytes(from, to, entry.size)
-      finish(to, mode, this.#timeSeconds)
+      yield* this.#copy(file)
       this.#copies.set(from, to)
     }
   }
 
-  *#linkToPool(
-    { path: from, isCopied }: MaterializeSource,
-    placement: Placement,
-    { pool, uid, gid, isReadOnly = false }: Writable,
-  ): Generator<undefined, void> {
-    const { to, entry } = placement
-    const mode = (entry.executable ? 0o555 : 0o444) | (isReadOnly ? 0 : 0o200)
-    const shared = `${pool}/${entry.digest}.${mode}`
-    const isShared = !isCopied && entry.size > 0
-    if (isShared && isLinked(shared, to)) return
-    yield* this.#copyBytes(from, to, entry.size)
-    finish(to, mode, this.#timeSeconds)
-    lchownSync(to, uid, gid)
-    if (!isShared || !isLinked(to, shared)) return
+  *#linkToPool(file: FileToPlace, pool: string): Generator<undefined, void> {
+    const { to, entry } = file
+    const shared = `${pool}/${entry.digest}.${this.#modeOf(entry)}`
+    // Look first, since the error of a failed link costs as much as a small copy.
+    if (existsSync(shared) && isLinked(shared, to)) return
+    yield* this.#copy(file)
+    if (!isLinked(to, shared)) return
     this.pooled.count += 1
     this.pooled.bytes += entry.size
   }
 
-  /** Copies a file, as a reflink if the file system supports it. */
-  *#copyBytes(from: string, to: string, sizeBytes: number): Generator<undefined, void> {
-    if (this.#canShare)
-      try {
+  *#copy({ from, to, entry }: FileToPlace): Generator<undefined, void> {
+    const { timeSeconds, owner } = this.#attributes
+    using files = new DisposableStack()
+    const source = files.adopt(openSync(from, constants.O_RDONLY | constants.O_NOFOLLOW), closeSync)
+    const isCloned = entry.size > 0 && this.#tryReflink(from, to)
+    const target = files.adopt(openSync(to, isCloned ? 'r' : 'wx'), closeSync)
+    for (const bytes of isCloned ? [] : readPieces(source, 0, entry.size)) {
+      for (let at = 0; at < bytes.byteLength;) at += writeSync(target, bytes, at)
+      if (entry.size > SMALL_BYTES) yield undefined
+    }
+    fchmodSync(target, this.#modeOf(entry))
+    futimesSync(target, timeSeconds, timeSeconds)
+    if (owner !== undefined) fchownSync(target, owner.uid, owner.gid)
+  }
+
+  #tryReflink(from: string, to: string): boolean {
+    try {
+      if (this.#canShare)
         copyFileSync(from, to, constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE_FORCE)
-        return
-      } catch (error) {
-        if (!hasCode(error, ...CANNOT_SHARE)) throw error
-        this.#canShare = false
-      }
-    yield* copyPieces(from, to, sizeBytes)
+    } catch (error) {
+      if (!hasCode(error, ...CANNOT_SHARE)) throw error
+      this.#canShare = false
+    }
+    return this.#canShare
+  }
+
+  #modeOf({ executable }: FileEntry): number {
+    return this.#attributes.fileMode | (executable ? 0o111 : 0)
   }
 }
 
@@ -237,27 +177,4 @@ function isLinked(from: string, to: string): boolean {
     if (hasCode(error, 'ENOENT', 'EEXIST', 'EMLINK')) return false
     throw error
   }
-}
-
-/** Copies a file in pieces, yielding to other jobs in between. */
-function* copyPieces(from: string, to: string, sizeBytes: number): Generator<undefined, void> {
-  const source = openSync(from, constants.O_RDONLY | constants.O_NOFOLLOW)
-  try {
-    const target = openSync(to, 'wx')
-    try {
-      for (const bytes of readPieces(source, 0, sizeBytes)) {
-        for (let at = 0; at < bytes.byteLength;) at += writeSync(target, bytes, at)
-        yield undefined
-      }
-    } finally {
-      closeSync(target)
-    }
-  } finally {
-    closeSync(source)
-  }
-}
-
-function finish(path: string, mode: number, timeSeconds: number): void {
-  chmodSync(path, mode) // override the umask
-  utimesSync(path, timeSeconds, timeSeconds)
 }

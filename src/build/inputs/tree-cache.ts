@@ -1,0 +1,239 @@
+/**
+ * Tracks the materialized trees, and indexes their directories by digest (ADR 49). A tree in use never changes. Any
+ * directory of an idle tree can be taken for a new one; the rest stays available until it is evicted.
+ *
+ * All methods are synchronous, so that concurrent assemblies never see the records and the disk disagree.
+ */
+import { BoundedMap } from '../../base/bounded-map.ts'
+import type { Clock } from '../../base/clock.ts'
+import type { TreeAttributes } from '../../files/threads/materialize-job.ts'
+import type { Digest } from '../../wire/core/digest.ts'
+import type { Tree } from '../../wire/core/tree.ts'
+import {
+  addTotals,
+  LARGE_ENTRIES_MIN,
+  MOVED_ENTRIES_MIN,
+  type DiskDirectory,
+  type Location,
+  type Totals,
+} from './disk-directory.ts'
+
+/** Maximum age at which files are reused. They were last hashed up to a day before they were linked. */
+const TREE_BELIEVED_MS = 24 * 60 * 60_000
+/** Maximum number of recent trees, and of similar directories, that a new directory is compared with. */
+const CANDIDATES_MAX = 8
+/** Maximum number of directories under one key that a lookup examines. */
+const SCANNED_MAX = 1_024
+const RECENT_MAX = 256
+/** Maximum number of small remainders of trees; the oldest is removed. */
+const REMAINDERS_MAX = 256
+/** Number of dismantled directories for which the cost of restoring them is remembered. */
+const DISMANTLED_MAX = 4_096
+/** A listing with fewer names is not indexed by similarity: creating it and moving its subdirectories is as cheap. */
+const SIMILAR_NAMES_MIN = 16
+
+export interface CachedTree {
+  /** Directories move only between trees with the same object here. */
+  readonly attributes: TreeAttributes
+  readonly root: DiskDirectory
+  /** When its oldest file was linked. */
+  readonly sinceMs: number
+  /** The cache's `generation` when its assembly began. */
+  readonly generation: number
+}
+
+interface TreeCacheDeps {
+  readonly clock: Clock
+  /** Called when an idle tree loses a directory or is evicted. */
+  readonly onLost: (tree: CachedTree) => void
+  readonly remove: (path: string) => void
+}
+
+export class TreeCache {
+  /** Incremented when all trees become invalid. */
+  generation = 0
+  readonly #deps: TreeCacheDeps
+  readonly #max: Totals
+  readonly #index = new Map<Digest, Set<DiskDirectory>>()
+  /** Idle trees by root, least recently used first. */
+  readonly #idle = new Map<DiskDirectory, CachedTree>()
+  readonly #recent = new BoundedMap<DiskDirectory, CachedTree>(RECENT_MAX)
+  readonly #remainders = new BoundedMap<DiskDirectory, CachedTree>(REMAINDERS_MAX, (_, tree) =>
+    this.#evict(tree),
+  )
+  /** Entries created so far to restore each directory that was dismantled. */
+  readonly #restoreCosts = new BoundedMap<Digest, number>(DISMANTLED_MAX)
+  readonly #idleTotals: Totals = { entryCount: 0, directoryCount: 0, bytes: 0 }
+  readonly #usedTotals: Totals = { entryCount: 0, directoryCount: 0, bytes: 0 }
+
+  constructor(deps: TreeCacheDeps, max: Totals) {
+    this.#deps = deps
+    this.#max = max
+  }
+
+  isValid({ generation, sinceMs }: CachedTree): boolean {
+    return generation === this.generation && this.#deps.clock.nowMs() - sinceMs < TREE_BELIEVED_MS
+  }
+
+  /** Protects a new or idle tree until `release`. */
+  use(tree: CachedTree): void {
+    this.#unlist(tree)
+    addTotals(this.#usedTotals, tree.root, 1)
+  }
+
+  release(tree: CachedTree): void {
+    addTotals(this.#usedTotals, tree.root, -1)
+    if (!tree.root.isPinned) this.#recent.set(tree.root, tree)
+    this.#list(tree)
+    for (const oldest of this.#idle.values()) {
+      if (this.isValid(oldest) && !this.#isOverLimit()) break
+      this.#evict(oldest)
+    }
+  }
+
+  /** Keeps a directory that an assembly has moved out of its tree. */
+  keep(tree: CachedTree): void {
+    this.#noteRemainder(tree)
+    this.#list(tree)
+  }
+
+  /** Returns a complete directory with this digest that can be taken. */
+  findEqual(digest: Digest, attributes: TreeAttributes): DiskDirectory | undefined {
+    return this.#available(digest, attributes).find((it) => it.isComplete && it.digest === digest)
+  }
+
+  /** Returns directories that can be taken and probably share entries with the listing. */
+  findSimilar(digest: Digest, listing: Tree, attributes: TreeAttributes): DiskDirectory[] {
+    return keysOf(digest, listing)
+      .values()
+      .flatMap((key) => this.#available(key, attributes))
+      .filter(({ isPinned }) => !isPinned)
+      .take(CANDIDATES_MAX)
+      .toArray()
+  }
+
+  /** Returns the roots of the trees that were released last, newest first. */
+  recentRoots(attributes: TreeAttributes): DiskDirectory[] {
+    const trees = [...this.#recent.values()].filter((tree) => tree.attributes === attributes)
+    return trees
+      .slice(-CANDIDATES_MAX)
+      .map(({ root }) => root)
+      .toReversed()
+  }
+
+  /** Returns the tree from which the directory can be taken now, if any. */
+  donorOf(directory: DiskDirectory): CachedTree | undefined {
+    const tree = this.#idle.get(directory.root)
+    return tree !== undefined && this.isValid(tree) && !directory.isBelowPinned ? tree : undefined
+  }
+
+  /** Moves a directory out of its donor. If that fails, the donor is evicted. */
+  take(donor: CachedTree, directory: DiskDirectory, to: Location): void {
+    const { parent, entryCount, directoryCount, bytes } = directory
+    try {
+      directory.move(to, donor.attributes)
+    } catch (error) {
+      this.#evict(donor)
+      throw error
+    }
+    this.#deps.onLost(donor)
+    if (parent === undefined) return this.#unlist(donor)
+    const taken = { entryCount: entryCount + 1, directoryCount, bytes }
+    for (let above: DiskDirectory | undefined = parent; above; above = above.parent) {
+      this.markIncomplete(above)
+      addTotals(above, taken, -1)
+    }
+    addTotals(this.#idleTotals, taken, -1)
+    this.#noteRemainder(donor)
+  }
+
+  markIncomplete(directory: DiskDirectory): void {
+    const { digest, isComplete, parent, entryCount } = directory
+    if (isComplete && (parent === undefined || entryCount >= LARGE_ENTRIES_MIN))
+      this.#restoreCosts.setNewest(digest, this.#restoreCosts.get(digest) ?? 0)
+    directory.isComplete = false
+  }
+
+  /** Indexes a directory, for which `cost` entries had to be created. */
+  markComplete(directory: DiskDirectory, listing: Tree, cost: number): void {
+    const { digest, entryCount } = directory
+    directory.isComplete = true
+    const earlierCost = this.#restoreCosts.get(digest)
+    directory.isPinned = earlierCost !== undefined && earlierCost + cost >= entryCount
+    if (directory.isPinned) this.#restoreCosts.delete(digest)
+    else if (earlierCost !== undefined) this.#restoreCosts.set(digest, earlierCost + cost)
+    this.#unindex(directory)
+    if (entryCount < MOVED_ENTRIES_MIN) return
+    directory.keys = keysOf(digest, listing)
+    for (const key of directory.keys)
+      this.#index.set(key, (this.#index.get(key) ?? new Set()).add(directory))
+  }
+
+  /** Drops a directory that is being deleted from the index, with all below it. */
+  forget(directory: DiskDirectory): void {
+    for (const each of directory.all()) this.#unindex(each)
+  }
+
+  evictIdle(): void {
+    for (const tree of this.#idle.values()) this.#evict(tree)
+  }
+
+  *#available(key: Digest, attributes: TreeAttributes): Generator<DiskDirectory, void> {
+    for (const directory of this.#index.get(key)?.values().take(SCANNED_MAX) ?? [])
+      if (this.donorOf(directory)?.attributes === attributes) yield directory
+  }
+
+  #unindex(directory: DiskDirectory): void {
+    if (directory.keys.length === 0) return
+    for (const key of directory.keys) {
+      const directories = this.#index.get(key)
+      directories?.delete(directory)
+      if (directories?.size === 0) this.#index.delete(key)
+    }
+    directory.keys = []
+  }
+
+  /** As much may be idle as is in use: else a worker whose running jobs exceed the limit could reuse nothing. */
+  #isOverLimit(): boolean {
+    const [idle, used] = [this.#idleTotals, this.#usedTotals]
+    return (['entryCount', 'directoryCount', 'bytes'] as const).some(
+      (total) => idle[total] > Math.max(this.#max[total] - used[total], used[total]),
+    )
+  }
+
+  #noteRemainder(tree: CachedTree): void {
+    if (tree.root.entryCount < LARGE_ENTRIES_MIN) this.#remainders.setNewest(tree.root, tree)
+  }
+
+  #list(tree: CachedTree): void {
+    this.#idle.set(tree.root, tree)
+    addTotals(this.#idleTotals, tree.root, 1)
+    if (!this.isValid(tree)) this.#evict(tree)
+  }
+
+  #unlist({ root }: CachedTree): void {
+    if (this.#idle.delete(root)) addTotals(this.#idleTotals, root, -1)
+    this.#recent.delete(root)
+    this.#remainders.delete(root)
+  }
+
+  #evict(tree: CachedTree): void {
+    this.#unlist(tree)
+    this.forget(tree.root)
+    this.#deps.onLost(tree)
+    this.#deps.remove(tree.root.path)
+  }
+}
+
+/** Returns a listing's digest, and the least and greatest digests in it, which a similar listing probably shares (MinHash). */
+function keysOf(digest: Digest, listing: Tree): Digest[] {
+  if (listing.length < SIMILAR_NAMES_MIN) return [digest]
+  let least: Digest | undefined
+  let greatest: Digest | undefined
+  for (const { entry } of listing) {
+    if (entry.kind === 'symlink' || entry.size === 0) continue
+    if (least === undefined || entry.digest < least) least = entry.digest
+    if (greatest === undefined || entry.digest > greatest) greatest = entry.digest
+  }
+  return [digest, least, greatest].filter((key) => key !== undefined)
+}
