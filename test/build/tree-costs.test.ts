@@ -10,7 +10,11 @@ type Scene = Awaited<ReturnType<typeof openTreeScene>>
 const files = (name: string, count = 60): Model => numbered(count, (at) => `${name} ${at}`)
 
 /** Runs one job after the other, and returns the cost of each. */
-async function costsOf(scene: Scene, models: readonly Model[], kind: Kind = 'writable'): Promise<number[]> {
+async function costsOf(
+  scene: Scene,
+  models: readonly Model[],
+  kind: Kind = 'writable',
+): Promise<number[]> {
   const costs = []
   for (const model of models) {
     const before = scene.changes.count
@@ -29,7 +33,15 @@ function assertAtMost(costs: readonly number[], max: number): void {
 test('tree costs: three toolchains are linked once, in whatever combination jobs use them', async () => {
   await using scene = await openTreeScene()
   const [cc, jdk, go] = [files('cc'), files('jdk'), files('go')]
-  const uses: Model[] = [{ cc }, { jdk }, { go }, { cc, jdk, go }, { cc, jdk, go }, { go }, { cc, jdk }]
+  const uses: Model[] = [
+    { cc },
+    { jdk },
+    { go },
+    { cc, jdk, go },
+    { cc, jdk, go },
+    { go },
+    { cc, jdk },
+  ]
   const jobs = uses.map((external, at) => ({ external, source: `${at}` }))
   assertAtMost((await costsOf(scene, jobs)).slice(3), 8)
 })
@@ -84,16 +96,32 @@ test('tree costs: two similar images that alternate end up side by side', async 
 
 test('tree costs: two versions of a toolchain at one path end up side by side', async () => {
   await using scene = await openTreeScene()
-  const versions = ['a', 'b'].map((name) => numbered(1_000, (at) => (at < 400 ? '->same' : `->${name}`)))
-  const jobs = Array.from({ length: 8 }, (_, at) => ({ cc: versions[at % 2] ?? {}, source: `${at}` }))
+  const versions = ['a', 'b'].map((name) =>
+    numbered(1_000, (at) => (at < 400 ? '->same' : `->${name}`)),
+  )
+  const jobs = Array.from({ length: 8 }, (_, at) => ({
+    cc: versions[at % 2] ?? {},
+    source: `${at}`,
+  }))
   assertAtMost((await costsOf(scene, jobs, 'link')).slice(-2), 5)
 })
 
 test('tree costs: equal directories of two idle trees get separate inodes in one tree, once', async () => {
   await using scene = await openTreeScene()
   const lib = files('lib')
-  for (const tree of [await scene.acquire({ a: lib }, 'link'), await scene.acquire({ b: lib }, 'link')]) tree.release()
-  const costs = await costsOf(scene, [{ c: lib, d: lib }, { e: lib, f: lib }], 'link')
+  for (const tree of [
+    await scene.acquire({ a: lib }, 'link'),
+    await scene.acquire({ b: lib }, 'link'),
+  ])
+    tree.release()
+  const costs = await costsOf(
+    scene,
+    [
+      { c: lib, d: lib },
+      { e: lib, f: lib },
+    ],
+    'link',
+  )
   assert.deepEqual(costs, [123, 3])
 })
 
@@ -108,7 +136,8 @@ test('a tree is linked again if somebody has deleted the idle ones', async () =>
 
 test('a moved directory counts toward the depth of its new tree', async () => {
   await using scene = await openTreeScene()
-  const nested = (depth: number, inner: Model): Model => (depth === 0 ? inner : { d: nested(depth - 1, inner) })
+  const nested = (depth: number, inner: Model): Model =>
+    depth === 0 ? inner : { d: nested(depth - 1, inner) }
   const deepest = nested(127, {})
   await costsOf(scene, [deepest])
   await assert.rejects(scene.acquire({ above: deepest }, 'writable'), { code: 'MESH0210' })

@@ -17,7 +17,9 @@ function treeSource(dice: Dice): () => Model {
   const parts = Array.from({ length: 4 }, () => numbered(dice.between(30, 40), leaf))
   const any = (depth: number): Model | string => {
     if (dice.chance(0.4)) return dice.pick(parts)
-    return depth > 2 || dice.chance(0.4) ? leaf() : numbered(dice.between(0, 2), () => any(depth + 1))
+    return depth > 2 || dice.chance(0.4)
+      ? leaf()
+      : numbered(dice.between(0, 2), () => any(depth + 1))
   }
   const edit = (model: Model): Model => {
     const name = dice.pick([...Object.keys(model), `n${dice.between(0, 3)}`])
@@ -30,7 +32,9 @@ function treeSource(dice: Dice): () => Model {
   return () => {
     if (dice.chance(0.2)) return dice.pick(roots.slice(-8))
     if (dice.chance(0.1)) parts.push(edit(dice.pick(parts)))
-    const root = dice.chance(0.3) ? numbered(3, () => any(0)) : edit(edit(dice.pick(roots.slice(-4))))
+    const root = dice.chance(0.3)
+      ? numbered(3, () => any(0))
+      : edit(edit(dice.pick(roots.slice(-4))))
     roots.push(root)
     return root
   }
@@ -51,16 +55,22 @@ for (let seed = 0; seed < Number(process.env['MESH_TREE_SEEDS'] ?? KINDS.length)
     for (let round = 0; round < ROUNDS; round++) {
       const models = Array.from({ length: dice.between(1, 3) }, nextTree)
       await Promise.all(models.map(scene.entryOf))
-      const fault = dice.chance(0.3) ? dice.pick(['EIO', 'ENOSPC', 'trim', 'distrust'] as const) : undefined
+      const fault = dice.chance(0.3)
+        ? dice.pick(['EIO', 'ENOSPC', 'trim', 'distrust'] as const)
+        : undefined
       let left = dice.between(0, 20)
       scene.changes.before = (call) => {
         // A failed unlink could be that of an evicted tree, which then stays until the next start.
         if (call === 'unlinkSync' || left-- !== 0 || fault === undefined) return
-        if (fault === 'trim' || fault === 'distrust') queueMicrotask(() => void scene.trees[fault]())
+        if (fault === 'trim' || fault === 'distrust')
+          queueMicrotask(() => void scene.trees[fault]())
         else throw Object.assign(new Error('injected'), { code: fault })
       }
-      const kindOf = (): Kind => (dice.chance(0.9) ? KINDS[seed % KINDS.length] : undefined) ?? dice.pick(KINDS)
-      for (const result of await Promise.allSettled(models.map((it) => scene.acquire(it, kindOf()))))
+      const kindOf = (): Kind =>
+        (dice.chance(0.9) ? KINDS[seed % KINDS.length] : undefined) ?? dice.pick(KINDS)
+      for (const result of await Promise.allSettled(
+        models.map((it) => scene.acquire(it, kindOf())),
+      ))
         if (result.status === 'fulfilled') held.add(result.value)
         else assert.deepEqual([fault, messageOf(result.reason)], ['EIO', 'injected'])
       left = -1
@@ -68,5 +78,6 @@ for (let seed = 0; seed < Number(process.env['MESH_TREE_SEEDS'] ?? KINDS.length)
     }
     releaseSome(1)
     await scene.trees.trim()
-    for (const name of ['tree', 'tmp']) assert.deepEqual(readdirSync(join(scene.directory, name)), [])
+    for (const name of ['tree', 'tmp'])
+      assert.deepEqual(readdirSync(join(scene.directory, name)), [])
   })

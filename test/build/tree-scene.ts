@@ -50,20 +50,36 @@ export async function openTreeScene(limits: { readonly entriesMax?: number } = {
   }
   const put = async (model: Model | string): Promise<Entry> => {
     if (typeof model !== 'string') {
-      const listing = Object.entries(model).map(async ([name, below]) => ({ name, entry: await entryOf(below) }))
+      const listing = Object.entries(model).map(async ([name, below]) => ({
+        name,
+        entry: await entryOf(below),
+      }))
       return { kind: 'dir', ...(await store.put(encodeTree(await Promise.all(listing)))) }
     }
     if (model.startsWith('->')) return { kind: 'symlink', target: model }
-    return { kind: 'file', executable: model.startsWith('#!'), ...(await store.put(Buffer.from(model))) }
+    return {
+      kind: 'file',
+      executable: model.startsWith('#!'),
+      ...(await store.put(Buffer.from(model))),
+    }
   }
   const acquire = async (model: Model, kind: Kind) => {
     const entry = await entryOf(model)
     assert(entry.kind === 'dir')
-    const tree = await (kind === 'writable' ? trees.acquireWritable(entry) : trees.acquire(entry, kind))
+    const tree = await (kind === 'writable'
+      ? trees.acquireWritable(entry)
+      : trees.acquire(entry, kind))
     return { ...tree, check: () => assert.deepEqual(readTree(tree.path, kind, new Set()), model) }
   }
   const owned = stack.move()
-  return { directory, trees, changes, entryOf, acquire, [Symbol.asyncDispose]: () => owned.disposeAsync() }
+  return {
+    directory,
+    trees,
+    changes,
+    entryOf,
+    acquire,
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  }
 }
 
 /** Reports each change below `prefix`, and refuses one in a read-only directory, as the kernel does for all but root. */
@@ -77,7 +93,8 @@ function watchChanges(prefix: string, onChange: (call: string) => void): Disposa
       const paths = places.map((at) => String(args[at])).filter((path) => path.startsWith(prefix))
       if (paths.length > 0 && (call !== 'openSync' || args[1] === 'wx')) {
         const written = [...paths.map(dirname), ...(call === 'renameSync' ? [String(args[0])] : [])]
-        for (const path of written) assert(lstatSync(path).mode & 0o200, `${call} in read-only ${path}`)
+        for (const path of written)
+          assert(lstatSync(path).mode & 0o200, `${call} in read-only ${path}`)
         onChange(call)
       }
       return Reflect.apply(original, fs, args)
@@ -97,7 +114,9 @@ function readTree(path: string, kind: Kind, inodes: Set<number>): Model | string
   if (stat.isSymbolicLink()) return readlinkSync(path)
   if (stat.isDirectory()) {
     assert.equal(stat.mode & 0o777, kind === 'object' ? 0o555 : 0o755, path)
-    return Object.fromEntries(readdirSync(path).map((name) => [name, readTree(`${path}/${name}`, kind, inodes)]))
+    return Object.fromEntries(
+      readdirSync(path).map((name) => [name, readTree(`${path}/${name}`, kind, inodes)]),
+    )
   }
   const text = readFileSync(path, 'utf8')
   const mode = (kind === 'writable' ? 0o644 : 0o444) | (text.startsWith('#!') ? 0o111 : 0)
