@@ -69,6 +69,8 @@ export interface FsBlobStore extends BlobStore {
   onSpace(listener: (space: StoreSpaceReport) => void | Promise<void>): Disposable
   /** Called when garbage collection has not freed enough; writes that do not fit wait for the listener. */
   onShortage(listener: () => Promise<void>): Disposable
+  /** Called when the disk is low on space or inodes, before recently used blobs are evicted. */
+  onLowDisk(listener: () => Promise<void>): Disposable
   /** Subscribes to removals. The listener is awaited before the files are deleted; an error cancels an eviction. */
   onGone(listener: (gone: BlobRemoval) => void | Promise<void>): Disposable
   /** Subscribes to new blobs, which are reported once they would survive a process crash. */
@@ -130,6 +132,7 @@ class FileStore implements FsBlobStore {
       workers,
       newTemporary: () => layout.newTemporary(),
       has: async (ref) => (await this.missing([ref])).length === 0,
+      reuse: (ref) => this.#reuse(ref),
       reserve: (sizeBytes) => keeper.reserve(sizeBytes),
       makeRoom: (sizeBytes) => keeper.makeRoom(sizeBytes),
       commit: (path, ref) => this.#commit(path, ref),
@@ -371,6 +374,15 @@ class FileStore implements FsBlobStore {
     }
   }
 
+  #reuse({ digest }: BlobRef): Promise<void> | undefined {
+    const { layout, index } = this.#parts
+    const record = this.#files.find(digest)
+    if (record === undefined || !this.#isSound(record, statSync(layout.blob(digest), IF_THERE)))
+      return undefined
+    this.#files.use(digest, record)
+    return index.written(digest)
+  }
+
   async #commit(temporary: string, ref: BlobRef): Promise<void> {
     const isWritten = this.#files.commit(temporary, ref)
     this.#parts.unverified.forget(ref.digest)
@@ -427,6 +439,9 @@ class FileStore implements FsBlobStore {
   }
   onShortage(listener: () => Promise<void>): Disposable {
     return this.#parts.keeper.shortage.add(listener)
+  }
+  onLowDisk(listener: () => Promise<void>): Disposable {
+    return this.#parts.keeper.lowDisk.add(listener)
   }
   onStored(listener: (ref: BlobRef) => void): Disposable {
     return this.#stored.add(listener)

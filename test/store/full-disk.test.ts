@@ -1,7 +1,7 @@
 /** Tests the store on a really full disk: a small tmpfs, if mounting is permitted. */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
-import { readdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { systemClock } from '../../src/base/clock.ts'
@@ -10,6 +10,7 @@ import { diskSpaceOfStatfs } from '../../src/io/fs/disk-space.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, inPieces, readAll, refOf } from '../contract/blob-store.ts'
+import { StoreSpaceMonitor } from '../../src/node/worker/store-space-monitor.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
 
 const HOUR_MS = 60 * 60_000
@@ -111,3 +112,45 @@ onSmallDisk(40e6, 'full-disk: the index recovers when space is freed', async (di
   assert.equal((await again.index.unsynced()).length, at)
   await again.index.close()
 })
+
+onSmallDisk(
+  64e6,
+  'full-disk: with few inodes, trees go first, then blobs, and then the store is full',
+  async (directory) => {
+    assert.equal(spawnSync('mount', ['-o', 'remount,nr_inodes=1000', directory]).status, 0)
+    const clock = new StepClock()
+    await using store = await openFsBlobStore({ clock, log }, { directory })
+    using monitor = new StoreSpaceMonitor(store, '/data')
+    const useInodes = (name: string, left: number): void => {
+      mkdirSync(join(directory, name))
+      for (let free = statfsSync(directory).ffree; free > left; free--)
+        mkdirSync(join(directory, name, `${free}`))
+    }
+    const remove = (name: string): void =>
+      rmSync(join(directory, name), { recursive: true, force: true })
+    const until = async (isDone: () => boolean): Promise<void> => {
+      while (!isDone()) {
+        clock.step(30_000)
+        await store.usage()
+      }
+    }
+    const hasInodes = (): boolean => statfsSync(directory).ffree >= 50
+    using _ = store.onLowDisk(async () => remove('trees'))
+    for (let at = 0; at < 30; at++) await store.put(bytesOf(100, at + 1))
+    await store.sync([refOf(bytesOf(100, 1))])
+    useInodes('trees', 40)
+    await until(hasInodes)
+    assert.equal(store.stats().count, 30)
+    useInodes('others', 40)
+    await until(hasInodes)
+    assert(store.stats().count > 0 && store.stats().count <= 20)
+    useInodes('more', 10)
+    await until(() => store.stats().count === 0 && monitor.now.state === 'full')
+    assert.match(
+      monitor.now.note,
+      /^\/data has \d\d inodes free: no new jobs until well over 50 are/,
+    )
+    remove('others')
+    await until(() => monitor.now.state === 'ok')
+  },
+)

@@ -38,7 +38,8 @@ export function readCpuDescription(root = '/'): CpuDescription {
 export async function probeDiskSpace(directory: string): Promise<MachineProperty<DiskSpace>> {
   for (let path = directory; ; path = dirname(path)) {
     try {
-      return probedProperty(await diskSpace(path), `statfs ${path}`)
+      const { totalBytes, freeBytes } = await diskSpace(path)
+      return probedProperty({ totalBytes, freeBytes }, `statfs ${path}`)
     } catch (error) {
       if (!hasCode(error, 'ENOENT') || path === dirname(path)) throw error
     }

@@ -6,6 +6,8 @@ export interface DiskSpace {
   readonly totalBytes: number
   /** Space available to this user. */
   readonly freeBytes: number
+  /** Absent if the file system has no limit, as btrfs. */
+  readonly inodes?: { readonly total: number; readonly free: number }
 }
 
 /**
@@ -28,7 +30,10 @@ export function diskSpaceOfStatfs({
   bavail,
   bsize,
   frsize,
-}: Pick<StatsFs, 'blocks' | 'bavail' | 'bsize' | 'frsize'>): DiskSpace {
+  files = 0,
+  ffree = 0,
+}: Pick<StatsFs, 'blocks' | 'bavail' | 'bsize' | 'frsize'> & Partial<StatsFs>): DiskSpace {
   const unitBytes = frsize || bsize
-  return { totalBytes: blocks * unitBytes, freeBytes: bavail * unitBytes }
+  const space = { totalBytes: blocks * unitBytes, freeBytes: bavail * unitBytes }
+  return files > 0 ? { ...space, inodes: { total: files, free: ffree } } : space
 }

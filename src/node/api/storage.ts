@@ -127,6 +127,15 @@ async function pin(
   return made
 }
 
-function spaceOf({ quotaBytes, ...space }: StoreSpace): DiskUsageView {
-  return { ...space, quotaBytes: quotaBytes ?? null }
+function spaceOf(space: StoreSpace): DiskUsageView {
+  const {
+    state,
+    usedBytes,
+    reservedBytes,
+    freeBytes,
+    floorBytes,
+    freeableBytes,
+    quotaBytes = null,
+  } = space
+  return { state, usedBytes, reservedBytes, freeBytes, floorBytes, freeableBytes, quotaBytes }
 }

@@ -108,6 +108,7 @@ export async function openNodeWorker(
     },
   )
   stack.defer(() => records.flush())
+  stack.use(store.onLowDisk(() => trees.trim()))
   stack.use(store.onSpace(({ state }) => (state === 'full' ? trees.trim() : undefined)))
   stack.use(store.onSpace(({ state }) => (state === 'full' ? records.giveWay() : undefined)))
   stack.use(store.onGone(({ reason }) => (reason === 'damaged' ? trees.distrust() : undefined)))

@@ -63,18 +63,23 @@ export class StoreSpaceMonitor implements Disposable {
   }
 }
 
+function describeShortage(space: StoreSpaceReport, directory: string): string {
+  const { freeBytes, floorBytes, usedBytes, reservedBytes, quotaBytes, lowInodes } = space
+  if (lowInodes !== undefined)
+    return `${directory} has ${lowInodes.free} inodes free: no new jobs until well over ${lowInodes.floor} are`
+  return quotaBytes === undefined || freeBytes < floorBytes
+    ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until well over ${formatSize(floorBytes)} are`
+    : `the store has ${formatSize(usedBytes + reservedBytes)} of the ${formatSize(quotaBytes)} that it may have: no new jobs until it has less`
+}
+
 function roomOf(
   space: StoreSpaceReport,
   directory: string,
   { problem, isStuck }: StoreSpaceProblem,
 ): StoreSpaceStatus {
-  const { state, freeBytes, floorBytes, usedBytes, reservedBytes, quotaBytes, freeableBytes } =
-    space
+  const { state, freeableBytes } = space
   if (state === 'ok') return { state, isStuck: false, note: '' }
-  const facts =
-    quotaBytes === undefined || freeBytes < floorBytes
-      ? `${directory} has ${formatSize(freeBytes)} free: no new jobs until well over ${formatSize(floorBytes)} are`
-      : `the store has ${formatSize(usedBytes + reservedBytes)} of the ${formatSize(quotaBytes)} that it may have: no new jobs until it has less`
+  const facts = describeShortage(space, directory)
   const way = freeableBytes > 0 ? `; ${formatSize(freeableBytes)} could be freed: mesh gc` : ''
   const why = problem === '' ? '' : `; ${problem}`
   return {

@@ -8,7 +8,6 @@ import {
   type BigIntStats,
   type Stats,
 } from 'node:fs'
-import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDiskFull } from '../../base/errors.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
@@ -17,6 +16,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import { fileChangedError } from '../../files/file-errors.ts'
 import { fileEntry } from '../../files/walk.ts'
 import { inlineFileWorkers, runJob, type FileWorkers } from '../../files/threads/file-workers.ts'
+import { removeTree } from '../../files/threads/remove-job.ts'
 import type { ImportedFile, FileImportOptions } from '../../files/threads/write-jobs.ts'
 import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
@@ -33,6 +33,8 @@ export interface FileImporterDeps {
   readonly newTemporary: () => string
   /** Returns whether the blob is stored and intact, and marks it as used. */
   readonly has: (ref: BlobRef) => Promise<boolean>
+  /** Marks a blob as used, and resolves as `commit` does. Returns undefined unless the blob is known to be intact. */
+  readonly reuse: (ref: BlobRef) => Promise<void> | undefined
   /** Reserves disk space. Throws MESH0503 if the bytes do not fit. */
   readonly reserve: (sizeBytes: number) => Promise<Disposable>
   /** Frees disk space after a write hit a full disk despite its reservation. */
@@ -127,7 +129,7 @@ export class FileImporter {
       }
     } finally {
       await job.stop()
-      if (existsSync(options.temporary)) await rm(options.temporary, { recursive: true })
+      if (existsSync(options.temporary)) await removeTree(options.temporary)
     }
   }
 
@@ -137,11 +139,15 @@ export class FileImporter {
     return { start: (name, input) => workers.start(name, input, sizeBytes) }
   }
 
+  /** Replacing a stored file would write it to disk again, and trees would keep the old one. */
   async #commitAll(files: readonly ImportedFile[]): Promise<void> {
-    const sizeBytes = files.reduce((sum, { ref }) => sum + ref.size, 0)
+    const reused = files.map(({ ref }) => this.#deps.reuse(ref))
+    const newFiles = files.filter((_, at) => reused[at] === undefined)
+    await Promise.all(reused.filter((written) => written !== undefined))
+    const sizeBytes = newFiles.reduce((sum, { ref }) => sum + ref.size, 0)
     using reservation = await this.#deps.reserve(sizeBytes)
     const committing: Promise<void>[] = []
-    for (const file of files) {
+    for (const file of newFiles) {
       committing.push(this.#commit(file))
       if (committing.length % COMMITS_PER_TURN === 0) await nextTurn()
     }

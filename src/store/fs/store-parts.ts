@@ -221,7 +221,7 @@ async function openRetention(
   const stored = (): number =>
     index.stats().bytes + executables.stats().bytes + partials.unreservedBytes
   const meter = new SpaceMeter(
-    { measure, stored },
+    { measure, stored, blobCount: () => index.stats().count },
     { quotaBytes, floorBytes, floorShare, disk: await measure() },
   )
   const keeper = new SpaceManager(

@@ -38,6 +38,8 @@ export interface SpaceManagerDeps {
 export class SpaceManager implements AsyncDisposable {
   /** Called and awaited when garbage collection has not freed enough. */
   readonly shortage = new Listeners<void>()
+  /** Called and awaited when the disk is low, to remove what can be rebuilt from the store. */
+  readonly lowDisk = new Listeners<void>()
   readonly #deps: SpaceManagerDeps
   readonly #options: { readonly where: string }
   readonly #lifetime = new AbortController()
@@ -168,6 +170,7 @@ export class SpaceManager implements AsyncDisposable {
     const { clock, meter, measure } = this.#deps
     await measure()
     await meter.refresh()
+    if (meter.space().lowInodes !== undefined) await this.#tellLowDisk()
     const isUrgent = neededBytes > 0 || meter.isOver() || meter.pressure().floorBytes > 0
     if (!isUrgent && clock.nowMs() - this.#openedAtMs < GRACE_MS) {
       // Evict nothing yet, but notice space that was freed externally.
@@ -183,6 +186,11 @@ export class SpaceManager implements AsyncDisposable {
     await meter.decide()
   }
 
+  async #tellLowDisk(): Promise<void> {
+    await this.lowDisk.tell()
+    await this.#deps.meter.refresh()
+  }
+
   /** Evicts idle blobs, then recent ones if the disk is still low. Returns true if too little was freed. */
   async #collectFor(neededBytes: number): Promise<boolean> {
     const { meter } = this.#deps
@@ -191,6 +199,7 @@ export class SpaceManager implements AsyncDisposable {
     if (freeBytes === 0) return false
     const report = await this.#collect({ freeBytes, takesRecent: false })
     const neededStill = Math.min(report.shortBytes, neededBytes)
+    if (meter.pressure().floorBytes > 0) await this.#tellLowDisk()
     const forDisk = Math.max(meter.pressure().floorBytes, neededStill)
     if (forDisk === 0) return report.shortBytes > 0
     const { shortBytes } = await this.#collect({ freeBytes: forDisk, takesRecent: true })

@@ -1,6 +1,6 @@
 /**
- * Tracks stored and reserved bytes against the quota, and free disk space against the floor. Free space is measured
- * rarely and estimated in between, so writes stay cheap.
+ * Tracks stored and reserved bytes against the quota, and free disk space and inodes against their floors. Free space
+ * is measured rarely and estimated in between, so writes stay cheap.
  *
  * The store becomes `full` when eviction cannot free enough. Hysteresis keeps that state from flapping.
  */
@@ -21,6 +21,8 @@ const FLOOR_RELIEF = 1.1
 const FLOOR_SHARE = 0.05
 const FLOOR_BYTES = 10 * 1024 ** 3
 const FLOOR_SHARE_MAX = 0.25
+/** The minimum of free inodes is FLOOR_SHARE of all, but at most this. */
+const FLOOR_INODES_MAX = 250_000
 
 export interface StoreSpaceReport {
   /** When full, the node should accept no new jobs; running jobs may still store their results. */
@@ -33,6 +35,8 @@ export interface StoreSpaceReport {
   readonly floorBytes: number
   /** Evictable bytes as of the last full scan; 0 before the first. */
   readonly freeableBytes: number
+  /** Present while the file system has too few free inodes. */
+  readonly lowInodes?: { readonly free: number; readonly floor: number }
 }
 
 export interface SpaceLimits {
@@ -57,6 +61,7 @@ export interface BytesToEvict {
 export class SpaceMeter {
   readonly #measure: () => Promise<DiskSpace>
   readonly #stored: () => number
+  readonly #blobCount: () => number
   readonly #limits: SpaceLimits
   readonly changes = new Listeners<StoreSpaceReport>()
   #disk: DiskSpace
@@ -71,16 +76,19 @@ export class SpaceMeter {
     deps: {
       readonly measure: () => Promise<DiskSpace>
       readonly stored: () => number
+      readonly blobCount: () => number
     },
     limits: SpaceLimits & { readonly disk: DiskSpace },
   ) {
     this.#measure = deps.measure
     this.#stored = deps.stored
+    this.#blobCount = deps.blobCount
     this.#limits = limits
     this.#disk = limits.disk
   }
 
   space(): StoreSpaceReport {
+    const lowInodes = this.#lowInodes
     return {
       state: this.#state,
       usedBytes: this.#stored(),
@@ -89,6 +97,7 @@ export class SpaceMeter {
       freeBytes: this.#freeBytes,
       floorBytes: this.#floorBytes,
       freeableBytes: this.freeableBytes,
+      ...(lowInodes && { lowInodes }),
     }
   }
 
@@ -125,7 +134,10 @@ export class SpaceMeter {
     return {
       quotaBytes:
         claimed > quotaBytes * HIGH_WATER ? Math.ceil(claimed - quotaBytes * LOW_WATER) : 0,
-      floorBytes: left < this.#floorBytes ? Math.ceil(this.#floorBytes * FLOOR_RELIEF - left) : 0,
+      floorBytes: Math.max(
+        left < this.#floorBytes ? Math.ceil(this.#floorBytes * FLOOR_RELIEF - left) : 0,
+        this.#bytesForInodes,
+      ),
     }
   }
 
@@ -175,12 +187,28 @@ export class SpaceMeter {
     const left = this.#freeBytes - this.#reservedBytes
     const state =
       claimed > quotaBytes * (isFull ? QUOTA_RELIEF : HIGH_WATER) ||
-      left < this.#floorBytes * (isFull ? FLOOR_RELIEF : 1)
+      left < this.#floorBytes * (isFull ? FLOOR_RELIEF : 1) ||
+      this.#lowInodes !== undefined
         ? 'full'
         : 'ok'
     if (state === this.#state) return
     this.#state = state
     await this.changes.tell(this.space())
+  }
+
+  /** An operator who keeps no space free keeps no inodes free either. */
+  get #lowInodes(): StoreSpaceReport['lowInodes'] {
+    if (this.#disk.inodes === undefined || this.#floorBytes === 0) return undefined
+    const { total, free } = this.#disk.inodes
+    const floor = Math.floor(Math.min(total * FLOOR_SHARE, FLOOR_INODES_MAX))
+    return free < floor * (this.#state === 'full' ? FLOOR_RELIEF : 1) ? { free, floor } : undefined
+  }
+
+  /** The size of as many average blobs as inodes are lacking. */
+  get #bytesForInodes(): number {
+    const { free = 0, floor = 0 } = this.#lowInodes ?? {}
+    const count = Math.ceil(floor * FLOOR_RELIEF - free)
+    return Math.ceil((count * this.#stored()) / Math.max(1, this.#blobCount()))
   }
 
   get #mostBytes(): number {
