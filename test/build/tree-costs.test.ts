@@ -142,3 +142,12 @@ test('a moved directory counts toward the depth of its new tree', async () => {
   await costsOf(scene, [deepest])
   await assert.rejects(scene.acquire({ above: deepest }, 'writable'), { code: 'MESH0210' })
 })
+
+test('tree costs: tests that run again after an eviction share their runfiles again', async () => {
+  await using scene = await openTreeScene()
+  const modules = files('module')
+  const jobs = Array.from({ length: 4 }, (_, at) => ({ [`test${at}`]: modules }))
+  await costsOf(scene, jobs)
+  await scene.trees.trim()
+  assertAtMost((await costsOf(scene, jobs)).slice(1), 2)
+})

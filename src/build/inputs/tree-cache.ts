@@ -158,10 +158,7 @@ export class TreeCache {
   markComplete(directory: DiskDirectory, listing: Tree, cost: number): void {
     const { digest, entryCount } = directory
     directory.isComplete = true
-    const earlierCost = this.#restoreCosts.get(digest)
-    directory.isPinned = earlierCost !== undefined && earlierCost + cost >= entryCount
-    if (directory.isPinned) this.#restoreCosts.delete(digest)
-    else if (earlierCost !== undefined) this.#restoreCosts.set(digest, earlierCost + cost)
+    directory.isPinned = this.#chargeRestore(directory, cost)
     this.#unindex(directory)
     if (entryCount < MOVED_ENTRIES_MIN) return
     directory.keys = keysOf(digest, listing)
@@ -176,6 +173,19 @@ export class TreeCache {
 
   evictIdle(): void {
     for (const tree of this.#idle.values()) this.#evict(tree)
+  }
+
+  /**
+   * Returns whether the directory should be pinned. One restoration never suffices: after an eviction, each pinned tree
+   * would deny its directories to the next, which would then be linked anew and pinned too.
+   */
+  #chargeRestore({ digest, entryCount }: DiskDirectory, cost: number): boolean {
+    const earlier = this.#restoreCosts.get(digest)
+    if (earlier === undefined) return false
+    const total = earlier + Math.min(cost, entryCount / 2)
+    if (total < entryCount) this.#restoreCosts.set(digest, total)
+    else this.#restoreCosts.delete(digest)
+    return total >= entryCount
   }
 
   *#available(key: Digest, attributes: TreeAttributes): Generator<DiskDirectory, void> {

@@ -9,6 +9,8 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 const BLOBS_MIN = 32
 export const LARGE_TREE_BLOBS_MIN = 1_000
 const DIRECTORIES_MAX = 50_000
+/** A huge tree must leave room for others. Its outer directories cover the inner ones. */
+const DIRECTORIES_PER_TREE_MAX = DIRECTORIES_MAX / 5
 const FILES_MAX = 20_000
 /** Lifetime of the cache. Real lookups must recur, since they update the last-use times for garbage collection. */
 const KNOWN_COMPLETE_MS = 5 * 60_000
@@ -59,13 +61,14 @@ export class CompleteTreeCache {
     }: { readonly files: readonly BlobRef[]; readonly blobCount: number; readonly version: number },
   ): void {
     if (directories.length === 0 || blobCount < BLOBS_MIN || version !== this.version) return
-    if (this.#bytes.size + directories.length > DIRECTORIES_MAX) this.#clear()
+    const outermost = directories.slice(0, DIRECTORIES_PER_TREE_MAX)
+    if (this.#bytes.size + outermost.length > DIRECTORIES_MAX) this.#clear()
     if (this.#bytes.size === 0) this.#sinceMs = this.#clock.nowMs()
     if (this.#files.size + files.length > FILES_MAX) this.#files.clear()
     for (const { digest } of files.slice(0, FILES_MAX)) this.#files.add(digest)
     for (const { parent, bytes } of directories.toReversed())
       if (parent !== undefined) parent.bytes += bytes
-    for (const { digest, bytes } of directories.slice(0, DIRECTORIES_MAX)) {
+    for (const { digest, bytes } of outermost) {
       this.#bytes.set(digest, bytes)
       if (blobCount >= LARGE_TREE_BLOBS_MIN) this.#ofLargeTrees.add(digest)
     }
