@@ -144,7 +144,7 @@ class StoreFetcher implements Fetcher {
   readonly #health: SourceHealth
   readonly #slots = new WeightedSemaphore({ bytesMax: SLOTS })
   /** Fetches in flight. Only the initiator sees a failure; other waiters then retry on their own. */
-  readonly #flights = new Map<Digest, Promise<FetchedBytes>>()
+  readonly #flights = new Map<Digest, Promise<unknown>>()
   readonly #recent = new RecentTrees()
 
   constructor(deps: FetcherDeps, mirrors: readonly BlobSource[]) {
@@ -180,7 +180,7 @@ class StoreFetcher implements Fetcher {
       }
       const flight = this.#flights.get(ref.digest)
       if (flight === undefined)
-        return this.#fly(ref.digest, this.#fetchOne(ref, options, located, results))
+        return this.#fly([ref], this.#fetchOne(ref, options, located, results))
       const isDone = await raceWithAbort(flight, options.signal).then(
         () => true,
         () => false,
@@ -194,9 +194,11 @@ class StoreFetcher implements Fetcher {
     await this.#store.put(new Uint8Array(), { digest: EMPTY_DIGEST, size: 0 })
   }
 
-  #fly(digest: Digest, work: Promise<FetchedBytes>): Promise<FetchedBytes> {
-    const flight = work.finally(() => this.#flights.delete(digest))
-    this.#flights.set(digest, flight)
+  #fly<T>(refs: readonly BlobRef[], work: Promise<T>): Promise<T> {
+    const flight = work.finally(() => {
+      for (const { digest } of refs) this.#flights.delete(digest)
+    })
+    for (const { digest } of refs) this.#flights.set(digest, flight)
     flight.catch(() => undefined) // Avoid an unhandled rejection; the caller that started the fetch handles the error.
     return flight
   }
@@ -392,13 +394,7 @@ class StoreFetcher implements Fetcher {
       (source) => source.fetchMany !== undefined,
     )
     // Concurrent fetches of these blobs wait for the whole batch, which is short.
-    const flight = this.#fetchTogether(mine, done, trail, options)
-    for (const { digest } of mine)
-      void this.#fly(
-        digest,
-        flight.then(() => done.get(digest) ?? Promise.reject(new Error('not in the batch'))),
-      )
-    await flight
+    await this.#fly(mine, this.#fetchTogether(mine, done, trail, options))
     const rest = batch.filter(({ digest }) => !done.has(digest))
     // Skip the sources that already got the batch request.
     const later = await mapLimited(rest, SLOTS, (ref) =>

@@ -5,11 +5,21 @@
  * The submitter chooses the path and the digest, and the daemon may be root. So a file counts only if every user may read
  * it: otherwise a job could confirm a guess of a private file's contents.
  */
-import { constants, type Stats } from 'node:fs'
-import { lstat, open, readlink, type FileHandle } from 'node:fs/promises'
+import {
+  closeSync,
+  constants,
+  fstatSync,
+  lstatSync,
+  openSync,
+  readlinkSync,
+  type Stats,
+} from 'node:fs'
+import { lstat } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import type { Logger } from 'pino'
-import { mapLimited } from '../../io/async/map-limited.ts'
+import { readSmallFileSync, SMALL_FILE_BYTES } from '../../files/ingest.ts'
+import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
+import { readAt } from '../../io/fs/file-io.ts'
 import { SMALL_BLOB_BYTES_MAX } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { LocalFileCopier } from '../../store/fetcher.ts'
@@ -20,6 +30,8 @@ import { pathBelowUsr } from '../../wire/jobs/usr-path.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 
 const COPIES_AT_ONCE = 8
+/** After this many files, one of the concurrent copiers yields to the event loop. */
+const FILES_PER_TURN = 32
 
 interface Deps {
   readonly store: Pick<BlobStore, 'has' | 'put'>
@@ -52,12 +64,14 @@ export class HostInputCopier {
   /** Stores those of the files that this machine has at the same path. Throws only the reason of `signal`. */
   async copy(files: readonly FileWithPath[], signal: AbortSignal): Promise<void> {
     const devices = new Map<string, Promise<number | undefined>>()
+    let count = 0
     await mapLimited(files, COPIES_AT_ONCE, async ({ ref, path: inTree }) => {
       signal.throwIfAborted()
       const below = pathBelowUsr(inTree)
       if (below === undefined) return
       const path = `${this.#usr}${below}`
       if ((await this.#publicDevice(dirname(path), devices)) === undefined) return
+      if (++count % FILES_PER_TURN === 0) await nextTurn()
       const running =
         this.#running.get(ref.digest) ??
         this.#copyOne(path, ref)
@@ -88,32 +102,31 @@ export class HostInputCopier {
     return device
   }
 
+  /** Uses blocking calls, since an image has thousands of small files and an awaited call costs several times as much. */
   async #copyOne(path: string, ref: BlobRef): Promise<void> {
     const { store } = this.#deps
-    const stat = await lstat(path).catch(() => undefined)
+    const stat = lstatSync(path, { throwIfNoEntry: false })
     if (stat === undefined || !isPublicFile(stat, ref) || (await store.has(ref.digest))) return
-    await using file = await open(path, constants.O_NOFOLLOW | constants.O_NONBLOCK)
+    using stack = new DisposableStack()
+    const file = stack.adopt(openSync(path, constants.O_NOFOLLOW | constants.O_NONBLOCK), closeSync)
     // The file or a directory above it may have been replaced since the checks.
-    const [opened, realPath] = await Promise.all([
-      file.stat(),
-      readlink(`/proc/self/fd/${file.fd}`),
-    ])
-    if (realPath !== path || !isPublicFile(opened, ref)) return
+    if (readlinkSync(`/proc/self/fd/${file}`) !== path || !isPublicFile(fstatSync(file), ref))
+      return
     // Indexing costs twice as much as copying, and the file's next version will also come from this machine.
     using _ = this.#deps.chunks?.skip(ref.digest)
     // The store verifies the digest, as it does for a download.
     await store.put(
-      ref.size <= SMALL_BLOB_BYTES_MAX ? await file.readFile() : piecesOf(file, ref.size),
+      ref.size <= SMALL_FILE_BYTES ? readSmallFileSync(file, ref.size) : piecesOf(file, ref.size),
       ref,
     )
   }
 }
 
 /** Reads through one buffer. New buffers for the 30 MB of a compiler would cause several full garbage collections. */
-async function* piecesOf(file: FileHandle, sizeBytes: number): AsyncGenerator<Uint8Array> {
-  const buffer = Buffer.allocUnsafeSlow(SMALL_BLOB_BYTES_MAX)
+async function* piecesOf(file: number, sizeBytes: number): AsyncGenerator<Uint8Array> {
+  const buffer = Buffer.allocUnsafeSlow(Math.min(sizeBytes, SMALL_BLOB_BYTES_MAX))
   for (let at = 0; at < sizeBytes;) {
-    const { bytesRead } = await file.read(buffer, 0, Math.min(buffer.length, sizeBytes - at), at)
+    const bytesRead = await readAt(file, buffer.subarray(0, sizeBytes - at), at)
     if (bytesRead === 0) return
     at += bytesRead
     yield buffer.subarray(0, bytesRead)

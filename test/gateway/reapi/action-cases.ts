@@ -10,6 +10,18 @@ export const SMALL_LOGS = ['--keep-logs-size', '40 MiB']
 export const timeoutOf = (seconds: number) =>
   set(proto.ACTION.timeout, encode(set(proto.DURATION.seconds, seconds)))
 
+/** Each target gets the directories of the one before, which has linked, renamed and changed files in them. */
+async function checkSharedRunfiles(client: RemoteClient): Promise<void> {
+  const lib = Object.fromEntries(Array.from({ length: 40 }, (_, at) => [`f${at}`, `${at}\n`]))
+  for (const target of ['t1', 't2']) {
+    const { stdout, stderr, outputs } = await client.run(
+      `cd ${target}; find a b -printf '%D %i\\n' | sort -u | wc -l; ln a/f1 linked; mv a/f2 b/moved; echo more >> a/f3; cat linked b/moved a/f3 b/f3 > a/made`,
+      { inputs: { [target]: { a: lib, b: lib } }, outputs: [`${target}/a/made`] },
+    )
+    assert.deepEqual([stdout, stderr, Object.values(outputs)], ['82\n', '', ['1\n2\n3\nmore\n3\n']])
+  }
+}
+
 export async function checkActions(client: RemoteClient): Promise<void> {
   const inputs = {
     in: 'one\n',
@@ -31,6 +43,8 @@ export async function checkActions(client: RemoteClient): Promise<void> {
     ...{ 'moved/main.sh': 'echo main', 'moved/same': 'one\n' },
   })
   assert.equal((await client.run('cat in a/same', { inputs })).stdout, 'one\none\n')
+
+  await checkSharedRunfiles(client)
 
   const failed = await client.run(
     'echo report >> o; seq 5000; echo Permission denied >&2; head -c 11000000 /dev/zero | tee scratch > /tmp/scratch; exit 3',
