@@ -1,6 +1,8 @@
 /** Sends signals to processes that may end at any moment. */
+import { readFileSync } from 'node:fs'
 import { hasCode } from '../base/errors.ts'
-import { allProcesses } from './process-stat.ts'
+import { allProcesses, readUnlessExited, statOf } from './process-stat.ts'
+import { descendantsOf } from './process-tree.ts'
 
 /** Maximum number of rescans for processes that were forked while the signals were being sent. */
 const ROUNDS_MAX = 20
@@ -38,6 +40,22 @@ export function signalTree(
     if (signal === 'SIGCONT') break
   }
   return reached.size
+}
+
+/**
+ * Finds the process with the command line `argv` at or below `pid`, and sends SIGTERM to its descendants in its process
+ * group, but not to itself. Returns whether there were any.
+ */
+export function terminateCommandsOf(pid: number, argv: readonly string[]): boolean {
+  const line = `${argv.join('\0')}\0`
+  const shell = [pid, ...descendantsOf(pid)].find(
+    (one) => readUnlessExited(() => readFileSync(`/proc/${one}/cmdline`, 'utf8')) === line,
+  )
+  if (shell === undefined) return false
+  const group = statOf(shell)?.group
+  const commands = descendantsOf(shell).filter((one) => statOf(one)?.group === group)
+  for (const one of commands) send(one, 'SIGTERM')
+  return commands.length > 0
 }
 
 function treeOf(root: number, isRootIncluded: boolean): number[] {

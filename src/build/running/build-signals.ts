@@ -2,15 +2,14 @@
  * Pauses, resumes and kills all processes of one build: through its cgroups if it has any, otherwise through its
  * process group (unsandboxed) or PID namespace (sandboxed).
  *
- * Builds are always killed with SIGKILL. A build needs no cleanup, because its directory is deleted.
+ * Builds are killed with SIGKILL. A build needs no cleanup, because its directory is deleted.
  */
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import type { BuildCgroup } from '../cgroups/build-group.ts'
 import { childrenOf } from '../../proc/process-tree.ts'
 import { killLeftoverProcesses } from '../executor/leftovers.ts'
-import { killProcess } from '../../proc/signal-processes.ts'
-import { signalTree } from '../../proc/signal-processes.ts'
+import { killProcess, signalTree, terminateCommandsOf } from '../../proc/signal-processes.ts'
 
 /** Interval at which a kill is repeated until the build has exited. */
 const KILL_AGAIN_MS = 100
@@ -54,6 +53,11 @@ export class BuildSignalSender {
     this.#isStopped = false
     if (this.#group?.freeze(false) === true) return
     signalTree(this.#pid, 'SIGCONT', { isRootIncluded: true })
+  }
+
+  /** Sends SIGTERM to the command that the script `argv` waits for. Returns false if it runs none. */
+  terminateCommand(argv: readonly string[]): boolean {
+    return terminateCommandsOf(this.#pid, argv)
   }
 
   /** Kills the build, and repeats that until `killLeft` is called. */

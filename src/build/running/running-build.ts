@@ -36,9 +36,14 @@ import { BuildResourceMonitor } from './build-meter.ts'
 import type { HostLayout } from '../sandbox/sandbox-layout.ts'
 import type { ReusableResourcePool } from '../executor/spares.ts'
 import type { Spawner } from '../spawner/spawner.ts'
+import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 
 /** Grace period after which a VM launcher that was asked to stop is killed. */
 const STOP_MS = 30_000
+/** Time between SIGTERM and SIGKILL for a remote action that has timed out. Bazel gives local tests as much. */
+const TERMINATION_GRACE_MS = 15_000
+
+const isTimeout = (end: BuildEnd): boolean => end.kind === 'limit' && end.limit === 'timeout'
 
 export interface BuildDeps {
   readonly clock: Clock
@@ -285,11 +290,22 @@ export class RunningBuild {
 
   #kill(end: BuildEnd): void {
     if (this.#killedBy !== undefined) {
-      if (end.kind === 'cancelled' && this.#stopping !== undefined) this.#signals?.kill()
+      // A remote action still has its other limits during its grace period.
+      const isUrgent = this.#spec.isLauncher === true ? end.kind === 'cancelled' : !isTimeout(end)
+      if (isUrgent && this.#stopping !== undefined) this.#signals?.kill()
       return
     }
     this.#killedBy = end
+    if (isTimeout(end) && this.#terminateAction()) return
     if (end.kind !== 'limit' || !this.#askToStop()) this.#signals?.kill()
+  }
+
+  /** Lets a test write its report. The action's script gets no signal, and then collects the outputs. */
+  #terminateAction(): boolean {
+    if (!isRemoteAction(this.#spec) || this.#spec.isLauncher === true) return false
+    if (this.#signals?.terminateCommand(this.#spec.argv) !== true) return false
+    this.#stopping = this.#deps.clock.setTimer(TERMINATION_GRACE_MS, () => this.#signals?.kill())
+    return true
   }
 
   /** Asks QEMU's launcher to stop, so that it can still fetch the guest's directories or print a hung guest's console. */

@@ -1,9 +1,10 @@
 /**
  * What workers know about actions of the Remote Execution API. Such an action is an ordinary derivation whose script
- * (gateway/reapi/action-script.ts) works on any worker. A worker that recognises it does two things more:
+ * (gateway/reapi/action-script.ts) works on any worker. A worker that recognises it does three things more:
  *
  * - It mounts the input `inputs` copy-on-write at /build/out and sets INPUTS_MOUNTED_ENV_VAR, so the script copies nothing.
  * - It keeps the output `out` of a failed action, whatever its size.
+ * - At the timeout, it first sends SIGTERM to the action's command.
  */
 import { BUILD_ROOT, type Action } from './action.ts'
 
