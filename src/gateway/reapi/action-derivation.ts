@@ -3,6 +3,7 @@ import { escapeForEnvCommand } from '../../base/env-command.ts'
 import { MeshError } from '../../base/errors.ts'
 import { shellQuote } from '../../base/quote.ts'
 import {
+  ARG_BYTES_MAX,
   ARGS_MAX,
   DEFAULT_LIMITS,
   inVirtualMachine,
@@ -10,11 +11,15 @@ import {
   type InputRef,
 } from '../../wire/jobs/derivation.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
-import type { Entry } from '../../wire/core/tree.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { Message } from '../grpc/protobuf.ts'
 import type { DeclaredOutputs } from './action-result.ts'
-import { ACTION_SCRIPT, outputArguments } from './action-script.ts'
+import {
+  ACTION_SCRIPT,
+  declaredOutputsText,
+  MANY_OUTPUTS_SCRIPT,
+  outputArguments,
+} from './action-script.ts'
 import type { CasBackend } from './blob-methods.ts'
 import { MissingBlobsError, type InputRootConverter } from './input-roots.ts'
 import { parseRef, blobRefOfDigest } from './messages.ts'
@@ -25,8 +30,9 @@ import { unsupportedPropertiesError } from './node-properties.ts'
 import { ACTION_DIGEST_ENV_VAR } from '../../wire/jobs/remote-action.ts'
 import * as proto from './fields.ts'
 
-/** Maximum number of script arguments. Beyond it, the action's environment and command go into a file. */
-const WORDS_MAX = ARGS_MAX - 16
+/** Beyond these numbers of words, the outputs, or the environment and the command, go into a file. */
+const OUTPUT_WORDS_MAX = 1_000
+const COMMAND_WORDS_MAX = ARGS_MAX - OUTPUT_WORDS_MAX - 16
 const LONG_COMMAND = '/build/in/command'
 
 /** The Please build system marks binary targets with this variable, and expects their outputs to be executable. */
@@ -102,7 +108,7 @@ export async function derivationOf(
     outputs,
     made: hasDirectories ? directories : [],
   })
-  const kept = outputArguments(outputGroupsOf(outputs))
+  const kept = outputArguments(outputGroupsOf(outputs, directory))
   const environment = command
     .get(proto.COMMAND.environmentVariables)
     .map(
@@ -122,7 +128,7 @@ export async function derivationOf(
     ...Object.entries(image?.env ?? {}).map(([variable, value]) => `${variable}=${value}`),
     ...[...environment, ...escapeForEnvCommand(command.get(proto.COMMAND.arguments))].map(read),
   ]
-  const isLong = words.length + kept.length > WORDS_MAX
+  const script = await scriptCallOf(deps, directory, kept, words)
   const isForAny = image === undefined || image.system === 'any'
   const timeoutMs = millisecondsOf(action.get(proto.ACTION.timeout)) || TIMEOUT_MS
   const asked = platformRequirements(platform, isForAny ? system : image.system)
@@ -148,14 +154,8 @@ export async function derivationOf(
     derivation: {
       name,
       builder: '/bin/sh',
-      args: [
-        ...['-c', ACTION_SCRIPT, 'action', directory, String(kept.length), ...kept],
-        ...(isLong ? ['/bin/sh', LONG_COMMAND] : words),
-      ],
-      inputs: {
-        inputs: { kind: 'entry', entry: inputs },
-        ...(isLong ? { command: { kind: 'entry', entry: await scriptOf(deps, words) } } : {}),
-      },
+      args: script.args,
+      inputs: { inputs: { kind: 'entry', entry: inputs }, ...script.inputs },
       outputs: ['out'],
       hosts: [],
       variants: [],
@@ -203,10 +203,36 @@ function checkCommand(command: Message): void {
   }
 }
 
-/** Stores a shell script that passes these arguments to `env -i`, and returns its file entry. */
-async function scriptOf({ store }: Deps, words: readonly string[]): Promise<Entry> {
-  const bytes = Buffer.from(`exec env -i -- ${words.map(shellQuote).join(' ')}\n`)
-  return { kind: 'file', ...(await store.put(bytes)), executable: false }
+const fitAsArguments = (words: readonly string[], countMax: number): boolean =>
+  words.length <= countMax &&
+  words.reduce((sum, word) => sum + Buffer.byteLength(word), 0) < ARG_BYTES_MAX
+
+/** Returns the arguments of the shell. Long lists become input files, since leases and the journal hold all arguments. */
+async function scriptCallOf(
+  { store }: Deps,
+  directory: string,
+  outputs: readonly string[],
+  command: readonly string[],
+): Promise<Pick<Derivation, 'args' | 'inputs'>> {
+  const fileOf = async (text: string): Promise<InputRef> => ({
+    kind: 'entry',
+    entry: { kind: 'file', ...(await store.put(Buffer.from(text))), executable: false },
+  })
+  const areMany = !fitAsArguments(outputs, OUTPUT_WORDS_MAX)
+  const isLong = !fitAsArguments(command, COMMAND_WORDS_MAX)
+  return {
+    args: [
+      ...['-c', areMany ? MANY_OUTPUTS_SCRIPT : ACTION_SCRIPT, 'action', directory],
+      ...(areMany ? ['0'] : [String(outputs.length), ...outputs]),
+      ...(isLong ? ['/bin/sh', LONG_COMMAND] : command),
+    ],
+    inputs: {
+      ...(areMany && { declared: await fileOf(declaredOutputsText(outputs)) }),
+      ...(isLong && {
+        command: await fileOf(`exec env -i -- ${command.map(shellQuote).join(' ')}\n`),
+      }),
+    },
+  }
 }
 
 async function readMessage({ store }: Deps, ref: BlobRef): Promise<Message> {

@@ -21,7 +21,7 @@ interface Comparison {
 type Changes = Record<'changed' | 'added' | 'removed', string[]>
 
 /** Splits the arguments of the script in action-script.ts. */
-export function partsOfAction({ args }: Derivation): {
+export function partsOfAction({ args, inputs: { declared } }: Derivation): {
   outputs: string[]
   variables: Map<string, string>
   command: string[]
@@ -30,7 +30,7 @@ export function partsOfAction({ args }: Derivation): {
   const words = rest.slice(Number(count))
   const start = words.findIndex((word) => !word.includes('='))
   return {
-    outputs: rest.slice(0, Number(count)),
+    outputs: declared === undefined ? rest.slice(0, Number(count)) : [JSON.stringify(declared)],
     variables: new Map(
       words.slice(0, start).map((word) => [word.slice(0, word.indexOf('=')), word]),
     ),

@@ -7,7 +7,7 @@ import { OUTPUT_STREAM_FILES, INPUT_ROOT_PATH } from './action-script.ts'
 import type { DirEntry, InputRootConverter } from './input-roots.ts'
 import { digestMessage } from './messages.ts'
 import type { EncodedActionResult } from './local-result-cache.ts'
-import { outputGroupsOf, segmentsOf } from './working-tree.ts'
+import { outputGroupsOf, outputSegmentsOf } from './working-tree.ts'
 import * as proto from './fields.ts'
 
 /** Stdout and stderr up to this size are inlined in the result. */
@@ -61,8 +61,8 @@ export class ActionResultBuilder {
     const write = (text: string): string => this.#roots.text.write(text)
     const found = left === undefined ? [] : await this.#listing(left)
     const kept = await this.#keptOutputs(found, wanted)
-    const top = work ?? this.#unpacked(kept, wanted)
-    const made = await this.#at(top, segmentsOf(wanted.directory))
+    const top = work ?? this.#unpacked(kept)
+    const find = this.#finderIn(top)
     const roots = [top, wanted.inputs]
     const files: Uint8Array[] = []
     const directories: Uint8Array[] = []
@@ -70,11 +70,8 @@ export class ActionResultBuilder {
     const fileLinks: Uint8Array[] = []
     const directoryLinks: Uint8Array[] = []
     for (const path of wanted.outputs) {
-      const segments = segmentsOf(path)
-      const entry = await this.#led(
-        kept.get(segments.join('/')) ?? (await this.#at(made, segments)),
-        roots,
-      )
+      const segments = outputSegmentsOf(path, wanted.directory)
+      const entry = await this.#led(kept.get(segments.join('/')) ?? (await find(segments)), roots)
       if (entry?.kind === 'file') {
         const executable = entry.executable || wanted.arePrograms
         files.push(fileOf(write(path), { ...entry, executable }))
@@ -88,9 +85,7 @@ export class ActionResultBuilder {
         set(proto.OUTPUT_SYMLINK.target, write(entry.target)),
       )
       const to = [...segments.slice(0, -1), ...entry.target.split('/')]
-      const from = segmentsOf(wanted.directory)
-      const isToDirectory =
-        (await this.#follow(roots, resolved([...from, ...to]), LINKS_MAX))?.kind === 'dir'
+      const isToDirectory = (await this.#follow(roots, resolved(to), LINKS_MAX))?.kind === 'dir'
       if (!wanted.isTyped) links.push(link)
       else if (isToDirectory) directoryLinks.push(link)
       else fileLinks.push(link)
@@ -115,26 +110,30 @@ export class ActionResultBuilder {
     return { bytes, refs }
   }
 
-  /** The outputs that the script has kept, by their paths, outer ones first. */
-  async #keptOutputs(found: Tree, { outputs }: DeclaredOutputs): Promise<Map<string, Entry>> {
+  /** The outputs that the script has kept, by their paths in the input root, outer ones first. */
+  async #keptOutputs(
+    found: Tree,
+    { outputs, directory }: DeclaredOutputs,
+  ): Promise<Map<string, Entry>> {
     const all: [string, Entry][] = []
-    for (const [at, { paths }] of outputGroupsOf(outputs).entries()) {
-      const place = entryIn(found, String(at))
+    const places = byName(found)
+    for (const [at, { paths }] of outputGroupsOf(outputs, directory).entries()) {
+      const place = places.get(String(at))
       if (place?.kind !== 'dir') continue
-      const listing = await this.#listing(place)
+      const listing = byName(await this.#listing(place))
       for (const path of paths) {
-        const entry = path === '' ? place : entryIn(listing, path.slice(path.lastIndexOf('/') + 1))
-        if (entry !== undefined) all.push([path, entry])
+        const entry = path === '' ? place : listing.get(path.slice(path.lastIndexOf('/') + 1))
+        if (entry !== undefined) all.push([outputSegmentsOf(path, directory).join('/'), entry])
       }
     }
     return new Map(all.toSorted(([a], [b]) => a.length - b.length))
   }
 
   /** Reassembles the outputs at their paths in the input root, to resolve symlinks between them. */
-  #unpacked(kept: ReadonlyMap<string, Entry>, { directory }: DeclaredOutputs): Entry {
+  #unpacked(kept: ReadonlyMap<string, Entry>): Entry {
     const top: Directory = new Map()
     for (const [output, entry] of kept) {
-      const path = [...segmentsOf(directory), ...segmentsOf(output)]
+      const path = resolved(output.split('/'))
       const name = path.pop()
       if (name === undefined) return entry
       directoryAt(top, path)?.set(name, entry)
@@ -156,13 +155,18 @@ export class ActionResultBuilder {
     return this.#made.get(entry) ?? (await this.#roots.listing(entry))
   }
 
-  async #at(from: Entry | undefined, segments: readonly string[]): Promise<Entry | undefined> {
-    let entry = from
-    for (const segment of segments) {
-      if (entry?.kind !== 'dir') return undefined
-      entry = entryIn(await this.#listing(entry), segment)
+  /** Returns a lookup of paths that follows no symlinks, and reads each directory once. */
+  #finderIn(top: Entry): (segments: readonly string[]) => Promise<Entry | undefined> {
+    const listings = new Map<Entry, Map<string, Entry>>()
+    return async (segments) => {
+      let entry: Entry | undefined = top
+      for (const segment of segments) {
+        if (entry?.kind !== 'dir') return undefined
+        if (!listings.has(entry)) listings.set(entry, byName(await this.#listing(entry)))
+        entry = listings.get(entry)?.get(segment)
+      }
+      return entry
     }
-    return entry
   }
 
   /** Replaces an absolute symlink into the sandbox's input root by its target, since the client has no such path. */
@@ -277,6 +281,9 @@ export class ActionResultBuilder {
     )
   }
 }
+
+const byName = (tree: Tree): Map<string, Entry> =>
+  new Map(tree.map(({ name, entry }) => [name, entry]))
 
 type Directory = Map<string, Entry | Directory>
 

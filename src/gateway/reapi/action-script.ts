@@ -1,6 +1,7 @@
 /** The shell script by which an action of the Remote Execution API runs on a worker. */
 import { INPUTS_MOUNTED_ENV_VAR } from '../../wire/jobs/remote-action.ts'
 import type { OutputGroup } from './working-tree.ts'
+import { shellQuote } from '../../base/quote.ts'
 
 /** Maximum bytes of each output stream that are copied to the log. The result has all of them. */
 const PRINTED_BYTES_MAX = 1024 * 1024
@@ -28,7 +29,7 @@ export const outputArguments = (places: readonly OutputGroup[]): string[] =>
  * action, so there is one `mv` for each directory. An older worker keeps the outputs of a failed action only if all of its
  * directories are small, so the script empties the others.
  */
-export const ACTION_SCRIPT = `top=\${out%/*}
+const scriptWith = (afterEachOutput: string): string => `top=\${out%/*}
 [ -n "\${${INPUTS_MOUNTED_ENV_VAR}-}" ] || { cp -RP "$inputs/"* "$top" && chmod -R u+w "$top"; } || exit 125
 cd "$top/work/$1" || exit 125
 count=$2
@@ -52,7 +53,7 @@ keep() {
     [ "$left" != 0 ] || break
     left=$((left - 1))
     case $word in
-      ./*) [ "$how" != "$pass" ] || { [ ! -e "$word" ] && [ ! -L "$word" ]; } || set -- "$@" "$word" ;;
+      ./*) [ "$how" != "$pass" ] || { [ ! -e "$word" ] && [ ! -L "$word" ]; } || set -- "$@" "$word"${afterEachOutput} ;;
       *)
         [ $# = 0 ] || "$pass" "$@"
         set --
@@ -73,3 +74,19 @@ for pass in copy move; do keep "$@"; done
   [ "$top" != /build/out ] || find /build/tmp /build/home /build/work -mindepth 1 -delete
 } 2>/dev/null
 exit "$code"`
+
+/** This text is part of the key of each job, so a change makes all cached results miss. */
+export const ACTION_SCRIPT = scriptWith('')
+
+/**
+ * The script for outputs that are listed in the input `declared`, and not in its arguments. It moves them in batches,
+ * because a shell copies its whole list to append a word.
+ */
+export const MANY_OUTPUTS_SCRIPT = `. "$declared"
+${scriptWith('; [ $# -lt 200 ] || { "$pass" "$@"; set --; }')}`
+
+/** Returns the text of the input `declared`, which inserts the words of `outputArguments` into the script's arguments. */
+export const declaredOutputsText = (words: readonly string[]): string => `directory=$1
+shift 2
+set -- "$directory" ${words.length} ${words.map(shellQuote).join(' ')} "$@"
+`

@@ -146,7 +146,7 @@ export class InputRootConverter {
       AT_ONCE,
       async (node): Promise<TreeEntry> => {
         const made = await this.#make(blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest)))
-        missing.push(...made.missing)
+        for (const one of made.missing) missing.push(one)
         return { name: text.read(node.get(proto.DIRECTORY_NODE.name)), entry: made.entry }
       },
     )

@@ -10,6 +10,7 @@ import { Feature } from '../../wire/core/names.ts'
 import { normalizeSystemName } from '../../wire/core/systems.ts'
 import type { Message } from '../grpc/protobuf.ts'
 import * as proto from './fields.ts'
+import { INPUT_ROOT_PATH } from './action-script.ts'
 
 type Wanted = Pick<Derivation, 'system' | 'needs' | 'network' | 'env' | 'vm'>
 type Rule = (wanted: Wanted, value: string) => Wanted | undefined
@@ -79,6 +80,14 @@ const rootRule: Rule = (wanted, value) =>
     ? { ...wanted, vm: { isRoot: true } }
     : neverRule(wanted, value)
 
+const inputRootRule: Rule = (wanted, value) => {
+  if (['', INPUT_ROOT_PATH].includes(value)) return wanted
+  throw new MeshError(
+    'MESH0210',
+    `the platform property InputRootAbsolutePath is ${shown(value)}, but actions run in ${INPUT_ROOT_PATH}; run this step locally`,
+  )
+}
+
 const RULES: Readonly<Record<string, Rule>> = {
   OSFamily: (wanted, value) => (value.toLowerCase() === 'linux' ? wanted : undefined),
   ISA: systemRule,
@@ -98,6 +107,10 @@ const RULES: Readonly<Record<string, Rule>> = {
   features: featuresRule,
   Pool: poolRule,
   'cache-silo-key': siloRule,
+  // The silos of reclient need nothing more: they change the action's digest, which is part of the job's key.
+  'cache-silo': (wanted) => wanted,
+  'reproxy-version': (wanted) => wanted,
+  InputRootAbsolutePath: inputRootRule,
   isolation: isolationRule,
   'workload-isolation-type': isolationRule,
   root: rootRule,
@@ -149,7 +162,8 @@ export function platformRequirements(platform: Message | undefined, system: stri
       property.get(proto.PLATFORM_PROPERTY.name),
       property.get(proto.PLATFORM_PROPERTY.value),
     ]
-    if (isReuseHint(name)) continue
+    // Chromium's configuration has labels for the worker pools of Google's service.
+    if (isReuseHint(name) || name.startsWith('label:')) continue
     const rule = Object.hasOwn(RULES, name) ? RULES[name] : undefined
     const next = rule?.(wanted, value)
     if (next === undefined)

@@ -2,6 +2,7 @@
  * Builds the initial tree of a Remote Execution API action: its inputs, the parent directories of its outputs, and the
  * directories that collect the outputs afterwards.
  */
+import { posix } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { TreeEntry } from '../../wire/core/tree.ts'
 import type { DirEntry, InputRootConverter } from './input-roots.ts'
@@ -16,6 +17,23 @@ export function segmentsOf(path: string): string[] {
   throw new MeshError('MESH0210', `the path ${JSON.stringify(path)} leads out of the action`)
 }
 
+/**
+ * Returns the path of an output below the input root. It may begin with `..`, as Siso's outputs beside its working
+ * directory do. Throws MESH0210 if it leaves the input root, or is a parent of the working directory.
+ */
+export function outputSegmentsOf(output: string, directory: string): string[] {
+  const working = segmentsOf(directory)
+  const [, ups = '', rest = ''] = /^((?:\.\.\/)*)(.*)$/s.exec(output) ?? []
+  const depth = working.length - ups.length / '../'.length
+  const segments = [...working.slice(0, depth), ...segmentsOf(depth < 0 ? output : rest)]
+  if (segments.length >= working.length || segments.some((name, at) => name !== working[at]))
+    return segments
+  throw new MeshError(
+    'MESH0210',
+    `the output ${JSON.stringify(output)} contains the working directory; declare the paths in it`,
+  )
+}
+
 /** A group of outputs with the same parent directory, which the action script collects together. */
 export interface OutputGroup {
   /** The parent directory, relative to the working directory; empty for the working directory itself. */
@@ -27,8 +45,12 @@ export interface OutputGroup {
 }
 
 /** Groups outputs by parent. Groups are stored by index, so a result has two levels however deep its outputs are. */
-export function outputGroupsOf(outputs: readonly string[]): OutputGroup[] {
-  const all = new Set(outputs.map((output) => segmentsOf(output).join('/')))
+export function outputGroupsOf(outputs: readonly string[], directory = ''): OutputGroup[] {
+  const all = new Set(
+    outputs.map((output) =>
+      posix.relative(`/${directory}`, `/${outputSegmentsOf(output, directory).join('/')}`),
+    ),
+  )
   const hasWhole = all.delete('')
   const parentOf = (path: string): string => path.slice(0, Math.max(0, path.lastIndexOf('/')))
   const isInside = (parent: string): boolean =>
@@ -61,12 +83,11 @@ export async function workingTree(
   },
 ): Promise<DirEntry> {
   const places: Places = new Map()
-  const working = segmentsOf(directory)
   for (const path of ['', ...made])
-    addPlace(places, [...working, ...segmentsOf(path)]).set('', new Map())
-  for (const output of outputs) addPlace(places, [...working, ...segmentsOf(output)])
+    addPlace(places, outputSegmentsOf(path, directory)).set('', new Map())
+  for (const output of outputs) addPlace(places, outputSegmentsOf(output, directory))
   const empty = await roots.put([])
-  const kept = outputGroupsOf(outputs).map((_, at): TreeEntry => ({
+  const kept = outputGroupsOf(outputs, directory).map((_, at): TreeEntry => ({
     name: String(at),
     entry: empty,
   }))

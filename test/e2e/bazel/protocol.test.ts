@@ -6,7 +6,13 @@ import { bytes, encode, int, Message, set } from '../../../src/gateway/grpc/prot
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
 import * as m from '../../../src/gateway/reapi/messages.ts'
 import { refOfBytes } from '../../../src/wire/core/digest.ts'
-import { checkActions, SMALL_LOGS, timeoutOf } from '../../gateway/reapi/action-cases.ts'
+import {
+  checkActions,
+  checkLargeActions,
+  checkOutputsAboveWorkingDirectory,
+  SMALL_LOGS,
+  timeoutOf,
+} from '../../gateway/reapi/action-cases.ts'
 import { framed } from '../../gateway/reapi/grpc-client.ts'
 import { CAS, RemoteClient } from '../../gateway/reapi/remote-client.ts'
 import { openMesh, until, type Daemon, type Mesh } from '../meshes.ts'
@@ -38,6 +44,16 @@ test(
   async (t) => {
     const { client } = await start(t)
     await checkActions(client)
+    await checkLargeActions(client)
+    await checkOutputsAboveWorkingDirectory(client)
+    const reported = await client.run(
+      'trap "/bin/echo report > o; exit 0" TERM; sleep 100 & wait',
+      { outputs: ['o'], action: [timeoutOf(2)] },
+    )
+    assert.deepEqual(
+      [reported.status, reported.outputs],
+      [STATUS.deadlineExceeded, { o: 'report\n' }],
+    )
     const large = await client.run('head -c 50000000 /dev/zero > o; exit 1', { outputs: ['o'] })
     assert.equal(large.outputs['o']?.length, 50_000_000)
   },

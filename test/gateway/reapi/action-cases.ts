@@ -78,3 +78,36 @@ export async function checkActions(client: RemoteClient): Promise<void> {
   })
   assert.deepEqual(linked.outputs, { 'baz/bar': 'x\n', 'foo/bar': 'x\n' })
 }
+
+export async function checkLargeActions(client: RemoteClient): Promise<void> {
+  const outputs = Array.from({ length: 10_000 }, (_, at) => `it's ${at % 2}/${at}`)
+  const many = await client.run(
+    `for n in $(seq 0 19 9999); do echo $n > "it's $((n % 2))/$n"; done`,
+    { outputs },
+  )
+  assert.deepEqual(
+    many.outputs,
+    Object.fromEntries(outputs.flatMap((path, at) => (at % 19 === 0 ? [[path, `${at}\n`]] : []))),
+    many.message,
+  )
+  const words = Array.from({ length: 8_000 }, (_, at) => `'$${at}`.padEnd(150))
+  const long = await client.run('echo "$# ${7999}"', {
+    command: [set(proto.COMMAND.arguments, words)],
+  })
+  assert.equal(long.stdout, `7999 ${words.at(-1)}\n`, long.message)
+}
+
+export async function checkOutputsAboveWorkingDirectory(client: RemoteClient): Promise<void> {
+  const command = [set(proto.COMMAND.workingDirectory, 'out/Default')]
+  const { outputs } = await client.run('echo 1 > ../../gen/a; echo 2 > b; echo 3 > ../c', {
+    command,
+    outputs: ['../../gen', '../../gen/a', '../Default/b', '../c'],
+  })
+  assert.deepEqual(outputs, { '../../gen/a': '1\n', '../Default/b': '2\n', '../c': '3\n' })
+  for (const output of ['../../../x', '..', '../../out', 'a/../../../../x', '..//x'])
+    assert.equal(
+      (await client.run('true', { command, outputs: [output] })).status,
+      STATUS.invalidArgument,
+      output,
+    )
+}
