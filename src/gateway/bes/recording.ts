@@ -20,7 +20,7 @@ import { InvocationFacts } from './invocation-facts.ts'
 
 /** Bounds of the interval between updates, which grows with the build's age because each update leaves blobs behind. */
 const UPDATE_MS = { min: 2_000, max: 30_000 }
-/** Time that Bazel has to resend a broken stream before its build counts as failed. */
+/** Time that Bazel has to resend a broken stream before its build counts as failed. A later stream corrects that. */
 const RESEND_MS = 15_000
 /** Maximum time for which Bazel waits for the coordinator to accept the verdict. */
 const VERDICT_WAIT_MS = 3_000
