@@ -60,7 +60,8 @@ const OUTPUTS: Record<string, Record<string, string>> = {
       Aborted.AbortReason BuildStarted UnstructuredCommandLine OptionsParsed WorkspaceStatus
       WorkspaceStatus.Item BuildMetadata File NamedSetOfFiles ActionExecuted OutputGroup TargetComplete
       TestStatus TestResult TestResult.ExecutionInfo TestSummary BuildFinished BuildFinished.ExitCode
-      BuildMetrics BuildMetrics.ActionSummary BuildMetrics.ActionSummary.RunnerCount`,
+      BuildMetrics BuildMetrics.ActionSummary BuildMetrics.ActionSummary.RunnerCount
+      BuildEventId.ConfigurationId BuildEventId.TestSummaryId Configuration BuildToolLogs`,
   },
   'src/node/roots/etcd-fields.ts': {
     etcdserverpb: `ResponseHeader RangeRequest RangeResponse PutRequest DeleteRangeRequest RequestOp

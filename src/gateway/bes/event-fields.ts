@@ -107,3 +107,9 @@ export const BUILD_METRICS_ACTION_SUMMARY = {
   actionCacheStatistics: pb.submessage(7),
 }
 export const BUILD_METRICS_ACTION_SUMMARY_RUNNER_COUNT = { name: pb.text(1), count: pb.int(2), execKind: pb.text(3) }
+export const BUILD_EVENT_ID_CONFIGURATION_ID = { id: pb.text(1) }
+export const BUILD_EVENT_ID_TEST_SUMMARY_ID = { label: pb.text(1), configuration: pb.submessage(2) }
+export const CONFIGURATION = {
+  mnemonic: pb.text(1), platformName: pb.text(2), cpu: pb.text(3), makeVariable: pb.submessages(4), isTool: pb.bool(5),
+}
+export const BUILD_TOOL_LOGS = { log: pb.submessages(1) }

@@ -21,6 +21,7 @@ import {
   type TargetList,
   type TargetListQuery,
 } from '../../wire/jobs/build-events.ts'
+import { attemptNameOf } from '../../views/build-event-names.ts'
 
 const TAIL_CHARS = 64 * 1024
 /** Maximum number of file sets that are followed for one target. */
@@ -67,8 +68,11 @@ export class EventReader {
 
   async target(label: string): Promise<TargetDetail> {
     const targets = await this.#withLabel('targets', TargetRow, label)
+    const attempts = await this.#withLabel('attempts', AttemptRow, label)
+    const all = attempts.flatMap(({ numbers }) => numbers ?? [])
+    for (const row of attempts) if (row.numbers) row.name = attemptNameOf(row.numbers, all)
     return {
-      attempts: await this.#withLabel('attempts', AttemptRow, label),
+      attempts,
       outputs: await this.#filesOf(new Set(targets.flatMap(({ sets = [] }) => sets))),
     }
   }

@@ -12,12 +12,17 @@ import { isDigest } from '../../wire/core/digest.ts'
 import { lazyRepeatedField, text, type Message } from '../grpc/protobuf.ts'
 import { DURATION } from '../reapi/fields.ts'
 import * as proto from './event-fields.ts'
+import { BoundedMap } from '../../base/bounded-map.ts'
+import { attemptNameOf, TOOL_LOGS_LABEL } from '../../views/build-event-names.ts'
 
 const { BUILD_EVENT: EVENT, BUILD_EVENT_ID: ID, TEST_STATUS, ABORTED_ABORT_REASON: REASON } = proto
 /** `FailureDetail.message`; the other fields of that message are error categories. */
 export const FAILURE_MESSAGE = text(1)
 /** All ids of targets and tests have their label in this field. */
 const LABEL = proto.BUILD_EVENT_ID_TARGET_COMPLETED_ID.label
+const CONFIGURATION_ID = proto.BUILD_EVENT_ID_CONFIGURATION_ID.id
+/** Rows of further configurations show only their ids. */
+const CONFIGURATIONS_MAX = 256
 const SET_ID = proto.BUILD_EVENT_ID_NAMED_SET_OF_FILES_ID.id
 const SET_FILES = lazyRepeatedField(proto.NAMED_SET_OF_FILES.files)
 const BLOB_URI = /^bytestream:\/\/[^/]*\/(?:(.{1,256})\/)?blobs\/(\w{64})\/(\d{1,15})$/
@@ -40,6 +45,7 @@ const ABORTED_STATES = new Map<number, TargetStatus>([
 export class EventRowParser {
   /** The instance name in the URIs of files, which is the name of the build's cache. */
   instance = ''
+  readonly #mnemonics = new BoundedMap<string, string>(CONFIGURATIONS_MAX)
   readonly #redact: (text: string) => string
 
   constructor(redact: (text: string) => string) {
@@ -47,6 +53,9 @@ export class EventRowParser {
   }
 
   parse(event: Message, id: Message): EventRow | undefined {
+    const mnemonic = event.get(EVENT.configuration)?.get(proto.CONFIGURATION.mnemonic)
+    if (mnemonic !== undefined)
+      this.#mnemonics.set(shortIdOf(id.get(ID.configuration)), bounded(mnemonic))
     const set = event.get(EVENT.namedSetOfFiles)
     if (set !== undefined) {
       const files = this.#files(set.get(SET_FILES))
@@ -57,15 +66,34 @@ export class EventRowParser {
     const subject = test ?? id.get(ID.targetCompleted) ?? id.get(ID.targetConfigured)
     if (subject !== undefined) {
       const outcome = this.#aborted(event) ?? this.#completed(event) ?? testOutcomeOf(event)
+      const { BUILD_EVENT_ID_TARGET_COMPLETED_ID: TARGET, BUILD_EVENT_ID_TEST_SUMMARY_ID: TEST } =
+        proto
+      const aspect = test ? undefined : bounded(subject.get(TARGET.aspect)) || undefined
+      const configuration = this.#configuration(subject.get((test ? TEST : TARGET).configuration))
       return (
         outcome && {
           table: test ? 'tests' : 'targets',
-          row: { label: bounded(subject.get(LABEL)), ...outcome },
+          row: { label: bounded(subject.get(LABEL)), aspect, configuration, ...outcome },
         }
       )
     }
-    const row = this.#testAttempt(event, id) ?? this.#failedAction(event, id)
+    const row =
+      this.#testAttempt(event, id) ?? this.#failedAction(event, id) ?? this.#toolLogs(event)
     return row && { table: 'attempts', row }
+  }
+
+  #configuration(id: Message | undefined): string | undefined {
+    const short = shortIdOf(id)
+    // A source file has the configuration `none`.
+    if (short === '' || short === 'none') return undefined
+    return bounded(`${this.#mnemonics.get(short) ?? ''} (${short})`.trim())
+  }
+
+  #toolLogs(event: Message): AttemptRow | undefined {
+    const logs = event.get(EVENT.buildToolLogs)?.get(proto.BUILD_TOOL_LOGS.log)
+    // The logs without a URI repeat the console output.
+    const files = logs && this.#files(logs.values().filter((log) => log.get(proto.FILE.uri) !== ''))
+    return files && { label: TOOL_LOGS_LABEL, name: 'logs', status: 'built', files }
   }
 
   #aborted(event: Message): Omit<TargetRow, 'label'> | undefined {
@@ -100,12 +128,13 @@ export class EventRowParser {
       result.get(RESULT.cachedLocally) ||
       result.get(RESULT.executionInfo)?.get(proto.TEST_RESULT_EXECUTION_INFO.cachedRemotely) ===
         true
+    const numberOf = (key: 'run' | 'shard' | 'attempt'): number => Math.max(0, id.get(PLACE[key]))
+    const numbers = { run: numberOf('run'), shard: numberOf('shard'), attempt: numberOf('attempt') }
     return {
       label: bounded(id.get(LABEL)),
-      name: (['run', 'shard', 'attempt'] as const)
-        .filter((key) => key === 'attempt' || id.get(PLACE[key]) > 1)
-        .map((key) => `${key} ${id.get(PLACE[key])}`)
-        .join(', '),
+      configuration: this.#configuration(id.get(PLACE.configuration)),
+      name: attemptNameOf(numbers, [numbers]),
+      numbers,
       status: testStatusOf(result.get(RESULT.status), isCached),
       message: this.#message(result.get(RESULT.statusDetails)),
       ms: millisecondsOf(result.get(RESULT.testAttemptDuration)),
@@ -120,6 +149,9 @@ export class EventRowParser {
     return {
       label: bounded(
         id.get(ID.actionCompleted)?.get(proto.BUILD_EVENT_ID_ACTION_COMPLETED_ID.label),
+      ),
+      configuration: this.#configuration(
+        id.get(ID.actionCompleted)?.get(proto.BUILD_EVENT_ID_ACTION_COMPLETED_ID.configuration),
       ),
       name: bounded(action.get(type)),
       status: 'failed',
@@ -167,6 +199,8 @@ export function millisecondsOf(duration: Message | undefined): number | undefine
 }
 
 const bounded = (value = ''): string => value.slice(0, EVENT_TEXT_CHARS_MAX)
+
+const shortIdOf = (id: Message | undefined): string => id?.get(CONFIGURATION_ID).slice(0, 7) ?? ''
 
 const setIdsOf = (ids: readonly Message[]): string[] =>
   ids.slice(0, EVENT_LIST_MAX).map((id) => bounded(id.get(SET_ID)))

@@ -13,6 +13,7 @@ import {
   type EventSummary,
   type EventTable,
 } from '../../wire/jobs/build-events.ts'
+import { TOOL_LOGS_LABEL } from '../../views/build-event-names.ts'
 
 const CONSOLE_BYTES_MAX = 16 * 1024 * 1024
 const ROW_BYTES_MAX = 128 * 1024 * 1024
@@ -96,7 +97,8 @@ export class EventWriter {
         return this.cut(`they exceed ${formatSize(ROW_BYTES_MAX)}`)
       if (table === 'attempts')
         for (const file of row.files)
-          this.#wantLog(file, ['passed', 'cached'].includes(row.status) ? 0.5 : 1)
+          if (LOG_NAMES.has(file.name) || row.label === TOOL_LOGS_LABEL)
+            this.#wantLog(file, ['passed', 'cached'].includes(row.status) ? 0.5 : 1)
       if (this.#append(table, line)) await this.#seal(table)
     }
   }
@@ -122,15 +124,9 @@ export class EventWriter {
     return fileEntry(name, await this.#deps.store.put(Buffer.from(text)))
   }
 
-  #wantLog({ name, blob, awaitedIn }: EventFile, share: number): void {
+  #wantLog({ blob, awaitedIn }: EventFile, share: number): void {
     if (awaitedIn !== undefined) return
-    if (
-      blob === undefined ||
-      blob.size === 0 ||
-      !LOG_NAMES.has(name) ||
-      this.#logs.has(blob.digest)
-    )
-      return
+    if (blob === undefined || blob.size === 0 || this.#logs.has(blob.digest)) return
     if (
       this.#logs.size >= share * TEST_LOGS_MAX ||
       this.#bytes.logs + blob.size > share * TEST_LOG_BYTES_MAX

@@ -7,7 +7,7 @@ import { getJson } from '../api.ts'
 import { useFetched } from '../fetched.ts'
 import { Button } from './actions.tsx'
 import { Card, EmptyState, ProblemNote, StandaloneReportContext, StateBadge } from './basics.tsx'
-import { LogText, TargetCard, type EventSource } from './bazel-target.tsx'
+import { LogText, TargetCard, ToolLogs, type EventSource } from './bazel-target.tsx'
 import { Table, type Column } from './table.tsx'
 
 /** Rows per list at first, and after "Show more". The second number is the API's maximum. */
@@ -62,6 +62,7 @@ function EventCards(source: EventSource) {
         }
       >
         <LogText path={`${path}/console?tail=1`} version={version} />
+        <ToolLogs {...source} />
       </Card>
       <div class="filters">
         <input
@@ -96,12 +97,16 @@ function ListCard({ title, list: { counts, matchCount, rows }, onChoose, onMore 
     {
       title: 'Label',
       class: 'main',
-      cell: ({ label }) => (
-        <button type="button" class="as-link" onClick={() => onChoose(label)}>
-          {label}
-        </button>
+      cell: ({ label, aspect }) => (
+        <>
+          <button type="button" class="as-link" onClick={() => onChoose(label)}>
+            {label}
+          </button>{' '}
+          <span class="dim">{aspect}</span>
+        </>
       ),
     },
+    { title: 'Configuration', class: 'wide', cell: ({ configuration }) => configuration },
     {
       title: 'Detail',
       class: 'wide',

@@ -6,6 +6,7 @@ import { getJson, getText } from '../api.ts'
 import { useFetched } from '../fetched.ts'
 import { parseAnsiStyles } from '../log/ansi.ts'
 import { Card, EmptyState, Loading, ProblemNote, StateBadge } from './basics.tsx'
+import { TOOL_LOGS_LABEL } from '../../views/build-event-names.ts'
 
 /** Larger logs and test reports can only be downloaded. */
 const SHOWN_FILE_BYTES_MAX = 8 * 1024 * 1024
@@ -64,6 +65,15 @@ export function TargetCard({
   )
 }
 
+/** Links to Bazel's profile and execution log. */
+export function ToolLogs({ path, version }: EventSource) {
+  const query = `label=${TOOL_LOGS_LABEL}`
+  const { value } = useFetched(getJson<TargetDetail>, `${path}/target?${query}`, version)
+  const files = value?.attempts.flatMap((row) => row.files) ?? []
+  const urlOf: UrlOfFile = ({ blob }) => `${path}/file?${query}&digest=${blob?.digest}`
+  return files.length === 0 ? null : <Files title="Bazel's logs" files={files} urlOf={urlOf} />
+}
+
 function Attempt({
   attempt,
   urlOf,
@@ -74,7 +84,7 @@ function Attempt({
   readonly startsOpen: boolean
 }) {
   const [isOpen, setOpen] = useState(startsOpen)
-  const { name, status, ms, message, files } = attempt
+  const { name, status, ms, message, files, configuration } = attempt
   const shown = (...names: string[]): string[] =>
     files
       .filter(
@@ -87,7 +97,8 @@ function Attempt({
   return (
     <details open={isOpen} onToggle={({ currentTarget }) => setOpen(currentTarget.open)}>
       <summary>
-        {name} <StateBadge state={status} /> {ms !== undefined && formatDuration(ms)}
+        {name} <StateBadge state={status} /> {ms !== undefined && formatDuration(ms)}{' '}
+        <span class="dim">{configuration}</span>
       </summary>
       {message !== undefined && <p class="bad">{message}</p>}
       {shown('test.xml').map((url) => (

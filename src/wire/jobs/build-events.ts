@@ -35,6 +35,9 @@ export type EventFile = z.infer<typeof EventFile>
 
 export const TargetRow = z.object({
   label: Text,
+  aspect: Text.optional(),
+  /** The mnemonic of the configuration, and the start of its id, which `bazel config` accepts. */
+  configuration: Text.optional(),
   status: TargetStatus,
   message: Text.optional(),
   ms: Count.optional(),
@@ -43,9 +46,11 @@ export const TargetRow = z.object({
 })
 export type TargetRow = z.infer<typeof TargetRow>
 
-/** One attempt of a test, or a failed action. */
+/** One attempt of a test, a failed action, or the logs of Bazel itself. */
 export const AttemptRow = TargetRow.omit({ sets: true }).extend({
   name: Text,
+  /** The numbers of a test's attempt, counted from 1. */
+  numbers: z.object({ run: Count, shard: Count, attempt: Count }).optional(),
   files: listOf(EventFile),
 })
 export type AttemptRow = z.infer<typeof AttemptRow>
