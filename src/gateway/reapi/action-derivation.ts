@@ -62,6 +62,8 @@ export interface ActionDerivation extends DeclaredOutputs {
   readonly isCacheable: boolean
   /** The action names an image without a digest, so the name may stand for another image later. */
   readonly hasMovableImage: boolean
+  /** The input files that were left on the workers that built them. */
+  readonly deferred: readonly BlobRef[]
 }
 
 interface Deps extends Pick<CasBackend, 'store'> {
@@ -102,7 +104,11 @@ export async function derivationOf(
   const typed = [...command.get(proto.COMMAND.outputFiles).map(read), ...directories]
   const outputs = [...new Set(isTyped ? typed : paths.map(read))].toSorted()
   checkCommand(command)
-  const root = await roots.entryOf(blobRefOfDigest(action.get(proto.ACTION.inputRootDigest)))
+  const inputRoot = blobRefOfDigest(action.get(proto.ACTION.inputRootDigest))
+  const [root, deferred] = await Promise.all([
+    roots.entryOf(inputRoot),
+    roots.deferredIn(inputRoot),
+  ])
   const inputs = await workingTree(roots, root, {
     directory,
     outputs,
@@ -140,6 +146,7 @@ export async function derivationOf(
   const isCacheable = !action.get(proto.ACTION.doNotCache)
   return {
     isCacheable,
+    deferred,
     hasMovableImage: [imageName, kernelName].some(
       (one) => one !== undefined && !/@sha256:[0-9a-f]{64}$/.test(one),
     ),
@@ -214,6 +221,15 @@ async function scriptCallOf(
   outputs: readonly string[],
   command: readonly string[],
 ): Promise<Pick<Derivation, 'args' | 'inputs'>> {
+  const bad = [...outputs, ...command].find(
+    (word) => word.includes('\0') || Buffer.byteLength(word) >= ARG_BYTES_MAX,
+  )
+  if (bad !== undefined)
+    throw new MeshError(
+      'MESH0210',
+      `an argument, variable or output has ${Buffer.byteLength(bad)} bytes; Linux takes fewer than ${ARG_BYTES_MAX}, and no NUL`,
+      { hints: ['pass it in a file'] },
+    )
   const fileOf = async (text: string): Promise<InputRef> => ({
     kind: 'entry',
     entry: { kind: 'file', ...(await store.put(Buffer.from(text))), executable: false },

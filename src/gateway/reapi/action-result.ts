@@ -52,7 +52,7 @@ export class ActionResultBuilder {
     this.#roots = roots
   }
 
-  /** Builds the `ActionResult`. The script's whole output tree must be in the store. */
+  /** Builds the `ActionResult`. The listings and small files of the script's output must be in the store. */
   async resultOf(
     wanted: DeclaredOutputs,
     { exitCode, left, work, logTail = '', metadata }: FinishedAction,

@@ -53,6 +53,8 @@ export interface CasBackend {
 /** The blobs that one client may read and write. */
 export interface ClientCasAccess extends Pick<CasBackend, 'obtain' | 'gather'> {
   readonly store: Pick<BlobStore, 'sizeOf' | 'missing' | 'open' | 'put'>
+  /** Selects the absent blobs that count as present, because `obtain` can supply them. */
+  readonly findDeferred?: (absent: readonly BlobRef[]) => Promise<ReadonlySet<BlobRef>>
 }
 
 type ReadBlobs = Pick<ClientCasAccess, 'store' | 'obtain' | 'gather'>
@@ -110,10 +112,12 @@ async function findMissing(blobs: ClientCasAccess, request: Message): Promise<Ui
 
 /** Returns the blobs that the store still lacks after trying to fetch them from other nodes. */
 export async function findUnavailableBlobs(
-  blobs: ReadBlobs,
+  blobs: ClientCasAccess,
   refs: readonly BlobRef[],
 ): Promise<BlobRef[]> {
-  const absent = await findMissingBlobs(blobs.store, refs)
+  const unstored = await findMissingBlobs(blobs.store, refs)
+  const deferred = await blobs.findDeferred?.(unstored)
+  const absent = unstored.filter((ref) => deferred?.has(ref) !== true)
   return absent.length > 0 && (await blobs.gather(absent))
     ? findMissingBlobs(blobs.store, absent)
     : absent

@@ -10,7 +10,7 @@ import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import type { ActionResultBuilder, FinishedAction, DeclaredOutputs } from './action-result.ts'
 import type { CasBackend } from './blob-methods.ts'
 import { metadataOf } from './executed-metadata.ts'
-import { MissingBlobsError, type InputRootConverter } from './input-roots.ts'
+import { MissingBlobsError, type DirEntry, type InputRootConverter } from './input-roots.ts'
 import type { JobOutcome } from '../../jobs/port.ts'
 import type { EncodedActionResult } from './local-result-cache.ts'
 import { anyMessage } from './messages.ts'
@@ -25,13 +25,13 @@ export interface ResponseDeps extends CasBackend {
   readonly clock: Clock
   /** Called with the blobs that an `ActionResult` refers to, and the output tree that contains them. */
   onOutputs(tree: BlobRef, refs: readonly BlobRef[]): void
-  /** Downloads entries into the store, recursively. */
-  obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
 }
 
 interface Deps extends ResponseDeps {
   readonly roots: InputRootConverter
   readonly results: ActionResultBuilder
+  /** Downloads the output of a successful action, at least its listings and small files. */
+  readonly receive: (output: DirEntry) => Promise<void>
 }
 
 interface Finished {
@@ -58,7 +58,7 @@ export async function responseOf(
     throw new GrpcError(STATUS.failedPrecondition, `MESH0304: somebody has cancelled ${name}`)
   const outcome: Outcome =
     failure === undefined
-      ? await succeeded(deps, outputs?.['out'], signal)
+      ? await succeeded(deps, outputs?.['out'])
       : { exitCode: attempt?.exitCode ?? 1, ...(await failed(deps, failure, signal)) }
   const { status = STATUS.ok, message = '' } = outcome
   const result = await deps.results.resultOf(action, {
@@ -75,13 +75,9 @@ export async function responseOf(
   return { bytes, result }
 }
 
-async function succeeded(
-  deps: Deps,
-  left: Entry | undefined,
-  signal: AbortSignal,
-): Promise<Outcome> {
+async function succeeded(deps: Deps, left: Entry | undefined): Promise<Outcome> {
   if (left?.kind !== 'dir') throw new MeshError('MESH0403', 'the action left no directory')
-  await deps.obtainAll([left], signal)
+  await deps.receive(left)
   return { exitCode: 0, left }
 }
 

@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Timer } from '../../base/clock.ts'
-import { MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { PRIORITY_DEFAULT, RequestView } from '../../wire/api/api.ts'
@@ -32,7 +32,7 @@ import {
   type ClientEncoding,
 } from './client-encoding.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
-import { InputRootConverter, MissingBlobsError } from './input-roots.ts'
+import { InputRootConverter, MissingBlobsError, type DirEntry } from './input-roots.ts'
 import type { InvocationTracker, Connection, Invocation } from './invocations.ts'
 import { inProcessJobApi, ROOT_WAIT_POLICY } from './job-port.ts'
 import { LocalResultCache, type EncodedActionResult } from './local-result-cache.ts'
@@ -48,6 +48,12 @@ import { resultProvenanceOf, type ExecutionResultCache } from '../cache/executed
 import type { NamedCacheHandle } from '../cache/open-cache.ts'
 import { CacheName } from '../../wire/caches/caches.ts'
 import * as proto from './fields.ts'
+import {
+  DeferredOutputs,
+  type DeferredOutputDeps,
+  type Producer,
+  type Rerun,
+} from './deferred-outputs.ts'
 
 /** Maximum interval between status updates. Some clients drop a silent connection. */
 const TELL_MS = 20_000
@@ -59,7 +65,7 @@ const GIVEN_UP_MS = 1_000
 const OPERATIONS_MAX = 10_000
 const ENDED_MAX = 1_000
 
-export interface ExecutionDeps extends ResponseDeps {
+export interface ExecutionDeps extends ResponseDeps, DeferredOutputDeps {
   readonly random: Random
   readonly executed: Pick<ExecutionResultCache, 'add' | 'find'>
   readonly invocations: InvocationTracker
@@ -94,6 +100,8 @@ interface Operation {
   /** The user who owns the operation's request. */
   readonly user: string
   readonly action: BlobRef
+  /** Set if the action runs again because an output of this earlier run is lost. */
+  readonly repeats?: Producer
   /** The named cache that gets the result. */
   cache?: NamedCacheHandle | undefined
   stage: (typeof proto.EXECUTION_STAGE)[keyof typeof proto.EXECUTION_STAGE]
@@ -111,6 +119,7 @@ interface Finished {
   readonly queuedMs: number
   /** Whether this node converted the action itself. Otherwise a user may have forged the job's action digest. */
   readonly isDerivedHere: boolean
+  readonly client: Client
 }
 
 /** The input and result converters for clients that use one text encoding. */
@@ -124,6 +133,9 @@ export class ExecutionService {
   readonly #deps: ExecutionDeps
   readonly #speakers: ReadonlyMap<ClientEncoding, Speaker>
   readonly known: LocalResultCache
+  readonly deferred: DeferredOutputs
+  readonly #reruns = new WeakMap<Producer, Operation>()
+  #resultCount = 0
   readonly #images = new ActionImageResolver()
   readonly #operations = new Map<string, Operation>()
   /** Names of finished operations, oldest first. */
@@ -131,9 +143,12 @@ export class ExecutionService {
 
   constructor(deps: ExecutionDeps) {
     this.#deps = deps
+    this.deferred = new DeferredOutputs(deps)
     this.#speakers = new Map(
       [UTF8_CLIENT_ENCODING, LEGACY_BAZEL_ENCODING].map((text) => {
-        const roots = new InputRootConverter(deps.store, text)
+        const roots = new InputRootConverter(deps.store, text, (absent) =>
+          this.deferred.among(absent),
+        )
         return [text, { text, roots, results: new ActionResultBuilder(deps.store, roots) }]
       }),
     )
@@ -149,51 +164,88 @@ export class ExecutionService {
 
   /** Starts an operation for an Execute request. Throws RESOURCE_EXHAUSTED if too many are running. */
   begin(request: Message, client: Client): Operation {
-    const { user, requests, headers, connection } = client
-    const { random, clock } = this.#deps
-    const id = randomId(random, 'r')
+    const { user, headers, connection } = client
     const caller = parseClientMetadata(headers)
     const invocation = this.#deps.invocations.of(user, caller, connection)
-    return this.#start(
-      {
-        name: id,
-        user,
-        action: blobRefOfDigest(request.get(proto.EXECUTE_REQUEST.actionDigest)),
-        caller,
-        invocation,
-      },
-      async (operation) => {
-        const queuedMs = clock.wallMs()
-        operation.cache = await writableCache(client, request.get(INSTANCE_NAME_FIELD))
-        const isFresh = request.get(proto.EXECUTE_REQUEST.skipCacheLookup)
-        const action = await this.#derive(operation, requests, {
-          // Make the name unique: a request runs each name once, but a client may resend an action.
-          name: invocation === undefined ? caller.derivation : randomId(random, caller.job, 10),
-          isFresh,
-        })
-        const { derivation } = action
-        const graph = {
-          v: 1,
-          name: caller.request,
-          derivations: [derivation],
-          wanted: [derivation.name],
-        }
-        parseWith(GraphJson, graph, 'the action')
-        const kind = {
-          priority: priorityOf(request),
-          replacesCached: isFresh && action.isCacheable,
-        }
-        const queue =
-          invocation?.queueFor(requests, kind) ??
-          new JobQueue(this.#deps, inProcessJobApi(requests), {
-            ...kind,
-            id,
-            patience: ROOT_WAIT_POLICY,
-          })
-        const ending = await queue.run(this.#jobOf(operation, action), inProcessJobApi(requests))
-        return { action, ending, queuedMs, isDerivedHere: true }
-      },
+    const action = blobRefOfDigest(request.get(proto.EXECUTE_REQUEST.actionDigest))
+    const name = randomId(this.#deps.random, 'r')
+    return this.#start({ name, user, action, caller, invocation }, async (operation) => {
+      operation.cache = await writableCache(client, request.get(INSTANCE_NAME_FIELD))
+      const isFresh = request.get(proto.EXECUTE_REQUEST.skipCacheLookup)
+      return this.#submit(operation, client, { id: name, isFresh, priority: priorityOf(request) })
+    })
+  }
+
+  /** Runs the client's earlier action again, as a request of its own, once for all calls that wait for it. */
+  async rerun(repeats: Producer, client: Client, signal: AbortSignal): Promise<void> {
+    const { action, caller, user } = repeats
+    if (user !== client.user) return
+    let operation = this.#reruns.get(repeats)
+    if (
+      operation === undefined ||
+      operation.response !== undefined ||
+      operation.abort.signal.aborted
+    ) {
+      const name = randomId(this.#deps.random, 'r')
+      operation = this.#start(
+        { name, user, action, caller, invocation: undefined, repeats },
+        (started) => this.#submit(started, client, { isFresh: true }),
+      )
+      this.#reruns.set(repeats, operation)
+    }
+    await Array.fromAsync(this.watch(operation, signal, client))
+    if (this.#reruns.get(repeats) === operation) this.#reruns.delete(repeats)
+  }
+
+  #rerunFor({ repeats, abort }: Operation, client: Client): Rerun {
+    return async (producer) => {
+      if (producer.order < (repeats?.order ?? Infinity))
+        await this.rerun(producer, client, abort.signal)
+    }
+  }
+
+  async #submit(
+    operation: Operation,
+    client: Client,
+    {
+      isFresh,
+      id = randomId(this.#deps.random, 'r'),
+      priority = PRIORITY_DEFAULT,
+    }: { readonly isFresh: boolean; readonly id?: string; readonly priority?: number },
+  ): Promise<Finished> {
+    const { random, clock } = this.#deps
+    const { caller, invocation, abort } = operation
+    const { requests } = client
+    const queuedMs = clock.wallMs()
+    const action = await this.#derive(operation, requests, {
+      // Make the name unique: a request runs each name once, but a client may resend an action.
+      name: invocation === undefined ? caller.derivation : randomId(random, caller.job, 10),
+      isFresh,
+    })
+    const { derivation } = action
+    const graph = {
+      v: 1,
+      name: caller.request,
+      derivations: [derivation],
+      wanted: [derivation.name],
+    }
+    parseWith(GraphJson, graph, 'the action')
+    const lost = await this.deferred.secure(
+      action.deferred,
+      this.#rerunFor(operation, client),
+      abort.signal,
     )
+    if (lost.length > 0) throw new MissingBlobsError(lost)
+    const kind = { priority, replacesCached: isFresh && action.isCacheable }
+    const queue =
+      invocation?.queueFor(requests, kind) ??
+      new JobQueue(this.#deps, inProcessJobApi(requests), {
+        ...kind,
+        id,
+        patience: ROOT_WAIT_POLICY,
+      })
+    const ending = await queue.run(this.#jobOf(operation, action), inProcessJobApi(requests))
+    return { action, ending, queuedMs, isDerivedHere: true, client }
   }
 
   /**
@@ -242,7 +294,13 @@ export class ExecutionService {
         inProcessJobApi(requests),
         request,
       )
-      return { action, ending, queuedMs: Date.parse(request.submittedAt), isDerivedHere: false }
+      return {
+        action,
+        ending,
+        queuedMs: Date.parse(request.submittedAt),
+        isDerivedHere: false,
+        client,
+      }
     }
     return (
       this.#operations.get(name) ??
@@ -251,7 +309,7 @@ export class ExecutionService {
   }
 
   #start(
-    given: Pick<Operation, 'name' | 'user' | 'action' | 'caller' | 'invocation'>,
+    given: Pick<Operation, 'name' | 'user' | 'action' | 'caller' | 'invocation' | 'repeats'>,
     execute: (operation: Operation) => Promise<Finished>,
   ): Operation {
     if (this.#operations.size - this.#ended.size >= OPERATIONS_MAX)
@@ -405,7 +463,7 @@ export class ExecutionService {
     operation: Operation,
     execute: (operation: Operation) => Promise<Finished>,
   ): Promise<void> {
-    const { speaker, abort, caller, invocation } = operation
+    const { caller, invocation } = operation
     using _ = invocation?.hold()
     try {
       const finished = await execute(operation)
@@ -413,18 +471,43 @@ export class ExecutionService {
       const hasMoved =
         operation.watchers === 0 && (await this.#deps.watchers.areElsewhere(operation.name))
       if (!hasMoved) invocation?.count(caller.request, ending)
-      const response = await responseOf(
-        { ...this.#deps, ...speaker },
-        { ...finished, name: operation.name },
-        abort.signal,
+      operation.response = await this.#respond(operation, finished).catch(
+        async (error: unknown) => {
+          const { client, action } = finished
+          if (!hasCode(error, 'MESH0501') || !action.isCacheable || client.user !== operation.user)
+            throw error
+          // The outputs are lost, and a retry by the client could get the same cached result.
+          return this.#respond(operation, await this.#submit(operation, client, { isFresh: true }))
+        },
       )
-      await this.#remember(operation, finished, response.result)
-      operation.response = response.bytes
     } catch (error) {
       operation.response = errorResponse(error)
     }
     this.#setStage(operation, proto.EXECUTION_STAGE.completed)
     this.#ended.set(operation.name, true)
+  }
+
+  async #respond(operation: Operation, finished: Finished): Promise<Uint8Array> {
+    const { speaker, name, cache, repeats, caller, user } = operation
+    const { signal } = operation.abort
+    const { action, ending, client } = finished
+    // A named cache needs the files, and the next call of an endpoint's client may go to another endpoint.
+    const mayDefer = action.isCacheable && !cache && !client.isRemote && !repeats
+    const producer = { action: operation.action, caller, user, order: ++this.#resultCount }
+    const receive = (output: DirEntry): Promise<void> =>
+      mayDefer
+        ? this.deferred.receive(output, { producer, isCached: ending.cached }, signal)
+        : this.#deps.obtainAll([output], signal)
+    // The client retries after MESH0501, and workers then get all inputs from here. An output may be a link to an input.
+    if (ending.failure?.code === 'MESH0501' || cache !== undefined)
+      await this.deferred.download(action.deferred, this.#rerunFor(operation, client), signal)
+    const { bytes, result } = await responseOf(
+      { ...this.#deps, ...speaker, receive },
+      { ...finished, name },
+      signal,
+    )
+    await this.#remember(operation, finished, result)
+    return bytes
   }
 
   async #remember(

@@ -56,14 +56,21 @@ function encoded(tree: Tree): Uint8Array<ArrayBuffer> {
 interface Made {
   readonly entry: DirEntry
   readonly missing: readonly BlobRef[]
+  /** The files that only other nodes had during the conversion. */
+  readonly deferred: readonly BlobRef[]
 }
+
+/** Selects the absent files that clients need not upload. */
+type FindDeferred = (absent: readonly BlobRef[]) => Promise<ReadonlySet<BlobRef>>
 
 export class InputRootConverter {
   readonly #store: BlobStore
   readonly text: ClientEncoding
   readonly #known = new BoundedMap<Digest, Promise<Made>>(KNOWN_MAX)
+  readonly #findDeferred: FindDeferred | undefined
 
-  constructor(store: BlobStore, text = UTF8_CLIENT_ENCODING) {
+  constructor(store: BlobStore, text = UTF8_CLIENT_ENCODING, findDeferred?: FindDeferred) {
+    this.#findDeferred = findDeferred
     this.#store = store
     this.text = text
   }
@@ -73,6 +80,11 @@ export class InputRootConverter {
     const { entry, missing } = await this.#make(root)
     if (missing.length > 0) throw new MissingBlobsError(missing)
     return entry
+  }
+
+  /** Returns the files below a converted directory that this node may lack. */
+  async deferredIn(root: BlobRef): Promise<readonly BlobRef[]> {
+    return (await this.#make(root)).deferred
   }
 
   /** Clears the conversion cache, whose blobs may have been evicted. */
@@ -112,7 +124,7 @@ export class InputRootConverter {
 
   async #convert(ref: BlobRef): Promise<Made> {
     const bytes = await readStoredMessage(this.#store, ref)
-    if (bytes === undefined) return { entry: { kind: 'dir', ...ref }, missing: [ref] }
+    if (bytes === undefined) return { entry: { kind: 'dir', ...ref }, missing: [ref], deferred: [] }
     const directory = new Message(bytes)
     checkNodeProperties(directory.get(proto.DIRECTORY.nodeProperties), {
       name: 'a directory',
@@ -137,7 +149,9 @@ export class InputRootConverter {
       return { name, entry: { kind: 'symlink', target } }
     })
     const blobs = files.flatMap(({ entry }) => blobOf(entry) ?? [])
-    for (const { digest, size } of await findMissingBlobs(this.#store, blobs))
+    const absent = await findMissingBlobs(this.#store, blobs)
+    const deferred = new Set(absent.length > 0 ? await this.#findDeferred?.(absent) : [])
+    for (const { digest, size } of absent.filter((one) => !deferred.has(one)))
       missing.push({ digest, size })
     if (files.some(({ entry }) => entry.kind === 'file' && entry.digest === EMPTY_DIGEST))
       await this.#putEmpty()
@@ -147,10 +161,15 @@ export class InputRootConverter {
       async (node): Promise<TreeEntry> => {
         const made = await this.#make(blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest)))
         for (const one of made.missing) missing.push(one)
+        for (const one of made.deferred) deferred.add(one)
         return { name: text.read(node.get(proto.DIRECTORY_NODE.name)), entry: made.entry }
       },
     )
-    if (missing.length > 0) return { entry: { kind: 'dir', ...ref }, missing }
-    return { entry: await this.put([...files, ...symlinks, ...directories]), missing }
+    if (missing.length > 0) return { entry: { kind: 'dir', ...ref }, missing, deferred: [] }
+    return {
+      entry: await this.put([...files, ...symlinks, ...directories]),
+      missing,
+      deferred: [...deferred],
+    }
   }
 }

@@ -1,6 +1,6 @@
 /**
  * A memory cache of action results, so that this node can answer lookups without submitting a request. An entry is
- * valid while the root's cache stamp is unchanged and its blobs are in the store. A result that a client uploads is
+ * valid while the root's cache stamp is unchanged and its blobs are available. A result that a client uploads is
  * visible only to that user.
  */
 import type { Clock } from '../../base/clock.ts'
@@ -32,6 +32,9 @@ interface Teller {
   /** The user who uploaded the result. Absent if the mesh built it. */
   readonly user?: string | undefined
 }
+
+/** Whether other nodes can supply the blobs that the store lacks. */
+type AreHeld = (absent: readonly BlobRef[]) => Promise<boolean>
 
 interface Deps {
   readonly clock: Clock
@@ -72,10 +75,14 @@ export class LocalResultCache {
     }
   }
 
-  async find(action: Digest, { text, user }: Teller): Promise<EncodedActionResult | undefined> {
+  async find(
+    action: Digest,
+    { text, user }: Teller,
+    areHeld?: AreHeld,
+  ): Promise<EncodedActionResult | undefined> {
     return (
-      (await this.#find(keyOf(action, { text, user }))) ??
-      (await this.#find(keyOf(action, { text })))
+      (await this.#find(keyOf(action, { text, user }), areHeld)) ??
+      (await this.#find(keyOf(action, { text }), areHeld))
     )
   }
 
@@ -84,16 +91,13 @@ export class LocalResultCache {
     this.#forget(keyOf(action, teller))
   }
 
-  async #areHere(refs: readonly BlobRef[]): Promise<boolean> {
-    return (await findMissingBlobs(this.#deps.store, refs)).length === 0
-  }
-
-  async #find(key: string): Promise<EncodedActionResult | undefined> {
+  async #find(key: string, areHeld: AreHeld | undefined): Promise<EncodedActionResult | undefined> {
     const result = this.#results.get(key)
     if (result === undefined) return undefined
     const [then, now] = await Promise.all([result.stamp, this.#stamp()])
     if (now === undefined || then !== now) return undefined
-    return (await this.#areHere(result.refs)) ? result : undefined
+    const absent = await findMissingBlobs(this.#deps.store, result.refs)
+    return absent.length === 0 || (await areHeld?.(absent)) === true ? result : undefined
   }
 
   #forget(key: string): void {

@@ -12,6 +12,7 @@ import {
   CAS_BATCH_BYTES_MAX,
   blobMethods,
   readWholeBlob,
+  type ClientCasAccess,
 } from './blob-methods.ts'
 import { downloadMethods, type DownloadDeps } from './downloads.ts'
 import { ExecutionService, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
@@ -31,7 +32,7 @@ import type { OperationName } from '../../wire/trust/roles.ts'
 import { putResult } from '../cache/bazel-results.ts'
 import { readStoredMessage } from './stored-blobs.ts'
 import type { ClientEncoding } from './client-encoding.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import * as proto from './fields.ts'
 
 /** The range of supported API versions. Clients reject a server whose range does not overlap theirs. */
@@ -70,6 +71,28 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
     assert(client !== undefined)
     return client
   }
+  /** Downloads the deferred outputs among the blobs. Returns whether there were any. */
+  const download = async (call: Call, refs: readonly BlobRef[]): Promise<boolean> => {
+    const deferred = [...(await executions.deferred.among(refs))]
+    await executions.deferred.download(
+      deferred,
+      async (producer) => {
+        const { client } = await deps.admit(call, 'submit')
+        if (client !== undefined) await executions.rerun(producer, client, call.signal)
+      },
+      call.signal,
+    )
+    return deferred.length > 0
+  }
+  const memberCas = (call: Call): ClientCasAccess => ({
+    store,
+    gather: (refs) => deps.gather(refs),
+    findDeferred: (absent) => executions.deferred.among(absent),
+    obtain: async (digest, options, signal) =>
+      (await download(call, [{ digest, size: options.size ?? 0 }]))
+        ? store.has(digest)
+        : deps.obtain(digest, options, signal),
+  })
   const nameIn = (request: Message): string => request.get(proto.GET_OPERATION_REQUEST.name)
   const methods: [string, Method][] = [
     [
@@ -96,6 +119,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           cache,
           text,
           user: client?.user,
+          signal: call.signal,
         })
         if (built !== undefined) countHit?.()
         const bytes = built ?? (cache && (await findResult({ store, cache }, digest))?.bytes)
@@ -122,6 +146,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
           client === undefined
             ? []
             : await listReferencedBlobs(result, (ref) => readWholeBlob(deps, ref, call.signal))
+        await download(call, refs)
         if ((await findUnavailableBlobs(deps, refs)).length > 0)
           throw new GrpcError(STATUS.failedPrecondition, 'the result names blobs that are missing')
         // Copy the bytes: a subarray would keep the connection's whole read buffer in memory.
@@ -168,7 +193,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
     ],
     ...blobMethods(async (call, instance) => {
       const { client, cacheNamed } = admittedOf(call)
-      if (client !== undefined) return deps
+      if (client !== undefined) return memberCas(call)
       const cache = await cacheNamed(instance)
       assert(cache !== undefined)
       return cacheScopedCas({ store, cache })
@@ -200,20 +225,26 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
 /** Looks up an executed result in the named cache and then, for members, in this node's memory. */
 async function builtResult(
   { store, executed }: ReapiDeps,
-  { known }: ExecutionService,
+  { known, deferred }: ExecutionService,
   action: Digest,
   {
     cache,
     text,
     user,
+    signal,
   }: {
+    readonly signal: AbortSignal
     readonly cache: NamedCacheHandle | undefined
     readonly text: ClientEncoding
     readonly user: string | undefined
   },
 ): Promise<Uint8Array | undefined> {
+  // A result that goes into a named cache needs its files here.
+  const areHeld = async (refs: readonly BlobRef[]): Promise<boolean> =>
+    cache?.mayWrite !== true && deferred.areHeld(refs, signal)
   const remembered = async (): Promise<Uint8Array | undefined> => {
-    const result = user === undefined ? undefined : await known.find(action, { text, user })
+    const result =
+      user === undefined ? undefined : await known.find(action, { text, user }, areHeld)
     if (result !== undefined) await executed.add(cache, action, result)
     return result?.bytes
   }

@@ -29,13 +29,14 @@ import type { EventSender } from '../../gateway/bes/recording.ts'
 import type { Replicator } from '../blobs/replicator.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
 import { memberSender, tokenSender, type EventSenderDeps } from './event-senders.ts'
+import { findUnheld } from '../blobs/find-unheld.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
 /** Stand-in connection for calls through a proxy. It never closes, so Bazel invocations end by idle timeout. */
 const PROXY: Connection = { destroyed: false, once: () => undefined }
 
-interface ReapiParts extends EventSenderDeps, Pick<ApiBackendDeps, 'signal'> {
+interface ReapiParts extends EventSenderDeps, Pick<ApiBackendDeps, 'signal' | 'blobs'> {
   readonly caches: LazyCaches
   readonly replicator: Replicator
   readonly uploads: Uploads
@@ -187,6 +188,10 @@ export function openReapi(
       return isGathered || (await backend.obtain(digest, options, signal)) !== undefined
     },
     gather,
+    remote: {
+      obtainParts: (...args) => parts.blobs.obtainParts(...args),
+      findUnheld: (...args) => findUnheld({ clock, blobs: parts.blobs }, ...args),
+    },
     onOutputs: (tree, refs) => outputs.add(tree, refs),
     invocations,
     watchers: {

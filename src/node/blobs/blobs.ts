@@ -357,6 +357,24 @@ export class BlobTransfers implements AsyncDisposable {
     return ref
   }
 
+  /** Fetches some blobs of a tree, and nothing below them. The tree is not announced. Throws MESH0501. */
+  async obtainParts(
+    parts: readonly BlobRef[],
+    tree: BlobRef | undefined,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const refs = parts.map(({ digest, size }) => ({ digest, size }))
+    this.index.appeared(refs.map(({ digest }) => digest))
+    const { sources: hints } = await this.#holdersOf(tree?.digest, signal)
+    using relay = this.#openRelay(
+      tree === undefined
+        ? refs.map(({ digest, size }) => ({ kind: 'file', digest, size, executable: false }))
+        : [{ kind: 'dir', ...tree }],
+      signal,
+    )
+    await this.fetcher.fetchAll(refs, { hints, relay, signal })
+  }
+
   /** Whether another node, the bucket or a mirror says that it has the blob. */
   async isHeld({ digest, size }: BlobRef, signal: AbortSignal): Promise<boolean> {
     for await (const [told] of this.#toldSizes(digest, { signal })) if (told === size) return true

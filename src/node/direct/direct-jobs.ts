@@ -66,7 +66,8 @@ export async function openDirectJobs(
     await routes.accept((channel, neighbour) => {
       const onJob = (blobCount: number): void =>
         host.worked(neighbour, 1 + blobCount / BLOBS_PER_JOB)
-      return serveDirectJobs({ ...deps, slots, onJob }, channel)
+      const announceNow = (): void => void deps.blobs.index.announcer.known()
+      return serveDirectJobs({ ...deps, slots, onJob, announceNow }, channel)
     })
   const holder = new Holder(deps, routes)
   const clients = new Set<{ readonly issuer: string }>()

@@ -18,6 +18,7 @@ import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { InlineBlobs, storeInlineBlobs } from '../../jobs/stream/inline-blobs.ts'
 import { MessageStream } from '../../jobs/stream/message-stream.ts'
 import { workerResponseOf } from '../../jobs/stream/outcomes.ts'
+import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 
 /** Maximum total size of the unanswered jobs on one stream; further jobs are returned to the sender. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024
@@ -32,6 +33,8 @@ export interface ServeDirectJobsDeps {
   readonly user?: string | undefined
   /** Called for each leased job, so that its handling does not count against the peer's rate limit. */
   readonly onJob: (blobCount: number) => void
+  /** Tells the blob index at once about this node's new blobs. */
+  readonly announceNow?: () => void
 }
 
 type JobMessage = Extract<SlotHolderMessage, { type: 'job' }>
@@ -128,6 +131,8 @@ class JobServer {
     const cargo = new InlineBlobs(this.#deps.store)
     if (this.#stream.unsentBytes < HELD_BYTES_MAX)
       await cargo.addOutputs(Object.values(decodeUnverifiedResult(answer.result).outputs))
+    // The entry node leaves large files here, and the worker of the next action will look them up.
+    if (cargo.omitted.length > 0 && isRemoteAction(derivation)) this.#deps.announceNow?.()
     return { ...answer, blobs: cargo.blobs, omitted: cargo.omitted }
   }
 

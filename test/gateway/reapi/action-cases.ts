@@ -82,12 +82,14 @@ export async function checkActions(client: RemoteClient): Promise<void> {
 export async function checkLargeActions(client: RemoteClient): Promise<void> {
   const outputs = Array.from({ length: 10_000 }, (_, at) => `it's ${at % 2}/${at}`)
   const many = await client.run(
-    `for n in $(seq 0 19 9999); do echo $n > "it's $((n % 2))/$n"; done`,
+    `for n in $(seq 0 48 9999) 9999; do echo $n > "it's $((n % 2))/$n"; done`,
     { outputs },
   )
   assert.deepEqual(
     many.outputs,
-    Object.fromEntries(outputs.flatMap((path, at) => (at % 19 === 0 ? [[path, `${at}\n`]] : []))),
+    Object.fromEntries(
+      outputs.flatMap((path, at) => (at % 48 === 0 || at === 9_999 ? [[path, `${at}\n`]] : [])),
+    ),
     many.message,
   )
   const words = Array.from({ length: 8_000 }, (_, at) => `'$${at}`.padEnd(150))

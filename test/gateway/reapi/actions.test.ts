@@ -72,6 +72,7 @@ function executionsOf({ store }: Client, clock: Clock = new ManualClock()): Exec
     system: 'x86_64-linux',
     obtain: () => Promise.resolve(false),
     obtainAll: () => Promise.resolve(),
+    remote: { obtainParts: () => assert.fail(), findUnheld: () => assert.fail() },
     gather: () => Promise.resolve(false),
     executed: { add: async () => undefined, find: async () => undefined },
     invocations: new InvocationTracker({ clock, random: systemRandom() }),
@@ -537,7 +538,7 @@ test('reapi: an oversized argument is rejected with INVALID_ARGUMENT', async () 
   const words = set(proto.COMMAND.arguments, ['echo', 'x'.repeat(140_000)])
   const { code, message } = await statusAfter(new Client(here), endingWith([]), [words])
   assert.equal(code, STATUS.invalidArgument)
-  assert.match(message, /^MESH0210: the action at derivations.0.args.6: Too big/)
+  assert.match(message, /^MESH0210: an argument, variable or output has 140000 bytes; .* 131072/)
 })
 
 test('reapi: an output symlink to an input resolves to its content, even for a killed action', async () => {

@@ -68,6 +68,8 @@ export class RemoteClient implements AsyncDisposable {
   readonly grpc: GrpcClient
   /** The instance name of reads, lookups and executions. */
   instance = ''
+  /** If false, an execution leaves `outputs` empty, like `--remote_download_minimal`. */
+  readsOutputs = true
   readonly #headers: Readonly<Record<string, string>> | undefined
 
   constructor(url: string, headers?: Readonly<Record<string, string>>) {
@@ -224,7 +226,7 @@ export class RemoteClient implements AsyncDisposable {
       exitCode: result.get(proto.ACTION_RESULT.exitCode),
       stdout: String(await this.read(result.get(proto.ACTION_RESULT.stdoutDigest))),
       stderr: String(await this.read(result.get(proto.ACTION_RESULT.stderrDigest))),
-      outputs: await this.outputsOf(result),
+      outputs: this.readsOutputs ? await this.outputsOf(result) : {},
       result,
     }
   }
