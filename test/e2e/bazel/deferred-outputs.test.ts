@@ -29,12 +29,12 @@ test('reapi: outputs that only a worker has', { timeout: 180_000 }, async (t) =>
   const root = await mesh.start({ name: 'root', role: 'root' })
   const startDev = (): Promise<Daemon> =>
     mesh.start({ name: 'dev', role: 'client', parents: [root] })
-  const startWorker = (name: string, feature: string): Promise<Daemon> =>
+  const startWorker = (name: string, ...features: string[]): Promise<Daemon> =>
     mesh.start({
       name,
       role: 'worker',
       parents: [root],
-      args: ['--feature', feature],
+      args: features.flatMap((feature) => ['--feature', feature]),
       isProcess: name === 'first',
     })
   const [first] = await Promise.all([startWorker('first', 'make'), startWorker('user', 'use')])
@@ -47,7 +47,7 @@ test('reapi: outputs that only a worker has', { timeout: 180_000 }, async (t) =>
     return opened
   }
   let client = connect()
-  const run = async (pool: string, script: string, input?: Message): Promise<Executed> => {
+  const actionOf = async (pool: string, script: string, input?: Message): Promise<Uint8Array> => {
     const property = encode(
       set(proto.PLATFORM_PROPERTY.name, 'Pool'),
       set(proto.PLATFORM_PROPERTY.value, pool),
@@ -63,8 +63,10 @@ test('reapi: outputs that only a worker has', { timeout: 180_000 }, async (t) =>
         await client.put(encode(set(proto.DIRECTORY.files, [file]))),
       ),
     ]
-    return client.run(script, { outputs: ['o'], action })
+    return client.action(script, { outputs: ['o'], action })
   }
+  const run = async (...args: Parameters<typeof actionOf>): Promise<Executed> =>
+    client.execute(await actionOf(...args))
   const make = async (script: string, input?: Message): Promise<Message> =>
     outputOf(await run('make', script, input))
   const use = (input: Message): Promise<Executed> => run('use', 'tail -c 3 in', input)
@@ -96,8 +98,10 @@ test('reapi: outputs that only a worker has', { timeout: 180_000 }, async (t) =>
     [chained, read, unique, cached].filter((one) => has(dev, one)),
     [],
   )
+  const late = await actionOf('late', 'tail -c 3 in', await make(filled('e')))
+  const queued = await client.begin(late)
   await first.kill()
-  await startWorker('second', 'make')
+  await startWorker('second', 'make', 'late')
 
   await t.test('a lost input is built again, with its own lost inputs', async () => {
     const { stdout, message } = await use(chained)
@@ -115,4 +119,12 @@ test('reapi: outputs that only a worker has', { timeout: 180_000 }, async (t) =>
     const again = await run('make', `${random} # cached`)
     assert.deepEqual([again.isCached, (await client.read(outputOf(again))).length], [false, BYTES])
   })
+  await t.test(
+    'an action whose input is lost while it waits succeeds when the client retries',
+    async () => {
+      const { status, message } = await client.wait(queued.name)
+      assert.equal(status, STATUS.unavailable, message)
+      assert.equal((await client.execute(late)).stdout, 'eee')
+    },
+  )
 })

@@ -56,3 +56,11 @@ test('reapi: hints about persistent workers change nothing', () => {
   }
   assert.deepEqual(wanted({ ...hints, cpus: '2' }), wanted({ cpus: '2' }))
 })
+
+test('reapi: the properties of Siso and reclient are accepted, except another input root', () => {
+  assert.deepEqual(
+    wanted({ 'label:action_default': '1', 'cache-silo': 'a', 'reproxy-version': '1' }),
+    wanted({}),
+  )
+  assert.throws(() => wanted({ InputRootAbsolutePath: '/src' }), /"\/src".*run this step locally/)
+})
