@@ -32,8 +32,8 @@ import {
 const PENDING_MAX = 10_000
 const BATCH_MAX = 1_000
 const SCAN_BATCH = 1_000
-/** Maximum number of records cached in memory. Jobs look up the same inputs repeatedly. */
-const RECENT_MAX = 4_096
+/** Maximum number of records cached in memory. Jobs look up the same inputs repeatedly, and a test has tens of thousands. */
+const RECENT_MAX = 32_768
 
 /** A range of digests to scan; the whole index by default. */
 export interface ScanRange {

@@ -16,7 +16,8 @@ export interface Field<Read, Write = Read> {
 const bytesOf = (value: Value | undefined): Uint8Array =>
   value instanceof Uint8Array ? value : new Uint8Array()
 const numberOf = (value: Value | undefined): number => (typeof value === 'number' ? value : 0)
-const textOf = (value: Value | undefined): string => Buffer.from(bytesOf(value)).toString()
+const textOf = (value: Value | undefined): string =>
+  (Buffer.isBuffer(value) ? value : Buffer.from(bytesOf(value))).toString()
 
 function writeBytes(writer: BinaryWriter, no: number, value: Uint8Array): void {
   writer.tag(no, WireType.LengthDelimited).bytes(value)
