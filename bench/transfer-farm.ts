@@ -13,7 +13,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import { openCluster, run, until, type Daemon } from '../scripts/cluster.ts'
 import { openLan } from '../scripts/lan.ts'
 import { parseCid } from '../src/wire/core/digest.ts'
-import { PROGRAMS } from '../test/support/programs.ts'
+import { MESH, PROGRAMS } from '../test/support/programs.ts'
 import { CpuAccounts } from './cpu-accounts.ts'
 import { fetchInto } from './daemon-api.ts'
 import { findNginx, startNginx } from './nginx.ts'
@@ -33,6 +33,8 @@ export interface Case {
   readonly behindNat?: readonly ('origin' | 'readers')[]
   /** The blob is machine code, and not random. */
   readonly isProgram?: true
+  /** Each reader runs `mesh get` into a file, without a resident client. Otherwise the blob only goes into its store. */
+  readonly isToFile?: true
   /** This many readers die when the origin has sent half a copy. */
   readonly killed?: number
 }
@@ -155,13 +157,26 @@ async function measure(one: Case, { signal, log }: Context): Promise<Figures> {
     const before = nodes.map((node) => memoryOf(node, 'VmRSS'))
     // This resets the peak.
     for (const { pid } of nodes) writeFileSync(`/proc/${pid}/clear_refs`, '5')
+    const copyOf = (reader: Daemon): string => `${path}.${reader.name}`
+    const get = (reader: Daemon): Promise<void> =>
+      succeed([
+        ...cpu.within('mesh'),
+        'env',
+        `MESH_SOCKET=${reader.file.socket}`,
+        MESH,
+        'get',
+        digest,
+        '-o',
+        copyOf(reader),
+      ])
     const fetchAll = (): Promise<unknown> =>
       Promise.all([
-        ...survivors.map((reader) => fetchInto(reader, entry)),
+        ...survivors.map((reader) => (one.isToFile ? get(reader) : fetchInto(reader, entry))),
         Promise.allSettled(readers.slice(0, killed).map((reader) => fetchInto(reader, entry))),
         ...(killed > 0 ? [kill()] : []),
       ])
     ours.push(await costOf('mesh', fetchAll))
+    for (const reader of survivors) await rm(copyOf(reader), { force: true })
     addedMib = Math.max(
       addedMib,
       ...nodes.map((node, at) => memoryOf(node, 'VmHWM') - (before[at] ?? 0)),

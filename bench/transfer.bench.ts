@@ -7,6 +7,7 @@ const PROGRAM = { mib: 24, rounds: 1, readers: 1, isProgram: true } as const
 
 const CASES: readonly Case[] = [
   { name: '96 MiB at 1 Gbit/s', ...LAN },
+  { name: 'mesh get into a file', ...LAN, isToFile: true },
   { name: '1 GiB at 1 Gbit/s', ...LAN, mib: 1024, rounds: 1 },
   { name: 'to NAT', ...LAN, behindNat: ['readers'] },
   { name: 'from NAT', ...LAN, behindNat: ['origin'] },

@@ -21,6 +21,8 @@ import { table } from '../../client/text/table.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { announceEntry, Upload } from '../../client/upload/upload.ts'
 import { digestMismatchError } from '../../client/api/digest-mismatch.ts'
+import { tryEarlyDownload } from '../../client/outputs/download-file.ts'
+import { isChunked } from '../../wire/blobs/chunk-list.ts'
 
 export async function put(context: Context, args: Arguments): Promise<number> {
   const path = targetOf(resolve(context.cwd, args.operand(0)))
@@ -60,8 +62,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
   await makeDirectories(dirname(path))
   const object = parseCid(args.operand(0).split('/')[0] ?? '')
   if (object !== undefined) {
-    const { entry, reader } = await entryAt(client, args.operand(0))
-    await materialize(reader.blob, entry, path)
+    const entry = await getObject(client, args.operand(0), path)
     if (args.flag('json')) await printJson(context.stdout, { path, ...describe(entry) })
     return 0
   }
@@ -72,15 +73,23 @@ export async function get(context: Context, args: Arguments): Promise<number> {
     await printLines(context.stderr, [
       `note: ${request.id} is ${request.state}: ${path} has only what was made so far`,
     ])
+  const rethrow = (error: unknown): never => {
+    throw withRebuild(error, request)
+  }
   const read: ReadBlob = async function* readOrHint(ref) {
     try {
       yield* client.blob(ref)
     } catch (error) {
-      throw withRebuild(error, request)
+      rethrow(error)
     }
   }
+  const write = async (entry: Entry, to: string): Promise<void> => {
+    const isLarge = entry.kind === 'file' && isChunked(entry.size)
+    if (!isLarge || (await tryEarlyDownload(client, entry, to).catch(rethrow)) === undefined)
+      await materialize(read, entry, to)
+  }
   const [only, ...others] = places
-  if (only !== undefined && others.length === 0) await materialize(read, only.entry, path)
+  if (only !== undefined && others.length === 0) await write(only.entry, path)
   else {
     await mkdir(path).catch((error: unknown) => {
       throw hasCode(error, 'EEXIST')
@@ -88,7 +97,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
         : error
     })
     try {
-      for (const { name, entry } of places) await materialize(read, entry, join(path, name))
+      for (const { name, entry } of places) await write(entry, join(path, name))
     } catch (error) {
       await rm(path, { recursive: true, force: true })
       throw error
@@ -101,6 +110,15 @@ export async function get(context: Context, args: Arguments): Promise<number> {
       outputs: places.map(({ name, entry }) => ({ name, ...describe(entry) })),
     })
   return 0
+}
+
+async function getObject(client: Client, text: string, path: string): Promise<Entry> {
+  const object = parseCid(text)
+  const file = object?.kind === 'raw' ? await tryEarlyDownload(client, object, path) : undefined
+  if (file !== undefined) return file
+  const { entry, reader } = await entryAt(client, text)
+  await materialize(reader.blob, entry, path)
+  return entry
 }
 
 /** Adds a hint on rebuilding to the error for a lost output. `mesh get` itself never rebuilds. */

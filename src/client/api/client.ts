@@ -178,6 +178,12 @@ export class Client implements Disposable {
     return this.stream(`/cas/${digest}?${query.join('&')}`, signal)
   }
 
+  /** Opens a file that the daemon may still be fetching, so that its errors only break the response. The caller destroys it. */
+  openEarly(digest: Digest, size: number | undefined): Promise<IncomingMessage> {
+    const path = `/cas/${digest}?fetch=1&early=1${size === undefined ? '' : `&size=${size}`}`
+    return this.#patiently(undefined, () => this.#open(path, {}))
+  }
+
   /** Reports that the bytes received for a digest were wrong: the daemon hashes its copy, and drops it if it is damaged. */
   async complain(digest: Digest): Promise<void> {
     const response = await this.#open(`/cas/${digest}`, { isFresh: true })

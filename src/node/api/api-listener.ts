@@ -278,6 +278,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     readLog: (job, options) => parts.logs.read(job, options),
     obtain,
     peekCache: async (name, keys) => (await parts.caches.get()).peek(name, keys),
+    follow: (digest, download) => blobs.follow(digest, download),
     obtainAll: (entries, signal) => blobs.obtainAll(entries, signal),
     async announceBlobs(refs) {
       const missing = new Set((await store.missing(refs)).map(({ digest }) => digest))

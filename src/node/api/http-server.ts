@@ -1,6 +1,7 @@
 /** The HTTP API of a node, served on its unix sockets and, for members, over HTTPS. */
 import type { IncomingMessage, RequestListener, ServerResponse } from 'node:http'
 import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
 import fastify, { type FastifyReply, type FastifyRequest } from 'fastify'
 import type { Logger } from 'pino'
 import type { z } from 'zod'
@@ -55,6 +56,7 @@ import {
 import { OFFER_CHANNEL, OFFERS_PATH } from '../../wire/blobs/offers.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { isLocalConnection } from '../blobs/gate.ts'
+import type { GrowingBlob } from '../../store/partial/growing-blob.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -117,6 +119,8 @@ export interface ApiBackend {
     },
     signal: AbortSignal,
   ): Promise<unknown>
+  /** Returns a reader of a blob that `download` is still fetching, or undefined when it has ended. */
+  follow(digest: Digest, download: Promise<unknown>): Promise<GrowingBlob | undefined>
   /** Fetches the entries into the store, including the contents of trees. */
   obtainAll(entries: readonly Entry[], signal: AbortSignal): Promise<void>
   /** Announces blobs, including the contents of trees, to the mesh. Returns the digests that this node has. */
@@ -367,15 +371,15 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
   )
   app.route<{
     Params: { hex: string }
-    Querystring: { fetch?: string; size?: string; tree?: string; within?: string }
+    Querystring: { fetch?: string; size?: string; tree?: string; within?: string; early?: string }
   }>({
     method: ['GET', 'HEAD'],
     url: '/cas/:hex',
     async handler(request, reply) {
       const { hex } = request.params
       if (request.query.fetch === '1' && isDigest(hex)) {
-        const { size, tree, within } = request.query
-        await backend.obtain(
+        const { size, tree, within, early } = request.query
+        const download = backend.obtain(
           hex,
           {
             size: size === undefined ? undefined : Number(size),
@@ -384,6 +388,11 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
           },
           abortOnDisconnect(reply.raw),
         )
+        const isEarly =
+          early === '1' && request.method === 'GET' && request.headers.range === undefined
+        const growing = isEarly ? await backend.follow(hex, download) : undefined
+        if (growing !== undefined) return sendGrowingBlob(reply, growing, backend.log)
+        await download
       }
       reply.hijack()
       await backend.cas(request.raw, reply.raw)
@@ -562,4 +571,21 @@ function sendAnswer(reply: FastifyReply, { status, body, part }: ApiResponse): v
   const type = status < 400 ? 'application/json' : 'application/problem+json'
   if (part !== undefined) void reply.header(PARTIAL_VIEW_HEADER, part)
   void reply.code(status).header('content-type', type).send(body)
+}
+
+async function sendGrowingBlob(
+  reply: FastifyReply,
+  { ref, bytes }: GrowingBlob,
+  log: Logger,
+): Promise<void> {
+  reply.hijack()
+  reply.raw.writeHead(200, {
+    'cache-control': 'no-store',
+    'content-type': 'application/octet-stream',
+    'content-length': ref.size,
+  })
+  await pipeline(bytes, reply.raw).catch((error: unknown) => {
+    log.debug({ err: error, digest: ref.digest }, 'answer was cut off')
+    reply.raw.destroy()
+  })
 }

@@ -29,7 +29,7 @@ import {
   type FetchRelay,
 } from '../../store/fetcher.ts'
 import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
-import type { PartialBlobs } from '../../store/partial/partial-blobs.ts'
+import type { PartialBlob, PartialBlobs } from '../../store/partial/partial-blobs.ts'
 import type { SwarmPeer } from '../../store/swarm/swarm-peer.ts'
 import { Swarms } from '../../store/swarm/swarms.ts'
 import { ListingSender } from '../../store/trees/listing-sender.ts'
@@ -47,6 +47,7 @@ import { firstReachableSource, PeerSources, type PeerSourcesDeps } from './peer-
 import { ByteCountingStore } from './read-meter.ts'
 import { StoreRelay } from './store-relay.ts'
 import { createUploadHandlers } from './offer-handlers.ts'
+import { readGrowingBlob, type GrowingBlob } from '../../store/partial/growing-blob.ts'
 
 const ENTRIES_AT_ONCE = 8
 
@@ -333,6 +334,17 @@ export class BlobTransfers implements AsyncDisposable {
     )
     if (last === undefined && isDoubtful) throw blobUnavailableError(digest, cidOf(digest), results)
     return last
+  }
+
+  /** Returns a reader as soon as `download` fetches the blob in chunks; undefined if it ends without that. */
+  async follow(digest: Digest, download: Promise<unknown>): Promise<GrowingBlob | undefined> {
+    const begun = Promise.withResolvers<PartialBlob | undefined>()
+    using _ = this.#swarms?.onEntered(digest, () => {
+      const found = this.#deps.parts?.partials.find(digest)
+      if (found !== undefined) begun.resolve(found)
+    })
+    const partial = await Promise.race([begun.promise, download.then(() => undefined)])
+    return partial && { ref: partial.ref, bytes: readGrowingBlob(this.#deps, partial, download) }
   }
 
   async #obtainSized(

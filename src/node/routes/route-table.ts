@@ -219,6 +219,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
           size: z.int().min(0).optional().describe('The size of the blob, if known.'),
           tree: flag('The blob is a tree: fetch its contents too.'),
           within: text('The digest of a tree that contains the blob.'),
+          early: flag('Send a large blob while it is being fetched. The client has to verify its digest.'),
         }),
         headers: z.object({
           Range: text('One range of bytes.'),

@@ -48,6 +48,7 @@ async function openNode(parts: Partial<ApiBackend> = {}) {
     obtain: unasked,
     peekCache: async () => [],
     obtainAll: unasked,
+    follow: unasked,
     announceBlobs: unasked,
     storage: { clock, store, node: 'n', directory: directory.path, obtain: unasked },
     takers: unasked,
