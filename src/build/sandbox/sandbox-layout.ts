@@ -5,10 +5,12 @@ import {
   existsSync,
   lstatSync,
   mkdirSync,
+  readdirSync,
   readFileSync,
   readlinkSync,
   realpathSync,
   renameSync,
+  rmSync,
   statSync,
   writeFileSync,
 } from 'node:fs'
@@ -40,7 +42,7 @@ export interface HostLayout {
   readonly devices: readonly SandboxMount[]
   /** Files in /etc for Nix and Guix builds. */
   readonly storeEtc: Readonly<Record<StoreDirectory, readonly SandboxMount[]>>
-  /** Extra mounts for builds with network access. */
+  /** Extra mounts for builds with network access. Their /etc/hosts replaces the usual one. */
   readonly network: readonly SandboxMount[]
   /** The host user of builds: a dedicated unprivileged one if the daemon is root. */
   readonly uid: number
@@ -74,9 +76,10 @@ const COPIED_BYTES_MAX = 64 * 1024
 const DEVICES = ['null', 'zero', 'full', 'random', 'urandom']
 /** Files with the names of ports and protocols, which programs look up for loopback connections as well. */
 const NAMES = ['/etc/services', '/etc/protocols']
+const CERTIFICATES = '/etc/ssl/certs'
 const NETWORK = [
   '/etc/resolv.conf',
-  '/etc/ssl/certs',
+  CERTIFICATES,
   '/etc/pki/tls/certs',
   '/etc/pki/ca-trust',
   '/etc/ca-certificates',
@@ -123,10 +126,42 @@ export function readHostLayout(directory: string): HostLayout {
   made.push(...nameMounts())
   const tools = toolMounts()
   const devices = DEVICES.map((name) => deviceAt(`/dev/${name}`))
-  const network: SandboxMount[] = []
-  // Mount the network configuration files read-only, even in an image.
-  for (const path of NETWORK) network.push(...hostTarget(path, 'file'))
+  const network = networkMounts(directory)
   return { root, tools, etc: made, storeEtc, devices, network, ...buildUserIds() }
+}
+
+function networkMounts(directory: string): SandboxMount[] {
+  const hosts = ETC.hosts + (ifAccessible(() => readFileSync('/etc/hosts', 'utf8')) ?? '')
+  // Mount the network configuration files read-only, even in an image.
+  const mounts = NETWORK.flatMap((path) => hostTarget(path, 'file'))
+  const bundle = ifAccessible(() => realpathSync(join(CERTIFICATES, 'ca-certificates.crt')))
+  const dangles = bundle !== undefined && !mounts.some(({ from }) => bundle.startsWith(`${from}/`))
+  return [
+    ...writeEtc(directory, 'network-etc', { hosts }),
+    ...mounts.map((mount) =>
+      dangles && mount.at === CERTIFICATES
+        ? { ...mount, from: copyCertificates(directory) }
+        : mount,
+    ),
+  ]
+}
+
+/** Returns a directory with the contents of the host's certificates, which on NixOS and Guix System are links into the store. */
+function copyCertificates(directory: string): string {
+  const files: Record<string, string> = {}
+  for (const name of readdirSync(CERTIFICATES)) {
+    const path = join(CERTIFICATES, name)
+    const found = ifAccessible(() => statSync(path))
+    // A build can read the copy, so everybody must be allowed to read the original.
+    if (found?.isFile() === true && (found.mode & 0o004) !== 0)
+      files[name] = readFileSync(path, 'utf8')
+  }
+  writeEtc(directory, 'certificates', files)
+  const copy = join(directory, 'certificates')
+  chmodSync(copy, 0o755)
+  for (const name of readdirSync(copy))
+    if (!Object.hasOwn(files, name)) rmSync(join(copy, name), { force: true })
+  return copy
 }
 
 /** All files of the host that every build without an image sees. */
@@ -172,7 +207,7 @@ export function sandboxMountsOf(
 
 /** Returns the mounts that a build shares with other builds of its kind, in order. */
 export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMount[] {
-  const places: SandboxMount[] = []
+  let places: SandboxMount[] = []
   if (spec.store !== undefined) {
     places.push(...layout.storeEtc[spec.store.directory], deviceAt('/dev/tty'))
     if (spec.store.directory === '/nix/store') places.push(...binShMountsFor(spec.argv[0] ?? ''))
@@ -180,7 +215,14 @@ export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
   else places.push(...layout.etc.map(besideImage))
   places.push(...layout.devices)
   for (const path of spec.devices ?? []) places.push(deviceAt(path))
-  if (spec.network) places.push(...layout.network)
+  if (spec.network) {
+    places = [...places.filter(({ at }) => at !== '/etc/hosts'), ...layout.network]
+    // Nix and Guix give a fixed-output build these files too.
+    if (spec.store !== undefined)
+      places.push(
+        ...layout.etc.filter(({ at }) => at === '/etc/nsswitch.conf' || at === '/etc/services'),
+      )
+  }
   places.push(
     ...(spec.image === undefined ? [VAR_TMP] : []),
     { kind: 'link', from: 'pts/ptmx', at: '/dev/ptmx' },
