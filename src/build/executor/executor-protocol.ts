@@ -102,6 +102,8 @@ export interface GuestSpec {
 
 export interface NixStoreSpec {
   readonly directory: StoreDirectory
+  /** Whether the builder may create user namespaces, and mount in them. */
+  readonly allowsNamespaces?: boolean | undefined
   /** Initial files of the builder's working directory: content by name. */
   readonly files: Readonly<Record<string, string>>
 }
@@ -220,7 +222,11 @@ const Spec: z.ZodType<BuildSpec> = z
     env: z.record(text.regex(/^[^=]+$/), text),
     cwd: InnerPath,
     store: z
-      .object({ directory: z.enum(STORE_DIRECTORIES), files: z.record(FileName, z.string()) })
+      .object({
+        directory: z.enum(STORE_DIRECTORIES),
+        allowsNamespaces: z.boolean().optional(),
+        files: z.record(FileName, z.string()),
+      })
       .optional(),
     inputs: z.array(
       z.object({

@@ -48,6 +48,7 @@ export function encodeSandboxSpec(
   for (const { name, value } of spec.credentials ?? [])
     words.push('credential', `${name}=${Buffer.from(value, 'base64').toString('hex')}`)
   if (spec.store !== undefined) {
+    if (spec.store.allowsNamespaces === true) words.push('namespaces')
     const group = NIX_BUILD_GIDS[spec.store.directory]
     words.push(
       'fixed-addresses',

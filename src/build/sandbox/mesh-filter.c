@@ -35,6 +35,7 @@ struct filter {
 	struct sock_filter code[RULES_MAX];
 	place first;
 	int has_listener;
+	int allows_namespaces; /* mounts and owners are left to the kernel, which allows them in the build's own namespaces */
 	place allowed, refused; /* the ALLOW and EPERM returns of the current section */
 };
 
@@ -100,6 +101,7 @@ static place check_id(struct filter *filter, int argument, uint32_t own, place n
 /* Refuses chown to other IDs with EPERM, as fakeroot expects. The kernel would return EINVAL for unmapped IDs. */
 static place check_owners(struct filter *filter, int argument, gid_t gid)
 {
+	if (filter->allows_namespaces) return filter->allowed;
 	return check_id(filter, argument, INNER_ID, check_id(filter, argument + 1, gid, filter->allowed));
 }
 
@@ -116,7 +118,7 @@ static place check_socket(struct filter *filter)
 /* The system call numbers of one ABI; -1 for a call that it lacks. */
 struct abi {
 	uint32_t name;
-	const short *forbidden, *absent, *attributes;
+	const short *forbidden, *mounts, *absent, *attributes;
 	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, open, openat, creat, mknod, mknodat, socket, socketpair, ioctl;
 	uint32_t ends; /* numbers from here on belong to another ABI; 0 for none */
 };
@@ -149,6 +151,7 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	place absent = answer_error(filter, ENOSYS), calls[CALLS_MAX];
 	for (int call = 0; call < CALLS_MAX; call++) calls[call] = filter->allowed;
 	set_calls(calls, abi->forbidden, filter->refused);
+	if (!filter->allows_namespaces) set_calls(calls, abi->mounts, filter->refused);
 	set_calls(calls, abi->absent, absent);
 	set_calls(calls, abi->attributes, answer_error(filter, ENOTSUP));
 	place set_id = filter->has_listener ? put(filter, BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF) : filter->refused;
@@ -181,27 +184,31 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 
 /*
  * Forbidden: perf_event_open, bpf, kexec_load, kexec_file_load, init_module, finit_module, delete_module,
- * create_module, mount, umount, umount2, pivot_root, swapon, swapoff, reboot, acct, quotactl, settimeofday,
+ * create_module, swapon, swapoff, reboot, acct, quotactl, settimeofday,
  * stime, clock_settime, clock_adjtime, iopl, ioperm, fanotify_init, syslog, open_by_handle_at,
- * lookup_dcookie, nfsservctl, setns; and with one number everywhere: open_tree 428, move_mount 429,
- * fsopen 430, fsconfig 431, fsmount 432, fspick 433, mount_setattr 442, quotactl_fd 443, open_tree_attr 467.
+ * lookup_dcookie, nfsservctl; and with one number everywhere: quotactl_fd 443.
+ * Mounts: mount, umount, umount2, pivot_root, setns; open_tree 428, move_mount 429,
+ * fsopen 430, fsconfig 431, fsmount 432, fspick 433, mount_setattr 442, open_tree_attr 467.
  * Absent: add_key, request_key, keyctl, userfaultfd, io_uring_setup 425, io_uring_enter 426,
  * io_uring_register 427, openat2 437 (its mode is in memory, where no filter sees it).
  * Attributes: {,l,f}{set,get,list,remove}xattr; setxattrat 463, getxattrat, listxattrat, removexattrat 466.
  */
-#define FORBIDDEN_EVERYWHERE 428, 429, 430, 431, 432, 433, 442, 443, 467, -1
+#define FORBIDDEN_EVERYWHERE 443, -1
+#define MOUNTS_EVERYWHERE 428, 429, 430, 431, 432, 433, 442, 467, -1
 #define ABSENT_EVERYWHERE 425, 426, 427, 437, -1
 #define ATTRIBUTES_EVERYWHERE 463, 464, 465, 466, -1
 
 #if defined(__x86_64__)
 static const struct abi ABIS[] = {
 	{.name = AUDIT_ARCH_X86_64, .ends = 0x40000000u, /* x32 */
-		.forbidden = (const short[]){298, 321, 246, 320, 175, 313, 176, 174, 165, 166, 155, 167, 168, 169, 163, 179, 164, 227, 305, 172, 173, 300, 103, 304, 212, 180, 308, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){298, 321, 246, 320, 175, 313, 176, 174, 167, 168, 169, 163, 179, 164, 227, 305, 172, 173, 300, 103, 304, 212, 180, FORBIDDEN_EVERYWHERE},
+		.mounts = (const short[]){165, 166, 155, 308, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){248, 249, 250, 323, ABSENT_EVERYWHERE},
 		.attributes = (const short[]){188, 189, 190, 191, 192, 193, 194, 195, 196, 197, 198, 199, ATTRIBUTES_EVERYWHERE},
 		.chown = 92, .lchown = 94, .fchown = 93, .fchownat = 260, .chmod = 90, .fchmod = 91, .fchmodat = 268, .open = 2, .openat = 257, .creat = 85, .mknod = 133, .mknodat = 259, .socket = 41, .socketpair = 53, .ioctl = 16},
 	{.name = AUDIT_ARCH_I386,
-		.forbidden = (const short[]){336, 357, 283, 128, 350, 129, 127, 21, 22, 52, 217, 87, 115, 88, 51, 131, 79, 25, 264, 343, 404, 405, 110, 101, 338, 103, 342, 253, 169, 346, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){336, 357, 283, 128, 350, 129, 127, 87, 115, 88, 51, 131, 79, 25, 264, 343, 404, 405, 110, 101, 338, 103, 342, 253, 169, FORBIDDEN_EVERYWHERE},
+		.mounts = (const short[]){21, 22, 52, 217, 346, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){286, 287, 288, 374, ABSENT_EVERYWHERE},
 		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237, ATTRIBUTES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 298, .chmod = 15, .fchmod = 94, .fchmodat = 306, .open = 5, .openat = 295, .creat = 8, .mknod = 14, .mknodat = 297, .socket = 359, .socketpair = 360, .ioctl = 54},
@@ -209,12 +216,14 @@ static const struct abi ABIS[] = {
 #elif defined(__aarch64__)
 static const struct abi ABIS[] = {
 	{.name = AUDIT_ARCH_AARCH64,
-		.forbidden = (const short[]){241, 280, 104, 294, 105, 273, 106, 40, 39, 41, 224, 225, 142, 89, 60, 170, 112, 266, 262, 116, 265, 18, 42, 268, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){241, 280, 104, 294, 105, 273, 106, 224, 225, 142, 89, 60, 170, 112, 266, 262, 116, 265, 18, 42, FORBIDDEN_EVERYWHERE},
+		.mounts = (const short[]){40, 39, 41, 268, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){217, 218, 219, 282, ABSENT_EVERYWHERE},
 		.attributes = (const short[]){5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, ATTRIBUTES_EVERYWHERE},
 		.chown = -1, .lchown = -1, .fchown = 55, .fchownat = 54, .chmod = -1, .fchmod = 52, .fchmodat = 53, .open = -1, .openat = 56, .creat = -1, .mknod = -1, .mknodat = 33, .socket = 198, .socketpair = 199, .ioctl = 29},
 	{.name = AUDIT_ARCH_ARM,
-		.forbidden = (const short[]){364, 386, 347, 401, 128, 379, 129, 21, 52, 218, 87, 115, 88, 51, 131, 79, 262, 372, 404, 405, 367, 103, 371, 249, 169, 375, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){364, 386, 347, 401, 128, 379, 129, 87, 115, 88, 51, 131, 79, 262, 372, 404, 405, 367, 103, 371, 249, 169, FORBIDDEN_EVERYWHERE},
+		.mounts = (const short[]){21, 52, 218, 375, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){309, 310, 311, 388, ABSENT_EVERYWHERE},
 		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237, ATTRIBUTES_EVERYWHERE},
 		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333, .open = 5, .openat = 322, .creat = 8, .mknod = 14, .mknodat = 324, .socket = 281, .socketpair = 288, .ioctl = 54},
@@ -223,9 +232,9 @@ static const struct abi ABIS[] = {
 static const struct abi ABIS[1]; /* other machines have no filter */
 #endif
 
-static int install_filter(unsigned flags)
+static int install_filter(const struct spec *spec, unsigned flags)
 {
-	struct filter filter = {.first = RULES_MAX, .has_listener = (flags & SECCOMP_FILTER_FLAG_NEW_LISTENER) != 0};
+	struct filter filter = {.first = RULES_MAX, .has_listener = (flags & SECCOMP_FILTER_FLAG_NEW_LISTENER) != 0, .allows_namespaces = spec->allows_namespaces};
 	place other = answer_error(&filter, ENOSYS);
 	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;) other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], getgid()), other);
 	place first = load(&filter, offsetof(struct seccomp_data, arch));
@@ -243,11 +252,11 @@ static int apply_filter(const struct spec *spec)
 	if (ABIS[0].name == 0) return -1;
 	if (!spec->refuses_set_id) {
 		unsigned flags = SPECULATION_ALLOWED | SECCOMP_FILTER_FLAG_NEW_LISTENER;
-		int listener = install_filter(flags | WAIT_KILLABLE);
-		if (listener < 0) listener = install_filter(flags); /* before Linux 5.19 */
+		int listener = install_filter(spec, flags | WAIT_KILLABLE);
+		if (listener < 0) listener = install_filter(spec, flags); /* before Linux 5.19 */
 		if (listener >= 0) return listener;
 	}
-	if (install_filter(SPECULATION_ALLOWED) == 0 || (errno == EINVAL && install_filter(0) == 0)) return -1;
+	if (install_filter(spec, SPECULATION_ALLOWED) == 0 || (errno == EINVAL && install_filter(spec, 0) == 0)) return -1;
 	if (errno != EINVAL && errno != ENOSYS) fail_errno("apply the filter of system calls");
 	return -1;
 }

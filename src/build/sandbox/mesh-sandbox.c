@@ -18,6 +18,7 @@
  *   linux32               use the 32-bit personality
  *   fixed-addresses       disable address randomization, if permitted
  *   refuse-set-id         calls with a setuid or setgid bit fail, as under Nix
+ *   namespaces            with refuse-set-id: the build may create user namespaces, and mount in them
  *   emulator PROGRAM      a static emulator on the host
  *   binary FORMAT         the emulator's binfmt_misc pattern, `offset:magic:mask`
  *   flags FLAGS           the emulator's binfmt_misc flags
@@ -151,10 +152,12 @@ static void register_emulator(const struct spec *spec, int emulator)
 }
 
 /* Drops all capabilities permanently, also across exec. */
-static void drop_rights(void)
+static void drop_rights(const struct spec *spec, int as_root)
 {
 	/* A new user namespace would be a new set of capabilities, and much more of the kernel to attack. */
-	write_file("/proc/sys/user/max_user_namespaces", "0");
+	if (!spec->allows_namespaces) write_file("/proc/sys/user/max_user_namespaces", "0");
+	/* A build with the daemon's user owns the files of its cgroup. If it could mount them, it could lift its limits. */
+	else if (!as_root) write_file("/proc/sys/user/max_cgroup_namespaces", "0");
 	for (int capability = 0; prctl(PR_CAPBSET_DROP, capability, 0, 0, 0) == 0; capability++) continue;
 	if (errno != EINVAL) fail_errno("drop the bounding set");
 	check(prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0), "clear the ambient capabilities");
@@ -190,7 +193,7 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 	}
 	gid_t inner_gid = spec->inner_gid == 0 ? INNER_ID : spec->inner_gid;
 	enter_user_namespace(INNER_ID, inner_gid, uid, gid, 0);
-	drop_rights();
+	drop_rights(spec, as_root);
 	check(prctl(PR_SET_DUMPABLE, 0, 0, 0, 0), "set not dumpable"); /* the build may not trace its init */
 	/* Changing credentials clears the parent-death signal, so set it last. The poll detects an earlier death. */
 	check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");

@@ -19,7 +19,7 @@ struct spec {
 	/* The only supplementary group of the build; 0 for none. */
 	gid_t device_gid;
 	const char *root, *cwd, *jobserver, *program, *host;
-	int network, linux32, fixed_addresses, refuses_set_id, terminal;
+	int network, linux32, fixed_addresses, refuses_set_id, allows_namespaces, terminal;
 	const char *layers[LAYERS_MAX], *changes, *emulator, *binary, *flags;
 	int layer_count, in_memory;
 	const char *overlay, *upper, *scratch;
@@ -77,7 +77,7 @@ static int is_mount(const char *key)
 static int is_flag(const char *key)
 {
 	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") || !strcmp(key, "refuse-set-id") ||
-		!strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared") || !strcmp(key, "in-memory");
+		!strcmp(key, "namespaces") || !strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared") || !strcmp(key, "in-memory");
 }
 
 static void add_layer(struct spec *spec, const char *path)
@@ -134,6 +134,7 @@ static void parse_spec(struct spec *spec)
 			else if (!strcmp(key, "linux32")) spec->linux32 = 1;
 			else if (!strcmp(key, "fixed-addresses")) spec->fixed_addresses = 1;
 			else if (!strcmp(key, "refuse-set-id")) spec->refuses_set_id = 1;
+			else if (!strcmp(key, "namespaces")) spec->allows_namespaces = 1;
 			else if (!strcmp(key, "plain")) spec->plain = 1;
 			else if (!strcmp(key, "shared")) spec->shared_size = at;
 			else if (!strcmp(key, "in-memory")) spec->in_memory = 1;

@@ -292,7 +292,7 @@ __attribute__((noreturn)) static void run_init(struct spec *spec, const struct s
 	}
 	if (spec->uid != 0) {
 		gid_t gid = spec->inner_gid == 0 ? spec->gid : spec->inner_gid;
-		if (access("/proc/sys/user/max_user_namespaces", F_OK) == 0) write_file("/proc/sys/user/max_user_namespaces", "0");
+		if (!spec->allows_namespaces && access("/proc/sys/user/max_user_namespaces", F_OK) == 0) write_file("/proc/sys/user/max_user_namespaces", "0");
 		check(setresgid(gid, gid, gid), "setresgid");
 		check(setresuid(spec->uid, spec->uid, spec->uid), "setresuid");
 		check(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "set no_new_privs");
