@@ -125,7 +125,11 @@ export async function openCluster(
       run(
         join(programs, 'mesh'),
         args,
-        { ...options, env: { MESH_SOCKET: daemon.file.socket, ...options.env } },
+        // Without NIX_CONFIG, `mesh submit` would query the public binary cache.
+        {
+          ...options,
+          env: { MESH_SOCKET: daemon.file.socket, NIX_CONFIG: 'substituters =', ...options.env },
+        },
         signal,
       ),
     keep() {

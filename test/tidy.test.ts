@@ -23,7 +23,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
       '@ipld/dag-cbor',
     ],
   },
-  io: { folders: ['wire', 'base'], packages: ['node:*'] },
+  io: { folders: ['wire', 'base'], packages: ['node:*', 'undici'] },
   formats: { folders: ['io', 'wire', 'base'], packages: ['node:*', 'smol-toml'] },
   files: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
   install: { folders: ['formats', 'io', 'wire', 'base'], packages: ['node:*', 'zod'] },
@@ -35,7 +35,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   views: { folders: ['wire', 'base'], packages: [] },
   nix: {
     folders: ['files', 'formats', 'io', 'wire', 'base'],
-    packages: ['node:*', '@noble/curves/*'],
+    packages: ['node:*', '@noble/curves/*', 'undici'],
   },
   build: {
     folders: [
@@ -79,7 +79,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
   web: { folders: ['views', 'wire', 'base'], packages: ['preact', 'preact/*', 'uplot'] },
   client: {
-    folders: ['files', 'formats', 'io', 'views', 'wire', 'base'],
+    folders: ['nix', 'files', 'formats', 'io', 'views', 'wire', 'base'],
     packages: ['node:*', 'zod', 'undici'],
   },
   compile: {
@@ -192,7 +192,7 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
   [/\bconsole\./, /^cli\//, 'log with the logger passed in'],
   [
     /\bprocess\.env\b/,
-    /^(?:cli\/|node\/config\/config-io\.ts$|store\/external-http\.ts$)/,
+    /^(?:cli\/|node\/config\/config-io\.ts$|io\/net\/external-http\.ts$)/,
     'make it a setting, or take the Env of node/config/config-io.ts',
   ],
   [

@@ -337,7 +337,7 @@ const TABLE = {
     'a source cannot be fetched',
     EXIT.temporary,
     true,
-    'No URL of a declared source and no mirror sent it. The message has the result of each.',
+    'No URL of a declared source and no mirror sent it, or a binary cache of Nix or Guix keeps failing. The message has the result of each.',
   ),
   MESH0505: entry(
     'the infrastructure failed',

@@ -106,6 +106,8 @@ export interface WorkerOptions {
   /** Parent of the attempt directories. It must be on the store's file system. */
   readonly directory: string
   readonly mirrors: readonly string[]
+  /** The features that the operator has configured. */
+  readonly features?: readonly string[]
   /** Variables that name the proxies of this machine, for builds with network. */
   readonly proxies?: Readonly<Record<string, string>>
 }

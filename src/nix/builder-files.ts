@@ -129,7 +129,7 @@ function structuredAttributes(
   const added = Object.fromEntries(
     Object.entries(graphs).map(([name, roots]) => [
       name,
-      graphJson(source, [roots].flat().map(String)),
+      graphJson(source, [roots].flat(Infinity).map(String)),
     ]),
   )
   const all: Record<string, unknown> = { ...value, ...added, outputs: paths }

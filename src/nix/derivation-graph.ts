@@ -7,7 +7,6 @@ import { isAttributeTrue } from './attributes.ts'
 import type { StoreDerivation } from './derivation-text.ts'
 import {
   EMPTY_IMAGE_TREE,
-  inputNameOfPath,
   toMeshDerivation,
   nameOfDerivation,
   drvTextForWorker,
@@ -16,15 +15,11 @@ import {
 } from './mesh-derivation.ts'
 import { StoreObjectFetchPlan, type LocateStoreObjects } from './object-plan.ts'
 import { hashPartOfPath } from './store-path.ts'
-import {
-  DERIVATIONS_MAX,
-  type Derivation,
-  type Graph,
-  type InputRef,
-} from '../wire/jobs/derivation.ts'
+import { type Graph, type InputRef } from '../wire/jobs/derivation.ts'
 import { refOfBytes, sha256, type Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
-import { API_BODY_BYTES_MAX } from '../wire/work/work-messages.ts'
+import { withGitCheckout } from './git-download.ts'
+import { PartCollector, type EarlierOutputs, type GraphPart } from './graph-parts.ts'
 
 /** A compact summary of a derivation, since 50,000 may be in memory. */
 export interface DerivationSummary {
@@ -38,9 +33,6 @@ export const summaryOf = (derivation: StoreDerivation): DerivationSummary => ({
   inputs: derivation.inputDerivations,
   sources: derivation.inputSources,
 })
-
-/** Maximum JSON size of one request's derivations, leaving space for the rest of the request body. */
-const PART_BYTES_MAX = API_BODY_BYTES_MAX - 1024 * 1024
 
 interface BlobCollector {
   addBytes(digest: Digest, bytes: Uint8Array): void
@@ -57,6 +49,11 @@ export interface GraphPlanDeps {
     plan: StoreObjectFetchPlan,
   ) => Promise<Record<string, InputRef>>
   readonly partBytesMax?: number
+  readonly earlier?: EarlierOutputs
+  /** Whether to build the wanted derivations even if their outputs exist. */
+  readonly rebuilds?: boolean
+  /** Receives the `.drv` paths of all that is left to build, in this part or later. */
+  readonly onPlanned?: (toBuild: ReadonlySet<string>) => void
 }
 
 /**
@@ -65,93 +62,86 @@ export interface GraphPlanDeps {
  * the built outputs.
  */
 export async function planDerivationGraph(
-  { upload, find, read, inputsFor, partBytesMax = PART_BYTES_MAX }: GraphPlanDeps,
+  deps: GraphPlanDeps,
   known: ReadonlyMap<string, DerivationSummary>,
   wanted: ReadonlyMap<string, string>,
-): Promise<{ readonly graph: Graph; readonly laterCount: number }> {
+): Promise<GraphPart> {
+  const { upload, find, read, inputsFor, earlier = new Map(), rebuilds = false } = deps
   const taken = new Set(wanted.values())
   const plan = new StoreObjectFetchPlan(find, taken)
-  const needed = await derivationsToBuild(known, plan, [...wanted.keys()])
-  const names = new Map<string, string>()
-  const derivations: Derivation[] = []
-  let sizeBytes = 0
-  for (const [path, { inputs: made, sources }] of known) {
+  const forced = new Set(
+    wanted
+      .keys()
+      .filter(
+        (path) => rebuilds && !outputPathsOf(known, path).some((object) => earlier.has(object)),
+      ),
+  )
+  const needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
+  deps.onPlanned?.(needed)
+  await plan.available([...needed].flatMap((path) => outputPathsOf(known, path)))
+  const part = new PartCollector(earlier, deps.partBytesMax)
+  for (const [path, { inputs: made, sources, outputs }] of known) {
     if (!needed.has(path)) continue
     const name = wanted.get(path) ?? uniqueDerivationName(path, taken)
-    const inputs = await inputsFor(sources, plan)
-    const seen = [...sources]
-    for (const [input, outputs] of made)
-      for (const output of outputs) {
-        const object = known.get(input)?.outputs.get(output) ?? missing(input)
-        const derivation = names.get(input)
-        seen.push(object)
-        // Name inputs by store path, since different derivations may produce the same object.
-        if (derivation === undefined) Object.assign(inputs, plan.inputsFor([object]))
-        else
-          inputs[inputNameOfPath(object)] = {
-            kind: 'output',
-            derivation,
-            output: outputVariableOf(output),
-          }
-      }
+    const objects = made.flatMap(([input, names]) => outputPathsOf(known, input, names))
+    const inputs = plan.inputsFor(objects)
+    part.offer(plan.derivations.splice(0))
+    for (const [output, object] of outputs)
+      plan.provide(object, { kind: 'output', derivation: name, output: outputVariableOf(output) })
+    // Sources are read only for the derivations of this part, but they may have to be fetched by another.
+    if (part.defers(name, [...outputs.values()], inputs)) continue
+    const ofSources = await inputsFor(sources, plan)
+    part.offer(plan.derivations.splice(0))
+    if (part.defers(name, [], ofSources)) continue
     const derivation = await read(path)
     refuseOpen(path, derivation)
-    const recipe = addBytes(upload, drvTextForWorker(derivation, seen))
-    const whole = toMeshDerivation(derivation, {
+    const seen = [...sources, ...objects]
+    // The worker keeps outputs that exist already. It can hide them from the builder only if `seen` is not empty.
+    const kept = forced.has(path) || seen.length === 0 ? {} : plan.closuresInMesh(outputs.values())
+    const build = toMeshDerivation(derivation, {
       name,
-      recipe,
-      inputs,
+      recipe: addBytes(upload, drvTextForWorker(derivation, seen)),
+      inputs: { ...ofSources, ...inputs, ...kept },
       run: NIX_BUILD_TIME_LIMITS,
       where: path,
     })
-    sizeBytes += JSON.stringify(whole).length
-    const isFull =
-      sizeBytes > partBytesMax || derivations.length + plan.derivations.length >= DERIVATIONS_MAX
-    if (isFull && derivations.length > 0) break
-    derivations.push(whole)
-    names.set(path, name)
+    part.addTogether(withGitCheckout(derivation, build))
   }
-  const laterCount = needed.size - names.size
-  const asked =
-    laterCount === 0 ? [...wanted.keys()] : neededLater(known, { needed, names, wanted })
-  for (const path of asked) {
-    if (names.has(path)) continue
-    const { outputs } = known.get(path) ?? missing(path)
-    const name = wanted.get(path) ?? missing(path)
-    plan.add(
-      name,
-      new Map([...outputs].map(([output, object]) => [outputVariableOf(output), object])),
-    )
-    names.set(path, name)
+  const existing = [...wanted].filter(([path]) => !needed.has(path))
+  plan.inputsFor(existing.flatMap(([path]) => outputPathsOf(known, path)))
+  part.offer(plan.derivations.splice(0))
+  // The last part outputs all targets, also those that it does not build.
+  if (part.laterCount === 0) {
+    for (const [path, name] of existing) {
+      const { outputs } = known.get(path) ?? missing(path)
+      plan.add(
+        name,
+        new Map([...outputs].map(([output, object]) => [outputVariableOf(output), object])),
+      )
+    }
+    part.addTogether(plan.derivations)
   }
   upload.addBytes(sha256(EMPTY_IMAGE_TREE), EMPTY_IMAGE_TREE)
   for (const [digest, bytes] of plan.blobs) upload.addBytes(digest, bytes)
+  const { derivations, laterCount } = part
   const [name = '', ...others] = wanted.values()
   const graph: Graph = {
     v: 1,
     name: others.length === 0 ? name : `${name} and ${others.length} more`,
-    derivations: [...plan.derivations, ...derivations],
-    wanted: asked.map((path) => names.get(path) ?? missing(path)),
+    derivations,
+    wanted: laterCount === 0 ? [...wanted.values()] : derivations.map((one) => one.name),
   }
   return { graph, laterCount }
 }
 
-/** Returns the targets of one batch of a split graph: derivations that the user or a later batch needs. */
-function neededLater(
+/** Returns the store paths of the named outputs of a derivation, or of all. */
+function outputPathsOf(
   known: ReadonlyMap<string, DerivationSummary>,
-  {
-    needed,
-    names,
-    wanted,
-  }: {
-    readonly needed: ReadonlySet<string>
-    readonly names: ReadonlyMap<string, string>
-    readonly wanted: ReadonlyMap<string, string>
-  },
+  path: string,
+  names?: readonly string[],
 ): string[] {
-  const later = [...needed].filter((path) => !names.has(path))
-  const inputs = later.flatMap((path) => known.get(path)?.inputs.map(([input]) => input) ?? [])
-  return [...new Set([...inputs, ...wanted.keys()])].filter((path) => names.has(path))
+  const { outputs } = known.get(path) ?? missing(path)
+  return names?.map((name) => outputs.get(name) ?? missing(path)) ?? [...outputs.values()]
 }
 
 /** Rejects derivations that opt out of the sandbox, since their outputs depend on the machine. Throws MESH0203. */
@@ -167,27 +157,41 @@ function refuseOpen(path: string, derivation: StoreDerivation): void {
     )
 }
 
-/** Returns the derivations whose needed outputs are not available. Queries one graph level at a time. */
+/**
+ * Returns the derivations whose needed outputs are not available, and the `forced` ones. If an output lacks only one of
+ * its references, only that is built, as in Nix. Queries one graph level at a time.
+ */
 export async function derivationsToBuild(
   known: ReadonlyMap<string, DerivationSummary>,
   plan: StoreObjectFetchPlan,
   wanted: readonly string[],
+  forced: ReadonlySet<string> = new Set(),
 ): Promise<ReadonlySet<string>> {
+  const positions = new Map(known.keys().map((path, at) => [path, at]))
+  const producers = new Map<string, string>()
+  for (const [path, { outputs }] of known)
+    for (const object of outputs.values()) if (!producers.has(object)) producers.set(object, path)
+  const positionOf = (path = ''): number => positions.get(path) ?? Infinity
   const built = new Set<string>()
-  let level = new Map(wanted.map((path) => [path, [...(known.get(path)?.outputs.keys() ?? [])]]))
+  let level = new Map(wanted.map((path) => [path, new Set(outputPathsOf(known, path))]))
   while (level.size > 0) {
-    const needed = [...level].map(([path, outputs]) => {
-      const { outputs: paths } = known.get(path) ?? missing(path)
-      return [path, outputs.flatMap((output) => paths.get(output) ?? [])] as const
-    })
-    const available = await plan.available(needed.flatMap(([, paths]) => paths))
-    const next = new Map<string, string[]>()
-    for (const [path, paths] of needed) {
-      if (built.has(path) || paths.every((object) => available.has(object))) continue
+    await plan.available([...level.values().flatMap((objects) => objects)])
+    const next = new Map<string, Set<string>>()
+    const need = (path: string, object: string): void => {
+      if (!built.has(path)) next.set(path, (next.get(path) ?? new Set<string>()).add(object))
+    }
+    for (const [path, objects] of level) {
+      if (built.has(path)) continue
+      const absent = [...objects].flatMap((object) => [...plan.missingFrom(object)])
+      const isOfDependency = (object: string): boolean =>
+        !objects.has(object) && positionOf(producers.get(object)) < positionOf(path)
+      if (!forced.has(path) && absent.every(isOfDependency)) {
+        for (const object of absent) need(producers.get(object) ?? missing(object), object)
+        continue
+      }
       built.add(path)
-      for (const [input, outputs] of known.get(path)?.inputs ?? [])
-        if (!built.has(input))
-          next.set(input, [...new Set([...(next.get(input) ?? []), ...outputs])])
+      for (const [input, names] of known.get(path)?.inputs ?? [])
+        for (const object of outputPathsOf(known, input, names)) need(input, object)
     }
     level = next
   }

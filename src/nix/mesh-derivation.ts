@@ -23,6 +23,7 @@ import { fixedOutput } from './derivation-hash.ts'
 import { printDerivation, type StoreDerivation } from './derivation-text.ts'
 import { hasBuiltinBuilder } from './download.ts'
 import { storeBaseNameOf, hashPartOfPath, nameOf } from './store-path.ts'
+import { MeshError } from '../base/errors.ts'
 
 /** Default time limits for store builds; the same as Hydra's. */
 export const NIX_BUILD_TIME_LIMITS: RunLimits = {
@@ -33,7 +34,7 @@ export const NIX_BUILD_TIME_LIMITS: RunLimits = {
 const NAME_CHARS_MAX = 100
 const CPUS_MAX = 64
 /** Nix system features that need no node feature: every node has them, or they map to a CPU count. */
-const PLAIN_FEATURES = new Set(['big-parallel', 'benchmark', 'nixos-test', 'uid-range'])
+const PLAIN_FEATURES = new Set(['big-parallel', 'benchmark', 'nixos-test'])
 
 /** The empty image that store builds run in, so that they see nothing of the host. This blob must be stored. */
 export const EMPTY_IMAGE_TREE = encodeTree([])
@@ -90,7 +91,7 @@ export function toMeshDerivation(
     ),
     system: system === 'builtin' ? 'any' : (normalizeSystemName(system) ?? system),
     network: fixedOutput(derivation) !== undefined,
-    needs: needsOf(derivation),
+    needs: needsOf(derivation, where),
     run,
     where,
   }
@@ -122,9 +123,18 @@ export function closureFetchDerivation(
   }
 }
 
-function needsOf(derivation: StoreDerivation): ResourceNeeds {
+/** Throws MESH0203 for a feature that no node can have. */
+function needsOf(derivation: StoreDerivation, where: string): ResourceNeeds {
   const attributes = new Attributes(derivation)
   const asked = attributes.wordsOf('requiredSystemFeatures') ?? []
+  if (asked.includes('uid-range'))
+    throw new MeshError(
+      'MESH0203',
+      `${where} requires the feature uid-range, but a build has only one user ID`,
+      {
+        hints: ['build it with a Nix that has this feature; mesh then uses its output'],
+      },
+    )
   // A derivation does not show that its builder is parallel: Guix has no attribute for it, and in nixpkgs the hooks of
   // CMake, Meson and Cargo decide at build time. So a build gets the free CPUs unless it is known to be serial.
   const isSerial =

@@ -29,6 +29,9 @@ export interface NarInfo {
   readonly caches?: readonly string[] | undefined
 }
 
+/** Whether a binary cache's HTTP status means that it lacks the file. S3 responds with 403 if it may not be listed. */
+export const isAbsentStatus = (status: number): boolean => [403, 404, 410].includes(status)
+
 /** Reads a `.narinfo` from a stream, up to INFO_BYTES_MAX. */
 export async function readNarInfoText(source: AsyncIterable<Uint8Array>): Promise<string> {
   return Buffer.from(await collectBytes(source, INFO_BYTES_MAX)).toString('utf8')

@@ -9,7 +9,8 @@ import { printNarInfo, type NarInfo } from './narinfo.ts'
 
 export type StoreObjectLocation =
   | {
-      readonly kind: 'mesh'
+      /** `local` is the submitter's store. A job imports such an object, so that the mesh finds it afterwards. */
+      readonly kind: 'mesh' | 'local'
       readonly path: string
       readonly closure: BlobRef
       /** Referenced store paths that the closure does not contain. */
@@ -25,8 +26,9 @@ export type LocateStoreObjects = (
 export class StoreObjectFetchPlan {
   readonly #find: LocateStoreObjects
   readonly #found = new Map<string, StoreObjectLocation | undefined>()
-  /** The name of the fetch derivation for each store path. */
-  readonly #names = new Map<string, string>()
+  readonly #missing = new Map<string, ReadonlySet<string>>()
+  /** The output that builds or fetches each store path. */
+  readonly #provided = new Map<string, InputRef>()
   readonly #taken: Set<string>
   readonly derivations: Derivation[] = []
   /** Blobs that `derivations` refer to, which the caller must store. */
@@ -41,7 +43,7 @@ export class StoreObjectFetchPlan {
   /** Returns those of `paths` whose whole closure can be obtained. */
   async available(paths: readonly string[]): Promise<ReadonlySet<string>> {
     await this.#locate(paths)
-    return new Set(paths.filter((path) => this.#isWhole(path)))
+    return new Set(paths.filter((path) => this.missingFrom(path).size === 0))
   }
 
   async #locate(paths: readonly string[]): Promise<void> {
@@ -56,14 +58,36 @@ export class StoreObjectFetchPlan {
     }
   }
 
-  #isWhole(path: string, seen = new Set<string>()): boolean {
-    if (seen.has(path)) return true
-    seen.add(path)
+  /** Returns the paths in the closure of `path` that `available` did not find. */
+  missingFrom(path: string): ReadonlySet<string> {
+    const known = this.#missing.get(path)
+    if (known !== undefined) return known
+    const missing = new Set<string>()
+    this.#missing.set(path, missing)
     const object = this.#found.get(path)
-    return object !== undefined && referencesOf(object).every((other) => this.#isWhole(other, seen))
+    if (object === undefined) return missing.add(path)
+    for (const other of referencesOf(object))
+      for (const absent of this.missingFrom(other)) missing.add(absent)
+    return missing
   }
 
-  /** Returns the derivation inputs that provide the paths, which must all be available. */
+  /** Returns inputs for those of the located paths whose whole closure the mesh has in one piece. */
+  closuresInMesh(paths: Iterable<string>): Record<string, InputRef> {
+    const inputs: Record<string, InputRef> = {}
+    for (const path of paths) {
+      const object = this.#found.get(path)
+      if (object?.kind === 'mesh' && object.needs.length === 0)
+        inputs[inputNameOfPath(path)] = inputOfClosure(object.closure)
+    }
+    return inputs
+  }
+
+  /** Makes all later derivations take `path` from a build. */
+  provide(path: string, output: InputRef): void {
+    this.#provided.set(path, output)
+  }
+
+  /** Returns the derivation inputs that provide the paths, whose closures must be located or provided. */
   inputsFor(paths: Iterable<string>): Record<string, InputRef> {
     const inputs: Record<string, InputRef> = {}
     const add = (path: string): void => {
@@ -71,23 +95,25 @@ export class StoreObjectFetchPlan {
       if (name in inputs) return
       inputs[name] = this.#inputFor(path)
       const object = this.#found.get(path)
-      if (object?.kind === 'mesh') for (const other of object.needs) add(other)
+      if (object?.kind === 'mesh' && !this.#provided.has(path))
+        for (const other of object.needs) add(other)
     }
     for (const path of paths) add(path)
     return inputs
   }
 
   #inputFor(path: string): InputRef {
+    const provided = this.#provided.get(path)
+    if (provided !== undefined) return provided
     const object = this.#found.get(path)
     if (object === undefined) throw new Error(`${path} is not available`)
-    if (object.kind === 'mesh') return { kind: 'entry', entry: { kind: 'dir', ...object.closure } }
-    const known = this.#names.get(path)
-    if (known !== undefined) return { kind: 'output', derivation: known, output: 'out' }
-    const name = this.#nameFor(path)
-    this.#names.set(path, name)
+    if (object.kind === 'mesh') return inputOfClosure(object.closure)
+    const output = { kind: 'output', derivation: this.#nameFor(path), output: 'out' } as const
+    this.provide(path, output)
     const inputs = this.inputsFor(referencesOf(object))
-    this.add(name, new Map([['out', path]]), inputs)
-    return { kind: 'output', derivation: name, output: 'out' }
+    if (object.kind === 'local') inputs[inputNameOfPath(path)] = inputOfClosure(object.closure)
+    this.add(output.derivation, new Map([['out', path]]), inputs)
+    return output
   }
 
   /** Adds a derivation that outputs existing store objects, taken from `inputs` or fetched. */
@@ -122,6 +148,11 @@ export class StoreObjectFetchPlan {
 
 /** Returns the other store paths that must be located for this object. */
 const referencesOf = (object: StoreObjectLocation): readonly string[] =>
-  object.kind === 'mesh'
+  object.kind !== 'cache'
     ? object.needs
     : object.info.references.filter((path) => path !== object.path)
+
+const inputOfClosure = (closure: BlobRef): InputRef => ({
+  kind: 'entry',
+  entry: { kind: 'dir', ...closure },
+})

@@ -29,6 +29,7 @@ export function graphJson(source: ReferenceGraphInputs, roots: readonly string[]
       narSize: nar.sizeBytes,
       path,
       references,
+      valid: true,
     }
   })
 }

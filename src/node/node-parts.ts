@@ -45,7 +45,7 @@ import {
   type NarinfoSigningKeys,
 } from '../gateway/nix/cache-key.ts'
 import { NixObjectStore } from '../gateway/nix/store-objects.ts'
-import { UpstreamCacheClient } from '../gateway/nix/upstreams.ts'
+import { builtInKeysOf, UpstreamCacheClient } from '../nix/upstreams.ts'
 import { MeshExecutables } from './api/web/program-file.ts'
 import { PowerController } from './power/power-controller.ts'
 import { identityDirectory, openIdentity } from './process/identity.ts'
@@ -123,6 +123,7 @@ export async function openNodeComponents(ground: StartupContext): Promise<NodeCo
   const work = await openWork(ground, self, base, { ...blobs, machine: opening })
   const isEndpoint = config.endpoint !== undefined
   const endpointLinks = new EndpointLinks(ground.clock, { isEndpoint })
+  const { urls, keys } = config.upstreams
   const storeObjects = new NixObjectStore({
     clock: ground.clock,
     index: base.objects,
@@ -130,7 +131,7 @@ export async function openNodeComponents(ground: StartupContext): Promise<NodeCo
     upstreams: stack.use(
       new UpstreamCacheClient(
         { clock: ground.clock, log: ground.log.child({ component: 'nix' }) },
-        config.upstreams,
+        { urls, keys: [...keys, ...builtInKeysOf(urls)] },
       ),
     ),
     ask: storeObjectLocator((path, body) => self.port.ask(path, body)),

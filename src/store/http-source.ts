@@ -36,7 +36,7 @@ import {
 import { PresignedUrlReader } from './bucket/direct-reads.ts'
 import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
 import { decodeContentEncoding, withExactLength, parseBatch } from './http-body.ts'
-import { openRedirectingAgent, withoutPassword } from './external-http.ts'
+import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'
 import { pinnedConnector, type PeerTlsCredentials } from './pinned-connector.ts'
 import { withKeepAliveLimit } from './keep-alives.ts'
 import { awaitWithTimeout, withStallLimit } from './stall-limit.ts'

@@ -45,6 +45,9 @@ export class Workplace implements Disposable {
       MESH_WARM: '0',
       // Otherwise the load of this machine would decide where a compile runs.
       MESH_CC_LOCAL_CPUS: '0',
+      // Otherwise `mesh submit` would query the public binary caches.
+      NIX_CONFIG: 'substituters =',
+      GUIX_BUILD_OPTIONS: '--no-substitutes',
       // Share the compile cache, or each client would recompile its modules in the empty HOME.
       ...(COMPILED === undefined ? {} : { NODE_COMPILE_CACHE: COMPILED }),
       ...env,

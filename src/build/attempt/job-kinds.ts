@@ -26,6 +26,7 @@ export interface JobContext {
   readonly node: {
     readonly name: string
     readonly mirrors: readonly string[]
+    readonly features?: readonly string[]
     readonly proxies?: Readonly<Record<string, string>>
   }
   fetchInputs(): Promise<void>
@@ -75,7 +76,7 @@ export async function produceOutputs(
     return endOfDownload(await runBuiltinDownload(context, attempt, build))
   return context.runBuilder({
     action: actionWithStorePaths(action, build),
-    command: ({ jobs }) => nixBuilderCommand(build, jobs, context.node.proxies),
+    command: ({ jobs }) => nixBuilderCommand(build, jobs, context.node),
     storeOutputs: () => storeNixOutputs(context.store, build, attempt.directory),
   })
 }

@@ -18,6 +18,7 @@ import type { NarInfo } from '../../nix/narinfo.ts'
 import { isDerivation, parseStorePath, type StoreDirectory } from '../../nix/store-path.ts'
 import type { Action } from '../../wire/jobs/action.ts'
 import {
+  CHECKOUT_INPUT_NAME,
   NIX_STORE_BUILDER,
   NARINFO_INPUT_NAME,
   DRV_INPUT_NAME,
@@ -26,11 +27,19 @@ import type { BuildSpec } from '../executor/executor.ts'
 import type { ClosureCache } from './closure-cache.ts'
 import { parseNarInfoList } from './store-fetch.ts'
 import type { ReferenceGraphInputs } from '../../nix/reference-graph.ts'
+import type { Entry } from '../../wire/core/tree.ts'
+
+/** The feature by which an operator lets all Nix and Guix builds of a worker create user namespaces (ADR 16). */
+const NAMESPACES_FEATURE = 'nix-namespaces'
 
 export interface NixBuild extends ReferenceGraphInputs {
   readonly kind: 'build'
   readonly derivation: StoreDerivation
   readonly store: StoreDirectory
+  /** The closures of those outputs that existed before this build. */
+  readonly existing: Closure
+  /** The files that another job has checked out for `builtin:git-download`. */
+  readonly checkout: Entry | undefined
 }
 
 /** A job that fetches existing store objects instead of building them. */
@@ -51,9 +60,11 @@ export async function parseNixAction(
   if (argv[0] !== NIX_STORE_BUILDER) return undefined
   let derivation: StoreDerivation | undefined
   let infos: readonly NarInfo[] | undefined
+  let checkout: Entry | undefined
   const taken: Closure[] = []
   for (const [path, entry] of inputs)
-    if (entry.kind === 'dir') {
+    if (basename(path) === CHECKOUT_INPUT_NAME) checkout = entry
+    else if (entry.kind === 'dir') {
       taken.push(await closures.read(entry))
     } else if (entry.kind === 'file') {
       const text = Buffer.from(await closures.whole(entry, METADATA_FILE_BYTES_MAX)).toString(
@@ -77,6 +88,11 @@ export async function parseNixAction(
     kind: 'build',
     derivation,
     store,
+    existing: closureOf(
+      known,
+      derivation.outputs.map(({ path }) => path).filter((path) => known.has(path)),
+    ),
+    checkout,
     inputs: objects,
     outputsOf: await outputsIn(closures, objects),
   }
@@ -118,7 +134,10 @@ export const actionWithStorePaths = (
 export function nixBuilderCommand(
   { derivation, inputs, outputsOf, store }: NixBuild,
   cores: number,
-  proxies?: Readonly<Record<string, string>>,
+  {
+    proxies,
+    features = [],
+  }: { readonly proxies?: Readonly<Record<string, string>>; readonly features?: readonly string[] },
 ): Pick<BuildSpec, 'argv' | 'env' | 'cwd' | 'store'> {
   const { argv, env, directory, files } = builderInvocationOf(derivation, {
     inputs,
@@ -131,6 +150,10 @@ export function nixBuilderCommand(
     argv,
     env,
     cwd: directory,
-    store: { directory: store, files: Object.fromEntries(files) },
+    store: {
+      directory: store,
+      files: Object.fromEntries(files),
+      allowsNamespaces: features.includes(NAMESPACES_FEATURE),
+    },
   }
 }

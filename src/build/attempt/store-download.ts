@@ -19,22 +19,44 @@ import { storeNixOutputs } from './store-objects.ts'
 
 const MIRRORS_BYTES_MAX = 1024 * 1024
 
+interface Deps {
+  readonly clock: Clock
+  readonly store: BlobStore
+}
+
 export async function runBuiltinDownload(
-  { clock, store }: { readonly clock: Clock; readonly store: BlobStore },
+  { clock, store }: Deps,
   attempt: Attempt,
   build: NixBuild,
 ): Promise<SourceDownloadResult> {
+  const { directory } = attempt
+  const { derivation, checkout } = build
+  const startedMs = clock.nowMs()
+  const place = join(directory, 'out', basename(derivation.outputs[0]?.path ?? ''))
+  await mkdir(join(directory, 'out'))
+  if (checkout === undefined) {
+    const failure = await downloadTo({ clock, store }, attempt, build, place)
+    if (failure !== undefined) return failure
+  } else await materialize(blobReadFunctionOf(store), checkout, place)
+  const stored = await storeNixOutputs(store, build, directory)
+  if (stored.kind !== 'stored') return stored
+  const usage = { wallMs: Math.round(clock.nowMs() - startedMs), cpuMs: 0, maxRssBytes: 0 }
+  return { ...stored, usage }
+}
+
+/** Downloads the derivation's output to `place`. Returns the failure, if any. */
+async function downloadTo(
+  { clock, store }: Deps,
+  attempt: Attempt,
+  build: NixBuild,
+  place: string,
+): Promise<SourceDownloadResult | undefined> {
   const { directory, signal } = attempt
   const { derivation } = build
-  const mirrors = await mirrorsOf(store, build)
-  const download = builtinDownloadOf(derivation, mirrors)
-  const [output] = derivation.outputs
-  if (download === undefined || output === undefined)
+  const download = builtinDownloadOf(derivation, await mirrorsOf(store, build))
+  if (download === undefined)
     return failedOutcome('MESH0406', `the builder ${derivation.builder} is not known here`, 127)
-  const startedMs = clock.nowMs()
   const source = join(directory, 'source')
-  const place = join(directory, 'out', basename(output.path))
-  await mkdir(join(directory, 'out'))
   const { urls, sha256 = '', isExecutable, isUnpacked } = download
   const options = {
     urls,
@@ -57,10 +79,7 @@ export async function runBuiltinDownload(
     )
   }
   if (isExecutable && (await lstat(place)).isFile()) await chmod(place, 0o755)
-  const stored = await storeNixOutputs(store, build, directory)
-  if (stored.kind !== 'stored') return stored
-  const usage = { wallMs: Math.round(clock.nowMs() - startedMs), cpuMs: 0, maxRssBytes: 0 }
-  return { ...stored, usage }
+  return undefined
 }
 
 /** Reads Guix's mirror list from the input that the `mirrors` variable names. */

@@ -21,7 +21,7 @@ import type { NixBuild } from './store-build.ts'
 /** Stores the outputs from the attempt's `directory`. Returns a failure if one is missing or invalid. */
 export async function storeNixOutputs(
   blobs: BlobStore,
-  { derivation, inputs }: NixBuild,
+  { derivation, inputs, existing }: NixBuild,
   directory: string,
 ): Promise<{ readonly kind: 'stored'; readonly outputs: Outputs } | FailedOutcome> {
   const made = new Set(await readdir(join(directory, 'out')))
@@ -75,6 +75,8 @@ export async function storeNixOutputs(
   }
   const problem = findOutputViolation(derivation, known)
   if (problem !== undefined) return failedOutcome('MESH0408', problem, 1)
+  // As in Nix, a valid path keeps its contents: other closures have them, and the build may not be reproducible.
+  for (const [path, kept] of existing) known.set(path, kept)
   const outputs: Record<string, Entry> = {}
   for (const { name, path } of derivation.outputs) {
     const closure = encodeClosure(closureOf(known, [path]))

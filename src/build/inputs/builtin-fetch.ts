@@ -6,7 +6,7 @@ import { request } from 'undici'
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { decodeContentEncoding } from '../../store/http-body.ts'
-import { openRedirectingAgent, withoutPassword } from '../../store/external-http.ts'
+import { openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
 import { awaitWithTimeout, withStallLimit } from '../../store/stall-limit.ts'
 import { Hasher, type Digest } from '../../wire/core/digest.ts'
 

@@ -6,7 +6,7 @@ import { readNarInfoText, parseNarInfo, type NarInfo } from '../../nix/narinfo.t
 import { hashPartOfPath } from '../../nix/store-path.ts'
 import { readVerifiedNar, blobStoreSink } from '../../nix/nar-reader.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { openRedirectingAgent, withoutPassword } from '../../store/external-http.ts'
+import { openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
 import { decompressArchive } from '../../store/decompress-archive.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 

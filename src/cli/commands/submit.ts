@@ -23,7 +23,6 @@ import {
   writeRequestResult,
   followWithProgress,
   resultJson,
-  type FollowContext,
 } from '../submit/follow.ts'
 import { OutputDownloadNotifier } from '../progress/outputs-notice.ts'
 import { isQuiet, openProgress } from '../progress/progress.ts'
@@ -32,6 +31,8 @@ import { parseDuration } from '../../base/units.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
+import { buildLeadingParts, type EarlierOutputs, type GraphPart } from '../../nix/graph-parts.ts'
+import { LeadingParts } from '../submit/leading-parts.ts'
 
 const OUT_DEFAULT = 'result'
 const HINTS_MAX = 5
@@ -54,9 +55,9 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const progress = isDry ? undefined : openProgress(context, args.text('progress'))
   const onNotice = (text: string): void => progress?.notice(text)
   for (const hint of source.hints.slice(0, HINTS_MAX)) onNotice(hint)
-  const read = async (): Promise<Read> => {
+  const read = async (earlier: EarlierOutputs = new Map()): Promise<Read> => {
     const upload = new Upload({ outputs: directory })
-    const { graph, laterCount } = await source.graph(client, upload)
+    const { graph, laterCount } = await source.graph(client, upload, earlier)
     const submission = {
       graph: withRun(graph, {
         ...(verify === undefined ? {} : { verify }),
@@ -68,30 +69,45 @@ export async function submit(context: Context, args: Arguments): Promise<number>
       takesCopy: !args.flag('detach') && laterCount === 0,
       ...(waitLimitMs === undefined ? {} : { waitLimitMs }),
     }
-    return { upload, submission, laterCount }
+    return { upload, submission, graph, laterCount }
   }
   if (progress === undefined) {
     return await dryRun(context, args, client, await retryIfInputsChange(read, onNotice))
   }
-  const send = (): Promise<Sent> =>
-    retryIfInputsChange(async () => {
-      const { upload, submission, laterCount } = await read()
-      for (const text of upload.leftOut) onNotice(text)
-      const accepted = await submitGraph({ client, context, upload }, submission, onNotice)
-      return { accepted, laterCount }
-    }, onNotice)
+  const send = ({ upload, submission, laterCount }: Read): Promise<RequestView> => {
+    for (const text of upload.leftOut) onNotice(text)
+    if (laterCount > 0) onNotice(laterText(laterCount))
+    return submitGraph({ client, context, upload }, submission, onNotice)
+  }
   const following = { client, context, progress }
-  const isDetached = args.flag('detach')
-  const { accepted, isAwaited } = await sendParts(following, send, { isDetached })
+  const parts = new LeadingParts(following, { keepGoing: args.flag('keep-going') })
+  const last = await retryIfInputsChange(async () => {
+    const part = await buildLeadingParts({
+      clock: context.clock,
+      plan: read,
+      build: async (leading, stop) => parts.follow(await send(leading), stop),
+    })
+    return part && send(part)
+  }, onNotice)
+  const { request: accepted, isDetached } = last
+    ? { request: last, isDetached: args.flag('detach') }
+    : parts.outcome(source.places)
+  if (last === undefined) {
+    onNotice('the rest of the graph was not submitted')
+    if (!isDetached) {
+      const failed = (await fetchOrRebuildOutputs(following, accepted)) ?? accepted
+      return await writeRequestResult(following, args, failed, { out, placed: source.placed })
+    }
+  }
   const isSilent = args.flag('detach') || isQuiet(context, args)
   const outlook = warnIfUnsatisfiable(client, accepted.id, {
     isAll: isSilent,
     notice: (text) => (isSilent ? void context.stderr.write(`! ${text}\n`) : progress.notice(text)),
   })
   if (args.flag('detach')) await outlook
-  const [first] = isAwaited
-    ? await Promise.all([followWithProgress(following, accepted.id), outlook])
-    : [undefined]
+  const [first] = isDetached
+    ? [undefined]
+    : await Promise.all([followWithProgress(following, accepted.id), outlook])
   using notice = first && new OutputDownloadNotifier(context.clock, progress)
   const ended = first === undefined ? undefined : await fetchOrRebuildOutputs(following, first)
   if (ended === undefined) {
@@ -113,41 +129,13 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   })
 }
 
-interface Read {
+interface Read extends GraphPart {
   readonly upload: Upload
   readonly submission: Submission
-  /** Number of derivations deferred to later requests. */
-  readonly laterCount: number
 }
 
-interface Sent {
-  readonly accepted: RequestView
-  readonly laterCount: number
-}
-
-/**
- * Submits an oversized graph as a sequence of requests, each after the previous one is built. Returns the last request
- * sent and whether to wait for it. Throws MESH0501 if a part's outputs are lost.
- */
-async function sendParts(
-  following: FollowContext,
-  send: () => Promise<Sent>,
-  { isDetached }: { readonly isDetached: boolean },
-): Promise<{ readonly accepted: RequestView; readonly isAwaited: boolean }> {
-  for (let leftCount = Infinity; ;) {
-    const { accepted, laterCount } = await send()
-    if (laterCount === 0) return { accepted, isAwaited: !isDetached }
-    if (laterCount >= leftCount)
-      throw new MeshError('MESH0501', 'no node has the outputs of the previous request')
-    leftCount = laterCount
-    const { progress } = following
-    progress.notice(`${laterCount} derivations are too many for this request, and follow after it`)
-    const part = await followWithProgress(following, accepted.id)
-    if (part?.state === 'done') continue
-    if (part === undefined) progress.notice(`${laterCount} derivations were not submitted`)
-    return { accepted, isAwaited: part !== undefined }
-  }
-}
+const laterText = (count: number): string =>
+  `${count} derivations are too many for this request, and follow after it`
 
 function parsePriority(text: string): number | undefined {
   return /^\d{1,3}$/.test(text) ? Priority.safeParse(Number(text)).data : undefined
@@ -197,8 +185,9 @@ async function dryRun(
   context: Context,
   args: Arguments,
   client: Client,
-  { upload, submission }: { readonly upload: Upload; readonly submission: Submission },
+  { upload, submission, laterCount }: Read,
 ): Promise<number> {
+  if (laterCount > 0) await context.stderr.write(`! ${laterText(laterCount)}\n`)
   const told = await client.send(DryRun, 'POST', '/api/dry-run', submission)
   const answer = { ...told, derivations: await withTreeSizes(told, upload, submission) }
   if (args.flag('json')) {

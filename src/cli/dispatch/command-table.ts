@@ -53,6 +53,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         text: 'continue after a failure and build as much as possible',
       },
       { name: 'keep-failed', text: 'keep the build directory of a failed job: mesh get CID' },
+      { name: 'fallback', text: 'Nix and Guix: build from source if a binary cache fails' },
       {
         name: 'dry-run',
         text: 'show cache hits, downloads, jobs to build, matching nodes and expected time',

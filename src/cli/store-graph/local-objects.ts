@@ -4,7 +4,13 @@ import { basename, dirname } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import type { ReadBlob } from '../../files/materialize.ts'
-import { closureOf, encodeClosure, type StoreObject } from '../../nix/closure.ts'
+import {
+  closureOf,
+  encodeClosure,
+  type Closure,
+  type EncodedClosure,
+  type StoreObject,
+} from '../../nix/closure.ts'
 import { blobStreamerOf, hashNar } from '../../nix/nar.ts'
 import { ReferenceScanner, CandidateHashSet } from '../../nix/references.ts'
 import { hashOf, isBaseName, isDerivation } from '../../nix/store-path.ts'
@@ -12,6 +18,8 @@ import type { Entry } from '../../wire/core/tree.ts'
 import type { Upload } from '../../client/upload/upload.ts'
 import { referencesOf } from '../../nix/derivation-hash.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
+import type { StoreObjectLocation } from '../../nix/object-plan.ts'
+import type { Registration } from './local-store.ts'
 
 interface Names {
   readonly names: ReadonlyMap<string, string>
@@ -37,7 +45,34 @@ export class LocalNixStoreReader {
       this.#known.set(next, object)
       pending.push(...object.references)
     }
-    const { entry, blobs } = encodeClosure(closureOf(this.#known, [path]))
+    return this.#encode(closureOf(this.#known, [path]))
+  }
+
+  /** Ingests a valid path without its references. Throws MESH0502 if it was changed since it was registered. */
+  async registered(
+    root: string,
+    { path, narSha256, references }: Registration,
+  ): Promise<StoreObjectLocation> {
+    const entry = await ingest(this.#upload.sink, root + path)
+    const nar = await hashNar(entry, blobStreamerOf(this.#readBack))
+    if (nar.sha256 !== narSha256)
+      throw new MeshError(
+        'MESH0502',
+        `${root}${path} has the sha256 ${nar.sha256}, but its store has registered ${narSha256}`,
+        {
+          hints: [
+            `repair it: ${path.startsWith('/gnu/') ? 'guix build --repair' : 'nix-store --repair-path'} ${path}`,
+          ],
+        },
+      )
+    const closure = this.#encode(
+      new Map([[path, { path, entry, nar, references: references.toSorted() }]]),
+    )
+    return { kind: 'local', path, closure, needs: references.filter((other) => other !== path) }
+  }
+
+  #encode(closure: Closure): EncodedClosure['entry'] {
+    const { entry, blobs } = encodeClosure(closure)
     for (const [{ digest }, bytes] of blobs) this.#upload.addBytes(digest, bytes)
     return entry
   }

@@ -3,20 +3,18 @@ import {
   planDerivationGraph,
   summaryOf,
   type DerivationSummary,
+  type GraphPlanDeps,
 } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { inputNameOfPath } from '../../nix/mesh-derivation.ts'
-import type { LocateStoreObjects } from '../../nix/object-plan.ts'
 import type { InputRef } from '../../wire/jobs/derivation.ts'
 import type { Upload } from '../../client/upload/upload.ts'
-import type { GraphPart } from '../../client/upload/graph-source.ts'
+import type { GraphPart } from '../../nix/graph-parts.ts'
 import { LocalNixStoreReader } from './local-objects.ts'
 import { readDerivations, readDrvFile, type DrvFileLocation } from './read-derivations.ts'
 
-export interface DrvGraphDeps {
+export interface DrvGraphDeps extends Omit<GraphPlanDeps, 'read' | 'inputsFor'> {
   readonly upload: Upload
-  readonly find: LocateStoreObjects
-  readonly partBytesMax?: number
 }
 
 /** Like `planDerivationGraph`. Throws the errors of `readDerivations`, and MESH0205 for missing sources. */

@@ -8,13 +8,25 @@ import { DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
-import { createNixObjectFinder } from './find-objects.ts'
+import { bootstrapWarningOf } from './bootstrap-warning.ts'
+import { StoreObjectFinder } from './find-objects.ts'
+import { openLocalGuix } from './local-guix.ts'
+import { openLocalNix } from './local-nix.ts'
+import { LocalNixStoreReader } from './local-objects.ts'
 import { findDerivation, readDrvFile } from './read-derivations.ts'
 import { graphFromDrvFiles } from './store-graph.ts'
+
+interface DrvSourceOptions {
+  /** Whether to build from source what a failing binary cache may have. */
+  readonly fallback: boolean
+  /** Whether to build the given derivations even if their outputs exist. */
+  readonly rebuilds: boolean
+}
 
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(
   paths: readonly string[],
+  { fallback, rebuilds }: DrvSourceOptions = { fallback: false, rebuilds: false },
   hints: readonly string[] = [],
 ): GraphSource {
   if (paths.length === 0)
@@ -33,11 +45,28 @@ export function openDrvGraphSource(
         outputFileName(wanted.get(path) ?? '', outputVariableOf(output.name)),
         basename(output.path),
       )
+  const warned = new Set<string>()
   return {
     places: [...objects.keys()],
     hints,
-    graph: (client, upload) =>
-      graphFromDrvFiles({ upload, find: createNixObjectFinder(client) }, files, wanted),
+    async graph(client, upload, earlier) {
+      const { context } = client
+      const warn = (text: string | undefined): void => {
+        if (text === undefined || warned.has(text) || earlier.size > 0) return
+        warned.add(text)
+        void context.stderr.write(`! ${text}\n`)
+      }
+      const { root = '', path = '' } = files[0] ?? {}
+      const store = path.startsWith('/gnu/') ? openLocalGuix(context) : openLocalNix(context, root)
+      const reader = new LocalNixStoreReader(upload)
+      await using finder = new StoreObjectFinder({ client, store, reader, root, fallback, warn })
+      const onPlanned = (toBuild: ReadonlySet<string>): void => warn(bootstrapWarningOf(toBuild))
+      return await graphFromDrvFiles(
+        { upload, find: finder.find, earlier, rebuilds, onPlanned },
+        files,
+        wanted,
+      )
+    },
     // Extract the store object itself from the output, which holds its whole closure.
     async placed({ name, entry }, read) {
       if (entry.kind !== 'dir') throw new MeshError('MESH0210', `the output ${name} is no closure`)

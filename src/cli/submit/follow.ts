@@ -27,6 +27,8 @@ export interface FollowContext {
   readonly client: Client
   readonly context: Context
   readonly progress: Progress
+  /** Detaches from the request. */
+  readonly signal?: AbortSignal
 }
 
 /**
@@ -85,7 +87,7 @@ async function lostOutputs(
 
 /** Returns the finished request, or undefined if the user detaches. Ctrl-C cancels it unless `onInterrupt` is given. */
 export async function followWithProgress(
-  { client, context, progress }: FollowContext,
+  { client, context, progress, signal }: FollowContext,
   id: string,
   onInterrupt?: () => void,
 ): Promise<RequestView | undefined> {
@@ -120,7 +122,7 @@ export async function followWithProgress(
       },
       onNotice,
       isBrief: progress === NO_PROGRESS,
-      signal: detach.signal,
+      signal: signal ? AbortSignal.any([signal, detach.signal]) : detach.signal,
     })
   } finally {
     keys?.[Symbol.dispose]()

@@ -28,13 +28,17 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
         hints: ['one FILE may hold many derivations, or submit each by itself'],
       },
     )
+  const options = { fallback: args.flag('fallback'), rebuilds: Number(args.text('verify')) > 1 }
   if (flakes.length > 0) {
     const { evaluateFlakes } = await import('../store-graph/flakes.ts')
     files.push(...(await evaluateFlakes(context, flakes)))
   }
   if (files.length > 0) {
     const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
-    return openDrvGraphSource(files.map((file) => resolve(context.cwd, file)))
+    return openDrvGraphSource(
+      files.map((file) => resolve(context.cwd, file)),
+      options,
+    )
   }
   const text = args.operand(0) === '-' ? await readStdin(context) : undefined
   if (text !== undefined) {
@@ -42,7 +46,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
     const listed = parseDerivationList(text, args.all('attr'))
     if (listed !== undefined) {
       const { openDrvGraphSource } = await import('../store-graph/store-source.ts')
-      return openDrvGraphSource(listed.paths, listed.problems)
+      return openDrvGraphSource(listed.paths, options, listed.problems)
     }
   }
   const file =

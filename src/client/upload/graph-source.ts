@@ -1,15 +1,9 @@
 /** The input of `mesh submit`: a derivation file of the mesh, or derivations of Nix or Guix. */
 import type { ReadBlob } from '../../files/materialize.ts'
-import type { Graph } from '../../wire/jobs/derivation.ts'
+import type { EarlierOutputs, GraphPart } from '../../nix/graph-parts.ts'
 import type { Client } from '../api/client.ts'
 import type { NamedOutput } from '../outputs/output-directory.ts'
 import type { Upload } from './upload.ts'
-
-export interface GraphPart {
-  readonly graph: Graph
-  /** Number of derivations that did not fit into this request. They can be submitted after this part is built. */
-  readonly laterCount: number
-}
 
 export interface GraphSource {
   /** File names that will be written in the output directory. */
@@ -17,7 +11,7 @@ export interface GraphSource {
   /** Warnings about likely mistakes. */
   readonly hints: readonly string[]
   /** Builds the graph, rereading all files on each call. */
-  graph(client: Client, upload: Upload): Promise<GraphPart>
+  graph(client: Client, upload: Upload, earlier: EarlierOutputs): Promise<GraphPart>
   /** Selects the part of an output to write. By default the whole output is written. */
   readonly placed?: ((place: NamedOutput, read: ReadBlob) => Promise<NamedOutput>) | undefined
 }

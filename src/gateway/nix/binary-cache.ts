@@ -54,7 +54,9 @@ export function binaryCache(
       })
     } catch (error) {
       // Respond if possible: a load balancer treats a closed connection as a dead node. A miss lets Nix continue.
-      const isMiss = path.endsWith('.narinfo') || hasCode(error, 'MESH0501', 'MESH0504')
+      // An upstream's failure is not a miss, which Nix would remember for an hour, and build from source.
+      const isMiss =
+        !hasCode(error, 'MESH0504') && (path.endsWith('.narinfo') || hasCode(error, 'MESH0501'))
       if (!response.headersSent && !response.destroyed)
         sendTextResponse(response, request, isMiss ? 404 : 503, `${messageOf(error)}\n`)
       else {
@@ -107,7 +109,9 @@ async function answer(
   // Report a miss if no node has the object's content, since only a missing narinfo makes Nix upload it again.
   const here = hash === undefined ? undefined : await deps.objects.findServed(hash, signal)
   const upstream =
-    hash === undefined || here !== undefined ? undefined : await deps.objects.upstream(hash)
+    hash === undefined || here !== undefined
+      ? undefined
+      : await deps.objects.upstream(hash, { checksArchive: kind !== 'narinfo' })
   const found = here ?? upstream
   const isMeant =
     found?.path.startsWith(`${store}/`) === true &&

@@ -94,7 +94,7 @@ class Session {
   #answer(operation: string): Promise<void> | undefined {
     switch (operation) {
       case 'IsValidPath':
-        return this.#forPath(async (path) => [(await this.#store.locate([path])).size])
+        return this.#forPath(async (path) => [(await this.#store.validPaths([path])).length])
       case 'AddTempRoot':
         // Recently used paths are kept anyway.
         return this.#forPath(async () => [1])
@@ -168,7 +168,7 @@ class Session {
   async #queryValidPaths(): Promise<void> {
     const paths = await this.#reader.paths()
     await this.#reader.number() // The `substitute` flag is ignored: paths are substituted on demand.
-    await this.#respond(async () => [[...(await this.#store.locate(paths)).keys()]])
+    await this.#respond(async () => [await this.#store.validPaths(paths)])
   }
 
   async #queryMissing(): Promise<void> {

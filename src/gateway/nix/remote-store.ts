@@ -23,6 +23,7 @@ import { storePath, type PathInfo } from './command-reader.ts'
 import { LOOKUPS_AT_ONCE, type BuildObserver, type ServeDeps } from './session.ts'
 import { lostOf } from './single-build.ts'
 import { uploadInfoOf } from './upload-records.ts'
+import { buildLeadingParts, type EarlierOutputs, type GraphPart } from '../../nix/graph-parts.ts'
 
 /** Maximum total size of the `.drv` files of one build, which are held in memory. */
 const DRV_GRAPH_BYTES_MAX = 256 * 1024 * 1024
@@ -47,6 +48,11 @@ interface LoadedGraph {
   readonly read: (path: string) => DrvFile
 }
 
+interface PlannedPart extends GraphPart {
+  /** The existing store paths that the plan relies on. */
+  readonly located: ReadonlySet<string>
+}
+
 export class RemoteStore {
   readonly #deps: ServeDeps
   readonly #observer: BuildObserver
@@ -59,14 +65,22 @@ export class RemoteStore {
   }
 
   /** Locates the valid paths. A path whose contents are lost is invalid, so that it is uploaded or built again. */
-  readonly locate: LocateStoreObjects = async (paths) => {
+  readonly #locate = async (
+    paths: readonly string[],
+    fallback = false,
+  ): ReturnType<LocateStoreObjects> => {
     const { objects } = this.#deps
-    const found = new Map(await objects.locate(paths, this.#signal))
+    const found = new Map(await objects.locate(paths, this.#signal, { fallback }))
     await mapLimited([...found.values()], LOOKUPS_AT_ONCE, async ({ kind, path }) => {
       if (kind === 'mesh' && !(await objects.findServed(hashPartOfPath(path), this.#signal)))
         found.delete(path)
     })
     return found
+  }
+
+  /** Returns the paths that Nix need not upload. It uploads those that a failing upstream cannot confirm. */
+  async validPaths(paths: readonly string[]): Promise<string[]> {
+    return [...(await this.#locate(paths, true)).keys()]
   }
 
   /** Returns the metadata of a valid path, with the same signatures as in the binary cache. */
@@ -100,30 +114,34 @@ export class RemoteStore {
     return { text, derivation: parseDerivation(text, path) }
   }
 
-  /** Returns the derivations that `build` would run, and the targets that the mesh does not have. */
+  /**
+   * Returns the derivations that `build` would run, and the other targets that the mesh does not have. A derivation that
+   * is not uploaded yet counts as one to build, because `nix flake check` passes any check that does not.
+   */
   async missing(
     targets: readonly BuildTarget[],
   ): Promise<{ toBuild: string[]; unknown: string[] }> {
     const paths = targets.map(({ path }) => path)
-    const valid = await this.locate(paths)
+    const valid = new Set(await this.validPaths(paths))
     const present = targets.filter(({ path }) => valid.has(path))
     const graph = await this.#load(present).catch((error: unknown) => {
       // Nix asks before it uploads, and the upload restores a lost dependency.
       if (error instanceof MeshError && error.code === 'MESH0501') return undefined
       throw error
     })
-    if (graph === undefined) return { toBuild: [], unknown: paths }
-    const plan = new StoreObjectFetchPlan(this.locate, new Set())
+    const absent = targets.filter(({ path }) => graph === undefined || !valid.has(path))
+    const toBuild = absent.flatMap(({ path, outputs }) => (outputs ? [path] : []))
+    const unknown = absent.flatMap(({ path, outputs }) => (outputs ? [] : [path]))
+    if (graph === undefined) return { toBuild, unknown }
+    const plan = new StoreObjectFetchPlan(this.#locate, new Set())
     const unbuilt = await unbuiltOf(graph, present, plan)
-    return {
-      toBuild: [...(await derivationsToBuild(graph.known, plan, [...unbuilt]))],
-      unknown: paths.filter((path) => !valid.has(path)),
-    }
+    const needed = await derivationsToBuild(graph.known, plan, [...unbuilt])
+    return { toBuild: [...new Set([...toBuild, ...unbuilt, ...needed])], unknown }
   }
 
   /** Makes all targets valid, or throws. */
   async build(targets: readonly BuildTarget[]): Promise<TargetResult[]> {
-    const plan = new StoreObjectFetchPlan(this.locate, new Set())
+    const plan = new StoreObjectFetchPlan(this.#locate, new Set())
     await requireValid(
       plan,
       targets.flatMap(({ path, outputs }) => (outputs ? [] : [path])),
@@ -133,11 +151,13 @@ export class RemoteStore {
     if (unbuilt.size > DERIVATIONS_MAX) throw tooManyDerivations('the list', unbuilt.size)
     const taken = new Set<string>()
     const wanted = new Map([...unbuilt].map((path) => [path, uniqueDerivationName(path, taken)]))
-    for (let leftCount = wanted.size === 0 ? 0 : Infinity; leftCount > 0;) {
-      const laterCount = await this.#buildPart(graph, wanted)
-      if (laterCount >= leftCount)
-        throw new MeshError('MESH0501', 'no node has the outputs of the previous request')
-      leftCount = laterCount
+    if (wanted.size > 0) {
+      const last = await buildLeadingParts({
+        clock: this.#deps.clock,
+        plan: (earlier) => this.#planPart(graph, wanted, earlier),
+        build: (part, stop) => this.#buildPart(part, AbortSignal.any([stop, this.#signal])),
+      })
+      if (last !== undefined) await this.#buildPart(last, this.#signal)
     }
     return targets.map((target) => {
       const hash =
@@ -149,18 +169,20 @@ export class RemoteStore {
     })
   }
 
-  /** Builds as much as fits into one request, and returns the number of derivations that remain. */
-  async #buildPart(
+  /** Plans as much as fits into one request, and stores the blobs that it refers to. */
+  async #planPart(
     { known, read }: LoadedGraph,
     wanted: ReadonlyMap<string, string>,
-  ): Promise<number> {
+    earlier: EarlierOutputs,
+  ): Promise<PlannedPart> {
     const blobs = new Map<Digest, Uint8Array>()
     const located = new Set<string>()
     const { graph, laterCount } = await planDerivationGraph(
       {
+        earlier,
         upload: { addBytes: (digest, bytes) => void blobs.set(digest, bytes) },
         find: async (paths) => {
-          const found = await this.locate(paths)
+          const found = await this.#locate(paths)
           for (const path of found.keys()) located.add(path)
           return found
         },
@@ -177,8 +199,18 @@ export class RemoteStore {
       wanted,
     )
     await mapLimited([...blobs.values()], LOOKUPS_AT_ONCE, (bytes) => this.#deps.store.put(bytes))
-    const ended = await this.#deps.build({ graph, takesCopy: false }, this.#observer)
-    if (ended.state === 'done') return laterCount
+    return { graph, laterCount, located }
+  }
+
+  /** Throws unless the part is built. */
+  async #buildPart({ graph, located }: PlannedPart, signal: AbortSignal): Promise<'done'> {
+    const observer: BuildObserver = {
+      signal,
+      notice: (text) => this.#observer.notice(text),
+      started: (derivation, node) => this.#observer.started(derivation, node),
+    }
+    const ended = await this.#deps.build({ graph, takesCopy: false }, observer)
+    if (ended.state === 'done') return 'done'
     const isLost = ended.failures.some(({ code }) => code === 'MESH0501')
     const hint = isLost ? await lostOf(this.#deps, [...located], this.#signal) : ''
     throw new Error(describeFailure(graph, ended, hint))
@@ -220,7 +252,9 @@ export class RemoteStore {
 
 function throwInvalid(path: string): never {
   throw new MeshError('MESH0501', `no node has ${path}`, {
-    hints: ['upload it with nix copy --to, or build with --eval-store auto'],
+    hints: [
+      'upload it with nix copy --to, or use nix build with --eval-store auto; nix flake check uploads nothing',
+    ],
   })
 }
 

@@ -73,7 +73,8 @@ class Session {
     await this.#reader.number() // The `lock` flag is ignored: recently used paths are kept anyway.
     await this.#reader.number() // The `substitute` flag is ignored: paths are substituted on demand.
     const paths = await this.#reader.texts()
-    const found = await this.#deps.objects.locate(paths, this.#client.signal)
+    // Nix uploads what a failing upstream cannot confirm.
+    const found = await this.#deps.objects.locate(paths, this.#client.signal, { fallback: true })
     await this.#send([paths.filter((path) => found.has(path))])
   }
 

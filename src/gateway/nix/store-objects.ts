@@ -22,11 +22,11 @@ import {
 } from '../../wire/jobs/store-objects.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import type { IndexedObject, ObjectIndex } from './object-index.ts'
-import type { UpstreamCacheClient } from './upstreams.ts'
+import type { UpstreamCacheClient, UpstreamLookup } from '../../nix/upstreams.ts'
 import { uploadRecordKeyOf, uploadInfoOf, toUploadRecord } from './upload-records.ts'
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { hasLogin } from '../../store/external-http.ts'
+import { hasLogin } from '../../io/net/external-http.ts'
 
 /** Maximum number of objects whose metadata is cached, at about 1 KiB each. */
 const KNOWN_MAX = 50_000
@@ -220,10 +220,11 @@ export class NixObjectStore {
     }
   }
 
-  /** Locates each path, in the mesh or else in an upstream cache. Omits paths that are not found. */
+  /** Locates each path, in the mesh or else in an upstream cache. Omits paths that are not found. Throws MESH0504. */
   async locate(
     paths: readonly string[],
     signal: AbortSignal,
+    { fallback }: Pick<UpstreamLookup, 'fallback'> = {},
   ): Promise<ReadonlyMap<string, StoreObjectLocation>> {
     const found = new Map<string, StoreObjectLocation>()
     await mapLimited(paths, LOOKUPS_AT_ONCE, async (path) => {
@@ -234,7 +235,7 @@ export class NixObjectStore {
         found.set(path, { kind: 'mesh', path, ...(await this.#ownClosure(object)) })
         return
       }
-      const info = await this.#deps.upstreams.find(hashOf(base))
+      const info = await this.#deps.upstreams.find(hashOf(base), { fallback, checksArchive: true })
       const location = info?.path === path ? await this.#locateUpstream(info, signal) : undefined
       if (location !== undefined) found.set(path, location)
     })
@@ -393,9 +394,9 @@ export class NixObjectStore {
     return this.#deps.store.sizeOf(digest)
   }
 
-  /** Looks up an object's narinfo in the upstream caches. */
-  upstream(hash: string): Promise<NarInfo | undefined> {
-    return this.#deps.upstreams.find(hash)
+  /** Looks up an object's narinfo in the upstream caches. Throws MESH0504. */
+  upstream(hash: string, lookup?: UpstreamLookup): Promise<NarInfo | undefined> {
+    return this.#deps.upstreams.find(hash, lookup)
   }
 
   /** Fetches an object from its upstream cache, sharing concurrent fetches. Throws MESH0502 or MESH0504. */
@@ -415,7 +416,7 @@ export class NixObjectStore {
           return object
         })
         .catch((error: unknown) => {
-          this.#deps.upstreams.lacks(hashPartOfPath(path))
+          if (hasCode(error, 'MESH0502')) this.#deps.upstreams.lacks(hashPartOfPath(path))
           throw error
         })
         .finally(() => this.#bringing.delete(path))

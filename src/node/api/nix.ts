@@ -43,8 +43,8 @@ export function addNixRoutes(
   requestsOf: (request: FastifyRequest) => GatewayRequestApi,
 ): void {
   app.post('/api/nix/objects', async (request, reply): Promise<NixPathQueryResponse> => {
-    const { paths } = parseWith(NixPathQuery, request.body, 'question for store objects')
-    const found = await endpoint().objects.locate(paths, abortOnDisconnect(reply.raw))
+    const { paths, fallback } = parseWith(NixPathQuery, request.body, 'question for store objects')
+    const found = await endpoint().objects.locate(paths, abortOnDisconnect(reply.raw), { fallback })
     return {
       objects: [...found.values()].map((object) =>
         object.kind === 'cache'

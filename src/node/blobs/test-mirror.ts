@@ -10,7 +10,7 @@ import { formatSize, plural } from '../../base/units.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { SOURCE_CONNECT_TIMEOUT_MS } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { openRedirectingAgent, withoutPassword } from '../../store/external-http.ts'
+import { openRedirectingAgent, withoutPassword } from '../../io/net/external-http.ts'
 import { digestFromBytes, Hasher, type Digest } from '../../wire/core/digest.ts'
 import type { MirrorTest, MirrorTestQuery } from '../../wire/blobs/mirrors.ts'
 

@@ -212,7 +212,13 @@ export class NodeWorker implements AsyncDisposable {
               ),
             }),
       },
-      { name: config.name, directory, mirrors: config.mirrors, proxies: config.proxies },
+      {
+        name: config.name,
+        directory,
+        mirrors: config.mirrors,
+        features: config.features,
+        proxies: config.proxies,
+      },
     )
     this.shells = new DebugShellManager(
       { trees, executor, machine, vms, workers, obtain, hold },

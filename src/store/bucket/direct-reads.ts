@@ -9,7 +9,7 @@ import type { PresignedRanges } from '../../wire/blobs/bucket.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { SOURCE_CONNECT_TIMEOUT_MS, SourceError, STALL_TIMEOUT_MS } from '../blob-source.ts'
 import { withExactLength } from '../http-body.ts'
-import { openAgent } from '../external-http.ts'
+import { openAgent } from '../../io/net/external-http.ts'
 import { awaitWithTimeout, withStallLimit } from '../stall-limit.ts'
 import { rangeHeader } from './object-store.ts'
 

@@ -9,7 +9,7 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { FORMAT_FOLDER } from '../../wire/caches/bucket-format.ts'
 import { STALL_TIMEOUT_MS } from '../blob-source.ts'
-import { openAgent } from '../external-http.ts'
+import { openAgent } from '../../io/net/external-http.ts'
 import { withStallLimit } from '../stall-limit.ts'
 import {
   rangeHeader,

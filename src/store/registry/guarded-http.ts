@@ -10,7 +10,7 @@ import { callbackify } from 'node:util'
 import type { Dispatcher } from 'undici'
 import { MeshError } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import { openAgent } from '../external-http.ts'
+import { openAgent } from '../../io/net/external-http.ts'
 import { isPublicAddress } from './public-address.ts'
 
 const REDIRECTS_MAX = 5

@@ -60,6 +60,8 @@ export const BUILTIN_FETCH = 'builtin:fetch'
 export const NIX_STORE_BUILDER = 'builtin:store'
 export const DRV_INPUT_NAME = 'recipe.drv'
 export const NARINFO_INPUT_NAME = 'recipe.narinfo'
+/** The unverified files of a `builtin:git-download`; not a closure either. */
+export const CHECKOUT_INPUT_NAME = 'recipe.checkout'
 /** Feature advertised by nodes that can run `builtin:store`. */
 export const NIX_BUILDS_FEATURE = 'store-builds'
 /**

@@ -31,7 +31,8 @@ in rec {
     (${bb} cat s/b /proc/self/personality; ${bb} stat -c %Y ${twins}/l) > $out'';
   modes = mk "modes" { } "${bb} stat -c %a ${tree} ${tree}/f ${lib} > $out";
   recipes = mk "recipes" { exportReferencesGraph = [ "graph" twins.drvPath ]; } "${bb} cat graph > $out";
+  # Debian's Nix does not write `valid` yet. sandbox.test.ts compares that field with the newest Nix.
   addresses = mk "addresses" { __structuredAttrs = true; exportReferencesGraph.graph = [ source tree lib.dev ]; }
-    ''out=$(${bb} sed -n 's/.*"outputs":{"out":"\([^"]*\)".*/\1/p' .attrs.json); ${bb} cat .attrs.json > $out'';
+    ''out=$(${bb} sed -n 's/.*"outputs":{"out":"\([^"]*\)".*/\1/p' .attrs.json); ${bb} sed 's/,"valid":true//g' .attrs.json > $out'';
   hidden = mk "hidden" { } "echo ${lib} | ${bb} gzip -n > $out";
 }

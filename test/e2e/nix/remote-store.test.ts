@@ -23,6 +23,7 @@ const FLAKE = `{ outputs = _: with import ./prelude.nix; let
 in {
   stored = graph "stored"; hooked = graph "hooked"; submitted = graph "submitted";
   failing = make "failing" { } "echo \${broken} > $out";
+  checks.${thisSystem()}.red = make "red" { } "exit 4";
   slow = make "slow" { } "echo begun; \${bb} sleep 600";
 }; }`
 
@@ -166,6 +167,11 @@ for (const [version, prefix, skip] of [
         await errorOf(...asBuilder, '-L', flake('failing')),
         /this goes wrong.*MESH0401: exit 3/s,
       )
+    })
+
+    await t.test('nix flake check does not pass a check that it has not built', async () => {
+      const args = ['--store', STORE, '--eval-store', client.root, flake('').slice(0, -1)]
+      assert.match(await errorOf('flake', 'check', ...args), /no node has \S+-red\.drv/)
     })
 
     await t.test('other operations are refused by name', async () => {

@@ -152,6 +152,8 @@ test(
     const nix = openNix(t, mesh.directory)
     if (nix === undefined) return
     const [derivation = ''] = await nix.lines('nix-instantiate', 'random.nix')
+    // An existing output is no reason to skip the comparison.
+    await nix.lines('nix-store', '-r', derivation)
     const root = await mesh.start({ name: 'one', role: 'root,worker,store' })
     await mesh.start({ name: 'two', role: 'worker,store', parents: [root] })
     const desk = mesh.desk(root)

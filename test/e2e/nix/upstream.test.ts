@@ -30,6 +30,8 @@ async function openCache(
   writeFileSync(file, secret)
   const to = `file://${directory}?compression=${compression}&secret-key=${file}`
   await nix.lines('nix', 'copy', '--to', to, ...paths)
+  // Otherwise `mesh submit` would take them from the local store.
+  await nix.lines('nix-store', '--delete', ...paths)
   const nginx = await startNginx(mesh.directory, 'static-mirror.conf', {
     'root /srv/mesh;': `root ${directory};`,
     // It serves the whole directory.
@@ -84,6 +86,7 @@ for (const compression of ['xz', 'zstd'])
       assert(other)
       const copy = ['copy', '--from', `${mirror.file.http}/nix`, ...made]
       assert.equal((await other.run('nix', copy)).code, 0)
+      await nix.lines('nix-store', '-r', derivations.get('lib') ?? '')
       for (const path of made) assert.deepEqual(await other.known(path), await nix.known(path))
     },
   )
@@ -110,10 +113,10 @@ test('nix: a corrupt or failing upstream cache is reported', { timeout: 120_000 
   })
 
   // While an archive download stalls, the job's log names it.
-  const silent = createServer(({ url = '' }, response) => {
+  const silent = createServer(({ url = '', method }, response) => {
     const file = join(cache.directory, url)
     if (!existsSync(file)) response.writeHead(404).end()
-    else if (!url.startsWith('/nar/')) response.end(readFileSync(file))
+    else if (method === 'HEAD' || !url.startsWith('/nar/')) response.end(readFileSync(file))
   }).listen(0, '127.0.0.1')
   t.after(() => silent.close().closeAllConnections())
   await once(silent, 'listening')
@@ -142,7 +145,7 @@ test('nix: a corrupt or failing upstream cache is reported', { timeout: 120_000 
   assert.equal(failures[0]?.code, 'MESH0504')
   rmSync(join(cache.directory, 'nar'), { recursive: true })
   const gone = await submitAt('alone', cache.key)
-  assert.match(gone.failures[0]?.message ?? '', /HTTP status 404/)
+  assert.deepEqual(gone.jobs, { built: 1, cached: 0, failed: 0, cancelled: 0 })
 })
 
 test('nix: the password of an upstream stays on its node', { timeout: 120_000 }, async (t) => {
@@ -163,19 +166,21 @@ test('nix: the password of an upstream stays on its node', { timeout: 120_000 },
   )
   await desk.untilReady('root')
   const top = nix.root + derivations.get('top')
-  assert.equal(submitted(await desk.mesh('submit', top, '--json')).state, 'done')
+  assert.match((await desk.mesh('submit', top)).stderr, /ci:\*\*\*@.*cannot be queried/)
+  assert.equal(submitted(await desk.mesh('submit', top, '--fallback', '--json')).state, 'done')
   assert.deepEqual((await desk.jobs()).map(({ name }) => name).toSorted(), [
     'flat.txt',
     'top',
     'tree',
   ])
 
-  rmSync(join(cache.directory, 'nar'), { recursive: true })
+  for (const name of readdirSync(join(cache.directory, 'nar')))
+    writeFileSync(join(cache.directory, 'nar', name), 'damaged')
   const alone = mesh.desk(
     await mesh.start({ name: 'alone', role: 'root,worker,store', args, isProcess: true }),
   )
-  const { stderr } = await alone.mesh('submit', top)
-  assert.match(stderr, /ci:\*\*\*@.*HTTP status 404/)
+  const { stderr } = await alone.mesh('submit', top, '--fallback')
+  assert.match(stderr, /ci:\*\*\*@.*\.nar\.zst/)
   assert.match(
     readFileSync(join(mesh.directory, 'dev.log'), 'utf8'),
     /<redacted>@.*does not answer/,

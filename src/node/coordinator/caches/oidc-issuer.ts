@@ -4,7 +4,7 @@ import * as z from 'zod'
 import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
-import { openRedirectingAgent } from '../../../store/external-http.ts'
+import { openRedirectingAgent } from '../../../io/net/external-http.ts'
 import { isIssuerUrl } from '../../config/oidc-settings.ts'
 import { isSameIssuer } from './oidc-rules.ts'
 

@@ -1,0 +1,23 @@
+/** What `mesh submit` asks of the user's Nix or Guix. */
+
+/** A valid path, as the store's database has it. A path that only exists may be left from an interrupted build. */
+export interface Registration {
+  readonly path: string
+  readonly narSha256: string
+  readonly references: readonly string[]
+}
+
+export interface SubstituterSettings {
+  readonly urls: readonly string[]
+  readonly keys: readonly string[]
+  /** Whether the user builds from source if a substituter fails. */
+  readonly fallback: boolean
+}
+
+export interface LocalStore {
+  /** Returns the registrations of those paths that are valid. */
+  registrations(paths: readonly string[]): Promise<Registration[]>
+  substituters(): Promise<SubstituterSettings>
+  /** Downloads those of the paths that a substituter has into the store, and builds nothing. */
+  readonly substitute?: (paths: readonly string[]) => Promise<void>
+}

@@ -1,0 +1,41 @@
+/** Runs the programs of the user's Nix or Guix. */
+import type { Context } from '../../client/invocation/context.ts'
+import { collectBytes } from '../../io/async/collect-bytes.ts'
+import { spawnPiped } from '../../io/process/spawn-piped.ts'
+
+const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
+const MESSAGE_CHARS_MAX = 1_000
+
+export const NIX = ['nix', '--extra-experimental-features', 'nix-command flakes'] as const
+
+/**
+ * Returns the standard output of a command. Its messages are passed on, or with `isQuiet` shown only in an error. Throws
+ * ENOENT if it is not installed.
+ */
+export async function runTool(
+  { cwd, env, stderr, gone }: Context,
+  [program, ...args]: readonly [string, ...string[]],
+  { input = '', isQuiet = false } = {},
+): Promise<string> {
+  const child = spawnPiped(program, args, { cwd, env, signal: gone })
+  child.stdin.end(input)
+  let messages = ''
+  child.stderr.on('data', (bytes: Buffer) => {
+    if (isQuiet) messages = (messages + bytes.toString()).slice(-MESSAGE_CHARS_MAX)
+    else void stderr.write(bytes)
+  })
+  const ended = new Promise<void>((resolve, reject) => {
+    child.once('error', reject)
+    child.once('close', (code, signal) => {
+      if (code === 0) resolve()
+      else
+        reject(
+          new Error(
+            `${program} exited with ${code ?? signal}${messages && `: ${messages.trim()}`}`,
+          ),
+        )
+    })
+  })
+  const [, output] = await Promise.all([ended, collectBytes(child.stdout, OUTPUT_BYTES_MAX)])
+  return Buffer.from(output).toString()
+}
