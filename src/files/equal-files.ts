@@ -2,6 +2,7 @@
  * Detects identical files within a tree. As hard links to the store they would share an inode: after `cp -a` changing
  * one changes all, and `tar` writes links. So all but the first are copied, as long as that is cheap.
  */
+import { FlagTable } from './flag-table.ts'
 import type { FileEntry } from './threads/materialize-job.ts'
 
 /** Maximum size of a copied duplicate. Larger files are programs and archives: never edited, and often linked many times. */
@@ -39,7 +40,7 @@ export function markOf(
 /** Every file of the tree must be registered once, by either method. */
 export class DuplicateFileDetector {
   /** Whether one of the files with each key is a hard link. */
-  readonly #hasLink = new Map<number, boolean>()
+  readonly #hasLink = new FlagTable()
   #duplicateBytes = 0
 
   /** Registers a new file. Returns whether it should be copied. */
@@ -52,11 +53,12 @@ export class DuplicateFileDetector {
     directories: readonly D[],
   ): [D, number[]][] {
     const found: [D, number[]][] = []
+    this.#hasLink.reserve(directories.reduce((sum, { marks }) => sum + marks.length, 0))
     for (const directory of directories) {
       const indexes: number[] = []
-      directory.marks.forEach((mark, at) => {
-        if (this.#add(mark)) indexes.push(at)
-      })
+      const { marks } = directory
+      for (let at = 0; at < marks.length; at++)
+        if (this.#add(marks[at] ?? NO_MARK)) indexes.push(at)
       if (this.#duplicateBytes > TWINS_BYTES_MAX) return []
       if (indexes.length > 0) found.push([directory, indexes])
     }

@@ -67,7 +67,7 @@ export class DiskDirectory implements Totals, BlobRef {
   /** Returns this directory and all below it. */
   all(): DiskDirectory[] {
     const all: DiskDirectory[] = [this]
-    for (const { children } of all) for (const child of children?.values() ?? NONE) all.push(child)
+    for (const { children } of all) children?.forEach((child) => all.push(child))
     return all
   }
 

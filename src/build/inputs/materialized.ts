@@ -1,11 +1,10 @@
 /**
  * Materializes store entries as host paths, for the bind mounts of builds.
  *
- * A file is the store's own file; a directory consists of hard links to the store's files, and is assembled
- * from the directories of idle trees where possible (ADR 49).
- * Builds must see them read-only, since a write would go into the store. The next process does not
- * reuse trees, since a crash may have left them incomplete. A tree is also rebuilt after a day, when its blobs must be
- * re-hashed, and after the store has found corruption.
+ * A file is the store's own file; a directory consists of hard links to the store's files, and is assembled from the
+ * directories of idle trees where possible (ADR 49). Builds must see them read-only, since a write would go into the
+ * store. The next process does not reuse trees, since a crash may have left them incomplete. A tree is also rebuilt
+ * after a day, when its blobs must be re-hashed, and after the store has found corruption.
  */
 import { renameSync } from 'node:fs'
 import { mkdir, rename, rmdir } from 'node:fs/promises'
