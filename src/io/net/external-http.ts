@@ -4,7 +4,7 @@
  * the user and the password of the URL.
  */
 import type { LookupFunction } from 'node:net'
-import { createSecureContext, getCACertificates } from 'node:tls'
+import { createSecureContext, getCACertificates, type SecureContext } from 'node:tls'
 import { Agent, Dispatcher, EnvHttpProxyAgent, interceptors } from 'undici'
 import { noProxyNetworks } from './no-proxy-networks.ts'
 
@@ -12,6 +12,9 @@ import { noProxyNetworks } from './no-proxy-networks.ts'
 const REDIRECTIONS_MAX = 20
 
 const THIS_MACHINE = /^(?:localhost|127(?:\.\d+){3}|\[::1\])$/
+
+/** All agents share it, because parsing the CAs costs more than most downloads. */
+let secureContext: SecureContext | undefined
 
 type OutwardOptions = Pick<
   EnvHttpProxyAgent.Options,
@@ -29,8 +32,8 @@ type OutwardOptions = Pick<
 export function openAgent(url: string, options: OutwardOptions): Dispatcher {
   const { connectMs, lookup, ...rest } = options
   // Node's bundled CA list lacks corporate CAs.
-  const authorities = new Set([...getCACertificates('default'), ...getCACertificates('system')])
-  const tls = { secureContext: createSecureContext({ ca: [...authorities] }), timeout: connectMs }
+  secureContext ??= createSecureContext({ ca: [...new Set([...getCACertificates('default'), ...getCACertificates('system')])] })
+  const tls = { secureContext, timeout: connectMs }
   const common = {
     ...rest,
     pipelining: 1,
