@@ -22,7 +22,7 @@ export interface OutputRef {
 }
 
 /** A file from a URL, with the sha256 that it must have. */
-export interface HttpSource {
+export interface HttpSource extends Placement {
   readonly http: {
     readonly urls: readonly string[]
     readonly sha256: string
@@ -31,10 +31,13 @@ export interface HttpSource {
 }
 
 /** A local file or directory; put in the store when it is submitted. */
-export interface LocalPath {
+export interface LocalPath extends Placement {
   readonly path: string
   readonly include?: string[]
   readonly exclude?: string[]
+}
+
+interface Placement {
   /** Also exposes the input at `./NAME` in the build's working directory. Valid only on inputs. */
   readonly placed?: boolean
   /** Provides a writable copy of the input at `./NAME`. Valid only on inputs. */
@@ -113,7 +116,9 @@ export function defineGraph(
           throw new Error(
             `the input ${JSON.stringify(name)} of the derivation ${JSON.stringify(of)} is ${JSON.stringify(input)}: ${adviceFor(input)}`,
           )
-        return [name, 'http' in input ? { source: addSource(sources, input) } : input]
+        if (!('http' in input)) return [name, input]
+        const { http, ...placement } = input
+        return [name, { source: addSource(sources, http), ...placement }]
       }),
     )
 
@@ -176,12 +181,12 @@ export const source = {
   /** `name` is shown in lists; by default the last part of the first URL. */
   http(
     urls: string | readonly string[],
-    options: { readonly sha256: string; readonly name?: string },
+    { sha256, name: given, placed, writable }: { readonly sha256: string; readonly name?: string } & Placement,
   ): HttpSource {
     const list = typeof urls === 'string' ? [urls] : urls
     const last = list[0]?.split(/[?#]/)[0]?.split('/').at(-1) ?? ''
-    const name = (options.name ?? last).replaceAll(/[^A-Za-z0-9_.+-]/g, '_').slice(0, 100)
-    return { http: { urls: list, sha256: options.sha256, name: name || 'source' } }
+    const name = (given ?? last).replaceAll(/[^A-Za-z0-9_.+-]/g, '_').slice(0, 100)
+    return { http: { urls: list, sha256, name: name || 'source' }, ...(placed && { placed }), ...(writable && { writable }) }
   },
 }
 
@@ -238,7 +243,7 @@ export function cid(text: string, options: { readonly executable?: boolean } = {
 }
 
 /** Registers a source and returns its key. Different sources with the same name get a digest suffix. */
-function addSource(sources: Map<string, Sources[string]>, { http }: HttpSource): string {
+function addSource(sources: Map<string, Sources[string]>, http: HttpSource['http']): string {
   const { urls, sha256, name } = http
   const before = sources.get(name)
   const key =

@@ -81,6 +81,7 @@ const placeOf = (variable: string, name: string): string =>
   process.env[variable] ?? join('/var/cache/mesh-tests', name)
 
 export const BARE = placeOf('MESH_TEST_BARE', 'bare')
+export const DEBIAN_MIRROR = placeOf('MESH_TEST_DEBIAN', 'debian')
 export const BOOT = placeOf('MESH_TEST_BOOT', 'boot')
 export const ARM64 = placeOf('MESH_TEST_ARM64', 'arm64')
 export const GUEST_KERNEL = placeOf('MESH_TEST_KERNEL', 'kernel-amd64')
@@ -119,6 +120,11 @@ const MADE = {
     isThere: () => has(join(BARE, 'usr/bin/curl')),
     command: `scripts/bare-userland.sh ${BARE}`,
     after: ['mmdebstrap'],
+  },
+  'a Debian mirror': {
+    isThere: () => has(join(DEBIAN_MIRROR, 'pool/main/t/tinycdb')),
+    command: `node_modules/.bin/node scripts/debian-mirror.ts ${DEBIAN_MIRROR} tinycdb dbskkd-cdb`,
+    after: ['curl'],
   },
   'a boot userland': {
     isThere: () => has(join(BOOT, 'usr/bin/busybox')),
