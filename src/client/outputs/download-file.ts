@@ -1,7 +1,9 @@
-/** Writes a file while the daemon is still fetching it. */
+/** Writes a file that the daemon has to fetch: as a copy of the daemon's file, or else while its bytes arrive. */
+import { constants } from 'node:fs'
+import { copyFile, open, rm } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
 import { materialize } from '../../files/materialize.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import { VERIFIED_FILE_HEADER, type Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Client } from '../api/client.ts'
 import { ignoreNotFound } from '../api/not-found.ts'
@@ -11,7 +13,7 @@ import { ignoreNotFound } from '../api/not-found.ts'
  * succeeds, or reports the reason.
  */
 export async function tryEarlyDownload(
-  client: Pick<Client, 'openEarly'>,
+  client: Pick<Client, 'openEarly' | 'isHere'>,
   {
     digest,
     size,
@@ -28,7 +30,12 @@ export async function tryEarlyDownload(
       size: size ?? Number(response.headers['content-length']),
       executable,
     }
-    await materialize(() => response, entry, path)
+    const verified = client.isHere ? response.headers[VERIFIED_FILE_HEADER] : undefined
+    const isCopied =
+      typeof verified === 'string' &&
+      verified.endsWith(digest) &&
+      (await tryCopy(decodeURIComponent(verified), path, entry))
+    if (!isCopied) await materialize(() => response, entry, path)
     return entry
   } catch (error) {
     if (hasCode(error, 'ECONNRESET', 'MESH0502')) return undefined
@@ -36,4 +43,23 @@ export async function tryEarlyDownload(
   } finally {
     response.destroy()
   }
+}
+
+/** Returns false, and leaves no file, after any failure: a client in a container may not see the store. */
+async function tryCopy(
+  from: string,
+  to: string,
+  { size, executable }: Extract<Entry, { kind: 'file' }>,
+): Promise<boolean> {
+  await using file = await open(to, 'wx', executable ? 0o777 : 0o666).catch(() => undefined)
+  if (file === undefined) return false
+  const copy = async (): Promise<boolean> => {
+    const { mode } = await file.stat()
+    await copyFile(from, to, constants.COPYFILE_FICLONE)
+    await file.chmod(mode)
+    return (await file.stat()).size === size
+  }
+  if (await copy().catch(() => false)) return true
+  await rm(to, { force: true })
+  return false
 }

@@ -27,7 +27,12 @@ import { CacheLookupRequest, type CacheLookupResponse } from '../../wire/jobs/ca
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Permission } from '../routes/route.ts'
 import { FORWARDED_ROUTE_PATTERN, permissionOf } from './api-access.ts'
-import { isDigest, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import {
+  isDigest,
+  VERIFIED_FILE_HEADER,
+  type BlobRef,
+  type Digest,
+} from '../../wire/core/digest.ts'
 import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { API_BODY_BYTES_MAX, type ApiResponse } from '../../wire/work/work-messages.ts'
@@ -391,8 +396,12 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
         const isEarly =
           early === '1' && request.method === 'GET' && request.headers.range === undefined
         const growing = isEarly ? await backend.follow(hex, download) : undefined
-        if (growing !== undefined) return sendGrowingBlob(reply, growing, backend.log)
+        if (growing !== undefined && incoming(request).by !== 'own')
+          return sendGrowingBlob(reply, growing, backend.log)
         await download
+        // A copy of the file costs a tenth of what it costs to stream the bytes and hash them once more.
+        const path = growing && (await backend.store.pathOf(hex, false))
+        if (path !== undefined) reply.raw.setHeader(VERIFIED_FILE_HEADER, encodeURIComponent(path))
       }
       reply.hijack()
       await backend.cas(request.raw, reply.raw)

@@ -48,6 +48,9 @@ export function sha256(bytes: Uint8Array | string): Digest {
   return asDigest(hash('sha256', bytes, 'hex'))
 }
 
+/** The URI-encoded path of a blob that the node has just fetched and hashed, for a client of the node's own user. */
+export const VERIFIED_FILE_HEADER = 'mesh-verified-file'
+
 /** A client that hashes the blobs that it downloads sends this HTTP header, and the node then does not verify them too. */
 export const CLIENT_VERIFIES_HEADER = 'mesh-verifies'
 
