@@ -11,6 +11,7 @@ import { MeshError } from '../base/errors.ts'
 import type { Random } from '../base/random.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import {
+  ANNOUNCE_BYTES_MIN,
   ANNOUNCED_BLOBS_MAX,
   ANNOUNCEMENT_TTL_MS,
   type BlobAnnouncementAck,
@@ -21,8 +22,6 @@ import { AnnouncedSet } from './announced-set.ts'
 import type { IndexNodeResolver } from './directory.ts'
 import { BatchDelay } from '../base/batch-delay.ts'
 
-/** Minimum size for announcing a blob. Top-level outputs, sources and logs are announced at any size. */
-export const ANNOUNCE_BYTES_MIN = 64 * 1024
 /** Minimum interval between announcements to one index node. */
 export const ANNOUNCE_INTERVAL_MS_MIN = 250
 /** Batching delay once an index node is up to date. Harmless, since the coordinator already knows job outputs. */

@@ -15,12 +15,12 @@ import {
   type BlobLocations,
   type LocateBlobsRequest,
 } from '../wire/work/work-messages.ts'
-import { ANNOUNCE_BYTES_MIN } from './announcer.ts'
 import type { IndexNodeResolver } from './directory.ts'
 import { BlobMissCache, type PossibleHolders } from './blob-miss-cache.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import { raceWithAbort } from '../base/or-aborted.ts'
 import { StoreProber } from './store-prober.ts'
+import { ANNOUNCE_BYTES_MIN } from '../wire/core/announcement.ts'
 
 const ASK_MS = 5_000
 /** Lookups of up to this many blobs ask to be notified when a missing one appears; larger ones only after a repeat miss. */

@@ -14,7 +14,13 @@ test(
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
-    const dev = await mesh.start({ name: 'dev', role: 'client', parents: [root] })
+    const shared = join(mesh.directory, 'shared.sock')
+    const dev = await mesh.start({
+      name: 'dev',
+      role: 'client',
+      parents: [root],
+      args: ['--shared-socket', shared],
+    })
     await mesh.desk(dev).untilReady('dev')
     const [source, copy] = [join(mesh.directory, 'source'), join(mesh.directory, 'copy')]
     const put = async (): Promise<string> => {
@@ -39,10 +45,9 @@ test(
         isFetched,
       )
 
-    const pass = (await mesh.desk(dev).mesh('token', 'pass')).stdout.trim()
     const digest = await put()
-    const { headers, body } = await send(`${dev.file.http}/cas/${digest}?fetch=1&early=1`, {
-      headers: { authorization: `Bearer ${pass}` },
+    const { headers, body } = await send(`http://mesh/cas/${digest}?fetch=1&early=1`, {
+      socketPath: shared,
     })
     assert.deepEqual(
       [sha256(body), headers['cache-control'], headers[VERIFIED_FILE_HEADER]],

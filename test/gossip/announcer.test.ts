@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
-  ANNOUNCE_BYTES_MIN,
   ANNOUNCE_BATCH_MS,
   ANNOUNCE_INTERVAL_MS_MIN,
   Announcer,
@@ -10,6 +9,7 @@ import {
 import { singleIndexResolver, type IndexNodeResolver } from '../../src/gossip/directory.ts'
 import { ProviderTable } from '../../src/gossip/provider-table.ts'
 import {
+  ANNOUNCE_BYTES_MIN,
   ANNOUNCED_BLOBS_MAX,
   ANNOUNCEMENT_TTL_MS,
   ANNOUNCEMENT_ITEMS_MAX,

@@ -4,7 +4,6 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { ANNOUNCE_BYTES_MIN } from '../../gossip/announcer.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { decodeTree, type Entry } from '../../wire/core/tree.ts'
@@ -12,13 +11,14 @@ import type { CasBackend } from './blob-methods.ts'
 import type { DirEntry } from './input-roots.ts'
 import type { ClientMetadata } from './request-metadata.ts'
 import { findMissingBlobs, readStoredMessage } from './stored-blobs.ts'
+import { ANNOUNCE_BYTES_MIN } from '../../wire/core/announcement.ts'
 
 /** Maximum number of files whose action is remembered. If an older one is lost, the client has to rebuild it. */
 const DEFERRED_FILES_MAX = 100_000
 const AT_ONCE = 32
 
 /** Access to single files of a tree that other nodes have. */
-export interface RemoteFiles {
+interface RemoteFiles {
   /** Fetches the blobs, and nothing below them. Throws MESH0501. */
   obtainParts(
     refs: readonly BlobRef[],

@@ -1,11 +1,11 @@
 /** Propagates changes in the blob store to the chunk index, the blob index and the action cache. */
 import type { CompleteTreeCache } from '../../store/fetch/complete-trees.ts'
 import type { Logger } from 'pino'
-import { ANNOUNCE_BYTES_MIN, type Announcer } from '../../gossip/announcer.ts'
+import { type Announcer } from '../../gossip/announcer.ts'
 import type { StoredBlob } from '../../store/blob-store.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
-import { ANNOUNCED_BLOBS_MAX } from '../../wire/core/announcement.ts'
+import { ANNOUNCE_BYTES_MIN, ANNOUNCED_BLOBS_MAX } from '../../wire/core/announcement.ts'
 import type { Invalidation } from '../../wire/jobs/invalidation.ts'
 
 export interface StoreWatcherDeps {

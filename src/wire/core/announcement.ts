@@ -5,6 +5,9 @@
 import * as z from 'zod'
 import { DigestBytes, digestBytes, digestFromBytes, DigestHex } from './digest.ts'
 
+/** Minimum size for announcing a blob. Top-level outputs, sources and logs are announced at any size. */
+export const ANNOUNCE_BYTES_MIN = 64 * 1024
+
 /** Maximum number of digests that a sender puts in `added` and `gone` combined. */
 export const ANNOUNCEMENT_ITEMS_MAX = 4096
 /** Maximum number of announced digests per node; the oldest are withdrawn. */

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { globSync } from 'node:fs'
 import { test } from 'node:test'
-import { encode, Message, set } from '../../../src/gateway/grpc/protobuf.ts'
+import { encode, set, type Message } from '../../../src/gateway/grpc/protobuf.ts'
 import { STATUS } from '../../../src/gateway/grpc/status.ts'
 import * as proto from '../../../src/gateway/reapi/fields.ts'
 import {
