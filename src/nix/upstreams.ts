@@ -43,9 +43,17 @@ export interface UpstreamLookup {
 
 type Log = Readonly<Record<'warn' | 'debug', (fields: object, message: string) => void>>
 
+interface Deps {
+  readonly clock: Clock
+  readonly log: Log
+  /** If set, a cache that fails before its first response is reported once, and then skipped. */
+  readonly onUnreachable?: (error: MeshError) => void
+}
+
 interface Cache {
   readonly url: string
   readonly dispatcher: Dispatcher
+  contact?: 'responded' | 'unreachable'
   failure?: { readonly atMs: number; readonly error: MeshError }
 }
 
@@ -58,6 +66,7 @@ interface Known {
 export class UpstreamCacheClient implements AsyncDisposable {
   readonly #clock: Clock
   readonly #log: Log
+  readonly #onUnreachable: Deps['onUnreachable']
   readonly #closed = new AbortController()
   readonly #urls: readonly string[]
   readonly #nixKeys: readonly string[]
@@ -69,11 +78,12 @@ export class UpstreamCacheClient implements AsyncDisposable {
 
   /** `urls` are queried in order; each ends with a slash. */
   constructor(
-    deps: { readonly clock: Clock; readonly log: Log },
+    deps: Deps,
     { urls, keys }: { readonly urls: readonly string[]; readonly keys: readonly string[] },
   ) {
     this.#clock = deps.clock
     this.#log = deps.log
+    this.#onUnreachable = deps.onUnreachable
     setMaxListeners(0, this.#closed.signal)
     this.#urls = urls
     this.#nixKeys = keys.filter((key) => key.includes(':'))
@@ -130,7 +140,8 @@ export class UpstreamCacheClient implements AsyncDisposable {
     const asked: Promise<NarInfo>[] = []
     const first = (): Promise<NarInfo | undefined> => Promise.any(asked).catch(() => undefined)
     for (const cache of this.#all) {
-      const { failure } = cache
+      const { failure, contact } = cache
+      if (contact === 'unreachable') continue
       if (failure && this.#clock.nowMs() - failure.atMs < (fallback ? BROKEN_MS : FAILED_MS)) {
         errors.push(failure.error)
         continue
@@ -168,8 +179,13 @@ export class UpstreamCacheClient implements AsyncDisposable {
         return await this.#askOne(cache, hash)
       } catch (error) {
         const pauseMs = RETRY_PAUSES_MS[tries]
-        if (pauseMs === undefined || this.#clock.nowMs() >= untilMs)
-          throw this.#failed(cache, messageOf(error))
+        if (pauseMs === undefined || this.#clock.nowMs() >= untilMs) {
+          const failure = this.#failed(cache, messageOf(error))
+          if (this.#onUnreachable === undefined || cache.contact === 'responded') throw failure
+          if (cache.contact === undefined) this.#onUnreachable(failure)
+          cache.contact = 'unreachable'
+          return undefined
+        }
         await sleep(this.#clock, pauseMs, this.#closed.signal)
       }
   }
@@ -191,8 +207,10 @@ export class UpstreamCacheClient implements AsyncDisposable {
     this.#known.setNewest(hash, { info, isChecked, atMs: this.#clock.nowMs() })
   }
 
-  async #askOne({ url, dispatcher }: Cache, hash: string): Promise<NarInfo | undefined> {
+  async #askOne(cache: Cache, hash: string): Promise<NarInfo | undefined> {
+    const { url, dispatcher } = cache
     const { statusCode, body } = await request(new URL(`${hash}.narinfo`, url), { dispatcher })
+    cache.contact = 'responded'
     const text = await readNarInfoText(body)
     if (isAbsentStatus(statusCode)) return undefined
     if (statusCode !== 200) throw new Error(`HTTP status ${statusCode}`)

@@ -91,3 +91,26 @@ test('upstreams: cached hits and misses expire', async (t) => {
   upstreams.lacks(HASH)
   assert.equal(await find(), undefined)
 })
+
+test("upstreams: a user's cache is skipped with a warning if it never responds, but not for a 503", async (t) => {
+  const closing = await serve(t, ({ socket }) => void socket.destroy())
+  let status = 404
+  const failing = await serve(t, (_, response) => void response.writeHead(status).end())
+  const clock = new StepClock()
+  const warnings: string[] = []
+  await using upstreams = new UpstreamCacheClient(
+    {
+      clock,
+      log: pino({ enabled: false }),
+      onUnreachable: ({ message }) => warnings.push(message),
+    },
+    { urls: [closing, failing], keys: [] },
+  )
+  assert.equal(await clock.run(upstreams.find(HASH), 100), undefined)
+  status = 503
+  await assert.rejects(clock.run(upstreams.find('0'.repeat(32)), 100), /HTTP status 503/)
+  assert.deepEqual(
+    warnings.map((text) => text.includes(closing)),
+    [true],
+  )
+})

@@ -18,7 +18,7 @@ import {
 } from '../../wire/jobs/store-objects.ts'
 import type { LocalNixStoreReader } from './local-objects.ts'
 import type { LocalStore, Registration, SubstituterSettings } from './local-store.ts'
-import { sortSubstituters } from './substituters.ts'
+import { checkSubstituters, sortSubstituters } from './substituters.ts'
 
 const LOOKUPS_AT_ONCE = 64
 const NO_SUBSTITUTERS: SubstituterSettings = { urls: [], keys: [], fallback: false }
@@ -37,7 +37,7 @@ interface Deps {
 
 interface Substituters {
   readonly open: UpstreamCacheClient
-  readonly hasPrivate: boolean
+  readonly privateUrls: readonly string[]
 }
 
 export class StoreObjectFinder implements AsyncDisposable {
@@ -74,8 +74,9 @@ export class StoreObjectFinder implements AsyncDisposable {
     const fromStore = (asked: readonly string[]): Promise<StoreObjectLocation[]> =>
       this.#readLocal(asked)
     const fromPrivate = async (asked: readonly string[]): Promise<StoreObjectLocation[]> => {
-      if (!(await this.#openSubstituters()).hasPrivate) return []
-      await this.#substitute(asked).catch(remember)
+      const { privateUrls } = await this.#openSubstituters()
+      if (privateUrls.length === 0) return []
+      await this.#substitute(asked, privateUrls).catch(remember)
       return fromStore(asked)
     }
     for (const source of [fromNode, fromPublic, fromStore, fromPrivate]) {
@@ -93,18 +94,24 @@ export class StoreObjectFinder implements AsyncDisposable {
       if (!hasCode(error, 'ENOENT')) warn(`your substituters are not used: ${messageOf(error)}`)
       return NO_SUBSTITUTERS
     })
-    const { urls, hasPrivate } = await sortSubstituters(this.#settings.urls)
+    const { urls, privateUrls } = await sortSubstituters(this.#settings.urls)
     const open = new UpstreamCacheClient(
-      { clock: client.context.clock, log: NO_LOG },
+      {
+        clock: client.context.clock,
+        log: NO_LOG,
+        // Nix has a substituter by default, also on a site without internet access.
+        onUnreachable: ({ message }) => warn(`${message}; this submission goes on without it`),
+      },
       { urls, keys: this.#settings.keys },
     )
-    return (this.#substituters = { open, hasPrivate })
+    return (this.#substituters = { open, privateUrls })
   }
 
-  async #substitute(paths: readonly string[]): Promise<void> {
+  async #substitute(paths: readonly string[], urls: readonly string[]): Promise<void> {
     try {
       // Nix would build a `.drv` file instead of downloading it.
       await this.#deps.store.substitute?.(paths.filter((path) => !path.endsWith('.drv')))
+      await checkSubstituters(urls)
     } catch (error) {
       throw new MeshError('MESH0504', `a substituter has failed: ${messageOf(error)}`, {
         hints: ['try again later, or build from source what it may have: mesh submit --fallback'],
@@ -120,6 +127,8 @@ export class StoreObjectFinder implements AsyncDisposable {
       warn(`the outputs in the local store are not used: ${messageOf(error)}`)
       return []
     })
+    if (valid.length > 0)
+      warn('some outputs come from the local store; their jobs only import them')
     return mapLimited(valid, 1, (registration) => reader.registered(root, registration))
   }
 

@@ -91,6 +91,10 @@ test('nix: existing outputs', { timeout: 180_000 }, async (t) => {
     assert.match(problem(ended).message, /127\.0\.0\.2.*HTTP status 503/)
     assert.deepEqual([ended.code, status], [75, 503])
     assert.deepEqual(await built('down', '--fallback'), ['low', 'middle', 'high', 'top'])
+    // Nix itself would skip this one, which only it can read.
+    configure(`${url}/?trusted=1\ndownload-attempts = 1`)
+    assert.match(problem(await submit('skipped', 'top')).message, /trusted.*HTTP status 503/)
+    configure(url)
   })
 
   await t.test('only the path whose archive is lost is built', async () => {
