@@ -10,7 +10,8 @@ fi
 
 mkdir package
 cd package
-dpkg-source --extract ../*.dsc
+# mesh has checked the files against the archive's signed index.
+dpkg-source --no-check --extract ../*.dsc
 cd ./*/
 [ ! -e ../../local.patch ] || patch -p1 --forward --batch <../../local.patch
 # The sandbox drops setuid bits unless fakeroot records them, so every package is packed under fakeroot.

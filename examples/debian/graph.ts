@@ -3,7 +3,7 @@
  *
  *     PACKAGES='tinycdb dbskkd-cdb' mesh submit examples/debian/graph.ts
  */
-import { readdirSync } from 'node:fs'
+import { existsSync, readdirSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { resolve } from 'node:path'
 import {
@@ -37,6 +37,8 @@ const PATH = '/usr/sbin:/usr/bin:/sbin:/bin'
 // Sorted, so that the order of the names does not decide where a cycle is broken.
 const names = [...new Set(PACKAGES.match(/[^\s,]+/g))].toSorted()
 if (names.length === 0) throw new Error("name the source packages: PACKAGES='hello tree'")
+if (PATCHES && !existsSync(PATCHES))
+  throw new Error(`PATCHES names ${PATCHES}, which does not exist`)
 const patches = new Map<string, Input>()
 if (PATCHES)
   for (const file of readdirSync(PATCHES)) {

@@ -43,14 +43,7 @@ export function transitionLine(style: Style, transition: Transition): string {
     }
     case 'started': {
       const { job, attempt } = transition
-      return jobLine(
-        style,
-        'running',
-        attempt.state === 'fetching' ? 'fetch' : 'build',
-        job.name,
-        '',
-        attempt.node,
-      )
+      return jobLine(style, 'running', 'build', job.name, '', attempt.node)
     }
     case 'lost': {
       const { job, attempt } = transition
