@@ -157,9 +157,9 @@ async function measure(
   let schedulerMs = 0
   const { scheduler } = owner
   const applyAll = scheduler.applyAll.bind(scheduler)
-  scheduler.applyAll = (events, moment) => {
+  scheduler.applyAll = (events, eventTime) => {
     const startedAt = performance.now()
-    const effects = applyAll(events, moment)
+    const effects = applyAll(events, eventTime)
     schedulerMs += performance.now() - startedAt
     return effects
   }

@@ -38,17 +38,17 @@ export function hostOf(
   { identity, name, membership }: Member,
   listen: readonly string[],
 ): Promise<Host> {
-  const { book } = verifyJoinResponse(membership, identity.peerId, clock.wallMs())
+  const { trustStore } = verifyJoinResponse(membership, identity.peerId, clock.wallMs())
   return openLibp2pHost(deps, {
     privateKeySeed: identity.seed,
     listen,
-    greeter: new PeerAuthorizer(
+    handshakeHandler: new PeerAuthorizer(
       {
         clock,
         log,
-        book,
+        trustStore,
         certificate: () => membership.certificate,
-        take: async (facts) => void book.take(facts),
+        take: async (facts) => void trustStore.take(facts),
         admits: () => false,
       },
       { program: 'bench', name, peerId: identity.peerId, start: { id: name, place: '' } },

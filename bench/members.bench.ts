@@ -55,7 +55,7 @@ async function child(
       clock,
       log,
       host,
-      rules: {
+      linkAuthorizer: {
         checkParent: () => undefined,
         checkChild: () => undefined,
         guard: (handlers) => handlers,

@@ -73,7 +73,7 @@ async function measure(data: string, machines: number, ms: number): Promise<Figu
     )
   const ramp = await pass(farm, JOB_MS)
   await pass(farm, JOB_MS + 200)
-  const builtCount = (): number => driver.tally.jobs.get('built') ?? 0
+  const builtCount = (): number => driver.jobMetrics.jobs.get('built') ?? 0
   const before = { jobs: builtCount(), facts: journal.length, bytes: heapBytes() }
   const { allMs, threadMs } = await pass(farm, ms)
   const jobs = builtCount() - before.jobs

@@ -16,17 +16,24 @@ const site = shell(`apt-get indextargets --format '$(SITE)' | grep -v security |
 const suite = process.env['SUITE'] ?? 'bookworm'
 
 Object.assign(process.env, { MIRROR: site, PACKAGES: names.join(' ') })
-const { located } = await readGraphFile({ cwd: import.meta.dirname, stdin: process.stdin }, '../examples/debian/graph.ts')
+const { parsedFile } = await readGraphFile(
+  { cwd: import.meta.dirname, stdin: process.stdin },
+  '../examples/debian/graph.ts',
+)
 using apt = new Apt(site, `${suite} main`)
 const installed = await apt.closure([
   ...['?priority(required)', 'apt', 'usrmerge'],
   ...names.map((name) => `?source-package(^${name}$)`),
 ])
 const pool = new Set([
-  ...Object.values(parseDescription(located).sources ?? {}).flatMap(({ urls }) => urls),
+  ...Object.values(parseDescription(parsedFile).sources ?? {}).flatMap(({ urls }) => urls),
   ...installed.map(({ url }) => url),
 ])
-const indexes = ['InRelease', 'main/source/Sources.xz', `main/binary-${shell('dpkg --print-architecture')}/Packages.xz`]
+const indexes = [
+  'InRelease',
+  'main/source/Sources.xz',
+  `main/binary-${shell('dpkg --print-architecture')}/Packages.xz`,
+]
 
 const pathOf = (url: string): string => join(directory, decodeURIComponent(url.slice(site.length)))
 const urls = [

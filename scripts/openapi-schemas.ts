@@ -37,7 +37,7 @@ import {
   JobCpuOverrideRequest,
   NodeCpuOverrideRequest,
   CpuOverridesView,
-} from '../src/wire/machines/slots.ts'
+} from '../src/wire/machines/cpu-overrides.ts'
 import * as storage from '../src/wire/blobs/storage.ts'
 import * as objects from '../src/wire/jobs/store-objects.ts'
 import { UtilizationHistory, Timeline } from '../src/wire/work/timeline.ts'

@@ -63,7 +63,16 @@ export class Apt implements Disposable {
   }
 
   async sourceFiles(source: string): Promise<ArchiveFile[]> {
-    const text = await this.#run('apt-get', '-qq', 'source', '--only-source', '--print-uris', '-oAcquire::ForceHash=SHA256', '--', source)
+    const text = await this.#run(
+      'apt-get',
+      '-qq',
+      'source',
+      '--only-source',
+      '--print-uris',
+      '-oAcquire::ForceHash=SHA256',
+      '--',
+      source,
+    )
     const files = text.matchAll(/^'(\S+)' (\S+) \d+ SHA256:(\w+)$/gm)
     return [...files].map(([, url = '', name = '', sha256 = '']) => ({ name, url, sha256 }))
   }
@@ -74,17 +83,29 @@ export class Apt implements Disposable {
   }
 
   /** Returns the changes that a root with the packages `installed` needs to build a source package. */
-  async buildDependencies(source: string, installed: readonly BinaryPackage[]): Promise<Installation> {
+  async buildDependencies(
+    source: string,
+    installed: readonly BinaryPackage[],
+  ): Promise<Installation> {
     const status = this.#statusFile(installed)
     const options = [`-oDir::State::status=${status}`, `-oDir::Cache::pkgcache=${status}.bin`]
-    const text = await this.#run('apt-get', ...options, '--simulate', 'build-dep', '--only-source', source)
+    const text = await this.#run(
+      'apt-get',
+      ...options,
+      '--simulate',
+      'build-dep',
+      '--only-source',
+      source,
+    )
     const namesIn = (lines: string, verb: string): string[] =>
       lines.match(new RegExp(`(?<=^${verb} )\\S+`, 'gm')) ?? []
-    const steps = [...text.matchAll(/^(Inst|Conf|Remv) .*\n(?:\1 .*\n)*/gm)].map(([lines, verb = '']) => {
-      const names = namesIn(lines, verb)
-      if (verb === 'Inst') return `--unpack ${names.map((name) => `${name}.deb`).join(' ')}`
-      return `${verb === 'Conf' ? '--configure' : '--force-depends --remove'} ${names.join(' ')}`
-    })
+    const steps = [...text.matchAll(/^(Inst|Conf|Remv) .*\n(?:\1 .*\n)*/gm)].map(
+      ([lines, verb = '']) => {
+        const names = namesIn(lines, verb)
+        if (verb === 'Inst') return `--unpack ${names.map((name) => `${name}.deb`).join(' ')}`
+        return `${verb === 'Conf' ? '--configure' : '--force-depends --remove'} ${names.join(' ')}`
+      },
+    )
     return { packages: await this.#show(namesIn(text, 'Inst')), steps }
   }
 
@@ -92,7 +113,10 @@ export class Apt implements Disposable {
     const known = this.#statusFiles.get(installed)
     if (known !== undefined) return known
     const path = join(this.#temporary.path, `status-${this.#statusFiles.size}`)
-    writeFileSync(path, installed.map(({ record }) => `${record}\nStatus: install ok installed\n\n`).join(''))
+    writeFileSync(
+      path,
+      installed.map(({ record }) => `${record}\nStatus: install ok installed\n\n`).join(''),
+    )
     this.#statusFiles.set(installed, path)
     return path
   }
@@ -100,16 +124,19 @@ export class Apt implements Disposable {
   async #show(names: readonly string[]): Promise<BinaryPackage[]> {
     if (names.length === 0) return []
     const text = await this.#run('apt-cache', 'show', '--no-all-versions', ...names)
-    return text.trim().split('\n\n').map((record) => {
-      const name = fieldOf(record, 'Package') ?? ''
-      return {
-        name,
-        source: fieldOf(record, 'Source') ?? name,
-        url: `${this.#mirror}/${fieldOf(record, 'Filename')?.replaceAll('+', '%2b')}`,
-        sha256: fieldOf(record, 'SHA256') ?? '',
-        record,
-      }
-    })
+    return text
+      .trim()
+      .split('\n\n')
+      .map((record) => {
+        const name = fieldOf(record, 'Package') ?? ''
+        return {
+          name,
+          source: fieldOf(record, 'Source') ?? name,
+          url: `${this.#mirror}/${fieldOf(record, 'Filename')?.replaceAll('+', '%2b')}`,
+          sha256: fieldOf(record, 'SHA256') ?? '',
+          record,
+        }
+      })
   }
 
   #run(program: string, ...args: readonly string[]): Promise<string> {
@@ -118,7 +145,12 @@ export class Apt implements Disposable {
     return new Promise((resolve, reject) => {
       execFile(program, args, { cwd, env, maxBuffer: 2 ** 26 }, (error, stdout, stderr) => {
         if (error === null) resolve(stdout)
-        else reject(new Error(`${program} for ${this.#mirror}: ${`${stdout}${stderr}`.trim() || error.message}`))
+        else
+          reject(
+            new Error(
+              `${program} for ${this.#mirror}: ${`${stdout}${stderr}`.trim() || error.message}`,
+            ),
+          )
       })
     })
   }

@@ -16,9 +16,11 @@ export function breakCycles(dependencies: readonly Dependency[]): {
   for (const [dependent, dependency] of dependencies) {
     const paths = new Map([[dependency, [dependent, dependency]]])
     for (const [name, path] of paths)
-      for (const next of kept.get(name) ?? []) if (!paths.has(next)) paths.set(next, [...path, next])
+      for (const next of kept.get(name) ?? [])
+        if (!paths.has(next)) paths.set(next, [...path, next])
     const cycle = paths.get(dependent)
-    if (cycle === undefined) kept.set(dependent, (kept.get(dependent) ?? new Set<string>()).add(dependency))
+    if (cycle === undefined)
+      kept.set(dependent, (kept.get(dependent) ?? new Set<string>()).add(dependency))
     else cycles.set(`${dependent} ${dependency}`, cycle)
   }
   return { kept, cycles: [...cycles.values()] }

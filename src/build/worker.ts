@@ -131,7 +131,7 @@ export class Worker {
   readonly #options: WorkerOptions
   readonly #closures: ClosureCache
   readonly #keptLogs: LogArchiver
-  readonly #expected: InputPrefetcher
+  readonly #prefetcher: InputPrefetcher
   readonly #directories: AttemptDirectories
   readonly #running = new Map<string, Attempt>()
   /** The running attempts that are jobs of slots. The scheduler sees only the slots. */
@@ -140,7 +140,7 @@ export class Worker {
   readonly #tasks = new Set<Promise<void>>()
   /** Outputs of recent jobs, oldest first. */
   readonly #made: { readonly atMs: number; readonly entries: readonly Entry[] }[] = []
-  #slots: number | undefined
+  #cpuLimit: number | undefined
   #telling: Timer | undefined
 
   constructor(deps: WorkerDeps, options: WorkerOptions) {
@@ -148,7 +148,7 @@ export class Worker {
     this.#options = options
     this.#keptLogs = new LogArchiver(deps)
     this.#closures = new ClosureCache(deps.store)
-    this.#expected = new InputPrefetcher({ ...deps, closures: this.#closures })
+    this.#prefetcher = new InputPrefetcher({ ...deps, closures: this.#closures })
     const onError = (err: unknown): void =>
       deps.log.warn({ err }, 'a spare directory was not removed')
     this.#directories = new AttemptDirectories({ ...deps, onError }, options.directory)
@@ -176,8 +176,8 @@ export class Worker {
   }
 
   /** Limits the total CPUs of this node's builds, overriding their allotments. Undefined means no limit. */
-  setSlots(slots: number | undefined): void {
-    this.#slots = slots
+  setCpuLimit(cpuLimit: number | undefined): void {
+    this.#cpuLimit = cpuLimit
     this.#trimLeased()
     this.#share()
   }
@@ -189,7 +189,7 @@ export class Worker {
 
   #trimLeased(): void {
     const { count } = this.leased
-    if (count > 0) this.leased.trim((this.#slots ?? Infinity) - (this.buildCount - count))
+    if (count > 0) this.leased.trim((this.#cpuLimit ?? Infinity) - (this.buildCount - count))
   }
 
   /** The attempts that are building, in start order. */
@@ -203,7 +203,7 @@ export class Worker {
   #sharesWith(newcomer?: Attempt): BuildCpuShare[] {
     const builds = newcomer === undefined ? this.#builds : [...this.#builds, newcomer]
     return divideCpus(
-      this.#slots,
+      this.#cpuLimit,
       builds.map(({ id, cpus }) => ({ attempt: id, allotted: cpus })),
     )
   }
@@ -212,7 +212,7 @@ export class Worker {
   #share(): void {
     for (const { attempt, jobs, isPaused } of this.#sharesWith()) {
       const build = this.#running.get(attempt)?.build
-      build?.setJobs(jobs, { isHard: this.#slots !== undefined })
+      build?.setJobs(jobs, { isHard: this.#cpuLimit !== undefined })
       build?.freeze(isPaused)
     }
   }
@@ -256,7 +256,7 @@ export class Worker {
 
   /** Prefetches the inputs of leases that are queued for this machine. */
   expect(leases: readonly Lease[]): void {
-    this.#expected.expect(leases)
+    this.#prefetcher.expect(leases)
   }
 
   liveLog(attempt: string): LiveLog | undefined {
@@ -279,7 +279,7 @@ export class Worker {
     this.leased.drain()
     for (const { abort } of this.#running.values())
       abort.abort(new MeshError('MESH0108', 'the node is stopping'))
-    await this.#expected.stop()
+    await this.#prefetcher.stop()
     await this.idle()
     this.leased[Symbol.dispose]()
     await this.#directories[Symbol.asyncDispose]()
@@ -308,7 +308,7 @@ export class Worker {
       this.#finished.set(attempt.id, finished)
       this.#changed()
     }
-    const slot = slotLeaseOf(lease, (each) => this.#expected.actionOf(each))
+    const slot = slotLeaseOf(lease, (each) => this.#prefetcher.actionOf(each))
     this.#track(
       slot === undefined
         ? this.#run(attempt, onFinished)
@@ -354,7 +354,7 @@ export class Worker {
     let outcome: AttemptOutcome
     let usage: Usage | null = null
     try {
-      const action = this.#expected.actionOf(lease)
+      const action = this.#prefetcher.actionOf(lease)
       const made = await this.#make(attempt, action)
       usage = made.usage
       outcome = made.kind === 'ended' ? made.outcome : await this.#resultOf(attempt, action, made)
@@ -470,7 +470,7 @@ export class Worker {
       network: builder.action.network,
       limits: attempt.limits,
       jobs,
-      isHard: this.#slots !== undefined,
+      isHard: this.#cpuLimit !== undefined,
       jobsMost: lease.terms?.cpusMax ?? lease.cpusMax,
       memoryLimitBytes: lease.memoryLimitBytes,
       diskLimitBytes: diskLimitOf(

@@ -181,12 +181,21 @@ export const source = {
   /** `name` is shown in lists; by default the last part of the first URL. */
   http(
     urls: string | readonly string[],
-    { sha256, name: given, placed, writable }: { readonly sha256: string; readonly name?: string } & Placement,
+    {
+      sha256,
+      name: given,
+      placed,
+      writable,
+    }: { readonly sha256: string; readonly name?: string } & Placement,
   ): HttpSource {
     const list = typeof urls === 'string' ? [urls] : urls
     const last = list[0]?.split(/[?#]/)[0]?.split('/').at(-1) ?? ''
     const name = (given ?? last).replaceAll(/[^A-Za-z0-9_.+-]/g, '_').slice(0, 100)
-    return { http: { urls: list, sha256, name: name || 'source' }, ...(placed && { placed }), ...(writable && { writable }) }
+    return {
+      http: { urls: list, sha256, name: name || 'source' },
+      ...(placed && { placed }),
+      ...(writable && { writable }),
+    }
   },
 }
 

@@ -66,7 +66,7 @@ export class Announcer implements Disposable {
   readonly #lifetime = new AbortController()
   /** Callbacks to run once all index nodes are up to date. */
   #waiting: (() => void)[] = []
-  #directory: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
+  #indexResolver: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
   /** Total announcements and digests sent. */
@@ -82,7 +82,7 @@ export class Announcer implements Disposable {
    */
   add(digest: Digest, size: number, kind: 'root' | 'part'): void {
     if ((kind === 'part' && size < ANNOUNCE_BYTES_MIN) || this.#digests.has(digest)) return
-    this.#place(digest, this.#directory.indexNodesOf(digest))
+    this.#place(digest, this.#indexResolver.indexNodesOf(digest))
     this.#arm()
   }
 
@@ -109,14 +109,14 @@ export class Announcer implements Disposable {
   }
 
   /** Switches the mapping of digests to index nodes. Only digests whose index nodes changed are re-announced. */
-  use(directory: IndexNodeResolver): void {
-    this.#directory = directory
-    const indexNodes = new Set(directory.indexNodes)
+  use(indexResolver: IndexNodeResolver): void {
+    this.#indexResolver = indexResolver
+    const indexNodes = new Set(indexResolver.indexNodes)
     // No need to retract announcements from a node that is no longer an index node: they expire.
     for (const indexNode of this.#sessions.keys())
       if (!indexNodes.has(indexNode)) this.#sessions.delete(indexNode)
     for (const [digest, before] of this.#digests) {
-      const now = directory.indexNodesOf(digest)
+      const now = indexResolver.indexNodesOf(digest)
       if (now === before) continue
       for (const indexNode of before)
         if (!now.includes(indexNode)) this.#sessions.get(indexNode)?.set.remove(digest)
@@ -130,7 +130,7 @@ export class Announcer implements Disposable {
    * this node restarted.
    */
   reached(indexNode: string): void {
-    if (!this.#directory.indexNodes.includes(indexNode)) return
+    if (!this.#indexResolver.indexNodes.includes(indexNode)) return
     const session = this.#session(indexNode)
     session.failures = 0
     session.retryAtMs = 0

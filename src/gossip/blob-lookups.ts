@@ -74,7 +74,7 @@ export class BlobLookups implements Disposable {
   readonly #deps: BlobLookupsDeps
   readonly #lifetime = new AbortController()
   readonly #stores: StoreProber
-  readonly #nobody = new BlobMissCache()
+  readonly #missCache = new BlobMissCache()
   readonly #told = new BoundedMap<Digest, { readonly found: Found; readonly untilMs: number }>(
     TOLD_MAX,
   )
@@ -129,7 +129,7 @@ export class BlobLookups implements Disposable {
   /** Invalidates cached misses for blobs that the index now has a provider for. */
   appeared(digests: Iterable<Digest>): void {
     for (const digest of digests) {
-      this.#nobody.delete(digest)
+      this.#missCache.delete(digest)
       const flight = this.#flights.get(digest)
       if (flight !== undefined) flight.hasAppeared = true
     }
@@ -145,7 +145,7 @@ export class BlobLookups implements Disposable {
 
   /** Clears all cached misses. Call after connecting to an index node, which may know more. */
   forgetNobody(): void {
-    this.#nobody.clear()
+    this.#missCache.clear()
     for (const flight of this.#flights.values()) flight.hasAppeared = true
   }
 
@@ -179,8 +179,8 @@ export class BlobLookups implements Disposable {
     const { digest } = ref
     const told = this.#told.get(digest)
     if (told !== undefined && told.untilMs > this.#deps.clock.nowMs()) return told.found
-    const doubts = this.#nobody.find(digest, this.#deps.clock.nowMs())
-    if (doubts !== undefined) return { ...NOBODY, ...doubts }
+    const possibleHolders = this.#missCache.find(digest, this.#deps.clock.nowMs())
+    if (possibleHolders !== undefined) return { ...NOBODY, ...possibleHolders }
     const existing = this.#flights.get(digest)
     if (existing !== undefined) return existing.found
     if (this.#flights.size >= SEARCHES_MAX) return NOBODY
@@ -216,8 +216,8 @@ export class BlobLookups implements Disposable {
         // Small blobs are never announced, so subscribing to them would be useless.
         const isWatched = watched.has(digest) && size >= ANNOUNCE_BYTES_MIN
         if (inStores.has(digest) && have.length === 0 && !hasAppeared)
-          this.#nobody.note(digest, { isWatched, perhaps, away }, nowMs)
-        else if (found.has(digest)) this.#nobody.delete(digest)
+          this.#missCache.note(digest, { isWatched, perhaps, away }, nowMs)
+        else if (found.has(digest)) this.#missCache.delete(digest)
       }
     } finally {
       for (const { ref, settle } of flights) {
@@ -233,12 +233,12 @@ export class BlobLookups implements Disposable {
     found: Map<Digest, Found>,
     watched: Set<Digest>,
   ): Promise<void> {
-    const directory = this.#deps.directory()
+    const indexResolver = this.#deps.directory()
     const isWatched = ({ digest }: BlobRef): boolean =>
-      refs.length <= WATCHED_AT_ONCE_MAX || this.#nobody.has(digest)
+      refs.length <= WATCHED_AT_ONCE_MAX || this.#missCache.has(digest)
     let left = [...refs]
     for (let replica = 0; left.length > 0; replica++) {
-      const groups = Map.groupBy(left, ({ digest }) => directory.indexNodesOf(digest)[replica])
+      const groups = Map.groupBy(left, ({ digest }) => indexResolver.indexNodesOf(digest)[replica])
       left = []
       const asking = [...groups].map(async ([indexNode, group]) => {
         if (indexNode === undefined) return
@@ -280,9 +280,9 @@ export class BlobLookups implements Disposable {
   }
 
   async #tellAbsent(): Promise<void> {
-    const directory = this.#deps.directory()
+    const indexResolver = this.#deps.directory()
     const reports = this.#absent.flatMap((report) =>
-      directory.indexNodesOf(report[0]).map((indexNode) => ({ indexNode, report })),
+      indexResolver.indexNodesOf(report[0]).map((indexNode) => ({ indexNode, report })),
     )
     this.#absent = []
     const telling = [...Map.groupBy(reports, ({ indexNode }) => indexNode)].map(

@@ -22,7 +22,7 @@ export interface PossibleHolders {
 interface Nobody {
   readonly untilMs: number
   readonly holdMs: number
-  readonly doubts: PossibleHolders
+  readonly possibleHolders: PossibleHolders
 }
 
 export class BlobMissCache {
@@ -31,7 +31,7 @@ export class BlobMissCache {
   /** Returns the cached miss, unless it has expired. */
   find(digest: Digest, nowMs: number): PossibleHolders | undefined {
     const nobody = this.#nobody.get(digest)
-    return nobody !== undefined && nobody.untilMs > nowMs ? nobody.doubts : undefined
+    return nobody !== undefined && nobody.untilMs > nowMs ? nobody.possibleHolders : undefined
   }
 
   /** Whether a recent lookup missed, even if its entry has expired. */
@@ -49,7 +49,7 @@ export class BlobMissCache {
       before === undefined ? FIRST_MS : before.holdMs * GROWTH,
       isWatched ? WATCHED_MAX_MS : MAX_MS,
     )
-    this.#nobody.setNewest(digest, { untilMs: nowMs + holdMs, holdMs, doubts })
+    this.#nobody.setNewest(digest, { untilMs: nowMs + holdMs, holdMs, possibleHolders: doubts })
   }
 
   delete(digest: Digest): void {

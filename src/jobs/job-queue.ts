@@ -6,13 +6,13 @@
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
-import { ConditionVariable } from '../io/async/alarm.ts'
+import { ConditionVariable } from '../io/async/condition-variable.ts'
 import type { Event, JobView, RequestView } from '../wire/api/api.ts'
 import type { BuildReport, BuildReportRequest } from '../wire/jobs/build-report.ts'
 import type { DirectSessionUpdate } from '../wire/jobs/direct.ts'
 import { decisiveAttempt } from '../wire/api/decisive-attempt.ts'
 import { BuildReporter } from './build-reporter.ts'
-import { isPending, isWanted, JobTable, type JobRecord, type Session } from './job-table.ts'
+import { isPending, isWanted, JobTable, type JobRecord, type ClientSession } from './job-table.ts'
 import { PartSender, type PartBatchingMode } from './part-sender.ts'
 import {
   cancelJob,
@@ -46,7 +46,7 @@ export interface QueueOptions {
   readonly id: string
   readonly priority: number
   readonly replacesCached: boolean
-  readonly patience: RootWaitPolicy
+  readonly waitPolicy: RootWaitPolicy
   /**
    * Whether jobs are safe to run twice and are named by their content. Other processes may then add equal jobs to the
    * request, or cancel it to build locally.
@@ -72,7 +72,7 @@ export class JobQueue {
   readonly #streams: RequestStreams
   readonly #reporter: BuildReporter
   /** The latest caller's API connection, since the credentials of an earlier caller may have expired. */
-  #port: JobApi
+  #jobApi: JobApi
   #id: string
   #root: 'unknown' | 'older' | 'current' = 'unknown'
   /** Id of the request that accepted the latest part. */
@@ -87,21 +87,21 @@ export class JobQueue {
 
   constructor(
     deps: { readonly clock: Clock; readonly random: Random },
-    port: JobApi,
+    jobApi: JobApi,
     options: QueueOptions,
   ) {
     this.#deps = deps
-    this.#port = port
+    this.#jobApi = jobApi
     this.#options = options
     this.#id = options.id
     const { clock } = deps
-    const { group, patience, areJobsPure = false } = options
+    const { group, waitPolicy, areJobsPure = false } = options
     this.#reported = new ConditionVariable(clock)
     this.#table = new JobTable(areJobsPure)
     this.#slots = new SlotCalls({
       clock,
       table: this.#table,
-      port: () => this.#port,
+      port: () => this.#jobApi,
       onChange: () => {
         this.#act()
         this.#parts.sendMore()
@@ -116,7 +116,7 @@ export class JobQueue {
     this.#streams = new RequestStreams(
       {
         clock,
-        port: () => this.#port,
+        port: () => this.#jobApi,
         onEvent: (request, event) => {
           this.#hear(request, event)
           this.#reported.ring()
@@ -126,11 +126,11 @@ export class JobQueue {
           this.#reject(this.#pendingOf(id), reason)
         },
       },
-      patience,
+      waitPolicy,
     )
     this.#reporter = new BuildReporter({
       clock,
-      port: () => this.#port,
+      port: () => this.#jobApi,
       contents: () => ({ report: group?.report(), share: group?.share }),
       // A superseded request needs no heartbeat once its last job has ended.
       needed: () =>
@@ -157,18 +157,18 @@ export class JobQueue {
   }
 
   /** Submits a job and waits for it. Rejects if its signal aborts or the mesh cannot run it. */
-  run(job: Job, port: JobApi): Promise<JobOutcome> {
+  run(job: Job, jobApi: JobApi): Promise<JobOutcome> {
     const ended = this.#table.outcomes.get(job.derivation.name)
     if (ended !== undefined) return Promise.resolve(ended)
-    const [record, outcome] = this.#add(job, port)
+    const [record, outcome] = this.#add(job, jobApi)
     this.#parts.add(record)
     this.#joinSession([record])
     return outcome
   }
 
   /** Like `run`, for a job that was already submitted to `request`. */
-  resume(job: Job, port: JobApi, request: AssignedRequestRef): Promise<JobOutcome> {
-    const [record, outcome] = this.#add(job, port)
+  resume(job: Job, jobApi: JobApi, request: AssignedRequestRef): Promise<JobOutcome> {
+    const [record, outcome] = this.#add(job, jobApi)
     this.#resumed.push([record, request])
     this.#gather()
     return outcome
@@ -202,7 +202,7 @@ export class JobQueue {
     this.#parts.clear()
     this.#reject(this.#table.open.values(), reason)
     this.#beginAnew()
-    await Promise.allSettled(requests.map(({ id }) => this.#port.cancel(id)))
+    await Promise.allSettled(requests.map(({ id }) => this.#jobApi.cancel(id)))
   }
 
   /** Sends later jobs into a new request, if they would join this one. */
@@ -227,16 +227,16 @@ export class JobQueue {
   /** Lets jobs go directly to workers, unless they overwrite cache entries, which must precede the client's results. */
   #joinSession(records: readonly JobRecord[]): void {
     const { group, replacesCached } = this.#options
-    if (!group || replacesCached || !this.#port.direct || this.#root === 'older') return
+    if (!group || replacesCached || !this.#jobApi.direct || this.#root === 'older') return
     for (const record of records)
       this.#table.join(record, this.#id, () => randomId(this.#deps.random, 's', 16))
     this.#act()
   }
 
-  #add(job: Job, port: JobApi): [JobRecord, Promise<JobOutcome>] {
+  #add(job: Job, jobApi: JobApi): [JobRecord, Promise<JobOutcome>] {
     const { signal } = job
     signal.throwIfAborted()
-    this.#port = port
+    this.#jobApi = jobApi
     const record = this.#table.add(job)
     const caller = Promise.withResolvers<JobOutcome>()
     this.#callers.set(record, caller)
@@ -295,7 +295,7 @@ export class JobQueue {
     slow?.cancel()
   }
 
-  async #submit(part: readonly JobRecord[], session: Session | undefined): Promise<void> {
+  async #submit(part: readonly JobRecord[], session: ClientSession | undefined): Promise<void> {
     const { group, priority, replacesCached, areJobsPure } = this.#options
     const derivations = part.map(({ job }) => job.derivation)
     const wanted = derivations.map(({ name }) => name)
@@ -303,7 +303,7 @@ export class JobQueue {
       group === undefined || this.#root === 'older' ? (part[0]?.job.title ?? '') : group.title
     const partOf = this.#id
     const id = group === undefined ? partOf : randomId(this.#deps.random, 'r')
-    const request = await this.#port.submit(id, {
+    const request = await this.#jobApi.submit(id, {
       ...{ graph: { v: 1, name, derivations, wanted }, priority, replacesCached, takesCopy: true },
       keepGoing: group !== undefined,
       ...(group && { partOf }),
@@ -321,7 +321,7 @@ export class JobQueue {
     }
     if (partOf !== this.#id && !part.some(isPending) && !this.#streams.has(request.id)) {
       // All jobs were cancelled while the part was in flight.
-      await this.#port.cancel(request.id)
+      await this.#jobApi.cancel(request.id)
       return
     }
     this.#joinedId = request.id
@@ -441,12 +441,12 @@ export class JobQueue {
   /** Cancels the request. Later jobs go into a new one. */
   #cancelRequest(id: string): void {
     this.#beginAnew()
-    this.#port.cancel(id).catch(() => undefined)
+    this.#jobApi.cancel(id).catch(() => undefined)
   }
 
   /** Cancels one job. Never throws: if this fails, the job ends with its request. */
   async #cancelJob(request: string, name: string): Promise<void> {
-    await cancelJob(this.#port, request, name).catch(() => undefined)
+    await cancelJob(this.#jobApi, request, name).catch(() => undefined)
   }
 }
 

@@ -20,7 +20,7 @@ const TRIES_MAX = 4
 type Verdict = 'lookup' | 'cleared' | 'withheld'
 
 /** The state of a job whose worker has not answered yet. */
-export interface Run {
+export interface JobRun {
   readonly lane: Lane
   readonly isQueued: boolean
   /** The state to which the job returns if the worker does not run it. */
@@ -30,14 +30,14 @@ export interface Run {
 }
 
 /** A `durable` job is left to the root for good. An `abandoned` one has no caller, and waits to be cancelled. */
-type JobState = Verdict | Run | 'durable' | 'abandoned' | 'ended'
+type JobState = Verdict | JobRun | 'durable' | 'abandoned' | 'ended'
 
 export interface JobRecord {
   readonly job: Job
   readonly name: string
   state: JobState
   tries: number
-  session?: Session
+  session?: ClientSession
   /** The kind of slot that can run the job. */
   shape?: Digest | undefined
   request?: AssignedRequestRef
@@ -51,7 +51,7 @@ export interface Lane {
 }
 
 /** The slots that the root has leased for one request. */
-export interface Session {
+export interface ClientSession {
   readonly id: string
   request?: string
   lanes: Lane[]
@@ -61,8 +61,8 @@ export interface Session {
 }
 
 export type SlotEffect =
-  | { kind: 'run'; record: JobRecord; run: Run; session: string }
-  | { kind: 'stop'; run: Run }
+  | { kind: 'run'; record: JobRecord; run: JobRun; session: string }
+  | { kind: 'stop'; run: JobRun }
   | { kind: 'return'; records: readonly JobRecord[]; request: string; session: string }
 
 type Effect =
@@ -82,7 +82,7 @@ export class JobTable {
   /** Pure jobs that were built in slots, and whose results the root does not have yet. */
   readonly unreported = new Set<string>()
   /** The last session takes new jobs; earlier ones belong to requests that are full. */
-  readonly #sessions: Session[] = []
+  readonly #sessions: ClientSession[] = []
   readonly #effects: Effect[] = []
   #missCount = 0
   /** A moving average of the jobs' durations. */
@@ -161,7 +161,7 @@ export class JobTable {
     session.hasHadSlots ||= session.lanes.length > 0
   }
 
-  #judge(session: Session, name: string, verdict: Verdict): void {
+  #judge(session: ClientSession, name: string, verdict: Verdict): void {
     const record = this.#open.get(name)
     if (record?.session !== session || record.state === 'durable' || !isWanted(record)) return
     const run = runOf(record)
@@ -185,7 +185,7 @@ export class JobTable {
   }
 
   /** Records a worker's answer. Returns why the lane is now paused until `resume`, if it is. */
-  answered(record: JobRecord, run: Run, answer: SlotOutcome): Lane['pause'] {
+  answered(record: JobRecord, run: JobRun, answer: SlotOutcome): Lane['pause'] {
     run.lane.inFlight -= 1
     if (record.state !== run) return undefined
     this.#enter(record, 'durable')
@@ -246,7 +246,7 @@ export class JobTable {
     return this.#effects.splice(0)
   }
 
-  #dispatch(session: Session): void {
+  #dispatch(session: ClientSession): void {
     const returned: JobRecord[] = []
     for (const [shape, waiting] of session.waiting) {
       const lanes = session.lanes.filter(({ pool }) => pool.shape === shape)
@@ -278,7 +278,7 @@ export class JobTable {
     return least < (mayQueue ? 2 : 1) ? lanes.find((lane) => loadOf(lane) === least) : undefined
   }
 
-  #return(records: readonly JobRecord[], { id }: Session, request: string): void {
+  #return(records: readonly JobRecord[], { id }: ClientSession, request: string): void {
     for (const record of records.filter(isWanted)) this.#stop(record, 'durable')
     this.#effects.push({ kind: 'return', records, request, session: id })
   }
@@ -305,7 +305,7 @@ export class JobTable {
   }
 }
 
-const runOf = (record: JobRecord | undefined): Run | undefined =>
+const runOf = (record: JobRecord | undefined): JobRun | undefined =>
   typeof record?.state === 'object' ? record.state : undefined
 const keyOf = ({ shape, peerId }: SlotPool): string => shape + peerId
 const loadOf = ({ inFlight, pool, pause }: Lane): number =>

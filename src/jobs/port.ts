@@ -66,10 +66,10 @@ export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failur
   InlineOutputs
 
 /** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */
-export async function cancelJob(port: JobApi, request: string, name: string): Promise<void> {
+export async function cancelJob(jobApi: JobApi, request: string, name: string): Promise<void> {
   const query = new URLSearchParams({ request, name }).toString()
-  for (const { id } of parseWith(z.array(JobView), await port.get(`/api/jobs?${query}`), 'jobs'))
-    await port.post(`/api/jobs/${id}/cancel`).catch((error: unknown) => {
+  for (const { id } of parseWith(z.array(JobView), await jobApi.get(`/api/jobs?${query}`), 'jobs'))
+    await jobApi.post(`/api/jobs/${id}/cancel`).catch((error: unknown) => {
       if (!hasCode(error, 'MESH0604')) throw error
     })
 }

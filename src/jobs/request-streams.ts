@@ -18,15 +18,15 @@ interface RequestStreamsDeps {
 
 export class RequestStreams {
   readonly #deps: RequestStreamsDeps
-  readonly #patience: RootWaitPolicy
+  readonly #waitPolicy: RootWaitPolicy
   readonly #streams = new Map<
     string,
     { readonly request: AssignedRequestRef; readonly abort: AbortController }
   >()
 
-  constructor(deps: RequestStreamsDeps, patience: RootWaitPolicy) {
+  constructor(deps: RequestStreamsDeps, waitPolicy: RootWaitPolicy) {
     this.#deps = deps
-    this.#patience = patience
+    this.#waitPolicy = waitPolicy
   }
 
   get isEmpty(): boolean {
@@ -51,7 +51,7 @@ export class RequestStreams {
     const isBrief = request.isOpen !== undefined || request.accepted === 'local'
     let reason: unknown
     try {
-      using deadline = new RootOutageTimeout(clock, abort, this.#patience)
+      using deadline = new RootOutageTimeout(clock, abort, this.#waitPolicy)
       for await (const event of port().events(id, abort.signal, isBrief)) {
         if (this.#streams.get(id) !== stream) return
         deadline.see(event)

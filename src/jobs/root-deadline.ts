@@ -11,13 +11,13 @@ export interface RootWaitPolicy {
 export class RootOutageTimeout implements Disposable {
   readonly #clock: Clock
   readonly #abort: AbortController
-  readonly #patience: RootWaitPolicy
+  readonly #waitPolicy: RootWaitPolicy
   #timer: Timer | undefined
 
-  constructor(clock: Clock, abort: AbortController, patience: RootWaitPolicy) {
+  constructor(clock: Clock, abort: AbortController, waitPolicy: RootWaitPolicy) {
     this.#clock = clock
     this.#abort = abort
-    this.#patience = patience
+    this.#waitPolicy = waitPolicy
   }
 
   see(event: Event): void {
@@ -27,8 +27,8 @@ export class RootOutageTimeout implements Disposable {
 
   #set(isOffline: boolean): void {
     if (!isOffline) return this[Symbol.dispose]()
-    this.#timer ??= this.#clock.setTimer(this.#patience.waitMs(), () =>
-      this.#abort.abort(this.#patience.error()),
+    this.#timer ??= this.#clock.setTimer(this.#waitPolicy.waitMs(), () =>
+      this.#abort.abort(this.#waitPolicy.error()),
     )
   }
 

@@ -2,7 +2,7 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import { RETURNED_JOBS_MAX } from '../wire/jobs/direct.ts'
 import type { EarlyOutputSink } from '../wire/jobs/compile-action.ts'
-import type { JobRecord, JobTable, Lane, Run, SlotEffect } from './job-table.ts'
+import type { JobRecord, JobTable, Lane, JobRun, SlotEffect } from './job-table.ts'
 import type { JobApi } from './port.ts'
 
 /** How long a worker gets no jobs after it rejected one (`bounced`) or its connection failed (`lost`). */
@@ -19,7 +19,7 @@ interface Deps {
 
 export class SlotCalls {
   readonly #deps: Deps
-  readonly #stops = new WeakMap<Run, AbortController>()
+  readonly #stops = new WeakMap<JobRun, AbortController>()
   readonly #pauses = new WeakMap<Lane, Timer>()
   #isClosed = false
 
@@ -38,7 +38,7 @@ export class SlotCalls {
       )
   }
 
-  async #run(record: JobRecord, run: Run, session: string): Promise<void> {
+  async #run(record: JobRecord, run: JobRun, session: string): Promise<void> {
     const { clock, table, port, onChange } = this.#deps
     const { lane } = run
     const stop = new AbortController()
@@ -79,7 +79,7 @@ export class SlotCalls {
   }
 }
 
-function earlySinkOf(record: JobRecord, run: Run): EarlyOutputSink | undefined {
+function earlySinkOf(record: JobRecord, run: JobRun): EarlyOutputSink | undefined {
   const { onEarly } = record.job
   if (onEarly === undefined) return undefined
   const pieces: Uint8Array[] = []

@@ -31,7 +31,7 @@ export class TokenPool implements AsyncDisposable {
   readonly #clock: Clock
   readonly #ledger = new TokenLedger()
   readonly #members = new Map<string, Member>()
-  readonly #taker: TokenReclaimer
+  readonly #reclaimer: TokenReclaimer
   readonly #onError: (error: Error) => void
   #next: { readonly timer: Timer; readonly afterMs: number } | undefined
 
@@ -39,7 +39,7 @@ export class TokenPool implements AsyncDisposable {
   constructor(clock: Clock, onError: (error: Error) => void) {
     this.#clock = clock
     this.#onError = onError
-    this.#taker = new TokenReclaimer(clock, {
+    this.#reclaimer = new TokenReclaimer(clock, {
       onTaken: (fifo, count) => this.#moved(fifo, count),
       onPut: (fifo) => this.#moved(fifo, -1),
       onError,
@@ -71,13 +71,13 @@ export class TokenPool implements AsyncDisposable {
     this.#members.delete(id)
     this.#ledger.close(id)
     this.#settle()
-    await this.#taker.leave(member.fifo)
+    await this.#reclaimer.leave(member.fifo)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#next?.timer.cancel()
     for (const id of [...this.#members.keys()]) await this.close(id)
-    await this.#taker.close()
+    await this.#reclaimer.close()
   }
 
   #moved(fifo: TokenFifo, count: number): void {
@@ -94,7 +94,7 @@ export class TokenPool implements AsyncDisposable {
       for (const [id, count] of this.#ledger.give()) this.#members.get(id)?.fifo.put(count)
       for (const { id, placed, wanted } of this.#ledger.accounts) {
         const fifo = this.#members.get(id)?.fifo
-        if (fifo !== undefined) this.#taker.owe(fifo, Math.max(0, placed - wanted))
+        if (fifo !== undefined) this.#reclaimer.owe(fifo, Math.max(0, placed - wanted))
       }
     } catch (error) {
       this.#onError(error instanceof Error ? error : new Error(String(error)))

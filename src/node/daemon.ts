@@ -56,23 +56,23 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
 async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
   try {
-    const ground: StartupContext = { ...given, stack }
-    const parts = await openNodeComponents(ground)
+    const startup: StartupContext = { ...given, stack }
+    const parts = await openNodeComponents(startup)
     const handOver = Promise.withResolvers<HandOver>()
-    const opened = await openOwner(ground, parts, handOver.promise)
-    parts.port.connect(opened.coordinator)
-    const caches = stack.use(await openCaches(ground, parts))
-    const saver = stack.use(await openSaver(ground, parts, caches))
-    const handing = openHandOver(ground, parts, { caches, saver })
+    const opened = await openOwner(startup, parts, handOver.promise)
+    parts.coordinatorProxy.connect(opened.coordinator)
+    const caches = stack.use(await openCaches(startup, parts))
+    const saver = stack.use(await openSaver(startup, parts, caches))
+    const handing = openHandOver(startup, parts, { caches, saver })
     handOver.resolve(handing)
-    await openApi(ground, { ...parts, caches, saver }, opened)
-    stack.defer(() => parts.doors.finishWrites())
-    keepInStep(ground, parts, opened)
-    await takePart(ground, parts, opened)
+    await openApi(startup, { ...parts, caches, saver }, opened)
+    stack.defer(() => parts.listeners.finishWrites())
+    keepInStep(startup, parts, opened)
+    await takePart(startup, parts, opened)
     saver?.start()
-    const ready = await publish(ground, parts)
+    const ready = await publish(startup, parts)
     void parts.worker?.measure()
-    return daemonOf(ground, parts, opened, { ready, handOver: handing })
+    return daemonOf(startup, parts, opened, { ready, handOver: handing })
   } catch (error) {
     await stack.disposeAsync()
     throw await explainDiskStartupError(error, given.config.data)
@@ -80,30 +80,30 @@ async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
 }
 
 function openOwner(
-  ground: StartupContext,
+  startup: StartupContext,
   parts: NodeComponents,
   handOver: Promise<HandOver>,
 ): Promise<OpenedCoordinator> {
-  const { clock, config, stack } = ground
-  const { signer, members, plane, host, doors, record } = parts
+  const { clock, config, stack } = startup
+  const { signer, members, plane, host, listeners, record } = parts
   const membersApi = new MembersApi({
     trust: members.trust,
     secrets: members.secrets,
-    roots: ground.roots,
+    roots: startup.roots,
     wallMs: () => clock.wallMs(),
     addresses: () => host.listenAddresses(),
-    http: () => doors.url,
-    hosts: () => doors.hosts,
+    http: () => listeners.url,
+    hosts: () => listeners.hosts,
     isForOthers: {
       nodes: config.listen.some((address) => !isLoopback(parseListenAddress(address)?.host ?? '')),
       http: config.http !== undefined && !isLoopback(config.http.host),
     },
-    tlsPin: () => doors.pin,
+    tlsPin: () => listeners.pin,
     self: { name: config.name, peerId: signer.peerId },
   })
   return openCoordinator(
     {
-      ...ground,
+      ...startup,
       ...parts,
       self: record,
       membersApi,
@@ -124,17 +124,17 @@ function openCaches(
   { clock, random, log, config }: StartupContext,
   parts: NodeComponents,
 ): Promise<LazyCaches> {
-  const { members, port, doors, record } = parts
+  const { members, coordinatorProxy, listeners, record } = parts
   return openLazyCaches(
     {
       ...parts,
       ...{ clock, random, log: log.child({ component: 'caches' }) },
-      principals: members.principals,
-      standingOf: (peerId) => members.doorkeeper.standingOf(peerId),
+      authenticator: members.authenticator,
+      standingOf: (peerId) => members.peerAuthorizer.standingOf(peerId),
       self: record,
-      ask: (path, body) => port.ask(path, body),
-      endpoint: () => doors.endpoint,
-      endpointLinks: doors.endpointLinks,
+      ask: (path, body) => coordinatorProxy.ask(path, body),
+      endpoint: () => listeners.endpoint,
+      endpointLinks: listeners.endpointLinks,
     },
     { isStore: config.roles.includes('store'), hasBucket: parts.bucket !== undefined },
   )
@@ -142,14 +142,14 @@ function openCaches(
 
 async function openSaver(
   { clock, random, log }: StartupContext,
-  { bucket, store, blobs, port, record }: NodeComponents,
+  { bucket, store, blobs, coordinatorProxy, record }: NodeComponents,
   caches: LazyCaches,
 ): Promise<BucketSaver | undefined> {
   if (bucket === undefined) return undefined
   return new (await import('./bucket/bucket-saver.ts')).BucketSaver({
     ...{ clock, random, log: log.child({ component: 'bucket' }), bucket, store, blobs, caches },
     self: record(),
-    ask: (path, body) => port.ask(path, body),
+    ask: (path, body) => coordinatorProxy.ask(path, body),
   })
 }
 
@@ -161,7 +161,7 @@ function openHandOver(
   return new HandOver({
     ...{ ...parts, ...data, clock, log: log.child({ component: 'hand-over' }) },
     self: parts.record,
-    ask: (path, body) => parts.port.ask(path, body),
+    ask: (path, body) => parts.coordinatorProxy.ask(path, body),
     recentOutputs: () => parts.worker?.builds.recentOutputs ?? [],
     isOnlyRoot: config.parents.length === 0 && roots === undefined,
   })
@@ -188,7 +188,7 @@ async function openApi(
   const source: MetricsSource = {
     version,
     totals: () => local.totals(),
-    tally: () => local.driver.tally,
+    tally: () => local.driver.jobMetrics,
     waiting: () => local.waitingReasons(),
     traces: () => traces?.counts,
     store: () => ({ ...store.stats(), diskFreeBytes: store.space().freeBytes }),
@@ -204,7 +204,11 @@ async function openApi(
   }
   const metrics = onlyWhenAsked(source)
   async function* backup(): AsyncGenerator<Uint8Array> {
-    await members.audit.add({ by: members.principals.local.user, did: 'backup', to: config.name })
+    await members.audit.add({
+      by: members.authenticator.local.user,
+      did: 'backup',
+      to: config.name,
+    })
     yield* rootBackup(clock, { seed: parts.seed, peerId: parts.signer.peerId }, () =>
       state.snapshot(),
     )
@@ -219,10 +223,10 @@ async function openApi(
     store: offers.over(store),
     self: record,
     slots: worker?.builds.leased,
-    isRevoked: (peerId: string) => members.trust.book?.revocationOf(peerId) !== undefined,
+    isRevoked: (peerId: string) => members.trust.trustStore?.revocationOf(peerId) !== undefined,
   }
   const direct = await openDirectJobs(ofDirect, { isStore: config.roles.includes('store') })
-  await parts.doors.open(
+  await parts.listeners.open(
     {
       clock,
       random,
@@ -235,7 +239,7 @@ async function openApi(
       storeDirectory: join(config.data, 'store'),
       chunks: parts.chunks,
       actions: parts.actions,
-      book: members.trust.book,
+      trustStore: members.trust.trustStore,
       storeObjects: parts.storeObjects,
       nixKeys: parts.nixKeys,
       blobs,
@@ -245,8 +249,8 @@ async function openApi(
       offers,
       clientAccess: new ClientAccess(ofDirect),
       worker,
-      room: parts.room,
-      principals: members.principals,
+      spaceMonitor: parts.spaceMonitor,
+      authenticator: members.authenticator,
       renew: (neededMs) =>
         members.trust.beat(
           (certificate) =>
@@ -273,7 +277,7 @@ function onlyWhenAsked(source: MetricsSource): () => Promise<string> {
 /** Keeps the blob index and the action cache in sync with this node's store. */
 function keepInStep(
   { clock, log, config, stack }: StartupContext,
-  { port, signer, store, chunks, actions, catalog, blobs, worker }: NodeComponents,
+  { coordinatorProxy, signer, store, chunks, actions, catalog, blobs, worker }: NodeComponents,
   { local }: OpenedCoordinator,
 ): void {
   const { announcer } = blobs.index
@@ -296,7 +300,7 @@ function keepInStep(
       askOwner:
         config.parents.length === 0 || worker === undefined
           ? undefined
-          : (path, body) => port.ask(path, body),
+          : (path, body) => coordinatorProxy.ask(path, body),
     }),
   )
   stack.use(
@@ -317,9 +321,9 @@ function keepInStep(
 async function takePart(
   { clock, log, config, stack }: StartupContext,
   parts: NodeComponents,
-  { coordinator, links, teller, cachesApi }: OpenedCoordinator,
+  { coordinator, links, broadcaster, cachesApi }: OpenedCoordinator,
 ): Promise<void> {
-  const { signer, members, plane, host, store, worker, ownNode, room, signal } = parts
+  const { signer, members, plane, host, store, worker, localWorker, spaceMonitor, signal } = parts
   coordinator.start(parts.record())
   if (config.roles.includes('store')) stack.use(new PinReplicationGoal({ ...parts, clock }))
   else
@@ -329,7 +333,7 @@ async function takePart(
         log: log.child({ component: 'space-goal' }),
         store,
         replicator: parts.replicator,
-        onProblem: (problem, isStuck) => room.setProblem({ problem, isStuck }),
+        onProblem: (problem, isStuck) => spaceMonitor.setProblem({ problem, isStuck }),
       }),
     )
   plane.tokens.beat()
@@ -337,10 +341,10 @@ async function takePart(
   await links.acceptChildren((link) => coordinator.attach(link), signal)
   stack.use(
     heartbeat(clock, () => {
-      ownNode.changed()
+      localWorker.changed()
       host.beat()
       coordinator.beat()
-      teller?.beat()
+      broadcaster?.beat()
       cachesApi?.beat()
       plane.tokens.beat()
       members.beat((certificate) =>
@@ -363,7 +367,7 @@ async function takePart(
 /** Writes and updates node.json, which `mesh` reads to find the daemon. */
 async function publish(
   { clock, log, config, stack }: StartupContext,
-  { directory, signer, host, doors, rootCopies }: NodeComponents,
+  { directory, signer, host, listeners, rootCopies }: NodeComponents,
 ): Promise<DaemonInfoFile> {
   const tell = async (file: DaemonInfoFile): Promise<void> => {
     await directory.publish(file)
@@ -374,7 +378,7 @@ async function publish(
     name: config.name,
     peerId: signer.peerId,
     listen: [...host.listenAddresses()],
-    http: doors.url.replace(/^https/, 'http'),
+    http: listeners.url.replace(/^https/, 'http'),
     socket: directory.socketPath,
     pid: process.pid,
     protocols: PROTOCOLS,
@@ -399,8 +403,8 @@ async function publish(
 
 function daemonOf(
   { clock, log, config, stack, roots }: StartupContext,
-  { directory, members, worker, ownNode, power }: NodeComponents,
-  { local, finder, teller }: OpenedCoordinator,
+  { directory, members, worker, localWorker, power }: NodeComponents,
+  { local, finder, broadcaster }: OpenedCoordinator,
   { ready, handOver }: { readonly ready: DaemonInfoFile; readonly handOver: HandOver },
 ): Daemon {
   const spare = clock.setTimer(SPARE_AFTER_MS, () => {
@@ -412,7 +416,7 @@ function daemonOf(
   const running = (): number => worker?.builds.running.length ?? 0
   const isStore = config.roles.includes('store')
   const planned = new PlannedStop({
-    ...{ clock, ownNode, handOver, running },
+    ...{ clock, localWorker, handOver, running },
     isPlainWorker: worker !== undefined && !isStore,
     awaitsRoot: () =>
       (isStore || worker !== undefined) &&
@@ -435,7 +439,7 @@ function daemonOf(
     },
     running,
     async handBack() {
-      await Promise.all([planned.finish(), teller?.flush()])
+      await Promise.all([planned.finish(), broadcaster?.flush()])
     },
     stop() {
       stopped ??= rm(join(directory.path, NODE_FILE), { force: true }).then(() =>

@@ -161,9 +161,9 @@ async function leadWith(
   }: { readonly candidate: ElectionCandidate; readonly term: Term; readonly lead: Lead },
 ): Promise<Daemon> {
   const { data } = config
-  const { space, election } = candidate
+  const { keyspace, election } = candidate
   const state = openEtcdState(
-    { clock: deps.clock, space, removed: () => election.state.removed },
+    { clock: deps.clock, keyspace, removed: () => election.state.removed },
     term,
   )
   await candidate.noteLoss(state.documents)

@@ -29,7 +29,7 @@ import { CacheCatalogPoller } from './caches/catalog-follower.ts'
 import type { Config } from './config/config.ts'
 import { parseListenAddress } from './config/config-values.ts'
 import { resolveListenAddresses } from './config/listen-addresses.ts'
-import { openListeners, type Listeners } from './api/open-listeners.ts'
+import { openListeners, type HttpListeners } from './api/open-listeners.ts'
 import { openLibp2pHost, type Host } from './links/libp2p-host.ts'
 import { externalAddressesOf, cachedReachableHosts } from './links/own-hosts.ts'
 import { storeObjectLocator } from './coordinator/calls/query-objects.ts'
@@ -90,51 +90,51 @@ export interface StartupContext {
 export interface NodeComponents extends Self, Base, BlobServices, Work {
   readonly storeObjects: NixObjectStore
   readonly nixKeys: NarinfoSigningKeys
-  readonly doors: Listeners
+  readonly listeners: HttpListeners
   readonly record: () => PeerRecord
 }
 
-export async function openNodeComponents(ground: StartupContext): Promise<NodeComponents> {
-  const { config, stack } = ground
+export async function openNodeComponents(startup: StartupContext): Promise<NodeComponents> {
+  const { config, stack } = startup
   const directory = stack.use(
     await openNodeDirectory({
       path: config.data,
       temporary: tmpdir(),
-      onTaken: () => releaseSpareSpace(config.data, ground.log),
+      onTaken: () => releaseSpareSpace(config.data, startup.log),
     }),
   )
-  const opening = config.roles.includes('worker') ? beginMachine(ground) : undefined
+  const opening = config.roles.includes('worker') ? beginMachine(startup) : undefined
   // Open both in parallel: in a new data directory, each waits for a dozen fsyncs.
-  const [self, stores] = await allEnded([openSelf(ground, directory), openStores(ground)])
-  const base = await openBase(ground, self, stores)
-  const { plane: peers, port: index } = self
+  const [self, stores] = await allEnded([openSelf(startup, directory), openStores(startup)])
+  const base = await openBase(startup, self, stores)
+  const { plane: peers, coordinatorProxy: index } = self
   const isKeeper = (peerId: string): boolean =>
     self.catalog.current?.nodes.get(peerId)?.isKeeper === true
   const onRoute = (peer: string, isBlocked: boolean): void =>
-    void self.port.order(
+    void self.coordinatorProxy.order(
       '/api/detours',
       JSON.stringify({ node: self.signer.peerId, peer, isBlocked }),
     )
   const blobs = await openBlobServices(
-    { ...ground, ...base, peers, index, isKeeper, onRoute, self: () => record() },
+    { ...startup, ...base, peers, index, isKeeper, onRoute, self: () => record() },
     config,
     stack,
   )
-  const work = await openWork(ground, self, base, { ...blobs, machine: opening })
+  const work = await openWork(startup, self, base, { ...blobs, machine: opening })
   const isEndpoint = config.endpoint !== undefined
-  const endpointLinks = new EndpointLinks(ground.clock, { isEndpoint })
+  const endpointLinks = new EndpointLinks(startup.clock, { isEndpoint })
   const { urls, keys } = config.upstreams
   const storeObjects = new NixObjectStore({
-    clock: ground.clock,
+    clock: startup.clock,
     index: base.objects,
     store: base.store,
     upstreams: stack.use(
       new UpstreamCacheClient(
-        { clock: ground.clock, log: ground.log.child({ component: 'nix' }) },
+        { clock: startup.clock, log: startup.log.child({ component: 'nix' }) },
         { urls, keys: [...keys, ...builtInKeysOf(urls)] },
       ),
     ),
-    ask: storeObjectLocator((path, body) => self.port.ask(path, body)),
+    ask: storeObjectLocator((path, body) => self.coordinatorProxy.ask(path, body)),
     ...binaryCacheBlobSources(
       { store: base.store, blobs: blobs.blobs, endpointLinks },
       { isEndpoint },
@@ -145,17 +145,17 @@ export async function openNodeComponents(ground: StartupContext): Promise<NodeCo
   const nixKey = keyFile === undefined ? undefined : await readNixKey(keyFile)
   const nixKeys = narinfoSigningKeys(config.name, self, nixKey)
   const programs = new MeshExecutables({ data: config.data, version: packageVersion() })
-  const doors = stack.use(
-    await openPorts(ground, self, base, blobs, { storeObjects, nixKeys, programs, endpointLinks }),
+  const listeners = stack.use(
+    await openPorts(startup, self, base, blobs, { storeObjects, nixKeys, programs, endpointLinks }),
   )
-  const record: () => PeerRecord = openRecord(ground, self, base, doors)
+  const record: () => PeerRecord = openRecord(startup, self, base, listeners)
   self.power.useProvisioner(async () => {
     // Loaded lazily, since few nodes serve network boot.
     const { Provisioner } = await import('./power/boot/provisioner.ts')
     return new Provisioner(
       {
-        clock: ground.clock,
-        log: ground.log.child({ component: 'boot' }),
+        clock: startup.clock,
+        log: startup.log.child({ component: 'boot' }),
         store: base.store,
         obtain: (entry, signal) => blobs.blobs.obtain([entry], { peers: [], signal }),
         program: async (machine) => (await programs.find(machine)).path,
@@ -170,7 +170,7 @@ export async function openNodeComponents(ground: StartupContext): Promise<NodeCo
     ...work,
     storeObjects,
     nixKeys,
-    doors,
+    listeners,
     record,
   }
 }
@@ -188,7 +188,7 @@ interface Self {
   /** Detects running copies of this root. Set only on a single root. */
   readonly rootCopies: DuplicateRootDetector | undefined
   /** Late-bound handle to the coordinator, which is opened last. */
-  readonly port: CoordinatorProxy
+  readonly coordinatorProxy: CoordinatorProxy
   readonly power: PowerController
   readonly plane: DataPlane
   readonly catalog: CacheCatalogPoller
@@ -224,12 +224,12 @@ async function openSelf(
           { clock, random, log },
           { identity: identityDirectory(config.data), peerId },
         )
-  const port = new CoordinatorProxy(peerId, members.principals)
+  const coordinatorProxy = new CoordinatorProxy(peerId, members.authenticator)
   const power = stack.use(
     new PowerController({
       ...{ clock, random, log: log.child({ component: 'power' }) },
       node: config.name,
-      ask: (path, body) => port.ask(path, body),
+      ask: (path, body) => coordinatorProxy.ask(path, body),
       path: PROGRAMS,
       scripts: join(config.data, 'power'),
     }),
@@ -240,8 +240,8 @@ async function openSelf(
       random,
       log: log.child({ component: 'data-plane' }),
       signer,
-      ask: (holder, signal) => port.token(holder, signal),
-      isRevoked: (other) => members.trust.book?.revocationOf(other) !== undefined,
+      ask: (holder, signal) => coordinatorProxy.token(holder, signal),
+      isRevoked: (other) => members.trust.trustStore?.revocationOf(other) !== undefined,
     },
     { dataDirectory: config.data, isOpen: config.httpOpen },
   )
@@ -249,8 +249,8 @@ async function openSelf(
     {
       clock,
       log: log.child({ component: 'caches' }),
-      book: members.trust.book,
-      ask: (path, body) => port.ask(path, body),
+      trustStore: members.trust.trustStore,
+      ask: (path, body) => coordinatorProxy.ask(path, body),
     },
     { file: join(config.data, 'caches/catalog'), selfId: peerId },
   )
@@ -262,7 +262,7 @@ async function openSelf(
     signer,
     members,
     rootCopies,
-    port,
+    coordinatorProxy,
     power,
     plane,
     catalog,
@@ -305,18 +305,18 @@ async function openBase(
   { seed, signer, members, catalog }: Self,
   { workers, store }: Stores,
 ): Promise<Base> {
-  const { trust, doorkeeper } = members
+  const { trust, peerAuthorizer } = members
   const host = stack.use(
     await openLibp2pHost(
       { log: log.child({ component: 'libp2p' }), clock },
       {
         privateKeySeed: seed,
         listen: await resolveListenAddresses(config.listen),
-        greeter: doorkeeper,
+        handshakeHandler: peerAuthorizer,
         connectionsMax: CONNECTIONS_MAX,
-        isWelcome: (peer) => doorkeeper.isWelcome(peer),
+        isWelcome: (peer) => peerAuthorizer.isWelcome(peer),
         weightOf: (peer) =>
-          hasPermission(doorkeeper.standingOf(peer)?.roles ?? [], 'relay') ||
+          hasPermission(peerAuthorizer.standingOf(peer)?.roles ?? [], 'relay') ||
           catalog.current?.nodes.has(peer) === true
             ? RELAY_WEIGHT
             : 1,
@@ -332,7 +332,7 @@ async function openBase(
         clock,
         log: log.child({ component: 'caches' }),
         signer,
-        book: trust.book,
+        trustStore: trust.trustStore,
         catalog,
         withdrawals,
       },
@@ -369,7 +369,7 @@ async function allEnded<T extends readonly unknown[] | []>(
 /** Worker components that open concurrently with the other startup stages. */
 interface OpeningMachine {
   readonly executor: Promise<Executor>
-  readonly firstLook: InitialProbe
+  readonly initialProbe: InitialProbe
 }
 
 /** Starts probing the machine early: it mostly waits for subprocesses, which fork cheaply while the heap is small. */
@@ -381,24 +381,24 @@ function beginMachine({ clock, log, config, stack }: StartupContext): OpeningMac
       ...(config.isolation === 'host' ? { forbid: ['helper', 'bwrap', 'unshare'] } : {}),
     },
   )
-  const firstLook = startInitialProbe(config, executor)
+  const initialProbe = startInitialProbe(config, executor)
   // Clean up the probes even if startup fails before the worker is opened.
   stack.defer(async () => {
-    const [opened] = await Promise.allSettled([executor, firstLook.facts, firstLook.userland])
+    const [opened] = await Promise.allSettled([executor, initialProbe.facts, initialProbe.userland])
     if (opened.status === 'fulfilled') await opened.value[Symbol.asyncDispose]()
   })
-  return { executor, firstLook }
+  return { executor, initialProbe }
 }
 
 interface Work {
   readonly worker: NodeWorker | undefined
-  readonly ownNode: LocalWorkerLink
-  readonly room: StoreSpaceMonitor
+  readonly localWorker: LocalWorkerLink
+  readonly spaceMonitor: StoreSpaceMonitor
 }
 
 async function openWork(
-  ground: StartupContext,
-  { signer, port }: Self,
+  startup: StartupContext,
+  { signer, coordinatorProxy }: Self,
   { workers, store }: Base,
   {
     blobs,
@@ -407,7 +407,7 @@ async function openWork(
     machine,
   }: BlobServices & { readonly machine: OpeningMachine | undefined },
 ): Promise<Work> {
-  const { clock, log, config, stack } = ground
+  const { clock, log, config, stack } = startup
   const worker =
     machine &&
     (await openNodeWorker(
@@ -419,10 +419,12 @@ async function openWork(
         chunks,
         workers,
         executor: await machine.executor,
-        firstLook: machine.firstLook,
+        initialProbe: machine.initialProbe,
         signer,
-        credentials: secretsFetcher((path, body) => port.ask(path, JSON.stringify(body))),
-        order: (path, body) => port.order(path, body),
+        credentials: secretsFetcher((path, body) =>
+          coordinatorProxy.ask(path, JSON.stringify(body)),
+        ),
+        order: (path, body) => coordinatorProxy.order(path, body),
         onRecord({ log: ref, kept }) {
           if (ref.size <= COPIED_LOG_BYTES_MAX)
             replicator.add('log', [{ kind: 'file', ...ref, executable: false }])
@@ -432,8 +434,12 @@ async function openWork(
       config,
       stack,
     ))
-  const room = stack.use(new StoreSpaceMonitor(store, config.data))
-  return { worker, ownNode: new LocalWorkerLink({ clock, log, worker, room }), room }
+  const spaceMonitor = stack.use(new StoreSpaceMonitor(store, config.data))
+  return {
+    worker,
+    localWorker: new LocalWorkerLink({ clock, log, worker, spaceMonitor }),
+    spaceMonitor,
+  }
 }
 
 async function openPorts(
@@ -452,7 +458,7 @@ async function openPorts(
     readonly endpointLinks: EndpointLinks
     readonly programs: MeshExecutables
   },
-): Promise<Listeners> {
+): Promise<HttpListeners> {
   const cas = casRoutes({
     store: mirror ?? blobs.served,
     chunks: { encodedListOf: offers.awaiting(chunks.encodedListOf.bind(chunks)) },
@@ -495,7 +501,7 @@ function openRecord(
   { config, roots }: StartupContext,
   { plane, members }: Self,
   { host, ownHosts }: Base,
-  doors: Listeners,
+  listeners: HttpListeners,
 ): () => PeerRecord {
   const recordOf = memoizeLast(
     (
@@ -526,7 +532,7 @@ function openRecord(
       host.listenAddresses(),
       ownHosts(),
       members.trust.certificateBytes,
-      doors.url,
+      listeners.url,
       roots?.list(),
     )
 }

@@ -8,7 +8,7 @@ import {
   type Lease,
   type Limits,
 } from '../wire/work/work-messages.ts'
-import type { SchedulerContext } from './state/ledger.ts'
+import type { SchedulerContext } from './state/scheduler-context.ts'
 import type { JobClassQueues } from './queue/queue.ts'
 import type { CpuAllotments } from './plan/allotments.ts'
 import type { Drains } from './nodes/drains.ts'
@@ -38,7 +38,7 @@ interface Parts {
   readonly queues: JobClassQueues
   readonly allotments: CpuAllotments
   readonly drains: Drains
-  readonly slots: NodeCpuOverrides
+  readonly cpuOverrides: NodeCpuOverrides
   readonly relayOrders: RelayDesiredState
   readonly parent: ParentLinkState
   readonly programSearch: ProgramSearch
@@ -46,19 +46,19 @@ interface Parts {
 }
 
 export class DesiredStates {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Returns the node's desired state, based only on synced journal records. Marks the grants as sent in `seq`. */
   of(peerId: string, syncedSeq: number, seq: number): DesiredNodeState | undefined {
-    const node = this.#ledger.nodes.get(peerId)
+    const node = this.#context.nodes.get(peerId)
     // Wait until the epoch is on disk, or a restarted process could grant leases under the same epoch.
-    if (node === undefined || !node.connected || this.#ledger.state.epochSeq > syncedSeq)
+    if (node === undefined || !node.connected || this.#context.state.epochSeq > syncedSeq)
       return undefined
     const grants: Grant[] = []
     const limits: { attempt: string; limits: Limits }[] = []
@@ -103,7 +103,7 @@ export class DesiredStates {
         if (bound !== undefined)
           for (const tool of Object.keys(bound.tools)) want(environment, tool)
       }
-    const { state } = this.#ledger
+    const { state } = this.#context
     const { relayOrders, parent, programSearch } = this.#parts
     for (const tool of [...parent.tools, ...programSearch.asked])
       for (const environment of withTools) want(environment, tool)
@@ -131,13 +131,13 @@ export class DesiredStates {
         (id) => isOver(id) ?? relayOrders.isAcknowledged(id) ?? isForgotten,
       ),
       tools: [...tools],
-      searches: this.#ledger.searches.of(tools),
+      searches: this.#context.searches.of(tools),
       classes: this.#classesFor(node, seq),
       ancestors: parent.ancestors,
       leaseMs: relayOrders.leaseMsFor(node),
       allotments: [...this.#parts.allotments.of(node), ...relayOrders.allotmentsFor(node)],
       drains: this.#parts.drains.toldTo(node, syncedSeq),
-      slots: this.#parts.slots.toldTo(node, syncedSeq),
+      slots: this.#parts.cpuOverrides.toldTo(node, syncedSeq),
       claims: this.#parts.allotments.claimsBelow(node),
     }
   }

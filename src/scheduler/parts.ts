@@ -1,5 +1,5 @@
 /** Constructs the scheduler's components in dependency order and wires them together. */
-import { SchedulerContext } from './state/ledger.ts'
+import { SchedulerContext } from './state/scheduler-context.ts'
 import { Drains } from './nodes/drains.ts'
 import { EndTimeEstimator } from './nodes/end-time-estimator.ts'
 import { NodeCpuOverrides } from './nodes/cpu-overrides.ts'
@@ -46,7 +46,7 @@ import { StepJobLinker } from './work/steps.ts'
 import { Submissions } from './work/submissions.ts'
 import { BuildVerifier } from './work/verify.ts'
 import { CpuAllotments } from './plan/allotments.ts'
-import { Audits } from './plan/audits.ts'
+import { AuditPlanner } from './plan/audits.ts'
 import { CpuClaims } from './plan/claims.ts'
 import { CpuContenders } from './plan/contenders.ts'
 import { OutputReplication } from './plan/copies.ts'
@@ -96,149 +96,160 @@ export type SchedulerComponents = ReturnType<typeof makeSchedulerComponents>
 
 export function makeSchedulerComponents(options: SchedulerOptions) {
   const { selfId, hasParents, takesChildren, shares: { halfLifeMs } = {} } = options
-  const ledger = new SchedulerContext({ selfId, hasParents, takesChildren, halfLifeMs })
+  const context = new SchedulerContext({ selfId, hasParents, takesChildren, halfLifeMs })
 
-  const drains = new Drains(ledger)
-  const slots = new NodeCpuOverrides(ledger)
-  const quarantine = new Quarantine(ledger)
-  const refusals = new JobRefusalTracker(ledger)
-  const standing = new NodeStateUpdater(ledger, { drains, quarantine, refusals })
-  const ends = new EndTimeEstimator(ledger)
-  const occupancy = new NodeResourceTracker(ledger)
-  const stores = new StoreNodes(ledger)
-  const profiles = new NodePlacementIndex(ledger, ends)
+  const drains = new Drains(context)
+  const cpuOverrides = new NodeCpuOverrides(context)
+  const quarantine = new Quarantine(context)
+  const refusals = new JobRefusalTracker(context)
+  const nodeStateUpdater = new NodeStateUpdater(context, { drains, quarantine, refusals })
+  const ends = new EndTimeEstimator(context)
+  const resourceTracker = new NodeResourceTracker(context)
+  const stores = new StoreNodes(context)
+  const placementIndex = new NodePlacementIndex(context, ends)
 
-  const shares = new FairShares(ledger, options.shares)
+  const shares = new FairShares(context, options.shares)
   const scores = new FairShareScoreCache(shares)
-  const forecast = new CapacityForecast(ledger, { scores, ends })
-  const builders = new BuilderAvailability(ledger, profiles)
-  const userlands = new UserlandChoice(profiles)
-  const queues = new JobClassQueues(ledger, {
+  const forecast = new CapacityForecast(context, { scores, ends })
+  const builders = new BuilderAvailability(context, placementIndex)
+  const userlands = new UserlandChoice(placementIndex)
+  const queues = new JobClassQueues(context, {
     userlands,
     builders,
-    profiles,
+    placementIndex,
     scores,
     forecast,
     shares,
   })
-  const reach = new InputReachability(ledger, queues, options.providersOf)
-  const lookups = new PendingCacheLookups(ledger, scores)
-  const criticalPaths = new CriticalPaths(ledger, queues)
+  const reach = new InputReachability(context, queues, options.providersOf)
+  const lookups = new PendingCacheLookups(context, scores)
+  const criticalPaths = new CriticalPaths(context, queues)
 
-  const parent = new ParentLinkState(ledger)
-  const relayTable = new RelayTable(ledger, parent)
-  const leasesAhead = new LeasePrefetch(ledger)
-  const relays = new LeaseForwarder(ledger, {
+  const parent = new ParentLinkState(context)
+  const relayTable = new RelayTable(context, parent)
+  const leasesAhead = new LeasePrefetch(context)
+  const leaseForwarder = new LeaseForwarder(context, {
     relayTable,
     parent,
     drains,
-    slots,
+    cpuOverrides,
     quarantine,
     leasesAhead,
   })
   const relayOrders = new RelayDesiredState(relayTable, parent)
-  const report = new ParentReporter(ledger, { parent, relayTable, drains, leasesAhead })
-  const waitingClasses = new JobClassAnnouncer(ledger, { queues, parent })
+  const report = new ParentReporter(context, { parent, relayTable, drains, leasesAhead })
+  const waitingClasses = new JobClassAnnouncer(context, { queues, parent })
 
-  const programSearch = new ProgramSearch(ledger)
-  const steps = new StepJobLinker(ledger, { userlands, lookups, builders, queues })
-  const divergences = new DivergenceRecorder(ledger)
-  const pins = new StepResultAssigner(ledger, { stores, divergences, steps })
-  const requests = new RequestFinisher(ledger, stores)
-  const openRequests = new OpenRequests(ledger, requests)
-  const poison = new PoisonJobs(ledger, requests)
-  const learning = new RunMeasurements(ledger, criticalPaths)
-  const attempts = new AttemptFinisher(ledger, {
-    learning,
+  const programSearch = new ProgramSearch(context)
+  const steps = new StepJobLinker(context, { userlands, lookups, builders, queues })
+  const divergences = new DivergenceRecorder(context)
+  const resultAssigner = new StepResultAssigner(context, { stores, divergences, steps })
+  const requests = new RequestFinisher(context, stores)
+  const openRequests = new OpenRequests(context, requests)
+  const poison = new PoisonJobs(context, requests)
+  const runMeasurements = new RunMeasurements(context, criticalPaths)
+  const attempts = new AttemptFinisher(context, {
+    runMeasurements,
     poison,
     quarantine,
-    occupancy,
+    resourceTracker,
     requests,
   })
   const sessions = new Sessions()
-  const slotSupply = new SlotProvisioner(ledger, { sessions, queues, builders, refusals, attempts })
-  const clearing = new DirectJobAdmission(ledger, { sessions, slotSupply, queues, poison })
-  const moreMemory = new OutOfMemoryRetry(ledger, attempts)
-  const auditCandidates = new AuditCandidates(ledger, options.auditShare ?? 0)
-  const endedAudits = new AuditFinisher(ledger, { divergences, attempts })
-  const verify = new BuildVerifier(ledger, {
+  const slotSupply = new SlotProvisioner(context, {
+    sessions,
+    queues,
     builders,
-    pins,
+    refusals,
+    attempts,
+  })
+  const directJobAdmission = new DirectJobAdmission(context, {
+    sessions,
+    slotSupply,
+    queues,
+    poison,
+  })
+  const moreMemory = new OutOfMemoryRetry(context, attempts)
+  const auditCandidates = new AuditCandidates(context, options.auditShare ?? 0)
+  const endedAudits = new AuditFinisher(context, { divergences, attempts })
+  const verify = new BuildVerifier(context, {
+    builders,
+    resultAssigner,
     attempts,
     endedAudits,
     divergences,
     requests,
   })
-  const missingInputs = new MissingInputHandler(ledger, {
+  const missingInputs = new MissingInputHandler(context, {
     reach,
     attempts,
     steps,
     requests,
     quarantine,
   })
-  const outcomes = new AttemptOutcomeHandler(ledger, {
+  const outcomes = new AttemptOutcomeHandler(context, {
     slotSupply,
     programSearch,
     attempts,
     missingInputs,
     refusals,
     verify,
-    pins,
+    resultAssigner,
     auditCandidates,
     divergences,
     moreMemory,
     requests,
   })
-  const unrecorded = new UnrecordedJobs(ledger)
-  const slotReports = new DirectJobRecorder(ledger, {
+  const unrecorded = new UnrecordedJobs(context)
+  const directJobRecorder = new DirectJobRecorder(context, {
     unrecorded,
     sessions,
     slotSupply,
     outcomes,
     queues,
   })
-  const leases = new LeaseExpirer(ledger, { occupancy, attempts })
-  const freshness = new CacheFreshnessChecker(ledger)
-  const results = new CacheHitHandler(ledger, {
-    slotReports,
+  const leases = new LeaseExpirer(context, { resourceTracker, attempts })
+  const freshness = new CacheFreshnessChecker(context)
+  const results = new CacheHitHandler(context, {
+    directJobRecorder,
     freshness,
     lookups,
     steps,
-    pins,
+    resultAssigner,
     verify,
     attempts,
   })
-  const startOver = new StepRestarter(ledger, { criticalPaths, steps, attempts })
-  const goneNodes = new OfflineNodeReaper(ledger)
-  const attendance = new NodeLiveness(ledger, {
+  const restarter = new StepRestarter(context, { criticalPaths, steps, attempts })
+  const goneNodes = new OfflineNodeReaper(context)
+  const liveness = new NodeLiveness(context, {
     goneNodes,
     refusals,
     stores,
     reach,
-    relays,
-    occupancy,
+    leaseForwarder,
+    resourceTracker,
     drains,
-    learning,
+    runMeasurements,
     outcomes,
     attempts,
   })
-  const distrust = new RevocationHandler(ledger, {
+  const revocationHandler = new RevocationHandler(context, {
     attempts,
-    startOver,
-    attendance,
-    relays,
+    restarter,
+    liveness,
+    leaseForwarder,
     stores,
   })
-  const levers = new OperatorActions(ledger, {
+  const operatorActions = new OperatorActions(context, {
     slotSupply,
     drains,
-    slots,
+    cpuOverrides,
     quarantine,
-    startOver,
-    distrust,
+    restarter,
+    revocationHandler,
   })
-  const grants = new LeaseGranter(ledger, occupancy)
-  const submissions = new Submissions(ledger, {
+  const grants = new LeaseGranter(context, resourceTracker)
+  const submissions = new Submissions(context, {
     sessions,
     programSearch,
     steps,
@@ -248,19 +259,19 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     reach,
   })
 
-  const copies = new OutputReplication(ledger, { stores, requests, steps })
-  const unbinding = new UserlandUnbinder(ledger, {
+  const outputReplication = new OutputReplication(context, { stores, requests, steps })
+  const unbinding = new UserlandUnbinder(context, {
     userlands,
-    profiles,
-    startOver,
+    placementIndex,
+    restarter,
     steps,
     queues,
     builders,
   })
-  const waiting = new WaitingJobs(ledger, {
+  const waiting = new WaitingJobs(context, {
     slotSupply,
-    slotReports,
-    clearing,
+    directJobRecorder,
+    directJobAdmission,
     attempts,
     requests,
     queues,
@@ -270,33 +281,33 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     poison,
     refusals,
     unbinding,
-    profiles,
+    placementIndex,
   })
-  const settling = new ChangeReconciler(ledger, {
+  const reconciler = new ChangeReconciler(context, {
     slotSupply,
     attempts,
-    relays,
-    standing,
+    leaseForwarder,
+    nodeStateUpdater,
     waiting,
     drains,
-    copies,
+    outputReplication,
     requests,
     openRequests,
   })
-  const reservations = new Reservations(ledger, { queues, scores, profiles, forecast })
-  const holding = new DelayScheduling(ledger, { profiles, forecast })
-  const placement = new Placement(ledger, {
+  const reservations = new Reservations(context, { queues, scores, placementIndex, forecast })
+  const delayScheduling = new DelayScheduling(context, { placementIndex, forecast })
+  const placement = new Placement(context, {
     reservations,
     queues,
     reach,
-    holding,
-    profiles,
+    delayScheduling,
+    placementIndex,
     scores,
   })
-  const matcher = new Matcher(ledger, {
-    settling,
+  const matcher = new Matcher(context, {
+    reconciler,
     reservations,
-    profiles,
+    placementIndex,
     queues,
     scores,
     grants,
@@ -306,95 +317,109 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     reach,
     refusals,
   })
-  const recalls = new SlotRecalls(ledger, {
+  const recalls = new SlotRecalls(context, {
     sessions,
     slotSupply,
     queues,
     shares,
     scores,
-    profiles,
+    placementIndex,
     reservations,
   })
-  const stragglers = new Stragglers(ledger, { ends, queues, reach, profiles, grants, matcher })
-  const furtherBuilds = new VerificationBuilds(ledger, {
+  const stragglers = new Stragglers(context, {
+    ends,
+    queues,
+    reach,
+    placementIndex,
+    grants,
+    matcher,
+  })
+  const furtherBuilds = new VerificationBuilds(context, {
     builders,
     matcher,
     queues,
     grants,
-    profiles,
+    placementIndex,
     reach,
   })
-  const audits = new Audits(ledger, {
+  const audits = new AuditPlanner(context, {
     auditCandidates,
     endedAudits,
-    profiles,
+    placementIndex,
     queues,
     criticalPaths,
     grants,
     builders,
     reach,
   })
-  const claims = new CpuClaims(ledger, { ends, queues, scores })
-  const holders = new CpuHolders(ledger, claims)
-  const roomAbove = new ParentCpuOffers(ledger, parent)
-  const contenders = new CpuContenders({ queues, parent, claims, roomAbove })
-  const allotments = new CpuAllotments(ledger, {
+  const claims = new CpuClaims(context, { ends, queues, scores })
+  const holders = new CpuHolders(context, claims)
+  const parentOffers = new ParentCpuOffers(context, parent)
+  const contenders = new CpuContenders({ queues, parent, claims, parentOffers })
+  const allotments = new CpuAllotments(context, {
     contenders,
-    roomAbove,
+    parentOffers,
     holders,
     matcher,
     relayTable,
     relayOrders,
     claims,
     queues,
-    occupancy,
+    resourceTracker,
   })
-  const sweep = new PeriodicSweep(ledger, { reach, waiting, unbinding, matcher, stragglers })
+  const sweep = new PeriodicSweep(context, { reach, waiting, unbinding, matcher, stragglers })
 
-  const views = new ClassNodeMatchCache(ledger, profiles)
-  const order = new QueueOrder(ledger, { queues, reservations, allotments, scores, views, shares })
-  const reasons = new WaitReasons(ledger, {
+  const matchCache = new ClassNodeMatchCache(context, placementIndex)
+  const order = new QueueOrder(context, {
+    queues,
+    reservations,
+    allotments,
+    scores,
+    matchCache,
+    shares,
+  })
+  const reasons = new WaitReasons(context, {
     sessions,
-    views,
+    matchCache,
     builders,
     order,
     reach,
     queues,
     unbinding,
-    profiles,
+    placementIndex,
   })
-  const explainer = new Explainer(ledger, {
+  const explainer = new Explainer(context, {
     sessions,
     reasons,
-    views,
+    matchCache,
     queues,
     order,
     ends,
     waiting,
-    copies,
+    outputReplication,
   })
-  const desired = new DesiredStates(ledger, {
+  const desired = new DesiredStates(context, {
     parent,
     queues,
     allotments,
     drains,
-    slots,
+    cpuOverrides,
     relayOrders,
     programSearch,
     waitingClasses,
   })
 
   return {
-    ledger,
+    context,
     drains,
-    slots,
+    cpuOverrides,
     quarantine,
     refusals,
-    standing,
+    nodeStateUpdater,
     ends,
-    occupancy,
+    resourceTracker,
     stores,
-    profiles,
+    placementIndex,
     shares,
     scores,
     forecast,
@@ -406,23 +431,23 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     criticalPaths,
     parent,
     relayTable,
-    relays,
+    leaseForwarder,
     relayOrders,
     report,
     waitingClasses,
     programSearch,
     steps,
     divergences,
-    pins,
+    resultAssigner,
     requests,
     openRequests,
     poison,
-    learning,
+    runMeasurements,
     attempts,
     sessions,
     slotSupply,
-    clearing,
-    slotReports,
+    directJobAdmission,
+    directJobRecorder,
     unrecorded,
     recalls,
     moreMemory,
@@ -434,19 +459,19 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     leases,
     freshness,
     results,
-    startOver,
+    restarter,
     goneNodes,
-    attendance,
-    distrust,
-    levers,
+    liveness,
+    revocationHandler,
+    operatorActions,
     grants,
     submissions,
-    copies,
+    outputReplication,
     unbinding,
     waiting,
-    settling,
+    reconciler,
     reservations,
-    holding,
+    delayScheduling,
     placement,
     matcher,
     stragglers,
@@ -457,7 +482,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     contenders,
     allotments,
     sweep,
-    views,
+    matchCache,
     order,
     reasons,
     explainer,

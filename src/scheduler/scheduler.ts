@@ -21,7 +21,7 @@ import {
   type SchedulerComponents,
   type SchedulerOptions,
 } from './parts.ts'
-import type { Audits } from './plan/audits.ts'
+import type { AuditPlanner } from './plan/audits.ts'
 import type { Placement } from './plan/placement.ts'
 import type { Reservations } from './plan/reservations.ts'
 import type { JobClassQueues } from './queue/queue.ts'
@@ -76,10 +76,10 @@ export class Scheduler {
   }
 
   get state(): State {
-    return this.#parts.ledger.state
+    return this.#parts.context.state
   }
   get nodes(): ReadonlyMap<string, NodeEntry> {
-    return this.#parts.ledger.nodes
+    return this.#parts.context.nodes
   }
   get queues(): JobClassQueues {
     return this.#parts.queues
@@ -90,29 +90,29 @@ export class Scheduler {
   get placement(): Placement {
     return this.#parts.placement
   }
-  get profiles(): NodePlacementIndex {
-    return this.#parts.profiles
+  get placementIndex(): NodePlacementIndex {
+    return this.#parts.placementIndex
   }
   get reservations(): Reservations {
     return this.#parts.reservations
   }
   get matchingCost(): MatchingCost {
-    const { matcher, placement, profiles } = this.#parts
+    const { matcher, placement, placementIndex } = this.#parts
     return {
       choices: placement.choiceCount,
       classes: matcher.visitCount,
-      nodes: profiles.visitCount,
+      nodes: placementIndex.visitCount,
     }
   }
   /** End of the grace period in which nodes may reconnect after a restart. */
   get recoveringUntilMs(): number {
-    return this.#parts.ledger.recoveringUntilMs
+    return this.#parts.context.recoveringUntilMs
   }
   get drains(): Drains {
     return this.#parts.drains
   }
-  get slots(): NodeCpuOverrides {
-    return this.#parts.slots
+  get cpuOverrides(): NodeCpuOverrides {
+    return this.#parts.cpuOverrides
   }
   get quarantine(): Quarantine {
     return this.#parts.quarantine
@@ -125,12 +125,12 @@ export class Scheduler {
     return this.#parts.sessions
   }
 
-  get clearing(): Pick<SchedulerComponents['clearing'], 'verdictOf'> {
-    return this.#parts.clearing
+  get directJobAdmission(): Pick<SchedulerComponents['directJobAdmission'], 'verdictOf'> {
+    return this.#parts.directJobAdmission
   }
 
-  get slotReports(): Pick<SchedulerComponents['slotReports'], 'isUnwanted'> {
-    return this.#parts.slotReports
+  get directJobRecorder(): Pick<SchedulerComponents['directJobRecorder'], 'isUnwanted'> {
+    return this.#parts.directJobRecorder
   }
 
   get refusals(): JobRefusalTracker {
@@ -143,7 +143,7 @@ export class Scheduler {
   get freshness(): CacheFreshnessChecker {
     return this.#parts.freshness
   }
-  get audits(): Audits {
+  get audits(): AuditPlanner {
     return this.#parts.audits
   }
   /** Returns why the request cannot be admitted, or undefined if it can. */
@@ -162,61 +162,64 @@ export class Scheduler {
   }
 
   /** Finishes replay: starts a new epoch, and gives recovered attempts one full lease period to report. */
-  recover(moment: EventTime): Effect[] {
+  recover(eventTime: EventTime): Effect[] {
     const parts = this.#parts
-    const { ledger } = parts
-    ledger.begin(moment)
+    const { context } = parts
+    context.begin(eventTime)
     // On the very first start there are no nodes to wait for.
-    if (this.state.epoch > 0) ledger.recoveringUntilMs = moment.nowMs + RESTART_GRACE_MS
+    if (this.state.epoch > 0) context.recoveringUntilMs = eventTime.nowMs + RESTART_GRACE_MS
     // Use both the journal and the clock, so that the epoch grows even after restoring a backup, or with a wrong clock.
-    ledger.fact({ type: 'epoch', epoch: Math.max(this.state.epoch + 1, Math.floor(moment.wallMs)) })
+    context.fact({
+      type: 'epoch',
+      epoch: Math.max(this.state.epoch + 1, Math.floor(eventTime.wallMs)),
+    })
     for (const part of this.#recovering) part.recover()
     for (const jobs of this.state.openJobs.values()) for (const job of jobs) this.#recoverJob(job)
     // A crash may have come after a step got its result but before its dependents were queued or its request closed.
     for (const request of this.state.requests.values()) {
       if (request.state !== 'active') continue
-      request.rootBytesBefore = moment.ownBlobBytes
+      request.rootBytesBefore = eventTime.ownBlobBytes
       for (const step of request.steps.values()) parts.steps.open(step)
       const isMade = request.unsettledCount + request.failedCount + request.cancelledCount === 0
-      if (isMade && request.inParts?.isOpen !== true) parts.copies.resume(request)
-      else ledger.marks.requests.add(request)
+      if (isMade && request.inParts?.isOpen !== true) parts.outputReplication.resume(request)
+      else context.marks.requests.add(request)
     }
-    parts.settling.settle()
-    parts.copies.plan()
-    parts.settling.settle()
-    return ledger.effects
+    parts.reconciler.settle()
+    parts.outputReplication.plan()
+    parts.reconciler.settle()
+    return context.effects
   }
 
   #recoverJob(job: Job): void {
-    const { ledger, allotments, occupancy } = this.#parts
-    const { nowMs } = ledger.moment
+    const { context, allotments, resourceTracker } = this.#parts
+    const { nowMs } = context.eventTime
     job.waitingSinceMs = nowMs
     for (const attempt of job.attempts) {
       if (!isAttemptLive(attempt)) continue
-      occupancy.renew(attempt, nowMs + RESTART_GRACE_MS)
+      resourceTracker.renew(attempt, nowMs + RESTART_GRACE_MS)
       allotments.resetAfterRestart(attempt)
     }
-    ledger.marks.job(job)
+    context.marks.job(job)
     const isRebuild = [...job.waiters].some((step) => step.rebuild)
     if (job.phase === 'lookup' && acceptsCachedResult(job) && !isRebuild)
-      ledger.ask({ type: 'lookup', job: job.id, key: job.key })
-    else if (job.phase !== 'leased') ledger.enqueue(job)
+      context.ask({ type: 'lookup', job: job.id, key: job.key })
+    else if (job.phase !== 'leased') context.enqueue(job)
   }
 
-  apply(event: Event, moment: EventTime): Effect[] {
-    return this.applyAll([event], moment)
+  apply(event: Event, eventTime: EventTime): Effect[] {
+    return this.applyAll([event], eventTime)
   }
 
   /** Applies a batch of events, then plans once. */
-  applyAll(events: readonly Event[], moment: EventTime): Effect[] {
+  applyAll(events: readonly Event[], eventTime: EventTime): Effect[] {
     const parts = this.#parts
-    const { ledger, settling } = parts
-    ledger.begin(moment)
+    const { context, reconciler } = parts
+    context.begin(eventTime)
     for (const event of events) this.#hear(event)
     parts.submissions.resume()
     parts.outcomes.resume()
     parts.results.resume()
-    settling.settle()
+    reconciler.settle()
     parts.allotments.catchUp()
     parts.matcher.plan()
     if (parts.recalls.plan()) parts.matcher.plan()
@@ -225,16 +228,16 @@ export class Scheduler {
     parts.furtherBuilds.plan()
     parts.audits.plan()
     parts.allotments.plan()
-    parts.copies.plan()
-    settling.settle()
+    parts.outputReplication.plan()
+    reconciler.settle()
     // With a single user no scores are computed, so apply pending CPU charges here or they would accumulate.
     parts.shares.catchUp()
     parts.waitingClasses.announce()
-    return ledger.effects
+    return context.effects
   }
 
   #hear(event: Event): void {
-    const { ledger, submissions, attendance, relays } = this.#parts
+    const { context, submissions, liveness, leaseForwarder } = this.#parts
     switch (event.type) {
       case 'submit':
         submissions.submit(event.request)
@@ -249,10 +252,10 @@ export class Scheduler {
         this.#parts.openRequests.report(event.request, event)
         return
       case 'slot-report':
-        this.#parts.slotReports.take(event.peerId, event.jobs)
+        this.#parts.directJobRecorder.take(event.peerId, event.jobs)
         return
       case 'returned':
-        this.#parts.clearing.returned(event)
+        this.#parts.directJobAdmission.returned(event)
         return
       case 'recall': {
         const request = this.state.requests.get(event.request)
@@ -266,32 +269,32 @@ export class Scheduler {
         submissions.left(event.request)
         return
       case 'copied':
-        this.#parts.copies.copied(event)
+        this.#parts.outputReplication.copied(event)
         return
       case 'checked':
         this.#parts.missingInputs.checked(event.attempt, event)
         return
       case 'lost':
         this.#parts.steps.lost(event.request, event.derivation)
-        this.#parts.distrust.renew(event.request)
+        this.#parts.revocationHandler.renew(event.request)
         return
       case 'node-up':
-        attendance.nodeUp(event)
+        liveness.nodeUp(event)
         return
       case 'node-down':
-        attendance.nodeDown(event.peerId, event.note)
+        liveness.nodeDown(event.peerId, event.note)
         return
       case 'sync':
-        attendance.sync(event.peerId, event.message, event.results)
+        liveness.sync(event.peerId, event.message, event.results)
         return
       case 'below':
-        attendance.below(event.peerId, event.below)
+        liveness.below(event.peerId, event.below)
         return
       case 'power':
-        attendance.power(event)
+        liveness.power(event)
         return
       case 'remembered':
-        attendance.remember(event.nodes)
+        liveness.remember(event.nodes)
         return
       case 'looked-up':
         this.#parts.results.lookedUp(event.job, event.results)
@@ -300,31 +303,31 @@ export class Scheduler {
         this.#parts.results.found(event.results)
         return
       case 'uplink-up':
-        relays.up(event)
+        leaseForwarder.up(event)
         return
       case 'uplink-down':
-        relays.down(event.isRing)
+        leaseForwarder.down(event.isRing)
         return
       case 'orders':
-        relays.orders(event.peerId, event.message, event.sentAtMs)
+        leaseForwarder.orders(event.peerId, event.message, event.sentAtMs)
         return
       case 'lever':
-        this.#parts.levers.pull(event.lever, event.by)
+        this.#parts.operatorActions.pull(event.lever, event.by)
         return
       case 'forget':
         this.#parts.goneNodes.forget(event.peerIds)
         return
       case 'revoked': {
-        this.#parts.distrust.revoke(event)
-        const node = ledger.nodes.get(event.node.peerId)
+        this.#parts.revocationHandler.revoke(event)
+        const node = context.nodes.get(event.node.peerId)
         if (node?.connected === false) this.#parts.goneNodes.wentAway(node)
         return
       }
       case 'image':
-        ledger.fact(event.fact)
+        context.fact(event.fact)
         return
       case 'programs':
-        ledger.searches.add(event.searches ?? [])
+        context.searches.add(event.searches ?? [])
         this.#parts.programSearch.ask(event.names)
         return
       case 'tick':
@@ -346,7 +349,7 @@ export class Scheduler {
   }
 
   placesOf(step: Step): string | undefined {
-    return this.#parts.copies.describe(step)
+    return this.#parts.outputReplication.describe(step)
   }
 
   /** Returns the first input of the job that the node cannot fetch, if any. */
@@ -356,13 +359,13 @@ export class Scheduler {
 
   /** The parent's leases that are queued for a local CPU; empty if child nodes could take them. */
   get leasesAhead(): Lease[] {
-    const { ledger, relayTable } = this.#parts
-    return hasNoChildWorkers(ledger) ? relayTable.held.flatMap(({ lease }) => lease ?? []) : []
+    const { context, relayTable } = this.#parts
+    return hasNoChildWorkers(context) ? relayTable.held.flatMap(({ lease }) => lease ?? []) : []
   }
 
   /** Builds sync message `seq` for the parent; undefined without a parent. `nowMs` is as for `desiredOf`. */
-  syncUp(seq: number, nowMs = this.#parts.ledger.moment.nowMs): SyncMessage | undefined {
-    this.#parts.ledger.passTo(nowMs)
+  syncUp(seq: number, nowMs = this.#parts.context.eventTime.nowMs): SyncMessage | undefined {
+    this.#parts.context.passTo(nowMs)
     return this.#parts.report.of(seq)
   }
 
@@ -383,7 +386,7 @@ export class Scheduler {
 
   /** The nodes in the children's subtrees. */
   get members(): DescendantNodes {
-    return this.#parts.ledger.members
+    return this.#parts.context.members
   }
 
   /** The parent's leases that have been or will be forwarded. */
@@ -392,12 +395,12 @@ export class Scheduler {
   }
 
   recordOf(peerId: string): PeerRecord | undefined {
-    return this.#parts.ledger.recordOf(peerId)
+    return this.#parts.context.recordOf(peerId)
   }
 
   /** Returns the records of this node and of all connected descendants. */
   records(): PeerRecord[] {
-    const { nodes, members } = this.#parts.ledger
+    const { nodes, members } = this.#parts.context
     return [...nodes.values().filter(({ connected }) => connected), ...members.all].map(
       ({ record }) => record,
     )
@@ -405,7 +408,7 @@ export class Scheduler {
 
   /** Returns the connected store nodes among all descendants. */
   stores(): PeerRecord[] {
-    return [...this.#parts.ledger.storeRecords()]
+    return [...this.#parts.context.storeRecords()]
   }
 
   /**
@@ -416,9 +419,9 @@ export class Scheduler {
     peerId: string,
     syncedSeq: number,
     seq: number,
-    nowMs = this.#parts.ledger.moment.nowMs,
+    nowMs = this.#parts.context.eventTime.nowMs,
   ): DesiredNodeState | undefined {
-    this.#parts.ledger.passTo(nowMs)
+    this.#parts.context.passTo(nowMs)
     return this.#parts.desired.of(peerId, syncedSeq, seq)
   }
 }

@@ -57,7 +57,7 @@ const NOTHING = Buffer.alloc(0)
 
 export class BlobIndex {
   readonly #db: Database
-  readonly #healer: LevelReopener
+  readonly #reopener: LevelReopener
   readonly #log: Logger
   readonly #pending = new Map<Digest, Change>()
   /** The database's records of recently used digests; null if it has none. */
@@ -71,7 +71,7 @@ export class BlobIndex {
 
   constructor(db: Database, log: Logger) {
     this.#db = db
-    this.#healer = new LevelReopener(db)
+    this.#reopener = new LevelReopener(db)
     this.#log = log
     const { stats, lastUseMs } = decodeTotals(db.getSync(TOTALS_KEY))
     this.#stats = stats
@@ -94,7 +94,7 @@ export class BlobIndex {
   }
 
   #read(digest: Digest): BlobRecord | undefined {
-    this.#healer.check()
+    this.#reopener.check()
     const known = this.#recent.get(digest)
     if (known !== undefined) return known ?? undefined
     const value = this.#db.getSync(keyOf(BLOB, digest))
@@ -156,7 +156,7 @@ export class BlobIndex {
     let stats = this.#written
     const changes = [...this.#pending.entries().take(BATCH_MAX)]
     for (const [, { record, base }] of changes) stats = adjustStats(stats, base, record)
-    await this.#healer.write(() => this.#write(changes, stats))
+    await this.#reopener.write(() => this.#write(changes, stats))
     this.#written = stats
     let lastCount = 0
     for (const [digest, change] of changes) {
@@ -189,7 +189,7 @@ export class BlobIndex {
   async sync(): Promise<void> {
     await this.flush()
     while (this.#writing !== undefined) await this.#writing
-    this.#writing = this.#healer
+    this.#writing = this.#reopener
       .write(async () => {
         await syncWriteAheadLogs(this.#db)
         await this.#db.put(FORMAT_KEY, FORMAT, { sync: true })

@@ -103,14 +103,14 @@ class Link implements CasLink {
   readonly peerId: string
   readonly source: BlobSource
   readonly closed: Promise<void>
-  readonly #asker: CasRequester
+  readonly #requester: CasRequester
   readonly #bulk: BulkPeer | undefined
   /** The nested link on each bulk (TLS) connection, used for blobs that are not transferred in chunks. */
   readonly #overBulk = new WeakMap<BulkConnection, CasLink>()
   readonly #channel: FrameChannel
   readonly #clock: Clock
   readonly #log: Logger
-  readonly #answerer: CasResponder | undefined
+  readonly #responder: CasResponder | undefined
   readonly #swarms: SwarmHandler | undefined
   readonly #mayRead: CasLinkOptions['mayRead']
   readonly #encodedListOf: CasLinkOptions['encodedListOf']
@@ -147,11 +147,11 @@ class Link implements CasLink {
     this.#encodedListOf = options.encodedListOf
     this.peerId = deps.channel.remotePeer
     if (options.store !== undefined)
-      this.#answerer = new CasResponder(
+      this.#responder = new CasResponder(
         { store: options.store, log: deps.log, swarms: options.swarms, listings: options.listings },
         { peerId: this.peerId, mayRead: options.mayRead, unpacks: () => this.#unpacks },
       )
-    this.#asker = new CasRequester(
+    this.#requester = new CasRequester(
       { clock: deps.clock, sender: { send: (message) => this.#send(message) } },
       { name: this.peerId, supports: (feature) => this.supports(feature) },
     )
@@ -166,7 +166,7 @@ class Link implements CasLink {
     })
     this.source =
       this.#bulk === undefined
-        ? this.#asker
+        ? this.#requester
         : lazySource(this.peerId, (signal, byteCount) =>
             raceWithAbort(this.#sourceFor(byteCount), signal),
           )
@@ -208,7 +208,7 @@ class Link implements CasLink {
 
   async #sourceFor(byteCount: number): Promise<BlobSource> {
     const connection = byteCount >= BULK_BYTES_MIN ? await this.bulk() : this.#bulk?.current
-    return (connection && this.#overBulk.get(connection)?.source) ?? this.#asker
+    return (connection && this.#overBulk.get(connection)?.source) ?? this.#requester
   }
 
   tell(message: SwarmMessage): void {
@@ -270,7 +270,7 @@ class Link implements CasLink {
       let sent: Promise<unknown> = Promise.resolve()
       while (this.#end === undefined) {
         const control = this.#control.shift()
-        const frames = control === undefined ? await this.#answerer?.nextFrames() : [control]
+        const frames = control === undefined ? await this.#responder?.nextFrames() : [control]
         // The next frames were read while the previous ones were being sent.
         await sent
         if (frames === undefined || frames.length === 0) await this.#idle()
@@ -289,7 +289,7 @@ class Link implements CasLink {
 
   /** Waits until there may be something to send. The check is synchronous, so no wakeup is lost. */
   async #idle(): Promise<void> {
-    if (this.#control.length > 0 || this.#end !== undefined || this.#answerer?.isIdle === false)
+    if (this.#control.length > 0 || this.#end !== undefined || this.#responder?.isIdle === false)
       return
     await new Promise<void>((resolve) => {
       this.#wake = resolve
@@ -324,27 +324,29 @@ class Link implements CasLink {
   #receive(message: NonNullable<ReturnType<typeof decodeCasFrame>>): void {
     switch (message.type) {
       case 'data':
-        return this.#asker.onData(message.pieces)
+        return this.#requester.onData(message.pieces)
       case 'packedData':
-        return this.#asker.onData(decodeData(decompressPiece(message.packed, CAS_FRAME_BYTES_MAX)))
+        return this.#requester.onData(
+          decodeData(decompressPiece(message.packed, CAS_FRAME_BYTES_MAX)),
+        )
       case 'no':
-        return this.#asker.onNo(message)
+        return this.#requester.onNo(message)
       case 'haveReply':
-        return this.#asker.onHaveReply(message)
+        return this.#requester.onHaveReply(message)
       case 'listingsReply':
-        return this.#asker.onListingsReply(message)
+        return this.#requester.onListingsReply(message)
       case 'listings':
       case 'get':
       case 'have':
-        if (this.#answerer === undefined) return this.#refuse(message)
-        if (!this.#answerer.add(message)) throw new Error('too many requests are open')
+        if (this.#responder === undefined) return this.#refuse(message)
+        if (!this.#responder.add(message)) throw new Error('too many requests are open')
         return this.#wakeSender()
       case 'cancel':
-        return this.#answerer?.cancel(message.id)
+        return this.#responder?.cancel(message.id)
       case 'chunks':
         return this.#answerList(message)
       case 'chunksReply':
-        return this.#asker.onChunksReply(message)
+        return this.#requester.onChunksReply(message)
       case 'join':
       case 'bits':
       case 'neighbours':
@@ -441,9 +443,9 @@ class Link implements CasLink {
   #finish(reason: SourceError): void {
     if (this.#end !== undefined) return
     this.#end = reason
-    this.#answerer?.end()
+    this.#responder?.end()
     this.#bulk?.close()
-    this.#asker.end(reason)
+    this.#requester.end(reason)
     for (const { reject } of this.#offers.values()) reject(reason)
     this.#ending.abort(reason)
     this.#features.resolve([])

@@ -142,7 +142,7 @@ class StoreFetcher implements Fetcher {
   readonly #store: BlobStore
   readonly #mirrors: readonly BlobSource[]
   readonly #health: SourceHealth
-  readonly #slots = new WeightedSemaphore({ bytesMax: SLOTS })
+  readonly #semaphore = new WeightedSemaphore({ bytesMax: SLOTS })
   /** Fetches in flight. Only the initiator sees a failure; other waiters then retry on their own. */
   readonly #flights = new Map<Digest, Promise<unknown>>()
   readonly #recent = new RecentTrees()
@@ -211,17 +211,17 @@ class StoreFetcher implements Fetcher {
   ): Promise<FetchedBytes> {
     const { signal } = options
     const slots = slotsFor([ref], options)
-    await this.#slots.acquire(slots, signal)
+    await this.#semaphore.acquire(slots, signal)
     try {
       const inParts = await this.#fetchInParts(ref, options, located)
       if (inParts !== undefined) return inParts
-      const trail = this.#trail([ref], options, located, results)
+      const sourceQueue = this.#trail([ref], options, located, results)
       let mayMix = true
       for (;;) {
         const contributors = new Set<BlobSource>()
         try {
           const { meter } = options
-          const bytes = this.#bytes(ref, trail, { contributors, mayMix, signal, meter })
+          const bytes = this.#bytes(ref, sourceQueue, { contributors, mayMix, signal, meter })
           await this.#store.put(bytes, ref)
           const last = [...contributors].at(-1)
           if (last !== undefined) this.#health.noteHit(last)
@@ -232,17 +232,17 @@ class StoreFetcher implements Fetcher {
           if (!(error instanceof MeshError) || error.code !== 'MESH0502') throw error
           const [only, ...others] = contributors
           if (only !== undefined && others.length === 0)
-            this.#noteWrong(trail, only, ref.digest, error)
+            this.#noteWrong(sourceQueue, only, ref.digest, error)
           // One of several sources sent corrupt data. Stop mixing sources to find out which.
           else {
             mayMix = false
             for (const source of contributors)
-              trail.note(source, 'gave a part of wrong bytes', true)
+              sourceQueue.note(source, 'gave a part of wrong bytes', true)
           }
         }
       }
     } finally {
-      this.#slots.release(slots)
+      this.#semaphore.release(slots)
     }
   }
 
@@ -308,10 +308,10 @@ class StoreFetcher implements Fetcher {
     return list?.size === ref.size && source !== undefined ? { source, list } : undefined
   }
 
-  #noteWrong(trail: SourceQueue, source: BlobSource, digest: Digest, error: unknown): void {
+  #noteWrong(sourceQueue: SourceQueue, source: BlobSource, digest: Digest, error: unknown): void {
     // Report the corrupt blob to its source, which may have a damaged disk.
     void source.complain?.(digest)
-    trail.note(source, `sent wrong bytes: ${messageOf(error)}`)
+    sourceQueue.note(source, `sent wrong bytes: ${messageOf(error)}`)
     this.#health.note(source, 'wrong', this.#deps.clock.nowMs())
     this.totals.wrong += 1
     this.#deps.log.warn(
@@ -322,7 +322,7 @@ class StoreFetcher implements Fetcher {
 
   #bytes(
     ref: BlobRef,
-    trail: SourceQueue,
+    sourceQueue: SourceQueue,
     options: {
       /** Collects the sources that contributed bytes, most recent last. */
       readonly contributors: Set<BlobSource>
@@ -333,7 +333,7 @@ class StoreFetcher implements Fetcher {
   ): AsyncIterable<Uint8Array> {
     const { contributors, mayMix, signal, meter } = options
     const { clock, log } = this.#deps
-    return streamFromSources({ clock, log, health: this.#health }, trail, ref, {
+    return streamFromSources({ clock, log, health: this.#health }, sourceQueue, ref, {
       mayMix,
       signal,
       onPiece: (source, byteCount, usedBytes) => {
@@ -386,7 +386,7 @@ class StoreFetcher implements Fetcher {
     const mine = batch.filter(({ digest }) => !this.#flights.has(digest))
     const mineAsked = new Set(mine)
     const done = new Map<Digest, FetchedBytes>()
-    const trail = this.#trail(
+    const sourceQueue = this.#trail(
       mine,
       options,
       located,
@@ -394,11 +394,11 @@ class StoreFetcher implements Fetcher {
       (source) => source.fetchMany !== undefined,
     )
     // Concurrent fetches of these blobs wait for the whole batch, which is short.
-    await this.#fly(mine, this.#fetchTogether(mine, done, trail, options))
+    await this.#fly(mine, this.#fetchTogether(mine, done, sourceQueue, options))
     const rest = batch.filter(({ digest }) => !done.has(digest))
     // Skip the sources that already got the batch request.
     const later = await mapLimited(rest, SLOTS, (ref) =>
-      this.#fetchOnce(ref, options, located, mineAsked.has(ref) ? trail.results : new Map()),
+      this.#fetchOnce(ref, options, located, mineAsked.has(ref) ? sourceQueue.results : new Map()),
     )
     return [...done.values(), ...later]
   }
@@ -406,19 +406,19 @@ class StoreFetcher implements Fetcher {
   async #fetchTogether(
     refs: readonly BlobRef[],
     done: Map<Digest, FetchedBytes>,
-    trail: SourceQueue,
+    sourceQueue: SourceQueue,
     options: BatchOptions,
   ): Promise<void> {
     const { signal, meter, listings } = options
     const rest = new Map(refs.map((ref) => [ref.digest, ref]))
     if (rest.size === 0) return
     const slots = slotsFor(refs, options)
-    await this.#slots.acquire(slots, signal)
+    await this.#semaphore.acquire(slots, signal)
     try {
       while (rest.size > 0) {
-        const begun = await hedgedFetch(
+        const winning = await hedgedFetch(
           { clock: this.#deps.clock, health: this.#health },
-          trail,
+          sourceQueue,
           async (source, sourceSignal) => {
             const asked = [...rest.values()]
             if (source.lacksAll?.(asked) === true) return undefined
@@ -427,18 +427,18 @@ class StoreFetcher implements Fetcher {
           },
           { signal },
         )
-        if (begun === undefined) return
-        await this.#takeBatch(begun.source, begun.items, {
+        if (winning === undefined) return
+        await this.#takeBatch(winning.source, winning.items, {
           rest,
           done,
-          trail,
+          sourceQueue,
           signal,
           meter,
           listings,
-        }).finally(() => begun.close())
+        }).finally(() => winning.close())
       }
     } finally {
-      this.#slots.release(slots)
+      this.#semaphore.release(slots)
     }
   }
 
@@ -449,13 +449,13 @@ class StoreFetcher implements Fetcher {
     state: {
       readonly rest: Map<Digest, BlobRef>
       readonly done: Map<Digest, FetchedBytes>
-      readonly trail: SourceQueue
+      readonly sourceQueue: SourceQueue
       readonly signal: AbortSignal
       readonly meter: FetchProgressListener | undefined
       readonly listings: ReceivedListings | undefined
     },
   ): Promise<void> {
-    const { rest, done, trail, signal, meter, listings } = state
+    const { rest, done, sourceQueue, signal, meter, listings } = state
     const iterator = items[Symbol.asyncIterator]()
     const puts = new ConcurrentBlobWriter(this.#store, (ref) => {
       rest.delete(ref.digest)
@@ -487,11 +487,11 @@ class StoreFetcher implements Fetcher {
     const { failure } = puts
     if (failure !== undefined) {
       if (!hasCode(failure.error, 'MESH0502')) throw failure.error
-      this.#noteWrong(trail, source, failure.digest, failure.error)
+      this.#noteWrong(sourceQueue, source, failure.digest, failure.error)
     } else if (end === 'all') this.#health.noteHit(source)
-    else if (end === 'some') trail.note(source, SOURCE_LACKS_BLOB)
+    else if (end === 'some') sourceQueue.note(source, SOURCE_LACKS_BLOB)
     else {
-      trail.note(source, end.message)
+      sourceQueue.note(source, end.message)
       this.#health.noteBroken(source, end, this.#deps.clock.nowMs())
     }
   }
@@ -590,14 +590,15 @@ class StoreFetcher implements Fetcher {
       (stage: () => Promise<readonly BlobSource[]>): (() => Promise<readonly BlobSource[]>) =>
       async () =>
         (await stage()).filter(isFit)
-    const mayHave = ({ name }: BlobSource): boolean => trail.results.get(name) !== SOURCE_LACKS_BLOB
-    const trail: SourceQueue = new SourceQueue(
+    const mayHave = ({ name }: BlobSource): boolean =>
+      sourceQueue.results.get(name) !== SOURCE_LACKS_BLOB
+    const sourceQueue: SourceQueue = new SourceQueue(
       { health: this.#health },
       [async () => [...(relay?.found ?? []), ...hints], others, async () => this.#mirrors].map(fit),
       results,
       relay && fit(async () => relay.find([...hints, ...(await others())].filter(mayHave))),
     )
-    return trail
+    return sourceQueue
   }
 
   /** Returns a lazy, memoized lookup of the blobs' locations. A failed lookup yields no sources. */

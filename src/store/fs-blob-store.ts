@@ -39,7 +39,7 @@ import type { RetainedEntry } from './retention/retained-entry.ts'
 import type { BlobLeases } from './retention/leases.ts'
 import { Listeners } from './retention/listeners.ts'
 import type { Pins } from './retention/pins.ts'
-import type { Reservation, StoreSpaceReport } from './retention/space.ts'
+import type { SpaceReservation, StoreSpaceReport } from './retention/space.ts'
 
 /** A blob over this size is sent while it is hashed: its last bytes are held back until the result is known. */
 const CHECKED_FIRST_BYTES = 4 * 1024 * 1024
@@ -61,7 +61,7 @@ export interface FsBlobStore extends BlobStore {
   readonly pins: Pins
   readonly leases: BlobLeases
   /** Reserves space for bytes written other than through `put`. Throws MESH0503 if they do not fit. */
-  reserve(sizeBytes: number): Promise<Reservation>
+  reserve(sizeBytes: number): Promise<SpaceReservation>
   /** Reserves space for a chunked download, part of which may already be on disk. */
   reserveParts(ref: BlobRef): Promise<Disposable>
   space(): StoreSpaceReport
@@ -119,7 +119,7 @@ export async function openFsBlobStore(
 class FileStore implements FsBlobStore {
   readonly #parts: BlobStoreComponents
   readonly #files: BlobFiles
-  readonly #intake: FileImporter
+  readonly #importer: FileImporter
   readonly #verified: VerifiedReads
   readonly #stored = new Listeners<BlobRef>()
 
@@ -127,14 +127,14 @@ class FileStore implements FsBlobStore {
     this.#parts = parts
     this.#files = parts.files
     this.#verified = new VerifiedReads(parts)
-    const { workers, layout, keeper } = parts
-    this.#intake = new FileImporter({
+    const { workers, layout, spaceManager } = parts
+    this.#importer = new FileImporter({
       workers,
       newTemporary: () => layout.newTemporary(),
       has: async (ref) => (await this.missing([ref])).length === 0,
       reuse: (ref) => this.#reuse(ref),
-      reserve: (sizeBytes) => keeper.reserve(sizeBytes),
-      makeRoom: (sizeBytes) => keeper.makeRoom(sizeBytes),
+      reserve: (sizeBytes) => spaceManager.reserve(sizeBytes),
+      makeRoom: (sizeBytes) => spaceManager.makeRoom(sizeBytes),
       commit: (path, ref) => this.#commit(path, ref),
     })
   }
@@ -163,7 +163,7 @@ class FileStore implements FsBlobStore {
   }
 
   async missing(refs: readonly BlobRef[]): Promise<BlobRef[]> {
-    const { index, checks } = this.#parts
+    const { index, verifier } = this.#parts
     const missing = new Map<Digest, BlobRef>()
     const doubtful = new Map<Digest, { readonly ref: BlobRef; readonly size: number }>()
     for (const [at, ref] of refs.entries()) {
@@ -174,10 +174,10 @@ class FileStore implements FsBlobStore {
       const record = this.#files.find(ref.digest)
       if (record === undefined) missing.set(ref.digest, ref)
       // Count this as a use: the caller will skip uploading the blob, and needs it soon.
-      else if (checks.isBelieved(record)) this.#files.use(ref.digest, record)
+      else if (verifier.isBelieved(record)) this.#files.use(ref.digest, record)
       else doubtful.set(ref.digest, { ref, size: record.sizeBytes })
     }
-    await checks.checkAll([...doubtful].map(([digest, { size }]) => ({ digest, size })))
+    await verifier.checkAll([...doubtful].map(([digest, { size }]) => ({ digest, size })))
     for (const [digest, { ref }] of doubtful) {
       const record = this.#files.find(digest)
       if (record === undefined) missing.set(digest, ref)
@@ -187,11 +187,11 @@ class FileStore implements FsBlobStore {
   }
 
   async verify(refs: readonly BlobRef[], hashedWithinMs: number): Promise<Digest[]> {
-    const { layout, index, checks } = this.#parts
-    await checks.checkAll(
+    const { layout, index, verifier } = this.#parts
+    await verifier.checkAll(
       refs,
       (record, digest) =>
-        checks.wasHashedWithin(record, hashedWithinMs) &&
+        verifier.wasHashedWithin(record, hashedWithinMs) &&
         this.#isSound(record, statSync(layout.blob(digest), IF_THERE)),
     )
     await index.settle()
@@ -205,11 +205,11 @@ class FileStore implements FsBlobStore {
 
   async sync(refs: readonly BlobRef[]): Promise<void> {
     if (refs.some(({ digest }) => this.#files.find(digest)?.isSynced === false))
-      await this.#parts.checkpoints.flush()
+      await this.#parts.syncScheduler.flush()
   }
 
   async open(digest: Digest, range: ReadOptions = {}): Promise<BlobReader | undefined> {
-    const { layout, checks, clock } = this.#parts
+    const { layout, verifier, clock } = this.#parts
     const path = layout.blob(digest)
     for (let isChecked = false; ; isChecked = true) {
       const record = this.#files.find(digest)
@@ -222,7 +222,7 @@ class FileStore implements FsBlobStore {
         this.#files.use(digest, record)
         return new FileReader(file, { path, sizeBytes, range })
       }
-      const checking = checks.check(digest)
+      const checking = verifier.check(digest)
       if (file !== undefined && stat?.size === sizeBytes && sizeBytes > CHECKED_FIRST_BYTES) {
         // Stream while hashing. Compare inodes, since the opened file may be replaced before it is hashed.
         const proof = checking.then(() => statSync(path, IF_THERE)?.ino === stat.ino)
@@ -246,13 +246,13 @@ class FileStore implements FsBlobStore {
   }
 
   async pathOf(digest: Digest, executable: boolean): Promise<string | undefined> {
-    const { layout, executables, keeper, checks } = this.#parts
+    const { layout, executables, spaceManager, verifier } = this.#parts
     const path = layout.blob(digest)
     let record = this.#files.find(digest)
     if (record === undefined) return undefined
     let stat = statSync(path, IF_THERE)
     if (!this.#isSound(record, stat)) {
-      await checks.check(digest)
+      await verifier.check(digest)
       record = this.#files.find(digest)
       stat = statSync(path, IF_THERE)
     }
@@ -262,7 +262,7 @@ class FileStore implements FsBlobStore {
     const existing = executable ? executables.find(digest) : path
     const hasTooManyNames = !executable && stat.nlink >= HARD_LINKS_MAX
     if (existing !== undefined && !hasTooManyNames) return existing
-    const reservation = await keeper.reserve(size)
+    const reservation = await spaceManager.reserve(size)
     try {
       if (!hasTooManyNames) return await executables.make({ digest, size })
       await this.#files.breakLinks({ digest, size })
@@ -279,15 +279,15 @@ class FileStore implements FsBlobStore {
     return (
       stat?.size === record.sizeBytes &&
       stat.mtimeMs === BLOB_MTIME_SECONDS * 1000 &&
-      this.#parts.checks.isBelieved(record)
+      this.#parts.verifier.isBelieved(record)
     )
   }
 
   /** Returns the blob's size if it is stored and intact. */
   async #soundSizeOf(digest: Digest): Promise<number | undefined> {
     const record = this.#files.find(digest)
-    if (record === undefined || this.#parts.checks.isBelieved(record)) return record?.sizeBytes
-    await this.#parts.checks.checkAll([{ digest, size: record.sizeBytes }])
+    if (record === undefined || this.#parts.verifier.isBelieved(record)) return record?.sizeBytes
+    await this.#parts.verifier.checkAll([{ digest, size: record.sizeBytes }])
     return this.#files.find(digest)?.sizeBytes
   }
 
@@ -307,12 +307,12 @@ class FileStore implements FsBlobStore {
   }
 
   async #putBytes(bytes: Uint8Array, expected: BlobRef | undefined): Promise<BlobRef> {
-    using reservation = await this.#parts.keeper.reserve(bytes.byteLength)
+    using reservation = await this.#parts.spaceManager.reserve(bytes.byteLength)
     try {
       return await this.#write(bytes, expected, reservation)
     } catch (error) {
       if (!isDiskFull(error)) throw error
-      await this.#parts.keeper.makeRoom(bytes.byteLength)
+      await this.#parts.spaceManager.makeRoom(bytes.byteLength)
       return await this.#write(bytes, expected, reservation)
     }
   }
@@ -322,14 +322,14 @@ class FileStore implements FsBlobStore {
     source: AsyncIterable<Uint8Array>,
     expected: BlobRef | undefined,
   ): Promise<BlobRef> {
-    const { keeper } = this.#parts
+    const { spaceManager } = this.#parts
     try {
-      using reservation = await keeper.reserve(expected?.size ?? 0)
-      const bytes = expected === undefined ? keeper.reserveEach(source, reservation) : source
+      using reservation = await spaceManager.reserve(expected?.size ?? 0)
+      const bytes = expected === undefined ? spaceManager.reserveEach(source, reservation) : source
       return await this.#write(bytes, expected, reservation)
     } catch (error) {
       await closeUnreadStream(source)
-      if (isDiskFull(error)) await keeper.makeRoom(expected?.size ?? STREAM_BYTES)
+      if (isDiskFull(error)) await spaceManager.makeRoom(expected?.size ?? STREAM_BYTES)
       throw error
     }
   }
@@ -338,7 +338,7 @@ class FileStore implements FsBlobStore {
   async #write(
     source: Uint8Array | AsyncIterable<Uint8Array>,
     expected: BlobRef | undefined,
-    reservation: Reservation,
+    reservation: SpaceReservation,
   ): Promise<BlobRef> {
     const temporary = this.#parts.layout.newTemporary()
     try {
@@ -359,7 +359,7 @@ class FileStore implements FsBlobStore {
   async putFile(path: string, options: { readonly move: boolean }): Promise<BlobRef> {
     try {
       await this.#settle()
-      return await this.#intake.file(path, options)
+      return await this.#importer.file(path, options)
     } catch (error) {
       throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
@@ -368,7 +368,7 @@ class FileStore implements FsBlobStore {
   async putTree(path: string): Promise<Entry> {
     try {
       await this.#settle()
-      return await this.#intake.tree(path)
+      return await this.#importer.tree(path)
     } catch (error) {
       throw wrapDiskFullError(error, this.#parts.layout.directory)
     }
@@ -386,7 +386,7 @@ class FileStore implements FsBlobStore {
   async #commit(temporary: string, ref: BlobRef): Promise<void> {
     const isWritten = this.#files.commit(temporary, ref)
     this.#parts.unverified.forget(ref.digest)
-    this.#parts.keeper.wrote(ref.size)
+    this.#parts.spaceManager.wrote(ref.size)
     if (await isWritten) await this.#stored.tell(ref)
   }
 
@@ -419,8 +419,8 @@ class FileStore implements FsBlobStore {
         yield { digest, size: sizeBytes, usedAtWallMs: usedAtMs }
   }
 
-  reserve(sizeBytes: number): Promise<Reservation> {
-    return this.#parts.keeper.reserve(sizeBytes)
+  reserve(sizeBytes: number): Promise<SpaceReservation> {
+    return this.#parts.spaceManager.reserve(sizeBytes)
   }
   async reserveParts({ digest, size }: BlobRef): Promise<Disposable> {
     using held = new DisposableStack()
@@ -438,10 +438,10 @@ class FileStore implements FsBlobStore {
     return this.#files.gone.add(listener)
   }
   onShortage(listener: () => Promise<void>): Disposable {
-    return this.#parts.keeper.shortage.add(listener)
+    return this.#parts.spaceManager.shortage.add(listener)
   }
   onLowDisk(listener: () => Promise<void>): Disposable {
-    return this.#parts.keeper.lowDisk.add(listener)
+    return this.#parts.spaceManager.lowDisk.add(listener)
   }
   onStored(listener: (ref: BlobRef) => void): Disposable {
     return this.#stored.add(listener)
@@ -463,16 +463,16 @@ class FileStore implements FsBlobStore {
 
   leaveToOthers(entries: readonly RetainedEntry[]): Promise<BlobTotals> {
     this.#parts.leases.leaveToOthers(entries.map(({ digest }) => digest))
-    return this.#parts.keeper.drop(entries, 'moved')
+    return this.#parts.spaceManager.drop(entries, 'moved')
   }
 
   evict(digests: readonly Digest[], { isUrgent = false } = {}): Promise<BlobTotals> {
     const entries = digests.map((digest) => ({ digest, kind: 'file' as const }))
-    return this.#parts.keeper.drop(entries, isUrgent ? 'displaced' : 'evicted')
+    return this.#parts.spaceManager.drop(entries, isUrgent ? 'displaced' : 'evicted')
   }
 
   collect(request: GcRequest): Promise<GcReport> {
-    return this.#parts.keeper.collect(request)
+    return this.#parts.spaceManager.collect(request)
   }
   suspect(digest: Digest): void {
     this.#parts.scrubber.suspect(digest)
@@ -480,8 +480,8 @@ class FileStore implements FsBlobStore {
 
   async recheck(digest: Digest): Promise<void> {
     const record = this.#files.find(digest)
-    if (record !== undefined && !this.#parts.checks.isFresh(record))
-      await this.#parts.checks.check(digest)
+    if (record !== undefined && !this.#parts.verifier.isFresh(record))
+      await this.#parts.verifier.check(digest)
   }
 
   async usage(): Promise<StoreUsage> {
@@ -503,7 +503,7 @@ class FileStore implements FsBlobStore {
 
   async #settle(): Promise<void> {
     await this.#parts.index.settle()
-    await this.#parts.checkpoints.settle()
+    await this.#parts.syncScheduler.settle()
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

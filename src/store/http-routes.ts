@@ -70,12 +70,12 @@ interface Deps {
 export function casRoutes(
   deps: Deps,
 ): (request: IncomingMessage, response: ServerResponse) => Promise<boolean> {
-  const packer = new BlobCompressor()
+  const compressor = new BlobCompressor()
   return async (request, response) => {
     const path = (request.url ?? '').split('?', 1)[0] ?? ''
     if (!path.startsWith('/cas/') && !path.startsWith('/ac/')) return false
     try {
-      await answer({ ...deps, packer }, request, response, path)
+      await answer({ ...deps, compressor }, request, response, path)
     } catch (error) {
       const refusal = error instanceof MeshError ? REFUSALS[error.code] : undefined
       if (error instanceof MeshError && refusal !== undefined && !response.headersSent)
@@ -108,7 +108,7 @@ const REFUSALS: Readonly<
 }
 
 async function answer(
-  deps: Deps & { readonly packer: BlobCompressor },
+  deps: Deps & { readonly compressor: BlobCompressor },
   request: IncomingMessage,
   response: ServerResponse,
   path: string,
@@ -143,12 +143,12 @@ function digestOf(path: string): Digest | undefined {
 }
 
 async function sendBlob(
-  deps: Deps & { readonly packer: BlobCompressor },
+  deps: Deps & { readonly compressor: BlobCompressor },
   request: IncomingMessage,
   response: ServerResponse,
   digest: Digest,
 ): Promise<void> {
-  const { store, packer } = deps
+  const { store, compressor } = deps
   const sizeBytes = await store.sizeOf(digest)
   if (sizeBytes === undefined) {
     refuse(response, 404, 'not here')
@@ -196,7 +196,7 @@ async function sendBlob(
   const isSmall = range === undefined && sizeBytes <= WHOLE_BYTES_MAX
   const whole = isSmall ? await store.read(digest, sizeBytes) : undefined
   const body = isPacked
-    ? await packer.pack(sizeBytes, async () => whole ?? store.read(digest, sizeBytes))
+    ? await compressor.pack(sizeBytes, async () => whole ?? store.read(digest, sizeBytes))
     : undefined
   if (body !== undefined) {
     const encoding = { 'content-encoding': 'zstd', 'content-length': body.byteLength }

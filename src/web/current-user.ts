@@ -5,7 +5,7 @@ import type { WhoAmI } from '../wire/api/members.ts'
 
 export const CurrentUserContext = createContext<WhoAmI | undefined>(undefined)
 
-/** Returns whether the user is a guest who may read builds and nothing else. */
+/** Returns whether the user is a visitor who may read builds and nothing else. */
 export const readsOnlyBuilds = (who: WhoAmI | undefined): boolean => who?.roles.length === 0
 
 /** Returns a permission check. Its `owner` argument is the user who submitted the request in question. */

@@ -22,7 +22,7 @@ const env = { PATH: '/usr/bin:/bin', out: '/build/out/out' }
 check(
   'a fork bomb reports the process limit and does not affect the host',
   async (builds, context) => {
-    const { of, reasons } = builds.executor.controls
+    const { of, reasons } = builds.executor.cgroupSupport
     if (of.processes === undefined) return context.skip(reasons.join('; '))
     const neighbour = builds.run('sleep 0.5; echo fine')
     const { outcome } = await builds.run('bomb() { bomb | bomb & }; bomb; sleep 1000', {
@@ -37,7 +37,7 @@ check(
 check(
   'reaching the process limit is reported even if the build succeeds',
   async (builds, context) => {
-    const { of, reasons } = builds.executor.controls
+    const { of, reasons } = builds.executor.cgroupSupport
     if (of.processes === undefined) return context.skip(reasons.join('; '))
     const { outcome } = await builds.run(
       `perl -e 'for (1..60) { my $pid = fork; last unless defined $pid; if (!$pid) { sleep 5; exit } } kill 9, -getpgrp if 0; exit 0'`,
@@ -118,7 +118,7 @@ check('a process that keeps the pipes open does not delay completion', async (bu
 })
 
 check('a frozen build makes no progress and its timeouts are paused', async (builds, context) => {
-  const { of, reasons } = builds.executor.controls
+  const { of, reasons } = builds.executor.cgroupSupport
   if (of.freeze === undefined) return context.skip(reasons.join('; '))
   const limits = { ...LIMITS, timeoutMs: 4000, maxSilentMs: 2000 }
   const { build, directory } = await builds.start(

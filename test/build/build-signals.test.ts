@@ -8,10 +8,10 @@ import { ManualClock } from '../node/manual-clock.ts'
 
 test("build signals: a build's cgroup is killed only if its processes are not known to have all exited", async () => {
   for (const isReaped of [true, false]) {
-    const group = new BuildCgroup(kernelControlFiles, {})
-    group.kill = async () => 3
+    const cgroup = new BuildCgroup(kernelControlFiles, {})
+    cgroup.kill = async () => 3
     const spec = { isolation: 'namespace', directory: '/nowhere' } as const
-    const signals = new BuildSignalSender(new ManualClock(), spec, { pid: 1, isInit: true, group })
+    const signals = new BuildSignalSender(new ManualClock(), spec, { pid: 1, isInit: true, cgroup })
     assert.equal(await signals.killLeft({ isReaped }), isReaped ? 0 : 3)
   }
 })

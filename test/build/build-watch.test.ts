@@ -15,7 +15,7 @@ function watched(directory: string) {
   const ends: BuildEnd[] = []
   mkdirSync(join(directory, 'out'))
   const limits = () => ({ processesMax: 60, maxOutputBytes: 1000 })
-  new BuildLimitPoller({ clock, group }, directory, limits, (end) => ends.push(end)).start()
+  new BuildLimitPoller({ clock, cgroup: group }, directory, limits, (end) => ends.push(end)).start()
   /** Advances the clock synchronously, so that a running directory scan cannot finish. */
   const pass = (seconds: number): void => {
     const untilMs = clock.nowMs() + 1000 * seconds

@@ -17,9 +17,9 @@ test('cpu use: children started by non-main threads are counted', async () => {
   assert(pid !== undefined)
   try {
     await until('both children are there', () => descendantsOf(pid).length === 2)
-    const use = new CpuUsageSampler(systemClock(), pid)
+    const usageSampler = new CpuUsageSampler(systemClock(), pid)
     await until('they are busy', () => {
-      const busy = use.read()
+      const busy = usageSampler.read()
       return busy !== undefined && busy.cpus > 0 && busy.runnable >= 2
     })
   } finally {
@@ -30,11 +30,11 @@ test('cpu use: children started by non-main threads are counted', async () => {
 test('cpu use: cgroup accounting takes precedence over process times', () => {
   const clock = new ManualClock()
   let countedMs = 5000
-  const use = new CpuUsageSampler(clock, process.pid, () => countedMs)
-  assert.equal(use.read(), undefined)
+  const usageSampler = new CpuUsageSampler(clock, process.pid, () => countedMs)
+  assert.equal(usageSampler.read(), undefined)
   clock.step(1000)
   countedMs += 3500
-  assert.equal(use.read()?.cpus, 3.5)
+  assert.equal(usageSampler.read()?.cpus, 3.5)
 })
 
 test('cpu use: both cgroup v1 and v2 counters are read', () => {
@@ -58,10 +58,10 @@ test('cpu use: a reused cgroup starts counting from zero', () => {
       path === '/group/cpu.stat' ? `usage_usec ${microseconds}\n` : undefined,
     ),
   }
-  const group = new BuildCgroup(files, { kill: { version: 2, path: '/group' } })
+  const cgroup = new BuildCgroup(files, { kill: { version: 2, path: '/group' } })
   for (const ms of [2, 3]) {
-    assert.equal(group.renew(), true)
+    assert.equal(cgroup.renew(), true)
     microseconds += 1000 * ms
-    assert.equal(group.cpuMs, ms)
+    assert.equal(cgroup.cpuMs, ms)
   }
 })

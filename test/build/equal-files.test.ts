@@ -7,9 +7,9 @@ import { sha256 } from '../../src/wire/core/digest.ts'
 const MIB = 1024 * 1024
 
 function copiesAmong(count: number, size: number): number {
-  const equal = new DuplicateFileDetector()
+  const duplicates = new DuplicateFileDetector()
   const file = { kind: 'file', digest: sha256('same'), size, executable: false } as const
-  return Array.from({ length: count }).filter(() => equal.needsCopy(file)).length
+  return Array.from({ length: count }).filter(() => duplicates.needsCopy(file)).length
 }
 
 test('equal-files: small files with identical content are copied instead of hard-linked, up to a size and count limit', () => {

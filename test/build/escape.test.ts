@@ -241,7 +241,7 @@ exit 0`,
     check(
       'a fork bomb, a memory bomb and a flood at once leave the others alone',
       async (context) => {
-        const { of, reasons } = builds.executor.controls
+        const { of, reasons } = builds.executor.cgroupSupport
         if (of.processes === undefined || of.memory === undefined)
           return context.skip(reasons.join('; '))
         const others = ['a', 'b', 'c'].map((name) => builds.run(`sleep 0.3; echo ${name}`))

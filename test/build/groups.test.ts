@@ -97,10 +97,10 @@ test('cgroups: limits, weights and quotas are written to the cgroup v2 files', a
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openExecutorCgroups(directory, files)
+  const executorCgroups = openExecutorCgroups(directory, files)
   rmSync(directory, { recursive: true })
-  const group = groups.open({ attempt: 'a-1/../x', memoryBytes: 4096, processesMax: 77 })
-  const at = group.at.memory?.path.replace('/sys/fs/cgroup', '') ?? ''
+  const cgroup = executorCgroups.open({ attempt: 'a-1/../x', memoryBytes: 4096, processesMax: 77 })
+  const at = cgroup.at.memory?.path.replace('/sys/fs/cgroup', '') ?? ''
   assert.match(at, /\/mesh-[0-9a-f]{16}-\d+\/build-a-1_\.\._x$/)
   const value = (name: string): string | undefined => files.value(`${at}/${name}`)
   assert.deepEqual(
@@ -109,20 +109,20 @@ test('cgroups: limits, weights and quotas are written to the cgroup v2 files', a
   )
   const parent = at.slice(0, at.lastIndexOf('/'))
   assert(Number(files.value(`${parent}/memory.max`)) > 2 ** 26, 'all builds together')
-  group.setCpus(3, { hard: false })
+  cgroup.setCpus(3, { hard: false })
   assert.deepEqual([value('cpu.weight'), value('cpu.max')], ['30', 'max 100000'])
-  group.setCpus(5000, { hard: true })
+  cgroup.setCpus(5000, { hard: true })
   assert.deepEqual([value('cpu.weight'), value('cpu.max')], ['10000', '500000000 100000'])
-  group.add(41)
-  group.add(42)
-  assert.equal(group.memoryHeldBytes, 1024, 'the file cache is no memory of the build')
-  assert.equal(group.freeze(true), true)
+  cgroup.add(41)
+  cgroup.add(42)
+  assert.equal(cgroup.memoryHeldBytes, 1024, 'the file cache is no memory of the build')
+  assert.equal(cgroup.freeze(true), true)
   assert.equal(value('cgroup.freeze'), '1')
-  assert.equal(await group.kill(systemClock()), 0)
+  assert.equal(await cgroup.kill(systemClock()), 0)
   assert.deepEqual(files.killed, [41, 42])
   assert.equal(value('cgroup.freeze'), '0')
-  await group.remove(systemClock())
-  groups.close()
+  await cgroup.remove(systemClock())
+  executorCgroups.close()
   assert.deepEqual(
     files.groups().filter((path) => /\/(?:mesh-[0-9a-f]{16}-|build-|trial-)/.test(path)),
     [],
@@ -133,18 +133,18 @@ test('cgroups: without cgroup.kill (before Linux 5.14), processes are killed one
   const files = new FakeCgroups(SERVICE, { isOld: true })
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openExecutorCgroups(directory, files)
+  const executorCgroups = openExecutorCgroups(directory, files)
   rmSync(directory, { recursive: true })
-  const group = groups.open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 })
+  const cgroup = executorCgroups.open({ attempt: 'a', memoryBytes: undefined, processesMax: 9 })
   const child = spawn('sleep', ['1000'])
   assert(child.pid !== undefined)
   try {
-    group.add(child.pid)
-    assert.equal(group.holdsAll, true)
+    cgroup.add(child.pid)
+    assert.equal(cgroup.holdsAll, true)
     const ended = once(child, 'exit')
-    assert.equal(await group.kill(systemClock()), 0)
+    assert.equal(await cgroup.kill(systemClock()), 0)
     assert.deepEqual(await ended, [null, 'SIGKILL'])
-    const at = group.at.freeze?.path.replace('/sys/fs/cgroup', '')
+    const at = cgroup.at.freeze?.path.replace('/sys/fs/cgroup', '')
     assert.equal(files.value(`${at}/cgroup.freeze`), '0', 'it is not left frozen')
   } finally {
     child.kill('SIGKILL')
@@ -171,13 +171,13 @@ test("cgroups: empty cgroups of another data directory's dead executor are remov
   const files = new FakeCgroups(SERVICE)
   files.prepare(SERVICE, { pids: [process.pid, process.ppid] })
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openExecutorCgroups(directory, files)
+  const executorCgroups = openExecutorCgroups(directory, files)
   rmSync(directory, { recursive: true })
   // No process has a number above 2 ** 22.
   const [idle, busy] = [1, 2].map((at) => `${SERVICE}/mesh-0123456789abcdef-${2 ** 22 + at}`)
   files.prepare(`${idle}/build-a`, { pids: [] })
   files.prepare(`${busy}/build-b`, { pids: [41] })
-  await groups.endLeft(systemClock())
+  await executorCgroups.endLeft(systemClock())
   const left = files.groups().filter((path) => path.includes('0123456789abcdef'))
   assert.deepEqual([left, files.killed], [[busy, `${busy}/build-b`], []])
 })
@@ -205,10 +205,12 @@ const found = {
 /** Returns the controls that this machine supports with one cgroup version. */
 function findHere(version: 1 | 2): readonly CgroupControl[] {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  const groups = openExecutorCgroups(directory, onlyVersion(version))
-  groups.close()
+  const executorCgroups = openExecutorCgroups(directory, onlyVersion(version))
+  executorCgroups.close()
   rmSync(directory, { recursive: true })
-  return CGROUP_CONTROLS.filter((control) => groups.places.of[control] !== undefined)
+  return CGROUP_CONTROLS.filter(
+    (control) => executorCgroups.parentCgroups.of[control] !== undefined,
+  )
 }
 
 /** Defines a test for each cgroup version that provides the needed controls here. */
@@ -234,15 +236,15 @@ function check(
 class Bench implements AsyncDisposable {
   readonly clock = systemClock()
   readonly directory = mkdtempSync(join(tmpdir(), 'mesh-groups-'))
-  readonly groups
+  readonly executorCgroups
   readonly #children: ChildProcess[] = []
 
   constructor(version: 1 | 2) {
-    this.groups = openExecutorCgroups(this.directory, onlyVersion(version))
+    this.executorCgroups = openExecutorCgroups(this.directory, onlyVersion(version))
   }
 
   open(more: { readonly memoryBytes?: number; readonly processesMax?: number } = {}) {
-    return this.groups.open({
+    return this.executorCgroups.open({
       attempt: 'a-1',
       memoryBytes: more.memoryBytes,
       processesMax: more.processesMax,
@@ -250,56 +252,56 @@ class Bench implements AsyncDisposable {
   }
 
   /** Starts a shell that runs `script` after it has been added to the cgroup. */
-  async shell(script: string, group: ReturnType<Bench['open']>): Promise<ChildProcess> {
+  async shell(script: string, cgroup: ReturnType<Bench['open']>): Promise<ChildProcess> {
     const child = spawn('/bin/sh', ['-c', `read line; ${script}`], {
       stdio: ['pipe', 'pipe', 'pipe'],
     })
     this.#children.push(child)
     assert(child.pid !== undefined)
-    group.add(child.pid)
+    cgroup.add(child.pid)
     child.stdin?.end('go\n')
     return child
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.groups.endLeft(this.clock)
+    await this.executorCgroups.endLeft(this.clock)
     for (const child of this.#children) child.kill('SIGKILL')
-    this.groups.close()
+    this.executorCgroups.close()
     rmSync(this.directory, { recursive: true })
     const left = findHierarchies(kernelControlFiles).flatMap(({ own }) =>
       kernelControlFiles
         .groupsIn(own)
-        .filter((name) => this.groups.places.of.kill?.path.endsWith(name)),
+        .filter((name) => this.executorCgroups.parentCgroups.of.kill?.path.endsWith(name)),
     )
     assert.deepEqual(left, [], 'nothing is left behind')
   }
 }
 
 check('forked and detached processes are killed', ['kill'], async (bench) => {
-  const group = bench.open()
+  const cgroup = bench.open()
   const shell = await bench.shell(
     'for i in 1 2 3 4 5; do (setsid sleep 1000 & exec env -i setsid sh -c "sleep 1000 & sleep 1000") & done; echo up; sleep 1000',
-    group,
+    cgroup,
   )
   await once(shell.stdout ?? shell, 'data')
-  const kill = group.at.kill?.path ?? ''
+  const kill = cgroup.at.kill?.path ?? ''
   await until('all are up', () => processes(kill).length > 10)
   const pids = processes(kill)
-  assert.equal(await group.kill(bench.clock), 0)
+  assert.equal(await cgroup.kill(bench.clock), 0)
   for (const pid of pids) assert.equal(liveStatOf(pid), undefined)
-  await group.remove(bench.clock)
+  await cgroup.remove(bench.clock)
 })
 
 check(
   'a fork bomb is held by its limit of processes, and killed',
   ['processes', 'kill'],
   async (bench) => {
-    const group = bench.open({ processesMax: 40 })
-    await bench.shell('bomb() { bomb | bomb & }; bomb; sleep 1000', group)
-    await until('it was refused processes', () => group.refused > 0)
-    assert(processes(group.at.processes?.path ?? '').length <= 40)
-    assert.equal(await group.kill(bench.clock), 0)
-    await group.remove(bench.clock)
+    const cgroup = bench.open({ processesMax: 40 })
+    await bench.shell('bomb() { bomb | bomb & }; bomb; sleep 1000', cgroup)
+    await until('it was refused processes', () => cgroup.refused > 0)
+    assert(processes(cgroup.at.processes?.path ?? '').length <= 40)
+    assert.equal(await cgroup.kill(bench.clock), 0)
+    await cgroup.remove(bench.clock)
   },
 )
 
@@ -307,56 +309,56 @@ check(
   'a frozen cgroup makes no progress until it is thawed',
   ['freeze', 'kill'],
   async (bench, version) => {
-    const group = bench.open()
-    const shell = await bench.shell('while :; do :; done', group)
+    const cgroup = bench.open()
+    const shell = await bench.shell('while :; do :; done', cgroup)
     const ticks = (): number => ticksOf(shell.pid)
     await until('it runs', () => ticks() > 2)
-    assert.equal(group.freeze(true), true)
+    assert.equal(cgroup.freeze(true), true)
     const stateOf = (): string =>
       version === 2
-        ? readFileSync(join(group.at.freeze?.path ?? '', 'cgroup.events'), 'utf8')
-        : readFileSync(join(group.at.freeze?.path ?? '', 'freezer.state'), 'utf8')
+        ? readFileSync(join(cgroup.at.freeze?.path ?? '', 'cgroup.events'), 'utf8')
+        : readFileSync(join(cgroup.at.freeze?.path ?? '', 'freezer.state'), 'utf8')
     await until('it is frozen', () => /^(?:FROZEN|frozen 1)$/m.test(stateOf()))
     const before = ticks()
     // Spin for longer than a tick, during which the frozen process must use no CPU.
     const begin = process.cpuUsage().user
     while (process.cpuUsage().user - begin < 100_000) continue
     assert.equal(ticks(), before)
-    group.freeze(false)
+    cgroup.freeze(false)
     await until('it runs again', () => ticks() > before)
-    group.freeze(true)
-    assert.equal(await group.kill(bench.clock), 0, 'what is frozen is killed as well')
-    await group.remove(bench.clock)
+    cgroup.freeze(true)
+    assert.equal(await cgroup.kill(bench.clock), 0, 'what is frozen is killed as well')
+    await cgroup.remove(bench.clock)
   },
 )
 
 check('exceeding the memory limit kills the process', ['memory', 'kill'], async (bench) => {
-  const group = bench.open({ memoryBytes: 32 * 2 ** 20 })
-  const shell = await bench.shell(`perl -e 'my $x = "a" x 200000000'; echo over`, group)
+  const cgroup = bench.open({ memoryBytes: 32 * 2 ** 20 })
+  const shell = await bench.shell(`perl -e 'my $x = "a" x 200000000'; echo over`, cgroup)
   await once(shell.stdout ?? shell, 'data')
-  assert(group.oomKills > 0)
-  await group.kill(bench.clock)
-  await group.remove(bench.clock)
+  assert(cgroup.oomKills > 0)
+  await cgroup.kill(bench.clock)
+  await cgroup.remove(bench.clock)
 })
 
 check('a hard CPU limit caps usage, and a CPU share does not', ['cpu', 'kill'], async (bench) => {
-  const group = bench.open()
+  const cgroup = bench.open()
   const throttled = (): number =>
     counterValue(
-      kernelControlFiles.read(join(group.at.cpu?.path ?? '', 'cpu.stat')),
+      kernelControlFiles.read(join(cgroup.at.cpu?.path ?? '', 'cpu.stat')),
       'nr_throttled',
     )
-  group.setCpus(0.05, { hard: true })
-  const shell = await bench.shell('while :; do :; done', group)
+  cgroup.setCpus(0.05, { hard: true })
+  const shell = await bench.shell('while :; do :; done', cgroup)
   await until('it was held back', () => throttled() > 0)
-  group.setCpus(2, { hard: false })
+  cgroup.setCpus(2, { hard: false })
   const before = throttled()
   const ticks = (): number => ticksOf(shell.pid)
   const from = ticks()
   await until('it had a good while', () => ticks() > from + 20)
   assert(throttled() <= before + 1, 'the period in which the limit went may count')
-  await group.kill(bench.clock)
-  await group.remove(bench.clock)
+  await cgroup.kill(bench.clock)
+  await cgroup.remove(bench.clock)
 })
 
 /** Returns a process's CPU time in ticks of 10 ms. */

@@ -59,7 +59,7 @@ function expecting(obtain: InputDownloader) {
   }
   return {
     laid,
-    expected: new InputPrefetcher({
+    prefetcher: new InputPrefetcher({
       obtain,
       trees,
       closures: new ClosureCache(openMemoryBlobStore()),
@@ -69,32 +69,32 @@ function expecting(obtain: InputDownloader) {
 
 test('input-prefetcher: each input is fetched and materialized once, and a missing one blocks no others', async () => {
   const asked: Entry[] = []
-  const { expected, laid } = expecting(async (entries) => {
+  const { prefetcher, laid } = expecting(async (entries) => {
     asked.push(...entries)
     if (isDeepStrictEqual(entries, [fileEntry('gone')]))
       throw new MeshError('MESH0501', 'nobody has it')
     return { peer: 1, mirror: 0, local: 0 }
   })
   const leases = [leaseOf('a', 'one'), leaseOf('b', 'gone'), leaseOf('c', 'two')]
-  expected.expect(leases)
-  expected.expect(leases)
+  prefetcher.expect(leases)
+  prefetcher.expect(leases)
   while (laid.length < 2) await new Promise((resolve) => void setImmediate(resolve))
-  await expected.stop()
+  await prefetcher.stop()
   assert.deepEqual(asked, ['one', 'gone', 'two'].map(fileEntry))
   assert.deepEqual(laid, ['one', 'two'].map(fileEntry))
 })
 
 test('input-prefetcher: withdrawn leases are skipped, and stop aborts the prefetch', async () => {
   const asked: Entry[] = []
-  const { expected } = expecting(async (entries, { signal }) => {
+  const { prefetcher } = expecting(async (entries, { signal }) => {
     asked.push(...entries)
     await once(signal, 'abort')
     throw signal.reason
   })
-  expected.expect([leaseOf('a', 'one'), leaseOf('b', 'two')])
-  expected.expect([])
+  prefetcher.expect([leaseOf('a', 'one'), leaseOf('b', 'two')])
+  prefetcher.expect([])
   while (asked.length === 0) await new Promise((resolve) => void setImmediate(resolve))
-  await expected.stop()
-  expected.expect([leaseOf('c', 'three')])
+  await prefetcher.stop()
+  prefetcher.expect([leaseOf('c', 'three')])
   assert.deepEqual(asked, [fileEntry('one')])
 })

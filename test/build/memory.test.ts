@@ -122,9 +122,9 @@ test('memory: the page cache is not counted', async (context) => {
 
 test('memory: a build over its limit is OOM-killed, and this is reported', async (context) => {
   await using builds = await Builds.open()
-  if (builds.executor.controls.of.memory === undefined) {
+  if (builds.executor.cgroupSupport.of.memory === undefined) {
     context.skip(
-      `no control group can be made here: ${builds.executor.controls.reasons.join('; ')}`,
+      `no control group can be made here: ${builds.executor.cgroupSupport.reasons.join('; ')}`,
     )
     return
   }

@@ -144,7 +144,7 @@ test('orphans: daemonized processes with an empty environment are killed through
       { clock, log: { info() {}, warn() {} } },
       { directory, program: EXECUTOR },
     )
-    if (next.controls.of.kill === undefined) {
+    if (next.cgroupSupport.of.kill === undefined) {
       t.skip('no control group can be made here, and nothing else holds such a process')
     } else assert.deepEqual(await processesWith(mark), [])
     assert.deepEqual(readBuildRecords(directory), [])

@@ -17,19 +17,19 @@ after(async () => {
 
 /** Reports writes such as `oe`, to stdout and stderr, whose bytes are `texts`. */
 function pushAll(
-  order: OutputInterleaver,
+  interleaver: OutputInterleaver,
   writes: string,
   texts: { readonly o?: string; readonly e?: string },
 ): void {
   for (const [letter, text] of Object.entries(texts))
-    order.push(streamOf(letter), Buffer.from(text))
-  for (const letter of writes) order.wrote(streamOf(letter))
+    interleaver.push(streamOf(letter), Buffer.from(text))
+  for (const letter of writes) interleaver.wrote(streamOf(letter))
 }
 
 const streamOf = (letter: string): OutputStream => (letter === 'o' ? 'stdout' : 'stderr')
 
-const taken = (order: OutputInterleaver, nowMs: number, isLast = false): string[] =>
-  order
+const taken = (interleaver: OutputInterleaver, nowMs: number, isLast = false): string[] =>
+  interleaver
     .take(nowMs, { isLast })
     .map(({ stream, bytes }) => `${stream === 'stdout' ? 'o' : 'e'} ${String(bytes)}`)
 
@@ -47,31 +47,31 @@ for (const [what, writes, texts, expected] of [
   ['never reported', '', { o: '1\n2\n', e: '3\n' }, ['o 1\n2\n', 'e 3\n']],
 ] as const)
   test(`output-order: the log keeps the order of stdout and stderr lines: ${what}`, () => {
-    const order = new OutputInterleaver()
-    pushAll(order, writes, texts)
-    assert.deepEqual(taken(order, 0), expected)
+    const interleaver = new OutputInterleaver()
+    pushAll(interleaver, writes, texts)
+    assert.deepEqual(taken(interleaver, 0), expected)
   })
 
 test('output-order: a partial line is buffered briefly so that the other stream does not split it', () => {
-  const order = new OutputInterleaver()
-  pushAll(order, 'oe', { o: 'name: ', e: 'warning\n' })
-  assert.deepEqual(taken(order, 1_000), ['e warning\n'])
-  assert.equal(order.nextDeadlineMs, 1_200)
-  pushAll(order, 'oe', { o: 'x', e: 'again\n' })
-  assert.deepEqual(taken(order, 1_199), ['e again\n'])
-  assert.deepEqual(taken(order, 1_200), ['o name: x'])
-  assert.equal(order.nextDeadlineMs, undefined)
-  pushAll(order, 'o', { o: 'y' })
-  assert.deepEqual(taken(order, 1_300), [])
-  assert.deepEqual(taken(order, 1_301, true), ['o y'])
+  const interleaver = new OutputInterleaver()
+  pushAll(interleaver, 'oe', { o: 'name: ', e: 'warning\n' })
+  assert.deepEqual(taken(interleaver, 1_000), ['e warning\n'])
+  assert.equal(interleaver.nextDeadlineMs, 1_200)
+  pushAll(interleaver, 'oe', { o: 'x', e: 'again\n' })
+  assert.deepEqual(taken(interleaver, 1_199), ['e again\n'])
+  assert.deepEqual(taken(interleaver, 1_200), ['o name: x'])
+  assert.equal(interleaver.nextDeadlineMs, undefined)
+  pushAll(interleaver, 'o', { o: 'y' })
+  assert.deepEqual(taken(interleaver, 1_300), [])
+  assert.deepEqual(taken(interleaver, 1_301, true), ['o y'])
 })
 
 test('output-order: partial writes keep their lines in order', () => {
-  const order = new OutputInterleaver()
-  pushAll(order, 'oe', { o: 'out ', e: 'err ' })
-  assert.deepEqual(taken(order, 0), [])
-  pushAll(order, 'oeoeoe', { o: '1\nout 2\n', e: '1\nerr 2\n' })
-  assert.deepEqual(taken(order, 1), ['o out 1\n', 'e err 1\n', 'o out 2\n', 'e err 2\n'])
+  const interleaver = new OutputInterleaver()
+  pushAll(interleaver, 'oe', { o: 'out ', e: 'err ' })
+  assert.deepEqual(taken(interleaver, 0), [])
+  pushAll(interleaver, 'oeoeoe', { o: '1\nout 2\n', e: '1\nerr 2\n' })
+  assert.deepEqual(taken(interleaver, 1), ['o out 1\n', 'e err 1\n', 'o out 2\n', 'e err 2\n'])
 })
 
 test('output-order: 500 lines alternating between stdout and stderr are logged in order', async () => {

@@ -20,7 +20,7 @@ import { openWalls, SEALED_METHODS, whyNot } from './builds.ts'
 const ATTEMPT = `a-${process.pid}`
 /** Simulates a machine without cgroups. */
 const noGroups: ExecutorCgroups = {
-  places: { of: {}, reasons: [] },
+  parentCgroups: { of: {}, reasons: [] },
   processesMax: 100,
   memoryWatch: new MemoryWatchdog(Infinity),
   open: () => new BuildCgroup(kernelControlFiles, {}),
@@ -44,7 +44,7 @@ for (const isolation of ['host', 'namespace'] as const)
         const dataDirectory = join(data, 'file')
         await writeFile(dataDirectory, 'records cannot be made below it')
         const build = new RunningBuild(
-          { ...walls, groups: noGroups, dataDirectory },
+          { ...walls, executorCgroups: noGroups, dataDirectory },
           {
             attempt: ATTEMPT,
             isolation,
@@ -88,7 +88,10 @@ for (const method of SEALED_METHODS)
     const directory = join(data.path, ATTEMPT)
     await mkdir(directory)
     const build = new RunningBuild(
-      { ...walls, groups: { ...noGroups, open: () => new LateGroup(kernelControlFiles, {}) } },
+      {
+        ...walls,
+        executorCgroups: { ...noGroups, open: () => new LateGroup(kernelControlFiles, {}) },
+      },
       {
         ...{
           attempt: ATTEMPT,

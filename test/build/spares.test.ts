@@ -70,7 +70,7 @@ test("sandbox reuse: a reused jobserver keeps neither the previous build's token
 
 test('sandbox reuse: a cgroup is reused by a build with the same resource limits, unless a limit was hit', async (context) => {
   await using builds = await Builds.open()
-  const { isSecure, reasons } = builds.executor.controls
+  const { isSecure, reasons } = builds.executor.cgroupSupport
   if (!isSecure) return context.skip(reasons.join('; ') || 'needs root')
   const limits = { memoryLimitBytes: 64 * MIB, processesMax: 20 }
   const groupsOf = async (more = {}): Promise<string> => {
@@ -101,7 +101,7 @@ test('sandbox reuse: a cgroup is reused by a build with the same resource limits
 
 test('sandbox reuse: a network namespace is reused unless a packet was sent in it', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const counts = `awk '$1 == "lo:" { print $3 }' /proc/net/dev; awk '$1 == "Ip:" { n = $13 } END { print n }' /proc/net/snmp`
   /** Packets and sends without a route so far, before the build sends to the address. */
   const sendTo = (address: string): Promise<string> =>
@@ -117,7 +117,7 @@ test('sandbox reuse: a network namespace is reused unless a packet was sent in i
 
 test('sandbox reuse: builds reuse one root file system until the process that spawns sandboxes releases it', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const madeAt = (more = {}): Promise<string> => builds.output('stat -c %z /etc/passwd', more)
   let shared = ''
   await until('two builds have one root', async () => {
@@ -134,7 +134,7 @@ test('sandbox reuse: builds reuse one root file system until the process that sp
 
 test('sandbox reuse: a reused root file system looks the same to a build as a new one', async (context) => {
   await using sharing = await Builds.open()
-  if (!sharing.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!sharing.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using plain = await Builds.open([], 'process')
   const look = `find / /etc /dev /var /build /build/in /tmp -maxdepth 1 -printf '%p %y %m %u %l\\n' | sort
     awk '$5 != "/build" { print $5, $6 }' /proc/self/mountinfo | sort
@@ -153,7 +153,7 @@ test('sandbox reuse: a reused root file system looks the same to a build as a ne
 
 test('sandbox reuse: a build with an overlay mount reuses a root file system, and no later build sees its changes', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const overlay = join(builds.directory, 'lower,with:signs')
   mkdirSync(overlay)
   writeFileSync(join(overlay, 'input'), '')
@@ -170,7 +170,7 @@ test('sandbox reuse: a build with an overlay mount reuses a root file system, an
 
 test('sandbox reuse: a build with too many mounts for a reused root file system gets a new one', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const source = { kind: 'file', hostPath: import.meta.filename } as const
   const withInputs = (length: number) => ({
     inputs: Array.from({ length }, (_, at) => ({ path: `/build/in/${at}`, source })),
@@ -181,7 +181,7 @@ test('sandbox reuse: a build with too many mounts for a reused root file system 
 
 test('sandbox reuse: if an input cannot be mounted in a reused root file system, the build gets a new one or an error', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'unbindable')
   const inputs = [{ path: '/build/in/it', source: { kind: 'dir', hostPath } }] as const
   await untilShared(builds)
@@ -200,7 +200,7 @@ test('sandbox reuse: if an input cannot be mounted in a reused root file system,
 
 test('sandbox reuse: tmpfs and secret mounts skip the deferred cleanup process, and builds survive that process dying', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   await builds.output(':')
   const spawner = spawnerOf(builds.directory) ?? 0
   await until('the spawner has a sweeper', () => sweeperOf(spawner) !== undefined)
@@ -228,7 +228,7 @@ test('sandbox reuse: tmpfs and secret mounts skip the deferred cleanup process, 
 
 test('sandbox reuse: a build has the same processes, privileges and usage with or without a supervising process', async (context) => {
   await using direct = await Builds.open()
-  if (!direct.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!direct.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using monitored = await Builds.open([], 'process')
   const look = `echo $$ $PPID; ls /proc/self/fd; grep -E '^(Uid|Gid|Cap|NoNewPrivs|Seccomp|SigBlk)' /proc/1/status
     readlink /proc/1/fd/*; kill -9 1; perl -e '$bytes = "x" x $ARGV[0]; 1 while (times)[0] < 0.05' ${32 * MIB}; exit 3`
@@ -250,7 +250,7 @@ test('sandbox reuse: a build has the same processes, privileges and usage with o
 
 test('sandbox reuse: a build sees an input on a file system that was mounted after the previous build', async (context) => {
   await using builds = await Builds.open()
-  if (!builds.executor.controls.isSecure) return context.skip(lacks('cc') || 'needs root')
+  if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'mounted')
   mkdirSync(hostPath)
   const inputs = [{ path: '/build/in/it', source: { kind: 'dir', hostPath } }] as const

@@ -69,9 +69,9 @@ test('docs: each example in derivations.md and mesh explain can be submitted wit
   )
   assert.ok(shown.length > 0)
   for (const [, language, text = ''] of [...blocks, ...shown]) {
-    const located =
+    const parsedFile =
       language === 'json' ? parseJsonText('example.json', text) : parseToml('example.toml', text)
-    const plan = planGraph(located, parseDescription(located), {
+    const plan = planGraph(parsedFile, parseDescription(parsedFile), {
       attributes: [],
       system: 'x86_64-linux',
     })

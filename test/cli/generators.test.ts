@@ -16,7 +16,8 @@ async function read(files: Record<string, string>): Promise<unknown> {
   using place = new Workplace()
   for (const [name, text] of Object.entries(files)) place.write(name, text)
   const [first = ''] = Object.keys(files)
-  return (await readGraphFile({ cwd: place.directory, stdin: process.stdin }, first)).located.value
+  return (await readGraphFile({ cwd: place.directory, stdin: process.stdin }, first)).parsedFile
+    .value
 }
 
 const exporting = (value: string) => ({ 'graph.ts': `${IMPORT}\nexport default ${value}\n` })

@@ -10,7 +10,7 @@ import { parseJsonText } from '../../src/cli/graph-file/json.ts'
 import { ingestPlan } from '../../src/cli/graph-file/ingest-plan.ts'
 import type { ParsedFile } from '../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
-import { planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
+import { planGraph, type GraphPlan } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { GraphJson, type Graph } from '../../src/wire/jobs/derivation.ts'
@@ -30,17 +30,17 @@ write('tree/deep/y.h', 'h')
 write('tree/x.c.orig', 'old')
 symlinkSync('a.txt', join(directory, 'link'))
 
-const plan = (located: ParsedFile, attributes: readonly string[] = []): Plan =>
-  planGraph(located, parseDescription(located), { attributes, system: 'x86_64-linux' })
-const planToml = (text: string, attributes: readonly string[] = []): Plan =>
+const plan = (parsedFile: ParsedFile, attributes: readonly string[] = []): GraphPlan =>
+  planGraph(parsedFile, parseDescription(parsedFile), { attributes, system: 'x86_64-linux' })
+const planToml = (text: string, attributes: readonly string[] = []): GraphPlan =>
   plan(parseToml('f.mesh.toml', text), attributes)
 
 async function graphOf(text: string, attributes: readonly string[] = []): Promise<Graph> {
-  const located = parseToml('f.mesh.toml', text)
+  const parsedFile = parseToml('f.mesh.toml', text)
   const upload = new Upload()
   return ingestPlan(
     {
-      located,
+      parsedFile,
       directory,
       upload,
       entryOfCid: async () => ({
@@ -53,7 +53,7 @@ async function graphOf(text: string, attributes: readonly string[] = []): Promis
         throw new MeshError('MESH0601', `there is no image ${JSON.stringify(name)}`)
       },
     },
-    plan(located, attributes),
+    plan(parsedFile, attributes),
     'f.mesh.toml',
   )
 }
@@ -510,8 +510,8 @@ test('graph-file: a chain of 20,000 derivations is planned without a deep stack'
       { builder: 'x', ...(at === 0 ? {} : { inputs: { before: { output: `d${at - 1}.out` } } }) },
     ]),
   )
-  const located = parseJsonText('f.json', JSON.stringify({ mesh: 1, derivation }))
-  const planned = plan(located)
+  const parsedFile = parseJsonText('f.json', JSON.stringify({ mesh: 1, derivation }))
+  const planned = plan(parsedFile)
   assert.equal(planned.derivations.length, 20_000)
   assert.deepEqual(planned.wanted, ['d19999'])
 })
@@ -532,9 +532,9 @@ const inputOf = (value: unknown) => ({ kind: 'entry', entry: value })
 
 test('graph-file: error locations are correct next to a very long string', () => {
   const text = `mesh = 1\nscript = '${'x'.repeat(500_000)}'\n`
-  const located = parseToml('f.mesh.toml', text)
-  assert.equal(located.lines.length, 3)
-  assert.throws(() => parseDescription(located), {
+  const parsedFile = parseToml('f.mesh.toml', text)
+  assert.equal(parsedFile.lines.length, 3)
+  assert.throws(() => parseDescription(parsedFile), {
     code: 'MESH0202',
     message: /script/,
     where: 'f.mesh.toml:2:1',
@@ -657,7 +657,7 @@ cache = true
   })
 })
 
-const names = ({ derivations }: Plan): string[] => derivations.map(({ name }) => name)
+const names = ({ derivations }: GraphPlan): string[] => derivations.map(({ name }) => name)
 
 test('graph-file: -A selects only the named derivations and their dependencies', async () => {
   const text = `mesh = 1
@@ -727,11 +727,11 @@ test('graph-file: the JSON parser agrees with JSON.parse', () => {
 })
 
 test('graph-file: schema errors in JSON have a line and column', () => {
-  const located = parseJsonText(
+  const parsedFile = parseJsonText(
     'f.json',
     '{\n  "mesh": 1,\n  "derivation": { "a": {\n    "bulder": "x" } }\n}',
   )
-  assert.throws(() => parseDescription(located), {
+  assert.throws(() => parseDescription(parsedFile), {
     code: 'MESH0202',
     where: 'f.json:4:5',
     hints: ['did you mean "builder"?'],

@@ -23,7 +23,7 @@ import { MeshError } from '../../src/base/errors.ts'
 import { encodeFolder, type Folder } from '../../src/files/folder.ts'
 import { FileProgress } from '../../src/client/submit/image-progress.ts'
 import { readArchive } from '../../src/cli/image/read-archive.ts'
-import { Spool } from '../../src/files/image/spool.ts'
+import { ImageSpool } from '../../src/files/image/spool.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { collectBytes } from '../../src/io/async/collect-bytes.ts'
 import { SkippedFiles } from '../../src/files/image/skipped-files.ts'
@@ -61,10 +61,10 @@ async function take(
   bytes: Uint8Array,
   length?: number,
   limits?: Parameters<typeof readArchive>[3],
-): Promise<{ entry: Entry; upload: Upload; leftOut: SkippedFiles; spool: Spool }> {
+): Promise<{ entry: Entry; upload: Upload; leftOut: SkippedFiles; spool: ImageSpool }> {
   const upload = new Upload()
   const leftOut = new SkippedFiles()
-  const spool = new Spool()
+  const spool = new ImageSpool()
   const progress = new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read')
   try {
     const { entry } = await readArchive(

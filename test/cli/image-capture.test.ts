@@ -35,11 +35,11 @@ function write(path: string, bytes: string | Uint8Array): string {
   return full
 }
 
-const filesOf = (picked: FileSelection): string[] =>
-  [...picked.all].flatMap(([path, { kind }]) => (kind === 'file' ? [path] : []))
+const filesOf = (selection: FileSelection): string[] =>
+  [...selection.all].flatMap(([path, { kind }]) => (kind === 'file' ? [path] : []))
 
 /** Returns whether `path` resolves to a file in the captured image, following symlinks. */
-function reaches(picked: FileSelection, path: string): boolean {
+function reaches(selection: FileSelection, path: string): boolean {
   let rest = path.split('/').filter((name) => name !== '')
   let here = ''
   for (let links = 0; rest.length > 0 && links < 40;) {
@@ -49,7 +49,7 @@ function reaches(picked: FileSelection, path: string): boolean {
       rest = below
       continue
     }
-    const pick = picked.all.get(`${here === '/' ? '' : here}/${name}`)
+    const pick = selection.all.get(`${here === '/' ? '' : here}/${name}`)
     rest = below
     if (pick?.kind !== 'link') here = `${here === '/' ? '' : here}/${name}`
     else {
@@ -58,11 +58,11 @@ function reaches(picked: FileSelection, path: string): boolean {
       if (pick.target.startsWith('/')) here = ''
     }
   }
-  return picked.all.get(here)?.kind === 'file'
+  return selection.all.get(here)?.kind === 'file'
 }
 
 test("image-capture: a program's loader and libraries are captured at their original paths", async () => {
-  const { picked, warnings } = await captureTools({ clock }, [process.execPath], {
+  const { selection, warnings } = await captureTools({ clock }, [process.execPath], {
     hasBase: false,
     path: '/usr/bin:/bin',
   })
@@ -71,18 +71,18 @@ test("image-capture: a program's loader and libraries are captured at their orig
   assert.deepEqual(warnings, process.execPath.startsWith('/tmp/') ? [hidden] : [])
   const elf = readElf(process.execPath)
   assert(elf?.interpreter !== undefined)
-  assert.ok(reaches(picked, process.execPath))
-  assert.ok(reaches(picked, elf.interpreter))
-  const names = new Set([...picked.all.keys()].map((path) => path.split('/').at(-1) ?? ''))
+  assert.ok(reaches(selection, process.execPath))
+  assert.ok(reaches(selection, elf.interpreter))
+  const names = new Set([...selection.all.keys()].map((path) => path.split('/').at(-1) ?? ''))
   for (const name of elf.needed) assert.ok(names.has(name), `${name} was not taken`)
   // Transitive dependencies are captured too.
-  for (const path of filesOf(picked))
+  for (const path of filesOf(selection))
     for (const name of readElf(path)?.needed ?? [])
       assert.ok(names.has(name), `${name}, which ${path} needs, was not taken`)
   const isThere = (folder: string): boolean =>
-    picked.all.get(folder)?.kind === 'dir' ||
+    selection.all.get(folder)?.kind === 'dir' ||
     // The directory may exist implicitly, if the program is inside it.
-    [...picked.all.keys()].some((path) => path.startsWith(`${folder}/`))
+    [...selection.all.keys()].some((path) => path.startsWith(`${folder}/`))
   for (const folder of ['/tmp', '/proc', '/dev', '/build']) assert.ok(isThere(folder), folder)
 })
 
@@ -109,12 +109,12 @@ test('image-capture: run paths, $ORIGIN, absolute and inherited ones are followe
   write('app/lib/libtwo.so', elfFile(parts))
   // A library for another architecture, which must be skipped.
   write('app/lib/libgone.so', elfFile({ ...parts, machine: 62 }))
-  const { picked, warnings } = await captureTools({ clock }, [tool], {
+  const { selection, warnings } = await captureTools({ clock }, [tool], {
     hasBase: false,
     path: undefined,
   })
-  assert.ok(reaches(picked, join(directory, 'app/lib/libone.so.1')))
-  assert.ok(reaches(picked, join(directory, 'app/lib/libtwo.so')))
+  assert.ok(reaches(selection, join(directory, 'app/lib/libone.so.1')))
+  assert.ok(reaches(selection, join(directory, 'app/lib/libtwo.so')))
   assert.deepEqual(warnings, [
     `libgone.so, which ${join(directory, 'app/lib/libone.so.1.2')} needs, was not found`,
   ])
@@ -124,12 +124,12 @@ test('image-capture: script interpreters are captured but not run', async () => 
   const marker = join(directory, 'ran')
   const helper = write('bin/mesh-helper', `#!/bin/sh\ntouch ${marker}\n`)
   const script = write('bin/mesh-script', `#!/usr/bin/env -S mesh-helper -x\n`)
-  const { picked, warnings } = await captureTools({ clock }, ['mesh-script'], {
+  const { selection, warnings } = await captureTools({ clock }, ['mesh-script'], {
     hasBase: false,
     path: `${dirname(script)}:/usr/bin:/bin`,
   })
   for (const path of [script, helper, '/usr/bin/env', '/bin/sh'])
-    assert.ok(reaches(picked, path), `${path} was not taken`)
+    assert.ok(reaches(selection, path), `${path} was not taken`)
   assert.ok(!existsSync(marker), 'it was run')
   assert.match(warnings.join(), /mesh-script is at .*, where builds do not look/)
 })
@@ -152,17 +152,17 @@ test('image-capture: libraries named in linker scripts are captured, and directo
   write('dev/tree/libnear.a', '!<arch>\n')
   write('dev/tree/deep/header.h', 'int x;')
   mkdirSync(join(directory, 'dev/tree/empty'))
-  const { picked } = await captureTools({ clock }, [join(directory, 'dev/tree')], {
+  const { selection } = await captureTools({ clock }, [join(directory, 'dev/tree')], {
     hasBase: false,
     path: undefined,
   })
   assert.deepEqual(
-    filesOf(picked)
+    filesOf(selection)
       .map((path) => path.slice(directory.length + 1))
       .toSorted(),
     ['dev/libreal.so.5', 'dev/tree/deep/header.h', 'dev/tree/libnear.a', 'dev/tree/libreal.so'],
   )
-  assert.equal(picked.all.get(join(directory, 'dev/tree/empty'))?.kind, 'dir')
+  assert.equal(selection.all.get(join(directory, 'dev/tree/empty'))?.kind, 'dir')
 })
 
 test("image-capture: a compiler's aliases, configuration and startup files are captured", async () => {
@@ -183,8 +183,11 @@ esac
   )
   const other = join(dirname(compiler), 'clang++')
   symlinkSync('clang', other)
-  const { picked } = await captureTools({ clock }, [compiler], { hasBase: false, path: undefined })
-  for (const path of [...answers, other]) assert.ok(reaches(picked, path), path)
+  const { selection } = await captureTools({ clock }, [compiler], {
+    hasBase: false,
+    path: undefined,
+  })
+  for (const path of [...answers, other]) assert.ok(reaches(selection, path), path)
 })
 
 test('image-capture: paths in a linker script are resolved against its sysroot', async () => {
@@ -193,11 +196,11 @@ test('image-capture: paths in a linker script are resolved against its sysroot',
     elfFile({ machine: 62, bits: 64, isLittle: true }),
   )
   const script = write('sys/usr/lib/libnear.so', 'GROUP ( /lib64/libnear.so.6 )\n')
-  const { picked } = await captureTools({ clock }, [dirname(script)], {
+  const { selection } = await captureTools({ clock }, [dirname(script)], {
     hasBase: false,
     path: undefined,
   })
-  assert.deepEqual(filesOf(picked).toSorted(), [library, script])
+  assert.deepEqual(filesOf(selection).toSorted(), [library, script])
 })
 
 test('image-capture: development libraries are found by their linker names', () => {
@@ -220,10 +223,10 @@ test(
   { skip: lacks('dpkg') },
   async () => {
     const options = { hasBase: false, path: undefined }
-    const { picked } = await captureTools({ clock }, [], { ...options, packages: ['dpkg'] })
-    assert.ok(reaches(picked, '/usr/bin/dpkg'))
+    const { selection } = await captureTools({ clock }, [], { ...options, packages: ['dpkg'] })
+    assert.ok(reaches(selection, '/usr/bin/dpkg'))
     const { interpreter = '' } = readElf('/usr/bin/dpkg') ?? {}
-    assert.ok(reaches(picked, interpreter))
+    assert.ok(reaches(selection, interpreter))
     await assert.rejects(
       captureTools({ clock }, [], { ...options, packages: ['no-such-package'] }),
       (error) => error instanceof MeshError && error.code === 'MESH0205',

@@ -10,7 +10,7 @@ import { ingestPlan } from '../../src/cli/graph-file/ingest-plan.ts'
 import { parseJsonText } from '../../src/cli/graph-file/json.ts'
 import type { ParsedFile } from '../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
-import { outputsUsedBy, planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
+import { outputsUsedBy, planGraph, type GraphPlan } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { makeAction } from '../../src/wire/jobs/action.ts'
@@ -48,20 +48,23 @@ const named = (name: string): { kind: string; entry: unknown } => ({
 const locatedOf = (text: string, language: 'toml' | 'json'): ParsedFile =>
   language === 'json' ? parseJsonText('f.mesh.json', text) : parseToml('f.mesh.toml', text)
 
-function planOf(text: string, language: 'toml' | 'json' = 'toml'): Plan {
-  const located = locatedOf(text, language)
-  return planGraph(located, parseDescription(located), { attributes: [], system: 'x86_64-linux' })
+function planOf(text: string, language: 'toml' | 'json' = 'toml'): GraphPlan {
+  const parsedFile = locatedOf(text, language)
+  return planGraph(parsedFile, parseDescription(parsedFile), {
+    attributes: [],
+    system: 'x86_64-linux',
+  })
 }
 
 async function derivationsOf(
   text: string,
   language: 'toml' | 'json' = 'toml',
 ): Promise<readonly Derivation[]> {
-  const located = locatedOf(text, language)
+  const parsedFile = locatedOf(text, language)
   let asks = 0
   const graph = await ingestPlan(
     {
-      located,
+      parsedFile,
       directory,
       upload: new Upload(),
       entryOfCid: async () => ({ kind: 'dir', digest: digestOf('stored'), size: 5 }),

@@ -7,7 +7,7 @@ import type { ImageSelector } from '../../src/cli/image/choose-image.ts'
 import { FileProgress } from '../../src/client/submit/image-progress.ts'
 import type { ImportedImage } from '../../src/files/image/image-tar-reader.ts'
 import { readArchive } from '../../src/cli/image/read-archive.ts'
-import { Spool } from '../../src/files/image/spool.ts'
+import { ImageSpool } from '../../src/files/image/spool.ts'
 import { Upload } from '../../src/client/upload/upload.ts'
 import { SkippedFiles } from '../../src/files/image/skipped-files.ts'
 import { ManualClock } from '../node/manual-clock.ts'
@@ -24,7 +24,7 @@ async function read(
   async function* pieces(): AsyncGenerator<Uint8Array> {
     for (let at = 0; at < bytes.byteLength; at += 4096) yield bytes.subarray(at, at + 4096)
   }
-  using spool = new Spool()
+  using spool = new ImageSpool()
   const progress = new FileProgress({ clock: new ManualClock(), stderr: SILENT }, 'read')
   const to = { upload: new Upload(), leftOut: new SkippedFiles(), progress, spool }
   const all = { reference: 'x', system: undefined, defaultSystem: 'x86_64-linux', ...wanted }

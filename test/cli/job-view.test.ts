@@ -10,11 +10,11 @@ test('jobs: a job that no node can run shows the reason', () => {
   const world = new World()
   world.node('n1')
   world.submit('r', [derivation('a', { memoryBytes: 999 * GIB })], { noWait: true })
-  const view = jobView(world.scheduler, world.step('r', 'a'), world.moment)
+  const view = jobView(world.scheduler, world.step('r', 'a'), world.eventTime)
   const [, state] = jobDetailLines(view, {
     style: { colour: false, unicode: true },
     width: undefined,
-    nowWallMs: world.moment.wallMs,
+    nowWallMs: world.eventTime.wallMs,
   })
   assert.match(
     state ?? '',

@@ -15,8 +15,8 @@ async function described(keys: string): Promise<GraphDescription> {
   // A fake non-TTY stdin.
   const stdin = Object.assign(Readable.from([Buffer.from(text)]), { isTTY: false })
   // oxlint-disable-next-line typescript/no-unsafe-type-assertion -- only its bytes are read
-  const { located } = await readGraphFile({ cwd: '/', stdin: stdin as never }, '-')
-  return parseDescription(located)
+  const { parsedFile } = await readGraphFile({ cwd: '/', stdin: stdin as never }, '-')
+  return parseDescription(parsedFile)
 }
 
 test('derivation files: alternative spellings of a value parse to the same result as the canonical one', async () => {

@@ -35,11 +35,11 @@ test('saved files: TOML, JSON and modules parse identically with BOMs, CRLF and 
       ['ts', MODULE],
     ] as const) {
       writeFileSync(join(directory, `${name}.${extension}`), save(text))
-      const { located } = await readGraphFile(
+      const { parsedFile } = await readGraphFile(
         { cwd: directory, stdin: process.stdin },
         `${name}.${extension}`,
       )
-      assert.deepEqual(structuredClone(located.value), GRAPH, `${name}.${extension}`)
+      assert.deepEqual(structuredClone(parsedFile.value), GRAPH, `${name}.${extension}`)
     }
 })
 
@@ -81,11 +81,11 @@ test('saved files: an ES module generator works in a CommonJS package', async ()
   write('old.js', "const { mesh } = require('./lib.js')\nmodule.exports = { mesh }\n")
   write('old.ts', 'const mesh: number = 1\nmodule.exports = { mesh }\n')
   for (const name of ['new.ts', 'new.js', 'old.js', 'old.ts']) {
-    const { located } = await readGraphFile(
+    const { parsedFile } = await readGraphFile(
       { cwd: join(directory, 'fresh'), stdin: process.stdin },
       name,
     )
-    assert.deepEqual(located.value, { mesh: 1 }, name)
+    assert.deepEqual(parsedFile.value, { mesh: 1 }, name)
   }
 })
 
@@ -93,8 +93,8 @@ test('saved files: a generator in TypeScript runs from an installed package', as
   const cwd = join(directory, 'node_modules/examples')
   mkdirSync(cwd, { recursive: true })
   writeFileSync(join(cwd, 'graph.ts'), MODULE)
-  const { located } = await readGraphFile({ cwd, stdin: process.stdin }, 'graph.ts')
-  assert.deepEqual(located.value, GRAPH)
+  const { parsedFile } = await readGraphFile({ cwd, stdin: process.stdin }, 'graph.ts')
+  assert.deepEqual(parsedFile.value, GRAPH)
 })
 
 test('secret: text is normalized, and binary data is kept unchanged', () => {

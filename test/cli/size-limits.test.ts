@@ -36,8 +36,11 @@ const generated = (value: unknown): ParsedFile => ({
 const TOO_MANY = { code: 'MESH0210', message: /more than 20000 derivations, the limit is 20000/ }
 
 test('limits: a file with the maximum number of derivations is parsed with their line numbers', () => {
-  const located = parseToml('f', toml(DERIVATIONS_MAX))
-  const plan = planGraph(located, parseDescription(located), { attributes: [], system: 'any' })
+  const parsedFile = parseToml('f', toml(DERIVATIONS_MAX))
+  const plan = planGraph(parsedFile, parseDescription(parsedFile), {
+    attributes: [],
+    system: 'any',
+  })
   assert.equal(plan.derivations.length, DERIVATIONS_MAX)
   assert.equal(plan.derivations.at(-1)?.where, 'f:40000:13')
 })

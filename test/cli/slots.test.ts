@@ -5,9 +5,9 @@ import {
   jobCpuOverrideLine,
   nodeCpuOverrideLines,
   cpuOverrideLines,
-} from '../../src/cli/views/slots-views.ts'
+} from '../../src/cli/views/cpu-override-views.ts'
 import type { JobView } from '../../src/wire/api/api.ts'
-import type { CpuOverridesView } from '../../src/wire/machines/slots.ts'
+import type { CpuOverridesView } from '../../src/wire/machines/cpu-overrides.ts'
 import { PEER_ID } from './fake-daemon.ts'
 import { Workplace } from './mesh-process.ts'
 

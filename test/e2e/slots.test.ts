@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { JobView } from '../../src/wire/api/api.ts'
-import { CpuOverridesView } from '../../src/wire/machines/slots.ts'
+import { CpuOverridesView } from '../../src/wire/machines/cpu-overrides.ts'
 import { lastJson } from '../../scripts/cluster.ts'
 import { openMesh, until, type Desk } from './meshes.ts'
 

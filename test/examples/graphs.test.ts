@@ -3,14 +3,17 @@ import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
-import { planGraph, type Plan } from '../../src/cli/graph-file/plan.ts'
+import { planGraph, type GraphPlan } from '../../src/cli/graph-file/plan.ts'
 import { readGraphFile } from '../../src/cli/graph-file/read-graph-file.ts'
 
 const EXAMPLES = join(import.meta.dirname, '../../examples')
 
-async function planOf(file: string): Promise<Plan> {
-  const { located } = await readGraphFile({ cwd: EXAMPLES, stdin: process.stdin }, file)
-  return planGraph(located, parseDescription(located), { attributes: [], system: 'x86_64-linux' })
+async function planOf(file: string): Promise<GraphPlan> {
+  const { parsedFile } = await readGraphFile({ cwd: EXAMPLES, stdin: process.stdin }, file)
+  return planGraph(parsedFile, parseDescription(parsedFile), {
+    attributes: [],
+    system: 'x86_64-linux',
+  })
 }
 
 test('examples: hello.mesh.toml makes one file', async () => {

@@ -84,10 +84,10 @@ test('image: contents of /dev, /proc, /run, sockets and pipes are left out and c
       .toSorted()
       .join('; '),
   )
-  const inside = new ImageRootFs(reader, entry)
-  assert.equal((await inside.find('/proc'))?.kind, 'dir')
-  assert.equal(await inside.find('/proc/cpuinfo'), undefined)
-  assert.equal(await inside.find('/etc/socket'), undefined)
+  const rootFs = new ImageRootFs(reader, entry)
+  assert.equal((await rootFs.find('/proc'))?.kind, 'dir')
+  assert.equal(await rootFs.find('/proc/cpuinfo'), undefined)
+  assert.equal(await rootFs.find('/etc/socket'), undefined)
 })
 
 test('image: an image without programs requires an explicit system', async () => {
@@ -122,13 +122,13 @@ test('image: path lookup handles cyclic, escaping and dangling symlinks', async 
   symlinkSync('/nowhere', join(root, 'gone'))
   writeFileSync(join(root, 'a/b/file'), 'here')
   const { entry, read: reader } = await read(root)
-  const inside = new ImageRootFs(reader, entry)
-  assert.equal(await inside.find('/x'), undefined)
-  assert.equal(await inside.find('/gone'), undefined)
-  assert.equal(await inside.find('/a/b/file/below'), undefined)
-  assert.equal((await inside.find('/a/b/up'))?.kind, 'file')
-  assert.equal(Buffer.from((await inside.read('/a/b/up', 100)) ?? []).toString(), 'here')
-  assert.equal(await inside.read('/a/b/up', 3), undefined)
+  const rootFs = new ImageRootFs(reader, entry)
+  assert.equal(await rootFs.find('/x'), undefined)
+  assert.equal(await rootFs.find('/gone'), undefined)
+  assert.equal(await rootFs.find('/a/b/file/below'), undefined)
+  assert.equal((await rootFs.find('/a/b/up'))?.kind, 'file')
+  assert.equal(Buffer.from((await rootFs.read('/a/b/up', 100)) ?? []).toString(), 'here')
+  assert.equal(await rootFs.read('/a/b/up', 3), undefined)
 })
 
 test('image: an unreadable file is rejected with a hint, or skipped on request', () => {

@@ -36,14 +36,14 @@ host = "b"
 late = 0x1F`
 
 function assertSamePositions(text: string): number {
-  const outline = new KeyPositionIndex(text, { format: 'toml' })
+  const keyPositions = new KeyPositionIndex(text, { format: 'toml' })
   const seen = new Set<string>()
   const expect = (side: 'key' | 'value', path: Path, { loc }: AST.TOMLNode): void => {
     const id = JSON.stringify([side, path])
     if (seen.has(id)) return
     seen.add(id)
     const position = { line: loc.start.line, column: loc.start.column + 1 }
-    assert.deepEqual(outline.find(side, path), position, id)
+    assert.deepEqual(keyPositions.find(side, path), position, id)
   }
   const value = (path: Path, node: AST.TOMLContentNode): void => {
     expect('value', path, node)
@@ -102,9 +102,9 @@ test('outline: every value in arbitrary JSON is found at its position', () => {
   fc.assert(
     fc.property(table, (whole) => {
       const text = JSON.stringify(whole)
-      const outline = new KeyPositionIndex(text, { format: 'json' })
+      const keyPositions = new KeyPositionIndex(text, { format: 'json' })
       const visit = (value: unknown, path: Path): void => {
-        const { column = 1 } = outline.findValue(path) ?? {}
+        const { column = 1 } = keyPositions.findValue(path) ?? {}
         assert(text.startsWith(JSON.stringify(value), column - 1), JSON.stringify(path))
         if (typeof value !== 'object' || value === null) return
         for (const [key, below] of Object.entries(value)) visit(below, [...path, key])
@@ -117,9 +117,9 @@ test('outline: every value in arbitrary JSON is found at its position', () => {
 test('outline: scanning terminates on arbitrary text', () => {
   fc.assert(
     fc.property(fc.array(word), fc.constantFrom('toml', 'json'), (words, format) => {
-      const outline = new KeyPositionIndex(words.join(''), { format })
-      assert.equal(outline.excess, undefined)
-      outline.find('value', ['a', 0, 'b'])
+      const keyPositions = new KeyPositionIndex(words.join(''), { format })
+      assert.equal(keyPositions.excess, undefined)
+      keyPositions.find('value', ['a', 0, 'b'])
     }),
   )
 })

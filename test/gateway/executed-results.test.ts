@@ -49,13 +49,13 @@ test('a remotely executed action is a cache hit only if its signed result exists
   await written.promise
   const isHit = async (reader = {}): Promise<boolean> =>
     (await executed.find(cache, RESULT.action, {
-      text: UTF8_CLIENT_ENCODING,
+      encoding: UTF8_CLIENT_ENCODING,
       mayExecute: false,
       ...reader,
     })) !== undefined
 
   assert.equal(await isHit(), true)
-  assert.equal(await isHit({ text: LEGACY_BAZEL_ENCODING }), false)
+  assert.equal(await isHit({ encoding: LEGACY_BAZEL_ENCODING }), false)
   assert.equal(await isHit({ mayExecute: true }), false, 'Execute resolves the image again')
   hosts = [sha256('gcc 13')]
   assert.equal(await isHit(), false)

@@ -70,9 +70,9 @@ class World implements Disposable {
     return this.sent.slice(from)
   }
 
-  use(directory: IndexNodeResolver): void {
-    this.announcer.use(directory)
-    for (const indexNode of directory.indexNodes) this.announcer.reached(indexNode)
+  use(indexResolver: IndexNodeResolver): void {
+    this.announcer.use(indexResolver)
+    for (const indexNode of indexResolver.indexNodes) this.announcer.reached(indexNode)
   }
 
   [Symbol.dispose](): void {
@@ -226,11 +226,11 @@ test('announcer: each blob is announced to its three index nodes, and reannounce
   const nodes = Array.from({ length: 10 }, (_, at) => `index-${at}`)
   const digests = Array.from({ length: 200 }, (_, at) => sha256(`${at}`))
   for (const digest of digests) world.announcer.add(digest, BIG, 'part')
-  const check = (directory: IndexNodeResolver): void => {
+  const check = (indexResolver: IndexNodeResolver): void => {
     for (const digest of digests)
       assert.deepEqual(
-        directory.indexNodes.filter((indexNode) => world.has(indexNode, digest)),
-        directory.indexNodesOf(digest).toSorted(),
+        indexResolver.indexNodes.filter((indexNode) => world.has(indexNode, digest)),
+        indexResolver.indexNodesOf(digest).toSorted(),
       )
   }
   const before = rendezvous(nodes.slice(0, 9))

@@ -33,11 +33,11 @@ class World implements Disposable {
   readonly watched = new Set<Digest>()
   /** Imitates an older index node, which lists the store nodes as providers of unknown blobs. */
   isOld = false
-  directory: IndexNodeResolver = singleIndexResolver('parent')
-  readonly finder = new BlobLookups({
+  indexResolver: IndexNodeResolver = singleIndexResolver('parent')
+  readonly blobLookups = new BlobLookups({
     clock: this.clock,
     log,
-    directory: () => this.directory,
+    directory: () => this.indexResolver,
     ask: async (to, question, signal) => {
       this.questions.push({ to, question })
       if (this.silent.has(to)) await hang(signal)
@@ -68,14 +68,14 @@ class World implements Disposable {
 
   /** Returns the provider names for each blob. */
   async locate(refs: readonly BlobRef[], within?: BlobRef): Promise<string[][]> {
-    const asked = this.finder.locate(refs, { within, signal: never })
+    const asked = this.blobLookups.locate(refs, { within, signal: never })
     const { peers, providers } = await this.clock.run(asked)
     const named = new Map(providers)
     return refs.map(({ digest }) => (named.get(digest) ?? []).map((at) => peers[at]?.name ?? '?'))
   }
 
   [Symbol.dispose](): void {
-    this.finder[Symbol.dispose]()
+    this.blobLookups[Symbol.dispose]()
   }
 }
 
@@ -89,11 +89,11 @@ test('blob lookups: locations pushed by the index are used without a query until
   using world = new World()
   const [a, b] = [ref('a'), ref('b')]
   world.providers.set(a.digest, ['y'])
-  world.finder.told({ peers: [peer('x')], providers: [[a.digest, [0]]] })
+  world.blobLookups.told({ peers: [peer('x')], providers: [[a.digest, [0]]] })
   assert.deepEqual(await world.locate([a]), [['x']])
   assert.deepEqual(world.questions, [])
-  world.finder.told({ peers: [peer('x')], providers: [[b.digest, [0]]] })
-  world.finder.absent(b.digest, 'x')
+  world.blobLookups.told({ peers: [peer('x')], providers: [[b.digest, [0]]] })
+  world.blobLookups.absent(b.digest, 'x')
   assert.deepEqual(await world.locate([b]), [[]], 'x does not have it')
   world.clock.step(10_000)
   assert.deepEqual(await world.locate([a]), [['y']])
@@ -107,14 +107,14 @@ test('blob lookups: concurrent lookups share one query, with duplicates removed'
   assert.deepEqual(all, [[['x', 'y']], [['x', 'y'], ['y']], [['y']]])
   assert.equal(world.questions.length, 1)
   assert.deepEqual(world.questions[0]?.question.refs, [a, b])
-  assert.deepEqual(world.finder.counts, { questions: 1, haves: 0, digests: 2 })
+  assert.deepEqual(world.blobLookups.counts, { questions: 1, haves: 0, digests: 2 })
 })
 
 test('blob lookups: aborting one caller does not cancel a shared lookup', async () => {
   using world = new World()
   world.providers.set(ref('a').digest, ['x'])
   const controller = new AbortController()
-  const one = world.finder.locate([ref('a')], { signal: controller.signal })
+  const one = world.blobLookups.locate([ref('a')], { signal: controller.signal })
   const other = world.locate([ref('a')])
   controller.abort(new Error('enough'))
   await assert.rejects(one, /enough/)
@@ -127,7 +127,7 @@ test('blob lookups: a cached miss still lists the offline providers', async () =
   const a = ref('a')
   world.away.set(a.digest, ['w1'])
   for (let asked = 0; asked < 2; asked++) {
-    const located = await world.clock.run(world.finder.locate([a], { signal: never }))
+    const located = await world.clock.run(world.blobLookups.locate([a], { signal: never }))
     assert.deepEqual([located.providers, located.away], [[], [[a.digest, ['w1']]]])
   }
   assert.equal(world.questions.length, 1)
@@ -140,7 +140,7 @@ test('blob lookups: a tree of 10,000 small files needs one query', async () => {
   world.providers.set(root.digest, ['w1'])
   world.stores.set('s1', new Set())
   for (const named of await world.locate(files, root)) assert.deepEqual(named, ['w1', 's1'])
-  const { questions, haves } = world.finder.counts
+  const { questions, haves } = world.blobLookups.counts
   assert.deepEqual([questions, haves], [1, 0])
 })
 
@@ -154,7 +154,7 @@ test('blob lookups: store nodes are queried in batches for the files of a tree w
   const unasked = ['s8', 's9', 's10', 's11']
   for (const named of found.slice(0, -1)) assert.deepEqual(named, ['s3', ...unasked])
   assert.deepEqual(found.at(-1), unasked)
-  const { questions, haves } = world.finder.counts
+  const { questions, haves } = world.blobLookups.counts
   assert(questions <= 11, `${questions} questions`)
   assert(haves <= 8 * 3 + 8, `${haves} haves`)
   assert(world.haves.every(({ count }) => count <= 4_096))
@@ -208,7 +208,7 @@ test('blob lookups: responses of an older index node are accepted', async () => 
 /** Looks a blob up every second for an hour, and returns the number of queries. */
 async function hourOf(world: World, wanted: BlobRef): Promise<number> {
   for (let second = 0; second < 3600; second++) {
-    const asked = world.finder.locate([wanted], { signal: never })
+    const asked = world.blobLookups.locate([wanted], { signal: never })
     for (let turn = 0; turn < 2; turn++) await turnOver()
     assert.deepEqual((await asked).providers, [])
     world.clock.step(1_000)
@@ -241,7 +241,7 @@ test('blob lookups: a notification from the index clears a cached miss', async (
   assert(world.watched.has(wanted.digest))
   world.providers.set(wanted.digest, ['x'])
   assert.deepEqual(await world.locate([wanted]), [[]])
-  world.finder.appeared(world.watched)
+  world.blobLookups.appeared(world.watched)
   assert.deepEqual(await world.locate([wanted]), [['x']])
 })
 
@@ -266,7 +266,7 @@ test('blob lookups: a notification that a blob has become available is not lost 
   for (let turn = 0; turn < 3; turn++) await turnOver()
   assert(world.watched.has(wanted.digest))
   world.providers.set(wanted.digest, ['x'])
-  world.finder.appeared([wanted.digest])
+  world.blobLookups.appeared([wanted.digest])
   assert.deepEqual(await asked, [['slow']])
   assert.deepEqual(await world.locate([wanted]), [['x']])
 })
@@ -275,7 +275,7 @@ test('blob lookups: reconnecting to the index clears the cached misses', async (
   using world = new World()
   assert.deepEqual(await world.locate([ref('a')]), [[]])
   world.providers.set(ref('a').digest, ['x'])
-  world.finder.forgetNobody()
+  world.blobLookups.forgetNobody()
   assert.deepEqual(await world.locate([ref('a')]), [['x']])
 })
 
@@ -291,7 +291,7 @@ test('blob lookups: a large lookup subscribes to notifications only for digests 
 
 test('blob lookups: stale provider records are reported to the index in one message', async () => {
   using world = new World()
-  for (let at = 0; at < 3_000; at++) world.finder.absent(sha256(`${at}`), 'x')
+  for (let at = 0; at < 3_000; at++) world.blobLookups.absent(sha256(`${at}`), 'x')
   assert.equal(world.questions.length, 0)
   world.clock.step(2_000)
   await turnOver()
@@ -302,9 +302,9 @@ test('blob lookups: stale provider records are reported to the index in one mess
 
 test('blob lookups: a lookup falls back to the next index node on a timeout or miss', async () => {
   using world = new World()
-  world.directory = rendezvous(['i1', 'i2', 'i3', 'i4', 'i5'])
+  world.indexResolver = rendezvous(['i1', 'i2', 'i3', 'i4', 'i5'])
   const wanted = ref('a')
-  const [first = '', second = '', third = ''] = world.directory.indexNodesOf(wanted.digest)
+  const [first = '', second = '', third = ''] = world.indexResolver.indexNodesOf(wanted.digest)
   world.providers.set(wanted.digest, ['x'])
   world.silent.add(first).add(second)
   assert.deepEqual(await world.locate([wanted]), [['x']])

@@ -11,8 +11,8 @@ const nodes = Array.from({ length: NODES }, (_, at) => `12D3KooW${at}`)
 const digests = Array.from({ length: RECORDS }, (_, at) => sha256(`${at}`))
 
 function places(peerIds: readonly string[]): Map<Digest, readonly string[]> {
-  const directory = rendezvous(peerIds)
-  return new Map(digests.map((digest) => [digest, directory.indexNodesOf(digest)]))
+  const indexResolver = rendezvous(peerIds)
+  return new Map(digests.map((digest) => [digest, indexResolver.indexNodesOf(digest)]))
 }
 
 test('directory: with the parent as the only index node, every blob is looked up there', () => {

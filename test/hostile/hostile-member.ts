@@ -245,7 +245,7 @@ async function dialer(
   certificate?: Certificate,
   muxer: StreamMuxerFactory = yamux()(),
 ): Promise<Libp2p> {
-  const greeter: HandshakeHandler = {
+  const handshakeHandler: HandshakeHandler = {
     greet: () => ({
       v: 1,
       versions: WORK_VERSION,
@@ -267,7 +267,7 @@ async function dialer(
         new HandshakeEncrypter({
           noise: noise()(components),
           lpStream,
-          greeter,
+          handshakeHandler,
           onRefused: () => undefined,
           sleep: () => Promise.resolve(),
         }),

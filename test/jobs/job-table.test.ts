@@ -1,7 +1,7 @@
 /** Which jobs go to which slots, and what becomes of them in each order of events. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { JobTable, type JobRecord, type Run } from '../../src/jobs/job-table.ts'
+import { JobTable, type JobRecord, type JobRun } from '../../src/jobs/job-table.ts'
 import type { JobOutcome } from '../../src/jobs/port.ts'
 import type { WorkerOutcome } from '../../src/wire/api/direct-jobs.ts'
 import { slotKindOf } from '../../src/wire/jobs/direct.ts'
@@ -19,8 +19,8 @@ const REPORTED = { cached: false, node: 'w1', outputs: {} }
 
 function open(mayRunTwice: boolean, ...workers: string[]) {
   const [sent, returned] = [new Array<string>(), new Array<string>()]
-  const [stopped, outcomes] = [new Array<Run>(), new Array<JobOutcome>()]
-  const runs = new Map<string, [JobRecord, Run]>()
+  const [stopped, outcomes] = [new Array<JobRun>(), new Array<JobOutcome>()]
+  const runs = new Map<string, [JobRecord, JobRun]>()
   const table = new JobTable(mayRunTwice)
   const pools = workers.map((name) => ({ shape, peerId: name, name, record: name, slots: ['a'] }))
   const act = (): void => {

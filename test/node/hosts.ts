@@ -29,7 +29,7 @@ export function host(
     {
       clock,
       log,
-      book: undefined,
+      trustStore: undefined,
       certificate: () => undefined,
       take: () => Promise.resolve(),
       admits: ({ peerId }) => admits(peerId),
@@ -47,7 +47,7 @@ export function host(
     {
       privateKeySeed: seed,
       listen: options.listen ?? [LOOPBACK],
-      greeter,
+      handshakeHandler: greeter,
       connectionsMax: 200,
       ...(options.isWelcome === undefined ? {} : { isWelcome: options.isWelcome }),
     },

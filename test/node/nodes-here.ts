@@ -17,7 +17,7 @@ import { readArguments } from '../../src/client/invocation/command.ts'
 import { requestJoinToken } from '../../src/client/api/make-token.ts'
 import type { Context, Output } from '../../src/client/invocation/context.ts'
 import { joinByToken } from '../../src/client/remote/member.ts'
-import type { Login } from '../../src/client/remote/login-file.ts'
+import type { StoredLogin } from '../../src/client/remote/login-file.ts'
 import { SignedHttpsTransport } from '../../src/client/remote/member-route.ts'
 import { UnixSocketTransport } from '../../src/client/remote/route.ts'
 import { loadConfig } from './load-config.ts'
@@ -139,13 +139,13 @@ export async function memberOf(
   root: Pick<Daemon, 'ready'>,
   name: string,
   ...roles: readonly Role[]
-): Promise<Login> {
+): Promise<StoredLogin> {
   const token = decodeJoinToken(await tokenFrom(t, root, roles))
   return joinByToken(contextOf(), token, { seed: new Uint8Array(systemRandom().bytes(32)), name })
 }
 
 /** Returns a client that signs its calls as the member. */
-export async function memberClient(t: TestContext, login: Login): Promise<Client> {
+export async function memberClient(t: TestContext, login: StoredLogin): Promise<Client> {
   return closing(t, await SignedHttpsTransport.open(contextOf(), login, new URL(login.url)))
 }
 

@@ -99,7 +99,7 @@ export class Bench implements AsyncDisposable {
     })
     await owner.start()
     this.#owner = owner
-    const survey = new SubtreeQueries({
+    const subtreeQueries = new SubtreeQueries({
       clock,
       driver: owner,
       self,
@@ -110,7 +110,7 @@ export class Bench implements AsyncDisposable {
       images: owner.scheduler.state.images,
       wallMs: () => clock.wallMs(),
       record: (fact) => owner.applyDurably({ type: 'image', fact }),
-      keeper: { of: () => ({ stores: [], problem: undefined }) },
+      replicationGoal: { of: () => ({ stores: [], problem: undefined }) },
       mayUseSecret: () => false,
       system: 'x86_64-linux',
       onChange() {},
@@ -120,7 +120,7 @@ export class Bench implements AsyncDisposable {
       driver: owner,
       actions,
       self,
-      survey,
+      subtreeQueries,
       images,
       pulls: { answer: async () => ({ warnings: [] }) },
       bucket: {
@@ -128,12 +128,12 @@ export class Bench implements AsyncDisposable {
         bring: () => assert.fail('this mesh has no bucket'),
         currentSummary: async () => undefined,
       },
-      departures: {
+      shutdownTracker: {
         plan: () => assert.fail('no node of this mesh stops'),
         offer: () => assert.fail('no node of this mesh stops'),
         check: () => assert.fail('no node of this mesh stops'),
       },
-      objects: { find: async () => ({ objects: [] }) },
+      storePathIndex: { find: async () => ({ objects: [] }) },
       uploads: { take: async () => ({ discarded: [] }) },
       members: (this.#members ??= await this.#openMembers()),
       machines: new MachineRegistry(
@@ -162,7 +162,7 @@ export class Bench implements AsyncDisposable {
       tickets: new LogTickets({
         clock,
         signer,
-        book: undefined,
+        trustStore: undefined,
         certificate: () => undefined,
         standingOf: () => undefined,
       }),

@@ -7,7 +7,7 @@ import {
 } from '../../src/node/links/handshake-encrypter.ts'
 import { WORK_VERSION } from '../../src/wire/work/work-messages.ts'
 
-const greeter: HandshakeHandler = {
+const handshakeHandler: HandshakeHandler = {
   greet: () => ({
     v: 1,
     versions: WORK_VERSION,
@@ -24,7 +24,7 @@ export const politeNoise = () => (components: Parameters<ReturnType<typeof noise
   new HandshakeEncrypter({
     noise: noise()(components),
     lpStream,
-    greeter,
+    handshakeHandler,
     onRefused: () => undefined,
     sleep: () => Promise.resolve(),
   })

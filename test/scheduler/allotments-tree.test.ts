@@ -35,7 +35,7 @@ class Middle {
       providersOf: () => [],
       hasParents: true,
     })
-    this.#take(this.#scheduler.recover(world.moment))
+    this.#take(this.#scheduler.recover(world.eventTime))
     this.machines = Object.entries(machines).map(([machine, cpus]) => ({
       name: machine,
       cpus,
@@ -50,7 +50,7 @@ class Middle {
   }
 
   #apply(event: Event): void {
-    this.#take(this.#scheduler.apply(event, this.#world.moment))
+    this.#take(this.#scheduler.apply(event, this.#world.eventTime))
   }
 
   /** Ignores effects: journal records count as synced, and these tests cause no cache lookups. */

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobOutputsAndLogs } from '../../src/node/coordinator/blobs/last-copies.ts'
 import { compressInMemory } from '../../src/node/coordinator/driver/pack.ts'
-import { Timeline } from '../../src/node/coordinator/driver/timeline.ts'
+import { TimelineRecorder } from '../../src/node/coordinator/driver/timeline.ts'
 import { compactionFilterOf } from '../../src/node/coordinator/journal/compaction-filter.ts'
 import { listJobs } from '../../src/node/coordinator/queries/lists.ts'
 import { NameResolver } from '../../src/node/coordinator/queries/name-resolver.ts'
@@ -28,14 +28,17 @@ function build() {
   const [slot = assert.fail()] = slotsOn(node)
   const reports = jobs.slice(1).map((job) => slotJob(slot, job, 'built'))
   report(node, ...reports.toReversed())
-  const { scheduler, moment } = world
+  const { scheduler, eventTime } = world
   const { state } = scheduler
-  const find = new NameResolver(state)
+  const nameResolver = new NameResolver(state)
   const loadedCount = () => [...state.steps.loaded()].length
   return {
-    ...{ world, node, slot, jobs, reports, state, find, loadedCount },
+    ...{ world, node, slot, jobs, reports, state, nameResolver, loadedCount },
     list: (query = '') =>
-      listJobs({ scheduler, find, moment, ownerName: 'root' }, new URLSearchParams(query)),
+      listJobs(
+        { scheduler, nameResolver, eventTime, ownerName: 'root' },
+        new URLSearchParams(query),
+      ),
     archive: () => {
       state.archive.shrink(compressInMemory, Infinity, 0)
       assert.equal(loadedCount(), 1)
@@ -51,10 +54,10 @@ test('lists, the graph, the timeline and compaction read finished jobs from the 
   const seen = () => [
     ['', 'name=n1*', 'state=waiting', 'state=done&node=w&limit=5'].map(list),
     outputsOf(request),
-    requestView(world.scheduler, request, 'root', world.moment),
+    requestView(world.scheduler, request, 'root', world.eventTime),
     [...readSteps(request)].map(({ ending }) => [ending?.kind, ending?.attempt?.id]),
     [...jobOutputsAndLogs(state)],
-    new Map(new Timeline(state).view('', world.moment).bars.map((bar) => [bar.id, bar])),
+    new Map(new TimelineRecorder(state).view('', world.eventTime).bars.map((bar) => [bar.id, bar])),
     world.facts.map(compactionFilterOf(state)),
   ]
   const [before, all] = [seen(), list()]
@@ -68,12 +71,12 @@ test('lists, the graph, the timeline and compaction read finished jobs from the 
 })
 
 test('a job moved to the archive of finished jobs is still found by id, id prefix, name or attempt id', () => {
-  const { world, find, archive } = build()
-  const { scheduler, moment } = world
+  const { world, nameResolver, archive } = build()
+  const { scheduler, eventTime } = world
   const shown = (id: string) =>
     [
-      jobView(scheduler, find.step(id), moment),
-      waitExplanationView(scheduler, find.step(id), moment, undefined),
+      jobView(scheduler, nameResolver.step(id), eventTime),
+      waitExplanationView(scheduler, nameResolver.step(id), eventTime, undefined),
     ] as const
   const before = shown('n5')
   const [{ id, attempts }] = before

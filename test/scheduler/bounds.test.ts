@@ -127,7 +127,7 @@ test('bounds: nodes that have left are forgotten, revoked ones first', () => {
     type: 'revoked',
     node: { peerId: revoked.entry.peerId, name: 'revoked' },
     by: 'ann',
-    sinceWall: world.moment.wallMs,
+    sinceWall: world.eventTime.wallMs,
     rebuild: false,
   })
   world.pass(2 * 60_000)

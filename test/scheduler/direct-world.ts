@@ -40,7 +40,7 @@ export function addPart(
   const wire = requestWire(`${build} ${jobs[0]?.name}`, jobs, {
     partOf: build,
     user: build,
-    submittedAtWall: world.moment.wallMs,
+    submittedAtWall: world.eventTime.wallMs,
     ...options,
   })
   world.apply({ type: 'submit', request: { ...wire, session: sessionId(build), sessionJobs } })

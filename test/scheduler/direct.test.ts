@@ -42,7 +42,7 @@ function begin(jobs = [a], cpus = 2) {
 const updateOf = (world: World, build = 'ann') =>
   new DirectJobUpdates(world.scheduler, world.request(build)).take(world.nowMs)[0]
 const viewOf = (world: World, build = 'ann') =>
-  requestView(world.scheduler, world.request(build), 'root', world.moment)
+  requestView(world.scheduler, world.request(build), 'root', world.eventTime)
 const buildsOn = (node: WorldNode) => node.names.filter((name) => name !== 'mesh-slot')
 const countOf = (node: WorldNode, build: string) =>
   slotsOn(node).filter(({ job }) => job.slot?.like.request.wire.id === requestId(build)).length
@@ -155,7 +155,8 @@ test('a direct job handed back to the root is rescheduled once its slot reports 
   report(node, slotJob(slot, b, 'running'))
   world.pass(2_000)
   assert.match(
-    waitExplanationView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
+    waitExplanationView(world.scheduler, world.step('ann', 'a'), world.eventTime, undefined)
+      .summary,
     /may have started/,
   )
   report(node, { ...slotJob(slot, b, 'running'), isLast: true })
@@ -235,10 +236,10 @@ test('a held direct job is not sent to a slot, a cancelled job stops, and a canc
   assert.deepEqual(updateOf(world)?.cleared, ['a'])
   const running = slotJob(slot, a, 'running')
   report(node, running)
-  assert.equal(world.scheduler.slotReports.isUnwanted(running), false)
+  assert.equal(world.scheduler.directJobRecorder.isUnwanted(running), false)
   world.apply({ type: 'lever', lever: { kind: 'cancel', target }, by: 'op' })
   world.pass(2_000)
-  assert.equal(world.scheduler.slotReports.isUnwanted(running), true)
+  assert.equal(world.scheduler.directJobRecorder.isUnwanted(running), true)
   world.cancel('ann')
   node.take()
   assert.deepEqual([node.names, world.scheduler.sessions.demandOf.size], [[], 0])
@@ -268,13 +269,15 @@ test('draining a node revokes its slots; jobs left waiting show the drain as the
   const drain =
     world.scheduler.drains.of(world.scheduler.nodes.get(node.peerId) ?? assert.fail()) ??
     assert.fail()
-  const runningCount = () => drainView(world.scheduler, drain, world.moment).nodes[0]?.runningCount
+  const runningCount = () =>
+    drainView(world.scheduler, drain, world.eventTime).nodes[0]?.runningCount
   assert.equal(runningCount(), 2, 'each slot may run a job that is not reported yet')
   assert.equal(obey(node, 20_000), 2)
   assert.equal(runningCount(), 0)
   assert.match(viewOf(world).why?.text ?? '', /drain/)
   assert.match(
-    waitExplanationView(world.scheduler, world.step('ann', 'a'), world.moment, undefined).summary,
+    waitExplanationView(world.scheduler, world.step('ann', 'a'), world.eventTime, undefined)
+      .summary,
     /^a waits.*drain/,
   )
   assert.equal(world.step('bob', 'b').failure?.code, 'MESH0302')
@@ -339,13 +342,16 @@ test('jobs that a slot runs and its client never submits are stopped and audited
   )
   world.pass(5_000)
   addPart(world, 'ann', [b])
-  assert.deepEqual([world.scheduler.slotReports.isUnwanted(running), auditedIn(world)], [false, []])
+  assert.deepEqual(
+    [world.scheduler.directJobRecorder.isUnwanted(running), auditedIn(world)],
+    [false, []],
+  )
   for (let round = 0; round < 8; round++) {
     addPart(world, 'ann', [derivation(`more${round}`)])
     report(node, running)
     world.pass(10_000)
   }
-  assert.equal(world.scheduler.slotReports.isUnwanted(running), true)
+  assert.equal(world.scheduler.directJobRecorder.isUnwanted(running), true)
   assert.deepEqual(auditedIn(world), ['ann w short', 'ann w a', 'ann w long'])
 })
 

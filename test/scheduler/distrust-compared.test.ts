@@ -79,7 +79,7 @@ test('distrust: votes cast before the revocation time stay valid', () => {
   busy(world)
   bad.build()
   world.pass(1_000)
-  revoke(world, bad, { sinceWall: world.moment.wallMs })
+  revoke(world, bad, { sinceWall: world.eventTime.wallMs })
   good.build()
   assert.equal(world.request('r').state, 'done')
   assert.deepEqual(voters(world, 'r', 'a'), ['bad', 'good'])

@@ -72,7 +72,7 @@ class Play {
         break
       case 1:
         if (this.#liars.size < 2 && !this.#liars.has(node))
-          this.#liars.set(node, world.moment.wallMs)
+          this.#liars.set(node, world.eventTime.wallMs)
         break
       case 2: {
         const liar = this.#members.find((member) => this.#liars.has(member))

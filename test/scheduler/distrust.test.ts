@@ -140,7 +140,7 @@ test('distrust: results from before the revocation time stay valid in requests a
   make(world, bad, 'a')
   // The node's clock may be behind by up to `CLOCK_SKEW_MS_MAX`.
   world.pass(CLOCK_SKEW_MS_MAX + 1_000)
-  const sinceWall = world.moment.wallMs
+  const sinceWall = world.eventTime.wallMs
   make(world, bad, 'b')
   make(world, good, 'c')
   revoke(world, bad, { sinceWall })
@@ -158,7 +158,7 @@ test('distrust: revoking a node again invalidates more results only if the revoc
   world.submit('r', longChain)
   make(world, bad, 'a')
   world.pass(10_000)
-  const { wallMs: sinceWall } = world.moment
+  const { wallMs: sinceWall } = world.eventTime
   make(world, bad, 'b')
   revoke(world, bad, { sinceWall })
   make(world, good, 'b')
@@ -366,7 +366,7 @@ test('distrust: a request that uses a revoked output as a source gets a notice a
     ...derivation(name),
     inputs: { in0: { kind: 'entry', entry } },
   })
-  const submittedAtWall = world.moment.wallMs
+  const submittedAtWall = world.eventTime.wallMs
   const graph = [from('t'), derivation('u', { after: ['t'] }), derivation('v'), from('w')]
   world.submit('taker', graph, { submittedAtWall })
   make(world, good, 't')
@@ -386,7 +386,7 @@ test('distrust: a request that uses a revoked output as a source gets a notice a
 test("distrust: revoking a node spares a request whose source file equals, but predates, one of that node's outputs", () => {
   const world = new World()
   const [bad, good] = [world.node('bad'), world.node('good')]
-  const { wallMs: submittedAtWall } = world.moment
+  const { wallMs: submittedAtWall } = world.eventTime
   const copied = derivation('s', { sources: ['a licence'] })
   world.submit('before', [copied], { submittedAtWall: submittedAtWall - 600_000 })
   make(world, good, 's')

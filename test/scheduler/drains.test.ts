@@ -251,15 +251,15 @@ test('drains: the view shows the operator, reason, deadline and running jobs', (
   world.pass(10_000)
   const [active] = world.scheduler.drains.active()
   assert(active !== undefined)
-  const view = drainView(world.scheduler, active, world.moment)
+  const view = drainView(world.scheduler, active, world.eventTime)
   assert.deepEqual([view.by, view.reason, view.nodes.length], ['ann', 'new kernel', 1])
   assert.deepEqual(view.nodes[0]?.running, [
     { job: world.step('r', 'a').id, name: 'a', forMs: 10_000 },
   ])
-  const standing = nodeStatusView(world.scheduler, node.entry, world.moment)
+  const standing = nodeStatusView(world.scheduler, node.entry, world.eventTime)
   assert.equal(standing.running, 1)
   assert.equal(standing.drain?.deadline, view.deadline)
-  assert.equal(Date.parse(view.deadline ?? '') - world.moment.wallMs, 50_000)
+  assert.equal(Date.parse(view.deadline ?? '') - world.eventTime.wallMs, 50_000)
 })
 
 test('drains: a drained node shows as lost while offline, and as drained when it returns', () => {

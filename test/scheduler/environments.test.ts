@@ -75,7 +75,7 @@ test('environments: jobs with an image wait for an image environment, and other 
   const [, row] = world.scheduler.explainer.why(
     world.step('r', 'arm'),
     'waiting',
-    world.moment,
+    world.eventTime,
     undefined,
   ).nodes
   const walls = row?.verdicts.find(({ requirement }) => requirement === 'isolation')
@@ -93,7 +93,7 @@ test('environments: a non-hermetic job without an image cannot run in an image-o
   assert.equal(request.state, 'failed')
   world.submit('patient', [derivation('arm', { system: ARM, sealed: false })])
   const step = world.step('patient', 'arm')
-  const why = world.scheduler.explainer.why(step, 'waiting', world.moment, undefined)
+  const why = world.scheduler.explainer.why(step, 'waiting', world.eventTime, undefined)
   assert.match(JSON.stringify(why), /isolation host asked, only images/)
   assert.match(JSON.stringify(why), /name an image with programs of that system in needs.image/)
 })

@@ -194,7 +194,7 @@ test('estimates: durations are normalized to a machine of speed 1', () => {
 
 test('estimates: replaying the journal or a snapshot restores the same estimates', () => {
   const world = lived()
-  const { wallMs } = world.moment
+  const { wallMs } = world.eventTime
   const replayed = new State()
   for (const fact of world.facts)
     replayed.evolve(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'))

@@ -12,7 +12,7 @@ import { requirementOf } from '../../src/scheduler/match/requirements.ts'
 const MIB = 2 ** 20
 
 function why(world: World, name: string, request = name, node?: string): JobWaitExplanation {
-  return waitExplanationView(world.scheduler, world.step(request, name), world.moment, node)
+  return waitExplanationView(world.scheduler, world.step(request, name), world.eventTime, node)
 }
 const submit = (
   world: World,
@@ -74,7 +74,7 @@ test('why: on a busy mesh, reports the queue position and the expected start', (
   assert.deepEqual(last.position, { n: 3, of: 3 })
   assert.equal(last.etaMs, 40_000 + 2 * 120_000)
   assert.equal(last.etaSamples, 3 + 2 * 4)
-  assert.equal(Date.parse(last.eta ?? ''), world.moment.wallMs + 280_000)
+  assert.equal(Date.parse(last.eta ?? ''), world.eventTime.wallMs + 280_000)
   assert.match(last.summary, /expected start in about 5 m \(from 11 durations\)$/)
   assert.deepEqual(last.fixes, [`raise its priority: mesh boost ${world.step('c', 'c').id}`])
   assert.deepEqual(first.fixes, [])
@@ -289,7 +289,7 @@ test("why: the failure time is the start of the wait plus the request's wait lim
   world.pass(600_000)
   const answer = why(world, 'a')
   assert.equal(answer.class, 'unsatisfiable')
-  assert.equal(Date.parse(answer.failsAt ?? '') - world.moment.wallMs, 3_000_000)
+  assert.equal(Date.parse(answer.failsAt ?? '') - world.eventTime.wallMs, 3_000_000)
   assert.equal(answer.waitLimitMs, 3_600_000)
   assert.equal(
     answer.closest,
@@ -391,7 +391,7 @@ test('why: subtree responses are merged, and unresponsive subtrees are named', (
   const middle = new World()
   middle.node('big', { memoryBytes: 128 * GIB })
   middle.node('small', { memoryBytes: 2 * GIB })
-  const part = middle.scheduler.explainer.partOf(requirementOf([step]), 'lab', middle.moment)
+  const part = middle.scheduler.explainer.partOf(requirementOf([step]), 'lab', middle.eventTime)
   assert.equal(part.count, 2)
   const { explainer } = owner.scheduler
   const merged = explainer.merge(own, step, { parts: [part], unknown: [] })
@@ -410,7 +410,7 @@ test('why: subtree responses are merged, and unresponsive subtrees are named', (
   assert.match(silent.summary, /what those below lab have is not known$/)
   const small = new World()
   small.node('tiny', { memoryBytes: 32 * GIB })
-  const other = small.scheduler.explainer.partOf(requirementOf([step]), 'lab', small.moment)
+  const other = small.scheduler.explainer.partOf(requirementOf([step]), 'lab', small.eventTime)
   const still = explainer.merge(own, step, { parts: [other], unknown: [] })
   assert.equal(still.class, 'unsatisfiable')
   assert.equal(still.fixes[0], 'lower needs.memory to 32 GiB or less')

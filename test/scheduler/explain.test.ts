@@ -17,7 +17,7 @@ function why(world: World, request: string, name: string) {
 }
 
 function explain(world: World, request: string, name: string, node?: string): JobWaitExplanation {
-  return waitExplanationView(world.scheduler, world.step(request, name), world.moment, node)
+  return waitExplanationView(world.scheduler, world.step(request, name), world.eventTime, node)
 }
 
 test('scheduler: without workers the reason says that none has joined', () => {
@@ -199,7 +199,9 @@ test('explain: a build paused by its worker is shown as paused, with the reason'
     `${last} is paused on desk until that node has a free CPU: ann is here`,
   ])
   const paused = () =>
-    node.names.map((name) => jobView(world.scheduler, world.step('r', name), world.moment).paused)
+    node.names.map(
+      (name) => jobView(world.scheduler, world.step('r', name), world.eventTime).paused,
+    )
   assert.deepEqual(paused(), [undefined, 'ann is here'])
   give(2)
   assert.match(summaries().join(), /building on desk.*building on desk/)
@@ -211,7 +213,7 @@ test('explain: a build whose outputs do not fit in the store is shown as waiting
   const node = world.node('n1')
   world.submit('r', [derivation('a')])
   node.take()
-  const paused = () => jobView(world.scheduler, world.step('r', 'a'), world.moment).paused
+  const paused = () => jobView(world.scheduler, world.step('r', 'a'), world.eventTime).paused
   node.waitsFor = 'space in the store'
   node.sync()
   assert.equal(

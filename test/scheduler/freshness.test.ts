@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { HostFilesWire } from '../../src/wire/jobs/host-files.ts'
-import { SchedulerContext } from '../../src/scheduler/state/ledger.ts'
+import { SchedulerContext } from '../../src/scheduler/state/scheduler-context.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import { CacheFreshnessChecker } from '../../src/scheduler/work/freshness.ts'
 import type { ActionResult } from '../../src/wire/jobs/result.ts'
@@ -18,11 +18,11 @@ function verdict(
   workers: Record<string, Worker>,
   isRestart = false,
 ) {
-  const ledger = new SchedulerContext({ selfId: 'root' })
-  if (isRestart) ledger.recoveringUntilMs = 1
+  const context = new SchedulerContext({ selfId: 'root' })
+  if (isRestart) context.recoveringUntilMs = 1
   for (const [peerId, worker] of Object.entries(workers)) {
     const node: Partial<NodeEntry> = { connected: true, environments: [environment({})], ...worker }
-    ledger.nodes.set(peerId, Object.assign(Object.create(null), node))
+    context.nodes.set(peerId, Object.assign(Object.create(null), node))
   }
   const result: ActionResult = Object.assign(Object.create(null), {
     userland: { base: OLD, tools: {} },
@@ -31,7 +31,7 @@ function verdict(
     endedAtWallMs: 1500,
     usage: { wallMs: 500 },
   })
-  return new CacheFreshnessChecker(ledger).judge(result)
+  return new CacheFreshnessChecker(context).judge(result)
 }
 
 const has = (digest: typeof OLD, sinceWallMs = 0): Worker => ({

@@ -59,7 +59,7 @@ test("hand-back: an attempt's view has both the name and the peer id of its node
   const node = world.node('twin', { cpus: 1 })
   world.submit('r', [derivation('a')])
   node.take()
-  const { attempts } = jobView(world.scheduler, world.step('r', 'a'), world.moment)
+  const { attempts } = jobView(world.scheduler, world.step('r', 'a'), world.eventTime)
   assert.deepEqual(
     attempts.map(({ node: name, peerId }) => [name, peerId]),
     [['twin', node.entry.peerId]],

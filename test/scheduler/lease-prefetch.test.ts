@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { busyCpusOf } from '../../src/scheduler/nodes/occupancy.ts'
-import type { SchedulerContext } from '../../src/scheduler/state/ledger.ts'
+import type { SchedulerContext } from '../../src/scheduler/state/scheduler-context.ts'
 import type { NodeEntry } from '../../src/scheduler/state/node-entry.ts'
 import { LeasePrefetch } from '../../src/scheduler/tree/lease-prefetch.ts'
 import type { FinishedAttempt } from '../../src/wire/work/work-messages.ts'
@@ -108,7 +108,7 @@ test('lease-prefetch: a worker gives back a job that is queued behind an unexpec
 test('lease-prefetch: shorter jobs allow more queued leases, up to the message limit', () => {
   const offered = (build: number, cpus: number): number | undefined => {
     // oxlint-disable typescript/no-unsafe-type-assertion
-    const ahead = new LeasePrefetch({ moment: { nowMs: 0 } } as SchedulerContext)
+    const ahead = new LeasePrefetch({ eventTime: { nowMs: 0 } } as SchedulerContext)
     const finished = { outcome: failed, phases: { build } } as FinishedAttempt
     for (let count = 0; count < 4; count += 1) ahead.ended(finished)
     return ahead.offered({ relayed: new Map() } as NodeEntry, cpus)?.cpus

@@ -155,7 +155,7 @@ test('memory: a learned memory requirement applies only to the same derivation, 
   const { nodes } = waitExplanationView(
     world.scheduler,
     world.step('again', 'run-sh'),
-    world.moment,
+    world.eventTime,
     undefined,
   )
   const verdicts = nodes.find(({ node }) => node === 'small')?.verdicts ?? []

@@ -28,7 +28,7 @@ const part = (world: World, name: string, options: RequestOptions = {}): Request
   world.submit(name, [job(name)], { partOf: 'build', ...options })
 
 const viewOf = (world: World, name = 'build'): RequestView =>
-  requestView(world.scheduler, world.request(name), 'root', world.moment)
+  requestView(world.scheduler, world.request(name), 'root', world.eventTime)
 
 function report(world: World, isLast: boolean, failedCount?: number, name = 'build'): void {
   const counts = { localHit: 3, remoteHit: 0, remote: 1, local: 0, failed: failedCount ?? 0 }

@@ -72,7 +72,7 @@ test('order: a shared job is queued under the user with the lower usage', () => 
 test('order: priority grows with age, so new jobs cannot starve a low-priority job', () => {
   const world = new World()
   const node = world.node('n1', { cpus: 1 })
-  const wallMs = (): number => world.moment.wallMs
+  const wallMs = (): number => world.eventTime.wallMs
   world.submit('first', [derivation('first')], { submittedAtWall: wallMs() })
   world.submit('low', [derivation('low')], { priority: 10, submittedAtWall: wallMs() })
   const order: string[] = []

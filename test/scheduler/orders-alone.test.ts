@@ -4,7 +4,7 @@ import { test } from 'node:test'
 import { forwardNodeCommands } from '../../src/node/coordinator/uplink/forward-node-commands.ts'
 import type { OperatorAction } from '../../src/scheduler/state/events.ts'
 import { DrainRequest, UndrainRequest } from '../../src/wire/api/api.ts'
-import { NodeCpuOverrideRequest } from '../../src/wire/machines/slots.ts'
+import { NodeCpuOverrideRequest } from '../../src/wire/machines/cpu-overrides.ts'
 import { HEARTBEAT_MS } from '../../src/wire/work/work-messages.ts'
 import { log } from '../store/support.ts'
 import { TreeWorld, type TreeNode } from './tree-world.ts'
@@ -121,7 +121,7 @@ test('offline commands: a command that the root rejects is undone', async () => 
 test('offline commands: a CPU limit that is set or cleared locally reaches the root', async () => {
   const tree = new Cut()
   const cpus = (node: TreeNode): (number | undefined)[] =>
-    node.scheduler.slots.active().map((order) => order.cpus)
+    node.scheduler.cpuOverrides.active().map((order) => order.cpus)
   pull(tree.top, slotted('leaf', 3))
   tree.alone(() => {
     pull(tree.leaf, slotted('leaf', null))
@@ -142,6 +142,6 @@ test('offline commands: a newer command at the root overrides an older local com
     pull(tree.top, slotted('leaf', 1))
   })
   await tree.handUp()
-  const [order, ...more] = tree.leaf.scheduler.slots.active()
+  const [order, ...more] = tree.leaf.scheduler.cpuOverrides.active()
   assert.deepEqual([order?.cpus, more], [1, []])
 })

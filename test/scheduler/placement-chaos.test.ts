@@ -152,19 +152,19 @@ class Chaos {
       )
     }
     this.#seen.reserved += reservations.count
-    for (const home of queues.all) {
-      for (const { job } of home.aside.keys())
+    for (const jobClass of queues.all) {
+      for (const { job } of jobClass.aside.keys())
         if (placement.stateOf(job)?.kind === 'held-for') this.#seen.held += 1
-      const first = queues.first(home)
+      const first = queues.first(jobClass)
       if (first === undefined) continue
       for (const node of nodes.values())
         assert(
           !acceptsLeases(node) ||
             reservations.has(node) ||
-            home.cut.has(node.peerId) ||
-            home.avoid.has(node.peerId) ||
-            !canStart(home.requirement, node),
-          `${this.#label}: ${node.record.name} could start ${home.key}`,
+            jobClass.cut.has(node.peerId) ||
+            jobClass.avoid.has(node.peerId) ||
+            !canStart(jobClass.requirement, node),
+          `${this.#label}: ${node.record.name} could start ${jobClass.key}`,
         )
     }
   }

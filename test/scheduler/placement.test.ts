@@ -257,15 +257,15 @@ test("placement: a job reserves its learned memory, capped at the node's total",
 /** Returns the node that a linear scan would choose under the same rules. */
 function scanned(world: World, job: Job, durationMs: number | undefined): NodeEntry | undefined {
   const requirement = requirementOf(job.waiters)
-  const { profiles, queues } = world.scheduler
+  const { placementIndex, queues } = world.scheduler
   // Register the job's size, as enqueueing would.
-  queues.largest.see(requirement.cpusMin, 0)
+  queues.packingPolicy.see(requirement.cpusMin, 0)
   const found = [...world.scheduler.nodes.values()].flatMap((node) => {
-    const seat = profiles.seatOf(node)
-    if (seat === undefined || !acceptsLeases(node) || !canStart(requirement, node)) return []
-    const { kind, place } = seat
+    const indexedNode = placementIndex.seatOf(node)
+    if (indexedNode === undefined || !acceptsLeases(node) || !canStart(requirement, node)) return []
+    const { kind, place } = indexedNode
     const free = (node.capacity.cpus - node.allocated.cpus) / node.capacity.cpus
-    const order = queues.largest.orderOn(kind.rooms.largestCpus)
+    const order = queues.packingPolicy.orderOn(kind.capacityIndex.largestCpus)
     const share = order === 'tightest' ? Math.max(0, 1 - free) : free
     return [{ node, forMs: (durationMs ?? 10_000) / kind.speed, kind, place, share }]
   })
@@ -331,16 +331,16 @@ function disturb(world: World, node: WorldNode, what: string): void {
 /** Asserts that no class's first job could start on any node, except nodes that are reserved or avoided. */
 function assertNothingLeft(world: World): void {
   const { queues, nodes, reservations } = world.scheduler
-  for (const home of queues.all) {
-    const first = queues.first(home)
+  for (const jobClass of queues.all) {
+    const first = queues.first(jobClass)
     if (first === undefined) continue
     for (const node of nodes.values())
       assert(
         !acceptsLeases(node) ||
           reservations.has(node) ||
-          home.cut.has(node.peerId) ||
-          home.avoid.has(node.peerId) ||
-          !canStart(home.requirement, node),
+          jobClass.cut.has(node.peerId) ||
+          jobClass.avoid.has(node.peerId) ||
+          !canStart(jobClass.requirement, node),
         `${node.record.name} could start ${[...first.job.waiters][0]?.derivation.name ?? ''}`,
       )
   }

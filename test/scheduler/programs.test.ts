@@ -23,7 +23,7 @@ test('programs: a job runs only on nodes with its declared tools, and mesh why n
   having.take()
   assert.deepEqual([lacking.names, having.names], [[], ['a']])
   const step = world.step('r', 'b')
-  const { nodes } = world.scheduler.explainer.why(step, 'waiting', world.moment)
+  const { nodes } = world.scheduler.explainer.why(step, 'waiting', world.eventTime)
   const verdict = nodes
     .find(({ node }) => node === 'lacking')
     ?.verdicts.find(({ requirement }) => requirement === 'tool python3')

@@ -18,7 +18,7 @@ function holds(world: World, name: string, ...nodes: readonly WorldNode[]): void
 }
 
 const why = (world: World, name: string) =>
-  waitExplanationView(world.scheduler, world.step('r', name), world.moment, undefined)
+  waitExplanationView(world.scheduler, world.step('r', name), world.eventTime, undefined)
 
 /** Builds `a` on n1 and then drains n1, so that only n2 could run `b`. */
 function apart(options: { readonly isOpen: boolean }): {

@@ -91,7 +91,7 @@ test('scheduler: without a second replica, a request finishes after a minute wit
   world.copied('no room for it')
   assert.deepEqual(world.copies, [], 'not at once again')
   assert.match(
-    waitExplanationView(world.scheduler, world.step('r', 'a'), world.moment, undefined).summary,
+    waitExplanationView(world.scheduler, world.step('r', 'a'), world.eventTime, undefined).summary,
     /kept by w1; its request waits for a second copy; s1 has no copy yet: no room for it/,
   )
   world.pass(1_000)
@@ -102,7 +102,7 @@ test('scheduler: without a second replica, a request finishes after a minute wit
   assert.deepEqual([request.state, request.replicasAtEnd], ['done', 1])
   assert.match(request.notices.join(), /too few copies after 60 s \(s1 has no copy yet: no room/)
   world.copied()
-  assert.equal(requestView(world.scheduler, request, 'owner', world.moment).replicas, 2)
+  assert.equal(requestView(world.scheduler, request, 'owner', world.eventTime).replicas, 2)
   assert.deepEqual(world.copies, [])
 })
 

@@ -25,7 +25,7 @@ test('scheduler: a graph is built in dependency order', () => {
   assert.deepEqual(node.names, ['c'])
   node.build()
   assert.equal(request.state, 'done')
-  const view = requestView(world.scheduler, request, 'owner', world.moment)
+  const view = requestView(world.scheduler, request, 'owner', world.eventTime)
   assert.deepEqual([view.counts.built, view.counts.total, view.exit, view.serialMs], [3, 3, 0, 0])
   assert.deepEqual(Object.keys(view.outputs).toSorted(), ['a', 'b', 'c'])
 })
@@ -82,7 +82,7 @@ test('scheduler: identical steps of a request share one run', () => {
     node.build(undefined, undefined, { usage: { wallMs, cpuMs: 0, maxRssBytes: 0 } })
   assert.equal(request.state, 'done')
   assert.equal(world.grantCount, 2)
-  assert.equal(requestView(world.scheduler, request, 'owner', world.moment).serialMs, 750)
+  assert.equal(requestView(world.scheduler, request, 'owner', world.eventTime).serialMs, 750)
   assert.equal(node.entry.allocated.cpus, 0)
 })
 
@@ -183,7 +183,7 @@ test('scheduler: a failed build fails its request at once and is not tried again
   world.pass(60_000)
   assert.equal(world.grantCount, 2)
   assert.deepEqual(node.names, [])
-  const view = requestView(world.scheduler, request, 'owner', world.moment)
+  const view = requestView(world.scheduler, request, 'owner', world.eventTime)
   assert.deepEqual(
     [view.exit, view.counts.failed, view.counts.cancelled, view.failures.length],
     [1, 1, 2, 1],
@@ -264,7 +264,7 @@ test('scheduler: a job is retried on the only node with backoff, then fails with
     node.finish(broken)
   }
   assert.equal(request.state, 'failed')
-  const view = requestView(world.scheduler, request, 'owner', world.moment)
+  const view = requestView(world.scheduler, request, 'owner', world.eventTime)
   assert.deepEqual([view.exit, view.failures[0]?.code], [75, 'MESH0505'])
   assert.match(
     view.failures[0]?.message ?? '',
@@ -464,7 +464,7 @@ test('scheduler: a run is stopped two seconds after its last waiter cancels', ()
     [world.request('r1').state, world.request('r2').state],
     ['cancelled', 'cancelled'],
   )
-  assert.equal(requestView(world.scheduler, world.request('r1'), 'owner', world.moment).exit, 8)
+  assert.equal(requestView(world.scheduler, world.request('r1'), 'owner', world.eventTime).exit, 8)
 })
 
 test('scheduler: a request submitted within two seconds of a cancellation reuses the running attempt', () => {
@@ -559,7 +559,7 @@ test('scheduler: no-wait fails immediately if no node can ever run the job', () 
   world.node('n1', { memoryBytes: 4 * GIB })
   const request = world.submit('r', [derivation('a', { memoryBytes: 32 * GIB })], { noWait: true })
   assert.equal(request.state, 'failed')
-  const view = requestView(world.scheduler, request, 'owner', world.moment)
+  const view = requestView(world.scheduler, request, 'owner', world.eventTime)
   assert.deepEqual([view.exit, view.failures[0]?.code], [4, 'MESH0301'])
 })
 

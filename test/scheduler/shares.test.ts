@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { SchedulerContext } from '../../src/scheduler/state/ledger.ts'
+import { SchedulerContext } from '../../src/scheduler/state/scheduler-context.ts'
 import type { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { FairShares, type FairShareOptions } from '../../src/scheduler/queue/shares.ts'
 import { HALF_LIFE_MS_DEFAULT, USERS_MAX, UsageTable } from '../../src/scheduler/state/usage.ts'
@@ -10,20 +10,20 @@ import { derivation, LINUX, peerOf, requestWire, sha } from './samples.ts'
 
 const HOUR_MS = 3600 * 1000
 
-/** A ledger and its shares, driven directly by journal records. */
+/** A scheduler context and its shares, driven directly by journal records. */
 class Told {
-  readonly ledger: SchedulerContext
+  readonly context: SchedulerContext
   readonly shares: FairShares
   wallMs = 1_000_000_000
 
   constructor(shares?: FairShareOptions) {
-    this.ledger = new SchedulerContext({ selfId: peerOf('root'), halfLifeMs: shares?.halfLifeMs })
-    this.shares = new FairShares(this.ledger, shares)
+    this.context = new SchedulerContext({ selfId: peerOf('root'), halfLifeMs: shares?.halfLifeMs })
+    this.shares = new FairShares(this.context, shares)
     this.#now()
   }
 
   #now(): void {
-    this.ledger.begin({ nowMs: this.wallMs, wallMs: this.wallMs, ownBlobBytes: 0 })
+    this.context.begin({ nowMs: this.wallMs, wallMs: this.wallMs, ownBlobBytes: 0 })
   }
 
   pass(ms: number): void {
@@ -32,7 +32,7 @@ class Told {
   }
 
   fact(fact: JournalRecord): void {
-    this.ledger.fact(fact)
+    this.context.fact(fact)
   }
 
   /** Starts one job that `users` share, and returns the attempt id. */
@@ -217,8 +217,8 @@ test("shares: the number of CPUs that each user's running jobs hold is restored 
   const told = new Told()
   told.run('a', ['n/alice'], 5)
   const fresh = new Told()
-  for (const effect of told.ledger.effects)
-    if (effect.type === 'fact') fresh.ledger.state.evolve(effect.fact)
+  for (const effect of told.context.effects)
+    if (effect.type === 'fact') fresh.context.state.evolve(effect.fact)
   assert.equal(fresh.shares.runningCpus('n/alice'), 0)
   fresh.shares.recover()
   assert.equal(fresh.shares.runningCpus('n/alice'), 5)

@@ -45,7 +45,7 @@ test('slots: a CPU override at the root reaches only the selected machine below 
   assert(first !== undefined && second !== undefined)
   setNode(root, 'leaf-0', 1, 60_000)
   assert.deepEqual([told(first)?.cpus, told(second), told(middle)], [1, undefined, undefined])
-  assert.equal(first.scheduler.slots.active()[0]?.by, ANN)
+  assert.equal(first.scheduler.cpuOverrides.active()[0]?.by, ANN)
   // Nodes that restart or join later receive the override too.
   first.restart()
   assert.equal(told(first)?.cpus, 1)

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { isAttemptLive } from '../../src/scheduler/state/model.ts'
-import { cpuOverridesView } from '../../src/scheduler/explain/slots-view.ts'
+import { cpuOverridesView } from '../../src/scheduler/explain/cpu-overrides-view.ts'
 import { jobView } from '../../src/scheduler/explain/views.ts'
 import { NODE_CPU_OVERRIDES_MAX } from '../../src/wire/work/work-messages.ts'
 import { derivation, requestId } from './samples.ts'
@@ -60,9 +60,9 @@ test('slots: a child receives the latest CPU override whose selector matches it'
     told(node)?.slotOrders?.map(({ cpus, by }) => [cpus, by]),
     [[3, ANN]],
   )
-  assert.equal(world.scheduler.slots.of(node.entry)?.selector, 'ci-a')
+  assert.equal(world.scheduler.cpuOverrides.of(node.entry)?.selector, 'ci-a')
   setNode(world, 'ci-a', null)
-  assert.equal(world.scheduler.slots.of(node.entry)?.cpus, 6)
+  assert.equal(world.scheduler.cpuOverrides.of(node.entry)?.cpus, 6)
 })
 
 test('slots: a CPU override is sent only once synced, and survives a restart with its expiry', () => {
@@ -78,7 +78,7 @@ test('slots: a CPU override is sent only once synced, and survives a restart wit
   world.restart()
   own.up()
   assert.deepEqual(told(own), { slots: { cpus: 2, leftMs: 50_000 } })
-  const [view] = cpuOverridesView(world.scheduler, world.moment).nodes
+  const [view] = cpuOverridesView(world.scheduler, world.eventTime).nodes
   assert.deepEqual([view?.cpus, view?.by, view?.nodes[0]?.name], [2, ANN, 'root'])
 })
 
@@ -127,7 +127,7 @@ test('slots: an override can raise a running job above its CPU range, and other 
   world.pass(5_000)
   assert.equal(has(world, 's', 'later'), 1, 'the neighbour gave what it had beyond its least')
   assert.deepEqual([has(world, 'r', 'wide'), has(world, 'r', 'one')], [1, 10])
-  const view = jobView(world.scheduler, world.step('r', 'one'), world.moment)
+  const view = jobView(world.scheduler, world.step('r', 'one'), world.eventTime)
   assert.deepEqual([view.slots?.cpus, view.slots?.by, view.attempts.at(-1)?.cpus], [10, ANN, 10])
   setJob(world, 'r', 'one', null)
   assert.equal(has(world, 'r', 'one'), 1)

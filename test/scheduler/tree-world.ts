@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { desiredStateMessage } from '../../src/node/coordinator/children/desired-message.ts'
 import {
-  parentRejectionOf,
+  parentCycleReasonOf,
   UplinkSession,
 } from '../../src/node/coordinator/uplink/uplink-session.ts'
 import type { Event } from '../../src/scheduler/state/events.ts'
@@ -194,7 +194,7 @@ export class TreeNode {
 
   /** Returns the reason, if any, why `parent` must not become this node's parent. */
   objectionTo(parent: TreeNode): string | undefined {
-    return parentRejectionOf(this.scheduler, this.peerId, parent)
+    return parentCycleReasonOf(this.scheduler, this.peerId, parent)
   }
 
   disconnect(): void {

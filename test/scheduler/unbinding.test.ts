@@ -179,7 +179,7 @@ test('a --no-wait request that is about to switch userland does not fail, and me
   const step = world.step('r', 'a')
   const reason = waitReasonOf(world.scheduler, step, world.nowMs)
   assert.match(reason?.text ?? '', /nothing was built with it yet, so another will be used/)
-  const why = waitExplanationView(world.scheduler, step, world.moment, undefined)
+  const why = waitExplanationView(world.scheduler, step, world.eventTime, undefined)
   assert.deepEqual([why.class, why.closest, why.fixes], ['retry', null, []])
   world.pass(SWEEP_MS)
   assert.deepEqual(two.names, ['a'])

@@ -26,7 +26,7 @@ const failureOf = (world: World, request: string, name: string) => {
 }
 
 const exitOf = (world: World, request: string): number =>
-  requestView(world.scheduler, world.request(request), 'root', world.moment).exit
+  requestView(world.scheduler, world.request(request), 'root', world.eventTime).exit
 
 /** Returns the nodes that are running a job. */
 const busy = (world: World): WorldNode[] =>

@@ -20,7 +20,7 @@ const BROUGHT = { kernel: { kind: 'entry', entry: fileEntry('kernel') } } as con
 
 const why = (world: World, name: string): string =>
   JSON.stringify(
-    world.scheduler.explainer.why(world.step('r', name), 'waiting', world.moment, undefined),
+    world.scheduler.explainer.why(world.step('r', name), 'waiting', world.eventTime, undefined),
   )
 
 test('vm: VM jobs run only in VM environments, and other jobs never do', () => {

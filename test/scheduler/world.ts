@@ -74,7 +74,7 @@ export class World {
   readonly #lookups: Extract<Effect, { type: 'lookup' }>[] = []
 
   constructor() {
-    this.#take(this.scheduler.recover(this.moment))
+    this.#take(this.scheduler.recover(this.eventTime))
   }
 
   #newScheduler(): Scheduler {
@@ -85,12 +85,12 @@ export class World {
     })
   }
 
-  get moment(): EventTime {
+  get eventTime(): EventTime {
     return { nowMs: this.nowMs, wallMs: 1_000_000_000 + this.nowMs, ownBlobBytes: 0 }
   }
 
   apply(event: Event): void {
-    this.#take(this.scheduler.apply(event, this.moment))
+    this.#take(this.scheduler.apply(event, this.eventTime))
   }
 
   #take(effects: readonly Effect[]): void {
@@ -151,7 +151,7 @@ export class World {
   }
 
   submit(name: string, derivations: readonly Derivation[], options: RequestOptions = {}): Request {
-    const submittedAtWall = this.moment.wallMs
+    const submittedAtWall = this.eventTime.wallMs
     const request = requestWire(name, derivations, { submittedAtWall, ...options })
     this.apply({ type: 'submit', request })
     return this.request(name)
@@ -223,7 +223,7 @@ export class World {
     this.scheduler = this.#newScheduler()
     for (const fact of this.facts)
       this.scheduler.replay(decodeObject(JournalRecord, encodeObject(JournalRecord, fact), 'fact'))
-    this.#take(this.scheduler.recover(this.moment))
+    this.#take(this.scheduler.recover(this.eventTime))
     this.apply({ type: 'remembered', nodes })
   }
 
@@ -459,7 +459,7 @@ export class WorldNode {
   build(attempt = this.#only(), made?: string | Entry, told?: Told): void {
     const grant = this.running.get(attempt)
     assert(grant !== undefined, `${attempt} runs on ${this.name}`)
-    const result = { ...resultOf(grant, made), endedAtWallMs: this.world.moment.wallMs }
+    const result = { ...resultOf(grant, made), endedAtWallMs: this.world.eventTime.wallMs }
     this.running.delete(attempt)
     this.#results.set(attempt, result)
     this.#end(attempt, { kind: 'built', result: unsigned(result) }, told)

@@ -29,7 +29,7 @@ interface Node {
   /** The blobs that the node actually holds. */
   readonly blobs: Set<Digest>
   readonly announcer: Announcer
-  readonly finder: BlobLookups
+  readonly blobLookups: BlobLookups
 }
 
 class World {
@@ -38,7 +38,7 @@ class World {
   readonly nodes: Node[]
   readonly tables = new Map<string, ProviderTable>()
   readonly away = new Set<string>()
-  directory: IndexNodeResolver
+  indexResolver: IndexNodeResolver
   /** `announced` counts digests; `wasted` counts requests to nodes that lacked the blob. */
   counts = { announcements: 0, announced: 0, questions: 0, wasted: 0 }
 
@@ -47,7 +47,7 @@ class World {
       bytes: (count) => Uint8Array.from({ length: count }, () => this.dice.between(0, 255)),
     }
     const names = Array.from({ length: NODES }, (_, at) => `node-${at}`)
-    this.directory = rendezvous(names.slice(0, INDEX_NODES))
+    this.indexResolver = rendezvous(names.slice(0, INDEX_NODES))
     this.nodes = names.map((name) => ({
       name,
       blobs: new Set<Digest>(),
@@ -62,10 +62,10 @@ class World {
           return { held: this.table(indexNode).announce(name, announcement, this.clock.nowMs()) }
         },
       }),
-      finder: new BlobLookups({
+      blobLookups: new BlobLookups({
         clock: this.clock,
         log,
-        directory: () => this.directory,
+        directory: () => this.indexResolver,
         ask: async (indexNode, question) => {
           this.counts.questions += 1
           if (this.away.has(indexNode)) throw new Error('away')
@@ -74,7 +74,7 @@ class World {
         has: async (_store, digests) => digests.map(() => false),
       }),
     }))
-    for (const { announcer } of this.nodes) announcer.use(this.directory)
+    for (const { announcer } of this.nodes) announcer.use(this.indexResolver)
   }
 
   table(indexNode: string): ProviderTable {
@@ -113,7 +113,7 @@ class World {
 
   /** Returns the names of the providers that a lookup yields, in order. */
   async named(node: Node, ref: BlobRef): Promise<string[]> {
-    const { peers, providers } = await node.finder.locate([ref], { signal: never })
+    const { peers, providers } = await node.blobLookups.locate([ref], { signal: never })
     return providers.flatMap(([, indexes]) => indexes.map((at) => peers[at]?.name ?? '?'))
   }
 
@@ -123,7 +123,7 @@ class World {
       const provider = this.nodes.find((one) => one.name === name)
       if (provider?.blobs.has(ref.digest) === true) return name
       this.counts.wasted += 1
-      node.finder.absent(ref.digest, name)
+      node.blobLookups.absent(ref.digest, name)
     }
     return undefined
   }
@@ -146,7 +146,7 @@ test(
   { timeout: 120_000 },
   async (t) => {
     const world = new World()
-    const { dice, nodes, directory } = world
+    const { dice, nodes, indexResolver } = world
     const blobs = nodes.flatMap((owner) =>
       Array.from({ length: BLOBS_PER_NODE }, (_, blob) => ({
         owner,
@@ -162,7 +162,7 @@ test(
         await world.pass(5_000)
         const { announcements, announced } = world.reset()
         for (const { owner, ref } of blobs) {
-          const places = directory.indexNodesOf(ref.digest)
+          const places = indexResolver.indexNodesOf(ref.digest)
           assert.equal(places.length, REPLICAS)
           for (const place of places)
             assert.deepEqual(world.table(place).of(ref.digest, world.clock.nowMs()), [owner.name])
@@ -195,7 +195,7 @@ test(
       async () => {
         for (let time = 0; time < 200; time++) {
           const { owner, ref } = dice.pick(blobs)
-          const places = directory.indexNodesOf(ref.digest)
+          const places = indexResolver.indexNodesOf(ref.digest)
           const survivor = dice.between(0, REPLICAS - 1)
           world.away.clear()
           for (const [place, name] of places.entries()) if (place !== survivor) world.away.add(name)
@@ -209,9 +209,9 @@ test(
     await t.test(
       'lookups fall back from an index node that lost its table, which is refilled within half an hour',
       async () => {
-        const lost = at(directory.indexNodes, 0)
+        const lost = at(indexResolver.indexNodes, 0)
         world.tables.delete(lost)
-        const hit = blobs.filter(({ ref }) => directory.indexNodesOf(ref.digest)[0] === lost)
+        const hit = blobs.filter(({ ref }) => indexResolver.indexNodesOf(ref.digest)[0] === lost)
         assert(hit.length > 0)
         for (const { owner, ref } of hit)
           assert.equal(await world.fetch(dice.pick(nodes), ref), owner.name)
@@ -264,16 +264,16 @@ test(
       "adding or removing an index node moves only that node's share of the blob locations",
       async () => {
         const use = async (names: readonly string[]): Promise<number> => {
-          world.directory = rendezvous(names)
-          for (const { announcer } of nodes) announcer.use(world.directory)
+          world.indexResolver = rendezvous(names)
+          for (const { announcer } of nodes) announcer.use(world.indexResolver)
           await world.pass(5_000)
           return world.reset().announced
         }
         const share = placements / INDEX_NODES
         const joined = at(nodes, INDEX_NODES).name
-        const movedIn = await use([...directory.indexNodes, joined])
+        const movedIn = await use([...indexResolver.indexNodes, joined])
         assert(movedIn > 0.5 * share && movedIn < 1.5 * share, `${movedIn} of ${placements} moved`)
-        const movedOut = await use(directory.indexNodes)
+        const movedOut = await use(indexResolver.indexNodes)
         assert(
           movedOut > 0.5 * share && movedOut < 1.5 * share,
           `${movedOut} of ${placements} moved`,
@@ -299,7 +299,10 @@ test(
       const { announcements } = world.reset()
       assert(announcements <= 2 * INDEX_NODES, `${announcements} announcements`)
       const asker = at(nodes, 100)
-      const { peers, providers } = await asker.finder.locate(files, { within: root, signal: never })
+      const { peers, providers } = await asker.blobLookups.locate(files, {
+        within: root,
+        signal: never,
+      })
       assert.equal(providers.length, files.length)
       for (const [, indexes] of providers)
         assert.deepEqual(
@@ -323,9 +326,9 @@ test(
       },
     )
 
-    for (const { announcer, finder } of nodes) {
+    for (const { announcer, blobLookups } of nodes) {
       announcer[Symbol.dispose]()
-      finder[Symbol.dispose]()
+      blobLookups[Symbol.dispose]()
     }
   },
 )

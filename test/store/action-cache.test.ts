@@ -82,7 +82,10 @@ function newMesh() {
       return index
     },
     keeper: () =>
-      openCacheIndex({ clock, log, book, catalog, signer: KEEPER }, { data: join(path, 'keeper') }),
+      openCacheIndex(
+        { clock, log, trustStore: book, catalog, signer: KEEPER },
+        { data: join(path, 'keeper') },
+      ),
     [Symbol.dispose]: () => directory[Symbol.dispose](),
   }
 }
@@ -341,7 +344,7 @@ test('action cache: evicts the least recently used results', async () => {
     mesh.clock.step(3600_000)
   }
   await root.actions.find(sha256('used'))
-  await root.replica.trim({ ...root.scope.own.results, quotaBytes: 2.5 * 4096 })
+  await root.replica.trim({ ...root.cacheSet.own.results, quotaBytes: 2.5 * 4096 })
   assert.deepEqual(await hits(root), ['young', 'used'])
 })
 

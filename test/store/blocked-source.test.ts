@@ -29,12 +29,12 @@ test('hedge: a fetch falls back to an intermediate node when the last reachable 
   const health = new SourceHealth({ random })
   const miss = Promise.withResolvers<undefined>()
   const findRelay = async () => {
-    if (trail.results.get('store') === SOURCE_LACKS_BLOB) return [blocked('relay')]
+    if (sourceQueue.results.get('store') === SOURCE_LACKS_BLOB) return [blocked('relay')]
     setImmediate(() => miss.resolve(undefined))
     return []
   }
   const sources = ['holder', 'store'].map(blocked)
-  const trail: SourceQueue = new SourceQueue(
+  const sourceQueue: SourceQueue = new SourceQueue(
     { health },
     [async () => sources],
     new Map(),
@@ -47,7 +47,7 @@ test('hedge: a fetch falls back to an intermediate node when the last reachable 
   }
   const answer = await hedgedQuery(
     { clock: new StepClock(), health },
-    trail,
+    sourceQueue,
     ({ name }) => answers[name],
     { signal: never, limitMs: () => 5_000 },
   )

@@ -32,14 +32,14 @@ const rulesOf = (takesRecent: boolean): GcRules => ({
 const usedAt = ({ ageMs }: Blob): number => nowMs - ageMs
 
 function planOf(blobs: readonly Blob[], freeBytes: number, takesRecent: boolean): GcPlan {
-  const tally = new GcHistogram(rulesOf(takesRecent))
+  const histogram = new GcHistogram(rulesOf(takesRecent))
   for (const blob of blobs)
-    tally.add(
-      retentionClassOf({ ...blob, usedAtMs: usedAt(blob) }, tally.rules),
+    histogram.add(
+      retentionClassOf({ ...blob, usedAtMs: usedAt(blob) }, histogram.rules),
       blob.sizeBytes,
       usedAt(blob),
     )
-  return planGc(tally, freeBytes)
+  return planGc(histogram, freeBytes)
 }
 
 /** Returns the blobs that the sweep pass would remove, in scan order. */

@@ -57,15 +57,15 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const random = systemRandom()
   const log = pino({ level: 'silent' })
   const certificate = certify({ holder: ROOT.peerId, name: 'root', roles: [...ROLES] })
-  const principals = new CallerAuthenticator({
-    ...{ clock, random, signer: ROOT, name: 'root', book: new TrustStore(FIRST.peerId) },
+  const authenticator = new CallerAuthenticator({
+    ...{ clock, random, signer: ROOT, name: 'root', trustStore: new TrustStore(FIRST.peerId) },
     certificate: () => certificate,
     standingOf: () => undefined,
     own: () => permissionsOfCertificate(verifyCertificateSignature(certificate)),
   })
-  const sessions = await BrowserSessions.open({ clock, random, log, principals }, place.path)
+  const sessions = await BrowserSessions.open({ clock, random, log, authenticator }, place.path)
   const access = await openWebAuthenticator(
-    { principals, sessions, random },
+    { authenticator, sessions, random },
     { directory: place.path },
   )
   const tls = await openTlsIdentity(
@@ -73,13 +73,18 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
     { directory: place.path, peerId: ROOT.peerId },
   )
   const web = new WebListener({
-    logins: new RootLogins({ clock, principals, sessions, ask: async () => ({ providers: [] }) }),
+    logins: new RootLogins({
+      clock,
+      authenticator,
+      sessions,
+      ask: async () => ({ providers: [] }),
+    }),
     ...{ clock, log, access, sessions, signer: ROOT, server: tls.digest },
-    doorkeeper: { answer: unasked },
+    peerAuthorizer: { answer: unasked },
     programs: { find: unasked },
   })
   const answer = async (
-    { principal = principals.local }: Caller,
+    { principal = authenticator.local }: Caller,
     path: string,
     verb: 'GET' | 'POST' = 'GET',
     body = '',
@@ -87,7 +92,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
     return await bench.api.answer({ verb, path, body, principal, hops: 0 })
   }
   async function* events(id: string, by: Caller, signal: AbortSignal) {
-    bench.api.checkEvents(id, by.principal ?? principals.local)
+    bench.api.checkEvents(id, by.principal ?? authenticator.local)
     const deps = {
       driver: bench.owner,
       clock: bench.clock,
@@ -158,7 +163,7 @@ export async function openBigMesh(readLog: ApiBackend['readLog'] = unasked): Pro
   const closing = stack.move()
   return {
     bench,
-    link: async (principal = principals.local) =>
+    link: async (principal = authenticator.local) =>
       `http://127.0.0.1:${port}/login#${await sessions.invite({ principal })}`,
     [Symbol.asyncDispose]: () => closing.disposeAsync(),
   }

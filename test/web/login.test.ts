@@ -28,7 +28,7 @@ const post = ({ file }: Daemon, path: string, body: object, headers = {}) =>
   send(`${file.http}${path}`, { method: 'POST', headers }, JSON.stringify(body))
 
 test(
-  'login: guests reach a linked build, with the access of their rule or token',
+  'login: visitors reach a linked build, with the access of their rule or token',
   { timeout: 240_000, skip: lacks('/usr/bin/chromium', 'openssl', 'nginx') },
   async (t) => {
     let config = ''

@@ -65,14 +65,14 @@ export class BuildCgroup {
   /** Creates the cgroups of an attempt. Skips controllers that have become unavailable. */
   static open(
     files: ControlFiles,
-    places: ParentCgroups,
+    parentCgroups: ParentCgroups,
     { attempt, limits }: { readonly attempt: string; readonly limits: GroupLimits },
   ): BuildCgroup {
     const name = nameOf(attempt)
     const made = new Map<string, boolean>()
     const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
     for (const control of CGROUP_CONTROLS) {
-      const place = places.of[control]
+      const place = parentCgroups.of[control]
       if (place === undefined) continue
       const path = join(place.path, name)
       if (!made.has(path))
@@ -82,9 +82,9 @@ export class BuildCgroup {
         )
       if (made.get(path) === true) at[control] = { version: place.version, path }
     }
-    const group = new BuildCgroup(files, at)
-    group.#limit(limits)
-    return group
+    const cgroup = new BuildCgroup(files, at)
+    cgroup.#limit(limits)
+    return cgroup
   }
 
   has(control: CgroupControl): boolean {

@@ -30,7 +30,7 @@ const RESERVE_BYTES = { least: 256 * 2 ** 20, most: 2 * 2 ** 30 } as const
 const WATCHED_RESERVE_BYTES = 2 ** 30
 
 export interface ExecutorCgroups {
-  readonly places: ParentCgroups
+  readonly parentCgroups: ParentCgroups
   readonly processesMax: number
   /** Enforces memory limits for builds whose cgroup cannot. */
   readonly memoryWatch: MemoryWatchdog
@@ -52,7 +52,7 @@ export function openExecutorCgroups(
 ): ExecutorCgroups {
   const prefix = prefixOf(directory)
   const name = `${prefix}${process.pid}`
-  const places = findParentCgroups(files, {
+  const parentCgroups = findParentCgroups(files, {
     ...{ self: process.pid, daemon: process.ppid, name },
     parentOf: (pid) => statOf(pid)?.parent,
   })
@@ -65,40 +65,40 @@ export function openExecutorCgroups(
     Math.max(PROCESSES_MAX.least, Math.min(PROCESSES_MAX.most, wanted)),
     Math.max(64, Math.floor(machineMax / 4)),
   )
-  const { memory, processes } = places.of
+  const { memory, processes } = parentCgroups.of
   if (memory !== undefined) limitMemory(files, memory, memoryBut(reserveOf))
   if (processes !== undefined && Number.isFinite(machineMax))
     limitProcesses(files, processes, Math.floor((machineMax * 3) / 4))
   return {
-    places,
+    parentCgroups,
     processesMax,
     memoryWatch: new MemoryWatchdog(memoryBut(() => WATCHED_RESERVE_BYTES)),
     open: ({ attempt, memoryBytes, processesMax: own }) =>
-      BuildCgroup.open(files, places, {
+      BuildCgroup.open(files, parentCgroups, {
         attempt,
         limits: { memoryBytes, processesMax: own ?? processesMax },
       }),
     async endLeft(clock) {
       let left = 0
-      const { mine, dead } = findLeft(files, places, prefix)
+      const { mine, dead } = findLeft(files, parentCgroups, prefix)
       for (const each of mine) {
-        const at = pathsNamed(files, places, each)
+        const at = pathsNamed(files, parentCgroups, each)
         for (const build of new Set(
           Object.values(at).flatMap(({ path }) => files.groupsIn(path)),
         )) {
-          const group = new BuildCgroup(files, below(files, at, build))
-          left += await group.kill(clock)
-          await group.remove(clock)
+          const cgroup = new BuildCgroup(files, below(files, at, build))
+          left += await cgroup.kill(clock)
+          await cgroup.remove(clock)
         }
       }
-      const ours = new Set(parentCgroupPaths(places).map((path) => basename(path)))
+      const ours = new Set(parentCgroupPaths(parentCgroups).map((path) => basename(path)))
       for (const each of [...mine, ...dead].filter((one) => !ours.has(one)))
-        for (const path of parentCgroupPaths(places))
+        for (const path of parentCgroupPaths(parentCgroups))
           removeEmptyCgroups(files, join(dirname(path), each))
       return left
     },
     close() {
-      for (const path of parentCgroupPaths(places)) removeEmptyCgroups(files, path)
+      for (const path of parentCgroupPaths(parentCgroups)) removeEmptyCgroups(files, path)
     },
   }
 }
@@ -115,10 +115,12 @@ function prefixOf(directory: string): string {
  */
 function findLeft(
   files: ControlFiles,
-  places: ParentCgroups,
+  parentCgroups: ParentCgroups,
   prefix: string,
 ): { mine: string[]; dead: string[] } {
-  const names = new Set(parentCgroupPaths(places).flatMap((path) => files.groupsIn(dirname(path))))
+  const names = new Set(
+    parentCgroupPaths(parentCgroups).flatMap((path) => files.groupsIn(dirname(path))),
+  )
   return {
     mine: [...names].filter((name) => name.startsWith(prefix)),
     dead: [...names].filter((name) => {
@@ -129,10 +131,10 @@ function findLeft(
 }
 
 /** Returns the siblings of this executor's cgroups that are called `name`. */
-function pathsNamed(files: ControlFiles, places: ParentCgroups, name: string): CgroupPaths {
+function pathsNamed(files: ControlFiles, parentCgroups: ParentCgroups, name: string): CgroupPaths {
   const at: Partial<Record<CgroupControl, CgroupLocation>> = {}
   for (const control of CGROUP_CONTROLS) {
-    const place = places.of[control]
+    const place = parentCgroups.of[control]
     if (place !== undefined && files.groupsIn(dirname(place.path)).includes(name))
       at[control] = { version: place.version, path: join(dirname(place.path), name) }
   }

@@ -40,7 +40,7 @@ export class MemoryMeter {
   readonly limitBytes: number
   readonly #limit: MemoryLimit
   readonly #clock: Clock
-  readonly #group: BuildCgroup
+  readonly #cgroup: BuildCgroup
   readonly #killsBefore: number
   readonly #isGroup: boolean
   #pid: number | undefined
@@ -50,12 +50,12 @@ export class MemoryMeter {
   #isOver = false
   #hasExceeded = false
 
-  constructor(clock: Clock, group: BuildCgroup, limit: MemoryLimit) {
+  constructor(clock: Clock, cgroup: BuildCgroup, limit: MemoryLimit) {
     this.#limit = limit
     this.limitBytes = limit.limitBytes ?? Infinity
     this.#clock = clock
-    this.#group = group
-    this.#isGroup = group.has('memory')
+    this.#cgroup = cgroup
+    this.#isGroup = cgroup.has('memory')
     this.#delayMs = this.#isGroup ? SAMPLE_FIRST_IN_GROUP_MS : SAMPLE_FIRST_MS
     this.#killsBefore = this.#isGroup ? 0 : countKills()
   }
@@ -75,7 +75,7 @@ export class MemoryMeter {
       peakBytes: this.#peakBytes,
       from: this.#isGroup ? 'cgroup' : 'sampled',
       isOut: this.#isGroup
-        ? this.#group.oomKills > 0
+        ? this.#cgroup.oomKills > 0
         : this.#hasExceeded || (this.#pid !== undefined && countKills() > this.#killsBefore),
     }
   }
@@ -96,7 +96,7 @@ export class MemoryMeter {
   async #take(): Promise<void> {
     const beganAtMs = this.#clock.nowMs()
     const bytes = this.#isGroup
-      ? this.#group.memoryHeldBytes
+      ? this.#cgroup.memoryHeldBytes
       : this.#pid === undefined
         ? 0
         : await processTreeMemory(this.#pid)

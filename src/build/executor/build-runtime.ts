@@ -17,7 +17,7 @@ import type { Spawner } from '../spawner/spawner.ts'
 
 export interface BuildRuntime extends AsyncDisposable {
   readonly deps: BuildDeps
-  readonly controls: CgroupSupport
+  readonly cgroupSupport: CgroupSupport
 }
 
 interface GroundOptions {
@@ -36,16 +36,16 @@ export async function openBuildRuntime(
   const { directory: data, forbid, spawner, onError } = options
   // Kill the builds left behind by a killed executor or daemon.
   await killAllOrphans(clock, data)
-  const groups = openExecutorCgroups(data)
-  await groups.endLeft(clock)
+  const executorCgroups = openExecutorCgroups(data)
+  await executorCgroups.endLeft(clock)
   await removeStaleSandboxFiles(data)
   const directory = sandboxDirectory(data)
   const layout = readHostLayout(directory)
   const pipes = await PipePool.open(directory, layout, spawner)
   const parts = { clock, spawner, layout, pipes }
   const sandbox = await probeSandbox(parts, { directory, forbid })
-  const spareGroups = new ReusableResourcePool<BuildCgroup>({ clock, onError }, (group) =>
-    group.remove(clock),
+  const spareGroups = new ReusableResourcePool<BuildCgroup>({ clock, onError }, (cgroup) =>
+    cgroup.remove(clock),
   )
   const walls = { ...parts, sandbox }
   const jobs = new BuildJobservers({
@@ -59,20 +59,20 @@ export async function openBuildRuntime(
   })
   const of: Partial<Record<CgroupControl, 1 | 2>> = {}
   for (const control of CGROUP_CONTROLS) {
-    const place = groups.places.of[control]
+    const place = executorCgroups.parentCgroups.of[control]
     if (place !== undefined) of[control] = place.version
   }
   const isLimited = of.memory !== undefined && of.processes !== undefined
   const isSomebodyElse = layout.uid !== process.geteuid?.()
   const isSecure = sandbox.isFiltered === true && isSomebodyElse && isLimited
   return {
-    deps: { ...walls, groups, spareGroups, jobs, dataDirectory: data },
-    controls: { of, reasons: groups.places.reasons, isSecure },
+    deps: { ...walls, executorCgroups, spareGroups, jobs, dataDirectory: data },
+    cgroupSupport: { of, reasons: executorCgroups.parentCgroups.reasons, isSecure },
     async [Symbol.asyncDispose]() {
       await jobs[Symbol.asyncDispose]()
       await pipes[Symbol.asyncDispose]()
       await spareGroups[Symbol.asyncDispose]()
-      groups.close()
+      executorCgroups.close()
     },
   }
 }

@@ -30,12 +30,12 @@ const clock = systemClock()
 const options = parseWith(ExecutorOptions, JSON.parse(process.argv[2] ?? ''), 'options')
 {
   using _ = keepAlive()
-  await using ground = await openBuildRuntime(clock, {
+  await using runtime = await openBuildRuntime(clock, {
     ...options,
     onError: (error) => process.stderr.write(`executor: ${messageOf(error)}\n`),
   })
-  tell({ type: 'ready', sandbox: ground.deps.sandbox, controls: ground.controls })
-  await serve(ground.deps)
+  tell({ type: 'ready', sandbox: runtime.deps.sandbox, controls: runtime.cgroupSupport })
+  await serve(runtime.deps)
 }
 
 /** Handles commands until the daemon closes stdin, then kills all builds and waits for them. */

@@ -47,5 +47,5 @@ export interface IsolationBackend {
 
 export interface Executor extends IsolationBackend, AsyncDisposable {
   readonly sandbox: SandboxChoice
-  readonly controls: CgroupSupport
+  readonly cgroupSupport: CgroupSupport
 }

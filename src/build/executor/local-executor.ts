@@ -44,7 +44,7 @@ export async function openLocalExecutor(
     log.info({ reason: messageOf(error) }, 'there is no spawner: another process starts builds')
     return undefined
   }
-  const ground = await openBuildRuntime(clock, {
+  const runtime = await openBuildRuntime(clock, {
     directory,
     forbid: isPlain ? forbid : ['bwrap', 'unshare'],
     spawner() {
@@ -54,28 +54,28 @@ export async function openLocalExecutor(
     },
     onError: (error) => log.warn({ reason: messageOf(error) }, 'job control of builds'),
   })
-  stack.use(ground)
-  if (!isPlain && ground.deps.sandbox.method !== 'helper') return undefined
-  return new LocalExecutor(ground, stack.move())
+  stack.use(runtime)
+  if (!isPlain && runtime.deps.sandbox.method !== 'helper') return undefined
+  return new LocalExecutor(runtime, stack.move())
 }
 
 class LocalExecutor implements Executor {
-  readonly #ground: BuildRuntime
+  readonly #runtime: BuildRuntime
   /** Closes the build runtime, then the spawner. */
   readonly #parts: AsyncDisposable
   readonly #builds = new Map<string, RunningBuild>()
   #isClosing = false
 
-  constructor(ground: BuildRuntime, parts: AsyncDisposable) {
-    this.#ground = ground
+  constructor(runtime: BuildRuntime, parts: AsyncDisposable) {
+    this.#runtime = runtime
     this.#parts = parts
   }
 
   get sandbox(): SandboxChoice {
-    return this.#ground.deps.sandbox
+    return this.#runtime.deps.sandbox
   }
-  get controls(): CgroupSupport {
-    return this.#ground.controls
+  get cgroupSupport(): CgroupSupport {
+    return this.#runtime.cgroupSupport
   }
 
   start(spec: BuildSpec): Build {
@@ -84,7 +84,7 @@ class LocalExecutor implements Executor {
       whyCannotIsolate(spec, this.sandbox)
     if (refusal !== undefined) return new RefusedBuild(`attempt ${spec.attempt}: ${refusal}`)
     const listeners: ((sizeBytes: number) => void)[] = []
-    const running = new RunningBuild(this.#ground.deps, spec, (sizeBytes) => {
+    const running = new RunningBuild(this.#runtime.deps, spec, (sizeBytes) => {
       for (const listener of listeners) listener(sizeBytes)
     })
     this.#builds.set(spec.attempt, running)

@@ -43,9 +43,9 @@ async function endRecorded(
 ): Promise<number> {
   let left = 0
   if (record.boot === bootId()) {
-    const group = new BuildCgroup(kernelControlFiles, record.groups)
-    left = (await group.kill(clock)) + (await killTree(clock, record))
-    await group.remove(clock)
+    const cgroup = new BuildCgroup(kernelControlFiles, record.groups)
+    left = (await cgroup.kill(clock)) + (await killTree(clock, record))
+    await cgroup.remove(clock)
   }
   if (left === 0) removeBuildRecord(dataDirectory, record.attempt)
   return left

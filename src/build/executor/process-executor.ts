@@ -128,7 +128,7 @@ class ProcessExecutor implements Executor {
   readonly #firstReady = Promise.withResolvers<void>()
   #child: ChildProcessByStdio<Writable, Readable, Readable> | undefined
   #sandbox: SandboxChoice | undefined
-  #controls: CgroupSupport = { of: {}, reasons: [], isSecure: false }
+  #cgroupSupport: CgroupSupport = { of: {}, reasons: [], isSecure: false }
   #isReady = false
   #isClosing = false
   #failures = 0
@@ -151,8 +151,8 @@ class ProcessExecutor implements Executor {
     return this.#sandbox
   }
 
-  get controls(): CgroupSupport {
-    return this.#controls
+  get cgroupSupport(): CgroupSupport {
+    return this.#cgroupSupport
   }
 
   start(spec: BuildSpec): Build {
@@ -233,7 +233,7 @@ class ProcessExecutor implements Executor {
     switch (report.type) {
       case 'ready':
         this.#sandbox = report.sandbox
-        this.#controls = report.controls
+        this.#cgroupSupport = report.controls
         this.#isReady = true
         this.#failures = 0
         this.#firstReady.resolve()

@@ -185,7 +185,7 @@ export class BuildJobserverHandle {
   readonly #served: Served
   readonly #overuse = new CpuOveruseDetector()
   #jobs: number
-  #use: CpuUsageSampler | undefined
+  #usageSampler: CpuUsageSampler | undefined
   #timer: Timer | undefined
 
   constructor(
@@ -219,9 +219,9 @@ export class BuildJobserverHandle {
     pid: number,
     { note, cpuMs }: { note: (line: string) => void; cpuMs: () => number | undefined },
   ): void {
-    const use = new CpuUsageSampler(this.#clock, pid, cpuMs)
-    this.#use = use
-    use.begin()
+    const usageSampler = new CpuUsageSampler(this.#clock, pid, cpuMs)
+    this.#usageSampler = usageSampler
+    usageSampler.begin()
     const look = (): void => {
       const busy = this.busy()
       const much = busy === undefined ? undefined : this.#overuse.look(busy, this.#jobs)
@@ -234,7 +234,7 @@ export class BuildJobserverHandle {
 
   /** Returns the number of CPUs that the build uses, or would use if enough were free. */
   busy(): number | undefined {
-    const seen = this.#use?.read()
+    const seen = this.#usageSampler?.read()
     return seen === undefined ? undefined : Math.max(seen.cpus, seen.runnable)
   }
 

@@ -23,12 +23,16 @@ import {
   type UnrunnableSystem,
   type RunnableSystem,
 } from './systems.ts'
-import { readUserland, type Platform } from './userland.ts'
+import { readUserland, type HostPlatform } from './userland.ts'
 
 export interface BuildCapabilities {
   readonly kernel: { readonly system: string; readonly release: string }
   /** The system that `cc` compiles for. Defaults to the kernel's if it cannot be detected. */
-  readonly userland: { readonly system: string; readonly platform: Platform; readonly how: string }
+  readonly userland: {
+    readonly system: string
+    readonly platform: HostPlatform
+    readonly how: string
+  }
   readonly cpus: MachineProperty<number>
   readonly memoryBytes: MachineProperty<number>
   /** Disk space of the data directory's file system. */

@@ -5,14 +5,14 @@ import { join } from 'node:path'
 import { removeTree } from '../../files/threads/remove-job.ts'
 import type { FeatureProbeResult } from './machine-property.ts'
 import { probeAllSystems, tryInChroot, type RunnableSystem } from './systems.ts'
-import { readUserland, resolveInRootfs, type Platform } from './userland.ts'
+import { readUserland, resolveInRootfs, type HostPlatform } from './userland.ts'
 
 export interface RootfsFacts {
   readonly v: 1
   readonly root: string
   /** Null if the system cannot be detected. */
   readonly system: string | null
-  readonly platform: Platform
+  readonly platform: HostPlatform
   /** The files from which `system` and `platform` were detected. */
   readonly how: string
   /** How this machine would run the root's programs. */

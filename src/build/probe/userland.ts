@@ -10,7 +10,7 @@ import { join, posix } from 'node:path'
 import { readElf } from '../../formats/elf.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 
-export interface Platform {
+export interface HostPlatform {
   /** The distribution, such as `debian` with version `12`. A rolling distribution has no version. */
   readonly id: string
   readonly version: string
@@ -18,10 +18,10 @@ export interface Platform {
   readonly label: string
 }
 
-export interface Userland {
+export interface ProbedUserland {
   /** Undefined if the system cannot be detected. */
   readonly system: string | undefined
-  readonly platform: Platform
+  readonly platform: HostPlatform
   /** The files from which `system` and `platform` were detected. */
   readonly how: string
 }
@@ -37,7 +37,7 @@ const LINKS_MAX = 40
 const RELEASE_BYTES_MAX = 64 * 1024
 
 /** Inspects the userland under `root`, resolving symlinks as if chrooted there. */
-export function readUserland(root = '/'): Userland {
+export function readUserland(root = '/'): ProbedUserland {
   const release = findRelease(root)
   const found = witnessOf(root) ?? libcOf(root)
   const platform = platformOf(release?.text ?? '')
@@ -60,7 +60,7 @@ export function parseOsRelease(text: string): { readonly id: string; readonly ve
   return { id: values.get('ID') ?? 'linux', version: values.get('VERSION_ID') ?? '' }
 }
 
-function platformOf(text: string): Platform {
+function platformOf(text: string): HostPlatform {
   const { id, version } = parseOsRelease(text)
   const label = [id, version]
     .filter((word) => word !== '')

@@ -21,7 +21,7 @@ import { descendantsOf } from '../../proc/process-tree.ts'
 
 interface BuildMeterDeps {
   readonly clock: Clock
-  readonly groups: ExecutorCgroups
+  readonly executorCgroups: ExecutorCgroups
   /** Pool of reusable cgroups. If absent, each build gets new ones. */
   readonly spareGroups?: ReusableResourcePool<BuildCgroup> | undefined
   /** Where each running build's PID and cgroups are saved. Absent if no later process will clean up after a crash. */
@@ -35,11 +35,11 @@ type Measured = Pick<BuildOutcome, 'memory' | 'diskBytes'> & {
 
 export class BuildResourceMonitor {
   /** The build's cgroups, which may have no controllers on this machine. */
-  readonly group: BuildCgroup
+  readonly cgroup: BuildCgroup
   readonly #deps: BuildMeterDeps
   readonly #spec: BuildSpec
   readonly #meter: MemoryMeter
-  readonly #watch: BuildLimitPoller
+  readonly #limitPoller: BuildLimitPoller
   #measured: Measured | undefined
   /** Whether all processes of the build start in its cgroups and die with its first process. */
   #isContained = false
@@ -50,21 +50,21 @@ export class BuildResourceMonitor {
     spec: BuildSpec,
     { limits, onEnd }: { limits: () => BuildLimits; onEnd: (end: BuildEnd) => void },
   ) {
-    const { clock, groups, spareGroups } = deps
+    const { clock, executorCgroups, spareGroups } = deps
     const { attempt, directory, memoryLimitBytes: memoryBytes } = spec
-    const { processesMax = groups.processesMax } = spec
+    const { processesMax = executorCgroups.processesMax } = spec
     this.#deps = deps
     this.#spec = spec
-    this.group =
+    this.cgroup =
       spareGroups?.take((spare) => spare.hasLimits({ memoryBytes, processesMax })) ??
-      groups.open({ attempt, memoryBytes, processesMax })
-    this.#meter = new MemoryMeter(clock, this.group, {
-      watch: groups.memoryWatch,
+      executorCgroups.open({ attempt, memoryBytes, processesMax })
+    this.#meter = new MemoryMeter(clock, this.cgroup, {
+      watch: executorCgroups.memoryWatch,
       limitBytes: memoryBytes,
       onOver: () => onEnd({ kind: 'signalled', signal: 'SIGKILL' }),
     })
-    this.#watch = new BuildLimitPoller(
-      { clock, group: this.group },
+    this.#limitPoller = new BuildLimitPoller(
+      { clock, cgroup: this.cgroup },
       directory,
       () => ({
         ...limits(),
@@ -83,9 +83,9 @@ export class BuildResourceMonitor {
     // A sandboxed build that the spawner started dies with the spawner.
     this.#isContained = isGrouped && isolation !== 'host'
     if (dataDirectory !== undefined && !this.#isContained)
-      writeBuildRecord(dataDirectory, { attempt, directory, pid, groups: this.group.at })
+      writeBuildRecord(dataDirectory, { attempt, directory, pid, groups: this.cgroup.at })
     this.#meter.start(pid)
-    this.#watch.start()
+    this.#limitPoller.start()
   }
 
   #add(pid: number): void {
@@ -93,7 +93,7 @@ export class BuildResourceMonitor {
     // Repeat until no new descendants appear. Processes forked later inherit the cgroup.
     const known = new Set<number>()
     for (let found = [pid]; found.length > 0;) {
-      for (const each of found) this.group.add(each)
+      for (const each of found) this.cgroup.add(each)
       for (const each of found) known.add(each)
       found = descendantsOf(pid).filter((each) => !known.has(each))
     }
@@ -108,14 +108,14 @@ export class BuildResourceMonitor {
     const memory = this.#meter.end()
     this.#measured = { memory }
     try {
-      const { use, end } = await this.#watch.finish()
+      const { use, end } = await this.#limitPoller.finish()
       this.#measured = { memory, diskBytes: use.bytes, reached: end }
       const { spareGroups } = this.#deps
       // Reuse only cgroups that hit no limit: the kernel never resets its OOM kill and failed fork counters.
       const isUnmarked = hasEndedItself && this.#isContained && end === undefined && !memory.isOut
-      if (spareGroups !== undefined && isUnmarked && this.group.renew())
-        spareGroups.keep(this.group)
-      else await this.group.remove(this.#deps.clock)
+      if (spareGroups !== undefined && isUnmarked && this.cgroup.renew())
+        spareGroups.keep(this.cgroup)
+      else await this.cgroup.remove(this.#deps.clock)
       const { dataDirectory } = this.#deps
       if (dataDirectory !== undefined && !this.#isContained)
         removeBuildRecord(dataDirectory, this.#spec.attempt)

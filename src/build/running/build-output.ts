@@ -43,7 +43,7 @@ export class BuildOutputLogger implements AsyncDisposable {
   readonly #deps: OutputDeps
   readonly #spool: LogSpool
   readonly #listener: OutputListener
-  readonly #order = new OutputInterleaver()
+  readonly #interleaver = new OutputInterleaver()
   readonly #censors: Readonly<Record<OutputStream, OutputRedactor>> | undefined
   #pipes: readonly Pipe[] = []
   /** Watches writes to the pipes. If that is unsupported, output is logged in the order it is read. */
@@ -113,7 +113,7 @@ export class BuildOutputLogger implements AsyncDisposable {
     const [out, err] = [await pipes.take(), await pipes.take()]
     this.#pipes = [out, err]
     this.#writes = watchPipeWrites([out.writer, err.writer], (at) => {
-      this.#order.wrote(STREAMS[at] ?? 'stdout')
+      this.#interleaver.wrote(STREAMS[at] ?? 'stdout')
       this.#newsCount += 1
     })
     return [out.writer, err.writer]
@@ -147,11 +147,11 @@ export class BuildOutputLogger implements AsyncDisposable {
     try {
       for await (const bytes of reader) {
         this.#listener.onOutput()
-        if (this.#writes === undefined) this.#order.wrote(stream)
-        this.#order.push(stream, bytes)
+        if (this.#writes === undefined) this.#interleaver.wrote(stream)
+        this.#interleaver.push(stream, bytes)
         this.#newsCount += 1
         this.#startWriting()
-        if (this.#order.sizeBytes >= UNWRITTEN_BYTES_MAX) await this.#writing
+        if (this.#interleaver.sizeBytes >= UNWRITTEN_BYTES_MAX) await this.#writing
       }
     } catch (error) {
       if (!hasCode(error, 'ERR_STREAM_PREMATURE_CLOSE')) this.#fail(error)
@@ -173,7 +173,7 @@ export class BuildOutputLogger implements AsyncDisposable {
       await this.#writeInOrder()
     }
     this.#isWriting = false
-    const { nextDeadlineMs } = this.#order
+    const { nextDeadlineMs } = this.#interleaver
     if (nextDeadlineMs === undefined) return
     const { clock } = this.#deps
     this.#unfinished = clock.setTimer(nextDeadlineMs - clock.nowMs(), () => this.#startWriting())
@@ -184,14 +184,14 @@ export class BuildOutputLogger implements AsyncDisposable {
     // The first wait only finishes the current event loop turn, without polling for I/O.
     await nextTurn()
     for (let turn = 0, seen = -1; turn < GATHER_TURNS_MAX && seen !== this.#newsCount; turn += 1) {
-      if (this.#order.sizeBytes >= UNWRITTEN_BYTES_MAX) return
+      if (this.#interleaver.sizeBytes >= UNWRITTEN_BYTES_MAX) return
       seen = this.#newsCount
       await nextTurn()
     }
   }
 
   async #writeInOrder({ isLast = false } = {}): Promise<void> {
-    const pieces = this.#order.take(this.#deps.clock.nowMs(), { isLast })
+    const pieces = this.#interleaver.take(this.#deps.clock.nowMs(), { isLast })
     for (const { stream, bytes } of pieces)
       if (stream === 'stderr')
         this.#stderrTail = (this.#stderrTail + String(bytes.subarray(-TAIL_CHARS))).slice(

@@ -38,7 +38,7 @@ export interface BuildProcess {
 
 export interface StartOptions {
   readonly control: JobserverLaunchSettings | undefined
-  readonly group: BuildCgroup | undefined
+  readonly cgroup: BuildCgroup | undefined
 }
 
 /** Starts the process of one build and logs its output. */

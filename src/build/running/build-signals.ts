@@ -19,7 +19,7 @@ export class BuildSignalSender {
   readonly #spec: Pick<BuildSpec, 'isolation' | 'directory'>
   readonly #pid: number
   readonly #isInit: boolean
-  readonly #group: BuildCgroup | undefined
+  readonly #cgroup: BuildCgroup | undefined
   #isStopped = false
   #isOver = false
   #again: Timer | undefined
@@ -31,19 +31,19 @@ export class BuildSignalSender {
     first: {
       readonly pid: number
       readonly isInit: boolean
-      readonly group: BuildCgroup | undefined
+      readonly cgroup: BuildCgroup | undefined
     },
   ) {
     this.#clock = clock
     this.#spec = spec
     this.#pid = first.pid
     this.#isInit = first.isInit
-    this.#group = first.group
+    this.#cgroup = first.cgroup
   }
 
   stop(): void {
     this.#isStopped = true
-    if (this.#group?.freeze(true) === true) return
+    if (this.#cgroup?.freeze(true) === true) return
     // For a sandboxed build, do not stop the first process, which only monitors the sandbox from outside.
     const isRootIncluded = this.#spec.isolation === 'host'
     signalTree(this.#pid, 'SIGSTOP', { isRootIncluded })
@@ -51,7 +51,7 @@ export class BuildSignalSender {
 
   goOn(): void {
     this.#isStopped = false
-    if (this.#group?.freeze(false) === true) return
+    if (this.#cgroup?.freeze(false) === true) return
     signalTree(this.#pid, 'SIGCONT', { isRootIncluded: true })
   }
 
@@ -67,11 +67,11 @@ export class BuildSignalSender {
     this.#again = this.#clock.setTimer(KILL_AGAIN_MS, () => this.kill())
     if (this.#spec.isolation === 'host') {
       killProcess(-this.#pid)
-      this.#group?.killOnce()
+      this.#cgroup?.killOnce()
       return
     }
     // A frozen process may not die until it is thawed.
-    if (this.#isStopped) this.#group?.freeze(false)
+    if (this.#isStopped) this.#cgroup?.freeze(false)
     // Kill PID 1 of the namespace, so that the monitor exits only after all other processes. If the monitor has no
     // child yet, kill the monitor.
     const children = this.#isInit ? [] : childrenOf(this.#pid)
@@ -89,9 +89,9 @@ export class BuildSignalSender {
     if (this.#isInit && isReaped) return 0
     const isPlain = this.#spec.isolation === 'host'
     if (isPlain) killProcess(-this.#pid)
-    const inGroup = (await this.#group?.kill(this.#clock)) ?? 0
+    const inGroup = (await this.#cgroup?.kill(this.#clock)) ?? 0
     // If the build was in its cgroup from the start, no process can have escaped.
-    if (!isPlain || this.#group?.holdsAll === true) return inGroup
+    if (!isPlain || this.#cgroup?.holdsAll === true) return inGroup
     return inGroup + (await killLeftoverProcesses(this.#clock, this.#spec.directory, 'attempt'))
   }
 }

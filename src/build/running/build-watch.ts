@@ -18,7 +18,7 @@ interface WatchedLimits {
 export class BuildLimitPoller {
   readonly #clock: Clock
   readonly #directory: string
-  readonly #group: Pick<BuildCgroup, 'refused'>
+  readonly #cgroup: Pick<BuildCgroup, 'refused'>
   readonly #limits: () => WatchedLimits
   readonly #onEnd: (end: BuildEnd) => void
   readonly #beganAtMs: number
@@ -28,13 +28,13 @@ export class BuildLimitPoller {
 
   /** `limits` is called at each poll, and `onEnd` with the limit that was reached. */
   constructor(
-    deps: { readonly clock: Clock; readonly group: Pick<BuildCgroup, 'refused'> },
+    deps: { readonly clock: Clock; readonly cgroup: Pick<BuildCgroup, 'refused'> },
     directory: string,
     limits: () => WatchedLimits,
     onEnd: (end: BuildEnd) => void,
   ) {
     this.#clock = deps.clock
-    this.#group = deps.group
+    this.#cgroup = deps.cgroup
     this.#directory = directory
     this.#beganAtMs = attemptStartCtimeMs(directory)
     this.#limits = limits
@@ -87,7 +87,7 @@ export class BuildLimitPoller {
 
   /** Fails the build after any refused fork, even if it coped: it might not cope on another machine. */
   #judgeProcesses(): BuildEnd | undefined {
-    if (this.#group.refused === 0) return undefined
+    if (this.#cgroup.refused === 0) return undefined
     return { kind: 'limit', limit: 'processes', value: this.#limits().processesMax }
   }
 

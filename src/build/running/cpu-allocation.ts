@@ -19,7 +19,7 @@ export class BuildCpuAllocation {
   #isHard: boolean
   /** The CPU count last written to `control/jobs`, which the build reads. */
   #told: number | undefined
-  #group: BuildCgroup | undefined
+  #cgroup: BuildCgroup | undefined
   #control: BuildJobserverHandle | undefined
 
   constructor(directory: string, jobs: number, { isHard }: { readonly isHard: boolean }) {
@@ -56,14 +56,14 @@ export class BuildCpuAllocation {
   }
 
   /** Applies the CPU count to `group`, now and at each later change. */
-  limit(group: BuildCgroup): void {
-    this.#group = group
-    group.setCpus(this.#jobs, { hard: this.#isHard })
+  limit(cgroup: BuildCgroup): void {
+    this.#cgroup = cgroup
+    cgroup.setCpus(this.#jobs, { hard: this.#isHard })
   }
 
   /** Starts monitoring the build's first process. `note` writes a line to the build log. */
   begin(pid: number, note: (line: string) => void): void {
-    this.#control?.begun(pid, { note, cpuMs: () => this.#group?.cpuMs })
+    this.#control?.begun(pid, { note, cpuMs: () => this.#cgroup?.cpuMs })
   }
 
   /** Changes the CPU count in the cgroup. The build learns of it only when `tell` is called. */
@@ -71,7 +71,7 @@ export class BuildCpuAllocation {
     if (jobs === this.#jobs && isHard === this.#isHard) return
     this.#jobs = jobs
     this.#isHard = isHard
-    this.#group?.setCpus(jobs, { hard: isHard })
+    this.#cgroup?.setCpus(jobs, { hard: isHard })
   }
 
   /** Writes a changed CPU count to the jobs file and the jobserver. Throws file system errors. */

@@ -54,7 +54,7 @@ export interface BuildDeps {
   readonly spawner?: (() => Spawner) | undefined
   readonly jobs?: BuildJobservers
   /** Absent if builds need no measuring or limits. */
-  readonly groups?: ExecutorCgroups
+  readonly executorCgroups?: ExecutorCgroups
   readonly spareGroups?: ReusableResourcePool<BuildCgroup>
   /** Where each running build's PID and cgroups are saved. Absent if no later process will clean up after a crash. */
   readonly dataDirectory?: string
@@ -68,11 +68,11 @@ export class RunningBuild {
   readonly #onLog: (sizeBytes: number) => void
   readonly #time: TimeLimits
   /** Undefined if the spec has no CPU count. */
-  readonly #processors: BuildCpuAllocation | undefined
+  readonly #cpuAllocation: BuildCpuAllocation | undefined
   #limits: BuildLimits
-  #output: BuildLauncher | undefined
+  #launcher: BuildLauncher | undefined
   readonly #fatalLines: FatalLineScanner
-  #meter: BuildResourceMonitor | undefined
+  #resourceMonitor: BuildResourceMonitor | undefined
   /** Set while the build's first process runs. */
   #signals: BuildSignalSender | undefined
   /** Whether the build should be paused. May be set before its process starts. */
@@ -93,7 +93,7 @@ export class RunningBuild {
     )
     this.#time = new TimeLimits(deps.clock, spec.limits, (end) => this.#kill(end))
     if (spec.jobs !== undefined)
-      this.#processors = new BuildCpuAllocation(spec.directory, spec.jobs, {
+      this.#cpuAllocation = new BuildCpuAllocation(spec.directory, spec.jobs, {
         isHard: spec.isHard === true,
       })
     this.outcome = this.#run()
@@ -106,11 +106,11 @@ export class RunningBuild {
   setLimits(limits: BuildLimits): void {
     this.#limits = limits
     this.#time.set(limits)
-    this.#output?.limit(limits.maxLogBytes)
+    this.#launcher?.limit(limits.maxLogBytes)
   }
 
   setJobs(jobs: number, isHard?: boolean): void {
-    this.#processors?.set(jobs, isHard)
+    this.#cpuAllocation?.set(jobs, isHard)
     // Before the process starts, its directory may not exist. `#begin` then writes the latest count.
     if (this.#signals !== undefined) this.#tellJobs()
   }
@@ -122,11 +122,11 @@ export class RunningBuild {
     if (isFrozen === this.#time.isStopped) return
     if (isFrozen) {
       this.#signals.stop()
-      this.#output?.note('note: it stands still, for its machine has no processor for it now\n')
+      this.#launcher?.note('note: it stands still, for its machine has no processor for it now\n')
       this.#time.stop()
     } else {
       this.#signals.goOn()
-      this.#output?.note('note: it goes on\n')
+      this.#launcher?.note('note: it goes on\n')
       this.#time.goOn()
     }
   }
@@ -140,11 +140,12 @@ export class RunningBuild {
       ran = { end: { kind: 'infrastructure', message }, usage: NO_USAGE }
     }
     const wallMs = this.#time.elapsedMs
-    const { memory, diskBytes } = (await this.#meter?.end({ hasEndedItself: false })) ?? {}
+    const { memory, diskBytes } =
+      (await this.#resourceMonitor?.end({ hasEndedItself: false })) ?? {}
     return {
       end: ran.end,
       usage: { wallMs, ...ran.usage },
-      logBytes: this.#output?.sizeBytes ?? 0,
+      logBytes: this.#launcher?.sizeBytes ?? 0,
       memory,
       diskBytes,
     }
@@ -153,7 +154,7 @@ export class RunningBuild {
   /** Runs the build, and always closes its log and jobserver afterwards. */
   async #runLogged(): Promise<BuildExitSummary> {
     const { credentials, isolation } = this.#spec
-    await using output = await openBuildLauncher(this.#deps, this.#spec, {
+    await using launcher = await openBuildLauncher(this.#deps, this.#spec, {
       onOutput: () => this.#time.heard(),
       onGrowth: (sizeBytes) => {
         this.#onLog(sizeBytes)
@@ -161,83 +162,83 @@ export class RunningBuild {
       },
       onEnd: (end) => this.#kill(end),
     })
-    this.#output = output
-    output.limit(this.#limits.maxLogBytes)
+    this.#launcher = launcher
+    launcher.limit(this.#limits.maxLogBytes)
     try {
-      await this.#prepare(output)
+      await this.#prepare(launcher)
       const isPlain = isolation === 'host'
       await using files = isPlain && credentials ? await writeCredentials(this.#spec) : undefined
       void files
-      return await this.#execute(output)
+      return await this.#execute(launcher)
     } finally {
-      await this.#processors?.end()
+      await this.#cpuAllocation?.end()
     }
   }
 
-  async #prepare(output: BuildLauncher): Promise<void> {
+  async #prepare(launcher: BuildLauncher): Promise<void> {
     const { layout, sandbox, jobs } = this.#deps
     const isPlain = this.#spec.isolation === 'host'
     makeAttemptDirectory(this.#spec, isPlain ? undefined : layout)
     if (isPlain) await copyInputs(this.#spec)
     const isScript = !isPlain && sandbox.method !== 'helper'
-    const problem = await this.#processors?.open(
+    const problem = await this.#cpuAllocation?.open(
       // Builders of Nix and Guix get no jobserver: their outputs may depend on nothing of the machine.
       this.#spec.store === undefined && this.#spec.isLauncher !== true ? jobs : undefined,
       this.#spec,
       { isScript },
     )
-    if (problem !== undefined) output.note(`note: ${problem}\n`)
+    if (problem !== undefined) launcher.note(`note: ${problem}\n`)
   }
 
-  async #execute(output: BuildLauncher): Promise<BuildExitSummary> {
-    this.#meter = this.#openMeter()
+  async #execute(launcher: BuildLauncher): Promise<BuildExitSummary> {
+    this.#resourceMonitor = this.#openMeter()
     let started: BuildProcess | undefined
     try {
-      const { control } = this.#processors ?? {}
-      const { group } = this.#meter ?? {}
-      if (this.#killedBy === undefined) started = await output.start({ control, group })
+      const { control } = this.#cpuAllocation ?? {}
+      const { cgroup } = this.#resourceMonitor ?? {}
+      if (this.#killedBy === undefined) started = await launcher.start({ control, cgroup })
     } catch (error) {
       this.#killedBy ??= startFailure(this.#spec, error)
     }
     if (started === undefined) {
-      await output.drain()
+      await launcher.drain()
       return { end: this.#killedBy ?? { kind: 'cancelled' }, usage: NO_USAGE }
     }
     this.#release(started)
-    if (started.pid !== undefined) this.#begin(started.pid, started, output)
+    if (started.pid !== undefined) this.#begin(started.pid, started, launcher)
     const ended = await started.ended
     if (ended.error !== undefined) this.#killedBy ??= startFailure(this.#spec, ended.error)
     await this.#clear({ isReaped: ended.code !== null || ended.signal !== null })
-    await output.drain()
+    await launcher.drain()
     await this.#fatalLines.end()
     const ownerRuns = this.#spec.store !== undefined
     await takeOwnership(join(this.#spec.directory, 'out'), { ownerRuns })
     const hasEndedItself = this.#killedBy === undefined && ended.code === 0
-    const measured = await this.#meter?.end({ hasEndedItself })
+    const measured = await this.#resourceMonitor?.end({ hasEndedItself })
     this.#killedBy ??= measured?.reached
-    const { end, usage } = started.judge(ended, output.stderrTail)
+    const { end, usage } = started.judge(ended, launcher.stderrTail)
     return { end: this.#killedBy ?? end, usage }
   }
 
   #openMeter(): BuildResourceMonitor | undefined {
-    const { clock, groups, spareGroups, dataDirectory } = this.#deps
-    if (groups === undefined) return undefined
-    const meter = new BuildResourceMonitor(
-      { clock, groups, spareGroups, dataDirectory },
+    const { clock, executorCgroups, spareGroups, dataDirectory } = this.#deps
+    if (executorCgroups === undefined) return undefined
+    const resourceMonitor = new BuildResourceMonitor(
+      { clock, executorCgroups, spareGroups, dataDirectory },
       this.#spec,
       {
         limits: () => this.#limits,
         onEnd: (end) => this.#kill(end),
       },
     )
-    this.#processors?.limit(meter.group)
-    return meter
+    this.#cpuAllocation?.limit(resourceMonitor.cgroup)
+    return resourceMonitor
   }
 
   /** Lets the process execute the builder, unless limiting or recording it fails. */
   #release({ pid, release, isGrouped = false }: BuildProcess): void {
     try {
-      if (pid !== undefined) this.#meter?.begin(pid, { isGrouped })
+      if (pid !== undefined) this.#resourceMonitor?.begin(pid, { isGrouped })
       release()
     } catch (error) {
       this.#killedBy ??= {
@@ -248,14 +249,14 @@ export class RunningBuild {
   }
 
   /** Starts supervising the process, and applies changes that were requested before it existed. */
-  #begin(pid: number, { isInit = false }: BuildProcess, output: BuildLauncher): void {
+  #begin(pid: number, { isInit = false }: BuildProcess, launcher: BuildLauncher): void {
     const { clock } = this.#deps
     this.#signals = new BuildSignalSender(clock, this.#spec, {
       pid,
       isInit,
-      group: this.#meter?.group,
+      cgroup: this.#resourceMonitor?.cgroup,
     })
-    this.#processors?.begin(pid, (line) => output.note(line))
+    this.#cpuAllocation?.begin(pid, (line) => launcher.note(line))
     this.#tellJobs()
     if (this.#isFrozen) this.freeze(true)
     this.#time.start()
@@ -279,7 +280,7 @@ export class RunningBuild {
 
   #tellJobs(): void {
     try {
-      this.#processors?.tell()
+      this.#cpuAllocation?.tell()
     } catch (error) {
       this.#kill({
         kind: 'infrastructure',

@@ -95,14 +95,14 @@ export async function startViaSpawner(
     readonly outputs: readonly string[]
   },
 ): Promise<BuildProcess> {
-  const { control, group, layout, outputs } = options
+  const { control, cgroup, layout, outputs } = options
   const isPlain = spec.isolation === 'host'
-  const groups = (group?.paths ?? []).flatMap((path) => ['group', path])
+  const groups = (cgroup?.paths ?? []).flatMap((path) => ['group', path])
   const words = isPlain ? plainWords(spec, control) : sealedWords(spec, layout, control)
   const isInit = !isPlain && !needsMonitor(spec, layout)
   const pid = await build.start([...outputs, ...groups, ...words], { isInit })
   const over = build.over.then((end) => {
-    for (const [, path = ''] of end.report.matchAll(/^outside (.*)$/gm)) group?.missed(path)
+    for (const [, path = ''] of end.report.matchAll(/^outside (.*)$/gm)) cgroup?.missed(path)
     return end
   })
   let last: SpawnedProcessExit | undefined

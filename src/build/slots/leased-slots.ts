@@ -7,7 +7,7 @@ import type { SlotJob, SlotLeaseTerms } from '../../wire/work/slot-leases.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
 import type { Attempt } from '../attempt/attempt.ts'
 import type { IncomingDirectJob, SlotLease } from './job-lease.ts'
-import { SlotPool } from './slot-pool.ts'
+import { SlotJobQueue } from './slot-pool.ts'
 import { SlotReporter, type SlotReportSender } from './slot-reporter.ts'
 import { Slot, type SlotDeps } from './slot.ts'
 
@@ -34,7 +34,7 @@ export class LeasedSlots implements Disposable {
   readonly #deps: LeasedSlotsDeps
   readonly #reporter: SlotReporter
   readonly #slots = new Set<Slot>()
-  readonly #pools = new Map<string, SlotPool>()
+  readonly #pools = new Map<string, SlotJobQueue>()
   readonly #early = new Set<{ readonly key: string; readonly resolve: () => void }>()
   #isDraining = false
 
@@ -57,7 +57,7 @@ export class LeasedSlots implements Disposable {
   /** Serves jobs under the attempt's lease until the slot ends. */
   async hold(attempt: Attempt, lease: SlotLease): Promise<AttemptOutcome> {
     const key = keyOf(lease.terms, lease.terms.shape)
-    const pool = this.#pools.get(key) ?? new SlotPool(this.#deps.clock)
+    const pool = this.#pools.get(key) ?? new SlotJobQueue(this.#deps.clock)
     const onRecalled = (): void => {
       pool.slots.delete(slot)
       if (pool.slots.size === 0) this.#pools.delete(key)

@@ -9,7 +9,7 @@ const QUEUED_MAX = 1_024
 /** A job that has been queued this long is rejected, since another worker may be idle by then. */
 const QUEUED_MS_MAX = 2_000
 
-export class SlotPool {
+export class SlotJobQueue {
   /** The slots that take jobs. The oldest idle one gets the next job, so that surplus slots stay idle and end. */
   readonly slots = new Set<Slot>()
   readonly #queue = new Set<(slot: Slot | undefined) => void>()

@@ -41,10 +41,14 @@ export function guestJobOf(
   host: HostLayout,
   spec: BuildSpec,
   {
-    shape,
+    guestSize,
     disk,
     style,
-  }: { readonly shape: GuestSize; readonly disk: GuestDiskSize; readonly style: JobserverStyle },
+  }: {
+    readonly guestSize: GuestSize
+    readonly disk: GuestDiskSize
+    readonly style: JobserverStyle
+  },
 ): GuestJob {
   const share = new Share()
   const owner = guestUidOf(spec)
@@ -53,7 +57,7 @@ export function guestJobOf(
   const control =
     spec.jobs === undefined || spec.store !== undefined
       ? {}
-      : { ...jobserverVariables(style, jobserver), NIX_BUILD_CORES: String(shape.cpus) }
+      : { ...jobserverVariables(style, jobserver), NIX_BUILD_CORES: String(guestSize.cpus) }
   const inGuest: BuildSpec = {
     ...spec,
     directory: IN_GUEST.disk,
@@ -82,7 +86,7 @@ export function guestJobOf(
   const keeps = Number(spec.guest?.keepsFailed === true)
   share.write(
     'limits',
-    `memory ${spec.memoryLimitBytes ?? 0} disk ${disk.limitBytes} jobs ${shape.cpus} keep ${keeps}`,
+    `memory ${spec.memoryLimitBytes ?? 0} disk ${disk.limitBytes} jobs ${guestSize.cpus} keep ${keeps}`,
   )
   return share
 }

@@ -119,18 +119,18 @@ export class VmProvisioner implements AsyncDisposable {
     using stack = new DisposableStack()
     const kernel = await this.#kernelOf(host, spec, signal)
     stack.use(kernel.held)
-    const [shape, disk] = [guestSizeOf(spec, this.#deps.capacity()), guestDiskSizeOf(spec)]
+    const [guestSize, disk] = [guestSizeOf(spec, this.#deps.capacity()), guestDiskSizeOf(spec)]
     const isOwnKernel = spec.guest?.kernel.kind === 'own'
     const snapshot = host.hasSnapshots
-      ? stack.use(await this.#snapshotOf(host, { kernel, shape, isOwnKernel }, signal))
+      ? stack.use(await this.#snapshotOf(host, { kernel, guestSize, isOwnKernel }, signal))
       : undefined
     const style = await this.#makeStyle(host, spec, kernel, signal)
-    const job = guestJobOf(this.#deps.layout, spec, { shape, disk, style })
+    const job = guestJobOf(this.#deps.layout, spec, { guestSize, disk, style })
     const { attempt, directory, network, limits, jobs, isHard, credentials } = spec
-    const launcher = launcherSpec(host, shape, {
+    const launcher = launcherSpec(host, guestSize, {
       ...{ attempt, directory, network, limits, jobs, isHard, credentials },
       diskLimitBytes: spec.diskLimitBytes,
-      argv: jobCommand(host, shape, { disk, owner: guestUidOf(spec), network, isShell }),
+      argv: jobCommand(host, guestSize, { disk, owner: guestUidOf(spec), network, isShell }),
       inputs: [
         ...bootInputs(kernel.held.path),
         ...(snapshot === undefined ? [] : snapshotInputs(snapshot.path)),
@@ -143,7 +143,7 @@ export class VmProvisioner implements AsyncDisposable {
     return { spec: launcher, [Symbol.dispose]: () => held.dispose() }
   }
 
-  /** Runs `use` with a temporary attempt directory for an internal build. */
+  /** Runs `use` with a temporary attempt directory for a build that is no job, such as the boot for a snapshot. */
   async inTrial<T>(
     use: (place: Pick<BuildSpec, 'attempt' | 'directory'>) => Promise<T>,
   ): Promise<T> {
@@ -172,19 +172,23 @@ export class VmProvisioner implements AsyncDisposable {
 
   #snapshotOf(
     host: Hypervisor,
-    of: { readonly kernel: BootKernel; readonly shape: GuestSize; readonly isOwnKernel: boolean },
+    of: {
+      readonly kernel: BootKernel
+      readonly guestSize: GuestSize
+      readonly isOwnKernel: boolean
+    },
     signal: AbortSignal,
   ): Promise<CachedDirectoryRef<void>> {
-    const { kernel, shape, isOwnKernel } = of
+    const { kernel, guestSize, isOwnKernel } = of
     const boot = async (directory: string, booting: AbortSignal): Promise<void> => {
       using files = kernel.held.share()
-      const spec = launcherSpec(host, shape, {
+      const spec = launcherSpec(host, guestSize, {
         attempt: basename(directory),
         directory,
-        argv: bootCommand(host, shape),
+        argv: bootCommand(host, guestSize),
         inputs: bootInputs(files.path),
-        jobs: shape.cpus,
-        diskLimitBytes: 2 * shape.memoryBytes,
+        jobs: guestSize.cpus,
+        diskLimitBytes: 2 * guestSize.memoryBytes,
       })
       await runLauncher(this.#deps.sandbox, spec, { isOwnKernel, signal: booting })
       let sizeBytes = 0
@@ -193,7 +197,7 @@ export class VmProvisioner implements AsyncDisposable {
         if (!found.isFile()) throw new Error(`the boot has left no ${name}`)
         sizeBytes += 512 * found.blocks
       }
-      if (sizeBytes > SNAPSHOT_BYTES_MAX + shape.memoryBytes * SNAPSHOT_SHARE_MAX)
+      if (sizeBytes > SNAPSHOT_BYTES_MAX + guestSize.memoryBytes * SNAPSHOT_SHARE_MAX)
         throw new BadKernelError(
           `it has filled ${formatSize(sizeBytes)} of memory before its init was ready`,
         )
@@ -202,8 +206,8 @@ export class VmProvisioner implements AsyncDisposable {
       kernel.held.path,
       host.stamp,
       host.isAccelerated,
-      shape.cpus,
-      shape.memoryBytes,
+      guestSize.cpus,
+      guestSize.memoryBytes,
     ].join(' ')
     return this.#snapshots.take(key, boot, signal)
   }

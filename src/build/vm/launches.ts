@@ -44,7 +44,11 @@ export const bootInputs = (directory: string): BuildInput[] => [
 
 type Launch = Pick<BuildSpec, 'attempt' | 'directory' | 'argv' | 'inputs'> & Partial<BuildSpec>
 
-export function launcherSpec(hypervisor: Hypervisor, shape: GuestSize, launch: Launch): BuildSpec {
+export function launcherSpec(
+  hypervisor: Hypervisor,
+  guestSize: GuestSize,
+  launch: Launch,
+): BuildSpec {
   return {
     isolation: 'namespace',
     isLauncher: true,
@@ -53,7 +57,7 @@ export function launcherSpec(hypervisor: Hypervisor, shape: GuestSize, launch: L
     devices: hypervisor.isAccelerated ? ['/dev/kvm'] : [],
     network: false,
     limits: VM_SETUP_LIMITS,
-    memoryLimitBytes: hostMemoryForGuest(shape),
+    memoryLimitBytes: hostMemoryForGuest(guestSize),
     ...launch,
     inputs: [fileInput(LAUNCHER_PATHS.launcher, hypervisor.launcher), ...launch.inputs],
   }

@@ -58,19 +58,19 @@ const WITHOUT_MEMORY = send('migrate-set-capabilities', {
 const MIGRATED = ['event', '"status": "completed"']
 
 /** Returns the command that starts QEMU without a kernel, to check that it supports the machine type. */
-export const qemuProbeCommand = (hypervisor: Hypervisor, shape: GuestSize): string[] =>
-  commandOf(hypervisor, { memory: shape.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
-    ...machineOf(hypervisor, shape),
+export const qemuProbeCommand = (hypervisor: Hypervisor, guestSize: GuestSize): string[] =>
+  commandOf(hypervisor, { memory: guestSize.memoryBytes, patience: SILENT_SECONDS }, HELLO, [
+    ...machineOf(hypervisor, guestSize),
     '-S',
   ])
 
 /** Returns the command that boots a guest and snapshots it once it is ready for a job. */
-export function bootCommand(hypervisor: Hypervisor, shape: GuestSize): string[] {
-  const options = { ...bootOptions(hypervisor, shape), save: '/build/out/memory' }
+export function bootCommand(hypervisor: Hypervisor, guestSize: GuestSize): string[] {
+  const options = { ...bootOptions(hypervisor, guestSize), save: '/build/out/memory' }
   const save = [...send('stop'), ...send('migrate', { uri: 'exec:cat >/build/out/state' })]
   const steps = [...HELLO, ...WITHOUT_MEMORY, ...READY, ...save, ...MIGRATED]
   return commandOf(hypervisor, options, steps, [
-    ...machineOf(hypervisor, shape),
+    ...machineOf(hypervisor, guestSize),
     ...kernelOf(hypervisor),
   ])
 }
@@ -78,15 +78,15 @@ export function bootCommand(hypervisor: Hypervisor, shape: GuestSize): string[] 
 /** Runs a job. QEMU cannot save a guest with a shared file system, so the devices of the job are plugged in afterwards. */
 export function jobCommand(
   hypervisor: Hypervisor,
-  shape: GuestSize,
+  guestSize: GuestSize,
   run: GuestRunOptions,
 ): string[] {
   const { hasSnapshots, mke2fs } = hypervisor
   const { disk, owner, network, isShell } = run
   const options = {
     ...(hasSnapshots
-      ? { memory: shape.memoryBytes, restore: LAUNCHER_PATHS.memory, patience: SILENT_SECONDS }
-      : bootOptions(hypervisor, shape)),
+      ? { memory: guestSize.memoryBytes, restore: LAUNCHER_PATHS.memory, patience: SILENT_SECONDS }
+      : bootOptions(hypervisor, guestSize)),
     ...{ disk: disk.sizeBytes, 'disk-limit': disk.limitBytes, mke2fs, owner },
     ...(isShell && { shell: 'yes' }),
   }
@@ -97,7 +97,7 @@ export function jobCommand(
     options,
     [...HELLO, ...start, ...plugSteps(network)],
     [
-      ...machineOf(hypervisor, shape),
+      ...machineOf(hypervisor, guestSize),
       ...['-chardev', `socket,id=share,fd=${FD.share}`],
       ...(hasSnapshots ? ['-incoming', 'defer'] : []),
       ...kernelOf(hypervisor),

@@ -23,7 +23,7 @@ import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from './vm-programs.ts'
 const SMALLEST = { cpus: 1, memoryBytes: 512 * 1024 * 1024 }
 
 interface TrialDeps {
-  readonly guests: VmProvisioner
+  readonly vmProvisioner: VmProvisioner
   readonly sandbox: IsolationBackend
   /** Directory into which the VM launcher and the guest's init are compiled. */
   readonly directory: string
@@ -57,7 +57,7 @@ export async function probeVmSupport(
   const [launcher, init] = programs
   const ownKernel =
     kernel &&
-    (await deps.guests
+    (await deps.vmProvisioner
       .kernelIn({ guest, init }, { key: stamp, ...kernel }, signal)
       .catch(messageOf))
   signal.throwIfAborted()
@@ -104,11 +104,11 @@ function triedText({ ownKernel }: VmRuntimeConfig): string {
 
 /** Runs a test build whose builder is the guest's init program. Throws VmLaunchError. */
 function tryHost(
-  { guests, sandbox }: TrialDeps,
+  { vmProvisioner, sandbox }: TrialDeps,
   host: VmRuntimeConfig,
   signal: AbortSignal,
 ): Promise<undefined> {
-  return guests.inTrial(async (place) => {
+  return vmProvisioner.inTrial(async (place) => {
     if (host.ownKernel === undefined) {
       const spec = launcherSpec(host, SMALLEST, {
         ...place,
@@ -119,7 +119,7 @@ function tryHost(
       return undefined
     }
     const { end } = await runBuildToOutcome(
-      { start: (spec) => guests.start(host, spec) },
+      { start: (spec) => vmProvisioner.start(host, spec) },
       {
         ...place,
         isolation: 'image',

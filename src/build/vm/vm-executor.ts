@@ -22,14 +22,17 @@ interface VmExecutorDeps {
 export class VmExecutor implements IsolationBackend, AsyncDisposable {
   readonly #executor: VmExecutorDeps['executor']
   readonly #data: string
-  readonly #guests: VmProvisioner
+  readonly #vmProvisioner: VmProvisioner
   readonly #hosts = new Map<string, VmRuntimeConfig>()
 
   private constructor({ executor, capacity }: VmExecutorDeps, data: string) {
     this.#executor = executor
     this.#data = data
     const layout = readHostLayout(sandboxDirectory(data))
-    this.#guests = new VmProvisioner({ sandbox: executor, layout, capacity }, join(data, 'vm'))
+    this.#vmProvisioner = new VmProvisioner(
+      { sandbox: executor, layout, capacity },
+      join(data, 'vm'),
+    )
   }
 
   /** Opens the executor and removes old snapshots from `data`. VMs stay disabled until `offer` is called. */
@@ -53,7 +56,7 @@ export class VmExecutor implements IsolationBackend, AsyncDisposable {
     const { method, reasons } = this.#executor.sandbox
     if (method === 'none') return { system, why: `QEMU needs a sandbox: ${reasons.at(-1)}` }
     const directory = sandboxDirectory(this.#data)
-    const deps = { guests: this.#guests, sandbox: this.#executor, directory, kvm }
+    const deps = { vmProvisioner: this.#vmProvisioner, sandbox: this.#executor, directory, kvm }
     const { host, ...told } = await probeVmSupport(deps, parts, signal)
     this.#forget(system)
     if (host === undefined) return { system, ...told }
@@ -66,20 +69,20 @@ export class VmExecutor implements IsolationBackend, AsyncDisposable {
     if (spec.guest === undefined) return this.#executor.start(spec)
     const host = this.#hosts.get(spec.guest.system)
     if (host === undefined) return new RefusedBuild(noGuests(spec))
-    return this.#guests.start(host, spec)
+    return this.#vmProvisioner.start(host, spec)
   }
 
   /** Prepares a launcher for an interactive shell in a VM. */
   async shellOf(spec: BuildSpec, signal: AbortSignal): Promise<PreparedVmLaunch> {
     const host = this.#hosts.get(spec.guest?.system ?? '')
     if (host === undefined) throw new Error(noGuests(spec))
-    return await this.#guests.launcherOf(host, spec, { isShell: true, signal })
+    return await this.#vmProvisioner.launcherOf(host, spec, { isShell: true, signal })
   }
 
   /** Releases the VM files. No build or test boot may be running. */
   async [Symbol.asyncDispose](): Promise<void> {
     for (const system of this.#hosts.keys()) this.#forget(system)
-    await this.#guests[Symbol.asyncDispose]()
+    await this.#vmProvisioner[Symbol.asyncDispose]()
   }
 
   #forget(system: string): void {

@@ -17,7 +17,7 @@ interface Target {
   readonly mayWrite: boolean
 }
 
-export interface Settings {
+export interface ToolSettings {
   /** The file to add the lines to; null if the lines are POSIX shell commands. */
   readonly file: string | null
   readonly lines: readonly string[]
@@ -30,7 +30,7 @@ const urlOf = ({ origin, name }: Target): string => `${origin}${CACHE_PATH}${nam
 const variables = (
   values: Readonly<Record<string, string>>,
   ...notes: readonly string[]
-): Settings => ({
+): ToolSettings => ({
   file: null,
   lines: Object.entries(values).map(([name, value]) => `export ${name}=${value}`),
   notes,
@@ -40,14 +40,14 @@ const ONLY_READS = 'these settings only read; with a token that writes, add --wr
 const readNote = ({ mayWrite }: Target): string[] => (mayWrite ? [] : [ONLY_READS])
 
 /** Returns Go's settings. `mesh cache go` defaults to the local socket and discovers its token's permissions itself. */
-export const goSettings = (name: string, origin: string | undefined): Settings =>
+export const goSettings = (name: string, origin: string | undefined): ToolSettings =>
   variables({
     GOCACHEPROG: quoteIfNeeded(
       `mesh cache go ${name}${origin === undefined ? '' : ` --url ${origin}`}`,
     ),
   })
 
-export const TOOL_SETTINGS: Readonly<Record<CacheClientTool, (target: Target) => Settings>> = {
+export const TOOL_SETTINGS: Readonly<Record<CacheClientTool, (target: Target) => ToolSettings>> = {
   bazel(target) {
     const { protocol, hostname, port } = new URL(target.origin)
     const grpc =

@@ -51,11 +51,11 @@ const REQUEST = /^r-[a-z0-9]{1,32}$/
 
 async function ofFile(context: Context, args: Arguments): Promise<Drawn> {
   const file = await readGraphFile(context, args.operand(0))
-  const plan = planGraph(file.located, parseDescription(file.located), {
+  const plan = planGraph(file.parsedFile, parseDescription(file.parsedFile), {
     attributes: args.all('attr'),
     system: thisSystem(),
   })
-  rejectUnknownSystems(file.located, plan)
+  rejectUnknownSystems(file.parsedFile, plan)
   return draw(plan.wanted, plan.derivations)
 }
 

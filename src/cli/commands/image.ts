@@ -31,7 +31,7 @@ import {
   readArchive,
   readImageLayout,
 } from '../image/read-archive.ts'
-import { Spool } from '../../files/image/spool.ts'
+import { ImageSpool } from '../../files/image/spool.ts'
 import { readDirectory } from '../../files/image/read-directory.ts'
 import { viewOptions } from '../views/query-views.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
@@ -60,7 +60,7 @@ async function put(context: Context, args: Arguments): Promise<number> {
   checkImageName(name)
   const system = parseSystemOption(args.text('system'))
   using client = await openClient(context, args)
-  using spool = new Spool()
+  using spool = new ImageSpool()
   const upload = new Upload()
   const leftOut = new SkippedFiles()
   const progress = new FileProgress(context, 'read')

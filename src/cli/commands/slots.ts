@@ -6,7 +6,7 @@ import {
   CPU_OVERRIDE_MAX,
   CpuOverridesView,
   type NodeCpuOverrideRequest,
-} from '../../wire/machines/slots.ts'
+} from '../../wire/machines/cpu-overrides.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
 import { checkNameExists } from '../../client/api/not-found.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -16,7 +16,11 @@ import { normalizeNodeSelector } from '../../client/options/node-selector.ts'
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 import { refersToRequest, resolveJobs } from '../../client/api/resolve-job.ts'
 import { viewOptions } from '../views/query-views.ts'
-import { jobCpuOverrideLine, nodeCpuOverrideLines, cpuOverrideLines } from '../views/slots-views.ts'
+import {
+  jobCpuOverrideLine,
+  nodeCpuOverrideLines,
+  cpuOverrideLines,
+} from '../views/cpu-override-views.ts'
 
 type Target =
   | { readonly kind: 'nodes'; readonly selector: string }

@@ -22,7 +22,7 @@ import {
   withJobCount,
 } from '../../compile/build/job-count.ts'
 import { hasOtherRustWrapper, installLaunchers } from '../../compile/cc/launchers.ts'
-import { settingsOf, type Settings } from '../../compile/local/settings.ts'
+import { settingsOf, type CompileSettings } from '../../compile/local/settings.ts'
 import { statsLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -121,7 +121,7 @@ function exitOfEndedBuild({ env, pid }: Context): number | undefined {
 }
 
 interface BuildOptions {
-  readonly settings: Settings
+  readonly settings: CompileSettings
   readonly mesh: MeshContact | undefined
   readonly log: BuildLog
   /** The value of `--jobs`. */

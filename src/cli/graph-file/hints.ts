@@ -1,10 +1,10 @@
 /** Hints about likely mistakes in a graph. `mesh submit` prints them, and builds the graph as it is written. */
-import type { Plan } from './plan.ts'
+import type { GraphPlan } from './plan.ts'
 
 const SHELL = /(?:^|\/)(?:(?:ba|da|z|k|mk|fi|tc)?sh|busybox)$/
 const MAKEFILE = /^(?:GNUm|M|m)akefile$/
 
-export function graphLintHints({ derivations }: Plan): string[] {
+export function graphLintHints({ derivations }: GraphPlan): string[] {
   return derivations.flatMap(({ name, builder, args, env, inputs, outputs, variants }) => {
     const hints: string[] = []
     const variables = [...outputs, ...Object.keys(inputs)]

@@ -19,10 +19,10 @@ import { rejectUnknownSystems } from './check-systems.ts'
 import type { Input } from './description.ts'
 import { readLayer, type LayerResolutionContext, type PlannedLayer } from './image-plan.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
-import type { Plan, PlannedInput, PlannedInputs } from './plan.ts'
+import type { GraphPlan, PlannedInput, PlannedInputs } from './plan.ts'
 
 export interface IngestContext {
-  readonly located: ParsedFile
+  readonly parsedFile: ParsedFile
   /** Base directory for relative paths. */
   readonly directory: string
   readonly upload: Upload
@@ -33,7 +33,11 @@ export interface IngestContext {
 }
 
 /** Converts a plan to a graph. Throws MESH0203, MESH0205 or MESH0207, with the input's source line. */
-export async function ingestPlan(context: IngestContext, plan: Plan, name: string): Promise<Graph> {
+export async function ingestPlan(
+  context: IngestContext,
+  plan: GraphPlan,
+  name: string,
+): Promise<Graph> {
   // Derivations often share inputs: each is read once.
   const known = new Map<string, Promise<Entry>>()
   const convert = async (input: PlannedInput): Promise<InputRef> => {
@@ -57,7 +61,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
   const knownLayers = new Map<string, ReturnType<typeof readLayer>>()
   const convertLayers = async (
     layers: readonly PlannedLayer[],
-    derivation: Plan['derivations'][number],
+    derivation: GraphPlan['derivations'][number],
     hosts: readonly string[],
   ): Promise<InputRef[]> => {
     const refs: InputRef[] = []
@@ -125,7 +129,7 @@ export async function ingestPlan(context: IngestContext, plan: Plan, name: strin
       vm ? inVirtualMachine(whole, { isRoot: vm.isRoot, ...(kernel && { kernel }) }) : whole,
     )
   }
-  rejectUnknownSystems(context.located, plan)
+  rejectUnknownSystems(context.parsedFile, plan)
   return { v: 1, name, derivations, wanted: [...plan.wanted] }
 }
 
@@ -154,7 +158,7 @@ const LOCATED_CODES = [
 
 /** Adds the input's source position to an error. */
 function located(
-  { located: file }: IngestContext,
+  { parsedFile: file }: IngestContext,
   { path }: Pick<PlannedInput, 'path'>,
   error: unknown,
 ): unknown {
@@ -181,7 +185,7 @@ function located(
 function checkSystem(
   layer: PlannedLayer,
   system: string | undefined,
-  derivation: Plan['derivations'][number],
+  derivation: GraphPlan['derivations'][number],
   hosts: readonly string[],
 ): void {
   if (layer.kind !== 'image' || system === undefined || system === 'any') return

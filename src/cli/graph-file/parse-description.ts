@@ -12,12 +12,12 @@ import { checkGraphSizeLimits } from './size-limits.ts'
 const VALUE_LENGTH_MAX = 60
 
 /** Validates a parsed derivation file against the schema. Throws MESH0202, MESH0203, MESH0210 or MESH0211. */
-export function parseDescription(located: ParsedFile): GraphDescription {
-  checkGraphSizeLimits(located)
-  refusePrototypeKeys(located)
-  const parsed = GraphDescription.safeParse(expandShorthands(located))
+export function parseDescription(parsedFile: ParsedFile): GraphDescription {
+  checkGraphSizeLimits(parsedFile)
+  refusePrototypeKeys(parsedFile)
+  const parsed = GraphDescription.safeParse(expandShorthands(parsedFile))
   if (parsed.success) return parsed.data
-  const problems = parsed.error.issues.map((issue) => problemOf(located, issue))
+  const problems = parsed.error.issues.map((issue) => problemOf(parsedFile, issue))
   // Report unknown keys first, since a typo also causes a missing key. Otherwise use file order.
   const [first] = problems.toSorted(
     (a, b) => Number(isOther(a)) - Number(isOther(b)) || a.line - b.line,
@@ -28,16 +28,16 @@ export function parseDescription(located: ParsedFile): GraphDescription {
 const isOther = ({ error }: { readonly error: MeshError }): boolean => error.code !== 'MESH0202'
 
 function problemOf(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   issue: z.core.$ZodIssue,
 ): { error: MeshError; line: number } {
   const path = issue.path.filter((part) => typeof part !== 'symbol')
   if (issue.code === 'unrecognized_keys') {
     const key = issue.keys[0] ?? ''
-    const position = located.positions.find('key', [...path, key])
+    const position = parsedFile.positions.find('key', [...path, key])
     const table = path.length === 0 ? 'at the top' : `in [${dotted(path)}]`
     const error = errorAt(
-      located,
+      parsedFile,
       position,
       'MESH0202',
       `unknown key ${JSON.stringify(key)} ${table}`,
@@ -46,15 +46,15 @@ function problemOf(
     return { error, line: position?.line ?? 0 }
   }
   if (issue.code === 'invalid_key') {
-    const position = located.positions.find('key', path)
+    const position = parsedFile.positions.find('key', path)
     const message = `bad name ${JSON.stringify(path.at(-1))} in [${dotted(path.slice(0, -1))}]: ${issue.issues[0]?.message ?? ''}`
-    return { error: errorAt(located, position, 'MESH0203', message), line: position?.line ?? 0 }
+    return { error: errorAt(parsedFile, position, 'MESH0203', message), line: position?.line ?? 0 }
   }
-  const value = valueAt(located.value, path)
+  const value = valueAt(parsedFile.value, path)
   const isMissing = value === undefined && path.length > 0
   const position = isMissing
-    ? located.positions.find('key', path.slice(0, -1))
-    : located.positions.find('value', path)
+    ? parsedFile.positions.find('key', path.slice(0, -1))
+    : parsedFile.positions.find('value', path)
   const message = isMissing
     ? `${path.length === 1 ? 'the file' : `[${dotted(path.slice(0, -1))}]`} has no ${JSON.stringify(path.at(-1))}${issue.code === 'invalid_value' ? `: ${describeSchemaIssue(issue)}` : ''}`
     : `${path.length === 0 ? 'the file' : dotted(path)}${shown(value)}: ${describeSchemaIssue(issue)}`
@@ -62,7 +62,7 @@ function problemOf(
     isMissing && path.length === 1 && path[0] === 'mesh'
       ? ['it is the version of the format: mesh = 1 in TOML, "mesh": 1 in JSON']
       : []
-  const error = errorAt(located, position, 'MESH0203', message, hints)
+  const error = errorAt(parsedFile, position, 'MESH0203', message, hints)
   return { error, line: position?.line ?? 0 }
 }
 
@@ -90,11 +90,11 @@ function valueAt(value: unknown, path: KeyPath): unknown {
 }
 
 /** Rejects `__proto__` keys, which the schemas would silently drop. */
-function refusePrototypeKeys(located: ParsedFile): void {
-  const path = prototypeKeyIn(located.value)
+function refusePrototypeKeys(parsedFile: ParsedFile): void {
+  const path = prototypeKeyIn(parsedFile.value)
   if (path === undefined) return
-  const position = located.positions.find('key', path)
-  throw errorAt(located, position, 'MESH0203', 'the name "__proto__" is reserved')
+  const position = parsedFile.positions.find('key', path)
+  throw errorAt(parsedFile, position, 'MESH0203', 'the name "__proto__" is reserved')
 }
 
 function prototypeKeyIn(value: unknown): KeyPath | undefined {

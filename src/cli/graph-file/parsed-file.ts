@@ -48,14 +48,14 @@ function excerpt(lines: readonly string[], position: Position | undefined): stri
 
 /** Creates an error that points to a position and quotes its source line. */
 export function errorAt(
-  located: Pick<ParsedFile, 'name' | 'lines'>,
+  parsedFile: Pick<ParsedFile, 'name' | 'lines'>,
   position: Position | undefined,
   code: ErrorCode,
   message: string,
   hints: readonly string[] = [],
 ): MeshError {
-  return new MeshError(code, truncateText(message) + excerpt(located.lines, position), {
-    where: formatPosition(located, position),
+  return new MeshError(code, truncateText(message) + excerpt(parsedFile.lines, position), {
+    where: formatPosition(parsedFile, position),
     hints,
   })
 }

@@ -42,7 +42,7 @@ interface PlannedDerivation extends Omit<Derivation, 'inputs' | 'image' | 'varia
   })[]
 }
 
-export interface Plan {
+export interface GraphPlan {
   /** The derivations in dependency order. */
   readonly derivations: readonly PlannedDerivation[]
   readonly wanted: readonly string[]
@@ -57,21 +57,24 @@ export interface PlanOptions {
 
 /** Resolves a derivation file to the derivations to submit. Throws MESH0203, MESH0204, MESH0206 or MESH0208. */
 export function planGraph(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   description: GraphDescription,
   options: PlanOptions,
-): Plan {
+): GraphPlan {
   const all = new Map<string, PlannedDerivation>()
   for (const [name, source] of Object.entries(description.sources ?? {}))
-    all.set(sourceDerivationName(name), planSource(located, name, source))
+    all.set(sourceDerivationName(name), planSource(parsedFile, name, source))
   for (const [name, derivation] of Object.entries(description.derivation ?? {}))
-    all.set(name, new DerivationPlan(located, description, name).plan(derivation, options.system))
-  if (all.size === 0) throw errorAt(located, undefined, 'MESH0203', 'the file has no derivation')
+    all.set(
+      name,
+      new DerivationPlan(parsedFile, description, name).plan(derivation, options.system),
+    )
+  if (all.size === 0) throw errorAt(parsedFile, undefined, 'MESH0203', 'the file has no derivation')
   for (const derivation of all.values())
-    for (const input of outputsUsedBy(derivation)) checkReference(located, all, input)
-  const order = sortByNeed(located, all)
-  const wanted = wantedOf(located, all, options.attributes)
-  checkCollisions(located, all, wanted)
+    for (const input of outputsUsedBy(derivation)) checkReference(parsedFile, all, input)
+  const order = sortByNeed(parsedFile, all)
+  const wanted = wantedOf(parsedFile, all, options.attributes)
+  checkCollisions(parsedFile, all, wanted)
   const needed = new Set<string>()
   const open = [...wanted]
   for (let name = open.pop(); name !== undefined; name = open.pop()) {
@@ -96,27 +99,27 @@ export function outputsUsedBy<
 }
 
 function planSource(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   name: string,
   { urls, sha256 }: NonNullable<GraphDescription['sources']>[string],
 ): PlannedDerivation {
   if (!isDigest(sha256))
-    throw errorAt(located, undefined, 'MESH0203', `sources.${name}.sha256 is no digest`)
+    throw errorAt(parsedFile, undefined, 'MESH0203', `sources.${name}.sha256 is no digest`)
   return {
     ...makeDownloadDerivation(sourceDerivationName(name), { urls, sha256 }),
-    where: formatPosition(located, located.positions.find('key', ['sources', name])),
+    where: formatPosition(parsedFile, parsedFile.positions.find('key', ['sources', name])),
     vm: undefined,
   }
 }
 
 /** Plans one derivation, applying the file's defaults. */
 class DerivationPlan {
-  readonly #located: ParsedFile
+  readonly #parsedFile: ParsedFile
   readonly #description: GraphDescription
   readonly #name: string
 
-  constructor(located: ParsedFile, description: GraphDescription, name: string) {
-    this.#located = located
+  constructor(parsedFile: ParsedFile, description: GraphDescription, name: string) {
+    this.#parsedFile = parsedFile
     this.#description = description
     this.#name = name
   }
@@ -207,7 +210,7 @@ class DerivationPlan {
         ...(run.credentials === undefined ? {} : { credentials: run.credentials }),
         ...(run.cache === undefined ? {} : { cache: run.cache }),
       },
-      where: formatPosition(this.#located, this.#located.positions.find('key', path)),
+      where: formatPosition(this.#parsedFile, this.#parsedFile.positions.find('key', path)),
       lines: this.#lines(own),
       ...(image === undefined || image.length === 0 ? {} : { image }),
       ...(vm === undefined ? {} : { vm }),
@@ -255,7 +258,7 @@ class DerivationPlan {
       if (ownValue === undefined && defaultValue === undefined) continue
       const parent: KeyPath = ownValue === undefined ? ['defaults'] : ['derivation', this.#name]
       const path = isNeed ? [...parent, 'needs', name] : [...parent, name]
-      const line = this.#located.positions.find('key', path)?.line
+      const line = this.#parsedFile.positions.find('key', path)?.line
       if (line !== undefined) lines[name] = line
     }
     return lines
@@ -296,7 +299,7 @@ class DerivationPlan {
     const parent: KeyPath =
       own.needs?.[key] === undefined ? ['defaults'] : ['derivation', this.#name]
     const path = [...parent, 'needs', key]
-    const isWritten = this.#located.positions.find('key', path) !== undefined
+    const isWritten = this.#parsedFile.positions.find('key', path) !== undefined
     throw this.#bad(isWritten ? path : ['derivation', this.#name], problem)
   }
 
@@ -334,7 +337,7 @@ class DerivationPlan {
       const sources = this.#description.sources ?? {}
       if (!Object.hasOwn(sources, input.source))
         throw unknownName(
-          this.#located,
+          this.#parsedFile,
           [...path, 'source'],
           'source',
           input.source,
@@ -364,8 +367,8 @@ class DerivationPlan {
 
   #bad(path: KeyPath, message: string): MeshError {
     return errorAt(
-      this.#located,
-      this.#located.positions.find('key', path),
+      this.#parsedFile,
+      this.#parsedFile.positions.find('key', path),
       'MESH0203',
       `[derivation.${this.#name}]: ${message}`,
     )
@@ -381,7 +384,7 @@ function cpusOf(cpus: number | { min?: number | undefined; max: number } | undef
 }
 
 function unknownName(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   path: KeyPath,
   what: string,
   name: string,
@@ -389,8 +392,8 @@ function unknownName(
 ): MeshError {
   const [close] = spellingSuggestions(name, known)
   return errorAt(
-    located,
-    located.positions.find('value', path),
+    parsedFile,
+    parsedFile.positions.find('value', path),
     'MESH0206',
     `there is no ${what} ${JSON.stringify(name)}`,
     close === undefined ? [] : [`did you mean "${close}"?`],
@@ -398,22 +401,22 @@ function unknownName(
 }
 
 function checkReference(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
   { derivation, output, path }: OutputInput,
 ): void {
   const target = all.get(derivation)
   if (target === undefined) {
     const others = [...all.keys()].filter((name) => name !== path[1])
-    throw unknownName(located, path, 'derivation', derivation, others)
+    throw unknownName(parsedFile, path, 'derivation', derivation, others)
   }
   if (!target.outputs.includes(output))
-    throw unknownName(located, path, `output of ${derivation} named`, output, target.outputs)
+    throw unknownName(parsedFile, path, `output of ${derivation} named`, output, target.outputs)
 }
 
 /** Sorts topologically without recursion, since graphs may be 20,000 levels deep. Throws MESH0204 for a cycle. */
 function sortByNeed(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
 ): PlannedDerivation[] {
   const sorted: PlannedDerivation[] = []
@@ -443,7 +446,7 @@ function sortByNeed(
         const from = stack.findIndex(({ derivation }) => derivation === target)
         const circle = stack.slice(from)
         throw circleError(
-          located,
+          parsedFile,
           circle.map(({ derivation }) => derivation.name),
           [...circle.slice(1).map(({ by }) => by), input],
         )
@@ -457,30 +460,30 @@ function sortByNeed(
 
 /** Returns the error for a dependency cycle. `edges[i]` is the output of `names[i + 1]` that `names[i]` uses. */
 function circleError(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   names: readonly string[],
   edges: readonly (OutputInput | undefined)[],
 ): MeshError {
   const [first = ''] = names
   const steps = names.map((name, at) => {
     const path = edges[at]?.path ?? []
-    return `${formatPosition(located, located.positions.find('value', path))}: ${name} needs ${names[at + 1] ?? first}`
+    return `${formatPosition(parsedFile, parsedFile.positions.find('value', path))}: ${name} needs ${names[at + 1] ?? first}`
   })
   return errorAt(
-    { ...located, lines: [] },
-    located.positions.find('value', edges[0]?.path ?? []),
+    { ...parsedFile, lines: [] },
+    parsedFile.positions.find('value', edges[0]?.path ?? []),
     'MESH0204',
     `${[...names, first].join(' -> ')}\n${steps.join('\n')}`,
   )
 }
 
 function wantedOf(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
   attributes: readonly string[],
 ): string[] {
   for (const name of attributes)
-    if (!all.has(name)) throw unknownName(located, [], 'derivation', name, all.keys())
+    if (!all.has(name)) throw unknownName(parsedFile, [], 'derivation', name, all.keys())
   if (attributes.length > 0) return [...new Set(attributes)]
   const used = new Set(
     [...all.values()].flatMap((derivation) =>
@@ -493,7 +496,7 @@ function wantedOf(
 }
 
 function checkCollisions(
-  located: ParsedFile,
+  parsedFile: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
   wanted: readonly string[],
 ): void {
@@ -504,8 +507,8 @@ function checkCollisions(
       const before = places.get(place)
       if (before !== undefined)
         throw errorAt(
-          located,
-          located.positions.find('key', ['derivation', name]),
+          parsedFile,
+          parsedFile.positions.find('key', ['derivation', name]),
           'MESH0208',
           `the output ${JSON.stringify(output)} of ${name} and an output of ${before} would both be written to ${place}`,
         )

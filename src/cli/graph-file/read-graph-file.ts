@@ -13,7 +13,7 @@ const FILE_BYTES_MAX = 64 * 1024 * 1024
 const MODULE_EXTENSIONS = ['.ts', '.mts', '.cts', '.js', '.mjs', '.cjs']
 
 export interface GraphFile {
-  readonly located: ParsedFile
+  readonly parsedFile: ParsedFile
   readonly name: string
   /** Base directory for relative paths in the file. */
   readonly directory: string
@@ -26,7 +26,7 @@ export const graphOfStdin = async (
   { cwd }: Pick<Context, 'cwd'>,
   text: string,
 ): Promise<GraphFile> => ({
-  located: await parseText('stdin', text),
+  parsedFile: await parseText('stdin', text),
   name: 'stdin',
   directory: cwd,
 })
@@ -42,7 +42,7 @@ export async function readGraphFile(
   const extension = extname(path).toLowerCase()
   const rest = { name: basename(path), directory: dirname(path) }
   if (MODULE_EXTENSIONS.includes(extension))
-    return { located: await importModule(path, file), ...rest }
+    return { parsedFile: await importModule(path, file), ...rest }
   if (extension === '.drv')
     throw new MeshError('MESH0203', 'this is a derivation of Nix or Guix', {
       where: file,
@@ -52,7 +52,10 @@ export async function readGraphFile(
     throw new MeshError('MESH0203', 'a derivation file is TOML, JSON or TypeScript, not YAML', {
       where: file,
     })
-  return { located: await parseText(file, decodeTextOrThrow(await readFile(path), file)), ...rest }
+  return {
+    parsedFile: await parseText(file, decodeTextOrThrow(await readFile(path), file)),
+    ...rest,
+  }
 }
 
 /** Parses JSON or TOML, loading the parser lazily. A leading brace means JSON regardless of the file name. */

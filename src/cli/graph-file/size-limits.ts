@@ -17,12 +17,12 @@ export function scanWithinLimits(
   text: string,
   format: KeyPositionIndexOptions['format'],
 ): KeyPositionIndex {
-  const outline = new KeyPositionIndex(text, {
+  const keyPositions = new KeyPositionIndex(text, {
     format,
     limit: { tables: TABLES, max: DERIVATIONS_MAX },
   })
-  if (outline.excess === undefined) return outline
-  const { of, position } = outline.excess
+  if (keyPositions.excess === undefined) return keyPositions
+  const { of, position } = keyPositions.excess
   const file = { name, lines: text.split(/\r?\n/, position.line) }
   if (of === 'depth') throw errorAt(file, position, 'MESH0201', `nested deeper than ${DEPTH_MAX}`)
   const { code, message, hints } = tooManyDerivations('the file')
@@ -30,21 +30,21 @@ export function scanWithinLimits(
 }
 
 /** Checks the limits on the parsed value, since a generator has no text to scan. Throws MESH0210 or MESH0211. */
-export function checkGraphSizeLimits(located: ParsedFile): void {
-  const derivations = tableIn(located.value, 'derivation')
+export function checkGraphSizeLimits(parsedFile: ParsedFile): void {
+  const derivations = tableIn(parsedFile.value, 'derivation')
   const names = Object.keys(derivations)
-  const count = names.length + Object.keys(tableIn(located.value, 'sources')).length
+  const count = names.length + Object.keys(tableIn(parsedFile.value, 'sources')).length
   if (count > DERIVATIONS_MAX) {
     const { code, message, hints } = tooManyDerivations('the file', count)
-    throw errorAt(located, undefined, code, message, hints)
+    throw errorAt(parsedFile, undefined, code, message, hints)
   }
   for (const name of names)
     for (const [key, max] of KEYS_OF_ONE) {
       const { length } = Object.keys(tableIn(tableIn(derivations, name), key))
       if (length <= max) continue
-      const position = located.positions.find('key', ['derivation', name, key])
+      const position = parsedFile.positions.find('key', ['derivation', name, key])
       const message = `[derivation.${name}]: ${key} has ${length} entries, the limit is ${max}`
-      throw errorAt(located, position, 'MESH0211', message)
+      throw errorAt(parsedFile, position, 'MESH0211', message)
     }
 }
 

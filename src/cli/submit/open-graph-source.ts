@@ -53,7 +53,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
     text === undefined
       ? await readGraphFile(context, args.operand(0))
       : await graphOfStdin(context, text)
-  const plan = planGraph(file.located, parseDescription(file.located), {
+  const plan = planGraph(file.parsedFile, parseDescription(file.parsedFile), {
     attributes: args.all('attr'),
     system: thisSystem(),
   })
@@ -66,7 +66,7 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
     graph: async (client, upload) => ({
       graph: await ingestPlan(
         {
-          located: file.located,
+          parsedFile: file.parsedFile,
           directory: file.directory,
           upload,
           entryOfCid: (cid) => entryOfCid(client, cid),

@@ -10,7 +10,7 @@ import {
   type RequestView,
   type Status,
 } from '../../wire/api/api.ts'
-import type { CpuCountOverride } from '../../wire/machines/slots.ts'
+import type { CpuCountOverride } from '../../wire/machines/cpu-overrides.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { paint, printableLine, type Style } from '../../client/text/style.ts'
 import { table, type Column, type TableOptions } from '../../client/text/table.ts'
@@ -57,7 +57,7 @@ export function jobLines(jobs: readonly JobView[], options: ViewOptions): string
 export const jobStateWord = (job: JobView): string =>
   job.cached ? 'cached' : job.held !== undefined && job.state === 'waiting' ? 'held' : job.state
 
-const slotsText = ({ cpus, by, at }: CpuCountOverride, options: ViewOptions): string =>
+const cpuOverrideText = ({ cpus, by, at }: CpuCountOverride, options: ViewOptions): string =>
   `${plural(cpus, 'CPU')}, set by ${by} ${formatAge(at, options)} ago`
 
 /** Formats an attempt's duration, up to now if it is still running. */
@@ -79,7 +79,7 @@ export function jobDetailLines(job: JobView, options: ViewOptions): string[] {
   ]
   if (job.priority !== undefined) facts.push(['priority', String(job.priority)])
   const cpus = last(job)?.cpus
-  if (job.slots !== undefined) facts.push(['slots', slotsText(job.slots, options)])
+  if (job.slots !== undefined) facts.push(['slots', cpuOverrideText(job.slots, options)])
   if (cpus !== undefined && job.state === 'running') facts.push(['has', plural(cpus, 'CPU')])
   if (job.verify !== undefined) {
     const { wanted, builders, isEqual } = job.verify

@@ -13,7 +13,7 @@ const RETRIES_MAX = 40
 /** Error codes for a lost connection, either to the daemon or from the daemon to the root. */
 const LOST = ['ECONNRESET', 'EPIPE', 'MESH0505']
 
-export interface LogRequest {
+export interface LogReadOptions {
   readonly job: string
   /** Attempt number or id. Defaults to the latest attempt. */
   readonly attempt?: number | string
@@ -32,7 +32,7 @@ export interface LogRecordWithOffset extends LogRecord {
 export async function* readLog(
   client: Pick<Client, 'stream'>,
   context: Pick<Context, 'clock'>,
-  { job, attempt, offsetBytes = 0, view, follow, signal }: LogRequest,
+  { job, attempt, offsetBytes = 0, view, follow, signal }: LogReadOptions,
 ): AsyncIterable<LogRecordWithOffset> {
   const progress = new LogResumeTracker({ offsetBytes, view: view ?? {} })
   const decoder = new LogDecoder()

@@ -8,11 +8,11 @@ import { digestMismatchError } from '../api/digest-mismatch.ts'
 import {
   compareOutputs,
   type Comparison,
-  type Outputs,
+  type ComparedOutputs,
   type OutputContentReader,
 } from './compare-outputs.ts'
 
-type Vote = JobDiff['votes'][number] & { readonly outputs: Outputs }
+type Vote = JobDiff['votes'][number] & { readonly outputs: ComparedOutputs }
 export interface BuildPair {
   readonly first: Vote
   readonly second: Vote
@@ -30,7 +30,7 @@ export function differingPair({ votes }: JobDiff): BuildPair | undefined {
 }
 
 const isBuilt = (vote: JobDiff['votes'][number]): vote is Vote => vote.outputs !== null
-const sorted = (outputs: Outputs): [string, Entry][] =>
+const sorted = (outputs: ComparedOutputs): [string, Entry][] =>
   Object.entries(outputs).toSorted(([a], [b]) => (a < b ? -1 : 1))
 
 /** Compares the outputs of two builds, reading blobs through the daemon. */

@@ -13,7 +13,7 @@ const BYTES_COMPARED_MAX = 4 * 1024 * 1024
 /** Number of bytes shown from each file, starting at the first difference. */
 const BYTES_SHOWN = 16
 
-export type Outputs = Readonly<Record<string, Entry>>
+export type ComparedOutputs = Readonly<Record<string, Entry>>
 
 export interface Difference {
   readonly output: string
@@ -51,8 +51,8 @@ interface Pair {
 
 export async function compareOutputs(
   reader: OutputContentReader,
-  first: Outputs,
-  second: Outputs,
+  first: ComparedOutputs,
+  second: ComparedOutputs,
 ): Promise<Comparison> {
   const differences: Difference[] = []
   let count = 0

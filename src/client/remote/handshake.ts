@@ -76,17 +76,17 @@ export async function redeemJoinToken(
 export async function handshakeAsMember(
   talk: Talk,
   {
-    book,
+    trustStore,
     certificate,
-  }: { readonly book: TrustStore; readonly certificate: JoinResponse['certificate'] },
+  }: { readonly trustStore: TrustStore; readonly certificate: JoinResponse['certificate'] },
 ): Promise<RootList | undefined> {
   const { host } = talk.url
   const { answer, speaker } = await greet(talk, { certificate })
   if (answer.type === 'refused') throw refused(answer, host, 'the node there does not admit you')
-  if (answer.type === 'welcome') book.take(answer.successions)
+  if (answer.type === 'welcome') trustStore.take(answer.successions)
   const roles =
     answer.type === 'welcome' && answer.certificate !== undefined
-      ? book.admit(answer.certificate, speaker, talk.clock.wallMs()).roles
+      ? trustStore.admit(answer.certificate, speaker, talk.clock.wallMs()).roles
       : []
   if (!hasPermission(roles, 'answer'))
     throw new MeshError('MESH0112', `${shortId(speaker)} at ${host} is no node of your mesh`, {

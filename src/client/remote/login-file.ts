@@ -12,7 +12,7 @@ import type { Context } from '../invocation/context.ts'
 
 const FILE = 'login'
 
-export const Login = z.object({
+export const StoredLogin = z.object({
   v: z.literal(1),
   url: z.url({ protocol: /^https$/ }),
   /** Base URLs of all roots, if `url` is one of several roots. */
@@ -24,17 +24,17 @@ export const Login = z.object({
   certificate: JoinResponse.shape.certificate,
   successions: JoinResponse.shape.successions,
 })
-export type Login = z.infer<typeof Login>
+export type StoredLogin = z.infer<typeof StoredLogin>
 
 /** Reads the login, if any. Throws MESH0104 if other users can read the file, or MESH0210 if it is corrupt. */
-export async function readLogin(env: Context['env']): Promise<Login | undefined> {
+export async function readLogin(env: Context['env']): Promise<StoredLogin | undefined> {
   const bytes = readPrivate(loginPath(env))
-  return bytes && decodeObject(Login, bytes, `the login in ${loginPath(env)}`)
+  return bytes && decodeObject(StoredLogin, bytes, `the login in ${loginPath(env)}`)
 }
 
-export async function writeLogin(env: Context['env'], login: Login): Promise<void> {
+export async function writeLogin(env: Context['env'], login: StoredLogin): Promise<void> {
   await openPrivateDirectory(directoryOf(env))
-  await writePrivate(directoryOf(env), FILE, encodeObject(Login, login))
+  await writePrivate(directoryOf(env), FILE, encodeObject(StoredLogin, login))
 }
 
 export async function removeLogin(env: Context['env']): Promise<void> {

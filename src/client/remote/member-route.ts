@@ -23,7 +23,7 @@ import { verifyJoinResponse } from '../../wire/trust/trust-store.ts'
 import { printLines, type Context } from '../invocation/context.ts'
 import type { HttpTarget, OutgoingCall, DaemonTransport } from './route.ts'
 import { LOGIN_HINTS } from './handshake.ts'
-import { writeLogin, type Login } from './login-file.ts'
+import { writeLogin, type StoredLogin } from './login-file.ts'
 import { connectToFirstNode, type NodeConnection, type MemberIdentity } from './node-connection.ts'
 import { fetchRenewedCertificate, saveRenewedCertificate } from './renew-login.ts'
 
@@ -31,7 +31,7 @@ const NONCE_BYTES = 8
 
 /** The member's signing key and certificate. */
 interface Member {
-  readonly login: Login
+  readonly login: StoredLogin
   readonly signer: Signer
   readonly says: Certificate
 }
@@ -49,8 +49,8 @@ export class SignedHttpsTransport implements DaemonTransport {
   readonly #context: Context
   readonly #lifetime = new AbortController()
   #member: Member
-  #visitor: MemberIdentity
-  #met: NodeConnection
+  #memberIdentity: MemberIdentity
+  #nodeConnection: NodeConnection
   #renewal: { readonly done: Promise<void>; readonly atMs: number } | undefined
   /** Cached proof of identity, shared by all read-only requests. */
   #question: { readonly proof: string; readonly madeAtMs: number } | undefined
@@ -58,13 +58,13 @@ export class SignedHttpsTransport implements DaemonTransport {
   private constructor(
     context: Context,
     member: Member,
-    visitor: MemberIdentity,
-    met: NodeConnection,
+    memberIdentity: MemberIdentity,
+    nodeConnection: NodeConnection,
   ) {
     this.#context = context
     this.#member = member
-    this.#visitor = visitor
-    this.#met = met
+    this.#memberIdentity = memberIdentity
+    this.#nodeConnection = nodeConnection
     // Ignore the rejection that ends the leader polling loop on disposal.
     this.#followLeader().catch(() => undefined)
   }
@@ -75,50 +75,58 @@ export class SignedHttpsTransport implements DaemonTransport {
    */
   static async open(
     context: Context,
-    login: Login,
+    login: StoredLogin,
     url: URL | undefined,
   ): Promise<SignedHttpsTransport> {
     const { clock, env } = context
     const signer = signerOfSeed(login.seed)
-    const { book, says } = openLogin(login, signer.peerId, clock.wallMs())
-    const visitor = { clock, signer, book, certificate: login.certificate }
+    const { trustStore, says } = openLogin(login, signer.peerId, clock.wallMs())
+    const visitor = { clock, signer, trustStore, certificate: login.certificate }
     const urls = url
       ? [url]
       : [...new Set([login.url, ...(login.roots ?? [])])].map((one) => new URL(one))
-    const met = await connectToFirstNode(visitor, urls, { signal: new AbortController().signal })
-    const roots = urlsOf(met.roots)
+    const nodeConnection = await connectToFirstNode(visitor, urls, {
+      signal: new AbortController().signal,
+    })
+    const roots = urlsOf(nodeConnection.roots)
     const areNew = roots.some((one) => login.roots?.includes(one) !== true)
     if (areNew && url === undefined && !env['MESH_TOKEN'])
       // Ignore write errors: the old login keeps working while its node is up.
-      await writeLogin(env, { ...login, url: met.url.origin, roots }).catch(() => undefined)
-    return new SignedHttpsTransport(context, { login, signer, says }, visitor, met)
+      await writeLogin(env, { ...login, url: nodeConnection.url.origin, roots }).catch(
+        () => undefined,
+      )
+    return new SignedHttpsTransport(context, { login, signer, says }, visitor, nodeConnection)
   }
 
   /** Switches to a newly elected leader and closes the old connections, which would otherwise hang. */
   async #followLeader(): Promise<void> {
     const { clock } = this.#context
     const { signal } = this.#lifetime
-    while (this.#met.roots !== undefined) {
-      const { roots, leader, term } = this.#met.roots
+    while (this.#nodeConnection.roots !== undefined) {
+      const { roots, leader, term } = this.#nodeConnection.roots
       await sleep(clock, LOOK_MS, signal)
       const others = urlsOf({ roots: roots.filter(({ name }) => name !== leader) }).map(
         (one) => new URL(one),
       )
       using limit = deadline(clock, LOOK_MS_MAX, () => new Error('no other root leads'), signal)
       const fits = (theirs: RootList | undefined): boolean => (theirs?.term ?? 0) > term
-      const next = await connectToFirstNode(this.#visitor, others, {
+      const next = await connectToFirstNode(this.#memberIdentity, others, {
         fits,
         signal: limit.signal,
       }).catch(() => undefined)
       if (next === undefined) continue
-      this.#met.agent.destroy()
-      this.#met = next
+      this.#nodeConnection.agent.destroy()
+      this.#nodeConnection = next
     }
   }
 
   async renew(neededMs: number): Promise<void> {
     const { clock } = this.#context
-    const now = { authority: this.#visitor.book.authority, wallMs: clock.wallMs(), neededMs }
+    const now = {
+      authority: this.#memberIdentity.trustStore.authority,
+      wallMs: clock.wallMs(),
+      neededMs,
+    }
     if (!isRenewalDue(this.#member.says, now)) return
     if (this.#renewal === undefined || clock.nowMs() - this.#renewal.atMs > RENEW_GAP_MS)
       this.#renewal = { done: this.#renew(), atMs: clock.nowMs() }
@@ -133,14 +141,14 @@ export class SignedHttpsTransport implements DaemonTransport {
       const login = await fetchRenewedCertificate(this.#context, this.#member.login, (asked) =>
         this.#aim(asked),
       )
-      const { book } = this.#visitor
-      book.take(login.successions)
+      const { trustStore } = this.#memberIdentity
+      trustStore.take(login.successions)
       this.#member = {
         login,
         signer,
-        says: book.judge(login.certificate, signer.peerId, clock.wallMs()),
+        says: trustStore.judge(login.certificate, signer.peerId, clock.wallMs()),
       }
-      this.#visitor = { ...this.#visitor, certificate: login.certificate }
+      this.#memberIdentity = { ...this.#memberIdentity, certificate: login.certificate }
       this.#question = undefined
       await saveRenewedCertificate(this.#context, login)
     } catch (error) {
@@ -158,7 +166,7 @@ export class SignedHttpsTransport implements DaemonTransport {
   }
 
   #aim({ method, path, text, subject, isLong }: OutgoingCall): HttpTarget {
-    const { agent, url } = this.#met
+    const { agent, url } = this.#nodeConnection
     const isOrder = method !== 'GET'
     const proof = isOrder
       ? this.#prove(
@@ -212,12 +220,12 @@ export class SignedHttpsTransport implements DaemonTransport {
 
   [Symbol.dispose](): void {
     this.#lifetime.abort()
-    this.#met.agent.destroy()
+    this.#nodeConnection.agent.destroy()
   }
 }
 
 function openLogin(
-  login: Login,
+  login: StoredLogin,
   holder: string,
   wallMs: number,
 ): ReturnType<typeof verifyJoinResponse> {

@@ -10,12 +10,12 @@ import { signerOfSeed } from '../../wire/core/signature.ts'
 import { decodeJoinToken, httpsUrlOf, type JoinToken } from '../../wire/trust/join-token.ts'
 import type { Context } from '../invocation/context.ts'
 import { redeemJoinToken, LOGIN_HINTS } from './handshake.ts'
-import { readLogin, type Login } from './login-file.ts'
+import { readLogin, type StoredLogin } from './login-file.ts'
 import { toUnreachableError } from './node-connection.ts'
 import { TlsAgent } from './tls-agent.ts'
 
 /** Returns the identity from MESH_TOKEN or the login file. Throws MESH0603 if neither exists, or a join error. */
-export async function loadClientIdentity(context: Context): Promise<Login> {
+export async function loadClientIdentity(context: Context): Promise<StoredLogin> {
   const { env } = context
   const text = env['MESH_TOKEN']
   if (text) {
@@ -55,7 +55,7 @@ export async function joinByToken(
   context: Context,
   token: JoinToken,
   { seed, name }: { readonly seed: Uint8Array<ArrayBuffer>; readonly name: string },
-): Promise<Login> {
+): Promise<StoredLogin> {
   const { clock } = context
   let failure: unknown = new MeshError('MESH0120', 'the token names no address for clients', {
     hints: ['start the root with --http :7420, and make another token'],

@@ -7,14 +7,14 @@ import type { RootList } from '../../wire/trust/roots.ts'
 import type { Signer } from '../../wire/core/signature.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
 import { handshakeAsMember, TLS_PASSTHROUGH_HINT } from './handshake.ts'
-import type { Login } from './login-file.ts'
+import type { StoredLogin } from './login-file.ts'
 import { TlsAgent } from './tls-agent.ts'
 
 export interface MemberIdentity {
   readonly clock: Clock
   readonly signer: Signer
-  readonly book: TrustStore
-  readonly certificate: Login['certificate']
+  readonly trustStore: TrustStore
+  readonly certificate: StoredLogin['certificate']
 }
 
 export interface NodeConnection {
@@ -29,19 +29,19 @@ export interface NodeConnection {
  * if there is one, otherwise the first error.
  */
 export async function connectToFirstNode(
-  visitor: MemberIdentity,
+  memberIdentity: MemberIdentity,
   urls: readonly URL[],
   {
     fits = () => true,
     signal,
   }: { readonly fits?: (roots: RootList | undefined) => boolean; readonly signal: AbortSignal },
 ): Promise<NodeConnection> {
-  const { clock, signer } = visitor
-  const tries = urls.map((url) => ({ url, agent: new TlsAgent(visitor, url) }))
-  let met: NodeConnection | undefined
+  const { clock, signer } = memberIdentity
+  const tries = urls.map((url) => ({ url, agent: new TlsAgent(memberIdentity, url) }))
+  let nodeConnection: NodeConnection | undefined
   try {
     const meetings = tries.map(async ({ url, agent }): Promise<NodeConnection> => {
-      const roots = await handshakeAsMember({ clock, agent, url, signer }, visitor).catch(
+      const roots = await handshakeAsMember({ clock, agent, url, signer }, memberIdentity).catch(
         (error: unknown) => {
           throw toUnreachableError(error, url)
         },
@@ -49,12 +49,12 @@ export async function connectToFirstNode(
       if (fits(roots)) return { url, agent, roots }
       throw new MeshError('MESH0120', `${url.host} is not the leader`)
     })
-    return (met = await raceWithAbort(Promise.any(meetings), signal))
+    return (nodeConnection = await raceWithAbort(Promise.any(meetings), signal))
   } catch (error) {
     if (!(error instanceof AggregateError)) throw error
     throw error.errors.find((one) => !hasCode(one, 'MESH0120', 'MESH0112')) ?? error.errors[0]
   } finally {
-    for (const { agent } of tries) if (agent !== met?.agent) agent.destroy()
+    for (const { agent } of tries) if (agent !== nodeConnection?.agent) agent.destroy()
   }
 }
 

@@ -7,7 +7,7 @@ import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
 import { HANDSHAKE_RESPONSE_BYTES_MAX, JoinResponse } from '../../wire/trust/handshake.ts'
 import { RenewCertificateResponse } from '../../wire/api/members.ts'
 import type { Context } from '../invocation/context.ts'
-import { readLogin, writeLogin, type Login } from './login-file.ts'
+import { readLogin, writeLogin, type StoredLogin } from './login-file.ts'
 import type { HttpTarget, OutgoingCall } from './route.ts'
 
 const PATH = '/api/renewals'
@@ -17,9 +17,9 @@ const ANSWER_MS = 5_000
 /** Requests a new certificate. Throws connection errors or the root's error (MESH0601 if the root is too old). */
 export async function fetchRenewedCertificate(
   { clock }: Context,
-  login: Login,
+  login: StoredLogin,
   aim: (asked: OutgoingCall) => HttpTarget,
-): Promise<Login> {
+): Promise<StoredLogin> {
   const text = JSON.stringify({ certificate: Buffer.from(login.certificate).toString('base64') })
   const call = { method: 'POST', path: PATH } as const
   const to = aim({ ...call, text })
@@ -47,7 +47,7 @@ export async function fetchRenewedCertificate(
 /** Saves the renewed certificate, unless the identity came from MESH_TOKEN or the login has changed since. */
 export async function saveRenewedCertificate(
   { env }: Context,
-  { seed, certificate, successions }: Login,
+  { seed, certificate, successions }: StoredLogin,
 ): Promise<void> {
   const stored = await readLogin(env)
   if (stored !== undefined && Buffer.compare(stored.seed, seed) === 0)

@@ -31,7 +31,7 @@ export class TlsAgent extends Agent {
   #forLongCalls: TlsAgent | undefined
   #certificate: Digest | undefined
   /** The socket opened to read the certificate, reused for the first request. */
-  #first: TLSSocket | undefined
+  #firstSocket: TLSSocket | undefined
   /** Sockets with a TLS handshake in progress. */
   readonly #opening = new Set<TLSSocket>()
 
@@ -57,7 +57,7 @@ export class TlsAgent extends Agent {
   async certificate(): Promise<Digest> {
     if (this.#certificate !== undefined) return this.#certificate
     const { socket, certificate } = await this.#open()
-    this.#first = socket
+    this.#firstSocket = socket
     this.#certificate = certificate
     return certificate
   }
@@ -71,8 +71,8 @@ export class TlsAgent extends Agent {
   }
 
   async #give(callback: (error: Error | null, stream: Duplex) => void): Promise<void> {
-    const first = this.#first
-    this.#first = undefined
+    const first = this.#firstSocket
+    this.#firstSocket = undefined
     let socket: TLSSocket
     try {
       socket = first !== undefined && !first.destroyed ? first : await this.#openKnown()
@@ -86,7 +86,7 @@ export class TlsAgent extends Agent {
 
   override destroy(): void {
     this.#forLongCalls?.destroy()
-    this.#first?.destroy()
+    this.#firstSocket?.destroy()
     for (const socket of this.#opening)
       socket.destroy(
         Object.assign(new Error('the connection was given up'), { code: 'ECONNRESET' }),

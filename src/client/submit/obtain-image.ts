@@ -19,7 +19,7 @@ export async function resolveOrPullImage(
   name: string,
   order: ImagePullRequest,
 ): Promise<ImageView> {
-  return (await shown(client, name, (calls) => obtainImage(calls, name, order))).image
+  return (await shown(client, name, (imageApi) => obtainImage(imageApi, name, order))).image
 }
 
 /** Pulls from the registry, even if the mesh already has the image. */
@@ -34,13 +34,13 @@ export function pullFromRegistry(
     const nowMs = clock.nowMs()
     return { system, maxAgeMs: nowMs - (beganAtMs ??= nowMs) }
   }
-  return shown(client, reference, (calls) => pullImage(calls, reference, order))
+  return shown(client, reference, (imageApi) => pullImage(imageApi, reference, order))
 }
 
 async function shown(
   client: Client,
   name: string,
-  obtain: (calls: ImageApiClient) => Promise<ObtainedImage>,
+  obtain: (imageApi: ImageApiClient) => Promise<ObtainedImage>,
 ): Promise<ObtainedImage> {
   const line = new ProgressLine(client.context)
   let obtained: ObtainedImage

@@ -18,12 +18,16 @@ import { resolveOrPullImage } from '../../client/submit/obtain-image.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { thisSystem } from '../../client/submit/submission.ts'
-import type { CompileDerivationBuilder, DerivationWithBlobs, Job } from '../job/derivation.ts'
+import type {
+  CompileDerivationBuilder,
+  DerivationWithBlobs,
+  CompileJob,
+} from '../job/derivation.ts'
 import { LocalCache } from '../job/local-cache.ts'
 import type { ManifestMatch, SplitKey } from '../job/manifest.ts'
 import { decodeResult, type Result } from '../job/result.ts'
 import { TracerChoice } from '../job/tracer-choice.ts'
-import type { Settings } from '../local/settings.ts'
+import type { CompileSettings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import { BuildLog } from './build-log.ts'
 import { CancelledByUser } from './cancellation.ts'
@@ -73,7 +77,7 @@ export const isMeshWideError = (error: unknown): boolean =>
 const isSharedAndFull = ({ cpus, requests }: Status): boolean =>
   requests.active > 1 && cpus.busy >= cpus.total
 
-const compilerKeyOf = ({ words, cwd, layers }: Job): string =>
+const compilerKeyOf = ({ words, cwd, layers }: CompileJob): string =>
   JSON.stringify([words, cwd, layers.at(-1)?.text])
 
 /** A finished remote job. `bytes` is its encoded result, or undefined if it failed. */
@@ -107,8 +111,8 @@ type JobOptions = Partial<Pick<PlacementHooks, 'onEarly'> & { readonly signal: A
 interface Deps {
   readonly context: Context
   readonly args: Arguments
-  readonly settings: Settings
-  readonly cpus: LocalCompileLimiter
+  readonly settings: CompileSettings
+  readonly localLimiter: LocalCompileLimiter
   readonly derivations: CompileDerivationBuilder
   readonly isResident: boolean
   readonly onEnd: () => void
@@ -116,7 +120,7 @@ interface Deps {
 
 interface Connection {
   readonly client: Client
-  readonly request: RemoteCompileQueue
+  readonly compileQueue: RemoteCompileQueue
   readonly manifests: SharedManifests
   readonly lookUp: (
     derivation: Derivation,
@@ -158,7 +162,7 @@ export class Build {
   #statusAtMs = Number.NEGATIVE_INFINITY
 
   constructor(deps: Deps, identity: BuildIdentity) {
-    const { context, settings, cpus } = deps
+    const { context, settings, localLimiter } = deps
     this.#deps = deps
     this.#identity = identity
     this.log = new BuildLog(settings.directory, identity.id)
@@ -183,7 +187,7 @@ export class Build {
           using client = await openClient(context, deps.args, { patienceMs: 0 })
           return await client.json(Status, '/api/status', { signal })
         },
-        isWorking: () => this.#pullCount > 0 || this.#connection?.request.isWorking === true,
+        isWorking: () => this.#pullCount > 0 || this.#connection?.compileQueue.isWorking === true,
         onChange: (isMeshDown) => {
           this.#areKeepersSilent = false
           this.log.add({ isMeshDown })
@@ -193,11 +197,11 @@ export class Build {
     )
     this.#dispatcher = new Dispatcher({
       clock: context.clock,
-      cpus,
+      localLimiter,
       times: this.times,
       state: () => this.#meshState(),
       onAbandoned: () =>
-        void this.#connection?.request.queue.cancel(new Error('the compile was interrupted')),
+        void this.#connection?.compileQueue.queue.cancel(new Error('the compile was interrupted')),
     })
     this.#startMs = context.clock.nowMs()
     this.#activeAtMs = this.#startMs
@@ -330,9 +334,9 @@ export class Build {
   async #downloadShared(keys: ManifestKeys): Promise<RemoteCompileResult | undefined> {
     for (const match of await this.#findShared(keys)) {
       if (match.blob === undefined) continue
-      const { request } = await this.#connected.get()
+      const { compileQueue } = await this.#connected.get()
       const outputs = { out: { kind: 'file', executable: false, ...match.blob } } as const
-      const found = await this.#download(request, { cached: true, node: null, outputs })
+      const found = await this.#download(compileQueue, { cached: true, node: null, outputs })
       const result = found.bytes && decodeResult(found.bytes)
       if (result && match.accepts(result)) return { ...found, isEquivalent: true }
     }
@@ -340,7 +344,7 @@ export class Build {
   }
 
   /** Marks the compiler as already uploaded if the mesh has cached the job that tests this compiler on a worker. */
-  async #findCompiler(checkJob: Job, key: string): Promise<void> {
+  async #findCompiler(checkJob: CompileJob, key: string): Promise<void> {
     // Only the resident process can count the local compiles of a build.
     if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
     if (!this.#newCompilers.add(key) || !(await this.#isCached(checkJob).catch(() => false))) return
@@ -348,7 +352,7 @@ export class Build {
     this.#dispatcher.dispatch()
   }
 
-  async #isCached(job: Job): Promise<boolean> {
+  async #isCached(job: CompileJob): Promise<boolean> {
     const { peek } = await this.#connected.get()
     return Boolean(await peek(this.#deps.derivations.of(job, 'lookup').derivation))
   }
@@ -367,7 +371,7 @@ export class Build {
         ? 0
         : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
       isStalled:
-        this.#connection?.request.isCrowded === true ||
+        this.#connection?.compileQueue.isCrowded === true ||
         context.clock.nowMs() - checkedAtMs > CHECK_MS,
     }
   }
@@ -384,7 +388,7 @@ export class Build {
     const closing = this.#connected
       .ifOpen()
       .then((connection) =>
-        Promise.all([connection?.request.close({ isLast }), connection?.manifests.flush()]),
+        Promise.all([connection?.compileQueue.close({ isLast }), connection?.manifests.flush()]),
       )
     const limitMs = CLOSE_MS[isResident ? 'resident' : this.#watchdog.isSilent ? 'silent' : 'own']
     await withTimeoutFallback<unknown>(context.clock, closing, { limitMs, late: undefined })
@@ -392,13 +396,13 @@ export class Build {
     this.#connection?.client[Symbol.dispose]()
   }
 
-  #run(job: Job, name: string, options: JobOptions = {}): Promise<RemoteCompileResult> {
+  #run(job: CompileJob, name: string, options: JobOptions = {}): Promise<RemoteCompileResult> {
     return this.#tracer.run(job, (one) => this.#runOnce(one, name, options))
   }
 
   /** Runs a job on the mesh. Without the root, looks for the result on the cache keepers. */
   async #runOnce(
-    job: Job,
+    job: CompileJob,
     name: string,
     { signal, onEarly }: JobOptions,
   ): Promise<RemoteCompileResult> {
@@ -417,12 +421,12 @@ export class Build {
 
   async #askKeepers(derivation: Derivation): Promise<RemoteCompileResult | undefined> {
     if (this.#connection === undefined || this.#areKeepersSilent) return undefined
-    const { request, lookUp } = this.#connection
+    const { compileQueue, lookUp } = this.#connection
     const { clock } = this.#deps.context
     const startMs = clock.nowMs()
     using limit = deadline(clock, this.#limits.nodeMs, noRoot)
     const finding = lookUp(derivation).then((outputs) =>
-      outputs ? this.#download(request, { cached: true, node: null, outputs }) : undefined,
+      outputs ? this.#download(compileQueue, { cached: true, node: null, outputs }) : undefined,
     )
     const found = await raceWithAbort(finding, limit.signal).catch(() => undefined)
     if (!found && this.#deps.settings.hasFallback && clock.nowMs() - startMs > KEEPER_MISS_MS)
@@ -435,23 +439,23 @@ export class Build {
     signal: AbortSignal,
     onEarly: JobOptions['onEarly'],
   ): Promise<RemoteCompileResult> {
-    const { request } = await this.#connected.get()
+    const { compileQueue } = await this.#connected.get()
     signal.throwIfAborted()
     const take = async (outcome: JobOutcome): Promise<RemoteCompileResult> => {
-      if (!outcome.outputs && !outcome.failure) throw await request.whyCancelled(outcome)
-      return await this.#download(request, outcome)
+      if (!outcome.outputs && !outcome.failure) throw await compileQueue.whyCancelled(outcome)
+      return await this.#download(compileQueue, outcome)
     }
-    const result = await request.run(submittable, signal, onEarly)
+    const result = await compileQueue.run(submittable, signal, onEarly)
     try {
       return await take(result)
     } catch (error) {
       if (!hasCode(error, 'MESH0501')) throw error
-      return take(await request.rebuild(submittable, result.name, signal))
+      return take(await compileQueue.rebuild(submittable, result.name, signal))
     }
   }
 
   async #download(
-    request: RemoteCompileQueue,
+    compileQueue: RemoteCompileQueue,
     { blobs, ...result }: JobOutcome,
   ): Promise<RemoteCompileResult> {
     const { failure } = result
@@ -460,7 +464,7 @@ export class Build {
     const out = result.outputs?.['out']
     if (out?.kind !== 'file') return { ...result, bytes: undefined }
     const onProgress = (): void => this.#watchdog.progressed()
-    return { ...result, bytes: await request.download(out, { blobs, onProgress }) }
+    return { ...result, bytes: await compileQueue.download(out, { blobs, onProgress }) }
   }
 
   /**
@@ -508,7 +512,7 @@ export class Build {
           ).outputs,
       )
     const peek = lookUp(true)
-    const request = new RemoteCompileQueue(client, {
+    const compileQueue = new RemoteCompileQueue(client, {
       ...this.#identity,
       isResident: this.#deps.isResident,
       ownCancels: this.log.ownCancels,
@@ -521,7 +525,7 @@ export class Build {
       stamp: this.stamp,
       token: this.#deps.settings.cacheToken,
     })
-    this.#connection = { client, request, manifests, lookUp: lookUp(false), peek }
+    this.#connection = { client, compileQueue, manifests, lookUp: lookUp(false), peek }
     const endIfIdle = (): void => {
       if (this.#activeCount === 0) void this.end({ isLast: true })
     }
@@ -542,8 +546,8 @@ export class Build {
     }
     this.#timer = clock.setTimer(TICK_MS, () => this.#tick())
     if (this.#connection === undefined) return
-    const { client, request } = this.#connection
-    if (request.isCrowded || (this.#status && isSharedAndFull(this.#status)))
+    const { client, compileQueue } = this.#connection
+    if (compileQueue.isCrowded || (this.#status && isSharedAndFull(this.#status)))
       this.#crowdedMs += TICK_MS
     if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
       this.#statusAtMs = nowMs

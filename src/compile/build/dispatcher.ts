@@ -79,7 +79,7 @@ export interface CompileCapacity {
 
 interface Deps {
   readonly clock: Clock
-  readonly cpus: LocalCompileLimiter
+  readonly localLimiter: LocalCompileLimiter
   readonly times: CompileTimeEstimator
   readonly state: () => CompileCapacity
   /** Called when the last compile is interrupted. */
@@ -222,9 +222,11 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   }
 
   #startHere(ticket: Ticket<R, L>, { idleCpusMax, isCold }: CompileCapacity): boolean {
-    const { clock, cpus, times } = this.#deps
+    const { clock, localLimiter, times } = this.#deps
     // Ignore the load until the compiler is uploaded, because mesh's own processes then make the machine look busy.
-    const cpu = isCold ? cpus.acquireFree(idleCpusMax) : cpus.acquireIdle(idleCpusMax)
+    const cpu = isCold
+      ? localLimiter.acquireFree(idleCpusMax)
+      : localLimiter.acquireIdle(idleCpusMax)
     if (cpu === undefined) return false
     const atMs = clock.nowMs()
     const { signal } = ticket.stop

@@ -21,7 +21,7 @@ interface Deps {
 export class InvalidationStampFetcher implements Disposable {
   readonly #deps: Deps
   readonly #lifetime = new AbortController()
-  #first: string | undefined
+  #firstStamp: string | undefined
   #current: Promise<string | undefined> | undefined
   #askedAtMs = Number.NEGATIVE_INFINITY
 
@@ -44,8 +44,8 @@ export class InvalidationStampFetcher implements Disposable {
    * invalidation during the build also applies to them.
    */
   async first(): Promise<string | undefined> {
-    if (this.#first === undefined) await this.current()
-    return this.#first
+    if (this.#firstStamp === undefined) await this.current()
+    return this.#firstStamp
   }
 
   async #answerOrLastKnown(): Promise<string | undefined> {
@@ -60,7 +60,7 @@ export class InvalidationStampFetcher implements Disposable {
     const answer = Math.abs(clock.wallMs() - timedOutAtMs) < REFRESH_MS ? undefined : await promise
     timer.cancel()
     const stamp = answer ?? cache.get('stamp', LAST_KNOWN)?.toString()
-    this.#first ??= stamp
+    this.#firstStamp ??= stamp
     return stamp
   }
 
@@ -75,7 +75,7 @@ export class InvalidationStampFetcher implements Disposable {
     const stamp = answer.invalidations ?? answer.stamp
     if (cache.get('stamp', LAST_KNOWN)?.toString() !== stamp)
       cache.set('stamp', LAST_KNOWN, Buffer.from(stamp))
-    this.#first ??= stamp
+    this.#firstStamp ??= stamp
     this.#current = Promise.resolve(stamp)
     return stamp
   }

@@ -60,7 +60,7 @@ export class RemoteCompileQueue {
   isCrowded = false
   readonly #client: Client
   readonly #owner: Owner
-  readonly #port: JobApi
+  readonly #jobApi: JobApi
   readonly #inputs: JobInputs
   readonly #downloads: OutputDownloads
   /** The requests whose jobs run or wait for their turn. */
@@ -82,7 +82,7 @@ export class RemoteCompileQueue {
       if (cancelled !== undefined) owner.ownCancels.add(cancelled)
       return client.send(z.unknown(), 'POST', path, body)
     }
-    this.#port = {
+    this.#jobApi = {
       submit: (_id, part) => this.#submit(part),
       cancel: (id) => post(`/api/requests/${id}/cancel`),
       get: (path) => client.json(z.unknown(), path),
@@ -90,9 +90,9 @@ export class RemoteCompileQueue {
       events: (id, signal) => this.#events(id, signal),
       direct: owner.isResident ? new DirectPort(client, this.#inputs, this.#downloads) : undefined,
     }
-    this.queue = new JobQueue(client.context, this.#port, {
+    this.queue = new JobQueue(client.context, this.#jobApi, {
       ...{ id: owner.id, priority: PRIORITY_DEFAULT, replacesCached: false, areJobsPure: true },
-      patience: { waitMs: () => this.#patienceMs, error: noRoot },
+      waitPolicy: { waitMs: () => this.#patienceMs, error: noRoot },
       group: {
         title: owner.name,
         share: undefined,
@@ -124,7 +124,7 @@ export class RemoteCompileQueue {
       isDelivered = true
     }
     const start = (job: Job): Promise<JobOutcome> =>
-      this.queue.run({ ...job, onEarly: onEarly && once }, this.#port)
+      this.queue.run({ ...job, onEarly: onEarly && once }, this.#jobApi)
     const { name: usual } = submittable.derivation
     const unique = (): string => randomId(this.#client.context.random, usual, 4)
     // A request runs each name once, and an identical compile may get cancelled.
@@ -171,10 +171,10 @@ export class RemoteCompileQueue {
     if (request?.isOpen === undefined || this.#isTaken(name))
       throw new MeshError('MESH0501', `no node has the output of ${name}`)
     return await this.#attempt(submittable, { name, signal, uploadsFirst: true }, async (job) => {
-      await this.#port.post(
+      await this.#jobApi.post(
         `/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`,
       )
-      return await this.queue.resume(job, this.#port, request)
+      return await this.queue.resume(job, this.#jobApi, request)
     })
   }
 
@@ -248,7 +248,7 @@ export class RemoteCompileQueue {
 
   /** Removes a part from the node's outbox. If the root has got the part meanwhile, that cancels its whole request. */
   async #withdraw(part: string, request: string): Promise<void> {
-    const { data } = RequestView.safeParse(await this.#port.cancel(part).catch(() => undefined))
+    const { data } = RequestView.safeParse(await this.#jobApi.cancel(part).catch(() => undefined))
     if (data?.accepted !== 'local') this.#owner.ownCancels.add(data?.id ?? request)
   }
 

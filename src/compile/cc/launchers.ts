@@ -14,7 +14,7 @@ import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { CMAKE, MAKE_OR_NINJA, type BuildDirectory } from '../build/build-directory.ts'
 import { spareDirectory } from '../local/cache-directory.ts'
-import type { Settings } from '../local/settings.ts'
+import type { CompileSettings } from '../local/settings.ts'
 import { isCompiler } from './command/compile-command.ts'
 import { hasClient, LauncherWriter } from './launcher-files.ts'
 
@@ -47,7 +47,7 @@ export const hasOtherRustWrapper = ({ RUSTC_WRAPPER = '' }: Context['env']): boo
 /** Writes the launchers, and returns the variables that make a build use them. Throws MESH0503 only without a fallback. */
 export function installLaunchers(
   context: Context,
-  settings: Settings,
+  settings: CompileSettings,
   build: BuildDirectory,
 ): { readonly env: Context['env']; readonly problem?: string } {
   let problem = ''
@@ -65,7 +65,7 @@ export function installLaunchers(
 
 function* homesOf(
   env: Context['env'],
-  { directory }: Settings,
+  { directory }: CompileSettings,
   build: BuildDirectory,
 ): Iterable<string> {
   const { HOME = '', XDG_STATE_HOME = '' } = env

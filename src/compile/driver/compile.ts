@@ -8,7 +8,7 @@ import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
 import { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { CompileDerivationBuilder } from '../job/derivation.ts'
 import { withUsableCache } from '../local/cache-directory.ts'
-import { settingsOf, type Settings } from '../local/settings.ts'
+import { settingsOf, type CompileSettings } from '../local/settings.ts'
 import type { CompilerCall, KeyedCompile } from './language.ts'
 import { mayWarn } from './fallback.ts'
 import { OriginalCommands } from './original-commands.ts'
@@ -22,8 +22,8 @@ const CALLS_AT_ONCE = 512
 const ROUTE_VARIABLES = ['MESH_NODE', 'MESH_SOCKET', 'MESH_TOKEN', 'MESH_DATA']
 const ROUTE_OPTIONS = ['node', 'socket', 'data']
 
-const cpus = new LocalCompileLimiter()
-const originals = new OriginalCommands(cpus)
+const localLimiter = new LocalCompileLimiter()
+const originals = new OriginalCommands(localLimiter)
 const derivations = new CompileDerivationBuilder()
 const builds = new Map<string, Build>()
 
@@ -79,7 +79,7 @@ async function inBuild<P extends KeyedCompile>(
   const runCall: RunCall<P> = async (call, own) => {
     if (warning !== undefined && mayWarn(own, call.source) && own.isDue?.(warning) !== false)
       await own.stderr.write(`mesh cc: ${warning}\n`)
-    const run = new Run({ ...call, context: own, settings, build, cpus, originals, signal })
+    const run = new Run({ ...call, context: own, settings, build, localLimiter, originals, signal })
     try {
       return await run.untilDone(args.all('image'))
     } catch (error) {
@@ -102,7 +102,7 @@ async function inBuild<P extends KeyedCompile>(
 function buildOf(
   context: Context,
   args: Arguments,
-  { settings, identity }: { readonly settings: Settings; readonly identity: BuildIdentity },
+  { settings, identity }: { readonly settings: CompileSettings; readonly identity: BuildIdentity },
 ): Build {
   const route = [
     ...ROUTE_VARIABLES.map((name) => context.env[name]),
@@ -119,7 +119,7 @@ function buildOf(
         context: lasting,
         args,
         settings,
-        cpus,
+        localLimiter,
         derivations,
         onEnd,
         isResident: context.gone !== undefined,

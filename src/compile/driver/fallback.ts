@@ -10,14 +10,14 @@ import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { isMeshWideError } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
 import { LocalOnly } from '../local/local-only.ts'
-import type { Settings } from '../local/settings.ts'
+import type { CompileSettings } from '../local/settings.ts'
 
 /** Smaller sources are assumed to be configure probes, some of which treat any output as a failure. */
 const TRIAL_BYTES_MAX = 1024
 
 interface Compile {
   readonly context: Context
-  readonly settings: Pick<Settings, 'hasFallback'>
+  readonly settings: Pick<CompileSettings, 'hasFallback'>
   readonly source: string
 }
 

@@ -10,7 +10,7 @@ import type { LocalCache } from '../job/local-cache.ts'
 import type { SplitKey } from '../job/manifest.ts'
 import type { PlannedCompile } from '../job/planned-compile.ts'
 import type { Result } from '../job/result.ts'
-import type { Settings } from '../local/settings.ts'
+import type { CompileSettings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import type { CompileDescription } from './miss-reason.ts'
 
@@ -41,7 +41,7 @@ export function isOutdated({ placed, index }: KeyedCompile, cache: LocalCache): 
 
 export interface LanguageDeps {
   readonly context: Context
-  readonly settings: Settings
+  readonly settings: CompileSettings
   readonly cache: LocalCache
   /** Named images, which lie below the files of this machine in a job. */
   readonly images: readonly Entry[]

@@ -8,17 +8,17 @@ const DEPTH_MAX = 64
 const POLL_MS = 1_000
 
 export class OriginalCommands {
-  readonly #cpus: LocalCompileLimiter
+  readonly #localLimiter: LocalCompileLimiter
   /** The process that holds each CPU. */
   readonly #holders = new Map<Disposable, number>()
 
-  constructor(cpus: LocalCompileLimiter) {
-    this.#cpus = cpus
+  constructor(localLimiter: LocalCompileLimiter) {
+    this.#localLimiter = localLimiter
   }
 
   /** Waits for a CPU and runs the command. */
   async run(context: Context, words: readonly string[], signal = context.gone): Promise<number> {
-    const cpu = await this.#cpus.acquire(signal)
+    const cpu = await this.#localLimiter.acquire(signal)
     let timer: Timer
     const held = {
       [Symbol.dispose]: (): void => {

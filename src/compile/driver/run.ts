@@ -25,7 +25,7 @@ import { missReason } from './miss-reason.ts'
 import { decodeResult, encodeResult, type Result } from '../job/result.ts'
 import { parseTrace } from '../trace/trace.ts'
 import { hasCrashed } from '../local/run-compiler.ts'
-import type { Settings } from '../local/settings.ts'
+import type { CompileSettings } from '../local/settings.ts'
 import {
   isOutdated,
   OutdatedPlanError,
@@ -44,10 +44,10 @@ const CRASHED = 'its first run here was killed or crashed'
 const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 
 interface RunDeps<P extends KeyedCompile> extends CompilerCall<P> {
-  readonly cpus: LocalCompileLimiter
+  readonly localLimiter: LocalCompileLimiter
   readonly originals: OriginalCommands
   readonly context: Context
-  readonly settings: Settings
+  readonly settings: CompileSettings
   readonly build: Build
   readonly signal: AbortSignal
 }
@@ -245,7 +245,7 @@ export class Run<P extends KeyedCompile> {
 
   async #runHere(plan: P, reason: string): Promise<number> {
     const { signal } = this.#deps
-    using _ = await this.#deps.cpus.acquire(signal)
+    using _ = await this.#deps.localLimiter.acquire(signal)
     let compiled = await this.#compile(plan, reason, signal)
     if (compiled.hasCrashed) {
       // The original command decides, since the tracer may be the cause. It would repeat an announcement, though.

@@ -19,7 +19,7 @@ const LOCATION = /^\/|^[\w+]+:\/\/[^@?]*$/
 const DOTENV_BYTES_MAX = 64 * 1024
 
 /** The name of each secret, by its value. */
-export type SecretValues = ReadonlyMap<string, string>
+export type SecretValueSet = ReadonlyMap<string, string>
 
 const searched = new WeakMap<
   FileNode,
@@ -29,7 +29,7 @@ const searched = new WeakMap<
 export const isSecretVariable = (
   name: string,
   value: string,
-  secrets: SecretValues = new Map(),
+  secrets: SecretValueSet = new Map(),
 ): boolean =>
   OF_REGISTRY.test(name) ||
   (isSecretName(name) && !NOT_SECRET.test(name)) ||
@@ -37,7 +37,7 @@ export const isSecretVariable = (
   findValueIn(secrets, [value]) !== undefined
 
 /** Returns the secrets in the environment and in the working directory's `.env`. */
-export function secretValuesOf({ cwd, env }: Pick<Context, 'cwd' | 'env'>): SecretValues {
+export function secretValuesOf({ cwd, env }: Pick<Context, 'cwd' | 'env'>): SecretValueSet {
   const dotenv = ifAccessible(() => {
     const status = statSync(`${cwd}/.env`, { throwIfNoEntry: false })
     return status?.isFile() && status.size <= DOTENV_BYTES_MAX
@@ -57,14 +57,14 @@ export function secretValuesOf({ cwd, env }: Pick<Context, 'cwd' | 'env'>): Secr
 
 /** Returns the name of a secret that one of the texts contains. */
 export const findValueIn = (
-  secrets: SecretValues,
+  secrets: SecretValueSet,
   texts: readonly (string | Buffer)[],
 ): string | undefined =>
   secrets.entries().find(([value]) => texts.some((text) => text.includes(value)))?.[1]
 
 /** Returns a hashed file that contains a secret, which a generator or an earlier compile may have copied. */
 export function findFileWith(
-  secrets: SecretValues,
+  secrets: SecretValueSet,
   nodes: Iterable<FileNode>,
 ): FileNode | undefined {
   if (secrets.size === 0) return undefined

@@ -81,13 +81,13 @@ export function generatedFile(path: string, text: string | Buffer): LayerEntry {
   }
 }
 
-export interface Layer {
+export interface CompileLayer {
   /** Serialized form with one line per entry, used to compare layers. */
   readonly text: string
   readonly entries: readonly LayerEntry[]
 }
 
-export function layerOf(entries: readonly LayerEntry[]): Layer {
+export function layerOf(entries: readonly LayerEntry[]): CompileLayer {
   const lineOf = (one: LayerEntry): string => {
     if (one.kind === 'file') return `${one.path}\0${one.digest}${one.executable ? 'x' : ''}\n`
     return `${one.path}\0${one.kind === 'link' ? `>${one.target}` : '/'}\n`
@@ -96,7 +96,7 @@ export function layerOf(entries: readonly LayerEntry[]): Layer {
 }
 
 /** Everything that determines a compile job's result. */
-export interface Job {
+export interface CompileJob {
   /** A script from `jobScript`, if the compiler needs more than to be started. */
   readonly script?: string
   readonly words: readonly string[]
@@ -105,7 +105,7 @@ export interface Job {
   /** Real absolute paths of the directories that the compiler writes to. */
   readonly outputDirectories: readonly string[]
   /** Image layers, topmost first. */
-  readonly layers: readonly Layer[]
+  readonly layers: readonly CompileLayer[]
   /** Named images, which lie below the layers. */
   readonly images: readonly Entry[]
   /** This machine's tracer, for workers that have none. Only its name, in `env`, belongs to a key. */
@@ -113,14 +113,14 @@ export interface Job {
 }
 
 /** Makes a job ask its worker for a tracer with the name, and so the version, of this machine's. */
-export const tracedBy = (ownTracer: LayerEntry, job: Job): Job => ({
+export const tracedBy = (ownTracer: LayerEntry, job: CompileJob): CompileJob => ({
   ...job,
   env: { ...job.env, [TRACER_VARIABLE]: workerTracerPath(basename(ownTracer.path)) },
   ownTracer,
 })
 
 /** Returns the key in the local cache. `conditions` is whatever else the result depends on. */
-export const cacheKeyOf = (job: Job, conditions: unknown): Digest =>
+export const cacheKeyOf = (job: CompileJob, conditions: unknown): Digest =>
   sha256(
     [
       JSON.stringify({ ...job, ownTracer: undefined, layers: conditions }),
@@ -132,7 +132,7 @@ export const cacheKeyOf = (job: Job, conditions: unknown): Digest =>
 const OF_SANDBOX = /^\/(?:build\/(?:work|out|home|tmp|in|control)|dev|\.mesh-tmp)(?:\/|$)/
 
 /** Returns why a job cannot have its files at their paths, if it cannot. */
-export function sandboxClashOf({ layers }: Job): string | undefined {
+export function sandboxClashOf({ layers }: CompileJob): string | undefined {
   for (const { entries } of layers) {
     const clash = entries.find(({ path }) => OF_SANDBOX.test(path))
     if (clash !== undefined) return `a sandbox has its own ${OF_SANDBOX.exec(clash.path)?.[0]}`
@@ -153,7 +153,7 @@ export class CompileDerivationBuilder {
   readonly #trees = new BoundedMap<Digest, LayerTree>(LAYERS_KNOWN_MAX)
 
   /** Builds the derivation for a job. Its name is the base name of `output` plus a hash of the job. */
-  of(job: Job, output: string): DerivationWithBlobs {
+  of(job: CompileJob, output: string): DerivationWithBlobs {
     const trees = job.layers.flatMap((layer, at) =>
       // The project layer differs for each compile, so it is not cached.
       layer.entries.length === 0
@@ -200,7 +200,7 @@ export class CompileDerivationBuilder {
     }
   }
 
-  #knownTreeOf(layer: Layer): LayerTree {
+  #knownTreeOf(layer: CompileLayer): LayerTree {
     const key = sha256(layer.text)
     const tree = this.#trees.get(key) ?? treeOfLayer(layer.entries)
     this.#trees.setNewest(key, tree)

@@ -1,12 +1,12 @@
 /** The description of a compile that the driver of a language, such as `compile/cc`, hands to a build. */
-import type { Job } from './derivation.ts'
+import type { CompileJob } from './derivation.ts'
 
 export interface PlannedCompile {
-  readonly job: Job
+  readonly job: CompileJob
   /** The real absolute path of the main output, which also names the job. */
   readonly object: string
   readonly command: { readonly program: string }
   /** Runs once on a worker, to show that the compiler behaves there as it does here. */
-  readonly checkJob: Job
+  readonly checkJob: CompileJob
   readonly toolchain: { readonly check: { accepts(stderr: string): boolean } }
 }

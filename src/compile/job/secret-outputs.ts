@@ -4,17 +4,17 @@
  */
 import { existsSync, mkdirSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
-import type { Settings } from '../local/settings.ts'
+import type { CompileSettings } from '../local/settings.ts'
 import type { LayerEntry } from './derivation.ts'
 
 /** Each of the 256 directories drops its oldest entry beyond this. */
 const ENTRIES_PER_DIRECTORY_MAX = 1_024
 
-const topOf = ({ directory }: Settings): string => `${directory}/secret-outputs`
-const directoryOf = (settings: Settings, digest: Digest): string =>
+const topOf = ({ directory }: CompileSettings): string => `${directory}/secret-outputs`
+const directoryOf = (settings: CompileSettings, digest: Digest): string =>
   `${topOf(settings)}/${digest.slice(0, 2)}`
 
-export function listSecretOutput(settings: Settings, bytes: Buffer): void {
+export function listSecretOutput(settings: CompileSettings, bytes: Buffer): void {
   // No job takes a native object as an input.
   if (bytes.toString('latin1', 1, 4) === 'ELF') return
   const digest = sha256(bytes)
@@ -35,7 +35,7 @@ export function listSecretOutput(settings: Settings, bytes: Buffer): void {
 
 /** Returns the path of an input that is on the list. */
 export function findSecretOutput(
-  settings: Settings,
+  settings: CompileSettings,
   entries: readonly LayerEntry[],
 ): string | undefined {
   if (!existsSync(topOf(settings))) return undefined

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { deadline } from '../../base/clock.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import type { Settings } from './settings.ts'
+import type { CompileSettings } from './settings.ts'
 
 const PROBE_MS = 3_000
 /** A directory is probed again after this multiple of the time that its failed probe took. */
@@ -25,8 +25,8 @@ const known = new BoundedMap<string, Verdict>(KNOWN_MAX)
 /** Returns the settings to build with, and a warning if they have no local cache. */
 export async function withUsableCache(
   context: Context,
-  settings: Settings,
-): Promise<{ readonly settings: Settings; readonly warning?: string }> {
+  settings: CompileSettings,
+): Promise<{ readonly settings: CompileSettings; readonly warning?: string }> {
   const { directory } = settings
   const { clock } = context
   const startMs = clock.nowMs()

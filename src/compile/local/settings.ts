@@ -8,7 +8,7 @@ import { cacheDirectoryOf } from '../../client/invocation/user-cache.ts'
 const CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
 const CPUS = availableParallelism()
 
-export interface Settings {
+export interface CompileSettings {
   /** Whether all compiles run locally, without contacting the mesh. */
   readonly isLocal: boolean
   /** A compile that fails on the mesh, or that the mesh cannot take, runs here. */
@@ -24,7 +24,7 @@ export interface Settings {
 }
 
 /** Reads the settings from the environment. Throws MESH0002 for an invalid value. */
-export function settingsOf(env: Context['env']): Settings {
+export function settingsOf(env: Context['env']): CompileSettings {
   const read = <T>(
     name: string,
     parse: (text: string) => T | undefined,

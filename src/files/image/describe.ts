@@ -28,8 +28,8 @@ export async function describeImage(
   declared?: string,
 ): Promise<ImageDescription> {
   if (entry.kind !== 'dir') throw new MeshError('MESH0207', 'an image is a directory')
-  const inside = new ImageRootFs(read, entry)
-  const found = await detectImageInfo(inside)
+  const rootFs = new ImageRootFs(read, entry)
+  const found = await detectImageInfo(rootFs)
   const [first] = found.systems
   const known = system ?? first ?? declared
   if (known === undefined)
@@ -48,5 +48,5 @@ export async function describeImage(
       },
     )
   const { digest, size } = entry
-  return { digest, size, system: known, label: found.label, ...(await inside.measure()) }
+  return { digest, size, system: known, label: found.label, ...(await rootFs.measure()) }
 }

@@ -24,7 +24,7 @@ import { parseEnv } from '../oci/parse-env.ts'
 import { readLayers } from '../oci/read-layers.ts'
 import { isInRuntimeDirectory, type SkippedFiles } from './skipped-files.ts'
 import { applyImageLayer, resolveLayerPath } from './overlay.ts'
-import type { Spool } from './spool.ts'
+import type { ImageSpool } from './spool.ts'
 
 /** Number of entries between yields to the event loop. */
 const ENTRIES_PER_TURN = 500
@@ -34,7 +34,7 @@ export interface ImageSink {
   readonly upload: ListingSink & { add(blob: IngestedBlob): void }
   readonly leftOut: SkippedFiles
   readonly progress: { add(sizeBytes: number): void | Promise<void> }
-  readonly spool: Spool
+  readonly spool: ImageSpool
 }
 
 /** Limits that apply to all layers combined. */

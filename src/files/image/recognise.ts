@@ -25,32 +25,32 @@ const RELEASE_FILES = ['/etc/os-release', '/usr/lib/os-release']
 const RELEASE_BYTES_MAX = 64 * 1024
 const LABEL_MAX = 64
 
-export async function detectImageInfo(inside: ImageRootFs): Promise<DetectedImageInfo> {
-  return { systems: await systemsOf(inside), label: await labelOf(inside) }
+export async function detectImageInfo(rootFs: ImageRootFs): Promise<DetectedImageInfo> {
+  return { systems: await systemsOf(rootFs), label: await labelOf(rootFs) }
 }
 
-async function systemsOf(inside: ImageRootFs): Promise<readonly string[]> {
+async function systemsOf(rootFs: ImageRootFs): Promise<readonly string[]> {
   const systems = new Set<string>()
   for (const path of PROGRAMS) {
-    const bytes = await inside.read(path, PROGRAM_BYTES_MAX)
+    const bytes = await rootFs.read(path, PROGRAM_BYTES_MAX)
     const system = bytes === undefined ? undefined : parseElf(bytes)?.system
     if (system !== undefined) systems.add(system)
   }
-  return systems.size > 0 ? [...systems] : await kernelSystems(inside)
+  return systems.size > 0 ? [...systems] : await kernelSystems(rootFs)
 }
 
 /** Detects the systems from the image's kernels, since an image for `needs.kernel` may have no programs. */
-async function kernelSystems(inside: ImageRootFs): Promise<readonly string[]> {
-  const name = (await inside.list('/boot')).findLast((one) => KERNEL_NAME.test(one))
+async function kernelSystems(rootFs: ImageRootFs): Promise<readonly string[]> {
+  const name = (await rootFs.list('/boot')).findLast((one) => KERNEL_NAME.test(one))
   const bytes =
-    name === undefined ? undefined : await inside.read(`/boot/${name}`, KERNEL_BYTES_MAX)
+    name === undefined ? undefined : await rootFs.read(`/boot/${name}`, KERNEL_BYTES_MAX)
   const system = bytes && kernelSystemOf(bytes)
   return system === undefined ? [] : [system]
 }
 
-async function labelOf(inside: ImageRootFs): Promise<string> {
+async function labelOf(rootFs: ImageRootFs): Promise<string> {
   for (const path of RELEASE_FILES) {
-    const bytes = await inside.read(path, RELEASE_BYTES_MAX)
+    const bytes = await rootFs.read(path, RELEASE_BYTES_MAX)
     if (bytes === undefined) continue
     const values = valuesOf(Buffer.from(bytes).toString('utf8'))
     const name = [

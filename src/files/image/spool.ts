@@ -19,7 +19,7 @@ export interface SpoolOptions {
 }
 
 /** A temporary file that buffers an image's file contents. Dispose of it after the upload. */
-export class Spool implements Disposable {
+export class ImageSpool implements Disposable {
   readonly #file: number
   readonly #admit: SpoolOptions['admit']
   #pieces: Uint8Array[] = []

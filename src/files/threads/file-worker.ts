@@ -1,6 +1,6 @@
 /** The entry point of a file thread (see file-workers.ts): runs any number of file jobs, interleaved in slices. */
 import { parentPort } from 'node:worker_threads'
-import { FILE_JOBS, type Job, type JobName, type JobResumeValue } from './jobs.ts'
+import { FILE_JOBS, type FileJob, type JobName, type JobResumeValue } from './jobs.ts'
 import {
   serializeError,
   transferListOf,
@@ -11,7 +11,7 @@ import {
 } from './messages.ts'
 
 class ActiveJob<N extends JobName> {
-  readonly #job: Job<N>
+  readonly #job: FileJob<N>
   readonly #answer: (answer: FileJobResponse<N>) => void
   /** Values received while the job was busy. */
   readonly #inbox: JobResumeValue<N>[] = []
@@ -52,7 +52,7 @@ class ActiveJob<N extends JobName> {
     this.#advance(() => this.#job.next(sent))
   }
 
-  #advance(resume: () => ReturnType<Job<N>['next']>): void {
+  #advance(resume: () => ReturnType<FileJob<N>['next']>): void {
     if (this.#isEnded) return
     try {
       const { done, value } = resume()

@@ -13,7 +13,7 @@ import { nextTurn } from '../../io/async/map-limited.ts'
 import {
   FILE_JOBS,
   type FileJobInput,
-  type Job,
+  type FileJob,
   type JobName,
   type FileJobYield,
   type FileJobResult,
@@ -75,12 +75,12 @@ export function inlineFileWorkers(): FileWorkers {
 }
 
 class InlineJob<N extends JobName> implements RunningJob<N> {
-  readonly #job: Job<N>
+  readonly #job: FileJob<N>
   #isStopped = false
   #last: Promise<unknown> = Promise.resolve()
   #isDone = false
 
-  constructor(job: Job<N>) {
+  constructor(job: FileJob<N>) {
     this.#job = job
   }
 

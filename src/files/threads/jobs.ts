@@ -65,14 +65,14 @@ export type FileJobResult<N extends JobName> = JobTypes[N]['result']
 export type FileJobYield<N extends JobName> = JobTypes[N]['part']
 export type JobResumeValue<N extends JobName> = JobTypes[N]['sent']
 
-export type Job<N extends JobName> = Generator<
+export type FileJob<N extends JobName> = Generator<
   FileJobYield<N> | Promise<void> | undefined,
   FileJobResult<N>,
   JobResumeValue<N> | undefined
 >
 
 export const FILE_JOBS: {
-  readonly [N in JobName]: (input: FileJobInput<N>) => Job<N>
+  readonly [N in JobName]: (input: FileJobInput<N>) => FileJob<N>
 } = {
   'hash-file': hashFileJob,
   'hash-ranges': hashRangesJob,

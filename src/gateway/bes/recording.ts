@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type {
   BuildDescription,

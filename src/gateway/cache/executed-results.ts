@@ -41,7 +41,7 @@ export function resultProvenanceOf(
     hasMovableImage,
   }: { readonly derivation: Derivation; readonly hasMovableImage: boolean },
   output: BlobRef,
-  text: ClientEncoding,
+  encoding: ClientEncoding,
 ): ResultProvenance {
   const { vm } = derivation
   const forms =
@@ -50,7 +50,7 @@ export function resultProvenanceOf(
     jobs: forms.flatMap((form) => resolveDerivation(form, () => undefined) ?? []).map(jobKey),
     output: sha256(output.digest),
     traits: {
-      text: text.name,
+      text: encoding.name,
       hasHostKernel: vm !== undefined && vm.kernel === undefined,
       hasMovableImage,
     },
@@ -70,7 +70,7 @@ export interface ExecutionResultCacheDeps {
 
 interface Reader {
   /** The client's text encoding; unknown for HTTP clients. */
-  readonly text?: ClientEncoding
+  readonly encoding?: ClientEncoding
   readonly mayExecute: boolean
 }
 
@@ -134,14 +134,14 @@ export class ExecutionResultCache {
   async #find(
     cache: NamedCacheHandle,
     action: Digest,
-    { text, mayExecute }: Reader,
+    { encoding, mayExecute }: Reader,
   ): Promise<BlobRef | undefined> {
     const [value] = await cache.find([executionResultKey(action)], { isRead: true })
     if (value?.headers === undefined) return undefined
     const stored = Stored.parse(
       Object.fromEntries(value.headers.map(([name, json]) => [name, JSON.parse(json)])),
     )
-    if (text !== undefined && text.name !== stored.traits.text) return undefined
+    if (encoding !== undefined && encoding.name !== stored.traits.text) return undefined
     // The name may now refer to another image. Report a miss, so that the client's Execute call resolves it again.
     if (mayExecute && stored.traits.hasMovableImage) return undefined
     if (!(await this.#isCurrent(stored))) return undefined

@@ -69,7 +69,7 @@ export class HttpCache {
   readonly #store: BlobStore
   readonly #log: Logger
   readonly #executed: ExecutionResultCache
-  readonly #hot: SmallBlobMemoryCache
+  readonly #memoryCache: SmallBlobMemoryCache
   #uploadCount = 0
 
   constructor(
@@ -85,7 +85,7 @@ export class HttpCache {
     executed: ExecutionResultCache,
   ) {
     this.#executed = executed
-    this.#hot = new SmallBlobMemoryCache(clock)
+    this.#memoryCache = new SmallBlobMemoryCache(clock)
     this.#store = store
     this.#log = log
   }
@@ -184,10 +184,10 @@ export class HttpCache {
     const store = this.#store
     const whole =
       size <= WHOLE_BYTES_MAX
-        ? (this.#hot.get(digest) ?? (await store.read(digest, size)))
+        ? (this.#memoryCache.get(digest) ?? (await store.read(digest, size)))
         : undefined
     if (whole !== undefined) {
-      this.#hot.offer(digest, whole)
+      this.#memoryCache.offer(digest, whole)
       response.writeHead(200, headers).end(whole)
       return true
     }

@@ -117,9 +117,9 @@ export function storePath(text: string): string {
 }
 
 /** A value of a response. An array is a list of strings. */
-export type Field = number | string | readonly string[]
+export type CommandField = number | string | readonly string[]
 
-export const encodeFields = (fields: readonly Field[]): Buffer =>
+export const encodeFields = (fields: readonly CommandField[]): Buffer =>
   Buffer.concat(
     fields.map((field) => {
       if (typeof field === 'number') return encodeNarNumber(field)

@@ -1,8 +1,8 @@
 /** The messages that precede a response in the protocol of `nix-daemon`: notices, build logs and errors. */
 import { StringDecoder } from 'node:string_decoder'
 import { MeshError, messageOf } from '../../base/errors.ts'
-import { encodeFields, type Field } from './command-reader.ts'
-import type { BuildLog, BuildObserver, Client } from './session.ts'
+import { encodeFields, type CommandField } from './command-reader.ts'
+import type { NixBuildLog, BuildObserver, NixClient } from './session.ts'
 
 const MESSAGE = {
   text: 0x6f6c6d67,
@@ -19,7 +19,7 @@ const LOG_LINE_RESULT = 101
 const LINE_CHARS_MAX = 64 * 1024
 
 /** Encodes a list in which each value follows its type. */
-const typed = (...values: readonly (number | string)[]): Field[] => [
+const typed = (...values: readonly (number | string)[]): CommandField[] => [
   values.length,
   ...values.flatMap((value) => [typeof value === 'number' ? 0 : 1, value]),
 ]
@@ -28,17 +28,17 @@ const typed = (...values: readonly (number | string)[]): Field[] => [
 let lastActivity = 0
 
 export class DaemonMessages implements BuildObserver {
-  readonly #client: Client
+  readonly #client: NixClient
   readonly signal: AbortSignal
   #sending: Promise<void> = Promise.resolve()
 
-  constructor(client: Client) {
+  constructor(client: NixClient) {
     this.#client = client
     this.signal = client.signal
   }
 
   /** Ends the messages of an operation, and sends its response. */
-  respond(fields: readonly Field[]): Promise<void> {
+  respond(fields: readonly CommandField[]): Promise<void> {
     return this.#send([MESSAGE.last, ...fields])
   }
 
@@ -56,7 +56,7 @@ export class DaemonMessages implements BuildObserver {
     this.#send([MESSAGE.text, `mesh: ${text}\n`]).catch(() => undefined)
   }
 
-  async started(derivation: string, node: string): Promise<BuildLog> {
+  async started(derivation: string, node: string): Promise<NixBuildLog> {
     const id = ++lastActivity
     const text =
       node === '' ? `cache hit for '${derivation}'` : `building '${derivation}' on '${node}'`
@@ -69,7 +69,12 @@ export class DaemonMessages implements BuildObserver {
       ...typed(derivation, node, 1, 1),
       0,
     ])
-    const lineOf = (line: string): Field[] => [MESSAGE.result, id, LOG_LINE_RESULT, ...typed(line)]
+    const lineOf = (line: string): CommandField[] => [
+      MESSAGE.result,
+      id,
+      LOG_LINE_RESULT,
+      ...typed(line),
+    ]
     const decoder = new StringDecoder()
     let rest = ''
     return {
@@ -82,7 +87,7 @@ export class DaemonMessages implements BuildObserver {
     }
   }
 
-  #send(fields: readonly Field[]): Promise<void> {
+  #send(fields: readonly CommandField[]): Promise<void> {
     return (this.#sending = this.#sending.then(() => this.#client.write(encodeFields(fields))))
   }
 }

@@ -8,12 +8,12 @@ import {
   CommandReader,
   encodeFields,
   storePath,
-  type Field,
+  type CommandField,
   type PathInfo,
 } from './command-reader.ts'
 import { DaemonMessages } from './daemon-messages.ts'
 import { RemoteStore, type BuildTarget } from './remote-store.ts'
-import { LOOKUPS_AT_ONCE, type Client, type ServeDeps } from './session.ts'
+import { LOOKUPS_AT_ONCE, type NixClient, type ServeDeps } from './session.ts'
 import { buildDerivation, STATUS, wallSeconds } from './single-build.ts'
 import type { UploadedObject } from './store-objects.ts'
 
@@ -43,7 +43,7 @@ const OPERATIONS: Readonly<Record<number, string>> = {
 /** Serves operations until EOF, after the client's magic number. Throws MESH0210 on a protocol error. */
 export async function serveDaemonProtocol(
   deps: ServeDeps,
-  client: Client,
+  client: NixClient,
   reader: CommandReader,
 ): Promise<void> {
   await client.write(encodeFields([SERVER_MAGIC, VERSION]))
@@ -63,12 +63,12 @@ export async function serveDaemonProtocol(
 
 class Session {
   readonly #deps: ServeDeps
-  readonly #client: Client
+  readonly #client: NixClient
   readonly #reader: CommandReader
   readonly #messages: DaemonMessages
   readonly #store: RemoteStore
 
-  constructor(deps: ServeDeps, client: Client, reader: CommandReader) {
+  constructor(deps: ServeDeps, client: NixClient, reader: CommandReader) {
     this.#deps = deps
     this.#client = client
     this.#reader = reader
@@ -129,19 +129,19 @@ class Session {
   }
 
   /** Sends the result or the error of an operation whose arguments were read. The session continues after both. */
-  #respond(work: () => Promise<readonly Field[]>): Promise<void> {
+  #respond(work: () => Promise<readonly CommandField[]>): Promise<void> {
     return work().then(
       (fields) => this.#messages.respond(fields),
       (error: unknown) => this.#messages.fail(error),
     )
   }
 
-  async #forPath(work: (path: string) => Promise<readonly Field[]>): Promise<void> {
+  async #forPath(work: (path: string) => Promise<readonly CommandField[]>): Promise<void> {
     const path = await this.#reader.path()
     await this.#respond(() => work(path))
   }
 
-  async #pathInfo(path: string): Promise<Field[]> {
+  async #pathInfo(path: string): Promise<CommandField[]> {
     const info = await this.#store.describe(path)
     if (info === undefined) return [0]
     const { nar, references, upload } = info
@@ -160,7 +160,7 @@ class Session {
     ]
   }
 
-  async #outputMap(path: string): Promise<Field[]> {
+  async #outputMap(path: string): Promise<CommandField[]> {
     const { outputs } = (await this.#store.readDerivation(path)).derivation
     return [outputs.length, ...outputs.flatMap((output) => [output.name, output.path])]
   }
@@ -250,7 +250,7 @@ class Session {
       const startedS = wallSeconds(this.#deps)
       const results = await this.#store.build(targets)
       if (operation === 'BuildPaths') return [1]
-      const fields: Field[] = [results.length]
+      const fields: CommandField[] = [results.length]
       for (const { target, wasValid, outputs } of results) {
         fields.push(target.outputs ? `${target.path}!${target.outputs.join(',')}` : target.path)
         if (wasValid) fields.push(STATUS.valid, '', 0, 0, 0, 0)

@@ -6,9 +6,9 @@
 import { MeshError } from '../../base/errors.ts'
 import { NIX_BUILD_TIME_LIMITS } from '../../nix/mesh-derivation.ts'
 import { nixHash } from '../../nix/narinfo.ts'
-import { CommandReader, encodeFields, type Field } from './command-reader.ts'
+import { CommandReader, encodeFields, type CommandField } from './command-reader.ts'
 import { DAEMON_CLIENT_MAGIC, serveDaemonProtocol } from './daemon-session.ts'
-import type { Client, ServeDeps } from './session.ts'
+import type { NixClient, ServeDeps } from './session.ts'
 import { buildDerivation } from './single-build.ts'
 import type { LocatedStoreObject } from './store-objects.ts'
 
@@ -18,7 +18,7 @@ const SERVER_MAGIC = 0x5452eecb
 const VERSION = (2 << 8) | 5
 
 /** Serves commands until EOF, in the protocol that the client starts. Throws MESH0210 on a protocol error. */
-export async function serveNix(deps: ServeDeps, client: Client): Promise<void> {
+export async function serveNix(deps: ServeDeps, client: NixClient): Promise<void> {
   const reader = new CommandReader(client.input)
   const magic = await reader.number()
   if (magic === DAEMON_CLIENT_MAGIC) return serveDaemonProtocol(deps, client, reader)
@@ -35,13 +35,13 @@ export async function serveNix(deps: ServeDeps, client: Client): Promise<void> {
 
 class Session {
   readonly #deps: ServeDeps
-  readonly #client: Client
+  readonly #client: NixClient
   readonly #reader: CommandReader
   readonly #minor: number
 
   constructor(
     deps: ServeDeps,
-    client: Client,
+    client: NixClient,
     { reader, minor }: { readonly reader: CommandReader; readonly minor: number },
   ) {
     this.#deps = deps
@@ -80,7 +80,7 @@ class Session {
 
   async #queryPathInfos(): Promise<void> {
     const found = await this.#findAll(await this.#reader.texts())
-    const fields: Field[] = []
+    const fields: CommandField[] = []
     for (const { path, nar, references } of found.values()) {
       fields.push(path, '', references, nar.sizeBytes, nar.sizeBytes)
       if (this.#minor >= 4) fields.push(`sha256:${nixHash(nar)}`, '', [])
@@ -151,7 +151,7 @@ class Session {
     await this.#send(this.#minor >= 3 ? result : result.slice(0, 2))
   }
 
-  #send(fields: readonly Field[]): Promise<void> {
+  #send(fields: readonly CommandField[]): Promise<void> {
     return this.#client.write(encodeFields(fields))
   }
 }

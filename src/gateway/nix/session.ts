@@ -7,7 +7,7 @@ import type { NixObjectStore, UploadReporter } from './store-objects.ts'
 
 export const LOOKUPS_AT_ONCE = 64
 
-export interface BuildLog {
+export interface NixBuildLog {
   write(bytes: Uint8Array): Promise<void>
   end(): Promise<void>
 }
@@ -18,7 +18,7 @@ export interface BuildObserver {
   readonly signal: AbortSignal
   notice(text: string): void
   /** Reports that a derivation has started. `node` is empty for a cache hit. */
-  started(derivation: string, node: string): Promise<BuildLog>
+  started(derivation: string, node: string): Promise<NixBuildLog>
 }
 
 export interface ServeDeps {
@@ -35,7 +35,7 @@ export interface ServeDeps {
   readonly sign: (text: string) => string
 }
 
-export interface Client {
+export interface NixClient {
   readonly input: AsyncIterable<Uint8Array>
   /** Sends bytes to the client, and resolves when they are written. */
   readonly write: (bytes: Uint8Array) => Promise<void>

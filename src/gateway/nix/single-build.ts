@@ -10,7 +10,7 @@ import {
 import { StoreObjectFetchPlan } from '../../nix/object-plan.ts'
 import { refOfBytes } from '../../wire/core/digest.ts'
 import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
-import type { Field } from './command-reader.ts'
+import type { CommandField } from './command-reader.ts'
 import type { BuildObserver, ServeDeps } from './session.ts'
 
 export const STATUS = {
@@ -37,7 +37,7 @@ export async function buildDerivation(
   deps: ServeDeps,
   build: SingleBuild,
   observer: BuildObserver,
-): Promise<Field[]> {
+): Promise<CommandField[]> {
   const { signal } = observer
   const startedS = wallSeconds(deps)
   let status: number

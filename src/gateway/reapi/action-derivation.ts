@@ -96,7 +96,7 @@ export async function derivationOf(
   const { roots, system } = deps
   const action = await readMessage(deps, ref)
   const command = await readMessage(deps, blobRefOfDigest(action.get(proto.ACTION.commandDigest)))
-  const read = (text: string): string => roots.text.read(text)
+  const read = (text: string): string => roots.encoding.read(text)
   const directory = segmentsOf(read(command.get(proto.COMMAND.workingDirectory))).join('/')
   const paths = command.get(proto.COMMAND.outputPaths)
   const isTyped = paths.length === 0

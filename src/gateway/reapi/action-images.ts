@@ -48,7 +48,7 @@ async function ask(
   name: string,
   order: ImagePullRequest,
 ): Promise<ImageView> {
-  const calls: ImageApiClient = {
+  const imageApi: ImageApiClient = {
     ask: async (schema, path, body) =>
       parseWith(
         schema,
@@ -57,7 +57,7 @@ async function ask(
       ),
   }
   try {
-    return (await obtainImage(calls, name, order)).image
+    return (await obtainImage(imageApi, name, order)).image
   } catch (error) {
     // Avoid NOT_FOUND, which clients read as a missing blob and retry.
     if (error instanceof MeshError && error.code === 'MESH0601')

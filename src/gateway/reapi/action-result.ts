@@ -58,7 +58,7 @@ export class ActionResultBuilder {
     { exitCode, left, work, logTail = '', metadata }: FinishedAction,
   ): Promise<EncodedActionResult> {
     const refs: BlobRef[] = []
-    const write = (text: string): string => this.#roots.text.write(text)
+    const write = (text: string): string => this.#roots.encoding.write(text)
     const found = left === undefined ? [] : await this.#listing(left)
     const kept = await this.#keptOutputs(found, wanted)
     const top = work ?? this.#unpacked(kept)
@@ -231,7 +231,7 @@ export class ActionResultBuilder {
     if (hasDirectoryBlobs)
       for (const bytes of [root, ...children.values()]) to.refs.push(await this.#store.put(bytes))
     return encode(
-      set(proto.OUTPUT_DIRECTORY.path, this.#roots.text.write(path)),
+      set(proto.OUTPUT_DIRECTORY.path, this.#roots.encoding.write(path)),
       set(proto.OUTPUT_DIRECTORY.treeDigest, digestMessage(ref)),
       set(
         proto.OUTPUT_DIRECTORY.rootDirectoryDigest,
@@ -246,9 +246,9 @@ export class ActionResultBuilder {
     to: Described,
   ): Promise<Uint8Array> {
     const [files, directories, symlinks]: [Uint8Array[], Uint8Array[], Uint8Array[]] = [[], [], []]
-    const { text } = this.#roots
+    const { encoding } = this.#roots
     for (const { name: real, entry: made } of await this.#listing(entry)) {
-      const name = text.write(real)
+      const name = encoding.write(real)
       const led = await this.#led(made, to.roots)
       // Resolve only links to files: a link to a directory could form a cycle.
       const child = led?.kind === 'file' ? led : made
@@ -259,7 +259,7 @@ export class ActionResultBuilder {
         symlinks.push(
           encode(
             set(proto.SYMLINK_NODE.name, name),
-            set(proto.SYMLINK_NODE.target, text.write(child.target)),
+            set(proto.SYMLINK_NODE.target, encoding.write(child.target)),
           ),
         )
       else {

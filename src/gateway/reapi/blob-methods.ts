@@ -60,7 +60,7 @@ export interface ClientCasAccess extends Pick<CasBackend, 'obtain' | 'gather'> {
 type ReadBlobs = Pick<ClientCasAccess, 'store' | 'obtain' | 'gather'>
 
 interface Packing extends ClientCasAccess {
-  readonly compressed: ZstdBlobCodec
+  readonly zstdCodec: ZstdBlobCodec
 }
 
 /** Returns the gRPC methods for blobs. `blobsOf` selects the blobs for a call's instance name. */
@@ -69,10 +69,10 @@ export function blobMethods(
   uploads: Uploads,
 ): [path: string, Method][] {
   const cas = `/${REAPI_PACKAGE}.ContentAddressableStorage`
-  const compressed = new ZstdBlobCodec()
+  const zstdCodec = new ZstdBlobCodec()
   const packingOf: PackingOf = async (call, instance) => ({
     ...(await blobsOf(call, instance)),
-    compressed,
+    zstdCodec,
   })
   const batch = (
     answer: (blobs: Packing, request: Message, signal: AbortSignal) => Promise<Uint8Array>,
@@ -88,11 +88,11 @@ export function blobMethods(
     ['/google.bytestream.ByteStream/Read', (call) => read(packingOf, call)],
     [
       '/google.bytestream.ByteStream/Write',
-      (call) => byteStreamWrite({ uploads, compressed, blobsOf }, call),
+      (call) => byteStreamWrite({ uploads, zstdCodec, blobsOf }, call),
     ],
     [
       '/google.bytestream.ByteStream/QueryWriteStatus',
-      unary((request, call) => queryWriteStatus({ uploads, compressed, blobsOf }, request, call)),
+      unary((request, call) => queryWriteStatus({ uploads, zstdCodec, blobsOf }, request, call)),
     ],
   ]
 }
@@ -131,7 +131,7 @@ const statusMessage = (error: unknown): Uint8Array => {
 const OK = encode()
 
 async function updateBatch(
-  { store, compressed }: Packing,
+  { store, zstdCodec }: Packing,
   request: Message,
   signal: AbortSignal,
 ): Promise<Uint8Array> {
@@ -147,7 +147,7 @@ async function updateBatch(
         const compressor = one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.compressor)
         const data = one.get(proto.BATCH_UPDATE_BLOBS_REQUEST_REQUEST.data)
         if (compressor === proto.COMPRESSOR.zstd)
-          await store.put(compressed.unpacked(Readable.from([data]), ref, signal), ref)
+          await store.put(zstdCodec.unpacked(Readable.from([data]), ref, signal), ref)
         else if (compressor === proto.COMPRESSOR.identity) await store.put(data, ref)
         else
           throw new GrpcError(
@@ -317,7 +317,7 @@ async function* read(packingOf: PackingOf, call: Call): AsyncGenerator<readonly 
   const bytes =
     ref.digest === EMPTY_DIGEST ? Readable.from([]) : await openBlob(blobs, ref, range, call.signal)
   const pieces = isCompressed
-    ? blobs.compressed.packed(bytes, ref.size - offset, call.signal)
+    ? blobs.zstdCodec.packed(bytes, ref.size - offset, call.signal)
     : bytes
   for await (const piece of pieces)
     for (let at = 0; at < piece.byteLength; at += PIECE_BYTES_MAX)

@@ -16,7 +16,7 @@ const GROWTH_BYTES_MAX = 64 * 1024
 const GROWTH_SHARE_MAX = 0.02
 
 export class ZstdBlobCodec {
-  readonly #room = new WeightedSemaphore({ bytesMax: COMPRESSED_AT_ONCE })
+  readonly #semaphore = new WeightedSemaphore({ bytesMax: COMPRESSED_AT_ONCE })
 
   /** Decompresses an upload. Throws INVALID_ARGUMENT if it is not zstd, or too long for the blob. */
   async *unpacked(
@@ -24,7 +24,7 @@ export class ZstdBlobCodec {
     blob: BlobRef,
     signal: AbortSignal,
   ): AsyncGenerator<Uint8Array> {
-    await this.#room.acquire(1, signal)
+    await this.#semaphore.acquire(1, signal)
     try {
       yield* unzstd(bounded(source, blob), { windowBytesMax: WINDOW_BYTES_MAX })
     } catch (error) {
@@ -35,7 +35,7 @@ export class ZstdBlobCodec {
         `the blob ${nameOf(blob)} cannot be decompressed: ${error.message} (${code}); frames of zstd may need windows of ${WINDOW_BYTES_MAX} bytes`,
       )
     } finally {
-      this.#room.release(1)
+      this.#semaphore.release(1)
     }
   }
 
@@ -45,7 +45,7 @@ export class ZstdBlobCodec {
     size: number,
     signal: AbortSignal,
   ): AsyncGenerator<Uint8Array> {
-    await this.#room.acquire(1, signal)
+    await this.#semaphore.acquire(1, signal)
     const encoder = createZstdCompress({
       params: { [constants.ZSTD_c_compressionLevel]: 1 },
       pledgedSrcSize: size,
@@ -57,7 +57,7 @@ export class ZstdBlobCodec {
     } finally {
       encoder.destroy()
       await feeding
-      this.#room.release(1)
+      this.#semaphore.release(1)
     }
   }
 }

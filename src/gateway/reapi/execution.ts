@@ -33,7 +33,7 @@ import {
 } from './client-encoding.ts'
 import { errorResponse, responseOf, type ResponseDeps } from './execute-response.ts'
 import { InputRootConverter, MissingBlobsError, type DirEntry } from './input-roots.ts'
-import type { InvocationTracker, Connection, Invocation } from './invocations.ts'
+import type { InvocationTracker, ReapiConnection, Invocation } from './invocations.ts'
 import { inProcessJobApi, ROOT_WAIT_POLICY } from './job-port.ts'
 import { LocalResultCache, type EncodedActionResult } from './local-result-cache.ts'
 import {
@@ -81,11 +81,11 @@ export interface ExecutionDeps extends ResponseDeps, DeferredOutputDeps {
 }
 
 /** The caller of a method, after its rights were checked. */
-export interface Client {
+export interface ReapiClient {
   readonly user: string
   readonly requests: GatewayRequestApi
   readonly headers: Call['headers']
-  readonly connection: Connection
+  readonly connection: ReapiConnection
   readonly isRemote: boolean
   /** Opens the named cache for an instance name; undefined if there is no such cache. */
   readonly cacheNamed: (instance: string) => Promise<NamedCacheHandle | undefined>
@@ -119,12 +119,12 @@ interface Finished {
   readonly queuedMs: number
   /** Whether this node converted the action itself. Otherwise a user may have forged the job's action digest. */
   readonly isDerivedHere: boolean
-  readonly client: Client
+  readonly client: ReapiClient
 }
 
 /** The input and result converters for clients that use one text encoding. */
 interface Speaker {
-  readonly text: ClientEncoding
+  readonly encoding: ClientEncoding
   readonly roots: InputRootConverter
   readonly results: ActionResultBuilder
 }
@@ -132,7 +132,7 @@ interface Speaker {
 export class ExecutionService {
   readonly #deps: ExecutionDeps
   readonly #speakers: ReadonlyMap<ClientEncoding, Speaker>
-  readonly known: LocalResultCache
+  readonly resultCache: LocalResultCache
   readonly deferred: DeferredOutputs
   readonly #reruns = new WeakMap<Producer, Operation>()
   #resultCount = 0
@@ -145,25 +145,25 @@ export class ExecutionService {
     this.#deps = deps
     this.deferred = new DeferredOutputs(deps)
     this.#speakers = new Map(
-      [UTF8_CLIENT_ENCODING, LEGACY_BAZEL_ENCODING].map((text) => {
-        const roots = new InputRootConverter(deps.store, text, (absent) =>
+      [UTF8_CLIENT_ENCODING, LEGACY_BAZEL_ENCODING].map((encoding) => {
+        const roots = new InputRootConverter(deps.store, encoding, (absent) =>
           this.deferred.among(absent),
         )
-        return [text, { text, roots, results: new ActionResultBuilder(deps.store, roots) }]
+        return [encoding, { encoding, roots, results: new ActionResultBuilder(deps.store, roots) }]
       }),
     )
-    this.known = new LocalResultCache(deps)
+    this.resultCache = new LocalResultCache(deps)
     deps.watchers.share((name) => this.#operations.get(name)?.watchers ?? 0)
   }
 
   /** Records a cache lookup, which keeps its invocation active. Returns a function that counts it as a hit. */
-  lookedUp({ user, headers, connection }: Client): () => void {
+  lookedUp({ user, headers, connection }: ReapiClient): () => void {
     const invocation = this.#deps.invocations.of(user, parseClientMetadata(headers), connection)
     return () => invocation?.countHit()
   }
 
   /** Starts an operation for an Execute request. Throws RESOURCE_EXHAUSTED if too many are running. */
-  begin(request: Message, client: Client): Operation {
+  begin(request: Message, client: ReapiClient): Operation {
     const { user, headers, connection } = client
     const caller = parseClientMetadata(headers)
     const invocation = this.#deps.invocations.of(user, caller, connection)
@@ -177,7 +177,7 @@ export class ExecutionService {
   }
 
   /** Runs the client's earlier action again, as a request of its own, once for all calls that wait for it. */
-  async rerun(repeats: Producer, client: Client, signal: AbortSignal): Promise<void> {
+  async rerun(repeats: Producer, client: ReapiClient, signal: AbortSignal): Promise<void> {
     const { action, caller, user } = repeats
     if (user !== client.user) return
     let operation = this.#reruns.get(repeats)
@@ -197,7 +197,7 @@ export class ExecutionService {
     if (this.#reruns.get(repeats) === operation) this.#reruns.delete(repeats)
   }
 
-  #rerunFor({ repeats, abort }: Operation, client: Client): Rerun {
+  #rerunFor({ repeats, abort }: Operation, client: ReapiClient): Rerun {
     return async (producer) => {
       if (producer.order < (repeats?.order ?? Infinity))
         await this.rerun(producer, client, abort.signal)
@@ -206,7 +206,7 @@ export class ExecutionService {
 
   async #submit(
     operation: Operation,
-    client: Client,
+    client: ReapiClient,
     {
       isFresh,
       id = randomId(this.#deps.random, 'r'),
@@ -242,7 +242,7 @@ export class ExecutionService {
       new JobQueue(this.#deps, inProcessJobApi(requests), {
         ...kind,
         id,
-        patience: ROOT_WAIT_POLICY,
+        waitPolicy: ROOT_WAIT_POLICY,
       })
     const ending = await queue.run(this.#jobOf(operation, action), inProcessJobApi(requests))
     return { action, ending, queuedMs, isDerivedHere: true, client }
@@ -252,7 +252,7 @@ export class ExecutionService {
    * Finds an operation, even one from another endpoint or from before a restart. The coordinator decides whether
    * another user may read it. Throws NOT_FOUND or MESH0603.
    */
-  async find(name: string, client: Client): Promise<Operation> {
+  async find(name: string, client: ReapiClient): Promise<Operation> {
     const { user, requests, headers, connection } = client
     const known = this.#operations.get(name)
     if (known?.user === user) return known
@@ -286,7 +286,7 @@ export class ExecutionService {
           : new JobQueue(this.#deps, inProcessJobApi(requests), {
               ...kind,
               id,
-              patience: ROOT_WAIT_POLICY,
+              waitPolicy: ROOT_WAIT_POLICY,
             })
       this.#setStage(operation, proto.EXECUTION_STAGE.queued)
       const ending = await queue.resume(
@@ -358,8 +358,8 @@ export class ExecutionService {
     for (const listener of operation.listeners) listener()
   }
 
-  #speakerOf({ text }: ClientMetadata): Speaker {
-    const speaker = this.#speakers.get(text)
+  #speakerOf({ encoding }: ClientMetadata): Speaker {
+    const speaker = this.#speakers.get(encoding)
     assert(speaker !== undefined)
     return speaker
   }
@@ -388,7 +388,7 @@ export class ExecutionService {
   }
 
   /** Cancels an operation and notifies its watchers. Throws the same errors as `find`. */
-  async cancel(name: string, client: Client): Promise<void> {
+  async cancel(name: string, client: ReapiClient): Promise<void> {
     const { user, abort } = await this.find(name, client)
     const { id, job } = placeOf(name)
     if (user === client.user) abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
@@ -401,7 +401,7 @@ export class ExecutionService {
   async *watch(
     operation: Operation,
     signal: AbortSignal,
-    { user }: Pick<Client, 'user'>,
+    { user }: Pick<ReapiClient, 'user'>,
   ): AsyncGenerator<Uint8Array> {
     const isOwn = user === operation.user
     if (isOwn) {
@@ -511,27 +511,27 @@ export class ExecutionService {
   }
 
   async #remember(
-    { action, user, cache, speaker: { text } }: Operation,
+    { action, user, cache, speaker: { encoding } }: Operation,
     { action: derived, ending, isDerivedHere }: Finished,
     built: EncodedActionResult,
   ): Promise<void> {
     const { derivation, isCacheable } = derived
     const output = ending.outputs?.['out']
     if (!isCacheable || output?.kind !== 'dir') return
-    const result = { ...built, origin: resultProvenanceOf(derived, output, text) }
+    const result = { ...built, origin: resultProvenanceOf(derived, output, encoding) }
     await this.#deps.executed.add(cache, action.digest, result)
     // Do not remember results of named images by action digest: the name may later refer to another image.
     if (!isDerivedHere || derivation.image !== undefined || derivation.vm?.kernel !== undefined)
       return
-    if (derivation.run.cache === false) this.known.expireStamp()
-    this.known.forgetUploaded(action.digest, { text, user })
-    this.known.add(action.digest, result, { text })
+    if (derivation.run.cache === false) this.resultCache.expireStamp()
+    this.resultCache.forgetUploaded(action.digest, { encoding, user })
+    this.resultCache.add(action.digest, result, { encoding })
   }
 }
 
 /** Opens the instance's cache if the client may write to it. Errors are ignored, so that the action still runs. */
 async function writableCache(
-  { cacheNamed }: Client,
+  { cacheNamed }: ReapiClient,
   instance: string,
 ): Promise<NamedCacheHandle | undefined> {
   if (!CacheName.safeParse(instance).success) return undefined

@@ -65,14 +65,14 @@ type FindDeferred = (absent: readonly BlobRef[]) => Promise<ReadonlySet<BlobRef>
 
 export class InputRootConverter {
   readonly #store: BlobStore
-  readonly text: ClientEncoding
+  readonly encoding: ClientEncoding
   readonly #known = new BoundedMap<Digest, Promise<Made>>(KNOWN_MAX)
   readonly #findDeferred: FindDeferred | undefined
 
-  constructor(store: BlobStore, text = UTF8_CLIENT_ENCODING, findDeferred?: FindDeferred) {
+  constructor(store: BlobStore, encoding = UTF8_CLIENT_ENCODING, findDeferred?: FindDeferred) {
     this.#findDeferred = findDeferred
     this.#store = store
-    this.text = text
+    this.encoding = encoding
   }
 
   /** Converts a directory recursively. Throws MissingBlobsError with all missing blobs, or MESH0210. */
@@ -131,11 +131,11 @@ export class InputRootConverter {
       mode: 0o755,
     })
     const missing: BlobRef[] = []
-    const { text } = this
+    const { encoding } = this
     const files = directory.get(proto.DIRECTORY.files).map((node): TreeEntry => {
       const executable = node.get(proto.FILE_NODE.isExecutable)
       const file = blobRefOfDigest(node.get(proto.FILE_NODE.digest))
-      const name = text.read(node.get(proto.FILE_NODE.name))
+      const name = encoding.read(node.get(proto.FILE_NODE.name))
       checkNodeProperties(node.get(proto.FILE_NODE.nodeProperties), {
         name,
         mode: executable ? 0o755 : 0o644,
@@ -143,8 +143,8 @@ export class InputRootConverter {
       return { name, entry: { kind: 'file', ...file, executable } }
     })
     const symlinks = directory.get(proto.DIRECTORY.symlinks).map((node): TreeEntry => {
-      const target = text.read(node.get(proto.SYMLINK_NODE.target))
-      const name = text.read(node.get(proto.SYMLINK_NODE.name))
+      const target = encoding.read(node.get(proto.SYMLINK_NODE.target))
+      const name = encoding.read(node.get(proto.SYMLINK_NODE.name))
       checkNodeProperties(node.get(proto.SYMLINK_NODE.nodeProperties), { name, mode: 0o777 })
       return { name, entry: { kind: 'symlink', target } }
     })
@@ -162,7 +162,7 @@ export class InputRootConverter {
         const made = await this.#make(blobRefOfDigest(node.get(proto.DIRECTORY_NODE.digest)))
         for (const one of made.missing) missing.push(one)
         for (const one of made.deferred) deferred.add(one)
-        return { name: text.read(node.get(proto.DIRECTORY_NODE.name)), entry: made.entry }
+        return { name: encoding.read(node.get(proto.DIRECTORY_NODE.name)), entry: made.entry }
       },
     )
     if (missing.length > 0) return { entry: { kind: 'dir', ...ref }, missing, deferred: [] }

@@ -28,7 +28,7 @@ interface Deps {
   readonly endpointId?: string | undefined
 }
 
-export interface Connection {
+export interface ReapiConnection {
   readonly destroyed: boolean
   once(event: 'close', listener: () => void): unknown
 }
@@ -37,7 +37,7 @@ export class InvocationTracker {
   readonly #deps: Deps
   readonly #active = new Map<string, Invocation>()
   /** Connections that already have a close listener, which all their invocations share. */
-  readonly #watched = new WeakSet<Connection>()
+  readonly #watched = new WeakSet<ReapiConnection>()
 
   constructor(deps: Deps) {
     this.#deps = deps
@@ -47,7 +47,7 @@ export class InvocationTracker {
   of(
     user: string,
     { invocation: title }: ClientMetadata,
-    connection: Connection,
+    connection: ReapiConnection,
   ): Invocation | undefined {
     if (title === undefined) return undefined
     const key = `${user}\n${title}`
@@ -80,7 +80,7 @@ export class Invocation implements EnclosingBuild {
   readonly #onEnd: () => void
   /** One queue per combination of priority and `replacesCached`, which are fixed for a request. */
   readonly #queues = new Map<string, JobQueue>()
-  readonly #connections = new Set<Connection>()
+  readonly #connections = new Set<ReapiConnection>()
   readonly #report: BuildReport = {
     unit: 'action',
     counts: { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 },
@@ -102,12 +102,12 @@ export class Invocation implements EnclosingBuild {
     this.#onEnd = onEnd
   }
 
-  called(connection: Connection): void {
+  called(connection: ReapiConnection): void {
     if (!connection.destroyed) this.#connections.add(connection)
     this.#endLater()
   }
 
-  disconnected(connection: Connection): void {
+  disconnected(connection: ReapiConnection): void {
     if (this.#connections.delete(connection)) this.#endLater()
   }
 
@@ -137,7 +137,7 @@ export class Invocation implements EnclosingBuild {
     const queue =
       this.#queues.get(key) ??
       new JobQueue(this.#deps, inProcessJobApi(requests), {
-        patience: ROOT_WAIT_POLICY,
+        waitPolicy: ROOT_WAIT_POLICY,
         ...kind,
         id: id ?? randomId(this.#deps.random, 'r'),
         group: this,

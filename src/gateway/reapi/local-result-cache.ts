@@ -28,7 +28,7 @@ export interface EncodedActionResult {
 
 interface Teller {
   /** The text encoding of the names in the result. */
-  readonly text: ClientEncoding
+  readonly encoding: ClientEncoding
   /** The user who uploaded the result. Absent if the mesh built it. */
   readonly user?: string | undefined
 }
@@ -63,9 +63,9 @@ export class LocalResultCache {
   }
 
   /** Caches a result with the root's current cache version. Lookups of it wait until that version has been fetched. */
-  add(action: Digest, result: EncodedActionResult, { text, user }: Teller): void {
+  add(action: Digest, result: EncodedActionResult, { encoding, user }: Teller): void {
     const stamp = this.#stamp()
-    const key = keyOf(action, { text, user })
+    const key = keyOf(action, { encoding, user })
     this.#forget(key)
     this.#results.set(key, { ...result, stamp })
     this.#bytes += bytesOf(result)
@@ -77,12 +77,12 @@ export class LocalResultCache {
 
   async find(
     action: Digest,
-    { text, user }: Teller,
+    { encoding, user }: Teller,
     areHeld?: AreHeld,
   ): Promise<EncodedActionResult | undefined> {
     return (
-      (await this.#find(keyOf(action, { text, user }), areHeld)) ??
-      (await this.#find(keyOf(action, { text }), areHeld))
+      (await this.#find(keyOf(action, { encoding, user }), areHeld)) ??
+      (await this.#find(keyOf(action, { encoding }), areHeld))
     )
   }
 
@@ -116,8 +116,8 @@ export class LocalResultCache {
   }
 }
 
-const keyOf = (action: Digest, { text, user = '' }: Teller): string =>
-  `${action} ${text.name} ${user}`
+const keyOf = (action: Digest, { encoding, user = '' }: Teller): string =>
+  `${action} ${encoding.name} ${user}`
 
 const bytesOf = ({ bytes, refs }: EncodedActionResult): number =>
   RESULT_OVERHEAD_BYTES + bytes.byteLength + refs.length * REF_BYTES

@@ -15,7 +15,12 @@ import {
   type ClientCasAccess,
 } from './blob-methods.ts'
 import { downloadMethods, type DownloadDeps } from './downloads.ts'
-import { ExecutionService, operationMessage, type Client, type ExecutionDeps } from './execution.ts'
+import {
+  ExecutionService,
+  operationMessage,
+  type ReapiClient,
+  type ExecutionDeps,
+} from './execution.ts'
 import {
   REAPI_PACKAGE,
   INSTANCE_NAME_FIELD,
@@ -44,7 +49,7 @@ const SYMLINKS_ALLOWED = 2
 /** The authenticated caller of a gRPC method. */
 interface Admitted {
   /** Undefined for the holder of a token that is only for named caches. */
-  readonly client: Client | undefined
+  readonly client: ReapiClient | undefined
   /** Why the caller's token cannot be verified right now. It might grant more permissions. */
   readonly unverified?: MeshError
   /** Opens a named cache; for a member, undefined if there is none. Throws if the caller may not read it. */
@@ -66,7 +71,7 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
     assert(admitted !== undefined)
     return admitted
   }
-  const clientOf = (call: Call): Client => {
+  const clientOf = (call: Call): ReapiClient => {
     const { client } = admittedOf(call)
     assert(client !== undefined)
     return client
@@ -114,10 +119,10 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         const { client, cacheNamed } = admittedOf(call)
         const cache = await cacheNamed(request.get(INSTANCE_NAME_FIELD)).catch(unlessDenied)
         const countHit = client && executions.lookedUp(client)
-        const { text } = parseClientMetadata(call.headers)
+        const { encoding } = parseClientMetadata(call.headers)
         const built = await builtResult(deps, executions, digest, {
           cache,
-          text,
+          encoding,
           user: client?.user,
           signal: call.signal,
         })
@@ -154,10 +159,10 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
         if (result.get(proto.ACTION_RESULT.exitCode) !== 0) return bytes
         if (cache !== undefined) await putResult({ store, cache }, `ac/${digest}`, { bytes, refs })
         else
-          executions.known.add(
+          executions.resultCache.add(
             digest,
             { bytes, refs },
-            { text: parseClientMetadata(call.headers).text, user: clientOf(call).user },
+            { encoding: parseClientMetadata(call.headers).encoding, user: clientOf(call).user },
           )
         return bytes
       }),
@@ -225,17 +230,17 @@ export function reapiMethods(deps: ReapiDeps): Map<string, Method> {
 /** Looks up an executed result in the named cache and then, for members, in this node's memory. */
 async function builtResult(
   { store, executed }: ReapiDeps,
-  { known, deferred }: ExecutionService,
+  { resultCache, deferred }: ExecutionService,
   action: Digest,
   {
     cache,
-    text,
+    encoding,
     user,
     signal,
   }: {
     readonly signal: AbortSignal
     readonly cache: NamedCacheHandle | undefined
-    readonly text: ClientEncoding
+    readonly encoding: ClientEncoding
     readonly user: string | undefined
   },
 ): Promise<Uint8Array | undefined> {
@@ -244,12 +249,12 @@ async function builtResult(
     cache?.mayWrite !== true && deferred.areHeld(refs, signal)
   const remembered = async (): Promise<Uint8Array | undefined> => {
     const result =
-      user === undefined ? undefined : await known.find(action, { text, user }, areHeld)
+      user === undefined ? undefined : await resultCache.find(action, { encoding, user }, areHeld)
     if (result !== undefined) await executed.add(cache, action, result)
     return result?.bytes
   }
   const blob =
-    cache && (await executed.find(cache, action, { text, mayExecute: user !== undefined }))
+    cache && (await executed.find(cache, action, { encoding, mayExecute: user !== undefined }))
   return (blob && (await readStoredMessage(store, blob))) ?? (await remembered())
 }
 

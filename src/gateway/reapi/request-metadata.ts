@@ -29,7 +29,7 @@ export interface ClientMetadata {
   readonly job: string
   /** The name of the invocation's request: tool and invocation ID. Undefined if each action gets its own request. */
   readonly invocation: string | undefined
-  readonly text: ClientEncoding
+  readonly encoding: ClientEncoding
   /** Whether output directories must exist before the action runs, as Bazel's rules expect. */
   readonly makesDirectories: boolean
   /** Whether the client cancels explicitly, as the BuildBox tools do. Other clients just disconnect. */
@@ -52,7 +52,7 @@ export function parseClientMetadata(headers: IncomingHttpHeaders): ClientMetadat
     request: asName(request),
     job: job || 'action',
     invocation: isGrouped ? asName(`${tool.slice(0, 64)} ${invocation}`.trim()) : undefined,
-    text: writing,
+    encoding: writing,
     makesDirectories: tool === 'bazel',
     cancelsByCall: BUILDBOX.test(tool),
   }

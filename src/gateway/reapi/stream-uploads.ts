@@ -19,7 +19,7 @@ const RESUMED_BYTES_MIN = 1024 * 1024
 
 interface Deps {
   readonly uploads: Uploads
-  readonly compressed: ZstdBlobCodec
+  readonly zstdCodec: ZstdBlobCodec
   readonly blobsOf: (
     call: Call,
     instance: string,
@@ -31,7 +31,7 @@ const idOf = (call: Call, resource: string): string =>
   sha256(`${call.headers.authorization} ${resource}`)
 
 export async function* byteStreamWrite(
-  { uploads, compressed, blobsOf }: Deps,
+  { uploads, zstdCodec, blobsOf }: Deps,
   call: Call,
 ): AsyncGenerator<Uint8Array> {
   const messages = call.messages[Symbol.asyncIterator]()
@@ -52,7 +52,7 @@ export async function* byteStreamWrite(
   const startBytes = first.get(proto.WRITE_REQUEST.writeOffset)
   const position = { bytes: startBytes }
   const data = dataOf(first, next, position)
-  const body = isCompressed ? compressed.unpacked(data, ref, call.signal) : data
+  const body = isCompressed ? zstdCodec.unpacked(data, ref, call.signal) : data
   if (ref.size >= RESUMED_BYTES_MIN)
     await uploads
       .receiveNamed({ id: idOf(call, name), ref, store }, body, startBytes)

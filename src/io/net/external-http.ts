@@ -32,7 +32,9 @@ type OutwardOptions = Pick<
 export function openAgent(url: string, options: OutwardOptions): Dispatcher {
   const { connectMs, lookup, ...rest } = options
   // Node's bundled CA list lacks corporate CAs.
-  secureContext ??= createSecureContext({ ca: [...new Set([...getCACertificates('default'), ...getCACertificates('system')])] })
+  secureContext ??= createSecureContext({
+    ca: [...new Set([...getCACertificates('default'), ...getCACertificates('system')])],
+  })
   const tls = { secureContext, timeout: connectMs }
   const common = {
     ...rest,

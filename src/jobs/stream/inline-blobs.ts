@@ -46,11 +46,11 @@ export class InlineBlobs {
   readonly digests: Digest[] = []
   readonly omitted: BlobRef[] = []
   readonly #store: JobBlobs
-  readonly #seen: SentBlobTracker
+  readonly #sentBlobs: SentBlobTracker
 
-  constructor(store: JobBlobs, seen = new SentBlobTracker()) {
+  constructor(store: JobBlobs, sentBlobs = new SentBlobTracker()) {
     this.#store = store
-    this.#seen = seen
+    this.#sentBlobs = sentBlobs
   }
 
   async addInputs({ builder, args, inputs, image = [] }: ResolvedDerivation): Promise<void> {
@@ -80,13 +80,13 @@ export class InlineBlobs {
       .filter((entry) => entry.kind === 'dir')
       .map((ref) => ({ ref, path: '' }))
     for (const { ref, path } of directories) {
-      const listing = this.#seen.add(ref.digest) ? await this.#take(ref, budget) : undefined
+      const listing = this.#sentBlobs.add(ref.digest) ? await this.#take(ref, budget) : undefined
       const hasOwnFiles = isInstalled?.(`${path}/file`) !== true
       for (const { name, entry } of (listing && tryDecodeTree(listing)) ?? [])
         if (entry.kind === 'dir') directories.push({ ref: entry, path: `${path}/${name}` })
         else if (entry.kind === 'file' && hasOwnFiles) files.push(entry)
     }
-    for (const ref of files) if (this.#seen.add(ref.digest)) await this.#take(ref, budget)
+    for (const ref of files) if (this.#sentBlobs.add(ref.digest)) await this.#take(ref, budget)
   }
 
   async #take(

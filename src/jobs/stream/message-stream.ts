@@ -26,7 +26,7 @@ interface MessageStreamDeps {
 
 export class MessageStream {
   readonly #deps: MessageStreamDeps
-  readonly #packer = new PieceCompressor()
+  readonly #compressor = new PieceCompressor()
   #pieces: Uint8Array[] = []
   #timer: Timer | undefined
   #silentBeats = 0
@@ -43,7 +43,7 @@ export class MessageStream {
   /** Sends a message, preserving order. Never rejects: a failure closes the channel. */
   send(message: Uint8Array): Promise<void> {
     const { channel } = this.#deps
-    const packed = this.#packer.pack(message)
+    const packed = this.#compressor.pack(message)
     const bytes = packed ?? message
     const last = packed === undefined ? KIND.last : KIND.lastCompressed
     const sendPieces = async (): Promise<void> => {

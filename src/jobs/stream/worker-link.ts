@@ -54,7 +54,7 @@ export class WorkerLink {
   readonly #deps: WorkerLinkDeps
   readonly #channel: FrameChannel
   readonly #stream: MessageStream
-  readonly #seen = new SentBlobTracker()
+  readonly #sentBlobs = new SentBlobTracker()
   readonly #calls = new Map<number, (answer: WorkerResponse | undefined) => void>()
   /** The calls that still expect pieces of an early output. */
   readonly #early = new Map<number, { readonly sink: EarlyOutputSink; bytesLeft: number }>()
@@ -76,14 +76,15 @@ export class WorkerLink {
 
   /** Sends a job to the worker and returns its outcome. `store` has its inputs and gets its outputs. Throws only on abort. */
   async run(job: OutgoingJob, signal: AbortSignal, store: JobBlobs): Promise<WorkerOutcome> {
-    const cargo = new InlineBlobs(store, this.#seen)
-    const sending = this.#turn.then(() => this.#send(job, cargo, signal))
+    const inlineBlobs = new InlineBlobs(store, this.#sentBlobs)
+    const sending = this.#turn.then(() => this.#send(job, inlineBlobs, signal))
     this.#turn = sending.then(() => this.#stream.sent).catch(() => undefined)
     try {
       const call = await raceWithAbort(sending, signal)
       const answer = call && (await raceWithAbort(call.answer, signal))
       if (answer === undefined) return { kind: 'lost', mayHaveStarted: call !== undefined }
-      if (answer.type === 'bounced' && !answer.hasKeptBlobs) this.#seen.forget(cargo.digests)
+      if (answer.type === 'bounced' && !answer.hasKeptBlobs)
+        this.#sentBlobs.forget(inlineBlobs.digests)
       return await this.#accept(job, answer, store)
     } catch (error) {
       void sending.then(
@@ -110,18 +111,18 @@ export class WorkerLink {
 
   async #send(
     { resolved, onEarly, ...job }: OutgoingJob,
-    cargo: InlineBlobs,
+    inlineBlobs: InlineBlobs,
     signal: AbortSignal,
   ): Promise<Call | undefined> {
     if (signal.aborted) return undefined
-    await cargo.addInputs(resolved)
+    await inlineBlobs.addInputs(resolved)
     const record = this.#deps.self()
     const news = record === this.#sentRecord ? {} : { record }
     const call = this.#call({
       type: 'job',
       id: this.#nextId++,
       ...job,
-      blobs: cargo.blobs.splice(0),
+      blobs: inlineBlobs.blobs.splice(0),
       ...news,
       ...(onEarly && { wantsEarly: true }),
     })
@@ -170,7 +171,7 @@ export class WorkerLink {
     const roots = Object.values(outcome.result.outputs ?? {}).flatMap(
       (entry) => blobOf(entry) ?? [],
     )
-    for (const { digest } of stored) this.#seen.add(digest)
+    for (const { digest } of stored) this.#sentBlobs.add(digest)
     this.#deps.onBuilt([...answer.omitted, ...roots].map(({ digest }) => digest))
     return outcome
   }

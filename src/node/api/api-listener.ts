@@ -76,8 +76,8 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly offers: OfferedBlobs
   readonly clientAccess: ClientAccess
   readonly worker: NodeWorker | undefined
-  readonly room: Pick<StoreSpaceMonitor, 'now'>
-  readonly principals: CallerAuthenticator
+  readonly spaceMonitor: Pick<StoreSpaceMonitor, 'now'>
+  readonly authenticator: CallerAuthenticator
   /** Renews this node's certificate if it expires within `neededMs`. */
   readonly renew: (neededMs: number) => Promise<void>
   readonly web: WebAuthenticator
@@ -92,9 +92,9 @@ export interface ApiBackendDeps extends FetchCacheHitsDeps {
 }
 
 export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
-  const { clock, random, log, config, coordinator, store, blobs, worker, principals } = parts
+  const { clock, random, log, config, coordinator, store, blobs, worker, authenticator } = parts
   const { web, self, signal: lifetime } = parts
-  const bodies = new RequestBodyLimiter()
+  const bodyLimiter = new RequestBodyLimiter()
   const ending = (signal: AbortSignal): AbortSignal => AbortSignal.any([signal, lifetime])
   const askerOf = (
     { request, by }: IncomingApiRequest,
@@ -103,9 +103,9 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
   ): Caller => {
     switch (by) {
       case 'own':
-        return { principal: principals.local }
+        return { principal: authenticator.local }
       case 'shared':
-        return { principal: principals.shared }
+        return { principal: authenticator.shared }
       case 'tcp':
         return web.askerOf(request, subject, purpose)
     }
@@ -128,7 +128,9 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       machineProblems: [
         ...(worker?.problems ?? []),
         ...parts.listenerProblems(),
-        ...(parts.room.now.state === 'full' ? [`${parts.room.now.note}: ${DISK_SPACE_HINT}`] : []),
+        ...(parts.spaceMonitor.now.state === 'full'
+          ? [`${parts.spaceMonitor.now.note}: ${DISK_SPACE_HINT}`]
+          : []),
       ],
     })
   const mirrors = (): MirrorView[] => mirrorViews(blobs, clock)
@@ -208,15 +210,15 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     }),
     async admit({ request, by }) {
       if (by === 'own') return
-      await bodies.admit(by === 'tcp' ? memberOfUser(web.admit(request)) : by, request)
+      await bodyLimiter.admit(by === 'tcp' ? memberOfUser(web.admit(request)) : by, request)
     },
     askerOf(from, { verb, path, body, ...route }) {
       const purpose = verb === 'GET' || verb === 'HEAD' ? 'question' : 'order'
-      const asker = askerOf(from, signingDigestOfCall({ verb, path, body }), purpose)
+      const caller = askerOf(from, signingDigestOfCall({ verb, path, body }), purpose)
       const isStore = from.by !== 'tcp' || config.roles.includes('store')
       if (from.by !== 'own')
-        checkAccess(route, principalOf(asker), { name: config.name, door: from.by, isStore })
-      return asker
+        checkAccess(route, principalOf(caller), { name: config.name, door: from.by, isStore })
+      return caller
     },
     async answer(call) {
       const answer = await coordinator.answer({ ...call, hops: 0 })
@@ -257,7 +259,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       await parts
         .renew(ttlMs)
         .catch((error: unknown) => log.debug({ err: error }, 'the certificate was not renewed'))
-      const proof = Buffer.from(principals.prove(by, null, ttlMs)).toString('base64url')
+      const proof = Buffer.from(authenticator.prove(by, null, ttlMs)).toString('base64url')
       return { pass: `${BEARER_TOKEN_PREFIX}${proof}` }
     },
     events: (id, by, signal, isBrief) =>

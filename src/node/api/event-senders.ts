@@ -15,7 +15,10 @@ import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
 
-export type EventSenderDeps = Pick<ApiBackendDeps, 'coordinator' | 'principals' | 'self' | 'blobs'>
+export type EventSenderDeps = Pick<
+  ApiBackendDeps,
+  'coordinator' | 'authenticator' | 'self' | 'blobs'
+>
 
 /** Announces the stored events, and names this node as their holder. */
 async function announced(
@@ -54,7 +57,7 @@ export const tokenSender = (
 ): EventSender => ({
   user,
   async update(update) {
-    const { node, shared } = deps.principals
+    const { node, shared } = deps.authenticator
     // A node that may not speak for other users, such as a laptop, records the build as its own.
     if (!hasPermission(node.roles, 'answer'))
       return memberSender(deps, { principal: shared }).update(update)

@@ -237,9 +237,9 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     askers.set(request, backend.askerOf(incoming(request), { verb, path, body, ...route }))
   })
   const askerOf = (request: FastifyRequest): Caller => {
-    const asker = askers.get(request)
-    if (asker === undefined) throw new MeshError('MESH0001', 'nobody was asked who this is')
-    return asker
+    const caller = askers.get(request)
+    if (caller === undefined) throw new MeshError('MESH0001', 'nobody was asked who this is')
+    return caller
   }
   app.setErrorHandler((error, request, reply) =>
     sendProblem(reply, withCode(error, request.raw), backend.log),

@@ -65,7 +65,7 @@ interface ListenerParts extends Omit<
   readonly replicator: Replicator
 }
 
-export interface Listeners extends AsyncDisposable {
+export interface HttpListeners extends AsyncDisposable {
   /** Waits for pending writes. Call before the caches close. */
   finishWrites(): Promise<void>
   /** The URL by which other machines reach the HTTP server now; empty without a TCP port. */
@@ -81,7 +81,7 @@ export interface Listeners extends AsyncDisposable {
 }
 
 /** Opens the TCP port. Throws MESH0103 if it is in use, and MESH0104 for an unusable certificate. */
-export async function openListeners(deps: ListenersDeps, config: Config): Promise<Listeners> {
+export async function openListeners(deps: ListenersDeps, config: Config): Promise<HttpListeners> {
   const { clock, random, log, plane, members, endpointLinks } = deps
   await using stack = new AsyncDisposableStack()
   const uploads = stack.use(new Uploads(deps))
@@ -97,25 +97,27 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       ready.promise,
     ])
     const askStamp = (): Promise<unknown> =>
-      queryCoordinator({ coordinator, by: { principal: principals.node } }, '/api/cache-stamp')
+      queryCoordinator({ coordinator, by: { principal: authenticator.node } }, '/api/cache-stamp')
     return new Endpoint({ ...deps, caches, askStamp, web: access }, config.endpoint)
   })
   const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)
-  const { principals, doorkeeper } = members
-  const { book } = members.trust
+  const { authenticator, peerAuthorizer } = members
+  const { trustStore } = members.trust
   const shared =
-    config.endpoint && book && SharedLogins.open(deps, { directory: config.data, mesh: book.mesh })
+    config.endpoint &&
+    trustStore &&
+    SharedLogins.open(deps, { directory: config.data, mesh: trustStore.mesh })
   const sessions = await BrowserSessions.open(
-    { clock, random, log, principals, shared },
+    { clock, random, log, authenticator, shared },
     config.data,
   )
   stack.defer(() => sessions.written())
   const access = await openWebAuthenticator(
-    { principals, sessions, random },
+    { authenticator, sessions, random },
     { directory: config.data },
   )
   const logins = new RootLogins({
-    ...{ clock, principals, sessions },
+    ...{ clock, authenticator, sessions },
     ask: async (by, path, body) =>
       queryCoordinator({ coordinator: (await ready.promise).coordinator, by }, path, body),
   })
@@ -125,7 +127,7 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
     log,
     access,
     sessions,
-    doorkeeper,
+    peerAuthorizer,
     signer: deps.signer,
     server: plane.tls.digest,
     programs: deps.programs,
@@ -262,12 +264,12 @@ function endpointUrlsOf(
 }
 
 /** Returns the node's failing readiness checks. */
-function failingOf({ coordinator, room, etcdProblem }: ListenerParts): string[] {
+function failingOf({ coordinator, spaceMonitor, etcdProblem }: ListenerParts): string[] {
   // Omit the details: they contain addresses, and this response is public.
   const ofEtcd = etcdProblem() === undefined ? [] : ['etcd stores no changes: see mesh status']
   return [
     ...coordinator.problems(),
     ...ofEtcd,
-    ...(room.now.state === 'full' ? [room.now.note] : []),
+    ...(spaceMonitor.now.state === 'full' ? [spaceMonitor.now.note] : []),
   ]
 }

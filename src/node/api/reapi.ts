@@ -19,7 +19,7 @@ import { isForwarded, isPeerSameUserOrRoot } from './local-peer.ts'
 import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { findMissingBlobs } from '../../gateway/reapi/stored-blobs.ts'
-import type { Connection } from '../../gateway/reapi/invocations.ts'
+import type { ReapiConnection } from '../../gateway/reapi/invocations.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
 import type { OutputTreeIndex } from './output-trees.ts'
@@ -34,7 +34,7 @@ import { findUnheld } from '../blobs/find-unheld.ts'
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
 /** Stand-in connection for calls through a proxy. It never closes, so Bazel invocations end by idle timeout. */
-const PROXY: Connection = { destroyed: false, once: () => undefined }
+const PROXY: ReapiConnection = { destroyed: false, once: () => undefined }
 
 interface ReapiParts extends EventSenderDeps, Pick<ApiBackendDeps, 'signal' | 'blobs'> {
   readonly caches: LazyCaches

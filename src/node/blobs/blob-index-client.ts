@@ -16,7 +16,7 @@ import type { Entry } from '../../wire/core/tree.ts'
 import type { BlobLocations, LocateBlobsRequest } from '../../wire/work/work-messages.ts'
 
 /** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */
-export interface BlobIndex {
+export interface HolderIndex {
   locate(question: LocateBlobsRequest, signal: AbortSignal): Promise<BlobLocations>
   announce(announcement: BlobAnnouncement, signal: AbortSignal): Promise<BlobAnnouncementAck>
 }
@@ -34,7 +34,7 @@ interface BlobIndexClientDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly index: BlobIndex
+  readonly index: HolderIndex
   readonly sourcesOf: (peers: readonly PeerRecord[]) => readonly BlobSource[]
 }
 
@@ -46,11 +46,11 @@ const NO_INDEX: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
 export class BlobIndexClient implements Disposable {
   /** Must be notified of every blob that this node stores or loses. */
   readonly announcer: Announcer
-  readonly #finder: BlobLookups
-  readonly #index: BlobIndex
+  readonly #blobLookups: BlobLookups
+  readonly #index: HolderIndex
   readonly #clock: Clock
   #stores: { readonly all: readonly PeerRecord[]; readonly untilMs: number } | undefined
-  #directory = NO_INDEX
+  #indexResolver = NO_INDEX
 
   constructor({ clock, random, log, index, sourcesOf }: BlobIndexClientDeps) {
     this.#index = index
@@ -61,10 +61,10 @@ export class BlobIndexClient implements Disposable {
       log: log.child({ component: 'announcer' }),
       send: (_indexNode, announcement, signal) => index.announce(announcement, signal),
     })
-    this.#finder = new BlobLookups({
+    this.#blobLookups = new BlobLookups({
       clock,
       log: log.child({ component: 'finder' }),
-      directory: () => this.#directory,
+      directory: () => this.#indexResolver,
       ask: (_indexNode, question, signal) => index.locate(question, signal),
       async has(store, digests, signal) {
         for (const source of sourcesOf([store]))
@@ -77,27 +77,27 @@ export class BlobIndexClient implements Disposable {
 
   /** Must be called each time the index becomes reachable. */
   reached(indexNode: string): void {
-    if (this.#directory.indexNodes[0] !== indexNode) {
-      this.#directory = singleIndexResolver(indexNode)
-      this.announcer.use(this.#directory)
+    if (this.#indexResolver.indexNodes[0] !== indexNode) {
+      this.#indexResolver = singleIndexResolver(indexNode)
+      this.announcer.use(this.#indexResolver)
     }
     this.announcer.reached(indexNode)
-    this.#finder.forgetNobody()
+    this.#blobLookups.forgetNobody()
   }
 
   /** Handles the index's notification that blobs which were not found earlier now exist. */
   appeared(digests: Parameters<BlobLookups['appeared']>[0]): void {
-    this.#finder.appeared(digests)
+    this.#blobLookups.appeared(digests)
   }
 
   /** Caches blob locations that the index pushed ahead of a lookup. */
   told(places: BlobLocations): void {
-    this.#finder.told(places)
+    this.#blobLookups.told(places)
   }
 
   /** Numbers of messages sent and digests looked up since startup. */
   get counts(): BlobLookups['counts'] & { readonly announcements: number } {
-    return { ...this.#finder.counts, announcements: this.announcer.counts.messages }
+    return { ...this.#blobLookups.counts, announcements: this.announcer.counts.messages }
   }
 
   locate(query: LocateQuery, signal: AbortSignal): Promise<BlobLocations> {
@@ -105,7 +105,7 @@ export class BlobIndexClient implements Disposable {
     // A query that asks for trees to be copied to a store node has a side effect, so it bypasses the lookup cache.
     return entries.length > 0
       ? this.#index.locate({ refs: [...refs], entries: [...entries], failed: [...failed] }, signal)
-      : this.#finder.locate(refs, { within, signal })
+      : this.#blobLookups.locate(refs, { within, signal })
   }
 
   /** Returns the other store nodes, in the order that the index lists them. */
@@ -135,6 +135,6 @@ export class BlobIndexClient implements Disposable {
 
   [Symbol.dispose](): void {
     this.announcer[Symbol.dispose]()
-    this.#finder[Symbol.dispose]()
+    this.#blobLookups[Symbol.dispose]()
   }
 }

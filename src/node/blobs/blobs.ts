@@ -41,7 +41,7 @@ import { listReachableBlobs } from '../../store/reachable-blobs.ts'
 import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { LOCATE_ITEMS_MAX, type BlobLocations } from '../../wire/work/work-messages.ts'
-import { BlobIndexClient, type BlobIndex } from './blob-index-client.ts'
+import { BlobIndexClient, type HolderIndex } from './blob-index-client.ts'
 import { noRouteError, type ChannelKind } from './peer-routes.ts'
 import { firstReachableSource, PeerSources, type PeerSourcesDeps } from './peer-sources.ts'
 import { ByteCountingStore } from './read-meter.ts'
@@ -72,7 +72,7 @@ export interface BlobTransfersDeps extends Omit<PeerSourcesDeps, 'wrap'> {
   readonly clock: Clock
   readonly random: Random
   readonly store: BlobStore
-  readonly index: BlobIndex
+  readonly index: HolderIndex
   /** Enables chunked transfer of large blobs. If absent, blobs are fetched whole. */
   readonly parts?: ChunkTransferDeps | undefined
   /** Set on a store node with a bucket: the bucket as a source, and a store that falls back to the bucket. */
@@ -430,16 +430,16 @@ export class BlobTransfers implements AsyncDisposable {
     const { clock } = this.#deps
     const { health } = this
     const { lastly, results, signal } = options
-    const trail = new SourceQueue({ health }, [async () => sources], new Map(), lastly)
+    const sourceQueue = new SourceQueue({ health }, [async () => sources], new Map(), lastly)
     for (;;) {
       const told = await hedgedQuery(
         { clock, health },
-        trail,
+        sourceQueue,
         (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal }),
         { signal, limitMs: () => SIZE_QUERY_TIMEOUT_MS },
       )
       if (told === undefined) {
-        for (const [name, result] of trail.results) results?.set(name, result)
+        for (const [name, result] of sourceQueue.results) results?.set(name, result)
         return
       }
       yield told

@@ -53,13 +53,13 @@ export async function openDataPlane(
     { clock, log, ask },
     { holder: peerId, certificate: tls.digest },
   )
-  const book = new PeerRegistry({ clock, log }, { loopback })
+  const peerRegistry = new PeerRegistry({ clock, log }, { loopback })
   return {
     tls,
     tokens,
     gate: new BlobAccessGate({ clock, tokens, isRevoked }, { isOpen: options.isOpen, peerId }),
     sign: (facts) => signRecord({ ...facts, peerId, tls: tls.digest, loopback }),
-    find: (record) => book.find(record),
+    find: (record) => peerRegistry.find(record),
     openHttp({ name, tls: certificate }, url) {
       const token: PeerTlsCredentials['token'] = (how) => tokens.current(how)
       const access =

@@ -93,7 +93,7 @@ export class BlobAccessGate {
     if (!(socket instanceof TLSSocket) || token === undefined || typeof encoded !== 'string')
       return unauthorized('Bearer', "a client needs TLS, its node's token and a delegation")
     try {
-      if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#first())
+      if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#awaitFirstToken())
       return this.#judgeDelegation(encoded, this.#verified(token), this.#connectionOf(socket))
     } catch (error) {
       return invalidToken(error)
@@ -137,7 +137,7 @@ export class BlobAccessGate {
     const token = bearerOf(authorization)
     if (token === undefined) return unauthorized('Bearer', 'nodes of the mesh must send a token')
     try {
-      if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#first())
+      if (this.#tokens.issuer === undefined) await (this.#starting ??= this.#awaitFirstToken())
       const { roles, holder } = this.#judge(token, socket)
       if (hasPermission(roles, operation)) return undefined
       const text = `${holder} may not ${OPERATIONS[operation].text}: its roles are ${roles.join(', ')}`
@@ -148,7 +148,7 @@ export class BlobAccessGate {
   }
 
   /** Waits for this node's first access token, which names the trusted issuer. Throws MESH0603 on timeout. */
-  async #first(): Promise<void> {
+  async #awaitFirstToken(): Promise<void> {
     const reason = 'this node does not know the token issuer yet: no coordinator has answered'
     using limit = deadline(this.#clock, FIRST_MS, () => new MeshError('MESH0603', reason))
     try {

@@ -11,7 +11,7 @@ import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { openPartialBlobs } from '../../store/partial/part-directory.ts'
 import type { Config } from '../config/config.ts'
 import type { DataPlane } from './data-plane.ts'
-import type { BlobIndex } from './blob-index-client.ts'
+import type { HolderIndex } from './blob-index-client.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { openPullThroughCache } from './mirrors.ts'
 import { BlobTransfers, type BlobTransfersDeps } from './blobs.ts'
@@ -28,7 +28,7 @@ export interface BlobServicesDeps {
   readonly host: Host
   readonly peers: DataPlane
   readonly self: () => PeerRecord
-  readonly index: BlobIndex
+  readonly index: HolderIndex
   readonly onRoute: (peerId: string, isBlocked: boolean) => void
   readonly isKeeper: (peerId: string) => boolean
   readonly bucket: BlobTransfersDeps['bucket']

@@ -10,7 +10,7 @@ const PEERS_MAX = 10_000
 /** Maximum number of peers remembered to suppress repeated warnings. */
 const WARNED_MAX = 1_000
 
-interface Page {
+interface KnownPeer {
   readonly signed: PeerRecord
   readonly usable: PeerRecord
   /**
@@ -24,7 +24,7 @@ export class PeerRegistry {
   readonly #clock: Clock
   readonly #log: Logger
   readonly #loopback: string
-  readonly #pages = new BoundedMap<string, Page>(PEERS_MAX)
+  readonly #knownPeers = new BoundedMap<string, KnownPeer>(PEERS_MAX)
   readonly #warned = new Set<string>()
 
   constructor(
@@ -38,7 +38,7 @@ export class PeerRegistry {
 
   /** Returns the peer's record with only the addresses usable from here, or undefined if no signed record is known. */
   find(record: PeerRecord): PeerRecord | undefined {
-    const known = this.#pages.get(record.peerId)
+    const known = this.#knownPeers.get(record.peerId)
     // With the same signature as the cached record, return the cached one: the given fields are unverified.
     if (known !== undefined && hasSameSignature(known.signed, record)) return this.#keep(known)
     if (!isSelfSigned(record)) {
@@ -50,10 +50,10 @@ export class PeerRegistry {
     return this.#keep({ signed: record, usable: usableOf(record, this.#loopback), isAhead })
   }
 
-  #keep(page: Page): PeerRecord {
-    const { peerId } = page.signed
-    this.#pages.setNewest(peerId, page)
-    return page.usable
+  #keep(knownPeer: KnownPeer): PeerRecord {
+    const { peerId } = knownPeer.signed
+    this.#knownPeers.setNewest(peerId, knownPeer)
+    return knownPeer.usable
   }
 
   #warn({ peerId, name }: PeerRecord): void {

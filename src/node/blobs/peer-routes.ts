@@ -15,7 +15,7 @@ import { CAS_PROTOCOL } from '../../wire/work/work-messages.ts'
 import { isLoopback } from '../config/config-values.ts'
 import type { Host } from '../links/libp2p-host.ts'
 import { isListening } from '../links/probe.ts'
-import type { BlobIndex } from './blob-index-client.ts'
+import type { HolderIndex } from './blob-index-client.ts'
 import { listensOnNetwork } from '../../wire/trust/peer-addresses.ts'
 
 const ROUTES_MAX = 4_096
@@ -29,7 +29,7 @@ const CALL_BACK_MS = 1_000
 export interface PeerRoutesDeps {
   readonly clock: Clock
   readonly host: Host
-  readonly index: Pick<BlobIndex, 'locate'>
+  readonly index: Pick<HolderIndex, 'locate'>
   /** Called when a peer is online, but neither node can dial the other, and again when they have connected. */
   readonly onRoute?: (peerId: string, isBlocked: boolean) => void
 }

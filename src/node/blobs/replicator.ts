@@ -9,7 +9,7 @@ import { copyRetryMs } from '../../base/copy-retry.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { truncateText } from '../../base/shortened.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import {
   COPY_PROBLEM_CHARS_MAX,
   COPY_REASONS,
@@ -165,7 +165,7 @@ export class Replicator implements Disposable {
     const { clock } = this.#deps
     const ended = new AbortController()
     const signal = AbortSignal.any([ended.signal, this.#lifetime.signal])
-    const alarm = new ConditionVariable(clock)
+    const wakeUp = new ConditionVariable(clock)
     let isDue = false
     const run = async (): Promise<void> => {
       for (let failureCount = 0; !signal.aborted;) {
@@ -174,7 +174,7 @@ export class Replicator implements Disposable {
         isDue = false
         failureCount = (await this.#repair(goal, signal)) ? 0 : failureCount + 1
         const retryMs = failureCount === 0 ? Infinity : copyRetryMs(failureCount)
-        if (await alarm.until(() => isDue, Math.min(retryMs, goal.roundMs ?? ROUND_MS), signal))
+        if (await wakeUp.until(() => isDue, Math.min(retryMs, goal.roundMs ?? ROUND_MS), signal))
           failureCount = 0
       }
     }
@@ -183,7 +183,7 @@ export class Replicator implements Disposable {
     const watched: ReplicationGoalHandle = {
       wake() {
         isDue = true
-        alarm.ring()
+        wakeUp.ring()
       },
       [Symbol.asyncDispose]: async () => {
         this.#goals.delete(goal)

@@ -29,7 +29,7 @@ export class AccessTokenSource {
   readonly #log: Logger
   readonly #self: TokenHolder
   readonly #ask: (self: TokenHolder, signal: AbortSignal) => Promise<string>
-  readonly #first = Promise.withResolvers<void>()
+  readonly #firstToken = Promise.withResolvers<void>()
   #held: Held | undefined
   #renewing: Promise<Held> | undefined
 
@@ -59,7 +59,7 @@ export class AccessTokenSource {
 
   /** Resolves when this node has its first access token, and so knows which coordinator issues them. */
   get first(): Promise<void> {
-    return this.#first.promise
+    return this.#firstToken.promise
   }
 
   /** Requests a new token in the background. A failure is retried at the next heartbeat. */
@@ -112,7 +112,7 @@ export class AccessTokenSource {
     if (holder !== this.#self.holder || certificate !== this.#self.certificate)
       throw new MeshError('MESH0210', `the token that came is for another node, ${holder}`)
     this.#held = { text, issuer, sinceMs }
-    this.#first.resolve()
+    this.#firstToken.resolve()
     return this.#held
   }
 }

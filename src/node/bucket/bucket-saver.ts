@@ -79,7 +79,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
   readonly #writer: BucketWriter
   readonly #holds: BucketHoldController
   readonly #caches: CacheSaver
-  readonly #root: BucketWorkPoller
+  readonly #workPoller: BucketWorkPoller
   #running: Promise<unknown> | undefined
   /** The error of the last bucket maintenance run, if it failed. */
   #failure: unknown
@@ -94,7 +94,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     const { bucket, store, caches, self } = deps
     const { signal } = this.#lifetime
     this.#deps = deps
-    this.#root = new BucketWorkPoller({
+    this.#workPoller = new BucketWorkPoller({
       ...{ ...deps, signal, selfId: self.peerId, quota: bucket.quota },
       report: () => ({
         state: this.state(),
@@ -104,36 +104,36 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
         writtenBytes: this.#writer.writtenBytes,
         losses: this.#lossWallMs,
       }),
-      onWork: () => bucket.alarm.ring(),
+      onWork: () => bucket.wakeUp.ring(),
     })
     this.#gatherer = {
       served: bucket.served,
       isAtHand: ({ digest, size }) =>
         store.isListed(digest) || bucket.reader.sizeOf(digest) === size,
-      bring: (entries) => this.#root.bring(entries),
+      bring: (entries) => this.#workPoller.bring(entries),
     }
     this.#writer = new BucketWriter({ ...deps, ...bucket, obtain: (refs) => this.#obtain(refs) })
     const parts = { ...deps, ...bucket, ...this.#gatherer, writer: this.#writer }
     this.#holds = new BucketHoldController({
       ...parts,
       pins: store.pins,
-      images: () => this.#root.images,
-      lost: () => this.#root.lost,
+      images: () => this.#workPoller.images,
+      lost: () => this.#workPoller.lost,
       refresh: () => this.#refresh(),
     })
-    const ageMsOf = (id: string): number | undefined => caches.index.scope.shared(id)?.ageMs
+    const ageMsOf = (id: string): number | undefined => caches.index.cacheSet.shared(id)?.ageMs
     caches.index.replica.isLoading = () =>
       !this.#hasRestored && this.#failure === undefined && caches.catalog.self?.hasIndex === true
     this.#caches = new CacheSaver({ ...parts, ageMsOf })
   }
 
   start(): void {
-    this.#running ??= Promise.all([this.#run(), this.#root.run()])
+    this.#running ??= Promise.all([this.#run(), this.#workPoller.run()])
   }
 
   state(): BucketState {
     const { clock, bucket, self } = this.#deps
-    const { batch, isRootOld } = this.#root
+    const { batch, isRootOld } = this.#workPoller
     return bucketState(bucket, {
       node: self.name,
       nowMs: clock.nowMs(),
@@ -143,7 +143,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
       waiting:
         (batch?.entries.length ?? 0) +
         Number(this.#areCachesBehind) +
-        Number(this.#root.reportedLosses !== this.#lossWallMs),
+        Number(this.#workPoller.reportedLosses !== this.#lossWallMs),
       isRootOld,
     })
   }
@@ -152,7 +152,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
   async currentState(): Promise<BucketState> {
     const replica = await (await this.#deps.caches.ifOpen())?.indexed()
     this.#areCachesBehind =
-      replica !== undefined && this.#root.savesCaches && this.#caches.isBehind(replica)
+      replica !== undefined && this.#workPoller.savesCaches && this.#caches.isBehind(replica)
     return this.state()
   }
 
@@ -197,10 +197,10 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     const outputs = await this.#cachedOutputs(replica, scope, signal)
     if (unsaved !== undefined) {
       while (await this.#holds.round(signal)) signal.throwIfAborted()
-      if (replica !== undefined && (this.#root.savesCaches || unsaved.isLastKeeper))
+      if (replica !== undefined && (this.#workPoller.savesCaches || unsaved.isLastKeeper))
         while (await this.#caches.save(replica, signal)) signal.throwIfAborted()
       await this.#saveAbsent(
-        [...(this.#root.batch?.entries ?? []), ...unsaved.outputs, ...outputs],
+        [...(this.#workPoller.batch?.entries ?? []), ...unsaved.outputs, ...outputs],
         signal,
       )
     }
@@ -286,14 +286,15 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
         const hasMore = await this.#inTurn(() => this.#round(signal))
         if (this.#failure !== undefined) log.info('the bucket works again')
         this.#failure = undefined
-        if (this.#root.batch === undefined) this.#root.changed()
-        if (!hasMore && this.#root.batch === undefined) await bucket.alarm.wait(ROUND_MS, signal)
+        if (this.#workPoller.batch === undefined) this.#workPoller.changed()
+        if (!hasMore && this.#workPoller.batch === undefined)
+          await bucket.wakeUp.wait(ROUND_MS, signal)
         if (bucket.reader.failure !== undefined) throw bucket.reader.failure
       } catch (error) {
         if (signal.aborted) return
         if (this.#failure === undefined) log.warn({ reason: messageOf(error) }, 'the bucket failed')
         this.#failure = error
-        this.#root.changed()
+        this.#workPoller.changed()
         const atMs = clock.nowMs()
         failed = { count: atMs - failed.atMs < CALM_MS ? failed.count + 1 : 1, atMs }
         await sleep(clock, backoffMs(random, failed.count, RETRY), signal).catch(() => undefined)
@@ -312,15 +313,15 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     if (!this.#hasRestored) replica?.replica.grown.ring()
     this.#hasRestored = replica !== undefined
     const isBehind = (): boolean =>
-      replica !== undefined && this.#root.savesCaches && this.#caches.isBehind(replica)
+      replica !== undefined && this.#workPoller.savesCaches && this.#caches.isBehind(replica)
     this.#areCachesBehind = isBehind()
     if (view.doomed.values().some((pack) => isPackDeletable(view, pack)))
       await deleteMarkedPacks(bucket, [], signal)
     let hasMore = await this.#holds.round(signal)
-    const { batch } = this.#root
+    const { batch } = this.#workPoller
     if (batch !== undefined)
       await this.#paced('outputs', async () => {
-        this.#root.finish(await this.#saveOutputs(batch.entries, signal))
+        this.#workPoller.finish(await this.#saveOutputs(batch.entries, signal))
         return batch.entries.length === BATCH_ENTRIES_MAX
       })
     const isDue = this.#failure !== undefined || this.#mayWrite('caches')

@@ -9,7 +9,12 @@ import type { Random } from '../../base/random.ts'
 import type { ListedHold } from '../../store/bucket/bucket-view.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
 import type { Pin as StoredPin, Pins } from '../../store/retention/pins.ts'
-import { objectId, pinIdOf, tombstoneKey, type Hold } from '../../wire/caches/bucket-format.ts'
+import {
+  objectId,
+  pinIdOf,
+  tombstoneKey,
+  type BucketHold,
+} from '../../wire/caches/bucket-format.ts'
 import type { BucketPollResponse } from '../../wire/blobs/bucket.ts'
 import { cidOf, type Digest } from '../../wire/core/digest.ts'
 import type { Pin } from '../../wire/blobs/storage.ts'
@@ -28,7 +33,7 @@ const IMAGE_LABEL = /^image \S+ for 12D3KooW\w+$/
 
 export const isImagePin = ({ label }: Pin): boolean => IMAGE_LABEL.test(label)
 
-type Wanted = Omit<Hold, 'packs'>
+type Wanted = Omit<BucketHold, 'packs'>
 
 interface HoldKeeperDeps extends Pick<OpenBucket, 'objects' | 'view'>, GatherBlobsDeps {
   readonly clock: Clock
@@ -71,7 +76,7 @@ export class BucketHoldController {
     return this.#deps.pins.list().filter((pin) => !isImagePin(pin))
   }
 
-  held(reason: Hold['reason']): Wanted[] {
+  held(reason: BucketHold['reason']): Wanted[] {
     const holds = this.#listed.flatMap(({ hold }) => (hold?.reason === reason ? hold : []))
     return [...new Map(holds.map((hold) => [hold.digest, hold])).values()]
   }
@@ -177,7 +182,7 @@ export class BucketHoldController {
   }
 
   /** Returns whether the hold was written in the time span that a restore from backup lost, allowing for clock skew. */
-  #isOfLostTime({ atWall }: Hold): boolean {
+  #isOfLostTime({ atWall }: BucketHold): boolean {
     const lost = this.#deps.lost()
     const atWallMs = Date.parse(atWall)
     return (
@@ -203,7 +208,7 @@ export class BucketHoldController {
     return first && pinOf(first.hold ?? { digest, size: 0, kind: 'dir', label: '', atWall: '' })
   }
 
-  async #putTombstone(hold: Hold, signal: AbortSignal): Promise<void> {
+  async #putTombstone(hold: BucketHold, signal: AbortSignal): Promise<void> {
     const { clock, random, objects } = this.#deps
     const id = objectId(clock.wallMs(), random.bytes(8))
     await objects.put(tombstoneKey(id, pinIdOf(hold)), [], signal)

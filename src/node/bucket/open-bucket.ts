@@ -3,7 +3,7 @@ import { join } from 'node:path'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { BlobSource } from '../../store/blob-source.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { BucketQuota } from '../../store/bucket/bucket-quota.ts'
@@ -34,7 +34,7 @@ export interface OpenBucket {
   readonly presigner: Presigner
   /** Whether the S3 server is on loopback, which makes presigned URLs useless on other machines. */
   readonly isLocal: boolean
-  readonly alarm: ConditionVariable
+  readonly wakeUp: ConditionVariable
 }
 
 /** Opens the bucket and registers it on `stack` for disposal. Throws MESH0104 if the node lacks the `store` role. */
@@ -58,14 +58,14 @@ export async function openBucket(
   const lifetime = new AbortController()
   stack.defer(() => lifetime.abort(new MeshError('MESH0108', 'the node is stopping')))
   const { signal } = lifetime
-  const alarm = new ConditionVariable(clock)
+  const wakeUp = new ConditionVariable(clock)
   const view = new BucketView({ clock, log, objects, index })
-  const onFailure = (): void => alarm.ring()
+  const onFailure = (): void => wakeUp.ring()
   const reader = new BucketReader({ clock, objects, index, view, onFailure, signal })
   const host = new URL(bucket.base).hostname.replaceAll(/^\[|\]$/g, '')
   return {
     quota: new BucketQuota(quotaBytes),
-    ...{ log, objects, index, view, reader, alarm },
+    ...{ log, objects, index, view, reader, wakeUp },
     source: bucketSource(reader, bucket.url),
     served: withBucketFallback(store, reader, signal),
     presigner: new Presigner({ objects, reader, isHere: (digest) => store.isListed(digest) }),

@@ -3,7 +3,7 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { BucketQuota } from '../../store/bucket/bucket-quota.ts'
 import {
   CopyToNodeResponse,
@@ -45,12 +45,12 @@ export class BucketWorkPoller {
   /** A value that changes when the bucket loses data, as sent in the last report that the root acknowledged. */
   reportedLosses = 0
   readonly #deps: RootLinkDeps
-  readonly #alarm: ConditionVariable
+  readonly #wakeUp: ConditionVariable
   #done: BucketPollRequest['done']
 
   constructor(deps: RootLinkDeps) {
     this.#deps = deps
-    this.#alarm = new ConditionVariable(deps.clock)
+    this.#wakeUp = new ConditionVariable(deps.clock)
   }
 
   /** Marks the current batch as done, to be reported to the root. */
@@ -61,7 +61,7 @@ export class BucketWorkPoller {
   }
 
   changed(): void {
-    this.#alarm.ring()
+    this.#wakeUp.ring()
   }
 
   /** Reports to the root and polls for work until the signal aborts. Never rejects. */
@@ -70,7 +70,7 @@ export class BucketWorkPoller {
     while (!signal.aborted)
       try {
         const hasWaited = await this.#turn()
-        if (!hasWaited && this.#done === undefined) await this.#alarm.wait(REPORT_MS, signal)
+        if (!hasWaited && this.#done === undefined) await this.#wakeUp.wait(REPORT_MS, signal)
       } catch (error) {
         log.debug({ reason: messageOf(error) }, 'the root was not asked for outputs to save')
         this.images = undefined

@@ -38,13 +38,13 @@ export interface CacheIdentity {
 export interface ForwardingNode {
   readonly peerId: string
   readonly name: string
-  readonly standing: PeerPermissions
+  readonly permissions: PeerPermissions
 }
 
 interface AccessDeps {
   readonly clock: Clock
   readonly catalog: Pick<CacheCatalogPoller, 'current' | 'confirmed' | 'refresh' | 'openSigned'>
-  readonly principals: Pick<CallerAuthenticator, 'identify' | 'local' | 'shared'>
+  readonly authenticator: Pick<CallerAuthenticator, 'identify' | 'local' | 'shared'>
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
 
@@ -93,9 +93,9 @@ export class CacheAccess {
     isShared: boolean,
     from: ForwardingNode | undefined,
   ): Pick<Principal, 'user' | 'roles'> {
-    const { principals } = this.#deps
-    if (from === undefined) return isShared ? principals.shared : principals.local
-    const { roles, certificate } = from.standing
+    const { authenticator } = this.#deps
+    if (from === undefined) return isShared ? authenticator.shared : authenticator.local
+    const { roles, certificate } = from.permissions
     return {
       user: `${certificate?.name ?? from.name}/${isShared ? 'shared' : 'local'}`,
       roles: isShared ? roles.filter((role) => role === 'client') : roles,
@@ -103,12 +103,12 @@ export class CacheAccess {
   }
 
   #ofPass(proof: Uint8Array, from: ForwardingNode | undefined): CacheIdentity {
-    const { clock, principals } = this.#deps
+    const { clock, authenticator } = this.#deps
     const digest = sha256(Buffer.concat([proof, Buffer.from(from?.peerId ?? '')]))
     const known = this.#passes.get(digest)
     if (known !== undefined && clock.nowMs() - known.atMs < PASS_MS) return known.identity
     try {
-      const { said, principal } = principals.identify(proof, from?.peerId)
+      const { said, principal } = authenticator.identify(proof, from?.peerId)
       if (said.subject !== null) throw new Error(`${said.user} has signed a single call`)
       const identity = ofMember(principal)
       this.#passes.setNewest(digest, { identity, atMs: clock.nowMs() })

@@ -18,7 +18,7 @@ import { DurableActionCacheState } from './result-state.ts'
 export interface CacheIndex extends AsyncDisposable {
   readonly table: EntryTable
   readonly replica: Replica
-  readonly scope: LocalCacheSet
+  readonly cacheSet: LocalCacheSet
   readonly keepers: KeeperLookups
   readonly actions: ActionCache
   readonly objects: ObjectIndex
@@ -28,7 +28,7 @@ interface CacheIndexDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly signer: Signer
-  readonly book?: Revocations
+  readonly trustStore?: Revocations
   readonly catalog?: { readonly current: LocalCacheCatalog | undefined }
   /** Durable record of invalidated results. Set only on the root. */
   readonly withdrawals?: Document | undefined
@@ -36,14 +36,14 @@ interface CacheIndexDeps {
 
 /** Throws MESH0105 if another process has the index open. */
 export async function openCacheIndex(
-  { clock, log, signer, book, catalog, withdrawals }: CacheIndexDeps,
+  { clock, log, signer, trustStore, catalog, withdrawals }: CacheIndexDeps,
   { data, wasRestored = false }: { readonly data: string; readonly wasRestored?: boolean },
 ): Promise<CacheIndex> {
   await using stack = new AsyncDisposableStack()
   const table = stack.use(
     await openEntryTable({ clock, log }, { directory: join(data, 'caches/index') }),
   )
-  const scope = new LocalCacheSet(() => catalog?.current, {
+  const cacheSet = new LocalCacheSet(() => catalog?.current, {
     selfId: signer.peerId,
     isRoot: withdrawals !== undefined,
   })
@@ -51,13 +51,13 @@ export async function openCacheIndex(
   // Another leader may have changed the built-in caches, so invalidate the local entries until a keeper resends them.
   if (state.isOutdated(table.id, wasRestored)) {
     state.withdrawUnlisted()
-    await table.invalidate(Object.values(scope.own).map(({ id }) => id))
+    await table.invalidate(Object.values(cacheSet.own).map(({ id }) => id))
   }
-  const replica = stack.use(new Replica({ clock, table, scope }))
-  const keepers = new KeeperLookups({ clock, log, table, replica, scope })
+  const replica = stack.use(new Replica({ clock, table, cacheSet }))
+  const keepers = new KeeperLookups({ clock, log, table, replica, cacheSet })
   const beforeWrite = (): Promise<void> => state.claim(table.id)
-  const deps = { clock, log, signer, table, replica, scope, keepers, beforeWrite }
-  const actions = new ActionCache({ ...deps, book, state })
+  const deps = { clock, log, signer, table, replica, cacheSet, keepers, beforeWrite }
+  const actions = new ActionCache({ ...deps, trustStore, state })
   const paths = new SignedEntries(deps, 'paths')
   for (const [entries, name, format] of [
     [actions.entries, 'actions', LEGACY_ACTION_CACHE_FORMAT],
@@ -69,7 +69,7 @@ export async function openCacheIndex(
   return {
     table,
     replica,
-    scope,
+    cacheSet,
     keepers,
     actions,
     objects,

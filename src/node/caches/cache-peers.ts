@@ -4,7 +4,7 @@ import { backoffMs } from '../../base/backoff.ts'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { CatalogNode } from '../../wire/caches/cache-catalog.ts'
 import {
   CACHE_FRAME_BYTES_MAX,

@@ -57,7 +57,7 @@ export interface CacheServiceDeps
   readonly store: FsBlobStore
   readonly catalog: CacheCatalogPoller
   readonly cacheIndex: CacheIndex
-  readonly principals: CallerAuthenticator
+  readonly authenticator: CallerAuthenticator
   readonly endpointLinks: EndpointLinks
   /** The roles of a connected node; undefined once it is revoked. */
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
@@ -106,11 +106,11 @@ export class CacheService implements AsyncDisposable {
 
   /** Returns the connected replicas that may have built-in cache entries which this node lacks. */
   async ahead(): Promise<CachePeer[]> {
-    const { scope } = this.#deps.cacheIndex
-    if (!scope.isReplica())
+    const { cacheSet } = this.#deps.cacheIndex
+    if (!cacheSet.isReplica())
       return (await this.peers.firstConnected(({ hasIndex }) => hasIndex)).slice(0, 1)
     const { replication } = await this.#replica.get()
-    const others = this.peers.connected.filter(({ node }) => scope.isReplica(node.record.peerId))
+    const others = this.peers.connected.filter(({ node }) => cacheSet.isReplica(node.record.peerId))
     const unread = others.filter(({ node }) => !replication.hasRead(node.record.peerId))
     return unread.slice(0, CONTACTS_MAX)
   }
@@ -132,8 +132,8 @@ export class CacheService implements AsyncDisposable {
     this.peers.want(self === undefined ? contacts.slice(0, CONTACTS_MAX) : others)
     for (const name of this.reporter.totals.keys())
       if (!current.byName.has(name)) this.reporter.totals.delete(name)
-    const { scope, table } = this.#deps.cacheIndex
-    if (scope.isReplica() || table.head > 0) (await this.#replica.get()).onCatalog()
+    const { cacheSet, table } = this.#deps.cacheIndex
+    if (cacheSet.isReplica() || table.head > 0) (await this.#replica.get()).onCatalog()
     this.reporter.rootAnswered()
   }
 
@@ -217,40 +217,41 @@ export class CacheService implements AsyncDisposable {
     signal: AbortSignal,
   ): Promise<Uint8Array<ArrayBuffer>> {
     const { store, catalog, blobs, standingOf, self } = this.#deps
-    const standing = standingOf(peerId)
-    if (standing === undefined) throw new MeshError('MESH0603', `${peerId} is no member any more`)
+    const permissions = standingOf(peerId)
+    if (permissions === undefined)
+      throw new MeshError('MESH0603', `${peerId} is no member any more`)
     if (call.method === 'endpoint')
       return encodeObject(
         EndpointResponse,
-        await this.#deps.endpointLinks.answer(call.call, standing),
+        await this.#deps.endpointLinks.answer(call.call, permissions),
       )
     if (call.method === 'has') {
       const missing = new Set((await store.missing(call.blobs)).map(({ digest }) => digest))
       const digests = call.blobs.flatMap(({ digest }) => (missing.has(digest) ? [] : [digest]))
       return encodeObject(HasBlobsResponse, { digests })
     }
-    const { scope } = this.#deps.cacheIndex
+    const { cacheSet } = this.#deps.cacheIndex
     const isForNamed = call.method === 'find' || call.method === 'put'
-    if (isForNamed ? catalog.self?.hasIndex !== true : !scope.isReplica())
+    if (isForNamed ? catalog.self?.hasIndex !== true : !cacheSet.isReplica())
       throw new MeshError('MESH0604', `${self().name} has no index of the caches`)
     if (call.method === 'results') {
       const query = cacheQueryForJobs(call.jobs.map(sha256))
       return encodeObject(EntriesResponse, {
-        entries: await this.#builtIn(scope.root?.results.id ?? '', query),
+        entries: await this.#builtIn(cacheSet.root?.results.id ?? '', query),
       })
     }
     if (call.method === 'entries') {
-      if (!hasPermission(standing.roles, 'readResults'))
+      if (!hasPermission(permissions.roles, 'readResults'))
         throw new MeshError('MESH0603', `${peerId} may not read action cache entries`)
       return encodeObject(EntriesResponse, { entries: await this.#builtIn(call.cache, call) })
     }
     const open = await this.#replica.get()
     if (call.method === 'changes') {
-      if (!scope.isReplica(peerId))
+      if (!cacheSet.isReplica(peerId))
         throw new MeshError('MESH0603', `the root has not given ${peerId} an index of the caches`)
       return encodeObject(ChangesResponse, await open.replication.changes(call, signal))
     }
-    const from = { peerId, name: call.from.name, standing }
+    const from = { peerId, name: call.from.name, permissions }
     const identity = await this.access.identify(call.credential, from)
     const cache = await this.#readable(call.cache, identity)
     if (call.method === 'find') {
@@ -271,8 +272,8 @@ export class CacheService implements AsyncDisposable {
 
   /** Looks up entries in a built-in cache. Entries that do not fit in one response count as misses. */
   async #builtIn(id: string, query: EntryQuery): Promise<CacheEntry[]> {
-    const { scope, replica } = this.#deps.cacheIndex
-    const cache = scope.shared(id)
+    const { cacheSet, replica } = this.#deps.cacheIndex
+    const cache = cacheSet.shared(id)
     if (cache === undefined || !isBuiltIn(cache)) return []
     await replica.untilLoaded(REPLICA_LOAD_WAIT_MS)
     let bytes = 0

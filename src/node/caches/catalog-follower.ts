@@ -8,7 +8,7 @@ import type { Logger } from 'pino'
 import { deadline, sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import { replaceFileAsync } from '../../io/fs/replace-file.ts'
 import {
   SIGNED_CATALOG_FORMAT,
@@ -52,7 +52,7 @@ interface FollowerDeps {
   readonly clock: Clock
   readonly log: Logger
   /** The trust state. Undefined on a node that joined without a certificate and trusts its parent. */
-  readonly book: TrustStore | undefined
+  readonly trustStore: TrustStore | undefined
   /** Sends an API request to the root as this node. */
   readonly ask: (path: string, body: string) => Promise<unknown>
 }
@@ -64,7 +64,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
   readonly #file: string
   readonly #selfId: string
   readonly #lifetime = new AbortController()
-  readonly #alarm: ConditionVariable
+  readonly #wakeUp: ConditionVariable
   readonly #synced: ConditionVariable
   #unconfirmedUntilMs = -Infinity
   #current: IndexedCacheCatalog | undefined
@@ -81,7 +81,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
     this.#deps = deps
     this.#file = options.file
     this.#selfId = options.selfId
-    this.#alarm = new ConditionVariable(deps.clock)
+    this.#wakeUp = new ConditionVariable(deps.clock)
     this.#synced = new ConditionVariable(deps.clock)
     this.#current = this.#read()
   }
@@ -125,7 +125,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
 
   /** Polls the root now. Call this when the node gets a new parent. */
   wake(): void {
-    this.#alarm.ring()
+    this.#wakeUp.ring()
   }
 
   /**
@@ -166,7 +166,7 @@ export class CacheCatalogPoller implements AsyncDisposable {
         againMs = hasCode(error, 'MESH0601') ? OLD_ROOT_MS : RETRY_MS
       }
       this.#isWaiting = againMs === 0
-      if (againMs > 0) await this.#alarm.wait(againMs, signal)
+      if (againMs > 0) await this.#wakeUp.wait(againMs, signal)
     }
   }
 
@@ -218,11 +218,11 @@ export class CacheCatalogPoller implements AsyncDisposable {
 
   /** Verifies and decodes a catalog or grant that the root signed. Throws MESH0210, MESH0603 and certificate errors. */
   openSigned<T extends SignedByRoot>(kind: SignedObjectFormat<T>, signed: Uint8Array): T {
-    const { book, clock } = this.#deps
+    const { trustStore, clock } = this.#deps
     const said = verifySignedObject(kind, signed)
     const { certificate, root } = said
-    if (book === undefined) return said
-    if (certificate && book.admit(certificate, root, clock.wallMs()).roles.includes('root'))
+    if (trustStore === undefined) return said
+    if (certificate && trustStore.admit(certificate, root, clock.wallMs()).roles.includes('root'))
       return said
     throw new MeshError('MESH0603', `${kind.what} is signed by ${root}, which is not the root`)
   }
@@ -234,12 +234,14 @@ export class CacheCatalogPoller implements AsyncDisposable {
 
   /** Reads the catalog from disk. Ignores certificate expiry, which may have happened while this node was down. */
   #read(): IndexedCacheCatalog | undefined {
-    const { book, log } = this.#deps
+    const { trustStore, log } = this.#deps
     try {
       const signed = readFileSync(this.#file)
       const catalog = verifySignedObject(SIGNED_CATALOG_FORMAT, signed)
       const mesh = catalog.certificate && readCertificate(catalog.certificate).mesh
-      return book === undefined || mesh === book.mesh ? indexed(signed, catalog) : undefined
+      return trustStore === undefined || mesh === trustStore.mesh
+        ? indexed(signed, catalog)
+        : undefined
     } catch (error) {
       if (!hasCode(error, 'ENOENT')) log.warn({ err: error }, 'the catalog of caches is read anew')
       return undefined

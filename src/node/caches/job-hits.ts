@@ -25,7 +25,7 @@ export interface FetchCacheHitsDeps {
   readonly store: FsBlobStore
   readonly blobs: BlobTransfers
   readonly caches: LazyCaches
-  readonly book: TrustStore | undefined
+  readonly trustStore: TrustStore | undefined
 }
 
 /** Fetches the outputs of the hits from the keepers. A result whose outputs they lack is a miss. */
@@ -72,19 +72,19 @@ async function fetchOutputs(
 
 /** Returns a cache hit or undefined for each derivation, without checking that the outputs still exist. */
 async function hitsOf(
-  { caches, book }: FetchCacheHitsDeps,
+  { caches, trustStore }: FetchCacheHitsDeps,
   derivations: readonly Derivation[],
   { user, tags }: Pick<Principal, 'user' | 'tags'>,
 ): Promise<(ActionResult | undefined)[]> {
   const isRestricted =
-    (book?.policy?.agree ?? 1) > 1 || requiresVm(book?.vmPolicy, user, () => tags)
+    (trustStore?.policy?.agree ?? 1) > 1 || requiresVm(trustStore?.vmPolicy, user, () => tags)
   const jobs = derivations.map((derivation) =>
     isRestricted ? undefined : cacheableJob(derivation),
   )
   const keys = jobs.map((job) => job && jobKey(job))
-  const { actions, scope } = caches.index
+  const { actions, cacheSet } = caches.index
   const received =
-    scope.isRoot || scope.isReplica()
+    cacheSet.isRoot || cacheSet.isReplica()
       ? undefined
       : await (await caches.get()).remote.resultsOf(jobs.filter((job) => job !== undefined))
   const found = await actions.resultsOf(

@@ -60,12 +60,12 @@ export interface KeeperBlobFetcherDeps {
 
 export class KeeperBlobFetcher {
   readonly #deps: KeeperBlobFetcherDeps
-  readonly #room: CopySpaceBudget
+  readonly #spaceBudget: CopySpaceBudget
   readonly #bucket: CopyHolder
 
   constructor(deps: KeeperBlobFetcherDeps) {
     this.#deps = deps
-    this.#room = new CopySpaceBudget(deps)
+    this.#spaceBudget = new CopySpaceBudget(deps)
     this.#bucket = bucketHolder(deps.bucket?.reader)
   }
 
@@ -186,10 +186,10 @@ export class KeeperBlobFetcher {
     const { replicator, blobs } = this.#deps
     const entries: BlobEntry[] = []
     const refused: BlobEntry[] = []
-    using claim = this.#room.claim()
+    using claim = this.#spaceBudget.claim()
     for (const output of outputs) {
       const { entry } = output
-      if (kind !== 'audit' && this.#isRecent(output)) await this.#room.make(entry.size)
+      if (kind !== 'audit' && this.#isRecent(output)) await this.#spaceBudget.make(entry.size)
       if (claim.add(entry.size, kind === 'audit' ? 'audit' : 'copy')) entries.push(entry)
       else refused.push(entry)
     }
@@ -205,7 +205,7 @@ export class KeeperBlobFetcher {
   }
 
   #skips({ kind }: BlobFetchPass): boolean {
-    return kind === 'audit' && this.#room.bytesBelow('audit') <= 0
+    return kind === 'audit' && this.#spaceBudget.bytesBelow('audit') <= 0
   }
 
   #storeFor({ kind }: BlobFetchPass): Pick<FsBlobStore, 'missing' | 'read'> {

@@ -5,7 +5,7 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import { copyRetryMs } from '../../base/copy-retry.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { CacheEntry } from '../../wire/caches/cache-messages.ts'
 import type { CopyReason } from '../../wire/blobs/copies.ts'

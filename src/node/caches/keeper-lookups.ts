@@ -6,7 +6,7 @@ import type { Logger } from 'pino'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import type { Replica } from '../../store/caches/replica.ts'
@@ -40,7 +40,7 @@ interface LookupDeps {
   readonly log: Logger
   readonly table: EntryTable
   readonly replica: Replica
-  readonly scope: LocalCacheSet
+  readonly cacheSet: LocalCacheSet
 }
 
 export class KeeperLookups implements RemoteReplicas {
@@ -54,11 +54,11 @@ export class KeeperLookups implements RemoteReplicas {
   readonly #waitsUntilMs: number
 
   constructor(deps: LookupDeps) {
-    const { clock, scope, table } = deps
+    const { clock, cacheSet, table } = deps
     this.#deps = deps
     this.changed = new ConditionVariable(clock)
-    this.#isComplete = scope.isRoot && !table.isRefilling
-    this.#waitsUntilMs = scope.isRoot ? clock.nowMs() + FIRST_KEEPER_MS : 0
+    this.#isComplete = cacheSet.isRoot && !table.isRefilling
+    this.#waitsUntilMs = cacheSet.isRoot ? clock.nowMs() + FIRST_KEEPER_MS : 0
   }
 
   async find(
@@ -66,8 +66,8 @@ export class KeeperLookups implements RemoteReplicas {
     query: EntryQuery,
     { mayWait }: { readonly mayWait: boolean },
   ): Promise<CacheEntry[]> {
-    const { clock, log, replica, scope } = this.#deps
-    if (this.#isComplete || (!mayWait && !scope.isRoot)) return []
+    const { clock, log, replica, cacheSet } = this.#deps
+    if (this.#isComplete || (!mayWait && !cacheSet.isRoot)) return []
     if (mayWait) {
       await this.changed.until(
         () => this.links?.isAlone() === false,
@@ -101,7 +101,7 @@ export class KeeperLookups implements RemoteReplicas {
   }
 
   async confirmWrites(): Promise<boolean> {
-    return !this.#deps.scope.isRoot || ((await this.links?.confirmWrites()) ?? true)
+    return !this.#deps.cacheSet.isRoot || ((await this.links?.confirmWrites()) ?? true)
   }
 }
 

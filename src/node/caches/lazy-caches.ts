@@ -26,7 +26,7 @@ export async function openLazyCaches(
   options: { readonly isStore: boolean; readonly hasBucket: boolean },
 ): Promise<LazyCaches> {
   const { log, host, catalog, endpoint } = deps
-  const { table, scope, keepers } = deps.cacheIndex
+  const { table, cacheSet, keepers } = deps.cacheIndex
   let opened: CacheService | undefined
   const { get, ifOpen } = lazyResource(async () => {
     const caches = (opened = new (await import('./caches.ts')).CacheService(deps))
@@ -46,7 +46,7 @@ export async function openLazyCaches(
       options.hasBucket ||
       endpoint() !== undefined
     return (
-      (self !== undefined && hasWork) || (await table.caches()).some((id) => !scope.held.has(id))
+      (self !== undefined && hasWork) || (await table.caches()).some((id) => !cacheSet.held.has(id))
     )
   }
   const onChange = async (): Promise<void> => {
@@ -58,7 +58,7 @@ export async function openLazyCaches(
     isAlone: () =>
       mayHaveOthers() && opened?.peers.connected.some(({ node }) => node.hasIndex) !== true,
     async ahead() {
-      if (!hasPermission(deps.principals.node.roles, 'readResults')) return []
+      if (!hasPermission(deps.authenticator.node.roles, 'readResults')) return []
       const caches = catalog.hasOtherIndex ? await get() : opened
       return caches?.ahead() ?? []
     },
@@ -76,8 +76,8 @@ export async function openLazyCaches(
   })
   await onChange().catch((error: unknown) => log.warn({ err: error }, 'caches were not opened'))
   // A node that submits builds fetches the list of keepers now, so that it can use them if the root goes offline.
-  const isClient = hasPermission(deps.principals.node.roles, 'submit')
-  if (options.isStore || isClient || scope.isRoot || endpoint() !== undefined) catalog.follow()
+  const isClient = hasPermission(deps.authenticator.node.roles, 'submit')
+  if (options.isStore || isClient || cacheSet.isRoot || endpoint() !== undefined) catalog.follow()
   return {
     catalog,
     index: deps.cacheIndex,

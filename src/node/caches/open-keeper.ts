@@ -1,5 +1,5 @@
 /** Registers a keeper's replication goals. Values and outputs have separate goals, since writes wait for values. */
-import type { ConditionVariable } from '../../io/async/alarm.ts'
+import type { ConditionVariable } from '../../io/async/condition-variable.ts'
 import { blobsReferencedBy } from '../../store/caches/built-in.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
 import { retainedToBlobEntry } from '../../store/incomplete-entries.ts'
@@ -36,7 +36,7 @@ interface KeeperDeps extends KeeperBlobFetcherDeps {
 export function openKeeper(deps: KeeperDeps): Keeper {
   const { store, peers, catalog, grown } = deps
   const stack = new AsyncDisposableStack()
-  const kept = new KeeperBlobFetcher(deps)
+  const blobFetcher = new KeeperBlobFetcher(deps)
   const hasNamedCaches = (): boolean => (catalog.current?.byId.size ?? 0) > 0
   const common = {
     ...deps,
@@ -48,7 +48,7 @@ export function openKeeper(deps: KeeperDeps): Keeper {
     mark: 'copied',
     gatherMs: () => (hasNamedCaches() ? undefined : COPY_BATCH_DELAY_MS),
     fetch: (entries, pass, signal) =>
-      kept.fetchValues(
+      blobFetcher.fetchValues(
         entries.flatMap(({ inline, blob }) => (inline === undefined ? blob : [])),
         pass,
         signal,
@@ -58,7 +58,8 @@ export function openKeeper(deps: KeeperDeps): Keeper {
     reason: 'output',
     mark: 'outputs copied',
     gatherMs: () => COPY_BATCH_DELAY_MS,
-    fetch: (entries, pass, signal) => kept.fetchOutputs(entries.flatMap(outputsOf), pass, signal),
+    fetch: (entries, pass, signal) =>
+      blobFetcher.fetchOutputs(entries.flatMap(outputsOf), pass, signal),
   })
   for (const goal of [values, outputs]) {
     stack.use(goal)

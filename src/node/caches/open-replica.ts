@@ -64,7 +64,7 @@ export function openCacheReplica(
   },
 ): CacheReplica {
   const { clock, log, store, catalog, peers, blobs } = deps
-  const { table, replica, scope, actions } = deps.cacheIndex
+  const { table, replica, cacheSet, actions } = deps.cacheIndex
   const lifetime = new AbortController()
   const fromPeers = async (refs: readonly BlobRef[]): Promise<void> => {
     if (refs.length === 0) return
@@ -77,7 +77,7 @@ export function openCacheReplica(
     await blobs.fromBucket(await store.missing(refs), lifetime.signal)
   }
   const onCaughtUp = async (): Promise<void> => {
-    if (!scope.isRoot) return
+    if (!cacheSet.isRoot) return
     await actions.publishWithdrawals()
     const others = peers.connected.filter(({ node }) => node.hasIndex)
     if (table.isRefilling && others.every(({ node }) => replication.hasRead(node.record.peerId)))
@@ -95,13 +95,13 @@ export function openCacheReplica(
   const replication: Replication = new Replication({
     ...deps,
     table,
-    scope,
+    cacheSet,
     replica,
     copier,
     onCaughtUp,
     onRead,
   })
-  const sweeper = new CacheSweeper({ ...deps, table, scope, replica })
+  const sweeper = new CacheSweeper({ ...deps, table, cacheSet, replica })
   const running = sweeper.run(lifetime.signal)
   const watching = store.onSpace(deps.onChange)
   const followed = new WeakSet<CachePeer['link']>()

@@ -6,7 +6,7 @@
 import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode, messageOf } from '../../base/errors.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
 import type { Replica } from '../../store/caches/replica.ts'
 import type { EntryTable } from '../../store/caches/entry-table.ts'
@@ -45,7 +45,7 @@ interface ReplicationDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly table: EntryTable
-  readonly scope: LocalCacheSet
+  readonly cacheSet: LocalCacheSet
   readonly replica: Replica
   readonly copier: Keeper
   readonly catalog: Pick<CacheCatalogPoller, 'current' | 'self' | 'take'>
@@ -83,13 +83,13 @@ export class Replication {
 
   /** Reads the peer's log for as long as both nodes have an index and the link lasts. Never rejects. */
   async follow({ node, link }: CachePeer): Promise<void> {
-    const { clock, log, scope, onChange } = this.#deps
+    const { clock, log, cacheSet, onChange } = this.#deps
     const { peerId, name } = node.record
     const ended = new AbortController()
     void link.closed.then(() => ended.abort())
     while (!ended.signal.aborted)
       try {
-        if (scope.isReplica() && scope.isReplica(peerId)) await this.#pull({ node, link })
+        if (cacheSet.isReplica() && cacheSet.isReplica(peerId)) await this.#pull({ node, link })
         else await sleep(clock, RETRY_MS, ended.signal)
       } catch (error) {
         // A permission error is expected, and not logged, until the peer has the cache catalog that lists this node.
@@ -105,7 +105,7 @@ export class Replication {
   }
 
   async #pull({ node, link }: CachePeer): Promise<void> {
-    const { table, scope, replica, copier, catalog, onChange, onCaughtUp } = this.#deps
+    const { table, cacheSet, replica, copier, catalog, onChange, onCaughtUp } = this.#deps
     const { peerId } = node.record
     // A root without a full index replicates only the built-in caches, and rereads the log once it gets an index.
     const isBuiltInOnly = catalog.self?.hasIndex !== true
@@ -125,7 +125,7 @@ export class Replication {
     const changes = await link.call(call, ChangesResponse, ANSWER_MS)
     // Apply the peer's catalog first: the entries may belong to a cache that this node does not know yet.
     if (changes.catalog !== undefined) await catalog.take(changes.catalog)
-    if (!scope.isReplica()) return
+    if (!cacheSet.isReplica()) return
     await replica.merge(changes.entries)
     // Save the read position in the peer's log, unless cache cleanup reset that position during the call.
     if ((changes.upTo !== after || (changes.log ?? 0) !== log) && table.markOf(mark) === after)
@@ -148,7 +148,7 @@ export class Replication {
     call: Extract<CacheCall, { method: 'changes' }>,
     signal: AbortSignal,
   ): Promise<ChangesResponse> {
-    const { clock, table, scope, replica, catalog } = this.#deps
+    const { clock, table, cacheSet, replica, catalog } = this.#deps
     const { version, mayWait, log, session } = call
     const after = (log ?? table.id) === table.id ? call.after : 0
     const follower = this.#followerOf(signal)
@@ -169,7 +169,7 @@ export class Replication {
     const isWanted = (entry: CacheEntry): boolean =>
       entry.inline === undefined
         ? call.isBuiltInOnly !== true
-        : follower.hasBuiltIn && scope.shared(entry.cache) !== undefined && !isEcho(entry)
+        : follower.hasBuiltIn && cacheSet.shared(entry.cache) !== undefined && !isEcho(entry)
     const { current } = catalog
     return {
       ...{ ...position, log: table.id, entries: entries.filter(isWanted) },

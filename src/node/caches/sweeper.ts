@@ -4,7 +4,7 @@
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { LocalCacheSet } from '../../store/caches/cache-scope.ts'
 import { isCacheEntryCleared } from '../../store/caches/entry-rules.ts'
 import type { Replica } from '../../store/caches/replica.ts'
@@ -21,7 +21,7 @@ interface SweeperDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly table: EntryTable
-  readonly scope: LocalCacheSet
+  readonly cacheSet: LocalCacheSet
   readonly replica: Pick<Replica, 'trim'>
   readonly store: Pick<FsBlobStore, 'evict' | 'has' | 'onShortage'>
   readonly catalog: Pick<CacheCatalogPoller, 'current' | 'self'>
@@ -31,18 +31,18 @@ interface SweeperDeps {
 
 export class CacheSweeper {
   readonly #deps: SweeperDeps
-  readonly #alarm: ConditionVariable
+  readonly #wakeUp: ConditionVariable
   #isDue = false
 
   constructor(deps: SweeperDeps) {
     this.#deps = deps
-    this.#alarm = new ConditionVariable(deps.clock)
+    this.#wakeUp = new ConditionVariable(deps.clock)
   }
 
   /** Triggers a sweep. Call this when the catalog has changed. */
   wake(): void {
     this.#isDue = true
-    this.#alarm.ring()
+    this.#wakeUp.ring()
   }
 
   /** Sweeps repeatedly until the signal aborts. Never rejects. */
@@ -63,7 +63,7 @@ export class CacheSweeper {
       } catch (error) {
         warn(error)
       }
-      await this.#alarm.until(() => this.#isDue, SWEEP_MS, signal)
+      await this.#wakeUp.until(() => this.#isDue, SWEEP_MS, signal)
     }
   }
 
@@ -78,11 +78,11 @@ export class CacheSweeper {
   }
 
   async #sweepEntries(signal: AbortSignal): Promise<void> {
-    const { table, scope, replica, catalog, onChange } = this.#deps
+    const { table, cacheSet, replica, catalog, onChange } = this.#deps
     for (const id of await table.caches()) {
       const { current, self } = catalog
       if (current === undefined) return
-      const cache = scope.held.get(id)
+      const cache = cacheSet.held.get(id)
       const { entries } = table.usageOf(id)
       const swept = `swept ${id}`
       if (cache === undefined) {

@@ -10,14 +10,14 @@ export class ConfigFile {
   readonly path: string
   readonly value: unknown
   readonly #lines: readonly string[]
-  readonly #outline: KeyPositionIndex
+  readonly #keyPositions: KeyPositionIndex
 
   /** Parses the TOML text. Throws MESH0201 for a syntax error. */
   constructor(path: string, text: string) {
     this.path = path
     this.#lines = text.split(/\r?\n/)
-    this.#outline = new KeyPositionIndex(text, { format: 'toml' })
-    const { excess } = this.#outline
+    this.#keyPositions = new KeyPositionIndex(text, { format: 'toml' })
+    const { excess } = this.#keyPositions
     if (excess !== undefined)
       throw this.#error('MESH0201', excess.position, `nested deeper than ${DEPTH_MAX}`, [])
     this.value = this.#valueOf(text)
@@ -34,7 +34,7 @@ export class ConfigFile {
 
   /** Returns the `FILE:LINE:COLUMN` of the value at `path`, if the file has one. */
   whereOf(path: Path): string | undefined {
-    const position = this.#outline.findValue(path)
+    const position = this.#keyPositions.findValue(path)
     return position === undefined ? undefined : this.#where(position)
   }
 
@@ -45,7 +45,7 @@ export class ConfigFile {
     message: string,
     hints: readonly string[] = [],
   ): MeshError {
-    const position = this.#outline.find(side, path)
+    const position = this.#keyPositions.find(side, path)
     if (position !== undefined) return this.#error('MESH0104', position, message, hints)
     return new MeshError('MESH0104', message, { where: this.path, hints })
   }

@@ -75,7 +75,7 @@ import { attachOwnNode, type LocalHandshake } from './children/own-child.ts'
 import { SchedulerDriver } from './driver/driver.ts'
 import { ActionCacheExchange } from './blobs/shared-results.ts'
 import { RequestSourceReplicator } from './blobs/request-sources.ts'
-import { Submissions } from './routes/submissions.ts'
+import { SubmissionsApi } from './routes/submissions.ts'
 import type { TraceExport } from './driver/trace-export.ts'
 import { CoordinatorApi } from './routes/coordinator-api.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
@@ -106,7 +106,7 @@ export interface LocalCoordinatorDeps {
   readonly temporary: string
   readonly registries: RegistryConfig
   readonly signer: Signer
-  readonly ownNode: LocalWorkerLink
+  readonly localWorker: LocalWorkerLink
   readonly self: () => PeerRecord
   /** Called when a child reports finished jobs. */
   readonly onWork: (peerId: string, jobCount: number) => void
@@ -162,20 +162,20 @@ export async function openLocalCoordinator(
 
 class LocalCoordinator implements Coordinator {
   readonly driver: SchedulerDriver
-  readonly calls: DescendantRpcClient
+  readonly descendantRpc: DescendantRpcClient
   readonly pulls: ImagePullServices
   readonly bucket: BucketUploadDispatcher
-  readonly departures: NodeShutdownTracker
+  readonly shutdownTracker: NodeShutdownTracker
   readonly #deps: LocalCoordinatorDeps
   readonly #journal: Journal
   readonly #knownNodes: KnownNodesFile
   #keptAtMs = 0
   readonly #hello: LocalHandshake
   readonly #locator: LocalBlobIndex
-  readonly #rules: WorkerTrustChecker
-  readonly #submissions: Submissions
+  readonly #trustChecker: WorkerTrustChecker
+  readonly #submissions: SubmissionsApi
   readonly #results: ActionCacheExchange
-  readonly #objects: BuiltStorePathIndex
+  readonly #storePathIndex: BuiltStorePathIndex
   readonly #sources: RequestSourceReplicator
   readonly #effects: BlobEffectRunner
   readonly #leaseSets: BlobRetentionLeases
@@ -183,8 +183,8 @@ class LocalCoordinator implements Coordinator {
   #imageWatch: ReplicationGoalHandle | undefined
   readonly #children: ChildConnections
   readonly #api: CoordinatorApi
-  readonly #survey: SubtreeQueries
-  readonly #askers: MemberRateLimits
+  readonly #subtreeQueries: SubtreeQueries
+  readonly #rateLimits: MemberRateLimits
   /** Removes departed ephemeral members; undefined except at the root. */
   readonly #ephemeral: EphemeralMembers | undefined
   readonly #lifetime = new AbortController()
@@ -201,7 +201,7 @@ class LocalCoordinator implements Coordinator {
     this.#journal = journal
     this.#knownNodes = knownNodes
     this.#hello = hello
-    this.#askers = new MemberRateLimits({
+    this.#rateLimits = new MemberRateLimits({
       clock: deps.clock,
       exactMs: preciseNowMs,
       threadMs: threadCpuMs,
@@ -211,16 +211,16 @@ class LocalCoordinator implements Coordinator {
       log: log.child({ component: 'owner' }),
       journal,
       actions,
-      isTrusted: (result) => isResultTrusted(deps.members.trust.book, result),
-      mayBuild: (peerId) => this.#rules.mayBuild(peerId),
+      isTrusted: (result) => isResultTrusted(deps.members.trust.trustStore, result),
+      mayBuild: (peerId) => this.#trustChecker.mayBuild(peerId),
       signer,
       ownBlobBytes: () => blobs.movedBytes,
       onResult: (result, peerId) => {
         this.#locator.addResult(result, peerId)
-        this.#objects.learn(result)
+        this.#storePathIndex.learn(result)
         this.bucket.offer(result, { isNew: false })
       },
-      onFailureLog: (attempt, failureLog) => this.#objects.learnLog(attempt, failureLog),
+      onFailureLog: (attempt, failureLog) => this.#storePathIndex.learnLog(attempt, failureLog),
       onUnrecorded: (runs) => void auditUnrecordedJobs(deps.members.audit, runs),
       onRequestEnd:
         deps.traces && ((request) => deps.traces?.take(this.driver, request, self().name)),
@@ -239,34 +239,34 @@ class LocalCoordinator implements Coordinator {
         this.bucket.offer(result, { isNew: true })
       },
     })
-    this.calls = new DescendantRpcClient({
+    this.descendantRpc = new DescendantRpcClient({
       ...deps,
       log: log.child({ component: 'children' }),
       driver: this.driver,
       children: () => this.#children,
     })
-    this.departures = new NodeShutdownTracker({
+    this.shutdownTracker = new NodeShutdownTracker({
       ...deps,
       driver: this.driver,
-      calls: this.calls,
+      descendantRpc: this.descendantRpc,
       roots: deps.rootsApi,
       providersOf: (digest) => this.#locator.providersOf(digest),
       placeCaches: () => deps.caches().place(),
       onStoreLeaving: () => naming.onChange(),
       signal: this.#lifetime.signal,
     })
-    this.#rules = new WorkerTrustChecker({
+    this.#trustChecker = new WorkerTrustChecker({
       clock,
       members: deps.members,
       selfId: signer.peerId,
-      recordOf: (peerId) => this.calls.recordOf(peerId),
+      recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
     })
-    this.#submissions = new Submissions({
+    this.#submissions = new SubmissionsApi({
       driver: this.driver,
       members: deps.members,
-      askers: this.#askers,
+      rateLimits: this.#rateLimits,
       self,
-      policy: () => this.#rules.policy,
+      policy: () => this.#trustChecker.policy,
       hasAudits: deps.auditShare > 0,
       onAccepted: (request, submitted) => {
         this.#locator.addSources(submitted)
@@ -277,41 +277,41 @@ class LocalCoordinator implements Coordinator {
     this.#results = new ActionCacheExchange({
       driver: this.driver,
       actions,
-      mayBuild: (peerId) => this.#rules.mayBuild(peerId),
+      mayBuild: (peerId) => this.#trustChecker.mayBuild(peerId),
     })
-    this.#objects = new BuiltStorePathIndex({ objects: deps.objects, driver: this.driver })
+    this.#storePathIndex = new BuiltStorePathIndex({ objects: deps.objects, driver: this.driver })
     const { registrar } = deps.members.trust
     this.#ephemeral = registrar && new EphemeralMembers({ clock, driver: this.driver, registrar })
     this.#locator = new LocalBlobIndex({
       clock,
       random,
       log: log.child({ component: 'locator' }),
-      recordOf: (peerId) => this.calls.recordOf(peerId),
+      recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
       nameOf: (peerId) => this.driver.scheduler.nodes.get(peerId)?.record.name,
       stores: () => this.driver.scheduler.stores(),
       self,
-      callDown: (peerId, call, signal) => this.calls.move(peerId, call, signal),
-      tell: (peerId, digests) => void this.calls.tellAppeared(peerId, digests),
+      callDown: (peerId, call, signal) => this.descendantRpc.move(peerId, call, signal),
+      tell: (peerId, digests) => void this.descendantRpc.tellAppeared(peerId, digests),
     })
     const holders: RemoteBlobCopierDeps = {
-      recordOf: (peerId) => this.calls.recordOf(peerId),
+      recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
       providersOf: (digest) => this.#locator.providersOf(digest),
       onCopied: (entry, peerId) => this.#locator.add(entry, peerId),
-      carry: (peerId, call, limit) => this.calls.carry(peerId, call, limit),
+      carry: (peerId, call, limit) => this.descendantRpc.carry(peerId, call, limit),
     }
     const check: BlobEffectRunnerDeps['check'] = (peerId, entries, limit) =>
-      this.calls.check(peerId, entries, limit)
+      this.descendantRpc.check(peerId, entries, limit)
     const { replicator } = deps
-    const copying = { ...holders, check, replicator, carrier: new RemoteBlobCopier(holders) }
+    const copying = { ...holders, check, replicator, copier: new RemoteBlobCopier(holders) }
     this.#sources = new RequestSourceReplicator({
       driver: this.driver,
       replicator,
       // The submitter is waiting, so use a timeout to move on from an unresponsive store node.
-      carrier: new RemoteBlobCopier({
+      copier: new RemoteBlobCopier({
         ...holders,
-        carry: (peerId, call, limit) => this.calls.move(peerId, call, limit),
+        carry: (peerId, call, limit) => this.descendantRpc.move(peerId, call, limit),
       }),
-      isStore: (peerId) => this.calls.recordOf(peerId)?.roles.includes('store') === true,
+      isStore: (peerId) => this.descendantRpc.recordOf(peerId)?.roles.includes('store') === true,
       signal: this.#lifetime.signal,
     })
     this.#effects = new BlobEffectRunner({
@@ -326,7 +326,7 @@ class LocalCoordinator implements Coordinator {
       ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
       state: this.driver.scheduler.state,
       isRoot: !deps.hasParents,
-      currentStateOf: (peerId) => this.departures.bucketOf(peerId),
+      currentStateOf: (peerId) => this.shutdownTracker.bucketOf(peerId),
       restoration: deps.members.trust.restoration,
       hasCaches: () => deps.caches().list().length > 0,
       signal: this.#lifetime.signal,
@@ -338,18 +338,18 @@ class LocalCoordinator implements Coordinator {
       providersOf: (digest) =>
         this.#locator
           .providersOf(digest)
-          .filter((peerId) => this.calls.recordOf(peerId) !== undefined),
-      call: (peerId, keep, limit) => this.calls.keep(peerId, keep, limit),
+          .filter((peerId) => this.descendantRpc.recordOf(peerId) !== undefined),
+      call: (peerId, keep, limit) => this.descendantRpc.keep(peerId, keep, limit),
     })
     this.#imageKeeper = new ImageReplicationGoal({
       clock,
       log: log.child({ component: 'images' }),
       images: this.driver.scheduler.state.images,
       selfId: signer.peerId,
-      stores: () => this.departures.stores(),
+      stores: () => this.shutdownTracker.stores(),
       ...copying,
       onKept: holders.onCopied,
-      hold: (peerId, hold, limit) => this.calls.holdImages(peerId, hold, limit),
+      hold: (peerId, hold, limit) => this.descendantRpc.holdImages(peerId, hold, limit),
     })
     this.#children = new ChildConnections({
       driver: this.driver,
@@ -363,27 +363,27 @@ class LocalCoordinator implements Coordinator {
       },
       onWork: deps.onWork,
       standingOf: (peerId) => this.#standingOf(peerId),
-      policy: () => this.#rules.policy,
+      policy: () => this.#trustChecker.policy,
       judge: (record, by) =>
         authorizePeerRecord(record, {
-          book: deps.members.trust.book,
+          trustStore: deps.members.trust.trustStore,
           by,
           nowWallMs: clock.wallMs(),
         }),
     })
-    deps.members.doorkeeper.onArrival((arrival) => this.#children.checkArrival(arrival))
-    this.#survey = new SubtreeQueries({
+    deps.members.peerAuthorizer.onArrival((arrival) => this.#children.checkArrival(arrival))
+    this.#subtreeQueries = new SubtreeQueries({
       clock,
       driver: this.driver,
       self,
       subtrees: () => this.#children.subtrees,
-      refusalOf: (peerId) => deps.members.doorkeeper.refusalOf(peerId),
+      refusalOf: (peerId) => deps.members.peerAuthorizer.refusalOf(peerId),
     })
     const { secrets, audit } = deps.members
     const naming = {
       images: this.driver.scheduler.state.images,
       record: (fact: ImageJournalRecord) => this.driver.applyDurably({ type: 'image', fact }),
-      keeper: this.#imageKeeper,
+      replicationGoal: this.#imageKeeper,
       onChange: () => {
         this.#imageKeeper.nameOrigins()
         this.#imageWatch?.wake()
@@ -404,29 +404,29 @@ class LocalCoordinator implements Coordinator {
       onWork: deps.onWork,
       actions,
       self,
-      survey: this.#survey,
+      subtreeQueries: this.#subtreeQueries,
       images,
       pulls: this.pulls,
       bucket: this.bucket,
       copies: () => this.copies(),
-      departures: this.departures,
-      objects: this.#objects,
+      shutdownTracker: this.shutdownTracker,
+      storePathIndex: this.#storePathIndex,
       uploads: new UploadedStorePathIndex({
         ...this.#deps,
         audit: this.#deps.members.audit,
-        recordOf: (peerId) => this.calls.recordOf(peerId),
+        recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
         signal: this.#lifetime.signal,
       }),
       members: deps.membersApi,
       secrets,
-      onTags: () => deps.ownNode.changed(),
+      onTags: () => deps.localWorker.changed(),
       machines: deps.members.machines,
       caches: deps.caches,
       roots: deps.rootsApi,
       clock,
-      tellPower: (node) => void this.calls.tellPower(node),
+      tellPower: (node) => void this.descendantRpc.tellPower(node),
       onLeft: (request) => this.#sources.want(request),
-      checkPower: (node, programs) => this.calls.checkPower(node, programs),
+      checkPower: (node, programs) => this.descendantRpc.checkPower(node, programs),
       partFrom: (peerId, reason) => this.#children.part(peerId, reason),
       saveOutputs: (node, resting) => {
         const { scheduler } = this.driver
@@ -444,7 +444,7 @@ class LocalCoordinator implements Coordinator {
       tickets: deps.members.tickets,
       dashboard: () => (deps.members.trust.registrar && deps.caches().endpointUrl) ?? deps.httpUrl,
       readTree: (ref, root, signal) => readDirectory(deps, ref, { root, signal }),
-      openLogs: () => this.#rules.policy?.openLogs ?? false,
+      openLogs: () => this.#trustChecker.policy?.openLogs ?? false,
       signal: this.#lifetime.signal,
     })
   }
@@ -521,12 +521,12 @@ class LocalCoordinator implements Coordinator {
   async answer({ verb, path, body, by, hops }: ApiCall): Promise<ApiResponse> {
     try {
       const subject = signingDigestOfCall({ verb, path, body })
-      const principal = this.#deps.members.principals.judge(
+      const principal = this.#deps.members.authenticator.judge(
         by,
         subject,
         verb === 'POST' ? 'order' : 'question',
       )
-      if (by.proof !== undefined) this.#askers.begin(principal)
+      if (by.proof !== undefined) this.#rateLimits.begin(principal)
       return await this.#api.answer({ verb, path, body, principal, hops, via: by.via })
     } catch (error) {
       return problemResponse(error)
@@ -540,14 +540,14 @@ class LocalCoordinator implements Coordinator {
   ): AsyncIterable<string> {
     const { clock, self, members } = this.#deps
     const subject = signingDigestOfEventStream(request)
-    const principal = members.principals.judge(by, subject, 'question')
+    const principal = members.authenticator.judge(by, subject, 'question')
     this.#api.checkEvents(request, principal)
     const both = AbortSignal.any([signal, this.#lifetime.signal])
     const deps = {
       driver: this.driver,
       clock,
       ownerName: self().name,
-      turn: () => (by.proof === undefined ? Promise.resolve() : this.#askers.turn(principal)),
+      turn: () => (by.proof === undefined ? Promise.resolve() : this.#rateLimits.turn(principal)),
     }
     const found = this.#api.findRequest(request)
     const events =
@@ -581,7 +581,7 @@ class LocalCoordinator implements Coordinator {
   async token(to: TokenHolder, { via }: Pick<ForwardedCallContext, 'via'>): Promise<string> {
     const { clock, signer, members } = this.#deps
     const { roles } =
-      via === undefined ? members.principals.node : this.#children.standingOf(to.holder, via)
+      via === undefined ? members.authenticator.node : this.#children.standingOf(to.holder, via)
     const { holder, certificate } = to
     const by = via === undefined ? {} : { via }
     const token = { holder, certificate, roles: [...roles], ...by }
@@ -635,26 +635,26 @@ class LocalCoordinator implements Coordinator {
     call: Extract<NodeRpcCall, { method: 'survey' }>,
     signal: AbortSignal,
   ): Promise<ApiResponse> {
-    return this.#survey.answer(call, signal)
+    return this.#subtreeQueries.answer(call, signal)
   }
 
   /** Has the local worker prefetch the inputs of its queued leases. */
   expectLeases(): void {
     const { leasesAhead } = this.driver.scheduler
-    if (leasesAhead.length > 0) this.#deps.ownNode.expect(leasesAhead)
+    if (leasesAhead.length > 0) this.#deps.localWorker.expect(leasesAhead)
   }
 
   catchUp(): void {
-    this.#deps.ownNode.catchUp()
+    this.#deps.localWorker.catchUp()
   }
 
   start(self: PeerRecord): void {
     attachOwnNode(
       {
         driver: this.driver,
-        ownNode: this.#deps.ownNode,
+        localWorker: this.#deps.localWorker,
         desired: (peerId, seq) => this.#children.desired(peerId, seq),
-        tags: () => this.#rules.ownTags,
+        tags: () => this.#trustChecker.ownTags,
       },
       self,
       this.#hello,
@@ -683,7 +683,7 @@ class LocalCoordinator implements Coordinator {
     const { nowMs, wallMs } = this.driver.moment()
     this.driver.timeline.beat(nowMs)
     this.driver.archive()
-    this.driver.history.take(wallMs, { ...this.totals(), ended: this.driver.tally.jobs })
+    this.driver.history.take(wallMs, { ...this.totals(), ended: this.driver.jobMetrics.jobs })
     this.#children.heartbeat()
     this.#keepNodes()
     this.#api.power
@@ -700,8 +700,8 @@ class LocalCoordinator implements Coordinator {
   }
 
   #standingOf(peerId: string): PeerPermissions {
-    const standing = this.#deps.members.doorkeeper.standingOf(peerId)
-    if (standing !== undefined) return standing
+    const permissions = this.#deps.members.peerAuthorizer.standingOf(peerId)
+    if (permissions !== undefined) return permissions
     throw new MeshError('MESH0123', `${peerId} does not belong to this mesh any more`)
   }
 

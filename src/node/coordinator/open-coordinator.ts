@@ -61,7 +61,7 @@ export interface OpenedCoordinator {
   readonly local: LocalCoordinator
   readonly links: Links
   readonly traces: TraceExport | undefined
-  readonly teller: RootListBroadcaster | undefined
+  readonly broadcaster: RootListBroadcaster | undefined
   /** Locates the current leader among the roots; set only if the node has parents. */
   readonly finder?: Pick<RootFinder, 'knowsSeveralRoots'>
   /** The API of named caches; undefined except at the root. */
@@ -75,13 +75,13 @@ export async function openCoordinator(
   stack: AsyncDisposableStack,
 ): Promise<OpenedCoordinator> {
   const { clock, log, host, members, self, version, boot } = deps
-  const { trust, principals, settings } = members
+  const { trust, authenticator, settings } = members
   const meshWide = settings?.config ?? config
   const traces =
     config.otlp === undefined
       ? undefined
       : stack.use(new TraceExport({ clock, log, name: config.name, version }, config.otlp))
-  const recordOf = (peerId: string): PeerRecord | undefined => local.calls.recordOf(peerId)
+  const recordOf = (peerId: string): PeerRecord | undefined => local.descendantRpc.recordOf(peerId)
   const cachesApi =
     trust.registrar &&
     stack.use(
@@ -90,10 +90,10 @@ export async function openCoordinator(
           ...deps,
           log: log.child({ component: 'caches' }),
           trust,
-          principals,
+          authenticator,
           recordOf,
           hasBucket: (peerId) => local.bucket.isAt(peerId),
-          isLeaving: (peerId) => local.departures.isLeaving(peerId),
+          isLeaving: (peerId) => local.shutdownTracker.isLeaving(peerId),
           documents: deps.state.documents,
         },
         { data: config.data, settings: meshWide.trust },
@@ -106,7 +106,7 @@ export async function openCoordinator(
       traces,
       rootsApi: rootsApiOf(deps.roots ?? singleRootCluster(self, version), {
         members,
-        beforeMove: async () => teller?.flush(),
+        beforeMove: async () => broadcaster?.flush(),
         onResumed: async () => cachesApi?.tokens.resume(),
       }),
       caches() {
@@ -127,17 +127,17 @@ export async function openCoordinator(
     await cachesApi?.reload(next.trust)
   })
   stack.use(followRevocations(trust, local.driver))
-  const teller = deps.roots && new RootListBroadcaster(clock, deps.roots)
+  const broadcaster = deps.roots && new RootListBroadcaster(clock, deps.roots)
   const onLink: LinkAuthorizer['onLink'] = (link, how) => {
-    members.rules.onLink(link, how)
-    teller?.add(link)
+    members.linkAuthorizer.onLink(link, how)
+    broadcaster?.add(link)
   }
   const links = new Links(
-    { clock, log, host, rules: { ...members.rules, onLink } },
+    { clock, log, host, linkAuthorizer: { ...members.linkAuthorizer, onLink } },
     { mesh: version, boot, record: self, epoch: () => local.epoch },
   )
   if (config.parents.length === 0)
-    return { coordinator: stack.use(local), local, links, traces, teller, cachesApi }
+    return { coordinator: stack.use(local), local, links, traces, broadcaster, cachesApi }
   const finder = stack.use(openFinder(deps, config))
   const coordinator = await openTreeCoordinator(
     {
@@ -156,12 +156,20 @@ export async function openCoordinator(
           .catch((error: unknown) => log.warn({ err: error }, 'addresses not kept'))
         return link
       },
-      principals,
+      authenticator,
       may: (operation) => hasPermission(members.own().roles, operation),
     },
     { directory: join(config.data, 'outbox'), addresses: config.parents },
   )
-  return { coordinator: stack.use(coordinator), local, finder, links, traces, teller, cachesApi }
+  return {
+    coordinator: stack.use(coordinator),
+    local,
+    finder,
+    links,
+    traces,
+    broadcaster,
+    cachesApi,
+  }
 }
 
 function openFinder(
@@ -170,7 +178,7 @@ function openFinder(
 ): RootFinder {
   const termAt = async (address: string, root: string): Promise<number | undefined> => {
     const greet = (peerId: string): Handshake | undefined =>
-      peerId === root ? members.doorkeeper.greet() : undefined
+      peerId === root ? members.peerAuthorizer.greet() : undefined
     const { answer } = await probeHandshake({ clock, log }, address, {
       seed,
       limitMs: PROBE_MS,

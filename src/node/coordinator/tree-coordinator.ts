@@ -106,7 +106,7 @@ export interface TreeCoordinatorDeps {
   readonly onParent: () => void
   readonly finder: Pick<RootFinder, 'start' | 'take'>
   readonly power: LocalPowerControl
-  readonly principals: CallerAuthenticator
+  readonly authenticator: CallerAuthenticator
   /** Returns whether this node's roles permit the operation. */
   readonly may: (operation: OperationName) => boolean
 }
@@ -145,7 +145,7 @@ class TreeCoordinator implements Coordinator {
           verb: 'POST',
           path,
           body: '',
-          by: { principal: deps.principals.node },
+          by: { principal: deps.authenticator.node },
           hops: 0,
         }),
     })
@@ -247,7 +247,7 @@ class TreeCoordinator implements Coordinator {
       case 'handOver':
         return encodeObject(
           HandOverResponse,
-          await this.#local.calls.handOver(self().peerId, call.call, signal),
+          await this.#local.descendantRpc.handOver(self().peerId, call.call, signal),
         )
       case 'roots':
         this.#deps.finder.take(call.list, parentId)
@@ -255,7 +255,7 @@ class TreeCoordinator implements Coordinator {
       case 'survey':
         return encodeObject(ApiResponse, await this.#local.survey(call, signal))
       case 'down': {
-        if (call.to !== self().peerId) return this.#local.calls.passDown(call, signal)
+        if (call.to !== self().peerId) return this.#local.descendantRpc.passDown(call, signal)
         const inner = decodeObject(NodeRpcCall, call.call, 'call that was passed down')
         if (inner.method === 'down') throw new MeshError('MESH0603', 'a call that goes down twice')
         return this.#serveParent(inner, { signal, peerId: parentId })
@@ -301,7 +301,7 @@ class TreeCoordinator implements Coordinator {
     if (this.#answersFor(asked)) return this.#local.handOver(asked, from)
     const { proof, partOf } = asked
     const request = { ...asked }
-    if (proof !== undefined) request.proof = this.#deps.principals.passOn(proof, via)
+    if (proof !== undefined) request.proof = this.#deps.authenticator.passOn(proof, via)
     // If this node coordinates the open request, give the forwarded part its own id, or clients could not follow it.
     if (partOf !== undefined && this.#local.ownsRequest(partOf)) request.partOf = asked.id
     return this.#link().call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
@@ -310,7 +310,7 @@ class TreeCoordinator implements Coordinator {
   /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */
   async submit(asked: RequestWire, by: Caller): Promise<string | undefined> {
     const subject = signingDigestOfRequest(asked)
-    const proof = this.#deps.principals.prove(by, subject, SUBMISSION_SIGNATURE_TTL_MS)
+    const proof = this.#deps.authenticator.prove(by, subject, SUBMISSION_SIGNATURE_TTL_MS)
     const request = { ...asked, proof }
     return this.#answersFor(request) ? this.#local.submit(request) : this.#outgoing.send(request)
   }
@@ -350,7 +350,7 @@ class TreeCoordinator implements Coordinator {
   }
 
   async #handUpOrders(): Promise<void> {
-    const by = { principal: this.#deps.principals.local }
+    const by = { principal: this.#deps.authenticator.local }
     try {
       await forwardNodeCommands({
         driver: this.#local.driver,
@@ -437,7 +437,7 @@ class TreeCoordinator implements Coordinator {
         }),
     )
     try {
-      const proof = this.#deps.principals.prove(by, signingDigestOfCall({ verb, path, body }))
+      const proof = this.#deps.authenticator.prove(by, signingDigestOfCall({ verb, path, body }))
       const call: NodeRpcCall = { method: 'api', verb, path, body, proof, hops }
       return await this.#link().call(call, ApiResponse, { signal: limit.signal })
     } catch (error) {
@@ -451,9 +451,9 @@ class TreeCoordinator implements Coordinator {
   }
 
   async *events(id: string, by: Caller, from: EventStreamOptions): AsyncIterable<string> {
-    const { clock, principals } = this.#deps
+    const { clock, authenticator } = this.#deps
     const { hops, signal, isBrief } = from
-    const absence = new RootOutageNotices(clock)
+    const outageNotices = new RootOutageNotices(clock)
     while (!signal.aborted) {
       if (this.#local.ownsRequest(id)) {
         yield* this.#local.events(id, by, from)
@@ -473,7 +473,7 @@ class TreeCoordinator implements Coordinator {
       if (request !== undefined) {
         const view = this.#view(request)
         // Report the root's outage both in the request view and as an event. Clients read either, and drop duplicates.
-        const notices = absence.tell(view.notices.join('; '))
+        const notices = outageNotices.tell(view.notices.join('; '))
         const at = new Date(clock.wallMs()).toISOString()
         if (notices.length > 0)
           yield encodeEventLines([{ type: 'request', at, request: view }, ...notices])
@@ -484,7 +484,7 @@ class TreeCoordinator implements Coordinator {
         if (link === undefined) throw rootUnreachableError(this.#uplink.status())
         if (!link.isHeard) throw parentUnresponsiveError(link)
         using heard = abortWhenUnresponsive(clock, link, signal)
-        const proof = principals.prove(by, signingDigestOfEventStream(id))
+        const proof = authenticator.prove(by, signingDigestOfEventStream(id))
         for await (const { status, body, places } of link.stream(
           { method: 'events', request: id, proof, hops, ...(isBrief === true ? { isBrief } : {}) },
           ApiResponse,
@@ -492,7 +492,7 @@ class TreeCoordinator implements Coordinator {
         )) {
           if (status !== 200)
             throw new MeshError('MESH0601', `request ${id} is not known to the root`)
-          for (const notice of absence.ends()) yield encodeEventLines([notice])
+          for (const notice of outageNotices.ends()) yield encodeEventLines([notice])
           if (places !== undefined) {
             this.#deps.blobs.index.told(places)
             from.onPlaces?.(places)
@@ -507,7 +507,7 @@ class TreeCoordinator implements Coordinator {
         const reason = messageOf(error)
         if (!hasCode(error, 'MESH0120'))
           this.#deps.log.info({ request: id, reason }, 'events broke off')
-        for (const notice of absence.lasts(reason)) yield encodeEventLines([notice])
+        for (const notice of outageNotices.lasts(reason)) yield encodeEventLines([notice])
         await sleep(clock, RETRY_MS, signal)
       }
     }

@@ -58,7 +58,7 @@ interface Passed {
 
 export class HandOver {
   readonly #deps: HandOverDeps
-  readonly #taker: HandOverReceiver
+  readonly #handOverReceiver: HandOverReceiver
   /** Running scans for data that only this node has, keyed by whether they also copy that data. */
   readonly #checks = new Map<boolean, Promise<Passed>>()
   #isLeaving = false
@@ -67,7 +67,7 @@ export class HandOver {
 
   constructor(deps: HandOverDeps) {
     this.#deps = deps
-    this.#taker = new HandOverReceiver(deps)
+    this.#handOverReceiver = new HandOverReceiver(deps)
   }
 
   async answer(call: HandOverCall): Promise<HandOverResponse> {
@@ -76,7 +76,7 @@ export class HandOver {
         return this.#deps.saver ? { bucket: await this.#deps.saver.currentState() } : {}
       case 'offer':
         if (this.#isLeaving) throw new MeshError('MESH0108', 'the node is stopping')
-        return { lacking: await this.#taker.answer(call.from, call.offer) }
+        return { lacking: await this.#handOverReceiver.answer(call.from, call.offer) }
       case 'check':
         return this.#check({ copies: call.handsOver })
     }

@@ -127,7 +127,7 @@ export class HandOverReceiver {
     if (takes) await open.replica.merge(entries)
     await open.table.sync()
     const isLacking = (entry: CacheEntry): boolean => {
-      const cache = caches.index.scope.shared(entry.cache)
+      const cache = caches.index.cacheSet.shared(entry.cache)
       if (cache === undefined) return true
       // Do not report expired or just merged entries as lacking: if one is absent after a merge, the quota evicted it.
       if (takes || !isCacheEntryLive(entry, cache, clock.wallMs())) return false

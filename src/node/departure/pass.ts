@@ -78,7 +78,7 @@ export class HandOverPass {
     }
     const replica = await (await caches.ifOpen())?.indexed()
     const hasUnsaved = replica !== undefined && this.#bucket?.hasCaches !== true
-    const isRootsIndex = replica === undefined && caches.index.scope.isRoot
+    const isRootsIndex = replica === undefined && caches.index.cacheSet.isRoot
     if (hasUnsaved || isRootsIndex) await this.#entries()
     const keepsAll = isCut || (self().roles.includes('store') && this.#bucket === undefined)
     if (keepsAll && successors.length === 0 && this.#bucket === undefined) this.#countStore()
@@ -141,8 +141,8 @@ export class HandOverPass {
 
   /** Offers the part of the change log that the most advanced keeper has not read. */
   async #entries(): Promise<void> {
-    const { table, scope } = this.#deps.caches.index
-    const caches = new Map([...scope.held].filter(([id]) => scope.shared(id) !== undefined))
+    const { table, cacheSet } = this.#deps.caches.index
+    const caches = new Map([...cacheSet.held].filter(([id]) => cacheSet.shared(id) !== undefined))
     const { head } = table
     const count = (id: string, entries: number): void => {
       const name = caches.get(id)?.name ?? id

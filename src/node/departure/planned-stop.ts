@@ -12,7 +12,7 @@ const LAST_PASS_MS = 2_000
 
 interface PlannedStopDeps {
   readonly clock: Clock
-  readonly ownNode: LocalWorkerLink
+  readonly localWorker: LocalWorkerLink
   readonly handOver: Pick<HandOver, 'leave' | 'report'>
   readonly running: () => number
   /** Whether the node is a worker without the store role. */
@@ -32,12 +32,12 @@ export class PlannedStop {
   }
 
   async drain(limit: AbortSignal): Promise<void> {
-    const { clock, ownNode, running, isPlainWorker, awaitsRoot } = this.#deps
+    const { clock, localWorker, running, isPlainWorker, awaitsRoot } = this.#deps
     const signal = AbortSignal.any([limit, this.#hurry.signal])
-    await Promise.all([ownNode.drain(), running() > 0 && this.#leave(0, signal)])
+    await Promise.all([localWorker.drain(), running() > 0 && this.#leave(0, signal)])
     if (isPlainWorker) {
       using away = deadline(clock, ROOT_AWAY_MS_MAX, () => new Error('the root is offline'), signal)
-      await ownNode.untilTaken(away.signal)
+      await localWorker.untilTaken(away.signal)
     }
     if (signal.aborted) return
     await this.#leave(awaitsRoot() ? FAIL_OVER_MS : 0, signal)
@@ -46,9 +46,9 @@ export class PlannedStop {
 
   /** Stops the builds that still run, and logs the data that stays behind. */
   async finish(): Promise<void> {
-    const { clock, ownNode, handOver } = this.#deps
+    const { clock, localWorker, handOver } = this.#deps
     this.#hurry.abort(new Error('the node stops now'))
-    await Promise.all([ownNode.handBack(), this.#leaving.catch(() => undefined)])
+    await Promise.all([localWorker.handBack(), this.#leaving.catch(() => undefined)])
     using limit = deadline(clock, LAST_PASS_MS, () => new Error('the time ran out'))
     if (!this.#hasLastOutputs) await this.#leave(0, limit.signal)
     handOver.report()

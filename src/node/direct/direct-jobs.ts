@@ -60,16 +60,16 @@ export async function openDirectJobs(
   { isStore }: { readonly isStore: boolean },
 ): Promise<DirectJobs> {
   const { slots, host } = deps
-  const routes = new DirectJobTransport(deps)
-  if (isStore) await routes.forward()
+  const jobTransport = new DirectJobTransport(deps)
+  if (isStore) await jobTransport.forward()
   if (slots !== undefined)
-    await routes.accept((channel, neighbour) => {
+    await jobTransport.accept((channel, neighbour) => {
       const onJob = (blobCount: number): void =>
         host.worked(neighbour, 1 + blobCount / BLOBS_PER_JOB)
       const announceNow = (): void => void deps.blobs.index.announcer.known()
       return serveDirectJobs({ ...deps, slots, onJob, announceNow }, channel)
     })
-  const holder = new Holder(deps, routes)
+  const holder = new Holder(deps, jobTransport)
   const clients = new Set<{ readonly issuer: string }>()
   return {
     run: holder.run.bind(holder),
@@ -93,14 +93,14 @@ export async function openDirectJobs(
 
 class Holder {
   readonly #deps: DirectDeps
-  readonly #routes: DirectJobTransport
+  readonly #jobTransport: DirectJobTransport
   readonly #links = new Map<string, WorkerLink>()
   readonly #opening = new Map<string, Promise<WorkerLink | undefined>>()
   readonly #redialAtMs = new BoundedMap<string, number>(WORKER_LINKS_MAX)
 
-  constructor(deps: DirectDeps, routes: DirectJobTransport) {
+  constructor(deps: DirectDeps, jobTransport: DirectJobTransport) {
     this.#deps = deps
-    this.#routes = routes
+    this.#jobTransport = jobTransport
   }
 
   async run(
@@ -173,7 +173,7 @@ class Holder {
       blobs.index.told({ peers: [worker], providers: digests.map((digest) => [digest, [0]]) })
     }
     try {
-      const link = new WorkerLink({ ...this.#deps, onBuilt }, await this.#routes.open(worker))
+      const link = new WorkerLink({ ...this.#deps, onBuilt }, await this.#jobTransport.open(worker))
       this.#links.set(peerId, link)
       void link.closed.then(() => this.#links.delete(peerId))
       return link

@@ -128,12 +128,12 @@ class JobServer {
     const answer = workerResponseOf(id, await pool?.run(job))
     if (answer.type === 'bounced' && pool !== undefined) return { ...answer, hasKeptBlobs: true }
     if (answer.type !== 'built' || dropped.signal.aborted) return answer
-    const cargo = new InlineBlobs(this.#deps.store)
+    const inlineBlobs = new InlineBlobs(this.#deps.store)
     if (this.#stream.unsentBytes < HELD_BYTES_MAX)
-      await cargo.addOutputs(Object.values(decodeUnverifiedResult(answer.result).outputs))
+      await inlineBlobs.addOutputs(Object.values(decodeUnverifiedResult(answer.result).outputs))
     // The entry node leaves large files here, and the worker of the next action will look them up.
-    if (cargo.omitted.length > 0 && isRemoteAction(derivation)) this.#deps.announceNow?.()
-    return { ...answer, blobs: cargo.blobs, omitted: cargo.omitted }
+    if (inlineBlobs.omitted.length > 0 && isRemoteAction(derivation)) this.#deps.announceNow?.()
+    return { ...answer, blobs: inlineBlobs.blobs, omitted: inlineBlobs.omitted }
   }
 
   /** Returns the sender's slot pool and stores the inline blobs. Stores nothing if the sender has no lease. */

@@ -41,7 +41,7 @@ const LAST_WORD_MS = 1_000
 export interface HandshakeEncrypterDeps {
   readonly noise: ConnectionEncrypter
   readonly lpStream: typeof lpStream
-  readonly greeter: HandshakeHandler
+  readonly handshakeHandler: HandshakeHandler
   /** Called for each inbound and outbound connection before the handshake. */
   readonly onConnection?: (connection: MessageStream) => void
   /** Receives handshake errors. libp2p keeps only the message, so the dialer uses it to look up the original error. */
@@ -67,15 +67,18 @@ export class HandshakeEncrypter implements ConnectionEncrypter {
     connection: MessageStream,
     options?: SecureConnectionOptions,
   ): Promise<SecuredConnection> {
-    const { noise, lpStream: framed, greeter, onRefused, onConnection } = this.#deps
+    const { noise, lpStream: framed, handshakeHandler, onRefused, onConnection } = this.#deps
     onConnection?.(connection)
     const secured = await noise.secureOutbound(withCoalescedWrites(connection), options)
     const words = framed(secured.connection, { maxDataLength: HANDSHAKE_RESPONSE_BYTES_MAX })
     const to = endOf(connection, secured)
     try {
-      await words.write(encodeObject(Handshake, greeter.greet(to)), options)
+      await words.write(encodeObject(Handshake, handshakeHandler.greet(to)), options)
       const answer = (await words.read(options)).subarray()
-      await greeter.heard(decodeObject(HandshakeResponse, answer, 'answer to the greeting'), to)
+      await handshakeHandler.heard(
+        decodeObject(HandshakeResponse, answer, 'answer to the greeting'),
+        to,
+      )
     } catch (error) {
       if (error instanceof MeshError) onRefused(error)
       throw error
@@ -87,12 +90,12 @@ export class HandshakeEncrypter implements ConnectionEncrypter {
     connection: MessageStream,
     options?: SecureConnectionOptions,
   ): Promise<SecuredConnection> {
-    const { noise, lpStream: framed, greeter, sleep, onWelcome, onConnection } = this.#deps
+    const { noise, lpStream: framed, handshakeHandler, sleep, onWelcome, onConnection } = this.#deps
     onConnection?.(connection)
     const secured = await noise.secureInbound(withCoalescedWrites(connection), options)
     const words = framed(secured.connection, { maxDataLength: HANDSHAKE_BYTES_MAX })
     const greeting = (await words.read(options)).subarray()
-    const answer = await greeter.answer(
+    const answer = await handshakeHandler.answer(
       decodeObject(Handshake, greeting, 'greeting'),
       endOf(connection, secured),
     )

@@ -34,8 +34,8 @@ const MS_PER_BYTE = 1.5 / 2 ** 20
 export class InboundPeerLimits {
   readonly #clock: Clock
   readonly #log: Logger
-  readonly #shares: PeerTimeBudgets
-  readonly #arrivals = new HandshakeLimiter<MessageStream>()
+  readonly #timeBudgets: PeerTimeBudgets
+  readonly #handshakeLimiter = new HandshakeLimiter<MessageStream>()
   #heldCount = 0
   readonly #streams = new Map<string, number>()
   #muxer: PacedMuxer | undefined
@@ -46,7 +46,7 @@ export class InboundPeerLimits {
   ) {
     this.#clock = clock
     this.#log = log
-    this.#shares = new PeerTimeBudgets(
+    this.#timeBudgets = new PeerTimeBudgets(
       { clock, exactMs: preciseNowMs, threadMs: threadCpuMs },
       PEER_SHARE,
       options.weightOf,
@@ -72,17 +72,21 @@ export class InboundPeerLimits {
   #admit(connection: MultiaddrConnection): boolean {
     if (connection.status !== 'open') return false
     const address = hostOf(connection)
-    const isAdmitted = this.#arrivals.admit(connection, address, this.#clock.nowMs(), (slow) =>
-      slow.abort(new Error('it took too long, and others want in')),
+    const isAdmitted = this.#handshakeLimiter.admit(
+      connection,
+      address,
+      this.#clock.nowMs(),
+      (slow) => slow.abort(new Error('it took too long, and others want in')),
     )
-    if (isAdmitted) connection.addEventListener('close', () => this.#arrivals.left(connection))
+    if (isAdmitted)
+      connection.addEventListener('close', () => this.#handshakeLimiter.left(connection))
     else this.#log.debug({ address }, 'connection not admitted: too many from there')
     return isAdmitted
   }
 
   paced(deps: Pick<PacedMuxerDeps, 'muxer' | 'makeEvent'>): StreamMuxerFactory {
     const nowMs = (): number => this.#clock.nowMs()
-    this.#muxer = new PacedMuxer({ ...deps, shares: this.#shares, nowMs })
+    this.#muxer = new PacedMuxer({ ...deps, timeBudgets: this.#timeBudgets, nowMs })
     return this.#muxer
   }
 
@@ -91,7 +95,7 @@ export class InboundPeerLimits {
     peerId: string,
     { arrived, secured }: { readonly arrived: MessageStream; readonly secured: MessageStream },
   ): void {
-    this.#arrivals.welcomed(arrived, peerId, this.#clock.nowMs())
+    this.#handshakeLimiter.welcomed(arrived, peerId, this.#clock.nowMs())
     this.#muxer?.pace(secured, peerId)
   }
 
@@ -118,7 +122,7 @@ export class InboundPeerLimits {
 
   /** Raises the event loop time that the peer's messages may use, for each job that the peer has finished. */
   worked(peerId: string, jobCount: number): void {
-    this.#shares.forgive(peerId, jobCount * MS_PER_JOB)
+    this.#timeBudgets.forgive(peerId, jobCount * MS_PER_JOB)
   }
 
   /**
@@ -129,8 +133,8 @@ export class InboundPeerLimits {
     if (direction === 'outbound') return {}
     const peerId = remotePeer.toString()
     return stream.direction === 'inbound'
-      ? { nextTurn: (callback) => this.#shares.next(peerId, callback) }
-      : { onRead: (sizeBytes) => this.#shares.forgive(peerId, sizeBytes * MS_PER_BYTE) }
+      ? { nextTurn: (callback) => this.#timeBudgets.next(peerId, callback) }
+      : { onRead: (sizeBytes) => this.#timeBudgets.forgive(peerId, sizeBytes * MS_PER_BYTE) }
   }
 }
 

@@ -81,7 +81,7 @@ export interface Libp2pHostOptions {
   /** Multiaddrs to listen on; empty for a node that only dials. */
   readonly listen: readonly string[]
   /** Authorizes every inbound and outbound connection before any stream is opened. */
-  readonly greeter: HandshakeHandler
+  readonly handshakeHandler: HandshakeHandler
   readonly connectionsMax: number
   /** Returns whether a previously accepted peer is still admitted. Defaults to true. */
   readonly isWelcome?: (peerId: string) => boolean
@@ -125,7 +125,7 @@ export async function openLibp2pHost(deps: HostDeps, options: Libp2pHostOptions)
   ])
   const log = deps.log.child({ part: 'host' })
   const refusals = new Refusals()
-  const guests = new InboundPeerLimits({ clock: deps.clock, log }, options)
+  const inboundLimits = new InboundPeerLimits({ clock: deps.clock, log }, options)
   const lostAddresses = new AddressLossMonitor({ ownAddresses, ...deps })
   const encrypter = noise()
   const listen = options.listen.map((address) => parse(multiaddr, address, 'MESH0104'))
@@ -139,16 +139,16 @@ export async function openLibp2pHost(deps: HostDeps, options: Libp2pHostOptions)
         new HandshakeEncrypter({
           noise: encrypter(components),
           lpStream,
-          greeter: options.greeter,
+          handshakeHandler: options.handshakeHandler,
           onConnection: (connection) => lostAddresses.add(connection),
           onRefused: (error) => refusals.add(error),
-          onWelcome: (peerId, by) => guests.welcome(peerId, by),
+          onWelcome: (peerId, by) => inboundLimits.welcome(peerId, by),
           sleep: (ms) => sleep(deps.clock, ms),
         }),
     ],
     streamMuxers: [
       () =>
-        guests.paced({
+        inboundLimits.paced({
           muxer: withFewerWindowUpdates(
             yamux({
               maxInboundStreams: INBOUND_STREAMS_MAX,
@@ -161,7 +161,7 @@ export async function openLibp2pHost(deps: HostDeps, options: Libp2pHostOptions)
           makeEvent: (data) => new StreamMessageEvent(data),
         }),
     ],
-    connectionGater: guests.gater,
+    connectionGater: inboundLimits.gater,
     // The monitor opens a stream per connection every 10 s, and our protocols have their own heartbeats.
     connectionMonitor: { enabled: false },
     connectionManager: {
@@ -175,7 +175,7 @@ export async function openLibp2pHost(deps: HostDeps, options: Libp2pHostOptions)
   const listeners: Listener[] = []
   node.addEventListener('transport:listening', ({ detail }) => listeners.push(detail))
   node.addEventListener('connection:open', ({ detail }) =>
-    guests.limit(node.getConnections(detail.remotePeer)),
+    inboundLimits.limit(node.getConnections(detail.remotePeer)),
   )
   try {
     await node.start()
@@ -191,7 +191,7 @@ export async function openLibp2pHost(deps: HostDeps, options: Libp2pHostOptions)
     peerIdFromString,
     listeners,
     refusals,
-    guests,
+    inboundLimits,
     lostAddresses,
     isWelcome: options.isWelcome ?? (() => true),
   })
@@ -261,7 +261,7 @@ class Libp2pHost implements Host {
   readonly #clock: Clock
   readonly #peerIdFromString: (text: string) => PeerId
   readonly #refusals: Refusals
-  readonly #guests: InboundPeerLimits
+  readonly #inboundLimits: InboundPeerLimits
   readonly #lostAddresses: AddressLossMonitor
   readonly #isWelcome: (peerId: string) => boolean
   #addresses: { readonly atMs: number; readonly all: readonly string[] } | undefined
@@ -273,7 +273,7 @@ class Libp2pHost implements Host {
       readonly peerIdFromString: (text: string) => PeerId
       readonly listeners: readonly Listener[]
       readonly refusals: Refusals
-      readonly guests: InboundPeerLimits
+      readonly inboundLimits: InboundPeerLimits
       readonly lostAddresses: AddressLossMonitor
       readonly isWelcome: (peerId: string) => boolean
     },
@@ -286,7 +286,7 @@ class Libp2pHost implements Host {
     this.#clock = deps.clock
     this.#peerIdFromString = deps.peerIdFromString
     this.#refusals = deps.refusals
-    this.#guests = deps.guests
+    this.#inboundLimits = deps.inboundLimits
     this.#lostAddresses = deps.lostAddresses
     this.#isWelcome = deps.isWelcome
   }
@@ -319,7 +319,7 @@ class Libp2pHost implements Host {
         }
         if (options.isOnlyOne === true) this.#endOlderThan(connection)
         const channel = this.#channel(stream, connection, options.frameBytesMax)
-        if (this.#guests.takes(channel, protocol, options.streamsMax)) accept(channel)
+        if (this.#inboundLimits.takes(channel, protocol, options.streamsMax)) accept(channel)
         else channel.close()
       },
       { maxInboundStreams: options.streamsMax, maxOutboundStreams: OUTBOUND_STREAMS_MAX },
@@ -369,7 +369,7 @@ class Libp2pHost implements Host {
   }
 
   worked(peerId: string, jobCount: number): void {
-    this.#guests.worked(peerId, jobCount)
+    this.#inboundLimits.worked(peerId, jobCount)
   }
 
   async hangUp(peerId: string): Promise<void> {
@@ -519,7 +519,7 @@ class Libp2pHost implements Host {
         stream,
         log: this.#log,
         hangUp: () => connection.abort(new Error('the peer is silent')),
-        ...this.#guests.readingOf(connection, stream),
+        ...this.#inboundLimits.readingOf(connection, stream),
       },
       { remotePeer: connection.remotePeer.toString(), frameBytesMax },
     )

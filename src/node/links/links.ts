@@ -40,7 +40,7 @@ export interface LinksDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly host: Host
-  readonly rules: LinkAuthorizer
+  readonly linkAuthorizer: LinkAuthorizer
 }
 
 /** Authorization checks for peers and their messages. */
@@ -102,7 +102,7 @@ export class Links {
     signal: AbortSignal,
     others: readonly string[] = [],
   ): Promise<PeerLink> {
-    const { host, clock, log, rules } = this.#deps
+    const { host, clock, log, linkAuthorizer } = this.#deps
     const { peerId, transport } = splitAddress(address)
     const channel = await host.open(
       {
@@ -117,11 +117,11 @@ export class Links {
       {
         hello: this.#hello(),
         signal,
-        judge: rules.checkParent,
-        handlers: (opened) => rules.guard(handlers, opened),
+        judge: linkAuthorizer.checkParent,
+        handlers: (opened) => linkAuthorizer.guard(handlers, opened),
       },
     )
-    rules.onLink(link, { isParent: true })
+    linkAuthorizer.onLink(link, { isParent: true })
     return link
   }
 
@@ -130,7 +130,7 @@ export class Links {
     attach: (link: PeerLink) => LinkHandlers,
     signal: AbortSignal,
   ): Promise<void> {
-    const { host, clock, log, rules } = this.#deps
+    const { host, clock, log, linkAuthorizer } = this.#deps
     await host.handle(
       WORK_PROTOCOL,
       { frameBytesMax: WORK_FRAME_BYTES_MAX, streamsMax: WORK_STREAMS_MAX, isOnlyOne: true },
@@ -144,11 +144,11 @@ export class Links {
           {
             hello: this.#hello(),
             signal,
-            judge: rules.checkChild,
-            handlers: (link) => rules.guard(attach(link), link),
+            judge: linkAuthorizer.checkChild,
+            handlers: (link) => linkAuthorizer.guard(attach(link), link),
           },
         )
-          .then((link) => rules.onLink(link, { isParent: false }))
+          .then((link) => linkAuthorizer.onLink(link, { isParent: false }))
           .catch((error: unknown) =>
             log.info({ err: error, peer: channel.remotePeer }, 'peer was not taken in'),
           )

@@ -18,7 +18,7 @@ const DEAF_MS_MAX = 60_000
 export interface PacedMuxerDeps {
   readonly nowMs: () => number
   readonly muxer: StreamMuxerFactory
-  readonly shares: PeerTimeBudgets
+  readonly timeBudgets: PeerTimeBudgets
   /** Creates a libp2p message event. Injected so that this file does not load libp2p. */
   readonly makeEvent: (data: StreamMessageEvent['data']) => StreamMessageEvent
 }
@@ -69,15 +69,15 @@ class PacedConnection {
 
   #hear(event: StreamMessageEvent): void {
     if (this.#isPassingOn) return
-    const { shares, nowMs } = this.#deps
+    const { timeBudgets, nowMs } = this.#deps
     if (this.#connection.writableNeedsDrain) {
       this.#deafSinceMs ??= nowMs()
       if (nowMs() - this.#deafSinceMs > DEAF_MS_MAX)
         this.#connection.abort(new Error('the peer does not read'))
     }
     const isFirst = this.#waiting.length === 0
-    if (isFirst && shares.waitMs(this.#peerId) === 0) {
-      shares.begin(this.#peerId)
+    if (isFirst && timeBudgets.waitMs(this.#peerId) === 0) {
+      timeBudgets.begin(this.#peerId)
       return
     }
     event.stopImmediatePropagation()
@@ -88,7 +88,7 @@ class PacedConnection {
   }
 
   #later(): void {
-    this.#deps.shares.next(this.#peerId, () => this.#passOn())
+    this.#deps.timeBudgets.next(this.#peerId, () => this.#passOn())
   }
 
   #passOn(): void {

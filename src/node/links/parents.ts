@@ -105,15 +105,15 @@ class ParentSupervisor implements ParentConnector {
     const { clock, random } = this.#deps
     const { addresses } = this.#options
     const { signal } = this.#stopping
-    let rounds = new ParentDialSchedule(addresses.length)
+    let dialSchedule = new ParentDialSchedule(addresses.length)
     let turn = AbortSignal.any([signal, this.#redial.signal])
     while (!signal.aborted) {
       if (turn.aborted) {
         this.#redial = new AbortController()
         turn = AbortSignal.any([signal, this.#redial.signal])
-        rounds = new ParentDialSchedule(addresses.length)
+        dialSchedule = new ParentDialSchedule(addresses.length)
       }
-      const { at, delayMs } = rounds.next(random)
+      const { at, delayMs } = dialSchedule.next(random)
       if (delayMs > 0) {
         try {
           await sleep(clock, delayMs, turn)
@@ -123,8 +123,8 @@ class ParentSupervisor implements ParentConnector {
         }
       }
       const livedMs = await this.#try(addresses[at] ?? '', turn)
-      if (livedMs === undefined) rounds.failed()
-      else rounds.ended(livedMs)
+      if (livedMs === undefined) dialSchedule.failed()
+      else dialSchedule.ended(livedMs)
     }
   }
 

@@ -51,7 +51,7 @@ export async function probeHandshake(
       privateKeySeed: seed,
       listen: [],
       connectionsMax: 1,
-      greeter: {
+      handshakeHandler: {
         greet({ peerId }) {
           found.peerId = peerId
           return greet?.(peerId) ?? hangUp()

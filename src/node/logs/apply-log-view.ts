@@ -51,7 +51,7 @@ export async function* applyLogView(
       : await searches.open({ source: grep, flags: ignoreCase === true ? 'i' : '' }, reader)
   const found = search === undefined ? undefined : new Found(search, nowMs)
   const decoder = new LogDecoder()
-  const cutter = new LogLineSplitter()
+  const splitter = new LogLineSplitter()
   // Tail and grep work on whole lines; otherwise records pass through unchanged.
   let last = tail === undefined || offsetBytes >= sizeBytes ? undefined : new LastLines(tail)
   let isCut = false
@@ -60,7 +60,7 @@ export async function* applyLogView(
     const shown = last === undefined ? lines : last.end(lines)
     last = undefined
     const records = shown.map(encodeLogRecord)
-    return cutter.isClean ? [...records, encodeLogPosition(position)] : records
+    return splitter.isClean ? [...records, encodeLogPosition(position)] : records
   }
   for await (const bytes of source) {
     const lines: LogLine[] = []
@@ -69,12 +69,12 @@ export async function* applyLogView(
       position += LOG_RECORD_HEAD_BYTES + record.bytes.byteLength
       if (isShown(record, view)) {
         if (found === undefined && last === undefined) lines.push(record)
-        else lines.push(...cutter.push(record))
+        else lines.push(...splitter.push(record))
       }
       // The tail ends here. Flush it, including incomplete lines, and pass later records through.
       if (last !== undefined && !isCut && position >= sizeBytes) {
         isCut = true
-        lines.push(...cutter.rest())
+        lines.push(...splitter.rest())
         if (found !== undefined) continue
         yield* inPieces(flush(lines))
         lines.length = 0
@@ -91,7 +91,7 @@ export async function* applyLogView(
     if (last === undefined || position >= sizeBytes) yield* inPieces(flush(matching))
     else last.add(matching)
   }
-  const rest = cutter.rest()
+  const rest = splitter.rest()
   const matching = found === undefined ? rest : ((await found.of(rest, { isHeld: true })) ?? [])
   yield* inPieces(flush(matching))
 }

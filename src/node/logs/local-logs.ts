@@ -11,7 +11,7 @@ import { applyLogView, type LogFilterDeps } from './apply-log-view.ts'
 
 const READ_BYTES = 64 * 1024
 
-export interface ReadOptions {
+export interface LocalLogReadOptions {
   readonly offsetBytes: number
   /** Whether to keep reading until the attempt ends. */
   readonly follow: boolean
@@ -44,7 +44,7 @@ export class LocalLogs {
   /** Returns the requested part of the log. The caller must exhaust or close the iterator. */
   async read(
     attempt: string,
-    options: ReadOptions,
+    options: LocalLogReadOptions,
   ): Promise<AsyncIterable<Uint8Array> | MissingLog> {
     const { worker } = this.#deps
     const live = worker?.liveLog(attempt)
@@ -80,7 +80,7 @@ export class LocalLogs {
   /** Reads a log from a blob in the local store. Returns undefined if the blob is missing. */
   async stored(
     ref: BlobRef,
-    options: Pick<ReadOptions, 'offsetBytes' | 'view' | 'reader'>,
+    options: Pick<LocalLogReadOptions, 'offsetBytes' | 'view' | 'reader'>,
   ): Promise<AsyncIterable<Uint8Array> | undefined> {
     const { store } = this.#deps
     const { view, reader } = options
@@ -98,7 +98,7 @@ export class LocalLogs {
 
   #viewed(
     source: AsyncIterable<Uint8Array>,
-    { offsetBytes, view, reader }: Pick<ReadOptions, 'offsetBytes' | 'view' | 'reader'>,
+    { offsetBytes, view, reader }: Pick<LocalLogReadOptions, 'offsetBytes' | 'view' | 'reader'>,
     sizeBytes: number,
   ): AsyncIterable<Uint8Array> {
     return isUnfiltered(view)
@@ -114,7 +114,7 @@ async function* nothing(): AsyncIterable<Uint8Array> {
 /** Opens the spool file, waiting for it with `follow`. Returns undefined if it is empty or already stored as a blob. */
 async function openSpool(
   log: LiveLog,
-  { follow, signal }: Pick<ReadOptions, 'follow' | 'signal'>,
+  { follow, signal }: Pick<LocalLogReadOptions, 'follow' | 'signal'>,
 ): Promise<FileHandle | undefined> {
   if (follow) await changed(log, signal, () => log.sizeBytes() > 0)
   if (log.sizeBytes() === 0) return undefined
@@ -149,7 +149,7 @@ async function changed(log: LiveLog, signal: AbortSignal, condition: () => boole
 async function* readLive(
   log: LiveLog,
   file: FileHandle,
-  { offsetBytes, follow, signal }: ReadOptions,
+  { offsetBytes, follow, signal }: LocalLogReadOptions,
 ): AsyncIterable<Uint8Array> {
   let position = offsetBytes
   await using opened = file

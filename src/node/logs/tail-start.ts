@@ -76,7 +76,7 @@ export function firstRecordBoundary(piece: Buffer): number | undefined {
 
 /** Returns whether the bytes hold `tail` whole lines. Each stream's first line may be cut off, so it does not count. */
 function hasLines(bytes: Buffer, { streams, sinceMs = 0 }: LogView, tail: number): boolean {
-  const cutter = new LogLineSplitter()
+  const splitter = new LogLineSplitter()
   const seen = new Set<string>()
   let [count, lastFirst] = [0, 0]
   const add = (lines: ReturnType<LogLineSplitter['rest']>): void => {
@@ -88,7 +88,7 @@ function hasLines(bytes: Buffer, { streams, sinceMs = 0 }: LogView, tail: number
   }
   for (const record of new LogDecoder().push(bytes))
     if (record.atMs >= sinceMs && (streams === undefined || streams.includes(record.stream)))
-      add(cutter.push(record))
-  add(cutter.rest())
+      add(splitter.push(record))
+  add(splitter.rest())
   return count - tail >= lastFirst
 }

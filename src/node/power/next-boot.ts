@@ -57,21 +57,24 @@ export async function setNextBoot(
 }
 
 /** Runs a program, or returns undefined if it is not installed. */
-async function tried(line: ProgramInvocation, deps: ProgramDeps): Promise<ProgramExit | undefined> {
+async function tried(
+  invocation: ProgramInvocation,
+  deps: ProgramDeps,
+): Promise<ProgramExit | undefined> {
   try {
-    return await runProgram(line, deps)
+    return await runProgram(invocation, deps)
   } catch (error) {
     if (error instanceof MeshError && error.code === 'MESH0601') return undefined
     throw error
   }
 }
 
-async function mustRun(line: ProgramInvocation, deps: ProgramDeps): Promise<void> {
-  const { code, output } = await runProgram(line, deps)
+async function mustRun(invocation: ProgramInvocation, deps: ProgramDeps): Promise<void> {
+  const { code, output } = await runProgram(invocation, deps)
   if (code !== 0)
     throw new MeshError(
       'MESH0606',
-      `${line.program} ended with ${code}: ${output.split('\n').at(-1)}`,
+      `${invocation.program} ended with ${code}: ${output.split('\n').at(-1)}`,
     )
 }
 

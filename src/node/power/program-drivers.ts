@@ -13,9 +13,9 @@ type Opened<Kind extends PowerAddress['kind']> = (
 ) => PowerDriver
 
 /** Runs a program and returns its output. On failure, throws MESH0606 with the last line of output. */
-async function mustRun(line: ProgramInvocation, deps: PowerDriverDeps): Promise<string> {
-  const { code, output } = await runProgram(line, deps)
-  if (code !== 0) throw failure(line, { code, output })
+async function mustRun(invocation: ProgramInvocation, deps: PowerDriverDeps): Promise<string> {
+  const { code, output } = await runProgram(invocation, deps)
+  if (code !== 0) throw failure(invocation, { code, output })
   return output
 }
 

@@ -62,7 +62,7 @@ interface CandidateDeps {
 export interface ElectionCandidate extends AsyncDisposable {
   readonly identity: Identity
   readonly place: EtcdLocation
-  readonly space: EtcdKeyspace
+  readonly keyspace: EtcdKeyspace
   readonly election: Election
   /** Whether the store had neither blobs nor pins at the start. */
   readonly isStoreEmpty: boolean
@@ -91,8 +91,11 @@ export async function openCandidate(
   const identity = await identityFor(random, config)
   await using stack = new AsyncDisposableStack()
   const client = stack.use(new EtcdClient(clock, urls, ha.access))
-  const space = new EtcdKeyspace({ client, random }, { prefix: place.prefix, seed: identity.seed })
-  const state = await firstRead(clock, space, { isNeeded: before?.mayFound !== false })
+  const keyspace = new EtcdKeyspace(
+    { client, random },
+    { prefix: place.prefix, seed: identity.seed },
+  )
+  const state = await firstRead(clock, keyspace, { isNeeded: before?.mayFound !== false })
   const instance = before?.instance ?? randomId(random, 'i')
   const marker: EtcdEnrollment = {
     ...before,
@@ -114,9 +117,9 @@ export async function openCandidate(
       'MESH0604',
       'etcd has a state of this mesh, and so has the data directory',
       {
-        where: space.prefix,
+        where: keyspace.prefix,
         hints: [
-          `to use that of the directory, stop all roots and run: etcdctl del --prefix ${space.prefix}`,
+          `to use that of the directory, stop all roots and run: etcdctl del --prefix ${keyspace.prefix}`,
           'to use that in etcd, join with an empty directory: mesh token create --role root',
         ],
       },
@@ -150,7 +153,7 @@ export async function openCandidate(
   }
   const election = stack.use(
     new Election(
-      { ...deps, space },
+      { ...deps, keyspace },
       {
         self,
         leaseSeconds: ha.leaseSeconds,
@@ -177,7 +180,7 @@ export async function openCandidate(
   const following = stack.use(follow(election, remember))
   const closing = stack.move()
   return {
-    ...{ identity, place, space, election, isStoreEmpty: self.isStoreEmpty },
+    ...{ identity, place, keyspace, election, isStoreEmpty: self.isStoreEmpty },
     async noteLoss(documents) {
       const fromWallMs = election.wentBackTo?.atWallMs
       if (fromWallMs !== undefined)
@@ -236,13 +239,13 @@ function follow(election: Election, remember: () => Promise<void>): AsyncDisposa
 
 async function firstRead(
   clock: Clock,
-  space: EtcdKeyspace,
+  keyspace: EtcdKeyspace,
   { isNeeded }: { readonly isNeeded: boolean },
 ): Promise<RootsState> {
   const endMs = clock.nowMs() + FIRST_READ_MS
   for (;;) {
     try {
-      return await readRoots(space)
+      return await readRoots(keyspace)
     } catch (error) {
       if (!hasCode(error, 'MESH0117') || (isNeeded && clock.nowMs() > endMs)) throw error
       if (!isNeeded) return INITIAL_ROOTS_STATE

@@ -10,7 +10,7 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { encode, set } from '../../gateway/grpc/protobuf.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type * as m from './etcd-messages.ts'
 import type { EtcdMutation, EtcdKeyspace } from './etcd-space.ts'
 import { BackgroundLeaseRenewer } from './lease-guard.ts'
@@ -47,7 +47,7 @@ interface ElectionDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly space: EtcdKeyspace
+  readonly keyspace: EtcdKeyspace
 }
 
 interface ElectionOptions {
@@ -84,7 +84,7 @@ export class Election implements AsyncDisposable {
   #mayGoBack: boolean
   #behindSinceMs: number | undefined
   #lease: number | undefined
-  #guard: BackgroundLeaseRenewer | undefined
+  #leaseRenewer: BackgroundLeaseRenewer | undefined
   #isLive = false
   #renewedAtMs = -Infinity
   readonly #failures = new Map<'tick' | 'write', { error: unknown; readonly sinceMs: number }>()
@@ -128,7 +128,7 @@ export class Election implements AsyncDisposable {
     if (this.isBehind && position.founder !== '')
       return `etcd has gone back to its state of ${new Date(position.atWallMs).toISOString()}, and lacks confirmed changes up to ${new Date(this.seen.atWallMs).toISOString()}; unless a running leader writes them back, restore a later snapshot, or restart a root to go on without them`
     if (leader?.lease === 0)
-      return `this etcd was copied from another one while ${leader.name} was the leader there; start that root on this etcd, or stop it and run etcdctl del ${this.#deps.space.prefix}${LEADER_KEY}`
+      return `this etcd was copied from another one while ${leader.name} was the leader there; start that root on this etcd, or stop it and run etcdctl del ${this.#deps.keyspace.prefix}${LEADER_KEY}`
     return undefined
   }
 
@@ -136,7 +136,7 @@ export class Election implements AsyncDisposable {
     const { signal } = this.#lifetime
     const pause = new ConditionVariable(this.#deps.clock)
     while (!signal.aborted) {
-      this.#guard?.beat()
+      this.#leaseRenewer?.beat()
       try {
         await this.#tick()
         this.#note('tick', undefined)
@@ -166,12 +166,12 @@ export class Election implements AsyncDisposable {
   }
 
   async #tick(): Promise<void> {
-    const { space } = this.#deps
+    const { keyspace } = this.#deps
     const { self } = this.#options
     await this.#renew()
     // Note the state version before reading, so that a concurrent write does not make the response look stale.
     const before = this.#term?.position ?? this.#seen
-    const state = await readRoots(space)
+    const state = await readRoots(keyspace)
     this.#observe(state, before)
     const { leader } = state
     if (
@@ -190,7 +190,7 @@ export class Election implements AsyncDisposable {
     }
     // A leader key with our name is stale: this process holds the data directory, so the earlier one has exited.
     if (leader?.name === self.name)
-      await space.write(
+      await keyspace.write(
         [[LEADER_KEY, 'createdAt', leader.createdAt]],
         [{ delete: LEADER_KEY }],
         ETCD_TIMEOUT_MS,
@@ -249,18 +249,18 @@ export class Election implements AsyncDisposable {
       { put: LEADER_KEY, value: Buffer.from(name), lease },
       { delete: NEXT_LEADER_KEY },
     ]
-    return (await this.#deps.space.write(conditions, changes, ETCD_TIMEOUT_MS)) !== undefined
+    return (await this.#deps.keyspace.write(conditions, changes, ETCD_TIMEOUT_MS)) !== undefined
   }
 
   async #renew(): Promise<void> {
-    const { clock, space } = this.#deps
+    const { clock, keyspace } = this.#deps
     const nowMs = clock.nowMs()
     if (
       this.#lease === undefined ||
       nowMs - this.#renewedAtMs < (this.#options.leaseSeconds * 1000) / 8
     )
       return
-    const answer = await space.client.call(
+    const answer = await keyspace.client.call(
       'Lease/LeaseKeepAlive',
       encode(set(proto.LEASE_KEEP_ALIVE_REQUEST.id, this.#lease)),
       ETCD_TIMEOUT_MS,
@@ -274,37 +274,37 @@ export class Election implements AsyncDisposable {
   async #register(): Promise<number> {
     const { self, leaseSeconds } = this.#options
     const lease = (this.#lease ??= await this.#grant(leaseSeconds))
-    this.#guard?.follow(lease)
+    this.#leaseRenewer?.follow(lease)
     if (this.#isLive) return lease
     const live = { put: `${ROOTS_PREFIX}/live/${self.name}`, value: new Uint8Array(), lease }
-    await this.#deps.space.write([], [putKnownRoot(self), live], ETCD_TIMEOUT_MS)
+    await this.#deps.keyspace.write([], [putKnownRoot(self), live], ETCD_TIMEOUT_MS)
     this.#isLive = true
     return lease
   }
 
   /** Grants a lease with an ID chosen here, since etcd's 64-bit IDs do not fit into a number. */
   async #grant(ttlSeconds: number): Promise<number> {
-    const { random, space } = this.#deps
+    const { random, keyspace } = this.#deps
     const id = Buffer.from(random.bytes(6)).readUIntBE(0, 6) + 1
     const request = encode(
       set(proto.LEASE_GRANT_REQUEST.ttl, ttlSeconds),
       set(proto.LEASE_GRANT_REQUEST.id, id),
     )
-    await space.client.call('Lease/LeaseGrant', request, ETCD_TIMEOUT_MS)
+    await keyspace.client.call('Lease/LeaseGrant', request, ETCD_TIMEOUT_MS)
     return id
   }
 
   /** Revokes a lease. Errors are ignored, since the lease expires anyway. */
   async #revoke(lease: number): Promise<void> {
-    await this.#deps.space.client
+    await this.#deps.keyspace.client
       .call('Lease/LeaseRevoke', encode(set(proto.LEASE_REVOKE_REQUEST.id, lease)), ETCD_TIMEOUT_MS)
       .catch(() => undefined)
   }
 
   #win(lease: number): void {
-    const { log, space } = this.#deps
+    const { log, keyspace } = this.#deps
     this.#options = { ...this.#options, self: { ...this.#options.self, isStoreEmpty: false } }
-    this.#guard = new BackgroundLeaseRenewer(log, space.client, lease)
+    this.#leaseRenewer = new BackgroundLeaseRenewer(log, keyspace.client, lease)
     if (this.isBehind) this.wentBackTo = this.state.position
     this.#term = new Term(
       {
@@ -339,7 +339,7 @@ export class Election implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort()
     this.#term?.lose()
-    await Promise.all([this.#running, this.#guard?.[Symbol.asyncDispose]()])
+    await Promise.all([this.#running, this.#leaseRenewer?.[Symbol.asyncDispose]()])
     if (this.#lease !== undefined) await this.#revoke(this.#lease)
     this.#lease = undefined
   }

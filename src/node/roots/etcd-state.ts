@@ -27,11 +27,11 @@ export interface EtcdState extends DurableState {
 export function openEtcdState(
   {
     clock,
-    space,
+    keyspace,
     removed,
   }: {
     readonly clock: Clock
-    readonly space: EtcdKeyspace
+    readonly keyspace: EtcdKeyspace
     readonly removed: () => readonly string[]
   },
   term: Term,
@@ -43,7 +43,7 @@ export function openEtcdState(
     members,
     files,
     documents: (name) => ({
-      where: `${space.prefix}files in etcd`,
+      where: `${keyspace.prefix}files in etcd`,
       read: () => files.rows.get(name),
       write: (bytes) => files.write(new Map([[name, bytes()]])),
     }),
@@ -54,9 +54,9 @@ export function openEtcdState(
 }
 
 /** Reads a consistent snapshot, which excludes the encryption key. Works on any root. */
-export async function snapshotOf(space: EtcdKeyspace): Promise<Snapshot> {
-  const { revision, removed } = await readRoots(space, READ_MS)
-  return snapshotFromRows(await readState(space, revision), removed)
+export async function snapshotOf(keyspace: EtcdKeyspace): Promise<Snapshot> {
+  const { revision, removed } = await readRoots(keyspace, READ_MS)
+  return snapshotFromRows(await readState(keyspace, revision), removed)
 }
 
 export function snapshotFromRows(state: StateRows, removed: readonly string[]): Snapshot {

@@ -195,7 +195,7 @@ export class Leadership implements RootCluster {
 
   async #compact(revision: number): Promise<void> {
     const { log } = this.#deps
-    const reason = await this.#candidate.space.client
+    const reason = await this.#candidate.keyspace.client
       .call('KV/Compact', encode(set(proto.COMPACTION_REQUEST.revision, revision)), CALL_MS)
       .then(() => undefined, messageOf)
     // "Already compacted" counts as success. Only a denied permission is recorded; the election reports outages.

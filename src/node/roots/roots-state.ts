@@ -75,10 +75,10 @@ export const INITIAL_ROOTS_STATE: RootsState = {
 
 /** Reads the election keys from etcd. Throws the errors of `EtcdKeyspace.read`. */
 export async function readRoots(
-  space: EtcdKeyspace,
+  keyspace: EtcdKeyspace,
   limitMs = ETCD_TIMEOUT_MS,
 ): Promise<RootsState> {
-  const { rows, revision } = await space.read(`${ROOTS_PREFIX}/`, { limitMs })
+  const { rows, revision } = await keyspace.read(`${ROOTS_PREFIX}/`, { limitMs })
   const at = (key: string): EtcdKeyValue | undefined => rows.find((row) => row.key === key)
   const below = (kind: string): EtcdKeyValue[] =>
     rows.filter(({ key }) => key.startsWith(`${ROOTS_PREFIX}/${kind}/`))

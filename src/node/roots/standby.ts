@@ -36,7 +36,7 @@ export async function openStandby(
   config: Config,
 ): Promise<AsyncDisposable & { readonly ready: DaemonInfoFile }> {
   const { clock, log, directory, candidate } = deps
-  const { election, identity, space } = candidate
+  const { election, identity, keyspace } = candidate
   const refusal = (): MeshError => {
     const { roots, problems } = rootsView(election)
     const leader = roots.find(({ state }) => state === 'leader')
@@ -49,7 +49,7 @@ export async function openStandby(
     })
   }
   const backup = async (response: ServerResponse): Promise<void> => {
-    const snapshot = await snapshotOf(space)
+    const snapshot = await snapshotOf(keyspace)
     if (election.isBehind) throw refusal()
     log.info('a backup was asked for')
     await pipeline(

@@ -9,7 +9,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { EtcdMutation, EtcdKeyspace } from './etcd-space.ts'
 import { isBehind, type StateVersion } from './position.ts'
 import {
@@ -36,12 +36,12 @@ const TXN_BYTES = 1024 * 1024
 
 /** Reads all state keys at `revision` (default: current). Throws the errors of `EtcdKeyspace.read`. */
 export async function readState(
-  space: EtcdKeyspace,
+  keyspace: EtcdKeyspace,
   revision = 0,
 ): Promise<Map<string, Uint8Array>> {
   const starts = [...ETCD_LOG_NAMES.map((name) => `${name}/`), FOUNDING_ROOT_KEY, REMOVED_ROOTS_KEY]
   const ranges = await Promise.all(
-    starts.map((start) => space.read(start, { limitMs: READ_MS, revision })),
+    starts.map((start) => keyspace.read(start, { limitMs: READ_MS, revision })),
   )
   return new Map(ranges.flatMap(({ rows }) => rows.map(({ key, value }) => [key, value])))
 }
@@ -49,7 +49,7 @@ export async function readState(
 interface TermDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly space: EtcdKeyspace
+  readonly keyspace: EtcdKeyspace
   readonly lease: () => number | undefined
   /** Returns the roots as they were listed before etcd was rolled back. */
   readonly known: () => readonly KnownRoot[]
@@ -107,7 +107,7 @@ export class Term {
 
   /** Loads the state from etcd. Call once, before any write. Throws MESH0116 and the errors of `readState`. */
   async begin(): Promise<void> {
-    this.#rows = await readState(this.#deps.space)
+    this.#rows = await readState(this.#deps.keyspace)
     // This write fails if etcd was rolled back during the read.
     await this.write([])
   }
@@ -205,7 +205,7 @@ export class Term {
 
   /** Attempts one conditional write, and returns whether the conditions held. */
   async #commit(changes: readonly EtcdMutation[]): Promise<boolean> {
-    const revision = await this.#deps.space.write(
+    const revision = await this.#deps.keyspace.write(
       [
         [LEADER_KEY, 'createdAt', this.#leaderAt],
         [STATE_VERSION_KEY, 'modifiedAt', this.#positionAt],
@@ -229,7 +229,7 @@ export class Term {
 
   /** Repairs etcd if it differs from the leader's state. Returns true if the write of version `tried` took effect. */
   async #reconcile(tried?: StateVersion): Promise<boolean> {
-    const state = await readRoots(this.#deps.space)
+    const state = await readRoots(this.#deps.keyspace)
     const hasBegun = this.#position.term === this.#ordinal
     if (hasBegun && this.isActive && isBehind(state.position, this.#position)) {
       await this.#repair(state)
@@ -248,7 +248,7 @@ export class Term {
 
   /** Restores the state after an etcd rollback. The version is written last, so no standby adopts a partial repair. */
   async #repair(found: RootsState): Promise<void> {
-    const { log, space, known } = this.#deps
+    const { log, keyspace, known } = this.#deps
     const lease = this.#deps.lease()
     if (lease === undefined) throw changedMeanwhile()
     const step = async (
@@ -266,7 +266,7 @@ export class Term {
     this.#leaderAt = 0
     await step([{ put: LEADER_KEY, ...own }, { delete: NEXT_LEADER_KEY }])
     this.#leaderAt = this.#positionAt
-    const changes = changesBetween(await readState(space), this.#rows)
+    const changes = changesBetween(await readState(keyspace), this.#rows)
     for (const some of transactionsOf([...changes, ...known().map(putKnownRoot)])) await step(some)
     await step([], this.#position)
     this.repairCount++

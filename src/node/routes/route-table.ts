@@ -111,7 +111,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
     }),
     'POST /api/dry-run': post('submit', 'Show what a graph would build', 'Submission', 'DryRun'),
     'GET /api/requests': get('look', 'List requests, newest first', 'RequestView[]', {
-      isForGuests: true,
+      isForVisitors: true,
       query: z.object({
         ...{ state: states(RequestState), user, limit },
         ...Object.fromEntries(BUILD_FIELDS.map(({ filter, text: what }) => [filter, text(`List only builds ${what}; a glob.`)])),
@@ -119,7 +119,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
       }),
     }),
     'GET /api/requests/{id}': get('look', 'Get a request', 'RequestView', {
-      isForGuests: true,
+      isForVisitors: true,
       description:
         'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures.',
       query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
@@ -163,7 +163,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
   },
   Jobs: {
     'GET /api/jobs': get('look', 'List jobs, newest request first', 'JobView[]', {
-      isForGuests: true,
+      isForVisitors: true,
       query: z.object({
         request: text('The id of a request, or a unique prefix of it.'),
         ...{ state: states(JobState), user, limit },
@@ -172,7 +172,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
         after: text('The id of a job; the list begins behind it.'),
       }),
     }),
-    'GET /api/jobs/{id}': get('look', 'Get a job', 'JobView', { isForGuests: true }),
+    'GET /api/jobs/{id}': get('look', 'Get a job', 'JobView', { isForVisitors: true }),
     'GET /api/jobs/{id}/why': get('look', 'Explain why a job waits', 'Why', {
       query: z.object({ node: text('Explain it for this node only.') }),
     }),

@@ -16,8 +16,8 @@ export interface Route {
   readonly summary: string
   readonly description?: string
   readonly needs: Permission
-  /** Set if guests of the dashboard may call the route without a role, as they may all routes that need `read`. */
-  readonly isForGuests?: true
+  /** Set if visitors of the dashboard may call the route without a role, as they may all routes that need `read`. */
+  readonly isForVisitors?: true
   /** The name of the command in the audit log; absent for routes that are not logged. */
   readonly audit?: string
   /** Set if the body must never be logged. */

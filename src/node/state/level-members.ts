@@ -14,7 +14,7 @@ export async function openLevelMembers(data: string): Promise<Table> {
     without: 'the root then starts without join tokens, and knows members again when they connect',
   }
   const db = await openLevel(place)
-  const healer = new LevelReopener(db)
+  const reopener = new LevelReopener(db)
   const rows = new Map<string, Uint8Array>()
   for await (const [key, value] of readAll(db, place)) rows.set(Buffer.from(key).toString(), value)
   let last: Promise<unknown> = Promise.resolve()
@@ -23,7 +23,7 @@ export async function openLevelMembers(data: string): Promise<Table> {
     write(changes) {
       applyChanges(rows, changes)
       const done = last.then(() =>
-        healer.write(() => {
+        reopener.write(() => {
           const batch = db.batch()
           for (const [key, value] of changes)
             if (value === null) batch.del(Buffer.from(key))

@@ -55,9 +55,9 @@ export class DuplicateRootDetector {
       holds: 'addresses of this root',
       without: 'the root then does not notice a copy of itself at this start',
     })
-    const copies = new DuplicateRootDetector(deps, self, earlier ?? [])
-    const other = await copies.#look()
-    if (other === undefined) return copies
+    const duplicateDetector = new DuplicateRootDetector(deps, self, earlier ?? [])
+    const other = await duplicateDetector.#look()
+    if (other === undefined) return duplicateDetector
     throw new MeshError('MESH0115', `a root with the identity of this one runs already: ${other}`, {
       where: other,
       hints: [

@@ -87,11 +87,11 @@ export function authorizePeerCall(
 export function authorizePeerRecord(
   { peerId, name, roles, certificate }: PeerRecord,
   {
-    book,
+    trustStore,
     by,
     nowWallMs,
   }: {
-    readonly book: TrustStore | undefined
+    readonly trustStore: TrustStore | undefined
     readonly by: PeerPermissions
     readonly nowWallMs: number
   },
@@ -99,19 +99,19 @@ export function authorizePeerRecord(
   // Ancestors see only the peer record, and would give a node that omits its certificate its parent's permissions.
   if (certificate === undefined && by.certificate?.holder === peerId)
     throw new MeshError('MESH0123', `${name} leaves its certificate out of its record`)
-  const standing =
-    book === undefined || certificate === undefined
+  const permissions =
+    trustStore === undefined || certificate === undefined
       ? { roles: by.roles, tags: [] }
-      : permissionsOfCertificate(book.admit(certificate, peerId, nowWallMs))
-  const stray = roles.filter((role) => !standing.roles.includes(role))
+      : permissionsOfCertificate(trustStore.admit(certificate, peerId, nowWallMs))
+  const stray = roles.filter((role) => !permissions.roles.includes(role))
   if (stray.length > 0)
     throw new MeshError(
       'MESH0123',
-      `${name} says that it is ${stray.join(', ')}; its certificate allows ${standing.roles.join(', ')}`,
+      `${name} says that it is ${stray.join(', ')}; its certificate allows ${permissions.roles.join(', ')}`,
     )
-  if (standing.certificate !== undefined && standing.certificate.name !== name)
-    throw new MeshError('MESH0123', `${standing.certificate.name} says that its name is ${name}`)
-  return standing
+  if (permissions.certificate !== undefined && permissions.certificate.name !== name)
+    throw new MeshError('MESH0123', `${permissions.certificate.name} says that its name is ${name}`)
+  return permissions
 }
 
 /** Prefix of features that come from certificate tags. Nodes cannot claim these themselves. */

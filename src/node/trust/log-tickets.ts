@@ -44,7 +44,7 @@ export interface LogTicketsDeps {
   readonly clock: Clock
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  readonly book: TrustStore | undefined
+  readonly trustStore: TrustStore | undefined
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
 }
 
@@ -85,11 +85,11 @@ export class LogTickets {
     from: string,
     nowWallMs: number,
   ): PeerPermissions['roles'] {
-    const { book, signer, standingOf } = this.#deps
-    if (book !== undefined && certificate !== null)
-      return book.admit(certificate, issuer, nowWallMs).roles
+    const { trustStore, signer, standingOf } = this.#deps
+    if (trustStore !== undefined && certificate !== null)
+      return trustStore.admit(certificate, issuer, nowWallMs).roles
     if (issuer === signer.peerId) return ['root']
     // A node outside any mesh knows only its direct peers, so it trusts the peer that forwarded the log access ticket.
-    return standingOf(book === undefined ? from : issuer)?.roles ?? []
+    return standingOf(trustStore === undefined ? from : issuer)?.roles ?? []
   }
 }

@@ -36,7 +36,7 @@ interface SettingsDeps {
   readonly log: Logger
   readonly audit: Pick<AuditLog, 'add'>
   readonly document: Document
-  readonly book: TrustStore
+  readonly trustStore: TrustStore
   readonly registrar: Pick<Registrar, 'setPolicy' | 'certificateMs'>
   /** All roots, including this one; undefined without etcd. */
   readonly roots: (() => readonly RootSettings[]) | undefined
@@ -85,7 +85,7 @@ export class MeshSettings {
     this.#deps = deps
     this.#data = data
     this.#stored = stored && Values.parse(JSON.parse(stored.json))
-    this.#values = withoutDefaults({ ...this.#stored, ...signedIn(deps.book) })
+    this.#values = withoutDefaults({ ...this.#stored, ...signedIn(deps.trustStore) })
     this.#config = this.#parse(this.#values)
   }
 
@@ -105,7 +105,7 @@ export class MeshSettings {
     { meshWide }: Pick<Config, 'meshWide'>,
     { isRestored }: { readonly isRestored: boolean },
   ): Promise<void> {
-    const { log, book, roots } = this.#deps
+    const { log, trustStore, roots } = this.#deps
     const isFirst = this.#stored === undefined
     // On the first start after an upgrade, the existing signed policies count as settings that this root configured.
     const isUpgrade = isFirst && roots === undefined && !isRestored
@@ -114,7 +114,7 @@ export class MeshSettings {
       isUpgrade ? Object.keys(this.#values) : [],
     )
     await this.update(
-      isFirst ? Object.keys(this.#own).filter((name) => !(name in signedIn(book))) : [],
+      isFirst ? Object.keys(this.#own).filter((name) => !(name in signedIn(trustStore))) : [],
     )
     const inherited = Object.keys(this.#values).filter((name) => !(name in this.#own))
     if (inherited.length > 0)
@@ -146,7 +146,7 @@ export class MeshSettings {
   }
 
   async #update(edited: readonly string[]): Promise<void> {
-    const { audit, book, document, registrar, roots } = this.#deps
+    const { audit, trustStore, document, registrar, roots } = this.#deps
     const taken = Object.entries(this.#own).filter(
       ([name, value]) =>
         edited.includes(name) ||
@@ -154,11 +154,11 @@ export class MeshSettings {
     )
     const values = withoutDefaults({
       ...this.#values,
-      ...signedIn(book),
+      ...signedIn(trustStore),
       ...Object.fromEntries(taken),
     })
     const changed = differing(this.#values, values)
-    const isNewMesh = book.policy === undefined
+    const isNewMesh = trustStore.policy === undefined
     if (changed.length > 0) this.#config = this.#parse(values)
     this.#values = values
     registrar.certificateMs = this.#config.trust.certificateMs

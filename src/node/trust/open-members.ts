@@ -36,10 +36,10 @@ type Bytes = Uint8Array<ArrayBuffer>
 
 export interface MembershipServices extends AsyncDisposable {
   readonly trust: NodeTrustState
-  readonly doorkeeper: PeerAuthorizer
-  readonly principals: CallerAuthenticator
+  readonly peerAuthorizer: PeerAuthorizer
+  readonly authenticator: CallerAuthenticator
   readonly tickets: LogTickets
-  readonly rules: LinkAuthorizer
+  readonly linkAuthorizer: LinkAuthorizer
   /** The secret store. Set only on the root, like `machines` and `settings`. */
   readonly secrets: SecretStore | undefined
   readonly machines: MachineRegistry | undefined
@@ -85,18 +85,18 @@ export async function openMembershipServices(
     hasParents: parents.length > 0,
     certificateMs: config.trust.certificateMs,
   })
-  const { book, registrar } = trust
+  const { trustStore, registrar } = trust
   const secrets = registrar && new SecretStore({ clock }, state.documents('secrets'))
   const machines = registrar && new MachineRegistry({ clock, random }, state.documents('machines'))
   const audit = new AuditLog({ clock, log }, { directory: options.audit })
   const settings =
-    book &&
+    trustStore &&
     registrar &&
     new MeshSettings(
       {
         log,
         audit,
-        book,
+        trustStore,
         registrar,
         document: state.documents('settings'),
         roots: roots && (() => roots.settings()),
@@ -114,11 +114,11 @@ export async function openMembershipServices(
   const own = (): PeerPermissions =>
     trust.certificate === undefined ? FULL_PERMISSIONS : permissionsOfCertificate(trust.certificate)
   const hasJoined = trust.membership !== undefined
-  const doorkeeper = new PeerAuthorizer(
+  const peerAuthorizer = new PeerAuthorizer(
     {
       clock,
       log,
-      book,
+      trustStore,
       certificate: () => trust.certificateBytes,
       take: (facts) => trust.take(facts),
       admits: (peer) => admitsWithoutCertificate(config, peer, { hasJoined, uid: options.uid }),
@@ -140,16 +140,20 @@ export async function openMembershipServices(
     { program: options.program, name, peerId: signer.peerId, start: options.start },
   )
   const standing = (peerId: string): PeerPermissions => {
-    const found = doorkeeper.standingOf(peerId)
+    const found = peerAuthorizer.standingOf(peerId)
     if (found !== undefined) return found
     throw new MeshError('MESH0123', `${peerId} does not belong to this mesh any more`)
   }
   const neighbours =
-    book && new TrustGossip({ clock, log, book, take: (facts) => trust.take(facts) })
+    trustStore && new TrustGossip({ clock, log, trustStore, take: (facts) => trust.take(facts) })
   trust.onFacts((facts) => neighbours?.tell(facts.map(({ bytes }) => bytes)))
 
   const check = ({ record }: HelloMessage): PeerPermissions =>
-    authorizePeerRecord(record, { book, by: standing(record.peerId), nowWallMs: clock.wallMs() })
+    authorizePeerRecord(record, {
+      trustStore,
+      by: standing(record.peerId),
+      nowWallMs: clock.wallMs(),
+    })
   const guard = (handlers: LinkHandlers, link: PeerLink): LinkHandlers => ({
     ...handlers,
     onCall(call, how) {
@@ -162,16 +166,16 @@ export async function openMembershipServices(
   const known = {
     clock,
     signer,
-    book,
+    trustStore,
     certificate: () => trust.certificateBytes,
-    standingOf: (peerId: string) => doorkeeper.standingOf(peerId),
+    standingOf: (peerId: string) => peerAuthorizer.standingOf(peerId),
   }
   return {
     trust,
-    doorkeeper,
-    principals: new CallerAuthenticator({ ...known, random, name, own }),
+    peerAuthorizer,
+    authenticator: new CallerAuthenticator({ ...known, random, name, own }),
     tickets: new LogTickets(known),
-    rules: {
+    linkAuthorizer: {
       checkParent(remote) {
         const { roles } = check(remote)
         if (hasPermission(roles, 'lead')) return
@@ -195,7 +199,7 @@ export async function openMembershipServices(
     warnings: () => [
       ...(trust.restoration?.problems() ?? []),
       ...(settings?.problems() ?? []),
-      ...older.problems(book?.vmPolicy),
+      ...older.problems(trustStore?.vmPolicy),
     ],
     own,
     beat(certify) {

@@ -48,7 +48,7 @@ export interface PeerAuthorizerDeps {
   readonly clock: Clock
   readonly log: Logger
   /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
-  readonly book: TrustStore | undefined
+  readonly trustStore: TrustStore | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   /** Applies statements signed by the CA. */
   readonly take: (facts: readonly Uint8Array<ArrayBuffer>[]) => Promise<void>
@@ -96,7 +96,7 @@ export class PeerAuthorizer implements HandshakeHandler {
 
   /** Returns the permissions of a currently or formerly connected peer, or undefined if it is revoked. */
   standingOf(peerId: string): PeerPermissions | undefined {
-    return this.#deps.book?.revocationOf(peerId) === undefined
+    return this.#deps.trustStore?.revocationOf(peerId) === undefined
       ? this.#standings.get(peerId)
       : undefined
   }
@@ -108,10 +108,11 @@ export class PeerAuthorizer implements HandshakeHandler {
 
   /** Returns whether a peer may stay connected. If its certificate has expired, it must redial with the renewed one. */
   isWelcome(peerId: string): boolean {
-    const { book, clock } = this.#deps
-    const standing = this.standingOf(peerId)
-    if (standing?.certificate === undefined || book === undefined) return standing !== undefined
-    return clock.wallMs() <= book.endOf(standing.certificate)
+    const { trustStore, clock } = this.#deps
+    const permissions = this.standingOf(peerId)
+    if (permissions?.certificate === undefined || trustStore === undefined)
+      return permissions !== undefined
+    return clock.wallMs() <= trustStore.endOf(permissions.certificate)
   }
 
   greet(): Handshake {
@@ -126,11 +127,11 @@ export class PeerAuthorizer implements HandshakeHandler {
           throw new MeshError('MESH0123', 'this node is not the root: it gives no certificates')
         return { type: 'joined', joined: await join(greeting.join, from.peerId) }
       }
-      const standing = await this.#judge(greeting, from)
+      const permissions = await this.#judge(greeting, from)
       const { start } = greeting
-      const name = standing.certificate?.name ?? from.peerId
+      const name = permissions.certificate?.name ?? from.peerId
       if (start !== undefined) this.#checkArrival({ ...from, name, start })
-      this.#keep(from.peerId, standing)
+      this.#keep(from.peerId, permissions)
       return { type: 'welcome', ...this.#self(), ...(roots && { roots: roots() }) }
     } catch (error) {
       const { peerId: peer, address } = from
@@ -164,35 +165,35 @@ export class PeerAuthorizer implements HandshakeHandler {
       wallMs: this.#deps.clock.wallMs(),
       start: this.#options.start,
       ...(certificate === undefined ? {} : { certificate }),
-      successions: (this.#deps.book?.successions ?? []).slice(-HANDSHAKE_CA_ROTATIONS_MAX),
+      successions: (this.#deps.trustStore?.successions ?? []).slice(-HANDSHAKE_CA_ROTATIONS_MAX),
     }
   }
 
-  #keep(peerId: string, standing: PeerPermissions): void {
-    this.#standings.setNewest(peerId, standing)
+  #keep(peerId: string, permissions: PeerPermissions): void {
+    this.#standings.setNewest(peerId, permissions)
     this.#refused.delete(peerId)
   }
 
   async #judge(who: HandshakeIdentity, from: RemoteEnd): Promise<PeerPermissions> {
-    const book = this.#deps.book
+    const trustStore = this.#deps.trustStore
     if (who.successions.length > 0) await this.#deps.take(who.successions)
-    const standing =
-      book === undefined || who.certificate === undefined
-        ? await this.#withoutCertificate(book, from)
-        : await this.#withCertificate(book, who.certificate, who, from)
-    this.#checkVersions(who, standing, from)
-    return standing
+    const permissions =
+      trustStore === undefined || who.certificate === undefined
+        ? await this.#withoutCertificate(trustStore, from)
+        : await this.#withCertificate(trustStore, who.certificate, who, from)
+    this.#checkVersions(who, permissions, from)
+    return permissions
   }
 
   async #withoutCertificate(
-    book: TrustStore | undefined,
+    trustStore: TrustStore | undefined,
     from: RemoteEnd,
   ): Promise<PeerPermissions> {
-    const isRevoked = book?.revocationOf(from.peerId) !== undefined
+    const isRevoked = trustStore?.revocationOf(from.peerId) !== undefined
     if (!isRevoked && (await this.#deps.admits(from))) return FULL_PERMISSIONS
     throw new MeshError(
       'MESH0123',
-      book === undefined
+      trustStore === undefined
         ? `this node has joined no mesh, and does not admit ${from.peerId}: name it, as in --parent ADDRESS/p2p/PEERID`
         : `this node does not admit ${from.peerId}: it shows no certificate of this mesh`,
     )
@@ -200,14 +201,14 @@ export class PeerAuthorizer implements HandshakeHandler {
 
   /** Validates a certificate against the peer's clock, then checks that clock for skew. */
   async #withCertificate(
-    book: TrustStore,
+    trustStore: TrustStore,
     bytes: Uint8Array,
     { wallMs }: HandshakeIdentity,
     from: RemoteEnd,
   ): Promise<PeerPermissions> {
-    let standing: PeerPermissions
+    let permissions: PeerPermissions
     try {
-      standing = permissionsOfCertificate(book.admit(bytes, from.peerId, wallMs))
+      permissions = permissionsOfCertificate(trustStore.admit(bytes, from.peerId, wallMs))
     } catch (error) {
       // Admit a member of another mesh if this node's operator has allowed it.
       if (
@@ -220,14 +221,14 @@ export class PeerAuthorizer implements HandshakeHandler {
     }
     const aheadMs = wallMs - this.#deps.clock.wallMs()
     if (Math.abs(aheadMs) > CLOCK_SKEW_MS_MAX) {
-      const name = standing.certificate?.name ?? from.peerId
+      const name = permissions.certificate?.name ?? from.peerId
       throw new MeshError(
         'MESH0122',
         `the clock of ${name} is ${formatDuration(Math.abs(aheadMs))} ${aheadMs > 0 ? 'ahead of' : 'behind'} that of ${this.#options.name}; certificates allow for ${formatDuration(CLOCK_SKEW_MS_MAX)}`,
         { hints: ['set the clock that is wrong: timedatectl set-ntp true'] },
       )
     }
-    return standing
+    return permissions
   }
 
   #checkVersions(

@@ -19,7 +19,7 @@ import {
   type CallerProof,
 } from '../../wire/trust/proof.ts'
 import { hasPermission, type Role } from '../../wire/trust/roles.ts'
-import { isGuestOf } from './guests.ts'
+import { isVisitorOf } from './visitors.ts'
 import type { PeerPermissions } from './peer-permissions.ts'
 
 /** Lifetime of a submission's signature: a request may wait for its root as long as a job may wait for a node. */
@@ -36,7 +36,7 @@ export interface Principal {
   readonly holder?: string | undefined
   readonly roles: readonly Role[]
   readonly tags: readonly string[]
-  /** Set for a guest, who may read all builds: the id of the rule or token that admitted them, in hex. */
+  /** Set for a visitor, who may read all builds: the id of the rule or token that admitted them, in hex. */
   readonly grant?: string
 }
 
@@ -61,14 +61,14 @@ export interface CallerAuthenticatorDeps {
   readonly random: Random
   readonly signer: Signer
   readonly name: string
-  readonly book: TrustStore | undefined
+  readonly trustStore: TrustStore | undefined
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
   readonly own: () => PeerPermissions
 }
 
 export class CallerAuthenticator {
-  /** Returns whether a guest's rule or token still exists. Set only at the leading root. */
+  /** Returns whether a visitor's rule or token still exists. Set only at the leading root. */
   isGrantInForce: ((grant: string) => boolean) | undefined
   readonly #deps: CallerAuthenticatorDeps
   readonly #seen = new Map<Digest, number>()
@@ -145,17 +145,17 @@ export class CallerAuthenticator {
   }
 
   /** Authenticates a call. Throws MESH0603 if the signature does not match, and the errors of `TrustStore.admit`. */
-  judge(asker: Caller, subject: Digest, purpose: SignedCallKind): Principal {
-    if (asker.principal !== undefined) return asker.principal
-    if (asker.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
-    const { said, principal } = this.identify(asker.proof, asker.via)
+  judge(caller: Caller, subject: Digest, purpose: SignedCallKind): Principal {
+    if (caller.principal !== undefined) return caller.principal
+    if (caller.proof === undefined) throw new MeshError('MESH0603', 'the call is not signed')
+    const { said, principal } = this.identify(caller.proof, caller.via)
     const isForThis =
       said.subject === null ||
       said.subject === subject ||
       (said.subject === READ_ONLY_PROOF_SCOPE && purpose === 'question')
     if (!isForThis)
       throw new MeshError('MESH0603', `the signature of ${said.user} is for a different call`)
-    if (purpose === 'order' && said.subject !== null) this.#takeOnce(asker.proof, said)
+    if (purpose === 'order' && said.subject !== null) this.#takeOnce(caller.proof, said)
     return principal
   }
 
@@ -164,15 +164,15 @@ export class CallerAuthenticator {
     proof: Uint8Array,
     via: string | undefined,
   ): { readonly said: CallerProof; readonly principal: Principal } {
-    const { clock, book } = this.#deps
+    const { clock, trustStore } = this.#deps
     const said = verifyProofSignature(proof)
     const nowWallMs = clock.wallMs()
     if (nowWallMs > said.notAfterWallMs + CLOCK_SKEW_MS_MAX)
       throw new MeshError('MESH0603', `the signature of ${said.user} has expired`)
     const principal =
-      said.certificate === null || book === undefined
+      said.certificate === null || trustStore === undefined
         ? this.#vouchedFor(said, via)
-        : certified(said, book.admit(said.certificate, said.holder, nowWallMs))
+        : certified(said, trustStore.admit(said.certificate, said.holder, nowWallMs))
     if (principal.grant !== undefined && this.isGrantInForce?.(principal.grant) === false)
       throw new MeshError(
         'MESH0603',
@@ -184,10 +184,10 @@ export class CallerAuthenticator {
 
   /** A caller without a certificate gets the roles of the child node that forwarded the call, and its name as prefix. */
   #vouchedFor({ user, holder }: CallerProof, via: string | undefined): Principal {
-    const standing = via === undefined ? undefined : this.#deps.standingOf(via)
-    if (standing === undefined)
+    const permissions = via === undefined ? undefined : this.#deps.standingOf(via)
+    if (permissions === undefined)
       throw new MeshError('MESH0603', `${user} (${holder}) shows no certificate of this mesh`)
-    const { roles, certificate } = standing
+    const { roles, certificate } = permissions
     return {
       user: certificate === undefined ? user : `${certificate.name}/${user}`,
       roles,
@@ -219,7 +219,7 @@ function certified(
   { user, nonce }: CallerProof,
   { name, holder, roles, tags }: Certificate,
 ): Principal {
-  if (isGuestOf({ name, roles }, user))
+  if (isVisitorOf({ name, roles }, user))
     return { user, holder, roles, tags, grant: Buffer.from(nonce).toString('hex') }
   // Only relays may sign for any `NAME/…` user: others could invent users to get more than their fair share.
   const isKnown = hasPermission(roles, 'relay')

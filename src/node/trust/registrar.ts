@@ -53,7 +53,7 @@ export interface RegistrarDeps {
   readonly random: Random
   readonly log: Logger
   readonly register: MemberRegistry
-  readonly book: TrustStore
+  readonly trustStore: TrustStore
   readonly restoration?: Pick<RestoreTracker, 'lost' | 'suspends'>
   /** Returns the current CA key, which may be rotated while the node runs. */
   readonly authority: () => AuthorityKey
@@ -89,8 +89,8 @@ export class Registrar {
 
   /** Whether members have reported a newer CA key than the one that this root has. */
   get isOutdated(): boolean {
-    const { book, authority } = this.#deps
-    return book.authority !== authority().signer.peerId
+    const { trustStore, authority } = this.#deps
+    return trustStore.authority !== authority().signer.peerId
   }
 
   get tokens(): readonly StoredToken[] {
@@ -216,9 +216,9 @@ export class Registrar {
     readonly isNew: boolean
     readonly token: StoredToken
   }> {
-    const { clock, register, book } = this.#deps
+    const { clock, register, trustStore } = this.#deps
     const nowWallMs = clock.wallMs()
-    const revocation = book.revocationOf(holder)
+    const revocation = trustStore.revocationOf(holder)
     if (revocation !== undefined)
       throw new MeshError('MESH0113', `the key of ${revocation.name} was revoked`, {
         hints: ['take a new key for the machine: mesh-node join --new-key TOKEN'],
@@ -270,14 +270,14 @@ export class Registrar {
   }
 
   #joined({ certificate }: StoredMember): JoinResponse {
-    const { book } = this.#deps
-    return { certificate, successions: [...book.successions], root: this.#selfName() }
+    const { trustStore } = this.#deps
+    return { certificate, successions: [...trustStore.successions], root: this.#selfName() }
   }
 
   #isFresh({ certificate, notAfterWallMs }: StoredMember, nowWallMs: number): boolean {
     const { issuer, notBeforeWallMs } = verifyCertificateSignature(certificate)
     return (
-      issuer === this.#deps.book.authority &&
+      issuer === this.#deps.trustStore.authority &&
       notBeforeWallMs <= nowWallMs &&
       notAfterWallMs - nowWallMs > this.certificateMs / 2
     )
@@ -285,10 +285,10 @@ export class Registrar {
 
   /** Renews a valid member's certificate. Throws the errors of `TrustStore.admit`. */
   async renew(certificate: Uint8Array, holder: string): Promise<Uint8Array<ArrayBuffer>> {
-    const { clock, register, book } = this.#deps
+    const { clock, register, trustStore } = this.#deps
     const nowWallMs = clock.wallMs()
     // Take the name, roles and tags from the member registry, and only otherwise from the old certificate.
-    const said = book.admit(certificate, holder, nowWallMs)
+    const said = trustStore.admit(certificate, holder, nowWallMs)
     const { name, roles, tags } = register.members.get(holder) ?? said
     const member = this.#certified({ holder, name, roles, tags }, nowWallMs)
     await register.put({ member })
@@ -355,7 +355,7 @@ export class Registrar {
   async revoke(member: Named, order: RevocationOrder): Promise<Revocation> {
     if (this.isOutdated) throw outdatedCaKeyError()
     const revocation = this.#revocationOf(member, order)
-    const isNew = revocation !== this.#deps.book.revocationOf(member.holder)
+    const isNew = revocation !== this.#deps.trustStore.revocationOf(member.holder)
     const proclaimed = isNew ? this.#deps.proclaim([this.#sign(revocation)]) : undefined
     // Revoke the member's join tokens after its key, since until then it could create more.
     await Promise.all([proclaimed, this.endTokens([{ ...revocation, by: order.by }])])
@@ -395,10 +395,11 @@ export class Registrar {
    * were any. Revoked keys stay revoked; an ephemeral member that returns is registered again.
    */
   async forget(isMeant: (member: StoredMember) => boolean): Promise<boolean> {
-    const { register, book } = this.#deps
+    const { register, trustStore } = this.#deps
     const removedMembers = [...register.members.values()].flatMap((member) => {
       const { holder, tags } = member
-      const mayGo = book.revocationOf(holder) !== undefined || ephemeralMsOf(tags) !== undefined
+      const mayGo =
+        trustStore.revocationOf(holder) !== undefined || ephemeralMsOf(tags) !== undefined
       return mayGo && isMeant(member) ? [holder] : []
     })
     if (removedMembers.length === 0) return false
@@ -407,11 +408,11 @@ export class Registrar {
   }
 
   #revocationOf({ holder, name }: Named, order: RevocationOrder): Revocation {
-    const { book, clock } = this.#deps
-    const before = book.revocationOf(holder)
+    const { trustStore, clock } = this.#deps
+    const before = trustStore.revocationOf(holder)
     // A repeated revocation can only widen the range of distrusted results.
     if (before !== undefined && before.sinceWallMs <= order.sinceWallMs) return before
-    if (before === undefined && book.revocations.length >= REVOCATIONS_MAX)
+    if (before === undefined && trustStore.revocations.length >= REVOCATIONS_MAX)
       throw new MeshError(
         'MESH0211',
         `${REVOCATIONS_MAX} members are revoked, and that is the limit`,
@@ -431,11 +432,11 @@ export class Registrar {
   async setPolicy(settings: PolicySettings): Promise<void> {
     const { vm = { members: [], tags: [] }, ...policy } = settings
     await this.#setVmPolicy(vm)
-    const { book, clock, proclaim } = this.#deps
-    const before = book.policy
+    const { trustStore, clock, proclaim } = this.#deps
+    const before = trustStore.policy
     const isSame =
       before !== undefined &&
-      before.issuer === book.authority &&
+      before.issuer === trustStore.authority &&
       before.agree === policy.agree &&
       before.openLogs === policy.openLogs &&
       before.builders.join() === policy.builders.join()
@@ -448,18 +449,18 @@ export class Registrar {
 
   /** Publishes whose jobs must run in VMs. An empty first policy is skipped, since older members cannot store it. */
   async #setVmPolicy({ members, tags }: Pick<VmPolicy, 'members' | 'tags'>): Promise<void> {
-    const { book, clock, proclaim } = this.#deps
-    const before = book.vmPolicy
+    const { trustStore, clock, proclaim } = this.#deps
+    const before = trustStore.vmPolicy
     const isSame = sameLists(before?.members ?? [], members) && sameLists(before?.tags ?? [], tags)
-    if (isSame && (before?.issuer ?? book.authority) === book.authority) return
+    if (isSame && (before?.issuer ?? trustStore.authority) === trustStore.authority) return
     const atWallMs = Math.max(clock.wallMs(), (before?.atWallMs ?? 0) + 1)
     await proclaim([this.#sign({ ...this.#head(), type: 'vm-policy', atWallMs, members, tags })])
   }
 
   /** Publishes a CA key rotation, re-signing the revocations and policies with the new key. */
   async succeed(): Promise<void> {
-    const { book, authority, proclaim } = this.#deps
-    const { revocations, policy, vmPolicy } = book
+    const { trustStore, authority, proclaim } = this.#deps
+    const { revocations, policy, vmPolicy } = trustStore
     const { issuer } = this.#head()
     const again = [...revocations, policy, vmPolicy].flatMap((fact) =>
       fact === undefined ? [] : [this.#sign({ ...fact, issuer })],

@@ -19,7 +19,7 @@ type Bytes = Uint8Array<ArrayBuffer>
 export interface TrustGossipDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly book: TrustStore
+  readonly trustStore: TrustStore
   /** Applies CA-signed statements. Resolves after trying to persist them, which must happen before they are forwarded. */
   readonly take: (facts: readonly Bytes[]) => Promise<void>
 }
@@ -63,21 +63,23 @@ export class TrustGossip {
     facts,
     from,
   }: Extract<NodeRpcCall, { method: 'trust' }>): Promise<TrustSyncResponse> {
-    const { book, take } = this.#deps
+    const { trustStore, take } = this.#deps
     await take(facts)
-    const own = book.fingerprint
-    const told = isSameSet(known, own) ? [] : book.facts.slice(from, from + CA_STATEMENT_BATCH_MAX)
+    const own = trustStore.fingerprint
+    const told = isSameSet(known, own)
+      ? []
+      : trustStore.facts.slice(from, from + CA_STATEMENT_BATCH_MAX)
     return { known: own, facts: told }
   }
 
   async #compare(link: PeerLink): Promise<void> {
-    const { book } = this.#deps
+    const { trustStore } = this.#deps
     for (let from = 0; from <= CA_STATEMENTS_MAX; from += CA_STATEMENT_BATCH_MAX) {
       const theirs = await this.#ask(link, [], from)
-      if (theirs === undefined || isSameSet(theirs.known, book.fingerprint)) return
+      if (theirs === undefined || isSameSet(theirs.known, trustStore.fingerprint)) return
       if (theirs.facts.length < CA_STATEMENT_BATCH_MAX) break
     }
-    await this.#tell(link, book.facts)
+    await this.#tell(link, trustStore.facts)
   }
 
   async #tell(link: PeerLink, facts: readonly Bytes[]): Promise<void> {
@@ -92,12 +94,12 @@ export class TrustGossip {
     facts: readonly Bytes[],
     from = 0,
   ): Promise<TrustSyncResponse | undefined> {
-    const { clock, log, book, take } = this.#deps
+    const { clock, log, trustStore, take } = this.#deps
     using limit = deadline(clock, TELL_MS, () => new MeshError('MESH0120', 'no answer in time'))
     try {
       const call: NodeRpcCall = {
         method: 'trust',
-        known: book.fingerprint,
+        known: trustStore.fingerprint,
         facts: [...facts],
         from,
       }

@@ -86,13 +86,13 @@ export async function openTrust(deps: TrustDeps, options: TrustOptions): Promise
 export async function checkCaKeyIsCurrent(data: string): Promise<void> {
   const key = await readAuthority(identityDirectory(data))
   if (key === undefined) return
-  const book = new TrustStore(key.mesh)
-  takeKept(book, fileBackedDocuments(data)('trust-facts'), true)
-  book.take(key.successions)
-  if (book.authority !== key.signer.peerId) throw outdatedCaKeyError()
+  const trustStore = new TrustStore(key.mesh)
+  takeKept(trustStore, fileBackedDocuments(data)('trust-facts'), true)
+  trustStore.take(key.successions)
+  if (trustStore.authority !== key.signer.peerId) throw outdatedCaKeyError()
 }
 
-function takeKept(book: TrustStore, document: Document, isRoot: boolean): void {
+function takeKept(trustStore: TrustStore, document: Document, isRoot: boolean): void {
   const facts = readPrivateObject(StoredFacts, document, {
     holds: 'revocations',
     without: isRoot
@@ -100,7 +100,7 @@ function takeKept(book: TrustStore, document: Document, isRoot: boolean): void {
       : 'the parents tell them again',
   })
   // Replay the stored CA statements in order, before any new key rotation, which would reject those of the old key.
-  for (const fact of facts ?? []) book.take([fact])
+  for (const fact of facts ?? []) trustStore.take([fact])
 }
 
 const repairOf = (error: unknown): string =>
@@ -111,7 +111,7 @@ const peerIdIn = (multiaddr: string): string => /\/p2p\/([^/]+)$/.exec(multiaddr
 export class NodeTrustState implements AsyncDisposable {
   readonly #deps: TrustDeps
   readonly #options: TrustOptions
-  readonly #book: TrustStore | undefined
+  readonly #trustStore: TrustStore | undefined
   readonly #listeners = new Set<(facts: readonly SignedTrustStatement[]) => void>()
   readonly #stack = new AsyncDisposableStack()
   #membership: Membership | undefined
@@ -139,7 +139,7 @@ export class NodeTrustState implements AsyncDisposable {
     this.#membership = has.membership
     this.#authority = has.authority
     const mesh = has.membership?.mesh ?? has.authority?.mesh
-    this.#book =
+    this.#trustStore =
       mesh === undefined
         ? undefined
         : new TrustStore(
@@ -157,17 +157,17 @@ export class NodeTrustState implements AsyncDisposable {
   }
 
   async start(): Promise<void> {
-    const book = this.#book
-    if (book === undefined) return
-    takeKept(book, this.#facts, this.#authority !== undefined)
+    const trustStore = this.#trustStore
+    if (trustStore === undefined) return
+    takeKept(trustStore, this.#facts, this.#authority !== undefined)
     if (this.#membership !== undefined) {
-      book.take(this.#membership.successions)
+      trustStore.take(this.#membership.successions)
       this.#use(this.#membership.certificate)
     }
-    if (this.#authority !== undefined) await this.#openDesk(book)
+    if (this.#authority !== undefined) await this.#openDesk(trustStore)
   }
 
-  async #openDesk(book: TrustStore): Promise<void> {
+  async #openDesk(trustStore: TrustStore): Promise<void> {
     const { clock, random, log, signer, state } = this.#deps
     const { certificateMs, name } = this.#options
     const register = loadMemberRegistry(this.#stack.use(await state.openMembers()))
@@ -178,15 +178,15 @@ export class NodeTrustState implements AsyncDisposable {
         random,
         log,
         register,
-        book,
+        trustStore,
         restoration: this.#restoration,
         authority: () => this.#key,
         proclaim: (facts) => this.take(facts),
       },
       { certificateMs, selfName: () => name },
     )
-    if (book.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
-    await this.#registrar.endTokens(book.revocations, { isNew: this.#restoration.isPending })
+    if (trustStore.authority !== this.#key.signer.peerId) await this.#registrar.succeed()
+    await this.#registrar.endTokens(trustStore.revocations, { isNew: this.#restoration.isPending })
     this.#use(await this.#registrar.ownCertificate(signer.peerId))
   }
 
@@ -196,8 +196,8 @@ export class NodeTrustState implements AsyncDisposable {
   }
 
   /** The mesh's CA keys, revocations and policies; undefined if the node belongs to no mesh. */
-  get book(): TrustStore | undefined {
-    return this.#book
+  get trustStore(): TrustStore | undefined {
+    return this.#trustStore
   }
   /** The issuer of certificates and join tokens; defined only on the root. */
   get registrar(): Registrar | undefined {
@@ -244,7 +244,7 @@ export class NodeTrustState implements AsyncDisposable {
    * pending, so the caller may then send the statements on.
    */
   async take(said: readonly Bytes[]): Promise<void> {
-    const taken = this.#book?.take(said) ?? []
+    const taken = this.#trustStore?.take(said) ?? []
     if (taken.length > 0) {
       await this.#save()
       for (const listener of this.#listeners) listener(taken)
@@ -273,7 +273,7 @@ export class NodeTrustState implements AsyncDisposable {
 
   #save(): Promise<void> {
     this.#saving = this.#facts
-      .write(() => encodeObject(StoredFacts, [...(this.#book?.kept ?? [])]))
+      .write(() => encodeObject(StoredFacts, [...(this.#trustStore?.kept ?? [])]))
       .then(
         () => void (this.#unsaved = undefined),
         (error: unknown) => {
@@ -330,18 +330,18 @@ export class NodeTrustState implements AsyncDisposable {
     if (this.#unsaved !== undefined) await this.#save()
     const held = this.#certificate
     if (held === undefined) return
-    const now = { authority: this.#book?.authority, wallMs: clock.wallMs(), neededMs }
+    const now = { authority: this.#trustStore?.authority, wallMs: clock.wallMs(), neededMs }
     if (!isRenewalDue(held.says, now)) return
     const bytes =
       this.#registrar === undefined
         ? await ask(held.bytes)
         : await this.#registrar.ownCertificate(signer.peerId)
-    this.#book?.judge(bytes, signer.peerId, clock.wallMs())
+    this.#trustStore?.judge(bytes, signer.peerId, clock.wallMs())
     if (this.#membership !== undefined) {
       this.#membership = {
         ...this.#membership,
         certificate: bytes,
-        successions: [...(this.#book?.successions ?? [])],
+        successions: [...(this.#trustStore?.successions ?? [])],
       }
       await writeMembership(this.#options.identity, this.#membership)
     }

@@ -47,12 +47,12 @@ class Taker {
 export class LocalBuildCpuPool implements LocalBuildCpus {
   readonly #takers = new Set<Taker>()
   #onChange: () => void = () => undefined
-  #slots: number
+  #cpuCount: number
   #builds = 0
 
-  /** `slots` is the total number of CPUs for local and mesh builds. */
-  constructor(slots: number) {
-    this.#slots = slots
+  /** `cpuCount` is the total number of CPUs for local and mesh builds. */
+  constructor(cpuCount: number) {
+    this.#cpuCount = cpuCount
   }
 
   /** `listener` is called when `taken` may have changed. */
@@ -94,10 +94,10 @@ export class LocalBuildCpuPool implements LocalBuildCpus {
     }
   }
 
-  /** Updates the total number of CPUs (`slots`) and the number of running mesh builds. */
-  setPool(slots: number, builds: number): void {
-    if (slots === this.#slots && builds === this.#builds) return
-    this.#slots = slots
+  /** Updates the total number of CPUs (`cpuCount`) and the number of running mesh builds. */
+  setPool(cpuCount: number, builds: number): void {
+    if (cpuCount === this.#cpuCount && builds === this.#builds) return
+    this.#cpuCount = cpuCount
     this.#builds = builds
     this.#share()
   }
@@ -107,7 +107,7 @@ export class LocalBuildCpuPool implements LocalBuildCpus {
     const takers = [...this.#takers]
     const before = takers.map(({ cpus }) => cpus)
     const shares = divideCpusAmongBuilds(
-      this.#slots,
+      this.#cpuCount,
       this.#builds,
       takers.map(({ wanted }) => wanted),
     )
@@ -120,12 +120,12 @@ export class LocalBuildCpuPool implements LocalBuildCpus {
 
 /** Reserves one CPU per mesh build and divides the rest equally. Each share is between one and its `wanted` value. */
 export function divideCpusAmongBuilds(
-  slots: number,
+  cpuCount: number,
   builds: number,
   wanted: readonly number[],
 ): number[] {
   const shares = wanted.map(() => 1)
-  let left = Math.max(0, slots - builds - wanted.length)
+  let left = Math.max(0, cpuCount - builds - wanted.length)
   for (let isServed = true; isServed && left > 0;) {
     isServed = false
     for (const [at, want] of wanted.entries()) {

@@ -68,7 +68,7 @@ export function startInitialProbe(
 export interface MachineOptions {
   readonly data: string
   /** A probe already in progress. If absent, `Machine.open` starts one. */
-  readonly firstLook?: InitialProbe | undefined
+  readonly initialProbe?: InitialProbe | undefined
   readonly declared: DeclaredResources
   /** Programs of the operator that print facts about the machine. */
   readonly factPaths: readonly string[]
@@ -77,7 +77,7 @@ export interface MachineOptions {
 }
 
 /** The settings that limit what the machine offers. They may change while the node runs. */
-export function machineOptions(config: Config): Omit<MachineOptions, 'data' | 'firstLook'> {
+export function machineOptions(config: Config): Omit<MachineOptions, 'data' | 'initialProbe'> {
   const { cpus, memoryBytes, features, systems, facts } = config
   const declared = { cpus, memoryBytes, features, systems, isVmOnly: config.isolation === 'vm' }
   return { declared, factPaths: facts, wantsVms: config.vm.isWanted }
@@ -139,10 +139,10 @@ export class Machine implements Disposable {
     probe: ProbeMachineResources = probeBuildCapabilities,
     openUserland: typeof openHostEnvironment = openHostEnvironment,
   ): Promise<Machine> {
-    const { data, declared, firstLook } = options
+    const { data, declared, initialProbe } = options
     const [userland, facts, custom] = await Promise.all([
-      firstLook?.userland ?? openUserland({ directory: data, sandbox: deps.executor.sandbox }),
-      firstLook?.facts ?? probe({ data, directory: data, systems: declared.systems }),
+      initialProbe?.userland ?? openUserland({ directory: data, sandbox: deps.executor.sandbox }),
+      initialProbe?.facts ?? probe({ data, directory: data, systems: declared.systems }),
       collectCustomFacts(deps.executor, {
         paths: options.factPaths,
         directory: join(data, 'facts'),
@@ -315,7 +315,7 @@ export class Machine implements Disposable {
   }
 
   #offer(): OfferedResources {
-    const { sandbox, controls } = this.#deps.executor
+    const { sandbox, cgroupSupport } = this.#deps.executor
     const facts = this.#facts
     const images = sandbox.imageProblem === undefined ? imageEnvironments(facts.systems) : []
     return offeredResourcesOf({
@@ -323,7 +323,7 @@ export class Machine implements Disposable {
       declared: this.#options.declared,
       custom: this.#custom,
       environments: [...this.#userland.environments, ...images],
-      isSecure: controls.isSecure,
+      isSecure: cgroupSupport.isSecure,
       noWalls: noSandboxNotice(sandbox) ?? noImagesNotice(sandbox, this.#options.data),
       vms: this.#vms,
     })

@@ -44,7 +44,7 @@ import { LocalBuildCpuPool, type LocalBuildCpus } from './local-build-cpus.ts'
 import { Machine, machineOptions, type InitialProbe } from './machine.ts'
 import { PolicyController } from './policy-controller.ts'
 import { openSensors } from './sensors/sensors.ts'
-import { WorkerCpuDivider } from './slots.ts'
+import { WorkerCpuDivider } from './cpu-divider.ts'
 import { VirtualMachines } from './virtual-machines.ts'
 import { HostFilesMonitor } from './host-files.ts'
 import { startFileWatcher } from '../../build/running/file-watcher.ts'
@@ -59,7 +59,7 @@ export interface NodeWorkerDeps {
   readonly chunks: ChunkIndex
   readonly workers: FileWorkers
   readonly executor: Executor
-  readonly firstLook: InitialProbe
+  readonly initialProbe: InitialProbe
   readonly signer: Signer
   readonly credentials: CredentialProvider
   /** Sends an API request to the coordinator as this node. Never throws. */
@@ -85,7 +85,7 @@ export async function openNodeWorker(
   const machine = stack.use(
     await Machine.open(
       { clock, log, executor },
-      { data: config.data, firstLook: deps.firstLook, ...machineOptions(config) },
+      { data: config.data, initialProbe: deps.initialProbe, ...machineOptions(config) },
     ),
   )
   const trees = stack.use(
@@ -130,9 +130,9 @@ export class NodeWorker implements AsyncDisposable {
   readonly #vms: VirtualMachines
   readonly #tools: HostToolDigests
   readonly #hostFiles: HostFilesMonitor
-  readonly #takers: LocalBuildCpuPool
+  readonly #cpuPool: LocalBuildCpuPool
   readonly #policy: PolicyController
-  readonly #slots: WorkerCpuDivider
+  readonly #cpuDivider: WorkerCpuDivider
   readonly #environmentsOf = memoizeLast(withToolsAndImages)
   /** Single-CPU speed relative to the reference machine; undefined until measured. */
   #speed: number | undefined
@@ -224,21 +224,21 @@ export class NodeWorker implements AsyncDisposable {
       { trees, executor, machine, vms, workers, obtain, hold },
       { data: config.data, directory },
     )
-    const takers = new LocalBuildCpuPool(machine.capacity.cpus)
-    this.#takers = takers
+    const cpuPool = new LocalBuildCpuPool(machine.capacity.cpus)
+    this.#cpuPool = cpuPool
     this.#policy = new PolicyController(
       {
         clock,
         log: log.child({ component: 'policy' }),
-        read: openSensors({ clock, beside: () => takers.pids }, { root: config.machineRoot }),
+        read: openSensors({ clock, beside: () => cpuPool.pids }, { root: config.machineRoot }),
         machine: () => machine.capacity,
         onChange: () => this.#divide(),
       },
       config.policy,
     )
-    this.#slots = new WorkerCpuDivider({
-      keeper: this.#policy,
-      takers,
+    this.#cpuDivider = new WorkerCpuDivider({
+      policyController: this.#policy,
+      cpuPool,
       capacity: () => machine.capacity,
       worker: this.builds,
       onChange,
@@ -270,11 +270,11 @@ export class NodeWorker implements AsyncDisposable {
     const hostFiles = this.#hostFiles.report
     return {
       environments: this.environments,
-      capacity: this.#slots.offered,
+      capacity: this.#cpuDivider.offered,
       running,
       finished,
       ...(this.#speed === undefined ? {} : { speed: this.#speed }),
-      policy: this.#slots.note,
+      policy: this.#cpuDivider.note,
       ...(hostFiles === undefined ? {} : { hostFiles }),
     }
   }
@@ -301,12 +301,12 @@ export class NodeWorker implements AsyncDisposable {
     return this.#isDraining
   }
   get takers(): LocalBuildCpus {
-    return this.#takers
+    return this.#cpuPool
   }
 
   take(message: DesiredStateMessage): void {
     this.builds.take(message)
-    this.#policy.setSlots(message.slots)
+    this.#policy.setCpuOverride(message.slots)
     if (message.tools.length > 0) void this.#tools.add(message.tools, message.searches)
   }
 
@@ -349,7 +349,7 @@ export class NodeWorker implements AsyncDisposable {
   }
 
   #divide(): void {
-    this.#slots.refresh()
+    this.#cpuDivider.refresh()
     this.#onChange()
   }
 
@@ -386,7 +386,7 @@ export class NodeWorker implements AsyncDisposable {
   }
 
   get #offerText(): string {
-    const { sandbox, controls } = this.#executor
+    const { sandbox, cgroupSupport } = this.#executor
     const { cpus, memoryBytes, diskBytes } = this.#machine.capacity
     const { environments } = this.#machine
     const kinds = environments
@@ -401,7 +401,7 @@ export class NodeWorker implements AsyncDisposable {
       sandbox.method === 'none'
         ? 'no sandbox: only non-hermetic builds'
         : `hermetic builds with ${sandbox.method}`
-    const missing = CGROUP_CONTROLS.filter((control) => controls.of[control] === undefined)
+    const missing = CGROUP_CONTROLS.filter((control) => cgroupSupport.of[control] === undefined)
     const uncontrolled =
       missing.length === 0 ? '' : `; no control of ${missing.join(', ')} by cgroups`
     return `${plural(cpus, 'cpu')}, ${formatSize(memoryBytes)} memory, ${formatSize(diskBytes)} disk; ${kinds.join(', ')}; ${walls}${uncontrolled}`
@@ -450,10 +450,10 @@ function withToolsAndImages(
   })
 }
 
-function tellLimits({ sandbox, controls }: Executor, log: Logger): void {
+function tellLimits({ sandbox, cgroupSupport }: Executor, log: Logger): void {
   for (const reason of sandbox.reasons) log.info({ reason }, 'a stronger sandbox was not taken')
   // Several resource limits are often unavailable for the same reason, so report each reason once.
-  for (const reason of new Set(controls.reasons))
+  for (const reason of new Set(cgroupSupport.reasons))
     log.info(
       {
         reason,

@@ -25,7 +25,7 @@ export interface LocalWorkerLinkDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly worker: NodeWorker | undefined
-  readonly room: StoreSpaceMonitor
+  readonly spaceMonitor: StoreSpaceMonitor
 }
 
 export class LocalWorkerLink {
@@ -39,7 +39,7 @@ export class LocalWorkerLink {
   constructor(deps: LocalWorkerLinkDeps) {
     this.#deps = deps
     deps.worker?.follow(() => this.changed())
-    deps.room.follow(() => this.changed())
+    deps.spaceMonitor.follow(() => this.changed())
   }
 
   /** Connects to the scheduler. `send` is called in the event loop turn after each change. */
@@ -62,7 +62,7 @@ export class LocalWorkerLink {
   #make(): SyncMessage {
     this.#seq += 1
     const { worker } = this.#deps
-    const room = this.#deps.room.now
+    const room = this.#deps.spaceMonitor.now
     const isFull = room.state === 'full'
     const facts = this.#facts.next(worker?.facts, this.#seq)
     return {

@@ -93,15 +93,17 @@ export class PolicyController implements Disposable {
   }
 
   /** Sets the manual CPU override, or clears it if undefined. A null `leftMs` never expires. */
-  setSlots(slots: { readonly cpus: number; readonly leftMs: number | null } | undefined): void {
+  setCpuOverride(
+    override: { readonly cpus: number; readonly leftMs: number | null } | undefined,
+  ): void {
     const { clock } = this.#deps
     const before = this.#override
     this.#override =
-      slots === undefined || (slots.leftMs !== null && slots.leftMs <= 0)
+      override === undefined || (override.leftMs !== null && override.leftMs <= 0)
         ? undefined
         : {
-            cpus: slots.cpus,
-            untilMs: slots.leftMs === null ? null : clock.nowMs() + slots.leftMs,
+            cpus: override.cpus,
+            untilMs: override.leftMs === null ? null : clock.nowMs() + override.leftMs,
           }
     if (before === undefined && this.#override === undefined) return
     if (before?.cpus !== this.#override?.cpus) this.#apply()

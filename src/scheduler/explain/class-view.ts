@@ -3,7 +3,7 @@
  * computation per class.
  */
 import { formatTruncatedList } from '../../base/units.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import { describeNodeMismatch, mayEverStart } from '../match/match.ts'
 import type { WaitReason } from '../state/model.ts'
@@ -38,8 +38,8 @@ export interface ClassNodeMatches {
 const CLASSES_MAX = 4_096
 
 export class ClassNodeMatchCache {
-  readonly #ledger: SchedulerContext
-  readonly #profiles: NodePlacementIndex
+  readonly #context: SchedulerContext
+  readonly #placementIndex: NodePlacementIndex
   /** The nodes that could ever satisfy each requirement, by requirement key. */
   readonly #possible = new Map<string, Pick<ClassNodeMatches, 'possible' | 'misfit'>>()
   #version = -1
@@ -48,15 +48,15 @@ export class ClassNodeMatchCache {
   /** Number of classes evaluated so far. Tests use it to measure cost. */
   judgedCount = 0
 
-  constructor(ledger: SchedulerContext, profiles: NodePlacementIndex) {
-    this.#ledger = ledger
-    this.#profiles = profiles
+  constructor(context: SchedulerContext, placementIndex: NodePlacementIndex) {
+    this.#context = context
+    this.#placementIndex = placementIndex
   }
 
   of(requirement: Requirement): ClassNodeMatches {
     // The cache is valid until the next scheduler event.
-    if (this.#turn !== this.#ledger.turn || this.#views.size >= CLASSES_MAX) {
-      this.#turn = this.#ledger.turn
+    if (this.#turn !== this.#context.turn || this.#views.size >= CLASSES_MAX) {
+      this.#turn = this.#context.turn
       this.#views.clear()
     }
     const known = this.#views.get(requirement.key)
@@ -65,7 +65,7 @@ export class ClassNodeMatchCache {
     let awayCount = 0
     let workerCount = 0
     let cpuCount = 0
-    for (const node of this.#ledger.nodes.values()) {
+    for (const node of this.#context.nodes.values()) {
       if (!isWorker(node)) continue
       workerCount += 1
       if (isNodeReady(node)) cpuCount += node.capacity.cpus
@@ -87,10 +87,10 @@ export class ClassNodeMatchCache {
 
   /** Returns the nodes that could ever satisfy the requirement. Cached until a node's capabilities change. */
   #possibleFor(requirement: Requirement): Pick<ClassNodeMatches, 'possible' | 'misfit'> {
-    const { nodes } = this.#ledger
-    const profiles = this.#profiles
-    if (this.#version !== profiles.version || this.#possible.size >= CLASSES_MAX) {
-      this.#version = profiles.version
+    const { nodes } = this.#context
+    const placementIndex = this.#placementIndex
+    if (this.#version !== placementIndex.version || this.#possible.size >= CLASSES_MAX) {
+      this.#version = placementIndex.version
       this.#possible.clear()
     }
     const known = this.#possible.get(requirement.key)
@@ -99,9 +99,10 @@ export class ClassNodeMatchCache {
     const possible: NodeEntry[] = []
     for (const node of nodes.values()) {
       if (!isWorker(node)) continue
-      const seat = profiles.seatOf(node)
+      const indexedNode = placementIndex.seatOf(node)
       // Before the full check, rule the node out with the result cached for nodes with the same environments.
-      if (seat !== undefined && !profiles.fitOf(requirement, seat).isPossible) continue
+      if (indexedNode !== undefined && !placementIndex.fitOf(requirement, indexedNode).isPossible)
+        continue
       if (mayEverStart(requirement, node)) possible.push(node)
     }
     const misfit =

@@ -1,5 +1,5 @@
 /** Converts CPU count overrides to their API form. */
-import type { CpuCountOverride } from '../../wire/machines/slots.ts'
+import type { CpuCountOverride } from '../../wire/machines/cpu-overrides.ts'
 import type { EventTime } from '../state/events.ts'
 import type { JobCpuOverride } from '../state/model.ts'
 import type { ActiveCpuOverride } from '../nodes/cpu-overrides.ts'

@@ -12,7 +12,7 @@ import {
   type NodeMatchVerdicts,
   type SubtreeWaitExplanation,
 } from '../../wire/api/api.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { WaitReasons } from './reason.ts'
 import {
   isNodeReady,
@@ -54,20 +54,20 @@ import type { Sessions } from '../work/sessions.ts'
 interface Parts {
   readonly sessions: Sessions
   readonly reasons: WaitReasons
-  readonly views: ClassNodeMatchCache
+  readonly matchCache: ClassNodeMatchCache
   readonly queues: JobClassQueues
   readonly order: QueueOrder
   readonly ends: EndTimeEstimator
   readonly waiting: WaitingJobs
-  readonly copies: OutputReplication
+  readonly outputReplication: OutputReplication
 }
 
 export class Explainer {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -78,7 +78,7 @@ export class Explainer {
 
   /** Number of job classes evaluated against all nodes so far. Tests use it to measure cost. */
   get judgedCount(): number {
-    return this.#parts.views.judgedCount
+    return this.#parts.matchCache.judgedCount
   }
 
   /** Returns the requirement of the step's job, including its measured memory need. */
@@ -133,7 +133,7 @@ export class Explainer {
 
   /** Returns the backlog of each job class that waits for capacity. */
   pressures(nowMs: number): ClassBacklog[] {
-    return classBacklogsOf(this.#ledger, this.#parts, nowMs)
+    return classBacklogsOf(this.#context, this.#parts, nowMs)
   }
 
   /** Returns the children that are relays, which must be queried about their subtrees. */
@@ -142,8 +142,8 @@ export class Explainer {
   }
 
   /** Explains the step's state from local data only. `onlyNode` is a node name or a peer id prefix. */
-  why(step: Step, state: JobState, moment: EventTime, onlyNode?: string): JobWaitExplanation {
-    const { nowMs, wallMs } = moment
+  why(step: Step, state: JobState, eventTime: EventTime, onlyNode?: string): JobWaitExplanation {
+    const { nowMs, wallMs } = eventTime
     const reason = this.reasonOf(step, nowMs)
     const requirement = this.requirementOf(step)
     // A direct job has the queue position of its build's next slot.
@@ -153,15 +153,15 @@ export class Explainer {
     const rows = this.rowsOf(requirement, job, nowMs)
     const isQueued = isWaiting && job !== undefined && job.shape === undefined
     const place = isQueued ? this.#parts.order.placeOf(job) : undefined
-    const waitedMs = waitedOf(step, moment)
+    const waitedMs = waitedOf(step, eventTime)
     const start =
       isQueued && mayStartByItself(reason)
         ? estimateStart(
-            { ledger: this.#ledger, ends: this.#parts.ends, order: this.#parts.order },
+            { context: this.#context, ends: this.#parts.ends, order: this.#parts.order },
             {
               job,
               requirement,
-              present: this.#parts.views.of(requirement).present,
+              present: this.#parts.matchCache.of(requirement).present,
               nowMs,
             },
           )
@@ -219,11 +219,11 @@ export class Explainer {
 
   /** Returns the nodes that could satisfy the requirement, and which of them are ready. */
   viewOf(requirement: Requirement): ClassNodeMatches {
-    return this.#parts.views.of(requirement)
+    return this.#parts.matchCache.of(requirement)
   }
 
   #completion(step: Step, onlyNode: string | undefined): WaitExplanationContext {
-    const { possible } = this.#parts.views.of(this.requirementOf(step))
+    const { possible } = this.#parts.matchCache.of(this.requirementOf(step))
     return {
       step,
       away: possible
@@ -234,7 +234,7 @@ export class Explainer {
   }
 
   #workers(): NodeEntry[] {
-    return [...this.#ledger.nodes.values()].filter(isWorker)
+    return [...this.#context.nodes.values()].filter(isWorker)
   }
 
   #summaryOf(step: Step, reason: WaitReason | undefined, start: StartEstimate | undefined): string {
@@ -250,8 +250,8 @@ export class Explainer {
   /** Whether a blocked or held step will have no matching node once it is released. */
   #isHopelessLater(step: Step, reason: WaitReason): boolean {
     if (reason.class !== 'inputs' && reason.class !== 'held') return false
-    if (this.#ledger.hasJustRestarted) return false
-    const { possible, workerCount } = this.#parts.views.of(this.requirementOf(step))
+    if (this.#context.hasJustRestarted) return false
+    const { possible, workerCount } = this.#parts.matchCache.of(this.requirementOf(step))
     return workerCount > 0 && possible.length === 0
   }
 
@@ -260,7 +260,7 @@ export class Explainer {
     const { name } = step.derivation
     switch (step.phase) {
       case 'done': {
-        const places = this.#parts.copies.describe(step)
+        const places = this.#parts.outputReplication.describe(step)
         const parts = [
           `${name} does not wait: it is done${step.cached ? ', from the action cache' : ''}`,
           ...(places === undefined ? [] : [places]),
@@ -284,14 +284,14 @@ export class Explainer {
         const attempt = step.job?.attempts.find(isAttemptLive)
         if (attempt === undefined) return `${name} is about to start`
         const where = `${attempt.state} on ${executingNodeOf(attempt).name}`
-        const node = this.#ledger.nodes.get(attempt.node.peerId)
+        const node = this.#context.nodes.get(attempt.node.peerId)
         if (node?.connected === false)
           return `${name} was ${where}, which is offline now: another node takes it unless that one is back soon`
         const pause = node === undefined ? undefined : pauseReasonOf(node, attempt)
         if (attempt.waitsFor !== undefined)
           return `${name} was built on ${attempt.node.name}, and waits there for ${attempt.waitsFor}`
         return pause === undefined
-          ? `${name} does not wait: it is ${where}${slotsText(step, attempt)}`
+          ? `${name} does not wait: it is ${where}${cpuOverrideText(step, attempt)}`
           : `${name} is paused on ${attempt.node.name} until that node has a free CPU: ${pause}`
       }
     }
@@ -309,7 +309,7 @@ function failedBelow(skipped: Step): string {
 }
 
 /** Describes the attempt's CPU count if a user has overridden it. */
-function slotsText({ job }: Step, { allotted }: Attempt): string {
+function cpuOverrideText({ job }: Step, { allotted }: Attempt): string {
   const slots = job === undefined ? undefined : cpuOverrideOfSteps(job.waiters)
   if (slots === undefined) return ''
   return `, with ${allotted} of the ${plural(slots.cpus, 'CPU')} that ${slots.by} wants it to have`

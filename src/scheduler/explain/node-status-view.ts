@@ -18,15 +18,15 @@ export type NodeStatusView = Pick<NodeView, 'speed' | 'running' | 'drain' | 'qua
 export function nodeStatusView(
   scheduler: ReadonlyScheduler,
   node: NodeEntry,
-  moment: EventTime,
+  eventTime: EventTime,
 ): NodeStatusView {
   const drain = scheduler.drains.of(node)
   const quarantined = scheduler.quarantine.of(node)
-  const slots = scheduler.slots.of(node)
+  const slots = scheduler.cpuOverrides.of(node)
   return {
     speed: node.speed,
     running: runningCountOf(node),
-    ...(slots === undefined ? {} : { slots: nodeCpuOverrideView(slots, moment) }),
+    ...(slots === undefined ? {} : { slots: nodeCpuOverrideView(slots, eventTime) }),
     ...(drain === undefined
       ? {}
       : {
@@ -34,7 +34,7 @@ export function nodeStatusView(
             by: drain.by,
             reason: drain.reason,
             at: isoTimestamp(drain.atWall),
-            deadline: deadlineOf(drain, moment),
+            deadline: deadlineOf(drain, eventTime),
           },
         }),
     ...(quarantined === undefined
@@ -42,7 +42,9 @@ export function nodeStatusView(
       : {
           quarantine: {
             reason: quarantined.reason,
-            until: isoTimestamp(moment.wallMs + Math.max(0, quarantined.untilMs - moment.nowMs)),
+            until: isoTimestamp(
+              eventTime.wallMs + Math.max(0, quarantined.untilMs - eventTime.nowMs),
+            ),
           },
         }),
   }
@@ -51,7 +53,7 @@ export function nodeStatusView(
 export function drainView(
   scheduler: ReadonlyScheduler,
   drain: ActiveDrain,
-  moment: EventTime,
+  eventTime: EventTime,
 ): DrainView {
   return {
     id: drain.id,
@@ -59,7 +61,7 @@ export function drainView(
     reason: drain.reason,
     by: drain.by,
     at: isoTimestamp(drain.atWall),
-    deadline: deadlineOf(drain, moment),
+    deadline: deadlineOf(drain, eventTime),
     nodes: nodesSelected(scheduler, drain.selector).map((node) => {
       const running = runningOn(node)
       return {
@@ -68,7 +70,7 @@ export function drainView(
         state: node.state,
         running: running.slice(0, RUNNING_NAMED_MAX).map((attempt) => ({
           ...jobOf(attempt),
-          forMs: Math.max(0, moment.wallMs - attempt.startedAtWall),
+          forMs: Math.max(0, eventTime.wallMs - attempt.startedAtWall),
         })),
         runningCount: runningCountOf(node) + silentSlotCountOf(node),
       }
@@ -112,6 +114,6 @@ function jobOf({ job }: Attempt): { job: string; name: string } {
   return { job: job.id, name: '' }
 }
 
-function deadlineOf({ endMs }: ActiveDrain, moment: EventTime): string | null {
-  return Number.isFinite(endMs) ? isoTimestamp(moment.wallMs + (endMs - moment.nowMs)) : null
+function deadlineOf({ endMs }: ActiveDrain, eventTime: EventTime): string | null {
+  return Number.isFinite(endMs) ? isoTimestamp(eventTime.wallMs + (endMs - eventTime.nowMs)) : null
 }

@@ -6,7 +6,7 @@ import {
   type QueueItem,
   type JobClass,
 } from '../queue/classes.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { Reservations } from '../plan/reservations.ts'
 import type { CpuAllotments } from '../plan/allotments.ts'
@@ -49,18 +49,18 @@ interface Parts {
   readonly reservations: Reservations
   readonly allotments: CpuAllotments
   readonly scores: FairShareScoreCache
-  readonly views: ClassNodeMatchCache
+  readonly matchCache: ClassNodeMatchCache
   readonly shares: FairShares
 }
 
 export class QueueOrder {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #sorted = new WeakMap<JobClass, Sorted>()
   #alike: Alike | undefined
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -74,13 +74,13 @@ export class QueueOrder {
   }
 
   /** Returns the last job of the class and the number of its jobs, or undefined if the class is empty. */
-  lastOf(home: JobClass): { readonly job: Job; readonly count: number } | undefined {
-    const [any] = home.all()
+  lastOf(jobClass: JobClass): { readonly job: Job; readonly count: number } | undefined {
+    const [any] = jobClass.all()
     if (any === undefined) return undefined
     let last = any
     let count = 0
     for (const item of this.#placesOf(any).keys())
-      if (item.home === home) {
+      if (item.jobClass === jobClass) {
         last = item
         count += 1
       }
@@ -91,10 +91,10 @@ export class QueueOrder {
   reasonOf(job: Job, nowMs: number): WaitReason | undefined {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return undefined
-    const aside = item.home.aside.get(item)
+    const aside = item.jobClass.aside.get(item)
     if (aside !== undefined) return asideReason(aside, nowMs)
     const place = this.placeOf(job)
-    const reservation = this.#parts.reservations.of(item.home)
+    const reservation = this.#parts.reservations.of(item.jobClass)
     if (reservation !== undefined && place?.isFirstOfClass === true) {
       const inMs = reservation.atMs - nowMs
       return {
@@ -107,7 +107,7 @@ export class QueueOrder {
   }
 
   /** Returns a wait reason if a matching node's free CPUs are reserved for a running job. */
-  #claimReason({ home: { requirement, cut, avoid } }: QueueItem): WaitReason | undefined {
+  #claimReason({ jobClass: { requirement, cut, avoid } }: QueueItem): WaitReason | undefined {
     for (const { node, cpus, attempt, claim } of this.#parts.allotments.keptFor()) {
       if (cut.has(node.peerId) || avoid.has(node.peerId) || !canStart(requirement, node)) continue
       const [step] = [...attempt.job.waiters, ...attempt.job.shownBy]
@@ -128,10 +128,10 @@ export class QueueOrder {
   promisedAtMs(job: Job): number | undefined {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return undefined
-    const aside = item.home.aside.get(item)
+    const aside = item.jobClass.aside.get(item)
     if (aside !== undefined) return Math.min(aside.atMs, aside.untilMs)
     if (this.placeOf(job)?.isFirstOfClass !== true) return undefined
-    return this.#parts.reservations.of(item.home)?.atMs
+    return this.#parts.reservations.of(item.jobClass)?.atMs
   }
 
   /** Returns the jobs ahead of `job` in queue order, each with the fraction of its work expected on `nodes`. */
@@ -143,10 +143,10 @@ export class QueueOrder {
     if (item === undefined) return []
     const { score } = this.#parts.scores
     const ahead: { item: QueueItem; share: number }[] = []
-    for (const home of this.#parts.queues.all) {
-      const share = home === item.home ? 1 : this.#shareOf(home, nodes)
+    for (const jobClass of this.#parts.queues.all) {
+      const share = jobClass === item.jobClass ? 1 : this.#shareOf(jobClass, nodes)
       if (share === 0) continue
-      for (const other of home.all())
+      for (const other of jobClass.all())
         if (other !== item && compareQueueItems(other, item, score) < 0)
           ahead.push({ item: other, share })
     }
@@ -157,43 +157,43 @@ export class QueueOrder {
 
   /** Returns the fraction of the class's ready matching nodes that are in `nodes`. */
   #shareOf({ requirement }: JobClass, nodes: ReadonlySet<NodeEntry>): number {
-    const { present } = this.#parts.views.of(requirement)
+    const { present } = this.#parts.matchCache.of(requirement)
     if (present.length === 0) return 0
     return present.filter((node) => nodes.has(node)).length / present.length
   }
 
   #placesOf(item: QueueItem): ReadonlyMap<QueueItem, QueuePosition> {
-    const { home } = item
-    const { turn, moment } = this.#ledger
-    const known = this.#sorted.get(home)
+    const { jobClass } = item
+    const { turn, eventTime } = this.#context
+    const known = this.#sorted.get(jobClass)
     if (known !== undefined && known.turn === turn) return known.places
     if (
       known !== undefined &&
       known.places.size > LONG_QUEUE &&
       known.places.has(item) &&
-      moment.nowMs - known.atMs < PLACES_OLD_MS
+      eventTime.nowMs - known.atMs < PLACES_OLD_MS
     )
       return known.places
-    const homes = this.#alikeTo(home)
+    const homes = this.#alikeTo(jobClass)
     const places = this.#sort(homes)
-    for (const one of homes) this.#sorted.set(one, { places, turn, atMs: moment.nowMs })
+    for (const one of homes) this.#sorted.set(one, { places, turn, atMs: eventTime.nowMs })
     return places
   }
 
-  #alikeTo(home: JobClass): readonly JobClass[] {
-    const { turn } = this.#ledger
+  #alikeTo(jobClass: JobClass): readonly JobClass[] {
+    const { turn } = this.#context
     if (this.#alike?.turn !== turn)
       this.#alike = {
         turn,
         byRequirement: Map.groupBy(this.#parts.queues.all, ({ requirement }) => requirement.key),
       }
-    return this.#alike.byRequirement.get(home.requirement.key) ?? [home]
+    return this.#alike.byRequirement.get(jobClass.requirement.key) ?? [jobClass]
   }
 
   #sort(homes: readonly JobClass[]): ReadonlyMap<QueueItem, QueuePosition> {
     const { score } = this.#parts.scores
     const items = homes
-      .flatMap((home) => [...home.all()])
+      .flatMap((jobClass) => [...jobClass.all()])
       .toSorted((a, b) => compareQueueItems(a, b, score))
     const begun = new Set<JobClass>()
     const places = new Map<QueueItem, QueuePosition>()
@@ -212,16 +212,19 @@ export class QueueOrder {
         last !== undefined && last.user !== item.user && compareRank(last.rank, item.rank) > 0
           ? last.user
           : undefined
-      const isFirstOfClass = !begun.has(item.home)
-      begun.add(item.home)
+      const isFirstOfClass = !begun.has(item.jobClass)
+      begun.add(item.jobClass)
       places.set(item, { n: at + 1, of: items.length, isFirstOfClass, outranking })
     }
     return places
   }
 
-  #shareReason({ user, home }: QueueItem, { n, of, outranking = '' }: QueuePosition): WaitReason {
+  #shareReason(
+    { user, jobClass }: QueueItem,
+    { n, of, outranking = '' }: QueuePosition,
+  ): WaitReason {
     const { shares } = this.#parts
-    const total = this.#parts.views.of(home.requirement).cpuCount
+    const total = this.#parts.matchCache.of(jobClass.requirement).cpuCount
     const own = Math.round(shares.runningCpus(user))
     const others = Math.round(shares.runningCpus(outranking))
     const why =

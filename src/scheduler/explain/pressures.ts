@@ -1,7 +1,7 @@
 /** Estimates how long each job class will wait, and how much additional machines would help. */
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { WaitReasonKind } from '../../wire/api/api.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ClassNodeMatchCache } from './class-view.ts'
@@ -44,25 +44,25 @@ interface Parts {
   readonly queues: JobClassQueues
   readonly order: QueueOrder
   readonly reasons: WaitReasons
-  readonly views: ClassNodeMatchCache
+  readonly matchCache: ClassNodeMatchCache
   readonly ends: EndTimeEstimator
 }
 
 /** Returns the backlog of each class that waits for capacity. O(n log n) in waiting jobs, as is each `startMs` call. */
 export function classBacklogsOf(
-  ledger: SchedulerContext,
+  context: SchedulerContext,
   parts: Parts,
   nowMs: number,
 ): ClassBacklog[] {
-  const { queues, order, reasons, views, ends } = parts
+  const { queues, order, reasons, matchCache, ends } = parts
   const found: ClassBacklog[] = []
-  for (const home of queues.all) {
-    const last = order.lastOf(home)
+  for (const jobClass of queues.all) {
+    const last = order.lastOf(jobClass)
     const [step] = last?.job.waiters ?? []
     if (last === undefined || step === undefined) continue
     if (!FOR_ROOM.has(reasons.of(step, nowMs)?.class)) continue
-    const { requirement } = home
-    const { possible, present } = views.of(requirement)
+    const { requirement } = jobClass
+    const { possible, present } = matchCache.of(requirement)
     found.push({
       name: step.derivation.name,
       count: last.count,
@@ -72,7 +72,7 @@ export function classBacklogsOf(
       hasPresent: present.length > 0,
       startMs: (coming) => {
         const question = { job: last.job, requirement, present, coming, nowMs }
-        return estimateStart({ ledger, ends, order }, question).inMs
+        return estimateStart({ context, ends, order }, question).inMs
       },
     })
   }

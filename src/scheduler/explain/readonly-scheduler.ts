@@ -13,7 +13,7 @@ export interface ReadonlyScheduler {
   readonly nodes: ReadonlyMap<string, NodeEntry>
   readonly drains: Drains
   readonly quarantine: Quarantine
-  readonly slots: NodeCpuOverrides
+  readonly cpuOverrides: NodeCpuOverrides
   readonly shares: FairShares
   readonly explainer: Explainer
   /** Returns the replica count of the requested outputs, or undefined until all are built. */

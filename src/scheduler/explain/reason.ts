@@ -4,7 +4,7 @@
  */
 import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
 import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { ClassNodeMatchCache, ClassNodeMatches } from './class-view.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { QueueOrder } from './order.ts'
@@ -40,21 +40,21 @@ const UNBOUND: WaitReason = {
 
 interface Parts {
   readonly sessions: Sessions
-  readonly views: ClassNodeMatchCache
+  readonly matchCache: ClassNodeMatchCache
   readonly builders: BuilderAvailability
   readonly order: QueueOrder
   readonly reach: InputReachability
   readonly queues: JobClassQueues
   readonly unbinding: UserlandUnbinder
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
 }
 
 export class WaitReasons {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -82,13 +82,16 @@ export class WaitReasons {
     const demand = job.slot === undefined ? this.#parts.sessions.demandOf.get(job) : undefined
     if (demand !== undefined) return this.#direct(job, demand, nowMs)
     if (job.notBeforeMs > nowMs) return retryReason(job, nowMs)
-    const { queues, unbinding, profiles } = this.#parts
-    const home = queues.of(job)
-    const isUnbound = home !== undefined && unbinding.isEnding(job)
-    const bound = home?.requirement ?? requirementOf(job.waiters)
+    const { queues, unbinding, placementIndex } = this.#parts
+    const jobClass = queues.of(job)
+    const isUnbound = jobClass !== undefined && unbinding.isEnding(job)
+    const bound = jobClass?.requirement ?? requirementOf(job.waiters)
     const requirement = isUnbound ? withoutBoundUserlands(bound) : bound
-    const view = this.#parts.views.of(requirement)
-    if (isUnbound && profiles.isOffered({ requirement, excluded: [...home.cut, ...home.avoid] }))
+    const view = this.#parts.matchCache.of(requirement)
+    if (
+      isUnbound &&
+      placementIndex.isOffered({ requirement, excluded: [...jobClass.cut, ...jobClass.avoid] })
+    )
       return { ...UNBOUND, brief: view.brief }
     return { ...this.#ofClass(job, requirement, view, nowMs), brief: view.brief }
   }
@@ -116,7 +119,7 @@ export class WaitReasons {
   #ofClass(job: Job, requirement: Requirement, view: ClassNodeMatches, nowMs: number): WaitReason {
     const { possible, present } = view
     if (possible.length === 0) {
-      if (nowMs < this.#ledger.recoveringUntilMs)
+      if (nowMs < this.#context.recoveringUntilMs)
         return {
           class: 'recovery',
           text: 'the mesh has just restarted; its nodes are still coming back',
@@ -169,10 +172,10 @@ export class WaitReasons {
   holdersText({ holders }: UnreachableInput, nowMs: number): string {
     return formatTruncatedList(
       holders.map((peerId) => {
-        const node = this.#ledger.nodes.get(peerId)
+        const node = this.#context.nodes.get(peerId)
         if (node === undefined)
           return (
-            this.#ledger.recordOf(peerId)?.name ??
+            this.#context.recordOf(peerId)?.name ??
             'a node that has not been seen since the mesh was started'
           )
         const { name } = node.record
@@ -198,7 +201,7 @@ export class WaitReasons {
   #blocked(step: Step, nowMs: number): WaitReason {
     const hold = holdOfStep(step)
     if (hold !== undefined) return heldReason(hold)
-    const wallMs = this.#ledger.moment.wallMs + (nowMs - this.#ledger.moment.nowMs)
+    const wallMs = this.#context.eventTime.wallMs + (nowMs - this.#context.eventTime.nowMs)
     const missing = step.dependencies.filter((dependency) => dependency.phase !== 'done')
     if (missing.length === 0)
       return { class: 'lookup', text: 'asking the nodes which of its tools they have' }
@@ -219,10 +222,10 @@ export class WaitReasons {
   #whereabouts(step: Step, wallMs: number): string {
     const attempt = step.job?.attempts.find(isAttemptLive)
     if (attempt === undefined) return step.phase === 'open' ? 'waiting' : 'not started'
-    const { estimates } = this.#ledger.state
+    const { estimates } = this.#context.state
     const isEmulated = attempt.machine !== undefined
     const { durationMs, sampleCount } = estimates.of(step.derivation, isEmulated)
-    const speed = this.#ledger.nodes.get(executingNodeOf(attempt).peerId)?.speed ?? 1
+    const speed = this.#context.nodes.get(executingNodeOf(attempt).peerId)?.speed ?? 1
     const progress = progressText(
       Math.max(0, wallMs - attempt.startedAtWall),
       sampleCount > 0 ? durationMs / speed : undefined,

@@ -1,6 +1,6 @@
 /** Collects the scheduler data from which `expectedStart` estimates a job's start time. */
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { freeCapacityOf } from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -34,17 +34,17 @@ export interface StartEstimateQuery {
 }
 
 interface StartParts {
-  readonly ledger: SchedulerContext
+  readonly context: SchedulerContext
   readonly ends: EndTimeEstimator
   readonly order: QueueOrder
 }
 
 /** Estimates when the job will start on one of the given nodes. */
 export function estimateStart(
-  { ledger, ends, order }: StartParts,
+  { context, ends, order }: StartParts,
   { job, requirement, present, coming = [], nowMs }: StartEstimateQuery,
 ): StartEstimate {
-  const samples = new Samples(ledger)
+  const samples = new Samples(context)
   const promisedAtMs = order.promisedAtMs(job)
   if (promisedAtMs !== undefined && Number.isFinite(promisedAtMs)) {
     samples.durationOf(job)
@@ -99,24 +99,24 @@ function roomIn(node: NodeEntry, requirement: Requirement): Pick<EtaNode, 'free'
 
 /** Looks up duration estimates and counts the measurements that they are based on. */
 class Samples {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** Sample counts by derivation name. */
   readonly #counts = new Map<string, number>()
   #isByOthers = false
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   get mayGuess(): boolean {
-    return this.#ledger.state.estimates.durationCount >= OTHERS_MIN
+    return this.#context.state.estimates.durationCount >= OTHERS_MIN
   }
 
   get told(): Pick<StartEstimate, 'sampleCount' | 'isByOthers'> {
     let own = 0
     for (const count of this.#counts.values()) own += count
     const sampleCount = this.#isByOthers
-      ? Math.max(own, this.#ledger.state.estimates.durationCount)
+      ? Math.max(own, this.#context.state.estimates.durationCount)
       : own
     return { sampleCount, isByOthers: this.#isByOthers }
   }
@@ -125,7 +125,7 @@ class Samples {
   durationOf(job: Job): number | undefined {
     const [step] = job.waiters.size > 0 ? job.waiters : job.shownBy
     if (step === undefined) return undefined
-    const { durationMs, sampleCount } = this.#ledger.state.estimates.of(step.derivation)
+    const { durationMs, sampleCount } = this.#context.state.estimates.of(step.derivation)
     if (sampleCount === 0) {
       this.#isByOthers ||= this.mayGuess
       return this.mayGuess ? durationMs : undefined

@@ -27,7 +27,7 @@ type Waiting = TopSnapshot['waiting'][number]
 /** Takes O(open jobs + nodes), so the caller caches the result briefly. */
 export function topView(
   scheduler: ReadonlyScheduler,
-  moment: EventTime,
+  eventTime: EventTime,
   by: {
     readonly name: string
     readonly perSecond: NonNullable<TopSnapshot['totals']['perSecond']>
@@ -35,7 +35,7 @@ export function topView(
 ): TopSnapshot {
   const { activeRequests, nodes, cpus, jobs } = schedulerTotals(scheduler)
   const running: Attempt[] = []
-  const waiting = new Waitings(scheduler, moment)
+  const waiting = new Waitings(scheduler, eventTime)
   for (const open of scheduler.state.openJobs.values())
     for (const job of open) {
       if (job.slot !== undefined) continue
@@ -45,14 +45,14 @@ export function topView(
     }
   return {
     v: 1,
-    at: new Date(moment.wallMs).toISOString(),
+    at: new Date(eventTime.wallMs).toISOString(),
     name: by.name,
     totals: { nodes, cpus, jobs, requests: { active: activeRequests }, perSecond: by.perSecond },
     nodes: nodesView(scheduler),
     running: running
       .toSorted((a, b) => a.startedAtWall - b.startedAtWall)
       .slice(0, RUNNING_MAX)
-      .map((attempt) => runningView(scheduler, attempt, moment)),
+      .map((attempt) => runningView(scheduler, attempt, eventTime)),
     waiting: waiting.all(),
     users: scheduler.shares.view().slice(0, USERS_MAX),
   }
@@ -84,7 +84,7 @@ function nodesView(scheduler: ReadonlyScheduler): TopSnapshot['nodes'] {
 function runningView(
   scheduler: ReadonlyScheduler,
   attempt: Attempt,
-  moment: EventTime,
+  eventTime: EventTime,
 ): TopSnapshot['running'][number] {
   const { job } = attempt
   const [step] = [...job.waiters, ...job.shownBy]
@@ -101,7 +101,7 @@ function runningView(
     user: step?.request.wire.user ?? '',
     node: runner.name,
     phase: attempt.state,
-    forMs: Math.max(0, moment.wallMs - attempt.startedAtWall),
+    forMs: Math.max(0, eventTime.wallMs - attempt.startedAtWall),
     estimateMs:
       estimate === undefined || estimate.sampleCount === 0
         ? null
@@ -112,21 +112,21 @@ function runningView(
 /** Counts waiting jobs by reason. The reason is computed once per queue. */
 class Waitings {
   readonly #scheduler: ReadonlyScheduler
-  readonly #moment: EventTime
+  readonly #eventTime: EventTime
   readonly #rows = new Map<string, Waiting>()
   readonly #reasons = new Map<string, WaitReason>()
   #openCount = 0
 
-  constructor(scheduler: ReadonlyScheduler, moment: EventTime) {
+  constructor(scheduler: ReadonlyScheduler, eventTime: EventTime) {
     this.#scheduler = scheduler
-    this.#moment = moment
+    this.#eventTime = eventTime
   }
 
   add(job: Job): void {
     const [step] = job.waiters
     if (step === undefined) return
     this.#openCount += job.waiters.size
-    const waitedMs = Math.max(0, Math.round(this.#moment.nowMs - job.waitingSinceMs))
+    const waitedMs = Math.max(0, Math.round(this.#eventTime.nowMs - job.waitingSinceMs))
     this.#count(this.#reasonOf(job), 1, waitedMs)
   }
 
@@ -154,7 +154,7 @@ class Waitings {
         text: `held by ${hold.by}${hold.reason === '' ? '' : `: ${hold.reason}`}`,
       }
     if (job.phase === 'lookup') return { class: 'lookup', text: 'checking the action cache' }
-    if (job.notBeforeMs > this.#moment.nowMs)
+    if (job.notBeforeMs > this.#eventTime.nowMs)
       return { class: 'retry', text: 'tried again soon after a failure of the infrastructure' }
     const known = job.queue === undefined ? undefined : this.#reasons.get(job.queue)
     if (known !== undefined) return known
@@ -166,7 +166,7 @@ class Waitings {
   #ofQueue(job: Job): WaitReason {
     const [step] = job.waiters
     const reason =
-      step === undefined ? undefined : waitReasonOf(this.#scheduler, step, this.#moment.nowMs)
+      step === undefined ? undefined : waitReasonOf(this.#scheduler, step, this.#eventTime.nowMs)
     if (reason === undefined) return { class: 'busy', text: 'about to start' }
     // The `busy` text contains one job's queue position, so it is replaced below.
     if (reason.class !== 'busy') return { class: reason.class, text: reason.text }

@@ -148,8 +148,8 @@ export function logOf(step: Step, attempt: Attempt | undefined): BlobRef | undef
   return attempt.log ?? vote?.log ?? (attempt.state === 'done' ? step.log : undefined)
 }
 
-export function jobView(scheduler: ReadonlyScheduler, step: Step, moment: EventTime): JobView {
-  const why = waitReasonOf(scheduler, step, moment.nowMs)
+export function jobView(scheduler: ReadonlyScheduler, step: Step, eventTime: EventTime): JobView {
+  const why = waitReasonOf(scheduler, step, eventTime.nowMs)
   const attempts = attemptsOf(step)
   const log = logOf(step, decisiveAttempt(attempts))
   return {
@@ -274,15 +274,15 @@ export function requestView(
   scheduler: ReadonlyScheduler,
   request: Request,
   ownerName: string,
-  moment: EventTime,
+  eventTime: EventTime,
 ): RequestView {
   const { counts, outputs, serialMs, ranLocally, failures, replicas, ...ofParts } =
     request.inParts === undefined
       ? progressOfWhole(scheduler, request)
-      : progressInParts(scheduler, request, request.inParts, moment.nowMs)
+      : progressInParts(scheduler, request, request.inParts, eventTime.nowMs)
   const isActive = request.state === 'active'
   const rootBytes = isActive
-    ? Math.max(0, moment.ownBlobBytes - request.rootBytesBefore)
+    ? Math.max(0, eventTime.ownBlobBytes - request.rootBytesBefore)
     : request.rootBytes
   return {
     id: request.wire.id,
@@ -300,7 +300,7 @@ export function requestView(
     bytes: { ...request.bytes, root: rootBytes },
     wallMs: Math.max(
       0,
-      (isActive ? moment.wallMs : (request.endedAtWall ?? moment.wallMs)) -
+      (isActive ? eventTime.wallMs : (request.endedAtWall ?? eventTime.wallMs)) -
         request.wire.submittedAtWall,
     ),
     serialMs,
@@ -369,10 +369,10 @@ export function nodeView(
 export function waitExplanationView(
   scheduler: ReadonlyScheduler,
   step: Step,
-  moment: EventTime,
+  eventTime: EventTime,
   onlyNode: string | undefined,
 ): JobWaitExplanation {
-  return scheduler.explainer.why(step, jobState(step), moment, onlyNode)
+  return scheduler.explainer.why(step, jobState(step), eventTime, onlyNode)
 }
 
 export function schedulerTotals(scheduler: ReadonlyScheduler): {

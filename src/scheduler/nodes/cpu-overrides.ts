@@ -6,9 +6,9 @@
  * jobs shrink to their minimum.
  */
 import { derivedId } from '../../base/random.ts'
-import type { NodeCpuOverrideRequest } from '../../wire/machines/slots.ts'
+import type { NodeCpuOverrideRequest } from '../../wire/machines/cpu-overrides.ts'
 import type { DesiredStateMessage, CpuOverrideWire } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { isSelected } from '../match/selector.ts'
 import {
@@ -27,18 +27,18 @@ type Cpus = NodeOverride & { readonly cpus: number }
 export type ActiveCpuOverride = ActiveOverride<Cpus>
 
 export class NodeCpuOverrides {
-  readonly #ledger: SchedulerContext
-  readonly #orders = new NodeOverrides<Cpus>()
+  readonly #context: SchedulerContext
+  readonly #nodeOverrides = new NodeOverrides<Cpus>()
   /** When the next override expires, or infinity if none does. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   /** Returns this coordinator's overrides, oldest first, followed by those inherited from its parent. */
   active(): readonly ActiveCpuOverride[] {
-    return this.#orders.all()
+    return this.#nodeOverrides.all()
   }
 
   /** Restores overrides after journal replay. Those that expired during downtime end at the next tick. */
@@ -48,16 +48,16 @@ export class NodeCpuOverrides {
 
   /** Sets or clears the CPU override of the selected nodes. The caller has validated the selector. */
   order({ selector, cpus, forMs, reason }: NodeCpuOverrideRequest, by: string): void {
-    const { wallMs } = this.#ledger.moment
-    const before = this.#orders.own.find((order) => order.selector === selector)
+    const { wallMs } = this.#context.eventTime
+    const before = this.#nodeOverrides.own.find((order) => order.selector === selector)
     if (cpus === null) {
       // Also end an override inherited from the parent: a child gets this command only if its parent is unreachable.
-      const wasInherited = this.#orders.endInherited(selector)
+      const wasInherited = this.#nodeOverrides.endInherited(selector)
       if (!this.#endOwn(selector, by) && !wasInherited) return
     } else {
       const isSame = before?.cpus === cpus && before.reason === reason && before.by === by
       if (isSame && forMs === null && before.endMs === Number.POSITIVE_INFINITY) return
-      this.#ledger.fact({
+      this.#context.fact({
         type: 'slotted',
         id: derivedId('s', `${selector}/${cpus}/${wallMs}`),
         selector,
@@ -74,26 +74,26 @@ export class NodeCpuOverrides {
 
   /** Drops local changes for the selector, so that only the parent's override applies. */
   yield(selector: string, by: string): void {
-    this.#orders.restoreInherited(selector)
+    this.#nodeOverrides.restoreInherited(selector)
     this.#endOwn(selector, by)
     this.#rebuild()
     this.#tell()
   }
 
   unknownAbove(): UnreportedOverrides<Cpus> {
-    return this.#orders.unknownAbove()
+    return this.#nodeOverrides.unknownAbove()
   }
 
   #endOwn(selector: string, by: string): boolean {
-    if (!this.#orders.own.some((order) => order.selector === selector)) return false
-    const { wallMs } = this.#ledger.moment
-    this.#ledger.fact({ type: 'unslotted', selector, by, atWall: wallMs })
+    if (!this.#nodeOverrides.own.some((order) => order.selector === selector)) return false
+    const { wallMs } = this.#context.eventTime
+    this.#context.fact({ type: 'unslotted', selector, by, atWall: wallMs })
     return true
   }
 
   setInherited(orders: readonly CpuOverrideWire[]): void {
     const told = orders.map(({ leftMs, ...order }) => ({ order, leftMs }))
-    if (!this.#orders.setInherited(told, this.#ledger.moment.nowMs)) return
+    if (!this.#nodeOverrides.setInherited(told, this.#context.eventTime.nowMs)) return
     this.#schedule()
     this.#tell()
   }
@@ -104,9 +104,9 @@ export class NodeCpuOverrides {
   }
 
   #meant(node: NodeEntry): StoredOverride<Cpus> | undefined {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     let last: StoredOverride<Cpus> | undefined
-    for (const order of [...this.#orders.inherited, ...this.#orders.own]) {
+    for (const order of [...this.#nodeOverrides.inherited, ...this.#nodeOverrides.own]) {
       if (order.endMs <= nowMs || order.terms === undefined) continue
       if (last !== undefined && order.atWall < last.atWall) continue
       if (isSelected(order.terms, node)) last = order
@@ -116,13 +116,13 @@ export class NodeCpuOverrides {
 
   /** Returns the synced overrides to send to a node: the one that applies to it, or all of them for a relay. */
   toldTo(node: NodeEntry, syncedSeq: number): Pick<DesiredStateMessage, 'slots' | 'slotOrders'> {
-    const orders = this.#orders.all()
+    const orders = this.#nodeOverrides.all()
     if (orders.length === 0) return {}
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const isDurable = ({ factSeq }: StoredOverride): boolean => factSeq <= syncedSeq
     const meant = this.#meant(node)
     // The local worker is sent only the CPU count that applies to it, not the list of overrides.
-    if (node.peerId === this.#ledger.selfId)
+    if (node.peerId === this.#context.selfId)
       return meant === undefined || !isDurable(meant)
         ? {}
         : { slots: { cpus: meant.cpus, leftMs: remainingMsOf(meant, nowMs) } }
@@ -139,19 +139,23 @@ export class NodeCpuOverrides {
   }
 
   tick(): void {
-    const { nowMs, wallMs } = this.#ledger.moment
+    const { nowMs, wallMs } = this.#context.eventTime
     if (nowMs < this.nextDeadlineMs) return
-    for (const { selector, endMs } of this.#orders.own)
+    for (const { selector, endMs } of this.#nodeOverrides.own)
       if (endMs <= nowMs)
-        this.#ledger.fact({ type: 'unslotted', selector, by: BY_TIME, atWall: wallMs })
-    this.#orders.dropInherited(nowMs)
+        this.#context.fact({ type: 'unslotted', selector, by: BY_TIME, atWall: wallMs })
+    this.#nodeOverrides.dropInherited(nowMs)
     this.#rebuild()
     this.#tell()
   }
 
   #rebuild(): void {
-    const { moment, state } = this.#ledger
-    this.#orders.setOwn(state.nodeFacts.slots.values(), ({ untilWall }) => untilWall, moment)
+    const { eventTime, state } = this.#context
+    this.#nodeOverrides.setOwn(
+      state.nodeFacts.slots.values(),
+      ({ untilWall }) => untilWall,
+      eventTime,
+    )
     this.#schedule()
   }
 
@@ -163,6 +167,6 @@ export class NodeCpuOverrides {
   }
 
   #tell(): void {
-    this.#ledger.tellAll()
+    this.#context.tellAll()
   }
 }

@@ -8,7 +8,7 @@
 import { derivedId } from '../../base/random.ts'
 import type { DrainRequest } from '../../wire/api/api.ts'
 import type { DrainWire } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { isSelected } from '../match/selector.ts'
 import {
@@ -24,8 +24,8 @@ import type { NodeOverride } from '../state/durable-node-state.ts'
 export type ActiveDrain = ActiveOverride
 
 export class Drains {
-  readonly #ledger: SchedulerContext
-  readonly #orders = new NodeOverrides<NodeOverride>()
+  readonly #context: SchedulerContext
+  readonly #nodeOverrides = new NodeOverrides<NodeOverride>()
   /** Cached drain for each node; valid until the drains or the node's record or environments change. */
   #found = new WeakMap<
     NodeEntry,
@@ -34,13 +34,13 @@ export class Drains {
   /** The next drain deadline, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   /** Returns this coordinator's drains, oldest first, followed by those inherited from its parent. */
   active(): readonly ActiveDrain[] {
-    return this.#orders.all()
+    return this.#nodeOverrides.all()
   }
 
   /** Restores drains after journal replay. Deadlines use the wall clock and may have passed during downtime. */
@@ -50,11 +50,11 @@ export class Drains {
 
   /** Starts draining the selected nodes. The caller has validated the selector. */
   drain({ selector, reason, deadlineMs }: DrainRequest, by: string): void {
-    const { wallMs } = this.#ledger.moment
-    const before = this.#orders.own.find((drain) => drain.selector === selector)
+    const { wallMs } = this.#context.eventTime
+    const before = this.#nodeOverrides.own.find((drain) => drain.selector === selector)
     const isSame = before?.reason === reason && before.by === by
     if (isSame && deadlineMs === null && before.endMs === Number.POSITIVE_INFINITY) return
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'drained',
       id: derivedId('d', `${selector}/${wallMs}`),
       selector,
@@ -68,24 +68,24 @@ export class Drains {
 
   /** Ends the selector's drain, even one set by the parent: a child gets this command only if its parent is unreachable. */
   undrain(selector: string): void {
-    const wasInherited = this.#orders.endInherited(selector)
+    const wasInherited = this.#nodeOverrides.endInherited(selector)
     if (this.#endOwn(selector) || wasInherited) this.#renew()
   }
 
   /** Drops local changes for the selector, so that only the parent's drain applies. */
   yield(selector: string): void {
-    this.#orders.restoreInherited(selector)
+    this.#nodeOverrides.restoreInherited(selector)
     this.#endOwn(selector)
     this.#renew()
   }
 
   unknownAbove(): UnreportedOverrides {
-    return this.#orders.unknownAbove()
+    return this.#nodeOverrides.unknownAbove()
   }
 
   #endOwn(selector: string): boolean {
-    if (!this.#orders.own.some((drain) => drain.selector === selector)) return false
-    this.#ledger.fact({ type: 'undrained', selector })
+    if (!this.#nodeOverrides.own.some((drain) => drain.selector === selector)) return false
+    this.#context.fact({ type: 'undrained', selector })
     return true
   }
 
@@ -96,7 +96,7 @@ export class Drains {
 
   setInherited(drains: readonly DrainWire[]): void {
     const told = drains.map(({ leftMs, ...order }) => ({ order, leftMs }))
-    if (!this.#orders.setInherited(told, this.#ledger.moment.nowMs)) return
+    if (!this.#nodeOverrides.setInherited(told, this.#context.eventTime.nowMs)) return
     this.#changed()
     this.#apply()
   }
@@ -105,7 +105,7 @@ export class Drains {
   of(node: NodeEntry): ActiveDrain | undefined {
     // A relay is not drained as a whole; it applies drains to its own children.
     if (node.bundle !== undefined) return undefined
-    const { own, inherited } = this.#orders
+    const { own, inherited } = this.#nodeOverrides
     if (own.length === 0 && inherited.length === 0) return undefined
     const of = [own, inherited, node.record, node.environments]
     const found = this.#found.get(node)
@@ -122,14 +122,16 @@ export class Drains {
 
   /** Whether a local drain, unknown to this node's ancestors, selects the node. */
   isOwn(node: NodeEntry): boolean {
-    return this.#orders.own.some(({ terms }) => terms !== undefined && isSelected(terms, node))
+    return this.#nodeOverrides.own.some(
+      ({ terms }) => terms !== undefined && isSelected(terms, node),
+    )
   }
 
   /** Returns the synced drains to send to a node: the one that applies to it, or all of them for a relay. */
   toldTo(node: NodeEntry, syncedSeq: number): DrainWire[] {
-    const orders = this.#orders.all()
+    const orders = this.#nodeOverrides.all()
     if (orders.length === 0) return []
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const meant = this.of(node)
     return orders
       .filter(
@@ -142,15 +144,19 @@ export class Drains {
   }
 
   tick(): void {
-    if (this.#ledger.moment.nowMs < this.nextDeadlineMs) return
+    if (this.#context.eventTime.nowMs < this.nextDeadlineMs) return
     this.#schedule()
-    for (const node of this.#ledger.nodes.values())
-      if (this.of(node) !== undefined) this.#ledger.marks.drained.add(node)
+    for (const node of this.#context.nodes.values())
+      if (this.of(node) !== undefined) this.#context.marks.drained.add(node)
   }
 
   #rebuild(): void {
-    const { moment, state } = this.#ledger
-    this.#orders.setOwn(state.nodeFacts.drains.values(), (drain) => drain.deadlineWall, moment)
+    const { eventTime, state } = this.#context
+    this.#nodeOverrides.setOwn(
+      state.nodeFacts.drains.values(),
+      (drain) => drain.deadlineWall,
+      eventTime,
+    )
     this.#changed()
   }
 
@@ -160,7 +166,7 @@ export class Drains {
   }
 
   #schedule(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     this.nextDeadlineMs = Math.min(
       Number.POSITIVE_INFINITY,
       ...this.active().flatMap(({ endMs }) => (endMs > nowMs ? [endMs] : [])),
@@ -169,10 +175,10 @@ export class Drains {
 
   /** Marks all nodes for re-evaluation and resends their desired state. */
   #apply(): void {
-    for (const node of this.#ledger.nodes.values()) {
-      this.#ledger.marks.standing.add(node)
-      if (this.of(node) !== undefined) this.#ledger.marks.drained.add(node)
-      this.#ledger.tell(node)
+    for (const node of this.#context.nodes.values()) {
+      this.#context.marks.standing.add(node)
+      if (this.of(node) !== undefined) this.#context.marks.drained.add(node)
+      this.#context.tell(node)
     }
   }
 }

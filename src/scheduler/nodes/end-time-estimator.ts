@@ -1,5 +1,5 @@
 /** Predicts when running attempts will end, from measured durations. */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAttemptLive, type Attempt, type AttemptTiming } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { ResourceAmounts } from './capacity-index.ts'
@@ -14,10 +14,10 @@ export interface ResourceUse extends ResourceAmounts {
 }
 
 export class EndTimeEstimator {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   /** Returns the attempt's start on the monotonic clock; derived from the wall clock after a restart. */
@@ -28,14 +28,15 @@ export class EndTimeEstimator {
   /** Returns the attempt's expected end. With `guess`, an unmeasured job is assumed to take the typical time. */
   endMs(attempt: Attempt, { speed }: NodeEntry, guess = false): number {
     const { begunMs, estimate } = this.#expectedOf(attempt)
-    if (estimate === undefined) return guess ? this.#ledger.moment.nowMs : Number.POSITIVE_INFINITY
+    if (estimate === undefined)
+      return guess ? this.#context.eventTime.nowMs : Number.POSITIVE_INFINITY
     if (estimate.sampleCount === 0 && !guess) return Number.POSITIVE_INFINITY
     return this.#endMs(begunMs, estimate.durationMs / speed, estimate.durationP90Ms / speed)
   }
 
   #expectedOf(attempt: Attempt): AttemptTiming {
     const known = attempt.expected
-    const { nowMs, wallMs } = this.#ledger.moment
+    const { nowMs, wallMs } = this.#context.eventTime
     if (known !== undefined && nowMs - known.askedAtMs < FRESH_MS) return known
     const { job } = attempt
     const [step] = job.waiters.size > 0 ? job.waiters : job.shownBy
@@ -44,7 +45,7 @@ export class EndTimeEstimator {
       estimate:
         step === undefined
           ? undefined
-          : this.#ledger.state.estimates.of(step.derivation, attempt.machine !== undefined),
+          : this.#context.state.estimates.of(step.derivation, attempt.machine !== undefined),
       askedAtMs: nowMs,
     }
     attempt.expected = fresh
@@ -52,7 +53,7 @@ export class EndTimeEstimator {
   }
 
   #endMs(begunMs: number, usualMs: number, longMs: number): number {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const forMs = nowMs - begunMs
     if (forMs < usualMs) return begunMs + usualMs
     if (forMs < longMs) return begunMs + longMs
@@ -67,7 +68,7 @@ export class EndTimeEstimator {
       // An attempt whose lease has ended is about to release its resources.
       const endMs = isAttemptLive(attempt)
         ? this.endMs(attempt, node, guess)
-        : this.#ledger.moment.nowMs
+        : this.#context.eventTime.nowMs
       uses.push({ endMs, cpus: allotted, memoryBytes, diskBytes })
     }
     for (const { reserved, lease, sinceMs } of node.relayed.values()) {

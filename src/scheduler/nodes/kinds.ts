@@ -19,7 +19,7 @@ export interface NodeKind {
   readonly speed: number
   /** A score that grows with CPUs, memory and features. Placement prefers the weakest sufficient kind. */
   readonly strength: number
-  readonly rooms: CapacityIndex<IndexedNode>
+  readonly capacityIndex: CapacityIndex<IndexedNode>
   /** Nodes ordered by when their next attempt should end, where that is known. */
   readonly ends: IndexedHeap<IndexedNode>
 }
@@ -73,8 +73,8 @@ const ANY_ROOM: ResourceAmounts = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
 
 /** Returns an arbitrary node from a group of nodes with identical environments. */
 export function anyNodeOfProfile(profile: NodeProfile): IndexedNode | undefined {
-  for (const { rooms } of profile.kinds.values())
-    for (const seat of rooms.some(ANY_ROOM, 1)) return seat
+  for (const { capacityIndex } of profile.kinds.values())
+    for (const indexedNode of capacityIndex.some(ANY_ROOM, 1)) return indexedNode
   return undefined
 }
 

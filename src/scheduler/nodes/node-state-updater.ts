@@ -1,6 +1,6 @@
 /** Computes each node's effective state: its reported state, unless it is drained, ignores commands, is quarantined or refuses all jobs. */
 import type { NodeState } from '../../wire/api/api.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { drainNote, type Drains } from './drains.ts'
 import type { Quarantine } from './quarantine.ts'
 import type { JobRefusalTracker } from './refusals.ts'
@@ -14,17 +14,17 @@ interface Parts {
 }
 
 export class NodeStateUpdater {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Recomputes the state of each node marked as changed. */
   settle(): void {
-    const { marks } = this.#ledger
+    const { marks } = this.#context
     for (let node = marks.standing.take(); node !== undefined; node = marks.standing.take())
       if (node.connected) this.#refresh(node)
   }
@@ -35,7 +35,7 @@ export class NodeStateUpdater {
     node.state = state
     node.note = note
     if (before === state) return
-    const { marks } = this.#ledger
+    const { marks } = this.#context
     marks.room.add(node)
     marks.fleetVersion += 1
     if (this.#parts.drains.of(node) !== undefined && before !== 'draining' && before !== 'drained')

@@ -1,5 +1,5 @@
 /** Tracks the node resources that attempts reserve, and when their leases expire. */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
 import { freeCapacityOf } from '../match/match.ts'
 import { isAttemptLive, type Attempt } from '../state/model.ts'
@@ -23,12 +23,12 @@ export function busyCpusOf({ attempts, allocated, capacity }: NodeEntry): number
 }
 
 export class NodeResourceTracker {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** Lower bound on the next lease expiry; infinity if there are no leases. */
   nextLeaseMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   reserve(node: NodeEntry, attempt: Attempt): void {
@@ -38,7 +38,7 @@ export class NodeResourceTracker {
     node.allocated.cpus += attempt.allotted
     node.allocated.memoryBytes += attempt.memoryBytes
     node.allocated.diskBytes += attempt.diskBytes
-    this.#ledger.marks.node(node)
+    this.#context.marks.node(node)
   }
 
   /** Releases the attempt's resources if its lease has ended and the node is not running it or about to. */
@@ -58,7 +58,7 @@ export class NodeResourceTracker {
     node.allocated.cpus -= attempt.allotted
     node.allocated.memoryBytes -= attempt.memoryBytes
     node.allocated.diskBytes -= attempt.diskBytes
-    this.#ledger.marks.node(node)
+    this.#context.marks.node(node)
   }
 
   leaseEndsAt(atMs: number): void {
@@ -72,15 +72,15 @@ export class NodeResourceTracker {
 
   allot(node: NodeEntry, attempt: Attempt, cpus: number): void {
     if (cpus === attempt.allotted) return
-    const { moment, marks } = this.#ledger
-    attempt.allottedAtMs = moment.nowMs
+    const { eventTime, marks } = this.#context
+    attempt.allottedAtMs = eventTime.nowMs
     const isLess = cpus < attempt.allotted
     if (node.attempts.has(attempt)) node.allocated.cpus += cpus - attempt.allotted
     attempt.allotted = cpus
     if (isLess) marks.room.add(node)
     marks.charges.add(attempt.job)
-    for (const step of attempt.job.waiters) this.#ledger.show(step)
-    this.#ledger.tell(node)
+    for (const step of attempt.job.waiters) this.#context.show(step)
+    this.#context.tell(node)
   }
 
   /** Handles the node's report of how many CPUs the attempt holds. */

@@ -6,7 +6,7 @@
  * only finds candidates; `match.ts` makes the final check.
  */
 import { IndexedHeap } from '../../base/indexed-heap.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { EndTimeEstimator } from './end-time-estimator.ts'
 import {
   anyNodeOfProfile,
@@ -31,7 +31,7 @@ import { isWorthWaitingFor } from '../match/userlands.ts'
 const FITS_MAX = 4_096
 
 export class NodePlacementIndex {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #ends: EndTimeEstimator
   readonly #profiles = new Map<string, NodeProfile>()
   readonly #seats = new Map<NodeEntry, IndexedNode>()
@@ -49,8 +49,8 @@ export class NodePlacementIndex {
   /** Incremented whenever the set of nodes that match a requirement may have changed. */
   version = 0
 
-  constructor(ledger: SchedulerContext, ends: EndTimeEstimator) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, ends: EndTimeEstimator) {
+    this.#context = context
     this.#ends = ends
   }
 
@@ -58,7 +58,7 @@ export class NodePlacementIndex {
   get visitCount(): number {
     let count = this.#goneVisitCount
     for (const { kinds } of this.#profiles.values())
-      for (const { rooms } of kinds.values()) count += rooms.visitCount
+      for (const { capacityIndex } of kinds.values()) count += capacityIndex.visitCount
     return count
   }
   get bundles(): ReadonlySet<IndexedNode> {
@@ -79,13 +79,13 @@ export class NodePlacementIndex {
   }
 
   seatOfPeer(peerId: string): IndexedNode | undefined {
-    const node = this.#ledger.nodes.get(peerId)
+    const node = this.#context.nodes.get(peerId)
     return node === undefined ? undefined : this.#seats.get(node)
   }
 
   /** Re-indexes the nodes marked as changed. */
   catchUp(): void {
-    const { room } = this.#ledger.marks
+    const { room } = this.#context.marks
     for (let node = room.take(); node !== undefined; node = room.take())
       this.#news.set(node, this.update(node) || this.#news.get(node) === true)
   }
@@ -100,7 +100,7 @@ export class NodePlacementIndex {
 
   /** Re-indexes the node. Returns true if it may now accept a job that it could not before. */
   update(node: NodeEntry): boolean {
-    if (this.#ledger.nodes.get(node.peerId) !== node) {
+    if (this.#context.nodes.get(node.peerId) !== node) {
       this.#drop(node)
       return false
     }
@@ -108,49 +108,54 @@ export class NodePlacementIndex {
     else this.#stuck.delete(node)
     const known = this.#seats.get(node)
     const kind = known !== undefined && isAsSeated(known) ? known.kind : this.#kindOf(node, known)
-    const seat = known ?? this.#seat(node, kind)
+    const indexedNode = known ?? this.#seat(node, kind)
     const isNew = known === undefined || known.kind !== kind
     if (known !== undefined && known.kind !== kind) {
       this.#leave(known)
       known.kind = kind
-      known.place = kind.rooms.add(known)
+      known.place = kind.capacityIndex.add(known)
       this.#changed()
     }
     const { capacity } = node
-    if (isNew || !sameResources(seat.capacity, capacity)) this.#changed()
-    const before = seat.free
-    const free = this.#freeOf(seat)
-    const isSame = !isNew && sameResources(before, free) && sameResources(seat.capacity, capacity)
-    seat.free = free
-    seat.capacity = capacity
-    seat.speed = node.speed
-    if (!isSame) kind.rooms.set(seat.place, free, capacity)
-    this.#foretell(seat)
-    const hasMoreLater = this.#setLater(seat)
-    return this.#hasGrown(seat, before, isNew) || hasMoreLater
+    if (isNew || !sameResources(indexedNode.capacity, capacity)) this.#changed()
+    const before = indexedNode.free
+    const free = this.#freeOf(indexedNode)
+    const isSame =
+      !isNew && sameResources(before, free) && sameResources(indexedNode.capacity, capacity)
+    indexedNode.free = free
+    indexedNode.capacity = capacity
+    indexedNode.speed = node.speed
+    if (!isSame) kind.capacityIndex.set(indexedNode.place, free, capacity)
+    this.#foretell(indexedNode)
+    const hasMoreLater = this.#setLater(indexedNode)
+    return this.#hasGrown(indexedNode, before, isNew) || hasMoreLater
   }
 
   /** Updates the node's capacity for queued leases. Returns true if it grew. */
-  #setLater(seat: IndexedNode): boolean {
-    const { node, free, later: before } = seat
+  #setLater(indexedNode: IndexedNode): boolean {
+    const { node, free, later: before } = indexedNode
     const cpus = (free?.cpus ?? 0) + (node.ahead?.cpus ?? 0)
     const isOffered = node.ahead !== undefined && node.keptRoom === undefined && cpus > 0
-    seat.later = free === undefined || !isOffered ? undefined : { ...free, cpus }
-    if (seat.later === undefined) this.#later.delete(seat)
-    else this.#later.add(seat)
-    return (seat.later?.cpus ?? 0) > (before?.cpus ?? 0)
+    indexedNode.later = free === undefined || !isOffered ? undefined : { ...free, cpus }
+    if (indexedNode.later === undefined) this.#later.delete(indexedNode)
+    else this.#later.add(indexedNode)
+    return (indexedNode.later?.cpus ?? 0) > (before?.cpus ?? 0)
   }
 
-  #hasGrown(seat: IndexedNode, before: ResourceAmounts | undefined, isNew: boolean): boolean {
-    const { node, free } = seat
-    if (node.bundle !== undefined || seat.bundle !== undefined) {
-      const { unconfirmedCount } = seat
-      const isOther = seat.bundle !== node.bundle
-      seat.bundle = node.bundle
-      seat.unconfirmedCount = unconfirmedGrantCount(node)
-      if (node.bundle === undefined) this.#bundles.delete(seat)
-      else this.#bundles.add(seat)
-      return isOther || seat.unconfirmedCount < unconfirmedCount
+  #hasGrown(
+    indexedNode: IndexedNode,
+    before: ResourceAmounts | undefined,
+    isNew: boolean,
+  ): boolean {
+    const { node, free } = indexedNode
+    if (node.bundle !== undefined || indexedNode.bundle !== undefined) {
+      const { unconfirmedCount } = indexedNode
+      const isOther = indexedNode.bundle !== node.bundle
+      indexedNode.bundle = node.bundle
+      indexedNode.unconfirmedCount = unconfirmedGrantCount(node)
+      if (node.bundle === undefined) this.#bundles.delete(indexedNode)
+      else this.#bundles.add(indexedNode)
+      return isOther || indexedNode.unconfirmedCount < unconfirmedCount
     }
     if (free === undefined) return false
     if (before === undefined || isNew) return true
@@ -176,20 +181,24 @@ export class NodePlacementIndex {
     }
   }
 
-  #foretell(seat: IndexedNode): void {
-    const { ends } = seat.kind
-    const soonestMs = acceptsLeases(seat.node)
-      ? this.#ends.soonestMs(seat.node)
+  #foretell(indexedNode: IndexedNode): void {
+    const { ends } = indexedNode.kind
+    const soonestMs = acceptsLeases(indexedNode.node)
+      ? this.#ends.soonestMs(indexedNode.node)
       : Number.POSITIVE_INFINITY
-    if (seat.soonestMs === soonestMs && seat.heapAt >= 0 === Number.isFinite(soonestMs)) return
-    seat.soonestMs = soonestMs
-    if (!Number.isFinite(soonestMs)) ends.remove(seat)
-    else if (seat.heapAt < 0) ends.add(seat)
-    else ends.moved(seat)
+    if (
+      indexedNode.soonestMs === soonestMs &&
+      indexedNode.heapAt >= 0 === Number.isFinite(soonestMs)
+    )
+      return
+    indexedNode.soonestMs = soonestMs
+    if (!Number.isFinite(soonestMs)) ends.remove(indexedNode)
+    else if (indexedNode.heapAt < 0) ends.add(indexedNode)
+    else ends.moved(indexedNode)
   }
 
   #seat(node: NodeEntry, kind: NodeKind): IndexedNode {
-    const seat: IndexedNode = {
+    const indexedNode: IndexedNode = {
       node,
       kind,
       place: -1,
@@ -204,30 +213,30 @@ export class NodePlacementIndex {
       unconfirmedCount: 0,
       heapAt: -1,
     }
-    seat.place = kind.rooms.add(seat)
-    this.#seats.set(node, seat)
-    return seat
+    indexedNode.place = kind.capacityIndex.add(indexedNode)
+    this.#seats.set(node, indexedNode)
+    return indexedNode
   }
 
   #drop(node: NodeEntry): void {
     this.#stuck.delete(node)
-    const seat = this.#seats.get(node)
-    if (seat === undefined) return
-    this.#leave(seat)
+    const indexedNode = this.#seats.get(node)
+    if (indexedNode === undefined) return
+    this.#leave(indexedNode)
     this.#seats.delete(node)
-    this.#bundles.delete(seat)
-    this.#later.delete(seat)
+    this.#bundles.delete(indexedNode)
+    this.#later.delete(indexedNode)
     this.#changed()
   }
 
-  #leave(seat: IndexedNode): void {
-    const { kind } = seat
-    kind.ends.remove(seat)
-    kind.rooms.remove(seat.place)
-    if (kind.rooms.size > 0) return
+  #leave(indexedNode: IndexedNode): void {
+    const { kind } = indexedNode
+    kind.ends.remove(indexedNode)
+    kind.capacityIndex.remove(indexedNode.place)
+    if (kind.capacityIndex.size > 0) return
     const { profile } = kind
     profile.kinds.delete(kind.key)
-    this.#goneVisitCount += kind.rooms.visitCount
+    this.#goneVisitCount += kind.capacityIndex.visitCount
     if (profile.kinds.size > 0) return
     this.#profiles.delete(profile.key)
   }
@@ -235,7 +244,7 @@ export class NodePlacementIndex {
   /** Drops index entries of nodes that the scheduler no longer tracks. */
   sweep(): void {
     for (const node of [...this.#seats.keys()])
-      if (this.#ledger.nodes.get(node.peerId) !== node) this.#drop(node)
+      if (this.#context.nodes.get(node.peerId) !== node) this.#drop(node)
   }
 
   #changed(): void {
@@ -276,7 +285,7 @@ export class NodePlacementIndex {
         profile,
         speed: speedBandMidpoint(speedBand),
         strength,
-        rooms: new CapacityIndex(),
+        capacityIndex: new CapacityIndex(),
         ends: new IndexedHeap<IndexedNode>(
           (a, b) => a.soonestMs - b.soonestMs || a.place - b.place,
         ),
@@ -304,8 +313,8 @@ export class NodePlacementIndex {
   fitOfProfile(requirement: Requirement, profile: NodeProfile): EnvironmentFit | undefined {
     const known = profile.fits.get(requirement.key)
     if (known !== undefined) return known
-    const seat = anyNodeOfProfile(profile)
-    return seat === undefined ? undefined : this.fitOf(requirement, seat)
+    const indexedNode = anyNodeOfProfile(profile)
+    return indexedNode === undefined ? undefined : this.fitOf(requirement, indexedNode)
   }
 
   /** Returns the node group's speed for the requirement, scaled by `emulationSpeed` if the job would be emulated. */
@@ -348,14 +357,14 @@ export class NodePlacementIndex {
   somePossible(
     requirement: Requirement,
     count: number,
-    accepts?: (seat: IndexedNode) => boolean,
+    accepts?: (indexedNode: IndexedNode) => boolean,
   ): IndexedNode[] {
     const need = requiredResourcesOf(requirement)
     const found: IndexedNode[] = []
     for (const profile of this.#profiles.values()) {
       if (this.fitOfProfile(requirement, profile)?.isPossible !== true) continue
-      for (const { rooms } of profile.kinds.values())
-        found.push(...rooms.some(need, count - found.length, accepts))
+      for (const { capacityIndex } of profile.kinds.values())
+        found.push(...capacityIndex.some(need, count - found.length, accepts))
       if (found.length >= count) break
     }
     return found
@@ -367,8 +376,8 @@ export class NodePlacementIndex {
     let most = 0
     for (const profile of this.#profiles.values()) {
       if (this.fitOfProfile(requirement, profile)?.isPossible !== true) continue
-      for (const { rooms } of profile.kinds.values())
-        most = Math.max(most, rooms.largestMemory(requiredResourcesOf(requirement)))
+      for (const { capacityIndex } of profile.kinds.values())
+        most = Math.max(most, capacityIndex.largestMemory(requiredResourcesOf(requirement)))
     }
     return most
   }
@@ -382,8 +391,10 @@ export class NodePlacementIndex {
     readonly excluded: Iterable<string>
   }): boolean {
     const others = new Set(excluded)
-    const isOther = (seat: IndexedNode): boolean =>
-      !others.has(seat.node.peerId) && acceptsLeases(seat.node) && isOffering(requirement, seat)
+    const isOther = (indexedNode: IndexedNode): boolean =>
+      !others.has(indexedNode.node.peerId) &&
+      acceptsLeases(indexedNode.node) &&
+      isOffering(requirement, indexedNode)
     return this.somePossible(requirement, 1, isOther).length > 0
   }
 }
@@ -399,10 +410,10 @@ function isAsSeated({ node, environments, capacity, speed, bundle }: IndexedNode
 }
 
 /** A relay matches only if it advertises the job class: its subtree's capabilities may not all be on one machine. */
-function isOffering(requirement: Requirement, seat: IndexedNode): boolean {
+function isOffering(requirement: Requirement, indexedNode: IndexedNode): boolean {
   return (
-    seat.node.bundle === undefined ||
-    bestRelayOfferFor(requirement, seat, 'now') !== undefined ||
-    bestRelayOfferFor(requirement, seat, 'busy') !== undefined
+    indexedNode.node.bundle === undefined ||
+    bestRelayOfferFor(requirement, indexedNode, 'now') !== undefined ||
+    bestRelayOfferFor(requirement, indexedNode, 'busy') !== undefined
   )
 }

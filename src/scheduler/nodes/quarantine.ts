@@ -9,7 +9,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { AttemptLossCause, NodeRef } from '../../wire/work/journal-records.ts'
 import type { AttemptOutcome } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAttemptLive, executingNodeOf, type Attempt } from '../state/model.ts'
 import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 
@@ -30,7 +30,7 @@ interface Streak {
 }
 
 export class Quarantine {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #streaks = new BoundedMap<string, Streak>(STREAKS_MAX)
   /** For each peer id, the jobs whose reported outputs could not be fetched, and when. */
   readonly #hollow = new BoundedMap<string, BoundedMap<Digest, number>>(STREAKS_MAX)
@@ -39,14 +39,14 @@ export class Quarantine {
   /** When the next quarantine ends, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   /** Restores the remaining quarantine times from the wall clock after replay, capped at their original length. */
   recover(): void {
-    const { nowMs, wallMs } = this.#ledger.moment
-    for (const [peerId, { atWall, forMs }] of this.#ledger.state.nodeFacts.quarantines)
+    const { nowMs, wallMs } = this.#context.eventTime
+    for (const [peerId, { atWall, forMs }] of this.#context.state.nodeFacts.quarantines)
       this.#untilMs.set(peerId, nowMs + Math.min(forMs, Math.max(0, atWall + forMs - wallMs)))
     this.#schedule()
   }
@@ -54,7 +54,7 @@ export class Quarantine {
   /** Records the end of an attempt. `cause` is set only if the attempt was lost. */
   ended(attempt: Attempt, cause: AttemptLossCause | undefined): void {
     const node = executingNodeOf(attempt)
-    const entry = this.#ledger.nodes.get(node.peerId)
+    const entry = this.#context.nodes.get(node.peerId)
     // Skip machines behind a relay, named in the report or not: the relay tracks the failures of its own children.
     if (entry === undefined) return
     if (entry.bundle !== undefined && attempt.runner === undefined && cause !== undefined) return
@@ -81,8 +81,8 @@ export class Quarantine {
 
   /** Records the outcome of a lease forwarded to a child. The local worker's outcomes are tracked by the parent. */
   passedOn(node: NodeEntry, outcome: AttemptOutcome, { lease, sinceMs }: RelayedLease): void {
-    if (node.bundle !== undefined || node.peerId === this.#ledger.selfId) return
-    const { nowMs, wallMs } = this.#ledger.moment
+    if (node.bundle !== undefined || node.peerId === this.#context.selfId) return
+    const { nowMs, wallMs } = this.#context.eventTime
     const ref = { peerId: node.peerId, name: node.record.name }
     switch (outcome.kind) {
       case 'infrastructure':
@@ -107,7 +107,7 @@ export class Quarantine {
   failed(node: NodeRef, key: Digest, error: string): void {
     const streak = this.#streakOf(node.peerId)
     streak.keys.add(key)
-    const known = this.#ledger.state.nodeFacts.quarantines.get(node.peerId)
+    const known = this.#context.state.nodeFacts.quarantines.get(node.peerId)
     // A node on probation is quarantined again after a single failure.
     if (known === undefined && streak.keys.size < FAILURES_MAX) return
     const what =
@@ -120,8 +120,8 @@ export class Quarantine {
   /** Records that outputs reported by the node could not be fetched. Successes do not reset this count. */
   gaveNothing(node: NodeRef, key: Digest, error: string): void {
     // An offline node is not expected to serve outputs.
-    if (this.#ledger.nodes.get(node.peerId)?.connected !== true) return
-    const { nowMs } = this.#ledger.moment
+    if (this.#context.nodes.get(node.peerId)?.connected !== true) return
+    const { nowMs } = this.#context.eventTime
     const hollow = this.#hollow.get(node.peerId) ?? new BoundedMap<Digest, number>(FAILURES_MAX)
     hollow.setNewest(key, nowMs)
     this.#hollow.setNewest(node.peerId, hollow)
@@ -133,18 +133,18 @@ export class Quarantine {
 
   #begin(node: NodeRef, reason: string): void {
     this.#streaks.delete(node.peerId)
-    const known = this.#ledger.state.nodeFacts.quarantines.get(node.peerId)
+    const known = this.#context.state.nodeFacts.quarantines.get(node.peerId)
     const times = (known?.times ?? 0) + 1
     const forMs = Math.min(QUARANTINE_MS_MAX, QUARANTINE_MS * 2 ** Math.min(times - 1, 10))
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'quarantined',
       node,
       reason: reason.slice(0, 1024).toWellFormed(),
       times,
       forMs,
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     })
-    this.#untilMs.set(node.peerId, this.#ledger.moment.nowMs + forMs)
+    this.#untilMs.set(node.peerId, this.#context.eventTime.nowMs + forMs)
     this.#schedule()
     this.#refresh(node.peerId)
   }
@@ -152,14 +152,14 @@ export class Quarantine {
   /** Records that the node ran a job to completion, whatever its exit code. */
   succeeded(peerId: string): void {
     this.#streaks.delete(peerId)
-    if (this.#ledger.state.nodeFacts.quarantines.has(peerId)) this.pardon(peerId)
+    if (this.#context.state.nodeFacts.quarantines.has(peerId)) this.pardon(peerId)
   }
 
   /** Ends the node's quarantine, on an operator's command or after a completed job. */
   pardon(peerId: string): void {
     this.#streaks.delete(peerId)
-    if (!this.#ledger.state.nodeFacts.quarantines.has(peerId)) return
-    this.#ledger.fact({ type: 'pardoned', node: peerId })
+    if (!this.#context.state.nodeFacts.quarantines.has(peerId)) return
+    this.#context.fact({ type: 'pardoned', node: peerId })
     this.#untilMs.delete(peerId)
     this.#schedule()
     this.#refresh(peerId)
@@ -167,11 +167,11 @@ export class Quarantine {
 
   /** Returns the quarantine that blocks the node, if any. `untilMs` (monotonic) is past while the node runs a trial job. */
   of(node: NodeEntry): { readonly reason: string; readonly untilMs: number } | undefined {
-    const known = this.#ledger.state.nodeFacts.quarantines.get(node.peerId)
+    const known = this.#context.state.nodeFacts.quarantines.get(node.peerId)
     if (known === undefined) return undefined
     const { reason } = known
     const untilMs = this.#untilMs.get(node.peerId) ?? 0
-    if (untilMs > this.#ledger.moment.nowMs) return { reason, untilMs }
+    if (untilMs > this.#context.eventTime.nowMs) return { reason, untilMs }
     for (const attempt of node.attempts)
       if (isAttemptLive(attempt)) return { reason: `it is tried with one job: ${reason}`, untilMs }
     for (const { finished } of node.relayed.values())
@@ -180,17 +180,17 @@ export class Quarantine {
   }
 
   tick(): void {
-    if (this.#ledger.moment.nowMs < this.nextDeadlineMs) return
+    if (this.#context.eventTime.nowMs < this.nextDeadlineMs) return
     this.#schedule()
     for (const [peerId, untilMs] of this.#untilMs)
-      if (untilMs <= this.#ledger.moment.nowMs) this.#refresh(peerId)
+      if (untilMs <= this.#context.eventTime.nowMs) this.#refresh(peerId)
   }
 
   /** Records a node crash. All attempts running at the time count as one failure. */
   #gone(node: NodeRef, key: Digest, error: string, startedAtWall: number): void {
     const streak = this.#streakOf(node.peerId)
     if (startedAtWall <= streak.goneAtWall) return
-    streak.goneAtWall = this.#ledger.moment.wallMs
+    streak.goneAtWall = this.#context.eventTime.wallMs
     this.failed(node, key, error)
   }
 
@@ -203,16 +203,16 @@ export class Quarantine {
   }
 
   #schedule(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     this.nextDeadlineMs = Number.POSITIVE_INFINITY
     for (const [peerId, untilMs] of this.#untilMs) {
-      if (!this.#ledger.state.nodeFacts.quarantines.has(peerId)) this.#untilMs.delete(peerId)
+      if (!this.#context.state.nodeFacts.quarantines.has(peerId)) this.#untilMs.delete(peerId)
       else if (untilMs > nowMs) this.nextDeadlineMs = Math.min(this.nextDeadlineMs, untilMs)
     }
   }
 
   #refresh(peerId: string): void {
-    const node = this.#ledger.nodes.get(peerId)
-    if (node !== undefined) this.#ledger.marks.standing.add(node)
+    const node = this.#context.nodes.get(peerId)
+    if (node !== undefined) this.#context.marks.standing.add(node)
   }
 }

@@ -5,7 +5,7 @@
  * Refusals are cleared when the coordinator restarts, or when the node does, since its checks may have changed.
  */
 import { REFUSAL_MS_MAX, type AttemptOutcome } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { NO_REFUSALS, type NodeJobRefusal, type Attempt, type Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
@@ -28,7 +28,7 @@ const scopeOfJob = (job: Job): string => `job ${job.key}`
 const scopeOfName = (name: string): string => `name ${name}`
 
 export class JobRefusalTracker {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** Refusals keyed by scope and peer id, oldest first. */
   readonly #kept = new Map<string, Kept>()
   /** Refusals indexed by scope, then by peer id. */
@@ -38,14 +38,14 @@ export class JobRefusalTracker {
   /** When the next refusal expires, or infinity if there is none. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   add(attempt: Attempt, node: NodeEntry, { scope, reason, forMs }: Outcome): void {
     const { job, runner } = attempt
     const untilMs =
-      this.#ledger.moment.nowMs + Math.min(REFUSAL_MS_MAX, Math.max(REFUSAL_MS_MIN, forMs))
+      this.#context.eventTime.nowMs + Math.min(REFUSAL_MS_MAX, Math.max(REFUSAL_MS_MIN, forMs))
     const by = runner ?? { peerId: node.peerId, name: node.record.name }
     const kept = { node: by.name, reason, untilMs, peerId: by.peerId }
     switch (scope) {
@@ -69,10 +69,10 @@ export class JobRefusalTracker {
         ...kept,
         peerId: node.peerId,
         scope: scopeOfJob(job),
-        untilMs: Math.min(untilMs, this.#ledger.moment.nowMs + SUBTREE_MS),
+        untilMs: Math.min(untilMs, this.#context.eventTime.nowMs + SUBTREE_MS),
       })
-    const refuser = this.#ledger.nodes.get(by.peerId)
-    if (refuser !== undefined) this.#ledger.marks.standing.add(refuser)
+    const refuser = this.#context.nodes.get(by.peerId)
+    if (refuser !== undefined) this.#context.marks.standing.add(refuser)
   }
 
   /** Returns the node's refusal of all jobs, if any. */
@@ -114,7 +114,7 @@ export class JobRefusalTracker {
   }
 
   tick(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (nowMs < this.nextDeadlineMs) return
     this.nextDeadlineMs = Number.POSITIVE_INFINITY
     for (const kept of [...this.#kept.values()]) {
@@ -147,8 +147,8 @@ export class JobRefusalTracker {
     const scope = this.#byScope.get(kept.scope)
     scope?.delete(kept.peerId)
     if (scope?.size === 0) this.#byScope.delete(kept.scope)
-    const node = this.#ledger.nodes.get(kept.peerId)
-    if (kept.scope === ALL && node !== undefined) this.#ledger.marks.standing.add(node)
+    const node = this.#context.nodes.get(kept.peerId)
+    if (kept.scope === ALL && node !== undefined) this.#context.marks.standing.add(node)
   }
 
   #requeue(): void {
@@ -160,7 +160,7 @@ export class JobRefusalTracker {
       const isOver = [...job.refusedBy.keys()].some(
         (peerId) => !this.#scopesOf(job).some((scope) => this.#byScope.get(scope)?.has(peerId)),
       )
-      if (isOver) this.#ledger.marks.jobs.add(job)
+      if (isOver) this.#context.marks.jobs.add(job)
     }
   }
 }

@@ -1,6 +1,6 @@
 /** Detects nodes without slot support. An older worker would run a slot's lease as an ordinary build. */
 import { FEATURE_SLOTS } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Returns the connected workers that lack slot support, and relays with such a descendant. O(nodes). */

@@ -2,7 +2,7 @@
 import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Request, Step } from '../state/model.ts'
 
 /** Target number of replicas for each requested output. */
@@ -11,7 +11,7 @@ export const COPIES_WANTED = 2
 export const STORE_OFFLINE_GRACE_MS = 3600_000
 
 export class StoreNodes {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** Peer ids of store nodes that went offline recently enough for their replicas to still count. */
   readonly #away = new DeadlineQueue<string>()
   /** Number of times that a node has connected. Each new connection may let a failed replication succeed. */
@@ -19,8 +19,8 @@ export class StoreNodes {
   /** Number of stores lost so far. After each, outputs may be under-replicated. */
   losses = 0
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   get nextDeadlineMs(): number {
@@ -29,15 +29,15 @@ export class StoreNodes {
 
   /** Starts the grace period for all known stores after journal replay, since none is connected yet. */
   recover(): void {
-    const { state, moment } = this.#ledger
+    const { state, eventTime } = this.#context
     for (const step of state.steps.values())
       for (const peerId of step.stores.keys())
         if (!state.nodeFacts.revoked.has(peerId))
-          this.#away.set(peerId, moment.nowMs + STORE_OFFLINE_GRACE_MS)
+          this.#away.set(peerId, eventTime.nowMs + STORE_OFFLINE_GRACE_MS)
   }
 
   tick(): void {
-    this.losses += this.#away.takeDue(this.#ledger.moment.nowMs).length
+    this.losses += this.#away.takeDue(this.#context.eventTime.nowMs).length
   }
 
   cameUp(record: PeerRecord): void {
@@ -49,14 +49,14 @@ export class StoreNodes {
 
   wentDown(record: PeerRecord): void {
     if (isStore(record))
-      this.#away.set(record.peerId, this.#ledger.moment.nowMs + STORE_OFFLINE_GRACE_MS)
+      this.#away.set(record.peerId, this.#context.eventTime.nowMs + STORE_OFFLINE_GRACE_MS)
   }
 
   /** A sleeping store node's replicas count indefinitely; once it is no longer asleep, its offline timeout restarts. */
   slept(record: PeerRecord, isAsleep: boolean): void {
     if (!this.#away.has(record.peerId)) return
     const forMs = isAsleep ? Number.POSITIVE_INFINITY : STORE_OFFLINE_GRACE_MS
-    this.#away.set(record.peerId, this.#ledger.moment.nowMs + forMs)
+    this.#away.set(record.peerId, this.#context.eventTime.nowMs + forMs)
   }
 
   /** Marks an offline store as permanently lost. */
@@ -68,7 +68,7 @@ export class StoreNodes {
 
   /** Returns the peer's name if it is a connected store node. */
   nameOf(peerId: string): string | undefined {
-    const record = this.#ledger.recordOf(peerId)
+    const record = this.#context.recordOf(peerId)
     return record !== undefined && isStore(record) ? record.name : undefined
   }
 

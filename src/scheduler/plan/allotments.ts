@@ -8,7 +8,7 @@
  * No attempt is aborted. Allotments are not journaled; they are resent in every message. The scheduler directly above a
  * machine decides, so only a relay resizes its parent's leases. Jobs queued at ancestors count as waiting.
  */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { compareCpuPrecedence, type CpuHolders, type CpuHolder } from './holders.ts'
 import type { Matcher } from './matcher.ts'
 import type { RelayDesiredState } from '../tree/relay-desired-state.ts'
@@ -39,14 +39,14 @@ interface Parts {
   readonly relayTable: RelayTable
   readonly relayOrders: RelayDesiredState
   readonly contenders: CpuContenders
-  readonly roomAbove: ParentCpuOffers
+  readonly parentOffers: ParentCpuOffers
   readonly claims: CpuClaims
   readonly queues: JobClassQueues
-  readonly occupancy: NodeResourceTracker
+  readonly resourceTracker: NodeResourceTracker
 }
 
 export class CpuAllotments {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Nodes on which free CPUs are reserved for a running attempt. */
   readonly #keeping = new Set<NodeEntry>()
@@ -58,8 +58,8 @@ export class CpuAllotments {
   /** Lower bound on the time at which any node is next checked. */
   #nextMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -82,14 +82,14 @@ export class CpuAllotments {
 
   /** Schedules a check of nodes whose attempts or CPU count have changed. */
   catchUp(): void {
-    const { holders } = this.#ledger.marks
+    const { holders } = this.#context.marks
     for (let node = holders.take(); node !== undefined; node = holders.take())
       this.#nodeChanged(node)
   }
 
   #nodeChanged(node: NodeEntry): void {
     this.#parked.delete(node)
-    if (this.#parts.holders.areOn(node)) this.#setDue(node, this.#ledger.moment.nowMs)
+    if (this.#parts.holders.areOn(node)) this.#setDue(node, this.#context.eventTime.nowMs)
     else {
       this.#due.delete(node)
       this.#keep(node, 0)
@@ -103,13 +103,13 @@ export class CpuAllotments {
 
   /** When `plan` must next run if no event arrives; infinity for never. */
   get nextDeadlineMs(): number {
-    return this.#ledger.marks.holders.size > 0 ? this.#ledger.moment.nowMs : this.#nextMs
+    return this.#context.marks.holders.size > 0 ? this.#context.eventTime.nowMs : this.#nextMs
   }
 
   /** Runs after the matcher: shrinks attempts so that more jobs can start, then distributes the remaining CPUs. */
   plan(): void {
     if (this.#parked.size > 0 && this.#parts.contenders.exist) {
-      for (const node of this.#parked) this.#setDue(node, this.#ledger.moment.nowMs)
+      for (const node of this.#parked) this.#setDue(node, this.#context.eventTime.nowMs)
       this.#parked.clear()
     }
     const seen = new Set<NodeEntry>()
@@ -129,8 +129,8 @@ export class CpuAllotments {
         // No job took the freed CPUs (it is held for another node, they are reserved, or an ancestor placed it
         // elsewhere). Back off, since shrinking again would only slow the running attempts.
         if (freeCapacityOf(node).cpus >= freeCpus && freeCpus > 0)
-          this.#vainUntilMs.set(node, this.#ledger.moment.nowMs + VAIN_MS)
-        this.#setDue(node, this.#ledger.moment.nowMs)
+          this.#vainUntilMs.set(node, this.#context.eventTime.nowMs + VAIN_MS)
+        this.#setDue(node, this.#context.eventTime.nowMs)
       }
     }
     this.catchUp()
@@ -172,7 +172,7 @@ export class CpuAllotments {
   /** Dequeues the nodes that are due for a check. */
   #take(): NodeEntry[] {
     this.catchUp()
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (nowMs < this.#nextMs) return []
     const taken: NodeEntry[] = []
     let nextMs = Number.POSITIVE_INFINITY
@@ -186,7 +186,7 @@ export class CpuAllotments {
 
   /** Distributes the node's remaining CPUs and schedules its next check. */
   #settle(node: NodeEntry): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     this.#serveClaims(node)
     this.#grow(node)
     const holders = this.#parts.holders.on(node)
@@ -218,13 +218,13 @@ export class CpuAllotments {
   #ready(node: NodeEntry): CpuHolder[] {
     return this.#parts.holders
       .on(node)
-      .filter((holder) => this.#readyAtMs(holder) <= this.#ledger.moment.nowMs)
+      .filter((holder) => this.#readyAtMs(holder) <= this.#context.eventTime.nowMs)
   }
 
   /** Gives attempts with CPU priority the free CPUs, plus the surplus of attempts that must yield to them. */
   #serveClaims(node: NodeEntry): void {
     if (!node.connected || node.ackSeq === 0) return
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     // Shrink attempts whose maximum was lowered.
     for (const holder of this.#parts.holders.on(node))
       if (holder.cpus > holder.max && this.#readyAtMs(holder) <= nowMs)
@@ -268,7 +268,7 @@ export class CpuAllotments {
     node.keptCpus = cpus
     if (cpus === 0) this.#keeping.delete(node)
     else this.#keeping.add(node)
-    this.#ledger.marks.room.add(node)
+    this.#context.marks.room.add(node)
   }
 
   /** Whether `giver` must yield its surplus CPUs to the other attempt, which has priority for CPUs. */
@@ -298,7 +298,7 @@ export class CpuAllotments {
       this.#shrink(node, givers, Math.min(-cpus, most), ({ min }) => min)
       return false
     }
-    if ((this.#vainUntilMs.get(node) ?? 0) > this.#ledger.moment.nowMs) return false
+    if ((this.#vainUntilMs.get(node) ?? 0) > this.#context.eventTime.nowMs) return false
     let least: ContendingClass | undefined
     for (const waits of this.#parts.contenders.lackingCpus(node)) {
       if (waits.requirement.cpusMin >= (least?.requirement.cpusMin ?? Number.POSITIVE_INFINITY))
@@ -311,7 +311,7 @@ export class CpuAllotments {
     this.#shrink(node, givers, waits.requirement.cpusMin - cpus, (giver) =>
       this.#parts.contenders.standsBack(waits, giver) ? giver.floor : giver.min,
     )
-    if (least.isAbove) this.#parts.roomAbove.made(least.requirement)
+    if (least.isAbove) this.#parts.parentOffers.made(least.requirement)
     return !least.isAbove
   }
 
@@ -345,7 +345,7 @@ export class CpuAllotments {
       if (!takers.every((taker) => this.#parts.contenders.standsBack(waits, taker))) return
     const levels = takers.map(({ cpus }) => cpus)
     const spare =
-      freeCapacityOf(node).cpus - Math.max(this.#parts.roomAbove.keptOn(node), node.keptCpus)
+      freeCapacityOf(node).cpus - Math.max(this.#parts.parentOffers.keptOn(node), node.keptCpus)
     for (let left = spare; left > 0; left -= 1) {
       const lowest = lowestOf(takers, levels)
       if (lowest === undefined) break
@@ -356,10 +356,10 @@ export class CpuAllotments {
 
   #set(node: NodeEntry, holder: Attempt | RelayedLease, cpus: number): void {
     if ('allotted' in holder) {
-      this.#parts.occupancy.allot(node, holder, cpus)
+      this.#parts.resourceTracker.allot(node, holder, cpus)
       return
     }
-    holder.allottedAtMs = this.#ledger.moment.nowMs
+    holder.allottedAtMs = this.#context.eventTime.nowMs
     this.#parts.relayTable.allot(holder, cpus)
   }
 }

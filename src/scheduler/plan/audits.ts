@@ -9,7 +9,7 @@ import { derivedId } from '../../base/random.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import type { RequestWire, VoteWire } from '../../wire/work/journal-records.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AuditCandidates, AuditCandidate } from '../work/audit-candidates.ts'
 import type { AuditFinisher } from '../work/audit-finisher.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
@@ -49,7 +49,7 @@ export interface RunningAudit {
 interface Parts {
   readonly auditCandidates: AuditCandidates
   readonly endedAudits: AuditFinisher
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly queues: JobClassQueues
   readonly criticalPaths: CriticalPaths
   readonly grants: LeaseGranter
@@ -57,14 +57,14 @@ interface Parts {
   readonly reach: InputReachability
 }
 
-export class Audits {
-  readonly #ledger: SchedulerContext
+export class AuditPlanner {
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #running = new Map<string, RunningAudit>()
   #lookAtMs = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -81,7 +81,7 @@ export class Audits {
 
   /** After journal replay, aborts the audits that were running and makes finished jobs candidates again. */
   recover(): void {
-    const { requests, finished } = this.#ledger.state
+    const { requests, finished } = this.#context.state
     for (const request of requests.values())
       if (request.wire.audits !== undefined)
         this.#parts.endedAudits.drop(request, 'the owner was restarted')
@@ -101,11 +101,11 @@ export class Audits {
   }
 
   #beginSome(): void {
-    const { moment } = this.#ledger
+    const { eventTime } = this.#context
     const { auditCandidates } = this.#parts
-    if (auditCandidates.size === 0 || moment.nowMs < this.#lookAtMs) return
-    this.#lookAtMs = moment.nowMs + LOOK_MS
-    const nodes = [...this.#ledger.nodes.values()].filter(({ connected }) => connected)
+    if (auditCandidates.size === 0 || eventTime.nowMs < this.#lookAtMs) return
+    this.#lookAtMs = eventTime.nowMs + LOOK_MS
+    const nodes = [...this.#context.nodes.values()].filter(({ connected }) => connected)
     const countMax = Math.min(AUDITS_MAX, Math.max(1, Math.floor(nodes.length / NODES_PER_AUDIT)))
     const idle = nodes.filter((node) => isIdle(node) && !this.#isWanted(node))
     for (const candidate of auditCandidates.newest(LOOKED_AT_MAX)) {
@@ -118,15 +118,15 @@ export class Audits {
   #endSome(): void {
     for (const { request, job, vote } of [...this.#running.values()]) {
       // The audit completed and its request was deleted.
-      if (this.#ledger.state.requests.get(request.wire.id) !== request) {
+      if (this.#context.state.requests.get(request.wire.id) !== request) {
         this.#running.delete(request.wire.id)
         continue
       }
       const attempt = job.attempts.find(isAttemptLive)
-      const node = attempt === undefined ? undefined : this.#ledger.nodes.get(attempt.node.peerId)
+      const node = attempt === undefined ? undefined : this.#context.nodes.get(attempt.node.peerId)
       if (attempt === undefined || request.state !== 'active')
         this.#giveUp(request, 'it could not be run')
-      else if (this.#ledger.state.nodeFacts.revoked.has(vote.node.peerId))
+      else if (this.#context.state.nodeFacts.revoked.has(vote.node.peerId))
         this.#giveUp(request, 'who built it first was revoked')
       else if (node !== undefined && this.#isWanted(node))
         this.#giveUp(request, 'its node has work to do')
@@ -137,7 +137,7 @@ export class Audits {
   #giveUp(request: Request, why: string): void {
     const candidate = this.#running.get(request.wire.id)?.candidate
     this.#running.delete(request.wire.id)
-    this.#lookAtMs = this.#ledger.moment.nowMs + LOOK_MS
+    this.#lookAtMs = this.#context.eventTime.nowMs + LOOK_MS
     this.#parts.endedAudits.drop(request, why)
     if (candidate === undefined || candidate.tries + 1 >= TRIES_MAX) return
     this.#parts.auditCandidates.remember({ ...candidate, tries: candidate.tries + 1 })
@@ -145,21 +145,21 @@ export class Audits {
 
   /** Whether a waiting job could run on the node if it had free capacity. */
   #isWanted(node: NodeEntry): boolean {
-    const seat = this.#parts.profiles.seatOf(node)
-    return seat !== undefined && this.#parts.queues.wants(seat)
+    const indexedNode = this.#parts.placementIndex.seatOf(node)
+    return indexedNode !== undefined && this.#parts.queues.wants(indexedNode)
   }
 
   /** Starts an audit of the candidate. Returns false if no idle node is suitable. */
   #begin(candidate: AuditCandidate, idle: NodeEntry[]): boolean {
     const { job: audited, vote } = candidate
-    const { moment } = this.#ledger
+    const { eventTime } = this.#context
     const [user] = audited.shownBy
-    const { comparisons } = this.#ledger.state
+    const { comparisons } = this.#context.state
     // Skip the candidate if it was pruned, its action was already audited, or its builder was revoked.
     if (user === undefined || comparisons.audited.has(vote.action)) return true
-    if (this.#ledger.state.nodeFacts.revoked.has(vote.node.peerId)) return true
+    if (this.#context.state.nodeFacts.revoked.has(vote.node.peerId)) return true
     const derivation = derivationOf(audited, user.derivation)
-    const id = derivedId('r', `audit/${audited.id}/${moment.wallMs}`)
+    const id = derivedId('r', `audit/${audited.id}/${eventTime.wallMs}`)
     const wire: RequestWire = {
       id,
       user: AUDIT_USER,
@@ -175,17 +175,17 @@ export class Audits {
       keepGoing: false,
       noWait: false,
       audits: { job: audited.id, vote },
-      submittedAtWall: moment.wallMs,
+      submittedAtWall: eventTime.wallMs,
     }
     const node = this.#choose(audited, wire, vote, idle)
     if (node === undefined) return false
-    this.#ledger.fact({ type: 'accepted', request: wire })
-    this.#ledger.fact({ type: 'detachable', request: id })
-    const request = this.#ledger.state.requests.get(id)
+    this.#context.fact({ type: 'accepted', request: wire })
+    this.#context.fact({ type: 'detachable', request: id })
+    const request = this.#context.state.requests.get(id)
     if (request !== undefined) this.#parts.criticalPaths.begun(request)
     const step = request?.steps.get(derivation.name)
     if (request === undefined || step === undefined) return true
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'joined',
       request: id,
       derivation: derivation.name,
@@ -194,7 +194,7 @@ export class Audits {
     })
     const { job } = step
     if (job === undefined) return true
-    this.#ledger.fact({ type: 'voted', job: job.id, vote })
+    this.#context.fact({ type: 'voted', job: job.id, vote })
     idle.splice(idle.indexOf(node), 1)
     this.#running.set(id, { request, of: audited.id, name: derivation.name, vote, job, candidate })
     this.#parts.grants.grant(job, node, requirementOf(job.waiters))

@@ -5,7 +5,7 @@
  * has a reason not to be, and each request whose steps have all ended is closed, awaits replication or is an open
  * request.
  */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AttemptFinisher } from '../work/attempts.ts'
 import type { LeaseForwarder } from '../tree/relays.ts'
 import type { NodeStateUpdater } from '../nodes/node-state-updater.ts'
@@ -21,33 +21,33 @@ import type { SlotProvisioner } from '../work/slot-supply.ts'
 interface Parts {
   readonly slotSupply: SlotProvisioner
   readonly attempts: AttemptFinisher
-  readonly relays: LeaseForwarder
-  readonly standing: NodeStateUpdater
+  readonly leaseForwarder: LeaseForwarder
+  readonly nodeStateUpdater: NodeStateUpdater
   readonly waiting: WaitingJobs
   readonly drains: Drains
-  readonly copies: OutputReplication
+  readonly outputReplication: OutputReplication
   readonly requests: RequestFinisher
   readonly openRequests: OpenRequests
 }
 
 export class ChangeReconciler {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   #fleetVersion = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Processes the nodes, jobs and requests marked as changed, until none remain. */
   settle(): void {
-    const { marks } = this.#ledger
-    const { standing, relays, waiting } = this.#parts
+    const { marks } = this.#context
+    const { nodeStateUpdater, leaseForwarder, waiting } = this.#parts
     for (;;) {
-      standing.settle()
+      nodeStateUpdater.settle()
       this.#emptyDrained()
-      relays.settle()
+      leaseForwarder.settle()
       if (this.#fleetVersion !== marks.fleetVersion) {
         this.#fleetVersion = marks.fleetVersion
         waiting.refresh()
@@ -67,7 +67,7 @@ export class ChangeReconciler {
 
   /** Preempts unstarted attempts on drained nodes, and all attempts once the drain's deadline has passed. */
   #emptyDrained(): void {
-    const { marks } = this.#ledger
+    const { marks } = this.#context
     const { drains } = this.#parts
     for (const node of marks.drained) {
       // Wait for the node's first report, which says which attempts have started.
@@ -79,7 +79,7 @@ export class ChangeReconciler {
   }
 
   #empty(node: NodeEntry, drain: ActiveDrain): void {
-    const isOver = drain.endMs <= this.#ledger.moment.nowMs
+    const isOver = drain.endMs <= this.#context.eventTime.nowMs
     const why = drain.reason === '' ? `by ${drain.by}` : `by ${drain.by}: ${drain.reason}`
     const { name } = node.record
     const when = isOver ? ' and its time for that is over' : ' before it began'
@@ -88,19 +88,19 @@ export class ChangeReconciler {
       if (isAttemptLive(attempt) && (isOver || attempt.state === 'leased'))
         this.#parts.attempts.end(attempt, 'lost', message, undefined, 'drained')
     for (const attempt of node.attempts) this.#parts.slotSupply.recall(attempt)
-    this.#parts.relays.takeBack(node, isOver, message)
+    this.#parts.leaseForwarder.takeBack(node, isOver, message)
   }
 
   /** Closes the request if all its steps have ended, or if a failure ends it. */
   #end(request: Request): void {
-    const { copies, requests, openRequests } = this.#parts
+    const { outputReplication, requests, openRequests } = this.#parts
     if (request.inParts !== undefined) {
       openRequests.look(request)
       this.#parts.slotSupply.lookAtRequest(request)
     }
     if (request.inParts?.isOpen === true) return
     if (request.state !== 'active') {
-      copies.repair(request)
+      outputReplication.repair(request)
       return
     }
     const hasFailed = request.failedCount > 0
@@ -109,6 +109,6 @@ export class ChangeReconciler {
     if (request.unsettledCount > 0 && !endsEarly) return
     if (hasFailed) requests.close(request, 'failed')
     else if (request.cancelledCount > 0) requests.close(request, 'cancelled')
-    else copies.settle(request)
+    else outputReplication.settle(request)
   }
 }

@@ -7,7 +7,7 @@
  * a machine, and a job that far exceeds its usual duration is no longer big.
  */
 import type { QueueItem } from '../queue/classes.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
@@ -42,12 +42,12 @@ interface Parts {
 }
 
 export class CpuClaims {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   #counted = { turn: -1, cpus: 0 }
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -56,12 +56,12 @@ export class CpuClaims {
     const { job } = attempt
     const { min, max } = cpuRangeOf(job)
     if (max <= min || job.waiters.size === 0 || attempt.isAway) return undefined
-    const { estimates } = this.#ledger.state
+    const { estimates } = this.#context.state
     const [step] = job.waiters
     if (step === undefined) return undefined
     const estimate = estimates.of(step.derivation, attempt.machine !== undefined)
     if (estimate.sampleCount === 0) return undefined
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const forMs = nowMs - this.#parts.ends.begunMs(attempt)
     if (forMs > (OVERDUE_FACTOR * estimate.durationP90Ms) / node.speed) return undefined
     let afterMs = 0
@@ -90,7 +90,7 @@ export class CpuClaims {
 
   /** Total CPUs of the nodes that accept jobs. */
   get #cpus(): number {
-    const { turn, nodes } = this.#ledger
+    const { turn, nodes } = this.#context
     if (this.#counted.turn !== turn) {
       let cpus = 0
       for (const node of nodes.values())
@@ -119,8 +119,8 @@ export class CpuClaims {
     if (asked !== undefined) return { cpus: asked, why: 'person' }
     const big = this.bigOf(attempt, node)
     if (big === undefined) return undefined
-    for (const home of this.#parts.queues.all) {
-      const item = this.#parts.queues.first(home)
+    for (const jobClass of this.#parts.queues.all) {
+      const item = this.#parts.queues.first(jobClass)
       if (item !== undefined && !this.standsBack(item, big)) return undefined
     }
     return { cpus: max, why: 'big' }

@@ -29,7 +29,7 @@ interface Parts {
   readonly queues: JobClassQueues
   readonly parent: ParentLinkState
   readonly claims: CpuClaims
-  readonly roomAbove: ParentCpuOffers
+  readonly parentOffers: ParentCpuOffers
 }
 
 export class CpuContenders {
@@ -46,9 +46,9 @@ export class CpuContenders {
 
   /** Yields the locally queued classes, then those queued at ancestors. */
   *#waiting(): Generator<ContendingClass> {
-    for (const home of this.#parts.queues.all) {
-      const { requirement, avoid, cut } = home
-      yield { requirement, avoid, cut, isAbove: false, first: this.#parts.queues.first(home) }
+    for (const jobClass of this.#parts.queues.all) {
+      const { requirement, avoid, cut } = jobClass
+      yield { requirement, avoid, cut, isAbove: false, first: this.#parts.queues.first(jobClass) }
     }
     for (const requirement of this.#parts.parent.classes.values())
       yield { requirement, isAbove: true, first: undefined }
@@ -89,7 +89,7 @@ export class CpuContenders {
       if ((left -= 1) < 0) return
       if (!passesAllChecksExcept('cpus', requirement, node)) continue
       // An ancestor's class may not need CPUs freed here: another node of this subtree may already have capacity.
-      if (!isAbove || this.#parts.roomAbove.isWanted(requirement)) yield waits
+      if (!isAbove || this.#parts.parentOffers.isWanted(requirement)) yield waits
     }
   }
 }

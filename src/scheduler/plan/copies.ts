@@ -8,7 +8,7 @@ import { COPY_RETRY_MS } from '../../base/copy-retry.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { COPIES_WANTED, outputEntriesOf, isStore, type StoreNodes } from '../nodes/stores.ts'
 import type { RequestFinisher } from '../work/requests.ts'
 import type { StepJobLinker } from '../work/steps.ts'
@@ -63,7 +63,7 @@ interface Parts {
 }
 
 export class OutputReplication {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** When `tick` is due; infinity for never. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
@@ -82,8 +82,8 @@ export class OutputReplication {
   #arrivals = 0
   #losses = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -126,7 +126,7 @@ export class OutputReplication {
   }
 
   #wait(request: Request): void {
-    const untilMs = this.#ledger.moment.nowMs + REPLICATION_WAIT_MS_MAX
+    const untilMs = this.#context.eventTime.nowMs + REPLICATION_WAIT_MS_MAX
     this.#storing.set(request, { untilMs, failed: new Map(), problem: '' })
     this.#fresh.add(request)
   }
@@ -148,10 +148,10 @@ export class OutputReplication {
   /** Returns the store nodes that can accept a copy: direct children first, then some in subtrees. */
   #takers(): string[] {
     const takers: string[] = []
-    for (const node of this.#ledger.nodes.values())
+    for (const node of this.#context.nodes.values())
       if (node.connected && isStore(node.record) && node.told.state !== 'full')
         takers.push(node.peerId)
-    for (const { record } of this.#ledger.members.stores) {
+    for (const { record } of this.#context.members.stores) {
       if (takers.length >= TAKERS_MAX) break
       takers.push(record.peerId)
     }
@@ -162,7 +162,7 @@ export class OutputReplication {
     const care = this.#storing.get(request)
     this.#storing.delete(request)
     if (lacking.some((step) => this.#parts.stores.copiesOf(step) === 0))
-      this.#ledger.notice(
+      this.#context.notice(
         request,
         'its outputs are on no store node: the node that made them may drop them; copies are made once a store node is there',
       )
@@ -182,7 +182,7 @@ export class OutputReplication {
 
   /** Reacts to nodes that have connected or been lost since the last call. */
   #catchUp(): void {
-    const { marks } = this.#ledger
+    const { marks } = this.#context
     const { stores } = this.#parts
     if (this.#losses !== stores.losses) this.#repairAll()
     if (this.#arrivals !== stores.arrivals)
@@ -196,7 +196,7 @@ export class OutputReplication {
   }
 
   #repairAll(): void {
-    for (const request of this.#ledger.state.finished) this.repair(request)
+    for (const request of this.#context.state.finished) this.repair(request)
   }
 
   copied({ copy: id, ok, message, lost }: Extract<Event, { type: 'copied' }>): void {
@@ -205,7 +205,7 @@ export class OutputReplication {
     this.#copies.delete(id)
     this.#isDirty = true
     const { request, to, steps } = copy
-    const record = this.#ledger.recordOf(to)
+    const record = this.#context.recordOf(to)
     const care = this.#storing.get(request) ?? this.#repairs.get(request)
     if (!ok || record === undefined) {
       if (care !== undefined) this.#failed(care, to, message)
@@ -214,11 +214,11 @@ export class OutputReplication {
       return
     }
     care?.failed.delete(to)
-    if (this.#ledger.state.requests.get(request.wire.id) !== request) return
+    if (this.#context.state.requests.get(request.wire.id) !== request) return
     for (const [step, outputs] of steps) {
       // The step may have been built again meanwhile.
       if (step.outputs !== outputs || step.phase !== 'done') continue
-      this.#ledger.fact({
+      this.#context.fact({
         type: 'stored',
         request: request.wire.id,
         derivation: step.derivation.name,
@@ -237,11 +237,11 @@ export class OutputReplication {
   }
 
   #failed(care: Care, to: string, message: string): void {
-    care.problem = `${this.#ledger.recordOf(to)?.name ?? to} has no copy yet: ${message}`
+    care.problem = `${this.#context.recordOf(to)?.name ?? to} has no copy yet: ${message}`
     const count = (care.failed.get(to)?.count ?? 0) + 1
     // Once the retries are exhausted, wait until a node connects.
     const waitMs = COPY_RETRY_MS[count - 1] ?? Number.POSITIVE_INFINITY
-    care.failed.set(to, { count, againAtMs: this.#ledger.moment.nowMs + waitMs })
+    care.failed.set(to, { count, againAtMs: this.#context.eventTime.nowMs + waitMs })
   }
 
   tick(): void {
@@ -265,7 +265,7 @@ export class OutputReplication {
 
   /** Returns the next timeout or retry time at which `plan` must run. */
   #dueMs(): number {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     let next = Number.POSITIVE_INFINITY
     const consider = (atMs: number): void => {
       if (atMs > nowMs) next = Math.min(next, atMs)
@@ -277,7 +277,7 @@ export class OutputReplication {
       }
     for (const { request, slowAtMs } of this.#copies.values())
       if (this.#storing.has(request)) consider(slowAtMs)
-    if (this.#storing.size > 0) consider(this.#ledger.recoveringUntilMs)
+    if (this.#storing.size > 0) consider(this.#context.recoveringUntilMs)
     return next
   }
 
@@ -286,7 +286,7 @@ export class OutputReplication {
       const care = this.#repairs.get(request)
       if (care === undefined) continue
       if (this.#copiesOf((copy) => this.#repairs.has(copy.request)) >= REPAIR_COPIES_MAX) return
-      const isKept = this.#ledger.state.requests.get(request.wire.id) === request
+      const isKept = this.#context.state.requests.get(request.wire.id) === request
       const lacking = isKept && request.state === 'done' ? this.#lacking(request) : []
       if (lacking.length === 0) this.#repairs.delete(request)
       else this.#copy(request, care, lacking)
@@ -301,17 +301,17 @@ export class OutputReplication {
       return
     }
     const lacking = this.#lacking(request)
-    const isLate = this.#ledger.moment.nowMs >= care.untilMs
+    const isLate = this.#context.eventTime.nowMs >= care.untilMs
     if (
       lacking.length > 0 &&
       !isLate &&
-      (this.#ledger.hasJustRestarted || this.#isHopeful(lacking))
+      (this.#context.hasJustRestarted || this.#isHopeful(lacking))
     ) {
       this.#copy(request, care, lacking)
       return
     }
     if (lacking.length > 0 && isLate)
-      this.#ledger.notice(
+      this.#context.notice(
         request,
         `its outputs have too few copies after ${REPLICATION_WAIT_MS_MAX / 1000} s (${care.problem || 'still copying'}); it goes on in the background`,
       )
@@ -328,7 +328,7 @@ export class OutputReplication {
     const targets = this.#takers()
       .filter(
         (peerId) =>
-          (care.failed.get(peerId)?.againAtMs ?? 0) <= this.#ledger.moment.nowMs &&
+          (care.failed.get(peerId)?.againAtMs ?? 0) <= this.#context.eventTime.nowMs &&
           this.#copiesOf((copy) => copy.request === request && copy.to === peerId) === 0,
       )
       .map((peerId) => ({
@@ -348,7 +348,7 @@ export class OutputReplication {
   }
 
   #isSlow({ slowAtMs }: Running): boolean {
-    return this.#ledger.moment.nowMs >= slowAtMs
+    return this.#context.eventTime.nowMs >= slowAtMs
   }
 
   /** Copies to store `to` those outputs that are under-replicated even counting the copies in progress. */
@@ -373,20 +373,20 @@ export class OutputReplication {
     this.#copyCount += 1
     const id = `c-${this.#copyCount}`
     const copy = { id, entries, from: [...from], to, isAwaited: this.#storing.has(request) }
-    const slowAtMs = this.#ledger.moment.nowMs + patienceMs(entries)
+    const slowAtMs = this.#context.eventTime.nowMs + patienceMs(entries)
     this.#copies.set(id, { ...copy, request, steps, slowAtMs })
-    this.#ledger.ask({ type: 'copy', copy })
+    this.#context.ask({ type: 'copy', copy })
   }
 
   /** Returns the nodes that may have the step's outputs: store nodes with a replica, and known nodes that built it. */
   #holdersOf({ job, builtBy, stores }: Step): Set<string> {
-    const { nodes } = this.#ledger
-    const { revoked } = this.#ledger.state.nodeFacts
+    const { nodes } = this.#context
+    const { revoked } = this.#context.state.nodeFacts
     const holders = new Set(stores.keys())
     const maker = job?.attempts.findLast(({ state }) => state === 'done')
     if (maker !== undefined) holders.add(executingNodeOf(maker).peerId)
     for (const { by } of builtBy)
-      if (nodes.has(by) || this.#ledger.recordOf(by) !== undefined) holders.add(by)
+      if (nodes.has(by) || this.#context.recordOf(by) !== undefined) holders.add(by)
     // A revoked node does not come back.
     for (const peerId of holders) if (revoked.has(peerId)) holders.delete(peerId)
     return holders

@@ -3,7 +3,7 @@
  * that has its inputs. The wait is bounded by the expected gain.
  */
 import type { JobDeferral, QueueItem } from '../queue/classes.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import { fitsCapacity, type CapacityForecast } from '../queue/forecast.ts'
 import {
@@ -38,16 +38,16 @@ interface Free {
 }
 
 interface Parts {
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly forecast: CapacityForecast
 }
 
 export class DelayScheduling {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -60,9 +60,9 @@ export class DelayScheduling {
 
   /** Defers the job for a faster busy node; undefined if none is worthwhile or the job has waited long enough. */
   #hold(item: QueueItem, free: Free, barred: ReadonlySet<string>): JobDeferral | undefined {
-    const { home } = item
-    const { nowMs } = this.#ledger.moment
-    const need = requiredResourcesOf(home.requirement)
+    const { jobClass } = item
+    const { nowMs } = this.#context.eventTime
+    const need = requiredResourcesOf(jobClass.requirement)
     const sinceMs = item.heldSinceMs ?? nowMs
     const untilMs = sinceMs + Math.min(free.forMs, FASTER_NODE_WAIT_MS_MAX)
     if (nowMs >= untilMs) return undefined
@@ -75,7 +75,7 @@ export class DelayScheduling {
       if (finishMs - nowMs >= free.forMs * HOLD_FACTOR) return
       if (best === undefined || finishMs < best.finishMs) best = { node, readyMs, finishMs }
     }
-    for (const kind of this.#parts.profiles.kindsFor(home.requirement)) {
+    for (const kind of this.#parts.placementIndex.kindsFor(jobClass.requirement)) {
       const speed = this.#speedOn(kind, item)
       for (const { node } of this.#busyOf(kind, item, free, barred)) {
         const finishMsMax = best?.finishMs ?? nowMs + free.forMs * HOLD_FACTOR
@@ -84,10 +84,10 @@ export class DelayScheduling {
         consider(node, this.#parts.forecast.readyMs(node, need, { item, latestMs }), speed)
       }
     }
-    for (const seat of this.#parts.profiles.bundles) {
-      const { node } = seat
+    for (const indexedNode of this.#parts.placementIndex.bundles) {
+      const { node } = indexedNode
       if (barred.has(node.peerId) || !acceptsLeases(node)) continue
-      const offer = bestRelayOfferFor(home.requirement, seat, 'busy')
+      const offer = bestRelayOfferFor(jobClass.requirement, indexedNode, 'busy')
       if (offer === undefined || offer.freeInMs <= 0) continue
       const speed = speedOfOffer(offer, item.emulationSpeed)
       if (speed <= free.speed) continue
@@ -111,20 +111,20 @@ export class DelayScheduling {
   #busyOf(kind: NodeKind, item: QueueItem, free: Free, barred: ReadonlySet<string>): IndexedNode[] {
     const speed = this.#speedOn(kind, item)
     if (speed <= free.speed) return []
-    const need = requiredResourcesOf(item.home.requirement)
+    const need = requiredResourcesOf(item.jobClass.requirement)
     if (estimateRunMs(item, speed, need.cpus) >= free.forMs * HOLD_FACTOR) return []
     return kind.ends
       .some(BUSY_LOOKED_AT)
       .filter(
-        (seat) =>
-          seat.free !== undefined &&
-          !barred.has(seat.node.peerId) &&
-          fitsCapacity(seat.capacity, need),
+        (indexedNode) =>
+          indexedNode.free !== undefined &&
+          !barred.has(indexedNode.node.peerId) &&
+          fitsCapacity(indexedNode.capacity, need),
       )
   }
 
-  #speedOn(kind: NodeKind, { home, emulationSpeed }: QueueItem): number {
-    return this.#parts.profiles.speedOf(home.requirement, kind, emulationSpeed)
+  #speedOn(kind: NodeKind, { jobClass, emulationSpeed }: QueueItem): number {
+    return this.#parts.placementIndex.speedOf(jobClass.requirement, kind, emulationSpeed)
   }
 
   /** Defers the job for a busy node that has the job's inputs, while the wait is worthwhile. */
@@ -133,26 +133,30 @@ export class DelayScheduling {
     free: Free,
     barred: ReadonlySet<string>,
   ): JobDeferral | undefined {
-    const { inputs, home } = item
+    const { inputs, jobClass } = item
     if (inputs === undefined || free.transferMs === 0) return undefined
-    const { nowMs } = this.#ledger.moment
-    const need = requiredResourcesOf(home.requirement)
-    let best: { seat: IndexedNode; transferMs: number } | undefined
+    const { nowMs } = this.#context.eventTime
+    const need = requiredResourcesOf(jobClass.requirement)
+    let best: { indexedNode: IndexedNode; transferMs: number } | undefined
     for (const peerId of inputs.holders) {
-      const seat = this.#parts.profiles.seatOfPeer(peerId)
-      if (seat?.free === undefined || barred.has(peerId) || !fitsCapacity(seat.capacity, need))
+      const indexedNode = this.#parts.placementIndex.seatOfPeer(peerId)
+      if (
+        indexedNode?.free === undefined ||
+        barred.has(peerId) ||
+        !fitsCapacity(indexedNode.capacity, need)
+      )
         continue
-      if (!this.#parts.profiles.fitOf(home.requirement, seat).isNow) continue
+      if (!this.#parts.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) continue
       const away = estimateTransferMs(inputs, peerId)
       if (away >= (best?.transferMs ?? free.transferMs)) continue
-      if (away + estimateRunMs(item, this.#speedOn(seat.kind, item), need.cpus) < free.forMs)
-        best = { seat, transferMs: away }
+      if (away + estimateRunMs(item, this.#speedOn(indexedNode.kind, item), need.cpus) < free.forMs)
+        best = { indexedNode, transferMs: away }
     }
     if (best === undefined) return undefined
     const forMs = Math.min(LOCALITY_WAIT_MS_MAX, NEAR_PART * (free.transferMs - best.transferMs))
     const sinceMs = item.farSinceMs ?? nowMs
     const untilMs = sinceMs + forMs
-    const { node } = best.seat
+    const { node } = best.indexedNode
     const atMs = this.#parts.forecast.readyMs(node, need, { item })
     if (forMs < NEAR_MS_MIN || nowMs >= untilMs) return undefined
     if (Number.isFinite(atMs) && atMs > untilMs) return undefined

@@ -3,7 +3,7 @@
  * jobs, which together get at most `CRITICAL_JOB_CPU_FRACTION` of the machine.
  */
 import { CRITICAL_JOB_CPU_FRACTION, type CriticalPathJob, type CpuClaims } from './claims.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { cpuRangeOf } from '../state/cpu-range.ts'
 import { isAttemptLive, type Attempt } from '../state/model.ts'
 import type { CpuClaim, NodeEntry, RelayedLease } from '../state/node-entry.ts'
@@ -23,11 +23,11 @@ export interface CpuHolder {
 }
 
 export class CpuHolders {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #claims: CpuClaims
 
-  constructor(ledger: SchedulerContext, claims: CpuClaims) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, claims: CpuClaims) {
+    this.#context = context
     this.#claims = claims
   }
 
@@ -69,7 +69,7 @@ export class CpuHolders {
       const claim = asked !== undefined ? 'person' : big === undefined ? undefined : 'big'
       yield { of: attempt, min, max, cpus, floor: min, claim, big }
     }
-    if (node.relayed.size === 0 || hasNoChildWorkers(this.#ledger)) return
+    if (node.relayed.size === 0 || hasNoChildWorkers(this.#context)) return
     for (const relayed of node.relayed.values()) {
       const { terms } = relayed.lease ?? {}
       const { claim, reserved } = relayed

@@ -6,7 +6,7 @@
  * periodic sweep rechecks everything in case a change was not marked.
  */
 import { compareQueueItems, type QueueItem, type JobClass } from '../queue/classes.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { ChangeReconciler } from './change-reconciler.ts'
 import type { Reservations } from './reservations.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
@@ -26,9 +26,9 @@ import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/k
 const WOKEN_MAX = 16
 
 interface Parts {
-  readonly settling: ChangeReconciler
+  readonly reconciler: ChangeReconciler
   readonly reservations: Reservations
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly queues: JobClassQueues
   readonly scores: FairShareScoreCache
   readonly grants: LeaseGranter
@@ -40,7 +40,7 @@ interface Parts {
 }
 
 export class Matcher {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Nodes that may now accept jobs that they could not before. */
   #woken: IndexedNode[] = []
@@ -53,22 +53,22 @@ export class Matcher {
   /** Number of class checks so far. Tests use it to measure cost. */
   visitCount = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Applies pending node changes and activates the job classes that they affect. */
   settle(): void {
-    this.#parts.settling.settle()
+    this.#parts.reconciler.settle()
     this.#parts.forecast.forget()
     this.#parts.reservations.settle()
-    for (const [node, hasGrown] of this.#parts.profiles.takeNews()) {
-      const seat = this.#parts.profiles.seatOf(node)
+    for (const [node, hasGrown] of this.#parts.placementIndex.takeNews()) {
+      const indexedNode = this.#parts.placementIndex.seatOf(node)
       const reservation = this.#parts.reservations.at(node)
-      if (reservation !== undefined) this.#parts.queues.activate(reservation.home, 'fresh')
-      if (seat === undefined || !acceptsLeases(node)) this.#gone(node)
-      else if (hasGrown) this.#wake(seat)
+      if (reservation !== undefined) this.#parts.queues.activate(reservation.jobClass, 'fresh')
+      if (indexedNode === undefined || !acceptsLeases(node)) this.#gone(node)
+      else if (hasGrown) this.#wake(indexedNode)
     }
   }
 
@@ -77,45 +77,46 @@ export class Matcher {
     const { queues, forecast } = this.#parts
     for (const item of forecast.promisedTo(node)) {
       queues.putBack(item)
-      queues.activate(item.home, 'fresh')
+      queues.activate(item.jobClass, 'fresh')
     }
-    for (const home of queues.all) if (home.avoid.size > 0) queues.activate(home, 'fresh')
+    for (const jobClass of queues.all)
+      if (jobClass.avoid.size > 0) queues.activate(jobClass, 'fresh')
   }
 
-  #wake(seat: IndexedNode): void {
+  #wake(indexedNode: IndexedNode): void {
     const { queues, placement } = this.#parts
-    this.#woken.push(seat)
-    this.#news.delete(seat.node)
-    this.#news.set(seat.node, this.#ledger.moment.nowMs + LOOKUP_GRACE_MS)
-    for (const home of queues.all) {
+    this.#woken.push(indexedNode)
+    this.#news.delete(indexedNode.node)
+    this.#news.set(indexedNode.node, this.#context.eventTime.nowMs + LOOKUP_GRACE_MS)
+    for (const jobClass of queues.all) {
       this.visitCount += 1
-      if (!this.#mayTake(seat, home)) continue
+      if (!this.#mayTake(indexedNode, jobClass)) continue
       // A requeued job must consider all nodes, since it may have declined one that is still free.
       let isFresh = this.#woken.length > WOKEN_MAX
-      for (const [item, why] of home.aside) {
-        if (!placement.isBetter(item, why, seat)) continue
+      for (const [item, why] of jobClass.aside) {
+        if (!placement.isBetter(item, why, indexedNode)) continue
         queues.putBack(item)
         isFresh = true
       }
-      queues.activate(home, isFresh ? 'fresh' : 'woken')
+      queues.activate(jobClass, isFresh ? 'fresh' : 'woken')
     }
   }
 
   /** Cheap prefilter for whether the node could run the class. May give false positives, never false negatives. */
-  #mayTake(seat: IndexedNode, home: JobClass): boolean {
-    const { requirement } = home
-    if (!this.#parts.profiles.fitOf(requirement, seat).isNow) return false
-    if (seat.node.bundle !== undefined)
-      return bestRelayOfferFor(requirement, seat, 'now') !== undefined
+  #mayTake(indexedNode: IndexedNode, jobClass: JobClass): boolean {
+    const { requirement } = jobClass
+    if (!this.#parts.placementIndex.fitOf(requirement, indexedNode).isNow) return false
+    if (indexedNode.node.bundle !== undefined)
+      return bestRelayOfferFor(requirement, indexedNode, 'now') !== undefined
     const need = requiredResourcesOf(requirement)
-    if (seat.free !== undefined && fitsCapacity(seat.free, need)) return true
-    if (seat.later !== undefined && fitsCapacity(seat.later, need)) return true
-    return this.#parts.reservations.has(seat.node)
+    if (indexedNode.free !== undefined && fitsCapacity(indexedNode.free, need)) return true
+    if (indexedNode.later !== undefined && fitsCapacity(indexedNode.later, need)) return true
+    return this.#parts.reservations.has(indexedNode.node)
   }
 
   /** Grants a lease to every job that can start. */
   plan(): void {
-    const { state } = this.#ledger
+    const { state } = this.#context
     const { queues, placement } = this.#parts
     if (state.openJobs.size === 0) queues.clear()
     this.#parts.scores.forget()
@@ -125,7 +126,7 @@ export class Matcher {
       const choice = placement.choose(item)
       switch (choice.kind) {
         case 'none':
-          queues.block(item.home)
+          queues.block(item.jobClass)
           break
         case 'aside':
           queues.setAside(item, choice.why)
@@ -139,18 +140,19 @@ export class Matcher {
     }
     this.#woken = []
     for (const [node, untilMs] of this.#news) {
-      if (untilMs > this.#ledger.moment.nowMs) break
+      if (untilMs > this.#context.eventTime.nowMs) break
       this.#news.delete(node)
     }
   }
 
   /** Reactivates postponed classes once a cache lookup ends or their wait times out. */
   #resume(): void {
-    const { moment } = this.#ledger
+    const { eventTime } = this.#context
     const { lookups, queues } = this.#parts
-    if (lookups.endCount === this.#lookupEnds && moment.nowMs < this.#postponedUntilMs) return
+    if (lookups.endCount === this.#lookupEnds && eventTime.nowMs < this.#postponedUntilMs) return
     this.#lookupEnds = lookups.endCount
-    for (const home of this.#postponed) if (!home.isEmpty) queues.activate(home, 'fresh')
+    for (const jobClass of this.#postponed)
+      if (!jobClass.isEmpty) queues.activate(jobClass, 'fresh')
     this.#postponed.clear()
     this.#postponedUntilMs = Number.POSITIVE_INFINITY
   }
@@ -164,16 +166,16 @@ export class Matcher {
    * period applies once per job, and again when the node has just gained capacity.
    */
   #postpones(item: QueueItem, node: NodeEntry): boolean {
-    const { moment } = this.#ledger
+    const { eventTime } = this.#context
     const { lookups, queues } = this.#parts
     const lookedUpMs = lookups.waitedForBy(item)
     if (lookedUpMs === undefined || item.job.slot !== undefined) return false
-    item.postponedUntilMs ??= moment.nowMs + LOOKUP_GRACE_MS
+    item.postponedUntilMs ??= eventTime.nowMs + LOOKUP_GRACE_MS
     const untilMs = Math.max(item.postponedUntilMs, this.#news.get(node) ?? 0)
-    if (moment.nowMs >= untilMs) return false
-    this.#postponed.add(item.home)
+    if (eventTime.nowMs >= untilMs) return false
+    this.#postponed.add(item.jobClass)
     this.#postponedUntilMs = Math.min(this.#postponedUntilMs, lookedUpMs, untilMs)
-    queues.block(item.home)
+    queues.block(item.jobClass)
     return true
   }
 
@@ -181,12 +183,13 @@ export class Matcher {
   #next(): QueueItem | undefined {
     const { queues } = this.#parts
     let best: QueueItem | undefined
-    for (const home of queues.active) {
+    for (const jobClass of queues.active) {
       this.visitCount += 1
       const isWorthIt =
-        home.state === 'fresh' || this.#woken.some((seat) => this.#mayTake(seat, home))
-      const item = isWorthIt ? queues.first(home) : undefined
-      if (item === undefined) queues.block(home)
+        jobClass.state === 'fresh' ||
+        this.#woken.some((indexedNode) => this.#mayTake(indexedNode, jobClass))
+      const item = isWorthIt ? queues.first(jobClass) : undefined
+      if (item === undefined) queues.block(jobClass)
       else if (best === undefined || compareQueueItems(item, best, this.#parts.scores.score) < 0)
         best = item
     }
@@ -197,7 +200,7 @@ export class Matcher {
     item: QueueItem,
     { node, environment }: Extract<PlacementChoice, { kind: 'start' }>,
   ): void {
-    const { job, home } = item
+    const { job, jobClass } = item
     const { queues, reach, refusals, reservations } = this.#parts
     if (refusals.hasNew(job, node.peerId)) {
       refusals.mark(job)
@@ -206,26 +209,26 @@ export class Matcher {
     }
     if (reach.obstacle(job, node, environment) !== undefined) {
       reach.cut(job, node.peerId)
-      for (const step of job.waiters) this.#ledger.show(step)
+      for (const step of job.waiters) this.#context.show(step)
       return
     }
     queues.starts(item)
     queues.remove(job)
-    const seat = this.#parts.profiles.seatOf(node)
-    if (seat !== undefined)
-      reservations.granted(seat, requiredResourcesOf(home.requirement), job, item.user)
-    this.#parts.grants.grant(job, node, home.requirement, environment)
-    reservations.classGone(home)
+    const indexedNode = this.#parts.placementIndex.seatOf(node)
+    if (indexedNode !== undefined)
+      reservations.granted(indexedNode, requiredResourcesOf(jobClass.requirement), job, item.user)
+    this.#parts.grants.grant(job, node, jobClass.requirement, environment)
+    reservations.classGone(jobClass)
     this.#parts.scores.forget()
   }
 
   /** Re-indexes all nodes and reactivates all classes. */
   sweep(): void {
-    const { nodes } = this.#ledger
-    const { profiles, queues, reservations } = this.#parts
-    for (const node of nodes.values()) profiles.update(node)
-    profiles.sweep()
+    const { nodes } = this.#context
+    const { placementIndex, queues, reservations } = this.#parts
+    for (const node of nodes.values()) placementIndex.update(node)
+    placementIndex.sweep()
     reservations.sweep()
-    for (const home of queues.all) queues.activate(home, 'fresh')
+    for (const jobClass of queues.all) queues.activate(jobClass, 'fresh')
   }
 }

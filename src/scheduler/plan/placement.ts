@@ -16,7 +16,7 @@ import {
   type QueueItem,
   type JobClass,
 } from '../queue/classes.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Reservations } from './reservations.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
@@ -96,40 +96,40 @@ interface Parts {
   readonly reservations: Reservations
   readonly queues: JobClassQueues
   readonly reach: InputReachability
-  readonly holding: DelayScheduling
-  readonly profiles: NodePlacementIndex
+  readonly delayScheduling: DelayScheduling
+  readonly placementIndex: NodePlacementIndex
   readonly scores: FairShareScoreCache
 }
 
 export class Placement {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Number of `choose` calls so far. Tests use it to measure cost. */
   choiceCount = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Chooses a node for `item`, the first job of its class, or decides that it must wait. */
   choose(item: QueueItem): PlacementChoice {
     this.choiceCount += 1
-    const { home, job } = item
-    const reserved = this.#parts.reservations.of(home)
+    const { jobClass, job } = item
+    const reserved = this.#parts.reservations.of(jobClass)
     if (reserved !== undefined) {
-      const environment = this.#environmentAt(home, reserved.node)
+      const environment = this.#environmentAt(jobClass, reserved.node)
       if (environment !== undefined) return { kind: 'start', node: reserved.node, environment }
     }
     item.estimate = this.#parts.queues.estimateOf(job)
     item.emulationSpeed = this.#parts.queues.emulationSpeedOf(job)
-    item.inputs = largestJobInputsOf(this.#ledger, this.#parts.reach, job, item.inputs)
-    const barred = this.#barredFor(home)
+    item.inputs = largestJobInputsOf(this.#context, this.#parts.reach, job, item.inputs)
+    const barred = this.#barredFor(jobClass)
     const best = this.#bestFree(item, barred) ?? this.#bestLater(item, barred)
     if (best === undefined) return this.#behindReserved(item, barred)
     const { candidate, environment } = best
-    if (canDeferMore(home)) {
-      const why = this.#parts.holding.decline(item, candidate, barred)
+    if (canDeferMore(jobClass)) {
+      const why = this.#parts.delayScheduling.decline(item, candidate, barred)
       if (why !== undefined) return { kind: 'aside', why }
     }
     return { kind: 'start', node: candidate.node, environment }
@@ -137,24 +137,28 @@ export class Placement {
 
   /** Returns the environment that the class would use on the node, or undefined if it cannot start there now. */
   #environmentAt({ requirement }: JobClass, node: NodeEntry): Environment | undefined {
-    const seat = this.#parts.profiles.seatOf(node)
-    if (seat === undefined || !acceptsLeases(node)) return undefined
-    if (node.bundle !== undefined) return bestRelayOfferFor(requirement, seat, 'now')?.environment
+    const indexedNode = this.#parts.placementIndex.seatOf(node)
+    if (indexedNode === undefined || !acceptsLeases(node)) return undefined
+    if (node.bundle !== undefined)
+      return bestRelayOfferFor(requirement, indexedNode, 'now')?.environment
     if (!hasCapacityNow(requirement, node)) return undefined
     const { environments } = node
-    if (seat.checked?.requirement !== requirement || seat.checked.environments !== environments) {
+    if (
+      indexedNode.checked?.requirement !== requirement ||
+      indexedNode.checked.environments !== environments
+    ) {
       const isSuited = environmentsMatchNow(requirement, environments)
       const environment = isSuited ? environmentFor(requirement, node) : undefined
-      seat.checked = { requirement, environments, environment }
+      indexedNode.checked = { requirement, environments, environment }
     }
-    return seat.checked.environment
+    return indexedNode.checked.environment
   }
 
   /** Returns the nodes to skip: barred nodes and, if any other node matches, those on which the jobs failed. */
   #barredFor({ cut: barred, avoid, requirement }: JobClass): ReadonlySet<string> {
     if (avoid.size === 0) return barred
     const all = new Set([...barred, ...avoid])
-    return this.#parts.profiles.isOffered({ requirement, excluded: [...all] }) ? all : barred
+    return this.#parts.placementIndex.isOffered({ requirement, excluded: [...all] }) ? all : barred
   }
 
   /** Returns the best free node and the environment to use on it. */
@@ -167,10 +171,10 @@ export class Placement {
       const candidate = bestOf(this.#candidates(item, excluded), item)
       if (candidate === undefined) return undefined
       const { node } = candidate
-      const environment = candidate.environment ?? this.#environmentAt(item.home, node)
+      const environment = candidate.environment ?? this.#environmentAt(item.jobClass, node)
       if (environment !== undefined) return { candidate, environment }
       // The index entry is stale.
-      this.#parts.profiles.update(node)
+      this.#parts.placementIndex.update(node)
       excluded = new Set([...excluded, node.peerId])
     }
     return undefined
@@ -184,57 +188,62 @@ export class Placement {
     item: QueueItem,
     barred: ReadonlySet<string>,
   ): { candidate: Candidate; environment: Environment } | undefined {
-    const { home, estimate } = item
-    const { profiles, queues } = this.#parts
+    const { jobClass, estimate } = item
+    const { placementIndex, queues } = this.#parts
     if (item.job.slot !== undefined) return undefined
-    const isLong = queues.jobCount > profiles.later.size
-    if (profiles.later.size === 0 || estimate.durationMs > AHEAD_JOB_MS_MAX) return undefined
-    const need = requiredResourcesOf(home.requirement)
+    const isLong = queues.jobCount > placementIndex.later.size
+    if (placementIndex.later.size === 0 || estimate.durationMs > AHEAD_JOB_MS_MAX) return undefined
+    const need = requiredResourcesOf(jobClass.requirement)
     let best: { candidate: Candidate; environment: Environment } | undefined
-    for (const seat of profiles.later) {
-      const { node, later, capacity } = seat
+    for (const indexedNode of placementIndex.later) {
+      const { node, later, capacity } = indexedNode
       if (later === undefined || !fitsCapacity(later, need) || !fitsCapacity(capacity, need))
         continue
-      if (barred.has(node.peerId) || !profiles.fitOf(home.requirement, seat).isNow) continue
+      if (barred.has(node.peerId) || !placementIndex.fitOf(jobClass.requirement, indexedNode).isNow)
+        continue
       if (!isLong && (node.ahead?.waitMs ?? 0) > AHEAD_WAIT_MS) continue
       // Skip nodes with slots: a slot is reclaimed only for a job that is still in the scheduler's queue.
       if (node.attempts.values().some(({ job }) => job.slot !== undefined)) continue
-      const { forMs, ...rest } = this.#candidateOf(item, seat, {
+      const { forMs, ...rest } = this.#candidateOf(item, indexedNode, {
         share: freeCpuFractionOf(later, capacity),
         cpus: later.cpus,
       })
       const candidate = { ...rest, forMs: forMs + (node.ahead?.waitMs ?? 0) }
       if (best !== undefined && !isSooner(candidate, best.candidate)) continue
-      const environment = environmentFor(home.requirement, node)
+      const environment = environmentFor(jobClass.requirement, node)
       if (environment !== undefined) best = { candidate, environment }
     }
     return best
   }
 
   #candidates(item: QueueItem, excluded: ReadonlySet<string>): Candidate[] {
-    const { home, inputs } = item
-    const need = requiredResourcesOf(home.requirement)
+    const { jobClass, inputs } = item
+    const need = requiredResourcesOf(jobClass.requirement)
     const accepts =
       excluded.size === 0 ? undefined : ({ node }: IndexedNode) => !excluded.has(node.peerId)
     const found: Candidate[] = []
-    for (const kind of this.#parts.profiles.kindsFor(home.requirement)) {
-      const best = kind.rooms.best(need, accepts, this.#orderOn(kind))
+    for (const kind of this.#parts.placementIndex.kindsFor(jobClass.requirement)) {
+      const best = kind.capacityIndex.best(need, accepts, this.#orderOn(kind))
       if (best === undefined) continue
       const { member, share } = best
       found.push(this.#candidateOf(item, member, { share, cpus: member.free?.cpus ?? need.cpus }))
     }
     for (const peerId of inputs?.holders ?? []) {
-      const seat = this.#parts.profiles.seatOfPeer(peerId)
-      if (seat?.free === undefined || excluded.has(peerId) || !fitsCapacity(seat.free, need))
+      const indexedNode = this.#parts.placementIndex.seatOfPeer(peerId)
+      if (
+        indexedNode?.free === undefined ||
+        excluded.has(peerId) ||
+        !fitsCapacity(indexedNode.free, need)
+      )
         continue
-      if (!this.#parts.profiles.fitOf(home.requirement, seat).isNow) continue
-      const share = freeCpuFractionOf(seat.free, seat.capacity)
-      found.push(this.#candidateOf(item, seat, { share, cpus: seat.free.cpus }))
+      if (!this.#parts.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) continue
+      const share = freeCpuFractionOf(indexedNode.free, indexedNode.capacity)
+      found.push(this.#candidateOf(item, indexedNode, { share, cpus: indexedNode.free.cpus }))
     }
-    for (const seat of this.#parts.profiles.bundles) {
-      const { node, kind, place } = seat
+    for (const indexedNode of this.#parts.placementIndex.bundles) {
+      const { node, kind, place } = indexedNode
       if (excluded.has(node.peerId) || !acceptsLeases(node)) continue
-      const offer = bestRelayOfferFor(home.requirement, seat, 'now')
+      const offer = bestRelayOfferFor(jobClass.requirement, indexedNode, 'now')
       if (offer === undefined) continue
       const { environment, count } = offer
       const speed = speedOfOffer(offer, item.emulationSpeed)
@@ -261,7 +270,11 @@ export class Placement {
     { share, cpus }: { readonly share: number; readonly cpus: number },
   ): Candidate {
     const away = estimateTransferMs(item.inputs ?? NO_INPUTS, node.peerId)
-    const speed = this.#parts.profiles.speedOf(item.home.requirement, kind, item.emulationSpeed)
+    const speed = this.#parts.placementIndex.speedOf(
+      item.jobClass.requirement,
+      kind,
+      item.emulationSpeed,
+    )
     return {
       node,
       environment: undefined,
@@ -275,44 +288,48 @@ export class Placement {
     }
   }
 
-  #orderOn({ rooms }: NodeKind): 'roomiest' | 'tightest' {
-    return this.#parts.queues.largest.orderOn(rooms.largestCpus)
+  #orderOn({ capacityIndex }: NodeKind): 'roomiest' | 'tightest' {
+    return this.#parts.queues.packingPolicy.orderOn(capacityIndex.largestCpus)
   }
 
   /** Backfills: when only reserved nodes are free, starts the job on one if it will finish in time. */
   #behindReserved(item: QueueItem, barred: ReadonlySet<string>): PlacementChoice {
-    const { home, estimate } = item
-    const { moment } = this.#ledger
-    const { reservations, profiles } = this.#parts
+    const { jobClass, estimate } = item
+    const { eventTime } = this.#context
+    const { reservations, placementIndex } = this.#parts
     let kept: { node: NodeEntry; atMs: number } | undefined
     for (const { node, atMs } of reservations.all) {
-      const seat = profiles.seatOf(node)
-      if (seat === undefined || barred.has(node.peerId)) continue
-      const environment = this.#environmentAt(home, node)
+      const indexedNode = placementIndex.seatOf(node)
+      if (indexedNode === undefined || barred.has(node.peerId)) continue
+      const environment = this.#environmentAt(jobClass, node)
       if (environment === undefined) continue
       const away = estimateTransferMs(item.inputs ?? NO_INPUTS, node.peerId)
-      const speed = profiles.speedOf(home.requirement, seat.kind, item.emulationSpeed)
-      const endMs = moment.nowMs + away + estimate.durationP90Ms / speed
+      const speed = placementIndex.speedOf(
+        jobClass.requirement,
+        indexedNode.kind,
+        item.emulationSpeed,
+      )
+      const endMs = eventTime.nowMs + away + estimate.durationP90Ms / speed
       if (estimate.sampleCount > 0 && endMs <= atMs) return { kind: 'start', node, environment }
       kept ??= { node, atMs }
     }
-    if (kept === undefined || !canDeferMore(home)) return { kind: 'none' }
+    if (kept === undefined || !canDeferMore(jobClass)) return { kind: 'none' }
     const { node, atMs } = kept
-    const untilMs = Math.max(atMs, moment.nowMs + STEP_MS)
+    const untilMs = Math.max(atMs, eventTime.nowMs + STEP_MS)
     const why = { node, atMs, untilMs, finishAtMs: Number.POSITIVE_INFINITY } as const
     return { kind: 'aside', why: { kind: 'reserved', ...why } }
   }
 
   /** Whether a deferred job should be reconsidered because the given node has changed. */
   isBetter(item: QueueItem, why: JobDeferral, { node, kind, free }: IndexedNode): boolean {
-    const { inputs, home, emulationSpeed } = item
+    const { inputs, jobClass, emulationSpeed } = item
     if (why.node === node) return true
     switch (why.kind) {
       case 'held-for': {
-        const speed = this.#parts.profiles.speedOf(home.requirement, kind, emulationSpeed)
+        const speed = this.#parts.placementIndex.speedOf(jobClass.requirement, kind, emulationSpeed)
         const away = estimateTransferMs(inputs ?? NO_INPUTS, node.peerId)
         const forMs = away + estimateRunMs(item, speed, free?.cpus ?? 0)
-        return this.#ledger.moment.nowMs + forMs <= why.finishAtMs
+        return this.#context.eventTime.nowMs + forMs <= why.finishAtMs
       }
       case 'near-inputs':
         return inputs?.holders.has(node.peerId) === true
@@ -325,20 +342,20 @@ export class Placement {
   stateOf(job: Job): PlacementState | undefined {
     const item = this.#parts.queues.itemOf(job)
     if (item === undefined) return undefined
-    const { home } = item
-    const why = home.aside.get(item)
+    const { jobClass } = item
+    const why = jobClass.aside.get(item)
     if (why !== undefined) {
       const { kind, node, untilMs, atMs } = why
       return { kind: kind === 'reserved' ? 'behind-reserved' : kind, node, untilMs, atMs }
     }
-    const reservation = this.#parts.reservations.of(home)
+    const reservation = this.#parts.reservations.of(jobClass)
     const { score } = this.#parts.scores
-    if (reservation !== undefined && home.first(score) === item)
+    if (reservation !== undefined && jobClass.first(score) === item)
       return { kind: 'reserved', node: reservation.node, atMs: reservation.atMs }
     let n = 1
     let of = 0
     let ahead: string | undefined
-    for (const other of home.all()) {
+    for (const other of jobClass.all()) {
       of += 1
       if (other === item || compareQueueItems(other, item, score) > 0) continue
       n += 1

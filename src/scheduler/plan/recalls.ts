@@ -9,7 +9,7 @@ import { compareQueueItems, type QueueItem } from '../queue/classes.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import type { FairShares } from '../queue/shares.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAttemptLive, unfinishedStepsOf, type Attempt, type Request } from '../state/model.ts'
 import type { SlotDemand, Sessions } from '../work/sessions.ts'
 import type { SlotProvisioner } from '../work/slot-supply.ts'
@@ -51,19 +51,19 @@ interface Parts {
   readonly queues: JobClassQueues
   readonly shares: FairShares
   readonly scores: FairShareScoreCache
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly reservations: Reservations
 }
 
 export class SlotRecalls {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   #promised: Promised[] = []
   #nextMs = 0
   #comparisonCount = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -73,7 +73,7 @@ export class SlotRecalls {
 
   /** Takes slots back from clients if a check is due, and returns whether one was. Call after all possible grants. */
   plan(): boolean {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (nowMs < this.nextDeadlineMs) return false
     const { sessions, slotSupply, reservations } = this.#parts
     const holders = [...sessions.demands().filter(({ serving }) => serving.size > 0)]
@@ -82,7 +82,7 @@ export class SlotRecalls {
         if (nowMs - grantedMs < SLOT_MS_MAX) break
         slotSupply.recall(slot)
       }
-    for (const node of this.#ledger.nodes.values())
+    for (const node of this.#context.nodes.values())
       if (reservations.has(node) || node.state === 'quarantined' || node.state === 'full')
         for (const slot of node.attempts) slotSupply.recall(slot)
     this.#promised = this.#promised.filter(
@@ -124,13 +124,13 @@ export class SlotRecalls {
     const { queues, sessions, scores } = this.#parts
     const all: Contender[] = []
     this.#comparisonCount += queues.jobCount
-    for (const home of queues.all) {
+    for (const jobClass of queues.all) {
       const byParty = new Map<Contender['party'], Contender>()
-      for (const item of home.all()) {
-        if (item.job.phase !== 'waiting' || home.aside.has(item)) continue
-        const party = sessions.demandOf.get(item.job) ?? item.standing.turn.request
+      for (const item of jobClass.all()) {
+        if (item.job.phase !== 'waiting' || jobClass.aside.has(item)) continue
+        const party = sessions.demandOf.get(item.job) ?? item.queuePosition.turn.request
         const contender = byParty.get(party) ?? { party, first: item, count: 0 }
-        if (item.standing.level > contender.first.standing.level) contender.first = item
+        if (item.queuePosition.level > contender.first.queuePosition.level) contender.first = item
         contender.count += 1
         byParty.set(party, contender)
       }
@@ -154,7 +154,7 @@ export class SlotRecalls {
           holders.delete(holder)
           continue
         }
-        const untilMs = this.#ledger.moment.nowMs + PROMISE_MS
+        const untilMs = this.#context.eventTime.nowMs + PROMISE_MS
         const promised = { slot, from: holder.request.wire.user, to, untilMs }
         this.#parts.slotSupply.recall(slot)
         this.#promised.push(promised)
@@ -164,41 +164,45 @@ export class SlotRecalls {
   }
 
   /** Returns the client's oldest slot on a node that could run the waiting job. */
-  #slotFor({ home }: QueueItem, { serving }: SlotDemand): Attempt | undefined {
-    const { profiles } = this.#parts
+  #slotFor({ jobClass }: QueueItem, { serving }: SlotDemand): Attempt | undefined {
+    const { placementIndex } = this.#parts
     for (const [slot, grantedMs] of serving) {
       this.#comparisonCount += 1
-      const heldMs = this.#ledger.moment.nowMs - grantedMs
+      const heldMs = this.#context.eventTime.nowMs - grantedMs
       if (heldMs < FRESH_MS) return undefined
-      const seat = profiles.seatOfPeer(slot.node.peerId)
-      if (seat === undefined || !acceptsLeases(seat.node) || home.cut.has(slot.node.peerId))
+      const indexedNode = placementIndex.seatOfPeer(slot.node.peerId)
+      if (
+        indexedNode === undefined ||
+        !acceptsLeases(indexedNode.node) ||
+        jobClass.cut.has(slot.node.peerId)
+      )
         continue
-      if (!fitsCapacity(seat.capacity, requiredResourcesOf(home.requirement))) continue
-      if (heldMs < LARGER_MS && !makesRoom(slot, seat.node, home)) continue
-      if (profiles.fitOf(home.requirement, seat).isNow) return slot
+      if (!fitsCapacity(indexedNode.capacity, requiredResourcesOf(jobClass.requirement))) continue
+      if (heldMs < LARGER_MS && !makesRoom(slot, indexedNode.node, jobClass)) continue
+      if (placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) return slot
     }
     return undefined
   }
 
   /** Whether the waiting job outranks the slot's client. A one-slot gap counts only if the waiting side has no CPUs. */
   #goesFirst(
-    { user, standing, job }: QueueItem,
+    { user, queuePosition, job }: QueueItem,
     ownCpus: number,
     holder: SlotDemand,
     slot: Attempt,
   ): boolean {
     const { shares } = this.#parts
     const { request, serving } = holder
-    const heldMs = this.#ledger.moment.nowMs - (serving.get(slot) ?? 0)
+    const heldMs = this.#context.eventTime.nowMs - (serving.get(slot) ?? 0)
     const cpus = slot.cpus + (ownCpus === 0 && heldMs >= TURN_MS ? 0 : 0.5)
     if (user === request.wire.user) {
-      const lead = standing.level - (request.boost ?? request.wire.priority)
+      const lead = queuePosition.level - (request.boost ?? request.wire.priority)
       if (lead !== 0) return lead > 0
-      if (standing.turn.request === request && job.slot === undefined) return true
+      if (queuePosition.turn.request === request && job.slot === undefined) return true
       return ownCpus <= cpusOf(holder) - cpus
     }
     // Add the slot's usage so far, which is otherwise charged only when the slot ends.
-    const change = (slot.cpus * heldMs) / this.#ledger.state.usage.halfLifeMs - cpus
+    const change = (slot.cpus * heldMs) / this.#context.state.usage.halfLifeMs - cpus
     shares.suppose(request.wire.user, change)
     const isFirst = shares.score(user) < shares.score(request.wire.user)
     shares.suppose(request.wire.user, -change)
@@ -206,7 +210,11 @@ export class SlotRecalls {
   }
 }
 
-function makesRoom(slot: Attempt, node: NodeEntry, { requirement }: QueueItem['home']): boolean {
+function makesRoom(
+  slot: Attempt,
+  node: NodeEntry,
+  { requirement }: QueueItem['jobClass'],
+): boolean {
   if (node.bundle !== undefined) return slot.cpus >= requirement.cpusMin
   const { cpus, memoryBytes } = freeCapacityOf(node)
   return (

@@ -3,7 +3,7 @@
  * enough capacity soonest. Other jobs may backfill it if they should finish in time (placement.ts).
  */
 import type { QueueItem, JobClass } from '../queue/classes.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
@@ -30,7 +30,7 @@ const OVERDUE_MS = 600_000
 const LOOKED_AT = 16
 
 export interface Reservation {
-  readonly home: JobClass
+  readonly jobClass: JobClass
   readonly node: NodeEntry
   /** When the node is expected to have enough free capacity. */
   readonly atMs: number
@@ -39,18 +39,18 @@ export interface Reservation {
 interface Parts {
   readonly queues: JobClassQueues
   readonly scores: FairShareScoreCache
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly forecast: CapacityForecast
 }
 
 export class Reservations {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #byClass = new Map<JobClass, Reservation>()
   readonly #byNode = new Map<NodeEntry, Reservation>()
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -64,62 +64,69 @@ export class Reservations {
   has(node: NodeEntry): boolean {
     return this.#byNode.has(node)
   }
-  of(home: JobClass): Reservation | undefined {
-    return this.#byClass.get(home)
+  of(jobClass: JobClass): Reservation | undefined {
+    return this.#byClass.get(jobClass)
   }
   at(node: NodeEntry): Reservation | undefined {
     return this.#byNode.get(node)
   }
 
   /** Releases the class's reservation, once its first job has started or it is empty. */
-  classGone(home: JobClass): void {
-    const reservation = this.#byClass.get(home)
+  classGone(jobClass: JobClass): void {
+    const reservation = this.#byClass.get(jobClass)
     if (reservation === undefined) return
-    this.#byClass.delete(home)
+    this.#byClass.delete(jobClass)
     this.#byNode.delete(reservation.node)
     reservation.node.keptRoom = undefined
-    this.#ledger.marks.room.add(reservation.node)
+    this.#context.marks.room.add(reservation.node)
   }
 
   /** Releases the nodes reserved for job classes that are now empty. */
   settle(): void {
-    for (const home of this.#byClass.keys()) if (home.isEmpty) this.classGone(home)
+    for (const jobClass of this.#byClass.keys()) if (jobClass.isEmpty) this.classGone(jobClass)
   }
 
   /** Records a grant, so that a larger waiting job can later detect that it was passed over. */
-  granted(seat: IndexedNode, room: ResourceAmounts, job: Job, user: string): void {
+  granted(indexedNode: IndexedNode, room: ResourceAmounts, job: Job, user: string): void {
     let priority = 0
     for (const step of job.waiters) priority = Math.max(priority, priorityOf(step))
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const { cpus, memoryBytes, diskBytes } = room
-    seat.kind.profile.lastGrant = { cpus, memoryBytes, diskBytes, atMs: nowMs, user, priority }
+    indexedNode.kind.profile.lastGrant = {
+      cpus,
+      memoryBytes,
+      diskBytes,
+      atMs: nowMs,
+      user,
+      priority,
+    }
   }
 
   /** Drops useless reservations, and reserves nodes for starving jobs. */
   sweep(): void {
-    const { nowMs } = this.#ledger.moment
-    for (const { home, node, atMs } of [...this.#byClass.values()])
-      if (!this.#mayEverTake(home, node) || nowMs > atMs + OVERDUE_MS) this.classGone(home)
-    for (const home of this.#parts.queues.all) {
-      if (this.#byClass.has(home)) continue
+    const { nowMs } = this.#context.eventTime
+    for (const { jobClass, node, atMs } of [...this.#byClass.values()])
+      if (!this.#mayEverTake(jobClass, node) || nowMs > atMs + OVERDUE_MS) this.classGone(jobClass)
+    for (const jobClass of this.#parts.queues.all) {
+      if (this.#byClass.has(jobClass)) continue
       if (this.#byClass.size >= this.#countMax) return
-      const first = home.first(this.#parts.scores.score)
-      if (first !== undefined && this.#isPassedOver(first)) this.#reserve(home)
+      const first = jobClass.first(this.#parts.scores.score)
+      if (first !== undefined && this.#isPassedOver(first)) this.#reserve(jobClass)
     }
   }
 
   get #countMax(): number {
     let nodeCount = 0
-    for (const { node } of this.#parts.profiles.seats) if (acceptsLeases(node)) nodeCount += 1
+    for (const { node } of this.#parts.placementIndex.seats) if (acceptsLeases(node)) nodeCount += 1
     return Math.min(RESERVATIONS_MAX, Math.max(1, Math.floor(nodeCount * RESERVED_PART)))
   }
 
   #mayEverTake({ requirement, cut }: JobClass, node: NodeEntry): boolean {
-    const seat = this.#parts.profiles.seatOf(node)
-    if (seat === undefined || !acceptsLeases(node) || cut.has(node.peerId)) return false
+    const indexedNode = this.#parts.placementIndex.seatOf(node)
+    if (indexedNode === undefined || !acceptsLeases(node) || cut.has(node.peerId)) return false
     const need = requiredResourcesOf(requirement)
     return (
-      this.#parts.profiles.fitOf(requirement, seat).isNow &&
+      this.#parts.placementIndex.fitOf(requirement, indexedNode).isNow &&
       node.capacity.cpus >= need.cpus &&
       node.capacity.memoryBytes >= need.memoryBytes &&
       node.capacity.diskBytes >= need.diskBytes
@@ -128,14 +135,14 @@ export class Reservations {
 
   /** Whether a smaller job that does not outrank this one has started on a node that this one could use. */
   #isPassedOver(item: QueueItem): boolean {
-    const { job, home } = item
-    if (this.#ledger.moment.nowMs - job.waitingSinceMs < RESERVE_AFTER_MS) return false
-    const { profiles } = this.#parts
-    for (const profile of profiles.all) {
+    const { job, jobClass } = item
+    if (this.#context.eventTime.nowMs - job.waitingSinceMs < RESERVE_AFTER_MS) return false
+    const { placementIndex } = this.#parts
+    for (const profile of placementIndex.all) {
       const { lastGrant } = profile
       if (lastGrant === undefined || lastGrant.atMs <= job.waitingSinceMs) continue
-      if (!isSmaller(lastGrant, requiredResourcesOf(home.requirement))) continue
-      if (profiles.fitOfProfile(home.requirement, profile)?.isNow !== true) continue
+      if (!isSmaller(lastGrant, requiredResourcesOf(jobClass.requirement))) continue
+      if (placementIndex.fitOfProfile(jobClass.requirement, profile)?.isNow !== true) continue
       if (this.#isDue(item, lastGrant)) return true
     }
     return false
@@ -150,37 +157,38 @@ export class Reservations {
   }
 
   /** Reserves the node expected to be free soonest or, without estimates, the least loaded. */
-  #reserve(home: JobClass): void {
-    let best: { seat: IndexedNode; atMs: number; share: number } | undefined
-    for (const profile of this.#parts.profiles.all) {
-      for (const seat of this.#seatsOf(profile, home)) {
-        if (this.#byNode.has(seat.node) || !this.#mayEverTake(home, seat.node)) continue
-        const need = requiredResourcesOf(home.requirement)
-        const atMs = this.#parts.forecast.guessReadyMs(seat.node, need)
-        const share = (seat.free?.cpus ?? 0) / Math.max(1, seat.capacity.cpus)
+  #reserve(jobClass: JobClass): void {
+    let best: { indexedNode: IndexedNode; atMs: number; share: number } | undefined
+    for (const profile of this.#parts.placementIndex.all) {
+      for (const indexedNode of this.#seatsOf(profile, jobClass)) {
+        if (this.#byNode.has(indexedNode.node) || !this.#mayEverTake(jobClass, indexedNode.node))
+          continue
+        const need = requiredResourcesOf(jobClass.requirement)
+        const atMs = this.#parts.forecast.guessReadyMs(indexedNode.node, need)
+        const share = (indexedNode.free?.cpus ?? 0) / Math.max(1, indexedNode.capacity.cpus)
         if (best === undefined || atMs < best.atMs || (atMs === best.atMs && share > best.share))
-          best = { seat, atMs, share }
+          best = { indexedNode, atMs, share }
       }
     }
     if (best === undefined) return
-    const { node } = best.seat
-    const { nowMs } = this.#ledger.moment
+    const { node } = best.indexedNode
+    const { nowMs } = this.#context.eventTime
     const atMs = Number.isFinite(best.atMs) ? best.atMs : nowMs
-    const reservation = { home, node, atMs }
-    this.#byClass.set(home, reservation)
+    const reservation = { jobClass, node, atMs }
+    this.#byClass.set(jobClass, reservation)
     this.#byNode.set(node, reservation)
-    node.keptRoom = requiredResourcesOf(home.requirement)
-    this.#parts.profiles.update(node)
-    this.#parts.queues.activate(home, 'fresh')
+    node.keptRoom = requiredResourcesOf(jobClass.requirement)
+    this.#parts.placementIndex.update(node)
+    this.#parts.queues.activate(jobClass, 'fresh')
   }
 
   #seatsOf(profile: NodeProfile, { requirement }: JobClass): IndexedNode[] {
     const seats = new Set<IndexedNode>()
-    if (this.#parts.profiles.fitOfProfile(requirement, profile)?.isNow !== true) return []
+    if (this.#parts.placementIndex.fitOfProfile(requirement, profile)?.isNow !== true) return []
     const need = requiredResourcesOf(requirement)
-    for (const { rooms, ends } of profile.kinds.values()) {
-      for (const seat of rooms.some(need, LOOKED_AT)) seats.add(seat)
-      for (const seat of ends.some(LOOKED_AT)) seats.add(seat)
+    for (const { capacityIndex, ends } of profile.kinds.values()) {
+      for (const indexedNode of capacityIndex.some(need, LOOKED_AT)) seats.add(indexedNode)
+      for (const indexedNode of ends.some(LOOKED_AT)) seats.add(indexedNode)
     }
     return [...seats]
   }

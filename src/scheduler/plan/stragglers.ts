@@ -3,7 +3,7 @@
  * attempt to finish wins, and the other is cancelled.
  */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { EndTimeEstimator } from '../nodes/end-time-estimator.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
@@ -34,20 +34,20 @@ interface Parts {
   readonly ends: EndTimeEstimator
   readonly queues: JobClassQueues
   readonly reach: InputReachability
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly grants: LeaseGranter
   readonly matcher: Matcher
 }
 
 export class Stragglers {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Speculative attempts. Each sweep removes those that have ended. */
   readonly #duplicates = new Set<Attempt>()
   #isDue = false
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -62,7 +62,7 @@ export class Stragglers {
     this.#isDue = false
     for (const attempt of this.#duplicates)
       if (!isAttemptLive(attempt)) this.#duplicates.delete(attempt)
-    const { nodes } = this.#ledger
+    const { nodes } = this.#context
     let totalCpus = 0
     for (const node of nodes.values())
       if (acceptsLeases(node)) totalCpus += subtreeCpuCounts(node).total
@@ -93,12 +93,12 @@ export class Stragglers {
     if (job.phase !== 'leased' || job.votesWanted > 1 || job.waiters.size === 0) return false
     // A build with secrets may change things outside the mesh: a second run would do so twice.
     if (job.isPrivate) return false
-    const forMs = this.#ledger.moment.nowMs - this.#parts.ends.begunMs(attempt)
+    const forMs = this.#context.eventTime.nowMs - this.#parts.ends.begunMs(attempt)
     if (forMs <= STRAGGLER_MS_MIN) return false
     if (job.attempts.some((other) => other !== attempt && isAttemptLive(other))) return false
     const [step] = job.waiters
     if (step === undefined) return false
-    const { durationP90Ms, sampleCount } = this.#ledger.state.estimates.of(
+    const { durationP90Ms, sampleCount } = this.#context.state.estimates.of(
       step.derivation,
       attempt.machine !== undefined,
     )
@@ -110,25 +110,25 @@ export class Stragglers {
     const requirement = this.#parts.queues.requirementOf(job)
     const need = requiredResourcesOf(requirement)
     const barred = new Set([...barredNodesOf(job), ...job.avoid, slow.peerId])
-    const inputs = largestJobInputsOf(this.#ledger, this.#parts.reach, job, undefined)
+    const inputs = largestJobInputsOf(this.#context, this.#parts.reach, job, undefined)
     const [step] = job.waiters
     if (step === undefined) return
-    const { estimates } = this.#ledger.state
+    const { estimates } = this.#context.state
     const { durationMs } = estimates.of(step.derivation)
     const emulationSpeed = estimates.emulationSpeedOf(step.derivation)
     const slowSpeed = slow.speed * (attempt.machine === undefined ? 1 : emulationSpeed)
-    const leftMs = this.#parts.ends.endMs(attempt, slow) - this.#ledger.moment.nowMs
-    let best: { seat: IndexedNode; forMs: number } | undefined
-    for (const kind of this.#parts.profiles.kindsFor(requirement)) {
-      const found = kind.rooms.best(need, ({ node }) => !barred.has(node.peerId))
+    const leftMs = this.#parts.ends.endMs(attempt, slow) - this.#context.eventTime.nowMs
+    let best: { indexedNode: IndexedNode; forMs: number } | undefined
+    for (const kind of this.#parts.placementIndex.kindsFor(requirement)) {
+      const found = kind.capacityIndex.best(need, ({ node }) => !barred.has(node.peerId))
       if (found === undefined) continue
-      const speed = this.#parts.profiles.speedOf(requirement, kind, emulationSpeed)
+      const speed = this.#parts.placementIndex.speedOf(requirement, kind, emulationSpeed)
       const forMs = estimateTransferMs(inputs, found.member.node.peerId) + durationMs / speed
       if (speed < slowSpeed * FASTER_FACTOR && forMs >= leftMs) continue
-      if (best === undefined || forMs < best.forMs) best = { seat: found.member, forMs }
+      if (best === undefined || forMs < best.forMs) best = { indexedNode: found.member, forMs }
     }
-    if (best === undefined || this.#parts.queues.wants(best.seat)) return
-    const { node } = best.seat
+    if (best === undefined || this.#parts.queues.wants(best.indexedNode)) return
+    const { node } = best.indexedNode
     const environment = environmentFor(requirement, node)
     if (environment === undefined || environment.isolation === 'host') return
     // A duplicate must run the same action as the original, or its result could differ.

@@ -1,5 +1,5 @@
 /** Periodically rechecks all nodes and jobs, in case incremental matching missed a change. */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import type { WaitingJobs } from './waiting.ts'
 import type { UserlandUnbinder } from './unbinding.ts'
@@ -17,22 +17,22 @@ interface Parts {
 }
 
 export class PeriodicSweep {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   #lastMs = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   get nextDeadlineMs(): number {
-    const isIdle = this.#ledger.state.openJobs.size === 0
+    const isIdle = this.#context.state.openJobs.size === 0
     return isIdle ? Number.POSITIVE_INFINITY : this.#lastMs + SWEEP_INTERVAL_MS
   }
 
   tick(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (nowMs - this.#lastMs < SWEEP_INTERVAL_MS) return
     this.#lastMs = nowMs
     this.#parts.reach.refresh()

@@ -3,7 +3,7 @@
  * simply unbound at the next sweep. One with results restarts with another userland, if no known node can continue it.
  */
 import { BUILTIN_FETCH, hostSystemsOf } from '../../wire/jobs/derivation.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { StepRestarter } from '../work/step-restarter.ts'
 import type { StepJobLinker } from '../work/steps.ts'
@@ -27,8 +27,8 @@ import { barredNodesOf } from '../state/votes.ts'
 const STARTS_OVER_MAX = 3
 
 interface Parts {
-  readonly profiles: NodePlacementIndex
-  readonly startOver: StepRestarter
+  readonly placementIndex: NodePlacementIndex
+  readonly restarter: StepRestarter
   readonly steps: StepJobLinker
   readonly queues: JobClassQueues
   readonly builders: BuilderAvailability
@@ -36,15 +36,15 @@ interface Parts {
 }
 
 export class UserlandUnbinder {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #startedOver = new WeakMap<Request, number>()
   /** Cache for `#looseOf`, valid until the next journal record. */
   readonly #loose = new Map<Request, readonly string[]>()
   #looseSeq = -1
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -53,17 +53,17 @@ export class UserlandUnbinder {
     const { queues } = this.#parts
     const changed = new Set<Request>()
     const stranded = new Set<Request>()
-    for (const home of queues.all) {
-      if (home.requirement.bindings.size === 0 || this.#isOffered(home)) continue
-      const isStranded = this.#isStranded(home.requirement)
-      for (const { job } of home.all())
+    for (const jobClass of queues.all) {
+      if (jobClass.requirement.bindings.size === 0 || this.#isOffered(jobClass)) continue
+      const isStranded = this.#isStranded(jobClass.requirement)
+      for (const { job } of jobClass.all())
         for (const step of job.waiters)
           if (this.#isLoose(step)) changed.add(step.request)
           else if (isStranded && this.#mayStartOver(step.request)) stranded.add(step.request)
     }
     for (const request of changed) {
       for (const system of this.#looseOf(request))
-        this.#ledger.fact({ type: 'unbound', request: request.wire.id, system })
+        this.#context.fact({ type: 'unbound', request: request.wire.id, system })
       this.#leaveInputs(request)
     }
     for (const request of stranded) if (!changed.has(request)) this.#startOver(request)
@@ -74,18 +74,18 @@ export class UserlandUnbinder {
     cut,
     avoid,
   }: Pick<JobClass, 'requirement' | 'cut' | 'avoid'>): boolean {
-    return this.#parts.profiles.isOffered({ requirement, excluded: [...cut, ...avoid] })
+    return this.#parts.placementIndex.isOffered({ requirement, excluded: [...cut, ...avoid] })
   }
 
   /** Whether only the bound userland prevents the job from matching any known node, online or not. */
   #isStranded(requirement: Requirement): boolean {
-    const { isRecovering } = this.#ledger
-    const { builders, profiles } = this.#parts
+    const { isRecovering } = this.#context
+    const { builders, placementIndex } = this.#parts
     return (
       !isRecovering &&
-      !profiles.isLikely(requirement) &&
+      !placementIndex.isLikely(requirement) &&
       !builders.isAwaited(requirement) &&
-      profiles.isLikely(withoutBoundUserlands(requirement))
+      placementIndex.isLikely(withoutBoundUserlands(requirement))
     )
   }
 
@@ -100,12 +100,12 @@ export class UserlandUnbinder {
 
   #startOver(request: Request): void {
     this.#startedOver.set(request, (this.#startedOver.get(request) ?? 0) + 1)
-    this.#ledger.notice(
+    this.#context.notice(
       request,
       'no node has the userland that its first results were made with and all that the rest needs: all of it is built with another one',
     )
-    const { wallMs } = this.#ledger.moment
-    this.#parts.startOver.run({
+    const { wallMs } = this.#context.eventTime
+    this.#parts.restarter.run({
       request,
       steps: stepsToRetry(request, undefined, true),
       fact: { type: 'retried', request: request.wire.id, rebind: true, by: 'mesh', atWall: wallMs },
@@ -150,7 +150,7 @@ export class UserlandUnbinder {
 
   /** Returns the systems for which the request may switch userlands, as no step uses the current one. None for audits. */
   #looseOf(request: Request): readonly string[] {
-    const { factSeq } = this.#ledger.state
+    const { factSeq } = this.#context.state
     if (this.#looseSeq !== factSeq) this.#loose.clear()
     this.#looseSeq = factSeq
     const known = this.#loose.get(request)

@@ -1,6 +1,6 @@
 /** Starts a job's verification builds while its first build is still running, on nodes that no waiting job needs. */
 import type { Environment } from '../../wire/jobs/environment.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { Matcher } from './matcher.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
@@ -31,37 +31,37 @@ interface Parts {
   readonly matcher: Matcher
   readonly queues: JobClassQueues
   readonly grants: LeaseGranter
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly reach: InputReachability
 }
 
 export class VerificationBuilds {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Running jobs that need more verification builds. */
   readonly #eager = new Set<Job>()
   #lookAtMs = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   get nextDeadlineMs(): number {
-    const { marks, moment } = this.#ledger
-    if (marks.compared.size > 0) return moment.nowMs
+    const { marks, eventTime } = this.#context
+    if (marks.compared.size > 0) return eventTime.nowMs
     return this.#eager.size === 0 ? Number.POSITIVE_INFINITY : this.#lookAtMs
   }
 
   plan(): void {
-    const { marks, moment } = this.#ledger
+    const { marks, eventTime } = this.#context
     const { matcher, queues, grants } = this.#parts
     for (const job of marks.compared) {
       marks.compared.delete(job)
       this.#eager.add(job)
       this.#lookAtMs = 0
     }
-    if (this.#eager.size === 0 || moment.nowMs < this.#lookAtMs) return
+    if (this.#eager.size === 0 || eventTime.nowMs < this.#lookAtMs) return
     for (const job of [...this.#eager].slice(0, LOOKED_AT_MAX)) {
       // A checked job goes to the end, so that the others are checked next time.
       this.#eager.delete(job)
@@ -76,18 +76,18 @@ export class VerificationBuilds {
       else this.#eager.delete(job)
     }
     matcher.settle()
-    this.#lookAtMs = moment.nowMs + LOOK_MS
+    this.#lookAtMs = eventTime.nowMs + LOOK_MS
   }
 
   /** Chooses a free node for the job: the fastest, then the least loaded. */
   #choose(job: Job): Place | undefined {
-    const { profiles, queues, reach } = this.#parts
+    const { placementIndex, queues, reach } = this.#parts
     const requirement = queues.requirementOf(job)
     const barred = barredNodesOf(job)
     const excluded = new Set([...barred, ...this.#parts.builders.avoidedBy(job)])
     const isOther = ({ node }: IndexedNode): boolean =>
       !excluded.has(node.peerId) && acceptsLeases(node)
-    if (profiles.somePossible(requirement, 1, isOther).length === 0)
+    if (placementIndex.somePossible(requirement, 1, isOther).length === 0)
       for (const peerId of excluded) if (!barred.has(peerId)) excluded.delete(peerId)
     for (let tries = 0; tries < TRIES_MAX; tries += 1) {
       const place = this.#best(job, excluded)
@@ -95,7 +95,7 @@ export class VerificationBuilds {
       const { node, environment } = place
       // The index may be stale, so recheck the node.
       const isFree = node.bundle !== undefined || canStart(requirement, node)
-      if (!isFree) profiles.update(node)
+      if (!isFree) placementIndex.update(node)
       else if (reach.obstacle(job, node, environment) === undefined) return place
       excluded.add(node.peerId)
     }
@@ -103,25 +103,26 @@ export class VerificationBuilds {
   }
 
   #best(job: Job, excluded: ReadonlySet<string>): Place | undefined {
-    const { profiles, queues } = this.#parts
+    const { placementIndex, queues } = this.#parts
     const requirement = queues.requirementOf(job)
     const accepts = ({ node }: IndexedNode): boolean => !excluded.has(node.peerId)
-    let best: { readonly seat: IndexedNode; readonly share: number } | undefined
-    for (const kind of profiles.kindsFor(requirement)) {
-      const found = kind.rooms.best(requiredResourcesOf(requirement), accepts)
+    let best: { readonly indexedNode: IndexedNode; readonly share: number } | undefined
+    for (const kind of placementIndex.kindsFor(requirement)) {
+      const found = kind.capacityIndex.best(requiredResourcesOf(requirement), accepts)
       if (found === undefined || queues.wants(found.member)) continue
-      const isFaster = best === undefined || kind.speed > best.seat.kind.speed
-      const isEqual = best !== undefined && kind.speed === best.seat.kind.speed
+      const isFaster = best === undefined || kind.speed > best.indexedNode.kind.speed
+      const isEqual = best !== undefined && kind.speed === best.indexedNode.kind.speed
       if (isFaster || (isEqual && best !== undefined && found.share > best.share))
-        best = { seat: found.member, share: found.share }
+        best = { indexedNode: found.member, share: found.share }
     }
-    const environment = best === undefined ? undefined : environmentFor(requirement, best.seat.node)
+    const environment =
+      best === undefined ? undefined : environmentFor(requirement, best.indexedNode.node)
     if (best !== undefined && environment !== undefined)
-      return { node: best.seat.node, environment }
-    for (const seat of profiles.bundles) {
-      if (!accepts(seat) || !acceptsLeases(seat.node)) continue
-      const offer = bestRelayOfferFor(requirement, seat, 'now')
-      if (offer !== undefined) return { node: seat.node, environment: offer.environment }
+      return { node: best.indexedNode.node, environment }
+    for (const indexedNode of placementIndex.bundles) {
+      if (!accepts(indexedNode) || !acceptsLeases(indexedNode.node)) continue
+      const offer = bestRelayOfferFor(requirement, indexedNode, 'now')
+      if (offer !== undefined) return { node: indexedNode.node, environment: offer.environment }
     }
     return undefined
   }

@@ -2,7 +2,7 @@
 import { formatDuration } from '../../base/units.ts'
 import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { QUEUE_WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AttemptFinisher } from '../work/attempts.ts'
 import type { RequestFinisher } from '../work/requests.ts'
 import { waitLimitOf, type JobClassQueues } from '../queue/queue.ts'
@@ -38,8 +38,8 @@ export const QUEUE_WAIT_MS_MAX = QUEUE_WAIT_MS_DEFAULT
 export const UNSATISFIABLE_TIMEOUT_MS = 5 * 60_000
 
 interface Parts {
-  readonly clearing: DirectJobAdmission
-  readonly slotReports: DirectJobRecorder
+  readonly directJobAdmission: DirectJobAdmission
+  readonly directJobRecorder: DirectJobRecorder
   readonly slotSupply: SlotProvisioner
   readonly attempts: AttemptFinisher
   readonly requests: RequestFinisher
@@ -50,11 +50,11 @@ interface Parts {
   readonly poison: PoisonJobs
   readonly refusals: JobRefusalTracker
   readonly unbinding: UserlandUnbinder
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
 }
 
 export class WaitingJobs {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Jobs in retry backoff. */
   readonly #delayed = new DeadlineQueue<Job>()
@@ -62,8 +62,8 @@ export class WaitingJobs {
   /** Jobs that no known node can ever run, with the time when they fail. */
   readonly #hopeless = new DeadlineQueue<Job>()
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -72,21 +72,21 @@ export class WaitingJobs {
   }
 
   tick(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     for (const job of this.#abandoned.takeDue(nowMs))
       for (const attempt of job.attempts)
         if (isAttemptLive(attempt))
           this.#parts.attempts.end(attempt, 'cancelled', 'nobody needs it any more')
     for (const job of this.#hopeless.takeDue(nowMs)) this.#endHopeless(job)
-    for (const job of this.#delayed.takeDue(nowMs)) this.#ledger.marks.jobs.add(job)
+    for (const job of this.#delayed.takeDue(nowMs)) this.#context.marks.jobs.add(job)
   }
 
   /** Refreshes the queues and fails jobs that have waited too long. */
   sweep(): void {
-    const { moment } = this.#ledger
+    const { eventTime } = this.#context
     const { queues } = this.#parts
     queues.sweep()
-    for (const job of queues.takeOverdue(moment.nowMs)) this.#giveUp(job)
+    for (const job of queues.takeOverdue(eventTime.nowMs)) this.#giveUp(job)
   }
 
   /** Fails those of the job's waiters whose wait limit has expired. */
@@ -95,7 +95,7 @@ export class WaitingJobs {
     else if (job.phase === 'waiting')
       for (const step of [...job.waiters]) {
         const limitMs = waitLimitOf(step)
-        if (this.#ledger.moment.nowMs - waitingSinceOf(step, job) < limitMs) continue
+        if (this.#context.eventTime.nowMs - waitingSinceOf(step, job) < limitMs) continue
         const text = `${step.derivation.name} waited ${formatDuration(limitMs)} for a node`
         this.#parts.requests.fail(step, failureOf(step, 'MESH0302', text))
       }
@@ -105,7 +105,7 @@ export class WaitingJobs {
   /** Fails those of the job's waiters that no known node can run. */
   #endHopeless(job: Job): void {
     if (job.phase !== 'waiting' || job.waiters.size === 0) return
-    const { isRecovering, nodes } = this.#ledger
+    const { isRecovering, nodes } = this.#context
     const { steps, requests } = this.#parts
     // No job counts as unsatisfiable until at least one worker has been seen.
     const isKnown = [...nodes.values()].some(({ environments }) => environments.length > 0)
@@ -116,7 +116,7 @@ export class WaitingJobs {
         const text = `${reason}; nobody who could was seen for ${formatDuration(UNSATISFIABLE_TIMEOUT_MS)}`
         requests.fail(step, failureOf(step, 'MESH0301', text))
       }
-    this.#ledger.marks.jobs.add(job)
+    this.#context.marks.jobs.add(job)
   }
 
   /** Returns the step's total wait limit, and its deadline on the coordinator's clock. */
@@ -133,15 +133,15 @@ export class WaitingJobs {
   #misfitOf(job: Job, step: Step): string {
     return (
       this.#parts.builders.reasonOf(job)?.text ??
-      describeNodeMismatch(requirementOf([step]), [...this.#ledger.nodes.values()]).text
+      describeNodeMismatch(requirementOf([step]), [...this.#context.nodes.values()]).text
     )
   }
 
   /** Re-evaluates a changed job: abandons it, resolves it with a result, or queues it. */
   look(job: Job): void {
     if (job.slot !== undefined) return this.#parts.slotSupply.look(job)
-    if (job.phase !== 'lookup') this.#parts.slotReports.resume(job)
-    if (this.#parts.clearing.look(job)) return this.#hopeless.delete(job)
+    if (job.phase !== 'lookup') this.#parts.directJobRecorder.resume(job)
+    if (this.#parts.directJobAdmission.look(job)) return this.#hopeless.delete(job)
     if (job.waiters.size === 0) {
       this.#parts.queues.remove(job)
       this.#delayed.delete(job)
@@ -159,7 +159,7 @@ export class WaitingJobs {
   #place(job: Job): void {
     // Audits are never queued; they start immediately or not at all.
     if (job.waiters.size === 0 || isAuditJob(job)) return
-    if (job.notBeforeMs > this.#ledger.moment.nowMs) {
+    if (job.notBeforeMs > this.#context.eventTime.nowMs) {
       this.#parts.queues.remove(job)
       this.#delayed.set(job, job.notBeforeMs)
       return
@@ -177,7 +177,7 @@ export class WaitingJobs {
       this.#parts.refusals.mark(job)
       this.#parts.queues.put(job, asked)
     }
-    for (const step of job.waiters) this.#ledger.show(step)
+    for (const step of job.waiters) this.#context.show(step)
   }
 
   /** Moves waiters to another job if their userland is no longer compatible with the other waiters'. */
@@ -206,15 +206,15 @@ export class WaitingJobs {
       return asked
     }
     if (!this.#hopeless.has(job))
-      this.#hopeless.set(job, this.#ledger.moment.nowMs + UNSATISFIABLE_TIMEOUT_MS)
+      this.#hopeless.set(job, this.#context.eventTime.nowMs + UNSATISFIABLE_TIMEOUT_MS)
     for (const step of [...job.waiters]) {
       if (!job.waiters.has(step)) continue
       if (this.#parts.steps.isPossible([step])) {
         if (job.waiters.size > 1) this.#part(step)
       } else if (
         step.request.wire.noWait &&
-        !this.#ledger.isRecovering &&
-        !this.#ledger.isRelayReturning &&
+        !this.#context.isRecovering &&
+        !this.#context.isRelayReturning &&
         !this.#parts.unbinding.isEnding(job, [step]) &&
         !this.#parts.unbinding.isStartingOver(step)
       ) {
@@ -239,16 +239,16 @@ export class WaitingJobs {
   #abandon(job: Job): void {
     if (job.phase === 'closed' || this.#abandoned.has(job) || !job.attempts.some(isAttemptLive))
       return
-    this.#abandoned.set(job, this.#ledger.moment.nowMs + ABANDON_MS)
+    this.#abandoned.set(job, this.#context.eventTime.nowMs + ABANDON_MS)
   }
 
   /** Marks jobs that no node can run any more for re-evaluation. */
   refresh(): void {
-    const { queues, profiles } = this.#parts
-    for (const home of [...queues.all])
-      if (!profiles.isLikely(home.requirement))
-        for (const { job } of [...home.all()])
-          if (job.phase === 'waiting' && (home.fickle.has(job) || !this.#hopeless.has(job)))
-            this.#ledger.marks.jobs.add(job)
+    const { queues, placementIndex } = this.#parts
+    for (const jobClass of [...queues.all])
+      if (!placementIndex.isLikely(jobClass.requirement))
+        for (const { job } of [...jobClass.all()])
+          if (job.phase === 'waiting' && (jobClass.fickle.has(job) || !this.#hopeless.has(job)))
+            this.#context.marks.jobs.add(job)
   }
 }

@@ -5,7 +5,7 @@
  * uses them only if no other machine matches.
  */
 import type { Userland } from '../../wire/jobs/environment.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import { environmentFitOf } from '../match/match.ts'
 import { NO_PEER_IDS, type Job, type Step, type WaitReason } from '../state/model.ts'
@@ -19,12 +19,12 @@ import { requirementOf } from '../match/requirements.ts'
 const NAMES_SHOWN_MAX = 5
 
 export class BuilderAvailability {
-  readonly #ledger: SchedulerContext
-  readonly #profiles: NodePlacementIndex
+  readonly #context: SchedulerContext
+  readonly #placementIndex: NodePlacementIndex
 
-  constructor(ledger: SchedulerContext, profiles: NodePlacementIndex) {
-    this.#ledger = ledger
-    this.#profiles = profiles
+  constructor(context: SchedulerContext, placementIndex: NodePlacementIndex) {
+    this.#context = context
+    this.#placementIndex = placementIndex
   }
 
   /** Whether enough nodes match for the number of builds that `waiters` require. `job` is their current job. */
@@ -42,7 +42,7 @@ export class BuilderAvailability {
 
   /** Whether any known machine, online or not, could satisfy the requirement. */
   mayEverRun(requirement: Requirement): boolean {
-    return this.#profiles.isLikely(requirement) || this.#mayComeBack(requirement)
+    return this.#placementIndex.isLikely(requirement) || this.#mayComeBack(requirement)
   }
 
   /**
@@ -59,7 +59,7 @@ export class BuilderAvailability {
   /** Whether an offline machine below a relay matches. `accepts` can filter each machine's environment. */
   #mayComeBack(requirement: Requirement, accepts = (_lost: NodeEntry) => true): boolean {
     const { cpusMin, memoryBytes, diskBytes } = requirement
-    for (const node of this.#ledger.nodes.values()) {
+    for (const node of this.#context.nodes.values()) {
       const { environments = [], capacity } = node.away ?? {}
       if (capacity === undefined || capacity.cpus < cpusMin) continue
       if (capacity.memoryBytes < memoryBytes || capacity.diskBytes < diskBytes) continue
@@ -94,15 +94,15 @@ export class BuilderAvailability {
   #areThere(
     waiters: readonly Step[],
     count: number,
-    accepts: (seat: IndexedNode) => boolean,
+    accepts: (indexedNode: IndexedNode) => boolean,
   ): boolean {
     if (count <= 0) return true
-    const profiles = this.#profiles
-    profiles.catchUp()
-    const found = profiles.somePossible(
+    const placementIndex = this.#placementIndex
+    placementIndex.catchUp()
+    const found = placementIndex.somePossible(
       requirementOf(waiters),
       count,
-      (seat) => seat.node.bundle !== undefined || accepts(seat),
+      (indexedNode) => indexedNode.node.bundle !== undefined || accepts(indexedNode),
     )
     // Assume that a relay has enough machines below it.
     return found.length >= count || found.some(({ node }) => node.bundle !== undefined)
@@ -114,7 +114,7 @@ export class BuilderAvailability {
     const avoided = new Set(job.avoid)
     const machines = this.#machinesOf(job)
     if (machines.size > 0)
-      for (const { peerId, record } of this.#ledger.nodes.values())
+      for (const { peerId, record } of this.#context.nodes.values())
         if (record.loopback !== undefined && machines.has(record.loopback)) avoided.add(peerId)
     return avoided
   }
@@ -122,7 +122,7 @@ export class BuilderAvailability {
   #machinesOf(job: Job): ReadonlySet<string> {
     const machines = new Set<string>()
     for (const builder of buildersOf(job)) {
-      const machine = this.#ledger.recordOf(builder)?.loopback
+      const machine = this.#context.recordOf(builder)?.loopback
       if (machine !== undefined) machines.add(machine)
     }
     return machines
@@ -130,7 +130,7 @@ export class BuilderAvailability {
 
   /** Whether the node runs on the same machine as `peerId`. */
   areNear(peerId: string, { record: { loopback } }: NodeEntry): boolean {
-    return loopback !== undefined && this.#ledger.recordOf(peerId)?.loopback === loopback
+    return loopback !== undefined && this.#context.recordOf(peerId)?.loopback === loopback
   }
 
   /** Returns a wait reason if there are too few nodes to verify the job. */
@@ -138,8 +138,8 @@ export class BuilderAvailability {
     if (job.votesWanted <= 1 || job.waiters.size === 0) return undefined
     const waiters = [...job.waiters]
     if (this.areEnough(waiters, job)) return undefined
-    const profiles = this.#profiles
-    const matching = profiles.somePossible(requirementOf(waiters), job.votesWanted)
+    const placementIndex = this.#placementIndex
+    const matching = placementIndex.somePossible(requirementOf(waiters), job.votesWanted)
     // If no node matches at all, `mesh why` reports that instead of a lack of nodes for verification.
     if (matching.length === 0) return undefined
     const built = job.votes.map(({ node }) => node.name)

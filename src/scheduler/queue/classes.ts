@@ -33,12 +33,12 @@ export interface LargestJobInputs {
 export interface QueueItem extends HeapMember {
   readonly job: Job
   readonly rank: Rank
-  readonly standing: FairQueuePosition
+  readonly queuePosition: FairQueuePosition
   /** The job's estimate as of queueing or the latest placement attempt. */
   estimate: Estimate
   /** The job's emulated speed relative to native; updated together with `estimate`. */
   emulationSpeed: number
-  readonly home: JobClass
+  readonly jobClass: JobClass
   /** The user that the job is queued under: among its waiters, the one with the best fair-share score. */
   readonly user: string
   /** The earliest wait deadline among the job's waiters. */
@@ -70,7 +70,7 @@ export interface JobDeferral {
 
 /** Jobs of one class, one request and one level of priority. */
 interface Line extends HeapMember, FairQueueClockListener {
-  readonly standing: FairQueuePosition
+  readonly queuePosition: FairQueuePosition
   readonly heap: IndexedHeap<QueueItem>
 }
 
@@ -92,11 +92,11 @@ class Account {
   }
 
   add(item: QueueItem): void {
-    const { standing } = item
-    let line = this.#lineOf(standing)
+    const { queuePosition } = item
+    let line = this.#lineOf(queuePosition)
     if (line === undefined) {
       const made: Line = {
-        standing,
+        queuePosition,
         heap: new IndexedHeap<QueueItem>(byRank),
         heapAt: -1,
         ticked: () => {
@@ -107,9 +107,9 @@ class Account {
       }
       line = made
       line.heap.add(item)
-      this.#byTurn.set(standing.turn, [...(this.#byTurn.get(standing.turn) ?? []), line])
+      this.#byTurn.set(queuePosition.turn, [...(this.#byTurn.get(queuePosition.turn) ?? []), line])
       this.#lines.add(line)
-      standing.turn.places.add(line)
+      queuePosition.turn.places.add(line)
     } else {
       line.heap.add(item)
       this.#lines.moved(line)
@@ -119,13 +119,13 @@ class Account {
   }
 
   remove(item: QueueItem): void {
-    const line = this.#lineOf(item.standing)
+    const line = this.#lineOf(item.queuePosition)
     if (line === undefined || item.heapAt < 0) return
     line.heap.remove(item)
     this.size -= 1
     if (line.heap.size > 0) this.#lines.moved(line)
     else {
-      const { turn } = line.standing
+      const { turn } = line.queuePosition
       const others = this.#byTurn.get(turn)?.filter((other) => other !== line) ?? []
       if (others.length === 0) this.#byTurn.delete(turn)
       else this.#byTurn.set(turn, others)
@@ -136,7 +136,7 @@ class Account {
   }
 
   #lineOf({ turn, level }: FairQueuePosition): Line | undefined {
-    return this.#byTurn.get(turn)?.find(({ standing }) => standing.level === level)
+    return this.#byTurn.get(turn)?.find(({ queuePosition }) => queuePosition.level === level)
   }
 
   #find(): void {
@@ -147,7 +147,7 @@ class Account {
 const byRank = (a: QueueItem, b: QueueItem): number => compareRank(a.rank, b.rank)
 
 function compareLines(a: Line, b: Line): number {
-  const byTurn = compareFairQueuePositions(a.standing, b.standing)
+  const byTurn = compareFairQueuePositions(a.queuePosition, b.queuePosition)
   if (byTurn !== 0) return byTurn
   const { first } = a.heap
   const other = b.heap.first
@@ -190,7 +190,8 @@ export class JobClass {
   /** All jobs in reverse start order. O(n log n). */
   get items(): QueueItem[] {
     return [...this.all()].toSorted(
-      (a, b) => compareFairQueuePositions(b.standing, a.standing) || compareRank(b.rank, a.rank),
+      (a, b) =>
+        compareFairQueuePositions(b.queuePosition, a.queuePosition) || compareRank(b.rank, a.rank),
     )
   }
   /** Yields all jobs, including deferred ones, in no particular order. */
@@ -273,11 +274,11 @@ export class JobClass {
 export function compareQueueItems(a: QueueItem, b: QueueItem, score: UserScoreFn): number {
   const byTurn =
     a.user === b.user
-      ? compareFairQueuePositions(a.standing, b.standing)
+      ? compareFairQueuePositions(a.queuePosition, b.queuePosition)
       : score(a.user) - score(b.user)
   return byTurn || compareRank(a.rank, b.rank)
 }
 
-export function canDeferMore(home: JobClass): boolean {
-  return home.aside.size < ASIDE_MAX
+export function canDeferMore(jobClass: JobClass): boolean {
+  return jobClass.aside.size < ASIDE_MAX
 }

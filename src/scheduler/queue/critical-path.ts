@@ -4,7 +4,7 @@
  * Runs when a request is accepted or recovered, and again, rate-limited, when a step's duration is far from its
  * estimate.
  */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobClassQueues } from './queue.ts'
 import { sortTopologically } from '../state/make-request.ts'
 import { isStepUnfinished, type Request, type Step } from '../state/model.ts'
@@ -19,20 +19,20 @@ const CHANGE_FACTOR = 1.1
 const STEPS_PER_PASS = 50_000
 
 export class CriticalPaths {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #queues: JobClassQueues
   /** Requests to recompute, each with the earliest time to do so. */
   readonly #due = new Map<Request, number>()
   readonly #lastMs = new WeakMap<Request, number>()
 
-  constructor(ledger: SchedulerContext, queues: JobClassQueues) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, queues: JobClassQueues) {
+    this.#context = context
     this.#queues = queues
   }
 
   /** Computes the critical paths of all active requests after journal replay. */
   recover(): void {
-    for (const request of this.#ledger.state.requests.values())
+    for (const request of this.#context.state.requests.values())
       if (request.state === 'active') this.#measure(request)
   }
 
@@ -53,7 +53,7 @@ export class CriticalPaths {
     const { request } = step
     if (request.state !== 'active' || this.#due.has(request)) return
     const sinceMs = this.#lastMs.get(request) ?? Number.NEGATIVE_INFINITY
-    this.#due.set(request, Math.max(this.#ledger.moment.nowMs, sinceMs + REFRESH_MS))
+    this.#due.set(request, Math.max(this.#context.eventTime.nowMs, sinceMs + REFRESH_MS))
   }
 
   get nextDeadlineMs(): number {
@@ -66,7 +66,7 @@ export class CriticalPaths {
   tick(): void {
     let left = STEPS_PER_PASS
     for (const [request, dueMs] of this.#due) {
-      if (dueMs > this.#ledger.moment.nowMs || left <= 0) continue
+      if (dueMs > this.#context.eventTime.nowMs || left <= 0) continue
       this.#due.delete(request)
       left -= request.steps.size
       if (request.state !== 'active') continue
@@ -78,11 +78,11 @@ export class CriticalPaths {
 
   /** Updates `criticalMs` of each step, and returns the steps for which it changed significantly. */
   #measure(request: Request, steps: readonly Step[] = stepsOf(request)): Step[] {
-    const { estimates } = this.#ledger.state
+    const { estimates } = this.#context.state
     const changed: Step[] = []
     let cpuMs = 0
     let count = 0
-    this.#lastMs.set(request, this.#ledger.moment.nowMs)
+    this.#lastMs.set(request, this.#context.eventTime.nowMs)
     for (const step of sortTopologically(steps).toReversed()) {
       let afterMs = 0
       for (const dependent of step.dependents) afterMs = Math.max(afterMs, dependent.criticalMs)

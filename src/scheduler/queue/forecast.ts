@@ -1,5 +1,5 @@
 /** Predicts when a node will have capacity for a job, allowing for capacity promised to jobs held for that node. */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { FairShareScoreCache } from './scores.ts'
 import type { EndTimeEstimator, ResourceUse } from '../nodes/end-time-estimator.ts'
 import { compareQueueItems, type QueueItem } from './classes.ts'
@@ -20,14 +20,14 @@ interface Parts {
 }
 
 export class CapacityForecast {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #promises = new Map<NodeEntry, Map<QueueItem, Promised>>()
   /** Cached resource use per node; cleared by `forget`. */
   readonly #uses = new Map<NodeEntry, readonly ResourceUse[]>()
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -103,7 +103,7 @@ export class CapacityForecast {
 
   /** Returns when `need` first fits, as the `uses` (sorted by end time) release their resources. */
   #whenFits(need: ResourceAmounts, free: ResourceAmounts, uses: readonly ResourceUse[]): number {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (fitsCapacity(free, need)) return nowMs
     const room = { ...free }
     let left = ENDS_MAX

@@ -10,7 +10,7 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
 import { FEATURE_DIAL_BACK } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobClassQueues } from './queue.ts'
 import { NO_PEER_IDS, executingNodeOf, type Job, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -56,7 +56,7 @@ export interface JobInputBlob {
 }
 
 export class InputReachability {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #queues: JobClassQueues
   readonly #providersOf: BlobHolderLookup
   /** Unreachable pairs, keyed by the holder's and the fetching node's peer ids. */
@@ -69,8 +69,8 @@ export class InputReachability {
   /** Jobs barred from some node because it cannot fetch their inputs. */
   readonly #cutJobs = new Set<Job>()
 
-  constructor(ledger: SchedulerContext, queues: JobClassQueues, providersOf: BlobHolderLookup) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, queues: JobClassQueues, providersOf: BlobHolderLookup) {
+    this.#context = context
     this.#queues = queues
     this.#providersOf = providersOf
   }
@@ -88,7 +88,8 @@ export class InputReachability {
         return { kind: 'unreachable', input: name, holders: present, producer }
       }
       // An offline holder may be about to reconnect.
-      const isAwaited = this.#ledger.hasJustRestarted || this.#absenceOf(input.digest) !== undefined
+      const isAwaited =
+        this.#context.hasJustRestarted || this.#absenceOf(input.digest) !== undefined
       if (holders.size > 0 && isAwaited)
         return { kind: 'missing', input: name, holders: [...holders], producer }
     }
@@ -131,16 +132,17 @@ export class InputReachability {
 
   /** Whether blobs can travel between two connected nodes, directly or through a store node. */
   #hasWay(from: string, to: string): boolean {
-    if ((this.#noWays.get(`${from} ${to}`)?.untilMs ?? 0) > this.#ledger.moment.nowMs) return false
-    const { nodes, selfId } = this.#ledger
+    if ((this.#noWays.get(`${from} ${to}`)?.untilMs ?? 0) > this.#context.eventTime.nowMs)
+      return false
+    const { nodes, selfId } = this.#context
     // Every node is connected to the coordinator. For a subtree, assume that some machine in it has a route.
     if (from === selfId || to === selfId || nodes.get(to)?.bundle !== undefined) return true
-    const [holder, node] = [this.#ledger.recordOf(from), this.#ledger.recordOf(to)]
+    const [holder, node] = [this.#context.recordOf(from), this.#context.recordOf(to)]
     if (holder === undefined || node === undefined) return false
     if (canDial(node, holder)) return true
     const asksCallBack = nodes.get(to)?.version.features?.includes(FEATURE_DIAL_BACK) === true
     if (asksCallBack && canDial(holder, { ...node, http: null })) return true
-    for (const record of this.#ledger.storeRecords()) {
+    for (const record of this.#context.storeRecords()) {
       if (record.peerId === from) continue
       if (record.peerId === selfId || (canDial(node, record) && canDial(holder, record)))
         return true
@@ -149,12 +151,12 @@ export class InputReachability {
   }
 
   #isPresent(peerId: string): boolean {
-    return this.#ledger.recordOf(peerId) !== undefined
+    return this.#context.recordOf(peerId) !== undefined
   }
 
   #absenceOf(digest: Digest): Absence | undefined {
     const absence = this.#absent.get(digest)
-    return absence !== undefined && absence.untilMs > this.#ledger.moment.nowMs
+    return absence !== undefined && absence.untilMs > this.#context.eventTime.nowMs
       ? absence
       : undefined
   }
@@ -164,7 +166,7 @@ export class InputReachability {
     const pair = `${holder} ${node}`
     const count = (this.#noWays.get(pair)?.count ?? 0) + 1
     const forMs = NO_WAY_MS[Math.min(count, NO_WAY_MS.length) - 1] ?? 0
-    this.#noWays.setNewest(pair, { count, untilMs: this.#ledger.moment.nowMs + forMs })
+    this.#noWays.setNewest(pair, { count, untilMs: this.#context.eventTime.nowMs + forMs })
   }
 
   /** Records a failed fetch of an input that another node has. At WITHHELD_MAX failures, returns the nodes that tried. */
@@ -196,7 +198,7 @@ export class InputReachability {
     // Retry sooner if a connected node may still receive the input, since the scheduler would not be notified.
     const forMs =
       without.size === 0 ? ABSENT_MS : (NO_WAY_MS[Math.min(count, NO_WAY_MS.length) - 1] ?? 0)
-    const untilMs = this.#ledger.moment.nowMs + forMs
+    const untilMs = this.#context.eventTime.nowMs + forMs
     this.#absent.setNewest(digest, { untilMs, count, without })
     return true
   }
@@ -236,7 +238,7 @@ export class InputReachability {
       this.#cutJobs.delete(job)
       if (job.phase !== 'waiting') job.cut = NO_PEER_IDS
       const cut = [...job.cut].filter((peerId) => {
-        const node = this.#ledger.nodes.get(peerId)
+        const node = this.#context.nodes.get(peerId)
         return (
           node !== undefined &&
           node.environments.some((place) => this.obstacle(job, node, place) !== undefined)

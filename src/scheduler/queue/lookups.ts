@@ -3,7 +3,7 @@
  * instead of taking the best node.
  */
 import { IndexedHeap, type HeapMember } from '../../base/indexed-heap.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { FairShareScoreCache } from './scores.ts'
 import type { QueueItem } from './classes.ts'
 import type { Job } from '../state/model.ts'
@@ -24,7 +24,7 @@ interface Pending extends HeapMember {
 }
 
 export class PendingCacheLookups {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #scores: FairShareScoreCache
   readonly #heap = new IndexedHeap<Pending>((a, b) => compareRank(a.rank, b.rank))
   readonly #byJob = new Map<Job, Pending>()
@@ -32,8 +32,8 @@ export class PendingCacheLookups {
   /** Number of lookups that have finished or exceeded the grace period. */
   endCount = 0
 
-  constructor(ledger: SchedulerContext, scores: FairShareScoreCache) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, scores: FairShareScoreCache) {
+    this.#context = context
     this.#scores = scores
   }
 
@@ -44,8 +44,8 @@ export class PendingCacheLookups {
     const pending = {
       job,
       user: step.request.wire.user,
-      rank: rankOf(job, this.#ledger.state.estimates.of(step.derivation)),
-      sinceMs: this.#ledger.moment.nowMs,
+      rank: rankOf(job, this.#context.state.estimates.of(step.derivation)),
+      sinceMs: this.#context.eventTime.nowMs,
       heapAt: -1,
     }
     this.#byJob.set(job, pending)
@@ -65,7 +65,7 @@ export class PendingCacheLookups {
     if (estimate.durationMs < DURATION_MS_MIN) return undefined
     for (let first = this.#heap.first; first !== undefined; first = this.#heap.first) {
       const untilMs = first.sinceMs + LOOKUP_GRACE_MS
-      if (untilMs <= this.#ledger.moment.nowMs || first.job.phase !== 'lookup') {
+      if (untilMs <= this.#context.eventTime.nowMs || first.job.phase !== 'lookup') {
         this.ended(first.job)
         continue
       }

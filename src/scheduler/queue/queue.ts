@@ -2,7 +2,7 @@
 import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { QUEUE_WAIT_MS_DEFAULT } from '../../wire/api/api.ts'
 import { JobClass, type JobDeferral, type QueueItem } from './classes.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { BuilderAvailability } from './builders.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { FairShareScoreCache } from './scores.ts'
@@ -25,7 +25,7 @@ const SWEPT_MAX = 4_096
 
 interface Parts {
   readonly builders: BuilderAvailability
-  readonly profiles: NodePlacementIndex
+  readonly placementIndex: NodePlacementIndex
   readonly scores: FairShareScoreCache
   readonly forecast: CapacityForecast
   readonly shares: FairShares
@@ -33,9 +33,9 @@ interface Parts {
 }
 
 export class JobClassQueues {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
-  readonly largest = new PackingPolicy()
+  readonly packingPolicy = new PackingPolicy()
   readonly #classes = new Map<string, JobClass>()
   /** The entry of each queued job. Stale entries are removed lazily, when they reach the front. */
   readonly #items = new Map<Job, QueueItem>()
@@ -45,12 +45,12 @@ export class JobClassQueues {
   readonly #asides = new DeadlineQueue<QueueItem>()
   /** Lower bound on the wait deadlines of all queued jobs. */
   #soonestEndMs = Number.POSITIVE_INFINITY
-  readonly #turns = new FairQueueClocks()
+  readonly #fairClocks = new FairQueueClocks()
   classesMade = 0
   #swept: Iterator<QueueItem> | undefined
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -76,38 +76,38 @@ export class JobClassQueues {
     const key = requirement.key + namesOf('avoid', avoid) + namesOf('cut', barred)
     const rank = rankOf(job, estimate)
     const user = this.userOf(job)
-    const standing = this.#turns.of(job, user, this.#ledger.moment.wallMs)
+    const queuePosition = this.#fairClocks.of(job, user, this.#context.eventTime.wallMs)
     const before = this.#items.get(job)
     if (before !== undefined) {
       if (
-        before.home.key === key &&
+        before.jobClass.key === key &&
         before.user === user &&
-        before.standing.turn === standing.turn &&
-        before.standing.priority === standing.priority &&
-        before.standing.level === standing.level &&
+        before.queuePosition.turn === queuePosition.turn &&
+        before.queuePosition.priority === queuePosition.priority &&
+        before.queuePosition.level === queuePosition.level &&
         compareRank(before.rank, rank) === 0
       ) {
         // The job keeps its queue position, but its waiters may have changed.
-        before.home.noteWaiters(job)
+        before.jobClass.noteWaiters(job)
         this.#limit(before)
         return
       }
       this.remove(job)
     }
-    let home = this.#classes.get(key)
-    if (home === undefined) {
-      home = new JobClass({ key, requirement, avoid, cut: barred })
-      this.#classes.set(key, home)
-      this.largest.see(requirement.cpusMin, this.#ledger.moment.nowMs)
+    let jobClass = this.#classes.get(key)
+    if (jobClass === undefined) {
+      jobClass = new JobClass({ key, requirement, avoid, cut: barred })
+      this.#classes.set(key, jobClass)
+      this.packingPolicy.see(requirement.cpusMin, this.#context.eventTime.nowMs)
       this.classesMade += 1
     }
     const item: QueueItem = {
       job,
       rank,
-      standing,
+      queuePosition,
       estimate,
       emulationSpeed: EMULATION_SPEED,
-      home,
+      jobClass,
       user,
       waitEndMs: Number.POSITIVE_INFINITY,
       heldSinceMs: before?.heldSinceMs,
@@ -117,12 +117,12 @@ export class JobClassQueues {
       heapAt: -1,
     }
     // Store the key rather than the class, so that a job never refers to a deleted class.
-    job.queue = home.key
+    job.queue = jobClass.key
     this.#items.set(job, item)
-    this.#turns.joined(standing)
-    home.add(item)
+    this.#fairClocks.joined(queuePosition)
+    jobClass.add(item)
     this.#limit(item)
-    this.activate(home, 'fresh')
+    this.activate(jobClass, 'fresh')
   }
 
   /** Returns the job's requirement, using its measured memory if the waiters specify none. */
@@ -133,19 +133,19 @@ export class JobClassQueues {
   #requirementOf({ waiters }: Job, asked: Requirement, learntBytes: number): Requirement {
     const requirement = this.wishesOf(waiters, asked)
     if (requirement.memoryBytes > 0 || learntBytes <= 0) return requirement
-    const largest = this.#parts.profiles.largestMemory(requirement)
+    const largest = this.#parts.placementIndex.largestMemory(requirement)
     return withMemory(requirement, Math.min(stepOf(learntBytes), largest))
   }
 
   /** Adds the programs and userland that the rest of the waiters' requests need, if some node has them. */
   wishesOf(waiters: Iterable<Step>, asked = requirementOf(waiters)): Requirement {
-    const { profiles, userlands } = this.#parts
+    const { placementIndex, userlands } = this.#parts
     const requirement = userlands.narrow(asked, waiters)
-    return withPreferredPrograms(requirement, waiters, (wished) => profiles.isLikely(wished))
+    return withPreferredPrograms(requirement, waiters, (wished) => placementIndex.isLikely(wished))
   }
 
   estimateOf(job: Job): QueueItem['estimate'] {
-    const { estimates } = this.#ledger.state
+    const { estimates } = this.#context.state
     for (const { derivation } of job.waiters) {
       const estimate = estimates.of(derivation)
       if (job.slot === undefined) return estimate
@@ -157,7 +157,7 @@ export class JobClassQueues {
 
   emulationSpeedOf(job: Job): number {
     for (const { derivation } of job.waiters)
-      return this.#ledger.state.estimates.emulationSpeedOf(derivation)
+      return this.#context.state.estimates.emulationSpeedOf(derivation)
     throw new Error('a job that is queued has a waiter')
   }
 
@@ -174,29 +174,29 @@ export class JobClassQueues {
   }
 
   of(job: Job): JobClass | undefined {
-    return this.#items.get(job)?.home
+    return this.#items.get(job)?.jobClass
   }
 
   /** Returns the class's next job, falling back to a deferred one. */
-  head(home: JobClass): QueueItem | undefined {
-    const first = this.first(home)
+  head(jobClass: JobClass): QueueItem | undefined {
+    const first = this.first(jobClass)
     if (first !== undefined) return first
-    for (const item of home.aside.keys()) return item
+    for (const item of jobClass.aside.keys()) return item
     return undefined
   }
 
   /** Returns the class's next job that is not deferred, dropping stale entries on the way. */
-  first(home: JobClass): QueueItem | undefined {
+  first(jobClass: JobClass): QueueItem | undefined {
     for (;;) {
-      const item = home.first(this.#parts.scores.score, this.#parts.scores.stamp)
+      const item = jobClass.first(this.#parts.scores.score, this.#parts.scores.stamp)
       if (item === undefined || isWaiting(item.job)) return item
       this.remove(item.job)
     }
   }
 
   /** Charges a starting job to its request, so that the user's other requests get a turn. */
-  starts({ standing, home, estimate }: QueueItem): void {
-    this.#turns.started(standing, estimate.durationMs * home.requirement.cpusMin)
+  starts({ queuePosition, jobClass, estimate }: QueueItem): void {
+    this.#fairClocks.started(queuePosition, estimate.durationMs * jobClass.requirement.cpusMin)
   }
 
   itemOf(job: Job): QueueItem | undefined {
@@ -208,58 +208,62 @@ export class JobClassQueues {
     job.queue = undefined
     if (item === undefined) return
     this.#items.delete(job)
-    const { home, standing } = item
+    const { jobClass, queuePosition } = item
     this.#forgetAside(item)
-    home.remove(item)
-    this.#turns.left(standing)
-    if (!home.isEmpty) return
-    this.#classes.delete(home.key)
-    this.#active.delete(home)
+    jobClass.remove(item)
+    this.#fairClocks.left(queuePosition)
+    if (!jobClass.isEmpty) return
+    this.#classes.delete(jobClass.key)
+    this.#active.delete(jobClass)
   }
 
   /** Whether the node could run any waiting job, given enough free capacity. */
-  wants(seat: IndexedNode): boolean {
-    for (const home of this.#classes.values()) {
-      if (home.isEmpty || home.cut.has(seat.node.peerId)) continue
-      const need = requiredResourcesOf(home.requirement)
-      if (seat.capacity.cpus < need.cpus || seat.capacity.memoryBytes < need.memoryBytes) continue
-      if (this.#parts.profiles.fitOf(home.requirement, seat).isNow) return true
+  wants(indexedNode: IndexedNode): boolean {
+    for (const jobClass of this.#classes.values()) {
+      if (jobClass.isEmpty || jobClass.cut.has(indexedNode.node.peerId)) continue
+      const need = requiredResourcesOf(jobClass.requirement)
+      if (
+        indexedNode.capacity.cpus < need.cpus ||
+        indexedNode.capacity.memoryBytes < need.memoryBytes
+      )
+        continue
+      if (this.#parts.placementIndex.fitOf(jobClass.requirement, indexedNode).isNow) return true
     }
     return false
   }
 
-  activate(home: JobClass, state: 'fresh' | 'woken'): void {
-    if (home.state !== 'fresh') home.state = state
-    this.#active.add(home)
+  activate(jobClass: JobClass, state: 'fresh' | 'woken'): void {
+    if (jobClass.state !== 'fresh') jobClass.state = state
+    this.#active.add(jobClass)
   }
 
-  block(home: JobClass): void {
-    home.state = 'blocked'
-    this.#active.delete(home)
+  block(jobClass: JobClass): void {
+    jobClass.state = 'blocked'
+    this.#active.delete(jobClass)
   }
 
   setAside(item: QueueItem, why: JobDeferral): void {
-    item.home.setAside(item, why)
+    item.jobClass.setAside(item, why)
     this.#asides.set(item, why.untilMs)
   }
 
   putBack(item: QueueItem): void {
-    if (!item.home.aside.has(item)) return
+    if (!item.jobClass.aside.has(item)) return
     this.#forgetAside(item)
-    item.home.putBack(item)
+    item.jobClass.putBack(item)
   }
 
   #forgetAside(item: QueueItem): void {
     this.#asides.delete(item)
-    const why = item.home.aside.get(item)
+    const why = item.jobClass.aside.get(item)
     if (why !== undefined) this.#parts.forecast.unpromise(why.node, item)
   }
 
   /** Requeues jobs whose deferral has expired. */
   tick(): void {
-    for (const item of this.#asides.takeDue(this.#ledger.moment.nowMs)) {
+    for (const item of this.#asides.takeDue(this.#context.eventTime.nowMs)) {
       this.putBack(item)
-      this.activate(item.home, 'fresh')
+      this.activate(item.jobClass, 'fresh')
     }
   }
 

@@ -6,11 +6,11 @@ import type { QueueItem } from './classes.ts'
  * relative to the CPUs that it used when measured.
  */
 export function estimateRunMs(
-  { estimate, home }: QueueItem,
+  { estimate, jobClass }: QueueItem,
   speed: number,
   freeCpus: number,
 ): number {
-  const { cpusMin, cpusMax } = home.requirement
+  const { cpusMin, cpusMax } = jobClass.requirement
   const within = (cpus: number): number => Math.max(cpusMin, Math.min(cpusMax, cpus))
   return ((estimate.durationMs / speed) * within(estimate.cpuShare)) / within(freeCpus)
 }

@@ -6,7 +6,7 @@
  */
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { matchesGlob } from '../../base/glob.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAttemptLive, usersOf, type Job } from '../state/model.ts'
 
 interface ShareGroup {
@@ -49,7 +49,7 @@ interface Group {
 }
 
 export class FairShares {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #groups: readonly Group[]
   readonly #fallback: Group
   readonly #known = new BoundedMap<string, Group>(GROUPS_KNOWN_MAX)
@@ -58,8 +58,8 @@ export class FairShares {
   /** Decayed use of each group, and when it was summed up. */
   #groupUse: { readonly wallMs: number; readonly usedMs: ReadonlyMap<Group, number> } | undefined
 
-  constructor(ledger: SchedulerContext, { groups = [] }: FairShareOptions = {}) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, { groups = [] }: FairShareOptions = {}) {
+    this.#context = context
     const made = groups.map(({ name, users, weight }): Group => ({
       name,
       weight,
@@ -77,7 +77,7 @@ export class FairShares {
 
   /** Updates the users' CPU charges for jobs marked as changed. */
   catchUp(): void {
-    const { charges } = this.#ledger.marks
+    const { charges } = this.#context.marks
     for (let job = charges.take(); job !== undefined; job = charges.take()) this.#charge(job)
   }
 
@@ -106,7 +106,7 @@ export class FairShares {
   /** Lists all users with recent or current CPU usage, in fair-share order. */
   view(): UserShareView[] {
     this.catchUp()
-    const { usage } = this.#ledger.state
+    const { usage } = this.#context.state
     return [...new Set([...usage.users, ...this.#running.keys()])]
       .map((user) => {
         const { name, weight } = this.#groupOf(user)
@@ -116,7 +116,7 @@ export class FairShares {
           weight,
           score: this.score(user),
           runningCpus: this.runningCpus(user),
-          usedCpuMs: Math.round(usage.of(user, this.#ledger.moment.wallMs)),
+          usedCpuMs: Math.round(usage.of(user, this.#context.eventTime.wallMs)),
         }
       })
       .toSorted((a, b) => a.score - b.score || (a.user < b.user ? -1 : 1))
@@ -124,8 +124,8 @@ export class FairShares {
 
   /** Recounts the running jobs after journal replay. */
   recover(): void {
-    for (const jobs of this.#ledger.state.openJobs.values())
-      for (const job of jobs) this.#ledger.marks.charges.add(job)
+    for (const jobs of this.#context.state.openJobs.values())
+      for (const job of jobs) this.#context.marks.charges.add(job)
   }
 
   /** Charges the CPUs of the job's live attempts to the users who wait for it. */
@@ -151,24 +151,24 @@ export class FairShares {
   }
 
   get #halfLifeMs(): number {
-    return this.#ledger.state.usage.halfLifeMs
+    return this.#context.state.usage.halfLifeMs
   }
 
   #cpusOf(user: string): number {
-    const usedMs = this.#ledger.state.usage.of(user, this.#ledger.moment.wallMs)
+    const usedMs = this.#context.state.usage.of(user, this.#context.eventTime.wallMs)
     return usedMs / this.#halfLifeMs + this.runningCpus(user)
   }
 
   #usedBy(group: Group): number {
-    const { moment, state } = this.#ledger
-    const ageMs = moment.wallMs - (this.#groupUse?.wallMs ?? Number.NEGATIVE_INFINITY)
+    const { eventTime, state } = this.#context
+    const ageMs = eventTime.wallMs - (this.#groupUse?.wallMs ?? Number.NEGATIVE_INFINITY)
     if (this.#groupUse === undefined || ageMs < 0 || ageMs >= GROUP_USE_MS) {
       const usedMs = new Map<Group, number>()
       for (const user of state.usage.users) {
         const of = this.#groupOf(user)
-        usedMs.set(of, (usedMs.get(of) ?? 0) + state.usage.of(user, moment.wallMs))
+        usedMs.set(of, (usedMs.get(of) ?? 0) + state.usage.of(user, eventTime.wallMs))
       }
-      this.#groupUse = { wallMs: moment.wallMs, usedMs }
+      this.#groupUse = { wallMs: eventTime.wallMs, usedMs }
     }
     return this.#groupUse.usedMs.get(group) ?? 0
   }

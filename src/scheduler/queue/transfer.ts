@@ -1,5 +1,5 @@
 /** Estimates how long a node would spend fetching a job's missing inputs. */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobInputBlob, InputReachability } from './input-reachability.ts'
 import type { Job } from '../state/model.ts'
 import type { LargestJobInputs } from './classes.ts'
@@ -23,7 +23,7 @@ export const NO_INPUTS: LargestJobInputs = {
 
 /** Returns the job's largest inputs and their holders; empty if its inputs are small. `known` is a cached result. */
 export function largestJobInputsOf(
-  { moment: { nowMs } }: SchedulerContext,
+  { eventTime: { nowMs } }: SchedulerContext,
   reach: InputReachability,
   job: Job,
   known: LargestJobInputs | undefined,

@@ -52,7 +52,7 @@ interface Choice {
 }
 
 export class UserlandChoice {
-  readonly #profiles: NodePlacementIndex
+  readonly #placementIndex: NodePlacementIndex
   readonly #needs = new WeakMap<Request, Gathered>()
   /** Cached choices per request and system; valid until the node profiles or the step count change. */
   readonly #found = new WeakMap<
@@ -60,8 +60,8 @@ export class UserlandChoice {
     { readonly version: number; readonly size: number; readonly choices: Map<string, Choice> }
   >()
 
-  constructor(profiles: NodePlacementIndex) {
-    this.#profiles = profiles
+  constructor(placementIndex: NodePlacementIndex) {
+    this.#placementIndex = placementIndex
   }
 
   /** Whether the userland can build the whole request on known nodes. Also true if no userland can. */
@@ -95,8 +95,8 @@ export class UserlandChoice {
   }
 
   #choiceFor(request: Request, system: string): Choice {
-    this.#profiles.catchUp()
-    const { version } = this.#profiles
+    this.#placementIndex.catchUp()
+    const { version } = this.#placementIndex
     let found = this.#found.get(request)
     const { size } = request.steps
     if (found?.version !== version || found.size !== size) {
@@ -114,7 +114,7 @@ export class UserlandChoice {
     const tools = [...needs.tools].toSorted()
     const offers = new Map<string, Offer>()
     const byProfile: { profile: NodeProfile; environment: Environment; offer: Offer }[] = []
-    for (const profile of this.#profiles.all) {
+    for (const profile of this.#placementIndex.all) {
       for (const environment of anyNodeOfProfile(profile)?.node.environments ?? []) {
         if (environment.system !== system || environment.isolation === 'image') continue
         const userland = userlandWith(environment, tools)
@@ -147,12 +147,13 @@ export class UserlandChoice {
     const alone = (one: NodeEntry): NodeEntry => ({ ...one, environments: [environment] })
     const fit =
       node.bundle === undefined
-        ? this.#profiles.fitOfProfile(requirement, profile)
+        ? this.#placementIndex.fitOfProfile(requirement, profile)
         : environmentFitOf(requirement, alone(node))
     if (fit?.isPossible !== true) return false
-    const serves = (seat: IndexedNode): boolean => isWorthWaitingFor(alone(seat.node), requirement)
-    for (const { rooms } of profile.kinds.values())
-      if (rooms.some(requiredResourcesOf(requirement), 1, serves).length > 0) return true
+    const serves = (indexedNode: IndexedNode): boolean =>
+      isWorthWaitingFor(alone(indexedNode.node), requirement)
+    for (const { capacityIndex } of profile.kinds.values())
+      if (capacityIndex.some(requiredResourcesOf(requirement), 1, serves).length > 0) return true
     return false
   }
 
@@ -190,8 +191,11 @@ export class UserlandChoice {
 
 function cpusOf(profile: NodeProfile): number {
   let cpus = 0
-  for (const { rooms } of profile.kinds.values())
-    for (const { node } of rooms.some({ cpus: 1, memoryBytes: 0, diskBytes: 0 }, rooms.size))
+  for (const { capacityIndex } of profile.kinds.values())
+    for (const { node } of capacityIndex.some(
+      { cpus: 1, memoryBytes: 0, diskBytes: 0 },
+      capacityIndex.size,
+    ))
       if (node.connected) cpus += node.capacity.cpus
   return cpus
 }

@@ -7,7 +7,7 @@ import type { JournalRecord, NodeRef, RequestWire } from '../../wire/work/journa
 import type { ActionResult, SignedResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { DrainRequest } from '../../wire/api/api.ts'
-import type { NodeCpuOverrideRequest } from '../../wire/machines/slots.ts'
+import type { NodeCpuOverrideRequest } from '../../wire/machines/cpu-overrides.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type {
   DesiredStateMessage,

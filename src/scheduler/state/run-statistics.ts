@@ -111,7 +111,7 @@ export function clampSpeed(speed: number): number {
   return Number.isNaN(speed) ? 1 : Math.min(NODE_SPEED_MAX, Math.max(NODE_SPEED_MIN, speed))
 }
 
-/** Loads one journal record of a snapshot of job estimates and CPU usage. */
+/** Restores job estimates and CPU usage from the journal. A snapshot of them spans several records. */
 export function restoreRunStatistics({ estimates, usage }: RunStatistics, fact: Learnt): void {
   if (fact.isFirst) {
     estimates.clear()

@@ -9,7 +9,7 @@ import {
   type LeasePrefetchOffer,
   type FinishedAttempt,
 } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Longest job duration for which prefetching is used. No lease is queued behind a job that has run this long. */
@@ -26,12 +26,12 @@ const EACH_MAX = 32
 const ALL_MAX = RUNNING_ATTEMPTS_MAX / 2
 
 export class LeasePrefetch {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** Durations of the most recent jobs on this machine. */
   readonly #durationsMs: number[] = []
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   ended({ outcome, phases }: FinishedAttempt): void {
@@ -46,7 +46,7 @@ export class LeasePrefetch {
     if (this.#durationsMs.length < RECENT) return undefined
     const usualMs = Math.max(1, ...this.#durationsMs)
     if (usualMs > SHORT_MS) return undefined
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     let left = cpus
     for (const { sinceMs, reserved } of relayed.values())
       if (nowMs - sinceMs >= SHORT_MS) left -= reserved.cpus

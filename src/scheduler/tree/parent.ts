@@ -6,7 +6,7 @@ import { LEASE_MS, type DesiredStateMessage } from '../../wire/work/work-message
 import type { NodeRef } from '../../wire/work/journal-records.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { ParentNodeIdentity } from '../state/events.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { requirementFromWire } from '../match/requirement-wire.ts'
 import { StaleParentFence, type KnownParentProcess } from './fence.ts'
 
@@ -21,7 +21,7 @@ interface Connection {
 }
 
 export class ParentLinkState {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #fence = new StaleParentFence()
   #connection: Connection | undefined
   #classes: ReadonlyMap<string, Requirement> = new Map()
@@ -30,8 +30,8 @@ export class ParentLinkState {
   /** Incremented each time the parent sends a list of job classes. */
   classesVersion = 0
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   get isConnected(): boolean {
@@ -64,7 +64,7 @@ export class ParentLinkState {
 
   connected(parent: ParentNodeIdentity): void {
     this.disconnected()
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const process = this.#fence.meet(parent, nowMs)
     this.#connection = { process, ackSeq: 0, leaseUntilMs: nowMs + LEASE_MS, isRefused: false }
   }
@@ -78,7 +78,7 @@ export class ParentLinkState {
 
   /** Schedules a report to the parent, if connected. */
   tell(): void {
-    if (this.isConnected) this.#ledger.tellParent()
+    if (this.isConnected) this.#context.tellParent()
   }
 
   /**
@@ -99,9 +99,9 @@ export class ParentLinkState {
       wayOf(ancestors) !== wayOf(this.#ancestors)
     this.#ancestors = ancestors
     this.#tools = message.tools
-    this.#ledger.searches.add(message.searches ?? [])
+    this.#context.searches.add(message.searches ?? [])
     // If the ancestors or the programs that they ask about have changed, notify the children immediately.
-    if (isNews) this.#ledger.tellAll()
+    if (isNews) this.#context.tellAll()
     // The parent leaves the classes out if they have not changed.
     if (message.classes !== undefined) this.#name(message.classes)
     return leaseUntilMs
@@ -120,7 +120,7 @@ export class ParentLinkState {
 
   /** Returns the maximum duration of a lease forwarded now. */
   leaseMsBelow(): number {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     // Zero while disconnected. Running attempts continue, and their outcomes go to the next parent.
     const leftMs = (this.leaseUntilMs ?? nowMs) - nowMs - NESTING_MS
     return Math.max(0, Math.min(LEASE_MS, leftMs))

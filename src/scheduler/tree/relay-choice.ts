@@ -1,6 +1,6 @@
 /** Chooses the child to which a relay forwards a lease. The lease has already fixed the environment. */
 import { LEASE_MS, type Lease } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { canStart, environmentFor, capacityForWaitingJobs } from '../match/match.ts'
 import type { Requirement } from '../state/requirement.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -8,7 +8,7 @@ import { remainingOffersOf } from './subtree-offer.ts'
 
 /** Returns the fastest node that can start the job now; ties go to the least loaded. */
 export function chooseNode(
-  { nodes, moment }: SchedulerContext,
+  { nodes, eventTime }: SchedulerContext,
   lease: Lease,
   requirement: Requirement,
 ): NodeEntry | undefined {
@@ -17,7 +17,7 @@ export function chooseNode(
     const freeCpus = capacityForWaitingJobs(node).cpus
     if (node.bundle === undefined && freeCpus < requirement.cpusMin) continue
     // Skip unresponsive nodes: they may still be running attempts whose leases have expired.
-    if (moment.nowMs - node.lastSyncMs > LEASE_MS || !mayTake(node, lease, requirement)) continue
+    if (eventTime.nowMs - node.lastSyncMs > LEASE_MS || !mayTake(node, lease, requirement)) continue
     const share = freeCpus / Math.max(1, node.capacity.cpus)
     const isAvoided = lease.terms?.avoid.includes(node.peerId) === true
     // A job with a CPU range finishes sooner on a node with more free CPUs.

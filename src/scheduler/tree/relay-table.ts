@@ -1,18 +1,18 @@
 /** The parent's leases that this node holds or has forwarded, and the resources that each reserves. */
 import type { Resources } from '../../wire/work/work-messages.ts'
 import { freeCapacityOf } from '../match/match.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry, RelayedLease } from '../state/node-entry.ts'
 import type { ParentLinkState } from './parent.ts'
 import { NO_RESERVED_RESOURCES } from './relayed.ts'
 
 export class RelayTable {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parent: ParentLinkState
   readonly #relayed = new Map<string, RelayedLease>()
 
-  constructor(ledger: SchedulerContext, parent: ParentLinkState) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parent: ParentLinkState) {
+    this.#context = context
     this.#parent = parent
   }
 
@@ -48,7 +48,7 @@ export class RelayTable {
     this.free(relayed)
     node.relayed.delete(relayed.id)
     relayed.node = undefined
-    this.#ledger.marks.node(node)
+    this.#context.marks.node(node)
   }
 
   /** Frees the lease's resources, but leaves it attached to its node. */
@@ -59,7 +59,7 @@ export class RelayTable {
     node.allocated.memoryBytes -= reserved.memoryBytes
     node.allocated.diskBytes -= reserved.diskBytes
     relayed.reserved = NO_RESERVED_RESOURCES
-    this.#ledger.marks.room.add(node)
+    this.#context.marks.room.add(node)
   }
 
   /** Assigns the lease to the node, releasing it from any previous one. */
@@ -72,7 +72,7 @@ export class RelayTable {
     node.allocated.cpus += relayed.reserved.cpus
     node.allocated.memoryBytes += relayed.reserved.memoryBytes
     node.allocated.diskBytes += relayed.reserved.diskBytes
-    this.#ledger.marks.node(node)
+    this.#context.marks.node(node)
   }
 
   allot(relayed: RelayedLease, wanted: number): void {
@@ -83,13 +83,13 @@ export class RelayTable {
     if (reserved.cpus === cpus) return
     node.allocated.cpus += cpus - reserved.cpus
     relayed.reserved = { ...reserved, cpus }
-    this.#ledger.marks.room.add(node)
+    this.#context.marks.room.add(node)
     this.tell(relayed)
     this.#parent.tell()
   }
 
   /** Schedules an update to the node that holds the lease. */
   tell({ node }: RelayedLease): void {
-    if (node !== undefined) this.#ledger.tell(node)
+    if (node !== undefined) this.#context.tell(node)
   }
 }

@@ -17,7 +17,7 @@ import {
   type RunningAttempt,
 } from '../../wire/work/work-messages.ts'
 import type { ParentNodeIdentity } from '../state/events.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Drains } from '../nodes/drains.ts'
 import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
@@ -47,20 +47,20 @@ const NO_BYTES = { peer: 0, mirror: 0, local: 0 } as const
 interface Parts {
   readonly relayTable: RelayTable
   readonly drains: Drains
-  readonly slots: NodeCpuOverrides
+  readonly cpuOverrides: NodeCpuOverrides
   readonly quarantine: Quarantine
   readonly parent: ParentLinkState
   readonly leasesAhead: LeasePrefetch
 }
 
 export class LeaseForwarder {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Whether there may be leases waiting to be forwarded. */
   #isToPlace = false
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -78,12 +78,12 @@ export class LeaseForwarder {
     // Keep inherited drains and CPU limits after a disconnect, unless they came from this node through a cycle.
     if (isRing) {
       this.#parts.drains.setInherited([])
-      this.#parts.slots.setInherited([])
+      this.#parts.cpuOverrides.setInherited([])
     }
     // Drop leases that were not forwarded yet; their coordinator will grant the jobs again.
     for (const relayed of [...this.#table.all])
       if (relayed.node === undefined && relayed.finished === undefined) this.#table.forget(relayed)
-    this.#ledger.tellAll()
+    this.#context.tellAll()
   }
 
   /** Applies the parent's desired state. `sentAtMs` is when the report that it responds to was sent. */
@@ -91,7 +91,7 @@ export class LeaseForwarder {
     const leaseUntilMs = this.#parts.parent.hear(peerId, message, sentAtMs)
     if (leaseUntilMs === undefined) return
     this.#parts.drains.setInherited(message.drains ?? [])
-    this.#parts.slots.setInherited(message.slotOrders ?? [])
+    this.#parts.cpuOverrides.setInherited(message.slotOrders ?? [])
     for (const lease of message.grants) this.#take(lease, leaseUntilMs)
     for (const { attempt, limits } of message.limits) this.#limit(attempt, limits)
     for (const { attempt, cpus } of message.allotments ?? []) {
@@ -113,7 +113,7 @@ export class LeaseForwarder {
     }
     if (this.#table.size >= RUNNING_ATTEMPTS_MAX) return
     this.#parts.parent.tell()
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const relayed = newRelayedLease(lease.attempt, nowMs, lease)
     this.#table.add(relayed)
     // Return a lease that expired in transit on a stalled connection: the parent has already reassigned the capacity.
@@ -136,7 +136,7 @@ export class LeaseForwarder {
       if (claim?.cpus === relayed.claim?.cpus && claim?.why === relayed.claim?.why) continue
       relayed.claim = claim
       this.#table.tell(relayed)
-      if (relayed.node !== undefined) this.#ledger.marks.holders.add(relayed.node)
+      if (relayed.node !== undefined) this.#context.marks.holders.add(relayed.node)
     }
   }
 
@@ -165,7 +165,7 @@ export class LeaseForwarder {
     if (!this.#isToPlace) return
     this.#isToPlace = false
     this.#place()
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     for (const relayed of [...this.#table.all])
       if (
         relayed.node === undefined &&
@@ -181,7 +181,7 @@ export class LeaseForwarder {
   }
 
   get #hasNodesBelow(): boolean {
-    const { nodes, selfId } = this.#ledger
+    const { nodes, selfId } = this.#context
     return nodes.values().some(({ peerId, connected }) => connected && peerId !== selfId)
   }
 
@@ -197,7 +197,7 @@ export class LeaseForwarder {
       const { lease } = relayed
       if (lease === undefined) continue
       const requirement = requirementOfLease(lease)
-      const node = chooseNode(this.#ledger, lease, requirement)
+      const node = chooseNode(this.#context, lease, requirement)
       if (node === undefined) continue
       const cpus = Math.max(
         requirement.cpusMin,
@@ -213,14 +213,14 @@ export class LeaseForwarder {
         diskBytes: lease.diskBytes,
       })
       relayed.leaseUntilMs = this.#leaseBelow()
-      this.#ledger.tell(node)
+      this.#context.tell(node)
       this.#parts.parent.tell()
     }
   }
 
   /** Returns the expiry time for a lease forwarded now. */
   #leaseBelow(): number {
-    return this.#ledger.moment.nowMs + this.#parts.parent.leaseMsBelow() + LEASE_SLACK_MS
+    return this.#context.eventTime.nowMs + this.#parts.parent.leaseMsBelow() + LEASE_SLACK_MS
   }
 
   /** Handles a child's report of a running attempt. Returns whether it is, or may be, a relayed lease. */
@@ -289,7 +289,7 @@ export class LeaseForwarder {
     if (relayed.lease === undefined && relayed.node === undefined) return true
     const named = runner?.peerId ?? node.peerId
     if (relayed.runner?.peerId !== named) return false
-    return named === node.peerId || this.#ledger.members.of(named)?.via === node.peerId
+    return named === node.peerId || this.#context.members.of(named)?.via === node.peerId
   }
 
   /**
@@ -297,8 +297,8 @@ export class LeaseForwarder {
    * whether it continues.
    */
   #foreign(id: string, node: NodeEntry): RelayedLease | undefined {
-    if (!this.#ledger.hasParents || this.#table.size >= RUNNING_ATTEMPTS_MAX) return undefined
-    const relayed = newRelayedLease(id, this.#ledger.moment.nowMs)
+    if (!this.#context.hasParents || this.#table.size >= RUNNING_ATTEMPTS_MAX) return undefined
+    const relayed = newRelayedLease(id, this.#context.eventTime.nowMs)
     relayed.boot = node.boot
     relayed.confirmed = true
     this.#table.add(relayed)
@@ -311,7 +311,7 @@ export class LeaseForwarder {
       const { id } = relayed
       const isTold = node.running.has(id) || node.finished.has(id)
       if (isTold) {
-        relayed.leaseUntilMs = this.#ledger.moment.nowMs + LEASE_MS + LEASE_SLACK_MS
+        relayed.leaseUntilMs = this.#context.eventTime.nowMs + LEASE_MS + LEASE_SLACK_MS
         continue
       }
       if (relayed.fate === 'acknowledged') {
@@ -328,7 +328,7 @@ export class LeaseForwarder {
         relayed.boot !== node.boot ||
         (relayed.sentSeq > 0 && relayed.sentSeq <= node.heardSeq)
       if (!wasTold) continue
-      if (this.#ledger.moment.nowMs < node.recoveringUntilMs) {
+      if (this.#context.eventTime.nowMs < node.recoveringUntilMs) {
         // The node did not list the attempt as running on its own machine, so free the resources reserved there.
         this.#table.free(relayed)
         continue
@@ -346,7 +346,7 @@ export class LeaseForwarder {
   }
 
   nodeDown(node: NodeEntry): void {
-    const untilMs = this.#ledger.moment.nowMs + DISCONNECT_GRACE_MS
+    const untilMs = this.#context.eventTime.nowMs + DISCONNECT_GRACE_MS
     for (const relayed of node.relayed.values()) {
       relayed.leaseUntilMs = Math.min(relayed.leaseUntilMs, untilMs)
     }
@@ -354,7 +354,7 @@ export class LeaseForwarder {
   }
 
   tick(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     for (const relayed of [...this.#table.all]) {
       if (relayed.node !== undefined && relayed.leaseUntilMs <= nowMs) {
         const { name } = relayed.node.record

@@ -10,7 +10,7 @@ import type { RelayTable } from './relay-table.ts'
 import type { ParentLinkState } from './parent.ts'
 import type { LeasePrefetch } from './lease-prefetch.ts'
 import { subtreeCapacityOffer } from './subtree-offer.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { RelayedLease } from '../state/node-entry.ts'
 import { NO_RESERVED_RESOURCES } from './relayed.ts'
 import type { Drains } from '../nodes/drains.ts'
@@ -29,20 +29,20 @@ interface Parts {
 }
 
 export class ParentReporter {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   #recoveringUntilMs = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Starts the grace period in which descendants report their attempts after a restart. */
   recover(): void {
-    const { takesChildren, moment, recoveringUntilMs } = this.#ledger
-    if (takesChildren && moment.nowMs < recoveringUntilMs)
-      this.#recoveringUntilMs = moment.nowMs + RECOVERY_MS
+    const { takesChildren, eventTime, recoveringUntilMs } = this.#context
+    if (takesChildren && eventTime.nowMs < recoveringUntilMs)
+      this.#recoveringUntilMs = eventTime.nowMs + RECOVERY_MS
   }
 
   /** Builds the sync message; undefined if no parent is connected. */
@@ -66,28 +66,28 @@ export class ParentReporter {
       ackSeq,
       running: running.slice(0, RUNNING_ATTEMPTS_MAX),
       finished: finished.slice(0, RUNNING_ATTEMPTS_MAX),
-      ...subtreeCapacityOffer(this.#ledger, drains, {
+      ...subtreeCapacityOffer(this.#context, drains, {
         classes: parent.classes,
         heldCount: relayTable.held.length,
         leasesAhead,
       }),
-      ...(nodesWithoutSlotSupport(this.#ledger).length > 0 ? { lacksSlots: true } : {}),
+      ...(nodesWithoutSlotSupport(this.#context).length > 0 ? { lacksSlots: true } : {}),
       ...(leftMs > 0 ? { recoveringMs: Math.ceil(leftMs) } : {}),
     }
   }
 
   /** Returns the longest remaining restart grace period of this node or a descendant; 0 or less if there is none. */
   #recoveringMs(): number {
-    const { nodes, moment } = this.#ledger
+    const { nodes, eventTime } = this.#context
     let untilMs = this.#recoveringUntilMs
     for (const { connected, recoveringUntilMs } of nodes.values())
       if (connected) untilMs = Math.max(untilMs, recoveringUntilMs - HOP_MS)
-    return untilMs - moment.nowMs
+    return untilMs - eventTime.nowMs
   }
 
   /** Returns the report's `runner` field, which is omitted if this node runs the attempt itself. */
   #runnerOf({ runner }: RelayedLease): { runner?: NodeRef } {
-    return runner === undefined || runner.peerId === this.#ledger.selfId ? {} : { runner }
+    return runner === undefined || runner.peerId === this.#context.selfId ? {} : { runner }
   }
 
   #running(relayed: RelayedLease): RunningAttempt {
@@ -101,7 +101,7 @@ export class ParentReporter {
       ...this.#runnerOf(relayed),
       ...(reserved === NO_RESERVED_RESOURCES ? {} : { held: reserved }),
       ...(node?.connected === false
-        ? { awayMs: Math.max(1, Math.round(this.#ledger.moment.nowMs - node.disconnectedAtMs)) }
+        ? { awayMs: Math.max(1, Math.round(this.#context.eventTime.nowMs - node.disconnectedAtMs)) }
         : {}),
     }
   }

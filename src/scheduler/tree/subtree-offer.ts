@@ -10,7 +10,7 @@ import {
   type Resources,
   type SyncMessage,
 } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Drains } from '../nodes/drains.ts'
 import { acceptsLeases } from '../nodes/kinds.ts'
 import { canStart, environmentFor, mayEverStart, capacityForWaitingJobs } from '../match/match.ts'
@@ -53,37 +53,37 @@ interface Above {
 
 /** Returns the capacity fields of the sync message. `above.heldCount` is the number of leases not yet placed. */
 export function subtreeCapacityOffer(
-  ledger: SchedulerContext,
+  context: SchedulerContext,
   drains: Drains,
   above: Above,
 ): Offered {
-  const offer = hasNoChildWorkers(ledger)
-    ? ownOffer(ledger, drains, above)
-    : jointOffer(ledger, above)
-  const away = awayOf(ledger)
+  const offer = hasNoChildWorkers(context)
+    ? ownOffer(context, drains, above)
+    : jointOffer(context, above)
+  const away = awayOf(context)
   if (away === undefined) return offer
   return { ...offer, away: { ...away, environments: [...away.environments] } }
 }
 
 /** Whether no child can build, so that the parent sees this node as a single machine. */
-export function hasNoChildWorkers(ledger: SchedulerContext): boolean {
-  for (const { peerId, connected, environments } of ledger.nodes.values())
-    if (connected && environments.length > 0 && peerId !== ledger.selfId) return false
+export function hasNoChildWorkers(context: SchedulerContext): boolean {
+  for (const { peerId, connected, environments } of context.nodes.values())
+    if (connected && environments.length > 0 && peerId !== context.selfId) return false
   return true
 }
 
-function workersOf(ledger: SchedulerContext): NodeEntry[] {
-  return [...ledger.nodes.values()].filter(
+function workersOf(context: SchedulerContext): NodeEntry[] {
+  return [...context.nodes.values()].filter(
     ({ connected, environments }) => connected && environments.length > 0,
   )
 }
 
 /** Returns the environments and largest capacity of the nodes that recently went offline. */
-function awayOf({ nodes, moment }: SchedulerContext): NodeEntry['away'] {
+function awayOf({ nodes, eventTime }: SchedulerContext): NodeEntry['away'] {
   const places = new Places()
   let capacity = NOTHING
   for (const { connected, disconnectedAtMs, environments, capacity: own, away } of nodes.values()) {
-    if (!connected && moment.nowMs - disconnectedAtMs >= AWAY_MS_MAX) continue
+    if (!connected && eventTime.nowMs - disconnectedAtMs >= AWAY_MS_MAX) continue
     const gone = connected ? [] : environments
     if (gone.length === 0 && away === undefined) continue
     for (const environment of [...gone, ...(away?.environments ?? [])]) places.of(environment)
@@ -104,8 +104,8 @@ function largerOf(a: Resources, b: Resources): Resources {
 }
 
 /** Returns the local worker's offer: its capacity minus the attempts that this node granted itself. */
-function ownOffer(ledger: SchedulerContext, drains: Drains, { leasesAhead }: Above): Offered {
-  const self = ledger.nodes.get(ledger.selfId)
+function ownOffer(context: SchedulerContext, drains: Drains, { leasesAhead }: Above): Offered {
+  const self = context.nodes.get(context.selfId)
   if (self === undefined || self.ackSeq === 0)
     return { state: 'ready', note: '', environments: [], capacity: NOTHING }
   const own = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
@@ -151,8 +151,8 @@ function stateForParent(drains: Drains, self: NodeEntry): SyncMessage['state'] {
   }
 }
 
-function jointOffer(ledger: SchedulerContext, { classes, heldCount }: Above): Offered {
-  const workers = workersOf(ledger)
+function jointOffer(context: SchedulerContext, { classes, heldCount }: Above): Offered {
+  const workers = workersOf(context)
   const places = new Places()
   // Take the maximum rather than the sum, since a job runs on one machine.
   const capacity = { cpus: 0, memoryBytes: 0, diskBytes: 0 }
@@ -170,7 +170,7 @@ function jointOffer(ledger: SchedulerContext, { classes, heldCount }: Above): Of
   }
   const offers: SubtreeCapacity['offers'] = []
   for (const [key, requirement] of classes)
-    offers.push(...offersOfClass(ledger, { key, requirement }, workers, places))
+    offers.push(...offersOfClass(context, { key, requirement }, workers, places))
   return {
     state: 'ready',
     note: '',
@@ -208,7 +208,7 @@ function slotsOf(node: NodeEntry): number {
 
 /** Returns the capacity for the job class per environment, because the granting node chooses the environment. */
 function offersOfClass(
-  ledger: SchedulerContext,
+  context: SchedulerContext,
   { key, requirement }: { readonly key: string; readonly requirement: Requirement },
   workers: readonly NodeEntry[],
   places: Places,
@@ -234,7 +234,7 @@ function offersOfClass(
     const environment = environmentFor(requirement, node)
     if (environment === undefined || !mayEverStart(requirement, node)) continue
     const count = canStart(requirement, node) ? startableOn(requirement, node) : 0
-    const freeInMs = count > 0 ? 0 : freeInMsOf(ledger, node)
+    const freeInMs = count > 0 ? 0 : freeInMsOf(context, node)
     add({ environment, count, speed: node.speed, freeInMs })
   }
   return [...byPlace].map(([environment, { count, speed, freeInMs }]) => ({
@@ -247,13 +247,13 @@ function offersOfClass(
 }
 
 /** Returns the expected time until the node's next relayed attempt ends. */
-function freeInMsOf({ moment }: SchedulerContext, node: NodeEntry): number {
+function freeInMsOf({ eventTime }: SchedulerContext, node: NodeEntry): number {
   let freeInMs = UNKNOWN_MS
   for (const { lease, sinceMs } of node.relayed.values()) {
     const estimateMs = lease?.terms?.estimateMs ?? 0
     if (estimateMs === 0) continue
     const endMs = sinceMs + estimateMs / node.speed
-    freeInMs = Math.min(freeInMs, Math.max(0, endMs - moment.nowMs))
+    freeInMs = Math.min(freeInMs, Math.max(0, endMs - eventTime.nowMs))
   }
   return freeInMs
 }

@@ -5,7 +5,7 @@
  * is versioned, and each version is sent to a node once.
  */
 import { ANNOUNCED_JOB_CLASSES_MAX } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { AnnouncedJobClass } from '../state/events.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -23,7 +23,7 @@ interface Parts {
 }
 
 export class JobClassAnnouncer {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** Recently queued local classes, least recent first. */
   readonly #seen = new Map<string, { readonly requirement: Requirement; lastMs: number }>()
@@ -34,8 +34,8 @@ export class JobClassAnnouncer {
   #list: readonly AnnouncedJobClass[] = []
   version = 0
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -49,7 +49,7 @@ export class JobClassAnnouncer {
 
   /** Returns the classes to announce, those of ancestors first. */
   list(): readonly AnnouncedJobClass[] {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (!this.#hasNew && nowMs - this.#lookedAtMs < LOOK_MS) return this.#list
     this.#lookedAtMs = nowMs
     this.#seenVersion = this.#newestVersion
@@ -80,8 +80,8 @@ export class JobClassAnnouncer {
     const before = this.version
     this.list()
     if (this.version === before) return
-    for (const { peerId, connected, bundle } of this.#ledger.nodes.values())
-      if (connected && bundle !== undefined) this.#ledger.tell({ peerId })
+    for (const { peerId, connected, bundle } of this.#context.nodes.values())
+      if (connected && bundle !== undefined) this.#context.tell({ peerId })
   }
 
   #see(requirement: Requirement, nowMs: number): void {

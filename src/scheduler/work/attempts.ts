@@ -2,7 +2,7 @@
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { JournalRecord, AttemptLossCause } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { ZERO_BYTE_COUNTS } from '../state/make-job.ts'
 import type { RunMeasurements } from './run-measurements.ts'
 import type { PoisonJobs } from './poison.ts'
@@ -33,19 +33,19 @@ const TOLD_AS_IS = ['MESH0501', 'MESH0503', 'MESH0504'] as const
 const LAG_MS_MAX = 5_000
 
 interface Parts {
-  readonly learning: RunMeasurements
+  readonly runMeasurements: RunMeasurements
   readonly poison: PoisonJobs
   readonly quarantine: Quarantine
-  readonly occupancy: NodeResourceTracker
+  readonly resourceTracker: NodeResourceTracker
   readonly requests: RequestFinisher
 }
 
 export class AttemptFinisher {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -67,20 +67,20 @@ export class AttemptFinisher {
       bytes: finished?.bytes ?? ZERO_BYTE_COUNTS,
       log: logOf(finished?.outcome),
       exitCode: exitCodeOf(finished?.outcome),
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     }
     if (attempt.runner !== undefined) fact.runner = attempt.runner
-    Object.assign(fact, this.#parts.learning.ending(attempt, state, finished))
+    Object.assign(fact, this.#parts.runMeasurements.ending(attempt, state, finished))
     if (cause !== undefined) fact.cause = cause
     if (attempt.inSlot !== undefined && finished !== undefined) fact.lagMs = lagOf(attempt, fact)
     if (job.slot !== undefined) fact.isSlot = true
-    this.#ledger.fact(fact)
+    this.#context.fact(fact)
     if (job.slot === undefined) this.#parts.poison.ended(attempt, cause)
     this.#parts.quarantine.ended(attempt, cause)
-    const node = this.#ledger.nodes.get(attempt.node.peerId)
+    const node = this.#context.nodes.get(attempt.node.peerId)
     if (node !== undefined && attempt.inSlot === undefined) {
-      this.#parts.occupancy.release(node, attempt)
-      this.#ledger.tell(node)
+      this.#parts.resourceTracker.release(node, attempt)
+      this.#context.tell(node)
     }
     if (state === 'lost') this.#retry(job, error ?? '', cause)
   }
@@ -92,7 +92,7 @@ export class AttemptFinisher {
 
   /** Ends the attempt if its node is revoked. Returns true in that case, and the caller must ignore the report. */
   endIfRevoked(attempt: Attempt): boolean {
-    const revoked = this.#ledger.state.nodeFacts.revoked.get(executingNodeOf(attempt).peerId)
+    const revoked = this.#context.state.nodeFacts.revoked.get(executingNodeOf(attempt).peerId)
     if (revoked === undefined) return false
     if (isAttemptLive(attempt))
       this.end(attempt, 'lost', revocationMessageOf(revoked), undefined, 'revoked')
@@ -115,12 +115,12 @@ export class AttemptFinisher {
     if (job.waiters.size === 0) return
     // Nothing failed, so retry without delay. Time spent on a node that refused the job counts as waiting.
     if (isBlamelessLoss(cause)) {
-      if (cause !== 'refused') job.waitingSinceMs = this.#ledger.moment.nowMs
+      if (cause !== 'refused') job.waitingSinceMs = this.#context.eventTime.nowMs
       return
     }
     const delays = cause === 'inputs' ? SOURCE_RETRY_MS : RETRY_MS
     job.notBeforeMs =
-      this.#ledger.moment.nowMs + (delays[Math.min(job.infraFailures, delays.length) - 1] ?? 0)
+      this.#context.eventTime.nowMs + (delays[Math.min(job.infraFailures, delays.length) - 1] ?? 0)
     // The backoff does not count towards the wait limit.
     job.waitingSinceMs = job.notBeforeMs
   }

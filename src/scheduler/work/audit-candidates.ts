@@ -2,7 +2,7 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { VoteWire } from '../../wire/work/journal-records.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Attempt, Job } from '../state/model.ts'
 import { isAudit, voteOfAttempt } from '../state/votes.ts'
 
@@ -16,14 +16,14 @@ export interface AuditCandidate {
 }
 
 export class AuditCandidates {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** Fraction of finished jobs to sample, from 0 (no audits) to 1. */
   readonly share: number
   /** Candidates by action digest, oldest first. */
   readonly #candidates = new BoundedMap<string, AuditCandidate>(CANDIDATES_MAX)
 
-  constructor(ledger: SchedulerContext, share: number) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, share: number) {
+    this.#context = context
     this.share = share
   }
 
@@ -45,7 +45,7 @@ export class AuditCandidates {
     const user = [...job.shownBy].find((step) => step.action === attempt?.action)
     const vote = voteOfAttempt(attempt, user?.outputs)
     if (attempt === undefined || vote === undefined || user === undefined || isAudit(user)) return
-    const { audited, agreements } = this.#ledger.state.comparisons
+    const { audited, agreements } = this.#context.state.comparisons
     // Skip actions that were already audited or verified.
     if (audited.has(vote.action) || agreements.has(vote.action)) return
     if (!isDrawn(attempt, this.share)) return

@@ -1,5 +1,5 @@
 /** Finishes audits: journals their outcome and deletes their requests. */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { DivergenceRecorder } from './divergences.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { isAttemptLive, type Job, type Request } from '../state/model.ts'
@@ -11,11 +11,11 @@ interface Parts {
 }
 
 export class AuditFinisher {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -25,32 +25,32 @@ export class AuditFinisher {
     const audits = step?.request.wire.audits
     const last = job.votes.at(-1)
     if (step === undefined || audits === undefined || last === undefined) return
-    const { moment, state } = this.#ledger
+    const { eventTime, state } = this.#context
     const { name } = step.derivation
     if (outcome !== 'equal') {
       const of = state.jobs.get(audits.job)
       const [user] = of?.shownBy ?? []
-      this.#ledger.fact({
+      this.#context.fact({
         type: 'diverged',
         job: audits.job,
         name,
         request: user?.request.wire.id ?? step.request.wire.id,
         found: 'audit',
         votes: [...job.votes],
-        atWall: moment.wallMs,
+        atWall: eventTime.wallMs,
       })
       this.#parts.divergences.keep(job.votes)
     }
     const { action } = audits.vote
     const { node } = last
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'audited',
       job: audits.job,
       name,
       action,
       node,
       outcome,
-      atWall: moment.wallMs,
+      atWall: eventTime.wallMs,
     })
     this.drop(step.request, 'it is compared')
   }
@@ -63,13 +63,13 @@ export class AuditFinisher {
         if (isAttemptLive(attempt))
           this.#parts.attempts.end(attempt, 'cancelled', `the audit is over: ${why}`)
     if (request.state === 'active')
-      this.#ledger.fact({
+      this.#context.fact({
         type: 'closed',
         request: id,
         state: 'done',
         rootBytes: 0,
-        atWall: this.#ledger.moment.wallMs,
+        atWall: this.#context.eventTime.wallMs,
       })
-    this.#ledger.fact({ type: 'evicted', request: id })
+    this.#context.fact({ type: 'evicted', request: id })
   }
 }

@@ -1,12 +1,12 @@
 /** Binds a request to the userland of its first build on each system, so that outputs of different userlands are never mixed. */
 import assert from 'node:assert/strict'
 import type { Userland } from '../../wire/jobs/environment.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Step } from '../state/model.ts'
 import { matchesBoundUserland, mergeUserlands, satisfiesUserland } from '../match/userlands.ts'
 
 export function bindUserland(
-  ledger: SchedulerContext,
+  context: SchedulerContext,
   steps: Iterable<Step>,
   system: string,
   userland: Userland | null,
@@ -18,6 +18,6 @@ export function bindUserland(
     if (bound !== undefined && satisfiesUserland(userland, bound) === true) continue
     assert(matchesBoundUserland(userland, bound), `${request.wire.id} is bound to another userland`)
     const merged = mergeUserlands(bound, userland)
-    ledger.fact({ type: 'bound', request: request.wire.id, system, userland: merged })
+    context.fact({ type: 'bound', request: request.wire.id, system, userland: merged })
   }
 }

@@ -10,7 +10,7 @@ import { DeadlineQueue } from '../../base/indexed-heap.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { Event } from '../state/events.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { slotKindOfStep } from '../state/make-slot.ts'
 import {
   holdOf,
@@ -43,12 +43,12 @@ interface Parts {
 export const mustRunOnce = (job: Job): boolean => job.isPrivate || isRemoteAction(job.resolved)
 
 export class DirectJobAdmission {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #shared = new DeadlineQueue<Job>()
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -57,13 +57,13 @@ export class DirectJobAdmission {
   }
 
   tick(): void {
-    for (const job of this.#shared.takeDue(this.#ledger.moment.nowMs))
-      this.#ledger.marks.jobs.add(job)
+    for (const job of this.#shared.takeDue(this.#context.eventTime.nowMs))
+      this.#context.marks.jobs.add(job)
   }
 
   /** After a restart, assumes that any eligible job may be running in a slot, since which were allowed is not journaled. */
   recover(): void {
-    const { state, marks } = this.#ledger
+    const { state, marks } = this.#context
     const { sessions } = this.#parts
     for (const request of state.active)
       for (const { session, job } of unfinishedStepsOf(request)) {
@@ -77,7 +77,7 @@ export class DirectJobAdmission {
 
   /** Moves jobs that the client has returned to the scheduler's queue. */
   returned({ request, session, names }: Extract<Event, { type: 'returned' }>): void {
-    const steps = this.#ledger.state.requests.get(request)?.steps
+    const steps = this.#context.state.requests.get(request)?.steps
     for (const name of names) {
       const step = steps?.get(name)
       if (step?.session?.id === session) this.#makeDurable(step)
@@ -89,11 +89,11 @@ export class DirectJobAdmission {
     step.isDurable = true
     if (isDurable || phase !== 'open' || job === undefined) return
     const names = { request: request.wire.id, derivation: derivation.name }
-    this.#ledger.fact({ type: 'joined', ...names, job: job.id, key: job.key, isDurable: true })
+    this.#context.fact({ type: 'joined', ...names, job: job.id, key: job.key, isDurable: true })
   }
 
   #demandFor(job: Job): SlotDemand | undefined {
-    const step = this.#ledger.state.steps.get(job.id)
+    const step = this.#context.state.steps.get(job.id)
     const shape = step?.session && slotKindOfStep(step)
     return step && shape && this.#parts.sessions.demandFor(step, shape)
   }
@@ -106,12 +106,12 @@ export class DirectJobAdmission {
     sessions.marked.add(demand)
     if (job.phase === 'lookup') return false
     if (job.phase === 'waiting' && job.attempts.length === 0) {
-      const isReturned = this.#ledger.state.steps.get(job.id)?.isDurable === true
+      const isReturned = this.#context.state.steps.get(job.id)?.isDurable === true
       if (this.#staysDirect(job, demand)) return true
       if (!isReturned && demand.cleared.has(job) && mustRunOnce(job))
         demand.durableUntilMs = Math.max(
           demand.durableUntilMs,
-          this.#ledger.moment.nowMs + IN_FLIGHT_MS,
+          this.#context.eventTime.nowMs + IN_FLIGHT_MS,
         )
       if (this.#isFenced(job, demand)) return true
     }
@@ -144,7 +144,7 @@ export class DirectJobAdmission {
   }
 
   #staysDirect(job: Job, demand: SlotDemand): boolean {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const [step, ...others] = job.waiters
     if (step?.id !== job.id || step.isDurable) return false
     const sinceMs = demand.cleared.get(job) ?? nowMs
@@ -167,13 +167,13 @@ export class DirectJobAdmission {
       if (!isBetterQueued) demand.like = step
       demand.cleared.set(job, sinceMs)
     }
-    for (const waiter of job.waiters) this.#ledger.show(waiter)
+    for (const waiter of job.waiters) this.#context.show(waiter)
     return true
   }
 
   #withhold(job: Job, { cleared }: SlotDemand): void {
     this.#shared.delete(job)
-    if (cleared.delete(job)) for (const step of job.waiters) this.#ledger.show(step)
+    if (cleared.delete(job)) for (const step of job.waiters) this.#context.show(step)
   }
 
   /** Takes back the slots that may be running the job. Returns true until each has ended or reported another job. */

@@ -12,7 +12,7 @@ import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { fingerprintOfUserland } from '../match/userlands.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Whether a cached result is valid. `scanning`, `returning`: unknown until a worker scans its files or reconnects. */
@@ -32,22 +32,22 @@ interface Workers {
 }
 
 export class CacheFreshnessChecker {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   #known: { readonly version: number; readonly workers: Workers } | undefined
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   /** Increases whenever a cached result's freshness may have changed. */
   get version(): number {
-    const { marks, hasJustRestarted } = this.#ledger
+    const { marks, hasJustRestarted } = this.#context
     return marks.fleetVersion + marks.hostFilesVersion + (hasJustRestarted ? 0 : 1)
   }
 
   /** Changes whenever a cached result may have become invalid, which makes other nodes drop their copies. */
   get stamp(): Digest {
-    const { state, marks } = this.#ledger
+    const { state, marks } = this.#context
     return sha256(
       [state.epoch, marks.replacedCount, state.nodeFacts.revoked.size, this.#hosts()].join(),
     )
@@ -59,7 +59,7 @@ export class CacheFreshnessChecker {
   }
 
   #hosts(): string[] {
-    const { nodes } = this.#ledger
+    const { nodes } = this.#context
     const bases = [...nodes.values()].flatMap(({ environments }) =>
       environments.map(({ base }) => base),
     )
@@ -89,7 +89,7 @@ export class CacheFreshnessChecker {
     if (userland === null) return 'fresh'
     const workers = this.#workers()
     if (hostFiles !== undefined && workers.digests.has(hostFiles)) return 'fresh'
-    const node = this.#ledger.nodes.get(builder.peerId)
+    const node = this.#context.nodes.get(builder.peerId)
     const own = node?.connected === true ? node.hostFiles : undefined
     if (own?.sinceWallMs !== undefined) {
       // A result has no digest of the host's files if built by an older version, or before the worker first scanned them.
@@ -112,7 +112,7 @@ export class CacheFreshnessChecker {
 
   /** Summarizes the connected workers' host files or, if none is connected, the offline workers' last reports. */
   #survey(): Workers {
-    const all = [...this.#ledger.nodes.values()].filter((node) => node.environments.length > 0)
+    const all = [...this.#context.nodes.values()].filter((node) => node.environments.length > 0)
     const connected = all.filter((node) => node.connected)
     const counted = connected.length > 0 ? connected : all
     const isSilent = ({ hostFiles }: NodeEntry): boolean => hostFiles === undefined
@@ -127,7 +127,7 @@ export class CacheFreshnessChecker {
         isUnknown || counted.some((node) => isSilent(node) || node.hostFiles?.isPartial === true),
       isUnknown,
       isReturning:
-        this.#ledger.hasJustRestarted && all.some((node) => !node.connected && isSilent(node)),
+        this.#context.hasJustRestarted && all.some((node) => !node.connected && isSilent(node)),
     }
   }
 }

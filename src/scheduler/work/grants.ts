@@ -5,7 +5,7 @@ import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { Environment, Userland } from '../../wire/jobs/environment.ts'
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import { LEASE_MS, LEASE_SLACK_MS } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeResourceTracker } from '../nodes/occupancy.ts'
 import { isEmulated, nativeSystemOf } from '../match/isolation.ts'
 import { environmentFor, capacityForWaitingJobs } from '../match/match.ts'
@@ -24,14 +24,14 @@ interface Setting {
 }
 
 export class LeaseGranter {
-  readonly #ledger: SchedulerContext
-  readonly #occupancy: NodeResourceTracker
+  readonly #context: SchedulerContext
+  readonly #resourceTracker: NodeResourceTracker
   /** Userland and fingerprint of the last grant; cached because a node often gets several jobs of one class. */
   #setting: Setting | undefined
 
-  constructor(ledger: SchedulerContext, occupancy: NodeResourceTracker) {
-    this.#ledger = ledger
-    this.#occupancy = occupancy
+  constructor(context: SchedulerContext, resourceTracker: NodeResourceTracker) {
+    this.#context = context
+    this.#resourceTracker = resourceTracker
   }
 
   /** Starts a new attempt of the job on the node. The job must not be queued, and must fit the node. */
@@ -54,7 +54,7 @@ export class LeaseGranter {
       job: job.id,
       attempt: derivedId(
         'a',
-        `${job.id}/${n}/${this.#ledger.state.epoch}/${this.#ledger.moment.wallMs}`,
+        `${job.id}/${n}/${this.#context.state.epoch}/${this.#context.eventTime.wallMs}`,
         16,
       ),
       node: { peerId: node.peerId, name: node.record.name },
@@ -67,27 +67,27 @@ export class LeaseGranter {
       cpus,
       memoryBytes: requirement.memoryBytes,
       diskBytes: requirement.diskBytes,
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     }
     if (environment.machine !== undefined || isEmulated(environment))
       fact.machine = nativeSystemOf(environment)
     const kernel = action.action.vm?.ownKernel
     if (kernel !== undefined) fact.kernel = kernel
     if (job.slot !== undefined) fact.slotFor = job.slot.like.id
-    this.#ledger.fact(fact)
+    this.#context.fact(fact)
     const attempt = job.attempts.at(-1)
     if (attempt === undefined) return
-    attempt.leaseUntilMs = this.#ledger.moment.nowMs + LEASE_MS + LEASE_SLACK_MS
+    attempt.leaseUntilMs = this.#context.eventTime.nowMs + LEASE_MS + LEASE_SLACK_MS
     attempt.waitedIn = requirement
     attempt.unsent = action
     if (requirement.isFetch)
       attempt.urls = [...job.waiters].flatMap(({ derivation }) => derivation.fetch?.urls ?? [])
-    this.#occupancy.reserve(node, attempt)
-    bindUserland(this.#ledger, job.waiters, environment.system, userland)
+    this.#resourceTracker.reserve(node, attempt)
+    bindUserland(this.#context, job.waiters, environment.system, userland)
     // Steps waiting for other jobs with the same key may be able to share this attempt.
-    for (const other of this.#ledger.state.openJobs.get(job.key) ?? [])
-      this.#ledger.marks.jobs.add(other)
-    this.#ledger.tell(node)
+    for (const other of this.#context.state.openJobs.get(job.key) ?? [])
+      this.#context.marks.jobs.add(other)
+    this.#context.tell(node)
   }
 
   #settingOf(requirement: Requirement, environment: Environment): Setting {

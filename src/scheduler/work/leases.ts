@@ -1,46 +1,46 @@
 /** Expires the leases of nodes that have not reported in time. */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeResourceTracker } from '../nodes/occupancy.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { isAttemptLive, type Attempt } from '../state/model.ts'
 import { classifyLostAttempt } from './poison.ts'
 
 interface Parts {
-  readonly occupancy: NodeResourceTracker
+  readonly resourceTracker: NodeResourceTracker
   readonly attempts: AttemptFinisher
 }
 
 export class LeaseExpirer {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   get nextDeadlineMs(): number {
-    return this.#parts.occupancy.nextLeaseMs
+    return this.#parts.resourceTracker.nextLeaseMs
   }
 
   tick(): void {
-    const { occupancy } = this.#parts
-    if (this.#ledger.moment.nowMs < occupancy.nextLeaseMs) return
-    occupancy.nextLeaseMs = Number.POSITIVE_INFINITY
-    for (const node of this.#ledger.nodes.values())
+    const { resourceTracker } = this.#parts
+    if (this.#context.eventTime.nowMs < resourceTracker.nextLeaseMs) return
+    resourceTracker.nextLeaseMs = Number.POSITIVE_INFINITY
+    for (const node of this.#context.nodes.values())
       for (const attempt of [...node.attempts]) this.#expire(node.record.name, attempt)
-    const { moment, recoveringUntilMs } = this.#ledger
-    if (moment.nowMs < recoveringUntilMs) occupancy.leaseEndsAt(recoveringUntilMs)
+    const { eventTime, recoveringUntilMs } = this.#context
+    if (eventTime.nowMs < recoveringUntilMs) resourceTracker.leaseEndsAt(recoveringUntilMs)
     else for (const attempt of this.#orphans()) this.#expire(attempt.node.name, attempt)
   }
 
   #expire(nodeName: string, attempt: Attempt): void {
     if (!isAttemptLive(attempt)) return
-    if (attempt.leaseUntilMs > this.#ledger.moment.nowMs) {
-      this.#parts.occupancy.leaseEndsAt(attempt.leaseUntilMs)
+    if (attempt.leaseUntilMs > this.#context.eventTime.nowMs) {
+      this.#parts.resourceTracker.leaseEndsAt(attempt.leaseUntilMs)
       return
     }
-    const leftOrderly = this.#ledger.nodes.get(attempt.node.peerId)?.leftOrderly ?? true
+    const leftOrderly = this.#context.nodes.get(attempt.node.peerId)?.leftOrderly ?? true
     this.#parts.attempts.end(
       attempt,
       'lost',
@@ -53,10 +53,10 @@ export class LeaseExpirer {
   /** Returns the live attempts on nodes that have not reconnected since the restart. */
   #orphans(): Attempt[] {
     const orphans: Attempt[] = []
-    for (const jobs of this.#ledger.state.openJobs.values())
+    for (const jobs of this.#context.state.openJobs.values())
       for (const job of jobs)
         for (const attempt of job.attempts)
-          if (isAttemptLive(attempt) && !this.#ledger.nodes.has(attempt.node.peerId))
+          if (isAttemptLive(attempt) && !this.#context.nodes.has(attempt.node.peerId))
             orphans.push(attempt)
     return orphans
   }

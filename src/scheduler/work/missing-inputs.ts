@@ -7,7 +7,7 @@ import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import type { StepJobLinker } from './steps.ts'
@@ -40,11 +40,11 @@ interface Parts {
 }
 
 export class MissingInputHandler {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -66,11 +66,11 @@ export class MissingInputHandler {
     }
     // Defer the outcome until the peers respond. Meanwhile the node keeps the lease and repeats its report.
     attempt.missing = finished
-    this.#ledger.ask({ type: 'check', attempt: attempt.id, asks })
+    this.#context.ask({ type: 'check', attempt: attempt.id, asks })
   }
 
   checked(id: string, answers: BlobCheckResponses): void {
-    const attempt = this.#ledger.state.attempts.get(id)
+    const attempt = this.#context.state.attempts.get(id)
     const finished = attempt?.missing
     if (attempt === undefined || finished?.outcome.kind !== 'missing') return
     attempt.missing = undefined

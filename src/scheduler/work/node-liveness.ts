@@ -3,7 +3,7 @@ import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { ephemeralMsOf, readCertificate } from '../../wire/trust/certificate.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { LEASE_MS, LEASE_SLACK_MS, type SyncMessage } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
@@ -39,52 +39,52 @@ interface Parts {
   readonly refusals: JobRefusalTracker
   readonly stores: StoreNodes
   readonly reach: InputReachability
-  readonly relays: LeaseForwarder
-  readonly occupancy: NodeResourceTracker
+  readonly leaseForwarder: LeaseForwarder
+  readonly resourceTracker: NodeResourceTracker
   readonly drains: Drains
-  readonly learning: RunMeasurements
+  readonly runMeasurements: RunMeasurements
   readonly outcomes: AttemptOutcomeHandler
   readonly attempts: AttemptFinisher
 }
 
 export class NodeLiveness {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Restores the nodes known before a restart as offline, with their last known capabilities. */
   remember(nodes: readonly LastSeenNode[]): void {
     for (const { record, environments, capacity, seenWallMs, ephemeralMs } of nodes) {
-      const isRevoked = this.#ledger.state.nodeFacts.revoked.has(record.peerId)
-      if (this.#ledger.nodes.has(record.peerId) || isRevoked) continue
+      const isRevoked = this.#context.state.nodeFacts.revoked.has(record.peerId)
+      if (this.#context.nodes.has(record.peerId) || isRevoked) continue
       const node = this.#newNode(record, { version: { mesh: '', protocols: [] }, boot: '' })
       node.connected = false
       node.state = 'lost'
       node.note = 'not seen since this node was started'
-      node.disconnectedAtMs = this.#ledger.moment.nowMs
+      node.disconnectedAtMs = this.#context.eventTime.nowMs
       node.lastSeenWall = seenWallMs
       node.environments = environments
       node.capacity = capacity
       node.ephemeralMs = ephemeralMs
-      this.#ledger.nodes.set(record.peerId, node)
+      this.#context.nodes.set(record.peerId, node)
       this.#reserveLive(node)
-      this.#ledger.marks.room.add(node)
+      this.#context.marks.room.add(node)
       this.#parts.goneNodes.wentAway(node)
     }
   }
 
   /** Updates an offline node's power state. Jobs keep waiting for a sleeping node. */
   power({ peerId, state, note }: Extract<Event, { type: 'power' }>): void {
-    const node = this.#ledger.nodes.get(peerId)
+    const node = this.#context.nodes.get(peerId)
     if (node === undefined || node.connected) return
     node.state = state
     node.note = note
     this.#parts.stores.slept(node.record, state === 'sleeping' || state === 'waking')
-    this.#ledger.marks.fleetVersion += 1
+    this.#context.marks.fleetVersion += 1
   }
 
   #newNode(record: PeerRecord, { version, boot }: Pick<NodeEntry, 'version' | 'boot'>): NodeEntry {
@@ -96,8 +96,8 @@ export class NodeLiveness {
       state: 'ready',
       connected: true,
       disconnectedAtMs: 0,
-      lastSyncMs: this.#ledger.moment.nowMs,
-      lastSeenWall: this.#ledger.moment.wallMs,
+      lastSyncMs: this.#context.eventTime.nowMs,
+      lastSeenWall: this.#context.eventTime.wallMs,
       ackSeq: 0,
       heardSeq: 0,
       firstSyncMs: 0,
@@ -127,11 +127,11 @@ export class NodeLiveness {
 
   nodeUp(event: Extract<Event, { type: 'node-up' }>): void {
     const { record, version, boot } = event
-    let node = this.#ledger.nodes.get(record.peerId)
+    let node = this.#context.nodes.get(record.peerId)
     if (node === undefined) {
       this.#parts.goneNodes.makeRoom()
       node = this.#newNode(record, { version, boot })
-      this.#ledger.nodes.set(record.peerId, node)
+      this.#context.nodes.set(record.peerId, node)
     }
     const isNewLife = node.boot !== boot
     node.record = record
@@ -154,37 +154,37 @@ export class NodeLiveness {
     node.toldClasses = undefined
     // Discard the digests of the host's files, which may have changed while the node was offline.
     this.#setHostFiles(node, { digests: [], isScanning: true })
-    node.lastSyncMs = this.#ledger.moment.nowMs
-    node.lastSeenWall = this.#ledger.moment.wallMs
+    node.lastSyncMs = this.#context.eventTime.nowMs
+    node.lastSeenWall = this.#context.eventTime.wallMs
     this.#parts.stores.cameUp(record)
     this.#parts.reach.cameUp([record])
-    this.#parts.relays.nodeUp(node)
+    this.#parts.leaseForwarder.nodeUp(node)
     for (const attempt of node.attempts) attempt.sentSeq = 0
     this.#reserveLive(node)
-    for (const attempt of [...node.attempts]) this.#parts.occupancy.release(node, attempt)
-    this.#ledger.marks.node(node)
+    for (const attempt of [...node.attempts]) this.#parts.resourceTracker.release(node, attempt)
+    this.#context.marks.node(node)
   }
 
   #setHostFiles(node: NodeEntry, hostFiles: NodeEntry['hostFiles']): void {
     node.hostFiles = hostFiles
-    this.#ledger.marks.hostFilesVersion += 1
+    this.#context.marks.hostFilesVersion += 1
   }
 
   /** Reserves resources on the node for the live attempts that the journal assigns to it. */
   #reserveLive(node: NodeEntry): void {
-    for (const attempt of this.#ledger.state.leases.get(node.peerId) ?? [])
-      this.#parts.occupancy.reserve(node, attempt)
+    for (const attempt of this.#context.state.leases.get(node.peerId) ?? [])
+      this.#parts.resourceTracker.reserve(node, attempt)
   }
 
   below(peerId: string, below: SubtreeMembersReport): void {
-    this.#ledger.members.take(peerId, below)
+    this.#context.members.take(peerId, below)
     const records = below.added.map(({ record }) => record)
     this.#parts.reach.cameUp(records)
     for (const record of records) this.#parts.stores.cameUp(record)
   }
 
   nodeDown(peerId: string, note: string): void {
-    const node = this.#ledger.nodes.get(peerId)
+    const node = this.#context.nodes.get(peerId)
     if (node === undefined || !node.connected) return
     node.connected = false
     // Older versions signal a graceful shutdown only as `draining`, which counts unless an operator drained the node.
@@ -195,25 +195,25 @@ export class NodeLiveness {
     node.note = node.leftOrderly ? 'it was stopped' : note
     // A node that connected but never reported its state keeps its earlier disconnection time.
     if (node.ackSeq > 0 || node.disconnectedAtMs === 0)
-      node.disconnectedAtMs = this.#ledger.moment.nowMs
+      node.disconnectedAtMs = this.#context.eventTime.nowMs
     this.#parts.stores.wentDown(node.record)
-    for (const { record } of this.#ledger.members.forget(peerId))
+    for (const { record } of this.#context.members.forget(peerId))
       this.#parts.stores.wentDown(record)
-    this.#parts.relays.nodeDown(node)
+    this.#parts.leaseForwarder.nodeDown(node)
     for (const attempt of node.attempts) {
-      const untilMs = this.#ledger.moment.nowMs + DISCONNECT_GRACE_MS
-      this.#parts.occupancy.renew(attempt, Math.min(attempt.leaseUntilMs, untilMs))
-      this.#parts.occupancy.release(node, attempt)
+      const untilMs = this.#context.eventTime.nowMs + DISCONNECT_GRACE_MS
+      this.#parts.resourceTracker.renew(attempt, Math.min(attempt.leaseUntilMs, untilMs))
+      this.#parts.resourceTracker.release(node, attempt)
     }
-    this.#ledger.marks.room.add(node)
-    this.#ledger.marks.fleetVersion += 1
+    this.#context.marks.room.add(node)
+    this.#context.marks.fleetVersion += 1
     this.#parts.goneNodes.wentAway(node)
   }
 
   sync(peerId: string, message: SyncMessage, results: ReadonlyMap<string, ActionResult>): void {
-    const node = this.#ledger.nodes.get(peerId)
+    const node = this.#context.nodes.get(peerId)
     if (node === undefined || !node.connected || message.seq <= node.ackSeq) return
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const hadEnvironments = node.environments.length
     const isAnswered = !this.#isMereProgress(node, message)
     if (node.ackSeq === 0) node.firstSyncMs = nowMs
@@ -221,15 +221,15 @@ export class NodeLiveness {
     node.ackSeq = message.seq
     node.heardSeq = message.ackSeq
     node.lastSyncMs = nowMs
-    node.lastSeenWall = this.#ledger.moment.wallMs
+    node.lastSeenWall = this.#context.eventTime.wallMs
     node.told = { state: message.state, note: message.note, isLeaving: message.isLeaving }
     node.isStuck = message.isStuck === true
     if (!sameEnvironments(node.environments, message.environments)) {
       node.environments = message.environments
-      this.#ledger.marks.hostFilesVersion += 1
+      this.#context.marks.hostFilesVersion += 1
     }
     node.away = message.away
-    if (node.lacksSlots !== message.lacksSlots) this.#ledger.marks.fleetVersion += 1
+    if (node.lacksSlots !== message.lacksSlots) this.#context.marks.fleetVersion += 1
     node.lacksSlots = message.lacksSlots
     if (!sameHostFiles(node.hostFiles, message.hostFiles))
       this.#setHostFiles(node, message.hostFiles)
@@ -238,25 +238,25 @@ export class NodeLiveness {
     node.facts = message.facts ?? node.facts
     node.bundle = message.bundle === undefined ? undefined : offerOf(message, message.bundle)
     node.ahead = message.bundle === undefined ? message.ahead : undefined
-    this.#parts.learning.speeds.told(node, message.speed)
+    this.#parts.runMeasurements.speeds.told(node, message.speed)
     node.recoveringUntilMs = nowMs + Math.min(message.recoveringMs ?? 0, RECOVERING_MS_MAX)
     node.running = new Set(message.running.map((running) => running.attempt))
     node.finished.clear()
     for (const finished of message.finished) node.finished.set(finished.attempt, finished)
-    this.#ledger.marks.node(node)
+    this.#context.marks.node(node)
 
-    const { state } = this.#ledger
-    const { relays } = this.#parts
+    const { state } = this.#context
+    const { leaseForwarder } = this.#parts
     for (const finished of message.finished)
-      if (state.attempts.has(finished.attempt) || !relays.heardFinished(node, finished))
+      if (state.attempts.has(finished.attempt) || !leaseForwarder.heardFinished(node, finished))
         this.#parts.outcomes.finish(node, finished, results.get(finished.attempt))
     for (const running of message.running)
-      if (state.attempts.has(running.attempt) || !relays.heardRunning(node, running))
+      if (state.attempts.has(running.attempt) || !leaseForwarder.heardRunning(node, running))
         this.#stillRuns(node, running)
-    relays.heardAll(node)
+    leaseForwarder.heardAll(node)
     for (const attempt of [...node.attempts]) {
       if (isAttemptLive(attempt)) {
-        this.#parts.occupancy.renew(attempt, nowMs + LEASE_MS + LEASE_SLACK_MS)
+        this.#parts.resourceTracker.renew(attempt, nowMs + LEASE_MS + LEASE_SLACK_MS)
         const isTold = node.running.has(attempt.id) || node.finished.has(attempt.id)
         // If the node received the grant, or has restarted since, and does not report the attempt, the attempt is lost.
         const wasTold =
@@ -276,11 +276,11 @@ export class NodeLiveness {
         else if (!isTold && !wasTold && node.ignoresOrders)
           this.#parts.attempts.giveBack(attempt, `${node.record.name} ignores orders`)
       }
-      this.#parts.occupancy.release(node, attempt)
+      this.#parts.resourceTracker.release(node, attempt)
     }
     node.leftOrderly = false
-    if (isAnswered) this.#ledger.tell(node)
-    if (hadEnvironments !== node.environments.length) this.#ledger.marks.fleetVersion += 1
+    if (isAnswered) this.#context.tell(node)
+    if (hadEnvironments !== node.environments.length) this.#context.marks.fleetVersion += 1
   }
 
   /** Whether the report only advances attempts' phases. It then needs no response until the next heartbeat. */
@@ -289,7 +289,7 @@ export class NodeLiveness {
       return false
     let isProgress = false
     for (const { attempt: id, phase } of running) {
-      const attempt = this.#ledger.state.attempts.get(id)
+      const attempt = this.#context.state.attempts.get(id)
       if (attempt === undefined || !isAttemptLive(attempt) || attempt.node.peerId !== node.peerId)
         return false
       isProgress ||= attempt.state !== phase || !attempt.confirmed
@@ -298,13 +298,13 @@ export class NodeLiveness {
   }
 
   #stillRuns(node: NodeEntry, running: SyncMessage['running'][number]): void {
-    const stopped = this.#ledger.state.stoppedSlots.get(running.attempt)
-    if (stopped?.node.peerId === node.peerId) this.#parts.occupancy.reserve(node, stopped)
-    const attempt = this.#ledger.state.attempts.get(running.attempt)
+    const stopped = this.#context.state.stoppedSlots.get(running.attempt)
+    if (stopped?.node.peerId === node.peerId) this.#parts.resourceTracker.reserve(node, stopped)
+    const attempt = this.#context.state.attempts.get(running.attempt)
     if (attempt === undefined || attempt.inSlot !== undefined) return
     const { job } = attempt
     if (job.slot !== undefined && changesPool(attempt, node, running))
-      this.#ledger.marks.jobs.add(job)
+      this.#context.marks.jobs.add(job)
     if (attempt.node.peerId !== node.peerId) {
       if (!this.#hasMoved(attempt, node, running)) return
       this.#move(attempt, node)
@@ -315,7 +315,7 @@ export class NodeLiveness {
     if (!isAttemptLive(attempt) && !node.attempts.has(attempt) && running.held !== undefined)
       attempt.allotted = Math.min(attempt.allotted, running.held.cpus)
     // The attempt uses the node's resources even if the scheduler has already ended it.
-    this.#parts.occupancy.reserve(node, attempt)
+    this.#parts.resourceTracker.reserve(node, attempt)
     const isRefused = this.#parts.attempts.endIfRevoked(attempt)
     if (
       attempt.state === 'lost' &&
@@ -336,12 +336,13 @@ export class NodeLiveness {
             'superseded',
             `${node.record.name} was found to run it already`,
           )
-      this.#ledger.fact({ type: 'adopted', attempt: attempt.id })
-      bindUserland(this.#ledger, job.waiters, attempt.system, attempt.userland)
-      for (const step of job.waiters) this.#ledger.show(step)
+      this.#context.fact({ type: 'adopted', attempt: attempt.id })
+      bindUserland(this.#context, job.waiters, attempt.system, attempt.userland)
+      for (const step of job.waiters) this.#context.show(step)
     }
     // An ended attempt also holds its CPUs until the node is notified.
-    if (running.held !== undefined) this.#parts.occupancy.heard(node, attempt, running.held.cpus)
+    if (running.held !== undefined)
+      this.#parts.resourceTracker.heard(node, attempt, running.held.cpus)
     if (!isAttemptLive(attempt)) return
     const isChanged =
       attempt.state !== running.phase ||
@@ -353,7 +354,7 @@ export class NodeLiveness {
     attempt.waitsFor = running.waitsFor
     attempt.fetched = running.fetched
     attempt.confirmed = true
-    if (isChanged) for (const step of job.waiters) this.#ledger.show(step)
+    if (isChanged) for (const step of job.waiters) this.#context.show(step)
   }
 
   /** Whether the attempt's lease should move to `node`, because its machine has switched parents. */
@@ -364,7 +365,7 @@ export class NodeLiveness {
   ): boolean {
     if (awayMs !== undefined) return false
     if (!isAttemptLive(attempt) && attempt.state !== 'lost') return false
-    const holder = this.#ledger.nodes.get(attempt.node.peerId)
+    const holder = this.#context.nodes.get(attempt.node.peerId)
     return (
       holder?.connected !== true ||
       attempt.isAway ||
@@ -375,18 +376,18 @@ export class NodeLiveness {
   }
 
   #move(attempt: Attempt, node: NodeEntry): void {
-    const holder = this.#ledger.nodes.get(attempt.node.peerId)
+    const holder = this.#context.nodes.get(attempt.node.peerId)
     const ref = { peerId: node.peerId, name: node.record.name }
     if (isAttemptLive(attempt)) {
-      this.#ledger.fact({ type: 'adopted', attempt: attempt.id, node: ref, boot: node.boot })
+      this.#context.fact({ type: 'adopted', attempt: attempt.id, node: ref, boot: node.boot })
     } else {
       attempt.node = ref
     }
-    if (holder !== undefined) this.#parts.occupancy.unreserve(holder, attempt)
+    if (holder !== undefined) this.#parts.resourceTracker.unreserve(holder, attempt)
     attempt.isAway = false
     attempt.confirmed = true
     attempt.sentSeq = 0
-    this.#parts.occupancy.reserve(node, attempt)
+    this.#parts.resourceTracker.reserve(node, attempt)
   }
 }
 

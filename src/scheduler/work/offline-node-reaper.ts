@@ -2,7 +2,7 @@
  * Removes offline nodes: after two weeks, a minute after revocation, on an operator's command, or when the node table
  * is full. An ephemeral node is removed after its own timeout, or at once after a graceful shutdown.
  */
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
 /** Maximum number of known nodes; the one offline for longest is evicted. */
@@ -15,12 +15,12 @@ const REVOKED_MS = 60_000
 const RETRY_MS = 5_000
 
 export class OfflineNodeReaper {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** The earliest time at which a node may be due for removal. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   /** Schedules removal of a node that went offline, or was revoked while offline. */
@@ -29,10 +29,10 @@ export class OfflineNodeReaper {
   }
 
   tick(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (nowMs < this.nextDeadlineMs) return
     this.nextDeadlineMs = Number.POSITIVE_INFINITY
-    for (const node of [...this.#ledger.nodes.values()]) {
+    for (const node of [...this.#context.nodes.values()]) {
       if (node.connected) continue
       const dueMs = this.#dueMs(node)
       if (dueMs <= nowMs && isFree(node)) this.#forget(node)
@@ -45,25 +45,27 @@ export class OfflineNodeReaper {
   }
 
   #dueMs({ peerId, disconnectedAtMs, lastSeenWall, ephemeralMs, leftOrderly }: NodeEntry): number {
-    const { state, moment } = this.#ledger
+    const { state, eventTime } = this.#context
     if (state.nodeFacts.revoked.has(peerId)) return disconnectedAtMs + REVOKED_MS
     if (ephemeralMs !== undefined && leftOrderly) return disconnectedAtMs
-    return moment.nowMs + lastSeenWall + (ephemeralMs ?? OFFLINE_NODE_RETENTION_MS) - moment.wallMs
+    return (
+      eventTime.nowMs + lastSeenWall + (ephemeralMs ?? OFFLINE_NODE_RETENTION_MS) - eventTime.wallMs
+    )
   }
 
   /** Removes nodes on an operator's command, except those that are connected or still have attempts. */
   forget(peerIds: readonly string[]): void {
     for (const peerId of peerIds) {
-      const node = this.#ledger.nodes.get(peerId)
+      const node = this.#context.nodes.get(peerId)
       if (node !== undefined && !node.connected && isFree(node)) this.#forget(node)
     }
   }
 
   /** Evicts the node that has been offline for longest, if the node table is full. */
   makeRoom(): void {
-    if (this.#ledger.nodes.size < NODES_MAX) return
+    if (this.#context.nodes.size < NODES_MAX) return
     let longest: NodeEntry | undefined
-    for (const node of this.#ledger.nodes.values())
+    for (const node of this.#context.nodes.values())
       if (
         !node.connected &&
         isFree(node) &&
@@ -74,8 +76,8 @@ export class OfflineNodeReaper {
   }
 
   #forget(node: NodeEntry): void {
-    this.#ledger.nodes.delete(node.peerId)
-    this.#ledger.marks.room.add(node)
+    this.#context.nodes.delete(node.peerId)
+    this.#context.marks.room.add(node)
   }
 }
 

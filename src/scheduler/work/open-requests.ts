@@ -9,7 +9,7 @@ import {
 import type { BuildDescription } from '../../wire/jobs/build-details.ts'
 import { requestsOfBuild } from '../state/destination.ts'
 import type { Event } from '../state/events.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Request } from '../state/model.ts'
 import type { RequestFinisher } from './requests.ts'
 import { BuildReportAggregator, withFinalCounts } from './shared-reports.ts'
@@ -25,14 +25,14 @@ interface Activity {
 }
 
 export class OpenRequests {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #requests: RequestFinisher
   readonly #activities = new WeakMap<Request, Activity>()
   readonly #shares = new WeakMap<Request, BuildReportAggregator>()
   readonly #deadlines = new DeadlineQueue<Request>()
 
-  constructor(ledger: SchedulerContext, requests: RequestFinisher) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, requests: RequestFinisher) {
+    this.#context = context
     this.#requests = requests
   }
 
@@ -42,26 +42,29 @@ export class OpenRequests {
 
   /** Resets each client's timeout after the coordinator restarts. */
   recover(): void {
-    for (const request of this.#ledger.state.active)
+    for (const request of this.#context.state.active)
       if (request.inParts?.isOpen === true) this.heard(request, UNKNOWN_NODES)
   }
 
   /** Records that the client sent a part or a report through `node`. */
   heard(request: Request, node: string | undefined): void {
-    if (node !== undefined) this.#sharesOf(request).heard(node, this.#ledger.moment.nowMs)
-    this.#activities.set(request, { heardMs: this.#ledger.moment.nowMs, idleSinceMs: undefined })
-    this.#ledger.marks.requests.add(request)
+    if (node !== undefined) this.#sharesOf(request).heard(node, this.#context.eventTime.nowMs)
+    this.#activities.set(request, {
+      heardMs: this.#context.eventTime.nowMs,
+      idleSinceMs: undefined,
+    })
+    this.#context.marks.requests.add(request)
   }
 
   report(id: string, { report, isLast, share, isInterrupted }: BuildReportRequest): void {
-    const request = this.#ledger.state.requests.get(id)
+    const request = this.#context.state.requests.get(id)
     if (request?.inParts?.isOpen !== true) return
     const shares = this.#sharesOf(request)
     if (report !== undefined)
       request.inParts.report = share === undefined ? report : shares.sumWith(share.id, report)
     if (!isLast) return this.heard(request, share?.node)
     if (share !== undefined) shares.left(share.node)
-    const active = shares.active(this.#ledger.moment.nowMs)
+    const active = shares.active(this.#context.eventTime.nowMs)
     // Older entry nodes do not identify themselves, so assume that one of the active nodes sent this report.
     const hasOthers =
       share === undefined
@@ -75,13 +78,13 @@ export class OpenRequests {
 
   /** Describes the requests of a build, and opens one if it has none. */
   update(event: Extract<Event, { type: 'build' }>): void {
-    const { state, moment } = this.#ledger
+    const { state, eventTime } = this.#context
     const { id, title, user, holder, report } = event
     if (requestsOfBuild(state, event).length === 0 && state.requestOrPart(id) === undefined) {
-      const opener = { title, user, ...(holder && { holder }), submittedAtWall: moment.wallMs }
-      this.#ledger.fact({ type: 'added', request: id, part: id, build: {}, opener })
+      const opener = { title, user, ...(holder && { holder }), submittedAtWall: eventTime.wallMs }
+      this.#context.fact({ type: 'added', request: id, part: id, build: {}, opener })
       const opened = state.requests.get(id)
-      if (opened !== undefined) opened.rootBytesBefore = moment.ownBlobBytes
+      if (opened !== undefined) opened.rootBytesBefore = eventTime.ownBlobBytes
     }
     const requests = requestsOfBuild(state, event)
     const known = requests[0]?.inParts?.build
@@ -126,7 +129,7 @@ export class OpenRequests {
       )
     if (durable(inParts.build) === durable(build)) inParts.build = build
     else
-      this.#ledger.fact({ type: 'added', request: id, part: id, build, ...(report && { report }) })
+      this.#context.fact({ type: 'added', request: id, part: id, build, ...(report && { report }) })
     if (build.verdict !== undefined && inParts.isOpen)
       this.#requests.close(request, build.verdict.state)
   }
@@ -149,12 +152,12 @@ export class OpenRequests {
       this.#deadlines.set(request, activity.heardMs + OPEN_REQUEST_ABANDONED_MS)
       return
     }
-    activity.idleSinceMs ??= this.#ledger.moment.nowMs
+    activity.idleSinceMs ??= this.#context.eventTime.nowMs
     this.#deadlines.set(request, activity.idleSinceMs + OPEN_REQUEST_IDLE_MS)
   }
 
   tick(): void {
-    for (const request of this.#deadlines.takeDue(this.#ledger.moment.nowMs)) {
+    for (const request of this.#deadlines.takeDue(this.#context.eventTime.nowMs)) {
       if (request.inParts?.isOpen !== true) continue
       const silence = formatDuration(OPEN_REQUEST_ABANDONED_MS)
       const { build } = request.inParts
@@ -167,7 +170,7 @@ export class OpenRequests {
         this.#close(request)
         continue
       }
-      this.#ledger.notice(request, `its client sent nothing for ${silence}; its jobs were stopped`)
+      this.#context.notice(request, `its client sent nothing for ${silence}; its jobs were stopped`)
       // Close as `failed` rather than `cancelled`, so that a client that was only suspended can open a new request.
       this.#requests.close(request, 'failed')
     }

@@ -1,6 +1,6 @@
 /** Applies operator actions: drain, boost, hold, release, cancel, retry and CPU overrides. All are journaled and idempotent. */
 import type { OperatorAction } from '../state/events.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { Drains } from '../nodes/drains.ts'
 import type { NodeCpuOverrides } from '../nodes/cpu-overrides.ts'
 import type { Quarantine } from '../nodes/quarantine.ts'
@@ -14,34 +14,34 @@ import type { SlotProvisioner } from './slot-supply.ts'
 interface Parts {
   readonly slotSupply: SlotProvisioner
   readonly drains: Drains
-  readonly slots: NodeCpuOverrides
+  readonly cpuOverrides: NodeCpuOverrides
   readonly quarantine: Quarantine
-  readonly startOver: StepRestarter
-  readonly distrust: RevocationHandler
+  readonly restarter: StepRestarter
+  readonly revocationHandler: RevocationHandler
 }
 
 export class OperatorActions {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
-  pull(lever: OperatorAction, by: string): void {
-    switch (lever.kind) {
+  pull(action: OperatorAction, by: string): void {
+    switch (action.kind) {
       case 'drain':
-        this.#parts.drains.drain(lever.order, by)
+        this.#parts.drains.drain(action.order, by)
         return
       case 'undrain':
-        this.#undrain(lever.selector)
+        this.#undrain(action.selector)
         return
       case 'slots':
-        this.#parts.slots.order(lever.order, by)
+        this.#parts.cpuOverrides.order(action.order, by)
         return
       case 'yield':
-        this.#parts[lever.of].yield(lever.selector, by)
+        this.#parts[action.of === 'slots' ? 'cpuOverrides' : 'drains'].yield(action.selector, by)
         return
       case 'boost':
       case 'hold':
@@ -51,42 +51,42 @@ export class OperatorActions {
       case 'size':
         break
     }
-    const request = this.#ledger.state.requests.get(lever.target.request)
+    const request = this.#context.state.requests.get(action.target.request)
     if (request === undefined) return
-    const { derivation } = lever.target
+    const { derivation } = action.target
     const step = derivation === undefined ? undefined : request.steps.get(derivation)
     if (step === undefined && derivation !== undefined) return
     const said = { request: request.wire.id, ...(derivation === undefined ? {} : { derivation }) }
-    const fact = { ...said, by, atWall: this.#ledger.moment.wallMs }
-    switch (lever.kind) {
+    const fact = { ...said, by, atWall: this.#context.eventTime.wallMs }
+    switch (action.kind) {
       case 'boost': {
-        const { priority } = lever
+        const { priority } = action
         if ((step ?? request).boost === priority && (step !== undefined || !hasBoosts(request)))
           return
-        this.#ledger.fact({ type: 'boosted', ...fact, priority })
+        this.#context.fact({ type: 'boosted', ...fact, priority })
         this.#parts.slotSupply.reorder(request)
         return
       }
       case 'hold': {
         const { hold } = step ?? request
-        if (hold?.reason === lever.reason) return
-        this.#ledger.fact({ type: 'held', ...fact, reason: lever.reason })
+        if (hold?.reason === action.reason) return
+        this.#context.fact({ type: 'held', ...fact, reason: action.reason })
         return
       }
       case 'release':
         if ((step ?? request).hold === undefined && (step !== undefined || !hasHolds(request)))
           return
-        this.#ledger.fact({ type: 'released', ...fact })
+        this.#context.fact({ type: 'released', ...fact })
         this.#released(request, step)
         return
       case 'cancel':
         if (step !== undefined) this.#cancel(step, by)
         return
       case 'retry':
-        this.#retry(request, derivation, lever.rebind, by)
+        this.#retry(request, derivation, action.rebind, by)
         return
       case 'size':
-        if (step !== undefined) this.#size(step, lever.cpus, by)
+        if (step !== undefined) this.#size(step, action.cpus, by)
         return
     }
   }
@@ -95,20 +95,20 @@ export class OperatorActions {
   #size(step: Step, cpus: number | null, by: string): void {
     if ((step.slots?.cpus ?? null) === cpus) return
     const { job, request, derivation } = step
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'sized',
       request: request.wire.id,
       derivation: derivation.name,
       cpus,
       by,
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     })
     for (const attempt of job?.attempts ?? []) {
-      const node = this.#ledger.nodes.get(attempt.node.peerId)
+      const node = this.#context.nodes.get(attempt.node.peerId)
       if (!isAttemptLive(attempt) || node === undefined) continue
       attempt.allottedAtMs = Number.NEGATIVE_INFINITY
-      this.#ledger.marks.holders.add(node)
-      this.#ledger.tell(node)
+      this.#context.marks.holders.add(node)
+      this.#context.tell(node)
     }
   }
 
@@ -116,27 +116,27 @@ export class OperatorActions {
   #undrain(selector: string): void {
     this.#parts.drains.undrain(selector)
     const terms = parseSelector(selector)
-    for (const node of this.#ledger.nodes.values())
+    for (const node of this.#context.nodes.values())
       if (isSelected(terms, node)) this.#parts.quarantine.pardon(node.peerId)
   }
 
   /** Restarts the wait timers, since time on hold does not count towards the wait limit. */
   #released(request: Request, step: Step | undefined): void {
     for (const { job } of step === undefined ? request.steps.loaded() : [step])
-      if (job?.phase === 'waiting') job.waitingSinceMs = this.#ledger.moment.nowMs
+      if (job?.phase === 'waiting') job.waitingSinceMs = this.#context.eventTime.nowMs
   }
 
   #cancel(step: Step, by: string): void {
     if (step.phase !== 'blocked' && step.phase !== 'open') return
     const { request, derivation } = step
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'cancelled',
       request: request.wire.id,
       derivation: derivation.name,
       by,
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     })
-    this.#ledger.notice(request, `${derivation.name} was cancelled by ${by}`)
+    this.#context.notice(request, `${derivation.name} was cancelled by ${by}`)
   }
 
   #retry(request: Request, derivation: string | undefined, rebind: boolean, by: string): void {
@@ -148,10 +148,10 @@ export class OperatorActions {
       ...(derivation === undefined ? {} : { derivation }),
       rebind,
       by,
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     } as const
-    this.#parts.startOver.run({ request, steps, fact, why: `${by} had it started over` })
-    this.#parts.distrust.renew(request.wire.id)
+    this.#parts.restarter.run({ request, steps, fact, why: `${by} had it started over` })
+    this.#parts.revocationHandler.renew(request.wire.id)
   }
 }
 

@@ -1,7 +1,7 @@
 /** Retries jobs that ran out of memory with twice as much, up to the size of the largest matching node. */
 import { formatSize } from '../../base/units.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import { isOutOfMemory, memoryAtOomBytes } from '../state/run-statistics.ts'
 import { mayEverStart } from '../match/match.ts'
@@ -19,11 +19,11 @@ type Told = {
 }
 
 export class OutOfMemoryRetry {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #attempts: AttemptFinisher
 
-  constructor(ledger: SchedulerContext, attempts: AttemptFinisher) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, attempts: AttemptFinisher) {
+    this.#context = context
     this.#attempts = attempts
   }
 
@@ -42,14 +42,14 @@ export class OutOfMemoryRetry {
     if (nextBytes > hadBytes && short.length < DOUBLINGS_MAX) {
       const said = `ran out of memory with ${formatSize(hadBytes)}, and is tried again with ${formatSize(nextBytes)}`
       for (const { request, derivation } of job.waiters)
-        this.#ledger.notice(request, `${derivation.name} ${said}`)
+        this.#context.notice(request, `${derivation.name} ${said}`)
       this.#attempts.end(
         attempt,
         'failed',
         `${outcome.code}: ${outcome.message}; tried again with ${formatSize(nextBytes)}`,
         finished,
       )
-      this.#ledger.fact({ type: 'raised', job: job.id, memoryBytes: nextBytes })
+      this.#context.fact({ type: 'raised', job: job.id, memoryBytes: nextBytes })
       return undefined
     }
     const sizes = [...short.map((other) => shortOf(other, other)), hadBytes].map(formatSize)
@@ -66,7 +66,7 @@ export class OutOfMemoryRetry {
     if (job.waiters.size === 0) return 0
     const requirement = { ...requirementOf(job.waiters), memoryBytes: 0 }
     let largest = 0
-    for (const node of this.#ledger.nodes.values())
+    for (const node of this.#context.nodes.values())
       if (node.capacity.memoryBytes > largest && mayEverStart(requirement, node))
         largest = node.capacity.memoryBytes
     return largest

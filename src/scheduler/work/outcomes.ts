@@ -4,7 +4,7 @@ import type { AttemptLossCause } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { AttemptOutcome, FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { ProgramSearch } from './program-search.ts'
 import type { AttemptFinisher } from './attempts.ts'
 import type { MissingInputHandler } from './missing-inputs.ts'
@@ -38,7 +38,7 @@ interface Parts {
   readonly missingInputs: MissingInputHandler
   readonly refusals: JobRefusalTracker
   readonly verify: BuildVerifier
-  readonly pins: StepResultAssigner
+  readonly resultAssigner: StepResultAssigner
   readonly auditCandidates: AuditCandidates
   readonly divergences: DivergenceRecorder
   readonly moreMemory: OutOfMemoryRetry
@@ -46,10 +46,10 @@ interface Parts {
 }
 
 export class AttemptOutcomeHandler {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -60,7 +60,7 @@ export class AttemptOutcomeHandler {
   }
 
   finish(node: NodeEntry, finished: FinishedAttempt, result: ActionResult | undefined): void {
-    const attempt = this.#ledger.state.attempts.get(finished.attempt)
+    const attempt = this.#context.state.attempts.get(finished.attempt)
     if (attempt === undefined) return
     if (attempt.job.slot !== undefined) {
       if (attempt.node.peerId !== node.peerId) return
@@ -172,7 +172,7 @@ export class AttemptOutcomeHandler {
   }
 
   #returned(attempt: Attempt, finished: FinishedAttempt, message: string): void {
-    attempt.job.notBeforeMs = this.#ledger.moment.nowMs + RETURNED_MS
+    attempt.job.notBeforeMs = this.#context.eventTime.nowMs + RETURNED_MS
     this.#parts.attempts.giveBack(
       attempt,
       `${attempt.node.name} gave it back: ${message}`,
@@ -199,15 +199,15 @@ export class AttemptOutcomeHandler {
       return
     }
     const { peerId } = executingNodeOf(attempt)
-    if (job.isPrivate && isCacheable(job)) this.#ledger.marks.replacedCount += 1
-    if (!isCacheable(job)) this.#ledger.ask({ type: 'found', peerId, result })
+    if (job.isPrivate && isCacheable(job)) this.#context.marks.replacedCount += 1
+    if (!isCacheable(job)) this.#context.ask({ type: 'found', peerId, result })
     else if (finished.outcome.kind === 'built')
-      this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
+      this.#context.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
     this.#parts.attempts.end(attempt, 'done', null, finished)
     for (const other of job.attempts)
       if (isAttemptLive(other))
         this.#parts.attempts.end(other, 'superseded', `${attempt.node.name} was first`)
-    this.#parts.pins.pinAll(job, [...job.waiters], result, false)
+    this.#parts.resultAssigner.pinAll(job, [...job.waiters], result, false)
     this.#parts.auditCandidates.finished(job)
   }
 
@@ -229,7 +229,7 @@ export class AttemptOutcomeHandler {
           ),
           voteOf(executingNodeOf(attempt), result),
         )
-        this.#ledger.notice(
+        this.#context.notice(
           step.request,
           `${step.derivation.name} is not reproducible: ${attempt.node.name} got other outputs than those that are used`,
         )

@@ -1,7 +1,7 @@
 /** Assigns ("pins") a job's result to the steps that wait for it, and unblocks their dependents. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { buildersWithTimes } from '../state/built-by.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { DivergenceRecorder } from './divergences.ts'
 import type { StepJobLinker } from './steps.ts'
@@ -27,11 +27,11 @@ interface Parts {
 }
 
 export class StepResultAssigner {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -45,14 +45,14 @@ export class StepResultAssigner {
   ): void {
     if (takers.length === 0) return
     const { peerId, system } = result.builder
-    bindUserland(this.#ledger, takers, system, result.userland)
+    bindUserland(this.#context, takers, system, result.userland)
     const storeName = this.#parts.stores.nameOf(peerId)
-    const { wallMs } = this.#ledger.moment
+    const { wallMs } = this.#context.eventTime
     for (const step of takers) {
       if (!job.waiters.has(step)) continue
       const before = step.outputs
       step.cachedMs = cached ? result.usage?.wallMs : undefined
-      this.#ledger.fact({
+      this.#context.fact({
         type: 'pinned',
         request: step.request.wire.id,
         derivation: step.derivation.name,
@@ -66,7 +66,7 @@ export class StepResultAssigner {
         ...(storeName === undefined ? {} : { store: { peerId, name: storeName } }),
       })
       if (before !== undefined && !sameOutputs(before, result.outputs)) {
-        this.#ledger.notice(
+        this.#context.notice(
           step.request,
           `${step.derivation.name} gave other outputs when it was built again: it is not reproducible; what was built from the first ones keeps them`,
         )

@@ -4,7 +4,7 @@
  */
 import type { Digest } from '../../wire/core/digest.ts'
 import type { AttemptLossCause } from '../../wire/work/journal-records.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { RequestFinisher } from './requests.ts'
 import { failureOf, type Attempt, type Job } from '../state/model.ts'
 import type { NodeCrash } from '../state/durable-node-state.ts'
@@ -15,19 +15,19 @@ const DEATHS_OF_ONE_JOB_MAX = 3
 const DEATH_MS = 24 * 3600 * 1000
 
 export class PoisonJobs {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #requests: RequestFinisher
 
-  constructor(ledger: SchedulerContext, requests: RequestFinisher) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, requests: RequestFinisher) {
+    this.#context = context
     this.#requests = requests
   }
 
   /** Records a crash against the job if the attempt was lost because its node died. */
   ended({ id, job, node, runner }: Attempt, cause: AttemptLossCause | undefined): void {
     if (cause !== 'died') return
-    const { wallMs } = this.#ledger.moment
-    this.#ledger.fact({
+    const { wallMs } = this.#context.eventTime
+    this.#context.fact({
       type: 'killed',
       key: job.key,
       attempt: id,
@@ -37,8 +37,8 @@ export class PoisonJobs {
   }
 
   deathsOf(key: Digest): readonly NodeCrash[] {
-    const { wallMs } = this.#ledger.moment
-    const deaths = this.#ledger.state.nodeFacts.deaths.get(key) ?? []
+    const { wallMs } = this.#context.eventTime
+    const deaths = this.#context.state.nodeFacts.deaths.get(key) ?? []
     return deaths.filter(({ atWall }) => wallMs - atWall < DEATH_MS)
   }
 

@@ -8,7 +8,7 @@ import { formatTruncatedList } from '../../base/units.ts'
 import { toolDigestOf, type Environment } from '../../wire/jobs/environment.ts'
 import { ToolName } from '../../wire/core/names.ts'
 import type { AttemptOutcome, FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { isAttemptLive, executingNodeOf, type Attempt, type Step } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import {
@@ -35,7 +35,7 @@ const EXIT_NOT_FOUND = 127
 const LINES_READ_MAX = 20
 
 export class ProgramSearch {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** Expiry time of each active query, by program name. */
   readonly #asked = new BoundedMap<string, number>(PROBED_PROGRAMS_MAX)
   /** Failed attempts that wait for the nodes' responses. */
@@ -47,44 +47,44 @@ export class ProgramSearch {
   /** Newly accepted steps that wait for the nodes' responses, with their deadlines. */
   readonly #preparing = new Map<readonly Step[], number>()
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   recover(): void {
-    for (const request of this.#ledger.state.requests.values())
+    for (const request of this.#context.state.requests.values())
       if (request.state === 'active')
-        this.#ledger.searches.add(customPathLookupsOfSteps(request.steps.values()))
+        this.#context.searches.add(customPathLookupsOfSteps(request.steps.values()))
   }
 
   /** Names of the programs that nodes should currently search for. */
   get asked(): IterableIterator<string> {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     for (const [program, untilMs] of this.#asked) if (untilMs <= nowMs) this.#asked.delete(program)
     return this.#asked.keys()
   }
 
   ask(programs: readonly string[]): void {
     for (const program of programs) {
-      this.#asked.setNewest(program, this.#ledger.moment.nowMs + ASKED_MS)
+      this.#asked.setNewest(program, this.#context.eventTime.nowMs + ASKED_MS)
     }
-    for (const node of this.#ledger.nodes.values())
+    for (const node of this.#context.nodes.values())
       if (node.connected && programs.some((program) => !isTold(node, program)))
-        this.#ledger.tell(node)
+        this.#context.tell(node)
   }
 
   /** Whether each connected node has reported for each program whether it has it. */
   isKnown(programs: readonly string[]): boolean {
-    for (const node of this.#ledger.nodes.values())
+    for (const node of this.#context.nodes.values())
       if (node.connected && !programs.every((program) => isTold(node, program))) return false
     return true
   }
 
   /** Queries the nodes for the programs that new steps declare. `takeReady` returns the steps afterwards. */
   prepare(steps: readonly Step[]): void {
-    this.#ledger.searches.add(customPathLookupsOfSteps(steps))
+    this.#context.searches.add(customPathLookupsOfSteps(steps))
     const programs = hostProgramsUsedBy(steps)
-    this.#preparing.set(steps, this.#ledger.moment.nowMs + ANSWER_MS)
+    this.#preparing.set(steps, this.#context.eventTime.nowMs + ANSWER_MS)
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)
   }
 
@@ -92,7 +92,8 @@ export class ProgramSearch {
   takeReady(): (readonly Step[])[] {
     const ready: (readonly Step[])[] = []
     for (const [steps, untilMs] of this.#preparing) {
-      if (this.#ledger.moment.nowMs < untilMs && !this.isKnown(hostProgramsUsedBy(steps))) continue
+      if (this.#context.eventTime.nowMs < untilMs && !this.isKnown(hostProgramsUsedBy(steps)))
+        continue
       this.#preparing.delete(steps)
       ready.push(steps)
     }
@@ -106,7 +107,7 @@ export class ProgramSearch {
   explain(attempt: Attempt, finished: FinishedAttempt, failure: Failed): Failed | undefined {
     const program = missingProgram(attempt.job.resolved.builder, failure)
     if (program === undefined) return failure
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const held = this.#held.get(attempt)
     if (attempt.isolation !== 'image' && !this.isKnown([program])) {
       if (held === undefined) {
@@ -127,7 +128,7 @@ export class ProgramSearch {
     const { name } = executingNodeOf(attempt)
     if (attempt.isolation === 'image') return `${program} is not in its image`
     // Exclude the attempt's own node, whose report may predate the program's removal.
-    const others = this.#ledger.nodes
+    const others = this.#context.nodes
       .values()
       .filter(({ bundle, peerId }) => bundle !== undefined || peerId !== attempt.node.peerId)
     const owners = [...others].flatMap((node) =>
@@ -144,9 +145,9 @@ export class ProgramSearch {
   answered(): { readonly node: NodeEntry; readonly finished: FinishedAttempt }[] {
     const answered: { node: NodeEntry; finished: FinishedAttempt }[] = []
     for (const [attempt, { program, finished, untilMs }] of this.#held) {
-      const node = this.#ledger.nodes.get(attempt.node.peerId)
+      const node = this.#context.nodes.get(attempt.node.peerId)
       if (!isAttemptLive(attempt) || node === undefined) this.#held.delete(attempt)
-      else if (this.#ledger.moment.nowMs >= untilMs || this.isKnown([program]))
+      else if (this.#context.eventTime.nowMs >= untilMs || this.isKnown([program]))
         answered.push({ node, finished })
     }
     return answered

@@ -1,6 +1,6 @@
 /** Fails steps, closes requests, and limits the history of finished requests. */
 import type { Failure } from '../../wire/api/api.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { Request, Step } from '../state/model.ts'
 import type { HistoryLimits } from '../state/request-history.ts'
@@ -20,11 +20,11 @@ const HISTORY_LIMITS = {
 } satisfies Record<string, HistoryLimits>
 
 export class RequestFinisher {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #stores: StoreNodes
 
-  constructor(ledger: SchedulerContext, stores: StoreNodes) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, stores: StoreNodes) {
+    this.#context = context
     this.#stores = stores
   }
 
@@ -33,32 +33,32 @@ export class RequestFinisher {
     // Outputs of open requests are not replicated, since the client has already downloaded them.
     const replicas = state === 'done' && !isOpen ? this.#stores.fewestCopiesOf(request) : undefined
     const report = isOpen ? request.inParts?.report : undefined
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'closed',
       request: request.wire.id,
       state,
-      rootBytes: Math.max(0, this.#ledger.moment.ownBlobBytes - request.rootBytesBefore),
+      rootBytes: Math.max(0, this.#context.eventTime.ownBlobBytes - request.rootBytesBefore),
       ...(replicas === undefined ? {} : { replicas }),
       ...(report === undefined ? {} : { report }),
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     })
     this.#evict(request)
   }
 
   /** Evicts finished requests of the same kind as `last` down to the limits, but never `last` itself. */
   #evict(last: Request): void {
-    const history = this.#ledger.state.historyOf(last)
+    const history = this.#context.state.historyOf(last)
     const limits = HISTORY_LIMITS[last.inParts === undefined ? 'whole' : 'inParts']
     for (;;) {
       const request = history.nextToEvict(last, limits)
       if (request === undefined) return
-      this.#ledger.fact({ type: 'evicted', request: request.wire.id })
+      this.#context.fact({ type: 'evicted', request: request.wire.id })
     }
   }
 
   fail(step: Step, reason: Failure): void {
     if (step.phase !== 'open' && step.phase !== 'blocked') return
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'failed',
       request: step.request.wire.id,
       derivation: step.derivation.name,

@@ -1,7 +1,7 @@
 /** Completes waiting steps with results from the action cache or from other coordinators. */
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { latestBuildTimeWall } from '../state/built-by.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
 import type { StepJobLinker } from './steps.ts'
 import type { StepResultAssigner } from './pins.ts'
@@ -26,31 +26,31 @@ interface Held {
 }
 
 interface Parts {
-  readonly slotReports: DirectJobRecorder
+  readonly directJobRecorder: DirectJobRecorder
   readonly freshness: CacheFreshnessChecker
   readonly lookups: PendingCacheLookups
   readonly steps: StepJobLinker
-  readonly pins: StepResultAssigner
+  readonly resultAssigner: StepResultAssigner
   readonly verify: BuildVerifier
   readonly attempts: AttemptFinisher
 }
 
 export class CacheHitHandler {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #held = new Map<string, Held>()
   /** Version of the workers' host file reports when the postponed cache lookups were last evaluated. */
   #version = 0
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Filters out results whose builder was revoked while they were in flight. */
   #trusted(results: readonly ActionResult[]): readonly ActionResult[] {
-    const { revoked } = this.#ledger.state.nodeFacts
+    const { revoked } = this.#context.state.nodeFacts
     if (revoked.size === 0) return results
     return results.filter((result) => {
       const since = revoked.get(result.builder.peerId)?.sinceWall
@@ -58,22 +58,26 @@ export class CacheHitHandler {
     })
   }
 
-  lookedUp(id: string, told: readonly ActionResult[], sinceMs = this.#ledger.moment.nowMs): void {
-    const job = this.#ledger.state.jobs.get(id)
+  lookedUp(
+    id: string,
+    told: readonly ActionResult[],
+    sinceMs = this.#context.eventTime.nowMs,
+  ): void {
+    const job = this.#context.state.jobs.get(id)
     if (job?.phase === 'closed' && told.length > 0) job.keepsCached = true
     if (job === undefined || job.phase !== 'lookup') return
     const { freshness, lookups } = this.#parts
     lookups.ended(job)
     const results = this.#trusted(told).filter((one) => freshness.hasKernelOf(job.resolved, one))
     const untilMs = sinceMs + this.#waitMsFor(results)
-    if (untilMs > this.#ledger.moment.nowMs) {
+    if (untilMs > this.#context.eventTime.nowMs) {
       this.#held.set(id, { results, sinceMs })
       this.nextDeadlineMs = Math.min(this.nextDeadlineMs, untilMs)
       return
     }
     const fresh = results.filter((result) => freshness.isFresh(result))
     if (fresh.length === 0 && results.length > 0) this.#explainMiss(job)
-    if (fresh.length > 0) this.#parts.slotReports.resume(job, { isHit: true })
+    if (fresh.length > 0) this.#parts.directJobRecorder.resume(job, { isHit: true })
     this.#use(job, fresh)
   }
 
@@ -81,7 +85,7 @@ export class CacheHitHandler {
   resume(): void {
     if (this.#held.size === 0) return
     const { version } = this.#parts.freshness
-    if (version === this.#version && this.#ledger.moment.nowMs < this.nextDeadlineMs) return
+    if (version === this.#version && this.#context.eventTime.nowMs < this.nextDeadlineMs) return
     this.#version = version
     const held = [...this.#held]
     this.#held.clear()
@@ -98,7 +102,7 @@ export class CacheHitHandler {
 
   #explainMiss({ waiters }: Job): void {
     for (const { request } of waiters)
-      if (!request.notices.includes(STALE_NOTICE)) this.#ledger.notice(request, STALE_NOTICE)
+      if (!request.notices.includes(STALE_NOTICE)) this.#context.notice(request, STALE_NOTICE)
   }
 
   #use(job: Job, results: readonly ActionResult[]): void {
@@ -107,13 +111,13 @@ export class CacheHitHandler {
       const takers = [...job.waiters].filter((step) => this.#parts.steps.mayUse(step, result))
       if (takers.length === 0) passedOver.push(result)
       const few = takers.filter((step) => votesWantedBy(step) <= 1)
-      this.#parts.pins.pinAll(job, few, result, true)
+      this.#parts.resultAssigner.pinAll(job, few, result, true)
       this.#parts.verify.lookedUp(job, new Set(takers), result)
     }
     if (job.waiters.size === 0) return
     job.passedOver = passedOver
-    job.waitingSinceMs = this.#ledger.moment.nowMs
-    this.#ledger.enqueue(job)
+    job.waitingSinceMs = this.#context.eventTime.nowMs
+    this.#context.enqueue(job)
   }
 
   /** Applies another coordinator's results to local steps that wait for the same jobs. */
@@ -124,7 +128,7 @@ export class CacheHitHandler {
 
   #found(result: ActionResult): void {
     const { userland, builder, jobKey: key } = result
-    for (const job of [...(this.#ledger.state.openJobs.get(key) ?? [])]) {
+    for (const job of [...(this.#context.state.openJobs.get(key) ?? [])]) {
       if (job.phase === 'lookup' || !acceptsCachedResult(job)) continue
       if (!this.#parts.freshness.hasKernelOf(job.resolved, result)) continue
       const takers = [...job.waiters].filter(
@@ -134,7 +138,7 @@ export class CacheHitHandler {
           userlandSuitsStep(userland, builder.system, step) &&
           this.#parts.steps.isServed(step, builder.system, userland),
       )
-      this.#parts.pins.pinAll(job, takers, result, true)
+      this.#parts.resultAssigner.pinAll(job, takers, result, true)
       if (takers.length === 0 || job.waiters.size > 0) continue
       for (const attempt of job.attempts)
         if (isAttemptLive(attempt))

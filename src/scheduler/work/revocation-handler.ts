@@ -4,7 +4,7 @@
  * request needs them; if the outputs are unchanged, later steps hit the cache.
  */
 import type { BuildProvenance, JournalRecord } from '../../wire/work/journal-records.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { revocationMessageOf, type AttemptFinisher } from './attempts.ts'
 import type { StepRestarter } from './step-restarter.ts'
 import type { NodeLiveness } from './node-liveness.ts'
@@ -29,24 +29,24 @@ type Found = readonly (readonly [Step, RevocationTaint])[]
 
 interface Parts {
   readonly attempts: AttemptFinisher
-  readonly startOver: StepRestarter
-  readonly attendance: NodeLiveness
-  readonly relays: LeaseForwarder
+  readonly restarter: StepRestarter
+  readonly liveness: NodeLiveness
+  readonly leaseForwarder: LeaseForwarder
   readonly stores: StoreNodes
 }
 
 export class RevocationHandler {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Revokes a node. A repeated call matters only with an earlier `sinceWall`, or to `rebuild` finished requests. */
   revoke({ node, by, sinceWall, rebuild }: Extract<Event, { type: 'revoked' }>): void {
-    const { state } = this.#ledger
+    const { state } = this.#context
     const known = state.nodeFacts.revoked.get(node.peerId)
     if (known === undefined || sinceWall < known.sinceWall) this.#disown({ node, by, sinceWall })
     this.#cutOff(node.peerId)
@@ -62,7 +62,7 @@ export class RevocationHandler {
 
   /** Rechecks a reopened request's results against all revocations. */
   renew(id: string): void {
-    const { requests, nodeFacts } = this.#ledger.state
+    const { requests, nodeFacts } = this.#context.state
     const request = requests.get(id)
     if (nodeFacts.revoked.size === 0 || request?.state !== 'active') return
     this.#judge(request, [...distrustedSteps([request], (built) => this.#counts(built))], false)
@@ -70,31 +70,31 @@ export class RevocationHandler {
 
   /** Whether the result is trusted: its builder is not revoked, or built it before the cut-off time. */
   #counts({ by, atWall }: BuildProvenance): boolean {
-    const revoked = this.#ledger.state.nodeFacts.revoked.get(by)
+    const revoked = this.#context.state.nodeFacts.revoked.get(by)
     return revoked === undefined || atWall < revoked.sinceWall
   }
 
   /** Journals the revocation, and marks the jobs that lose a verification vote through it. */
   #disown({ node, by, sinceWall }: Pick<NodeRevokedRecord, 'node' | 'by' | 'sinceWall'>): void {
-    const { state, moment } = this.#ledger
+    const { state, eventTime } = this.#context
     const compared: Job[] = []
     for (const jobs of state.openJobs.values())
       for (const job of jobs)
         if (job.votes.some((vote) => vote.node.peerId === node.peerId) && !isAuditJob(job))
           compared.push(job)
-    this.#ledger.fact({ type: 'revoked', node, sinceWall, by, atWall: moment.wallMs })
-    for (const job of compared) this.#ledger.marks.job(job)
+    this.#context.fact({ type: 'revoked', node, sinceWall, by, atWall: eventTime.wallMs })
+    for (const job of compared) this.#context.marks.job(job)
   }
 
   /** Aborts the revoked node's attempts, wherever it is in the tree, and treats it as disconnected. */
   #cutOff(peerId: string): void {
-    const { state, nodes } = this.#ledger
-    const { attendance, relays, stores } = this.#parts
+    const { state, nodes } = this.#context
+    const { liveness, leaseForwarder, stores } = this.#parts
     const revoked = state.nodeFacts.revoked.get(peerId)
     if (revoked === undefined) return
     const entry = nodes.get(peerId)
     const note = `revoked by ${revoked.by}`
-    attendance.nodeDown(peerId, note)
+    liveness.nodeDown(peerId, note)
     if (entry !== undefined) {
       // Set the node's status note here, since `nodeDown` skips nodes that are already offline.
       entry.note = note
@@ -103,11 +103,11 @@ export class RevocationHandler {
       // A revoked node does not come back: no job waits for it.
       entry.environments = []
       entry.away = undefined
-      this.#ledger.marks.room.add(entry)
+      this.#context.marks.room.add(entry)
     }
     stores.gone(peerId)
     for (const attempt of [...state.attempts.loaded()]) this.#parts.attempts.endIfRevoked(attempt)
-    relays.handBack(peerId, revocationMessageOf(revoked))
+    leaseForwarder.handBack(peerId, revocationMessageOf(revoked))
   }
 
   /** Rebuilds the tainted steps that the request still needs, and only flags the rest. */
@@ -121,10 +121,10 @@ export class RevocationHandler {
     if (again.length > 0) this.#buildAgain(request, again)
     const fresh = rest.filter(([{ distrust }, { node }]) => distrust?.node !== node)
     if (fresh.length === 0) return
-    this.#ledger.fact(factOf(request, fresh, false))
+    this.#context.fact(factOf(request, fresh, false))
     const given = fresh.filter(([, { how }]) => how === 'given')
     if (request.state === 'active' && given.length > 0)
-      this.#ledger.notice(
+      this.#context.notice(
         request,
         `${this.#whoOf(given)}: what it made was submitted as a source, and is in ${namesOf(given)}: submit that with another one`,
       )
@@ -133,15 +133,15 @@ export class RevocationHandler {
   #buildAgain(request: Request, found: Found): void {
     const wasActive = request.state === 'active'
     const why = `${this.#whoOf(found)}: what it made, and what was built from that, is built again: ${namesOf(found.filter(([step]) => isBuiltOrRunning(step)))}`
-    this.#ledger.notice(request, why)
+    this.#context.notice(request, why)
     const steps = found.map(([step]) => step)
-    this.#parts.startOver.run({ request, steps, fact: factOf(request, found, true), why })
+    this.#parts.restarter.run({ request, steps, fact: factOf(request, found, true), why })
     // Other nodes may have been revoked since the request finished.
     if (!wasActive) this.renew(request.wire.id)
   }
 
   #whoOf([first]: Found): string {
-    const revoked = this.#ledger.state.nodeFacts.revoked.get(first?.[1].node ?? '')
+    const revoked = this.#context.state.nodeFacts.revoked.get(first?.[1].node ?? '')
     return revoked === undefined ? '' : `${revoked.node.name} was revoked by ${revoked.by}`
   }
 }

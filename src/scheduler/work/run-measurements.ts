@@ -1,19 +1,19 @@
 /** Uses the measurements of an ended attempt to update its node's speed and its requests' critical paths. */
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import { clampSpeed } from '../state/run-statistics.ts'
 import type { Attempt } from '../state/model.ts'
 import { NodeSpeeds } from '../nodes/node-speed.ts'
 
 export class RunMeasurements {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #criticalPaths: CriticalPaths
   readonly speeds = new NodeSpeeds()
 
-  constructor(ledger: SchedulerContext, criticalPaths: CriticalPaths) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, criticalPaths: CriticalPaths) {
+    this.#context = context
     this.#criticalPaths = criticalPaths
   }
 
@@ -26,7 +26,7 @@ export class RunMeasurements {
     const usage = finished?.usage ?? null
     if (usage === null) return {}
     const measured = finished?.measured
-    const node = this.#ledger.nodes.get(attempt.node.peerId)
+    const node = this.#context.nodes.get(attempt.node.peerId)
     // For a machine behind a relay, only its self-reported speed is known.
     const isDirect = node !== undefined && node.bundle === undefined
     const speed = clampSpeed(isDirect ? node.speed : (measured?.speed ?? 1))
@@ -34,7 +34,7 @@ export class RunMeasurements {
       const [step] = attempt.job.waiters
       if (step !== undefined) {
         const isEmulated = attempt.machine !== undefined
-        const expected = this.#ledger.state.estimates.of(step.derivation, isEmulated)
+        const expected = this.#context.state.estimates.of(step.derivation, isEmulated)
         // Emulated runs do not reflect the machine's speed.
         if (isDirect && !isEmulated) this.speeds.observed(node, usage.wallMs, expected)
         for (const waiter of attempt.job.waiters)

@@ -4,7 +4,7 @@ import type { SlotJob } from '../../wire/work/slot-leases.ts'
 import { fingerprintOfUserland, userlandSuitsStep } from '../match/userlands.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import type { ReportedDirectJob } from '../state/events.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { slotKindOfStep } from '../state/make-slot.ts'
 import {
   isAttemptLive,
@@ -36,17 +36,17 @@ interface Parts {
 }
 
 export class DirectJobRecorder {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   /** Processes a worker's job reports, ignoring those for slots that it does not run. */
   take(peerId: string, jobs: readonly ReportedDirectJob[]): void {
-    const { state } = this.#ledger
+    const { state } = this.#context
     const { sessions, unrecorded } = this.#parts
     for (const reported of jobs) {
       this.#cacheAfterCancel(peerId, reported)
@@ -59,7 +59,7 @@ export class DirectJobRecorder {
   }
 
   #takeOne(demand: SlotDemand, slot: Attempt, reported: ReportedDirectJob): void {
-    demand.reportedAtMs = this.#ledger.moment.nowMs
+    demand.reportedAtMs = this.#context.eventTime.nowMs
     const step = stepOf(demand, reported.name)
     const { early } = demand.session
     if (step !== undefined && !this.#isEarly(step)) this.#record(step, slot, reported)
@@ -71,13 +71,13 @@ export class DirectJobRecorder {
   /** Caches a result that arrives just after its request was cancelled, so that the next build gets a hit. */
   #cacheAfterCancel(peerId: string, { slot: id, name, finished, result }: ReportedDirectJob): void {
     if (result === undefined || finished?.outcome.kind !== 'built') return
-    const { state, moment } = this.#ledger
+    const { state, eventTime } = this.#context
     const slot = state.attempts.get(id) ?? state.stoppedSlots.get(id)
     const like = slot?.job.slot?.like
     if (slot === undefined || like?.request.state !== 'cancelled') return
     const { steps, endedAtWall = 0 } = like.request
     if (slot.state === 'lost' || executingNodeOf(slot).peerId !== peerId) return
-    const step = moment.wallMs > endedAtWall + AFTER_CANCEL_MS ? undefined : steps.get(name)
+    const step = eventTime.wallMs > endedAtWall + AFTER_CANCEL_MS ? undefined : steps.get(name)
     if (step?.phase !== 'cancelled' || slotKindOfStep(step) !== slotKindOfStep(like)) return
     const { job } = step
     if (
@@ -90,7 +90,7 @@ export class DirectJobRecorder {
     if (!isResultOfAttempt({ id: finished.attempt, action: actionIn(slot, job), job }, result))
       return
     job.keepsCached = true
-    this.#ledger.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
+    this.#context.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
   }
 
   /** Whether a worker's report must wait for the step's cache lookup. After a restart, jobs with side effects never do. */
@@ -118,7 +118,7 @@ export class DirectJobRecorder {
 
   /** Whether the worker is to stop a job that it has reported as running. */
   isUnwanted({ slot: id, name, running }: SlotJob): boolean {
-    const { attempts } = this.#ledger.state
+    const { attempts } = this.#context.state
     const attempt = running && attempts.get(running.attempt)
     if (attempt !== undefined) return attempt.state === 'cancelled'
     if (running !== undefined && this.#parts.unrecorded.isRefused(running.attempt)) return true
@@ -129,7 +129,7 @@ export class DirectJobRecorder {
   }
 
   #record(step: Step, slot: Attempt, reported: ReportedDirectJob): void {
-    const { state, nodes } = this.#ledger
+    const { state, nodes } = this.#context
     const { running, finished, result } = reported
     const id = (finished ?? running)?.attempt
     const node = nodes.get(slot.node.peerId)
@@ -150,7 +150,7 @@ export class DirectJobRecorder {
       this.#parts.outcomes.finish(node, { ...finished, runner: slot.runner }, result)
     } else if (running !== undefined) {
       if (attempt.state !== running.phase || running.fetched !== undefined)
-        for (const waiter of attempt.job.waiters) this.#ledger.show(waiter)
+        for (const waiter of attempt.job.waiters) this.#context.show(waiter)
       attempt.state = running.phase
       attempt.phases = running.phases
       attempt.waitsFor = running.waitsFor
@@ -171,10 +171,10 @@ export class DirectJobRecorder {
     if (!job.waiters.values().every((waiter) => userlandSuitsStep(userland, system, waiter))) return
     const action = actionIn(slot, job)
     if (action !== reported.action) return
-    const { wallMs } = this.#ledger.moment
+    const { wallMs } = this.#context.eventTime
     queues.remove(job)
     if (demand !== undefined && !sessions.demandOf.has(job)) sessions.demandOf.set(job, demand)
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'granted',
       job: job.id,
       attempt: id,
@@ -192,9 +192,9 @@ export class DirectJobRecorder {
       diskBytes: slot.diskBytes,
       atWall: Math.min(wallMs, Math.max(slot.startedAtWall, reported.startedAtWall)),
     })
-    bindUserland(this.#ledger, job.waiters, system, userland)
-    for (const other of this.#ledger.state.openJobs.get(job.key) ?? [])
-      this.#ledger.marks.jobs.add(other)
+    bindUserland(this.#context, job.waiters, system, userland)
+    for (const other of this.#context.state.openJobs.get(job.key) ?? [])
+      this.#context.marks.jobs.add(other)
   }
 }
 

@@ -8,7 +8,7 @@ import type { JobRefusalTracker } from '../nodes/refusals.ts'
 import { nodesWithoutSlotSupport } from '../nodes/slot-support.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { makeSlot, slotKindOfStep } from '../state/make-slot.ts'
 import { isAttemptLive, type Attempt, type Job, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -31,15 +31,15 @@ interface Parts {
 }
 
 export class SlotProvisioner {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   readonly #delayed = new DeadlineQueue<SlotDemand>()
   #madeCount = 0
   #settledVersion = 0
   #unable: { readonly version: number; readonly nodes: readonly NodeEntry[] } | undefined
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -48,12 +48,12 @@ export class SlotProvisioner {
   }
 
   tick(): void {
-    for (const demand of this.#delayed.takeDue(this.#ledger.moment.nowMs))
+    for (const demand of this.#delayed.takeDue(this.#context.eventTime.nowMs))
       this.#parts.sessions.marked.add(demand)
   }
 
   recover(): void {
-    const { state, marks, moment } = this.#ledger
+    const { state, marks, eventTime } = this.#context
     const { sessions, attempts } = this.#parts
     for (const attempt of state.attempts.values().filter(isAttemptLive)) {
       if (attempt.inSlot !== undefined && !state.attempts.has(attempt.inSlot))
@@ -63,23 +63,24 @@ export class SlotProvisioner {
       if (like === undefined || shape === undefined) continue
       const demand = sessions.demandFor(like, shape)
       sessions.demandOf.set(attempt.job, demand)
-      demand.serving.set(attempt, moment.nowMs)
+      demand.serving.set(attempt, eventTime.nowMs)
       marks.requests.add(like.request)
     }
   }
 
   /** Changes when a node connects, disconnects or reports other environments. */
   get #fleetVersion(): number {
-    const { fleetVersion, hostFilesVersion } = this.#ledger.marks
+    const { fleetVersion, hostFilesVersion } = this.#context.marks
     return fleetVersion + hostFilesVersion
   }
 
   /** Whether slots can currently be granted for this group of direct jobs. */
   isServed({ like, durableUntilMs, serving, request }: SlotDemand): boolean {
-    if (request.inParts?.isOpen !== true || this.#ledger.moment.nowMs < durableUntilMs) return false
+    if (request.inParts?.isOpen !== true || this.#context.eventTime.nowMs < durableUntilMs)
+      return false
     const version = this.#fleetVersion
     if (this.#unable?.version !== version)
-      this.#unable = { version, nodes: nodesWithoutSlotSupport(this.#ledger) }
+      this.#unable = { version, nodes: nodesWithoutSlotSupport(this.#context) }
     if (this.#unable.nodes.some((node) => environmentFitOf(requirementOf([like]), node).isPossible))
       return false
     return serving.size > 0 || this.#parts.builders.mayEverRun(requirementOf([like]))
@@ -89,13 +90,13 @@ export class SlotProvisioner {
   recall({ job, node }: Attempt): void {
     if (job.slot === undefined || job.slot.isRecalled) return
     job.slot.isRecalled = true
-    this.#ledger.tell(node)
+    this.#context.tell(node)
     this.look(job)
   }
 
   /** Handles the end of a slot, as reported by its worker or relay. */
   finished(slot: Attempt, { outcome }: FinishedAttempt): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const demand = this.#parts.sessions.demandOf.get(slot.job)
     const grantedMs = demand?.serving.get(slot)
     const hasDied = outcome.kind === 'infrastructure' && outcome.died === true
@@ -116,7 +117,7 @@ export class SlotProvisioner {
 
   /** Handles a slot's wait timeout. If no slot is serving, its jobs move to the queue, where their own limits apply. */
   overdue(job: Job): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     const demand = this.#parts.sessions.demandOf.get(job)
     job.waitingSinceMs = nowMs
     if (demand === undefined || demand.serving.size > 0) return
@@ -138,10 +139,10 @@ export class SlotProvisioner {
     }
     demand.waiting.delete(job)
     demand.session.poolsVersion += 1
-    this.#ledger.showRequest(demand.request)
+    this.#context.showRequest(demand.request)
     if (this.#takesJobs(slot)) {
       demand.leaving.delete(slot)
-      if (!demand.serving.has(slot)) demand.serving.set(slot, this.#ledger.moment.nowMs)
+      if (!demand.serving.has(slot)) demand.serving.set(slot, this.#context.eventTime.nowMs)
       return
     }
     demand.serving.delete(slot)
@@ -151,7 +152,7 @@ export class SlotProvisioner {
 
   #takesJobs(slot: Attempt): boolean {
     if (!isAttemptLive(slot) || slot.job.slot?.isRecalled === true || slot.isAway) return false
-    const node = this.#ledger.nodes.get(slot.node.peerId)
+    const node = this.#context.nodes.get(slot.node.peerId)
     // A worker that has not yet reconnected after the root's restart (empty `boot`) still runs jobs in its slots.
     return node === undefined || node.connected || node.boot === ''
   }
@@ -168,14 +169,14 @@ export class SlotProvisioner {
   startsNothing({ session, fenced }: SlotDemand, slot: Attempt): void {
     for (const jobs of [fenced, ...session.demands.values().map((other) => other.fenced)])
       for (const [job, slots] of jobs)
-        if (slots.delete(slot) && slots.size === 0) this.#ledger.marks.jobs.add(job)
+        if (slots.delete(slot) && slots.size === 0) this.#context.marks.jobs.add(job)
   }
 
   /** Requeues a request's waiting slots after its priority has changed. */
   reorder(request: Request): void {
     for (const { demands } of this.#parts.sessions.of(request))
       for (const { waiting } of demands.values())
-        for (const job of waiting) this.#ledger.marks.jobs.add(job)
+        for (const job of waiting) this.#context.marks.jobs.add(job)
   }
 
   recallAll(request: Request): void {
@@ -216,7 +217,7 @@ export class SlotProvisioner {
   }
 
   #supply(demand: SlotDemand): void {
-    const { state, marks, moment } = this.#ledger
+    const { state, marks, eventTime } = this.#context
     const { sessions, queues } = this.#parts
     const { waiting, serving, cleared } = demand
     const isServed = this.isServed(demand)
@@ -228,11 +229,11 @@ export class SlotProvisioner {
       queues.remove(job)
       state.closeSlot(job)
     }
-    if (moment.nowMs < demand.notBeforeMs) return this.#delayed.set(demand, demand.notBeforeMs)
+    if (eventTime.nowMs < demand.notBeforeMs) return this.#delayed.set(demand, demand.notBeforeMs)
     while (waiting.size < wanted) {
       const id = derivedId('j', `slot/${state.epoch}/${(this.#madeCount += 1)}`, 16)
       const job = makeSlot(id, demand.like, serving.size + waiting.size, demand.derivation)
-      job.waitingSinceMs = moment.nowMs
+      job.waitingSinceMs = eventTime.nowMs
       state.openSlot(job)
       waiting.add(job)
       sessions.demandOf.set(job, demand)

@@ -1,6 +1,6 @@
 /** Reruns steps because a user retried them or their results were invalidated. */
 import type { JournalRecord } from '../../wire/work/journal-records.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import type { StepJobLinker } from './steps.ts'
 import type { AttemptFinisher } from './attempts.ts'
@@ -13,11 +13,11 @@ interface Parts {
 }
 
 export class StepRestarter {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -36,9 +36,10 @@ export class StepRestarter {
     const wasActive = request.state === 'active'
     const left = new Set<Job>()
     for (const { phase, job } of steps) if (phase === 'open' && job !== undefined) left.add(job)
-    this.#ledger.fact(fact)
+    this.#context.fact(fact)
     this.#parts.criticalPaths.begun(request)
-    if (!wasActive) request.rootBytesBefore = this.#ledger.moment.ownBlobBytes - request.rootBytes
+    if (!wasActive)
+      request.rootBytesBefore = this.#context.eventTime.ownBlobBytes - request.rootBytes
     for (const job of left) this.#leave(job, why)
     for (const step of steps) this.#parts.steps.open(step)
   }

@@ -4,7 +4,7 @@ import { jobKey } from '../../wire/jobs/derivation.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Userland } from '../../wire/jobs/environment.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { PendingCacheLookups } from '../queue/lookups.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
@@ -43,13 +43,13 @@ const demandOf = ({ request, derivation, rebuild }: Step): string =>
   JSON.stringify([request.wire.id, derivation.needs, derivation.run.verify, rebuild])
 
 export class StepJobLinker {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
   /** For each shared job, one representative of each group of waiters with the same request and requirements. */
   readonly #demands = new WeakMap<Job, Map<string, Step>>()
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -64,33 +64,33 @@ export class StepJobLinker {
     const existing = this.#jobFor(step, key)
     const runs = allJobsOfStep(step).length
     const id = existing?.id ?? (runs === 0 ? step.id : derivedId('j', `${step.id}/${runs}`))
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'joined',
       request: request.wire.id,
       derivation: step.derivation.name,
       job: id,
       key,
     })
-    const job = this.#ledger.state.jobs.get(id)
+    const job = this.#context.state.jobs.get(id)
     if (job === undefined) return
-    step.joinedMs = this.#ledger.moment.nowMs
+    step.joinedMs = this.#context.eventTime.nowMs
     if (existing === undefined) {
       job.waitingSinceMs = step.joinedMs
-      if (!acceptsCachedResult(job)) this.#ledger.enqueue(job)
+      if (!acceptsCachedResult(job)) this.#context.enqueue(job)
       else {
         this.#parts.lookups.begun(job)
-        this.#ledger.ask({ type: 'lookup', job: id, key })
+        this.#context.ask({ type: 'lookup', job: id, key })
       }
       return
     }
     const demands = this.#demands.get(job) ?? new Map<string, Step>()
     this.#demands.set(job, demands.set(demandOf(step), step))
     const [vote] = job.votes
-    if (vote !== undefined) bindUserland(this.#ledger, [step], vote.system, vote.userland)
+    if (vote !== undefined) bindUserland(this.#context, [step], vote.system, vote.userland)
     const live = job.attempts.find(isAttemptLive)
     if (live !== undefined) {
-      bindUserland(this.#ledger, [step], live.system, live.userland)
-      this.#ledger.tell(live.node)
+      bindUserland(this.#context, [step], live.system, live.userland)
+      this.#context.tell(live.node)
     }
   }
 
@@ -98,13 +98,13 @@ export class StepJobLinker {
   #jobFor(step: Step, key: Digest): Job | undefined {
     const running = this.runningJobFor(step, key)
     if (running !== undefined) return running
-    for (const job of this.#ledger.state.openJobs.get(key) ?? [])
+    for (const job of this.#context.state.openJobs.get(key) ?? [])
       if (this.#canJoin(step, job)) return job
     return undefined
   }
 
   runningJobFor(step: Step, key: Digest): Job | undefined {
-    for (const job of this.#ledger.state.openJobs.get(key) ?? [])
+    for (const job of this.#context.state.openJobs.get(key) ?? [])
       if (job.phase === 'leased' && this.#canJoin(step, job)) return job
     return undefined
   }
@@ -146,7 +146,7 @@ export class StepJobLinker {
   mayUse(step: Step, { userland, builder: { system } }: ActionResult): boolean {
     if (!userlandSuitsStep(userland, system, step)) return false
     // With no workers online, use any cached result; uncached steps must wait anyway.
-    const hasWorkers = this.#ledger.nodes
+    const hasWorkers = this.#context.nodes
       .values()
       .some((node) => node.connected && node.environments.length > 0)
     return !hasWorkers || this.isServed(step, system, userland)
@@ -159,13 +159,13 @@ export class StepJobLinker {
     const merged = mergeUserlands(bound, userland)
     // The request already depends on exactly this userland, so using it adds no restriction.
     if (bound !== undefined && countOf(merged) === countOf(bound)) return true
-    const { nodes, isRecovering } = this.#ledger
+    const { nodes, isRecovering } = this.#context
     return (
       // After a restart, the node that built the result may be about to reconnect.
       (isRecovering ||
         nodes
           .values()
-          .some((node) => this.#ledger.isHere(node) && mayHaveUserland(node, system, merged))) &&
+          .some((node) => this.#context.isHere(node) && mayHaveUserland(node, system, merged))) &&
       this.#suits(step, system, merged)
     )
   }
@@ -202,7 +202,7 @@ export class StepJobLinker {
     // Ignore programs that no suitable node has: giving the step its own job would not provide them either.
     const wished = new Set(queues.wishesOf([step]).programs)
     const programs = declared.filter((program) => wished.has(program))
-    const { nodes, isRecovering } = this.#ledger
+    const { nodes, isRecovering } = this.#context
     return (
       // After a restart, a node with the programs may be about to reconnect.
       isRecovering ||
@@ -218,7 +218,7 @@ export class StepJobLinker {
 
   /** Makes the step wait for its inputs again. Its job is abandoned if no other step needs it. */
   reopen(step: Step): void {
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'reopened',
       request: step.request.wire.id,
       derivation: step.derivation.name,
@@ -229,12 +229,12 @@ export class StepJobLinker {
   rewind(producer: Step, what: string): boolean {
     if (producer.rewinds >= REWINDS_MAX) return false
     const { request } = producer
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'rewound',
       request: request.wire.id,
       derivation: producer.derivation.name,
     })
-    this.#ledger.notice(
+    this.#context.notice(
       request,
       `an output of ${producer.derivation.name} was lost (${what}); it is built again, ${producer.rewinds} of ${REWINDS_MAX}`,
     )
@@ -243,7 +243,7 @@ export class StepJobLinker {
   }
 
   lost(requestId: string, derivation: string): void {
-    const step = this.#ledger.state.requests.get(requestId)?.steps.get(derivation)
+    const step = this.#context.state.requests.get(requestId)?.steps.get(derivation)
     if (step === undefined || step.phase !== 'done' || step.request.state === 'cancelled') return
     this.replace(step, 'asked for after the request was done')
   }
@@ -252,7 +252,7 @@ export class StepJobLinker {
   replace(step: Step, what: string): void {
     if (this.rewind(step, what)) return
     const notice = `an output of ${step.derivation.name} was lost again and is not built more than ${REWINDS_MAX} times`
-    if (!step.request.notices.includes(notice)) this.#ledger.notice(step.request, notice)
+    if (!step.request.notices.includes(notice)) this.#context.notice(step.request, notice)
   }
 }
 

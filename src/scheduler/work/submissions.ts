@@ -1,6 +1,6 @@
 /** Accepts requests and their parts, and handles later client actions such as cancel and detach. */
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { ProgramSearch } from './program-search.ts'
 import type { StepJobLinker } from './steps.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
@@ -25,16 +25,16 @@ interface Parts {
 }
 
 export class Submissions {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
   whyFull(wire: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
-    return admissionRefusalOf(this.#ledger.state.active, wire)
+    return admissionRefusalOf(this.#context.state.active, wire)
   }
 
   /** Whether every derivation matches some known node, including its programs and ignoring current load. */
@@ -46,7 +46,7 @@ export class Submissions {
   }
 
   submit(wire: RequestWire): void {
-    const { state } = this.#ledger
+    const { state } = this.#context
     if (state.requestOrPart(wire.id) !== undefined) return
     // Drop `audits`: only the coordinator itself may create audit requests.
     const { audits: _audits, partOf, session, sessionJobs, ...asked } = wire
@@ -56,12 +56,12 @@ export class Submissions {
     }
     const to = requestForPart(state, asked, partOf)
     // Only the root grants slots, since workers report them there; any other coordinator ignores the session.
-    const part = session === undefined || this.#ledger.hasParents ? asked : { ...asked, session }
+    const part = session === undefined || this.#context.hasParents ? asked : { ...asked, session }
     if (to.kind === 'new') this.#accept({ ...part, id: to.id }, wire.id)
     else if (to.kind === 'open') this.#add(to.request, part, to.graph)
     // Record the part anyway: a client that missed the response will look it up by id.
     else if ((to.request.inParts?.partIds.length ?? 0) < PARTS_MAX)
-      this.#ledger.fact({ type: 'added', request: to.request.wire.id, part: wire.id })
+      this.#context.fact({ type: 'added', request: to.request.wire.id, part: wire.id })
     const request = state.requestOrPart(wire.id)
     const ref = sessionOf(part)
     if (ref !== undefined && request?.inParts?.isOpen === true)
@@ -69,10 +69,10 @@ export class Submissions {
   }
 
   #accept(wire: RequestWire, part?: string): void {
-    this.#ledger.fact({ type: 'accepted', request: wire, ...(part === undefined ? {} : { part }) })
-    const request = this.#ledger.state.requests.get(wire.id)
+    this.#context.fact({ type: 'accepted', request: wire, ...(part === undefined ? {} : { part }) })
+    const request = this.#context.state.requests.get(wire.id)
     if (request === undefined) return
-    request.rootBytesBefore = this.#ledger.moment.ownBlobBytes
+    request.rootBytesBefore = this.#context.eventTime.ownBlobBytes
     if (part !== undefined) this.#parts.openRequests.heard(request, wire.entry.peerId)
     this.#parts.criticalPaths.begun(request)
     this.#parts.programSearch.prepare([...request.steps.values()])
@@ -82,7 +82,7 @@ export class Submissions {
     const { id: part, entry } = wire
     const session = sessionOf(wire)
     const graph = derivations.length === 0 ? {} : { graph: { derivations, wanted } }
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'added',
       request: request.wire.id,
       part,
@@ -97,20 +97,20 @@ export class Submissions {
   }
 
   cancel(id: string): void {
-    const request = this.#ledger.state.requests.get(id)
+    const request = this.#context.state.requests.get(id)
     if (request?.state === 'active') this.#parts.requests.close(request, 'cancelled')
   }
 
   left(id: string): void {
-    const request = this.#ledger.state.requests.get(id)
+    const request = this.#context.state.requests.get(id)
     if (request?.takesCopy !== true) return
-    this.#ledger.fact({ type: 'left', request: id })
+    this.#context.fact({ type: 'left', request: id })
   }
 
   detachable(id: string): void {
-    const request = this.#ledger.state.requests.get(id)
+    const request = this.#context.state.requests.get(id)
     if (request === undefined || request.detachable) return
-    this.#ledger.fact({ type: 'detachable', request: id })
+    this.#context.fact({ type: 'detachable', request: id })
     // The sources are now on a store node, so more nodes may be able to fetch them.
     this.#parts.reach.refresh()
   }

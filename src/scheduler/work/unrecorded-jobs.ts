@@ -5,7 +5,7 @@
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { jobKey, resolveDerivation } from '../../wire/jobs/derivation.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import { executingNodeOf, type Attempt, type Request, type Step } from '../state/model.ts'
 import type { Session } from './sessions.ts'
 
@@ -27,25 +27,25 @@ const attemptOf = ({ finished, running }: SlotJob): string | undefined =>
   (finished ?? running)?.attempt
 
 export class UnrecordedJobs {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   /** By attempt id, in the order of their deadlines. */
   readonly #waiting = new BoundedMap<string, Waiting>(WAITING_MAX, (_, job) => this.#judge([job]))
   readonly #refused = new BoundedMap<string, true>(REFUSED_MAX)
   /** Not after the first deadline. */
   nextDeadlineMs = Number.POSITIVE_INFINITY
 
-  constructor(ledger: SchedulerContext) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext) {
+    this.#context = context
   }
 
   /** Call after each try to record a report as an attempt. */
   note(slot: Attempt, reported: SlotJob, session: Session | undefined): void {
-    const { state, moment } = this.#ledger
+    const { state, eventTime } = this.#context
     const id = attemptOf(reported)
     if (id === undefined) return
     if (state.attempts.has(id)) this.#waiting.delete(id)
     else if (!this.#waiting.has(id) && !this.#refused.has(id)) {
-      const dueAtMs = moment.nowMs + SUBMIT_MS
+      const dueAtMs = eventTime.nowMs + SUBMIT_MS
       this.#waiting.set(id, {
         id,
         slot,
@@ -63,7 +63,7 @@ export class UnrecordedJobs {
   }
 
   tick(): void {
-    const { nowMs } = this.#ledger.moment
+    const { nowMs } = this.#context.eventTime
     if (nowMs < this.nextDeadlineMs) return
     const due: Waiting[] = []
     for (const job of this.#waiting.values()) {
@@ -83,7 +83,7 @@ export class UnrecordedJobs {
       if (jobs.length === 0) continue
       for (const { id } of jobs) this.#refused.set(id, true)
       const { id, user } = request.wire
-      this.#ledger.ask({
+      this.#context.ask({
         type: 'unrecorded',
         request: id,
         user,

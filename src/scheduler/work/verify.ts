@@ -8,7 +8,7 @@
 import type { VoteWire } from '../../wire/work/journal-records.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { FinishedAttempt } from '../../wire/work/work-messages.ts'
-import type { SchedulerContext } from '../state/ledger.ts'
+import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { BuilderAvailability } from '../queue/builders.ts'
 import type { StepResultAssigner } from './pins.ts'
 import type { AttemptFinisher } from './attempts.ts'
@@ -46,7 +46,7 @@ const OWN_FAILURES: readonly Failed['code'][] = ['MESH0401', 'MESH0403', 'MESH04
 
 interface Parts {
   readonly builders: BuilderAvailability
-  readonly pins: StepResultAssigner
+  readonly resultAssigner: StepResultAssigner
   readonly attempts: AttemptFinisher
   readonly endedAudits: AuditFinisher
   readonly divergences: DivergenceRecorder
@@ -54,11 +54,11 @@ interface Parts {
 }
 
 export class BuildVerifier {
-  readonly #ledger: SchedulerContext
+  readonly #context: SchedulerContext
   readonly #parts: Parts
 
-  constructor(ledger: SchedulerContext, parts: Parts) {
-    this.#ledger = ledger
+  constructor(context: SchedulerContext, parts: Parts) {
+    this.#context = context
     this.#parts = parts
   }
 
@@ -72,15 +72,15 @@ export class BuildVerifier {
     const isStuck = !this.#couldGoOn(job, result, votes)
     if (isStuck && this.#parts.builders.areEnough([...job.waiters], undefined)) return
     for (const vote of votes.slice(0, job.votesWanted))
-      this.#ledger.fact({ type: 'voted', job: job.id, vote })
+      this.#context.fact({ type: 'voted', job: job.id, vote })
     const enough = [...job.waiters].filter((step) => votesWantedBy(step) <= job.votes.length)
-    this.#parts.pins.pinAll(job, enough, result, true, job.votes.length)
-    bindUserland(this.#ledger, job.waiters, result.builder.system, result.userland)
+    this.#parts.resultAssigner.pinAll(job, enough, result, true, job.votes.length)
+    bindUserland(this.#context, job.waiters, result.builder.system, result.userland)
   }
 
   /** Returns the votes of all nodes known to have produced the cached result. */
   #storedVotes(result: ActionResult): readonly VoteWire[] {
-    const agreed = this.#ledger.state.comparisons.agreements.get(result.action)
+    const agreed = this.#context.state.comparisons.agreements.get(result.action)
     const [first] = agreed ?? []
     const isSame =
       first?.outputs !== undefined &&
@@ -104,7 +104,7 @@ export class BuildVerifier {
     const { job } = attempt
     const { attempts } = this.#parts
     const runner = executingNodeOf(attempt)
-    const { wallMs } = this.#ledger.moment
+    const { wallMs } = this.#context.eventTime
     const vote = { ...voteOf(runner, result), atWall: wallMs }
     const [first] = job.votes
     if (hasVoted(job, vote) || (first !== undefined && first.action !== vote.action)) {
@@ -117,14 +117,14 @@ export class BuildVerifier {
         )
       return
     }
-    this.#ledger.fact({ type: 'voted', job: job.id, vote })
-    this.#ledger.ask({ type: 'found', peerId: runner.peerId, result })
+    this.#context.fact({ type: 'voted', job: job.id, vote })
+    this.#context.ask({ type: 'found', peerId: runner.peerId, result })
     attempts.end(attempt, 'done', null, finished)
     const isComplete =
       job.votes.length >= job.votesWanted && firstDifferingVote(job.votes) === undefined
     const isForOthers = !isAuditJob(job) && isCacheable(job)
     if (isComplete && finished.outcome.kind === 'built' && isForOthers)
-      this.#ledger.ask({
+      this.#context.ask({
         type: 'commit',
         peerId: runner.peerId,
         result,
@@ -150,7 +150,7 @@ export class BuildVerifier {
       outputs: null,
       error,
       log,
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     }
     if (hasVoted(job, vote)) {
       // A relay may report a machine that has already voted; do not count it twice.
@@ -158,7 +158,7 @@ export class BuildVerifier {
       this.#parts.attempts.end(attempt, 'lost', said, finished)
       return true
     }
-    this.#ledger.fact({ type: 'voted', job: job.id, vote })
+    this.#context.fact({ type: 'voted', job: job.id, vote })
     this.#parts.attempts.end(attempt, 'failed', error, finished)
     this.#diverge(job, outcome.logTail)
     return true
@@ -186,10 +186,10 @@ export class BuildVerifier {
       return
     }
     if (votes.length > 1 && isCacheable(job))
-      this.#ledger.fact({ type: 'verified', action: first.action, votes: [...votes] })
+      this.#context.fact({ type: 'verified', action: first.action, votes: [...votes] })
     const { action, outputs, userland, log, node, system } = first
     const made = { action, outputs, userland, exitCode: 0, log, builder: { ...node, system } }
-    this.#parts.pins.pinAll(job, takers, made, false, votes.length)
+    this.#parts.resultAssigner.pinAll(job, takers, made, false, votes.length)
     if (job.waiters.size === 0) this.#endOthers(job, 'enough nodes have built it')
   }
 
@@ -209,14 +209,14 @@ export class BuildVerifier {
       this.#parts.endedAudits.compared(job, dissenter.outputs === null ? 'failed' : 'different')
       return
     }
-    this.#ledger.fact({
+    this.#context.fact({
       type: 'diverged',
       job: job.id,
       name: waiter.derivation.name,
       request: waiter.request.wire.id,
       found: 'verify',
       votes: [...votes],
-      atWall: this.#ledger.moment.wallMs,
+      atWall: this.#context.eventTime.wallMs,
     })
     this.#parts.divergences.keep([first, dissenter])
     for (const step of waiters)

@@ -9,7 +9,7 @@ import { mapLimited } from '../../io/async/map-limited.ts'
 import {
   decodeRecord,
   packHeaderBytesOf,
-  Hold,
+  BucketHold,
   PackHeader,
   packKey,
   parseKey,
@@ -29,7 +29,7 @@ export interface ListedHold {
   readonly key: string
   readonly digest: Digest
   /** The parsed hold; undefined if its object is corrupt or unreadable. */
-  readonly hold: Hold | undefined
+  readonly hold: BucketHold | undefined
 }
 
 interface ViewDeps {
@@ -123,7 +123,8 @@ export class BucketView implements BucketContents {
       listedHolds,
       READS_AT_ONCE,
       async ({ key, digest, sizeBytes }) => {
-        const hold = this.holds.get(key)?.hold ?? (await this.#read(Hold, key, sizeBytes, signal))
+        const hold =
+          this.holds.get(key)?.hold ?? (await this.#read(BucketHold, key, sizeBytes, signal))
         return hold === 'absent'
           ? []
           : [{ key, digest, hold: hold === 'unusable' ? undefined : hold }]

@@ -6,7 +6,7 @@ import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import {
   encodeRecord,
-  Hold,
+  BucketHold,
   HOLD_PACKS_MAX,
   holdKey,
   isPackForHold,
@@ -90,7 +90,7 @@ export class BucketWriter {
 
   /** Protects blobs from collection. Throws MESH0501 if a blob is unavailable, and MESH0512 if they do not fit. */
   async hold(
-    wanted: Omit<Hold, 'packs'>,
+    wanted: Omit<BucketHold, 'packs'>,
     refs: readonly BlobRef[],
     signal: AbortSignal,
   ): Promise<void> {
@@ -119,7 +119,7 @@ export class BucketWriter {
         label: wanted.label.toWellFormed().replaceAll('\0', ' '),
         packs: [...packs],
       }
-      await objects.put(key, [encodeRecord(Hold, hold)], signal)
+      await objects.put(key, [encodeRecord(BucketHold, hold)], signal)
       await view.refresh(signal)
       if (this.isSound({ key, digest: wanted.digest, hold })) return
     }

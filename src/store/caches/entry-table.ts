@@ -15,7 +15,7 @@
  */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import type { CatalogCache, Usage } from '../../wire/caches/cache-catalog.ts'
+import type { CatalogCache, CacheUsage } from '../../wire/caches/cache-catalog.ts'
 import { CacheEntry, INLINE_BATCH_BYTES_MAX } from '../../wire/caches/cache-messages.ts'
 import { decodeObject, encodePooled } from '../../wire/codec/cbor.ts'
 import { digestFromBytes, type Digest } from '../../wire/core/digest.ts'
@@ -55,7 +55,7 @@ const numberIn = (bytes: Uint8Array | undefined, at = 0): number =>
     ? 0
     : new DataView(bytes.buffer, bytes.byteOffset).getFloat64(at * NUMBER_BYTES)
 const sortable = (value: number): string => numbers(value).toString('latin1')
-const usageIn = (bytes: Uint8Array | undefined): Usage => ({
+const usageIn = (bytes: Uint8Array | undefined): CacheUsage => ({
   entries: numberIn(bytes),
   bytes: numberIn(bytes, 1),
 })
@@ -238,11 +238,11 @@ class EntryTable implements AsyncDisposable {
     return Math.min(total, Math.max(0, this.head - after))
   }
 
-  usageOf(cache: string): Usage {
+  usageOf(cache: string): CacheUsage {
     return usageIn(this.#rows.get(`t${cache}`))
   }
 
-  async writersOf(cache: string, countMax: number): Promise<(Usage & { writer: string })[]> {
+  async writersOf(cache: string, countMax: number): Promise<(CacheUsage & { writer: string })[]> {
     const prefix = `w${cache}`
     return (await this.#rows.range({ prefix, countMax })).map(([row, usage]) => ({
       writer: Buffer.from(row.slice(prefix.length), 'latin1').toString(),

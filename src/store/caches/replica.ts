@@ -1,7 +1,7 @@
 /** Reads and writes this node's replica of the caches' index, and keeps each cache within its quota. */
 import type { Clock, Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { CatalogCache } from '../../wire/caches/cache-catalog.ts'
 import type { CacheEntry, EntryQuery, KeyedValue } from '../../wire/caches/cache-messages.ts'
 import type { Digest } from '../../wire/core/digest.ts'
@@ -19,7 +19,7 @@ const INLINE_USE_MS = 10 * 60_000
 interface ReplicaDeps {
   readonly clock: Clock
   readonly table: EntryTable
-  readonly scope: Pick<LocalCacheSet, 'held'>
+  readonly cacheSet: Pick<LocalCacheSet, 'held'>
 }
 
 export class Replica implements AsyncDisposable {
@@ -105,12 +105,12 @@ export class Replica implements AsyncDisposable {
 
   /** Merges local or replicated entries, and evicts down to the quota. Throws MESH0503. */
   async merge(entries: readonly CacheEntry[]): Promise<void> {
-    const { table, scope } = this.#deps
+    const { table, cacheSet } = this.#deps
     const { head } = table
     await this.#write(entries)
     if (table.head === head) return
     for (const id of new Set(entries.map(({ cache }) => cache))) {
-      const cache = scope.held.get(id)
+      const cache = cacheSet.held.get(id)
       if (cache === undefined || table.usageOf(id).bytes <= cache.quotaBytes) continue
       if (isBuiltIn(cache)) this.#trimInBackground(cache)
       else await this.trim(cache)
@@ -129,9 +129,9 @@ export class Replica implements AsyncDisposable {
   }
 
   async #write(entries: readonly CacheEntry[]): Promise<void> {
-    const { table, scope } = this.#deps
+    const { table, cacheSet } = this.#deps
     try {
-      await table.merge(entries, scope.held)
+      await table.merge(entries, cacheSet.held)
       this.problem = undefined
     } catch (error) {
       this.problem = messageOf(error)

@@ -35,7 +35,7 @@ const LAST = '\xff'.repeat(64)
 
 export class RowStore implements AsyncDisposable {
   readonly #db: Database
-  readonly #healer: LevelReopener
+  readonly #reopener: LevelReopener
   #waiting: ((rows: RowTransaction) => void)[] = []
   /** The write that the waiting transactions will be part of. */
   #next: Promise<void> | undefined
@@ -43,12 +43,12 @@ export class RowStore implements AsyncDisposable {
 
   constructor(db: Database) {
     this.#db = db
-    this.#healer = new LevelReopener(db)
+    this.#reopener = new LevelReopener(db)
   }
 
   /** Reads a committed row. */
   get(key: string): Uint8Array | undefined {
-    this.#healer.check()
+    this.#reopener.check()
     try {
       return this.#db.getSync(bytesOf(key))
     } catch (error) {
@@ -57,7 +57,7 @@ export class RowStore implements AsyncDisposable {
   }
 
   async range({ prefix, after, countMax }: RowRange): Promise<[string, Uint8Array][]> {
-    this.#healer.check()
+    this.#reopener.check()
     const from = after === undefined ? { gte: bytesOf(prefix) } : { gt: bytesOf(after) }
     const options = { ...from, lt: bytesOf(prefix + LAST), limit: countMax, fillCache: false }
     try {
@@ -88,7 +88,7 @@ export class RowStore implements AsyncDisposable {
     }
     for (const change of changes) change(rows)
     if (changed.size === 0) return
-    await this.#healer
+    await this.#reopener
       .write(() => {
         const batch = this.#db.batch()
         for (const [key, value] of changed)

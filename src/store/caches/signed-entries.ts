@@ -44,7 +44,7 @@ export interface SignedEntriesDeps {
   readonly signer: Signer
   readonly table: EntryTable
   readonly replica: Replica
-  readonly scope: LocalCacheSet
+  readonly cacheSet: LocalCacheSet
   readonly keepers: RemoteReplicas
   readonly beforeWrite: () => Promise<void>
 }
@@ -68,7 +68,7 @@ export class SignedEntries {
   ) {
     this.#deps = deps
     this.#kind = kind
-    this.#own = deps.scope.own[kind]
+    this.#own = deps.cacheSet.own[kind]
     this.#isSound = isSound
   }
 
@@ -82,8 +82,8 @@ export class SignedEntries {
 
   /** Returns verified entries, newest first, at most one per key and cache. */
   async find(query: EntryQuery, how = { mayWait: true }): Promise<InlineEntry[]> {
-    const { scope, keepers } = this.#deps
-    const root = scope.root?.[this.#kind]
+    const { cacheSet, keepers } = this.#deps
+    const root = cacheSet.root?.[this.#kind]
     return this.findWith(query, root === undefined ? [] : await keepers.find(root.id, query, how))
   }
 
@@ -91,7 +91,7 @@ export class SignedEntries {
   async findWith(query: EntryQuery, received: readonly CacheEntry[]): Promise<InlineEntry[]> {
     if (this.unmigrated !== undefined) await this.adopt(this.unmigrated(query))
     const found = new Map<string, InlineEntry>()
-    for (const cache of new Set([this.#own, this.#deps.scope.root?.[this.#kind] ?? this.#own]))
+    for (const cache of new Set([this.#own, this.#deps.cacheSet.root?.[this.#kind] ?? this.#own]))
       for (const entry of [...this.#stored(cache, query), ...received]) {
         const name = entry.cache + entry.key
         const isLater = entry.writtenAtWallMs > (found.get(name)?.writtenAtWallMs ?? -1)
@@ -102,9 +102,9 @@ export class SignedEntries {
   }
 
   #stored(cache: BuiltInCache, query: EntryQuery): CacheEntry[] {
-    const { scope, replica } = this.#deps
+    const { cacheSet, replica } = this.#deps
     try {
-      return scope.held.has(cache.id) ? replica.find(cache, query) : []
+      return cacheSet.held.has(cache.id) ? replica.find(cache, query) : []
     } catch (error) {
       this.#survive(error)
       return []

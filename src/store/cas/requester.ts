@@ -60,7 +60,7 @@ export class CasRequester implements BlobSource {
   readonly #sender: Sender
   readonly #supports: (feature: string) => Promise<boolean>
   readonly #window = new WeightedSemaphore({ bytesMax: ASKED_BYTES_MAX })
-  readonly #slots = new WeightedSemaphore({ bytesMax: REQUESTS_MAX })
+  readonly #semaphore = new WeightedSemaphore({ bytesMax: REQUESTS_MAX })
   readonly #gets = new Map<number, PendingGet>()
   readonly #haves = new PendingReplies<HaveReply>()
   readonly #lists = new PendingReplies<ChunksReply>()
@@ -208,17 +208,17 @@ export class CasRequester implements BlobSource {
     const byteCount = ranges.reduce((sum, { length }) => sum + length, 0)
     signal.throwIfAborted()
     if (mayWait) {
-      await this.#slots.acquire(1, signal)
+      await this.#semaphore.acquire(1, signal)
       try {
         await this.#window.acquire(byteCount, signal)
       } catch (error) {
-        this.#slots.release(1)
+        this.#semaphore.release(1)
         throw error
       }
     } else {
-      if (!this.#slots.tryAcquire(1)) return undefined
+      if (!this.#semaphore.tryAcquire(1)) return undefined
       if (!this.#window.tryAcquire(byteCount)) {
-        this.#slots.release(1)
+        this.#semaphore.release(1)
         return undefined
       }
     }
@@ -228,7 +228,7 @@ export class CasRequester implements BlobSource {
       wait: (promise) => this.#wait(promise),
       taken: (count) => this.#window.release(count),
       closed: (isComplete) => {
-        this.#slots.release(1)
+        this.#semaphore.release(1)
         this.#gets.delete(id)
         if (!isComplete && this.#ended === undefined) this.#sender.send({ type: 'cancel', id })
       },
@@ -309,7 +309,7 @@ export class CasRequester implements BlobSource {
     signal: AbortSignal,
     wait: (answer: Promise<T>) => Promise<T>,
   ): Promise<T> {
-    await this.#slots.acquire(1, signal)
+    await this.#semaphore.acquire(1, signal)
     const id = this.#newId()
     try {
       if (this.#ended !== undefined) throw this.#ended
@@ -318,7 +318,7 @@ export class CasRequester implements BlobSource {
       return await wait(answer)
     } finally {
       replies.forget(id)
-      this.#slots.release(1)
+      this.#semaphore.release(1)
     }
   }
 

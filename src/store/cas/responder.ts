@@ -57,7 +57,7 @@ export class CasResponder {
   readonly #peerId: string
   readonly #log: Logger
   readonly #unpacks: () => boolean
-  readonly #packer = new PieceCompressor()
+  readonly #compressor = new PieceCompressor()
   readonly #open = new Map<number, Open>()
   /** The round-robin queue. A lane holds all requests for one large blob, or a single other request. */
   readonly #lanes = new Map<string, Open[]>()
@@ -179,7 +179,7 @@ export class CasResponder {
     if (this.#open.get(id) !== request) return []
     const isLast = piece.byteLength < DATA_BYTES_MAX
     if (isLast) this.#remove(request)
-    const packed = this.#unpacks() ? this.#packer.pack(piece) : undefined
+    const packed = this.#unpacks() ? this.#compressor.pack(piece) : undefined
     const bytes = new Uint8Array(packed ?? piece)
     return [
       encodeCasMessage({
@@ -250,7 +250,7 @@ export class CasResponder {
 
   #encode(pieces: readonly DataPiece[]): Uint8Array {
     const frame = encodeData(pieces)
-    const packed = this.#unpacks() ? this.#packer.pack(frame.subarray(1)) : undefined
+    const packed = this.#unpacks() ? this.#compressor.pack(frame.subarray(1)) : undefined
     return packed === undefined ? frame : encodeCompressedData(packed)
   }
 

@@ -68,7 +68,7 @@ class StoreChunkIndex implements ChunkIndex {
   readonly #log: Logger
   readonly #table: ChunkTable
   readonly #making = new Map<Digest, Promise<Uint8Array | undefined>>()
-  readonly #room = new WeightedSemaphore({ bytesMax: LISTS_AT_ONCE })
+  readonly #semaphore = new WeightedSemaphore({ bytesMax: LISTS_AT_ONCE })
   readonly #queued = new BoundedMap<Digest, true>(LISTS_QUEUED_MAX)
   readonly #skipped = new Set<Digest>()
   readonly #closing = new AbortController()
@@ -112,7 +112,7 @@ class StoreChunkIndex implements ChunkIndex {
   async #make(blob: Digest): Promise<Uint8Array | undefined> {
     const size = await this.#store.sizeOf(blob)
     if (size === undefined || !isChunked(size)) return undefined
-    await this.#room.acquire(1, this.#closing.signal)
+    await this.#semaphore.acquire(1, this.#closing.signal)
     try {
       const chunks = await this.#chunksOf(blob)
       const last = chunks?.at(-1)
@@ -131,7 +131,7 @@ class StoreChunkIndex implements ChunkIndex {
       if ((await this.#store.sizeOf(blob)) === undefined) return undefined
       throw error
     } finally {
-      this.#room.release(1)
+      this.#semaphore.release(1)
     }
   }
 

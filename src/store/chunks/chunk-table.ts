@@ -35,7 +35,7 @@ export async function openChunkTable(
 
 export class ChunkTable {
   readonly #db: Database
-  readonly #healer: LevelReopener
+  readonly #reopener: LevelReopener
   readonly #chunksMax: number
   #chunkCount = 0
   /** Sequence number of the oldest stored chunk list; lists are numbered in insertion order. */
@@ -45,7 +45,7 @@ export class ChunkTable {
 
   private constructor(db: Database, chunksMax: number) {
     this.#db = db
-    this.#healer = new LevelReopener(db)
+    this.#reopener = new LevelReopener(db)
     this.#chunksMax = chunksMax
   }
 
@@ -113,7 +113,7 @@ export class ChunkTable {
   }
 
   #write(changes: Change[]): Promise<void> {
-    return this.#healer.write(() => this.#db.batch(changes))
+    return this.#reopener.write(() => this.#db.batch(changes))
   }
 
   async #put(list: ChunkList, encoded: Uint8Array): Promise<void> {

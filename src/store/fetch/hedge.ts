@@ -21,7 +21,7 @@ export interface WinningResponse<T> {
 }
 
 type Outcome<T> =
-  | { readonly kind: 'begun'; readonly begun: WinningResponse<T> }
+  | { readonly kind: 'begun'; readonly winning: WinningResponse<T> }
   | {
       readonly kind: 'refused'
       readonly source: BlobSource
@@ -42,7 +42,7 @@ interface Running<T> {
  */
 export async function hedgedFetch<T>(
   deps: Deps,
-  trail: Pick<SourceQueue, 'next' | 'note' | 'outrun'>,
+  sourceQueue: Pick<SourceQueue, 'next' | 'note' | 'outrun'>,
   open: (source: BlobSource, signal: AbortSignal) => Promise<AsyncIterable<T> | undefined>,
   { signal, isBlob = true }: { readonly signal: AbortSignal; readonly isBlob?: boolean },
 ): Promise<WinningResponse<T> | undefined> {
@@ -58,7 +58,7 @@ export async function hedgedFetch<T>(
     for (;;) {
       signal.throwIfAborted()
       if (wantsNext && !isAtEnd && candidate === undefined) {
-        candidate = trail
+        candidate = sourceQueue
           .next(
             () => clock.nowMs(),
             () => !isOver,
@@ -95,19 +95,19 @@ export async function hedgedFetch<T>(
           wantsNext = true
           isAtEnd = false
           signal.throwIfAborted()
-          trail.note(source, error?.message ?? SOURCE_LACKS_BLOB)
+          sourceQueue.note(source, error?.message ?? SOURCE_LACKS_BLOB)
           if (error === undefined) break
           if (isBlob) health.noteBroken(source, error, clock.nowMs())
           else health.note(source, error.reason, clock.nowMs(), error.message)
           break
         }
         case 'begun':
-          running.delete(outcome.begun.source)
+          running.delete(outcome.winning.source)
           for (const [source, { askedAtMs }] of running) {
-            trail.outrun(source)
+            sourceQueue.outrun(source)
             health.noteOutrun(source, clock.nowMs() - askedAtMs, clock.nowMs())
           }
-          return outcome.begun
+          return outcome.winning
       }
     }
   } finally {
@@ -123,13 +123,13 @@ export async function hedgedFetch<T>(
  */
 export async function hedgedQuery<T>(
   deps: Deps,
-  trail: SourceQueue,
+  sourceQueue: SourceQueue,
   ask: (source: BlobSource, signal: AbortSignal) => Promise<T | undefined> | undefined,
   options: { readonly signal: AbortSignal; readonly limitMs: (source: BlobSource) => number },
 ): Promise<readonly [answer: T, source: BlobSource] | undefined> {
-  const begun = await hedgedFetch(
+  const winning = await hedgedFetch(
     deps,
-    trail,
+    sourceQueue,
     async (source, signal) => {
       const limitMs = options.limitMs(source)
       const stalled = (): SourceError =>
@@ -141,9 +141,9 @@ export async function hedgedQuery<T>(
     },
     { signal: options.signal, isBlob: false },
   )
-  if (begun === undefined) return undefined
-  deps.health.noteGood(begun.source)
-  for await (const answer of begun.items) return [answer, begun.source]
+  if (winning === undefined) return undefined
+  deps.health.noteGood(winning.source)
+  for await (const answer of winning.items) return [answer, winning.source]
   return undefined
 }
 
@@ -195,7 +195,7 @@ function begin<T>(
         return { kind: 'refused', source, error: undefined }
       return {
         kind: 'begun',
-        begun: {
+        winning: {
           source,
           items: measured(deps, source, first, iterator),
           close: () => controller.abort(),

@@ -38,11 +38,11 @@ interface Deps {
 /** Streams a blob. Throws MESH0501, listing each source's result, if all fail; or `TransferInterruptedError` if `mayMix` is false. */
 export async function* streamFromSources(
   deps: Deps,
-  trail: SourceQueue,
+  sourceQueue: SourceQueue,
   ref: BlobRef,
   options: Options,
 ): AsyncGenerator<Uint8Array> {
-  const race = new Race(deps, trail, ref, options)
+  const race = new Race(deps, sourceQueue, ref, options)
   try {
     for (;;) {
       const bytes = await race.next()
@@ -56,7 +56,7 @@ export async function* streamFromSources(
 
 /** A download from one source. It never starts beyond the bytes already output, so the output has no gaps. */
 interface Lane {
-  readonly begun: WinningResponse<Uint8Array>
+  readonly winning: WinningResponse<Uint8Array>
   readonly iterator: AsyncIterator<Uint8Array>
   readonly beganAtBytes: number
   atBytes: number
@@ -68,7 +68,7 @@ interface Lane {
 type Outcome =
   | {
       readonly kind: 'begun'
-      readonly begun: WinningResponse<Uint8Array> | undefined
+      readonly winning: WinningResponse<Uint8Array> | undefined
       readonly atBytes: number
     }
   | { readonly kind: 'piece'; readonly lane: Lane; readonly bytes: Uint8Array }
@@ -79,7 +79,7 @@ class Race {
   readonly #deps: Deps
   readonly #clock: Clock
   readonly #health: SourceHealth
-  readonly #trail: SourceQueue
+  readonly #sourceQueue: SourceQueue
   readonly #ref: BlobRef
   readonly #options: Options
   readonly #ending = new AbortController()
@@ -88,14 +88,14 @@ class Race {
   #opening: Promise<Outcome> | undefined
   /** Whether no other source is left to race. */
   #isAlone = false
-  #pace = new SlowSourceDetector()
+  #slowDetector = new SlowSourceDetector()
   #atBytes: number
 
-  constructor(deps: Deps, trail: SourceQueue, ref: BlobRef, options: Options) {
+  constructor(deps: Deps, sourceQueue: SourceQueue, ref: BlobRef, options: Options) {
     this.#deps = deps
     this.#clock = deps.clock
     this.#health = deps.health
-    this.#trail = trail
+    this.#sourceQueue = sourceQueue
     this.#ref = ref
     this.#options = options
     this.#atBytes = options.offsetBytes ?? 0
@@ -107,14 +107,14 @@ class Race {
     for (const lane of this.#lanes) this.#leave(lane)
     // Close a source that has only just responded, or it would leak.
     void this.#opening?.then(
-      (outcome) => (outcome.kind === 'begun' ? outcome.begun?.close() : undefined),
+      (outcome) => (outcome.kind === 'begun' ? outcome.winning?.close() : undefined),
       () => undefined,
     )
   }
 
   /** Returns the next new bytes, possibly none; undefined at the end of the blob. */
   async next(): Promise<Uint8Array | undefined> {
-    if (this.#lanes.length === 0) this.#opening ??= this.#open(this.#trail)
+    if (this.#lanes.length === 0) this.#opening ??= this.#open(this.#sourceQueue)
     const outcome = await this.#wait()
     this.#options.signal.throwIfAborted()
     switch (outcome.kind) {
@@ -122,8 +122,8 @@ class Race {
         return EMPTY
       case 'begun':
         this.#opening = undefined
-        if (outcome.begun !== undefined) this.#enter(outcome.begun, outcome.atBytes)
-        else if (this.#lanes.length === 0) throw this.#trail.notAvailable(this.#ref)
+        if (outcome.winning !== undefined) this.#enter(outcome.winning, outcome.atBytes)
+        else if (this.#lanes.length === 0) throw this.#sourceQueue.notAvailable(this.#ref)
         else this.#isAlone = true
         return EMPTY
       case 'piece':
@@ -133,22 +133,22 @@ class Race {
     }
   }
 
-  #open(trail: Pick<SourceQueue, 'next' | 'note' | 'outrun'>): Promise<Outcome> {
+  #open(sourceQueue: Pick<SourceQueue, 'next' | 'note' | 'outrun'>): Promise<Outcome> {
     const atBytes = this.#atBytes
     const opening = hedgedFetch(
       this.#deps,
-      trail,
+      sourceQueue,
       (source, signal) => source.fetch(this.#ref, { offsetBytes: atBytes, signal }),
       { signal: this.#signal },
-    ).then((begun): Outcome => ({ kind: 'begun', begun, atBytes }))
+    ).then((winning): Outcome => ({ kind: 'begun', winning, atBytes }))
     opening.catch(() => undefined) // Avoid an unhandled rejection if the reader has stopped.
     return opening
   }
 
-  #enter(begun: WinningResponse<Uint8Array>, atBytes: number): void {
-    const iterator = begun.items[Symbol.asyncIterator]()
+  #enter(winning: WinningResponse<Uint8Array>, atBytes: number): void {
+    const iterator = winning.items[Symbol.asyncIterator]()
     const lane: Lane = {
-      begun,
+      winning,
       iterator,
       beganAtBytes: atBytes,
       atBytes,
@@ -157,7 +157,7 @@ class Race {
     }
     lane.next = this.#read(lane)
     this.#lanes.push(lane)
-    this.#pace = new SlowSourceDetector()
+    this.#slowDetector = new SlowSourceDetector()
   }
 
   #read(lane: Lane): Promise<Outcome> {
@@ -189,17 +189,17 @@ class Race {
     let timer: Timer | undefined
     waits.push(
       new Promise((resolve) => {
-        timer = this.#clock.setTimer(this.#pace.restMs, () => resolve({ kind: 'paused' }))
+        timer = this.#clock.setTimer(this.#slowDetector.restMs, () => resolve({ kind: 'paused' }))
       }),
     )
     try {
       const outcome = await raceWithAbort(Promise.race(waits), this.#signal)
-      const isSlow = this.#pace.isSlow({
+      const isSlow = this.#slowDetector.isSlow({
         byteCount: outcome.kind === 'piece' ? outcome.bytes.byteLength : 0,
         waitedMs: this.#clock.nowMs() - startedAtMs,
         remainingBytes: this.#ref.size - this.#atBytes,
-        bestBytesPerS: this.#trail.bestBytesPerS,
-        hasUnknown: this.#trail.hasUnknown,
+        bestBytesPerS: this.#sourceQueue.bestBytesPerS,
+        hasUnknown: this.#sourceQueue.hasUnknown,
       })
       if (isSlow && outcome.kind !== 'ended') this.#opening = this.#open(this.#company)
       return outcome
@@ -210,11 +210,11 @@ class Race {
 
   /** Candidates to race against a slow source. Excludes banned sources. */
   get #company(): Pick<SourceQueue, 'next' | 'note' | 'outrun'> {
-    const trail = this.#trail
+    const sourceQueue = this.#sourceQueue
     return {
-      next: (nowMs, isWanted) => trail.nextTrusted(nowMs, isWanted),
-      note: (source, result, madeProgress) => trail.note(source, result, madeProgress),
-      outrun: (source) => trail.outrun(source),
+      next: (nowMs, isWanted) => sourceQueue.nextTrusted(nowMs, isWanted),
+      note: (source, result, madeProgress) => sourceQueue.note(source, result, madeProgress),
+      outrun: (source) => sourceQueue.outrun(source),
     }
   }
 
@@ -228,7 +228,7 @@ class Race {
     lane.gaveAtMs = this.#clock.nowMs()
     this.#atBytes += usedBytes
     lane.next = this.#read(lane)
-    this.#options.onPiece(lane.begun.source, bytes.byteLength, usedBytes)
+    this.#options.onPiece(lane.winning.source, bytes.byteLength, usedBytes)
     for (const other of this.#lanes) {
       const sharedBytes = lane.atBytes - Math.max(lane.beganAtBytes, other.beganAtBytes)
       const leadBytes = sharedBytes >= RACE_BYTES ? 0 : LEAD_BYTES
@@ -244,8 +244,8 @@ class Race {
   #outrun(other: Lane, leader: Lane): void {
     if (other === leader) return
     this.#leave(other)
-    const { source } = other.begun
-    this.#trail.outrun(source)
+    const { source } = other.winning
+    this.#sourceQueue.outrun(source)
     const nowMs = this.#clock.nowMs()
     const silentMs = nowMs - other.gaveAtMs
     const text = silentMs < HEDGE_MS_MAX ? undefined : `fell silent in a blob, for ${silentMs} ms`
@@ -254,18 +254,18 @@ class Race {
 
   #leave(lane: Lane): void {
     this.#lanes = this.#lanes.filter((other) => other !== lane)
-    lane.begun.close()
+    lane.winning.close()
     void lane.iterator.return?.().catch(() => undefined) // Ignore the error, which would only report the abort.
   }
 
   /** Handles the end of a source's stream. If the blob is incomplete, another source resumes. */
   #end(lane: Lane, error: SourceError): Uint8Array | undefined {
-    const { source } = lane.begun
+    const { source } = lane.winning
     this.#leave(lane)
     if (this.#isWhole) return undefined
     const { mayMix } = this.#options
     const isProgress = lane.atBytes > lane.beganAtBytes
-    this.#trail.note(source, error.message, error.reason !== 'wrong' && mayMix && isProgress)
+    this.#sourceQueue.note(source, error.message, error.reason !== 'wrong' && mayMix && isProgress)
     this.#health.noteBroken(source, error, this.#clock.nowMs())
     this.#deps.log.debug(
       { source: source.name, digest: this.#ref.digest, offsetBytes: this.#atBytes, err: error },

@@ -38,7 +38,7 @@ export interface BlobFilesDeps {
   readonly log: Logger
   readonly layout: FsLayout
   readonly index: BlobIndex
-  readonly checkpoints: BlobSyncScheduler
+  readonly syncScheduler: BlobSyncScheduler
   readonly executables: ExecutableCopies
   readonly trash: Trash
   readonly useTimeMs: () => number
@@ -111,10 +111,10 @@ export class BlobFiles {
 
   /** Indexes a blob whose file is in place and was just hashed. */
   know({ digest, size }: BlobRef): void {
-    const { index, checkpoints, useTimeMs } = this.#deps
+    const { index, syncScheduler, useTimeMs } = this.#deps
     const nowMs = useTimeMs()
     index.set(digest, { sizeBytes: size, usedAtMs: nowMs, isSynced: false, checkedAtMs: nowMs })
-    checkpoints.add(digest)
+    syncScheduler.add(digest)
   }
 
   /**

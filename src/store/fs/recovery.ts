@@ -106,19 +106,19 @@ export class UnverifiedBlobs {
   }
 
   async #check(digest: Digest): Promise<void> {
-    const { index, checks, checkpoints } = this.#deps
+    const { index, verifier, syncScheduler } = this.#deps
     const record = index.find(digest)
-    if (record !== undefined) await checks.checkAll([{ digest, size: record.sizeBytes }])
+    if (record !== undefined) await verifier.checkAll([{ digest, size: record.sizeBytes }])
     // Nothing to do if the blob was rewritten meanwhile.
     if (!this.#digests.delete(digest)) return
-    if (index.find(digest) !== undefined) checkpoints.add(digest)
+    if (index.find(digest) !== undefined) syncScheduler.add(digest)
   }
 }
 
 export interface UnverifiedBlobsDeps {
   readonly index: BlobIndex
-  readonly checks: BlobVerifier
-  readonly checkpoints: BlobSyncScheduler
+  readonly verifier: BlobVerifier
+  readonly syncScheduler: BlobSyncScheduler
 }
 
 /** Indexes intact unindexed files, removes corrupt ones, and drops index entries with no file. The store stays usable. */

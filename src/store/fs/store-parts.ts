@@ -54,16 +54,16 @@ export interface BlobStoreComponents extends AsyncDisposable {
   readonly layout: FsLayout
   readonly index: BlobIndex
   readonly files: BlobFiles
-  readonly checkpoints: BlobSyncScheduler
+  readonly syncScheduler: BlobSyncScheduler
   readonly executables: ExecutableCopies
   readonly partials: PartialDownloadUsage
   readonly trash: Trash
-  readonly checks: BlobVerifier
+  readonly verifier: BlobVerifier
   readonly unverified: UnverifiedBlobs
   readonly pins: Pins
   readonly leases: BlobLeases
   readonly meter: SpaceMeter
-  readonly keeper: SpaceManager
+  readonly spaceManager: SpaceManager
   readonly scrubber: Scrubber
   readonly recovered: Promise<void>
 }
@@ -125,19 +125,19 @@ async function assemble(
     { layout, trash },
     { stats: made ?? { count: 0, bytes: 0 } },
   )
-  const checkpoints = new BlobSyncScheduler({ clock, log, layout, index }, checkpoint)
-  const files = new BlobFiles({ log, layout, index, checkpoints, executables, trash, useTimeMs })
+  const syncScheduler = new BlobSyncScheduler({ clock, log, layout, index }, checkpoint)
+  const files = new BlobFiles({ log, layout, index, syncScheduler, executables, trash, useTimeMs })
   const workers = deps.workers ?? inlineFileWorkers()
-  const checks = new BlobVerifier({ layout, index, files, executables, workers, useTimeMs })
-  const unverified = new UnverifiedBlobs({ index, checks, checkpoints }, await index.unsynced())
+  const verifier = new BlobVerifier({ layout, index, files, executables, workers, useTimeMs })
+  const unverified = new UnverifiedBlobs({ index, verifier, syncScheduler }, await index.unsynced())
   const core = {
     layout,
     index,
     files,
-    checkpoints,
+    syncScheduler,
     executables,
     trash,
-    checks,
+    verifier,
     unverified,
     useTimeMs,
   }
@@ -157,8 +157,8 @@ async function assemble(
     isRecovered = false
     if (!lifetime.signal.aborted) log.error({ err: error }, 'recovery failed')
   })
-  checkpoints.start()
-  retention.keeper.start()
+  syncScheduler.start()
+  retention.spaceManager.start()
   scrubber.start()
 
   return {
@@ -172,11 +172,11 @@ async function assemble(
       lifetime.abort(new Error('the store is closing'))
       await recovered
       await Promise.all(
-        [scrubber, retention.keeper, trash].map((part) => part[Symbol.asyncDispose]()),
+        [scrubber, retention.spaceManager, trash].map((part) => part[Symbol.asyncDispose]()),
       )
       let atWallMs: number
       try {
-        atWallMs = await checkpoints.close()
+        atWallMs = await syncScheduler.close()
       } finally {
         await index.close()
       }
@@ -191,14 +191,14 @@ async function assemble(
 
 type Core = Pick<
   BlobStoreComponents,
-  'layout' | 'index' | 'files' | 'executables' | 'trash' | 'checks' | 'unverified'
+  'layout' | 'index' | 'files' | 'executables' | 'trash' | 'verifier' | 'unverified'
 > & { readonly useTimeMs: () => number }
 
 async function openRetention(
   { clock, log, measureDisk }: StoreDeps,
   { quotaBytes, floorBytes, floorShare, recentMs = RECENTLY_USED_MS }: StoreOptions,
   { layout, index, files, executables, trash, useTimeMs }: Core,
-): Promise<Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'keeper'>> {
+): Promise<Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'spaceManager'>> {
   const pins = new Pins(
     { log, onAdded: (entry) => collector.added('pinned', entry) },
     { directory: layout.pins },
@@ -224,7 +224,7 @@ async function openRetention(
     { measure, stored, blobCount: () => index.stats().count },
     { quotaBytes, floorBytes, floorShare, disk: await measure() },
   )
-  const keeper = new SpaceManager(
+  const spaceManager = new SpaceManager(
     {
       clock,
       log,
@@ -236,21 +236,21 @@ async function openRetention(
     },
     { where: layout.directory },
   )
-  return { pins, leases, partials, meter, keeper }
+  return { pins, leases, partials, meter, spaceManager }
 }
 
 function openScrubber(
   { clock, log }: StoreDeps,
   options: StoreOptions,
-  { layout, index, checks }: Core,
+  { layout, index, verifier }: Core,
 ): Scrubber {
   return new Scrubber(
     {
       clock,
       log,
       index,
-      check: (digest, pace) => checks.scrub(digest, pace),
-      checkNow: (digest) => checks.check(digest),
+      check: (digest, pace) => verifier.scrub(digest, pace),
+      checkNow: (digest) => verifier.check(digest),
     },
     { ...options.scrub, file: join(layout.directory, 'scrub.json') },
   )

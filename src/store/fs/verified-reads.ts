@@ -27,7 +27,7 @@ const HASHED_FIRST_BYTES = 1024 ** 3
 /** Size of the LRU cache of piece checksums, which take 8 KiB per GiB of blob. */
 const CHECKSUMMED_BLOBS_MAX = 10_000
 
-type Parts = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'checks' | 'workers'>
+type Parts = Pick<BlobStoreComponents, 'clock' | 'layout' | 'files' | 'verifier' | 'workers'>
 
 export class VerifiedReads {
   readonly #parts: Parts
@@ -41,7 +41,7 @@ export class VerifiedReads {
 
   /** Reads and verifies a blob. Drops a corrupt blob and returns undefined. */
   async read({ digest, size }: BlobRef): Promise<Uint8Array | undefined> {
-    const { layout, files, checks } = this.#parts
+    const { layout, files, verifier } = this.#parts
     const path = layout.blob(digest)
     // Try twice: an upload may have replaced a corrupt file with a good one since the first read.
     for (let tries = 0; tries < 2; tries++) {
@@ -51,16 +51,16 @@ export class VerifiedReads {
       const record = files.find(digest)
       if (record === undefined) break
       if (observed === digest) {
-        files.use(digest, record, { isHashed: isSmall && !checks.isBelieved(record) })
+        files.use(digest, record, { isHashed: isSmall && !verifier.isBelieved(record) })
         return bytes
       }
-      await checks.check(digest)
+      await verifier.check(digest)
     }
     return undefined
   }
 
   async open(ref: BlobRef, range: BlobRange): Promise<BlobReader | undefined> {
-    const { clock, layout, files, checks } = this.#parts
+    const { clock, layout, files, verifier } = this.#parts
     const { digest, size: sizeBytes } = ref
     if (sizeBytes <= IN_MEMORY_BYTES) {
       const bytes = await this.read(ref)
@@ -72,7 +72,7 @@ export class VerifiedReads {
       if (checksums === undefined) return undefined
     }
     const path = layout.blob(digest)
-    const onDamage = (): Promise<void> => checks.check(digest)
+    const onDamage = (): Promise<void> => verifier.check(digest)
     const file = await openToRead(path)
     if (file === undefined) return onDamage().then(() => undefined)
     const record = files.find(digest)
@@ -96,11 +96,11 @@ export class VerifiedReads {
 
   /** Hashes a blob and caches its piece checksums. Drops a corrupt blob and returns undefined. */
   async #hash({ digest, size }: BlobRef): Promise<CheckedFile | undefined> {
-    const { layout, workers, checks } = this.#parts
+    const { layout, workers, verifier } = this.#parts
     const path = layout.blob(digest)
     const file = { path, digest, timeSeconds: BLOB_MTIME_SECONDS, wantsChecksums: true }
     const [checked] = await runJob(workers, 'check-files', [file], size)
-    if (checked?.checksums === undefined) return checks.check(digest).then(() => undefined)
+    if (checked?.checksums === undefined) return verifier.check(digest).then(() => undefined)
     this.#checksums.setNewest(digest, checked.checksums)
     return checked
   }

@@ -90,7 +90,7 @@ class StorePullThrough implements PullThrough {
   readonly #deps: Deps
   readonly #directory: string
   readonly #lifetime = new AbortController()
-  readonly #slots = new WeightedSemaphore({ bytesMax: PULLS_AT_ONCE })
+  readonly #semaphore = new WeightedSemaphore({ bytesMax: PULLS_AT_ONCE })
   readonly #pulls = new Map<Digest, Pull>()
   readonly #questions = new Map<Digest, Promise<KnownSize | undefined>>()
   readonly #sizes = new BoundedMap<Digest, KnownSize>(SIZES_MAX)
@@ -192,10 +192,10 @@ class StorePullThrough implements PullThrough {
     const { signal } = this.#lifetime
     const stages = this.#deps.stages(digest, signal)
     // Include banned sources: one corrupt file must not hide the rest of an origin.
-    const trail = this.#trail(stages, (source) => source.sizeOf !== undefined)
+    const sourceQueue = this.#trail(stages, (source) => source.sizeOf !== undefined)
     const told = await hedgedQuery(
       { clock, health },
-      trail,
+      sourceQueue,
       (source, sourceSignal) => source.sizeOf?.(digest, { signal: sourceSignal }),
       {
         signal,
@@ -260,7 +260,7 @@ class StorePullThrough implements PullThrough {
   async #bring(ref: BlobRef, from: BlobSource, onSpool: (spool: Spool) => void): Promise<void> {
     const { log, obtain } = this.#deps
     const { signal } = this.#lifetime
-    await this.#slots.acquire(1, signal)
+    await this.#semaphore.acquire(1, signal)
     try {
       if (this.#isTrusted(from))
         try {
@@ -272,7 +272,7 @@ class StorePullThrough implements PullThrough {
         }
       await obtain(ref, signal)
     } finally {
-      this.#slots.release(1)
+      this.#semaphore.release(1)
     }
   }
 
@@ -322,8 +322,10 @@ class StorePullThrough implements PullThrough {
   #bytes(ref: BlobRef, from: BlobSource, givers: Set<BlobSource>): AsyncIterable<Uint8Array> {
     const { clock, log, health } = this.#deps
     const others = this.#deps.stages(ref.digest, this.#lifetime.signal)
-    const trail = this.#trail([async () => [from], ...others], (source) => this.#isTrusted(source))
-    return streamFromSources({ clock, log, health }, trail, ref, {
+    const sourceQueue = this.#trail([async () => [from], ...others], (source) =>
+      this.#isTrusted(source),
+    )
+    return streamFromSources({ clock, log, health }, sourceQueue, ref, {
       mayMix: true,
       signal: this.#lifetime.signal,
       onPiece: (source, byteCount, usedBytes) => {

@@ -1,7 +1,7 @@
 /** Reads a blob in order while its chunks are still arriving. The reader has to verify the digest. */
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { ConditionVariable } from '../../io/async/alarm.ts'
+import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import { cidOf, type BlobRef } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import type { PartialBlob } from './partial-blobs.ts'

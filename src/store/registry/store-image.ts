@@ -5,7 +5,7 @@
 import { describeImage, type ImageDescription } from '../../files/image/describe.ts'
 import { ImageTarReader } from '../../files/image/image-tar-reader.ts'
 import { SkippedFiles } from '../../files/image/skipped-files.ts'
-import { Spool } from '../../files/image/spool.ts'
+import { ImageSpool } from '../../files/image/spool.ts'
 import type { IngestedBlob } from '../../files/ingest.ts'
 import type { OciBlob } from '../../files/oci/content.ts'
 import type { ContainerImage } from '../../files/oci/manifests.ts'
@@ -45,7 +45,7 @@ export async function storeImage(
   { progress, signal }: { readonly progress: PullProgress; readonly signal: AbortSignal },
 ): Promise<StoredImage> {
   using reserved = new DisposableStack()
-  using spool = new Spool({
+  using spool = new ImageSpool({
     directory: temporary,
     async admit(sizeBytes) {
       signal.throwIfAborted()

@@ -27,7 +27,7 @@ import {
 import {
   isResultWithdrawn,
   ResultWithdrawals,
-  WITHDRAWALS_KEY,
+  INVALIDATION_LIST_KEY,
   mergeWithdrawals,
   type ResultWithdrawal,
 } from './withdrawals.ts'
@@ -41,8 +41,8 @@ export interface CachedResult {
 export type Revocations = Pick<TrustStore, 'revocations' | 'revocationOf'> | undefined
 
 /** Returns false if the result was built after its builder's revocation took effect. */
-export function isResultTrusted(book: Revocations, result: ActionResult): boolean {
-  const revocation = book?.revocationOf(result.builder.peerId)
+export function isResultTrusted(trustStore: Revocations, result: ActionResult): boolean {
+  const revocation = trustStore?.revocationOf(result.builder.peerId)
   return revocation === undefined || latestBuildTimeWall(result) < revocation.sinceWallMs
 }
 
@@ -57,7 +57,7 @@ const TOMBSTONE = new Uint8Array()
 const isTombstone = ({ inline }: InlineEntry): boolean => inline.byteLength === 0
 
 interface ActionCacheDeps extends SignedEntriesDeps {
-  readonly book: Revocations
+  readonly trustStore: Revocations
   /** The root's durable record of invalidated and recently replaced results, which other replicas may miss. */
   readonly state: {
     readonly withdrawals: ResultWithdrawal[]
@@ -73,7 +73,7 @@ interface ActionCacheDeps extends SignedEntriesDeps {
 
 /** Builds a query for the jobs' results. Includes the list of invalidated results, to keep it from LRU eviction. */
 export const cacheQueryForJobs = (jobKeys: readonly Digest[]): EntryQuery => ({
-  keys: [WITHDRAWALS_KEY],
+  keys: [INVALIDATION_LIST_KEY],
   groups: jobKeys,
 })
 
@@ -88,14 +88,14 @@ export class ActionCache {
     this.entries = new SignedEntries(
       deps,
       'results',
-      (entry) => entry.key === WITHDRAWALS_KEY || isTombstone(entry) || isSound(entry),
+      (entry) => entry.key === INVALIDATION_LIST_KEY || isTombstone(entry) || isSound(entry),
     )
   }
 
   /** A digest that changes whenever results are revoked or invalidated, so that clients drop their cached results. */
   get invalidations(): Digest {
-    const { book, state } = this.#deps
-    const revoked = (book?.revocations ?? []).map(
+    const { trustStore, state } = this.#deps
+    const revoked = (trustStore?.revocations ?? []).map(
       ({ holder, sinceWallMs }) => `${holder} ${sinceWallMs}`,
     )
     return sha256(
@@ -117,7 +117,7 @@ export class ActionCache {
 
   /** Returns an action's countersigned result. */
   async find(action: Digest): Promise<SignedResult | undefined> {
-    const found = await this.entries.find({ keys: [WITHDRAWALS_KEY, action] })
+    const found = await this.entries.find({ keys: [INVALIDATION_LIST_KEY, action] })
     const hit = this.#hitsIn(found).find(({ result }) => result.action === action)
     return hit && this.countersigned(hit.signed)
   }
@@ -128,9 +128,9 @@ export class ActionCache {
   }
 
   #hitsIn(found: readonly InlineEntry[]): CachedResult[] {
-    const { book, state } = this.#deps
+    const { trustStore, state } = this.#deps
     const marks = [...state.withdrawals, ...found.flatMap(marksIn)]
-    const seen = new Set([WITHDRAWALS_KEY])
+    const seen = new Set([INVALIDATION_LIST_KEY])
     return found.flatMap((entry) => {
       const { key, inline, writtenAtWallMs } = entry
       if (seen.has(key) || writtenAtWallMs <= (state.replaced.get(key) ?? -1)) return []
@@ -139,7 +139,7 @@ export class ActionCache {
       const signed = decodeSignedResult(inline)
       const result = decodeUnverifiedResult(signed)
       const isValid =
-        isResultTrusted(book, result) && !isResultWithdrawn(marks, result, writtenAtWallMs)
+        isResultTrusted(trustStore, result) && !isResultWithdrawn(marks, result, writtenAtWallMs)
       return isValid && !this.isLost(result) ? [{ signed, result }] : []
     })
   }
@@ -211,19 +211,21 @@ export class ActionCache {
   /** Merges the durable and the replicated list of invalidated results. Either may be incomplete after a fail-over. */
   async publishWithdrawals(added: readonly ResultWithdrawal[] = []): Promise<void> {
     const { state } = this.#deps
-    const found = await this.entries.find({ keys: [WITHDRAWALS_KEY] }, { mayWait: false })
+    const found = await this.entries.find({ keys: [INVALIDATION_LIST_KEY] }, { mayWait: false })
     const published = found.filter((entry) => this.entries.isOwn(entry)).flatMap(marksIn)
     const marks = mergeWithdrawals(state.withdrawals, [...published, ...added])
     if (marks !== state.withdrawals || added.length > 0) await state.setWithdrawals(marks)
     if (marks.length > 0)
       await this.entries.put([
-        { key: WITHDRAWALS_KEY, inline: encodeObject(ResultWithdrawals, state.withdrawals) },
+        { key: INVALIDATION_LIST_KEY, inline: encodeObject(ResultWithdrawals, state.withdrawals) },
       ])
   }
 }
 
 const marksIn = ({ key, inline }: InlineEntry): ResultWithdrawal[] =>
-  key === WITHDRAWALS_KEY ? decodeObject(ResultWithdrawals, inline, 'withdrawals of results') : []
+  key === INVALIDATION_LIST_KEY
+    ? decodeObject(ResultWithdrawals, inline, 'withdrawals of results')
+    : []
 
 const isSound = ({ key, inline }: InlineEntry): boolean =>
   holds(

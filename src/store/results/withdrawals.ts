@@ -11,7 +11,7 @@ import { WallMs } from '../../wire/trust/certificate.ts'
 
 const WITHDRAWALS_MAX = 128
 /** Key of the cache entry that replicates the list of result invalidations. */
-export const WITHDRAWALS_KEY = sha256('withdrawals')
+export const INVALIDATION_LIST_KEY = sha256('withdrawals')
 
 export const ResultWithdrawal = Invalidation.extend({
   /** The node whose results are invalid; null for all nodes. */

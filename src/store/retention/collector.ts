@@ -80,13 +80,13 @@ export class BlobGarbageCollector {
     const rules = { nowMs: useTimeMs(), recentMs: this.#recentMs, takesRecent: request.takesRecent }
     const marking = await this.#mark()
     try {
-      const tally = new GcHistogram(rules)
+      const histogram = new GcHistogram(rules)
       for await (const batch of index.scan()) {
         signal.throwIfAborted()
         for (const [digest, record] of batch)
-          tally.add(this.#classOf(digest, record, rules), record.sizeBytes, record.usedAtMs)
+          histogram.add(this.#classOf(digest, record, rules), record.sizeBytes, record.usedAtMs)
       }
-      const plan = planGc(tally, request.freeBytes)
+      const plan = planGc(histogram, request.freeBytes)
       const evicted =
         request.isDryRun === true || plan.evict.count === 0
           ? { count: 0, bytes: 0 }

@@ -9,7 +9,7 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { DropReason, GcReport, GcRequest, RetainedRef } from './collector.ts'
 import type { BlobTotals } from './gc-plan.ts'
 import { Listeners } from './listeners.ts'
-import type { Reservation, StoreSpaceReport, SpaceMeter } from './space.ts'
+import type { SpaceReservation, StoreSpaceReport, SpaceMeter } from './space.ts'
 
 const CHECK_MS = 30_000
 /** Minimum interval between checks triggered by writes. */
@@ -66,7 +66,7 @@ export class SpaceManager implements AsyncDisposable {
   }
 
   /** Reserves space until disposed, evicting blobs if needed. Throws MESH0503 if the bytes still do not fit. */
-  async reserve(sizeBytes: number): Promise<Reservation> {
+  async reserve(sizeBytes: number): Promise<SpaceReservation> {
     await this.#deps.meter.checkPossible(sizeBytes, this.#options.where)
     const reservation = this.#deps.meter.reserve(sizeBytes)
     try {
@@ -81,7 +81,7 @@ export class SpaceManager implements AsyncDisposable {
   /** Passes on a stream of unknown length, growing the reservation with each piece. */
   async *reserveEach(
     source: AsyncIterable<Uint8Array>,
-    reservation: Reservation,
+    reservation: SpaceReservation,
   ): AsyncGenerator<Uint8Array> {
     for await (const bytes of source) {
       reservation.grow(bytes.byteLength)

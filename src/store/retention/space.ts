@@ -48,7 +48,7 @@ export interface SpaceLimits {
   readonly floorShare?: number | undefined
 }
 
-export interface Reservation extends Disposable {
+export interface SpaceReservation extends Disposable {
   grow(bytes: number): void
 }
 
@@ -112,7 +112,7 @@ export class SpaceMeter {
   }
 
   /** Counts bytes as used until the reservation is disposed. */
-  reserve(sizeBytes: number): Reservation {
+  reserve(sizeBytes: number): SpaceReservation {
     let bytes = sizeBytes
     this.#reservedBytes += bytes
     return {

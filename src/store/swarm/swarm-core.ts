@@ -42,8 +42,8 @@ export class SwarmStateMachine {
   readonly have: ChunkSet
   readonly #random: Random
   readonly #picker: ChunkPicker
-  readonly #reveals: SuperSeeding | undefined
-  readonly #acquaintances = new PeerCandidates()
+  readonly #superSeeding: SuperSeeding | undefined
+  readonly #peerCandidates = new PeerCandidates()
   readonly #members = new Map<string, Member>()
   /** Pending notifications to peers that were removed from the swarm. */
   readonly #left: SwarmEffect[] = []
@@ -58,7 +58,7 @@ export class SwarmStateMachine {
     this.#random = deps.random
     this.have = options.have
     this.#picker = new ChunkPicker(deps, options)
-    this.#reveals = options.have.isFull ? new SuperSeeding(deps, options) : undefined
+    this.#superSeeding = options.have.isFull ? new SuperSeeding(deps, options) : undefined
   }
 
   get memberCount(): number {
@@ -70,12 +70,12 @@ export class SwarmStateMachine {
   }
 
   get isSeed(): boolean {
-    return this.#reveals !== undefined
+    return this.#superSeeding !== undefined
   }
 
   /** Records the peers, other than seeds, with which a member exchanges chunks. */
   setNeighbours(id: string, peers: readonly string[]): void {
-    this.#reveals?.setNeighbours(id, peers)
+    this.#superSeeding?.setNeighbours(id, peers)
   }
 
   hasMember(id: string): boolean {
@@ -84,18 +84,18 @@ export class SwarmStateMachine {
 
   /** Adds a candidate peer. */
   know(id: string): void {
-    this.#acquaintances.know(id)
+    this.#peerCandidates.know(id)
   }
 
   /** Records a failed join. */
   refused(id: string, nowMs: number): void {
-    this.#acquaintances.refused(id, nowMs)
+    this.#peerCandidates.refused(id, nowMs)
   }
 
   /** Removes a peer that sent invalid data, and never joins it again. */
   ban(id: string, nowMs: number): void {
     this.remove(id, nowMs)
-    this.#acquaintances.forbid(id)
+    this.#peerCandidates.forbid(id)
   }
 
   /** Adds a member; returns false if full. `toldCount` is how many received chunks the join message announced. */
@@ -103,13 +103,13 @@ export class SwarmStateMachine {
     // Both peers may have joined each other simultaneously.
     this.remove(id, nowMs)
     if (this.#members.size >= NEIGHBOURS_MAX && !this.#makeRoom(nowMs)) {
-      this.#acquaintances.refused(id, nowMs)
+      this.#peerCandidates.refused(id, nowMs)
       return false
     }
-    this.#acquaintances.taken(id)
+    this.#peerCandidates.taken(id)
     this.#members.set(id, { has, toldCount, toldAtMs: nowMs - TELL_MS })
     this.#picker.add(id, 'member', has, nowMs)
-    this.#reveals?.add(id, has, nowMs)
+    this.#superSeeding?.add(id, has, nowMs)
     return true
   }
 
@@ -120,7 +120,7 @@ export class SwarmStateMachine {
   #makeRoom(nowMs: number): boolean {
     const ids = [...this.#members.keys()]
     const id = ids[Math.floor(randomFraction(this.#random) * ids.length)]
-    if (id === undefined || this.#reveals !== undefined) return false
+    if (id === undefined || this.#superSeeding !== undefined) return false
     this.remove(id, nowMs)
     this.#left.push({ type: 'leave', to: id })
     return true
@@ -139,8 +139,8 @@ export class SwarmStateMachine {
   /** Removes a peer that left or disconnected. */
   remove(id: string, nowMs: number): void {
     this.#picker.remove(id)
-    this.#reveals?.remove(id)
-    if (this.#members.delete(id)) this.#acquaintances.refused(id, nowMs)
+    this.#superSeeding?.remove(id)
+    if (this.#members.delete(id)) this.#peerCandidates.refused(id, nowMs)
   }
 
   /** Applies a member's announcement. Throws MESH0210 if the bitmap does not fit the blob. */
@@ -152,11 +152,12 @@ export class SwarmStateMachine {
       // The member narrowed its offer and may not know which chunks we have, so announce them without delay.
       if (has.count < member.has.count) member.toldAtMs = nowMs - TELL_MS
       this.#picker.replace(id, has)
-      if (this.#reveals !== undefined) for (const chunk of has) this.#reveals.has(id, chunk, nowMs)
+      if (this.#superSeeding !== undefined)
+        for (const chunk of has) this.#superSeeding.has(id, chunk, nowMs)
     } else
       for (const chunk of bits.added) {
         this.#picker.learn(id, chunk)
-        this.#reveals?.has(id, chunk, nowMs)
+        this.#superSeeding?.has(id, chunk, nowMs)
       }
   }
 
@@ -184,16 +185,16 @@ export class SwarmStateMachine {
 
   /** Records that the neighbour requested the chunk. */
   asked(id: string, chunk: number): void {
-    this.#reveals?.asked(id, chunk)
+    this.#superSeeding?.asked(id, chunk)
   }
 
   sent(id: string, chunk: number, nowMs: number): void {
-    this.#reveals?.sent(id, chunk, nowMs)
+    this.#superSeeding?.sent(id, chunk, nowMs)
   }
 
   /** Returns whether the peer may download the chunk. Super-seeding restricts only neighbours. */
   mayGive(id: string, chunk: number): boolean {
-    return this.have.has(chunk) && (this.#reveals?.mayGive(id, chunk) ?? true)
+    return this.have.has(chunk) && (this.#superSeeding?.mayGive(id, chunk) ?? true)
   }
 
   /** Schedules announcing the full list of local chunks to every peer in the swarm. */
@@ -223,7 +224,7 @@ export class SwarmStateMachine {
     const effects: SwarmEffect[] = this.#picker.step(nowMs)
     for (const effect of effects) if (effect.type === 'drop') this.remove(effect.neighbour, nowMs)
     const isMember = (id: string): boolean => this.#members.has(id)
-    for (const to of this.#acquaintances.next(isMember, this.#members.size, nowMs))
+    for (const to of this.#peerCandidates.next(isMember, this.#members.size, nowMs))
       effects.push({ type: 'join', to })
     return effects
   }
@@ -237,7 +238,7 @@ export class SwarmStateMachine {
     return (
       toldCount === undefined ||
       nowMs - toldAtMs >= this.#tellMs ||
-      this.#reveals?.isUsedUp(id) === true
+      this.#superSeeding?.isUsedUp(id) === true
     )
   }
 
@@ -245,19 +246,19 @@ export class SwarmStateMachine {
   nextDeadlineMs(nowMs: number): number | undefined {
     const deadlines = [
       this.have.isFull ? undefined : this.#picker.nextDeadlineMs(nowMs),
-      this.have.isFull ? undefined : this.#acquaintances.nextDeadlineMs(nowMs),
-      this.#reveals?.nextDeadlineMs(nowMs),
+      this.have.isFull ? undefined : this.#peerCandidates.nextDeadlineMs(nowMs),
+      this.#superSeeding?.nextDeadlineMs(nowMs),
     ]
     for (const { toldCount, toldAtMs } of this.#members.values())
-      if (this.#reveals !== undefined || toldCount !== this.#gained.length)
+      if (this.#superSeeding !== undefined || toldCount !== this.#gained.length)
         if (toldAtMs + this.#tellMs > nowMs) deadlines.push(toldAtMs + this.#tellMs)
     const due = deadlines.filter((atMs) => atMs !== undefined)
     return due.length === 0 ? undefined : Math.min(...due)
   }
 
   #newsFor(id: string, { toldCount }: Member, nowMs: number): ChunkAnnouncement | undefined {
-    if (this.#reveals !== undefined) {
-      const shown = this.#reveals.next(id, nowMs)
+    if (this.#superSeeding !== undefined) {
+      const shown = this.#superSeeding.next(id, nowMs)
       if (shown !== undefined && 'set' in shown) return { bitmap: shown.set.toBytes() }
       // Always respond to a join, even with nothing to offer.
       return shown ?? (toldCount === undefined ? { added: [] } : undefined)

@@ -77,7 +77,7 @@ export class SwarmFetch implements SwarmDownloader {
   readonly #liars: CorruptPeers
   readonly #asks = new Map<number, AbortController>()
   readonly #writeRoom = new WeightedSemaphore({ bytesMax: WRITES_MAX })
-  readonly #cutter: ChunkStreamSplitter
+  readonly #splitter: ChunkStreamSplitter
   /** The sender of each chunk being written. */
   readonly #writing = new Map<number, string>()
   #stages: SwarmFetchOptions['stages']
@@ -115,7 +115,7 @@ export class SwarmFetch implements SwarmDownloader {
     this.#stages = options.stages
     this.#signal = AbortSignal.any([options.signal, this.#leaving.signal])
     this.#progressAtMs = this.#openedAtMs = this.#paceAtMs = deps.clock.nowMs()
-    this.#cutter = new ChunkStreamSplitter(deps, parts.partial.list.chunks)
+    this.#splitter = new ChunkStreamSplitter(deps, parts.partial.list.chunks)
   }
 
   /** Runs the fetch. Throws the signal's reason, or MESH0503 on a full disk. */
@@ -261,7 +261,7 @@ export class SwarmFetch implements SwarmDownloader {
       const source = this.#reserve.shift()
       if (source === undefined) break
       const peer = this.#ordinary.has(source) ? undefined : this.#deps.peerOf(source)
-      if (peer === undefined ? this.#takeSource(source) : this.#know(peer)) taken++
+      if (peer === undefined ? this.#takeSource(source) : this.#addCandidate(peer)) taken++
     }
     return taken
   }
@@ -273,7 +273,7 @@ export class SwarmFetch implements SwarmDownloader {
     return true
   }
 
-  #know(peer: SwarmPeer): boolean {
+  #addCandidate(peer: SwarmPeer): boolean {
     if (this.#peers.has(peer.peerId) || this.#liars.has(peer.peerId)) return false
     this.#peers.set(peer.peerId, peer)
     this.#swarm.core.know(peer.peerId)
@@ -285,7 +285,7 @@ export class SwarmFetch implements SwarmDownloader {
     const find = async (): Promise<void> => {
       try {
         for (const peer of await findPeers(this.#partial.ref, { signal: this.#signal }))
-          this.#know(peer)
+          this.#addCandidate(peer)
       } catch (error) {
         if (!this.#signal.aborted) log.debug({ err: error }, 'peers could not be located')
       }
@@ -428,7 +428,7 @@ export class SwarmFetch implements SwarmDownloader {
     )
     try {
       await this.#writeAll(
-        this.#cutter.cut(bytes, first, () => undefined),
+        this.#splitter.cut(bytes, first, () => undefined),
         '',
         this.#signal,
       )
@@ -503,7 +503,7 @@ export class SwarmFetch implements SwarmDownloader {
       this.#deps.health.noteBytes(source, byteCount, waitedMs)
       this.#noteBytes(source, to, byteCount)
     }
-    chunk += await this.#writeAll(this.#cutter.cut(bytes, chunk, onPiece), to, signal)
+    chunk += await this.#writeAll(this.#splitter.cut(bytes, chunk, onPiece), to, signal)
     if (chunk < run.first + run.count) throw new SourceError('failed', `ended in chunk ${chunk}`)
     return 'done'
   }
@@ -560,7 +560,7 @@ export class SwarmFetch implements SwarmDownloader {
     } finally {
       this.#writing.delete(chunk)
       this.#writeRoom.release(1)
-      this.#cutter.giveBack(bytes)
+      this.#splitter.giveBack(bytes)
     }
     this.#swarm.core.got(chunk, from)
     this.#swarm.step()

@@ -39,7 +39,7 @@ export class Swarm {
   readonly #joining = new Map<string, Joining>()
   /** The peers that seed the blob, each with the list of this node's neighbours that was last sent to it. */
   readonly #seeds = new Map<string, string | undefined>()
-  #seeker: SwarmDownloader | undefined
+  #downloader: SwarmDownloader | undefined
   #timer: Timer | undefined
   #isStepping = false
   #isEnded = false
@@ -72,11 +72,11 @@ export class Swarm {
   }
 
   /** Attaches a download, which keeps the swarm alive. On disposal the swarm ends if the blob is incomplete. */
-  seek(seeker: SwarmDownloader): Disposable {
-    this.#seeker = seeker
+  seek(downloader: SwarmDownloader): Disposable {
+    this.#downloader = downloader
     return {
       [Symbol.dispose]: () => {
-        this.#seeker = undefined
+        this.#downloader = undefined
         if (this.core.have.isFull) this.step()
         else this.end()
       },
@@ -219,9 +219,9 @@ export class Swarm {
     for (const effect of this.core.step(this.#clock.nowMs())) this.#carry(effect)
     this.#tellSeeds()
     this.#isStepping = false
-    this.#seeker?.look()
+    this.#downloader?.look()
     this.#timer?.cancel()
-    if (this.#seeker === undefined && this.core.have.isFull && this.core.memberCount === 0) {
+    if (this.#downloader === undefined && this.core.have.isFull && this.core.memberCount === 0) {
       this.end()
       return
     }
@@ -260,12 +260,12 @@ export class Swarm {
       case 'drop':
         this.#links.get(effect.neighbour)?.tell({ type: 'leave', digest })
         this.#links.delete(effect.neighbour)
-        this.#seeker?.carry(effect)
+        this.#downloader?.carry(effect)
         return
       case 'ask':
       case 'cancel':
       case 'join':
-        this.#seeker?.carry(effect)
+        this.#downloader?.carry(effect)
     }
   }
 

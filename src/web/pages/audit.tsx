@@ -14,13 +14,13 @@ export function AuditPage() {
   return (
     <>
       <h1>Audit</h1>
-      {may('audit') && <Deeds />}
+      {may('audit') && <AuditLogTable />}
       <Compared />
     </>
   )
 }
 
-function Deeds() {
+function AuditLogTable() {
   const { answers, problem } = useLiveResponses<{ readonly deeds: readonly AuditEntry[] }>({
     deeds: `/api/deeds?limit=${DEEDS_SHOWN}`,
   })

@@ -11,7 +11,7 @@ import { DerivationName, NodeName, PeerId, RequestId, text } from '../core/names
 import { MachineFact } from '../machines/machine-fact.ts'
 import { SharingPolicyView } from '../machines/policy.ts'
 import { AttemptMeasurements, Usage } from '../jobs/result.ts'
-import { CpuCountOverride } from '../machines/slots.ts'
+import { CpuCountOverride } from '../machines/cpu-overrides.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryJson } from '../core/tree.ts'
 import { Role } from '../trust/roles.ts'

@@ -4,7 +4,7 @@
  * | name | content |
  * |---|---|
  * | `doomed/PACK` | nothing: a collector may delete that pack at any time |
- * | `holds/DIGEST.ID` | a record with a `Hold`: the packs that a pin or an image needs |
+ * | `holds/DIGEST.ID` | a record with a `BucketHold`: the packs that a pin or an image needs |
  * | `packs/ID.CLASS.HEADBYTES` | a record with a `PackHeader`, then the bytes of its pieces in that order |
  * | `unpinned/ID.PINNING` | nothing: a tombstone for the nodes that still have this pin |
  *
@@ -37,7 +37,7 @@ export const PackHeader = z.object({
 })
 export type PackHeader = z.infer<typeof PackHeader>
 
-export const Hold = z.object({
+export const BucketHold = z.object({
   reason: z.enum(['pin', 'image']),
   digest: DigestBytes,
   size: Size,
@@ -46,7 +46,7 @@ export const Hold = z.object({
   atWall: text(40),
   packs: z.array(text(64)).max(HOLD_PACKS_MAX),
 })
-export type Hold = z.infer<typeof Hold>
+export type BucketHold = z.infer<typeof BucketHold>
 
 export const pieceCountOf = (sizeBytes: number): number => Math.ceil(sizeBytes / PIECE_BYTES)
 export const pieceBytesOf = ([, sizeBytes, number]: BlobPiece): number =>
@@ -84,7 +84,7 @@ export const deletionMarkKey = (pack: string): string => `doomed/${pack}`
 export const holdKey = (digest: Digest, id: string): string => `holds/${digest}.${id}`
 
 /** Returns an id from a pin's digest and time, so that pinning the same digest again gives a new id. */
-export const pinIdOf = ({ digest, atWall }: Pick<Hold, 'digest' | 'atWall'>): string =>
+export const pinIdOf = ({ digest, atWall }: Pick<BucketHold, 'digest' | 'atWall'>): string =>
   sha256(`${digest} ${atWall}`)
 export const tombstoneKey = (id: string, pinning: string): string => `unpinned/${id}.${pinning}`
 

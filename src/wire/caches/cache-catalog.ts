@@ -145,12 +145,12 @@ export const CatalogSyncResponse = z.object({
 })
 export type CatalogSyncResponse = z.infer<typeof CatalogSyncResponse>
 
-export const Usage = z.object({ entries: z.int().min(0), bytes: z.int().min(0) })
-export type Usage = z.infer<typeof Usage>
+export const CacheUsage = z.object({ entries: z.int().min(0), bytes: z.int().min(0) })
+export type CacheUsage = z.infer<typeof CacheUsage>
 
-const ReplicaCacheUsage = Usage.extend({
+const ReplicaCacheUsage = CacheUsage.extend({
   cache: CacheId,
-  writers: z.array(Usage.extend({ writer: CacheUser })).max(WRITERS_REPORTED_MAX),
+  writers: z.array(CacheUsage.extend({ writer: CacheUser })).max(WRITERS_REPORTED_MAX),
 })
 export type ReplicaCacheUsage = z.infer<typeof ReplicaCacheUsage>
 

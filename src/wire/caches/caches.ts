@@ -26,7 +26,7 @@ export const CACHE_PATH = '/cache/'
  * created a named cache with it. Older nodes store and forward such tokens, but grant them nothing.
  */
 export const NIX_CACHE_NAME = 'mesh.nix'
-/** A token for this name opens no cache: it lets a guest read all builds on the dashboard. */
+/** A token for this name opens no cache: it lets a visitor read all builds on the dashboard. */
 export const BUILDS_TOKEN_SCOPE = 'mesh.builds'
 
 const label = (what: string): z.ZodString =>

@@ -67,7 +67,7 @@ function ownCodeOf(source: CodecSourceBuilder, schema: Schema): Code {
   if (schema === DigestBytes)
     return remembering(source, { write: 'to.digest(v)', read: 'v = from.hex(32)' })
   const checks = generateValidationCode(source, schema)
-  const bare = checks === undefined ? undefined : bareCodeOf(source, schema)
+  const bare = checks === undefined ? undefined : uncheckedCodeOf(source, schema)
   if (bare === undefined) return call(source, plainCoder(schema))
   // Run the constraint checks last, because they assume that the value has the right type.
   const code = { write: `${bare.write};${checks}`, read: `${bare.read};${checks}` }
@@ -100,7 +100,7 @@ const plainCoder = (schema: Schema): CompiledCodec => ({
 })
 
 /** Returns the code for a schema's type without its checks, or undefined for an unsupported type. */
-function bareCodeOf(source: CodecSourceBuilder, schema: Schema): Code | undefined {
+function uncheckedCodeOf(source: CodecSourceBuilder, schema: Schema): Code | undefined {
   if (schema instanceof z.ZodString) return leaf('string', 'text')
   if (schema instanceof z.ZodNumber) return leaf('number', 'number')
   if (schema instanceof z.ZodBoolean) return leaf('boolean', 'boolean')

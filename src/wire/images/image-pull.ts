@@ -59,33 +59,33 @@ export const imagePath = (name: string): string => `/api/images/${encodeURICompo
  * from Docker Hub. Throws MESH0601 for an unknown name, and the errors of `pullImage`.
  */
 export async function obtainImage(
-  calls: ImageApiClient,
+  imageApi: ImageApiClient,
   name: string,
   order: ImagePullRequest,
 ): Promise<ObtainedImage> {
   if (!hasRegistryHost(name)) {
-    const image = await calls.ask(ImageView, imagePath(name))
+    const image = await imageApi.ask(ImageView, imagePath(name))
     // Skip the pull for an uploaded image, or one requested by its internal name instead of a registry reference.
     if (image.pulled === undefined || image.name === name) return { image, warnings: [] }
   }
-  return pullImage(calls, name, () => order)
+  return pullImage(imageApi, name, () => order)
 }
 
 /** Polls until the pull ends. Throws the pull's error, or MESH0121 if the root is too old to pull. */
 export async function pullImage(
-  calls: ImageApiClient,
+  imageApi: ImageApiClient,
   reference: string,
   order: () => ImagePullRequest,
 ): Promise<ObtainedImage> {
   for (;;) {
-    const { image, progress, warnings } = await calls
+    const { image, progress, warnings } = await imageApi
       .ask(PullState, `${imagePath(reference)}/pull`, order())
       .catch((error: unknown) => {
         // MESH0601 here means that the route is missing; a missing image has a different code.
         throw hasCode(error, 'MESH0601') ? olderRoot(reference) : error
       })
     if (image !== undefined) return { image, warnings }
-    if (progress !== undefined) await calls.onProgress?.(progress)
+    if (progress !== undefined) await imageApi.onProgress?.(progress)
   }
 }
 

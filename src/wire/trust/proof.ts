@@ -26,7 +26,7 @@ const CallerProof = z.object({
   subject: DigestBytes.nullable(),
   /** Restricts the proof to these of the holder's roles. */
   roles: z.array(Role).max(ROLES.length).optional(),
-  /** Random bytes that distinguish two identical commands. In a guest's session, the id of its rule or token. */
+  /** Random bytes that distinguish two identical commands. In a visitor's session, the id of its rule or token. */
   nonce: z.instanceof(Uint8Array).refine((bytes) => bytes.byteLength <= 16),
   notAfterWallMs: WallMs,
 })

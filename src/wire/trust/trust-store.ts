@@ -286,12 +286,12 @@ export function verifyJoinResponse(
   holder: string,
   wallMs: number,
   since: 'now' | 'kept' = 'now',
-): { readonly book: TrustStore; readonly says: Certificate } {
-  const book = new TrustStore(verifyCertificateSignature(certificate).mesh)
-  book.take(successions)
+): { readonly trustStore: TrustStore; readonly says: Certificate } {
+  const trustStore = new TrustStore(verifyCertificateSignature(certificate).mesh)
+  trustStore.take(successions)
   const says =
     since === 'now'
-      ? book.judge(certificate, holder, wallMs)
-      : book.admit(certificate, holder, wallMs)
-  return { book, says }
+      ? trustStore.judge(certificate, holder, wallMs)
+      : trustStore.admit(certificate, holder, wallMs)
+  return { trustStore, says }
 }

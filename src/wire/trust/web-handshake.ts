@@ -34,9 +34,9 @@ const ANSWERED = 'mesh web greeting answer v1\0'
 export function signHandshake(
   words: Uint8Array<ArrayBuffer>,
   server: Digest,
-  speaker: Signer,
+  signer: Signer,
 ): Uint8Array<ArrayBuffer> {
-  return encodeObject(Asked, spokenBy(speaker, words, boundTo(ASKED, server)))
+  return encodeObject(Asked, spokenBy(signer, words, boundTo(ASKED, server)))
 }
 
 /** Decodes a handshake. Throws MESH0210 unless its sender signed it for this server. */
@@ -49,9 +49,9 @@ export function signHandshakeResponse(
   words: Uint8Array<ArrayBuffer>,
   question: Uint8Array,
   server: Digest,
-  speaker: Signer,
+  signer: Signer,
 ): Uint8Array<ArrayBuffer> {
-  return encodeObject(Answered, spokenBy(speaker, words, boundTo(ANSWERED, server, question)))
+  return encodeObject(Answered, spokenBy(signer, words, boundTo(ANSWERED, server, question)))
 }
 
 /** Decodes and verifies a handshake response. Throws MESH0210. */
@@ -71,9 +71,9 @@ function boundTo(context: string, server: Digest, question?: Uint8Array): Buffer
   return Buffer.concat([Buffer.from(context), digestBytes(server), ...to])
 }
 
-function spokenBy(speaker: Signer, words: Uint8Array<ArrayBuffer>, bound: Buffer): Spoken {
-  const { signature } = signBytes(speaker, Buffer.concat([bound, words]))
-  return { v: 1, words, speaker: speaker.peerId, signature: new Uint8Array(signature) }
+function spokenBy(signer: Signer, words: Uint8Array<ArrayBuffer>, bound: Buffer): Spoken {
+  const { signature } = signBytes(signer, Buffer.concat([bound, words]))
+  return { v: 1, words, speaker: signer.peerId, signature: new Uint8Array(signature) }
 }
 
 function checked(spoken: Spoken, bound: Buffer): Spoken {

@@ -26,7 +26,7 @@ import {
   text,
 } from '../core/names.ts'
 import { AttemptMeasurements, Usage } from '../jobs/result.ts'
-import { CPU_OVERRIDE_MAX } from '../machines/slots.ts'
+import { CPU_OVERRIDE_MAX } from '../machines/cpu-overrides.ts'
 import { SessionId } from '../jobs/direct.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryWire } from '../core/tree.ts'

@@ -27,7 +27,7 @@ function openBuild(given: Partial<CompileCapacity> = {}, stored = new Map<string
   const ended: string[] = []
   const dispatcher = new Dispatcher<RemoteOutcome, { code: number }>({
     clock,
-    cpus: new LocalCompileLimiter({ total: 4, runnable: () => facts.runnable }),
+    localLimiter: new LocalCompileLimiter({ total: 4, runnable: () => facts.runnable }),
     times: new CompileTimeEstimator({
       get: (_, key) => stored.get(key),
       set: (_, key, body) => void stored.set(key, body),

@@ -211,10 +211,10 @@ test('with: links, and builds that bypass mesh, stay within the local CPUs', nee
 })
 
 test('cc: while memory is short, one local job runs at a time', async () => {
-  const cpus = new LocalCompileLimiter({ total: 4, freeBytes: () => 0 })
-  const first = await cpus.acquire()
-  assert.equal(cpus.acquireFree(4), undefined)
-  const second = cpus.acquire()
+  const localLimiter = new LocalCompileLimiter({ total: 4, freeBytes: () => 0 })
+  const first = await localLimiter.acquire()
+  assert.equal(localLimiter.acquireFree(4), undefined)
+  const second = localLimiter.acquire()
   first[Symbol.dispose]()
   await second
 })

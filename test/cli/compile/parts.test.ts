@@ -122,12 +122,12 @@ test('cc: the tree of a layer with reused entries equals a freshly encoded one',
 })
 
 test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', async () => {
-  const cpus = new LocalCompileLimiter({ total: 1, runnable: () => 0 })
-  const first = await cpus.acquire()
+  const localLimiter = new LocalCompileLimiter({ total: 1, runnable: () => 0 })
+  const first = await localLimiter.acquire()
   const caller = new AbortController()
-  const second = cpus.acquire(caller.signal)
+  const second = localLimiter.acquire(caller.signal)
   let isThirdRunning = false
-  void cpus.acquire().then(() => (isThirdRunning = true))
+  void localLimiter.acquire().then(() => (isThirdRunning = true))
   caller.abort(new Error('gone'))
   await assert.rejects(second, /gone/)
   assert.equal(isThirdRunning, false)

@@ -7,11 +7,11 @@ import { parseFacts } from '../../../src/build/probe/custom-facts.ts'
 import { parseJsonText } from '../../../src/cli/graph-file/json.ts'
 import type { ParsedFile } from '../../../src/cli/graph-file/parsed-file.ts'
 import { parseDescription } from '../../../src/cli/graph-file/parse-description.ts'
-import { planGraph, type Plan } from '../../../src/cli/graph-file/plan.ts'
+import { planGraph, type GraphPlan } from '../../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../../src/cli/graph-file/toml.ts'
 import { FileProgress } from '../../../src/client/submit/image-progress.ts'
 import { readArchive } from '../../../src/cli/image/read-archive.ts'
-import { Spool } from '../../../src/files/image/spool.ts'
+import { ImageSpool } from '../../../src/files/image/spool.ts'
 import { readTar } from '../../../src/formats/tar-reader.ts'
 import { Upload } from '../../../src/client/upload/upload.ts'
 import { parseElf } from '../../../src/formats/elf.ts'
@@ -39,8 +39,8 @@ function examplesOf(file: string, language: string): Uint8Array[] {
 
 const textOf = (bytes: Uint8Array): string => new TextDecoder().decode(bytes)
 
-const plan = (located: ParsedFile): Plan =>
-  planGraph(located, parseDescription(located), { attributes: [], system: 'x86_64-linux' })
+const plan = (parsedFile: ParsedFile): GraphPlan =>
+  planGraph(parsedFile, parseDescription(parsedFile), { attributes: [], system: 'x86_64-linux' })
 
 async function* piecesOf(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
   for (let at = 0; at < bytes.byteLength; at += 5_000) yield bytes.subarray(at, at + 5_000)
@@ -115,7 +115,7 @@ export const FILES: readonly Decoder[] = [
     form: BYTES,
     samples: [TAR, gzipSync(TAR), zstdCompressSync(TAR), tarOf(legacySave([TAR]))],
     async run(bytes) {
-      using spool = new Spool()
+      using spool = new ImageSpool()
       await readArchive(
         {
           upload: new Upload(),

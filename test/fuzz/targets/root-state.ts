@@ -69,8 +69,8 @@ async function startEtcdClient(): Promise<Started> {
   await once(server.listen(port, '127.0.0.1'), 'listening')
   const client = new EtcdClient(new ManualClock(), [`http://127.0.0.1:${port}`], {})
   const random = { bytes: (count: number) => new Uint8Array(count) }
-  const space = new EtcdKeyspace({ client, random }, { prefix: '/m', seed: new Uint8Array(32) })
-  await space.write(
+  const keyspace = new EtcdKeyspace({ client, random }, { prefix: '/m', seed: new Uint8Array(32) })
+  await keyspace.write(
     [],
     ['a', 'b'].map((key) => ({ put: key, value: Buffer.from(key) })),
     1,
@@ -100,7 +100,7 @@ async function startEtcdClient(): Promise<Started> {
         : framed(mutated(dice, samples, BYTES))
       requests = []
       try {
-        const read = await space.read('', { limitMs: 1 })
+        const read = await keyspace.read('', { limitMs: 1 })
         assert(!isCut, 'a part of an answer was taken for all rows')
         for (const { key, value } of read.rows) assert.equal(String(value), key)
       } catch (error) {

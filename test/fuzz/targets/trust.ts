@@ -88,7 +88,7 @@ const tickets = new LogTickets({
   clock: new ManualClock(),
   signer: FIRST,
   certificate: () => undefined,
-  book: undefined,
+  trustStore: undefined,
   standingOf: () => undefined,
 })
 const ticket = tickets.mint('a-aaaaaaaa')
@@ -105,8 +105,8 @@ export const TRUST: readonly Decoder[] = [
     form: SIGNED,
     samples: facts,
     run(bytes) {
-      const book = new TrustStore(FIRST.peerId)
-      const taken = book.take([new Uint8Array(bytes), ...facts])
+      const trustStore = new TrustStore(FIRST.peerId)
+      const taken = trustStore.take([new Uint8Array(bytes), ...facts])
       assert(taken.length <= facts.length, 'it believes what nobody signed')
     },
   },

@@ -10,14 +10,14 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import { ManualClock } from '../../node/manual-clock.ts'
 import { openStore } from './real-store.ts'
 
-const MESH = { text: UTF8_CLIENT_ENCODING }
+const MESH = { encoding: UTF8_CLIENT_ENCODING }
 const ANN = { ...MESH, user: 'ann' }
 
 test("reapi: a locally cached result is valid until the root's invalidation state changes or its blobs are lost", async () => {
   await using here = await openStore()
   const clock = new ManualClock()
   let machines: string | undefined = 'debian-12'
-  const known = new LocalResultCache({
+  const resultCache = new LocalResultCache({
     clock,
     store: here.store,
     cacheStamp: () =>
@@ -26,10 +26,10 @@ test("reapi: a locally cached result is valid until the root's invalidation stat
   const action = sha256('action')
   const bytes = Buffer.from('result')
   const ref = await here.store.put(Buffer.from('output'))
-  known.add(action, { bytes, refs: [ref] }, MESH)
-  const isKnown = async (text = UTF8_CLIENT_ENCODING): Promise<boolean> => {
+  resultCache.add(action, { bytes, refs: [ref] }, MESH)
+  const isKnown = async (encoding = UTF8_CLIENT_ENCODING): Promise<boolean> => {
     clock.step(10_000)
-    return (await known.find(action, { ...ANN, text })) !== undefined
+    return (await resultCache.find(action, { ...ANN, encoding })) !== undefined
   }
   assert.equal(await isKnown(), true)
   // A client with another text encoding misses.
@@ -45,35 +45,35 @@ test("reapi: a locally cached result is valid until the root's invalidation stat
 
 test('reapi: an uploaded result is visible only to its user, and the cache is bounded', async () => {
   await using here = await openStore()
-  const known = new LocalResultCache({
+  const resultCache = new LocalResultCache({
     clock: new ManualClock(),
     store: here.store,
     cacheStamp: () => Promise.resolve('debian-12'),
   })
   const first = sha256('first')
-  known.add(first, { bytes: Buffer.from('by ann'), refs: [] }, ANN)
-  assert.equal(await known.find(first, { ...ANN, user: 'bob' }), undefined)
-  assert.equal(String((await known.find(first, ANN))?.bytes), 'by ann')
+  resultCache.add(first, { bytes: Buffer.from('by ann'), refs: [] }, ANN)
+  assert.equal(await resultCache.find(first, { ...ANN, user: 'bob' }), undefined)
+  assert.equal(String((await resultCache.find(first, ANN))?.bytes), 'by ann')
   const big = { bytes: Buffer.alloc(40 * 1024 * 1024), refs: [] }
-  known.add(sha256('second'), big, MESH)
-  assert.notEqual(await known.find(first, ANN), undefined)
-  known.add(sha256('third'), big, MESH)
-  assert.equal(await known.find(first, ANN), undefined)
-  assert.equal(await known.find(sha256('second'), ANN), undefined)
-  assert.notEqual(await known.find(sha256('third'), ANN), undefined)
+  resultCache.add(sha256('second'), big, MESH)
+  assert.notEqual(await resultCache.find(first, ANN), undefined)
+  resultCache.add(sha256('third'), big, MESH)
+  assert.equal(await resultCache.find(first, ANN), undefined)
+  assert.equal(await resultCache.find(sha256('second'), ANN), undefined)
+  assert.notEqual(await resultCache.find(sha256('third'), ANN), undefined)
 })
 
 test("reapi: a result is cached locally without waiting for the root, but a hit waits for the root's invalidation state", async () => {
   await using here = await openStore()
   for (const isAnswered of [true, false]) {
     const { promise, resolve, reject } = Promise.withResolvers<string>()
-    const known = new LocalResultCache({
+    const resultCache = new LocalResultCache({
       clock: new ManualClock(),
       store: here.store,
       cacheStamp: () => promise,
     })
-    known.add(sha256('action'), { bytes: Buffer.from('result'), refs: [] }, MESH)
-    const found = known.find(sha256('action'), MESH)
+    resultCache.add(sha256('action'), { bytes: Buffer.from('result'), refs: [] }, MESH)
+    const found = resultCache.find(sha256('action'), MESH)
     if (isAnswered) resolve('debian-12')
     else reject(new Error('no root'))
     assert.equal((await found) !== undefined, isAnswered)

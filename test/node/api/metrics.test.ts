@@ -76,10 +76,10 @@ const ended = (state: 'done' | 'lost', buildMs: number): JournalRecord => ({
 })
 
 test('metrics: attempt outcomes and phase durations are exported', async () => {
-  const tally = new JobMetrics()
+  const jobMetrics = new JobMetrics()
   for (const fact of [ended('done', 40), ended('done', 900), ended('lost', 20_000)])
-    tally.take(fact, () => undefined, 0)
-  const lines = (await openMetrics({ ...SOURCE, tally: () => tally }).metrics()).split('\n')
+    jobMetrics.take(fact, () => undefined, 0)
+  const lines = (await openMetrics({ ...SOURCE, tally: () => jobMetrics }).metrics()).split('\n')
   for (const line of [
     'mesh_attempts_finished_total{state="done"} 2',
     'mesh_attempts_finished_total{state="lost"} 1',

@@ -7,11 +7,11 @@ import { RequestBodyLimiter } from '../../../src/node/api/request-body-limiter.t
 import { turnOver } from '../../store/support.ts'
 
 test('request-body-limiter: eight bodies per caller are read at once, without delaying other callers', async () => {
-  const bodies = new RequestBodyLimiter()
+  const bodyLimiter = new RequestBodyLimiter()
   const read: string[] = []
   const admit = (asker: string): IncomingMessage => {
     const request = new IncomingMessage(new Socket())
-    void bodies.admit(asker, request).then(() => read.push(asker))
+    void bodyLimiter.admit(asker, request).then(() => read.push(asker))
     return request
   }
   const sent = Array.from({ length: 10 }, () => admit('ann'))
@@ -28,11 +28,11 @@ test('request-body-limiter: eight bodies per caller are read at once, without de
 })
 
 test('request-body-limiter: log streams and blob uploads do not count against the limit', async () => {
-  const bodies = new RequestBodyLimiter()
+  const bodyLimiter = new RequestBodyLimiter()
   const read: string[] = []
   const admit = (name: string, head: Partial<IncomingMessage>): void => {
     const request = Object.assign(new IncomingMessage(new Socket()), head)
-    void bodies.admit('ann', request).then(() => read.push(name))
+    void bodyLimiter.admit('ann', request).then(() => read.push(name))
   }
   const blob = { 'content-type': 'application/octet-stream' }
   for (let at = 0; at < 10; at++) {

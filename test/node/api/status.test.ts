@@ -27,7 +27,7 @@ async function problemsOf(
   const perSecond = { started: 0, ended: 0 }
   const answers = new Map<string, object>([
     ['/api/totals', { ...schedulerTotals(world.scheduler), root, isRecovering, brokenMachines }],
-    ['/api/top', topView(world.scheduler, world.moment, { name: 'root', perSecond })],
+    ['/api/top', topView(world.scheduler, world.eventTime, { name: 'root', perSecond })],
   ])
   const coordinator = {
     answer: ({ path }: { path: string }) =>

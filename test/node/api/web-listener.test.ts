@@ -35,7 +35,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const clock = new StepClock()
   const place = temporaryDirectory()
   const directory = place.path
-  const book = new TrustStore(FIRST.peerId)
+  const trustStore = new TrustStore(FIRST.peerId)
   const principalsOf = (
     signer = ROOT,
     name = 'root',
@@ -46,19 +46,19 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
       random,
       signer,
       name,
-      book,
+      trustStore,
       certificate: () => certificate,
       standingOf: () => undefined,
       own: () => permissionsOfCertificate(verifyCertificateSignature(certificate)),
     })
-  const principals = principalsOf()
-  const sessions = await BrowserSessions.open({ clock, random, log, principals }, directory)
-  const access = await openWebAuthenticator({ principals, sessions, random }, { directory })
+  const authenticator = principalsOf()
+  const sessions = await BrowserSessions.open({ clock, random, log, authenticator }, directory)
+  const access = await openWebAuthenticator({ authenticator, sessions, random }, { directory })
   const tls = await openTlsIdentity({ clock, random }, { directory, peerId: ROOT.peerId })
   const web = new WebListener({
     logins: new RootLogins({
       clock,
-      principals,
+      authenticator,
       sessions,
       ask: () => assert.fail('no guest logs in'),
     }),
@@ -69,7 +69,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
     signer: ROOT,
     server: tls.digest,
     programs: { find: () => assert.fail('nobody installs') },
-    doorkeeper: { answer: () => assert.fail('nobody greets') },
+    peerAuthorizer: { answer: () => assert.fail('nobody greets') },
   })
   web.api = { own: () => assert.fail(), tcp: (_, response) => response.end('the API') }
   const gate = new BlobAccessGate(
@@ -94,7 +94,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const login = (code: string, base = url): Promise<Answer> =>
     ask(`${base}/login`, { method: 'POST', body: code })
   return {
-    ...{ clock, book, access, sessions, principals, directory, port, url, login },
+    ...{ clock, trustStore, access, sessions, authenticator, directory, port, url, login },
     https: `https://127.0.0.1:${port}`,
     ann: principalsOf(MEMBER, 'ann', certify({ name: 'ann', roles: ['client'] })),
     get: (path: string, question: Question = {}) => ask(`${url}${path}`, question),
@@ -110,7 +110,7 @@ const held = (answer: Answer): Question => ({
 
 test('web-listener: a login link works once and expires after five minutes', async (t) => {
   const port = await openPort(t)
-  const by = { principal: port.principals.local }
+  const by = { principal: port.authenticator.local }
   const code = await port.sessions.invite(by)
   port.clock.step(5 * MINUTE_MS)
   const first = await port.login(code)
@@ -125,7 +125,7 @@ test('web-listener: a login link works once and expires after five minutes', asy
 
 test('web-listener: the cookie is HttpOnly and SameSite=Strict, and Secure over TLS', async (t) => {
   const port = await openPort(t)
-  const invite = () => port.sessions.invite({ principal: port.principals.local })
+  const invite = () => port.sessions.invite({ principal: port.authenticator.local })
   const plain = cookieOf(await port.login(await invite()))
   const attributes = '; Path=/; HttpOnly; SameSite=Strict; Max-Age=43200'
   assert.match(plain, new RegExp(`^mesh_[0-9a-f]{8}=[\\w-]{43}${attributes}$`))
@@ -137,14 +137,14 @@ test('web-listener: a session ends after twelve hours, at logout, or when its me
   const port = await openPort(t)
   const page = async (login: Answer): Promise<number> => (await port.get('/', held(login))).status
   const enter = async (by: Caller): Promise<Answer> => port.login(await port.sessions.invite(by))
-  const local = await enter({ principal: port.principals.local })
-  const other = await enter({ principal: port.principals.local })
+  const local = await enter({ principal: port.authenticator.local })
+  const other = await enter({ principal: port.authenticator.local })
   assert.equal((await port.get('/logout', { ...held(other), method: 'POST' })).status, 303)
   assert.deepEqual([await page(local), await page(other)], [200, 303])
   const pass = port.ann.prove({ principal: port.ann.node }, null, 12 * HOUR_MS)
   const ann = await enter({ proof: pass })
   assert.equal(await page(ann), 200)
-  port.book.take([say(REVOCATION)])
+  port.trustStore.take([say(REVOCATION)])
   assert.deepEqual([await page(ann), await page(local)], [303, 200])
   port.clock.step(12 * HOUR_MS + 1)
   assert.equal(await page(local), 303)
@@ -152,7 +152,9 @@ test('web-listener: a session ends after twelve hours, at logout, or when its me
 
 test('web-listener: the content security policy forbids foreign scripts and framing', async (t) => {
   const port = await openPort(t)
-  const login = await port.login(await port.sessions.invite({ principal: port.principals.local }))
+  const login = await port.login(
+    await port.sessions.invite({ principal: port.authenticator.local }),
+  )
   for (const answer of [await port.get('/login'), await port.get('/', held(login)), login]) {
     const { headers } = answer
     assert.equal(
@@ -204,13 +206,13 @@ test('web-listener: versioned assets are cached as immutable and sent compressed
 test('web-listener: sessions survive a restart, unless logged out or stored in an unknown format', async (t) => {
   const port = await openPort(t)
   const enter = async () =>
-    port.login(await port.sessions.invite({ principal: port.principals.local }))
+    port.login(await port.sessions.invite({ principal: port.authenticator.local }))
   const [stays, leaves] = [held(await enter()), held(await enter())]
   const ann = { proof: port.ann.prove({ principal: port.ann.node }, null, HOUR_MS) }
   const member = held(await port.login(await port.sessions.invite(ann)))
   await port.get('/logout', { ...leaves, method: 'POST' })
   await port.sessions.written()
-  const deps = { clock: port.clock, random, log, principals: port.principals }
+  const deps = { clock: port.clock, random, log, authenticator: port.authenticator }
   const again = await BrowserSessions.open(deps, port.directory)
   const find = ({ headers }: Question) => again.find(String(headers?.['cookie']))
   assert.equal(find(stays)?.principal?.user, 'root/local')
@@ -225,7 +227,9 @@ test('web-listener: sessions survive a restart, unless logged out or stored in a
 
 test('web-listener: a foreign Host or Origin is rejected even with a valid session', async (t) => {
   const port = await openPort(t)
-  const login = await port.login(await port.sessions.invite({ principal: port.principals.local }))
+  const login = await port.login(
+    await port.sessions.invite({ principal: port.authenticator.local }),
+  )
   const { headers } = held(login)
   const own = `127.0.0.1:${port.port}`
   const cases: [headers: Record<string, string>, status: number][] = [
@@ -250,7 +254,7 @@ test('web-listener: behind a reverse proxy its host and origin are accepted, but
   const proxied = 'https://mesh.example:8443'
   const port = await openPort(t, proxied)
   const host = 'mesh.example'
-  const code = await port.sessions.invite({ principal: port.principals.local })
+  const code = await port.sessions.invite({ principal: port.authenticator.local })
   const login = await ask(`${port.url}/login`, {
     ...{ method: 'POST', body: code, headers: { host, origin: proxied } },
   })
@@ -311,7 +315,7 @@ test('web-listener: the bearer token file authenticates the local user and is re
   for (const text of ['Bearer', `Bearer ${bearer}x`, `Basic ${bearer}`, `Bearer ${'A'.repeat(43)}`])
     assert.throws(() => userOf(text), { code: 'MESH0603', message })
   await openWebAuthenticator(
-    { principals: port.principals, sessions: port.sessions, random },
+    { authenticator: port.authenticator, sessions: port.sessions, random },
     { directory: port.directory },
   )
   assert.notEqual((await readFile(path, 'utf8')).trim(), bearer)

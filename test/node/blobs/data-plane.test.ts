@@ -166,7 +166,7 @@ test('own-record: sequence numbers increase even if the clock is set back', asyn
 
 test('peer-registry: only the newest self-signed record of a node is used', () => {
   const lines: string[] = []
-  const book = new PeerRegistry(
+  const peerRegistry = new PeerRegistry(
     {
       clock: new WallClock(1_000),
       log: pino({}, { write: (line: string) => void lines.push(line) }),
@@ -178,16 +178,16 @@ test('peer-registry: only the newest self-signed record of a node is used', () =
   const newer = signRecord({ ...FACTS, ...https, name: 'w1-new' }, 2, NODE)
   const { proof: _, ...unsigned } = newer
   const forged = { ...newer, http: 'https://10.6.6.6:1' }
-  assert.equal(book.find(unsigned), undefined)
-  assert.equal(book.find(forged), undefined)
+  assert.equal(peerRegistry.find(unsigned), undefined)
+  assert.equal(peerRegistry.find(forged), undefined)
   assert.equal(lines.length, 1, 'said once')
   assert.match(lines[0] ?? '', /record that its node did not sign was not used/)
-  assert.equal(book.find(old)?.name, 'w1')
-  assert.equal(book.find(newer)?.name, 'w1-new')
-  assert.equal(book.find(old)?.name, 'w1-new')
-  assert.equal(book.find(unsigned)?.name, 'w1-new')
+  assert.equal(peerRegistry.find(old)?.name, 'w1')
+  assert.equal(peerRegistry.find(newer)?.name, 'w1-new')
+  assert.equal(peerRegistry.find(old)?.name, 'w1-new')
+  assert.equal(peerRegistry.find(unsigned)?.name, 'w1-new')
   // The forgery reuses the newest record's signature, so it resolves to that genuine record.
-  assert.equal(book.find(forged)?.http, https.http)
+  assert.equal(peerRegistry.find(forged)?.http, https.http)
   assert.equal(lines.length, 1)
 })
 
@@ -195,10 +195,10 @@ test('peer-registry: a node that was restored from a backup is found at its new 
   await using place = await temporary()
   const nowWallMs = Date.UTC(2026, 0, 1)
   const clock = new WallClock(nowWallMs)
-  const book = new PeerRegistry({ clock, log }, { loopback: 'there' })
+  const peerRegistry = new PeerRegistry({ clock, log }, { loopback: 'there' })
   const startAt = async (http: string): Promise<string | null | undefined> => {
     const sign = await openPeerRecordSigner({ clock, signer: NODE }, place)
-    return book.find(sign({ ...FACTS, http }))?.http
+    return peerRegistry.find(sign({ ...FACTS, http }))?.http
   }
   await startAt('http://127.0.0.1:1')
   const backup = await readFile(join(place.directory, 'record-seq'))
@@ -232,8 +232,8 @@ test('peer-registry: loopback addresses are used only on the same machine', () =
   assert.deepEqual(find({ http: 'http://10.0.0.7:7420' }, 'there'), [null, addresses])
   assert.deepEqual(find({ http: 'no URL' }, 'there'), [null, addresses])
   const { tls: _, ...bare } = { ...FACTS, http: 'https://10.0.0.7:7420' }
-  const book = new PeerRegistry({ clock: new WallClock(1_000), log }, { loopback: 'here' })
-  assert.equal(book.find(signRecord(bare, 1, NODE))?.http, null)
+  const peerRegistry = new PeerRegistry({ clock: new WallClock(1_000), log }, { loopback: 'here' })
+  assert.equal(peerRegistry.find(signRecord(bare, 1, NODE))?.http, null)
 })
 
 test("the id that identifies this machine's loopback interface is the same on every call", async () => {

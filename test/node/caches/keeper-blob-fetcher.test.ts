@@ -29,7 +29,7 @@ test('keeper-blob-fetcher: replicated outputs never fill the store, and only rec
     const entry = retainedToBlobEntry({ kind: 'file', digest: sha256(bytes), size: bytes.length })
     return { entry, builder: builder.peerId, usedAtWallMs: clock.wallMs() }
   }
-  const kept = new KeeperBlobFetcher({
+  const blobFetcher = new KeeperBlobFetcher({
     ...{ clock, store, replicator },
     peers: { gather: async () => 0 },
     blobs: {
@@ -46,7 +46,7 @@ test('keeper-blob-fetcher: replicated outputs never fill the store, and only rec
     },
   })
   const fetch = (outputs: WantedOutput[], kind: 'new' | 'retry' | 'audit') =>
-    kept.fetchOutputs(outputs, { kind, failedForMs: 0 }, never)
+    blobFetcher.fetchOutputs(outputs, { kind, failedForMs: 0 }, never)
   const copied = (): number | undefined => replicator.counts.get('output')?.copied
 
   const old = Array.from({ length: 12 }, build)

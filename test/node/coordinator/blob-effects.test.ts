@@ -50,7 +50,7 @@ class Bench {
     apply: (event) => this.events.push(event),
     recordOf: this.recordOf,
     replicator: replicatorOn(this.clock),
-    carrier: new RemoteBlobCopier({
+    copier: new RemoteBlobCopier({
       recordOf: this.recordOf,
       providersOf: () => ['w2', 'away'],
       onCopied: (_, peerId) => this.copied.push(peerId),

@@ -22,7 +22,7 @@ test('journal: estimates and usage survive the compaction of their records', asy
       measured: { memoryBytes: 100_000, memoryFrom: 'cgroup', diskBytes: 5 },
     })
   }
-  const { wallMs } = world.moment
+  const { wallMs } = world.eventTime
   const before = world.scheduler.state
   const directory = await mkdtemp(join(tmpdir(), 'mesh-journal-'))
   try {

@@ -27,7 +27,7 @@ test('known nodes: last-seen times are coarse, so the file is not rewritten for 
   for (const node of nodes.toReversed()) node.tell()
   await known.keep(world.scheduler)
   assert.equal(statSync(path).ino, written)
-  const { wallMs } = world.moment
+  const { wallMs } = world.eventTime
   const seen = known.read(wallMs)
   assert.deepEqual(
     seen.map(({ record }) => record.name),

@@ -36,7 +36,7 @@ function sleeping(
   ])
   const carried: Entry[] = []
   const deps: RemoteBlobCopierDeps &
-    Omit<Parameters<typeof saveLastCopies>[0], 'replicator' | 'carrier'> = {
+    Omit<Parameters<typeof saveLastCopies>[0], 'replicator' | 'copier'> = {
     wanted: () => [lone, shared, lone, gone],
     stores: () => stores,
     recordOf: (peerId) => [sleeper, other, store].find((one) => one.peerId === peerId),
@@ -59,7 +59,7 @@ function sleeping(
     },
     onCopied: (entry, peerId) => held.set(entry, [...(held.get(entry) ?? []), record(peerId)]),
   }
-  const copying = { replicator: replicatorOn(new StepClock()), carrier: new RemoteBlobCopier(deps) }
+  const copying = { replicator: replicatorOn(new StepClock()), copier: new RemoteBlobCopier(deps) }
   return { carried, why: () => saveLastCopies({ ...deps, ...copying }, sleeper, never) }
 }
 

@@ -129,7 +129,7 @@ class Mesh {
   }
 
   /** Returns a node's lookup client and announcer, with a real link to the coordinator. */
-  async link(peerId: string): Promise<{ finder: BlobLookups; announcer: Announcer }> {
+  async link(peerId: string): Promise<{ blobLookups: BlobLookups; announcer: Announcer }> {
     const { clock, locator } = this
     const [up, down] = memoryChannels({ remotePeers: [OWNER, peerId] })
     const [child, parent] = await Promise.all([
@@ -141,7 +141,7 @@ class Mesh {
           handlers: () => ({
             async onCall(call) {
               assert.equal(call.method, 'appeared')
-              if (call.method === 'appeared') finder.appeared(call.digests)
+              if (call.method === 'appeared') blobLookups.appeared(call.digests)
               return encodeObject(CallStatus, { ok: true, bytes: 0, message: '' })
             },
           }),
@@ -167,11 +167,11 @@ class Mesh {
       ),
     ])
     this.links.set(peerId, parent)
-    const directory = singleIndexResolver(OWNER)
-    const finder = new BlobLookups({
+    const indexResolver = singleIndexResolver(OWNER)
+    const blobLookups = new BlobLookups({
       clock,
       log,
-      directory: () => directory,
+      directory: () => indexResolver,
       ask: (_to, question, signal) =>
         child.call({ method: 'locate', ...question }, BlobLocations, { signal }),
       has: async (_store, digests) => digests.map(() => false),
@@ -183,8 +183,8 @@ class Mesh {
       send: (_to, announcement, signal) =>
         child.call({ method: 'announce', ...announcement }, BlobAnnouncementAck, { signal }),
     })
-    announcer.use(directory)
-    return { finder, announcer }
+    announcer.use(indexResolver)
+    return { blobLookups, announcer }
   }
 }
 
@@ -193,7 +193,7 @@ test("blob index: a waiting node is notified of another's announcement and finds
   const [w1, w2] = [mesh.join('w1'), mesh.join('w2')]
   const [one, two] = await Promise.all([mesh.link(w1), mesh.link(w2)])
   const find = async (): Promise<string[]> => {
-    const asked = two.finder.locate([PLAIN], { signal: never })
+    const asked = two.blobLookups.locate([PLAIN], { signal: never })
     return (await mesh.clock.run(asked)).peers.map(({ name }) => name)
   }
   assert.deepEqual(await find(), [])
@@ -205,9 +205,9 @@ test("blob index: a waiting node is notified of another's announcement and finds
   }
   assert.deepEqual(mesh.told, [{ peerId: w2, digests: [PLAIN.digest] }])
   assert.deepEqual(await find(), ['w1'])
-  assert.equal(two.finder.counts.questions, 2)
-  for (const { finder, announcer } of [one, two]) {
-    finder[Symbol.dispose]()
+  assert.equal(two.blobLookups.counts.questions, 2)
+  for (const { blobLookups, announcer } of [one, two]) {
+    blobLookups[Symbol.dispose]()
     announcer[Symbol.dispose]()
   }
 })

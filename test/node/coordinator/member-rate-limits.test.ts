@@ -9,14 +9,18 @@ import { StepClock, turnOver } from '../../store/support.ts'
 function open() {
   const clock = new StepClock()
   let workedMs = 0
-  const askers = new MemberRateLimits({ clock, exactMs: () => workedMs, threadMs: () => workedMs })
+  const rateLimits = new MemberRateLimits({
+    clock,
+    exactMs: () => workedMs,
+    threadMs: () => workedMs,
+  })
   /** Simulates a query that takes `ms` to process. */
   const ask = async (user: string, ms: number): Promise<void> => {
-    askers.begin({ user })
+    rateLimits.begin({ user })
     workedMs += ms
     await turnOver()
   }
-  return { clock, askers, ask }
+  return { clock, rateLimits, ask }
 }
 
 const refusal = (hint: string, message: RegExp) => (error: unknown) => {
@@ -43,11 +47,11 @@ test('member-rate-limits: a member over its query budget gets a retry time, unde
 })
 
 test('member-rate-limits: live updates for a member over the query rate limit are delayed instead of rejected', async () => {
-  const { clock, askers, ask } = open()
+  const { clock, rateLimits, ask } = open()
   await ask('mallory', 5_500)
   let isTold = false
-  const telling = askers.turn({ user: 'mallory' }).then(() => (isTold = true))
-  await askers.turn({ user: 'ann' })
+  const telling = rateLimits.turn({ user: 'mallory' }).then(() => (isTold = true))
+  await rateLimits.turn({ user: 'ann' })
   clock.step(4_999)
   await turnOver()
   assert.equal(isTold, false)
@@ -56,7 +60,7 @@ test('member-rate-limits: live updates for a member over the query rate limit ar
 })
 
 test('member-rate-limits: submissions are rate-limited by size', () => {
-  const { clock, askers } = open()
+  const { clock, rateLimits } = open()
   const text = 'x'.repeat(100 * 1024)
   const big = Array.from({ length: 160 }, (_, at) => derivation(`d${at}`, { args: [text] }))
   const { graph } = requestWire('big', big)
@@ -64,13 +68,13 @@ test('member-rate-limits: submissions are rate-limited by size', () => {
   let count = 0
   const submitAll = (): void => {
     for (;;) {
-      askers.submits(mallory, graph)
+      rateLimits.submits(mallory, graph)
       count += 1
     }
   }
   assert.throws(submitAll, refusal('ask again in 84 s', /^mallory submits too much$/))
   assert.equal(count, 17)
-  askers.submits({ user: 'ann' }, graph)
+  rateLimits.submits({ user: 'ann' }, graph)
   clock.step(84_000)
   assert.throws(submitAll, refusal('ask again in 125 s', /mallory/))
   assert.equal(count, 18)

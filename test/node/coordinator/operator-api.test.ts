@@ -10,7 +10,7 @@ import {
   TopSnapshot,
   UndrainResponse,
 } from '../../../src/wire/api/api.ts'
-import { CpuOverridesView } from '../../../src/wire/machines/slots.ts'
+import { CpuOverridesView } from '../../../src/wire/machines/cpu-overrides.ts'
 import { forgetNodes } from '../../../src/node/coordinator/fleet/forget-nodes.ts'
 import { derivation, peerOf, requestId } from '../../scheduler/samples.ts'
 import { Bench } from '../owner-bench.ts'

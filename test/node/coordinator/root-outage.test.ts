@@ -9,11 +9,11 @@ import { ManualClock } from '../manual-clock.ts'
 
 test('root-outage: short outages are not reported, and each longer one is reported once', () => {
   const clock = new ManualClock()
-  const absence = new RootOutageNotices(clock)
+  const outageNotices = new RootOutageNotices(clock)
   const lasting = (ms: number): unknown[] => {
     const told = []
-    for (let at = 0; at <= ms; at += 500, clock.step(500)) told.push(...absence.lasts('gone'))
-    return [...told, ...absence.ends()].map((event) => event.type === 'notice' && event.root)
+    for (let at = 0; at <= ms; at += 500, clock.step(500)) told.push(...outageNotices.lasts('gone'))
+    return [...told, ...outageNotices.ends()].map((event) => event.type === 'notice' && event.root)
   }
   assert.deepEqual([2_500, 60_000, 2_500, 3_000].map(lasting), [
     [],

@@ -124,7 +124,7 @@ test('a slot ends after its current job if the root recalls it, CPUs are reduced
   const causes: ((attempt: string) => void)[] = [
     (attempt) =>
       scene.order({ limits: [{ attempt, limits: { ...DEFAULT_LIMITS, isRecalled: true } }] }),
-    () => [0, undefined].forEach((cpus) => scene.worker.setSlots(cpus)),
+    () => [0, undefined].forEach((cpus) => scene.worker.setCpuLimit(cpus)),
     () => void (scene.state.hasUserland = false),
     () => scene.worker.leased.drain(),
   ]

@@ -33,7 +33,7 @@ test('a compile job sends new trees and sources inline, but no system headers an
     return { kind: 'dir', ...(await store.put(encodeTree(listing))) }
   }
   const system = await dir({ usr: await dir({ 'stdio.h': await file('#system') }) })
-  const seen = new SentBlobTracker()
+  const sentBlobs = new SentBlobTracker()
   const carried = async (source: string): Promise<string[]> => {
     const files = {
       'a.c': await file(source),
@@ -41,14 +41,16 @@ test('a compile job sends new trees and sources inline, but no system headers an
       'large.h': await file('#'.repeat(2 ** 21)),
     }
     const image = [await dir({ usr: await dir(files) }), system]
-    const cargo = new InlineBlobs(store, seen)
-    await cargo.addInputs({
+    const inlineBlobs = new InlineBlobs(store, sentBlobs)
+    await inlineBlobs.addInputs({
       ...job('a').resolved,
       builder: '/bin/sh',
       args: ['-c', '', COMPILE_SCRIPT_NAME],
       image,
     })
-    return cargo.blobs.map((bytes) => /^#\w*/.exec(Buffer.from(bytes).toString())?.[0] ?? 'listing')
+    return inlineBlobs.blobs.map(
+      (bytes) => /^#\w*/.exec(Buffer.from(bytes).toString())?.[0] ?? 'listing',
+    )
   }
   assert.deepEqual(await carried('#one'), [
     'listing',

@@ -42,7 +42,7 @@ class Names {
       this.facts.push(fact)
       this.images.evolve(fact)
     },
-    keeper: { of: () => ({ stores: ['s1'], problem: undefined }) },
+    replicationGoal: { of: () => ({ stores: ['s1'], problem: undefined }) },
     mayUseSecret: (_secret, user) => user === 'ann',
     system: 'x86_64-linux',
     onChange: () => (this.changes += 1),

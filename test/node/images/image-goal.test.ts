@@ -46,7 +46,7 @@ class Mesh {
   readonly full = new Set<string>()
   #version = 0
   readonly replicator = replicatorOn(this.clock)
-  keeper = this.open()
+  replicationGoal = this.open()
 
   open(): ImageReplicationGoal {
     const holders: RemoteBlobCopierDeps = {
@@ -79,7 +79,7 @@ class Mesh {
       recordOf: holders.recordOf,
       onKept: holders.onCopied,
       replicator: this.replicator,
-      carrier: new RemoteBlobCopier(holders),
+      copier: new RemoteBlobCopier(holders),
       hold: async (peerId, hold) => {
         const store = this.stores.get(peerId)
         if (store === undefined || !this.canHold) throw new Error('not connected')
@@ -138,7 +138,7 @@ class Mesh {
 test('image-goal: without a store node an image is located at its origin, even by a new coordinator', async () => {
   const mesh = new Mesh()
   const digest = mesh.name('a')
-  mesh.keeper.nameOrigins()
+  mesh.replicationGoal.nameOrigins()
   assert.deepEqual(new Set(mesh.providers.get(digest)), new Set([peerOf('dev')]))
   mesh.providers.clear()
   await mesh.open().repair(never)
@@ -149,11 +149,11 @@ test('image-goal: full store nodes do not displace existing copies, and other no
   const mesh = new Mesh()
   mesh.start('s1')
   const digests = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => mesh.name(name))
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   for (const name of ['small1', 'small2', 'small3']) mesh.full.add(name)
   mesh.start('s2', ...mesh.full)
   for (let round = 0; round < 4; round++) {
-    await mesh.keeper.repair(never)
+    await mesh.replicationGoal.repair(never)
     for (const digest of digests) assert(mesh.keepersOf(digest).includes('s1'))
   }
   for (const digest of digests) assert.deepEqual(mesh.keepersOf(digest), ['s1', 's2'])
@@ -163,13 +163,13 @@ test('image-goal: each image is copied once to two store nodes, which pin it', a
   const mesh = new Mesh()
   mesh.start('s1', 's2', 's3', 's4')
   const digests = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => mesh.name(name))
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   for (const digest of digests) {
     assert.equal(mesh.keepersOf(digest).length, 2)
-    assert.deepEqual([...mesh.keeper.of(digest).stores].toSorted(), mesh.keepersOf(digest))
+    assert.deepEqual([...mesh.replicationGoal.of(digest).stores].toSorted(), mesh.keepersOf(digest))
   }
   assert.equal(mesh.copies, 12)
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   assert.equal(mesh.copies, 12)
   // A removed pin and copy are noticed eventually.
   const [first] = digests
@@ -178,12 +178,12 @@ test('image-goal: each image is copied once to two store nodes, which pin it', a
   robbed.pins.remove(first)
   robbed.has.delete(first)
   mesh.clock.step(600_000)
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   assert.equal(mesh.keepersOf(first).length, 2)
   // A new or restarted coordinator checks again, and moves nothing.
   const before = digests.map((digest) => mesh.keepersOf(digest))
-  mesh.keeper = mesh.open()
-  await mesh.keeper.repair(never)
+  mesh.replicationGoal = mesh.open()
+  await mesh.replicationGoal.repair(never)
   assert.deepEqual(
     digests.map((digest) => mesh.keepersOf(digest)),
     before,
@@ -200,10 +200,10 @@ test('image-goal: replacing an image unpins its old tree and leaves other pins a
   const other = sha256(Buffer.from('other owner'))
   const label = `image x for ${peerOf('elsewhere')}`
   pins.add({ digest: other, size: 1, kind: 'dir', label, atWall: '' })
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   assert.ok(pins.find(old)?.label.startsWith('image cc for '))
   const fresh = mesh.name('cc', 'new')
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   assert.deepEqual(
     pins
       .list()
@@ -212,46 +212,46 @@ test('image-goal: replacing an image unpins its old tree and leaves other pins a
     [mine, other, fresh].toSorted(),
   )
   mesh.images.evolve({ type: 'image-removed', name: 'cc', by: '', atWall: 0 })
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   assert.equal(pins.find(fresh), undefined)
-  assert.deepEqual(mesh.keeper.of(fresh).stores, [])
+  assert.deepEqual(mesh.replicationGoal.of(fresh).stores, [])
 })
 
 test('image-goal: a failed copy or pin is reported and retried', async () => {
   const mesh = new Mesh()
   const digest = mesh.name('cc')
-  await mesh.keeper.repair(never)
-  assert.match(mesh.keeper.of(digest).problem ?? '', /no node with the role "store"/)
+  await mesh.replicationGoal.repair(never)
+  assert.match(mesh.replicationGoal.of(digest).problem ?? '', /no node with the role "store"/)
   mesh.start('s1')
   mesh.canCopy = false
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   assert.match(
-    mesh.keeper.of(digest).problem ?? '',
+    mesh.replicationGoal.of(digest).problem ?? '',
     /not copied to s1: pull at s1: the line is cut/,
   )
   mesh.canHold = false
   mesh.name('another')
-  await mesh.keeper.repair(never)
-  assert.match(mesh.keeper.of(digest).problem ?? '', /s1 does not keep it: not connected/)
+  await mesh.replicationGoal.repair(never)
+  assert.match(mesh.replicationGoal.of(digest).problem ?? '', /s1 does not keep it: not connected/)
   mesh.canCopy = true
   mesh.canHold = true
-  await mesh.keeper.repair(never)
-  assert.deepEqual(mesh.keeper.of(digest), { stores: ['s1'], problem: undefined })
+  await mesh.replicationGoal.repair(never)
+  assert.deepEqual(mesh.replicationGoal.of(digest), { stores: ['s1'], problem: undefined })
 })
 
 test('image-goal: a lost store node is replaced, and the extra copy is unpinned when it returns', async () => {
   const mesh = new Mesh()
   mesh.start('s1', 's2', 's3')
   const digest = mesh.name('cc')
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   const [gone = ''] = mesh.keepersOf(digest)
   const store = mesh.store(gone)
   mesh.stores.delete(peerOf(gone))
-  await mesh.keeper.repair(never)
+  await mesh.replicationGoal.repair(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
   mesh.stores.set(peerOf(gone), store)
   // The first round confirms the returned copy, and the second unpins the replacement.
-  for (let round = 0; round < 2; round++) await mesh.keeper.repair(never)
+  for (let round = 0; round < 2; round++) await mesh.replicationGoal.repair(never)
   assert.equal(mesh.keepersOf(digest).length, 2)
 })
 
@@ -259,7 +259,7 @@ test('image-goal: a new store node gets the image without waiting for the period
   const mesh = new Mesh()
   mesh.start('s1', 's2')
   const digest = mesh.name('a')
-  await using _ = mesh.replicator.watch(mesh.keeper)
+  await using _ = mesh.replicator.watch(mesh.replicationGoal)
   await turnOver()
   mesh.stores.delete(peerOf('s1'))
   mesh.start('s3')

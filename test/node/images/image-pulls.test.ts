@@ -55,7 +55,7 @@ class Root {
   readonly #naming = {
     images: this.#images,
     record: async (fact: ImageJournalRecord) => this.#images.evolve(fact),
-    keeper: { of: () => ({ stores: ['s1'], problem: undefined }) },
+    replicationGoal: { of: () => ({ stores: ['s1'], problem: undefined }) },
     onChange() {},
   }
   readonly api = new ImageApi({
@@ -167,14 +167,14 @@ test('image-pulls: an uploaded image is not pulled, and a client cannot replace 
 test('image-pulls: an image name without a registry host is never pulled', async () => {
   const { api } = new Root()
   await api.put('tools', callOf(filesOf('mine')))
-  const calls: ImageApiClient = {
+  const imageApi: ImageApiClient = {
     async ask(schema, path, body) {
       assert.equal(body, undefined)
       return schema.parse(api.find(decodeURIComponent(path.replace('/api/images/', ''))))
     },
   }
-  assert.equal((await obtainImage(calls, 'docker://tools', { system })).image.label, 'mine')
-  await assert.rejects(obtainImage(calls, 'debian:12', { system }), {
+  assert.equal((await obtainImage(imageApi, 'docker://tools', { system })).image.label, 'mine')
+  await assert.rejects(obtainImage(imageApi, 'debian:12', { system }), {
     code: 'MESH0601',
     message: /Docker Hub is docker.io\/debian:12/,
   })

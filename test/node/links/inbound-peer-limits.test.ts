@@ -74,7 +74,7 @@ test('inbound-peer-limits: connections from a dial loop are delayed, then admitt
 test('paced-muxer: input from a peer over its time budget is throttled without loss', async () => {
   const clock = new StepClock()
   let workedMs = 0
-  const shares = new PeerTimeBudgets(
+  const timeBudgets = new PeerTimeBudgets(
     { clock, exactMs: () => workedMs, threadMs: () => workedMs },
     { perSecond: 1000, burst: 10 },
   )
@@ -82,7 +82,7 @@ test('paced-muxer: input from a peer over its time budget is throttled without l
   let sum = 0
   const plain = yamux()()
   const muxer = new PacedMuxer({
-    shares,
+    timeBudgets,
     nowMs: () => clock.nowMs(),
     makeEvent: (data) => new StreamMessageEvent(data),
     muxer: {
@@ -132,12 +132,12 @@ test('paced-muxer: input from a peer over its time budget is throttled without l
 
 test('paced-muxer: a peer that sends but never reads is disconnected', async () => {
   const clock = new StepClock()
-  const shares = new PeerTimeBudgets(
+  const timeBudgets = new PeerTimeBudgets(
     { clock, exactMs: () => 0, threadMs: () => 0 },
     { perSecond: 1, burst: 1 },
   )
   const muxer = new PacedMuxer({
-    shares,
+    timeBudgets,
     nowMs: () => clock.nowMs(),
     makeEvent: (data) => new StreamMessageEvent(data),
     muxer: yamux()(),

@@ -11,49 +11,49 @@ function open(weightOf?: (key: string) => number) {
   const clock = new StepClock()
   let workedMs = 0
   let stoodMs = 0
-  const shares = new PeerTimeBudgets(
+  const timeBudgets = new PeerTimeBudgets(
     { clock, exactMs: () => workedMs + stoodMs, threadMs: () => workedMs },
     SHARE,
     weightOf,
   )
   const work = (ms: number): void => void (workedMs += ms)
   const stand = (ms: number): void => void (stoodMs += ms)
-  return { clock, shares, work, stand }
+  return { clock, timeBudgets, work, stand }
 }
 
 test('time-shares: a peer is charged for the microtasks of its event loop turn, but not for later turns', async () => {
-  const { shares, work } = open()
-  shares.begin('a')
+  const { timeBudgets, work } = open()
+  timeBudgets.begin('a')
   work(40)
   void Promise.resolve()
     .then(() => work(40))
     .then(() => Promise.resolve())
     .then(() => work(70))
   // Work in the same turn is charged to the first peer.
-  shares.begin('b')
-  assert.equal(shares.waitMs('a'), 0, 'nobody pays before the work is done')
+  timeBudgets.begin('b')
+  assert.equal(timeBudgets.waitMs('a'), 0, 'nobody pays before the work is done')
   await turnOver()
   work(1000)
   await turnOver()
-  assert.equal(shares.waitMs('a'), (51 * 1000) / 250)
-  assert.equal(shares.waitMs('b'), 0)
+  assert.equal(timeBudgets.waitMs('a'), (51 * 1000) / 250)
+  assert.equal(timeBudgets.waitMs('b'), 0)
 })
 
 test('time-shares: if the process is suspended, the peer being served is charged only 50 ms of main-thread time', async () => {
-  const { shares, work, stand } = open()
-  shares.begin('a')
+  const { timeBudgets, work, stand } = open()
+  timeBudgets.begin('a')
   work(99)
   stand(60_000)
   await turnOver()
-  assert.equal(shares.waitMs('a'), (50 * 1000) / 250)
+  assert.equal(timeBudgets.waitMs('a'), (50 * 1000) / 250)
 })
 
 test('time-shares: a peer with budget runs next, and one over budget waits for it to refill', async () => {
-  const { clock, shares, work } = open()
+  const { clock, timeBudgets, work } = open()
   const turns: string[] = []
   const take = (key: string, ms: number): Promise<void> =>
     new Promise((resolve) =>
-      shares.next(key, () => {
+      timeBudgets.next(key, () => {
         turns.push(key)
         work(ms)
         resolve()
@@ -72,18 +72,18 @@ test('time-shares: a peer with budget runs next, and one over budget waits for i
 })
 
 test("time-shares: a peer's budget of main-thread time scales with its weight, and its throttling delay is capped", async () => {
-  const { shares, work } = open((key) => (key === 'relay' ? 3 : 1))
+  const { timeBudgets, work } = open((key) => (key === 'relay' ? 3 : 1))
   for (const key of ['relay', 'leaf']) {
-    shares.begin(key)
+    timeBudgets.begin(key)
     work(297)
     await turnOver()
   }
-  assert.equal(shares.waitMs('relay'), 0)
-  assert.equal(shares.waitMs('leaf'), (198 * 1000) / 250)
-  shares.forgive('leaf', 198)
-  assert.equal(shares.waitMs('leaf'), 0)
-  shares.begin('leaf')
+  assert.equal(timeBudgets.waitMs('relay'), 0)
+  assert.equal(timeBudgets.waitMs('leaf'), (198 * 1000) / 250)
+  timeBudgets.forgive('leaf', 198)
+  assert.equal(timeBudgets.waitMs('leaf'), 0)
+  timeBudgets.begin('leaf')
   work(1_000_000)
   await turnOver()
-  assert.equal(shares.waitMs('leaf'), 5_000)
+  assert.equal(timeBudgets.waitMs('leaf'), 5_000)
 })

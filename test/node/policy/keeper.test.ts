@@ -27,10 +27,10 @@ class Kept implements Disposable {
   looks = 0
   changes = 0
   cpusOfMachine = 16
-  readonly keeper: PolicyController
+  readonly policyController: PolicyController
 
   constructor(settings: PolicySettings) {
-    this.keeper = new PolicyController(
+    this.policyController = new PolicyController(
       {
         clock: this.clock,
         log: pino({ level: 'silent' }),
@@ -52,11 +52,11 @@ class Kept implements Disposable {
   }
 
   get cpus(): number {
-    return this.keeper.decision.cpus
+    return this.policyController.decision.cpus
   }
 
   [Symbol.dispose](): void {
-    this.keeper[Symbol.dispose]()
+    this.policyController[Symbol.dispose]()
   }
 }
 
@@ -65,9 +65,9 @@ const settle = (): Promise<void> => new Promise((resolve) => setImmediate(resolv
 
 test('policy controller: a dedicated machine is sampled only once', async () => {
   using kept = new Kept(DEDICATED)
-  await kept.keeper.start()
+  await kept.policyController.start()
   assert.deepEqual([kept.cpus, kept.changes, kept.clock.pendingMs()], [16, 0, []])
-  assert.deepEqual(kept.keeper.note, {
+  assert.deepEqual(kept.policyController.note, {
     name: 'dedicated',
     cpus: 16,
     of: 16,
@@ -79,12 +79,12 @@ test('policy controller: a dedicated machine is sampled only once', async () => 
 test('policy controller: a returning user is detected at the next sample and given as the reason', async () => {
   using kept = new Kept(IDLE)
   assert.equal(kept.cpus, 1, 'nothing was looked at yet')
-  await kept.keeper.start()
+  await kept.policyController.start()
   assert.deepEqual([kept.cpus, kept.changes], [16, 1])
   kept.reading = ANN
   await kept.step(SAMPLE_MS)
   assert.deepEqual([kept.cpus, kept.changes], [1, 2])
-  assert.equal(kept.keeper.note.reason, 'ann is at the machine (tty2, idle 4 s)')
+  assert.equal(kept.policyController.note.reason, 'ann is at the machine (tty2, idle 4 s)')
   await kept.step(SAMPLE_MS)
   assert.equal(kept.changes, 2, 'nothing changed')
   assert.equal(kept.looks, 3)
@@ -92,21 +92,21 @@ test('policy controller: a returning user is detected at the next sample and giv
 
 test('policy controller: a manual CPU limit overrides the policy until it expires', async () => {
   using kept = new Kept(DEDICATED)
-  await kept.keeper.start()
-  kept.keeper.setSlots({ cpus: 4, leftMs: 2 * HOUR })
+  await kept.policyController.start()
+  kept.policyController.setCpuOverride({ cpus: 4, leftMs: 2 * HOUR })
   assert.deepEqual([kept.cpus, kept.changes], [4, 1])
-  assert.equal(kept.keeper.note.reason, 'set with mesh slots; until 02:00')
+  assert.equal(kept.policyController.note.reason, 'set with mesh slots; until 02:00')
   // The same limit is resent with less time left.
   await kept.step(HOUR)
-  kept.keeper.setSlots({ cpus: 4, leftMs: HOUR })
+  kept.policyController.setCpuOverride({ cpus: 4, leftMs: HOUR })
   assert.deepEqual([kept.cpus, kept.changes], [4, 1])
   await kept.step(HOUR)
   assert.deepEqual([kept.cpus, kept.changes], [16, 2])
-  kept.keeper.setSlots({ cpus: 2, leftMs: null })
-  assert.equal(kept.keeper.note.reason, 'set with mesh slots')
-  kept.keeper.setSlots(undefined)
+  kept.policyController.setCpuOverride({ cpus: 2, leftMs: null })
+  assert.equal(kept.policyController.note.reason, 'set with mesh slots')
+  kept.policyController.setCpuOverride(undefined)
   assert.equal(kept.cpus, 16)
-  kept.keeper.setSlots({ cpus: 2, leftMs: 0 })
+  kept.policyController.setCpuOverride({ cpus: 2, leftMs: 0 })
   assert.equal(kept.cpus, 16, 'it was over when it was heard of')
 })
 
@@ -116,36 +116,39 @@ test('policy controller: time windows apply on schedule, and the status shows wh
     // The clock begins on Thursday, 1 January 1970, at midnight.
     windows: [{ days: [3], from: 540, to: 1080, cpus: 4, policy: undefined }],
   })
-  await kept.keeper.start()
-  assert.equal(kept.keeper.note.reason, 'all of it is for builds; other hours from 09:00')
+  await kept.policyController.start()
+  assert.equal(kept.policyController.note.reason, 'all of it is for builds; other hours from 09:00')
   await kept.step(9 * HOUR)
   assert.equal(kept.cpus, 4)
   assert.deepEqual(
-    [kept.keeper.note.reason, kept.keeper.note.untilWall],
+    [kept.policyController.note.reason, kept.policyController.note.untilWall],
     ['the limit of these hours; until 18:00', 18 * HOUR],
   )
   await kept.step(9 * HOUR)
   assert.equal(kept.cpus, 16)
-  assert.equal(kept.keeper.note.reason, 'all of it is for builds; other hours from thu 09:00')
+  assert.equal(
+    kept.policyController.note.reason,
+    'all of it is for builds; other hours from thu 09:00',
+  )
 })
 
 test('policy controller: CPUs added to the machine are offered to builds', async () => {
   using kept = new Kept(DEDICATED)
-  await kept.keeper.start()
+  await kept.policyController.start()
   kept.cpusOfMachine = 24
-  kept.keeper.resized()
-  assert.deepEqual([kept.cpus, kept.changes, kept.keeper.note.of], [24, 1, 24])
+  kept.policyController.resized()
+  assert.deepEqual([kept.cpus, kept.changes, kept.policyController.note.of], [24, 1, 24])
 })
 
 test('policy controller: a new policy applies at once', async () => {
   using kept = new Kept(DEDICATED)
-  await kept.keeper.start()
+  await kept.policyController.start()
   kept.reading = ANN
-  kept.keeper.setPolicy(IDLE)
+  kept.policyController.setPolicy(IDLE)
   assert.equal(kept.cpus, 1)
   await kept.step(0)
-  assert.equal(kept.keeper.note.reason, 'ann is at the machine (tty2, idle 4 s)')
-  kept.keeper.setPolicy(DEDICATED)
+  assert.equal(kept.policyController.note.reason, 'ann is at the machine (tty2, idle 4 s)')
+  kept.policyController.setPolicy(DEDICATED)
   assert.equal(kept.cpus, 16)
   await kept.step(0)
   assert.deepEqual(kept.clock.pendingMs(), [])
@@ -153,7 +156,7 @@ test('policy controller: a new policy applies at once', async () => {
 
 test('policy controller: a sensor failure gives the minimum of CPUs and is shown as the reason', async () => {
   using kept = new Kept(IDLE)
-  await kept.keeper.start()
+  await kept.policyController.start()
   const failing = new PolicyController(
     {
       clock: kept.clock,
@@ -172,7 +175,7 @@ test('policy controller: a sensor failure gives the minimum of CPUs and is shown
 
 test('policy controller: stops sampling after disposal', async () => {
   const kept = new Kept(IDLE)
-  await kept.keeper.start()
+  await kept.policyController.start()
   kept[Symbol.dispose]()
   await kept.step(10 * SAMPLE_MS)
   assert.equal(kept.looks, 1)

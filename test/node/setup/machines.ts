@@ -1,10 +1,10 @@
 /** Machine fixtures for the setup tests. */
-import type { Machine, MachineMeasurements } from '../../../src/node/program/setup/machine.ts'
+import type { SetupMachine, MachineMeasurements } from '../../../src/node/program/setup/machine.ts'
 
 export const GIB = 1024 ** 3
 
 /** Returns a machine, by default a server with a dedicated disk. */
-export function machine(more: Partial<Machine> = {}): Machine {
+export function machine(more: Partial<SetupMachine> = {}): SetupMachine {
   return {
     cpus: 8,
     memoryBytes: 32 * GIB,

@@ -9,7 +9,7 @@ import { resolveConfigText } from '../../../src/node/program/setup/init/draft.ts
 import { JOB_KIND_NAMES, JOB_KINDS } from '../../../src/node/program/setup/job-kinds.ts'
 import type {
   WizardAnswers,
-  Machine,
+  SetupMachine,
   MachineMeasurements,
 } from '../../../src/node/program/setup/machine.ts'
 import { isDerivationAdvice } from '../../../src/node/program/setup/proposals/proposal.ts'
@@ -20,7 +20,7 @@ const ID = '12D3KooWGatU38nUxa2UFZ9hKsn9ZEjVQZbXrBVcqZMfXhvBVrBe'
 const ALONE: WizardAnswers = { place: { kind: 'alone' }, jobs: 'mixed' }
 const PARENT = `/ip4/10.0.0.7/tcp/7421/p2p/${ID}`
 const JOIN: WizardAnswers = { ...ALONE, place: { kind: 'join', parents: [PARENT] } }
-const LAPTOP: Partial<Machine> = {
+const LAPTOP: Partial<SetupMachine> = {
   ownerSigns: ['a desktop starts at boot (gdm.service)', 'it has a battery (BAT0)'],
   hasBattery: true,
   memoryBytes: 16 * GIB,
@@ -29,7 +29,7 @@ const LAPTOP: Partial<Machine> = {
 
 interface Row {
   readonly name: string
-  readonly machine: Machine
+  readonly machine: SetupMachine
   readonly measured?: MachineMeasurements
   readonly answers?: WizardAnswers
   /** Values by setting; undefined: not proposed at all. */
@@ -208,7 +208,7 @@ for (const row of ROWS)
   })
 
 const size = fc.integer({ min: 0, max: 2 ** 44 })
-const anyMachine: fc.Arbitrary<Machine> = fc.record({
+const anyMachine: fc.Arbitrary<SetupMachine> = fc.record({
   cpus: fc.integer({ min: 1, max: 1024 }),
   memoryBytes: fc.integer({ min: 64 * 1024 ** 2, max: 2 ** 43 }),
   disk: fc

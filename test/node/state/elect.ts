@@ -12,16 +12,16 @@ export function standOn(urls: readonly string[], prefix: string, name = 'root', 
   const [clock, random, log] = [systemClock(), systemRandom(), pino({ level: 'silent' })]
   const stack = new AsyncDisposableStack()
   const client = stack.use(new EtcdClient(clock, urls, {}))
-  const space = new EtcdKeyspace({ client, random }, { prefix, seed: new Uint8Array(32) })
+  const keyspace = new EtcdKeyspace({ client, random }, { prefix, seed: new Uint8Array(32) })
   const self = { name, places: [], version: '1', instance: name }
   const election = stack.use(
     new Election(
-      { clock, random, log, space },
+      { clock, random, log, keyspace },
       { self, leaseSeconds, mayFound: true },
       INITIAL_ROOTS_STATE,
     ),
   )
-  return { clock, space, election, [Symbol.asyncDispose]: () => stack.disposeAsync() }
+  return { clock, keyspace, election, [Symbol.asyncDispose]: () => stack.disposeAsync() }
 }
 
 export async function electOn(...args: Parameters<typeof standOn>) {

@@ -192,7 +192,7 @@ suite('durable state: the Level and etcd storage engines', () => {
       if (!former.term.lost.aborted) await once(former.term.lost, 'abort')
       assert(next.term.number > former.term.number)
       await (await next.state.openJournal()).append([epoch(3)])
-      const { facts } = await snapshotOf(next.space)
+      const { facts } = await snapshotOf(next.keyspace)
       assert.deepEqual(
         await Array.fromAsync(facts, (value) => decodeObject(JournalRecord, value, 'fact')),
         [epoch(1), epoch(3)],
@@ -253,9 +253,9 @@ suite('durable state: the Level and etcd storage engines', () => {
       etcd.start(0)
       await appended
       await until('the document', async () =>
-        (await snapshotOf(root.space).catch(() => undefined))?.files.get('trust-facts'),
+        (await snapshotOf(root.keyspace).catch(() => undefined))?.files.get('trust-facts'),
       )
-      assert.equal((await Array.fromAsync((await snapshotOf(root.space)).facts)).length, 1)
+      assert.equal((await Array.fromAsync((await snapshotOf(root.keyspace)).facts)).length, 1)
     },
   )
 })

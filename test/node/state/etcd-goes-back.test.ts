@@ -22,7 +22,8 @@ const factsIn = ({ facts }: Snapshot): Promise<JournalRecord[]> =>
   Array.fromAsync(facts, (value) => decodeObject(JournalRecord, value, 'fact'))
 const append = async ({ state }: Root, number: number): Promise<void> =>
   (await state.openJournal()).append([epoch(number)])
-const stored = async ({ space }: Root): Promise<JournalRecord[]> => factsIn(await snapshotOf(space))
+const stored = async ({ keyspace }: Root): Promise<JournalRecord[]> =>
+  factsIn(await snapshotOf(keyspace))
 
 for (const { title, programs, skip, bump } of [
   { title: 'etcd', programs: '', skip: lacks('etcd', 'etcdctl'), bump: [] },
@@ -65,7 +66,7 @@ for (const { title, programs, skip, bump } of [
         )
         await restore(...bump)
         await waiting
-        const snapshot = await snapshotOf(root.space)
+        const snapshot = await snapshotOf(root.keyspace)
         assert.deepEqual(await factsIn(snapshot), [2, 3].map(epoch))
         assert.deepEqual([snapshot.members.size, snapshot.files.get('secrets')], [0, large])
       })
@@ -94,7 +95,7 @@ for (const { title, programs, skip, bump } of [
         const restore = await etcd.snapshot()
         await using leader = await electOn(etcd.urls, '/unaware', 'b')
         await append(leader, 1)
-        const cut = mock.method(leader.space.client, 'call', () =>
+        const cut = mock.method(leader.keyspace.client, 'call', () =>
           Promise.reject(new MeshError('MESH0117', 'cut off')),
         )
         await restore(...bump)

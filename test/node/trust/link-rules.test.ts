@@ -101,9 +101,9 @@ const judge = (
   by: PeerPermissions = FULL_PERMISSIONS,
   facts: Uint8Array<ArrayBuffer>[] = [],
 ) => {
-  const book = new TrustStore(FIRST.peerId)
-  book.take(facts)
-  return authorizePeerRecord({ ...record, ...said }, { book, by, nowWallMs: NOW_MS })
+  const trustStore = new TrustStore(FIRST.peerId)
+  trustStore.take(facts)
+  return authorizePeerRecord({ ...record, ...said }, { trustStore, by, nowWallMs: NOW_MS })
 }
 
 test('link-rules: a peer record must match its certificate, but may claim fewer roles', () => {

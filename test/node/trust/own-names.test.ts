@@ -17,7 +17,7 @@ const root = new CallerAuthenticator({
   random: systemRandom(),
   signer: signerOf('root'),
   name: 'root',
-  book: new TrustStore(FIRST.peerId),
+  trustStore: new TrustStore(FIRST.peerId),
   certificate: () => undefined,
   standingOf: () => undefined,
   own: () => FULL_PERMISSIONS,

@@ -37,9 +37,9 @@ const OTHER = sha256('POST /api/jobs/j-1/cancel\n')
 /** A node with its trust state. `connected` holds its children. */
 class Node {
   readonly clock = new StepClock()
-  readonly book = new TrustStore(FIRST.peerId)
+  readonly trustStore = new TrustStore(FIRST.peerId)
   readonly connected = new Map<string, PeerPermissions>()
-  readonly principals: CallerAuthenticator
+  readonly authenticator: CallerAuthenticator
   readonly tickets: LogTickets
 
   constructor(
@@ -51,7 +51,7 @@ class Node {
     const deps = {
       clock: this.clock,
       signer,
-      book: hasJoined ? this.book : undefined,
+      trustStore: hasJoined ? this.trustStore : undefined,
       certificate: () => certificate,
       standingOf: (peerId: string) => this.connected.get(peerId),
     }
@@ -59,7 +59,7 @@ class Node {
       certificate === undefined
         ? FULL_PERMISSIONS
         : permissionsOfCertificate(verifyCertificateSignature(certificate))
-    this.principals = new CallerAuthenticator({
+    this.authenticator = new CallerAuthenticator({
       ...deps,
       random: systemRandom(),
       name,
@@ -68,8 +68,8 @@ class Node {
     this.tickets = new LogTickets(deps)
   }
 
-  judge(asker: Caller, subject = SUBJECT, purpose: SignedCallKind = 'order') {
-    return this.principals.judge(asker, subject, purpose)
+  judge(caller: Caller, subject = SUBJECT, purpose: SignedCallKind = 'order') {
+    return this.authenticator.judge(caller, subject, purpose)
   }
 }
 
@@ -85,21 +85,21 @@ const memberOf = () =>
 const denied = (message: string) => ({ code: 'MESH0603', message })
 
 test('principals: socket callers are users of the node, and the shared socket grants only the client role', () => {
-  const { principals } = memberOf()
+  const { authenticator } = memberOf()
   const tags = ['release']
-  assert.deepEqual(principals.node, {
+  assert.deepEqual(authenticator.node, {
     holder: MEMBER.peerId,
     user: 'ann',
     roles: ['worker', 'client'],
     tags,
   })
-  assert.deepEqual(principals.local, {
+  assert.deepEqual(authenticator.local, {
     holder: MEMBER.peerId,
     user: 'ann/local',
     roles: ['worker', 'client'],
     tags,
   })
-  assert.deepEqual(principals.shared, {
+  assert.deepEqual(authenticator.shared, {
     holder: MEMBER.peerId,
     user: 'ann/shared',
     roles: ['client'],
@@ -109,7 +109,7 @@ test('principals: socket callers are users of the node, and the shared socket gr
 
 test("principals: the root derives the user and roles from the caller's signed credential", () => {
   const [root, ann] = [rootOf(), memberOf()]
-  const proof = ann.principals.prove({ principal: ann.principals.shared }, SUBJECT)
+  const proof = ann.authenticator.prove({ principal: ann.authenticator.shared }, SUBJECT)
   assert.deepEqual(root.judge({ proof }), {
     holder: MEMBER.peerId,
     user: 'ann/shared',
@@ -120,7 +120,7 @@ test("principals: the root derives the user and roles from the caller's signed c
 
 test('principals: a signature is valid for one call only, and a command cannot be replayed', () => {
   const [root, ann] = [rootOf(), memberOf()]
-  const sign = () => ann.principals.prove({ principal: ann.principals.local }, SUBJECT)
+  const sign = () => ann.authenticator.prove({ principal: ann.authenticator.local }, SUBJECT)
   const proof = sign()
   assert.throws(
     () => root.judge({ proof }, OTHER),
@@ -139,7 +139,7 @@ test('principals: a signature is valid for one call only, and a command cannot b
 
 test('principals: a replayed signed command is rejected as a duplicate, and later as expired', () => {
   const [root, ann] = [rootOf(), memberOf()]
-  const proof = ann.principals.prove({ principal: ann.principals.local }, SUBJECT)
+  const proof = ann.authenticator.prove({ principal: ann.authenticator.local }, SUBJECT)
   root.judge({ proof })
   root.clock.step(CALL_PROOF_TTL_MS + SKEW_MS)
   assert.throws(
@@ -155,7 +155,7 @@ test('principals: a member cannot impersonate another member', () => {
   const ann = memberOf()
   for (const user of ['ben', 'ann-2', 'anna', 'ben/ann', 'root', '']) {
     const principal = { user, roles: [], tags: [] }
-    const proof = ann.principals.prove({ principal }, SUBJECT)
+    const proof = ann.authenticator.prove({ principal }, SUBJECT)
     assert.throws(() => root.judge({ proof }), denied(`ann asks in the name of ${user}`))
   }
 })
@@ -185,17 +185,17 @@ test('principals: the certificate must belong to the signer and be valid', () =>
   assert.throws(() => root.judge({ proof: signed({ certificate: certify() }, RELAY) }), {
     code: 'MESH0210',
   })
-  root.book.take([say(REVOCATION)])
+  root.trustStore.take([say(REVOCATION)])
   assert.throws(() => root.judge({ proof: signed({}) }), { code: 'MESH0113' })
 })
 
 test('principals: an unrestricted signature authorizes all calls, and a read-only signature only queries', () => {
   const [root, ann] = [rootOf(), memberOf()]
-  const { local } = ann.principals
-  const pass = ann.principals.prove({ principal: local }, null, 30 * 60_000)
+  const { local } = ann.authenticator
+  const pass = ann.authenticator.prove({ principal: local }, null, 30 * 60_000)
   for (const subject of [SUBJECT, OTHER, SUBJECT])
     assert.equal(root.judge({ proof: pass }, subject).user, 'ann/local')
-  const questions = ann.principals.prove({ principal: local }, READ_ONLY_PROOF_SCOPE)
+  const questions = ann.authenticator.prove({ principal: local }, READ_ONLY_PROOF_SCOPE)
   assert.equal(root.judge({ proof: questions }, SUBJECT, 'question').user, 'ann/local')
   for (const purpose of ['order', 'submission'] as const)
     assert.throws(
@@ -209,7 +209,7 @@ test('principals: an unrestricted signature authorizes all calls, and a read-onl
 test('principals: a node without a certificate gets the roles of the child that admitted it', () => {
   const root = rootOf()
   const guest = new Node(MEMBER, 'guest')
-  const prove = () => guest.principals.prove({ principal: guest.principals.local }, SUBJECT)
+  const prove = () => guest.authenticator.prove({ principal: guest.authenticator.local }, SUBJECT)
   const stranger = denied(`guest/local (${MEMBER.peerId}) shows no certificate of this mesh`)
   assert.throws(() => root.judge({ proof: prove() }), stranger)
   assert.throws(() => root.judge({ proof: prove(), via: RELAY.peerId }), stranger)
@@ -240,8 +240,8 @@ test('principals: a node below a relay gains no roles by omitting its certificat
     MEMBER.peerId,
     permissionsOfCertificate(verifyCertificateSignature(certificate(MEMBER, 'w1', 'worker'))),
   )
-  const hidden = worker.principals.prove({ principal: worker.principals.local }, SUBJECT)
-  const passOn = () => relay.principals.prove({ proof: hidden, via: MEMBER.peerId }, SUBJECT)
+  const hidden = worker.authenticator.prove({ principal: worker.authenticator.local }, SUBJECT)
+  const passOn = () => relay.authenticator.prove({ proof: hidden, via: MEMBER.peerId }, SUBJECT)
   const asked = { proof: passOn(), via: RELAY.peerId }
   assert.deepEqual(root.judge(asked), {
     user: 'ci/w1/w1/local',
@@ -252,8 +252,11 @@ test('principals: a node below a relay gains no roles by omitting its certificat
   // Forwarding the command again counts as a replay.
   assert.throws(() => root.judge({ proof: passOn(), via: RELAY.peerId }), /was already executed$/)
   // A proof with a certificate is forwarded unchanged.
-  const shown = memberOf().principals.prove({ principal: memberOf().principals.local }, SUBJECT)
-  assert.equal(relay.principals.prove({ proof: shown, via: MEMBER.peerId }, SUBJECT), shown)
+  const shown = memberOf().authenticator.prove(
+    { principal: memberOf().authenticator.local },
+    SUBJECT,
+  )
+  assert.equal(relay.authenticator.prove({ proof: shown, via: MEMBER.peerId }, SUBJECT), shown)
 })
 
 test('principals: an unsigned call is rejected', () => {

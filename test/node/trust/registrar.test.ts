@@ -41,16 +41,16 @@ class SmallRegister implements MemberRegistry {
 class Desk {
   readonly clock = new StepClock()
   readonly register = new SmallRegister()
-  readonly book = new TrustStore(FIRST.peerId)
+  readonly trustStore = new TrustStore(FIRST.peerId)
   readonly registrar = new Registrar(
     {
       clock: this.clock,
       random: systemRandom(),
       log,
       register: this.register,
-      book: this.book,
+      trustStore: this.trustStore,
       authority: () => ({ mesh: FIRST.peerId, signer: FIRST, successions: [] }),
-      proclaim: async (facts) => void this.book.take(facts),
+      proclaim: async (facts) => void this.trustStore.take(facts),
     },
     { certificateMs: CERTIFICATE_MS, selfName: () => 'root' },
   )
@@ -194,7 +194,7 @@ test('registrar: a key keeps its name, so two members never hold certificates wi
 test('registrar: a revoked key cannot join, but a new key can', async () => {
   const desk = new Desk()
   const token = await desk.token(2)
-  desk.book.take([say(REVOCATION)])
+  desk.trustStore.take([say(REVOCATION)])
   await assert.rejects(desk.join(token), {
     code: 'MESH0113',
     message: 'the key of arm-1 was revoked',
@@ -319,6 +319,6 @@ test('registrar: the name of a revoked member can be reused once the member is f
   await desk.registrar.forget(({ name }) => name === 'w1')
   const { says } = await desk.join(await desk.token(), OTHER.peerId)
   assert.equal(says.name, 'w1')
-  assert(desk.book.revocationOf(MEMBER.peerId) !== undefined)
+  assert(desk.trustStore.revocationOf(MEMBER.peerId) !== undefined)
   await assert.rejects(desk.join(await desk.token()), { code: 'MESH0113' })
 })

@@ -63,14 +63,17 @@ class Root implements AsyncDisposable {
     stack.use(trust)
     const journal = stack.use(await openJournal({ directory: join(path, 'journal') }))
     const { actions } = stack.use(
-      await openCacheIndex({ clock, log, signer: OWNER, book: trust.book }, { data: path }),
+      await openCacheIndex(
+        { clock, log, signer: OWNER, trustStore: trust.trustStore },
+        { data: path },
+      ),
     )
     const owner = new SchedulerDriver({
       clock,
       log,
       journal,
       actions,
-      isTrusted: (result) => isResultTrusted(trust.book, result),
+      isTrusted: (result) => isResultTrusted(trust.trustStore, result),
       mayBuild: () => true,
       signer: OWNER,
       ownBlobBytes: () => 0,

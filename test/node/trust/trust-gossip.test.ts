@@ -19,12 +19,12 @@ const clock = new StepClock()
 
 class Node {
   readonly peerId: string
-  readonly book = new TrustStore(FIRST.peerId)
+  readonly trustStore = new TrustStore(FIRST.peerId)
   readonly neighbours = new TrustGossip({
     clock,
     log,
-    book: this.book,
-    take: async (facts) => void this.book.take(facts),
+    trustStore: this.trustStore,
+    take: async (facts) => void this.trustStore.take(facts),
   })
   /** Number of statements received in each call. */
   readonly heard: number[] = []
@@ -59,13 +59,13 @@ const revocations = (from: number, count: number): Uint8Array<ArrayBuffer>[] =>
 test('trust-gossip: two linked nodes converge on the same trust statements, in bounded batches', async () => {
   const [child, parent] = [new Node('child'), new Node('parent')]
   const many = 2 * CA_STATEMENT_BATCH_MAX
-  child.book.take(revocations(0, many + 1))
-  parent.book.take([...revocations(many, many), say(POLICY)])
+  child.trustStore.take(revocations(0, many + 1))
+  parent.trustStore.take([...revocations(many, many), say(POLICY)])
   const channels = memoryChannels({ remotePeers: [parent.peerId, child.peerId] })
   const [link] = await Promise.all([child.link(channels[0]), parent.link(channels[1])])
   child.neighbours.add(link, { isParent: true })
-  await until(() => isSameSet(child.book.fingerprint, parent.book.fingerprint))
-  assert.equal(parent.book.facts.length, 2 * many + 1)
+  await until(() => isSameSet(child.trustStore.fingerprint, parent.trustStore.fingerprint))
+  assert.equal(parent.trustStore.facts.length, 2 * many + 1)
   assert.equal(Math.max(...parent.heard), CA_STATEMENT_BATCH_MAX)
   link.close('the test has ended')
 })

@@ -5,7 +5,7 @@ import {
   DESCENDANT_REPORT_DELAY_MS,
   PARENT_LOSS_TIMEOUT_MS,
   isParentCycleReason,
-  parentRejectionOf,
+  parentCycleReasonOf,
   UplinkSession,
 } from '../../../src/node/coordinator/uplink/uplink-session.ts'
 import { WorkMessage, type DesiredStateMessage } from '../../../src/wire/work/work-messages.ts'
@@ -38,7 +38,7 @@ export class SimUplink {
   readonly #driver: Driver
   readonly #handlers: UplinkHandlers
   #liar: Liar | undefined
-  readonly #rounds: ParentDialSchedule
+  readonly #dialSchedule: ParentDialSchedule
   /** Last connection error, by parent name. */
   readonly #errors = new Map<string, string>()
   #session: Session | undefined
@@ -51,7 +51,7 @@ export class SimUplink {
     this.#machine = machine
     this.#driver = driver
     this.#handlers = handlers
-    this.#rounds = new ParentDialSchedule(machine.spec.parents.length)
+    this.#dialSchedule = new ParentDialSchedule(machine.spec.parents.length)
     this.#lostAtMs = world.clock.nowMs()
     if (machine.spec.builds?.isLiar === true) this.#liar = new Liar(world, machine)
   }
@@ -78,7 +78,7 @@ export class SimUplink {
   // ---- choosing a parent
 
   dial(): void {
-    const { at, delayMs } = this.#rounds.next(this.#world.random)
+    const { at, delayMs } = this.#dialSchedule.next(this.#world.random)
     const name = this.#machine.spec.parents[at]
     if (name === undefined) return
     this.#world.clock.setTimer(delayMs, () => {
@@ -87,7 +87,7 @@ export class SimUplink {
         if (!this.#driver.isAlive) return
         if (typeof end === 'string') {
           this.#errors.set(name, end)
-          this.#rounds.failed()
+          this.#dialSchedule.failed()
           this.dial()
         } else this.#use(end)
       })
@@ -108,7 +108,7 @@ export class SimUplink {
         this.#errors.set(end.remote.name, reason)
         if (!this.#driver.isAlive) return
         this.#world.trace(() => `${this.#machine.name} lost ${end.remote.name}: ${reason}`)
-        this.#rounds.ended(clock.nowMs() - sinceMs)
+        this.#dialSchedule.ended(clock.nowMs() - sinceMs)
         if (this.#session === session) {
           this.#session = undefined
           this.#lostAtMs = clock.nowMs()
@@ -117,7 +117,7 @@ export class SimUplink {
         this.dial()
       },
     }
-    const reason = parentRejectionOf(scheduler, this.#machine.peerId, {
+    const reason = parentCycleReasonOf(scheduler, this.#machine.peerId, {
       peerId: end.remoteId,
       name: end.remote.name,
     })

@@ -6,7 +6,7 @@ import { MeshError } from '../../../src/base/errors.ts'
 import {
   deletionMarkKey,
   encodeRecord,
-  Hold,
+  BucketHold,
   PackHeader,
   PIECE_BYTES,
 } from '../../../src/wire/caches/bucket-format.ts'
@@ -24,7 +24,7 @@ test('packs: the version 1 encoding is stable', () => {
   }
   const head = encodeRecord(PackHeader, { pieces: [[digest, size, 0]], entries: [entry] })
   const pin = { reason: 'pin', kind: 'file', label: 'l', atWall: 'w' } as const
-  const hold = encodeRecord(Hold, { ...pin, digest, size, packs: ['p'] })
+  const hold = encodeRecord(BucketHold, { ...pin, digest, size, packs: ['p'] })
   assert.equal(
     sha256(Buffer.concat([head, hold])),
     '3b1c8f15c14c7eed6c4f4675539bac5adeb986a4ae15d5aa6ddce7477c24dfb5',

@@ -28,45 +28,45 @@ const first = say(SUCCESSION)
 const second = say({ ...SUCCESSION, next: THIRD.peerId }, SECOND)
 
 function bookOf(...said: readonly Uint8Array<ArrayBuffer>[]): TrustStore {
-  const book = new TrustStore(FIRST.peerId)
-  book.take(said)
-  return book
+  const trustStore = new TrustStore(FIRST.peerId)
+  trustStore.take(said)
+  return trustStore
 }
-const judge = (book: TrustStore, bytes: Uint8Array, nowWallMs = NOW_MS) =>
-  book.judge(bytes, MEMBER.peerId, nowWallMs)
+const judge = (trustStore: TrustStore, bytes: Uint8Array, nowWallMs = NOW_MS) =>
+  trustStore.judge(bytes, MEMBER.peerId, nowWallMs)
 
 test('trust-store: key rotations lead to the newest CA key in any order', () => {
   const facts = [first, second, say(REVOCATION, THIRD), say(POLICY, THIRD)]
   fc.assert(
     fc.property(fc.shuffledSubarray(facts, { minLength: facts.length }), (shuffled) => {
-      const book = bookOf(...shuffled)
-      assert.equal(book.authority, THIRD.peerId)
-      assert.deepEqual(book.successions, [first, second])
-      assert.equal(book.revocations.length, 1)
-      assert.equal(book.policy?.issuer, THIRD.peerId)
-      assert.deepEqual(book.fingerprint, bookOf(...facts).fingerprint)
+      const trustStore = bookOf(...shuffled)
+      assert.equal(trustStore.authority, THIRD.peerId)
+      assert.deepEqual(trustStore.successions, [first, second])
+      assert.equal(trustStore.revocations.length, 1)
+      assert.equal(trustStore.policy?.issuer, THIRD.peerId)
+      assert.deepEqual(trustStore.fingerprint, bookOf(...facts).fingerprint)
     }),
   )
 })
 
 test('trust-store: a key rotation is accepted only once its predecessor is known', () => {
-  const book = new TrustStore(FIRST.peerId)
-  assert.deepEqual(book.take([second]), [])
+  const trustStore = new TrustStore(FIRST.peerId)
+  assert.deepEqual(trustStore.take([second]), [])
   assert.deepEqual(
-    book.take([second, first]).map(({ bytes }) => bytes),
+    trustStore.take([second, first]).map(({ bytes }) => bytes),
     [first, second],
   )
 })
 
 test('trust-store: a repeated statement is not reported as new', () => {
-  const book = new TrustStore(FIRST.peerId)
+  const trustStore = new TrustStore(FIRST.peerId)
   const facts = [say(REVOCATION), say(POLICY)]
-  assert.equal(book.take(facts).length, 2)
-  assert.deepEqual(book.take(facts), [])
+  assert.equal(trustStore.take(facts).length, 2)
+  assert.deepEqual(trustStore.take(facts), [])
 })
 
 test('trust-store: statements from unknown keys, other meshes and replaced CA keys are ignored', () => {
-  const book = bookOf(first)
+  const trustStore = bookOf(first)
   const stranger = signerOf('stranger')
   const facts = [
     say(REVOCATION, stranger),
@@ -76,8 +76,8 @@ test('trust-store: statements from unknown keys, other meshes and replaced CA ke
     say({ ...SUCCESSION, next: FIRST.peerId }, SECOND),
     new Uint8Array([1, 2, 3]),
   ]
-  assert.deepEqual(book.take(facts), [])
-  assert.equal(book.authority, SECOND.peerId)
+  assert.deepEqual(trustStore.take(facts), [])
+  assert.equal(trustStore.authority, SECOND.peerId)
 })
 
 test('trust-store: a forged signature aborts the batch, and irrelevant statements are not verified', () => {
@@ -90,38 +90,41 @@ test('trust-store: a forged signature aborts the batch, and irrelevant statement
   for (const lie of [other, forged(SUCCESSION), forged(POLICY)])
     assert.deepEqual(bookOf().take([lie, say(REVOCATION)]), [])
   const late = forged({ ...REVOCATION, sinceWallMs: NOW_MS })
-  const book = bookOf(say(REVOCATION))
-  assert.equal(book.take([late, forged({ ...POLICY, mesh: SECOND.peerId }), say(POLICY)]).length, 1)
-  assert.deepEqual([book.policy, book.revocations], [POLICY, [REVOCATION]])
+  const trustStore = bookOf(say(REVOCATION))
+  assert.equal(
+    trustStore.take([late, forged({ ...POLICY, mesh: SECOND.peerId }), say(POLICY)]).length,
+    1,
+  )
+  assert.deepEqual([trustStore.policy, trustStore.revocations], [POLICY, [REVOCATION]])
 })
 
 test('trust-store: a revocation survives a CA key rotation', () => {
-  const book = bookOf(say(REVOCATION))
-  book.take([first])
-  assert.throws(() => judge(book, certify({}, SECOND)), { code: 'MESH0113' })
+  const trustStore = bookOf(say(REVOCATION))
+  trustStore.take([first])
+  assert.throws(() => judge(trustStore, certify({}, SECOND)), { code: 'MESH0113' })
   // The revocation is forwarded again only once the new key has signed it.
-  assert.deepEqual(book.facts, [first])
+  assert.deepEqual(trustStore.facts, [first])
   const anew = say(REVOCATION, SECOND)
-  assert.equal(book.take([anew]).length, 1)
-  assert.deepEqual(book.facts, [first, anew])
+  assert.equal(trustStore.take([anew]).length, 1)
+  assert.deepEqual(trustStore.facts, [first, anew])
 })
 
 test('trust-store: the stored statements restore the same state at every stage of a key rotation', () => {
   const other = { ...REVOCATION, holder: SECOND.peerId }
   const facts = [say(REVOCATION), say(other), say(POLICY), first, say(REVOCATION, SECOND), second]
   for (let count = 0; count <= facts.length; count++) {
-    const book = new TrustStore(FIRST.peerId)
-    for (const fact of facts.slice(0, count)) book.take([fact])
+    const trustStore = new TrustStore(FIRST.peerId)
+    for (const fact of facts.slice(0, count)) trustStore.take([fact])
     const again = new TrustStore(FIRST.peerId)
-    for (const fact of book.kept) again.take([fact])
+    for (const fact of trustStore.kept) again.take([fact])
     const seen = ({ authority, policy, revocations, fingerprint }: TrustStore) => ({
       authority,
       policy,
       fingerprint,
       revocations: new Set(revocations),
     })
-    assert.deepEqual(seen(again), seen(book))
-    assert.deepEqual(again.facts, book.facts)
+    assert.deepEqual(seen(again), seen(trustStore))
+    assert.deepEqual(again.facts, trustStore.facts)
   }
 })
 
@@ -131,9 +134,9 @@ test('trust-store: of two revocations of a member, the one with the earlier star
     [say(REVOCATION), earlier],
     [earlier, say(REVOCATION)],
   ]) {
-    const book = bookOf(...facts)
-    assert.equal(book.revocationOf(MEMBER.peerId)?.sinceWallMs, 0)
-    assert.deepEqual(book.facts, [earlier])
+    const trustStore = bookOf(...facts)
+    assert.equal(trustStore.revocationOf(MEMBER.peerId)?.sinceWallMs, 0)
+    assert.deepEqual(trustStore.facts, [earlier])
   }
 })
 
@@ -151,76 +154,79 @@ test('trust-store: only the newest policy applies and is forwarded', () => {
     [say(POLICY), newer],
     [newer, say(POLICY)],
   ]) {
-    const book = bookOf(...facts)
-    assert.equal(book.policy?.agree, 3)
-    assert.deepEqual(book.facts, [newer])
+    const trustStore = bookOf(...facts)
+    assert.equal(trustStore.policy?.agree, 3)
+    assert.deepEqual(trustStore.facts, [newer])
   }
 })
 
 test('trust-store: certificates of a replaced CA key are valid until the overlap period ends', () => {
-  const book = bookOf(first)
+  const trustStore = bookOf(first)
   const old = certify({ notAfterWallMs: NOW_MS + 10 * OVERLAP_MS })
   const endMs = NOW_MS + OVERLAP_MS + SKEW_MS
-  assert.deepEqual(judge(book, old, endMs).name, 'arm-1')
-  assert.throws(() => judge(book, old, endMs + 1), {
+  assert.deepEqual(judge(trustStore, old, endMs).name, 'arm-1')
+  assert.throws(() => judge(trustStore, old, endMs + 1), {
     code: 'MESH0114',
     message: 'the certificate of arm-1 is from a CA key that does not sign for this mesh any more',
   })
-  assert.throws(() => judge(book, certify({}, THIRD)), {
+  assert.throws(() => judge(trustStore, certify({}, THIRD)), {
     code: 'MESH0114',
     message: 'the certificate of arm-1 is from a CA key that does not sign for this mesh',
   })
 })
 
 test('trust-store: certificate validity allows five minutes of clock skew', () => {
-  const book = bookOf()
+  const trustStore = bookOf()
   const certificate = certify()
   const { notBeforeWallMs, notAfterWallMs } = CERTIFICATE
   for (const nowMs of [notBeforeWallMs - SKEW_MS, notAfterWallMs + SKEW_MS])
-    assert.deepEqual(judge(book, certificate, nowMs), CERTIFICATE)
-  assert.throws(() => judge(book, certificate, notBeforeWallMs - HOUR_MS), {
+    assert.deepEqual(judge(trustStore, certificate, nowMs), CERTIFICATE)
+  assert.throws(() => judge(trustStore, certificate, notBeforeWallMs - HOUR_MS), {
     code: 'MESH0122',
     message: 'the certificate of arm-1 begins in 1h00m: one of the clocks is wrong',
   })
-  assert.throws(() => judge(book, certificate, notAfterWallMs + 2 * DAY_MS), {
+  assert.throws(() => judge(trustStore, certificate, notAfterWallMs + 2 * DAY_MS), {
     code: 'MESH0114',
     message: 'the certificate of arm-1 ended 2d00h ago, at 2023-12-14T22:13:20.000Z',
   })
 })
 
 test('trust-store: a certificate is valid only for its holder and its mesh', () => {
-  const book = bookOf()
-  assert.throws(() => book.judge(certify(), SECOND.peerId, NOW_MS), {
+  const trustStore = bookOf()
+  assert.throws(() => trustStore.judge(certify(), SECOND.peerId, NOW_MS), {
     code: 'MESH0210',
     message: `the certificate of ${MEMBER.peerId} is shown by ${SECOND.peerId}`,
   })
-  assert.throws(() => judge(book, certify({ mesh: SECOND.peerId }, SECOND)), {
+  assert.throws(() => judge(trustStore, certify({ mesh: SECOND.peerId }, SECOND)), {
     code: 'MESH0112',
     message: /^arm-1 belongs to the mesh \w{4}-\w{4}, this is \w{4}-\w{4}$/,
   })
 })
 
 test('trust-store: at the revocation limit, new revocations are dropped but key rotations still apply', () => {
-  const book = new TrustStore(FIRST.peerId)
+  const trustStore = new TrustStore(FIRST.peerId)
   // Well-formed ids suffice, because their keys are never used.
   const revoke = (n: number) =>
     say({ ...REVOCATION, holder: `12D3KooW${String(n).replaceAll('0', 'a').padStart(44, 'z')}` })
   const facts = Array.from({ length: 10_001 }, (_, n) => revoke(n))
-  assert.equal(book.take(facts).length, 10_000)
-  assert.deepEqual(book.take(facts), [])
-  assert.equal(book.take([first]).length, 1)
-  assert.equal(book.authority, SECOND.peerId)
-  assert.equal(book.revocations.length, 10_000)
+  assert.equal(trustStore.take(facts).length, 10_000)
+  assert.deepEqual(trustStore.take(facts), [])
+  assert.equal(trustStore.take([first]).length, 1)
+  assert.equal(trustStore.authority, SECOND.peerId)
+  assert.equal(trustStore.revocations.length, 10_000)
 })
 
 test('trust-store: a new member verifies its certificate with the key rotations that it received', () => {
   const certificate = certify({}, SECOND)
-  const { book, says } = verifyJoinResponse(
+  const { trustStore, says } = verifyJoinResponse(
     { certificate, successions: [first] },
     MEMBER.peerId,
     NOW_MS,
   )
-  assert.deepEqual([book.mesh, book.authority, says.name], [FIRST.peerId, SECOND.peerId, 'arm-1'])
+  assert.deepEqual(
+    [trustStore.mesh, trustStore.authority, says.name],
+    [FIRST.peerId, SECOND.peerId, 'arm-1'],
+  )
   assert.throws(() => verifyJoinResponse({ certificate, successions: [] }, MEMBER.peerId, NOW_MS), {
     code: 'MESH0114',
   })

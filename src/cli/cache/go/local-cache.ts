@@ -19,7 +19,7 @@ import { ObjectFiles, type GoObject, type IncomingObject } from './object-files.
 
 const GO_CACHE_BYTES_DEFAULT = 5 * 1024 ** 3
 
-export interface LocalCache extends AsyncDisposable {
+export interface LocalGoCache extends AsyncDisposable {
   find(action: string): GoObject | undefined
   /** Stores an object. Throws MESH0502 for a digest mismatch, and passes on stream and disk errors. */
   add(action: string, incoming: IncomingObject): Promise<GoObject>
@@ -29,7 +29,7 @@ export interface LocalCache extends AsyncDisposable {
 export async function openLocalCache(
   { clock, env }: Pick<Context, 'clock' | 'env'>,
   { scope, tell }: { readonly scope: string; readonly tell: (text: string) => void },
-): Promise<LocalCache> {
+): Promise<LocalGoCache> {
   let run: CacheGenerationHandle | undefined
   let kept: ObjectFiles | undefined
   let isWritable = true

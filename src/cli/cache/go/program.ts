@@ -7,7 +7,7 @@ import type { Arguments } from '../../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../../client/invocation/context.ts'
 import { printableLine } from '../../../client/text/style.ts'
 import { configuredCacheUrl, openCacheHttpClient } from './endpoint.ts'
-import { openLocalCache, type LocalCache } from './local-cache.ts'
+import { openLocalCache, type LocalGoCache } from './local-cache.ts'
 import type { GoObject } from './object-files.ts'
 import { RemoteCache } from './remote-cache.ts'
 import { GoCacheRequestReader, type GoCacheRequest } from './requests.ts'
@@ -17,7 +17,7 @@ const GO_LOOKUPS_MAX = 64
 const EXIT_INTERRUPTED = 130
 
 interface Caches {
-  readonly local: LocalCache
+  readonly local: LocalGoCache
   readonly remote: RemoteCache
 }
 

@@ -39,13 +39,13 @@ export async function capture(context: Context, args: Arguments): Promise<number
   if (name !== undefined) checkImageName(name)
   const system = parseSystemOption(args.text('system'))
   const { clock, env } = context
-  const { picked, warnings } = await captureTools({ clock }, tools, {
+  const { selection, warnings } = await captureTools({ clock }, tools, {
     packages,
     hasBase: !args.flag('no-base'),
     path: env['PATH'],
   })
   for (const warning of warnings) await context.stderr.write(`warning: ${warning}\n`)
-  const groups = groupsOf(picked)
+  const groups = groupsOf(selection)
   const isJson = args.flag('json')
   if (!isJson) await printLines(context.stderr, groupLines(groups, context))
   const report = { groups, warnings }
@@ -57,7 +57,7 @@ export async function capture(context: Context, args: Arguments): Promise<number
   const progress = new FileProgress(context, 'packed')
   let entry: Entry
   try {
-    entry = await pack(upload, picked, progress)
+    entry = await pack(upload, selection, progress)
   } finally {
     await progress.end()
   }
@@ -81,12 +81,16 @@ export async function capture(context: Context, args: Arguments): Promise<number
 }
 
 /** Adds the selected files to the upload as an image tree. Throws MESH0207 for an unreadable file. */
-async function pack(upload: Upload, picked: FileSelection, progress: FileProgress): Promise<Entry> {
+async function pack(
+  upload: Upload,
+  selection: FileSelection,
+  progress: FileProgress,
+): Promise<Entry> {
   const empty = encodeTree([])
   const emptyRef = refOfBytes(empty)
   upload.addBytes(emptyRef.digest, empty)
   const entries = await mapLimited(
-    [...picked.all],
+    [...selection.all],
     FILES_AT_ONCE,
     async ([path, pick]): Promise<[string, Entry]> => {
       const relative = path.slice(1)
@@ -105,9 +109,9 @@ interface Group {
   readonly bytes: number
 }
 
-function groupsOf(picked: FileSelection): Group[] {
+function groupsOf(selection: FileSelection): Group[] {
   const groups = new Map<string, { files: number; bytes: number }>()
-  for (const pick of picked.all.values()) {
+  for (const pick of selection.all.values()) {
     if (pick.kind !== 'file') continue
     const group = groups.get(pick.group) ?? { files: 0, bytes: 0 }
     group.files += 1

@@ -53,7 +53,7 @@ const WARNINGS_MAX = 100
 const SKIPPED = new Set(['__pycache__'])
 
 export interface CaptureResult {
-  readonly picked: FileSelection
+  readonly selection: FileSelection
   readonly warnings: readonly string[]
 }
 
@@ -77,7 +77,7 @@ export async function captureTools(
 class Capture {
   readonly #clock: Clock
   readonly #path: readonly string[]
-  readonly #picked = new FileSelection()
+  readonly #selection = new FileSelection()
   readonly #libraries = new LibraryResolver()
   readonly #warnings = new Set<string>()
   readonly #asked = new Set<string>()
@@ -100,7 +100,7 @@ class Capture {
       throw new MeshError('MESH0205', `there is no ${JSON.stringify(tool)} on this machine`, {
         hints: [`looked in ${this.#path.join(':')}`, 'install it, or give its path'],
       })
-    const found = this.#picked.reach(path, tool)
+    const found = this.#selection.reach(path, tool)
     if (found?.stat.isDirectory() === true) this.#tree(path, tool)
     else await this.#program(path, tool)
     if (basename(path) !== 'rustup' && basename(found?.path ?? path) === 'rustup')
@@ -136,14 +136,15 @@ class Capture {
 
   end(): CaptureResult {
     for (const [program, script] of this.#scripts)
-      if (!this.#asked.has(this.#picked.reach(program, 'base')?.path ?? program))
+      if (!this.#asked.has(this.#selection.reach(program, 'base')?.path ?? program))
         this.#warn(
           `${script} is a script of ${program}, whose modules are not taken: capture ${basename(program)} as well`,
         )
     if (this.#needsLoaderCache) this.#file('/etc/ld.so.cache', 'libraries')
-    for (const path of FOLDERS) if (this.#picked.reach(path, 'folders')) this.#picked.folder(path)
-    for (const path of FOLDERS) this.#picked.folder(path)
-    return { picked: this.#picked, warnings: [...this.#warnings] }
+    for (const path of FOLDERS)
+      if (this.#selection.reach(path, 'folders')) this.#selection.folder(path)
+    for (const path of FOLDERS) this.#selection.folder(path)
+    return { selection: this.#selection, warnings: [...this.#warnings] }
   }
 
   #locate(tool: string): string | undefined {
@@ -160,7 +161,7 @@ class Capture {
   async #program(path: string, group: string): Promise<void> {
     this.#file(path, group)
     const names = this.#namesOf(path)
-    const real = this.#picked.reach(path, group)?.path ?? path
+    const real = this.#selection.reach(path, group)?.path ?? path
     if (this.#asked.has(real)) return
     this.#asked.add(real)
     if (names.some(isCompiler)) await this.#compiler(path, group)
@@ -192,12 +193,12 @@ class Capture {
 
   /** Captures a compiler's aliases, since makefiles may call `gcc` as `cc`. */
   #aliases(path: string, group: string): void {
-    const real = this.#picked.reach(path, group)?.path
+    const real = this.#selection.reach(path, group)?.path
     for (const directory of new Set([...BUILD_PATH, dirname(path)]))
       for (const name of readdirOrEmptySync(directory)) {
         const alias = join(directory, name)
         if (isCompiler(name) && new FileSelection().reach(alias, '')?.path === real)
-          this.#picked.reach(alias, group)
+          this.#selection.reach(alias, group)
       }
   }
 
@@ -241,13 +242,13 @@ class Capture {
   }
 
   #tree(path: string, group: string): void {
-    for (const file of this.#picked.tree(path, group, SKIPPED))
+    for (const file of this.#selection.tree(path, group, SKIPPED))
       this.#open.push({ path: file, rpaths: [] })
     this.#drain(group)
   }
 
   #file(path: string, group: string): void {
-    const file = this.#picked.file(path, group)
+    const file = this.#selection.file(path, group)
     if (file === undefined) return
     this.#open.push({ path: file, rpaths: [] })
     this.#drain(group)
@@ -265,7 +266,7 @@ class Capture {
       return
     }
     const take = (file: string, inherited: readonly string[]): void => {
-      const real = this.#picked.file(file, 'libraries')
+      const real = this.#selection.file(file, 'libraries')
       if (real !== undefined) this.#open.push({ path: real, rpaths: inherited })
     }
     if (elf.interpreter !== undefined) take(elf.interpreter, [])

@@ -8,7 +8,7 @@ import type { Context } from '../../../client/invocation/context.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { readSmallTextFile } from '../command/response-files.ts'
-import type { Settings } from '../../local/settings.ts'
+import type { CompileSettings } from '../../local/settings.ts'
 import { PreprocessorFindings, runPreprocessor } from '../inputs/run-preprocessor.ts'
 import { FileIndex, type FileNode } from '../../inputs/file-index.ts'
 import { findInputs, type Inputs } from '../inputs/find-inputs.ts'
@@ -30,7 +30,7 @@ import {
   TIMES_PATH_IN_IMAGE,
   cacheKeyOf,
   tracedBy,
-  type Job,
+  type CompileJob,
   type LayerEntry,
 } from '../../job/derivation.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
@@ -70,7 +70,7 @@ export interface PlanRequest {
   readonly responseFiles: readonly string[]
   readonly images: readonly Entry[]
   readonly cache: LocalCache
-  readonly settings: Settings
+  readonly settings: CompileSettings
 }
 
 export interface Plan extends KeyedCompile {
@@ -436,7 +436,7 @@ function checkCommand({ context: { cwd, env }, command }: PlanRequest): void {
 
 function findSecret(
   { context, settings }: PlanRequest,
-  { words, layers }: Job,
+  { words, layers }: CompileJob,
   { project, inputs }: { readonly project: readonly FileNode[]; readonly inputs: CheckedInputs },
 ): string | undefined {
   const secrets = secretValuesOf(context)

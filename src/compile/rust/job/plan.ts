@@ -16,7 +16,7 @@ import {
   sandboxClashOf,
   cacheKeyOf,
   tracedBy,
-  type Layer,
+  type CompileLayer,
   type LayerEntry,
 } from '../../job/derivation.ts'
 import { LocalOnly } from '../../local/local-only.ts'
@@ -34,7 +34,7 @@ import { addSources, type SourceVariables } from '../inputs/sources.ts'
 import { SCRIPT_PATH, type RustToolchain } from '../inputs/toolchain.ts'
 import { affectsCompiler, OF_CARGO, REPLACED, variablesOfCargo } from '../inputs/variables.ts'
 import { stateOf, type ExtraInputs } from './extra-inputs.ts'
-import { buildDirectoryOf, Relocation, relocationOf } from './relocation.ts'
+import { buildDirectoryOf, RustRelocation, relocationOf } from './relocation.ts'
 import { RUST_SCRIPT } from './script.ts'
 
 export interface RustPlanRequest extends LanguageDeps {
@@ -56,9 +56,9 @@ export interface RustPlan extends KeyedCompile {
   readonly sources: SourceVariables
   /** The variables in the key, with their values on this machine. */
   readonly variables: Readonly<Record<string, string>>
-  readonly relocation: Relocation
+  readonly relocation: RustRelocation
   /** The relocation that applies unless the crate needs its real paths. */
-  readonly portable: Relocation
+  readonly portable: RustRelocation
   /** Whether the job lacks the terminal's width, which is only right if it prints no diagnostics. */
   readonly omitsWidth: boolean
   /** The directories whose files may be uploaded. */
@@ -92,7 +92,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     ...sources,
     isReal: (path) => inputs.find(path)?.path === path,
   })
-  const relocation = extra.needsRealPaths ? new Relocation() : portable
+  const relocation = extra.needsRealPaths ? new RustRelocation() : portable
   const { toJob } = relocation
   const { crates, macroDirectories } = addPredicted(inputs, asked)
   const predicted = new Set(inputs.nodes)
@@ -120,7 +120,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     inputs.add(path, { isNameOnly: true })
 
   const placed = new Map<FileNode, LayerEntry>()
-  const layerWith = (nodes: Iterable<FileNode>, more: readonly LayerEntry[] = []): Layer => {
+  const layerWith = (nodes: Iterable<FileNode>, more: readonly LayerEntry[] = []): CompileLayer => {
     const entries = [...more]
     for (const node of nodes) {
       if (placed.has(node)) continue
@@ -279,7 +279,7 @@ function entryOf(node: FileNode, { index, cache }: RustPlanRequest): LayerEntry 
   }
 }
 
-function relocated(entry: LayerEntry, { toJob }: Relocation): LayerEntry {
+function relocated(entry: LayerEntry, { toJob }: RustRelocation): LayerEntry {
   const path = toJob(entry.path)
   if (entry.kind !== 'link') return path === entry.path ? entry : { ...entry, path }
   const target = toJob(resolve(dirname(entry.path), entry.target))

@@ -17,7 +17,7 @@ export const isWithin = (path: string, directory: string): boolean =>
 
 type Root = readonly [here: string, inJob: string]
 
-export class Relocation {
+export class RustRelocation {
   /** The first root that contains a path moves it. */
   readonly roots: readonly Root[]
 
@@ -68,9 +68,9 @@ export function relocationOf(
     readonly hasGenerated: boolean
     readonly isReal: (path: string) => boolean
   },
-): Relocation {
+): RustRelocation {
   // `-C rpath` records the way from the output to its libraries.
-  if (valuesOf(command, '-C').some((one) => one.startsWith('rpath'))) return new Relocation()
+  if (valuesOf(command, '-C').some((one) => one.startsWith('rpath'))) return new RustRelocation()
   const isMovable = ([here]: Root): boolean => MOVABLE.test(here) && isReal(here)
   // rustc applies the last option that matches.
   const remapped = valuesOf(command, '--remap-path-prefix')
@@ -83,7 +83,7 @@ export function relocationOf(
     valuesOf(command, '--remap-path-scope').length === 0
   const target: Root = [buildDirectoryOf(command), FIXED_TARGET]
   const hasSources = hasGenerated || isWithin(cwd, target[0])
-  return new Relocation([
+  return new RustRelocation([
     ...(!hasSources && isMovable(target) ? [target] : []),
     ...(mayMove ? remapped : []),
   ])

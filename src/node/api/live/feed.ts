@@ -38,7 +38,7 @@ export interface QueryPollerDeps {
 
 export class QueryPoller {
   readonly changes = new VersionedRows()
-  readonly #questions: QueryPollerDeps
+  readonly #pollerDeps: QueryPollerDeps
   readonly #path: string
   /** Response properties to include; empty means all. */
   readonly #parts: ReadonlySet<string>
@@ -52,8 +52,8 @@ export class QueryPoller {
   #pause: AbortController | undefined
 
   /** `watched` is an API path, optionally followed by `#property,property`. */
-  constructor(questions: QueryPollerDeps, watched: string) {
-    this.#questions = questions
+  constructor(pollerDeps: QueryPollerDeps, watched: string) {
+    this.#pollerDeps = pollerDeps
     const [path = '', parts = ''] = watched.split('#', 2)
     this.#path = path
     this.#parts = new Set(parts.split(',').filter((part) => part !== ''))
@@ -80,7 +80,7 @@ export class QueryPoller {
         if (this.isWatched) return
         this.#following?.abort(new Error('nobody watches'))
         this.#following = undefined
-        this.#lingering = this.#questions.clock.setTimer(lingerMs, onIdle)
+        this.#lingering = this.#pollerDeps.clock.setTimer(lingerMs, onIdle)
       },
     }
   }
@@ -91,13 +91,13 @@ export class QueryPoller {
   }
 
   async #follow(signal: AbortSignal): Promise<void> {
-    const { clock } = this.#questions
+    const { clock } = this.#pollerDeps
     const [, request] = EVENTS.exec(this.#path) ?? []
     while (!signal.aborted) {
       try {
         if (request !== undefined) await this.#takeEvents(request, signal)
         else if (this.#path === TIMELINE) await this.#takeBars()
-        else this.#take(await this.#questions.ask(this.#path))
+        else this.#take(await this.#pollerDeps.ask(this.#path))
         this.changes.delete(PROBLEM_KEY)
       } catch (error) {
         if (signal.aborted) return
@@ -134,14 +134,14 @@ export class QueryPoller {
   async #takeEvents(request: string, signal: AbortSignal): Promise<void> {
     this.changes.set('jobs', '[]')
     this.changes.set('notices', '[]')
-    for await (const lines of this.#questions.events(request, signal)) {
+    for await (const lines of this.#pollerDeps.events(request, signal)) {
       this.changes.delete(PROBLEM_KEY)
       for (const line of lines.split('\n')) this.#takeEvent(JSON.parse(line))
       this.#wake()
     }
     for (;;) {
-      await sleep(this.#questions.clock, SLOW_MS, signal)
-      const answer = await this.#questions.ask(`/api/requests/${request}`)
+      await sleep(this.#pollerDeps.clock, SLOW_MS, signal)
+      const answer = await this.#pollerDeps.ask(`/api/requests/${request}`)
       const { endedAt } = parseWith(RequestView, answer, 'request')
       if (endedAt === null) return
     }
@@ -162,7 +162,7 @@ export class QueryPoller {
   }
 
   async #takeBars(): Promise<void> {
-    const answer = await this.#questions.ask(`${TIMELINE}?after=${this.#next}`)
+    const answer = await this.#pollerDeps.ask(`${TIMELINE}?after=${this.#next}`)
     const { next, bars } = parseWith(Timeline, answer, 'timeline')
     this.#next = next
     this.changes.set('bars', '[]')

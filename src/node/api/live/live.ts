@@ -32,7 +32,7 @@ export interface LiveQueriesDeps {
 }
 
 interface Watched {
-  readonly feed: QueryPoller
+  readonly poller: QueryPoller
   /** Unique id of this feed instance, used to detect cursors from an earlier instance. */
   readonly epoch: string
 }
@@ -82,7 +82,7 @@ export class LiveQueries {
     const nowMs = this.#deps.clock.nowMs()
     if (nowMs - this.#againMs < AGAIN_MS) return
     this.#againMs = nowMs
-    for (const { feed } of this.#watched.values()) if (feed.isWatched) feed.lookAgain()
+    for (const { poller } of this.#watched.values()) if (poller.isWatched) poller.lookAgain()
     for (const hurry of this.#hurries) hurry()
   }
 
@@ -94,8 +94,8 @@ export class LiveQueries {
     if (known !== undefined) return known
     this.#checkRoom()
     const { clock, questionsOf } = this.#deps
-    const feed = new QueryPoller({ clock, ...questionsOf(by) }, path)
-    const watched = { feed, epoch: (this.#epoch += 1).toString(36) }
+    const poller = new QueryPoller({ clock, ...questionsOf(by) }, path)
+    const watched = { poller, epoch: (this.#epoch += 1).toString(36) }
     this.#watched.set(key, watched)
     return watched
   }
@@ -103,11 +103,11 @@ export class LiveQueries {
   #checkRoom(): void {
     const isFull = (): boolean => {
       let sizeBytes = 0
-      for (const { feed } of this.#watched.values()) sizeBytes += feed.changes.sizeBytes
+      for (const { poller } of this.#watched.values()) sizeBytes += poller.changes.sizeBytes
       return this.#watched.size >= FEEDS_MAX || sizeBytes > FEEDS_BYTES_MAX
     }
     if (!isFull()) return
-    for (const [key, { feed }] of this.#watched) if (!feed.isWatched) this.#watched.delete(key)
+    for (const [key, { poller }] of this.#watched) if (!poller.isWatched) this.#watched.delete(key)
     if (isFull())
       throw new MeshError('MESH0605', 'too many browsers watch different things at this node', {
         hints: ['close some, or open the dashboard of another node'],
@@ -125,7 +125,7 @@ export class LiveQueries {
     }
     for (const { watched } of places)
       stack.use(
-        watched.feed.watch(onChange, {
+        watched.poller.watch(onChange, {
           lingerMs: LINGER_MS,
           onIdle: () => this.#forget(watched),
         }),
@@ -177,10 +177,10 @@ export class LiveQueries {
 
 function* newsOf(places: readonly Place[]): Generator<string> {
   for (const [at, place] of places.entries()) {
-    const { feed } = place.watched
-    const { seq: lastSeq } = feed.changes
+    const { poller } = place.watched
+    const { seq: lastSeq } = poller.changes
     if (lastSeq === place.seq) continue
-    const { isWhole, rows, gone } = feed.changes.since(place.seq)
+    const { isWhole, rows, gone } = poller.changes.since(place.seq)
     for (let from = 0; from === 0 || from < rows.length; from += EVENT_ROWS_MAX) {
       const piece = rows.slice(from, from + EVENT_ROWS_MAX)
       const isLast = from + EVENT_ROWS_MAX >= rows.length

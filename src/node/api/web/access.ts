@@ -37,7 +37,7 @@ export const BrowserLoginRequest = z.object({ pass: z.string().max(HEADER_CHARS_
 type Shown = Pick<IncomingMessage, 'headers'>
 
 export interface WebAuthenticatorDeps {
-  readonly principals: CallerAuthenticator
+  readonly authenticator: CallerAuthenticator
   readonly sessions: BrowserSessions
   readonly random: Random
 }
@@ -83,10 +83,10 @@ export class WebAuthenticator {
     const { proof, principal } = this.#shownIn(headers)
     return proof === undefined
       ? principal
-      : this.#deps.principals.identify(proof, undefined).principal
+      : this.#deps.authenticator.identify(proof, undefined).principal
   }
 
-  /** Returns whether the caller is a member. Guests are not. */
+  /** Returns whether the caller is a member. Visitors are not. */
   isMember(shown: Shown): boolean {
     const principal = this.verified(shown)
     return principal !== undefined && principal.grant === undefined
@@ -108,7 +108,7 @@ export class WebAuthenticator {
     // Verify the proof on every call, so that revoking a member also ends their logins.
     return shown.proof === undefined
       ? shown
-      : { ...shown, principal: this.#deps.principals.judge(shown, subject, purpose) }
+      : { ...shown, principal: this.#deps.authenticator.judge(shown, subject, purpose) }
   }
 
   #find({ authorization = '', cookie }: IncomingHttpHeaders): Caller | undefined {
@@ -121,7 +121,7 @@ export class WebAuthenticator {
     const proof = PROOF.exec(bearer === undefined ? header : `Bearer ${bearer}`)?.[1]
     if (proof !== undefined) return { proof: decodeProof(proof) }
     if (bearer !== undefined && isEqual(sha256(bearer), this.#bearer))
-      return { principal: this.#deps.principals.local }
+      return { principal: this.#deps.authenticator.local }
     return undefined
   }
 
@@ -159,7 +159,7 @@ export class WebAuthenticator {
     if (by.proof === undefined) return by
     const { pass } = parseWith(BrowserLoginRequest, body, 'login of a browser')
     const proof = decodeProof(pass.replace(BEARER_TOKEN_PREFIX, ''))
-    this.#deps.principals.judge({ proof }, READ_ONLY_PROOF_SCOPE, 'question')
+    this.#deps.authenticator.judge({ proof }, READ_ONLY_PROOF_SCOPE, 'question')
     return { proof }
   }
 }

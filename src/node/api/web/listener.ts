@@ -61,7 +61,7 @@ export interface WebListenerDeps {
   readonly access: WebAuthenticator
   readonly sessions: BrowserSessions
   readonly logins: RootLogins
-  readonly doorkeeper: Pick<PeerAuthorizer, 'answer'>
+  readonly peerAuthorizer: Pick<PeerAuthorizer, 'answer'>
   readonly signer: Signer
   /** SHA-256 of this server's TLS certificate. */
   readonly server: Digest
@@ -139,11 +139,11 @@ export class WebListener {
     if (request.method !== 'POST') throw new MeshError('MESH0601', 'the handshake must be a POST')
     if (!(request.socket instanceof TLSSocket))
       throw new MeshError('MESH0603', 'the handshake requires https')
-    const { doorkeeper, server, signer } = this.#deps
+    const { peerAuthorizer, server, signer } = this.#deps
     const question = await this.#body(request, WEB_HANDSHAKE_BYTES_MAX)
     const { words, speaker } = verifyHandshake(question, server)
     const address = request.socket.remoteAddress ?? ''
-    const answer = await doorkeeper.answer(decodeObject(Handshake, words, 'greeting'), {
+    const answer = await peerAuthorizer.answer(decodeObject(Handshake, words, 'greeting'), {
       peerId: speaker,
       address,
     })

@@ -18,7 +18,7 @@ const CHECK_MS_MAX = 2_000
 
 interface RootLoginsDeps {
   readonly clock: Clock
-  readonly principals: Pick<CallerAuthenticator, 'identify' | 'node'>
+  readonly authenticator: Pick<CallerAuthenticator, 'identify' | 'node'>
   readonly sessions: BrowserSessions
   /** Sends the coordinator a GET, or a POST if there is a body. */
   readonly ask: (by: Caller, path: string, body?: string) => Promise<unknown>
@@ -64,10 +64,10 @@ export class RootLogins {
   }
 
   async #ask(path: string, body?: string): Promise<unknown> {
-    const { clock, principals, ask } = this.#deps
+    const { clock, authenticator, ask } = this.#deps
     throwIfRateLimited(this.#calls.take('', clock.nowMs()), 'too many browsers log in at this node')
     try {
-      return await ask({ principal: principals.node }, path, body)
+      return await ask({ principal: authenticator.node }, path, body)
     } catch (error) {
       if (hasCode(error, 'MESH0601'))
         throw new MeshError('MESH0604', 'the root is too old for this login', {
@@ -98,12 +98,13 @@ export class RootLogins {
 
   /** Returns whether the cookies name a valid session. */
   async #check(cookies: string | undefined): Promise<boolean> {
-    const { clock, principals, sessions, ask } = this.#deps
+    const { clock, authenticator, sessions, ask } = this.#deps
     const session = sessions.find(cookies)
     if (session?.proof === undefined) return session !== undefined
     let isVerified = false
     try {
-      if (principals.identify(session.proof, undefined).principal.grant === undefined) return true
+      if (authenticator.identify(session.proof, undefined).principal.grant === undefined)
+        return true
       isVerified = true
       using limit = deadline(clock, CHECK_MS_MAX, () => new Error('the root is slow'))
       await raceWithAbort(ask(session, '/api/whoami'), limit.signal)

@@ -22,7 +22,7 @@ const SESSIONS_MAX = 10_000
 const FILE = 'browsers.json'
 
 interface Held {
-  readonly asker: Caller
+  readonly caller: Caller
   readonly untilWallMs: number
 }
 
@@ -53,7 +53,7 @@ export interface BrowserSessionsDeps {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
-  readonly principals: Pick<CallerAuthenticator, 'local' | 'shared' | 'prove'>
+  readonly authenticator: Pick<CallerAuthenticator, 'local' | 'shared' | 'prove'>
   /** Logins accepted by all endpoints. Set only on an endpoint. */
   readonly shared?: SharedLogins | undefined
 }
@@ -87,12 +87,16 @@ export class BrowserSessions {
   }
 
   /** Returns a one-time code that logs a browser in as `asker`. */
-  async invite(asker: Caller): Promise<string> {
-    const { shared, principals } = this.#deps
+  async invite(caller: Caller): Promise<string> {
+    const { shared, authenticator } = this.#deps
     // Share the login with other endpoints only if they can verify the user, which takes a certificate.
-    if (shared !== undefined && (asker.proof ?? asker.principal?.holder) !== undefined)
-      return shared.add('link', principals.prove(asker, null, CODE_MS + SESSION_MS_MAX), CODE_MS)
-    return this.#keep(this.#codes, asker, CODE_MS)
+    if (shared !== undefined && (caller.proof ?? caller.principal?.holder) !== undefined)
+      return shared.add(
+        'link',
+        authenticator.prove(caller, null, CODE_MS + SESSION_MS_MAX),
+        CODE_MS,
+      )
+    return this.#keep(this.#codes, caller, CODE_MS)
   }
 
   /** Exchanges a login code for a Set-Cookie value. Throws MESH0111 if the code is used or expired. */
@@ -131,7 +135,7 @@ export class BrowserSessions {
       throw new MeshError('MESH0111', 'this login link was used, or is older than 5 minutes', {
         hints: ['make another: mesh dashboard'],
       })
-    const secret = this.#keep(this.#sessions, held.asker, SESSION_MS_MAX)
+    const secret = this.#keep(this.#sessions, held.caller, SESSION_MS_MAX)
     this.#write()
     return `${this.#cookie}=${secret}`
   }
@@ -149,7 +153,7 @@ export class BrowserSessions {
     const secret = this.#secretIn(cookies)
     const held = secret === undefined ? undefined : this.#sessions.get(sha256(secret))
     return held !== undefined && held.untilWallMs >= this.#deps.clock.wallMs()
-      ? held.asker
+      ? held.caller
       : undefined
   }
 
@@ -166,9 +170,9 @@ export class BrowserSessions {
     await this.#deps.shared?.written()
   }
 
-  #keep(held: Map<Digest, Held>, asker: Caller, forMs: number): string {
+  #keep(held: Map<Digest, Held>, caller: Caller, forMs: number): string {
     const secret = Buffer.from(this.#deps.random.bytes(32)).toString('base64url')
-    held.set(sha256(secret), { asker, untilWallMs: this.#deps.clock.wallMs() + forMs })
+    held.set(sha256(secret), { caller, untilWallMs: this.#deps.clock.wallMs() + forMs })
     return secret
   }
 
@@ -184,26 +188,26 @@ export class BrowserSessions {
 
   #recall({ cookie, sessions }: z.infer<typeof Kept>): void {
     this.#cookie = cookie
-    const { local, shared } = this.#deps.principals
+    const { local, shared } = this.#deps.authenticator
     for (const { cookie: key, untilWallMs, user, proof } of sessions) {
       if (untilWallMs < this.#deps.clock.wallMs()) continue
       const principal = [local, shared].find((one) => one.user === user)
       if (proof !== undefined)
         this.#sessions.set(key, {
-          asker: { proof: new Uint8Array(Buffer.from(proof, 'base64')) },
+          caller: { proof: new Uint8Array(Buffer.from(proof, 'base64')) },
           untilWallMs,
         })
       else if (principal !== undefined)
-        this.#sessions.set(key, { asker: { principal }, untilWallMs })
+        this.#sessions.set(key, { caller: { principal }, untilWallMs })
     }
   }
 
   /** Queues a write of the sessions. A failure only means that browsers must log in again after a restart. */
   #write(): void {
     this.#writing = this.#writing.then(async () => {
-      const sessions = [...this.#sessions].map(([cookie, { asker, untilWallMs }]) => ({
-        ...{ cookie, untilWallMs, user: asker.principal?.user },
-        proof: asker.proof && Buffer.from(asker.proof).toString('base64'),
+      const sessions = [...this.#sessions].map(([cookie, { caller, untilWallMs }]) => ({
+        ...{ cookie, untilWallMs, user: caller.principal?.user },
+        proof: caller.proof && Buffer.from(caller.proof).toString('base64'),
       }))
       const kept = JSON.stringify({ v: 1, cookie: this.#cookie, sessions })
       try {

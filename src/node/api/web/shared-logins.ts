@@ -9,7 +9,7 @@ import type { Logger } from 'pino'
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import type { Random } from '../../../base/random.ts'
-import { ConditionVariable } from '../../../io/async/alarm.ts'
+import { ConditionVariable } from '../../../io/async/condition-variable.ts'
 import { readPrivate, writePrivate } from '../../../io/fs/private-file.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import {

@@ -28,7 +28,7 @@ export interface BlobEffectRunnerDeps extends Pick<RemoteBlobCopierDeps, 'record
   readonly log: Logger
   readonly apply: (event: Event) => void
   readonly replicator: Replicator
-  readonly carrier: RemoteBlobCopier
+  readonly copier: RemoteBlobCopier
   /** Returns whether to wait for the offline holders of outputs that the bucket lacks, instead of rebuilding at once. */
   readonly awaitsOffline?: () => boolean
   readonly check: (
@@ -62,9 +62,9 @@ export class BlobEffectRunner implements Disposable {
 
   /** Returns the blobs that no supposed holder has. Empty while any holder is offline or does not respond. */
   async #lostOf(copy: OutputCopy): Promise<ReadonlySet<Digest>> {
-    const { recordOf, awaitsOffline, carrier } = this.#deps
+    const { recordOf, awaitsOffline, copier } = this.#deps
     const others = awaitsOffline?.() === false ? [copy.to] : copy.from
-    const holders = carrier.holdersOf(copy.entries, copy.from)
+    const holders = copier.holdersOf(copy.entries, copy.from)
     const peers = [...new Set([...others, ...holders.map(({ peerId }) => peerId)])]
     const areThere = (): boolean => peers.every((peerId) => recordOf(peerId) !== undefined)
     if (peers.length === 0 || !areThere()) return NONE
@@ -77,10 +77,10 @@ export class BlobEffectRunner implements Disposable {
 
   /** Copies the entries, and returns an error message on failure. */
   async #copy({ entries, from, to, isAwaited }: OutputCopy): Promise<string | undefined> {
-    const { recordOf, replicator, carrier } = this.#deps
+    const { recordOf, replicator, copier } = this.#deps
     const store = recordOf(to)
     if (store === undefined) return 'it is not connected'
-    const route = carrier.routeTo(() => [store], from)
+    const route = copier.routeTo(() => [store], from)
     const reason = isAwaited ? 'request' : 'output'
     const [missing] = await replicator.copy({ reason, entries, route }, this.#lifetime.signal)
     return missing?.problem

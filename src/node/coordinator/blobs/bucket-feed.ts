@@ -7,7 +7,7 @@ import { sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { formatSize, plural } from '../../../base/units.ts'
-import { ConditionVariable } from '../../../io/async/alarm.ts'
+import { ConditionVariable } from '../../../io/async/condition-variable.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import {
   PROBLEMS_MAX,
@@ -40,7 +40,7 @@ const NODES_MAX = 64
 
 interface BucketFeedDeps extends Pick<RemoteBlobCopierDeps, 'recordOf'> {
   readonly replicator: Replicator
-  readonly carrier: RemoteBlobCopier
+  readonly copier: RemoteBlobCopier
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -63,13 +63,13 @@ interface BucketNode {
 export class BucketUploadDispatcher {
   readonly #deps: BucketFeedDeps
   readonly #nodes = new Map<string, BucketNode>()
-  readonly #alarm: ConditionVariable
+  readonly #wakeUp: ConditionVariable
   readonly #startedAtMs: number
   #queue: BucketUploadQueue | undefined
 
   constructor(deps: BucketFeedDeps) {
     this.#deps = deps
-    this.#alarm = new ConditionVariable(deps.clock)
+    this.#wakeUp = new ConditionVariable(deps.clock)
     this.#startedAtMs = deps.clock.nowMs()
   }
 
@@ -100,7 +100,7 @@ export class BucketUploadDispatcher {
     for (const entry of [...Object.values(outputs), retainedToBlobEntry({ ...log, kind: 'file' })])
       if (isNew) this.#queue.renew(entry, nowMs)
       else this.#queue.add(entry, nowMs)
-    this.#alarm.ring()
+    this.#wakeUp.ring()
   }
 
   beat(): void {
@@ -163,7 +163,7 @@ export class BucketUploadDispatcher {
     let queued = queue.take(clock.nowMs())
     if (queued.length === 0) {
       const { size } = queue
-      if (await this.#alarm.until(() => queue.size > size, WAIT_MS, signal))
+      if (await this.#wakeUp.until(() => queue.size > size, WAIT_MS, signal))
         await sleep(clock, GATHER_MS, signal)
       // Assign no batch if the node has abandoned this long poll and started a new one.
       if (node.turn === turn) queued = queue.take(clock.nowMs())
@@ -175,7 +175,7 @@ export class BucketUploadDispatcher {
     if (node.batch === undefined) return
     this.#queue?.giveBack(node.batch.queued)
     node.batch = undefined
-    this.#alarm.ring()
+    this.#wakeUp.ring()
   }
 
   #admit(turn: BucketPollRequest, user: string): BucketNode {
@@ -217,25 +217,25 @@ export class BucketUploadDispatcher {
         .catch((error: unknown) => log.debug({ err: error }, 'outputs were not copied'))
         .finally(() => {
           copies.isDone = true
-          this.#alarm.ring()
+          this.#wakeUp.ring()
         })
     node.copies = copies
-    await this.#alarm.until(() => copies.isDone, WAIT_MS, signal)
+    await this.#wakeUp.until(() => copies.isDone, WAIT_MS, signal)
     if (copies.isDone) node.copies = undefined
     return { isDone: copies.isDone }
   }
 
   /** Copies the entries in groups with the same holders, since a holder must have every entry that it pushes. */
   async #copy(entries: readonly Entry[], store: PeerRecord): Promise<void> {
-    const { replicator, carrier, signal } = this.#deps
+    const { replicator, copier, signal } = this.#deps
     const groups = Map.groupBy(entries, (entry) =>
-      carrier
+      copier
         .holdersOf([entry])
         .map(({ peerId }) => peerId)
         .toSorted()
         .join(),
     )
-    const route = carrier.routeTo(() => [store])
+    const route = copier.routeTo(() => [store])
     await Promise.all(
       groups
         .values()

@@ -40,7 +40,7 @@ export interface ImageReplicationGoalDeps {
   /** Called when a peer is known to have an image. */
   readonly onKept: (entry: Entry, peerId: string) => void
   readonly replicator: Replicator
-  readonly carrier: RemoteBlobCopier
+  readonly copier: RemoteBlobCopier
   readonly hold: (peerId: string, hold: Hold, signal: AbortSignal) => Promise<CallStatus>
 }
 
@@ -145,7 +145,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
     images: readonly NamedImage[],
     signal: AbortSignal,
   ): Promise<void> {
-    const { log, selfId, replicator, carrier } = this.#deps
+    const { log, selfId, replicator, copier } = this.#deps
     const hold: Hold = {
       method: 'images',
       owner: selfId,
@@ -170,7 +170,7 @@ export class ImageReplicationGoal implements ReplicationGoal {
       const wasKept = this.#kept.get(image.digest)?.has(store.peerId) === true
       const hasFailed = this.#unable.get(image.digest)?.has(store.peerId) === true
       if (wasKept && isConfirmed && !hasFailed) continue
-      const route = carrier.routeTo(() => [store], [image.from.peerId])
+      const route = copier.routeTo(() => [store], [image.from.peerId])
       const [missing] = await replicator.copy(
         { reason: this.reason, entries: [entryOf(image)], route },
         signal,

@@ -27,7 +27,7 @@ const ENTRIES_PER_TURN = 1_000
 export interface SaveLastCopiesDeps
   extends Pick<RemoteBlobCopierDeps, 'providersOf'>, Pick<BlobEffectRunnerDeps, 'check'> {
   readonly replicator: Replicator
-  readonly carrier: RemoteBlobCopier
+  readonly copier: RemoteBlobCopier
   /** Returns the entries that may still be requested, possibly with duplicates. */
   readonly wanted: () => Iterable<Entry>
   /** Returns the connected store nodes that will stay powered on. */
@@ -61,7 +61,7 @@ export async function saveLastCopies(
   holder: PeerRecord,
   signal: AbortSignal,
 ): Promise<string | undefined> {
-  const { stores, check, replicator, carrier, providersOf } = deps
+  const { stores, check, replicator, copier, providersOf } = deps
   const isOther = ({ peerId }: PeerRecord): boolean => peerId !== holder.peerId
   const problems: string[] = []
   const confirmAt = (peerId: string, entries: readonly BlobEntry[]): Promise<Digest[]> =>
@@ -78,7 +78,7 @@ export async function saveLastCopies(
   const asSuccessor = (store: PeerRecord): CopyHolder<BlobEntry> => ({
     confirm: (entries) => confirmAt(store.peerId, entries),
     async receive(entries) {
-      const route = carrier.routeTo(() => [store], [holder.peerId])
+      const route = copier.routeTo(() => [store], [holder.peerId])
       const [failed] = await replicator.copy({ reason: 'hand-over', entries, route }, signal)
       problems.push(`${store.name} did not take them: ${failed?.problem ?? 'it confirmed no copy'}`)
     },
@@ -88,7 +88,7 @@ export async function saveLastCopies(
     const batch = all.slice(at, at + CHECK_ENTRIES_MAX)
     const lone = await findUnconfirmed(
       batch,
-      carrier.holdersOf(batch).filter(isOther).map(asProvider),
+      copier.holdersOf(batch).filter(isOther).map(asProvider),
     )
     if (lone.length === 0) continue
     const held = new Set((await check(holder.peerId, lone, signal)).held)

@@ -10,7 +10,7 @@ import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 interface RequestSourcesDeps {
   readonly driver: SchedulerDriver
   readonly replicator: Replicator
-  readonly carrier: RemoteBlobCopier
+  readonly copier: RemoteBlobCopier
   readonly isStore: (peerId: string) => boolean
   readonly signal: AbortSignal
 }
@@ -32,12 +32,12 @@ export class RequestSourceReplicator {
     if (request.state !== 'active' || request.detachable || this.#wanted.has(request)) return
     // An open request needs no copy: its client stays online until the end, and workers fetch sources from it.
     if (request.inParts !== undefined) return
-    const { driver, replicator, carrier, isStore, signal } = this.#deps
+    const { driver, replicator, copier, isStore, signal } = this.#deps
     const { id, entry } = request.wire
     const wanted = new AbortController()
     this.#wanted.set(request, wanted)
     const entries = isStore(entry.peerId) ? [] : requestSourcesOf(request.wire)
-    const route = carrier.routeTo(() => inCopyOrder(driver.scheduler.stores()), [entry.peerId])
+    const route = copier.routeTo(() => inCopyOrder(driver.scheduler.stores()), [entry.peerId])
     void replicator.ensure({ reason: 'source', entries, route }, wanted.signal).then((missing) => {
       this.#wanted.delete(request)
       if (missing.length === 0 && !signal.aborted) driver.apply({ type: 'detachable', request: id })

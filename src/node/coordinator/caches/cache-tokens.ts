@@ -31,8 +31,8 @@ const MEMBER_TOKENS_MAX = 50
 interface TokensDeps {
   readonly clock: Clock
   readonly random: Random
-  readonly book: CacheRegistry
-  readonly feed: Pick<CacheCatalogPublisher, 'confirmed'>
+  readonly cacheRegistry: CacheRegistry
+  readonly catalogPublisher: Pick<CacheCatalogPublisher, 'confirmed'>
   readonly isSuspended: (token: Pick<StoredCacheToken, 'atWallMs'>) => boolean
 }
 
@@ -51,23 +51,23 @@ export class CacheTokens {
   }
 
   list(principal: Principal): CacheTokenView[] {
-    const own = this.#deps.book.state.tokens.filter((token) => mayManage(principal, token))
+    const own = this.#deps.cacheRegistry.state.tokens.filter((token) => mayManage(principal, token))
     return own.map((token) => this.#viewOf(token)).toReversed()
   }
 
-  /** Returns the usable tokens that let a guest read builds. */
+  /** Returns the usable tokens that let a visitor read builds. */
   forBuilds(): StoredCacheToken[] {
-    const { book, isSuspended } = this.#deps
-    return book.state.tokens.filter(
+    const { cacheRegistry, isSuspended } = this.#deps
+    return cacheRegistry.state.tokens.filter(
       (token) =>
-        isForBuilds(book.state, token) &&
+        isForBuilds(cacheRegistry.state, token) &&
         this.#viewOf(token).state === 'usable' &&
         !isSuspended(token),
     )
   }
 
   async create(call: UserCall): Promise<CacheTokenResponse> {
-    const { clock, random, book, feed } = this.#deps
+    const { clock, random, cacheRegistry, catalogPublisher } = this.#deps
     const { name, ttlMs, ...order } = parseWith(
       CreateCacheTokenRequest,
       bodyOf(call),
@@ -86,7 +86,7 @@ export class CacheTokens {
       by: callerNameOf(call),
       isRevoked: false,
     }
-    await book.grant((state) => {
+    await cacheRegistry.grant((state) => {
       if (isForBuilds(state, token)) {
         if (!hasPermission(call.principal.roles, 'readOthers'))
           throw permissionDeniedError(call.principal, 'readOthers')
@@ -116,12 +116,12 @@ export class CacheTokens {
       const dropped = isFull && state.tokens.find((one) => this.#viewOf(one).state !== 'usable')
       return { tokens: [...state.tokens.filter((one) => one !== dropped), token] }
     })
-    return { token: this.#viewOf(token), unconfirmed: await feed.confirmed() }
+    return { token: this.#viewOf(token), unconfirmed: await catalogPublisher.confirmed() }
   }
 
   async revoke(id: string, { principal }: UserCall): Promise<CacheTokenResponse> {
-    const { book, feed } = this.#deps
-    const token = book.state.tokens.find((one) => one.id === id)
+    const { cacheRegistry, catalogPublisher } = this.#deps
+    const token = cacheRegistry.state.tokens.find((one) => one.id === id)
     if (token === undefined)
       throw new MeshError('MESH0601', `there is no cache token ${JSON.stringify(id)}`, {
         hints: ['list them: mesh token ls'],
@@ -131,14 +131,14 @@ export class CacheTokens {
     await this.#revokeAll((one) => one.id === id)
     return {
       token: this.#viewOf({ ...token, isRevoked: true }),
-      unconfirmed: await feed.confirmed(),
+      unconfirmed: await catalogPublisher.confirmed(),
     }
   }
 
   /** Republishes the cache catalog, so that nodes accept the cache tokens that were suspended after a restore. */
   async resume(): Promise<void> {
-    await this.#deps.book.grant(() => ({}))
-    await this.#deps.feed.confirmed()
+    await this.#deps.cacheRegistry.grant(() => ({}))
+    await this.#deps.catalogPublisher.confirmed()
   }
 
   /** Revokes the cache tokens of revoked members. Newer tokens stay: they belong to a later member of the same name. */
@@ -151,10 +151,10 @@ export class CacheTokens {
   }
 
   async #revokeAll(isMeant: (token: StoredCacheToken) => boolean): Promise<void> {
-    const { book } = this.#deps
-    if (!book.state.tokens.some((token) => !token.isRevoked && isMeant(token)))
-      return book.storeAgain()
-    await book.restrict(({ tokens }) => ({
+    const { cacheRegistry } = this.#deps
+    if (!cacheRegistry.state.tokens.some((token) => !token.isRevoked && isMeant(token)))
+      return cacheRegistry.storeAgain()
+    await cacheRegistry.restrict(({ tokens }) => ({
       tokens: tokens.map((token) => (isMeant(token) ? { ...token, isRevoked: true } : token)),
     }))
   }

@@ -13,8 +13,8 @@ import { KEEPER_COUNT } from './placement.ts'
 import type { TrafficHistory } from './traffic-history.ts'
 
 interface ViewsDeps {
-  readonly book: Pick<CacheRegistry, 'state'>
-  readonly feed: Pick<CacheCatalogPublisher, 'isOnline' | 'replicaOf'>
+  readonly cacheRegistry: Pick<CacheRegistry, 'state'>
+  readonly catalogPublisher: Pick<CacheCatalogPublisher, 'isOnline' | 'replicaOf'>
   readonly history: Pick<TrafficHistory, 'view'>
 }
 
@@ -27,14 +27,14 @@ export class CacheViews {
 
   /** Returns the usage of the replica with the most entries, since others may still be catching up. */
   holdingOf(cache: StoredCache): ReplicaCacheUsage | undefined {
-    const holdings = this.#deps.book.state.nodes.flatMap(
+    const holdings = this.#deps.cacheRegistry.state.nodes.flatMap(
       (node) => this.#holdingAt(node, cache) ?? [],
     )
     return holdings.toSorted((a, b) => b.entries - a.entries)[0]
   }
 
   #holdingAt(node: StoredCacheNode, { id }: StoredCache): ReplicaCacheUsage | undefined {
-    return this.#deps.feed.replicaOf(node)?.holdings.find(({ cache }) => cache === id)
+    return this.#deps.catalogPublisher.replicaOf(node)?.holdings.find(({ cache }) => cache === id)
   }
 
   view(cache: StoredCache): CacheView {
@@ -54,14 +54,14 @@ export class CacheViews {
   }
 
   detail(cache: StoredCache, span: TrafficTimeRange): CacheDetail {
-    const { book, feed, history } = this.#deps
+    const { cacheRegistry, catalogPublisher, history } = this.#deps
     return {
       ...this.view(cache),
       history: history.view(cache.name, span),
       writers: this.holdingOf(cache)?.writers ?? [],
-      nodes: book.state.nodes.map((node): CacheNodeView => ({
+      nodes: cacheRegistry.state.nodes.map((node): CacheNodeView => ({
         name: node.record.name,
-        isOnline: feed.isOnline(node),
+        isOnline: catalogPublisher.isOnline(node),
         isKeeper: node.isKeeper,
         isEndpoint: node.endpoint !== undefined,
         ...node.endpoint,
@@ -72,11 +72,11 @@ export class CacheViews {
   }
 
   problems(): string[] {
-    const { book, feed } = this.#deps
-    const online = book.state.nodes.filter((node) => feed.isOnline(node))
+    const { cacheRegistry, catalogPublisher } = this.#deps
+    const online = cacheRegistry.state.nodes.filter((node) => catalogPublisher.isOnline(node))
     const keepers = online.filter(({ isKeeper }) => isKeeper).map(({ record }) => record.name)
     const ofNodes = online.flatMap((node) => {
-      const { problem, unreached = [] } = feed.replicaOf(node) ?? {}
+      const { problem, unreached = [] } = catalogPublisher.replicaOf(node) ?? {}
       const names = online.flatMap(({ record }) =>
         unreached.includes(record.peerId) ? [record.name] : [],
       )

@@ -64,7 +64,7 @@ export interface CachesApiDeps extends Pick<
   readonly random: Random
   readonly documents: Documents
   readonly trust: NodeTrustState
-  readonly principals: CallerAuthenticator
+  readonly authenticator: CallerAuthenticator
 }
 
 type Settings = Pick<TrustConfig, 'oidc' | 'login' | 'cacheTags'>
@@ -74,10 +74,14 @@ export async function openCachesApi(
   deps: CachesApiDeps,
   options: { readonly data: string; readonly settings: Settings },
 ): Promise<CachesApi> {
-  const book = new CacheRegistry(deps, deps.documents('caches'), deps.trust.restoration?.lost)
+  const cacheRegistry = new CacheRegistry(
+    deps,
+    deps.documents('caches'),
+    deps.trust.restoration?.lost,
+  )
   const history = new TrafficHistory(deps, join(options.data, 'cache-history.json'))
-  if (book.state.caches.length > 0) await history.load()
-  const api = new CachesApi(deps, { ...options, book, history })
+  if (cacheRegistry.state.caches.length > 0) await history.load()
+  const api = new CachesApi(deps, { ...options, cacheRegistry, history })
   await api.followRevocations()
   return api
 }
@@ -86,9 +90,9 @@ class CachesApi implements AsyncDisposable {
   readonly tokens: CacheTokens
   readonly logins: LoginsApi
   readonly #deps: CachesApiDeps
-  readonly #book: CacheRegistry
+  readonly #cacheRegistry: CacheRegistry
   readonly #history: TrafficHistory
-  readonly #feed: CacheCatalogPublisher
+  readonly #catalogPublisher: CacheCatalogPublisher
   readonly #views: CacheViews
   readonly #grants: LazyResource<OidcGrants>
   readonly #following: Disposable
@@ -98,30 +102,30 @@ class CachesApi implements AsyncDisposable {
   constructor(
     deps: CachesApiDeps,
     {
-      book,
+      cacheRegistry,
       history,
       settings,
-    }: { book: CacheRegistry; history: TrafficHistory; settings: Settings },
+    }: { cacheRegistry: CacheRegistry; history: TrafficHistory; settings: Settings },
   ) {
     const { trust } = deps
     this.#deps = deps
-    this.#book = book
+    this.#cacheRegistry = cacheRegistry
     this.#history = history
     this.#settings = settings
-    this.#rulesVersion = book.state.version
+    this.#rulesVersion = cacheRegistry.state.version
     const isSuspended = (token: Pick<StoredCacheToken, 'atWallMs'>): boolean =>
       trust.restoration?.suspends(token) === true
-    const feed = (this.#feed = new CacheCatalogPublisher({
+    const catalogPublisher = (this.#catalogPublisher = new CacheCatalogPublisher({
       ...deps,
-      book,
+      cacheRegistry,
       isSuspended,
       certificate: () => trust.certificateBytes,
-      isRevoked: (peerId) => trust.book?.revocationOf(peerId) !== undefined,
+      isRevoked: (peerId) => trust.trustStore?.revocationOf(peerId) !== undefined,
       holderTags: () => this.#settings.cacheTags,
       rulesVersion: () => this.#rulesVersion,
     }))
-    this.#views = new CacheViews({ book, feed, history })
-    this.tokens = new CacheTokens({ ...deps, book, feed, isSuspended })
+    this.#views = new CacheViews({ cacheRegistry, catalogPublisher, history })
+    this.tokens = new CacheTokens({ ...deps, cacheRegistry, catalogPublisher, isSuspended })
     this.logins = new LoginsApi({ ...deps, tokens: this.tokens }, settings)
     this.#grants = lazyResource(
       async () =>
@@ -137,7 +141,7 @@ class CachesApi implements AsyncDisposable {
   async followRevocations(): Promise<void> {
     const { trust, log } = this.#deps
     await this.tokens
-      .revokeOf(trust.book?.revocations ?? [])
+      .revokeOf(trust.trustStore?.revocations ?? [])
       .catch((error: unknown) => log.warn({ err: error }, 'revoked cache tokens were not stored'))
   }
 
@@ -146,28 +150,29 @@ class CachesApi implements AsyncDisposable {
     this.#settings = settings
     await this.logins.reload(settings)
     if (areRulesNew)
-      await this.#book.restrict((_, version) => {
+      await this.#cacheRegistry.restrict((_, version) => {
         this.#rulesVersion = version
         return {}
       })
-    await this.#feed.place()
-    await this.#feed.confirmed()
+    await this.#catalogPublisher.place()
+    await this.#catalogPublisher.confirmed()
   }
 
   get endpointUrl(): string | undefined {
-    return this.#book.state.nodes.find(({ endpoint }) => endpoint?.url !== undefined)?.endpoint?.url
+    return this.#cacheRegistry.state.nodes.find(({ endpoint }) => endpoint?.url !== undefined)
+      ?.endpoint?.url
   }
 
   /** Returns the last reported replication state of each connected keeper except `peerId`. */
   copiesExcept(peerId: string): ReplicationStatus[] {
-    return this.#book.state.nodes.flatMap((node) =>
-      node.record.peerId === peerId ? [] : (this.#feed.replicaOf(node)?.copies ?? []),
+    return this.#cacheRegistry.state.nodes.flatMap((node) =>
+      node.record.peerId === peerId ? [] : (this.#catalogPublisher.replicaOf(node)?.copies ?? []),
     )
   }
 
   beat(): void {
-    void this.#feed.place()
-    this.#book.storeAgain().catch(() => undefined)
+    void this.#catalogPublisher.place()
+    this.#cacheRegistry.storeAgain().catch(() => undefined)
     this.#history.beat()
   }
 
@@ -175,18 +180,18 @@ class CachesApi implements AsyncDisposable {
   async place(): Promise<CacheState['nodes']> {
     // The write may hang if etcd was stopped before this node.
     using limit = deadline(this.#deps.clock, PLACE_MS, () => new Error('the write is slow'))
-    await raceWithAbort(this.#feed.place(), limit.signal).catch(() => undefined)
-    return this.#book.state.nodes
+    await raceWithAbort(this.#catalogPublisher.place(), limit.signal).catch(() => undefined)
+    return this.#cacheRegistry.state.nodes
   }
 
   list(): CacheView[] {
-    const views = this.#book.state.caches.map((cache) => this.#views.view(cache))
+    const views = this.#cacheRegistry.state.caches.map((cache) => this.#views.view(cache))
     return views.toSorted((a, b) => (a.name < b.name ? -1 : 1))
   }
 
   show(name: string, query: URLSearchParams): CacheDetail {
     const span = parseWith(TrafficTimeRange, query.get('span') ?? TIME_RANGE_DEFAULT, 'span')
-    return this.#views.detail(cacheNamed(this.#book.state, name), span)
+    return this.#views.detail(cacheNamed(this.#cacheRegistry.state, name), span)
   }
 
   async create(asked: string, call: UserCall): Promise<CacheChangeResponse> {
@@ -203,7 +208,7 @@ class CachesApi implements AsyncDisposable {
     const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = EVICTION_AGE_MS_DEFAULT } = order
     const made = { by: callerNameOf(call), atWallMs: this.#deps.clock.wallMs() }
     const cache = { id: this.#newId(), name, quotaBytes, ageMs, cleared: [], ...made }
-    await this.#book.grant(({ caches }) => {
+    await this.#cacheRegistry.grant(({ caches }) => {
       if (caches.some((other) => other.name === name))
         throw new MeshError('MESH0604', `the cache ${name} exists already`, {
           hints: [`change it: mesh cache set ${name} --quota SIZE`],
@@ -213,13 +218,13 @@ class CachesApi implements AsyncDisposable {
       return { caches: [...caches, cache] }
     })
     this.#history.noteSize(name, 0)
-    await this.#feed.place()
+    await this.#catalogPublisher.place()
     return this.#changed(cache)
   }
 
   async set(name: string, call: UserCall): Promise<CacheChangeResponse> {
     const { quotaBytes, ageMs } = parseWith(CacheSettingsRequest, bodyOf(call), 'cache')
-    const state = await this.#book.grant((before) =>
+    const state = await this.#cacheRegistry.grant((before) =>
       withCache(before, name, (cache) => ({
         quotaBytes: quotaBytes ?? cache.quotaBytes,
         ageMs: ageMs ?? cache.ageMs,
@@ -230,10 +235,10 @@ class CachesApi implements AsyncDisposable {
 
   async clear(name: string, call: UserCall): Promise<CacheChangeResponse> {
     const { by } = parseWith(ClearCacheRequest, bodyOf(call), 'clearing of a cache')
-    const cache = cacheNamed(this.#book.state, name)
+    const cache = cacheNamed(this.#cacheRegistry.state, name)
     if (by !== undefined) return this.#clearWriter(cache, this.#writerNamed(cache, by))
     const { entries, bytes } = this.#views.view(cache)
-    const state = await this.#book.restrict((before, idVersion) =>
+    const state = await this.#cacheRegistry.restrict((before, idVersion) =>
       withCache(before, name, () => ({ id: this.#newId(), idVersion, cleared: [] })),
     )
     return { ...(await this.#changed(cacheNamed(state, name))), removed: { entries, bytes } }
@@ -245,7 +250,7 @@ class CachesApi implements AsyncDisposable {
     )
     const sumOf = (field: 'entries' | 'bytes'): number =>
       shares.reduce((sum, share) => sum + share[field], 0)
-    const state = await this.#book.restrict((before, version) =>
+    const state = await this.#cacheRegistry.restrict((before, version) =>
       withCache(before, cache.name, ({ cleared, ageMs }) => {
         // If the list of cleared writers is full, drop those whose entries have expired anyway. Versions are timestamps.
         const isFull = cleared.length >= CLEARED_WRITERS_MAX
@@ -263,7 +268,7 @@ class CachesApi implements AsyncDisposable {
         )
       }),
     )
-    this.#feed.forgetWriter(cache.id, writer)
+    this.#catalogPublisher.forgetWriter(cache.id, writer)
     const removed = { entries: sumOf('entries'), bytes: sumOf('bytes'), writer }
     return { ...(await this.#changed(cacheNamed(state, cache.name))), removed }
   }
@@ -274,7 +279,9 @@ class CachesApi implements AsyncDisposable {
    */
   #writerNamed(cache: StoredCache, by: string): string {
     const writers = (this.#views.holdingOf(cache)?.writers ?? []).map(({ writer }) => writer)
-    const tokens = this.#book.state.tokens.filter((one) => one.cache === cache.name && one.mayWrite)
+    const tokens = this.#cacheRegistry.state.tokens.filter(
+      (one) => one.cache === cache.name && one.mayWrite,
+    )
     const members = this.#deps.trust.registrar?.members ?? []
     const entitled = [
       ...tokens.map(({ name }) => `token:${name}`),
@@ -316,18 +323,18 @@ class CachesApi implements AsyncDisposable {
   }
 
   async remove(name: string): Promise<CacheChangeResponse> {
-    const cache = this.#views.view(cacheNamed(this.#book.state, name))
-    await this.#book.restrict(({ caches, tokens }) => ({
+    const cache = this.#views.view(cacheNamed(this.#cacheRegistry.state, name))
+    await this.#cacheRegistry.restrict(({ caches, tokens }) => ({
       caches: caches.filter((one) => one.name !== name),
       tokens: tokens.filter((one) => one.cache !== name),
     }))
     this.#history.remove(name)
     const removed = { entries: cache.entries, bytes: cache.bytes }
-    return { cache, removed, unconfirmed: await this.#feed.confirmed(), problems: [] }
+    return { cache, removed, unconfirmed: await this.#catalogPublisher.confirmed(), problems: [] }
   }
 
   async #changed(cache: StoredCache): Promise<CacheChangeResponse> {
-    const unconfirmed = await this.#feed.confirmed()
+    const unconfirmed = await this.#catalogPublisher.confirmed()
     return { cache: this.#views.view(cache), unconfirmed, problems: this.#views.problems() }
   }
 
@@ -338,23 +345,23 @@ class CachesApi implements AsyncDisposable {
   async sync(call: UserCall): Promise<CatalogSyncResponse> {
     const { log, signer } = this.#deps
     const order = parseWith(CatalogSyncRequest, bodyOf(call), 'question for caches')
-    if (order.own !== undefined && this.#book.lacks(order.version)) {
+    if (order.own !== undefined && this.#cacheRegistry.lacks(order.version)) {
       const later = verifySignedObject(SIGNED_CATALOG_FORMAT, Buffer.from(order.own, 'base64'))
       if (later.root === signer.peerId)
-        await this.#book
+        await this.#cacheRegistry
           .recover(later, () => this.#newId())
           .catch((error: unknown) =>
             log.warn({ err: error }, 'recovered restrictions of caches were not stored'),
           )
     }
-    const synced = await this.#feed.sync(order, call.principal)
-    return this.#book.lacks(order.version) ? { ...synced, wantsOwn: true } : synced
+    const synced = await this.#catalogPublisher.sync(order, call.principal)
+    return this.#cacheRegistry.lacks(order.version) ? { ...synced, wantsOwn: true } : synced
   }
 
   report(call: UserCall): object {
     const { node, counts, replica } = parseWith(CacheReport, bodyOf(call), 'report of caches')
-    const { caches } = this.#book.state
-    if (replica !== undefined) this.#feed.report(node, replica, call.principal)
+    const { caches } = this.#cacheRegistry.state
+    if (replica !== undefined) this.#catalogPublisher.report(node, replica, call.principal)
     for (const counted of counts)
       if (caches.some(({ name }) => name === counted.cache)) this.#history.count(counted)
     for (const cache of caches) {
@@ -367,7 +374,7 @@ class CachesApi implements AsyncDisposable {
   async grant(call: UserCall): Promise<{ grant: string }> {
     const { token } = parseWith(OidcGrantRequest, bodyOf(call), 'OIDC token')
     // Take the catalog version first, so that the grant counts as outdated if the OIDC rules change meanwhile.
-    const { head } = this.#feed
+    const { head } = this.#catalogPublisher
     const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }
     return {
       grant: Buffer.from(signObject(SIGNED_GRANT_FORMAT, grant, this.#deps.signer)).toString(

@@ -4,7 +4,7 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../../base/clock.ts'
 import { memoizeLast } from '../../../base/memoize-last.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
-import { ConditionVariable } from '../../../io/async/alarm.ts'
+import { ConditionVariable } from '../../../io/async/condition-variable.ts'
 import { matchesWriter } from '../../../store/caches/entry-rules.ts'
 import {
   CACHE_NODES_MAX,
@@ -65,7 +65,7 @@ export interface CacheCatalogPublisherDeps {
   readonly log: Logger
   readonly signer: Signer
   readonly certificate: () => Uint8Array<ArrayBuffer> | undefined
-  readonly book: CacheRegistry
+  readonly cacheRegistry: CacheRegistry
   readonly self: () => PeerRecord
   /** Returns the record of a connected node or the root itself. */
   readonly recordOf: (peerId: string) => PeerRecord | undefined
@@ -96,17 +96,17 @@ export class CacheCatalogPublisher {
     this.#deps = deps
     this.#changed = new ConditionVariable(deps.clock)
     this.#confirmed = new ConditionVariable(deps.clock)
-    deps.book.onChange(() => this.#changed.ring())
+    deps.cacheRegistry.onChange(() => this.#changed.ring())
   }
 
   /** The common header of the cache catalogs and OIDC access grants that the root signs. */
   get head(): SignedByRoot {
-    const { signer, certificate, book } = this.#deps
+    const { signer, certificate, cacheRegistry } = this.#deps
     return {
       v: 1,
       root: signer.peerId,
       certificate: certificate() ?? null,
-      version: book.state.version,
+      version: cacheRegistry.state.version,
     }
   }
 
@@ -114,7 +114,7 @@ export class CacheCatalogPublisher {
     { node, version, endpoint, mayWait }: CatalogSyncRequest,
     principal: Principal,
   ): Promise<CatalogSyncResponse> {
-    const { book, certificate, rulesVersion, signal } = this.#deps
+    const { cacheRegistry, certificate, rulesVersion, signal } = this.#deps
     const record = this.#recordOf(node, principal)
     const mayServe = endpoint === undefined || hasPermission(principal.roles, 'answer')
     if (
@@ -135,11 +135,11 @@ export class CacheCatalogPublisher {
     }
     const isWaiting = (): boolean => this.#waiting.has(node) || node === this.#deps.signer.peerId
     if (mayWait && isWaiting())
-      await this.#changed.until(() => book.state.version !== version, HOLD_MS, signal)
+      await this.#changed.until(() => cacheRegistry.state.version !== version, HOLD_MS, signal)
     signal.throwIfAborted()
     const againMs = record === undefined ? UNKNOWN_MS : isWaiting() ? 0 : this.#idleMs()
-    if (version >= book.state.version) return { againMs }
-    return { catalog: this.#sign(book.state, certificate(), rulesVersion()), againMs }
+    if (version >= cacheRegistry.state.version) return { againMs }
+    return { catalog: this.#sign(cacheRegistry.state, certificate(), rulesVersion()), againMs }
   }
 
   #idleMs(): number {
@@ -152,7 +152,9 @@ export class CacheCatalogPublisher {
     endpoint: EndpointUrls | undefined,
     known: Asker | undefined,
   ): boolean {
-    const listed = this.#deps.book.state.nodes.find((one) => one.record.peerId === record.peerId)
+    const listed = this.#deps.cacheRegistry.state.nodes.find(
+      (one) => one.record.peerId === record.peerId,
+    )
     if (listed !== undefined)
       return known === undefined || !isDeepStrictEqual(listed.record, record)
     if (endpoint !== undefined) return true
@@ -223,14 +225,15 @@ export class CacheCatalogPublisher {
   }
 
   async #place(): Promise<void> {
-    const { clock, book, isRevoked } = this.#deps
+    const { clock, cacheRegistry, isRevoked } = this.#deps
     const candidates = this.#candidates()
-    const members = book.state.nodes.filter(({ record }) => !isRevoked(record.peerId))
+    const members = cacheRegistry.state.nodes.filter(({ record }) => !isRevoked(record.peerId))
     const now = { nowWallMs: clock.wallMs() }
     const nodes = chooseCacheNodes(members, candidates, now)
     const next = rankedKeepers(nodes, candidates).slice(0, WAITING_KEEPERS)
     this.#waiting = new Set([...nodes, ...next].map(({ record }) => record.peerId))
-    if (!isDeepStrictEqual(nodes, book.state.nodes)) await book.restrict(() => ({ nodes }))
+    if (!isDeepStrictEqual(nodes, cacheRegistry.state.nodes))
+      await cacheRegistry.restrict(() => ({ nodes }))
   }
 
   #candidates(): Map<string, CacheNodeCandidate> {
@@ -276,10 +279,10 @@ export class CacheCatalogPublisher {
 
   /** Waits for the nodes to apply the current catalog, and returns the names of those that did not. */
   async confirmed(): Promise<string[]> {
-    const { book, signal } = this.#deps
-    const { version } = book.state
+    const { cacheRegistry, signal } = this.#deps
+    const { version } = cacheRegistry.state
     const late = (): StoredCacheNode[] =>
-      book.state.nodes.filter(
+      cacheRegistry.state.nodes.filter(
         ({ record }) => (this.#askers.get(record.peerId)?.version ?? 0) < version,
       )
     await this.#confirmed.until(

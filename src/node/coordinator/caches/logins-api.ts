@@ -23,7 +23,7 @@ import type { LoginProvider } from '../../config/login-settings.ts'
 import type { OidcRule } from '../../config/oidc-settings.ts'
 import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
-import { guestNameOf } from '../../trust/guests.ts'
+import { visitorNameOf } from '../../trust/visitors.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
 import { vmOnlyUserName } from '../../trust/vm-policy.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
@@ -40,7 +40,7 @@ type Settings = Pick<TrustConfig, 'oidc' | 'login'>
 interface LoginsDeps {
   readonly clock: Clock
   readonly random: Random
-  readonly principals: CallerAuthenticator
+  readonly authenticator: CallerAuthenticator
   readonly tokens: Pick<CacheTokens, 'forBuilds'>
 }
 
@@ -73,7 +73,7 @@ export class LoginsApi implements AsyncDisposable {
   constructor(deps: LoginsDeps, settings: Settings) {
     this.#deps = deps
     this.#configure(settings)
-    deps.principals.isGrantInForce = (id) =>
+    deps.authenticator.isGrantInForce = (id) =>
       this.#ruleGrants.has(id) ||
       deps.tokens.forBuilds().some(({ digest }) => grantIdOf(digest) === id)
   }
@@ -138,7 +138,7 @@ export class LoginsApi implements AsyncDisposable {
   ): Promise<Session> {
     const { settings, flow } = this.#providerNamed(callback.provider)
     const claims = await (await flow.get()).finish(callback)
-    const name = guestNameOf(settings.name, personOf(claims))
+    const name = visitorNameOf(settings.name, personOf(claims))
     onIdentified(this.#userOf(name))
     const { rule, roles, requiresVm } = dashboardAccessOf(this.#rules, claims)
     const lifeMs = Math.min(rule.validMs, rule.ageMsMax ?? Infinity)
@@ -162,16 +162,16 @@ export class LoginsApi implements AsyncDisposable {
       throw tokenRefusal('it is unknown, expired, revoked, or made for another purpose')
     const lifeMs = token.notAfterWallMs - clock.wallMs()
     return {
-      ...this.#admit(guestNameOf('token', token.name), [], grantIdOf(digest), lifeMs),
+      ...this.#admit(visitorNameOf('token', token.name), [], grantIdOf(digest), lifeMs),
       note: `token ${token.id}: builds`,
     }
   }
 
   #byMemberToken(text: string): Session {
-    const { clock, principals } = this.#deps
+    const { clock, authenticator } = this.#deps
     const proof = Buffer.from(text.slice(BEARER_TOKEN_PREFIX.length), 'base64url')
     try {
-      const { said, principal } = principals.identify(proof, undefined)
+      const { said, principal } = authenticator.identify(proof, undefined)
       const lifeMs = Math.min(said.notAfterWallMs - clock.wallMs(), SESSION_MS_MAX)
       if (said.subject !== null) throw new Error('it is not a bearer token')
       if (lifeMs <= 0) throw new Error('it has expired')
@@ -190,11 +190,11 @@ export class LoginsApi implements AsyncDisposable {
     const user = this.#userOf(name)
     const lifeMs = Math.max(0, Math.floor(Math.min(allowedMs, SESSION_MS_MAX)))
     const principal = { user, roles, tags: [], grant }
-    return { user, lifeMs, proof: this.#deps.principals.prove({ principal }, null, lifeMs) }
+    return { user, lifeMs, proof: this.#deps.authenticator.prove({ principal }, null, lifeMs) }
   }
 
-  #userOf(guest: string): string {
-    return `${this.#deps.principals.node.user}/${guest}`
+  #userOf(visitor: string): string {
+    return `${this.#deps.authenticator.node.user}/${visitor}`
   }
 
   #providerNamed(name: string): Provider {
@@ -210,7 +210,7 @@ export class LoginsApi implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#deps.principals.isGrantInForce = undefined
+    this.#deps.authenticator.isGrantInForce = undefined
     await closeAll(this.#providers)
   }
 }

@@ -38,7 +38,7 @@ const Seen = z.array(z.tuple([DigestBytes, WallMs])).max(SEEN_MAX)
 interface GrantsDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly principals: Pick<CallerAuthenticator, 'prove' | 'node'>
+  readonly authenticator: Pick<CallerAuthenticator, 'prove' | 'node'>
   readonly rules: () => readonly OidcRule[]
 }
 
@@ -61,7 +61,7 @@ export class OidcGrants {
 
   /** Exchanges a token for a grant. Throws MESH0607 if it is refused, or MESH0504 if the issuer is unreachable. */
   async grant(token: string): Promise<Omit<OidcAccessGrant, keyof SignedByRoot>> {
-    const { clock, principals } = this.#deps
+    const { clock, authenticator } = this.#deps
     const digest = sha256(token)
     const claims = claimsIn(token)
     const matching = await this.#verified(token, claims, this.#seen.has(digest))
@@ -92,12 +92,12 @@ export class OidcGrants {
       .slice(0, USER_CHARS_MAX)
       .toWellFormed()
     const principal = {
-      user: `${principals.node.user}/${requiresVm ? vmOnlyUserName(user) : user}`,
+      user: `${authenticator.node.user}/${requiresVm ? vmOnlyUserName(user) : user}`,
       roles: ['client'] as const,
       tags: [],
     }
     const proof = maySubmit
-      ? principals.prove({ principal }, null, notAfterWallMs - nowWallMs)
+      ? authenticator.prove({ principal }, null, notAfterWallMs - nowWallMs)
       : undefined
     return {
       ...{ token: digest, user, notAfterWallMs },

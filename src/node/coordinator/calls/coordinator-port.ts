@@ -10,21 +10,21 @@ import type {
   BlobLocations,
   LocateBlobsRequest,
 } from '../../../wire/work/work-messages.ts'
-import type { BlobIndex } from '../../blobs/blob-index-client.ts'
+import type { HolderIndex } from '../../blobs/blob-index-client.ts'
 import { problemResponse } from '../../process/problem.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
 import type { Coordinator } from './coordinator.ts'
 import { queryCoordinator } from './query-coordinator.ts'
 
 /** Calls the coordinator with this node's identity. */
-export class CoordinatorProxy implements BlobIndex {
+export class CoordinatorProxy implements HolderIndex {
   readonly #peerId: string
-  readonly #principals: CallerAuthenticator
+  readonly #authenticator: CallerAuthenticator
   #connected: Coordinator | undefined
 
-  constructor(peerId: string, principals: CallerAuthenticator) {
+  constructor(peerId: string, authenticator: CallerAuthenticator) {
     this.#peerId = peerId
-    this.#principals = principals
+    this.#authenticator = authenticator
   }
 
   connect(coordinator: Coordinator): void {
@@ -52,7 +52,7 @@ export class CoordinatorProxy implements BlobIndex {
   /** Sends a POST to the coordinator. Never throws: errors are returned as responses. */
   async order(path: string, body: string): Promise<ApiResponse> {
     try {
-      const by = { principal: this.#principals.node }
+      const by = { principal: this.#authenticator.node }
       return await this.#coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
     } catch (error) {
       return problemResponse(error)
@@ -62,7 +62,7 @@ export class CoordinatorProxy implements BlobIndex {
   /** Calls the coordinator and returns the JSON response. Throws on an error response. */
   async ask(path: string, body: string): Promise<unknown> {
     return queryCoordinator(
-      { coordinator: this.#coordinator, by: { principal: this.#principals.node } },
+      { coordinator: this.#coordinator, by: { principal: this.#authenticator.node } },
       path,
       body,
     )

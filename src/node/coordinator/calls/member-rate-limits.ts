@@ -17,7 +17,7 @@ const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 256 * 1024 * 1024 }
 
 type Asking = Pick<Principal, 'user' | 'grant'>
 
-/** Guests are named below the root, but must not use up the time of its other users, such as CI jobs. */
+/** Visitors are named below the root, but must not use up the time of its other users, such as CI jobs. */
 const accountOf = ({ user, grant }: Asking): string =>
   grant === undefined ? memberOfUser(user) : user
 

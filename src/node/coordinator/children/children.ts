@@ -27,7 +27,7 @@ const CHILDREN_MAX = 4_000
 
 interface Child {
   readonly link: PeerLink
-  readonly port: DesiredStateChannel
+  readonly channel: DesiredStateChannel
   readonly heartbeat: ChildHeartbeat
 }
 
@@ -58,7 +58,7 @@ function ignoredBy(names: readonly string[], self: string): string {
 export class ChildConnections {
   readonly #deps: ChildrenDeps
   readonly #children = new Map<string, Child>()
-  readonly #twins = new DuplicateIdentities()
+  readonly #duplicateIdentities = new DuplicateIdentities()
 
   constructor(deps: ChildrenDeps) {
     this.#deps = deps
@@ -75,7 +75,7 @@ export class ChildConnections {
       return node?.ignoresOrders === true ? [node.record.name] : []
     })
     return [
-      ...this.#twins.problems(driver.moment().nowMs),
+      ...this.#duplicateIdentities.problems(driver.moment().nowMs),
       ...(ignoring.length === 0 ? [] : [ignoredBy(ignoring, self().name)]),
     ]
   }
@@ -93,7 +93,7 @@ export class ChildConnections {
   ): void {
     const link = this.link(node.peerId)
     const presentId = link?.isHeard === true ? link.remote.boot : undefined
-    this.#twins.arrive(node, start, presentId, this.#deps.driver.moment().nowMs)
+    this.#duplicateIdentities.arrive(node, start, presentId, this.#deps.driver.moment().nowMs)
   }
 
   /** Calls a descendant through the child that leads to it. Returns undefined without a route; throws remote errors. */
@@ -138,17 +138,17 @@ export class ChildConnections {
     // Check for a duplicate identity again, since older versions send their process run's id only now, not on dialing.
     this.#checkTwin(record, { id: boot, where: record.http ?? 'a machine of an earlier version' })
     let seq = 0
-    const port: DesiredStateChannel = {
+    const channel: DesiredStateChannel = {
       requestDesired: () =>
         link.requestDesired(() => {
           heartbeat.sent()
           return this.desired(link.peerId, (seq += 1))
         }),
     }
-    const heartbeat = new ChildHeartbeat(port)
+    const heartbeat = new ChildHeartbeat(channel)
     this.#children.get(link.peerId)?.link.close('the same node has connected again')
-    this.#children.set(link.peerId, { link, port, heartbeat })
-    driver.attach(record, { mesh, protocols, features }, boot, port)
+    this.#children.set(link.peerId, { link, channel, heartbeat })
+    driver.attach(record, { mesh, protocols, features }, boot, channel)
     locator.attached(link.peerId)
     onBelow()
     log.info({ peer: link.peerId, node: record.name }, 'node connected')
@@ -157,7 +157,7 @@ export class ChildConnections {
         this.#children.delete(link.peerId)
         locator.detached(link.peerId)
       }
-      driver.detach(link.peerId, port, reason)
+      driver.detach(link.peerId, channel, reason)
       onBelow()
       log.info({ peer: link.peerId, node: record.name, reason }, 'node disconnected')
     })

@@ -14,21 +14,21 @@ export interface LocalHandshake {
 
 interface OwnChildDeps {
   readonly driver: SchedulerDriver
-  readonly ownNode: LocalWorkerLink
+  readonly localWorker: LocalWorkerLink
   readonly desired: (peerId: string, seq: number) => DesiredStateMessage | undefined
   readonly tags: () => readonly string[]
 }
 
 export function attachOwnNode(
-  { driver, ownNode, desired, tags }: OwnChildDeps,
+  { driver, localWorker, desired, tags }: OwnChildDeps,
   self: PeerRecord,
   { mesh, protocols, boot }: LocalHandshake,
 ): void {
   let seq = 0
   const telling = new CoalescedTask(() => {
     const message = desired(self.peerId, (seq += 1))
-    if (message !== undefined) ownNode.take(message)
+    if (message !== undefined) localWorker.take(message)
   })
   driver.attach(self, { mesh, protocols }, boot, { requestDesired: () => telling.ask() })
-  ownNode.connect((message) => driver.sync(self.peerId, withTags(message, tags())))
+  localWorker.connect((message) => driver.sync(self.peerId, withTags(message, tags())))
 }

@@ -98,9 +98,9 @@ export class SubtreeQueries {
   #ownNodes(): NodeView[] {
     const { driver, self, refusalOf } = this.#deps
     const { scheduler } = driver
-    const moment = driver.moment()
+    const eventTime = driver.moment()
     return [...scheduler.nodes.values()].map((node) => {
-      const view = nodeView(node, self().name, nodeStatusView(scheduler, node, moment))
+      const view = nodeView(node, self().name, nodeStatusView(scheduler, node, eventTime))
       if (node.peerId === self().peerId) return { ...view, parent: null }
       const refusal = node.connected ? undefined : refusalOf(node.peerId)
       return refusal === undefined ? view : { ...view, note: refusal }

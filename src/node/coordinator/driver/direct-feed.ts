@@ -64,7 +64,7 @@ export class DirectJobUpdates {
 
   mark(step: Step): void {
     if (step.session === undefined) return
-    const verdict = this.#scheduler.clearing.verdictOf(step)
+    const verdict = this.#scheduler.directJobAdmission.verdictOf(step)
     if (verdict === undefined) this.#verdicts.delete(step)
     else if (verdict !== this.#verdicts.get(step)) this.#changed.add(step)
   }
@@ -99,7 +99,7 @@ export class DirectJobUpdates {
       for (const step of this.#verdicts.keys()) this.mark(step)
     }
     for (const step of this.#changed) {
-      const verdict = this.#scheduler.clearing.verdictOf(step)
+      const verdict = this.#scheduler.directJobAdmission.verdictOf(step)
       if (verdict === undefined || step.session === undefined) continue
       this.#verdicts.set(step, verdict)
       updateOf(step.session.id)[verdict].push(step.derivation.name)

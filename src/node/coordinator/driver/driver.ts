@@ -44,7 +44,7 @@ import { lookUp, type Lookup } from './cache-lookups.ts'
 import { DeadlineTimer } from './deadline-timer.ts'
 import type { Journal } from '../../state/durable-state.ts'
 import { compactionFilterOf } from '../journal/compaction-filter.ts'
-import { Timeline } from './timeline.ts'
+import { TimelineRecorder } from './timeline.ts'
 import type { SlotJob } from '../../../wire/work/slot-leases.ts'
 import { compressInMemory } from './pack.ts'
 
@@ -154,9 +154,9 @@ export class SchedulerDriver {
   /** Rates at which attempts start and end. */
   readonly #started = new EventRateMeter()
   readonly #ended = new EventRateMeter()
-  readonly tally = new JobMetrics()
+  readonly jobMetrics = new JobMetrics()
   readonly history = new LoadHistory()
-  readonly timeline: Timeline
+  readonly timeline: TimelineRecorder
   /** The current journal write error, if any. */
   problem: string | undefined
 
@@ -172,7 +172,7 @@ export class SchedulerDriver {
       auditShare,
       ...(shares === undefined ? {} : { shares }),
     })
-    this.timeline = new Timeline(this.scheduler.state)
+    this.timeline = new TimelineRecorder(this.scheduler.state)
     this.#timer = new DeadlineTimer(deps.clock, () => this.apply({ type: 'tick' }))
   }
 
@@ -247,7 +247,7 @@ export class SchedulerDriver {
     if (this.#isStopped) return
     const startedMs = preciseNowMs()
     const effects = this.scheduler.applyAll(events, this.moment())
-    this.tally.events.add((preciseNowMs() - startedMs) / 1000)
+    this.jobMetrics.events.add((preciseNowMs() - startedMs) / 1000)
     this.#take(effects)
   }
 
@@ -270,14 +270,14 @@ export class SchedulerDriver {
     record: PeerRecord,
     version: NodeEntry['version'],
     boot: string,
-    port: DesiredStateChannel,
+    channel: DesiredStateChannel,
   ): void {
-    this.#ports.set(record.peerId, port)
+    this.#ports.set(record.peerId, channel)
     this.apply({ type: 'node-up', record, version, boot })
   }
 
-  detach(peerId: string, port: DesiredStateChannel, note: string): void {
-    if (this.#ports.get(peerId) !== port) return
+  detach(peerId: string, channel: DesiredStateChannel, note: string): void {
+    if (this.#ports.get(peerId) !== channel) return
     this.#ports.delete(peerId)
     this.apply({ type: 'node-down', peerId, note })
   }
@@ -446,7 +446,7 @@ export class SchedulerDriver {
       return
     if (type === 'granted') this.#started.add(nowMs)
     if (type === 'ended') this.#ended.add(nowMs)
-    this.tally.take(fact, this.#attemptOf, nowMs)
+    this.jobMetrics.take(fact, this.#attemptOf, nowMs)
   }
 
   readonly #attemptOf = (id: string): Attempt | undefined => this.scheduler.state.attempts.get(id)

@@ -76,25 +76,25 @@ class Told {
   /** Returns the unsent events, including the request's job counts only if they are due. */
   news(hasEnded: boolean): Event[] {
     const request = this.#request
-    const moment = this.#driver.moment()
-    const at = new Date(moment.wallMs).toISOString()
+    const eventTime = this.#driver.moment()
+    const at = new Date(eventTime.wallMs).toISOString()
     const events: Event[] = []
     this.#areCountsOwed =
-      !hasEnded && request.steps.size > 1 && moment.nowMs < this.#requestMs + REQUEST_MS
+      !hasEnded && request.steps.size > 1 && eventTime.nowMs < this.#requestMs + REQUEST_MS
     if (!this.#areCountsOwed) {
-      this.#requestMs = moment.nowMs
-      const view = counts(requestView(this.#driver.scheduler, request, this.#ownerName, moment))
+      this.#requestMs = eventTime.nowMs
+      const view = counts(requestView(this.#driver.scheduler, request, this.#ownerName, eventTime))
       const fingerprint = fingerprintOf({ ...view, wallMs: 0 })
       if (hasEnded || fingerprint !== this.#requestFingerprint)
         events.push({ type: 'request', at, request: view })
       this.#requestFingerprint = fingerprint
     }
-    if (this.#reasonsMs + REASONS_MS <= moment.nowMs) {
-      this.#reasonsMs = moment.nowMs
+    if (this.#reasonsMs + REASONS_MS <= eventTime.nowMs) {
+      this.#reasonsMs = eventTime.nowMs
       if (!this.#isBrief) this.mark(restlessOf(request))
     }
     for (const step of this.#changed) {
-      const job = jobView(this.#driver.scheduler, step, moment)
+      const job = jobView(this.#driver.scheduler, step, eventTime)
       const fingerprint = fingerprintOf(job)
       if (this.#jobs.get(step.id) === fingerprint) continue
       this.#jobs.set(step.id, fingerprint)
@@ -109,7 +109,7 @@ class Told {
         type: 'end',
         at,
         request: {
-          ...requestView(this.#driver.scheduler, request, this.#ownerName, moment),
+          ...requestView(this.#driver.scheduler, request, this.#ownerName, eventTime),
           outputs: outputsOf(request),
         },
       })

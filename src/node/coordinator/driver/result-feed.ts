@@ -103,10 +103,10 @@ export async function* streamJobResults(
       const hasEnded = request.state !== 'active'
       // Clients rely on the `end` event, so it must be durable first.
       if (hasEnded) await driver.synced()
-      const moment = driver.moment()
-      const at = new Date(moment.wallMs).toISOString()
-      const isDue = hasEnded || moment.nowMs >= requestAtMs + REQUEST_MS
-      const view = isDue ? requestView(driver.scheduler, request, ownerName, moment) : undefined
+      const eventTime = driver.moment()
+      const at = new Date(eventTime.wallMs).toISOString()
+      const isDue = hasEnded || eventTime.nowMs >= requestAtMs + REQUEST_MS
+      const view = isDue ? requestView(driver.scheduler, request, ownerName, eventTime) : undefined
       const events: Event[] = []
       if (view !== undefined) {
         const counts = { ...view, failures: [] }
@@ -115,7 +115,7 @@ export async function* streamJobResults(
         if (started.length > 0) events.push({ type: 'request', at, request: counts, started })
         else if (text !== requestText) events.push({ type: 'request', at, request: counts })
         requestText = text
-        requestAtMs = moment.nowMs
+        requestAtMs = eventTime.nowMs
       }
       for (const text of request.notices.slice(noticeCount))
         events.push({ type: 'notice', at, text })
@@ -127,7 +127,7 @@ export async function* streamJobResults(
         results.push(resultOf(step, ending))
       }
       untold.clear()
-      const direct = feed.take(moment.nowMs)
+      const direct = feed.take(eventTime.nowMs)
       if (direct.length > 0) events.push({ type: 'results', at, results: [], direct })
       if (events.length > 0) yield events
       for (let from = 0; from < results.length; from += RESULTS_PER_EVENT_MAX)
@@ -139,7 +139,7 @@ export async function* streamJobResults(
       const hasNews = untold.size > 0 || feed.dueMs <= clock.nowMs()
       if (!hasNews && request.state === 'active' && !signal.aborted)
         await pause(Math.min(feed.dueMs, requestAtMs + REQUEST_MS) - clock.nowMs(), true)
-      const gatherMs = moment.nowMs + GATHER_MS - clock.nowMs()
+      const gatherMs = eventTime.nowMs + GATHER_MS - clock.nowMs()
       if (results.length > 0 && gatherMs > 0) await pause(gatherMs, false)
     }
   } finally {

@@ -21,7 +21,7 @@ interface Known {
   readonly bar: TimelineBar
 }
 
-export class Timeline {
+export class TimelineRecorder {
   readonly #state: State
   /** Bars by attempt id, most recently changed last. */
   readonly #bars = new BoundedMap<string, Known>(BARS_MAX)

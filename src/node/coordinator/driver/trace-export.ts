@@ -79,11 +79,11 @@ export class TraceExport implements AsyncDisposable {
       return
     }
     const { scheduler } = driver
-    const moment = driver.moment()
+    const eventTime = driver.moment()
     this.#pending.push({
-      request: requestView(scheduler, ended, ownerName, moment),
+      request: requestView(scheduler, ended, ownerName, eventTime),
       traceparent,
-      jobs: [...readSteps(ended)].map((step) => jobView(scheduler, step, moment)),
+      jobs: [...readSteps(ended)].map((step) => jobView(scheduler, step, eventTime)),
       needs: dependencyMapOf(graph),
     })
     this.#sending ??= this.#sendAll().finally(() => {

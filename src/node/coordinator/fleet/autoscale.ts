@@ -56,26 +56,27 @@ export class Autoscaler {
 
   /** Decides on an action for each machine. `known` is the demand of waiting jobs, if already computed. */
   decide(
-    book: MachineRegistry,
+    machineRegistry: MachineRegistry,
     nodeOn: FindNode,
     known?: readonly ClassBacklog[],
   ): ScalerDecision[] {
     const { scheduler } = this.#deps.driver
     const { nowMs, wallMs } = this.#deps.driver.moment()
-    const vias = new Set(book.machines.map(({ via }) => via))
-    const isOff = book.machines.every(({ wake }) => !wake)
-    this.#resting = this.#restingOf(book, nodeOn)
+    const vias = new Set(machineRegistry.machines.map(({ via }) => via))
+    const isOff = machineRegistry.machines.every(({ wake }) => !wake)
+    this.#resting = this.#restingOf(machineRegistry, nodeOn)
     const unseen: ScalerDecision[] = []
     const scaled: ScalableMachine[] = []
-    for (const machine of book.machines) {
+    for (const machine of machineRegistry.machines) {
       const node = nodeOn(machine)
       if (node === undefined)
         unseen.push({ machine: machine.name, action: null, why: 'no node was seen on it yet' })
-      else scaled.push(this.#scaledOf(machine, node, { book, vias, isOff, nowMs, wallMs }))
+      else
+        scaled.push(this.#scaledOf(machine, node, { machineRegistry, vias, isOff, nowMs, wallMs }))
     }
     const isAsked = scaled.some(({ state }) => state === 'off')
     const pressures = known ?? (isAsked ? scheduler.explainer.pressures(nowMs) : [])
-    const { rule } = scaleRuleAt(book.scale, this.#localTimeOf(wallMs))
+    const { rule } = scaleRuleAt(machineRegistry.scale, this.#localTimeOf(wallMs))
     return [...this.#scaler.look(scaled, pressures, rule, nowMs), ...unseen]
   }
 
@@ -95,7 +96,7 @@ export class Autoscaler {
     return false
   }
 
-  view(book: MachineRegistry, nodeOn: FindNode): AutoscaleView {
+  view(machineRegistry: MachineRegistry, nodeOn: FindNode): AutoscaleView {
     const { scheduler } = this.#deps.driver
     const { nowMs, wallMs } = this.#deps.driver.moment()
     const pressures = scheduler.explainer.pressures(nowMs)
@@ -103,14 +104,16 @@ export class Autoscaler {
     for (const { allocated } of scheduler.nodes.values()) wantedCpus += allocated.cpus
     for (const { cpus } of pressures) wantedCpus += cpus
     return {
-      ...book.scale,
-      holds: scaleRuleAt(book.scale, this.#localTimeOf(wallMs)).holds,
-      machines: this.decide(book, nodeOn, pressures).map(({ machine: name, action, why }) => {
-        const machine = book.find(name)
-        const { wake, sleep } = machine
-        const state = stateOfMachine(machine, nodeOn(machine)?.connected === true)
-        return { name, state, wake, sleep, action, why }
-      }),
+      ...machineRegistry.scale,
+      holds: scaleRuleAt(machineRegistry.scale, this.#localTimeOf(wallMs)).holds,
+      machines: this.decide(machineRegistry, nodeOn, pressures).map(
+        ({ machine: name, action, why }) => {
+          const machine = machineRegistry.find(name)
+          const { wake, sleep } = machine
+          const state = stateOfMachine(machine, nodeOn(machine)?.connected === true)
+          return { name, state, wake, sleep, action, why }
+        },
+      ),
       wantedCpus: Math.ceil(wantedCpus),
     }
   }
@@ -119,13 +122,13 @@ export class Autoscaler {
     machine: StoredMachine,
     node: NodeEntry,
     {
-      book,
+      machineRegistry,
       vias,
       isOff,
       nowMs,
       wallMs,
     }: {
-      readonly book: MachineRegistry
+      readonly machineRegistry: MachineRegistry
       readonly vias: ReadonlySet<string | undefined>
       /** Whether automatic power-on is disabled for all machines, which makes this a dry run. */
       readonly isOff: boolean
@@ -134,7 +137,7 @@ export class Autoscaler {
     },
   ): ScalableMachine {
     const { name, wokenWallMs, watts } = machine
-    const next = book.nextOf(name)
+    const next = machineRegistry.nextOf(name)
     const wakeMs = machine.wakeMs ?? WAKE_GUESS_MS
     const known = stateOfMachine(machine, node.connected)
     const isWaking = known === 'waking' || (known === 'off' && isStarting(machine, next))

@@ -43,7 +43,7 @@ interface CacheNode {
 interface DeparturesDeps {
   readonly clock: Clock
   readonly driver: SchedulerDriver
-  readonly calls: Pick<DescendantRpcClient, 'recordOf' | 'handOver'>
+  readonly descendantRpc: Pick<DescendantRpcClient, 'recordOf' | 'handOver'>
   readonly self: () => PeerRecord
   readonly roots: Pick<RootsApi, 'view' | 'isEmptyStandby'>
   readonly hasParents: boolean
@@ -65,7 +65,7 @@ export class NodeShutdownTracker {
 
   isLeaving(peerId: string): boolean {
     const record = this.#leaving.get(peerId)
-    return record !== undefined && record === this.#deps.calls.recordOf(peerId)
+    return record !== undefined && record === this.#deps.descendantRpc.recordOf(peerId)
   }
 
   /** Returns the connected store nodes that are not leaving. */
@@ -139,7 +139,7 @@ export class NodeShutdownTracker {
 
   /** Forwards a stopping node's data offer to a successor. Throws MESH0603 if forbidden, MESH0505 if the successor stops. */
   async offer(call: UserCall): Promise<EncodedHandOverResponse> {
-    const { calls, self, placeCaches } = this.#deps
+    const { descendantRpc, self, placeCaches } = this.#deps
     const { node, to, offer: text } = parseWith(HandOverOfferRequest, bodyOf(call), 'offer')
     const from = this.#callerOf(node, call)
     const offer = decodeObject(HandOverOffer, Buffer.from(text, 'base64'), 'offer')
@@ -155,7 +155,7 @@ export class NodeShutdownTracker {
     const stays = (): boolean => this.stores().some(({ peerId }) => peerId === to)
     using limit = this.#limit(CALL_MS)
     const answer = stays()
-      ? await calls.handOver(to, { kind: 'offer', from, offer }, limit.signal)
+      ? await descendantRpc.handOver(to, { kind: 'offer', from, offer }, limit.signal)
       : {}
     // Fail if the receiving node began to stop during the call, since its own hand-over may miss this data.
     if (answer.lacking === undefined || !stays())
@@ -165,7 +165,7 @@ export class NodeShutdownTracker {
 
   /** Checks if a node can be removed safely. Throws MESH0601 (unknown), MESH0602 (ambiguous) or MESH0505 (offline). */
   async check(call: UserCall): Promise<RemovalCheckProgress> {
-    const { driver, calls, roots, self } = this.#deps
+    const { driver, descendantRpc, roots, self } = this.#deps
     this.#checkRoot()
     const { name, handsOver = false } = parseWith(
       RemovalCheckRequest,
@@ -188,7 +188,7 @@ export class NodeShutdownTracker {
     const [peerId, second] = new Set(
       root?.state === 'leader'
         ? [self().peerId]
-        : known.filter((id) => calls.recordOf(id) !== undefined),
+        : known.filter((id) => descendantRpc.recordOf(id) !== undefined),
     )
     const hints = ['list the nodes: mesh nodes']
     if (second !== undefined)
@@ -201,7 +201,7 @@ export class NodeShutdownTracker {
           )
         : new MeshError('MESH0601', `there is no node ${JSON.stringify(name)}`, { hints })
     using limit = this.#limit(CALL_MS)
-    const { check, isVerified = false } = await calls.handOver(
+    const { check, isVerified = false } = await descendantRpc.handOver(
       peerId,
       { kind: 'check', handsOver },
       limit.signal,
@@ -216,7 +216,8 @@ export class NodeShutdownTracker {
   async bucketOf(peerId: string): Promise<BucketState | undefined> {
     using limit = this.#limit(BUCKET_STATE_MS)
     try {
-      return (await this.#deps.calls.handOver(peerId, { kind: 'bucket' }, limit.signal)).bucket
+      return (await this.#deps.descendantRpc.handOver(peerId, { kind: 'bucket' }, limit.signal))
+        .bucket
     } catch (error) {
       if (hasCode(error, 'MESH0604')) return undefined
       throw error
@@ -233,7 +234,7 @@ export class NodeShutdownTracker {
 
   #callerOf(peerId: string, { principal }: UserCall): PeerRecord {
     this.#checkRoot()
-    const record = this.#deps.calls.recordOf(peerId)
+    const record = this.#deps.descendantRpc.recordOf(peerId)
     if (record === undefined) throw new MeshError('MESH0603', `${peerId} is no connected node`)
     checkSenderIsNode(record, principal.user)
     return record

@@ -29,7 +29,7 @@ export interface ImageApiDeps {
   readonly wallMs: () => number
   /** Journals the change, and resolves once it is on disk. */
   readonly record: (fact: ImageJournalRecord) => Promise<void>
-  readonly keeper: Pick<ImageReplicationGoal, 'of'>
+  readonly replicationGoal: Pick<ImageReplicationGoal, 'of'>
   readonly mayUseSecret: (secret: string, user: string) => boolean
   /** This node's system: the default when a reference has been pulled for several systems. */
   readonly system: string
@@ -184,7 +184,7 @@ export class ImageApi {
 
   viewOf(image: NamedImage): ImageView {
     const { atWall, ...rest } = image
-    const { stores, problem } = this.#deps.keeper.of(image.digest)
+    const { stores, problem } = this.#deps.replicationGoal.of(image.digest)
     return {
       name: rest.name,
       ...(rest.reference === undefined ? {} : { reference: rest.reference }),

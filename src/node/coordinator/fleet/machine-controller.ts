@@ -42,7 +42,7 @@ export interface MachineControllerDeps extends Pick<AutoscalerDeps, 'saveOutputs
   readonly driver: SchedulerDriver
   /** The machine registry; undefined except at the root. */
   readonly machines: MachineRegistry | undefined
-  readonly survey: Pick<SubtreeQueries, 'nodes'>
+  readonly subtreeQueries: Pick<SubtreeQueries, 'nodes'>
   readonly images: Pick<ImageApi, 'find'>
   readonly selfName: () => string
   /** Notifies a node that commands are pending for the machines it controls. */
@@ -65,7 +65,7 @@ export class MachineController {
   }
 
   /** The machine registry. Throws MESH0120 on a non-root node. */
-  get book(): MachineRegistry {
+  get machineRegistry(): MachineRegistry {
     if (this.#deps.machines !== undefined) return this.#deps.machines
     throw new MeshError('MESH0120', 'machines are switched by the root, which is unreachable')
   }
@@ -76,7 +76,7 @@ export class MachineController {
     by: string,
     entry: string | null = null,
   ): Promise<StoredPowerCommand[]> {
-    const given = await this.book.order(order, by, ({ image, isOn }) => {
+    const given = await this.machineRegistry.order(order, by, ({ image, isOn }) => {
       // A network-booted machine is provisioned at every power-on.
       const isStart = action === 'cycle' || action === 'provision' || (action === 'on' && !isOn)
       return image !== null && isStart
@@ -96,7 +96,7 @@ export class MachineController {
   }
 
   scale(): AutoscaleView {
-    return this.#autoscale.view(this.book, this.nodesHere())
+    return this.#autoscale.view(this.machineRegistry, this.nodesHere())
   }
 
   /** Schedules a scaling decision, since waiting jobs may need a sleeping machine. */
@@ -115,9 +115,9 @@ export class MachineController {
   partFrom(ended: PowerReport['ended']): void {
     const nodeOn = this.nodesHere()
     const done = new Set(ended.flatMap(({ id, isDone }) => (isDone ? [id] : [])))
-    for (const { id, action, machine, state } of this.book.commands) {
+    for (const { id, action, machine, state } of this.machineRegistry.commands) {
       if (state !== 'running' || !done.has(id) || !DISRUPTIVE_POWER_ACTIONS.has(action)) continue
-      const node = nodeOn(this.book.find(machine))
+      const node = nodeOn(this.machineRegistry.find(machine))
       if (node?.connected === true) this.#deps.partFrom(node.peerId, 'its machine was switched off')
     }
   }
@@ -125,23 +125,27 @@ export class MachineController {
   /** Marks booting machines as broken if their consoles report a boot failure. */
   async hearConsoles(consoles: PowerReport['consoles'], node: string): Promise<void> {
     for (const { machine: name, line } of consoles) {
-      const machine = this.book.machines.find((one) => one.name === name)
+      const machine = this.machineRegistry.machines.find((one) => one.name === name)
       const isWaking = machine !== undefined && machine.wokenWallMs !== null
       if (!isWaking || this.nodeBeside(name) !== node) continue
-      await this.book.change(name, { wokenWallMs: null, broken: `its console says: ${line}` })
+      await this.machineRegistry.change(name, {
+        wokenWallMs: null,
+        broken: `its console says: ${line}`,
+      })
     }
   }
 
   /** Updates machine states, runs autoscaling and announces pending commands. Called once per heartbeat. */
   async beat(): Promise<void> {
-    const book = this.#deps.machines
-    if (book === undefined || book.machines.length === 0) return
+    const machineRegistry = this.#deps.machines
+    if (machineRegistry === undefined || machineRegistry.machines.length === 0) return
     await this.alone(async () => {
       const nodeOn = this.nodesHere()
-      for (const machine of book.machines) await this.#follow(machine.name, nodeOn(machine))
+      for (const machine of machineRegistry.machines)
+        await this.#follow(machine.name, nodeOn(machine))
       await this.#scale(nodeOn)
     })
-    this.#tell(book.machines.flatMap(({ name }) => book.nextOf(name) ?? []))
+    this.#tell(machineRegistry.machines.flatMap(({ name }) => machineRegistry.nextOf(name) ?? []))
   }
 
   alone<T>(work: () => Promise<T>): Promise<T> {
@@ -156,12 +160,12 @@ export class MachineController {
   }
 
   nodeBeside(machine: string): string {
-    return this.book.find(machine).via ?? this.#deps.selfName()
+    return this.machineRegistry.find(machine).via ?? this.#deps.selfName()
   }
 
   /** Returns the node that executes a command. `boot` runs on the machine itself, which alone knows its boot loader. */
   nodeFor({ action, machine }: StoredPowerCommand): string {
-    const own = action === 'boot' ? this.nodesHere()(this.book.find(machine)) : undefined
+    const own = action === 'boot' ? this.nodesHere()(this.machineRegistry.find(machine)) : undefined
     return own?.record.name ?? this.nodeBeside(machine)
   }
 
@@ -176,24 +180,30 @@ export class MachineController {
   /** Drains the machines that are due to be powered off, and returns the names of the idle ones. */
   async free(): Promise<ReadonlySet<string>> {
     const free = new Set<string>()
-    const leaving = this.book.machines.flatMap((machine) => {
-      const next = this.book.nextOf(machine.name)
+    const leaving = this.machineRegistry.machines.flatMap((machine) => {
+      const next = this.machineRegistry.nextOf(machine.name)
       return isEnding(next) && !next.isForced ? [{ machine, by: next.by }] : []
     })
     if (leaving.length === 0) return free
-    const { survey, signal, driver } = this.#deps
+    const { subtreeQueries, signal, driver } = this.#deps
     const drains = new Set(driver.scheduler.drains.active().map(({ selector }) => selector))
-    const nodeOn = machineToNodeLookup(await survey.nodes({ depth: 0, signal }), (node) => ({
-      ...node,
-      isThere: !AWAY.has(node.state),
-    }))
+    const nodeOn = machineToNodeLookup(
+      await subtreeQueries.nodes({ depth: 0, signal }),
+      (node) => ({
+        ...node,
+        isThere: !AWAY.has(node.state),
+      }),
+    )
     for (const { machine, by } of leaving) {
       const node = nodeOn(machine)
       if (node === undefined || AWAY.has(node.state) || node.state === 'drained')
         free.add(machine.name)
       else if (machine.drain !== null && !drains.has(machine.drain)) {
-        await this.book.change(machine.name, { drain: null })
-        await this.book.drop(machine.name, 'somebody has ended its drain: it takes jobs again')
+        await this.machineRegistry.change(machine.name, { drain: null })
+        await this.machineRegistry.drop(
+          machine.name,
+          'somebody has ended its drain: it takes jobs again',
+        )
       }
       // Leave an existing drain to the user who started it.
       else if (machine.drain === null && node.state !== 'draining')
@@ -203,50 +213,50 @@ export class MachineController {
   }
 
   async #drain(machine: string, selector: string, by: string): Promise<void> {
-    await this.book.change(machine, { drain: selector })
+    await this.machineRegistry.change(machine, { drain: selector })
     const order = { selector, reason: 'its machine is switched off', deadlineMs: null }
     await this.#deps.driver.applyDurably({ type: 'lever', lever: { kind: 'drain', order }, by })
   }
 
   /** Ends the drain that this controller put on the machine's node. */
   async giveBack(machine: string): Promise<void> {
-    const { drain: selector, by } = this.book.find(machine)
+    const { drain: selector, by } = this.machineRegistry.find(machine)
     if (selector === null) return
     const lever = { kind: 'undrain', selector } as const
     await this.#deps.driver.applyDurably({ type: 'lever', lever, by })
-    await this.book.change(machine, { drain: null })
+    await this.machineRegistry.change(machine, { drain: null })
   }
 
   async #follow(name: string, node: NodeEntry | undefined): Promise<void> {
-    const book = this.book
-    const machine = book.find(name)
-    const next = book.nextOf(name)
+    const machineRegistry = this.machineRegistry
+    const machine = machineRegistry.find(name)
+    const next = machineRegistry.nextOf(name)
     const { wallMs } = this.#deps.driver.moment()
     const isThere =
       node?.connected === true &&
       next?.state !== 'running' &&
-      node.lastSyncMs > book.endedAtMs(name) + ECHO_MS
+      node.lastSyncMs > machineRegistry.endedAtMs(name) + ECHO_MS
     const isLate = machine.wokenWallMs !== null && machine.wokenWallMs + WAKE_MS < wallMs
     if (isThere && (machine.isOn !== true || machine.wokenWallMs !== null)) {
       const wakeMs = machine.wokenWallMs === null ? machine.wakeMs : wallMs - machine.wokenWallMs
-      await book.change(name, {
+      await machineRegistry.change(name, {
         ...{ isOn: true, wokenWallMs: null, once: null },
         wakeMs: wakeMs === null ? null : Math.max(0, wakeMs),
       })
     } else if (!isThere && isLate && machine.once !== null) {
       // The one-time boot entry failed. Power-cycle the machine into its default system.
-      await book.change(name, { wokenWallMs: null, once: null })
+      await machineRegistry.change(name, { wokenWallMs: null, once: null })
       await this.order({ machines: [name], action: 'cycle', force: true }, AUTOSCALE_USER)
     } else if (!isThere && isLate) {
       const late = `its node did not come back within ${WAKE_MS / 60_000} min`
       // Mark the machine as broken only if it is known to run a node; not every machine does.
-      await book.change(name, {
+      await machineRegistry.change(name, {
         wokenWallMs: null,
         ...(node === undefined ? {} : { broken: late }),
       })
     }
     if (isThere && machine.image !== null) this.#forgetEarlier(node)
-    const now = book.find(name)
+    const now = machineRegistry.find(name)
     // End the drain before the node connects, or it would stay drained until the next heartbeat.
     if (!isEnding(next) && (now.isOn !== false || isStarting(now, next))) await this.giveBack(name)
     if (node === undefined || node.connected) return
@@ -269,8 +279,8 @@ export class MachineController {
   /** Applies autoscaling decisions to the machines that have autoscaling enabled. */
   async #scale(nodeOn: FindNode): Promise<void> {
     const scale = this.#autoscale
-    for (const { machine: name, action } of scale.decide(this.book, nodeOn)) {
-      const machine = this.book.find(name)
+    for (const { machine: name, action } of scale.decide(this.machineRegistry, nodeOn)) {
+      const machine = this.machineRegistry.find(name)
       const node = nodeOn(machine)
       if (action === null || node === undefined) continue
       if (!(action === 'on' ? machine.wake : machine.sleep)) continue
@@ -280,7 +290,7 @@ export class MachineController {
         await this.#follow(name, node)
       } catch (error) {
         // Mark the machine broken, or the error (such as a removed image) would recur at each heartbeat.
-        await this.book.change(name, { broken: messageOf(error) })
+        await this.machineRegistry.change(name, { broken: messageOf(error) })
       }
     }
   }

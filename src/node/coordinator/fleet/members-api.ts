@@ -78,7 +78,7 @@ export class MembersApi {
 
   whoami({ user, roles, tags }: Principal): WhoAmI {
     const { trust, self } = this.#deps
-    const mesh = trust.book === undefined ? null : shortId(trust.book.mesh)
+    const mesh = trust.trustStore === undefined ? null : shortId(trust.trustStore.mesh)
     const rights = { roles: [...roles], tags: [...tags], may: permittedOperationsOf(roles) }
     return { user, root: self.name, mesh, ...rights }
   }
@@ -99,7 +99,7 @@ export class MembersApi {
     const certificate = await this.#desk.renew(held, holder)
     const joined = {
       certificate,
-      successions: [...(trust.book?.successions ?? [])],
+      successions: [...(trust.trustStore?.successions ?? [])],
       root: self.name,
     }
     return { joined: Buffer.from(encodeObject(JoinResponse, joined)).toString('base64') }
@@ -134,7 +134,7 @@ export class MembersApi {
     return {
       ...this.#tokenView(token),
       sealed: Buffer.from(sealed).toString('base64'),
-      mesh: shortId(this.#deps.trust.book?.mesh ?? ''),
+      mesh: shortId(this.#deps.trust.trustStore?.mesh ?? ''),
       notices: noticesOf(order.roles, places, {
         isNamed: order.addresses !== undefined,
         isForOthers: this.#deps.isForOthers,
@@ -209,9 +209,9 @@ export class MembersApi {
 
   /** Removes the revoked and ephemeral members with these names. Returns false if there are none. */
   async forget(names: readonly string[]): Promise<boolean> {
-    const { registrar, book } = this.#deps.trust
+    const { registrar, trustStore } = this.#deps.trust
     for (const { holder, name } of registrar?.members ?? [])
-      if (names.includes(name) && book?.revocationOf(holder) !== undefined)
+      if (names.includes(name) && trustStore?.revocationOf(holder) !== undefined)
         await this.#deps.secrets?.disown(name)
     return (await registrar?.forget(({ name }) => names.includes(name))) ?? false
   }
@@ -309,7 +309,7 @@ export class MembersApi {
   }
 
   #memberView({ holder, name, roles, tags, joinedAtWallMs, notAfterWallMs }: StoredMember) {
-    const revocation = this.#deps.trust.book?.revocationOf(holder)
+    const revocation = this.#deps.trust.trustStore?.revocationOf(holder)
     const view: MemberView = {
       name,
       peerId: holder,

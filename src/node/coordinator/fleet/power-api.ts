@@ -45,32 +45,32 @@ export interface PowerApiDeps extends MachineControllerDeps {
 
 export class PowerApi {
   readonly #deps: PowerApiDeps
-  readonly #keeper: MachineController
+  readonly #machineController: MachineController
 
   constructor(deps: PowerApiDeps) {
     this.#deps = deps
-    this.#keeper = new MachineController(deps)
+    this.#machineController = new MachineController(deps)
   }
 
   beat(): Promise<void> {
-    return this.#keeper.beat()
+    return this.#machineController.beat()
   }
 
   jobsWait(): void {
-    this.#keeper.jobsWait()
+    this.#machineController.jobsWait()
   }
 
-  get #book(): MachineRegistry {
-    return this.#keeper.book
+  get #machineRegistry(): MachineRegistry {
+    return this.#machineController.machineRegistry
   }
 
   machines(): MachineView[] {
-    const nodeOn = this.#keeper.nodesHere()
-    return this.#book.machines.map((machine) => this.#view(machine, nodeOn(machine)))
+    const nodeOn = this.#machineController.nodesHere()
+    return this.#machineRegistry.machines.map((machine) => this.#view(machine, nodeOn(machine)))
   }
 
   machine(name: string): MachineView {
-    return this.#view(this.#book.find(name))
+    return this.#view(this.#machineRegistry.find(name))
   }
 
   async put(name: string, call: UserCall): Promise<MachineView> {
@@ -81,53 +81,57 @@ export class PowerApi {
       ...(address.kind === 'script' ? [address.name] : []),
       ...(order.console === undefined ? [] : [order.console]),
     ]
-    const book = this.#book
+    const machineRegistry = this.#machineRegistry
     if (programs.length > 0)
       await this.#deps.checkPower(order.via ?? this.#deps.selfName(), programs)
-    return this.#view(await book.put(meant, order, callerNameOf(call)))
+    return this.#view(await machineRegistry.put(meant, order, callerNameOf(call)))
   }
 
   remove(name: string): Promise<MachineView> {
-    return this.#keeper.alone(async () => {
-      const view = this.#view(this.#book.find(name))
-      await this.#keeper.giveBack(name)
-      await this.#book.remove(name)
+    return this.#machineController.alone(async () => {
+      const view = this.#view(this.#machineRegistry.find(name))
+      await this.#machineController.giveBack(name)
+      await this.#machineRegistry.remove(name)
       return view
     })
   }
 
   async clear(name: string): Promise<MachineView> {
-    return this.#view(await this.#book.change(name, { broken: null, isOn: null }))
+    return this.#view(await this.#machineRegistry.change(name, { broken: null, isOn: null }))
   }
 
   commands(): PowerView[] {
-    return this.#book.commands.map((command) => this.#commandView(command))
+    return this.#machineRegistry.commands.map((command) => this.#commandView(command))
   }
 
   order(call: UserCall): Promise<PowerView[]> {
     const order = parseWith(PowerRequest, bodyOf(call), 'order for machines')
-    return this.#keeper.alone(() => this.#given(order, callerNameOf(call)))
+    return this.#machineController.alone(() => this.#given(order, callerNameOf(call)))
   }
 
   async #given(...order: Parameters<MachineController['order']>): Promise<PowerView[]> {
-    return (await this.#keeper.order(...order)).map((command) => this.#commandView(command))
+    return (await this.#machineController.order(...order)).map((command) =>
+      this.#commandView(command),
+    )
   }
 
   scale(): AutoscaleView {
-    return this.#keeper.scale()
+    return this.#machineController.scale()
   }
 
   async setScale(call: UserCall): Promise<AutoscaleView> {
-    await this.#book.setScale(parseWith(AutoscaleRequest, bodyOf(call), 'order for machines'))
+    await this.#machineRegistry.setScale(
+      parseWith(AutoscaleRequest, bodyOf(call), 'order for machines'),
+    )
     return this.scale()
   }
 
   /** Makes the machine network-boot from an image from now on, and join as a node of the same name. */
   async provision(name: string, call: UserCall): Promise<PowerView[]> {
     const { image } = parseWith(ProvisionRequest, bodyOf(call), 'order for a machine')
-    if (image !== null) this.#keeper.startOf(image)
-    return await this.#keeper.alone(async () => {
-      await this.#book.change(name, { image })
+    if (image !== null) this.#machineController.startOf(image)
+    return await this.#machineController.alone(async () => {
+      await this.#machineRegistry.change(name, { image })
       const action = image === null ? 'cycle' : 'provision'
       return await this.#given({ machines: [name], action, force: false }, callerNameOf(call))
     })
@@ -136,8 +140,8 @@ export class PowerApi {
   /** Boots the machine once into another boot loader entry. */
   async boot(name: string, call: UserCall): Promise<PowerView[]> {
     const { entry } = parseWith(BootRequest, bodyOf(call), 'order for a machine')
-    return await this.#keeper.alone(async () => {
-      if (this.#keeper.nodesHere()(this.#book.find(name))?.connected !== true)
+    return await this.#machineController.alone(async () => {
+      if (this.#machineController.nodesHere()(this.#machineRegistry.find(name))?.connected !== true)
         throw new MeshError('MESH0604', `no node is there on ${name}, which knows its boot loader`)
       return await this.#given(
         { machines: [name], action: 'boot', force: false },
@@ -150,19 +154,19 @@ export class PowerApi {
   /** Records the calling node's report, and returns the commands for the machines it controls. */
   work(call: UserCall): Promise<PowerPollResponse> {
     const report = parseWith(PowerReport, bodyOf(call), 'report on machines')
-    return this.#keeper.alone(() => this.#work(report, call.principal))
+    return this.#machineController.alone(() => this.#work(report, call.principal))
   }
 
   async #work(
     { key, isLeaving, ...report }: PowerReport,
     { user, tags }: UserCall['principal'],
   ): Promise<PowerPollResponse> {
-    const free = await this.#keeper.free()
-    this.#keeper.partFrom(report.ended)
-    await this.#keeper.hearConsoles(report.consoles, user)
-    const { due, againMs } = await this.#book.take(
+    const free = await this.#machineController.free()
+    this.#machineController.partFrom(report.ended)
+    await this.#machineController.hearConsoles(report.consoles, user)
+    const { due, againMs } = await this.#machineRegistry.take(
       report,
-      (command) => this.#keeper.nodeFor(command) === user,
+      (command) => this.#machineController.nodeFor(command) === user,
       ({ action, machine, isForced }) =>
         !isLeaving && (!DISRUPTIVE_POWER_ACTIONS.has(action) || isForced || free.has(machine)),
     )
@@ -172,7 +176,7 @@ export class PowerApi {
       try {
         tasks.push(await this.#task(one, { name: user, tags: allowed, key }))
       } catch (error) {
-        await this.#book.fail(one.command, messageOf(error))
+        await this.#machineRegistry.fail(one.command, messageOf(error))
       }
     return { tasks, againMs }
   }
@@ -217,15 +221,15 @@ export class PowerApi {
     return state === 'done' &&
       action === 'off' &&
       by !== AUTOSCALE_USER &&
-      this.#book.find(machine).wake
+      this.#machineRegistry.find(machine).wake
       ? `on again when it is needed, unless: mesh autoscale off ${machine}`
       : ''
   }
 
   /** Explains an expected delay of the command; empty if there is none. */
   #delayOf({ id, machine, action, state, isForced }: StoredPowerCommand): string {
-    const { power, drain, isOn } = this.#book.find(machine)
-    const next = this.#book.nextOf(machine)
+    const { power, drain, isOn } = this.#machineRegistry.find(machine)
+    const next = this.#machineRegistry.nextOf(machine)
     if (state === 'waiting' && next !== undefined && next.id !== id)
       return `it comes after ${next.action}, which is ${next.state}`
     const isEmptied = drain !== null && !isForced && isOn !== false
@@ -236,14 +240,14 @@ export class PowerApi {
       : ''
   }
 
-  #view(machine: StoredMachine, node = this.#keeper.nodesHere()(machine)): MachineView {
+  #view(machine: StoredMachine, node = this.#machineController.nodesHere()(machine)): MachineView {
     const { name, power, user, outlet, secret, macs, by, atWallMs, broken } = machine
     const { wake, sleep, watts, wakeMs, image, console } = machine
-    const next = this.#book.nextOf(name)
+    const next = this.#machineRegistry.nextOf(name)
     return {
       ...{ name, power, user, outlet, secret, macs: [...macs] },
       ...{ wake, sleep, watts, wakeMs, image, console },
-      via: this.#keeper.nodeBeside(name),
+      via: this.#machineController.nodeBeside(name),
       state: stateOfMachine(machine, node?.connected === true),
       node: node?.record.name ?? null,
       note: broken ?? (next === undefined ? '' : `${next.action}: ${next.state}`),

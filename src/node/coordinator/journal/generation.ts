@@ -29,7 +29,7 @@ export const sequenceOf = (key: Uint8Array): number => Number(Buffer.from(key).r
 
 export class CompactedJournalWriter {
   readonly number: number
-  readonly tally = new JournalLossDetector()
+  readonly lossDetector = new JournalLossDetector()
   readonly #db: Database
   #batch: { type: 'put'; key: Uint8Array; value: Uint8Array }[] = []
 
@@ -39,8 +39,12 @@ export class CompactedJournalWriter {
   }
 
   add(value: Uint8Array): void {
-    this.tally.add(this.tally.last + 1, value)
-    this.#batch.push({ type: 'put', key: journalRecordKey(this.number, this.tally.last), value })
+    this.lossDetector.add(this.lossDetector.last + 1, value)
+    this.#batch.push({
+      type: 'put',
+      key: journalRecordKey(this.number, this.lossDetector.last),
+      value,
+    })
   }
 
   get isFull(): boolean {

@@ -52,14 +52,14 @@ export async function openJournal(
   if (!existsSync(directory) && existsSync(mendedOf(directory)))
     await rename(mendedOf(directory), directory)
   await rm(brokenOf(directory), { recursive: true, force: true })
-  const evidence = new DamagedJournalArchive(directory)
-  await evidence.take()
+  const damagedArchive = new DamagedJournalArchive(directory)
+  await damagedArchive.take()
   try {
-    const journal = new LevelJournal(await openFiles(directory), evidence, deps.log)
+    const journal = new LevelJournal(await openFiles(directory), damagedArchive, deps.log)
     await journal.open()
     return journal
   } catch (error) {
-    await evidence.drop()
+    await damagedArchive.drop()
     throw error
   }
 }
@@ -87,13 +87,13 @@ async function openFiles(directory: string): Promise<Files> {
 }
 
 class LevelJournal implements Journal {
-  readonly #evidence: DamagedJournalArchive
+  readonly #damagedArchive: DamagedJournalArchive
   readonly #log: Logger | undefined
   #files: Files
-  #healer: LevelReopener
+  #reopener: LevelReopener
   #generation = 1
   /** Count and checksum of the records in the current copy of the journal. */
-  #tally = new JournalLossDetector()
+  #lossDetector = new JournalLossDetector()
   /** Errors from LevelDB tables that could not be read. */
   readonly #failures: string[] = []
   problems: () => string[] = () => []
@@ -104,21 +104,21 @@ class LevelJournal implements Journal {
   /** Whether an unfinished compaction may have left a partial new copy of the journal. */
   #isHalfCompacted = false
 
-  constructor(files: Files, evidence: DamagedJournalArchive, log: Logger | undefined) {
+  constructor(files: Files, damagedArchive: DamagedJournalArchive, log: Logger | undefined) {
     this.#files = files
-    this.#healer = new LevelReopener(files.db)
-    this.#evidence = evidence
+    this.#reopener = new LevelReopener(files.db)
+    this.#damagedArchive = damagedArchive
     this.#log = log
   }
 
   get length(): number {
-    return this.#tally.count
+    return this.#lossDetector.count
   }
 
   async open(): Promise<void> {
     try {
       await this.#findGeneration()
-      this.problems = await this.#evidence.reports()
+      this.problems = await this.#damagedArchive.reports()
     } catch (error) {
       await this.#close()
       throw error
@@ -167,18 +167,18 @@ class LevelJournal implements Journal {
   async *replay(): AsyncIterable<JournalRecord> {
     const { db, mark } = this.#files
     const { found } = mark
-    this.#tally = new JournalLossDetector(
+    this.#lossDetector = new JournalLossDetector(
       found?.generation === this.#generation ? found : undefined,
     )
     const unreadable: Unreadable[] = []
     for await (const [key, value] of this.#entries()) {
-      this.#tally.add(sequenceOf(key), value)
+      this.#lossDetector.add(sequenceOf(key), value)
       const fact = decode(value)
       if ('why' in fact) unreadable.push(fact)
       else yield fact
     }
     const reasons = [...this.#failures, ...(await droppedByLevel(db.location))]
-    const loss = this.#tally.judge({ isReported: reasons.length > 0 })
+    const loss = this.#lossDetector.judge({ isReported: reasons.length > 0 })
     const newer = unreadable.find(({ isNewer }) => isNewer)
     if (newer !== undefined && loss === undefined)
       throw new MeshError('MESH0106', newer.why, {
@@ -186,7 +186,7 @@ class LevelJournal implements Journal {
         hints: ['start the version that wrote it, or a newer one'],
       })
     if (loss === undefined && unreadable.length === 0 && this.#failures.length === 0) {
-      await this.#evidence.drop()
+      await this.#damagedArchive.drop()
       await this.#writeMark()
     } else {
       reasons.push(...unreadable.map(({ why }) => why))
@@ -214,9 +214,9 @@ class LevelJournal implements Journal {
   ): Promise<void> {
     const directory = this.#files.db.location
     const { missing = 0, from } = loss ?? {}
-    const [lost, total] = [missing + unreadable, this.#tally.count + missing]
+    const [lost, total] = [missing + unreadable, this.#lossDetector.count + missing]
     const which = from === undefined ? '' : `, the first is number ${from}`
-    const kept = await this.#evidence.keep((place) =>
+    const kept = await this.#damagedArchive.keep((place) =>
       [
         `the journal in ${directory} was damaged:`,
         lost === 0
@@ -226,7 +226,7 @@ class LevelJournal implements Journal {
         `The damaged files are in ${place}; remove that directory to end this message`,
       ].join(' '),
     )
-    this.problems = await this.#evidence.reports()
+    this.problems = await this.#damagedArchive.reports()
     this.#log?.error(
       { directory, lost, total, from, reasons: reasons.slice(0, REASONS_MAX), kept },
       'journal was damaged and facts are lost',
@@ -246,7 +246,7 @@ class LevelJournal implements Journal {
       if (again.isFull) await again.write()
     }
     await again.end()
-    this.#tally = again.tally
+    this.#lossDetector = again.lossDetector
     await fresh.db.close()
     await fresh.mark[Symbol.asyncDispose]()
     await this.#close()
@@ -254,7 +254,7 @@ class LevelJournal implements Journal {
     await rename(mended, directory)
     await rm(brokenOf(directory), { recursive: true })
     this.#files = await openFiles(directory)
-    this.#healer = new LevelReopener(this.#files.db)
+    this.#reopener = new LevelReopener(this.#files.db)
     await this.#writeMark()
   }
 
@@ -279,8 +279,8 @@ class LevelJournal implements Journal {
   }
 
   async #append(values: readonly Uint8Array[]): Promise<void> {
-    const first = this.#tally.last + 1
-    await this.#healer.write(async () => {
+    const first = this.#lossDetector.last + 1
+    await this.#reopener.write(async () => {
       // A chained batch takes a third of the time of a list of operations.
       const batch = this.#files.db.batch()
       values.forEach(
@@ -291,13 +291,13 @@ class LevelJournal implements Journal {
       await batch.write({ sync: true })
     })
     // Count records only after a successful write, so that a retry reuses their sequence numbers.
-    values.forEach((value, at) => this.#tally.add(first + at, value))
+    values.forEach((value, at) => this.#lossDetector.add(first + at, value))
     await this.#writeMark()
   }
 
   /** Updates the high-water mark file. Never throws: a stale mark covers fewer records, but reports no false loss. */
   async #writeMark(): Promise<void> {
-    const { last, count, crc } = this.#tally
+    const { last, count, crc } = this.#lossDetector
     try {
       await this.#files.mark.write({ generation: this.#generation, last, count, crc })
     } catch (error) {
@@ -309,7 +309,7 @@ class LevelJournal implements Journal {
     isNeeded: (fact: JournalRecord) => boolean,
     more: Iterable<JournalRecord> = [],
   ): Promise<void> {
-    const compaction = this.#compact(isNeeded, more, this.#tally.last)
+    const compaction = this.#compact(isNeeded, more, this.#lossDetector.last)
     this.#compaction = compaction.catch(() => undefined)
     return compaction
   }
@@ -327,7 +327,7 @@ class LevelJournal implements Journal {
     const add = async (value: Uint8Array): Promise<void> => {
       signal.throwIfAborted()
       next.add(value)
-      if (next.isFull) await this.#inTurn(() => this.#healer.write(() => next.write()))
+      if (next.isFull) await this.#inTurn(() => this.#reopener.write(() => next.write()))
     }
     if (this.#isHalfCompacted)
       await db.clear({ gte: journalRecordKey(next.number, 0), lt: RECORDS_END_KEY })
@@ -344,17 +344,17 @@ class LevelJournal implements Journal {
     }
     for (const fact of more) await add(encodeObject(JournalRecord, fact))
     let copied = judged
-    while (this.#tally.last - copied > LAST_COPIED_MAX) {
-      const { last } = this.#tally
+    while (this.#lossDetector.last - copied > LAST_COPIED_MAX) {
+      const { last } = this.#lossDetector
       for await (const value of valuesOf(copied + 1, last)) await add(value)
       copied = last
     }
     await this.#inTurn(async () => {
       signal.throwIfAborted()
-      for await (const value of valuesOf(copied + 1, this.#tally.last)) next.add(value)
-      await this.#healer.write(() => next.end())
+      for await (const value of valuesOf(copied + 1, this.#lossDetector.last)) next.add(value)
+      await this.#reopener.write(() => next.end())
       this.#isHalfCompacted = false
-      this.#tally = next.tally
+      this.#lossDetector = next.lossDetector
       this.#generation = next.number
       await this.#writeMark()
     })
@@ -370,7 +370,7 @@ class LevelJournal implements Journal {
     this.#lifetime.abort(new Error('the journal is closed'))
     await this.#compaction
     await this.#close()
-    await this.#evidence.drop()
+    await this.#damagedArchive.drop()
   }
 }
 

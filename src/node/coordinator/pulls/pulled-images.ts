@@ -15,7 +15,7 @@ export interface PulledImagesDeps {
   readonly clock: Clock
   readonly images: ImageNameTable
   readonly store: FsBlobStore
-  readonly keeper: Pick<ImageReplicationGoal, 'of'>
+  readonly replicationGoal: Pick<ImageReplicationGoal, 'of'>
   /** Journals the change, and resolves once it is on disk. */
   readonly record: (fact: ImageJournalRecord) => Promise<void>
   readonly onChange: () => void
@@ -55,8 +55,8 @@ export class PulledImages implements Disposable {
 
   /** Returns whether a store node or this node still has all of the image's files. */
   async isComplete({ digest, size }: PulledImage): Promise<boolean> {
-    const { keeper, store } = this.#deps
-    if (keeper.of(digest).stores.length > 0) return true
+    const { replicationGoal, store } = this.#deps
+    if (replicationGoal.of(digest).stores.length > 0) return true
     try {
       const blobs = await listReachableBlobs(store, [{ kind: 'dir', digest, size }])
       return (await store.missing(blobs)).length === 0
@@ -88,8 +88,8 @@ export class PulledImages implements Disposable {
 
   /** Protects the images that no store node has from local eviction. Call periodically. */
   holdOnlyCopies(): void {
-    const { keeper } = this.#deps
-    const alone = this.#all().filter(({ digest }) => keeper.of(digest).stores.length === 0)
+    const { replicationGoal } = this.#deps
+    const alone = this.#all().filter(({ digest }) => replicationGoal.of(digest).stores.length === 0)
     for (const [digest, lease] of this.#held) {
       if (alone.some((image) => image.digest === digest)) continue
       lease[Symbol.dispose]()

@@ -17,11 +17,11 @@ import type { NameResolver } from './name-resolver.ts'
  * Returns the compared builds of a job. Differing builds are remembered after their request is evicted, and are then
  * found only by job id. Throws MESH0601 if the job was built only once, and MESH0602 for an ambiguous id.
  */
-export function jobDiff(scheduler: Scheduler, find: NameResolver, id: string): JobDiff {
+export function jobDiff(scheduler: Scheduler, nameResolver: NameResolver, id: string): JobDiff {
   const { divergences } = scheduler.state.comparisons
   const forgotten = scheduler.state.steps.has(id) ? undefined : divergences.get(id)
   if (forgotten !== undefined) return diffOf(forgotten.votes, forgotten, undefined)
-  const step = find.step(id)
+  const step = nameResolver.step(id)
   for (const job of allJobsOfStep(step).toReversed()) {
     const divergence = divergences.get(job.id)
     if (divergence !== undefined) return diffOf(divergence.votes, divergence, step)

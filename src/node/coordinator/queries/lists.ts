@@ -22,14 +22,14 @@ const PATTERN_CHARS_MAX = 256
 
 export interface ListQueryContext {
   readonly scheduler: Scheduler
-  readonly find: NameResolver
+  readonly nameResolver: NameResolver
   readonly ownerName: string
-  readonly moment: EventTime
+  readonly eventTime: EventTime
 }
 
 /** Lists the jobs that match the query, newest request first. Throws MESH0002, MESH0601 and MESH0602. */
 export function listJobs(
-  { scheduler, find, moment }: ListQueryContext,
+  { scheduler, nameResolver, eventTime }: ListQueryContext,
   query: URLSearchParams,
 ): JobView[] {
   const only = query.get('request')
@@ -49,7 +49,9 @@ export function listJobs(
   const last = after === null ? undefined : scheduler.state.steps.get(after)
   let isPast = after === null
   const views: JobView[] = []
-  for (const request of only === null ? find.requests(askedFor(query)) : [find.request(only)]) {
+  for (const request of only === null
+    ? nameResolver.requests(askedFor(query))
+    : [nameResolver.request(only)]) {
     if (!isUser(request.wire.user)) continue
     const from = request === last?.request ? last.index + 1 : 0
     isPast ||= from > 0
@@ -61,7 +63,7 @@ export function listJobs(
         : readSteps(request, (name, index) => index >= from && isName(name))
     for (const step of steps) {
       if (views.length >= limit) return views
-      if (isMeant(step)) views.push(jobView(scheduler, step, moment))
+      if (isMeant(step)) views.push(jobView(scheduler, step, eventTime))
     }
   }
   return views
@@ -69,7 +71,7 @@ export function listJobs(
 
 /** Lists the requests that match the query, newest first. `outputs=0` omits their outputs. Throws MESH0002. */
 export function listRequests(
-  { scheduler, find, ownerName, moment }: ListQueryContext,
+  { scheduler, nameResolver, ownerName, eventTime }: ListQueryContext,
   query: URLSearchParams,
   mayRead: (request: Request) => boolean,
 ): RequestView[] {
@@ -94,11 +96,11 @@ export function listRequests(
   const mayBeMeant = (request: Request): boolean =>
     request.state === 'active' ? isActiveMeant : states === undefined || states.has(request.state)
   const views: RequestView[] = []
-  for (const request of find.requests(askedFor(query))) {
+  for (const request of nameResolver.requests(askedFor(query))) {
     if (views.length >= limit) break
     if (!isUser(request.wire.user) || !mayBeMeant(request)) continue
     if (!filters.every((passes) => passes(request))) continue
-    const view = requestView(scheduler, request, ownerName, moment)
+    const view = requestView(scheduler, request, ownerName, eventTime)
     if (states !== undefined && !states.has(view.state)) continue
     views.push(query.get('outputs') === '0' ? { ...view, outputs: {} } : view)
   }

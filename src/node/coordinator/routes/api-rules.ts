@@ -27,13 +27,13 @@ export class ApiAuthorizer {
     {
       name,
       needs: rule,
-      isForGuests,
-    }: { readonly name: string } & Pick<Route, 'needs' | 'isForGuests'>,
+      isForVisitors,
+    }: { readonly name: string } & Pick<Route, 'needs' | 'isForVisitors'>,
     id: string,
     principal: Principal,
   ): void {
     assert(rule !== 'public' && rule !== 'machine', `the coordinator cannot serve ${name}`)
-    if (rule === 'nothing' || (isForGuests && principal.grant !== undefined)) return
+    if (rule === 'nothing' || (isForVisitors && principal.grant !== undefined)) return
     if (rule !== 'read' && rule !== 'steer') {
       if (!hasPermission(principal.roles, rule)) throw permissionDeniedError(principal, rule)
       return

@@ -14,28 +14,28 @@ import { OperatorApi } from './operator-api.ts'
 import { PowerApi } from '../fleet/power-api.ts'
 import { NameResolver } from '../queries/name-resolver.ts'
 import { SecretsApi } from './secrets-api.ts'
-import { CpuOverrideApi } from './slots-api.ts'
+import { CpuOverrideApi } from './cpu-override-api.ts'
 import { TopApi } from './top-api.ts'
 import type { UserCall } from '../calls/user-call.ts'
 import { Detours } from '../fleet/detours.ts'
 
 export class CoordinatorApi {
   readonly #parts: RouteHandlerDeps
-  readonly #orders: CommandAuditor
+  readonly #auditor: CommandAuditor
 
   constructor(deps: CoordinatorApiDeps) {
     const { driver } = deps
     const { state } = driver.scheduler
     const names = new NameResolver(state, { isCutOff: driver.hasParents })
     const selfName = (): string => deps.self().name
-    this.#orders = new CommandAuditor(deps.audit)
+    this.#auditor = new CommandAuditor(deps.audit)
     this.#parts = {
       ...deps,
       names,
       detours: new Detours(),
-      rules: new ApiAuthorizer({ names, openLogs: deps.openLogs }),
+      authorizer: new ApiAuthorizer({ names, openLogs: deps.openLogs }),
       operator: new OperatorApi({ driver, names, selfName }),
-      slots: new CpuOverrideApi({ driver, names }),
+      cpuOverrideApi: new CpuOverrideApi({ driver, names }),
       top: new TopApi({ driver, selfName }),
       power: new PowerApi({ ...deps, selfName }),
       secretsApi: new SecretsApi({ ...deps, state, selfName }),
@@ -73,15 +73,19 @@ export class CoordinatorApi {
     // Commands on nodes name their targets in the body, so the path has no target id for the audit log.
     const to = collection === 'nodes' ? '' : id
     const { nowMs } = this.#parts.driver.moment()
-    return this.#orders.obey({ route, to, call, nowMs }, async () => {
-      this.#parts.rules.check({ ...route, name }, id, principal)
+    return this.#auditor.obey({ route, to, call, nowMs }, async () => {
+      this.#parts.authorizer.check({ ...route, name }, id, principal)
       return handler(this.#parts, { call, id, query })
     })
   }
 
   /** Throws MESH0603 unless the principal may watch the request's events. */
   checkEvents(id: string, principal: Principal): void {
-    this.#parts.rules.check({ name: 'GET /api/requests/{id}/events', needs: 'read' }, id, principal)
+    this.#parts.authorizer.check(
+      { name: 'GET /api/requests/{id}/events', needs: 'read' },
+      id,
+      principal,
+    )
   }
 
   /** Finds a request by id or unique prefix. Throws MESH0601 and MESH0602. */

@@ -44,7 +44,7 @@ export async function handleSlotReport(
 ): Promise<{ againMs: number; cancel: string[] }> {
   // The response renews the slots' leases, so it must come from the root, which granted them.
   if (driver.hasParents) throw new MeshError('MESH0120', 'only the root takes reports of slots')
-  const { state, nodes, slotReports } = driver.scheduler
+  const { state, nodes, directJobRecorder } = driver.scheduler
   const { node, jobs: bytes } = parseWith(SlotReport, bodyOf(call), 'slot report')
   const jobs = decodeObject(SlotJobs, Buffer.from(bytes, 'base64'), 'jobs of a slot report')
   const sender = call.principal.holder ?? call.via ?? selfId
@@ -66,7 +66,7 @@ export async function handleSlotReport(
   return {
     againMs: Math.max(REPORT_MS, nodes.size * REPORT_MS_PER_NODE),
     cancel: known.flatMap((job) =>
-      job.running && slotReports.isUnwanted(job) ? [job.running.attempt] : [],
+      job.running && directJobRecorder.isUnwanted(job) ? [job.running.attempt] : [],
     ),
   }
 }

@@ -65,7 +65,7 @@ import type { NameResolver } from '../queries/name-resolver.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { SecretsApi } from './secrets-api.ts'
 import { describeJobForShell } from '../queries/shell-target.ts'
-import type { CpuOverrideApi } from './slots-api.ts'
+import type { CpuOverrideApi } from './cpu-override-api.ts'
 import type { SubtreeQueries } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
@@ -96,13 +96,13 @@ export interface CoordinatorApiDeps extends Pick<
   readonly actions: ActionCache
   readonly self: () => PeerRecord
   /** Queries relays for details of their subtrees. */
-  readonly survey: SubtreeQueries
+  readonly subtreeQueries: SubtreeQueries
   readonly images: ImageApi
   readonly copies: () => ReplicationStatus
   readonly bucket: Pick<BucketUploadDispatcher, 'turn' | 'bring' | 'currentSummary'>
-  readonly departures: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check'>
+  readonly shutdownTracker: Pick<NodeShutdownTracker, 'plan' | 'offer' | 'check'>
   readonly pulls: Pick<ImagePulls, 'answer'>
-  readonly objects: Pick<BuiltStorePathIndex, 'find'>
+  readonly storePathIndex: Pick<BuiltStorePathIndex, 'find'>
   readonly uploads: Pick<UploadedStorePathIndex, 'take'>
   readonly members: MembersApi
   /** The secret store; undefined except at the root. */
@@ -129,9 +129,9 @@ export interface CoordinatorApiDeps extends Pick<
 
 export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly names: NameResolver
-  readonly rules: ApiAuthorizer
+  readonly authorizer: ApiAuthorizer
   readonly operator: OperatorApi
-  readonly slots: CpuOverrideApi
+  readonly cpuOverrideApi: CpuOverrideApi
   readonly top: TopApi
   readonly secretsApi: SecretsApi
   readonly power: PowerApi
@@ -149,9 +149,9 @@ type Handler = (parts: RouteHandlerDeps, call: RouteCall) => unknown
 
 const listsOf = ({ driver, names, self }: RouteHandlerDeps): ListQueryContext => ({
   scheduler: driver.scheduler,
-  find: names,
+  nameResolver: names,
   ownerName: self().name,
-  moment: driver.moment(),
+  eventTime: driver.moment(),
 })
 
 const viewOf = ({ driver, self }: RouteHandlerDeps, request: Request): RequestView =>
@@ -211,14 +211,14 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'GET /api/history': ({ driver }, { query }) => driver.history.view(query.get('minutes')),
 
   // Routes for nodes.
-  'GET /api/nodes': ({ survey, signal }) => survey.nodes({ depth: 0, signal }),
+  'GET /api/nodes': ({ subtreeQueries, signal }) => subtreeQueries.nodes({ depth: 0, signal }),
   'GET /api/drains': ({ operator }) => operator.drains(),
   'POST /api/nodes/drain': ({ operator }, { call }) => operator.drain(call),
   'POST /api/nodes/undrain': ({ operator }, { call }) => operator.undrain(call),
   'POST /api/nodes/forget': ({ driver, members }, { call }) => forgetNodes(driver, members, call),
-  'POST /api/nodes/check': ({ departures }, { call }) => departures.check(call),
-  'GET /api/slots': ({ slots }) => slots.view(),
-  'POST /api/nodes/slots': ({ slots }, { call }) => slots.ofNodes(call),
+  'POST /api/nodes/check': ({ shutdownTracker }, { call }) => shutdownTracker.check(call),
+  'GET /api/slots': ({ cpuOverrideApi }) => cpuOverrideApi.view(),
+  'POST /api/nodes/slots': ({ cpuOverrideApi }, { call }) => cpuOverrideApi.ofNodes(call),
 
   // Routes for requests.
   async 'POST /api/builds'(parts, { call }) {
@@ -238,13 +238,13 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   },
   'GET /api/requests': (parts, { query, call }) =>
     listRequests(listsOf(parts), query, ({ wire }) =>
-      parts.rules.mayRead(call.principal, wire),
-    ).map((view) => parts.rules.seen(view, call.principal)),
+      parts.authorizer.mayRead(call.principal, wire),
+    ).map((view) => parts.authorizer.seen(view, call.principal)),
   'GET /api/requests/{id}'(parts, { id, query, call }) {
     const request = parts.names.request(id)
     const view = viewOf(parts, request)
-    if (query.get('outputs') !== '1') return parts.rules.seen(view, call.principal)
-    parts.rules.checkRead(request.wire.id, call.principal)
+    if (query.get('outputs') !== '1') return parts.authorizer.seen(view, call.principal)
+    parts.authorizer.checkRead(request.wire.id, call.principal)
     return { ...view, outputs: outputsOf(request) }
   },
   'GET /api/requests/{id}/outlook'({ driver: { scheduler }, names, actions }, { id, query }) {
@@ -262,13 +262,16 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
       throw new MeshError('MESH0601', `request ${wire.id} has no derivation "${name}"`)
     return withoutLogins({ ...wire.graph, derivations: [step.derivation], wanted: [name] })
   },
-  async 'GET /api/requests/{id}/misses'({ names, rules, clock, readTree }, { id, query, call }) {
+  async 'GET /api/requests/{id}/misses'(
+    { names, authorizer, clock, readTree },
+    { id, query, call },
+  ) {
     using limit = deadline(clock, LISTINGS_MS, () => new Error('no node sent the directory'))
     return await explainMisses({
       request: names.request(id),
       name: query.get('derivation'),
       history: names.requests(),
-      mayRead: ({ wire }) => rules.mayRead(call.principal, wire),
+      mayRead: ({ wire }) => authorizer.mayRead(call.principal, wire),
       readTree: (ref, root) => readTree(ref, root, limit.signal),
     })
   },
@@ -285,7 +288,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     if (order.isLast) await awaitReportedJobLookups(parts.driver, request)
     parts.driver.apply({ type: 'report', request: request.wire.id, ...order })
     if (order.isLast) await parts.driver.synced()
-    return parts.rules.seen(viewOf(parts, request), call.principal)
+    return parts.authorizer.seen(viewOf(parts, request), call.principal)
   },
   async 'POST /api/requests/{id}/return'({ names, driver }, { id, call }) {
     const request = names.request(id).wire.id
@@ -310,15 +313,18 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
 
   // Routes for jobs.
   'GET /api/jobs': (parts, { query, call }) =>
-    listJobs(listsOf(parts), query).map((view) => parts.rules.seenJob(view, call.principal)),
-  'GET /api/jobs/{id}'({ driver, names, rules }, { id, call }): JobView {
-    return rules.seenJob(jobView(driver.scheduler, names.step(id), driver.moment()), call.principal)
+    listJobs(listsOf(parts), query).map((view) => parts.authorizer.seenJob(view, call.principal)),
+  'GET /api/jobs/{id}'({ driver, names, authorizer }, { id, call }): JobView {
+    return authorizer.seenJob(
+      jobView(driver.scheduler, names.step(id), driver.moment()),
+      call.principal,
+    )
   },
-  'GET /api/jobs/{id}/why': ({ survey, names, signal }, { id, query }) =>
-    survey.why(names.step(id), query.get('node') ?? undefined, { depth: 0, signal }),
-  'GET /api/jobs/{id}/diff'({ driver, names, rules }, { id, call }) {
+  'GET /api/jobs/{id}/why': ({ subtreeQueries, names, signal }, { id, query }) =>
+    subtreeQueries.why(names.step(id), query.get('node') ?? undefined, { depth: 0, signal }),
+  'GET /api/jobs/{id}/diff'({ driver, names, authorizer }, { id, call }) {
     const diff = jobDiff(driver.scheduler, names, id)
-    rules.checkRead(diff.request, call.principal)
+    authorizer.checkRead(diff.request, call.principal)
     return diff
   },
   'GET /api/jobs/{id}/shell-target': ({ names }, { id, query }) =>
@@ -327,7 +333,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     locateAttemptLog(names.step(id), query.get('attempt') ?? '0', (attempt) =>
       tickets.mint(attempt, memberOfUser(call.principal.user)),
     ),
-  'POST /api/jobs/{id}/slots': ({ slots }, { id, call }) => slots.ofJob(id, call),
+  'POST /api/jobs/{id}/slots': ({ cpuOverrideApi }, { id, call }) => cpuOverrideApi.ofJob(id, call),
   ...Object.fromEntries(operatorHandlers),
   'GET /api/audits': ({ driver }) => auditsView(driver.scheduler, driver.moment()),
 
@@ -339,9 +345,9 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   }),
 
   // Nix and Guix store objects.
-  'POST /api/objects'({ objects, rules }, { call }): Promise<ObjectLocations> {
+  'POST /api/objects'({ storePathIndex, authorizer }, { call }): Promise<ObjectLocations> {
     const { hashes } = parseWith(NixHashQuery, bodyOf(call), 'question for store objects')
-    return objects.find(hashes, (user) => rules.mayRead(call.principal, user))
+    return storePathIndex.find(hashes, (user) => authorizer.mayRead(call.principal, user))
   },
   'POST /api/object-places'({ uploads }, { call }) {
     const told = parseWith(RegisterNixObjectsRequest, bodyOf(call), 'new store objects')
@@ -409,8 +415,8 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/power': ({ power }, { call }) => power.order(call),
 
   // Internal calls from nodes.
-  'POST /api/hand-over-plan': ({ departures }, { call }) => departures.plan(call),
-  'POST /api/hand-over-offer': ({ departures }, { call }) => departures.offer(call),
+  'POST /api/hand-over-plan': ({ shutdownTracker }, { call }) => shutdownTracker.plan(call),
+  'POST /api/hand-over-offer': ({ shutdownTracker }, { call }) => shutdownTracker.offer(call),
   'POST /api/bucket-turn': ({ bucket }, { call }) =>
     bucket.turn(
       parseWith(BucketPollRequest, bodyOf(call), 'report of a bucket'),

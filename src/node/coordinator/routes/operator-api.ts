@@ -42,8 +42,8 @@ export class OperatorApi {
 
   drains(): DrainView[] {
     const { scheduler } = this.#deps.driver
-    const moment = this.#deps.driver.moment()
-    return scheduler.drains.active().map((drain) => drainView(scheduler, drain, moment))
+    const eventTime = this.#deps.driver.moment()
+    return scheduler.drains.active().map((drain) => drainView(scheduler, drain, eventTime))
   }
 
   async drain(call: UserCall): Promise<DrainView> {

@@ -31,7 +31,7 @@ import { sessionUpdateForPart } from './direct-api.ts'
 interface SubmissionsDeps {
   readonly driver: SchedulerDriver
   readonly members: MembershipServices
-  readonly askers: MemberRateLimits
+  readonly rateLimits: MemberRateLimits
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
   readonly hasAudits: boolean
@@ -46,7 +46,7 @@ const deedOf = (by: string, { id, graph }: RequestWire) => ({
   note: plural(graph.derivations.length, 'derivation'),
 })
 
-export class Submissions {
+export class SubmissionsApi {
   readonly #deps: SubmissionsDeps
 
   constructor(deps: SubmissionsDeps) {
@@ -76,7 +76,7 @@ export class Submissions {
     const { driver, members, policy, onAccepted } = this.#deps
     const { secrets, audit, trust } = members
     checkVmSettingsPresent(wanted)
-    const isConfined = requiresVm(trust.book?.vmPolicy, wanted.user, () =>
+    const isConfined = requiresVm(trust.trustStore?.vmPolicy, wanted.user, () =>
       this.#tagsOf(wanted.user, proof),
     )
     const asked = isConfined ? confineToVms(wanted) : wanted
@@ -119,13 +119,13 @@ export class Submissions {
 
   /** Authenticates and authorizes a forwarded request, and returns it with the signer as its user. */
   async #judged({ holder: _claimed, ...request }: RequestWire, via: string): Promise<RequestWire> {
-    const { members, askers } = this.#deps
+    const { members, rateLimits } = this.#deps
     const { proof } = request
     const by: Caller = { via, ...(proof === undefined ? {} : { proof }) }
-    const principal = members.principals.judge(by, signingDigestOfRequest(request), 'submission')
+    const principal = members.authenticator.judge(by, signingDigestOfRequest(request), 'submission')
     const { user, holder, roles } = principal
     const isAllowed = hasPermission(roles, 'submit')
-    if (!isAllowed || !this.#isKnown(request.id)) askers.submits(principal, request.graph)
+    if (!isAllowed || !this.#isKnown(request.id)) rateLimits.submits(principal, request.graph)
     await auditDenials(members.audit, deedOf(user, request), async () => {
       if (!isAllowed) throw permissionDeniedError(principal, 'submit')
     })

@@ -21,10 +21,14 @@ export class TopApi {
 
   view(): TopSnapshot {
     const { driver, selfName } = this.#deps
-    const moment = driver.moment()
-    if (this.#last !== undefined && moment.nowMs - this.#last.atMs < FRESH_MS) return this.#last.top
-    const top = topView(driver.scheduler, moment, { name: selfName(), perSecond: driver.perSecond })
-    this.#last = { atMs: moment.nowMs, top }
+    const eventTime = driver.moment()
+    if (this.#last !== undefined && eventTime.nowMs - this.#last.atMs < FRESH_MS)
+      return this.#last.top
+    const top = topView(driver.scheduler, eventTime, {
+      name: selfName(),
+      perSecond: driver.perSecond,
+    })
+    this.#last = { atMs: eventTime.nowMs, top }
     return top
   }
 }

@@ -5,7 +5,7 @@
 import type { Logger } from 'pino'
 import { remainingMsOf } from '../../../scheduler/nodes/node-overrides.ts'
 import type { DrainRequest, UndrainRequest } from '../../../wire/api/api.ts'
-import type { NodeCpuOverrideRequest } from '../../../wire/machines/slots.ts'
+import type { NodeCpuOverrideRequest } from '../../../wire/machines/cpu-overrides.ts'
 import type { ApiResponse } from '../../../wire/work/work-messages.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
@@ -25,7 +25,7 @@ export async function forwardNodeCommands({
   readonly log: Logger
   readonly ask: (path: string, body: string) => Promise<ApiResponse>
 }): Promise<void> {
-  const { drains, slots } = driver.scheduler
+  const { drains, cpuOverrides } = driver.scheduler
   const { nowMs } = driver.moment()
   const yieldTo = (of: Word['of'], selector: string): Promise<void> =>
     driver.applyDurably({ type: 'lever', lever: { kind: 'yield', of, selector }, by: 'the parent' })
@@ -37,7 +37,7 @@ export async function forwardNodeCommands({
     return status === 200
   }
 
-  const [drained, slotted] = [drains.unknownAbove(), slots.unknownAbove()]
+  const [drained, slotted] = [drains.unknownAbove(), cpuOverrides.unknownAbove()]
   for (const { selector } of drained.outdated) await yieldTo('drains', selector)
   for (const { selector } of slotted.outdated) await yieldTo('slots', selector)
   const ended: Word[] = [

@@ -27,11 +27,11 @@ export async function openOutbox(options: { readonly directory: string }): Promi
     without: 'requests that the root has not heard of are then forgotten',
   }
   const db = await openLevel(place)
-  const healer = new LevelReopener(db)
+  const reopener = new LevelReopener(db)
   let last: Promise<unknown> = Promise.resolve()
   /** Serializes database writes. */
   const write = (change: () => Promise<void>): Promise<void> => {
-    const done = last.then(() => healer.write(change))
+    const done = last.then(() => reopener.write(change))
     last = done.catch(() => undefined)
     return done
   }

@@ -48,7 +48,7 @@ export function isParentCycleReason(reason: string | null): boolean {
 }
 
 /** Returns a reason to reject a parent that would form a cycle. Of two such nodes, the smaller id stays the parent. */
-export function parentRejectionOf(
+export function parentCycleReasonOf(
   scheduler: Scheduler,
   selfId: string,
   parent: { readonly peerId: string; readonly name: string },

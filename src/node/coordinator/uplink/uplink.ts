@@ -27,7 +27,7 @@ import {
   DESCENDANT_REPORT_DELAY_MS,
   PARENT_LOSS_TIMEOUT_MS,
   isParentCycleReason,
-  parentRejectionOf,
+  parentCycleReasonOf,
   UplinkSession,
 } from './uplink-session.ts'
 
@@ -160,7 +160,7 @@ export class Uplink implements AsyncDisposable {
     const { scheduler, self, apply, log } = this.#deps
     const { peerId } = self()
     const { name } = link.remote.record
-    const refusal = parentRejectionOf(scheduler, peerId, { peerId: link.peerId, name })
+    const refusal = parentCycleReasonOf(scheduler, peerId, { peerId: link.peerId, name })
     if (refusal !== undefined) {
       link.close(refusal)
       apply({ type: 'uplink-down', isRing: true })

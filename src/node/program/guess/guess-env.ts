@@ -121,7 +121,7 @@ async function guess(
       declared,
       custom,
       environments: [...userland.environments, ...images],
-      isSecure: executor?.controls.isSecure ?? false,
+      isSecure: executor?.cgroupSupport.isSecure ?? false,
       noWalls: noSandboxNotice(sandbox) ?? noImagesNotice(sandbox, config.data),
       vms: config.vm.isWanted ? vms : [],
     })

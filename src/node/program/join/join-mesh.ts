@@ -48,7 +48,7 @@ export async function joinMesh(
   await using host = await openLibp2pHost(deps, {
     privateKeySeed: identity.seed,
     listen: [],
-    greeter: joiner,
+    handshakeHandler: joiner,
     connectionsMax: 16,
   })
   const addresses = token.places.flatMap(multiaddrOf)

@@ -1,7 +1,7 @@
 /** Formats the measurements and proposals of `mesh-node calibrate` for an 80-column terminal. */
 import { formatSize } from '../../../base/units.ts'
 import { JOB_KINDS, type JobKindName } from './job-kinds.ts'
-import type { Machine, MachineMeasurements } from './machine.ts'
+import type { SetupMachine, MachineMeasurements } from './machine.ts'
 import { isDerivationAdvice, type ProposedSetting } from './proposals/proposal.ts'
 import { formatSpeedup } from './proposals/propose-worker.ts'
 import type { MeasuredMachine } from './measure/take-measurements.ts'
@@ -46,7 +46,7 @@ const line = (label: string, text: string): string[] => {
 const bracket = (text: string | undefined): string => (text === undefined ? '' : ` (${text})`)
 
 function processorText(
-  { cpus, cpuLimit }: Machine,
+  { cpus, cpuLimit }: SetupMachine,
   { speed, scaling, busyCpus }: MachineMeasurements,
 ): string {
   const curve = scaling
@@ -61,7 +61,7 @@ function processorText(
   ].join('; ')
 }
 
-function diskText({ disk }: Machine, { disk: speed }: MachineMeasurements): string {
+function diskText({ disk }: SetupMachine, { disk: speed }: MachineMeasurements): string {
   const rate = (bytes: number): string => `${formatSize(bytes)}/s`
   const cached = speed.isReadCached ? ' (out of the cache)' : ''
   return [
@@ -71,7 +71,7 @@ function diskText({ disk }: Machine, { disk: speed }: MachineMeasurements): stri
   ].join('; ')
 }
 
-function startText({ walls }: Machine, { starts }: MachineMeasurements): string {
+function startText({ walls }: SetupMachine, { starts }: MachineMeasurements): string {
   const texts = starts.map(({ isolation, ms, error }) =>
     ms === undefined ? `${isolation} fails: ${error ?? ''}` : `${isolation} starts in ${ms} ms`,
   )

@@ -12,7 +12,7 @@ export interface Disk {
   readonly isOwn: boolean
 }
 
-export interface Machine {
+export interface SetupMachine {
   /** Number of CPUs available to this process. */
   readonly cpus: number
   /** Description of the limit that makes `cpus` lower than the machine's total, if any. */

@@ -8,7 +8,7 @@ import { probeCpuCount, probeMemoryBytes } from '../../../../build/probe/limits.
 import { probeSystems } from '../../../../build/probe/systems.ts'
 import { findVmPrerequisites } from '../../../../build/probe/vm-prerequisites.ts'
 import { diskSpace } from '../../../../io/fs/disk-space.ts'
-import type { Disk, Machine } from '../machine.ts'
+import type { Disk, SetupMachine } from '../machine.ts'
 import { findWorkstationSigns } from './workstation-signs.ts'
 
 /** Collects the machine's properties. `directory` is the data directory, which need not exist. */
@@ -20,7 +20,7 @@ export async function inspectMachine(
     /** Path under which the host's state is read; `/` except in a container. */
     readonly machineRoot: string
   },
-): Promise<Machine> {
+): Promise<SetupMachine> {
   const [cpus, memory] = [probeCpuCount(), probeMemoryBytes()]
   const [{ signs, hasBattery }, systems, disk, [vmParts]] = await Promise.all([
     findWorkstationSigns(options.machineRoot),

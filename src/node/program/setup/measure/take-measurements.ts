@@ -12,13 +12,13 @@ import { measureCpuSpeed } from '../../../../build/host/measure-speed.ts'
 import { removeTree } from '../../../../files/threads/remove-job.ts'
 import { measureBusyCpus } from './busy-cpus.ts'
 import { inspectMachine, nearestDirectory } from './inspect-machine.ts'
-import type { Machine, MachineMeasurements } from '../machine.ts'
+import type { SetupMachine, MachineMeasurements } from '../machine.ts'
 import { measureDisk } from './measure-disk.ts'
 import { measureScaling } from './measure-scaling.ts'
 import { measureBuildStartup } from './measure-starts.ts'
 
 export interface MeasuredMachine {
-  readonly machine: Machine
+  readonly machine: SetupMachine
   readonly measured: MachineMeasurements
 }
 

@@ -1,6 +1,6 @@
 /** Proposes the store's quota and the disk space to keep free. */
 import { formatSize } from '../../../../base/units.ts'
-import type { Disk, Machine } from '../machine.ts'
+import type { Disk, SetupMachine } from '../machine.ts'
 import { GIB, roundSize, type ProposedSetting } from './proposal.ts'
 
 /** The store's default free space floor (see store/retention/space.ts). */
@@ -18,7 +18,7 @@ const OWNER_PART = 0.4
 export const defaultFreeBytesOf = ({ totalBytes }: Disk): number =>
   Math.min(Math.max(totalBytes * FLOOR_SHARE, FLOOR_BYTES), totalBytes * FLOOR_SHARE_MAX)
 
-export function proposeStore({ disk, ownerSigns }: Machine): ProposedSetting[] {
+export function proposeStore({ disk, ownerSigns }: SetupMachine): ProposedSetting[] {
   const hasOwner = ownerSigns.length > 0
   const usual = defaultFreeBytesOf(disk)
   const wanted = hasOwner

@@ -1,7 +1,7 @@
 /** Proposes a worker's CPUs, memory, policy and isolation, and the resources that its typical job should request. */
 import { formatSize, plural } from '../../../../base/units.ts'
 import { JOB_KINDS } from '../job-kinds.ts'
-import type { WizardAnswers, Machine, MachineMeasurements } from '../machine.ts'
+import type { WizardAnswers, SetupMachine, MachineMeasurements } from '../machine.ts'
 import { GIB, MIB, roundSize, type ProposedSetting } from './proposal.ts'
 
 /** Fraction of memory reserved for the OS on a dedicated machine. */
@@ -24,7 +24,7 @@ const BUSY_CPUS_SHOWN = 0.1
 const OWNER_CPUS_SHARE = 0.25
 
 export function proposeWorker(
-  machine: Machine,
+  machine: SetupMachine,
   measured: MachineMeasurements | undefined,
   answers: WizardAnswers,
 ): ProposedSetting[] {
@@ -47,7 +47,7 @@ export function proposeWorker(
 }
 
 function proposeMemory(
-  { memoryBytes, memoryLimit }: Machine,
+  { memoryBytes, memoryLimit }: SetupMachine,
   hasOwner: boolean,
 ): { readonly bytes: number; readonly proposal: ProposedSetting } {
   const wanted = hasOwner
@@ -67,7 +67,7 @@ function proposeMemory(
 }
 
 function proposeCpus(
-  { cpus, cpuLimit }: Machine,
+  { cpus, cpuLimit }: SetupMachine,
   measured: MachineMeasurements | undefined,
   answers: WizardAnswers & { readonly memoryBytes: number },
 ): ProposedSetting {
@@ -103,7 +103,7 @@ const isBusy = (cpus: number, measured: MachineMeasurements | undefined): boolea
 
 export const formatSpeedup = (count: number): string => String(Math.round(count * 10) / 10)
 
-function proposeIsolation({ walls: { method, reasons } }: Machine): ProposedSetting {
+function proposeIsolation({ walls: { method, reasons } }: SetupMachine): ProposedSetting {
   return {
     setting: 'worker.isolation',
     value: 'auto',
@@ -115,7 +115,7 @@ function proposeIsolation({ walls: { method, reasons } }: Machine): ProposedSett
 }
 
 function proposePolicy(
-  { cpus, ownerSigns, cpuLimit }: Machine,
+  { cpus, ownerSigns, cpuLimit }: SetupMachine,
   measured: MachineMeasurements | undefined,
 ): ProposedSetting {
   const propose = (value: string, reason: string): ProposedSetting => ({
@@ -143,7 +143,7 @@ function proposePolicy(
   )
 }
 
-function proposeOwnerCpus({ cpus }: Machine): ProposedSetting {
+function proposeOwnerCpus({ cpus }: SetupMachine): ProposedSetting {
   const value = Math.floor(cpus * OWNER_CPUS_SHARE)
   return {
     setting: 'worker.owner.cpus',

@@ -3,7 +3,7 @@
  * Each proposal has a reason for the user; settings that the user has chosen are skipped.
  */
 import { ROLES, type Role } from '../../../../wire/trust/roles.ts'
-import type { WizardAnswers, Machine, MachineMeasurements } from '../machine.ts'
+import type { WizardAnswers, SetupMachine, MachineMeasurements } from '../machine.ts'
 import { GIB, type ProposedSetting } from './proposal.ts'
 import { proposeConnection } from './propose-connection.ts'
 import { defaultFreeBytesOf, proposeStore } from './propose-store.ts'
@@ -14,7 +14,7 @@ const STORE_BYTES_MIN = 10 * GIB
 
 /** Returns the proposals in configuration file order, followed by the `needs.*` advice for derivations. */
 export function proposeSettings(
-  machine: Machine,
+  machine: SetupMachine,
   measured: MachineMeasurements | undefined,
   answers: WizardAnswers,
 ): ProposedSetting[] {
@@ -33,7 +33,10 @@ const SECTIONS = ['node', 'worker', 'worker.owner', 'store', 'http', 'needs']
 const rank = ({ setting }: ProposedSetting): number =>
   SECTIONS.indexOf(setting.slice(0, setting.lastIndexOf('.')))
 
-function proposeRoles({ disk, hasBattery }: Machine, { place }: WizardAnswers): ProposedSetting {
+function proposeRoles(
+  { disk, hasBattery }: SetupMachine,
+  { place }: WizardAnswers,
+): ProposedSetting {
   const roles = (wanted: readonly Role[], reason: string): ProposedSetting => ({
     setting: 'node.roles',
     value: ROLES.filter((role) => wanted.includes(role)),

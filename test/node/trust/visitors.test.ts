@@ -1,4 +1,4 @@
-/** The names and claims by which guests of the dashboard are recognized. */
+/** The names and claims by which visitors of the dashboard are recognized. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { oidcRulesOf, OidcSettings } from '../../../src/node/config/oidc-settings.ts'
@@ -7,16 +7,16 @@ import {
   mergeClaims,
   personOf,
 } from '../../../src/node/coordinator/caches/oidc-rules.ts'
-import { isGuestOf } from '../../../src/node/trust/guests.ts'
+import { isVisitorOf } from '../../../src/node/trust/visitors.ts'
 
-test('guests: only a root can name a guest, and a CI subject cannot pose as one', () => {
-  assert(isGuestOf({ name: 'r', roles: ['root'] }, 'r/login:team/ann'))
-  assert(isGuestOf({ name: 'r', roles: ['root'] }, 'r/vm:login:team/ann'))
-  assert(!isGuestOf({ name: 'r', roles: ['relay'] }, 'r/login:team/ann'))
-  assert(!isGuestOf({ name: 'r', roles: ['root'] }, 'r/oidc:ci/login:team/ann'))
+test('visitors: only a root can name a visitor, and a CI subject cannot pose as one', () => {
+  assert(isVisitorOf({ name: 'r', roles: ['root'] }, 'r/login:team/ann'))
+  assert(isVisitorOf({ name: 'r', roles: ['root'] }, 'r/vm:login:team/ann'))
+  assert(!isVisitorOf({ name: 'r', roles: ['relay'] }, 'r/login:team/ann'))
+  assert(!isVisitorOf({ name: 'r', roles: ['root'] }, 'r/oidc:ci/login:team/ann'))
 })
 
-test('guests: email_verified counts only for its own address, and names stay distinct', () => {
+test('visitors: email_verified counts only for its own address, and names stay distinct', () => {
   const token = { sub: '1', email: 'ann@example.com' }
   const person = (email: string): string =>
     personOf(mergeClaims(token, { email, email_verified: true }))
@@ -26,7 +26,7 @@ test('guests: email_verified counts only for its own address, and names stay dis
   assert.notEqual(personOf({ sub: 'a/b' }), personOf({ sub: 'a\nb' }))
 })
 
-test('guests: a rule for CI admits nobody, but its isolation applies', () => {
+test('visitors: a rule for CI admits nobody, but its isolation applies', () => {
   const common = { issuer: 'https://sso.example', audience: 'mesh', claims: { sub: '1' } }
   const claims = { iss: common.issuer, aud: 'mesh', sub: '1' }
   const rules = oidcRulesOf(
@@ -44,7 +44,7 @@ test('guests: a rule for CI admits nobody, but its isolation applies', () => {
   })
 })
 
-test('guests: a wildcard address admits no private Google account', () => {
+test('visitors: a wildcard address admits no private Google account', () => {
   const issuer = 'https://accounts.google.com'
   const patterns = ['*@example.com', 'bob@example.org', '*@ci.iam.gserviceaccount.com']
   const rules = oidcRulesOf(

@@ -11,10 +11,10 @@ import type { LocalBuildCpuPool } from './local-build-cpus.ts'
 import type { PolicyController } from './policy-controller.ts'
 
 export interface WorkerCpuDividerDeps {
-  readonly keeper: Pick<PolicyController, 'decision' | 'note'>
-  readonly takers: LocalBuildCpuPool
+  readonly policyController: Pick<PolicyController, 'decision' | 'note'>
+  readonly cpuPool: LocalBuildCpuPool
   readonly capacity: () => Resources
-  readonly worker: Pick<Worker, 'setSlots' | 'buildCount'>
+  readonly worker: Pick<Worker, 'setCpuLimit' | 'buildCount'>
   readonly onChange: () => void
 }
 
@@ -25,7 +25,7 @@ export class WorkerCpuDivider {
 
   constructor(deps: WorkerCpuDividerDeps) {
     this.#deps = deps
-    deps.takers.follow(() => this.#divide())
+    deps.cpuPool.follow(() => this.#divide())
     this.refresh()
   }
 
@@ -41,37 +41,37 @@ export class WorkerCpuDivider {
 
   /** Human-readable explanation of `offered`. */
   get note(): SharingPolicyWire {
-    const { keeper, takers } = this.#deps
-    const { note } = keeper
-    if (takers.taken === 0) return note
-    const reason = `${note.reason}; local builds have ${takers.taken}`
+    const { policyController, cpuPool } = this.#deps
+    const { note } = policyController
+    if (cpuPool.taken === 0) return note
+    const reason = `${note.reason}; local builds have ${cpuPool.taken}`
     return { ...note, cpus: this.#left, reason: reason.slice(0, 512).toWellFormed() }
   }
 
   /** Redistributes the CPUs. Call after each policy decision, and when a mesh build starts or ends. */
   refresh(): void {
-    const { keeper, takers, worker } = this.#deps
-    takers.setPool(this.#whole, Math.min(worker.buildCount, keeper.decision.cpus))
+    const { policyController, cpuPool, worker } = this.#deps
+    cpuPool.setPool(this.#whole, Math.min(worker.buildCount, policyController.decision.cpus))
     this.#divide()
   }
 
   /** Total CPUs for local and mesh builds. */
   get #whole(): number {
-    const { decision } = this.#deps.keeper
+    const { decision } = this.#deps.policyController
     return decision.cause === 'person' ? decision.cpus : this.#deps.capacity().cpus
   }
 
   get #left(): number {
-    const free = Math.max(0, this.#whole - this.#deps.takers.taken)
-    return Math.min(this.#deps.keeper.decision.cpus, free)
+    const free = Math.max(0, this.#whole - this.#deps.cpuPool.taken)
+    return Math.min(this.#deps.policyController.decision.cpus, free)
   }
 
   #divide(): void {
-    const { keeper, capacity, worker, onChange } = this.#deps
-    const { memoryBytes } = keeper.decision
+    const { policyController, capacity, worker, onChange } = this.#deps
+    const { memoryBytes } = policyController.decision
     const cpus = this.#left
     // If all CPUs are available, set no limit, so that only the scheduler's allotments apply.
-    worker.setSlots(cpus >= capacity().cpus ? undefined : cpus)
+    worker.setCpuLimit(cpus >= capacity().cpus ? undefined : cpus)
     const before = this.#limit
     if (before?.cpus === cpus && before.memoryBytes === memoryBytes) return
     this.#limit = { cpus, memoryBytes }

@@ -5,7 +5,7 @@ import type {
   JobCpuOverrideView,
   NodeCpuOverrideView,
   CpuOverridesView,
-} from '../../wire/machines/slots.ts'
+} from '../../wire/machines/cpu-overrides.ts'
 import { shellQuoteIfNeeded } from './operator-views.ts'
 import { formatPointInTime } from '../../client/options/moment.ts'
 import { formatAge, type ViewOptions } from './query-views.ts'

@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import { isStepUnfinished } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
-import { cpuOverridesView } from '../../../scheduler/explain/slots-view.ts'
+import { cpuOverridesView } from '../../../scheduler/explain/cpu-overrides-view.ts'
 import { jobView } from '../../../scheduler/explain/views.ts'
 import type { JobView } from '../../../wire/api/api.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
@@ -10,7 +10,7 @@ import {
   JobCpuOverrideRequest,
   NodeCpuOverrideRequest,
   type CpuOverridesView,
-} from '../../../wire/machines/slots.ts'
+} from '../../../wire/machines/cpu-overrides.ts'
 import { NODE_CPU_OVERRIDES_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { normalizeSelector } from './operator-api.ts'
@@ -78,10 +78,10 @@ export class CpuOverrideApi {
   /** Throws MESH0604 if the override to clear was set with a different selector. */
   #checkSet(selector: string): void {
     const { scheduler } = this.#driver
-    if (scheduler.slots.active().some((order) => order.selector === selector)) return
+    if (scheduler.cpuOverrides.active().some((order) => order.selector === selector)) return
     const terms = parseSelector(selector)
     for (const node of scheduler.nodes.values()) {
-      const other = isSelected(terms, node) ? scheduler.slots.of(node) : undefined
+      const other = isSelected(terms, node) ? scheduler.cpuOverrides.of(node) : undefined
       if (other === undefined) continue
       const { name } = node.record
       throw new MeshError(

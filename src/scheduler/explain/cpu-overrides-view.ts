@@ -1,5 +1,5 @@
 /** API view of the CPU count overrides that users have set on nodes and jobs. */
-import type { CpuOverridesView } from '../../wire/machines/slots.ts'
+import type { CpuOverridesView } from '../../wire/machines/cpu-overrides.ts'
 import type { EventTime } from '../state/events.ts'
 import { isStepUnfinished, isAttemptLive } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
@@ -15,23 +15,23 @@ const JOBS_NAMED_MAX = 1_000
 /** Lists all overrides, or only those for `selector`. O(nodes * overrides + steps). */
 export function cpuOverridesView(
   scheduler: ReadonlyScheduler,
-  moment: EventTime,
+  eventTime: EventTime,
   selector?: string,
 ): CpuOverridesView {
-  const orders = scheduler.slots
+  const orders = scheduler.cpuOverrides
     .active()
     .filter((order) => selector === undefined || order.selector === selector)
   return {
     nodes: orders.map((order) => ({
       selector: order.selector,
-      ...nodeCpuOverrideView(order, moment),
-      nodes: nodesSelected(scheduler, order.selector).map(slotsOf),
+      ...nodeCpuOverrideView(order, eventTime),
+      nodes: nodesSelected(scheduler, order.selector).map(cpusOf),
     })),
     jobs: selector === undefined ? jobsOf(scheduler) : [],
   }
 }
 
-function slotsOf(node: NodeEntry): CpuOverridesView['nodes'][number]['nodes'][number] {
+function cpusOf(node: NodeEntry): CpuOverridesView['nodes'][number]['nodes'][number] {
   const { total, busy } = subtreeCpuCounts(node)
   const { record, peerId, state } = node
   return { name: record.name, peerId, state, cpus: total, busy }

@@ -8,7 +8,7 @@ import { PeerId, text } from '../core/names.ts'
 /** Maximum CPU count of an override. */
 export const CPU_OVERRIDE_MAX = 4096
 /** Maximum duration of a temporary node override. */
-const SLOTS_MS_MAX = 365 * 24 * 3600 * 1000
+const OVERRIDE_MS_MAX = 365 * 24 * 3600 * 1000
 
 const iso = z.string()
 const count = z.int().min(0)
@@ -18,7 +18,7 @@ export const NodeCpuOverrideRequest = z.object({
   /** CPUs to offer to builds; null removes the override. */
   cpus: count.max(CPU_OVERRIDE_MAX).nullable(),
   /** Duration of the override; null means indefinite. */
-  forMs: z.int().min(1).max(SLOTS_MS_MAX).nullable().default(null),
+  forMs: z.int().min(1).max(OVERRIDE_MS_MAX).nullable().default(null),
   reason: text(512).default(''),
 })
 export type NodeCpuOverrideRequest = z.infer<typeof NodeCpuOverrideRequest>

@@ -43,7 +43,7 @@ export class SchedulerContext {
   readonly takesChildren: boolean
   /** End of the grace period in which nodes may reconnect after a restart. */
   recoveringUntilMs = 0
-  moment: EventTime = { nowMs: 0, wallMs: 0, ownBlobBytes: 0 }
+  eventTime: EventTime = { nowMs: 0, wallMs: 0, ownBlobBytes: 0 }
   /** Event counter. State changes only during events, so caches use it as a version. */
   turn = 0
   /** Journal records and explicit effects of the current event, in order. */
@@ -68,12 +68,12 @@ export class SchedulerContext {
 
   /** Whether this node is in its grace period after a restart. */
   get hasJustRestarted(): boolean {
-    return this.moment.nowMs < this.recoveringUntilMs
+    return this.eventTime.nowMs < this.recoveringUntilMs
   }
 
   /** Whether nodes may still be reconnecting after a restart of this node or of a relay. */
   get isRecovering(): boolean {
-    const { nowMs } = this.moment
+    const { nowMs } = this.eventTime
     if (this.hasJustRestarted) return true
     for (const { connected, recoveringUntilMs, bundle, environments } of this.nodes.values())
       if (
@@ -87,7 +87,7 @@ export class SchedulerContext {
 
   /** Whether the node is connected, or disconnected less than RETURN_MS ago. */
   isHere({ connected, disconnectedAtMs }: NodeEntry): boolean {
-    return connected || this.moment.nowMs - disconnectedAtMs < RETURN_MS
+    return connected || this.eventTime.nowMs - disconnectedAtMs < RETURN_MS
   }
 
   /** Whether a relay has just disconnected, so that its subtree's capabilities are temporarily unknown. */
@@ -97,20 +97,20 @@ export class SchedulerContext {
       .some((node) => node.bundle !== undefined && !node.connected && this.isHere(node))
   }
 
-  begin(moment: EventTime): void {
+  begin(eventTime: EventTime): void {
     this.#effects = []
     // Clearing a set allocates a new table, also for an empty one.
     if (this.#steps.size > 0) this.#steps.clear()
     if (this.#requests.size > 0) this.#requests.clear()
     if (this.#told.size > 0) this.#told.clear()
     this.#isParentTold = false
-    this.moment = moment
+    this.eventTime = eventTime
     this.turn += 1
   }
 
   /** Moves the time forward without an event, so that the remaining time of leases is correct. */
   passTo(nowMs: number): void {
-    if (nowMs > this.moment.nowMs) this.moment = { ...this.moment, nowMs }
+    if (nowMs > this.eventTime.nowMs) this.eventTime = { ...this.eventTime, nowMs }
   }
 
   recordOf(peerId: string): PeerRecord | undefined {
