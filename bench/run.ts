@@ -4,24 +4,28 @@
  * that knows more seeds or larger sizes takes them, and its results go to SUBJECT.long.json.
  * With `BENCH_CASES`, the figures of the other cases stay in that file.
  */
-import { readdirSync } from 'node:fs'
+import { globSync } from 'node:fs'
+import { basename } from 'node:path'
 import { messageOf } from '../src/base/errors.ts'
 import { interruptSignal } from '../scripts/cluster.ts'
 import { circumstances, printTable, withEarlier, writeResults } from './report.ts'
 import { CASES, type Subject } from './subject.ts'
 
 const SUFFIX = '.bench.ts'
+const FILES = new Map(
+  globSync(`*/*${SUFFIX}`, { cwd: import.meta.dirname }).map((file) => [
+    basename(file, SUFFIX),
+    file,
+  ]),
+)
 
 async function loadSubject(name: string): Promise<Subject> {
-  const module: { subject: Subject } = await import(`./${name}${SUFFIX}`)
+  const module: { subject: Subject } = await import(`./${FILES.get(name)}`)
   return module.subject
 }
 
 async function main(): Promise<number> {
-  const known = readdirSync(import.meta.dirname)
-    .filter((file) => file.endsWith(SUFFIX))
-    .map((file) => file.slice(0, -SUFFIX.length))
-    .toSorted()
+  const known = [...FILES.keys()].toSorted()
   const scale = process.argv.includes('--long') ? 'long' : 'quick'
   const asked = process.argv.slice(2).filter((argument) => argument !== '--long')
   const unknown = asked.filter((name) => !known.includes(name))

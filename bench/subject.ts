@@ -1,4 +1,4 @@
-/** Types and helpers for benchmarks. Each `bench/<subject>.bench.ts` exports a `subject`. */
+/** Types and helpers for benchmarks. Each `bench/<folder>/<subject>.bench.ts` exports a `subject`. */
 
 export interface Figure {
   readonly value: number

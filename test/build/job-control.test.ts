@@ -18,7 +18,7 @@ import {
 
 /**
  * Number of finished jobs within which parallelism must drop from 6 to 2. The real figure depends on machine load
- * (bench/jobs.bench.ts); a tool that never lost tokens would run all 2000 jobs.
+ * (bench/jobs/jobs.bench.ts); a tool that never lost tokens would run all 2000 jobs.
  */
 const ENDS_MAX = 400
 const SHOW =

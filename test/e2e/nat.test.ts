@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'
-import { fetchInto } from '../../bench/daemon-api.ts'
+import { fetchInto } from '../../bench/support/daemon-api.ts'
 import type { Lan } from '../../scripts/lan.ts'
 import { messageOf } from '../../src/base/errors.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'

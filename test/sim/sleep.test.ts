@@ -1,8 +1,8 @@
 /** Tests automatic machine sleep under random loads: every job is built, and no machine flaps. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { independentTasks, submitAt } from '../../bench/farm/job-stream.ts'
-import { BOOT_MS, POLICY, SleepingFarm } from '../../bench/farm/sleeping-farm.ts'
+import { independentTasks, submitAt } from '../../bench/scheduler/farm/job-stream.ts'
+import { BOOT_MS, POLICY, SleepingFarm } from '../../bench/scheduler/farm/sleeping-farm.ts'
 import { breathe } from '../../bench/subject.ts'
 import { Dice } from './dice.ts'
 

@@ -1,7 +1,7 @@
 /** Tests the dashboard with 500 machines and 6,000 jobs. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { PullingNode } from '../../bench/farm/pulling-nodes.ts'
+import { PullingNode } from '../../bench/scheduler/farm/pulling-nodes.ts'
 import { derivation } from '../scheduler/samples.ts'
 import { lacks } from '../support/needs.ts'
 import { openBigMesh } from './big-mesh.ts'

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Locator, Page } from 'playwright-core'
-import { PullingNode } from '../../bench/farm/pulling-nodes.ts'
+import { PullingNode } from '../../bench/scheduler/farm/pulling-nodes.ts'
 import { until } from '../../scripts/cluster.ts'
 import { derivedId } from '../../src/base/random.ts'
 import { fetchJobs } from '../../src/client/api/resolve-job.ts'

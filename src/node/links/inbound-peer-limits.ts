@@ -26,7 +26,7 @@ export const DELAYED_CONNECTIONS_MAX = 1_000
 const CONNECTIONS_PER_PEER_MAX = 8
 /** Main thread time budget per peer, in milliseconds: 10% of the thread, with a burst of one second. */
 const PEER_SHARE = { perSecond: 100, burst: 1_000 }
-/** Extra time budget for each job that a peer finishes; three times the measured cost (bench/noop.bench.ts). */
+/** Extra time budget for each job that a peer finishes; three times the measured cost (bench/jobs/noop.bench.ts). */
 const MS_PER_JOB = 10
 /** CPU cost of receiving a byte. Measured with 256 KiB frames: 1.3 to 1.6 ms/MiB. */
 const MS_PER_BYTE = 1.5 / 2 ** 20

@@ -1,7 +1,7 @@
 /** The coordinator's timeline of attempts and its load history. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { PullingNode } from '../../../bench/farm/pulling-nodes.ts'
+import { PullingNode } from '../../../bench/scheduler/farm/pulling-nodes.ts'
 import { LoadHistory } from '../../../src/node/coordinator/driver/history.ts'
 import {
   Timeline,
