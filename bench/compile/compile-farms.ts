@@ -127,18 +127,6 @@ export async function startDistcc({ cpus = 1, hosts: link }: Layout = {}): Promi
   }
 }
 
-/** The same servers in pump mode, in which they also run the preprocessor. */
-export const withPump = (distcc: Farm): Farm => ({
-  ...distcc,
-  env: {
-    ...distcc.env,
-    DISTCC_HOSTS: DISTCC_PORTS.map((port) => `127.0.0.1:${port}/1,cpp,lzo`).join(' '),
-    // Pump mode gives up on some sources, and then preprocesses them locally.
-    DISTCC_FALLBACK: '1',
-  },
-  within: ['distcc-pump'],
-})
-
 /** Starts an icecc farm in network namespaces, because its daemons broadcast. Returns undefined without icecc or root. */
 export async function startIcecc(): Promise<(Farm & AsyncDisposable) | undefined> {
   if (spawnSync('icecc', ['--version']).status !== 0 || process.getuid?.() !== 0) return undefined

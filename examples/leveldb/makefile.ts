@@ -18,7 +18,7 @@ export TMPDIR := $(CURDIR)/tmp
 `
 
 /** `directory` must not exist, or be empty. `make run` is the last step; its result is `out/run`. */
-export async function writeMakefile(directory: string): Promise<void> {
+async function writeMakefile(directory: string): Promise<void> {
   const sources = sourcesDirectory()
   await mkdir(join(directory, 'out'), { recursive: true })
   await mkdir(join(directory, 'tmp'))
