@@ -141,12 +141,14 @@ async function measureTimes(site: Site): Promise<Figures> {
 
   const again = await secondsOf(async () => assert.equal((await submit('clean')).jobs.built, 0))
   const aptSeconds = await secondsOf(() => shell(`${GENERATE} >graph.json`))
-  const patched = await jobs((await submit('patched', { PATCHES })).request, '--state', 'done')
-  assert.deepEqual(patched.map(({ name }) => name).toSorted(), [
-    'dbskkd-cdb',
-    'repository',
-    'tinycdb',
-  ])
+  const patched = await jobs((await submit('patched', { PATCHES })).request)
+  assert.deepEqual(
+    patched
+      .filter(({ cached }) => !cached)
+      .map(({ name }) => name)
+      .toSorted(),
+    ['dbskkd-cdb', 'repository', 'tinycdb'],
+  )
 
   const { sources, derivation } = Generated.parse(
     JSON.parse(readFileSync(join(directory, 'graph.json'), 'utf8')),
