@@ -1,7 +1,7 @@
 /**
  * A pair of in-memory frame channels with real limits and backpressure.
  *
- * They pass the same test suite as libp2p streams (test/node/frame-stream.test.ts).
+ * They pass the same test suite as libp2p streams (test/node/links/frame-stream.test.ts).
  */
 import type { FrameChannel } from '../../src/wire/codec/frame-channel.ts'
 

@@ -1,0 +1,117 @@
+/** `mesh run` leaves the working directory as the command would have left it, and gives it the variables of its user. */
+import assert from 'node:assert/strict'
+import { once } from 'node:events'
+import { existsSync, lstatSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
+import { basename, join } from 'node:path'
+import { test } from 'node:test'
+import { FakeDaemon } from '../fake-daemon.ts'
+import { Workplace } from '../mesh-process.ts'
+
+const read = (place: Workplace, path: string): string =>
+  readFileSync(join(place.directory, path), 'utf8')
+
+test('run: a path can be both input and output, and a missing -i gets a hint', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  for (const line of ['old', 'new'])
+    await place.mesh('run', '-i', 'log', '-o', 'log', '--', 'sh', '-c', `echo ${line} >> log`)
+  assert.equal(read(place, 'log'), 'old\nnew\n')
+  const { stderr } = await place.mesh('run', '-o', 'log', '--', 'sed', '-i', '1d', 'log')
+  assert.match(stderr, /log is an output, and so was not sent: mesh run -i 'log' -o 'log' -- sed/)
+  assert.equal(read(place, 'log'), 'old\nnew\n')
+  const other = await place.mesh('run', '-o', 'log', '--', 'cp', 'log_book', 'log')
+  assert.doesNotMatch(other.stderr, /is an output/)
+})
+
+test('run: files the command did not change keep local edits, and changed files keep their mode', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('src/notes', 'old')
+  place.write('src/key', 'old', 0o600)
+  const script = 'echo begun; until [ -e "$0" ]; do sleep 0.05; done; printf new > src/key'
+  const command = ['sh', '-c', script, join(place.directory, 'go')]
+  const { child, ended } = place.start('run', '-i', 'src', '-o', 'src', '--', ...command)
+  assert(child.stdout !== null)
+  await once(child.stdout, 'data')
+  place.write('src/notes', 'edited')
+  place.write('go', '')
+  assert.equal((await ended).code, 0)
+  assert.deepEqual([read(place, 'src/notes'), read(place, 'src/key')], ['edited', 'new'])
+  assert.equal(lstatSync(join(place.directory, 'src/key')).mode & 0o777, 0o600)
+})
+
+test("run: symlinks in an output's parent path are followed, but an output that is a symlink is not", async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  using outside = new Workplace()
+  place.write('real/file', 'precious')
+  const links = { file: 'real/file', near: 'real', far: `../${basename(outside.directory)}` }
+  for (const [name, target] of Object.entries(links))
+    symlinkSync(target, join(place.directory, name))
+  const run = (output: string, script: string) =>
+    place.mesh('run', '-i', '.', '-o', output, '--', 'sh', '-c', script)
+  await run('far/x', 'echo far > far/x')
+  await run('file', 'rm file; echo own > file')
+  assert.deepEqual([read(outside, 'x'), read(place, 'file')], ['far\n', 'own\n'])
+  const replaced = await run('near', 'rm near; mkdir near; echo other > near/file')
+  assert.match(replaced.stderr, /MESH0209/)
+  const same = await run('near', 'ln -sfn real near')
+  assert.equal(same.code, 0)
+  assert.match(same.stderr, /^mesh: near is a link, as before: what it leads to comes back only/)
+  assert.equal(read(place, 'real/file'), 'precious')
+})
+
+test('run: outputs may be nested, repeated, start with a dash or pass through a symlink', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('real/old', '')
+  symlinkSync('real', join(place.directory, 'link'))
+  const outputs = ['e/x', 'e', 'q', 'q', './-x', 'link/o'].flatMap((path) => ['-o', path])
+  const command = ['touch', 'e/x', 'e/y', 'q', './-x', 'link/o']
+  const { code, stderr } = await place.mesh('run', ...outputs, '--', ...command)
+  assert.deepEqual([code, stderr], [0, ''])
+  const namesIn = (path: string) => readdirSync(join(place.directory, path)).toSorted()
+  assert.deepEqual(
+    [namesIn('e'), namesIn('real')],
+    [
+      ['x', 'y'],
+      ['o', 'old'],
+    ],
+  )
+  assert(['q', '-x'].every((path) => existsSync(join(place.directory, path))))
+  const all = await place.mesh('run', '-o', '.', '--', 'true')
+  assert.match(all.stderr, /MESH0002.*the working directory cannot be an output/)
+})
+
+test('run: a symlink inside an output directory is not written through', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('dist/old', '')
+  place.write('other/file', 'mine')
+  symlinkSync('../other', join(place.directory, 'dist/link'))
+  const script = 'mkdir -p dist/link; echo theirs > dist/link/file'
+  const { stderr } = await place.mesh('run', '-o', 'dist', '--', 'sh', '-c', script)
+  assert.match(stderr, /MESH0209/)
+  assert.equal(read(place, 'other/file'), 'mine')
+})
+
+test('run: a named symlink is sent as its target, and path-like arguments are left alone', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('s', 'a\n')
+  symlinkSync('s', join(place.directory, 'link'))
+  const { stdout, stderr } = await place.mesh('run', '--', 'sed', 's/a/b/', 'link')
+  assert.deepEqual([stdout, stderr], ['b\n', ''])
+})
+
+test('run: the command gets each variable as it was given, whatever its name', async () => {
+  await using daemon = await FakeDaemon.start()
+  using place = new Workplace({ MESH_SOCKET: daemon.socket })
+  place.write('in', '')
+  const names = ['count', 'made', 'since', 'path', 'out', 'inputs', 'PATH']
+  const { stdout, stderr } = await place.mesh(
+    ...['run', '-i', 'in', '-o', 'in', ...names.flatMap((name) => ['--env', `${name}=/${name}`])],
+    ...['--', '/usr/bin/printenv', ...names],
+  )
+  assert.deepEqual([stdout, stderr], [names.map((name) => `/${name}\n`).join(''), ''])
+})
