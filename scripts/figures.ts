@@ -4,11 +4,6 @@ import { join } from 'node:path'
 import { readFigures } from '../bench/report.ts'
 import type { Figure } from '../bench/subject.ts'
 
-/** Units of results that are written as a ratio. */
-const TIMES = /^x\b/
-const MISSED = ', **missed**'
-/** Factors to milliseconds and bytes, for targets that have another unit than their figure. */
-const SCALES: Readonly<Record<string, number>> = { s: 1_000, kB: 1_000 }
 const SUMMARY = /(<!-- npm run figures -->).*(<!-- end of figures -->)/s
 
 /** Fills in the page's tables. The last column of each row names its figure as `subject: name`. */
@@ -18,12 +13,8 @@ export function withFigures(page: string): string {
     .map((line) => {
       const [, subject, name] = /^\| .*\| `([\w.-]+): (.+?)` +\|$/.exec(line) ?? []
       if (subject === undefined || name === undefined) return line
-      const figure = figureOf(subject, name)
-      const cells = line.split('|').slice(1, -1)
-      const [what = '', , , , aim = '', bench = ''] = cells
-      const filled = [what, ...cellsOf(figure), markedTarget(aim, figure), bench].map((cell) =>
-        cell.trim(),
-      )
+      const [, what, peer] = line.split('|').map((cell) => cell.trim())
+      const filled = [what, peer, ...cellsOf(figureOf(subject, name)), `\`${subject}: ${name}\``]
       return `| ${filled.join(' | ')} |`
     })
     .join('\n')
@@ -35,18 +26,15 @@ export function withSummary(readme: string): string {
   const ratio = (subject: string, name: string): string => {
     const { ratio: value } = figureOf(subject, name)
     if (value === undefined) throw new Error(`${subject}: ${name} was measured without its peer`)
-    return value.toFixed(2)
+    return `${value.toFixed(2)} ×`
   }
-  const both = (name: string): string =>
-    `${ratio('large', `linux: ${name}`)} × for Linux, ${ratio('large', `llvm: ${name}`)} × for LLVM`
+  const sharedHits = (project: string): string =>
+    ratio('large', `${project}: shared hits, elapsed (peer: ccache with nginx)`)
   const lines = [
-    '`mesh make` on parts of Linux and LLVM, with new daemons that all share two cores. Above 1 ×, mesh loses:',
-    '',
-    `- **CPU time that stays on the laptop** in a clean build: ${ratio('large', "linux: misses, the laptop's CPU time (peer: distcc)")} × that of distcc for Linux, and ${ratio('large', "llvm: misses, the laptop's CPU time (peer: the preprocessor)")} × that of the preprocessor alone for LLVM.`,
-    `- **A colleague's first build from the shared cache**, against ccache with nginx: ${both('shared hits, elapsed (peer: ccache with nginx)')}.`,
-    `- **A rebuild from the local cache**, against ccache: ${both('local hits, elapsed (peer: ccache)')}.`,
-    '',
-    `With the mesh 30 ms away, one small edited C file takes ${ratio('cc', '30 ms: one edited file, under mesh make (peer: the compiler)')} × the time of plain make, or ${ratio('cc', '30 ms: one edited file, by default (peer: the compiler)')} × with \`mesh cc\` as a prefix. See [figures](docs/figures.md) for the method, the missed targets, and Rust, Bazel and Nix.`,
+    `- **Large C builds gain, if you have spare machines.** A clean kernel build costs the laptop ${ratio('large', "tinyconfig: misses, the laptop's CPU time (peer: ccache)")} the CPU time of a local one. A part of it costs ${ratio('large', "linux: misses, the laptop's CPU time (peer: distcc)")} as much as with distcc.`,
+    `- **cargo gains from the cache and from spare machines.** A cached build of ripgrep takes ${ratio('rust', 'cached (peer: sccache)')} the time of sccache, and a clean one costs the laptop ${ratio('rust', 'cold, CPU time of the developer (peer: cargo alone)')} the CPU time of cargo alone. Without more CPUs it loses: a clean build takes ${ratio('rust', 'cold (peer: cargo alone)')} as long, and one after an edit ${ratio('rust', 'edit of one crate (peer: cargo alone)')}.`,
+    `- **If you only need a C or C++ cache on a LAN, ccache is faster.** A build from a colleague's results takes ${sharedHits('linux')} its time for a part of Linux, and ${sharedHits('llvm')} for a part of LLVM.`,
+    `- **Tiny jobs lose.** One edited C file takes ${ratio('cc', '30 ms: one edited file, under mesh make (peer: the compiler)')} the time of plain make with the mesh 30 ms away, and an empty Bazel action ${ratio('bazel', 'an action, each (peer: without a mesh)')} that of a local one.`,
   ]
   return readme.replace(SUMMARY, `$1\n\n${lines.join('\n')}\n\n$2`)
 }
@@ -57,34 +45,14 @@ function figureOf(subject: string, name: string): Figure {
   return figure
 }
 
-/** Marks a target such as `≤ 2 s` if the figure misses it. A target without a comparison is an ideal, and stays unmarked. */
-export function markedTarget(cell: string, { value, unit, peer, ratio }: Figure): string {
-  const target = cell.replace(MISSED, '').trim()
-  const [, comparison, amount = '', targetUnit, more] =
-    /^([≤≥>]) ([\d,.]+)(?: (\S+))?( more)?$/.exec(target) ?? []
-  if (comparison === undefined) return target
-  const isRatio = targetUnit === '×' && !TIMES.test(unit) && ratio !== undefined
-  const measured = isRatio
-    ? ratio
-    : (more === undefined ? value : value - Number(peer)) * (SCALES[unit] ?? 1)
-  const bound = Number(amount.replaceAll(',', '')) * (SCALES[targetUnit ?? unit] ?? 1)
-  const isMet = { '≤': measured <= bound, '≥': measured >= bound, '>': measured > bound }[
-    comparison
-  ]
-  return isMet === true ? target : target + MISSED
+/** Returns the cells for mesh, its peer and their ratio. A loss is bold: a lower rate, or more of anything else. */
+export function cellsOf({ value, unit, peer, ratio }: Figure): string[] {
+  const own = `${digits(value)} ${unit}`
+  if (typeof peer !== 'number' || ratio === undefined) return [own, '', '']
+  const isLoss = unit.endsWith('/s') ? ratio < 1 : ratio > 1
+  const times = `${digits(ratio)} ×`
+  return [own, `${digits(peer)} ${unit}`, isLoss ? `**${times}**` : times]
 }
-
-function cellsOf({ value, unit, peer, ratio }: Figure): string[] {
-  const isMeasured = typeof peer === 'number'
-  return [
-    quantity(value, unit),
-    isMeasured ? quantity(peer, unit) : '',
-    isMeasured && ratio !== undefined ? `${digits(ratio)} ×` : '',
-  ]
-}
-
-const quantity = (value: number, unit: string): string =>
-  `${digits(value)} ${unit === 'us' ? 'µs' : TIMES.test(unit) ? '×' : unit}`.trim()
 
 /** Three digits: more would be noise. */
 const digits = (value: number): string =>

@@ -1,5 +1,5 @@
 /**
- * docs/compilers.md lists every reason for a local compile, and no other. A reason is a sentence in src/compile that is
+ * docs/compile-reference.md lists every reason for a local compile, and no other. A reason is a sentence in src/compile that is
  * an argument of `new LocalOnly`, begins with "it" or "its", or stands in a file named verify.ts. To add one, add it to a
  * table below the heading, with a word in angle brackets for each `${…}`.
  */
@@ -29,7 +29,7 @@ const literals = sources.flatMap((path) => {
   }))
 })
 
-const [, rest = ''] = readFileSync(join(TOP, 'docs/compilers.md'), 'utf8').split(HEADING)
+const [, rest = ''] = readFileSync(join(TOP, 'docs/compile-reference.md'), 'utf8').split(HEADING)
 const [section = ''] = rest.split('\n## ')
 const documented = (section.match(/^\|[^|]*/gm) ?? [])
   .flatMap((cell) => cell.match(/`[^`]+`/g) ?? [])

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { markedTarget, withFigures, withSummary } from '../../scripts/figures.ts'
+import { cellsOf, withFigures, withSummary } from '../../scripts/figures.ts'
 
 const page = readFileSync(join(import.meta.dirname, '../../docs/figures.md'), 'utf8')
 /** Without the padding of table cells, which the formatter adds. */
@@ -13,12 +13,12 @@ test('docs: figures.md matches bench/results (npm run figures updates it)', () =
   assert.deepEqual(plain(withFigures(page)), plain(page))
 })
 
-test('docs: a benchmark that misses its target is marked, whether the target is absolute or relative to another tool', () => {
-  const figure = { value: 1_500, unit: 'ms', peer: 1_000, ratio: 1.5 }
-  for (const met of ['≤ 2 s', '≤ 1.5 ×', '≤ 600 ms more', '1 ×'])
-    assert.equal(markedTarget(`${met}, **missed**`, figure), met)
-  for (const missed of ['≤ 1 s', '> 1.5 ×', '≥ 2,000 ms'])
-    assert.equal(markedTarget(missed, figure), `${missed}, **missed**`)
+test('docs: a longer time and a lower rate than those of the peer are marked as losses', () => {
+  const [more, less] = [{ value: 3, peer: 2, ratio: 1.5 }, { value: 1, peer: 2, ratio: 0.5 }]
+  assert.deepEqual(cellsOf({ ...more, unit: 's' }), ['3 s', '2 s', '**1.5 ×**'])
+  assert.deepEqual(cellsOf({ ...less, unit: 's' }), ['1 s', '2 s', '0.5 ×'])
+  assert.deepEqual(cellsOf({ ...more, unit: '/s' }), ['3 /s', '2 /s', '1.5 ×'])
+  assert.deepEqual(cellsOf({ ...less, unit: '/s' }), ['1 /s', '2 /s', '**0.5 ×**'])
 })
 
 test('docs: a figure missing from bench/results is an error', () => {
