@@ -14,7 +14,10 @@ test('docs: figures.md matches bench/results (npm run figures updates it)', () =
 })
 
 test('docs: a longer time and a lower rate than those of the peer are marked as losses', () => {
-  const [more, less] = [{ value: 3, peer: 2, ratio: 1.5 }, { value: 1, peer: 2, ratio: 0.5 }]
+  const [more, less] = [
+    { value: 3, peer: 2, ratio: 1.5 },
+    { value: 1, peer: 2, ratio: 0.5 },
+  ]
   assert.deepEqual(cellsOf({ ...more, unit: 's' }), ['3 s', '2 s', '**1.5 ×**'])
   assert.deepEqual(cellsOf({ ...less, unit: 's' }), ['1 s', '2 s', '0.5 ×'])
   assert.deepEqual(cellsOf({ ...more, unit: '/s' }), ['3 /s', '2 /s', '1.5 ×'])
