@@ -1,25 +1,35 @@
 /**
- * Runs all tests, the tests under the given paths, or with `--quick` the tests affected by changes since `main`.
+ * Runs all tests, the tests under the given paths, or with `--quick` the tests of the given or changed source files.
  *
  * Test files share processes, because a process takes half a second to start and warm code runs faster. Slow files get
  * their own process and start first.
  */
-import { spawnSync } from 'node:child_process'
-import { globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { globSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { availableParallelism, cpus, tmpdir } from 'node:os'
-import { dirname, join } from 'node:path'
+import { dirname, join, relative } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { run } from 'node:test'
 import { spec, type TestEvent } from 'node:test/reporters'
 import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
+import { parseArgs } from 'node:util'
 import { crc32 } from 'node:zlib'
 import { quoteIfNeeded } from '../src/base/quote.ts'
-import { eventsOf } from './support/events-of-runs.ts'
+import { changedFiles, checkoutFiles, importsIn, ROOT } from './runner/checkout.ts'
+import { saveDurations } from './runner/durations.ts'
+import { eventsOf } from './runner/events-of-runs.ts'
+import { describePlan, planQuickRun } from './runner/quick-plan.ts'
+import { TestFinder } from './runner/test-finder.ts'
 import { installCommand } from './support/needs.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
 
-const ROOT = join(import.meta.dirname, '..')
+const {
+  values: { quick: isQuick },
+  positionals: prefixes,
+} = parseArgs({
+  options: { quick: { type: 'boolean', default: false } },
+  allowPositionals: true,
+})
 const CACHE = join(ROOT, 'node_modules/.cache')
 const batches = mkdtempSync(join(tmpdir(), 'mesh-tests-'))
 process.on('exit', () => rmSync(batches, { recursive: true, force: true }))
@@ -87,51 +97,9 @@ const STARTS_PROGRAMS = new Set([
 ])
 /** Folders with CPU-bound tests. Other tests mostly wait for daemons, builds and timeouts. */
 const COMPUTING = /^test\/(?:base|files|fuzz|gossip|nix|scheduler|sim|store|views|wire)\//
-/** Folders that `--quick` skips, in addition to files that start programs. */
-const SLOW = ['test/sim/', 'test/build/', 'test/examples/', 'test/fuzz/']
-
-function git(...args: readonly string[]): string[] {
-  const { status, stdout } = spawnSync('git', args, { cwd: ROOT, encoding: 'utf8' })
-  return status === 0 ? stdout.split('\n').filter(Boolean) : []
-}
-
-/** Returns the test files that are or import `path`, or else the files in the corresponding folder of `test`. */
-function testsOf(path: string, importsOf: ReadonlyMap<string, ReadonlySet<string>>): string[] {
-  const files = [...importsOf.keys()]
-  const direct = files.filter((file) => file === path || importsOf.get(file)?.has(path))
-  if (direct.length > 0 || !/^(?:src|test)\//.test(path)) return direct
-  const folders = dirname(path).split('/').slice(1)
-  for (; folders.length > 0; folders.pop()) {
-    const mirrored = files.filter((file) => file.startsWith(`test/${folders.join('/')}/`))
-    if (mirrored.length > 0) return mirrored
-  }
-  return []
-}
-
-/** Returns the paths of a file's direct relative imports. */
-function importsIn(file: string): string[] {
-  const text = readFileSync(join(ROOT, file), 'utf8')
-  return [...text.matchAll(/\bfrom '(\.[^']+)'/g)].map((match) =>
-    join(dirname(file), match[1] ?? ''),
-  )
-}
 
 const startsPrograms = (imports: readonly string[]): boolean =>
   imports.some((path) => STARTS_PROGRAMS.has(path))
-
-/** Returns the test files affected by changes since `main`, except files that start daemons. */
-function quick(files: readonly string[]): string[] {
-  const importsOf = new Map<string, ReadonlySet<string>>()
-  for (const file of files) {
-    const imports = importsIn(file)
-    const isSlow = SLOW.some((start) => file.startsWith(start))
-    if (!isSlow && !startsPrograms(imports)) importsOf.set(file, new Set(imports))
-  }
-  const [base = 'HEAD'] = git('merge-base', 'HEAD', 'main')
-  const untracked = git('ls-files', '--others', '--exclude-standard')
-  const changed = [...git('diff', '--name-only', base), ...untracked]
-  return [...new Set(changed.flatMap((path) => testsOf(path, importsOf)))]
-}
 
 /** The files of one process. */
 type Group = readonly string[]
@@ -162,6 +130,8 @@ function moduleOf(group: Group): string {
 }
 
 const failedGroups = new Set<Group>()
+/** The time of each file's passed tests. A file whose tests were all skipped has no entry. */
+const passedMs = new Map<string, number>()
 
 async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
   const events: AsyncIterable<TestEvent> = run({
@@ -172,6 +142,13 @@ async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
   })
   for await (const event of events) {
     if (event.type === 'test:fail') failedGroups.add(group)
+    if (event.type === 'test:pass' && event.data.nesting === 0 && event.data.skip === undefined) {
+      const origin = relative(ROOT, event.data.file ?? '')
+      // A shared suite defines its tests in another file.
+      const file = group.length === 1 ? group[0] : group.find((one) => one === origin)
+      if (file !== undefined)
+        passedMs.set(file, (passedMs.get(file) ?? 0) + event.data.details.duration_ms)
+    }
     yield event
   }
 }
@@ -182,7 +159,7 @@ async function* lane(
   mayStart = async (): Promise<boolean> => true,
 ): AsyncGenerator<TestEvent> {
   for (const queue of queues)
-    while (queue.length > 0) {
+    while (queue.length > 0 && !(isQuick && failedGroups.size > 0)) {
       const group = (await mayStart()) ? queue.shift() : undefined
       if (group !== undefined) yield* runGroup(group)
     }
@@ -221,22 +198,13 @@ function sayWhatIsLacking(): void {
   console.log(`  ${process.geteuid?.() === 0 ? command : `sudo sh -c ${quoteIfNeeded(command)}`}`)
 }
 
-const args = process.argv.slice(2)
-const all = globSync('test/**/*.test.ts', { cwd: ROOT }).toSorted()
-const paths = args.filter((arg) => arg !== '--quick')
-const below = all.filter(
-  (file) => paths.length === 0 || paths.some((path) => file.startsWith(path)),
-)
-const chosen = args.includes('--quick') ? quick(below) : below
-if (chosen.length === 0) console.log('no test is concerned')
-else {
+async function runGroups(waiting: Group[], computing: Group[] = []): Promise<void> {
   // Debian installs nginx, nft and other tools in these directories, which are not on a normal user's PATH.
   process.env['PATH'] += ':/usr/sbin:/sbin'
   process.env['NODE_COMPILE_CACHE'] ??= join(CACHE, 'compiled')
   // Bundle the programs once here, or each of the first test processes would do so.
-  if (chosen.some((file) => startsPrograms(importsIn(file)))) await import('./support/programs.ts')
-  const computing = groupsOf(chosen.filter((file) => COMPUTING.test(file)))
-  const waiting = groupsOf(chosen.filter((file) => !COMPUTING.test(file)))
+  if ([...waiting, ...computing].flat().some((file) => startsPrograms(importsIn(file))))
+    await import('./support/programs.ts')
   // Daemons have real deadlines, so only one process computes beside them.
   const runs = [
     lane([computing, waiting]),
@@ -256,3 +224,56 @@ else {
     console.log(`\nTo repeat a process that failed: npm test -- ${group.join(' ')}`)
   sayWhatIsLacking()
 }
+
+function fail(message: string): never {
+  console.error(message)
+  process.exit(1)
+}
+
+/** Returns the files that the command line names. Each prefix must match, or a typo would go unnoticed. */
+function namedAmong(files: readonly string[], kind: string): string[] {
+  const named = prefixes.flatMap((prefix) => {
+    const start = relative(ROOT, prefix) + (prefix.endsWith('/') ? '/' : '')
+    const matching = files.filter((file) => file.startsWith(start))
+    return matching.length > 0 ? matching : fail(`No ${kind} has a path that begins with ${prefix}`)
+  })
+  return [...new Set(named)]
+}
+
+async function runNamed(): Promise<void> {
+  const all = globSync('test/**/*.test.ts', { cwd: ROOT })
+  const chosen = (prefixes.length === 0 ? all : namedAmong(all, 'test file')).toSorted()
+  await runGroups(
+    groupsOf(chosen.filter((file) => !COMPUTING.test(file))),
+    groupsOf(chosen.filter((file) => COMPUTING.test(file))),
+  )
+  if (process.env['UPDATE_DURATIONS'] === '1' && failedGroups.size === 0) saveDurations(passedMs)
+}
+
+async function runQuick(): Promise<void> {
+  const files = checkoutFiles()
+  const changed = prefixes.length === 0 ? changedFiles() : namedAmong(files, 'file')
+  if (changed.length === 0)
+    fail('Nothing has changed since main. Name what to test: npm run test:quick -- src/jobs')
+  const finder = new TestFinder(files)
+  const testsByFile = new Map(changed.map((file) => [file, finder.testsOf(file)]))
+  const plan = planQuickRun([...testsByFile.values()])
+  if (plan.chosen.length > 0) {
+    console.log(`Running ${plan.chosen.join(' ')}\n`)
+    await runGroups(plan.chosen.map((file) => [file]))
+    if (failedGroups.size > 0)
+      return console.log('No test file was started after the first failure.')
+    console.log(`\n${describePlan(plan)}`)
+  }
+  const untested = changed.filter(
+    (file) => !testsByFile.get(file)?.some((test) => passedMs.has(test)),
+  )
+  if (untested.length > 0) console.log(`No test ran for ${untested.join(' ')}`)
+  if (
+    passedMs.size === 0 ||
+    untested.some((file) => file.startsWith('src/') && files.includes(file))
+  )
+    fail('Add a test, name one in test/runner/indirect-tests.ts, or run npm test.')
+}
+
+await (isQuick ? runQuick() : runNamed())

@@ -4,7 +4,7 @@
  * Modelled on TigerBeetle's tidy.zig and Tailscale's deptest. Rules that a linter can enforce are left to the linter.
  */
 import assert from 'node:assert/strict'
-import { readdirSync, readFileSync, statSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { join, posix } from 'node:path'
 import { test } from 'node:test'
 import { ERRORS } from '../src/base/errors.ts'
@@ -219,6 +219,21 @@ const COMPUTED_IMPORTS = ['src/cli/graph-file/read-graph-file.ts']
 /** Error codes that are defined but not yet raised. */
 const UNUSED_CODES: readonly string[] = []
 
+/** The folders of test that have no counterpart in src. */
+const TEST_ONLY_FOLDERS = new Set([
+  'clients',
+  'compat',
+  'contract',
+  'docs',
+  'e2e',
+  'examples',
+  'fuzz',
+  'hostile',
+  'runner',
+  'sim',
+  'support',
+])
+
 const root = join(import.meta.dirname, '..')
 
 interface Source {
@@ -343,6 +358,19 @@ test('tidy: rooms import only rooms below them', () => {
     }
   }
   assert.deepEqual(wrong, [])
+})
+
+test('tidy: test mirrors src', () => {
+  const foldersOf = (top: string): string[] =>
+    typescript.flatMap(({ path }) =>
+      path.startsWith(`${top}/`) ? posix.relative(top, posix.dirname(path)) : [],
+    )
+  const topOf = (folder: string): string => folder.split('/')[0] ?? ''
+  const mirrored = foldersOf('test').filter((folder) => !TEST_ONLY_FOLDERS.has(topOf(folder)))
+  const stray = new Set(mirrored.filter((folder) => !existsSync(join(root, 'src', folder))))
+  assert.deepEqual([...stray], [], 'test folders without a source folder')
+  const untested = new Set(foldersOf('src').map(topOf)).difference(new Set(mirrored.map(topOf)))
+  assert.deepEqual([...untested], [], 'source folders without a test folder')
 })
 
 test('tidy: all imports in src are string literals, except for loading a generator', () => {

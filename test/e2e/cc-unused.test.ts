@@ -67,7 +67,7 @@ test(
 )
 
 test(
-  'cc: a machine without a local cache finds equivalent results that a writer of mesh-cc has listed',
+  'cc: after an edit of an unused header, a machine without a local cache gets a hit from a shared manifest',
   { skip: lacks('bash', 'gcc'), timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

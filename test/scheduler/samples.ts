@@ -79,7 +79,8 @@ const layers = (texts: readonly string[] | undefined): Pick<Derivation, 'image'>
 /** Returns a sample derivation. Its arguments default to its name, so different names give different job keys. */
 export function derivation(name: string, options: DerivationOptions = {}): Derivation {
   const inputs: Record<string, InputRef> = {}
-  const variable = (): string => `in${Object.keys(inputs).length}`
+  let inputCount = 0
+  const variable = (): string => `in${inputCount++}`
   for (const reference of options.after ?? []) {
     const [from = '', output = 'out'] = reference.split('.')
     inputs[variable()] = { kind: 'output', derivation: from, output }

@@ -39,7 +39,7 @@ function tree(...cpus: readonly number[]) {
   return { world, root, middle, leaves }
 }
 
-test('slots: a CPU override at the root reaches only the selected machine below a relay', () => {
+test('mesh slots: a CPU override at the root reaches only the selected machine below a relay', () => {
   const { world, root, middle, leaves } = tree(4, 4)
   const [first, second] = leaves
   assert(first !== undefined && second !== undefined)
@@ -58,7 +58,7 @@ test('slots: a CPU override at the root reaches only the selected machine below 
   assert.deepEqual([first, second, later].map(told), [undefined, undefined, undefined])
 })
 
-test('slots: a CPU override persists while the parent is unreachable', () => {
+test('mesh slots: a node keeps the CPU count that an operator set while its parent is unreachable', () => {
   const { world, root, leaves } = tree(4, 4)
   const [first] = leaves
   assert(first !== undefined)
@@ -68,7 +68,7 @@ test('slots: a CPU override persists while the parent is unreachable', () => {
   assert.equal(told(first)?.cpus, 2)
 })
 
-test("slots: a job's CPU override applies below a relay, and other jobs shrink until it is cleared", () => {
+test("mesh slots: a job's CPU override applies below a relay, and other jobs shrink until it is cleared", () => {
   const { world, root, middle, leaves } = tree(8, 1)
   const [leaf] = leaves
   root.submit('r', [derivation('wide', { cpus: 1, cpusMax: 6 }), derivation('two', { cpus: 2 })])
@@ -107,7 +107,7 @@ test("slots: a job's CPU override applies below a relay, and other jobs shrink u
   assert.deepEqual(has('two'), [2, 2], 'less than its least it has only while somebody wants so')
 })
 
-test("slots: a job's CPU override applies on a direct child of the root", () => {
+test("mesh slots: a job's CPU override applies on a direct child of the root", () => {
   const world = new TreeWorld()
   const root = world.node('root')
   const leaf = world.node('leaf', { parent: root, cpus: 8 })

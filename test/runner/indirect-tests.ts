@@ -1,0 +1,147 @@
+/** The tests that run a file without importing it: in a daemon, a command, a browser or a C program. */
+
+/**
+ * Globs of files, each with globs of their test files below `test/`, without `.test.ts`. All matching rows apply, and
+ * earlier tests are preferred. So a specific row comes before that of its folder.
+ */
+export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
+  'src/build/attempt/store-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
+  'src/build/attempt/{tracer-input,job-kinds,closure-cache}.ts': [
+    'e2e/cc-validity',
+    'e2e/direct-bytes',
+  ],
+  'src/build/{worker.ts,attempt/*,logs/*}': [
+    'build/credentials/worker',
+    'e2e/logs',
+    'e2e/log-views',
+    'e2e/bad-graphs',
+    'e2e/blobs',
+  ],
+  'src/build/shells.ts': ['e2e/shell'],
+  'src/build/credentials/*': ['build/credentials/*', 'e2e/secrets'],
+  'src/build/{cgroups,executor,running,sandbox,spawner}/*': [
+    'build/{cgroups,executor,running,sandbox}/*',
+    'build/inputs/image',
+    'e2e/older-machines',
+    'e2e/bombs',
+  ],
+  'src/build/{vm/**,probe/vm-*}': ['build/vm/*', 'e2e/vm/vm'],
+  'src/build/{host,probe}/*': ['node/worker/machine', 'e2e/reload', 'e2e/levers', 'e2e/host-files'],
+  'src/build/inputs/*': ['e2e/blobs', 'e2e/container-images'],
+  'src/build/jobserver/*': ['build/jobserver/*', 'e2e/slots'],
+  'src/{build/slots,jobs,node/direct}/**': [
+    'node/direct/*',
+    'e2e/direct-routes',
+    'e2e/direct',
+    'e2e/direct-bytes',
+  ],
+
+  'src/{compile/lto/*,cli/commands/thinlto.ts}': ['e2e/thinlto'],
+  'src/compile/rust/**': ['e2e/rust-inputs', 'e2e/rust'],
+  'src/compile/{plugins/*,trace/*-plugins.c,*/secret-*}': ['e2e/cc-inputs', 'e2e/rust-inputs'],
+  'src/compile/cc/inputs/{clang-precompiled,loaded-libraries,profiles}.ts': ['e2e/cc-options'],
+  'src/compile/cc/inputs/{guesses,macro-*,run-preprocessor}.ts': ['e2e/cc-computed'],
+  'src/compile/*/{manifest,shared-manifests,cached-results}.ts': ['e2e/cc-unused'],
+  'src/compile/job/tracer-choice.ts': ['e2e/cc-released'],
+  'src/compile/build/{build-page,identity}.ts': ['e2e/build-link'],
+  'src/compile/build/{direct-port,job-inputs,output-downloads,through-node}.ts': [
+    'e2e/direct-bytes',
+  ],
+  'src/compile/build/{cancellation,mesh-contact,watchdog}.ts': ['e2e/cc-fallback'],
+  'src/compile/{cc/launcher*,driver/*,local/*}': ['compile/driver/fallback', 'compile/*'],
+  'src/compile/{cc/command,cc/inputs,inputs,trace}/*': [
+    'e2e/cc-alike',
+    'e2e/cc-validity',
+    'e2e/cc-headers',
+  ],
+  'src/{compile/{build,cc,driver,job,local}/**,cli/commands/{cc,with}.ts}': [
+    'e2e/cc',
+    'e2e/cc-validity',
+    'compile/*',
+    'e2e/cc-fallback',
+    'e2e/cc-alike',
+  ],
+
+  'src/{client/remote/*,client/api/make-token.ts,cli/commands/{audit,login,members,revoke,token}.ts}':
+    ['node/api/{login,renewal}', 'e2e/join'],
+  'src/{client/outputs/compare-*,cli/*/diff*}': ['e2e/verify'],
+  'src/{client/outputs/export-mirror.ts,cli/commands/mirror.ts,store/mirror/*}': ['e2e/mirror'],
+  'src/{client/submit/*image*,cli/image/**,cli/commands/image.ts}': [
+    'e2e/container-images',
+    'e2e/images',
+    'e2e/registry',
+  ],
+  'src/client/api/lost-root.ts': ['e2e/lost-root'],
+  'src/client/{api,outputs,upload}/*': ['e2e/get-large', 'e2e/no-store', 'cli/run/run'],
+  'src/client/text/*': ['cli/views/*', 'cli/progress/*'],
+  'src/cli/{cache/**,commands/{cache,token}.ts}': ['cli/cache/*', 'e2e/cache-commands'],
+  'src/cli/commands/{autoscale,machine,power}.ts': ['e2e/power'],
+  'src/cli/commands/{backup,root}.ts': ['e2e/roots/backup'],
+  'src/cli/{commands/jobserver.ts,jobserver/*}': ['cli/jobserver/*', 'e2e/jobserver'],
+  'src/cli/commands/report.ts': ['web/report'],
+  'src/cli/commands/secret.ts': ['e2e/secrets'],
+  'src/cli/commands/shell.ts': ['e2e/shell'],
+  'src/cli/commands/slots.ts': ['e2e/slots'],
+  'src/cli/commands/top.ts': ['cli/views/top'],
+  'src/cli/commands/why-missed.ts': ['e2e/build-link'],
+  'src/cli/{commands/run.ts,run/*}': ['cli/run/*', 'e2e/logs'],
+  'src/cli/*/storage*': ['e2e/storage'],
+  'src/cli/views/bucket-text.ts': ['e2e/bucket/one-node'],
+  'src/cli/views/member-views.ts': ['e2e/join'],
+  'src/cli/store-graph/*': ['e2e/nix/submit', 'e2e/nix/existing', 'e2e/nix/remote-store'],
+  'src/cli/terminal/*': ['cli/terminal/*', 'cli/views/top'],
+  'src/cli/warm/*': ['cli/warm/*', 'compile/node-starts', 'compile/driver/fallback'],
+  'src/{cli,client}/**': ['cli/commands/*', 'e2e/contracts', 'e2e/bad-graphs'],
+
+  'src/{gateway/nix/*,nix/*,node/api/nix.ts,cli/commands/nix-serve.ts}': ['e2e/nix/*'],
+  'src/{gateway/bes/*,node/api/{build-events,event-senders}.ts}': ['e2e/bazel/build-events'],
+  'src/{gateway/{*.ts,grpc/*,reapi/*},node/api/reapi.ts}': ['e2e/bazel/*'],
+  'src/{gateway/cache,node/caches,node/coordinator/caches,store/caches}/*': [
+    'node/caches/*',
+    'e2e/cache-commands',
+    'e2e/caches/*',
+  ],
+  'src/{{node,store}/bucket/*,node/coordinator/blobs/bucket-*}': ['e2e/bucket/*'],
+  'src/{node/logs/*,cli/commands/logs.ts}': ['e2e/logs', 'e2e/log-views'],
+  'src/{node/blobs,node/coordinator/blobs,gossip}/*': [
+    'e2e/{blobs,data-plane,relay,replicator,durability}',
+  ],
+  'src/{node/coordinator/pulls,store/registry}/*': ['e2e/registry'],
+  'src/node/{departure/*,coordinator/fleet/departures.ts}': ['e2e/safe-to-remove', 'e2e/hand-over'],
+  'src/node/{roots/*,state/*,elected-root.ts}': [
+    'node/state/*',
+    'e2e/roots/backup',
+    'e2e/roots/failover',
+  ],
+  'src/node/{api,routes,coordinator/{calls,fleet,queries,routes}}/**': [
+    'docs/openapi',
+    'e2e/rights',
+    'node/api/**/*',
+  ],
+  'src/node/coordinator/**': [
+    'node/coordinator/**/*',
+    'e2e/{dedupe,levers,open-requests,survive-dev,survive-root}',
+  ],
+  'src/node/power/boot/*': ['e2e/provision'],
+  'src/node/power/*': ['e2e/power'],
+  'src/node/program/setup/**': ['e2e/init'],
+  'src/node/{trust,program/join}/*': ['e2e/join'],
+  'src/node/worker/**': ['e2e/{policy,reload,host-files}'],
+  'src/node/process/addon.c': ['node/process/trim-heap'],
+  'src/node/{*.ts,{config,links,process,program}/**}': [
+    'node/main',
+    'e2e/{contracts,bad-starts,reload}',
+  ],
+
+  'src/files/**': ['files/**/*'],
+  'src/formats/sparse-file.ts': ['cli/image/image-archive'],
+  'src/install/*': ['install/*', 'e2e/packages'],
+  'src/jobserver/*': ['build/jobserver/*', 'cli/jobserver/*'],
+  'src/scheduler/**': ['scheduler/**/*', 'sim/sim'],
+  'src/store/**': ['store/**/*'],
+  'src/{views,web}/**': ['web/**/*'],
+
+  'bin/*': ['cli/launcher', 'cli/warm/*'],
+  '{*.md,docs/**}': ['docs/*', 'cli/docs'],
+  'examples/**': ['examples/*'],
+}
