@@ -76,6 +76,8 @@ const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] =
   ['test/node/', 4],
   ['test/build/sandbox/sealed', 'each'],
   ['test/build/jobserver/job-control', 'each'],
+  // This file changes the umask of its process.
+  ['test/build/sandbox/umask', 'each'],
   ['test/build/', 8],
   ['test/examples/', 2],
   ['test/cli/commands/commands', 'each'],
