@@ -6,6 +6,7 @@ import { SANDBOX_HELPER } from '../src/build/sandbox/helper-program.ts'
 import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../src/build/vm/vm-programs.ts'
 import { PLUGIN_TRACER, TRACER } from '../src/install/tracers.ts'
 import { bundle } from './bundle.ts'
+import { writeBundledPackages } from './bundled-packages.ts'
 import { compileSmallParts } from './compile-small.ts'
 
 /**
@@ -22,7 +23,7 @@ export async function buildDist(
     [Symbol.dispose]: () => rmSync(scratch, { recursive: true, force: true }),
   }
   try {
-    await bundle(root, scratch)
+    writeBundledPackages(dist.path, await bundle(root, scratch))
     for (const [arch, name] of Object.entries(CROSS_COMPILERS)) {
       const compiler = findCompiler(arch)
       if (compiler === undefined) {

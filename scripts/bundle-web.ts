@@ -3,10 +3,10 @@
  * daemon in a checkout does this on the first page request.
  */
 import { dirname, join } from 'node:path'
-import { build, stop } from 'esbuild'
+import { build, stop, type Metafile } from 'esbuild'
 
-export async function bundleWeb(root: string, out: string): Promise<void> {
-  await build({
+export async function bundleWeb(root: string, out: string): Promise<Metafile> {
+  const { metafile } = await build({
     entryPoints: ['main.tsx', 'style.css'].map((name) => ({
       in: join(root, 'src/web', name),
       out: 'app',
@@ -21,7 +21,9 @@ export async function bundleWeb(root: string, out: string): Promise<void> {
     jsxImportSource: 'preact',
     legalComments: 'none',
     logLevel: 'warning',
+    metafile: true,
   })
+  return metafile
 }
 
 const [, program, out] = process.argv

@@ -7,7 +7,7 @@
 import { cpSync, globSync, readFileSync, rmSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import { dirname, join, relative } from 'node:path'
-import { build, stop, type BuildOptions, type Plugin } from 'esbuild'
+import { build, stop, type BuildOptions, type Metafile, type Plugin } from 'esbuild'
 import { bundleWeb } from './bundle-web.ts'
 
 /** pino-pretty is loaded only for human-readable logs. */
@@ -21,6 +21,7 @@ const FOR_NODE = {
   minifyWhitespace: true,
   legalComments: 'none',
   logLevel: 'warning',
+  metafile: true,
 } as const satisfies BuildOptions
 
 /** Matches a reference to a sibling file that a module starts as a thread or process. */
@@ -47,10 +48,10 @@ export async function bundle(
   root: string,
   out: string,
   more: Readonly<Record<string, string>> = {},
-): Promise<void> {
+): Promise<Metafile[]> {
   const src = join(root, 'src')
   rmSync(out, { recursive: true, force: true })
-  await build({
+  const modules = await build({
     ...FOR_NODE,
     entryPoints: {
       ...Object.fromEntries(
@@ -66,11 +67,13 @@ export async function bundle(
     banner: { js: MODULE_BANNER },
     plugins: [levelBinding, placesOfModules(src)],
   })
+  const metafiles = [modules.metafile]
   for (const { main, script, start } of SCRIPTS) {
-    await bundleScript(join(src, `${main}.ts`), join(out, 'dist', script), [
+    const metafile = await bundleScript(join(src, `${main}.ts`), join(out, 'dist', script), [
       levelBinding,
       placesOfModules(src, importsOfScript),
     ])
+    metafiles.push(metafile)
     await build({
       ...FOR_NODE,
       entryPoints: [join(root, 'scripts', start)],
@@ -78,16 +81,17 @@ export async function bundle(
       format: 'esm',
     })
   }
-  await bundleWeb(root, join(out, 'dist/web'))
+  metafiles.push(await bundleWeb(root, join(out, 'dist/web')))
   await stop()
   const isCopied = (path: string): boolean => !/\.tsx?$/.test(path) && path !== join(src, 'web')
   cpSync(src, join(out, 'dist'), { recursive: true, filter: isCopied })
   for (const path of ['bin', 'package.json'])
     cpSync(join(root, path), join(out, path), { recursive: true })
+  return metafiles
 }
 
-async function bundleScript(main: string, script: string, plugins: Plugin[]): Promise<void> {
-  await build({
+async function bundleScript(main: string, script: string, plugins: Plugin[]): Promise<Metafile> {
+  const { metafile } = await build({
     ...FOR_NODE,
     entryPoints: [main],
     outfile: script,
@@ -98,6 +102,7 @@ async function bundleScript(main: string, script: string, plugins: Plugin[]): Pr
     footer: { js: '})' },
     plugins,
   })
+  return metafile
 }
 
 /** Rewrites computed imports, such as that of a generator, so that they are resolved at run time. */

@@ -48,8 +48,8 @@ try {
     MADE === undefined
       ? await buildDist(ROOT, [arch])
       : { path: MADE, [Symbol.dispose]: () => undefined }
-  using node = pinnedNode(arch)
-  const files = await installationFiles(ROOT, { arch, node: node.path, dist: dist.path })
+  const node = pinnedNode(arch)
+  const files = await installationFiles(ROOT, { arch, node, dist: dist.path })
   for (const { path, from, isExecutable } of files) {
     const target = join(stage, 'usr/lib/mesh', path)
     mkdirSync(dirname(target), { recursive: true })

@@ -13,6 +13,6 @@ const ROOT = join(import.meta.dirname, '..')
 
 const [out, arch] = withArch(process.argv.slice(2), 'npm run package:file -- FILE')
 using dist = await buildDist(ROOT, [arch])
-using node = pinnedNode(arch)
-const options = { arch, version: VERSION, node: node.path, dist: dist.path }
+const node = pinnedNode(arch)
+const options = { arch, version: VERSION, node, dist: dist.path }
 await pipeline(await packSelfExtractingFile(ROOT, options), createWriteStream(out, { mode: 0o755 }))

@@ -128,6 +128,13 @@ test(
     )
     assert.equal(manifest, readFileSync(join(directory, 'repository/package.json'), 'utf8'))
     assert.doesNotMatch(manifest, /"(?:pre|post)?install":/)
+    const readOfDist = (name: string) =>
+      readFileSync(join(project, 'node_modules/@buildmesh/mesh/dist', name), 'utf8')
+    for (const name of ['libp2p', 'fastify', 'jose', 'preact']) {
+      const id = `${name}@${JSON.parse(manifest).devDependencies[name]}`
+      assert(readOfDist('bundled.cdx.json').includes(`"pkg:npm/${id}"`), id)
+      assert(readOfDist('LICENSES.txt').includes(`==== ${id}`), id)
+    }
     await builds(programs, project)
     // "source" is a common export condition, so the package must not depend on it.
     const question =
