@@ -33,7 +33,7 @@ import {
   type BlobStoreComponents,
 } from './fs/store-parts.ts'
 import { VerifiedReads } from './fs/verified-reads.ts'
-import type { GcReport, GcRequest } from './retention/collector.ts'
+import type { CollectionResult, CollectionOptions } from './retention/collector.ts'
 import type { BlobTotals, RetentionClass } from './retention/gc-plan.ts'
 import type { RetainedEntry } from './retention/retained-entry.ts'
 import type { BlobLeases } from './retention/leases.ts'
@@ -93,7 +93,7 @@ export interface FsBlobStore extends BlobStore {
   /** Evicts blobs early, unless they are pinned, leased, or (without `isUrgent`) recently used. */
   evict(digests: readonly Digest[], how?: { readonly isUrgent: boolean }): Promise<BlobTotals>
   /** Runs LRU garbage collection. Runs are serialized; a million blobs take seconds. */
-  collect(request: GcRequest): Promise<GcReport>
+  collect(request: CollectionOptions): Promise<CollectionResult>
   /** Scans all blobs to compute disk usage; a million take seconds. */
   usage(): Promise<StoreUsage>
   /** Schedules verification of a possibly corrupt blob, which is dropped if the check fails. */
@@ -471,7 +471,7 @@ class FileStore implements FsBlobStore {
     return this.#parts.spaceManager.drop(entries, isUrgent ? 'displaced' : 'evicted')
   }
 
-  collect(request: GcRequest): Promise<GcReport> {
+  collect(request: CollectionOptions): Promise<CollectionResult> {
     return this.#parts.spaceManager.collect(request)
   }
   suspect(digest: Digest): void {

@@ -8,14 +8,14 @@ import { BlobLeases } from '../../src/store/retention/leases.ts'
 import { SetDigest } from '../../src/wire/core/set-digest.ts'
 import type { RetainedEntry } from '../../src/store/retention/retained-entry.ts'
 import { GcTreeMarker, GcMarkSet } from '../../src/store/retention/marks.ts'
-import { Pins, type Pin } from '../../src/store/retention/pins.ts'
+import { Pins, type StoredPin } from '../../src/store/retention/pins.ts'
 import { sha256, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree, type Tree } from '../../src/wire/core/tree.ts'
 import { refOf } from '../contract/blob-store.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
 
 const digestOf = (name: string | number): Digest => sha256(String(name))
-const pinOf = (name: string, label = name): Pin => ({
+const pinOf = (name: string, label = name): StoredPin => ({
   digest: digestOf(name),
   size: 1,
   kind: 'file',

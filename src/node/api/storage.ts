@@ -6,7 +6,7 @@ import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import type { Pin as StoredPin } from '../../store/retention/pins.ts'
+import type { StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {

@@ -3,7 +3,7 @@
  * The other node therefore leaves a tombstone, which identifies one pin operation and needs no shared clock.
  */
 import type { BucketView } from '../../store/bucket/bucket-view.ts'
-import type { Pin, Pins } from '../../store/retention/pins.ts'
+import type { StoredPin, Pins } from '../../store/retention/pins.ts'
 import { pinIdOf } from '../../wire/caches/bucket-format.ts'
 
 /** Removes the local pins that the bucket marks as unpinned. Pass only pins that predate the bucket listing. */
@@ -12,7 +12,7 @@ export function applyRemoteUnpins(
     view,
     pins,
   }: { readonly view: BucketView; readonly pins: Pick<Pins, 'find' | 'add' | 'remove'> },
-  older: readonly Pin[],
+  older: readonly StoredPin[],
 ): void {
   const holds = [...view.holds.values()].flatMap(({ hold }) => (hold?.reason === 'pin' ? hold : []))
   const byDigest = new Map(holds.map((hold) => [hold.digest, hold]))

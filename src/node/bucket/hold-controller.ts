@@ -8,7 +8,7 @@ import { hasCode, MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import type { ListedHold } from '../../store/bucket/bucket-view.ts'
 import type { BucketWriter } from '../../store/bucket/bucket-writer.ts'
-import type { Pin as StoredPin, Pins } from '../../store/retention/pins.ts'
+import type { StoredPin, Pins } from '../../store/retention/pins.ts'
 import {
   objectId,
   pinIdOf,

@@ -16,7 +16,7 @@ import {
   RECORD_BYTES_MAX,
 } from '../../wire/caches/bucket-format.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { PACKS_MAX, type BucketContents } from './collect-plan.ts'
+import { PACKS_MAX, type BucketInventory } from './collect-plan.ts'
 import { FailedObjectTracker } from './object-faults.ts'
 import type { ObjectStore } from './object-store.ts'
 import type { PackIndex } from './pack-index.ts'
@@ -40,7 +40,7 @@ interface ViewDeps {
 }
 
 /** A cached listing of a bucket. One task refreshes it and writes to the bucket; any number of others read. */
-export class BucketView implements BucketContents {
+export class BucketView implements BucketInventory {
   packs = new Map<string, number>()
   doomed: ReadonlySet<string> = new Set()
   held: ReadonlySet<string> = new Set()

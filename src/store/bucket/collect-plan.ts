@@ -8,7 +8,7 @@ const COLLECTED_SHARE = 0.9
 /** The newest packs, up to this fraction of the quota, are safe from collection. Blobs in older ones are rewritten on reuse. */
 const YOUNG_SHARE = 0.75
 
-export interface BucketContents {
+export interface BucketInventory {
   /** Pack sizes by name, oldest first. */
   readonly packs: ReadonlyMap<string, number>
   readonly doomed: ReadonlySet<string>
@@ -18,20 +18,20 @@ export interface BucketContents {
   readonly hasUnreadHold: boolean
 }
 
-export const isPackProtected = ({ held, hasUnreadHold }: BucketContents, pack: string): boolean =>
+export const isPackProtected = ({ held, hasUnreadHold }: BucketInventory, pack: string): boolean =>
   held.has(pack) || (hasUnreadHold && isPackForHold(pack))
 
-export const usedBytesOf = ({ packs }: BucketContents): number =>
+export const usedBytesOf = ({ packs }: BucketInventory): number =>
   packs.values().reduce((sum, sizeBytes) => sum + sizeBytes, 0)
 
-export const protectedBytesOf = (contents: BucketContents): number =>
+export const protectedBytesOf = (contents: BucketInventory): number =>
   contents.packs
     .entries()
     .reduce((sum, [pack, size]) => sum + (isPackProtected(contents, pack) ? size : 0), 0)
 
 /** Returns the packs to delete, other than `spared`, so that `neededBytes` fit; undefined if that is impossible. */
 export function packsToCollect(
-  contents: BucketContents,
+  contents: BucketInventory,
   options: {
     readonly quotaBytes: number
     readonly neededBytes: number
@@ -55,7 +55,10 @@ export function packsToCollect(
 }
 
 /** Returns the packs that will not be collected soon. */
-export function packsSafeFromCollection(contents: BucketContents, quotaBytes: number): Set<string> {
+export function packsSafeFromCollection(
+  contents: BucketInventory,
+  quotaBytes: number,
+): Set<string> {
   const lasting = new Set<string>()
   let leftBytes = (quotaBytes - protectedBytesOf(contents)) * YOUNG_SHARE
   for (const [pack, sizeBytes] of [...contents.packs].toReversed()) {
@@ -72,7 +75,7 @@ export function packsSafeFromCollection(contents: BucketContents, quotaBytes: nu
  * full bucket, though its marks may come and go between two listings.
  */
 export function werePacksLost(
-  contents: BucketContents,
+  contents: BucketInventory,
   vanished: ReadonlySet<string>,
   quotaBytes: number,
 ): boolean {

@@ -1,7 +1,7 @@
 /** One bulk connection, seen from the main thread: it fetches chunks into files, and carries frames of `/mesh/cas/1`. */
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import type { BulkThread, BulkCommandSender } from './bulk-thread.ts'
-import type { Range } from './frames.ts'
+import type { BulkRange } from './frames.ts'
 import type {
   ChunkRequest,
   BulkThreadEvent,
@@ -13,8 +13,8 @@ import type {
 /** Decides which byte ranges of blobs a peer may download. */
 export interface RangeServer {
   /** Returns the path of the file to serve the range from, or undefined to refuse. Never rejects. */
-  fileOf(peerId: string, range: Range): Promise<string | undefined>
-  served(peerId: string, range: Range): void
+  fileOf(peerId: string, range: BulkRange): Promise<string | undefined>
+  served(peerId: string, range: BulkRange): void
 }
 
 interface Download {

@@ -25,13 +25,13 @@ export const DATA_BYTES_MAX = 256 * 1024
 /** Size of a `get` body: the digest, then offset, length and rate as u48. */
 const GET_BYTES = 32 + 3 * 6
 
-export interface Range {
+export interface BulkRange {
   readonly digest: string
   readonly offset: number
   readonly length: number
 }
 
-export interface RangeRequest extends Range {
+export interface RangeRequest extends BulkRange {
   /** The rate at which the requester receives, from all peers together; 0 if it does not know yet. */
   readonly bytesPerS: number
 }

@@ -2,7 +2,7 @@
 import type { Transferable } from 'node:worker_threads'
 import type { Chunk } from '../../wire/blobs/chunk-list.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { Range } from './frames.ts'
+import type { BulkRange } from './frames.ts'
 
 /** Adjacent chunks of a blob, and the open file that they belong in. */
 export interface ChunkRequest {
@@ -51,8 +51,8 @@ export interface ChunkDownloadProgress {
 
 export type ConnectionEvent =
   | { readonly type: 'ready' }
-  | { readonly type: 'asked'; readonly request: number; readonly range: Range }
-  | { readonly type: 'served'; readonly range: Range }
+  | { readonly type: 'asked'; readonly request: number; readonly range: BulkRange }
+  | { readonly type: 'served'; readonly range: BulkRange }
   /** Progress of a chunk download. Once `end` is set, the thread no longer uses the file. */
   | ({
       readonly type: 'progress'

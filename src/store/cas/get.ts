@@ -8,7 +8,7 @@ import { SourceError } from '../blob-source.ts'
 const PIECES_MAX = 2 * GET_ITEMS_MAX + 2
 
 type Why = Extract<CasMessage, { type: 'no' }>['why']
-export interface Range extends BlobRef {
+export interface RequestedRange extends BlobRef {
   readonly offset: number
   readonly length: number
 }
@@ -36,7 +36,7 @@ interface GetHooks {
 
 /** Validates incoming pieces against the request, and buffers them until they are read. */
 export class PendingGet {
-  readonly #items: { readonly range: Range; receivedBytes: number; isDone: boolean }[]
+  readonly #items: { readonly range: RequestedRange; receivedBytes: number; isDone: boolean }[]
   readonly #events = new BoundedQueue<GetResponseEvent>({ lengthMax: PIECES_MAX })
   readonly #hooks: GetHooks
   readonly #onAbort: () => void
@@ -46,7 +46,7 @@ export class PendingGet {
   #error: unknown
   #isClosed = false
 
-  constructor(ranges: readonly Range[], hooks: GetHooks) {
+  constructor(ranges: readonly RequestedRange[], hooks: GetHooks) {
     this.#items = ranges.map((range) => ({ range, receivedBytes: 0, isDone: false }))
     this.#unreadItems = ranges.length
     this.#untakenBytes = ranges.reduce((sum, { length }) => sum + length, 0)

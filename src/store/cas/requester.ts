@@ -32,7 +32,7 @@ import { splitIntoBatches } from '../fetch/batches.ts'
 import { parseBatch } from '../http-body.ts'
 import { decompressPiece } from '../../formats/transfer-compression.ts'
 import { awaitWithTimeout } from '../stall-limit.ts'
-import { PendingGet, type GetResponseEvent, type Range } from './get.ts'
+import { PendingGet, type GetResponseEvent, type RequestedRange } from './get.ts'
 import { parseReceivedChunkList } from './received-chunk-list.ts'
 import { PendingReplies } from './replies.ts'
 
@@ -169,7 +169,7 @@ export class CasRequester implements BlobSource {
   /** Requests each list of ranges, with pipelining, and yields the events in order. */
   async *#inOrder<T>(
     lists: Iterable<T>,
-    rangesOf: (list: T) => readonly Range[],
+    rangesOf: (list: T) => readonly RequestedRange[],
     signal: AbortSignal,
   ): AsyncGenerator<{ batch: T; event: GetResponseEvent }> {
     const rest = Iterator.from(lists)
@@ -201,7 +201,7 @@ export class CasRequester implements BlobSource {
 
   /** Sends a GET once flow control allows. Unless `mayWait`, returns undefined instead of waiting. */
   async #start(
-    ranges: readonly Range[],
+    ranges: readonly RequestedRange[],
     signal: AbortSignal,
     mayWait: boolean,
   ): Promise<PendingGet | undefined> {
@@ -397,12 +397,12 @@ function stalled(limitMs: number): SourceError {
 function* sliced(
   { digest, size }: BlobRef,
   { offsetBytes, lengthBytes = size - offsetBytes }: FetchRange,
-): Generator<Range> {
+): Generator<RequestedRange> {
   const endBytes = offsetBytes + lengthBytes
   for (let offset = offsetBytes; offset < endBytes || offset === offsetBytes; offset += SLICE_BYTES)
     yield { digest, size, offset, length: Math.min(SLICE_BYTES, endBytes - offset) }
 }
 
-function wholes(batch: readonly BlobRef[]): Range[] {
+function wholes(batch: readonly BlobRef[]): RequestedRange[] {
   return batch.map(({ digest, size }) => ({ digest, size, offset: 0, length: size }))
 }

@@ -22,19 +22,19 @@ import {
 } from './gc-plan.ts'
 import type { RetainedEntry } from './retained-entry.ts'
 import type { BlobLeases } from './leases.ts'
-import { GcTreeMarker, type ReadBlob } from './marks.ts'
+import { GcTreeMarker, type ReadListing } from './marks.ts'
 import type { Pins } from './pins.ts'
 
 /** Number of blobs evicted per batch; small enough not to delay readers. */
 const EVICT_BATCH = 256
 
-export interface GcRequest {
+export interface CollectionOptions {
   readonly freeBytes: number
   readonly takesRecent: boolean
   readonly isDryRun?: boolean
 }
 
-export interface GcReport extends GcPlan {
+export interface CollectionResult extends GcPlan {
   readonly evicted: BlobTotals
 }
 
@@ -52,7 +52,7 @@ export interface BlobGarbageCollectorDeps {
   readonly pins: Pins
   readonly leases: BlobLeases
   readonly useTimeMs: () => number
-  readonly read: ReadBlob
+  readonly read: ReadListing
   /** Removes blobs; they leave the index synchronously. */
   readonly remove: (digests: readonly Digest[], reason: 'evicted' | 'moved') => Promise<void>
 }
@@ -75,7 +75,7 @@ export class BlobGarbageCollector {
   }
 
   /** Runs one garbage collection. Callers must serialize calls. */
-  async collect(request: GcRequest, signal: AbortSignal): Promise<GcReport> {
+  async collect(request: CollectionOptions, signal: AbortSignal): Promise<CollectionResult> {
     const { index, log, useTimeMs } = this.#deps
     const rules = { nowMs: useTimeMs(), recentMs: this.#recentMs, takesRecent: request.takesRecent }
     const marking = await this.#mark()

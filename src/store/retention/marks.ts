@@ -61,16 +61,16 @@ export class GcMarkSet {
 const fingerprintOf = (digest: Digest): bigint => BigInt(`0x${digest.slice(0, 16)}`) || 1n
 
 /** Reads a stored blob without updating its last use. */
-export type ReadBlob = (digest: Digest, bytesMax: number) => Promise<Uint8Array | undefined>
+export type ReadListing = (digest: Digest, bytesMax: number) => Promise<Uint8Array | undefined>
 
 /** Marks pinned or leased entries and all their contents as live. Walks each tree once. */
 export class GcTreeMarker {
   readonly marks = new GcMarkSet()
   readonly #walked = new GcMarkSet()
-  readonly #read: ReadBlob
+  readonly #read: ReadListing
   readonly #onMark: (digest: Digest) => void
 
-  constructor(deps: { readonly read: ReadBlob; readonly onMark?: (digest: Digest) => void }) {
+  constructor(deps: { readonly read: ReadListing; readonly onMark?: (digest: Digest) => void }) {
     this.#read = deps.read
     this.#onMark = deps.onMark ?? (() => undefined)
   }

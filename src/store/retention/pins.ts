@@ -13,7 +13,7 @@ const PINS_MAX = 10_000
 const LABEL_LENGTH_MAX = 200
 const SUFFIX = '.json'
 
-export const Pin = RetainedEntry.extend({
+export const StoredPin = RetainedEntry.extend({
   label: z.string().max(LABEL_LENGTH_MAX),
   /** Creation time in ISO format. Also distinguishes successive pins of one digest. */
   atWall: z.string().max(40),
@@ -22,12 +22,12 @@ export const Pin = RetainedEntry.extend({
   /** Whether the pin is hidden from members. */
   isPrivate: z.boolean().optional(),
 })
-export type Pin = z.infer<typeof Pin>
+export type StoredPin = z.infer<typeof StoredPin>
 
 export class Pins {
   readonly #directory: string
-  readonly #pins = new Map<Digest, Pin>()
-  readonly #added = new Listeners<Pin>()
+  readonly #pins = new Map<Digest, StoredPin>()
+  readonly #added = new Listeners<StoredPin>()
   readonly #onAdded: (entry: RetainedEntry) => void
 
   /** Loads the existing pins, in a few milliseconds per thousand. */
@@ -50,17 +50,17 @@ export class Pins {
     return this.#pins.size
   }
 
-  find(digest: Digest): Pin | undefined {
+  find(digest: Digest): StoredPin | undefined {
     return this.#pins.get(digest)
   }
 
-  list(): readonly Pin[] {
+  list(): readonly StoredPin[] {
     return [...this.#pins.values()]
   }
 
   /** Durably adds or replaces a pin. The blobs need not be stored yet. Throws MESH0211 at PINS_MAX. */
-  add(pin: Pin): void {
-    const parsed = Pin.parse(pin)
+  add(pin: StoredPin): void {
+    const parsed = StoredPin.parse(pin)
     if (this.#pins.size >= PINS_MAX && !this.#pins.has(parsed.digest))
       throw new MeshError('MESH0211', `there are ${PINS_MAX} pins, which is the limit`, {
         where: this.#directory,
@@ -72,7 +72,7 @@ export class Pins {
     void this.#added.tell(parsed)
   }
 
-  onAdded(listener: (pin: Pin) => void): Disposable {
+  onAdded(listener: (pin: StoredPin) => void): Disposable {
     return this.#added.add(listener)
   }
 
@@ -90,9 +90,9 @@ export class Pins {
 }
 
 /** Reads a pin. A corrupt file still pins the digest in its name, as a directory. */
-function readPin(path: string, digest: Digest, log: Logger): Pin {
+function readPin(path: string, digest: Digest, log: Logger): StoredPin {
   try {
-    const pin = Pin.parse(JSON.parse(readFileSync(path, 'utf8')))
+    const pin = StoredPin.parse(JSON.parse(readFileSync(path, 'utf8')))
     if (pin.digest === digest) return pin
     log.warn({ path, digest: pin.digest }, 'pin is of another digest than its name says')
   } catch (error) {

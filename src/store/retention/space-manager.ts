@@ -6,7 +6,7 @@
  */
 import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
-import type { DropReason, GcReport, GcRequest, RetainedRef } from './collector.ts'
+import type { DropReason, CollectionResult, CollectionOptions, RetainedRef } from './collector.ts'
 import type { BlobTotals } from './gc-plan.ts'
 import { Listeners } from './listeners.ts'
 import type { SpaceReservation, StoreSpaceReport, SpaceMeter } from './space.ts'
@@ -23,7 +23,7 @@ export interface SpaceManagerDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly meter: SpaceMeter
-  readonly collect: (request: GcRequest, signal: AbortSignal) => Promise<GcReport>
+  readonly collect: (request: CollectionOptions, signal: AbortSignal) => Promise<CollectionResult>
   readonly drop: (
     entries: readonly RetainedRef[],
     reason: DropReason,
@@ -114,13 +114,13 @@ export class SpaceManager implements AsyncDisposable {
   }
 
   /** Runs an explicitly requested collection, after any running one. */
-  async collect(request: GcRequest): Promise<GcReport> {
+  async collect(request: CollectionOptions): Promise<CollectionResult> {
     const report = await this.#collect(request)
     if (request.isDryRun !== true) await this.#deps.meter.decide()
     return report
   }
 
-  async #collect(request: GcRequest): Promise<GcReport> {
+  async #collect(request: CollectionOptions): Promise<CollectionResult> {
     const { meter, collect, emptyTrash } = this.#deps
     const collecting = this.#collecting.then(async () => {
       const report = await collect(request, this.#lifetime.signal)

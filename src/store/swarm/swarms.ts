@@ -7,7 +7,7 @@ import { encodeChunkList, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import { isDigest, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { BlobStore } from '../blob-store.ts'
 import type { RangeServer } from '../bulk/bulk-connection.ts'
-import type { Range } from '../bulk/frames.ts'
+import type { BulkRange } from '../bulk/frames.ts'
 import type { SwarmHandler, SwarmPeerConnection, SwarmMessage } from '../cas/swarm-handler.ts'
 import type { PartialBlob, PartialBlobs } from '../partial/partial-blobs.ts'
 import { ChunkSet } from './chunk-set.ts'
@@ -196,7 +196,7 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
     this.#swarms.get(digest)?.sent(peerId, offset, length)
   }
 
-  async fileOf(peerId: string, { digest, offset, length }: Range): Promise<string | undefined> {
+  async fileOf(peerId: string, { digest, offset, length }: BulkRange): Promise<string | undefined> {
     if (!isDigest(digest)) return undefined
     const { partials, store, log } = this.#deps
     this.asked(peerId, digest, offset, length)
@@ -209,7 +209,7 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
     }
   }
 
-  served(peerId: string, { digest, offset, length }: Range): void {
+  served(peerId: string, { digest, offset, length }: BulkRange): void {
     this.#deps.onServed(length)
     if (isDigest(digest)) this.sent(peerId, digest, offset, length)
   }
