@@ -4,14 +4,13 @@
  */
 import type { ChunkList } from '../wire/blobs/chunk-list.ts'
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
+import type { SourceActivity } from './fetch/progress.ts'
 
 /** Blobs up to this size are fetched many at a time and held in memory. */
 export const SMALL_BLOB_BYTES_MAX = 256 * 1024
 export const BATCH_ITEMS_MAX = 1024
 /** Maximum number of concurrent blob or batch requests per node. */
 export const CONCURRENT_FETCHES_MAX = 32
-/** A response counts as stalled after this long without data. */
-export const STALL_TIMEOUT_MS = 5_000
 export const SOURCE_CONNECT_TIMEOUT_MS = 2_000
 export const SIZE_QUERY_TIMEOUT_MS = 5_000
 /** Timeout for fetching a chunk list. The source may have to read the whole blob to compute the list. */
@@ -22,6 +21,8 @@ export interface FetchRange {
   readonly offsetBytes: number
   readonly lengthBytes?: number
   readonly signal: AbortSignal
+  /** Reports activity on a shared connection, where the request may be queued behind others. */
+  readonly onActivity?: (activity: SourceActivity) => void
 }
 
 export interface BatchFetchOptions {

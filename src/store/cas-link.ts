@@ -25,7 +25,7 @@ import {
 import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { CAS_FRAME_BYTES_MAX, type FrameChannel } from '../wire/codec/frame-channel.ts'
 import type { PeerRecord } from '../wire/trust/peer-record.ts'
-import { SourceError, STALL_TIMEOUT_MS, type BlobSource } from './blob-source.ts'
+import { SourceError, type BlobSource } from './blob-source.ts'
 import type { BlobStore } from './blob-store.ts'
 import type { BulkConnection } from './bulk/bulk-connection.ts'
 import type { BulkPeer, BulkPeers } from './bulk/bulk-peers.ts'
@@ -36,6 +36,7 @@ import type { SwarmHandler, SwarmPeerConnection, SwarmMessage } from './cas/swar
 import { decompressPiece } from '../formats/transfer-compression.ts'
 import { awaitWithTimeout } from './stall-limit.ts'
 import type { ListingSender } from './trees/listing-sender.ts'
+import { STALL_TIMEOUT_MS } from './fetch/progress.ts'
 
 /** Maximum number of queued control frames; beyond it the peer is disconnected. */
 const CONTROL_FRAMES_MAX = 1024

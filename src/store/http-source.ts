@@ -28,7 +28,6 @@ import {
   RangeUnsupportedError,
   CONCURRENT_FETCHES_MAX,
   SourceError,
-  STALL_TIMEOUT_MS,
   type BatchFetchOptions,
   type BlobSource,
   type FetchRange,
@@ -38,8 +37,9 @@ import { parseReceivedChunkList } from './cas/received-chunk-list.ts'
 import { decodeContentEncoding, withExactLength, parseBatch } from './http-body.ts'
 import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.ts'
 import { pinnedConnector, type PeerTlsCredentials } from './pinned-connector.ts'
-import { withKeepAliveLimit } from './keep-alives.ts'
-import { awaitWithTimeout, withStallLimit } from './stall-limit.ts'
+import { STALL_TIMEOUT_MS } from './fetch/progress.ts'
+import { streamUnlessStalled } from './fetch/stall-watch.ts'
+import { awaitWithTimeout } from './stall-limit.ts'
 
 const BACKSTOP_MS = 30_000
 /** Initial delay after a 429 without Retry-After; doubles each time. */
@@ -96,7 +96,7 @@ class Http implements HttpSource {
     this.#access = options.access
     this.#encoding = options.access === undefined ? 'identity' : 'zstd'
     this.#base = url.pathname.replace(/\/+$/, '')
-    // Stalls are detected by stall-limit.ts; the pool's timeouts only clean up abandoned requests.
+    // Stalls are detected by stall-watch.ts; the pool's timeouts only clean up abandoned requests.
     const limits = {
       connections: CONCURRENT_FETCHES_MAX,
       headersTimeout: BACKSTOP_MS,
@@ -240,7 +240,7 @@ class Http implements HttpSource {
       throw new SourceError('failed', `announced ${length} bytes of ${expectedLength}`)
     }
     const body = decodeContentEncoding(response.body, encoding)
-    return withExactLength(withKeepAliveLimit(this.#clock, this.#guard(body, signal), ref.size), {
+    return withExactLength(this.#guard(body, signal, ref.size), {
       skipBytes,
       lengthBytes: endBytes - offsetBytes,
     })
@@ -398,15 +398,14 @@ class Http implements HttpSource {
     }
   }
 
-  /** Applies the stall timeout to a body, and wraps its errors as SourceError. */
-  async *#guard(body: AsyncIterable<Uint8Array>, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+  /** Applies the stall rule to a body, and wraps its errors as SourceError. */
+  async *#guard(
+    body: AsyncIterable<Uint8Array>,
+    signal: AbortSignal,
+    sizeBytes = 0,
+  ): AsyncGenerator<Uint8Array> {
     try {
-      yield* withStallLimit(
-        this.#clock,
-        body,
-        STALL_TIMEOUT_MS,
-        () => new SourceError('stalled', `sent nothing for ${STALL_TIMEOUT_MS / 1000} s`),
-      )
+      yield* streamUnlessStalled(this.#clock, body, sizeBytes)
     } catch (error) {
       signal.throwIfAborted()
       if (error instanceof SourceError) throw error

@@ -3,19 +3,27 @@ import { setPeerTimeout, type Clock, type Timer } from '../base/clock.ts'
 
 /**
  * Passes `source` through, throwing `stalled()` if an item takes longer than `limitMs`. Time spent in the consumer does
- * not count. The source is always closed, without waiting, in case it hangs.
+ * not count.
  */
-export async function* withStallLimit<T>(
+export function withStallLimit<T>(
   clock: Clock,
   source: AsyncIterable<T>,
   limitMs: number,
   stalled: () => Error,
 ): AsyncGenerator<T> {
+  return withGuardedReads(source, (reading) => awaitWithTimeout(clock, reading, limitMs, stalled))
+}
+
+/** Passes `source` through, awaiting each item with `guard`. The source is closed without waiting, in case it hangs. */
+export async function* withGuardedReads<T>(
+  source: AsyncIterable<T>,
+  guard: (reading: Promise<IteratorResult<T>>) => Promise<IteratorResult<T>>,
+): AsyncGenerator<T> {
   const iterator = source[Symbol.asyncIterator]()
   let isEnded = false
   try {
     for (;;) {
-      const next = await awaitWithTimeout(clock, iterator.next(), limitMs, stalled)
+      const next = await guard(iterator.next())
       if (next.done === true) {
         isEnded = true
         return

@@ -7,12 +7,8 @@ import { SourceError, type BlobSource } from '../../src/store/blob-source.ts'
 import type { BlobStore } from '../../src/store/blob-store.ts'
 import { openCasLink } from '../../src/store/cas-link.ts'
 import { CompleteTreeCache } from '../../src/store/fetch/complete-trees.ts'
-import {
-  openFetcher,
-  type Fetcher,
-  type LocateSources,
-  type FetchRelay,
-} from '../../src/store/fetcher.ts'
+import type { FetchRelay, LocateSources } from '../../src/store/fetch/source-plan.ts'
+import { openFetcher, type Fetcher } from '../../src/store/fetcher.ts'
 import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
 import { cidOf, sha256, type BlobRef, type Digest } from '../../src/wire/core/digest.ts'
 import { encodeTree, type Entry, type TreeEntry } from '../../src/wire/core/tree.ts'

@@ -109,7 +109,6 @@ export class SwarmMesh implements AsyncDisposable {
         clock,
         random,
         log,
-        health,
         store: { sizeOf: (digest) => store.sizeOf(digest), pathOf },
         partials,
         listOf,

@@ -12,6 +12,8 @@ import { BulkPeers } from '../../store/bulk/bulk-peers.ts'
 import type { BulkThread } from '../../store/bulk/bulk-thread.ts'
 import { openCasLink, type CasLink } from '../../store/cas-link.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
+import type { FetchedBytes } from '../../store/fetch/download.ts'
+import type { FetchRelay } from '../../store/fetch/source-plan.ts'
 import { hedgedQuery } from '../../store/fetch/hedge.ts'
 import { CompleteTreeCache } from '../../store/fetch/complete-trees.ts'
 import { SourceHealth } from '../../store/fetch/source-health.ts'
@@ -23,10 +25,8 @@ import {
 import {
   openFetcher,
   type LocalFileCopier,
-  type FetchedBytes,
   type Fetcher,
   type FetchProgressListener,
-  type FetchRelay,
 } from '../../store/fetcher.ts'
 import { openHttpSource, type HttpSource } from '../../store/http-source.ts'
 import type { PartialBlob, PartialBlobs } from '../../store/partial/partial-blobs.ts'
@@ -159,7 +159,6 @@ export class BlobTransfers implements AsyncDisposable {
     if (parts === undefined) return undefined
     return new Swarms({
       ...this.#deps,
-      health: this.health,
       partials: parts.partials,
       listOf: (digest) => parts.chunks.listOf(digest),
       peerOf: (source) => this.#peers.ownerOf(source),

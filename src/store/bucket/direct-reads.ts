@@ -7,11 +7,13 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import { concatBytes } from '../../io/async/collect-bytes.ts'
 import type { PresignedRanges } from '../../wire/blobs/bucket.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { SOURCE_CONNECT_TIMEOUT_MS, SourceError, STALL_TIMEOUT_MS } from '../blob-source.ts'
+import { SOURCE_CONNECT_TIMEOUT_MS, SourceError } from '../blob-source.ts'
 import { withExactLength } from '../http-body.ts'
 import { openAgent } from '../../io/net/external-http.ts'
-import { awaitWithTimeout, withStallLimit } from '../stall-limit.ts'
+import { awaitWithTimeout } from '../stall-limit.ts'
 import { rangeHeader } from './object-store.ts'
+import { STALL_TIMEOUT_MS } from '../fetch/progress.ts'
+import { streamUnlessStalled } from '../fetch/stall-watch.ts'
 
 const AVOID_MS = 5 * 60_000
 const CONNECTIONS_MAX = 8
@@ -104,8 +106,15 @@ export class PresignedUrlReader implements AsyncDisposable {
       () => this.avoid(),
     )
     const body = await raceWithAbort(opening, signal)
-    const bytes = withStallLimit<Uint8Array>(this.#clock, body, STALL_TIMEOUT_MS, silent)
-    return withExactLength(bytes, { skipBytes: 0, lengthBytes: range.lengthBytes })
+    return withExactLength(this.#read(body), { skipBytes: 0, lengthBytes: range.lengthBytes })
+  }
+
+  async *#read(body: Readable): AsyncGenerator<Uint8Array> {
+    try {
+      yield* streamUnlessStalled(this.#clock, body)
+    } finally {
+      body.destroy()
+    }
   }
 
   async #request(range: Range, signal: AbortSignal): Promise<Readable> {

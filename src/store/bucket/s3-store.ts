@@ -8,7 +8,8 @@ import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { FORMAT_FOLDER } from '../../wire/caches/bucket-format.ts'
-import { STALL_TIMEOUT_MS } from '../blob-source.ts'
+import { STALL_TIMEOUT_MS } from '../fetch/progress.ts'
+import { streamUnlessStalled } from '../fetch/stall-watch.ts'
 import { openAgent } from '../../io/net/external-http.ts'
 import { withStallLimit } from '../stall-limit.ts'
 import {
@@ -260,12 +261,15 @@ export class S3Store implements ObjectStore, AsyncDisposable {
 
   async *#guard(
     body: Readable,
-    { method, silentMs }: S3Request,
+    { method, headers, silentMs }: S3Request,
     signal: AbortSignal,
   ): AsyncGenerator<Uint8Array> {
     const silent = (): Error => new Error(`no data for ${silentMs / 1000} s`)
     try {
-      yield* withStallLimit<Uint8Array>(this.#deps.clock, body, silentMs, silent)
+      const isDownload = headers?.['range'] !== undefined
+      yield* isDownload
+        ? streamUnlessStalled(this.#deps.clock, body)
+        : withStallLimit<Uint8Array>(this.#deps.clock, body, silentMs, silent)
     } catch (error) {
       signal.throwIfAborted()
       throw this.#unavailable(`${method} failed: ${messageOf(error)}`)

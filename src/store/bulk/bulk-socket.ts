@@ -5,6 +5,7 @@ import { zstdDecompressSync } from 'node:zlib'
 import { preciseNowMs, type Clock, type Timer } from '../../base/clock.ts'
 import { messageOf } from '../../base/errors.ts'
 import { certificatePinMismatch, connectPinned } from '../../io/net/pinned-tls.ts'
+import { STALL_TIMEOUT_MS } from '../fetch/progress.ts'
 import { ChunkReceiver } from './chunk-receiver.ts'
 import { RateMeter } from './compression.ts'
 import {
@@ -23,7 +24,7 @@ const HANDSHAKE_MS = 10_000
 const IDLE_MS = 30_000
 const TICK_MS = 1_000
 /** Silent timer ticks before a connection with open requests closes, early enough to try another route. */
-const SILENT_TICKS_MAX = 4
+const SILENT_TICKS_MAX = STALL_TIMEOUT_MS / TICK_MS - 1
 const REPORT_MS = 100
 const RATE_WINDOW_MS = 500
 /** Maximum number of messages queued for the main thread before the socket is paused. */

@@ -21,7 +21,6 @@ import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
   CHUNK_LIST_TIMEOUT_MS,
   SourceError,
-  STALL_TIMEOUT_MS,
   type BatchFetchOptions,
   type BlobSource,
   type FetchRange,
@@ -35,6 +34,8 @@ import { awaitWithTimeout } from '../stall-limit.ts'
 import { PendingGet, type GetResponseEvent, type RequestedRange } from './get.ts'
 import { parseReceivedChunkList } from './received-chunk-list.ts'
 import { PendingReplies } from './replies.ts'
+import { activityOf } from '../fetch/progress.ts'
+import { LinkWaiters, type LinkWaiter } from './link-waiters.ts'
 
 /** Maximum number of bytes requested but not yet consumed, across all requests. */
 const ASKED_BYTES_MAX = 8 * 1024 * 1024
@@ -43,8 +44,6 @@ const SLICE_BYTES = 1024 * 1024
 const AHEAD_MAX = 4
 /** Maximum number of open requests; below the server's limit. */
 const REQUESTS_MAX = 48
-/** Timeout for a request while the peer is busy serving our other requests. */
-const TURN_MS = 60_000
 
 type HaveReply = Extract<CasMessage, { type: 'haveReply' }>
 type ChunksReply = Extract<CasMessage, { type: 'chunksReply' }>
@@ -67,8 +66,8 @@ export class CasRequester implements BlobSource {
   readonly #listings = new PendingReplies<readonly Uint8Array[]>()
   /** Data received so far for each unfinished request for directory listings. */
   readonly #listingPieces = new Map<number, Uint8Array[]>()
+  readonly #waiters: LinkWaiters
   #lastId = 0
-  #lastDataAtMs = 0
   #ended: SourceError | undefined
 
   constructor(
@@ -82,6 +81,7 @@ export class CasRequester implements BlobSource {
     this.name = options.name
     this.#supports = options.supports
     this.#clock = deps.clock
+    this.#waiters = new LinkWaiters(deps.clock)
     this.#sender = deps.sender
   }
 
@@ -105,8 +105,9 @@ export class CasRequester implements BlobSource {
   /** Yields the range's bytes in order; yields nothing if the peer lacks the blob. */
   async *#slices(ref: BlobRef, range: FetchRange): AsyncGenerator<Uint8Array> {
     const slices = sliced(ref, range)
+    const options = { ...range, sizeBytes: ref.size }
     let isFirst = true
-    for await (const { event } of this.#inOrder(slices, (slice) => [slice], range.signal)) {
+    for await (const { event } of this.#inOrder(slices, (slice) => [slice], options)) {
       if (event.kind === 'no') {
         if (isFirst && event.why !== 'failed') return
         throw new SourceError('failed', `stopped with "${event.why}" in the middle`)
@@ -150,13 +151,15 @@ export class CasRequester implements BlobSource {
       })
       return { type: 'listings', id, ...query }
     }
-    return await this.#ask(this.#listings, question, signal, (answer) => this.#wait(answer))
+    return await this.#ask(this.#listings, question, signal, (answer) => this.#wait(answer, signal))
   }
 
   async *#wholeBlobs(refs: readonly BlobRef[], signal: AbortSignal): AsyncGenerator<BatchBlob> {
     const begun: Uint8Array[] = []
     // Send each batch as one request. If split, its tail would queue behind all other batches and finish late.
-    for await (const { batch, event } of this.#inOrder(splitIntoBatches(refs), wholes, signal)) {
+    for await (const { batch, event } of this.#inOrder(splitIntoBatches(refs), wholes, {
+      signal,
+    })) {
       if (event.kind === 'no') continue
       begun.push(event.bytes)
       if (!event.isLast) continue
@@ -170,27 +173,32 @@ export class CasRequester implements BlobSource {
   async *#inOrder<T>(
     lists: Iterable<T>,
     rangesOf: (list: T) => readonly RequestedRange[],
-    signal: AbortSignal,
+    options: Pick<FetchRange, 'signal' | 'onActivity'> & { readonly sizeBytes?: number },
   ): AsyncGenerator<{ batch: T; event: GetResponseEvent }> {
+    const { signal, sizeBytes, onActivity } = options
+    using waiter = this.#waiters.add(signal, sizeBytes, onActivity)
     const rest = Iterator.from(lists)
     const open: { get: PendingGet; batch: T }[] = []
     let next = rest.next()
     try {
       for (;;) {
         while (next.done !== true && open.length < AHEAD_MAX) {
-          const get = await this.#start(rangesOf(next.value), signal, open.length === 0)
+          const get = await this.#start(rangesOf(next.value), { signal, waiter }, open.length === 0)
           if (get === undefined) break // The flow-control window is full until an earlier response is read.
           open.push({ get, batch: next.value })
           next = rest.next()
         }
         const first = open[0]
         if (first === undefined) return
+        waiter.note('data') // The wait for flow control is not held against the peer.
         for (
           let event = await first.get.next();
           event !== undefined;
           event = await first.get.next()
-        )
+        ) {
           yield { batch: first.batch, event }
+          waiter.note(event.kind === 'no' || isData(event) ? 'data' : 'keep-alive')
+        }
         first.get.close()
         open.shift()
       }
@@ -202,7 +210,7 @@ export class CasRequester implements BlobSource {
   /** Sends a GET once flow control allows. Unless `mayWait`, returns undefined instead of waiting. */
   async #start(
     ranges: readonly RequestedRange[],
-    signal: AbortSignal,
+    { signal, waiter }: { readonly signal: AbortSignal; readonly waiter: LinkWaiter },
     mayWait: boolean,
   ): Promise<PendingGet | undefined> {
     const byteCount = ranges.reduce((sum, { length }) => sum + length, 0)
@@ -225,7 +233,7 @@ export class CasRequester implements BlobSource {
     const id = this.#newId()
     const get = new PendingGet(ranges, {
       signal,
-      wait: (promise) => this.#wait(promise),
+      wait: (promise) => waiter.wait(promise),
       taken: (count) => this.#window.release(count),
       closed: (isComplete) => {
         this.#semaphore.release(1)
@@ -270,7 +278,7 @@ export class CasRequester implements BlobSource {
       this.#haves,
       (id) => ({ type: 'have', id, digests }),
       signal,
-      (answer) => this.#wait(answer),
+      (answer) => this.#wait(answer, signal),
     )
   }
 
@@ -289,8 +297,11 @@ export class CasRequester implements BlobSource {
         signal,
         // The peer may have to compute the chunk list first.
         (answer) =>
-          awaitWithTimeout(this.#clock, answer, CHUNK_LIST_TIMEOUT_MS, () =>
-            stalled(CHUNK_LIST_TIMEOUT_MS),
+          awaitWithTimeout(
+            this.#clock,
+            answer,
+            CHUNK_LIST_TIMEOUT_MS,
+            () => new SourceError('stalled', `sent nothing for ${CHUNK_LIST_TIMEOUT_MS / 1000} s`),
           ),
       )
       if (reply.size === 0) return undefined
@@ -322,21 +333,9 @@ export class CasRequester implements BlobSource {
     }
   }
 
-  /** Waits for a response. Fails after STALL_TIMEOUT_MS without any data, or TURN_MS with data only for other requests. */
-  async #wait<T>(promise: Promise<T>): Promise<T> {
-    const startedAtMs = this.#clock.nowMs()
-    let silence: SourceError | undefined
-    const late = (): SourceError => (silence = stalled(STALL_TIMEOUT_MS))
-    for (;;) {
-      try {
-        return await awaitWithTimeout(this.#clock, promise, STALL_TIMEOUT_MS, late)
-      } catch (error) {
-        const nowMs = this.#clock.nowMs()
-        const isServingOthers =
-          nowMs - this.#lastDataAtMs < STALL_TIMEOUT_MS && nowMs - startedAtMs < TURN_MS
-        if (error !== silence || !isServingOthers) throw error
-      }
-    }
+  async #wait<T>(answer: Promise<T>, signal: AbortSignal): Promise<T> {
+    using waiter = this.#waiters.add(signal)
+    return await waiter.wait(answer)
   }
 
   #newId(): number {
@@ -345,7 +344,7 @@ export class CasRequester implements BlobSource {
   }
 
   onData(pieces: readonly DataPiece[]): void {
-    this.#lastDataAtMs = this.#clock.nowMs()
+    this.#waiters.noteFrame(pieces.some(isData) ? 'data' : 'keep-alive')
     for (const piece of pieces) this.#gets.get(piece.id)?.onPiece(piece)
   }
 
@@ -372,7 +371,7 @@ export class CasRequester implements BlobSource {
     if (pieces === undefined) return
     if (pieces.length * DATA_BYTES_MAX > LISTINGS_BYTES_MAX)
       throw new Error(`listings came in more than ${pieces.length} pieces`)
-    this.#lastDataAtMs = this.#clock.nowMs()
+    this.#waiters.noteFrame('data')
     pieces.push(isPacked ? decompressPiece(bytes, DATA_BYTES_MAX) : new Uint8Array(bytes))
     if (!isLast) return
     this.#listingPieces.delete(id)
@@ -389,9 +388,9 @@ export class CasRequester implements BlobSource {
   }
 }
 
-function stalled(limitMs: number): SourceError {
-  return new SourceError('stalled', `sent nothing for ${limitMs / 1000} s`)
-}
+/** A piece that completes its range is data, however short it is. */
+const isData = ({ bytes, isLast }: Pick<DataPiece, 'bytes' | 'isLast'>): boolean =>
+  isLast || activityOf(bytes.byteLength) === 'data'
 
 /** Splits a range into slices. An empty range yields one slice, so that the blob's presence is still checked. */
 function* sliced(

@@ -18,6 +18,7 @@ import type { BlobStore } from '../blob-store.ts'
 import { PieceCompressor } from '../../formats/transfer-compression.ts'
 import type { ListingSender } from '../trees/listing-sender.ts'
 import type { SwarmHandler } from './swarm-handler.ts'
+import { activityOf } from '../fetch/progress.ts'
 
 /** Maximum number of open requests per peer; a peer that exceeds it is disconnected. */
 const REQUESTS_OPEN_MAX = 64
@@ -241,6 +242,8 @@ export class CasResponder {
         request.nextItem++
         request.sentBytes = 0
       }
+      // A keep-alive must not wait for the frame to fill.
+      else if (activityOf(bytes.byteLength) === 'keep-alive') break
     }
     const frames = [...refused].map(([why, list]) =>
       encodeCasMessage({ type: 'no', id, items: list, why }),

@@ -119,7 +119,7 @@ export async function hedgedFetch<T>(
 
 /**
  * Returns the first response to a hedged query, and its source; undefined if no source has one. Calling again with the
- * same `trail` queries the remaining sources.
+ * same `sourceQueue` queries the remaining sources.
  */
 export async function hedgedQuery<T>(
   deps: Deps,

@@ -1,4 +1,4 @@
-/** Decides when a download is slow enough to race a second source. Pure: time is passed in. */
+/** Decides when a download is slow enough to add another source. Pure: time is passed in. */
 
 /** A source below this rate is raced against another. */
 const SLOW_BYTES_PER_S = 64 * 1024
@@ -8,26 +8,34 @@ const SLOW_SHARE = 1 / 8
 const TRY_BYTES_PER_S = 1024 * 1024
 const TRY_MS = 2_000
 /** Measurement window for the rate. Only time spent waiting for the source counts. */
-const PACE_MS = 250
+export const PACE_MS = 250
 /** Minimum remaining transfer time that justifies a second source. */
 const WORTHWHILE_MS = 250
 
-/** Detects a slow or silent source, in windows of PACE_MS. */
+/** Detects a slow or silent source, in windows of `windowMs`. */
 export class SlowSourceDetector {
+  readonly windowMs: number
   #waitedMs = 0
   #bytes = 0
   /** Time since the last bytes arrived; `#longestMs` is the longest such gap. */
   #silentMs = 0
   #longestMs = 0
 
+  constructor(windowMs = PACE_MS) {
+    this.windowMs = windowMs
+  }
+
   /** Time until `isSlow` should be called again. */
   get restMs(): number {
-    return Math.max(1, Math.min(PACE_MS - this.#waitedMs, this.#silenceMsMax - this.#silentMs))
+    return Math.max(
+      1,
+      Math.min(this.windowMs - this.#waitedMs, this.#silenceMsMax - this.#silentMs),
+    )
   }
 
   /** Silence threshold. It adapts to bursty sources after their first gap. */
   get #silenceMsMax(): number {
-    return Math.max(PACE_MS, 2 * this.#longestMs)
+    return Math.max(this.windowMs, 2 * this.#longestMs)
   }
 
   isSlow(options: {
@@ -46,7 +54,7 @@ export class SlowSourceDetector {
       this.#silentMs = 0
     }
     if (this.#silentMs >= this.#silenceMsMax) return options.remainingBytes > 0
-    if (this.#waitedMs < PACE_MS) return false
+    if (this.#waitedMs < this.windowMs) return false
     const rate = (this.#bytes * 1000) / this.#waitedMs
     this.#waitedMs = 0
     this.#bytes = 0

@@ -19,7 +19,7 @@ export class SourceQueue {
   readonly #lastly: Stage | undefined
   #isLastlyDue = true
   readonly #results: Map<string, string>
-  #ready: BlobSource[] = []
+  readonly #ready: BlobSource[] = []
   /** Sources in backoff after a failure; tried after all healthy sources. */
   #later: BlobSource[] = []
   /** Sources that stopped midway; retried after the sources in backoff. */
@@ -74,6 +74,22 @@ export class SourceQueue {
     return this.#inTurn(() => this.#take(nowMs, isWanted))
   }
 
+  /** Returns another healthy source of the current stage, for a download that uses several at once. */
+  nextOfStage(nowMs: number): BlobSource | undefined {
+    return takeFirst(this.#ready, (source) => this.#isOpen(source, nowMs))
+  }
+
+  /** Makes a source the next one, even if it was returned before. */
+  putFirst(source: BlobSource): void {
+    this.#named.delete(source.name)
+    this.#ready.unshift(source)
+  }
+
+  /** Whether all stages have run, and only banned sources are left. */
+  get isExhausted(): boolean {
+    return this.#stages.length + this.#next.length + this.#again.length === 0
+  }
+
   #inTurn(take: () => Promise<BlobSource | undefined>): Promise<BlobSource | undefined> {
     const taken = this.#turn.then(take)
     this.#turn = taken.catch(() => undefined) // Avoid an unhandled rejection; the caller gets the error through `taken`.
@@ -92,7 +108,7 @@ export class SourceQueue {
           takeFirst(this.#again, (again) => !this.#health.isBanned(again, nowMs()))
         )
       const { first, last } = this.#health.inOrder(await stage(), nowMs())
-      this.#ready = first
+      this.#ready.push(...first)
       this.#later.push(...last)
     }
     return undefined

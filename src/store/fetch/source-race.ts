@@ -2,7 +2,6 @@
  * Streams one blob from multiple sources. If a source fails, the next resumes at the same offset; a slow source is
  * raced against a second until one is clearly ahead.
  */
-import type { Logger } from 'pino'
 import type { Clock, Timer } from '../../base/clock.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { SourceError, type BlobSource } from '../blob-source.ts'
@@ -11,6 +10,8 @@ import { hedgedFetch, type WinningResponse } from './hedge.ts'
 import { SlowSourceDetector } from './slow-source-detector.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from './source-health.ts'
 import { asSourceError, type SourceQueue } from './source-queue.ts'
+import type { Download } from './download.ts'
+import { activityOf } from './progress.ts'
 
 /** A racing source is dropped once it is this far behind. */
 const LEAD_BYTES = 128 * 1024
@@ -24,25 +25,20 @@ interface Options {
   readonly offsetBytes?: number
   /** If false, one source must send the whole blob, so that corrupt data can be attributed. */
   readonly mayMix: boolean
-  readonly signal: AbortSignal
-  /** Called for each piece received. `usedBytes` excludes bytes that another source already delivered. */
-  readonly onPiece: (source: BlobSource, byteCount: number, usedBytes: number) => void
-}
-
-interface Deps {
-  readonly clock: Clock
-  readonly health: SourceHealth
-  readonly log: Logger
+  /** Ends the stream, in place of the download's signal. */
+  readonly signal?: AbortSignal
+  /** Collects the sources whose bytes were used, most recent last. */
+  readonly senders: Set<BlobSource>
 }
 
 /** Streams a blob. Throws MESH0501, listing each source's result, if all fail; or `TransferInterruptedError` if `mayMix` is false. */
 export async function* streamFromSources(
-  deps: Deps,
+  download: Download,
   sourceQueue: SourceQueue,
   ref: BlobRef,
   options: Options,
 ): AsyncGenerator<Uint8Array> {
-  const race = new Race(deps, sourceQueue, ref, options)
+  const race = new Race(download, sourceQueue, ref, options)
   try {
     for (;;) {
       const bytes = await race.next()
@@ -62,6 +58,7 @@ interface Lane {
   atBytes: number
   /** When the source last delivered bytes. */
   gaveAtMs: number
+  hasProgressed: boolean
   next: Promise<Outcome>
 }
 
@@ -76,7 +73,7 @@ type Outcome =
   | { readonly kind: 'paused' }
 
 class Race {
-  readonly #deps: Deps
+  readonly #download: Download
   readonly #clock: Clock
   readonly #health: SourceHealth
   readonly #sourceQueue: SourceQueue
@@ -91,15 +88,15 @@ class Race {
   #slowDetector = new SlowSourceDetector()
   #atBytes: number
 
-  constructor(deps: Deps, sourceQueue: SourceQueue, ref: BlobRef, options: Options) {
-    this.#deps = deps
-    this.#clock = deps.clock
-    this.#health = deps.health
+  constructor(download: Download, sourceQueue: SourceQueue, ref: BlobRef, options: Options) {
+    this.#download = download
+    this.#clock = download.clock
+    this.#health = download.health
     this.#sourceQueue = sourceQueue
     this.#ref = ref
     this.#options = options
     this.#atBytes = options.offsetBytes ?? 0
-    this.#signal = AbortSignal.any([options.signal, this.#ending.signal])
+    this.#signal = AbortSignal.any([options.signal ?? download.signal, this.#ending.signal])
   }
 
   close(): void {
@@ -116,7 +113,7 @@ class Race {
   async next(): Promise<Uint8Array | undefined> {
     if (this.#lanes.length === 0) this.#opening ??= this.#open(this.#sourceQueue)
     const outcome = await this.#wait()
-    this.#options.signal.throwIfAborted()
+    this.#signal.throwIfAborted()
     switch (outcome.kind) {
       case 'paused':
         return EMPTY
@@ -136,7 +133,7 @@ class Race {
   #open(sourceQueue: Pick<SourceQueue, 'next' | 'note' | 'outrun'>): Promise<Outcome> {
     const atBytes = this.#atBytes
     const opening = hedgedFetch(
-      this.#deps,
+      this.#download,
       sourceQueue,
       (source, signal) => source.fetch(this.#ref, { offsetBytes: atBytes, signal }),
       { signal: this.#signal },
@@ -153,6 +150,7 @@ class Race {
       beganAtBytes: atBytes,
       atBytes,
       gaveAtMs: this.#clock.nowMs(),
+      hasProgressed: false,
       next: Promise.resolve({ kind: 'paused' }),
     }
     lane.next = this.#read(lane)
@@ -228,7 +226,13 @@ class Race {
     lane.gaveAtMs = this.#clock.nowMs()
     this.#atBytes += usedBytes
     lane.next = this.#read(lane)
-    this.#options.onPiece(lane.winning.source, bytes.byteLength, usedBytes)
+    lane.hasProgressed ||= activityOf(bytes.byteLength) === 'data'
+    const { source } = lane.winning
+    this.#download.noteBytes(source, bytes.byteLength)
+    if (usedBytes > 0) {
+      this.#options.senders.delete(source)
+      this.#options.senders.add(source)
+    }
     for (const other of this.#lanes) {
       const sharedBytes = lane.atBytes - Math.max(lane.beganAtBytes, other.beganAtBytes)
       const leadBytes = sharedBytes >= RACE_BYTES ? 0 : LEAD_BYTES
@@ -264,13 +268,12 @@ class Race {
     this.#leave(lane)
     if (this.#isWhole) return undefined
     const { mayMix } = this.#options
-    const isProgress = lane.atBytes > lane.beganAtBytes
-    this.#sourceQueue.note(source, error.message, error.reason !== 'wrong' && mayMix && isProgress)
-    this.#health.noteBroken(source, error, this.#clock.nowMs())
-    this.#deps.log.debug(
-      { source: source.name, digest: this.#ref.digest, offsetBytes: this.#atBytes, err: error },
-      'source broke off',
+    this.#sourceQueue.note(
+      source,
+      error.message,
+      error.reason !== 'wrong' && mayMix && lane.hasProgressed,
     )
+    this.#download.noteFailure(source, error)
     if (!mayMix && this.#atBytes > 0) throw new TransferInterruptedError()
     return EMPTY
   }

@@ -6,7 +6,7 @@ import { MeshError } from '../../base/errors.ts'
 import { PIECE_BYTES, readAt } from '../../io/fs/file-io.ts'
 import type { BlobRange, BlobReader } from '../blob-store.ts'
 import { CorruptPieceError } from '../check-digest.ts'
-import { hashingMsMax } from '../keep-alives.ts'
+import { hashingMsMax } from '../fetch/progress.ts'
 import { readFully } from './file-reads.ts'
 
 /** While verification is pending, one byte is emitted at this interval so that the consumer does not time out. */

@@ -16,6 +16,7 @@ import { SIZE_QUERY_TIMEOUT_MS, SMALL_BLOB_BYTES_MAX, type BlobSource } from '..
 import type { ReadOptions, BlobReader, BlobStore } from '../blob-store.ts'
 import { WeightedSemaphore } from '../byte-window.ts'
 import { wrapDiskFullError } from '../disk.ts'
+import { Download } from '../fetch/download.ts'
 import { hedgedQuery } from '../fetch/hedge.ts'
 import { streamFromSources } from '../fetch/source-race.ts'
 import { HEDGE_MS_MAX, type SourceHealth } from '../fetch/source-health.ts'
@@ -192,7 +193,7 @@ class StorePullThrough implements PullThrough {
     const { signal } = this.#lifetime
     const stages = this.#deps.stages(digest, signal)
     // Include banned sources: one corrupt file must not hide the rest of an origin.
-    const sourceQueue = this.#trail(stages, (source) => source.sizeOf !== undefined)
+    const sourceQueue = this.#queue(stages, (source) => source.sizeOf !== undefined)
     const told = await hedgedQuery(
       { clock, health },
       sourceQueue,
@@ -214,7 +215,7 @@ class StorePullThrough implements PullThrough {
     return known
   }
 
-  #trail(stages: Stages, isFit: (source: BlobSource) => boolean): SourceQueue {
+  #queue(stages: Stages, isFit: (source: BlobSource) => boolean): SourceQueue {
     return new SourceQueue(
       { health: this.#deps.health },
       stages.map((stage) => async () => (await stage()).filter(isFit)),
@@ -277,24 +278,27 @@ class StorePullThrough implements PullThrough {
   }
 
   async #take(ref: BlobRef, from: BlobSource): Promise<void> {
-    const givers = new Set<BlobSource>()
-    const bytes = await collectBytes(this.#bytes(ref, from, givers), ref.size)
+    const download = this.#newDownload()
+    const senders = new Set<BlobSource>()
+    const bytes = await collectBytes(this.#bytes(download, ref, from, senders), ref.size)
     try {
       await this.#deps.store.put(bytes, ref)
     } catch (error) {
-      if (error instanceof MeshError && error.code === 'MESH0502') this.#blame(givers)
+      if (error instanceof MeshError && error.code === 'MESH0502')
+        download.blame(senders, ref.digest)
       throw error
     }
-    this.#credit(givers)
+    download.credit(senders)
   }
 
   async #follow(ref: BlobRef, from: BlobSource, onSpool: (spool: Spool) => void): Promise<void> {
-    const givers = new Set<BlobSource>()
+    const download = this.#newDownload()
+    const senders = new Set<BlobSource>()
     const hasher = new Hasher()
     let spool: Spool | undefined
     using room = await this.#deps.reserve(ref.size)
     try {
-      for await (const bytes of this.#bytes(ref, from, givers)) {
+      for await (const bytes of this.#bytes(download, ref, from, senders)) {
         hasher.update(bytes)
         if (spool === undefined) {
           spool = new Spool(join(this.#directory, String(++this.#spoolCount)))
@@ -304,10 +308,10 @@ class StorePullThrough implements PullThrough {
       }
       await spool?.flush()
       if (spool === undefined || hasher.digest() !== ref.digest) {
-        this.#blame(givers)
+        download.blame(senders, ref.digest)
         throw new MeshError('MESH0502', `what was sent as ${ref.digest} is something else`)
       }
-      this.#credit(givers)
+      download.credit(senders)
       room[Symbol.dispose]() // Release the disk reservation: the store now accounts for the blob.
       await this.#deps.store.putFile(spool.path, { move: true })
       spool.accept()
@@ -319,37 +323,24 @@ class StorePullThrough implements PullThrough {
     }
   }
 
-  #bytes(ref: BlobRef, from: BlobSource, givers: Set<BlobSource>): AsyncIterable<Uint8Array> {
-    const { clock, log, health } = this.#deps
-    const others = this.#deps.stages(ref.digest, this.#lifetime.signal)
-    const sourceQueue = this.#trail([async () => [from], ...others], (source) =>
-      this.#isTrusted(source),
-    )
-    return streamFromSources({ clock, log, health }, sourceQueue, ref, {
-      mayMix: true,
+  #newDownload(): Download {
+    return new Download(this.#deps, {
       signal: this.#lifetime.signal,
-      onPiece: (source, byteCount, usedBytes) => {
-        this.#stats.bytesIn += byteCount
-        if (usedBytes === 0) return
-        givers.delete(source)
-        givers.add(source)
-      },
+      onBytes: (_, byteCount) => (this.#stats.bytesIn += byteCount),
     })
   }
 
-  /** Records a success in the health statistics of the source that finished the download. */
-  #credit(givers: ReadonlySet<BlobSource>): void {
-    const last = [...givers].at(-1)
-    if (last !== undefined) this.#deps.health.noteHit(last)
-  }
-
-  /** Bans the source of corrupt data, if there was only one. Otherwise `obtain` finds the culprit. */
-  #blame(givers: ReadonlySet<BlobSource>): void {
-    const [only, ...others] = givers
-    if (only === undefined || others.length > 0) return
-    const { clock, health, log } = this.#deps
-    health.note(only, 'wrong', clock.nowMs())
-    log.warn({ source: only.name }, 'source sent wrong bytes and was banned')
+  #bytes(
+    download: Download,
+    ref: BlobRef,
+    from: BlobSource,
+    senders: Set<BlobSource>,
+  ): AsyncIterable<Uint8Array> {
+    const others = this.#deps.stages(ref.digest, download.signal)
+    const sourceQueue = this.#queue([async () => [from], ...others], (source) =>
+      this.#isTrusted(source),
+    )
+    return streamFromSources(download, sourceQueue, ref, { mayMix: true, senders })
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

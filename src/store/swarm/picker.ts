@@ -6,6 +6,7 @@
  */
 import { randomFraction, type Random } from '../../base/random.ts'
 import type { ChunkSet } from './chunk-set.ts'
+import { DownloadProgress, type SourceActivity } from '../fetch/progress.ts'
 
 const ASKS_PER_NEIGHBOUR_MAX = 2
 /** Bounds on a rarest-first request. Small blobs and large swarms use smaller requests, so that chunks spread quickly. */
@@ -23,8 +24,6 @@ const ENDGAME_CHUNKS = 8
 /** Unless few chunks are left, a request is duplicated to an idle neighbour only after pending this long. */
 const SLOW_MS = 2_000
 const ASKS_PER_CHUNK_MAX = 2
-/** A neighbour that sends nothing for this long is backed off. */
-const STALL_MS = 5_000
 const QUIET_MS_MAX = 30_000
 /** Number of consecutive stalls or failures after which a neighbour is dropped. */
 const FAILURES_MAX = 3
@@ -40,7 +39,12 @@ export type ChunkRequestEffect =
       readonly first: number
       readonly count: number
     }
-  | { readonly type: 'cancel'; readonly to: string; readonly ask: number }
+  | {
+      readonly type: 'cancel'
+      readonly to: string
+      readonly ask: number
+      readonly stallMessage: string | undefined
+    }
   /** The caller must remove this unusable neighbour. */
   | { readonly type: 'drop'; readonly neighbour: string; readonly why: string }
 
@@ -60,7 +64,7 @@ interface Supplier {
   /** Incremented for each chunk that the supplier announces. */
   reportCount: number
   runBytes: number
-  progressAtMs: number
+  progress: DownloadProgress
   quietUntilMs: number
   failures: number
 }
@@ -107,7 +111,7 @@ export class ChunkPicker {
       asks: new Map(),
       reportCount: 0,
       runBytes: RUN_BYTES_MIN,
-      progressAtMs: nowMs,
+      progress: new DownloadProgress(this.#sizeBytes, nowMs),
       quietUntilMs: nowMs,
       failures: 0,
     }
@@ -148,10 +152,8 @@ export class ChunkPicker {
     if (supplier.has.delete(chunk) && supplier.kind === 'member') bump(this.#holders, chunk, -1)
   }
 
-  /** Records that the supplier sent bytes, which resets its stall timer. */
-  progress(id: string, nowMs: number): void {
-    const supplier = this.#suppliers.get(id)
-    if (supplier !== undefined) supplier.progressAtMs = nowMs
+  progress(id: string, nowMs: number, activity: SourceActivity): void {
+    this.#suppliers.get(id)?.progress.note(activity, nowMs)
   }
 
   /** Records a received chunk, and cancels requests that are now redundant. */
@@ -212,9 +214,9 @@ export class ChunkPicker {
     const due = (atMs: number): void => {
       deadlineMs = Math.min(deadlineMs ?? Infinity, atMs)
     }
-    for (const { asks, progressAtMs, quietUntilMs } of this.#suppliers.values()) {
+    for (const { asks, progress, quietUntilMs } of this.#suppliers.values()) {
       if (quietUntilMs > nowMs) due(quietUntilMs)
-      if (asks.size > 0) due(progressAtMs + STALL_MS)
+      if (asks.size > 0) due(progress.stallsAtMs)
       // A request that is pending this long may be duplicated to another neighbour.
       for (const { startedAtMs } of asks.values())
         if (startedAtMs + SLOW_MS > nowMs) due(startedAtMs + SLOW_MS)
@@ -223,9 +225,10 @@ export class ChunkPicker {
   }
 
   #watch(id: string, supplier: Supplier, nowMs: number): void {
-    if (supplier.asks.size === 0 || nowMs - supplier.progressAtMs < STALL_MS) return
-    for (const number of supplier.asks.keys()) this.#cancel(id, supplier, number)
-    this.#noteFailure(id, supplier, nowMs, `sent nothing for ${STALL_MS / 1000} s`)
+    if (supplier.asks.size === 0 || nowMs < supplier.progress.stallsAtMs) return
+    const { stallMessage } = supplier.progress
+    for (const number of supplier.asks.keys()) this.#cancel(id, supplier, number, stallMessage)
+    this.#noteFailure(id, supplier, nowMs, stallMessage)
   }
 
   #noteFailure(id: string, supplier: Supplier, nowMs: number, why: string): void {
@@ -241,17 +244,17 @@ export class ChunkPicker {
 
   #ask(to: string, supplier: Supplier, { first, count }: ChunkRun, nowMs: number): void {
     const ask = ++this.#lastAsk
-    if (supplier.asks.size === 0) supplier.progressAtMs = nowMs
+    if (supplier.asks.size === 0) supplier.progress = new DownloadProgress(this.#sizeBytes, nowMs)
     supplier.asks.set(ask, { first, count, startedAtMs: nowMs, reportCount: supplier.reportCount })
     for (let chunk = first; chunk < first + count; chunk++) bump(this.#asked, chunk, 1)
     this.#effects.push({ type: 'ask', to, ask, first, count })
   }
 
-  #cancel(to: string, supplier: Supplier, number: number): void {
+  #cancel(to: string, supplier: Supplier, number: number, stallMessage?: string): void {
     const ask = supplier.asks.get(number)
     if (ask === undefined) return
     this.#forget(supplier, number, ask)
-    this.#effects.push({ type: 'cancel', to, ask: number })
+    this.#effects.push({ type: 'cancel', to, ask: number, stallMessage })
   }
 
   #forget(supplier: Supplier, number: number, { first, count }: Ask): void {

@@ -10,6 +10,7 @@ import { PeerCandidates } from './peer-candidates.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { ChunkPicker, type ChunkRequestEffect, type ChunkRequestOutcome } from './picker.ts'
 import { SuperSeeding } from './super-seeding.ts'
+import type { SourceActivity } from '../fetch/progress.ts'
 
 /** Maximum number of members that a node exchanges chunks with; rejected peers retry later. */
 const NEIGHBOURS_MAX = 16
@@ -166,9 +167,9 @@ export class SwarmStateMachine {
     return this.#picker.supplierCount
   }
 
-  /** Records that the supplier sent bytes. */
-  progress(id: string, nowMs: number): void {
-    this.#picker.progress(id, nowMs)
+  /** Records that the supplier sent something. */
+  progress(id: string, nowMs: number, activity: SourceActivity = 'data'): void {
+    this.#picker.progress(id, nowMs, activity)
   }
 
   /** Records a verified chunk. Returns false for a duplicate. */

@@ -15,7 +15,7 @@ const JOIN_MS = 5_000
 
 type Seeking = Extract<SwarmEffect, { type: 'ask' | 'cancel' | 'drop' | 'join' }>
 
-/** The download side of a swarm, implemented in swarm-fetch.ts. */
+/** The download side of a swarm, implemented in fetch/chunk-round.ts. */
 export interface SwarmDownloader {
   carry(effect: Seeking): void
   /** Called after each update of the swarm's state, to check for completion or failure. */

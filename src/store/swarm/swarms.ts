@@ -1,7 +1,6 @@
 /** Manages the swarms in which this node downloads or seeds, and routes the CAS links' swarm messages to them. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
-import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { encodeChunkList, type ChunkList } from '../../wire/blobs/chunk-list.ts'
 import { isDigest, sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
@@ -9,21 +8,15 @@ import type { BlobStore } from '../blob-store.ts'
 import type { RangeServer } from '../bulk/bulk-connection.ts'
 import type { BulkRange } from '../bulk/frames.ts'
 import type { SwarmHandler, SwarmPeerConnection, SwarmMessage } from '../cas/swarm-handler.ts'
-import type { PartialBlob, PartialBlobs } from '../partial/partial-blobs.ts'
+import type { PartialBlobs } from '../partial/partial-blobs.ts'
 import { ChunkSet } from './chunk-set.ts'
 import { Swarm } from './swarm.ts'
-import {
-  SwarmFetch,
-  type CorruptPeers,
-  type SwarmOutcome,
-  type SwarmFetchDeps,
-  type SwarmFetchOptions,
-} from './swarm-fetch.ts'
+import type { SwarmPeers } from './swarm-peer.ts'
 
 /** Maximum number of concurrent swarms; joins for further blobs are refused and retried later. */
 const SWARMS_MAX = 256
 
-export interface SwarmsDeps extends SwarmFetchDeps {
+export interface SwarmsDeps extends SwarmPeers {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
@@ -34,13 +27,9 @@ export interface SwarmsDeps extends SwarmFetchDeps {
   readonly onServed: (byteCount: number) => void
 }
 
-export interface SwarmFetchResult {
-  readonly end: SwarmOutcome
-  /** Bytes reused from other blobs or from an earlier try. */
-  readonly localBytes: number
-}
-
 export class Swarms implements SwarmHandler, RangeServer, Disposable {
+  readonly peers: SwarmPeers
+  readonly partials: PartialBlobs
   readonly #deps: SwarmsDeps
   readonly #swarms = new Map<Digest, Swarm>()
   /** Swarms being set up to seed a stored blob, because a peer asked to join. */
@@ -49,34 +38,16 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
 
   constructor(deps: SwarmsDeps) {
     this.#deps = deps
+    this.peers = deps
+    this.partials = deps.partials
   }
 
   get count(): number {
     return this.#swarms.size
   }
 
-  /** Downloads a blob into the store in chunks. On failure, received chunks are kept. Throws MESH0503 on a full disk. */
-  async fetch(
-    ref: BlobRef,
-    list: ChunkList,
-    options: SwarmFetchOptions,
-  ): Promise<SwarmFetchResult> {
-    const liars: CorruptPeers = new Map()
-    let localBytes: number | undefined
-    // A lost source may return, e.g. a laptop that changed networks, so retry as long as each round adds verified chunks.
-    for (let bytesBefore = -1; ;) {
-      await using partial = await this.#deps.partials.open(ref, list)
-      await partial.fillFromLocal()
-      const have = ChunkSet.fromBytes(partial.list.chunks.length, new Uint8Array(partial.bitmap()))
-      let heldBytes = 0
-      for (const chunk of have) heldBytes += partial.list.chunks[chunk]?.length ?? 0
-      localBytes ??= heldBytes
-      options.signal.throwIfAborted()
-      if (heldBytes <= bytesBefore) return { end: 'no sources', localBytes }
-      bytesBefore = heldBytes
-      const end = await this.#complete({ partial, have, liars }, options)
-      if (end !== 'no sources') return { end, localBytes }
-    }
+  find(digest: Digest): Swarm | undefined {
+    return this.#swarms.get(digest)
   }
 
   /** Calls back when peers can join this node in the swarm of the blob, which may be at once. */
@@ -89,35 +60,8 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
     return { [Symbol.dispose]: () => void this.#listeners.delete(listener) }
   }
 
-  /** One round: fetches the missing chunks until all are here or no source is left. */
-  async #complete(
-    round: { readonly partial: PartialBlob; readonly have: ChunkSet; readonly liars: CorruptPeers },
-    options: SwarmFetchOptions,
-  ): Promise<SwarmOutcome> {
-    const { partial, have, liars } = round
-    const { ref } = partial
-    let fetch: SwarmFetch | undefined
-    if (!have.isFull) {
-      const swarm = this.#enter(partial.list, have)
-      fetch = new SwarmFetch(this.#deps, { swarm, partial, liars }, options)
-      const end = await fetch.run()
-      if (end !== 'done') return end
-    }
-    try {
-      await partial.finish()
-    } catch (error) {
-      this.#swarms.get(ref.digest)?.end()
-      if (!(error instanceof MeshError) || error.code !== 'MESH0502') throw error
-      this.#deps.log.warn({ err: error }, 'chunk list was wrong')
-      return 'list is wrong'
-    }
-    fetch?.judge()
-    // Reads were refused while the blob was being committed, so members may think that we have no chunks.
-    this.#swarms.get(ref.digest)?.tellAll()
-    return 'done'
-  }
-
-  #enter(list: ChunkList, have: ChunkSet): Swarm {
+  /** Starts the swarm of a blob, of which this node has the chunks in `have`. */
+  enter(list: ChunkList, have: ChunkSet): Swarm {
     // End any stale swarm from before the blob was evicted.
     this.#swarms.get(list.digest)?.end()
     const swarm = new Swarm(this.#deps, {
@@ -167,7 +111,7 @@ export class Swarms implements SwarmHandler, RangeServer, Disposable {
       // A fetch may have started a swarm during the await.
       const swarm = this.#swarms.get(ref.digest)
       if (swarm !== undefined || list === undefined) return swarm
-      return this.#enter(list, ChunkSet.full(list.chunks.length))
+      return this.enter(list, ChunkSet.full(list.chunks.length))
     } catch (error) {
       log.warn({ err: error, digest: ref.digest }, 'chunk list could not be read for a swarm')
       return undefined
