@@ -1,4 +1,5 @@
 /** The bulk path of one node of swarm-mesh.ts: its certificate, its thread and its listener. */
+import type { Socket } from 'node:net'
 import { join } from 'node:path'
 import { systemClock, type Clock } from '../../src/base/clock.ts'
 import { systemRandom } from '../../src/base/random.ts'
@@ -10,7 +11,16 @@ import { BulkThread } from '../../src/store/bulk/bulk-thread.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 import { log, temporaryDirectory } from './support.ts'
 
-export type BulkKind = 'reachable' | 'nat' | 'impostor'
+export type BulkKind = 'reachable' | 'nat' | 'impostor' | 'without handles'
+
+/** Shows a socket as a Node without the private `_handle` would. The socket's own methods still need the field. */
+const withoutHandle = (socket: Socket): Socket =>
+  new Proxy(socket, {
+    get(target, key) {
+      const value: unknown = key === '_handle' ? undefined : Reflect.get(target, key)
+      return typeof value === 'function' ? value.bind(target) : value
+    },
+  })
 
 /** A placeholder, because the test nodes' names are not valid peer ids. */
 const PEER_ID = `12D3KooW${'a'.repeat(44)}`
@@ -29,7 +39,9 @@ export async function openBulkNode(
         {
           ...deps,
           listener: () => undefined,
-          bulk: (socket, protocol) => kind === 'nat' || peers.accept(socket, protocol),
+          bulk: (socket, protocol) =>
+            kind === 'nat' ||
+            peers.accept(kind === 'without handles' ? withoutHandle(socket) : socket, protocol),
         },
         { host: '127.0.0.1', port: 0, tls, limits: LISTENER_LIMITS },
       ),

@@ -34,6 +34,7 @@ for (const [title, originBulk, readerBulk] of [
   ['both nodes accept connections', 'reachable', 'reachable'],
   ['the reader is behind NAT', 'reachable', 'nat'],
   ['the origin is behind NAT', 'nat', 'reachable'],
+  ["the origin's Node has no socket handles", 'without handles', 'reachable'],
 ] as const)
   test(`bulk: blobs use the TLS connection instead of libp2p, without waiting for a timer, when ${title}`, async () => {
     await using mesh = new SwarmMesh()
@@ -52,13 +53,16 @@ for (const [title, bulk] of [
   ['has no bulk path', undefined],
   ['cannot be dialled either', 'nat'],
   ['shows another certificate than its record has', 'impostor'],
+  ['and the reader run on a Node without socket handles', 'without handles'],
 ] as const)
   test(`bulk: falls back to the libp2p link when the origin ${title}`, async () => {
     await using mesh = new SwarmMesh()
     const origin = await mesh.add('origin', bulk === undefined ? {} : { bulk })
     await origin.store.put(WHOLE)
     await fetchFrom(
-      await mesh.add('reader', { bulk: bulk === 'nat' ? 'nat' : 'reachable' }),
+      await mesh.add('reader', {
+        bulk: bulk === 'nat' || bulk === 'without handles' ? bulk : 'reachable',
+      }),
       origin,
     )
     assert(origin.sentBytes() > 8 * MIB)

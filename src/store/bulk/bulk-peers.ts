@@ -142,7 +142,16 @@ export class BulkPeer {
     }
     const hello: Buffer = socket.read()
     // Node can transfer only unread sockets to a thread, and the ClientHello was read, so transfer the raw handle.
-    const handle: Transferable = Reflect.get(socket, '_handle')
+    const handle: Transferable | null | undefined = Reflect.get(socket, '_handle')
+    if (typeof handle !== 'object' || handle === null) {
+      // The field is private. Without it, the connection that this node dials or the libp2p link carries the bytes.
+      this.#deps.log.warn(
+        { peer: this.#link.peerId, node: process.version },
+        'this Node.js cannot accept bulk connections: large blobs may be slower',
+      )
+      socket.destroy()
+      return
+    }
     const opened = this.#open({ handle, hello: new Uint8Array(hello), certificate, protocol })
     if (Reflect.get(handle, 'fd') < 0) Reflect.set(socket, '_handle', null)
     socket.destroy()
