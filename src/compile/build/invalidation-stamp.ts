@@ -1,6 +1,6 @@
 /** Fetches the stamp that changes whenever the mesh invalidates results. Uses the last known one when offline. */
 import type { Clock } from '../../base/clock.ts'
-import { CacheValidityStamp } from '../../wire/api/api.ts'
+import { ReceivedCacheStamp } from '../../wire/api/api.ts'
 import { sha256 } from '../../wire/core/digest.ts'
 import type { Client } from '../../client/api/client.ts'
 import type { LocalCache } from '../job/local-cache.ts'
@@ -69,10 +69,9 @@ export class InvalidationStampFetcher implements Disposable {
     if (connect === undefined) return undefined
     using client = await connect()
     const { signal } = this.#lifetime
-    const answer = await client.json(CacheValidityStamp, '/api/cache-stamp', { signal })
-    if (answer.invalidations === null) return undefined
-    // Older roots lack `invalidations`. Their `stamp` works too, but also changes on revocations and other events.
-    const stamp = answer.invalidations ?? answer.stamp
+    const answer = await client.json(ReceivedCacheStamp, '/api/cache-stamp', { signal })
+    const stamp = answer.invalidations
+    if (stamp === null) return undefined
     if (cache.get('stamp', LAST_KNOWN)?.toString() !== stamp)
       cache.set('stamp', LAST_KNOWN, Buffer.from(stamp))
     this.#firstStamp ??= stamp

@@ -1,7 +1,7 @@
 /** Tracks the digests of the workers' userlands and kernels, used to validate results built without an image. */
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
-import { CacheValidityStamp } from '../../wire/api/api.ts'
+import { ReceivedCacheStamp } from '../../wire/api/api.ts'
 
 /** Time for which the root's response is cached. */
 const FRESH_MS = 500
@@ -18,10 +18,9 @@ export function trackWorkerHostDigests(
   let answered: Promise<void> | undefined
   const refresh = async (): Promise<void> => {
     dueMs = Number.POSITIVE_INFINITY
-    const answer = CacheValidityStamp.safeParse(await askStamp().catch(() => undefined)).data
-    // Ignore a stand-in coordinator, which knows only some workers. For an older root, use its cache version instead.
-    if (answer !== undefined && answer.invalidations !== null)
-      known = answer.hosts === undefined ? [answer.stamp] : (answer.hosts ?? known)
+    const answer = ReceivedCacheStamp.safeParse(await askStamp().catch(() => undefined)).data
+    // Ignore a stand-in coordinator, which knows only some workers.
+    if (answer !== undefined && answer.invalidations !== null) known = answer.hosts ?? known
     dueMs = clock.nowMs() + FRESH_MS
   }
   return async () => {

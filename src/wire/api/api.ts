@@ -741,3 +741,7 @@ export const CacheValidityStamp = z.object({
   hosts: z.array(z.string()).nullish(),
 })
 export type CacheValidityStamp = z.infer<typeof CacheValidityStamp>
+/** Older roots send only `stamp`. It can stand for the other fields, since it changes at least as often. */
+export const ReceivedCacheStamp = CacheValidityStamp.transform(
+  ({ stamp, invalidations = stamp, hosts = [stamp] }) => ({ stamp, invalidations, hosts }),
+)

@@ -59,6 +59,12 @@ export const BucketPollRequest = z.object({
   done: z.object({ batch: text(64), failed: z.array(DigestHex).max(BATCH_ENTRIES_MAX) }).optional(),
 })
 export type BucketPollRequest = z.infer<typeof BucketPollRequest>
+/** For an older node, the bucket's size approximates the bytes written. */
+export const ReceivedBucketPoll = BucketPollRequest.transform((poll) => ({
+  ...poll,
+  writtenBytes: poll.writtenBytes ?? poll.state.usedBytes,
+}))
+export type ReceivedBucketPoll = z.infer<typeof ReceivedBucketPoll>
 
 export const BucketPollResponse = z.object({
   batch: z.object({ id: text(64), entries: z.array(ContentRef).max(BATCH_ENTRIES_MAX) }).optional(),

@@ -14,7 +14,7 @@ import {
   type CopyToNodeRequest,
   type CopyToNodeResponse,
   type BucketState,
-  type BucketPollRequest,
+  type ReceivedBucketPoll,
   type BucketPollResponse,
 } from '../../../wire/blobs/bucket.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
@@ -54,7 +54,7 @@ interface BucketFeedDeps extends Pick<RemoteBlobCopierDeps, 'recordOf'> {
 }
 
 interface BucketNode {
-  turn: BucketPollRequest
+  turn: ReceivedBucketPoll
   heardAtMs: number
   batch?: { readonly id: string; readonly queued: readonly QueuedOutput[] } | undefined
   copies?: { isDone: boolean } | undefined
@@ -113,16 +113,14 @@ export class BucketUploadDispatcher {
   }
 
   /** Records a store node's report and returns its next work. Throws MESH0120 on a non-root node, and MESH0603. */
-  async turn(turn: BucketPollRequest, user: string): Promise<BucketPollResponse> {
+  async turn(turn: ReceivedBucketPoll, user: string): Promise<BucketPollResponse> {
     const { clock, log, state } = this.#deps
     const before = this.#nodes.get(turn.node)?.turn
     const node = this.#admit(turn, user)
     const queue = (this.#queue ??= new BucketUploadQueue(() => jobOutputsAndLogs(state)))
     if (turn.losses !== before?.losses && (turn.losses ?? 0) > 0) queue.startOver(clock.nowMs())
     const spaceBytes = Math.max(1, this.#quotaOf(turn.state) - turn.state.heldBytes)
-    queue.noteWritten(
-      Math.max(0, writtenBytesOf(turn) - writtenBytesOf(before ?? turn)) / spaceBytes,
-    )
+    queue.noteWritten(Math.max(0, turn.writtenBytes - (before ?? turn).writtenBytes) / spaceBytes)
     if (node.batch !== undefined && node.batch.id === turn.done?.batch) {
       const count = queue.finish(node.batch.queued, new Set(turn.done.failed), clock.nowMs())
       if (count > 0) log.warn({ count }, 'outputs were not saved in the bucket: no node gave them')
@@ -178,7 +176,7 @@ export class BucketUploadDispatcher {
     this.#wakeUp.ring()
   }
 
-  #admit(turn: BucketPollRequest, user: string): BucketNode {
+  #admit(turn: ReceivedBucketPoll, user: string): BucketNode {
     const { clock, isRoot } = this.#deps
     if (!isRoot) throw new MeshError('MESH0120', 'only the root knows what a bucket should have')
     const node = this.#nodes.get(turn.node) ?? { turn, heardAtMs: 0 }
@@ -307,7 +305,3 @@ export class BucketUploadDispatcher {
       .slice(0, PROBLEMS_MAX)
   }
 }
-
-/** Returns the bytes written to the bucket; for an older node, the bucket's size approximates them. */
-const writtenBytesOf = (turn: BucketPollRequest): number =>
-  turn.writtenBytes ?? turn.state.usedBytes

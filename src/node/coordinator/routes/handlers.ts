@@ -19,7 +19,7 @@ import { sha256 } from '../../../wire/core/digest.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
-import { CopyToNodeRequest, BucketPollRequest } from '../../../wire/blobs/bucket.ts'
+import { CopyToNodeRequest, ReceivedBucketPoll } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
 import type { BuiltStorePathIndex } from '../blobs/built-objects.ts'
@@ -419,7 +419,7 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'POST /api/hand-over-offer': ({ shutdownTracker }, { call }) => shutdownTracker.offer(call),
   'POST /api/bucket-turn': ({ bucket }, { call }) =>
     bucket.turn(
-      parseWith(BucketPollRequest, bodyOf(call), 'report of a bucket'),
+      parseWith(ReceivedBucketPoll, bodyOf(call), 'report of a bucket'),
       call.principal.user,
     ),
   'POST /api/bucket-bring': ({ bucket }, { call }) =>
