@@ -9,6 +9,7 @@ import { ChunkReceiver } from '../../src/store/bulk/chunk-receiver.ts'
 import { FileReader } from '../../src/store/fs/file-reader.ts'
 import { openHttpSource } from '../../src/store/http-source.ts'
 import { bytesOf, refOf } from '../contract/blob-store.ts'
+import { until } from './chunk-support.ts'
 import { never, serve, StepClock, temporaryDirectory } from './support.ts'
 import { bytesIn, SwarmMesh } from './swarm-mesh.ts'
 
@@ -24,6 +25,9 @@ test(
     const origin = await mesh.add('origin', { bulk: 'reachable' })
     const reader = await mesh.add('reader', { bulk: 'reachable' })
     await origin.store.put(BLOB)
+    // A transfer waits only a second for the connection, which a busy machine exceeds.
+    const link = await origin.peer(reader).link(never)
+    await until(async () => (await link.bulk()) !== undefined)
     let askCount = 0
     origin.swarms.fileOf = () => {
       askCount += 1
