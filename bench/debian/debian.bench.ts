@@ -44,7 +44,7 @@ const HOSTS = { root: 0, laptop: 1, mirror: 2, workers: [3, 4] }
 /** Prints the generator's graph. Nearly all of its time is apt's. */
 const GENERATE = `${process.execPath} --input-type=module -e "
   import { readGraphFile } from '${CHECKOUT}/src/cli/graph-file/read-graph-file.ts'
-  console.log(JSON.stringify((await readGraphFile({ cwd: '${EXAMPLE}' }, 'graph.ts')).located.value))"`
+  console.log(JSON.stringify((await readGraphFile({ cwd: '${EXAMPLE}' }, 'graph.ts')).parsedFile.value))"`
 const Generated = z.object({
   sources: z.record(z.string(), z.object({ urls: z.tuple([z.string()]) })),
   derivation: z.record(
