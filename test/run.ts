@@ -161,7 +161,8 @@ async function* lane(
   mayStart = async (): Promise<boolean> => true,
 ): AsyncGenerator<TestEvent> {
   for (const queue of queues)
-    while (queue.length > 0 && !(isQuick && failedGroups.size > 0)) {
+    while (queue.length > 0) {
+      if (isQuick && failedGroups.size > 0) return
       const group = (await mayStart()) ? queue.shift() : undefined
       if (group !== undefined) yield* runGroup(group)
     }
