@@ -18,7 +18,7 @@ import { quoteIfNeeded } from '../src/base/quote.ts'
 import { changedFiles, checkoutFiles, importsIn, ROOT } from './runner/checkout.ts'
 import { saveDurations } from './runner/durations.ts'
 import { eventsOf } from './runner/events-of-runs.ts'
-import { describePlan, planQuickRun } from './runner/quick-plan.ts'
+import { describePlan, planQuickRun, stagesOf } from './runner/quick-plan.ts'
 import { TestFinder } from './runner/test-finder.ts'
 import { installCommand } from './support/needs.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
@@ -261,13 +261,13 @@ async function runQuick(): Promise<void> {
   const finder = new TestFinder(files)
   const testsByFile = new Map(changed.map((file) => [file, finder.testsOf(file)]))
   const plan = planQuickRun([...testsByFile.values()])
-  if (plan.chosen.length > 0) {
-    console.log(`Running ${plan.chosen.join(' ')}\n`)
-    await runGroups(plan.chosen.map((file) => [file]))
+  for (const stage of stagesOf(plan)) {
+    console.log(`Running ${stage.join(' ')}\n`)
+    await runGroups(stage.map((file) => [file]))
     if (failedGroups.size > 0)
       return console.log('No test file was started after the first failure.')
-    console.log(`\n${describePlan(plan)}`)
   }
+  if (plan.chosen.length > 0) console.log(`\n${describePlan(plan)}`)
   const untested = changed.filter(
     (file) => !testsByFile.get(file)?.some((test) => passedMs.has(test)),
   )

@@ -3,12 +3,11 @@ import { secondsOf } from './durations.ts'
 
 /** Three files run at once on two cores, so this sum of durations takes about two minutes, with the bundling. */
 export const BUDGET_SECONDS = 270
-/** A longer file starts first, or the run would end with it alone. */
-const LONG_SECONDS = 100
+const SHORT_SECONDS = 10
 const NAMED_MAX = 20
 
 export interface QuickPlan {
-  /** In the order of their start. */
+  /** Most specific first. */
   readonly chosen: readonly string[]
   readonly leftOut: readonly string[]
 }
@@ -29,8 +28,15 @@ export function planQuickRun(
       seconds += costOf(test)
     }
   }
-  const long = [...chosen].filter((test) => costOf(test) > LONG_SECONDS)
-  return { chosen: [...new Set([...long, ...chosen])], leftOut: [...leftOut] }
+  return { chosen: [...chosen], leftOut: [...leftOut] }
+}
+
+/** The most specific short files run first, so that their failure waits for no daemon. The rest start longest first. */
+export function stagesOf({ chosen }: QuickPlan, costOf = secondsOf): string[][] {
+  const firstLong = chosen.findIndex((test) => costOf(test) > SHORT_SECONDS)
+  const short = chosen.slice(0, firstLong < 0 ? undefined : firstLong)
+  const rest = chosen.slice(short.length).toSorted((a, b) => costOf(b) - costOf(a))
+  return [short, rest].filter((stage) => stage.length > 0)
 }
 
 export function describePlan({ leftOut }: QuickPlan): string {

@@ -5,7 +5,7 @@ import { test } from 'node:test'
 import { checkoutFiles, ROOT } from './checkout.ts'
 import { secondsOf } from './durations.ts'
 import { INDIRECT_TESTS } from './indirect-tests.ts'
-import { BUDGET_SECONDS, describePlan, planQuickRun } from './quick-plan.ts'
+import { BUDGET_SECONDS, describePlan, planQuickRun, stagesOf } from './quick-plan.ts'
 import { filesMatching, TestFinder, testsMatching } from './test-finder.ts'
 
 const files = checkoutFiles()
@@ -62,6 +62,14 @@ test('quick: changed files share the budget, and the rest is named', () => {
 test('quick: each changed file gets one test even beyond the budget', () => {
   const plan = planQuickRun([['a1', 'a2'], ['b1']], () => BUDGET_SECONDS)
   assert.deepEqual(plan.chosen, ['a1', 'b1'])
+})
+
+test('quick: the leading short files run before all others', () => {
+  const stages = stagesOf({ chosen: ['2', '5', '40', '3', '90'], leftOut: [] }, Number)
+  assert.deepEqual(
+    stages.map((stage) => stage.join()),
+    ['2,5', '90,40,3'],
+  )
 })
 
 test('runner: a prefix that matches nothing, or a file without tests, fails the run', () => {
