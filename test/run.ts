@@ -83,7 +83,7 @@ const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] =
   ['test/cli/commands/commands', 'each'],
   ['test/cli/jobserver', 'each'],
   // These files modify the process environment.
-  ['test/store/outward', 'each'],
+  ['test/store/registry/outward', 'each'],
   ['test/client/options/moment', 'each'],
   ['test/compile/', 2],
   ['test/cli/', 2],

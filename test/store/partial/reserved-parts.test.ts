@@ -3,9 +3,9 @@ import assert from 'node:assert/strict'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { sha256 } from '../../src/wire/core/digest.ts'
-import { log, StepClock, temporaryDirectory } from './support.ts'
+import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { log, StepClock, temporaryDirectory } from '../support.ts'
 
 const KIB = 1024
 

@@ -4,11 +4,11 @@ import { chmodSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'no
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
-import type { BlobRemoval } from '../../src/store/fs/blob-files.ts'
-import { openFsBlobStore, type FsBlobStore } from '../../src/store/fs-blob-store.ts'
-import type { Digest } from '../../src/wire/core/digest.ts'
-import { bytesOf } from '../contract/blob-store.ts'
-import { log, StepClock, temporaryDirectory, turnOver } from './support.ts'
+import type { BlobRemoval } from '../../../src/store/fs/blob-files.ts'
+import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import type { Digest } from '../../../src/wire/core/digest.ts'
+import { bytesOf } from '../../contract/blob-store.ts'
+import { log, StepClock, temporaryDirectory, turnOver } from '../support.ts'
 
 const DAY_MS = 24 * 60 * 60_000
 

@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { test } from 'node:test'
-import { nextTurn } from '../../src/io/async/map-limited.ts'
-import { readGrowingBlob } from '../../src/store/partial/growing-blob.ts'
-import { refOfBytes } from '../../src/wire/core/digest.ts'
-import { ManualClock } from '../node/manual-clock.ts'
-import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
+import { nextTurn } from '../../../src/io/async/map-limited.ts'
+import { readGrowingBlob } from '../../../src/store/partial/growing-blob.ts'
+import { refOfBytes } from '../../../src/wire/core/digest.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 
 const MIB = 2 ** 20
 const BLOB = randomBytes(3 * MIB)

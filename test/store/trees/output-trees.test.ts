@@ -3,10 +3,10 @@ import assert from 'node:assert/strict'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { systemClock } from '../../src/base/clock.ts'
-import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { sha256 } from '../../src/wire/core/digest.ts'
-import { log, temporaryDirectory } from './support.ts'
+import { systemClock } from '../../../src/base/clock.ts'
+import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { log, temporaryDirectory } from '../support.ts'
 
 test('an output leaves intact files of the store in place, and replaces changed and missing ones', async () => {
   using directory = temporaryDirectory()

@@ -4,9 +4,9 @@ import { spawnSync } from 'node:child_process'
 import { readdirSync, readlinkSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { Spool } from '../../src/store/mirror/spool.ts'
-import { bytesOf, readAll } from '../contract/blob-store.ts'
-import { temporaryDirectory, turnOver } from './support.ts'
+import { Spool } from '../../../src/store/mirror/spool.ts'
+import { bytesOf, readAll } from '../../contract/blob-store.ts'
+import { temporaryDirectory, turnOver } from '../support.ts'
 
 const BYTES = bytesOf(1_000_000)
 

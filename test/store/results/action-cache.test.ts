@@ -4,27 +4,27 @@ import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import * as z from 'zod'
-import { openCacheIndex, type CacheIndex } from '../../src/node/caches/cache-index.ts'
-import { fileDocument } from '../../src/node/state/documents.ts'
-import { signEntries, blobsReferencedBy } from '../../src/store/caches/built-in.ts'
-import { CACHE_DB_OPTIONS, openLevel } from '../../src/store/open-level.ts'
-import type { CachedResult } from '../../src/store/results/action-cache.ts'
-import { isResultWithdrawn, mergeWithdrawals } from '../../src/store/results/withdrawals.ts'
-import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import { BlobRefWire, digestBytes, sha256 } from '../../src/wire/core/digest.ts'
+import { openCacheIndex, type CacheIndex } from '../../../src/node/caches/cache-index.ts'
+import { fileDocument } from '../../../src/node/state/documents.ts'
+import { signEntries, blobsReferencedBy } from '../../../src/store/caches/built-in.ts'
+import { CACHE_DB_OPTIONS, openLevel } from '../../../src/store/open-level.ts'
+import type { CachedResult } from '../../../src/store/results/action-cache.ts'
+import { isResultWithdrawn, mergeWithdrawals } from '../../../src/store/results/withdrawals.ts'
+import { encodeObject } from '../../../src/wire/codec/cbor.ts'
+import { BlobRefWire, digestBytes, sha256 } from '../../../src/wire/core/digest.ts'
 import {
   countersignResult,
   encodeSignedResult,
   verifySignedResult,
   signResult,
   type ActionResult,
-} from '../../src/wire/jobs/result.ts'
-import { CLOCK_SKEW_MS_MAX } from '../../src/wire/trust/handshake.ts'
-import type { Revocation } from '../../src/wire/trust/trust-fact.ts'
-import { ManualClock } from '../node/manual-clock.ts'
-import { until } from './chunk-support.ts'
-import { OWNER, RESULT, signerOf } from '../wire/samples.ts'
-import { log, temporaryDirectory } from './support.ts'
+} from '../../../src/wire/jobs/result.ts'
+import { CLOCK_SKEW_MS_MAX } from '../../../src/wire/trust/handshake.ts'
+import type { Revocation } from '../../../src/wire/trust/trust-fact.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
+import { until } from '../chunk-support.ts'
+import { OWNER, RESULT, signerOf } from '../../wire/samples.ts'
+import { log, temporaryDirectory } from '../support.ts'
 
 const BUILDER = signerOf('builder')
 const KEEPER = signerOf('keeper')

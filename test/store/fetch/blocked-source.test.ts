@@ -1,11 +1,11 @@
 /** Hedging when a firewall drops the requests to a source. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import type { BlobSource } from '../../src/store/blob-source.ts'
-import { hedgedQuery } from '../../src/store/fetch/hedge.ts'
-import { SourceHealth } from '../../src/store/fetch/source-health.ts'
-import { SOURCE_LACKS_BLOB, SourceQueue } from '../../src/store/fetch/source-queue.ts'
-import { never, random, StepClock } from './support.ts'
+import type { BlobSource } from '../../../src/store/blob-source.ts'
+import { hedgedQuery } from '../../../src/store/fetch/hedge.ts'
+import { SourceHealth } from '../../../src/store/fetch/source-health.ts'
+import { SOURCE_LACKS_BLOB, SourceQueue } from '../../../src/store/fetch/source-queue.ts'
+import { never, random, StepClock } from '../support.ts'
 
 const blocked = (name: string): BlobSource => ({
   name,

@@ -1,9 +1,9 @@
 /** A seed sends one copy into each group of nodes that can reach each other, without waiting for a timeout. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { systemRandom } from '../../src/base/random.ts'
-import { ChunkSet } from '../../src/store/swarm/chunk-set.ts'
-import { SuperSeeding } from '../../src/store/swarm/super-seeding.ts'
+import { systemRandom } from '../../../src/base/random.ts'
+import { ChunkSet } from '../../../src/store/swarm/chunk-set.ts'
+import { SuperSeeding } from '../../../src/store/swarm/super-seeding.ts'
 
 const CHUNKS = 64
 

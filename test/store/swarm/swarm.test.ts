@@ -1,16 +1,24 @@
 /** Tests swarms over real links and partial blobs: concurrency, old peers, corrupt data, resumption and timeouts. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { MeshError } from '../../src/base/errors.ts'
-import { RangeUnsupportedError, SourceError, type BlobSource } from '../../src/store/blob-source.ts'
-import type { PartialBlob } from '../../src/store/partial/partial-blobs.ts'
-import { decodeCasFrame, encodeCasMessage, encodeData } from '../../src/wire/blobs/cas-messages.ts'
-import type { ChunkList } from '../../src/wire/blobs/chunk-list.ts'
-import { sha256 } from '../../src/wire/core/digest.ts'
-import { bytesOf, refOf, text, toArray } from '../contract/blob-store.ts'
-import { chunkListOf, until } from './chunk-support.ts'
-import { memoryChannels, never, StepClock, turnOver } from './support.ts'
-import { bytesIn, SwarmMesh, type MeshNode } from './swarm-mesh.ts'
+import { MeshError } from '../../../src/base/errors.ts'
+import {
+  RangeUnsupportedError,
+  SourceError,
+  type BlobSource,
+} from '../../../src/store/blob-source.ts'
+import type { PartialBlob } from '../../../src/store/partial/partial-blobs.ts'
+import {
+  decodeCasFrame,
+  encodeCasMessage,
+  encodeData,
+} from '../../../src/wire/blobs/cas-messages.ts'
+import type { ChunkList } from '../../../src/wire/blobs/chunk-list.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { bytesOf, refOf, text, toArray } from '../../contract/blob-store.ts'
+import { chunkListOf, until } from '../chunk-support.ts'
+import { memoryChannels, never, StepClock, turnOver } from '../support.ts'
+import { bytesIn, SwarmMesh, type MeshNode } from '../swarm-mesh.ts'
 
 const MIB = 1024 * 1024
 const WHOLE = bytesOf(8 * MIB, 3)

@@ -17,22 +17,22 @@ import { readdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { systemClock, type Clock } from '../../src/base/clock.ts'
-import type { BlobStore } from '../../src/store/blob-store.ts'
-import { mapLimited } from '../../src/io/async/map-limited.ts'
-import { openChunkIndex, type ChunkIndex } from '../../src/store/chunks/chunk-index.ts'
-import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { openPartialBlobs } from '../../src/store/partial/part-directory.ts'
-import type { PartialBlob, PartialBlobs } from '../../src/store/partial/partial-blobs.ts'
+import { systemClock, type Clock } from '../../../src/base/clock.ts'
+import type { BlobStore } from '../../../src/store/blob-store.ts'
+import { mapLimited } from '../../../src/io/async/map-limited.ts'
+import { openChunkIndex, type ChunkIndex } from '../../../src/store/chunks/chunk-index.ts'
+import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { openPartialBlobs } from '../../../src/store/partial/part-directory.ts'
+import type { PartialBlob, PartialBlobs } from '../../../src/store/partial/partial-blobs.ts'
 import {
   CHUNK_BYTES_MAX,
   CHUNK_BYTES_MIN,
   type ChunkList,
-} from '../../src/wire/blobs/chunk-list.ts'
-import { sha256, type BlobRef } from '../../src/wire/core/digest.ts'
-import { bytesOf, readAll, refOf } from '../contract/blob-store.ts'
-import { chunkListOf, until, watchedWorkers, type WatchedWorkers } from './chunk-support.ts'
-import { log, StepClock, temporaryDirectory } from './support.ts'
+} from '../../../src/wire/blobs/chunk-list.ts'
+import { sha256, type BlobRef } from '../../../src/wire/core/digest.ts'
+import { bytesOf, readAll, refOf } from '../../contract/blob-store.ts'
+import { chunkListOf, until, watchedWorkers, type WatchedWorkers } from '../chunk-support.ts'
+import { log, StepClock, temporaryDirectory } from '../support.ts'
 
 const MIB = 1024 * 1024
 const WHOLE = bytesOf(5 * MIB, 4)
@@ -365,11 +365,11 @@ test('partial-blobs: corrupt chunk bitmaps and orphaned files are deleted, and u
 /** A script that writes chunks in reverse order and prints their numbers until it is killed. */
 const WRITER = `
 import { readFileSync } from 'node:fs'
-import { systemClock } from ${JSON.stringify(import.meta.resolve('../../src/base/clock.ts'))}
-import { Chunker } from ${JSON.stringify(import.meta.resolve('../../src/formats/fastcdc.ts'))}
-import { inlineFileWorkers } from ${JSON.stringify(import.meta.resolve('../../src/files/threads/file-workers.ts'))}
-import { openPartialBlobs } from ${JSON.stringify(import.meta.resolve('../../src/store/partial/part-directory.ts'))}
-import { sha256 } from ${JSON.stringify(import.meta.resolve('../../src/wire/core/digest.ts'))}
+import { systemClock } from ${JSON.stringify(import.meta.resolve('../../../src/base/clock.ts'))}
+import { Chunker } from ${JSON.stringify(import.meta.resolve('../../../src/formats/fastcdc.ts'))}
+import { inlineFileWorkers } from ${JSON.stringify(import.meta.resolve('../../../src/files/threads/file-workers.ts'))}
+import { openPartialBlobs } from ${JSON.stringify(import.meta.resolve('../../../src/store/partial/part-directory.ts'))}
+import { sha256 } from ${JSON.stringify(import.meta.resolve('../../../src/wire/core/digest.ts'))}
 const [directory, file] = process.argv.slice(1)
 const whole = readFileSync(file)
 const chunker = new Chunker()

@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import fc from 'fast-check'
-import { isCacheEntryCleared } from '../../src/store/caches/entry-rules.ts'
-import { openEntryTable } from '../../src/store/caches/entry-table.ts'
-import type { CatalogCache } from '../../src/wire/caches/cache-catalog.ts'
-import type { CacheEntry } from '../../src/wire/caches/cache-messages.ts'
-import { sha256 } from '../../src/wire/core/digest.ts'
-import { log, never, StepClock, temporaryDirectory } from './support.ts'
+import { isCacheEntryCleared } from '../../../src/store/caches/entry-rules.ts'
+import { openEntryTable } from '../../../src/store/caches/entry-table.ts'
+import type { CatalogCache } from '../../../src/wire/caches/cache-catalog.ts'
+import type { CacheEntry } from '../../../src/wire/caches/cache-messages.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { log, never, StepClock, temporaryDirectory } from '../support.ts'
 
 const CACHE: CatalogCache = {
   id: 'aaaaaaaaaaaa',

@@ -5,23 +5,23 @@ import { chmodSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { systemClock } from '../../src/base/clock.ts'
-import { inlineFileWorkers, openFileWorkers } from '../../src/files/threads/file-workers.ts'
-import type { BlobStore } from '../../src/store/blob-store.ts'
-import { openChunkIndex, type ChunkIndex } from '../../src/store/chunks/chunk-index.ts'
-import { openChunkTable } from '../../src/store/chunks/chunk-table.ts'
-import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
-import { casRoutes } from '../../src/store/http-routes.ts'
-import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
+import { systemClock } from '../../../src/base/clock.ts'
+import { inlineFileWorkers, openFileWorkers } from '../../../src/files/threads/file-workers.ts'
+import type { BlobStore } from '../../../src/store/blob-store.ts'
+import { openChunkIndex, type ChunkIndex } from '../../../src/store/chunks/chunk-index.ts'
+import { openChunkTable } from '../../../src/store/chunks/chunk-table.ts'
+import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
+import { casRoutes } from '../../../src/store/http-routes.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
 import {
   CHUNKED_BYTES_MIN,
   decodeChunkList,
   encodeChunkList,
-} from '../../src/wire/blobs/chunk-list.ts'
-import { sha256, type Digest } from '../../src/wire/core/digest.ts'
-import { bytesOf, readAll } from '../contract/blob-store.ts'
-import { chunkListOf, until, watchedWorkers, type WatchedWorkers } from './chunk-support.ts'
-import { log, temporaryDirectory, turnOver } from './support.ts'
+} from '../../../src/wire/blobs/chunk-list.ts'
+import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
+import { bytesOf, readAll } from '../../contract/blob-store.ts'
+import { chunkListOf, until, watchedWorkers, type WatchedWorkers } from '../chunk-support.ts'
+import { log, temporaryDirectory, turnOver } from '../support.ts'
 
 const BIG = bytesOf(CHUNKED_BYTES_MIN + 1_000_000, 3)
 /** `BIG` with a few bytes inserted. */

@@ -2,26 +2,26 @@
 import assert from 'node:assert/strict'
 import { test, type TestContext } from 'node:test'
 import { request } from 'undici'
-import { systemClock } from '../../src/base/clock.ts'
-import type { BlobSource } from '../../src/store/blob-source.ts'
-import type { BlobStore } from '../../src/store/blob-store.ts'
-import { openCasLink } from '../../src/store/cas-link.ts'
-import { lazySource } from '../../src/store/cas/lazy-source.ts'
-import { openFetcher } from '../../src/store/fetcher.ts'
-import { casRoutes } from '../../src/store/http-routes.ts'
-import { openHttpSource } from '../../src/store/http-source.ts'
-import { openMemoryBlobStore } from '../support/memory-blob-store.ts'
-import { ListingSender } from '../../src/store/trees/listing-sender.ts'
+import { systemClock } from '../../../src/base/clock.ts'
+import type { BlobSource } from '../../../src/store/blob-source.ts'
+import type { BlobStore } from '../../../src/store/blob-store.ts'
+import { openCasLink } from '../../../src/store/cas-link.ts'
+import { lazySource } from '../../../src/store/cas/lazy-source.ts'
+import { openFetcher } from '../../../src/store/fetcher.ts'
+import { casRoutes } from '../../../src/store/http-routes.ts'
+import { openHttpSource } from '../../../src/store/http-source.ts'
+import { openMemoryBlobStore } from '../../support/memory-blob-store.ts'
+import { ListingSender } from '../../../src/store/trees/listing-sender.ts'
 import {
   BASE_TREES_HEADER,
   decodeCasFrame,
   encodeBatchRequest,
   LISTINGS_BYTES_MAX,
-} from '../../src/wire/blobs/cas-messages.ts'
-import { sha256 } from '../../src/wire/core/digest.ts'
-import { encodeTree, type Entry, type Tree } from '../../src/wire/core/tree.ts'
-import { refOf, text } from '../contract/blob-store.ts'
-import { log, memoryChannels, never, random, serve, StepClock } from './support.ts'
+} from '../../../src/wire/blobs/cas-messages.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { encodeTree, type Entry, type Tree } from '../../../src/wire/core/tree.ts'
+import { refOf, text } from '../../contract/blob-store.ts'
+import { log, memoryChannels, never, random, serve, StepClock } from '../support.ts'
 
 const clock = systemClock()
 

@@ -12,7 +12,7 @@ import {
   GcHistogram,
   type GcPlan,
   type GcRules,
-} from '../../src/store/retention/gc-plan.ts'
+} from '../../../src/store/retention/gc-plan.ts'
 
 const DAY_MS = 24 * 60 * 60_000
 const nowMs = 1_700_000_000_000

@@ -1,9 +1,9 @@
 /** Tests single decisions of the swarm state machine. test/sim/swarm.test.ts tests whole swarms. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { ChunkSet } from '../../src/store/swarm/chunk-set.ts'
-import { SwarmStateMachine, type SwarmEffect } from '../../src/store/swarm/swarm-core.ts'
-import { random } from './support.ts'
+import { ChunkSet } from '../../../src/store/swarm/chunk-set.ts'
+import { SwarmStateMachine, type SwarmEffect } from '../../../src/store/swarm/swarm-core.ts'
+import { random } from '../support.ts'
 
 const CHUNKS = 40
 const CHUNK_BYTES = 256 * 1024
