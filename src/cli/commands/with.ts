@@ -180,7 +180,9 @@ async function runBuild(
     })
   }
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
-  if (obstacle === undefined && !log.hasBegun && cpuTicks() - startTicks > BUSY_TICKS)
+  // Configuring with cmake compiles only probes, and a build that bypasses mesh has an obstacle.
+  const mayBypass = obstacle === undefined && !directory.usesCmake
+  if (mayBypass && !log.hasBegun && cpuTicks() - startTicks > BUSY_TICKS)
     await stderr.write(
       'mesh: no compile of this command reached mesh; a compiler with a path needs the prefix mesh cc\n',
     )

@@ -43,6 +43,8 @@ const GREETINGS: TokenBucketOptions = { perSecond: 10, burst: 200 }
 const CODE_BYTES_MAX = 256
 const BODY_MS = 10_000
 const DOWNLOADS_MAX = 16
+/** The first download waits while the program file is built, which takes a busy machine minutes. */
+const PROGRAM_BUILD_MS_MAX = 20 * 60_000
 /** Path of the Nix binary cache. Reads and uploads are told apart by HTTP method, since both carry a password. */
 const BINARY_CACHE = '/nix/'
 const HEADERS = {
@@ -173,10 +175,13 @@ export class WebListener {
         hints: ['try again in a minute'],
       })
     this.#downloadCount += 1
+    const idleMs = response.socket?.timeout ?? 0
+    response.setTimeout(PROGRAM_BUILD_MS_MAX)
     try {
-      const { path: file, sizeBytes } = await this.#deps.programs.find(
-        path.slice(INSTALL_PATH.length),
-      )
+      const { path: file, sizeBytes } = await this.#deps.programs
+        .find(path.slice(INSTALL_PATH.length))
+        .finally(() => response.setTimeout(idleMs))
+      if (response.destroyed) return
       response.writeHead(200, {
         'content-type': 'application/octet-stream',
         'content-length': sizeBytes,

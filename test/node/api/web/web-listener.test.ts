@@ -1,7 +1,7 @@
 /** Browser and script access over TCP: logins, cookies and cross-site protection. */
 import assert from 'node:assert/strict'
 import { readFile, stat, writeFile } from 'node:fs/promises'
-import { connect } from 'node:net'
+import { connect, Socket } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { text as textOf } from 'node:stream/consumers'
@@ -55,12 +55,15 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const sessions = await BrowserSessions.open({ clock, random, log, authenticator }, directory)
   const access = await openWebAuthenticator({ authenticator, sessions, random }, { directory })
   const tls = await openTlsIdentity({ clock, random }, { directory, peerId: ROOT.peerId })
+  const programs = {
+    find: (): Promise<{ path: string; sizeBytes: number }> => assert.fail('nobody installs'),
+  }
   const web = new WebListener({
     logins: new RootLogins({
       clock,
       authenticator,
       sessions,
-      ask: () => assert.fail('no guest logs in'),
+      ask: () => assert.fail('no visitor logs in'),
     }),
     clock,
     log,
@@ -68,7 +71,7 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
     sessions,
     signer: ROOT,
     server: tls.digest,
-    programs: { find: () => assert.fail('nobody installs') },
+    programs,
     peerAuthorizer: { answer: () => assert.fail('nobody greets') },
   })
   web.api = { own: () => assert.fail(), tcp: (_, response) => response.end('the API') }
@@ -94,7 +97,18 @@ async function openPort(t: TestContext, proxied?: string, allowsPlain = false) {
   const login = (code: string, base = url): Promise<Answer> =>
     ask(`${base}/login`, { method: 'POST', body: code })
   return {
-    ...{ clock, trustStore, access, sessions, authenticator, directory, port, url, login },
+    ...{
+      clock,
+      trustStore,
+      access,
+      sessions,
+      authenticator,
+      directory,
+      port,
+      url,
+      login,
+      programs,
+    },
     https: `https://127.0.0.1:${port}`,
     ann: principalsOf(MEMBER, 'ann', certify({ name: 'ann', roles: ['client'] })),
     get: (path: string, question: Question = {}) => ask(`${url}${path}`, question),
@@ -375,4 +389,19 @@ test('web-listener: remote plain HTTP is rejected with a hint to use https', asy
     )
     assert.notEqual((await ask(`${port.https}${path}`, { localAddress: outer })).status, 421)
   }
+})
+
+test('web-listener: the idle timeout does not end a download while the program is packed', async (t) => {
+  const port = await openPort(t)
+  const path = join(port.directory, 'program')
+  await writeFile(path, 'mesh')
+  const { mock } = t.mock.method(Socket.prototype, 'setTimeout')
+  const timeouts = () => mock.calls.map((call) => call.arguments[0])
+  port.programs.find = async () => {
+    assert.equal(timeouts().at(-1), 20 * MINUTE_MS)
+    mock.resetCalls()
+    return { path, sizeBytes: 4 }
+  }
+  assert.equal((await port.get('/install/x86_64')).text, 'mesh')
+  assert.equal(timeouts()[0], MINUTE_MS)
 })
