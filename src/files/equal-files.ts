@@ -19,7 +19,7 @@ export const allGetSeparateInodes = (files: readonly Pick<FileEntry, 'size'>[]):
   )
 
 /**
- * What must be remembered of a file on disk, packed into one number since there are millions: 30 bits of its digest, its
+ * The state of a file on disk, packed into one number since there are millions: 30 bits of its digest, its
  * size, and whether it is a copy. Two files that agree in those bits by chance cost one needless copy.
  */
 export type FileMark = number

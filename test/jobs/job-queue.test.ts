@@ -1,4 +1,4 @@
-/** What a build's queue sends to the root, and how its jobs end in each order of responses, events and cancellations. */
+/** Tests the job queue's submissions, and its results for each order of responses, events and cancellations. */
 import assert from 'node:assert/strict'
 import { addAbortSignal, PassThrough } from 'node:stream'
 import { test } from 'node:test'

@@ -1,4 +1,4 @@
-/** How many seconds each slow test file takes during a whole run on two cores. */
+/** The duration of each slow test file, in seconds, during a whole run on two cores. */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ROOT } from './checkout.ts'

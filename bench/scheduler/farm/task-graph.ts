@@ -44,7 +44,7 @@ const Recorded = z.object({
   ),
 })
 
-/** Loads a recorded graph from bench/graphs. */
+/** Loads a recorded graph from bench/scheduler/graphs. */
 export function loadGraph(name: string): TaskGraph {
   const path = join(import.meta.dirname, '../graphs', `${name}.json`)
   const recorded = Recorded.parse(JSON.parse(readFileSync(path, 'utf8')))

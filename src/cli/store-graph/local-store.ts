@@ -1,4 +1,4 @@
-/** What `mesh submit` asks of the user's Nix or Guix. */
+/** The interface through which `mesh submit` queries the user's Nix or Guix. */
 
 /** A valid path, as the store's database has it. A path that only exists may be left from an interrupted build. */
 export interface Registration {

@@ -30,7 +30,7 @@ const CANNOT_SHARE = ['ENOTSUP', 'EOPNOTSUPP', 'EXDEV', 'EINVAL', 'ENOTTY', 'ENO
 
 export type FileEntry = Extract<Entry, { kind: 'file' }>
 
-/** What a listing leaves open. */
+/** The attributes of files that a listing does not specify. */
 export interface TreeAttributes {
   /** The mtime of all entries. */
   readonly timeSeconds: number

@@ -1,4 +1,4 @@
-/** Where a fetch looks for its blobs: the caller's hints, then located peers, then mirrors, then a relay. */
+/** The order of a fetch's sources: the caller's hints, then located peers, then mirrors, then a relay. */
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'

@@ -14,7 +14,7 @@ export interface GrowingBlob {
   readonly bytes: AsyncIterable<Uint8Array>
 }
 
-/** `download` settles when the blob is in the store or has failed. What `partial` does not get comes from the store then. */
+/** `download` settles when the blob is in the store or has failed. The store then supplies the rest. */
 export async function* readGrowingBlob(
   { clock, store }: { readonly clock: Clock; readonly store: Pick<BlobStore, 'open'> },
   partial: Pick<PartialBlob, 'ref' | 'read' | 'onChunk' | 'missingCount'>,

@@ -1,4 +1,4 @@
-/** What some builders of nixpkgs and Guix need beyond files: namespaces, reference graphs and git. */
+/** Tests features that some builders of nixpkgs and Guix need: namespaces, reference graphs and git. */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
