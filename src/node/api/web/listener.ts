@@ -43,8 +43,6 @@ const GREETINGS: TokenBucketOptions = { perSecond: 10, burst: 200 }
 const CODE_BYTES_MAX = 256
 const BODY_MS = 10_000
 const DOWNLOADS_MAX = 16
-/** The first download waits while the program file is built, which takes a busy machine minutes. */
-const PROGRAM_BUILD_MS_MAX = 20 * 60_000
 /** Path of the Nix binary cache. Reads and uploads are told apart by HTTP method, since both carry a password. */
 const BINARY_CACHE = '/nix/'
 const HEADERS = {
@@ -175,12 +173,13 @@ export class WebListener {
         hints: ['try again in a minute'],
       })
     this.#downloadCount += 1
-    const idleMs = response.socket?.timeout ?? 0
-    response.setTimeout(PROGRAM_BUILD_MS_MAX)
+    // Packing the program takes a busy machine minutes. With a listener, Node keeps the idle connection open.
+    const onIdle = (): void => this.#deps.log.info('a download waits while the program is packed')
+    response.on('timeout', onIdle)
     try {
       const { path: file, sizeBytes } = await this.#deps.programs
         .find(path.slice(INSTALL_PATH.length))
-        .finally(() => response.setTimeout(idleMs))
+        .finally(() => response.off('timeout', onIdle))
       if (response.destroyed) return
       response.writeHead(200, {
         'content-type': 'application/octet-stream',

@@ -396,12 +396,11 @@ test('web-listener: the idle timeout does not end a download while the program i
   const path = join(port.directory, 'program')
   await writeFile(path, 'mesh')
   const { mock } = t.mock.method(Socket.prototype, 'setTimeout')
-  const timeouts = () => mock.calls.map((call) => call.arguments[0])
   port.programs.find = async () => {
-    assert.equal(timeouts().at(-1), 20 * MINUTE_MS)
-    mock.resetCalls()
+    const socket = mock.calls.findLast((call) => call.arguments[0] === MINUTE_MS)?.this
+    assert(socket instanceof Socket)
+    socket.emit('timeout')
     return { path, sizeBytes: 4 }
   }
   assert.equal((await port.get('/install/x86_64')).text, 'mesh')
-  assert.equal(timeouts()[0], MINUTE_MS)
 })
