@@ -1,5 +1,5 @@
 /** Asks apt about an archive. It gets its own configuration and state, so this machine's packages play no part. */
-import { execFile } from 'node:child_process'
+import { execFile, execFileSync } from 'node:child_process'
 import { hash } from 'node:crypto'
 import { mkdirSync, mkdtempDisposableSync, writeFileSync } from 'node:fs'
 import { homedir, tmpdir } from 'node:os'
@@ -26,6 +26,15 @@ export interface Installation {
 
 const fieldOf = (record: string, name: string): string | undefined =>
   new RegExp(`^${name}: (\\S+)`, 'm').exec(record)?.[1]
+
+/** Returns the Debian mirror that this machine's apt uses. */
+export function machineMirror(): string {
+  const args = ['indextargets', '--format', '$(SITE)', 'Label: Debian']
+  const site = /^https?:\S+/m.exec(execFileSync('apt-get', args, { encoding: 'utf8' }))?.[0]
+  if (site === undefined)
+    throw new Error("this machine's apt has no index of a Debian mirror: set MIRROR=URL")
+  return site
+}
 
 export class Apt implements Disposable {
   readonly #mirror: string

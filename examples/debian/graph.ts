@@ -14,7 +14,13 @@ import {
   type Input,
   type OutputRef,
 } from '@buildmesh/mesh/api'
-import { Apt, type ArchiveFile, type BinaryPackage, type Installation } from './apt.ts'
+import {
+  Apt,
+  machineMirror,
+  type ArchiveFile,
+  type BinaryPackage,
+  type Installation,
+} from './apt.ts'
 import { breakCycles, type Dependency } from './cycles.ts'
 
 interface SourcePackage extends Installation {
@@ -25,7 +31,7 @@ interface SourcePackage extends Installation {
 
 const {
   PACKAGES = '',
-  MIRROR = 'http://deb.debian.org/debian',
+  MIRROR = machineMirror(),
   SUITE = 'bookworm',
   COMPONENTS = 'main',
   PATCHES,
