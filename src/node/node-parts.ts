@@ -425,10 +425,9 @@ async function openWork(
           coordinatorProxy.ask(path, JSON.stringify(body)),
         ),
         order: (path, body) => coordinatorProxy.order(path, body),
-        onRecord({ log: ref, kept }) {
+        onRecord({ log: ref }) {
           if (ref.size <= COPIED_LOG_BYTES_MAX)
             replicator.add('log', [{ kind: 'file', ...ref, executable: false }])
-          if (kept !== null) blobs.index.announcer.add(kept.digest, kept.size, 'root')
         },
       },
       config,

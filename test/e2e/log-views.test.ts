@@ -261,11 +261,7 @@ test(
     const ended = await leaf.mesh('submit', 'keep.mesh.toml', '--keep-failed', '--json')
     assert.equal(ended.code, 1, ended.stderr)
     const cid = z.string().parse(submitted(ended).failures[0]?.['kept'])
-    // Other nodes learn of a new blob shortly, and retry the lookup of an unknown blob after 5 s.
-    await until('the kept directory to be found', async () => {
-      const got = await leaf.mesh('get', cid, '-o', 'kept')
-      return got.code === 0 ? true : undefined
-    })
+    await printed(leaf, 'get', cid, '-o', 'kept')
     assert.equal(leaf.read('kept/work/kept.txt'), 'data\n')
     assert.equal(leaf.read('kept/out/out'), 'half\n')
     assert.match(
@@ -286,6 +282,21 @@ test(
     assert.equal(submitted(without).failures[0]?.['kept'], undefined)
     const told = await leaf.mesh('submit', 'keep.mesh.toml', '--keep-failed', '--progress', 'plain')
     assert.match(told.stderr, /what it left is kept: mesh get bafy\w+ -o DIR/)
+  },
+)
+
+test(
+  'log-views: a kept directory can be downloaded as soon as its failure is reported',
+  { timeout: 90_000 },
+  async () => {
+    // Failures in quick succession fall into the worker's batching delay for announcements.
+    for (const name of ['first', 'second', 'third', 'fourth']) {
+      leaf.write('soon.toml', graph(plain(name, 'echo 7 > $out; exit 1')))
+      const ended = await leaf.mesh('submit', 'soon.toml', '--keep-failed', '--json')
+      const cid = z.string().parse(submitted(ended).failures[0]?.['kept'])
+      await printed(leaf, 'get', cid, '-o', name)
+      assert.equal(leaf.read(`${name}/out/out`), '7\n')
+    }
   },
 )
 

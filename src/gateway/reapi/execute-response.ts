@@ -109,7 +109,7 @@ async function keptOf(deps: Deps, kept: string | undefined, signal: AbortSignal)
   return out?.kind === 'dir' ? deps.roots.listing(out) : []
 }
 
-/** Fetches a failed build's directory, with retries: the worker announces it shortly after reporting the failure. */
+/** Fetches a failed build's directory, with retries: a worker of version 0.2 announces it after reporting the failure. */
 async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Promise<boolean> {
   const untilMs = deps.clock.nowMs() + KEPT_MS
   for (;;) {

@@ -190,6 +190,11 @@ export class NodeWorker implements AsyncDisposable {
         workers,
         executor: vms,
         obtain,
+        announce({ digest, size }) {
+          const { announcer } = deps.blobs.index
+          announcer.add(digest, size, 'root')
+          return announcer.known()
+        },
         get systems() {
           return machine.systems
         },

@@ -55,7 +55,7 @@ test(
       [STATUS.deadlineExceeded, { o: 'report\n' }],
     )
     const large = await client.run('head -c 50000000 /dev/zero > o; exit 1', { outputs: ['o'] })
-    assert.equal(large.outputs['o']?.length, 50_000_000)
+    assert.equal(large.outputs['o']?.length, 50_000_000, large.message)
   },
 )
 
