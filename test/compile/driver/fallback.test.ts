@@ -261,6 +261,23 @@ test('with: a cmake build directory works with and without mesh', needs('cmake')
 })
 
 test(
+  'with: a busy command without compiles gets a warning, unless it is cmake configuring',
+  needs('cmake'),
+  async () => {
+    using place = new Workplace(LOCAL)
+    place.write('busy.sh', '(ulimit -t 3; while :; do :; done) 2>/dev/null || true\n')
+    place.write(
+      'CMakeLists.txt',
+      'cmake_minimum_required(VERSION 3.21)\nproject(p NONE)\nexecute_process(COMMAND sh ../busy.sh)\n',
+    )
+    const busy = await succeeds(place, 'mesh with -- sh busy.sh')
+    assert.match(busy.stderr, /no compile of this command reached mesh/)
+    const configured = await succeeds(place, 'mkdir out && cd out && mesh with -- cmake ..')
+    assert.deepEqual(noticesIn(configured.stderr), [])
+  },
+)
+
+test(
   'with: a cmake build directory of the last release keeps its settings',
   needs('cmake'),
   async () => {
