@@ -5,14 +5,14 @@
 import { execSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { Apt } from '../examples/debian/apt.ts'
+import { Apt, machineMirror } from '../examples/debian/apt.ts'
 import { parseDescription } from '../src/cli/graph-file/parse-description.ts'
 import { readGraphFile } from '../src/cli/graph-file/read-graph-file.ts'
 
 const [directory, ...names] = process.argv.slice(2)
 if (directory === undefined) throw new Error('usage: debian-mirror.ts DIRECTORY SOURCE...')
 const shell = (script: string): string => execSync(script, { encoding: 'utf8' }).trim()
-const site = shell(`apt-get indextargets --format '$(SITE)' | grep -v security | head -1`)
+const site = machineMirror()
 const suite = process.env['SUITE'] ?? 'bookworm'
 
 Object.assign(process.env, { MIRROR: site, PACKAGES: names.join(' ') })
