@@ -96,7 +96,8 @@ export const OPTION_CASES: readonly OptionCase[] = [
   simple('-g -ffile-compilation-dir=/proc/self/cwd', /clang/),
   simple('-x objective-c', /clang/),
   simple('-Wa,-adhln=list -aux-info protos -fcallgraph-info', /gcc/),
-  simple('-fexec-charset=GB18030', /gcc/),
+  // The gcc of conda-forge is built without iconv.
+  simple('-fexec-charset=GB18030', /^gcc/),
   { ...simple('-O3 -g -march=native'), isLocal: !isX64 },
   ...(isX64
     ? [
