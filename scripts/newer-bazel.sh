@@ -15,4 +15,5 @@ export JAVA_HOME='$dir/env/lib/jvm'
 exec '$dir/env/bin/bazel' "\$@"
 END
 chmod 755 "$dir/bazel"
-"$dir/bazel" --version
+# The wrapper of Bazel 9 adds --batch, which Bazel refuses together with --version.
+"$dir/env/bin/bazel-real" --version
