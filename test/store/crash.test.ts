@@ -47,8 +47,7 @@ async function runSteps(
     child.kill('SIGKILL')
     throw error
   }
-  await exited
-  assert.equal(child.exitCode, 0)
+  assert.deepEqual(await exited, [0, null], `after the line: ${said.at(-1)}`)
   return said
 }
 
@@ -111,8 +110,8 @@ async function check(directory: string, lines: readonly string[], where: string)
   assert.deepEqual(readdirSync(join(directory, 'tmp')), [], where)
   const { executables } = await store.usage()
   assert.equal(executables.count, filesIn(join(directory, 'exec')).length, where)
-  // The trash is emptied in the background.
-  while (filesIn(join(directory, 'trash')).length > 0) await turnOver()
+  // The trash is emptied in the background, so a recursive listing could meet a deleted directory.
+  while (readdirSync(join(directory, 'trash')).length > 0) await turnOver()
 }
 
 test(
