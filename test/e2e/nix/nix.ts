@@ -119,3 +119,10 @@ export function openNix(
   t.skip(reason)
   return undefined
 }
+
+/** Sends SIGINT until Nix exits. Nix can miss a signal that arrives just before it starts to wait for its builders. */
+export function interrupt(nix: ChildProcess): void {
+  if (!nix.kill('SIGINT')) return
+  const timer = setInterval(() => nix.kill('SIGINT'), 2_000)
+  nix.once('exit', () => clearInterval(timer))
+}

@@ -10,7 +10,7 @@ import { sha256 } from '../../../src/wire/core/digest.ts'
 import { lacks, NEWER_NIX } from '../../support/needs.ts'
 import { MESH, MESH_SERVE } from '../../support/programs.ts'
 import { openMesh, until } from '../meshes.ts'
-import { Nix, openNix } from './nix.ts'
+import { interrupt, Nix, openNix } from './nix.ts'
 
 const STORE = `ssh-ng://localhost?remote-program=${MESH_SERVE}`
 const FLAKE = `{ outputs = _: with import ./prelude.nix; let
@@ -190,7 +190,7 @@ for (const [version, prefix, skip] of [
       for (const args of [asStore, asBuilder]) {
         const { child, output, ended } = client.start('nix', [...args, '-L', flake('slow')], env)
         await until('the log', async () => output.stderr.includes('slow> begun') || undefined)
-        child.kill('SIGINT')
+        interrupt(child)
         assert.notEqual((await ended).code, 0)
         await until(
           'the cancellation',
