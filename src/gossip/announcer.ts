@@ -17,7 +17,7 @@ import {
   type BlobAnnouncementAck,
   type BlobAnnouncement,
 } from '../wire/core/announcement.ts'
-import type { Digest } from '../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../wire/core/digest.ts'
 import { AnnouncedSet } from './announced-set.ts'
 import type { IndexNodeResolver } from './directory.ts'
 import { BatchDelay } from '../base/batch-delay.ts'
@@ -84,6 +84,12 @@ export class Announcer implements Disposable {
     if ((kind === 'part' && size < ANNOUNCE_BYTES_MIN) || this.#digests.has(digest)) return
     this.#place(digest, this.#indexResolver.indexNodesOf(digest))
     this.#arm()
+  }
+
+  /** Announces roots without the batching delay, and resolves like `known`. */
+  publish(roots: readonly BlobRef[]): Promise<void> {
+    for (const { digest, size } of roots) this.add(digest, size, 'root')
+    return this.known()
   }
 
   /** Resolves when all index nodes are up to date, or after KNOWN_MS_MAX. */

@@ -285,8 +285,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     async announceBlobs(refs) {
       const missing = new Set((await store.missing(refs)).map(({ digest }) => digest))
       const here = refs.filter(({ digest }) => !missing.has(digest))
-      for (const { digest, size } of here) blobs.index.announcer.add(digest, size, 'root')
-      await blobs.index.announcer.known()
+      await blobs.index.announcer.publish(here)
       return here.map(({ digest }) => digest)
     },
     async announce(uploads, by) {

@@ -27,8 +27,7 @@ async function announced(
 ): Promise<BuildUpdate> {
   const { events } = update
   if (events === undefined) return update
-  blobs.index.announcer.add(events.digest, events.size, 'root')
-  await blobs.index.announcer.known()
+  await blobs.index.announcer.publish([events])
   return { ...update, events: { ...events, node: self().peerId } }
 }
 

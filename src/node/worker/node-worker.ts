@@ -190,11 +190,7 @@ export class NodeWorker implements AsyncDisposable {
         workers,
         executor: vms,
         obtain,
-        announce({ digest, size }) {
-          const { announcer } = deps.blobs.index
-          announcer.add(digest, size, 'root')
-          return announcer.known()
-        },
+        announce: (tree) => deps.blobs.index.announcer.publish([tree]),
         get systems() {
           return machine.systems
         },
