@@ -34,7 +34,7 @@ the name of a request or a job, which means the newest of that name.
 \`--node URL\`, \`--socket PATH\` or \`--data DIR\`, else the variables \`MESH_NODE\`, \`MESH_SOCKET\`, \`MESH_TOKEN\` and
 \`MESH_DATA\`, the first that is set; without any of them \`$XDG_DATA_HOME/mesh\` (\`~/.local/share/mesh\`),
 \`/var/lib/mesh\`, \`/run/mesh/node.sock\`, then the node that \`mesh login\` names. An explicit choice is never
-replaced by another daemon, and no daemon is ever started. \`version\`, \`explain\`, \`graph\` and \`--help\` need none.
+replaced by another daemon, and only \`--standalone\` [starts one](operating.md#without-a-daemon). \`version\`, \`explain\`, \`graph\` and \`--help\` need none.
 
 \`\`\`text
 ${GLOBAL_OPTIONS.map(optionLine).join('\n')}

@@ -49,7 +49,7 @@ const TABLE = {
     'the mesh daemon is not running on this machine',
     EXIT.unavailable,
     true,
-    'The client found no daemon at any of the sockets that it names. Start one with `mesh-node`, or name another with --data, --socket or MESH_SOCKET. Nothing is ever started silently.',
+    'The client found no daemon at any of the sockets that it names. Start one with `mesh-node`, or name another with --data, --socket or MESH_SOCKET. With --standalone a command runs a private node, and needs no daemon. Nothing is ever started silently.',
   ),
   MESH0102: entry(
     'the socket of the daemon may not be used by this user',

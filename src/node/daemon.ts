@@ -426,6 +426,14 @@ function daemonOf(
   return {
     ready,
     summary: worker?.summary ?? [],
+    requests: {
+      ids: () =>
+        [...local.driver.scheduler.state.requests.values()]
+          .filter(({ state }) => state === 'active')
+          .map(({ wire }) => wire.id),
+      cancel: async (request) =>
+        void (await local.driver.applyDurably({ type: 'cancel', request })),
+    },
     async reload(next) {
       await members.trust.reload()
       if (members.settings === undefined) local.pulls.reload(next.registries)

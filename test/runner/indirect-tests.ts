@@ -17,6 +17,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/bad-graphs',
     'e2e/blobs',
   ],
+  'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
   'src/build/shells.ts': ['e2e/shell'],
   'src/build/credentials/*': ['build/credentials/*', 'e2e/secrets'],
   'src/build/{cgroups,executor,running,sandbox,spawner}/*': [

@@ -35,7 +35,7 @@ import { inferInputFiles, isPathUnder, missingInputHint } from '../run/run-input
 import { downloadRunOutputs } from '../run/run-outputs.ts'
 import { escapedVariableName, RUN_SCRIPT } from '../run/run-script.ts'
 import { submitGraph, thisSystem } from '../../client/submit/submission.ts'
-import { paint, printableLine } from '../../client/text/style.ts'
+import { meshCommand, paint, printableLine } from '../../client/text/style.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { Upload } from '../../client/upload/upload.ts'
@@ -302,7 +302,9 @@ async function finish(
     const loss = await output.complete(job)
     if (loss !== undefined) say(loss)
     if (failure.kept !== undefined)
-      await context.stderr.write(`mesh: what it left is kept: mesh get ${failure.kept} -o DIR\n`)
+      await context.stderr.write(
+        `mesh: what it left is kept: ${meshCommand(context.stderr.style, `get ${failure.kept} -o DIR`)}\n`,
+      )
     return attempt.exitCode ?? EXIT.buildFailed
   }
   if (job !== undefined && attempt !== undefined) await output.complete(job)

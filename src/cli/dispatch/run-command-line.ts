@@ -12,6 +12,7 @@ import {
   helpOf,
   optionLine,
   readArguments,
+  type Arguments,
   type CommandSpec,
 } from '../../client/invocation/command.ts'
 import {
@@ -83,6 +84,12 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
     await printWrapped(context.stdout, helpOf(spec))
     return EXIT.ok
   }
+  if (!args.flag('standalone')) return await runCommand(spec, context, args)
+  const { runStandalone } = await import('./run-standalone.ts')
+  return await runStandalone(context, args, (...given) => runCommand(spec, ...given))
+}
+
+async function runCommand(spec: CommandSpec, context: Context, args: Arguments): Promise<number> {
   try {
     return await (
       await spec.load()
@@ -115,7 +122,7 @@ function commandIndex(argv: readonly string[]): number | undefined {
   for (let at = 0; at < argv.length; at++) {
     const arg = argv[at] ?? ''
     if (!arg.startsWith('-')) return at
-    if (GLOBAL_OPTIONS.some(({ name }) => arg === `--${name}`)) at++
+    if (GLOBAL_OPTIONS.some(({ name, value }) => value !== undefined && arg === `--${name}`)) at++
   }
   return undefined
 }

@@ -8,6 +8,7 @@ import {
   displayWidth,
   padEnd,
   padStart,
+  meshCommand,
   paint,
   stripControlSequences,
   printableLine,
@@ -64,7 +65,7 @@ export function transitionLine(style: Style, transition: Transition): string {
         'wait',
         transition.job.name,
         '',
-        `${printableLine(transition.reason)}  mesh why ${transition.job.id}`,
+        `${printableLine(transition.reason)}  ${meshCommand(style, `why ${transition.job.id}`)}`,
         'warn',
       )
     case 'done': {
@@ -93,7 +94,7 @@ export function transitionLine(style: Style, transition: Transition): string {
         job === undefined ? '' : attemptTime(job),
         failure.node === null
           ? printableLine(failure.message)
-          : `${failure.node}  ${printableLine(failure.message)}  mesh logs ${failure.job}`,
+          : `${failure.node}  ${printableLine(failure.message)}  ${meshCommand(style, `logs ${failure.job}`)}`,
         'bad',
       )
     }
@@ -140,13 +141,19 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
     `${paint(style, 'bad', `${statusSymbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${shortName(failure.name)}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${stripControlSequences(failure.message)}`,
     ...(failure.kept === undefined
       ? []
-      : [`   what it left is kept: mesh get ${printableLine(failure.kept)} -o DIR`]),
+      : [
+          `   what it left is kept: ${meshCommand(style, `get ${printableLine(failure.kept)} -o DIR`)}`,
+        ]),
     // A job that never ran has no log.
-    `   ${failure.node === null ? '' : `full log: mesh logs ${failure.job}   `}explained: mesh explain ${printableLine(failure.code)}`,
+    `   ${failure.node === null ? '' : `full log: ${meshCommand(style, `logs ${failure.job}`)}   `}explained: mesh explain ${printableLine(failure.code)}`,
   ])
   const hidden = failures.length - FAILURES_SHOWN_MAX
   return hidden > 0
-    ? [...shown, '', `   and ${plural(hidden, 'more failure')}: mesh jobs --json`]
+    ? [
+        ...shown,
+        '',
+        `   and ${plural(hidden, 'more failure')}: ${meshCommand(style, 'jobs --json')}`,
+      ]
     : shown
 }
 

@@ -264,7 +264,7 @@ class TtyProgress implements Progress {
       width: this.#width(),
       height: stderr.rows(),
       nowWallMs: clock.wallMs(),
-      hasKeys: stdin.isTTY,
+      hasKeys: stdin.isTTY && this.#context.privateNode === undefined,
       onInterrupt: this.#onInterrupt,
     })
   }

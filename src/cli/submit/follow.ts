@@ -104,7 +104,7 @@ export async function followWithProgress(
       ? readKeys(context, {
           onKey(key) {
             // Ignore `d` after Ctrl-C: the user is probably typing the next command.
-            if (key === 'd' && !isInterrupted) detach.abort()
+            if (key === 'd' && !isInterrupted && context.privateNode === undefined) detach.abort()
             if (key !== '\x03') return
             isInterrupted = true
             interrupts.interrupt()

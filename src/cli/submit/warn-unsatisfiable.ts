@@ -2,6 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { DryRun } from '../../wire/api/api.ts'
 import type { Client } from '../../client/api/client.ts'
+import { meshCommand } from '../../client/text/style.ts'
 
 /** Maximum number of unbuildable derivations that get their own warning. */
 const TOLD_MAX = 5
@@ -31,7 +32,9 @@ export async function warnIfUnsatisfiable(
     ({ name, state }) => hopeless.has(name) && (isAll || state === 'unknown'),
   )
   for (const { name, reason = 'no node matches' } of told.slice(0, TOLD_MAX))
-    notice(`${name} cannot start anywhere: ${reason}  mesh why ${request}/${name}`)
+    notice(
+      `${name} cannot start anywhere: ${reason}  ${meshCommand(client.context.stderr.style, `why ${request}/${name}`)}`,
+    )
   if (told.length > TOLD_MAX)
     notice(
       `the same applies to ${told.length - TOLD_MAX} more; to fail at once: mesh submit --no-wait`,

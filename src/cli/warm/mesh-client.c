@@ -876,6 +876,9 @@ int main(int argc, char **argv)
 	is_compile = compiler != NULL || !strcmp(command, "thinlto");
 	is_build = !strcmp(command, "with") || !strcmp(command, "make");
 	if (choice != NULL && !strcmp(choice, "0")) run_here();
+	/* A private node must inherit this process's limits and cgroup, and such a command leaves nothing running. */
+	for (char **word = node + 2; *word != NULL && strcmp(*word, "--"); word++)
+		if (!strcmp(*word, "--standalone")) run_here();
 	find_place();
 	if (is_build) run_build();
 	/* A dying server may still take the second connection. */

@@ -53,6 +53,7 @@ export const GLOBAL_OPTIONS: readonly OptionSpec[] = [
   { name: 'data', value: 'DIR', text: 'use the daemon whose data directory is DIR' },
   { name: 'socket', value: 'PATH', text: 'use the daemon that listens at PATH' },
   { name: 'node', value: 'URL', text: 'use a remote node, https://HOST:PORT; see mesh login' },
+  { name: 'standalone', text: 'need no daemon: run a private node for this command' },
   {
     name: 'color',
     value: 'WHEN',

@@ -16,6 +16,12 @@ export interface Output {
   onResize(listener: () => void): void
 }
 
+/** The node that `--standalone` keeps running for a command. */
+export interface PrivateNode {
+  /** Has the node cancel this request if the command ends first. */
+  claim(requestId: string): void
+}
+
 export interface Context {
   readonly clock: Clock
   readonly random: Random
@@ -35,6 +41,7 @@ export interface Context {
   readonly isDue?: (line: string) => boolean
   /** Aborts when the caller disconnects, for commands that run in a shared process. */
   readonly gone?: AbortSignal
+  readonly privateNode?: PrivateNode
   /**
    * Runs a program in place of this command, with the same terminal, signals and streams. Returns the exit code, unless
    * the process was replaced by exec. Disposes `held` when the program exits.

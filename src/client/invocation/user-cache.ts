@@ -9,10 +9,16 @@ export function cacheDirectoryOf(
   env: Context['env'],
   { variable, name }: { readonly variable: string; readonly name: string },
 ): string {
-  const { [variable]: given = '', XDG_CACHE_HOME = '', HOME = '' } = env
+  const { [variable]: given = '' } = env
   if (given.startsWith('/')) return given
   if (given !== '')
     throw new MeshError('MESH0002', `${variable}=${given}: expected an absolute path`)
+  return userCacheDirectory(env, name)
+}
+
+/** Returns `mesh/NAME` in the user's cache. */
+export function userCacheDirectory(env: Context['env'], name: string): string {
+  const { XDG_CACHE_HOME = '', HOME = '' } = env
   if (XDG_CACHE_HOME.startsWith('/')) return join(XDG_CACHE_HOME, 'mesh', name)
   return join(HOME.startsWith('/') ? HOME : homeOfUser(), '.cache/mesh', name)
 }

@@ -1,6 +1,6 @@
 /**
  * Finds the local daemon's socket: from the command line, else the environment, else the default paths. An explicit
- * choice never falls back to another daemon, and no daemon is ever started.
+ * choice never falls back to another daemon, and only private-node.ts starts one.
  */
 import { readFile } from 'node:fs/promises'
 import { connect, Socket } from 'node:net'
@@ -223,6 +223,7 @@ function notFound(attempts: readonly Attempt[]): MeshError {
   return new MeshError('MESH0101', `the mesh daemon is not running on this machine\n${tried}`, {
     hints: [
       'start it: mesh-node',
+      'or add --standalone, which runs a private node for this command',
       'or name another one: --data DIR, --socket PATH or MESH_SOCKET',
       'or one elsewhere: mesh login TOKEN',
     ],

@@ -35,6 +35,7 @@ export async function submitGraph(
   checkGraphSize(submission.graph)
   await upload.send(client, onNotice)
   const id = randomId(context.random, 'r')
+  context.privateNode?.claim(id)
   const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
   const traced = traceparent === undefined ? submission : { ...submission, traceparent }
   // Acceptance can stall, for example when the root's disk is full and it cannot journal the request.

@@ -8,7 +8,13 @@ import { styleText } from 'node:util'
 export interface Style {
   readonly colour: boolean
   readonly unicode: boolean
+  /** Set under `--standalone`, which the commands that are printed as hints need too. */
+  readonly isStandalone?: boolean
 }
+
+/** Returns a `mesh` command to print as a hint. */
+export const meshCommand = (style: Style, words: string): string =>
+  `mesh ${style.isStandalone === true ? '--standalone ' : ''}${words}`
 
 export type Tone = 'good' | 'bad' | 'warn' | 'dim' | 'strong'
 const FORMATS = { good: 'green', bad: 'red', warn: 'yellow', dim: 'dim', strong: 'bold' } as const

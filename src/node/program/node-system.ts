@@ -5,6 +5,7 @@ import type { Random } from '../../base/random.ts'
 import type { ConfigIo, Env } from '../config/config-io.ts'
 import type { DaemonInfoFile } from '../../wire/machines/node-file.ts'
 import type { Config } from '../config/config.ts'
+import type { ActiveRequests } from '../process/command-holds.ts'
 import type { Terminal } from './setup/terminal.ts'
 
 export interface DaemonDeps {
@@ -23,6 +24,8 @@ export interface Daemon {
   readonly isStandby?: boolean
   /** Resolves with the reason if the daemon cannot go on. */
   readonly failed?: Promise<unknown>
+  /** The unfinished requests that this node coordinates. Absent for a root that is elected. */
+  readonly requests?: ActiveRequests
   /** Applies the settings that can change at run time, and probes the machine again. */
   reload(config: Config): Promise<void>
   /** Stops accepting work and waits for running builds, or until `signal` aborts. */

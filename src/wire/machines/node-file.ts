@@ -21,3 +21,12 @@ export const DaemonInfoFile = z.object({
   protocols: z.array(z.string()),
 })
 export type DaemonInfoFile = z.infer<typeof DaemonInfoFile>
+
+/**
+ * The socket, beside SOCKET_FILE, on which each command that uses a private node (`mesh --standalone`) keeps a
+ * connection. The node greets with its pid and a newline. The command sends one line for each of its request ids.
+ * The name is no longer than SOCKET_FILE, whose path is known to fit.
+ */
+export const HOLD_SOCKET_FILE = 'hold.sock'
+/** The data directory of a private node, below the directory that `mesh-node standalone` is given. */
+export const PRIVATE_DATA = 'data'

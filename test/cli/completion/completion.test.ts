@@ -12,7 +12,7 @@ test('completion: candidates for each position come from the command table', () 
   const choicesAfter = (line: string): readonly string[] =>
     completionChoicesOf({ commands: COMMANDS, synonyms: COMMAND_SYNONYMS }, line.split(' ')).choices
   for (const [line, choices] of Object.entries({
-    '--': '--data --socket --node --color',
+    '--': '--data --socket --node --standalone --color',
     '--color ': 'auto always never',
     '--color=never log ': 'JOB REQUEST',
     'token ': 'create ls revoke pass',

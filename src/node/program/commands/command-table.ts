@@ -27,6 +27,15 @@ export const COMMANDS: readonly NodeCommand[] = [
       return joinCommand(argv, system)
     },
   },
+  {
+    name: 'standalone',
+    help: 'run the private node that mesh --standalone starts',
+    reads: 'its own line',
+    async run(argv, system) {
+      const { standalone } = await import('./standalone.ts')
+      return standalone(argv, system)
+    },
+  },
   ...AUTHORITY_COMMANDS,
   {
     name: 'restore',

@@ -12,7 +12,7 @@ export function nodeHelp(): string {
     '',
     'Commands:',
     ...COMMANDS.map(({ name, help }) => helpLine(name, help)),
-    `  ${ownNames.join(', ')}: each has its own flags, see its --help`,
+    `  ${ownNames.join(', ')}: see the --help of each`,
     '',
     'Examples:',
     '  mesh-node                              one machine, on loopback',

@@ -1,0 +1,35 @@
+/** `--standalone`: runs any command against the user's private node, which lives as long as the command. */
+import { MeshError } from '../../base/errors.ts'
+import type { Arguments, CommandHandler } from '../../client/invocation/command.ts'
+import type { Context, Output } from '../../client/invocation/context.ts'
+import { nodeFilterOf } from '../../client/options/list-filters.ts'
+import { HeldPrivateNode } from '../../client/remote/private-node.ts'
+
+export async function runStandalone(
+  context: Context,
+  args: Arguments,
+  handler: CommandHandler,
+): Promise<number> {
+  const other = ['data', 'socket', 'node'].find(
+    (name) => args.flag(name) && (name !== 'node' || nodeFilterOf(args) === undefined),
+  )
+  if (other !== undefined)
+    throw new MeshError('MESH0002', `--standalone and --${other} each choose a node: give one`, {
+      hints: ['a private node keeps its data below XDG_CACHE_HOME'],
+    })
+  if (args.flag('detach'))
+    throw new MeshError('MESH0002', '--standalone and --detach contradict each other', {
+      hints: ['a private node stops with the command; start one that stays: mesh-node'],
+    })
+  await using privateNode = await HeldPrivateNode.open(context)
+  const stderr: Output = {
+    ...context.stderr,
+    style: { ...context.stderr.style, isStandalone: true },
+  }
+  // A copy by spreading would read `stdin`, which is slow to open.
+  const own: Context = Object.create(context, {
+    privateNode: { value: privateNode },
+    stderr: { value: stderr },
+  })
+  return await handler(own, args.withValue('socket', privateNode.socket))
+}

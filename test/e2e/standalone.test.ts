@@ -1,0 +1,186 @@
+/** `--standalone`: commands that bring their own node, and what is left when they end in each possible way. */
+import assert from 'node:assert/strict'
+import { randomInt } from 'node:crypto'
+import { cpSync, readdirSync, readFileSync, readlinkSync, symlinkSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { z } from 'zod'
+import { lastJson, until } from '../../scripts/cluster.ts'
+import { readNodeInfoFile } from '../../src/client/remote/find-socket.ts'
+import { liveStatOf, readUnlessExited } from '../../src/proc/process-stat.ts'
+import { RequestView } from '../../src/wire/api/api.ts'
+import { processesWith } from '../build/builds.ts'
+import { Workplace } from '../cli/mesh-process.ts'
+import { ROOT } from '../runner/checkout.ts'
+import { PROGRAMS } from '../support/programs.ts'
+import { withWarmProcess } from '../support/warm-process.ts'
+import { lastBuild, shell, succeeds } from './compiles.ts'
+import { problem } from './meshes.ts'
+
+/** A user on a machine without a daemon. */
+class Laptop extends Workplace {
+  readonly #node = join(this.directory, '.cache/mesh/standalone')
+  readonly #clients = new DisposableStack()
+
+  constructor(env: Readonly<Record<string, string>> = {}) {
+    super({ MESH_CPUS: '2', MESH_IGNORE_CHANGES: '/usr,/var/lib/dpkg', ...env })
+  }
+
+  nodes = () => processesWith(this.#node)
+
+  async nodePid() {
+    const file = await readNodeInfoFile(join(this.#node, 'data'))
+    assert(file !== undefined, 'the node is not running')
+    return file.pid
+  }
+
+  /** Starts a job that waits until `finish` is called, and resolves when it runs. */
+  async startJob() {
+    const seconds = `600.${randomInt(1e9)}`
+    const script = `sleep ${seconds}; echo finished`
+    const { child, ended } = this.start('run', '--standalone', '--', 'sh', '-c', script)
+    this.#clients.defer(() => void child.kill('SIGKILL'))
+    const sleeper = (other?: number) =>
+      until('the job to run', async () =>
+        (await processesWith(seconds)).find((pid) => pid !== other),
+      )
+    const pid = await sleeper()
+    const finish = async (other?: number) => process.kill(await sleeper(other), 'SIGKILL')
+    return { child, ended, pid, finish }
+  }
+
+  async states() {
+    const listed = lastJson(await this.start('requests', '--standalone', '--json').ended)
+    return z
+      .array(RequestView)
+      .parse(listed)
+      .map(({ state }) => state)
+  }
+
+  override [Symbol.dispose]() {
+    this.#clients.dispose()
+    super[Symbol.dispose]()
+  }
+}
+
+const untilGone = (pid: number) =>
+  until(`process ${pid} to end`, async () => (liveStatOf(pid) === undefined ? true : undefined))
+
+/** Returns the lines of /proc/net for the TCP and UDP sockets of a process. */
+function portsOf(pid: number): string[] {
+  const open = readdirSync(`/proc/${pid}/fd`).map((fd) =>
+    readUnlessExited(() => readlinkSync(`/proc/${pid}/fd/${fd}`)),
+  )
+  return readdirSync(`/proc/${pid}/net`)
+    .filter((name) => /^(?:tcp|udp)6?$/.test(name))
+    .flatMap((name) => readFileSync(`/proc/${pid}/net/${name}`, 'utf8').split('\n'))
+    .filter((line) => open.includes(`socket:[${line.trim().split(/ +/)[9]}]`))
+}
+
+test("standalone: the README's first line builds a program, and nothing the second time @core", async () => {
+  using laptop = new Laptop()
+  using warm = withWarmProcess(laptop)
+  cpSync(join(ROOT, 'examples/primes'), join(laptop.directory, 'examples/primes'), {
+    recursive: true,
+  })
+  symlinkSync(PROGRAMS, join(laptop.directory, 'bin'))
+  const [, line = ''] =
+    /```sh\nnpm ci && (.*)/.exec(readFileSync(join(ROOT, 'README.md'), 'utf8')) ?? []
+  for (const counts of [/: 3 built, 0 cached/, /: 0 built, 3 cached/]) {
+    const { stdout, stderr } = await succeeds(laptop, line)
+    assert.equal(stdout, 'result/primes\nThere are 78498 primes below one million.\n')
+    assert.match(stderr, counts)
+    assert.deepEqual(await laptop.nodes(), [])
+  }
+  assert.equal(warm.pid(), undefined)
+})
+
+test('standalone: two commands share a node, and kill -9 of one cancels only its own job @core', async () => {
+  using laptop = new Laptop({ MESH_HTTP: '127.0.0.1:0', MESH_PARENT: '127.0.0.1:1' })
+  laptop.write('.config/mesh/mesh.toml', '[node]\nroles = ["client"]\n')
+  const [killed, kept] = await Promise.all([laptop.startJob(), laptop.startJob()])
+  const node = await laptop.nodePid()
+  assert.deepEqual(await laptop.nodes(), [node])
+  assert.deepEqual(portsOf(node), [])
+
+  killed.child.kill('SIGKILL')
+  await untilGone(killed.pid)
+  await kept.finish()
+  assert.partialDeepStrictEqual(await kept.ended, { code: 0, stdout: 'finished\n' })
+  assert.deepEqual(await laptop.nodes(), [])
+})
+
+test('standalone: the command that a failure prints shows the whole log', async () => {
+  using laptop = new Laptop()
+  laptop.write(
+    'bad.toml',
+    'mesh = 1\n[derivation.bad]\nbuilder = "/bin/sh"\nargs = ["-c", "seq 500; exit 3"]\n',
+  )
+  const failed = await shell(laptop, 'mesh submit --standalone bad.toml')
+  assert.equal(failed.code, 1)
+  const [, command = ''] = /full log: (.*?) {3}/.exec(failed.stderr) ?? []
+  const { stdout } = await succeeds(laptop, command)
+  const printed = Array.from({ length: 500 }, (_, at) => `${at + 1}\n`).join('')
+  assert.equal(stdout, `${printed}mesh: failed: exit 3 (MESH0401)\n`)
+  assert.deepEqual(await laptop.nodes(), [])
+})
+
+for (const signal of ['SIGINT', 'SIGKILL', 'SIGHUP'] as const)
+  test(`standalone: ${signal} ends the job and the node, and the next command does not resume it`, async () => {
+    using laptop = new Laptop()
+    const job = await laptop.startJob()
+    const node = await laptop.nodePid()
+    job.child.kill(signal)
+    assert.equal((await job.ended).code, signal === 'SIGINT' ? 130 : -1)
+    await Promise.all([untilGone(node), untilGone(job.pid)])
+    assert.deepEqual(await laptop.states(), ['cancelled'])
+  })
+
+test('standalone: a command starts its node again after kill -9, and gets its result', async () => {
+  using laptop = new Laptop()
+  const job = await laptop.startJob()
+  process.kill(await laptop.nodePid(), 'SIGKILL')
+  await job.finish(job.pid)
+  assert.partialDeepStrictEqual(await job.ended, { code: 0, stdout: 'finished\n' })
+  assert.deepEqual(await laptop.nodes(), [])
+})
+
+test('standalone: a command that is killed while its node starts leaves no node', async () => {
+  using laptop = new Laptop()
+  const { child } = laptop.start('run', '--standalone', '--', 'sleep', '600')
+  const node = await until('the node to start', async () => (await laptop.nodes())[0])
+  child.kill('SIGKILL')
+  await untilGone(node)
+})
+
+test('standalone: the compiles of mesh make reach the private node of each run', async () => {
+  using laptop = new Laptop()
+  using _ = withWarmProcess(laptop)
+  for (const value of [1, 2]) {
+    laptop.write('a.c', `int a = ${value};\n/* ${'a'.repeat(1024)} */\n`)
+    await succeeds(laptop, 'mesh --standalone make -B a.o')
+    assert.equal((await lastBuild(laptop)).counts.remote, 1)
+    assert.deepEqual(await laptop.nodes(), [])
+  }
+})
+
+test('standalone: errors say why there is no node', async () => {
+  using laptop = new Laptop()
+  const errorOf = async (command: string) => {
+    const { code, stdout, stderr } = await shell(laptop, command)
+    return { exit: code, ...problem({ code: Number(code), stdout, stderr }) }
+  }
+  const missing = await errorOf('mesh run --json --data none -- true')
+  assert.equal(missing.exit, 69)
+  assert.match(missing.hints.join('\n'), /--standalone/)
+  for (const [command, message] of [
+    ['MESH_CPUS=many mesh jobs', /^the private node did not start: MESH_CPUS "many"/],
+    ['XDG_CACHE_HOME=/dev/null mesh jobs', /^the private node has no directory: ENOTDIR/],
+    ['mesh jobs --data d', /^--standalone and --data each choose a node/],
+    ['mesh submit -d a.toml', /^--standalone and --detach contradict/],
+  ] as const) {
+    const error = await errorOf(`${command} --standalone --json`)
+    assert.match(error.message, message)
+    assert.equal(error.exit, 2)
+  }
+})
