@@ -1,35 +1,47 @@
 /**
- * Runs all tests, the tests under the given paths, or with `--quick` the tests of the given or changed source files.
+ * Runs the core (runner/tiers.ts), another `--tier`, or all tests under the given paths. With `--quick` it runs the
+ * tests of the given or changed source files.
  *
  * Test files share processes, because a process takes half a second to start and warm code runs faster. Slow files get
  * their own process and start first.
  */
 import { globSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { availableParallelism, cpus, tmpdir } from 'node:os'
-import { dirname, join, relative } from 'node:path'
+import { join, relative } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { run } from 'node:test'
 import { spec, type TestEvent } from 'node:test/reporters'
 import { setTimeout as delay } from 'node:timers/promises'
 import { pathToFileURL } from 'node:url'
 import { parseArgs } from 'node:util'
-import { crc32 } from 'node:zlib'
 import { quoteIfNeeded } from '../src/base/quote.ts'
 import { changedFiles, checkoutFiles, importsIn, ROOT } from './runner/checkout.ts'
 import { saveDurations } from './runner/durations.ts'
 import { eventsOf } from './runner/events-of-runs.ts'
+import { ALL, groupsOf, parseShard, shardOf, type Group } from './runner/groups.ts'
 import { describePlan, planQuickRun, stagesOf } from './runner/quick-plan.ts'
 import { TestFinder } from './runner/test-finder.ts'
-import { installCommand } from './support/needs.ts'
+import { describeLeftOut, tierOf, TIERS } from './runner/tiers.ts'
+import { CPU_FILE_ENV, cpuSecondsIn } from './support/cpu-time.ts'
+import { CORE_ENV, installCommand } from './support/needs.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
 
-const {
-  values: { quick: isQuick },
-  positionals: prefixes,
-} = parseArgs({
-  options: { quick: { type: 'boolean', default: false } },
+const { values: options, positionals: prefixes } = parseArgs({
+  options: {
+    quick: { type: 'boolean', default: false },
+    tier: { type: 'string' },
+    shard: { type: 'string' },
+  },
   allowPositionals: true,
 })
+const isQuick = options.quick
+const tierName = options.tier ?? (isQuick || prefixes.length > 0 ? 'all' : 'core')
+/** Undefined stands for all tests. */
+const tier = TIERS.find((one) => one === tierName)
+if (tier === undefined && tierName !== 'all')
+  fail(`--tier ${tierName}: expected core, extended or all`)
+const shard =
+  parseShard(options.shard ?? '1/1') ?? fail(`--shard ${options.shard}: expected I/N, such as 2/3`)
 const CACHE = join(ROOT, 'node_modules/.cache')
 const batches = mkdtempSync(join(tmpdir(), 'mesh-tests-'))
 process.on('exit', () => rmSync(batches, { recursive: true, force: true }))
@@ -40,56 +52,9 @@ const TEST_MS_MAX = 10 * 60_000
 const PROCESS_MS_MAX = 40 * 60_000
 /** Many tests wait for daemons. So this many processes may run beyond one per CPU, if they find idle CPU time. */
 const EXTRA_PROCESSES = 2
+const COSTLIEST_SHOWN = 5
 const IDLE = { cpusMin: 0.25, windowMs: 1_000 }
 
-/**
- * The order in which files start, by path prefix, and the number of processes that they share. Other files come last,
- * in one process for each folder.
- */
-const ORDER: readonly (readonly [start: string, processes: number | 'each'])[] = [
-  // The slowest files: they wait for leases and timeouts, or build and install a lot.
-  ['test/e2e/rust', 'each'],
-  ['test/e2e/storage', 'each'],
-  ['test/e2e/roots/failover', 'each'],
-  ['test/e2e/vm/vm', 'each'],
-  ['test/e2e/partition', 'each'],
-  ['test/e2e/tree-network', 'each'],
-  ['test/e2e/install', 'each'],
-  ['test/e2e/packages', 'each'],
-  ['test/e2e/provision', 'each'],
-  ['test/e2e/tutorial', 'each'],
-  ['test/e2e/printed-lines', 'each'],
-  ['test/e2e/cross', 'each'],
-  ['test/e2e/images', 'each'],
-  ['test/e2e/registry', 'each'],
-  ['test/e2e/bucket/', 'each'],
-  ['test/e2e/malice', 'each'],
-  ['test/e2e/init', 'each'],
-  ['test/e2e/shutdown', 'each'],
-  ['test/e2e/survive-worker', 'each'],
-  ['test/e2e/tree', 'each'],
-  ['test/compat/', 'each'],
-  ['test/web/dashboard', 'each'],
-  ['test/web/big-mesh', 'each'],
-  ['test/sim/', 3],
-  ['test/e2e/', 12],
-  ['test/node/', 4],
-  ['test/build/sandbox/sealed', 'each'],
-  ['test/build/jobserver/job-control', 'each'],
-  // This file changes the umask of its process.
-  ['test/build/sandbox/umask', 'each'],
-  ['test/build/', 8],
-  ['test/examples/', 2],
-  ['test/cli/commands/commands', 'each'],
-  ['test/cli/jobserver', 'each'],
-  // These files modify the process environment.
-  ['test/store/registry/outward', 'each'],
-  ['test/client/options/moment', 'each'],
-  ['test/compile/', 2],
-  ['test/cli/', 2],
-  ['test/scheduler/', 2],
-  ['test/store/', 2],
-]
 /** A test file that imports one of these modules starts mesh processes or builds. */
 const STARTS_PROGRAMS = new Set([
   'test/support/programs.ts',
@@ -103,42 +68,36 @@ const COMPUTING = /^test\/(?:base|files|fuzz|gossip|nix|scheduler|sim|store|view
 const startsPrograms = (imports: readonly string[]): boolean =>
   imports.some((path) => STARTS_PROGRAMS.has(path))
 
-/** The files of one process. */
-type Group = readonly string[]
-
-/** Returns the groups in the order of their start. A file's group depends on its path alone, so a new file moves no other. */
-function groupsOf(files: readonly string[]): Group[] {
-  const left = new Set(files)
-  const ordered = ORDER.flatMap(([start, processes]) => {
-    const own = [...left].filter((file) => file.startsWith(start))
-    for (const file of own) left.delete(file)
-    return [
-      ...Map.groupBy(own, (file) =>
-        processes === 'each' ? file : crc32(file) % processes,
-      ).values(),
-    ]
-  })
-  return [...ordered, ...Map.groupBy(left, (file) => dirname(file).split('/')[1]).values()]
-}
+/** Returns the path of a temporary file that belongs to the group. */
+const scratchOf = ({ files: [first = ''] }: Group, suffix: string): string =>
+  join(batches, `with-${first.replaceAll('/', '-')}${suffix}`)
 
 /** Returns a module with all tests of the group, since the test runner starts a process for each module. */
 function moduleOf(group: Group): string {
-  const [first = ''] = group
-  if (group.length === 1) return join(ROOT, first)
-  const path = join(batches, `with-${first.replaceAll('/', '-')}.mjs`)
-  const imports = group.map((file) => `import ${JSON.stringify(pathToFileURL(join(ROOT, file)))}\n`)
+  const path = scratchOf(group, '.mjs')
+  const imports = ['test/support/cpu-time.ts', ...group.files].map(
+    (file) => `import ${JSON.stringify(pathToFileURL(join(ROOT, file)))}\n`,
+  )
   writeFileSync(path, imports.join(''))
   return path
 }
 
 const failedGroups = new Set<Group>()
 /** The time of each file's passed tests. A file whose tests were all skipped has no entry. */
-const passedMs = new Map<string, number>()
+const passedMs = { core: new Map<string, number>(), extended: new Map<string, number>() }
 
 async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
+  const { files, selection } = group
   const events: AsyncIterable<TestEvent> = run({
     files: [moduleOf(group)],
     execArgv: V8_FLAGS,
+    env: {
+      ...process.env,
+      [CORE_ENV]: tier === 'core' ? '1' : undefined,
+      [CPU_FILE_ENV]: scratchOf(group, '.cpu'),
+    },
+    ...(selection.kind === 'with' && { testNamePatterns: [selection.tag] }),
+    ...(selection.kind === 'without' && { testSkipPatterns: [selection.tag] }),
     timeout: TEST_MS_MAX,
     signal: AbortSignal.timeout(PROCESS_MS_MAX),
   })
@@ -147,9 +106,11 @@ async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
     if (event.type === 'test:pass' && event.data.nesting === 0 && event.data.skip === undefined) {
       const origin = relative(ROOT, event.data.file ?? '')
       // A shared suite defines its tests in another file.
-      const file = group.length === 1 ? group[0] : group.find((one) => one === origin)
-      if (file !== undefined)
-        passedMs.set(file, (passedMs.get(file) ?? 0) + event.data.details.duration_ms)
+      const file = files.length === 1 ? files[0] : files.find((one) => one === origin)
+      if (file !== undefined) {
+        const times = passedMs[tierOf(file, event.data.name)]
+        times.set(file, (times.get(file) ?? 0) + event.data.details.duration_ms)
+      }
     }
     yield event
   }
@@ -181,19 +142,38 @@ function hasIdleCpu(): Promise<boolean> {
   return measuring
 }
 
-/** The reason for each skipped test. */
-const reasons: string[] = []
+const skipped: { readonly title: string; readonly reason: string }[] = []
 
 async function* noteSkipped(events: AsyncIterable<TestEvent>): AsyncGenerator<TestEvent> {
   for await (const event of events) {
-    if (event.type === 'test:pass' && typeof event.data.skip === 'string')
-      reasons.push(event.data.skip)
+    if (event.type === 'test:pass' && (event.data.skip ?? false) !== false)
+      skipped.push({ title: event.data.name, reason: String(event.data.skip) })
     yield event
   }
 }
 
+/** The core is the same everywhere, so a test that did not run fails it. */
+function refuseSkipped(): void {
+  if (skipped.length === 0) return
+  console.log('\nThe core allows no skipped tests. These did not run:')
+  for (const { title, reason } of skipped) console.log(`  ${title}\n    ${reason}`)
+  process.exitCode = 1
+}
+
+function sayCpuTimes(groups: readonly Group[]): void {
+  const times = groups
+    .map((group) => ({ ...group, seconds: cpuSecondsIn(scratchOf(group, '.cpu')) }))
+    .toSorted((a, b) => b.seconds - a.seconds)
+  const total = times.reduce((sum, { seconds }) => sum + seconds, 0)
+  console.log(`\nCPU time: ${total.toFixed(0)} s. The processes that used the most:`)
+  for (const { files, seconds } of times.slice(0, COSTLIEST_SHOWN)) {
+    const more = files.length > 1 ? ` and ${files.length - 1} more` : ''
+    console.log(`${seconds.toFixed(0).padStart(6)} s  ${files[0]}${more}`)
+  }
+}
+
 function sayWhatIsLacking(): void {
-  const command = installCommand(reasons)
+  const command = installCommand(skipped.map(({ reason }) => reason))
   if (command === undefined) return
   console.log(
     '\nTests were skipped for programs that are not installed. On Debian, this installs them:',
@@ -206,7 +186,11 @@ async function runGroups(waiting: Group[], computing: Group[] = []): Promise<voi
   process.env['PATH'] += ':/usr/sbin:/sbin'
   process.env['NODE_COMPILE_CACHE'] ??= join(CACHE, 'compiled')
   // Bundle the programs once here, or each of the first test processes would do so.
-  if ([...waiting, ...computing].flat().some((file) => startsPrograms(importsIn(file))))
+  if (
+    [...waiting, ...computing]
+      .flatMap(({ files }) => files)
+      .some((file) => startsPrograms(importsIn(file)))
+  )
     await import('./support/programs.ts')
   // Daemons have real deadlines, so only one process computes beside them.
   const runs = [
@@ -223,8 +207,8 @@ async function runGroups(waiting: Group[], computing: Group[] = []): Promise<voi
       process.exitCode = 1
     },
   )
-  for (const group of failedGroups)
-    console.log(`\nTo repeat a process that failed: npm test -- ${group.join(' ')}`)
+  for (const { files } of failedGroups)
+    console.log(`\nTo repeat a process that failed: npm test -- ${files.join(' ')}`)
   sayWhatIsLacking()
 }
 
@@ -246,37 +230,44 @@ function namedAmong(files: readonly string[], kind: string): string[] {
 async function runNamed(): Promise<void> {
   const all = globSync('test/**/*.test.ts', { cwd: ROOT })
   const chosen = (prefixes.length === 0 ? all : namedAmong(all, 'test file')).toSorted()
+  const groups = shardOf(groupsOf(chosen, tier), shard, tier)
+  if (groups.length === 0) fail('No test is in that tier and shard.')
+  const isComputing = ({ files: [first = ''] }: Group): boolean => COMPUTING.test(first)
   await runGroups(
-    groupsOf(chosen.filter((file) => !COMPUTING.test(file))),
-    groupsOf(chosen.filter((file) => COMPUTING.test(file))),
+    groups.filter((group) => !isComputing(group)),
+    groups.filter(isComputing),
   )
-  if (process.env['UPDATE_DURATIONS'] === '1' && failedGroups.size === 0) saveDurations(passedMs)
+  if (process.env['UPDATE_DURATIONS'] === '1') saveDurations(passedMs)
+  if (groups.length > COSTLIEST_SHOWN) sayCpuTimes(groups)
+  if (tier !== 'core') return
+  refuseSkipped()
+  console.log(`\n${describeLeftOut(all)}`)
 }
 
 async function runQuick(): Promise<void> {
   const files = checkoutFiles()
   const changed = prefixes.length === 0 ? changedFiles() : namedAmong(files, 'file')
   if (changed.length === 0)
-    fail('Nothing has changed since main. Name what to test: npm run test:quick -- src/jobs')
+    return console.log(
+      'Nothing has changed since main. Name what to test: npm run test:quick -- src/jobs',
+    )
   const finder = new TestFinder(files)
   const testsByFile = new Map(changed.map((file) => [file, finder.testsOf(file)]))
   const plan = planQuickRun([...testsByFile.values()])
   for (const stage of stagesOf(plan)) {
     console.log(`Running ${stage.join(' ')}\n`)
-    await runGroups(stage.map((file) => [file]))
+    await runGroups(stage.map((file) => ({ files: [file], selection: ALL })))
     if (failedGroups.size > 0)
       return console.log('No test file was started after the first failure.')
   }
   if (plan.chosen.length > 0) console.log(`\n${describePlan(plan)}`)
+  const passed = new Set([...passedMs.core.keys(), ...passedMs.extended.keys()])
   const untested = changed.filter(
-    (file) => !testsByFile.get(file)?.some((test) => passedMs.has(test)),
+    (file) => !testsByFile.get(file)?.some((test) => passed.has(test)),
   )
   if (untested.length > 0) console.log(`No test ran for ${untested.join(' ')}`)
-  if (
-    passedMs.size === 0 ||
-    untested.some((file) => file.startsWith('src/') && files.includes(file))
-  )
-    fail('Add a test, name one in test/runner/indirect-tests.ts, or run npm test.')
+  if (passed.size === 0 || untested.some((file) => file.startsWith('src/') && files.includes(file)))
+    fail('Add a test, name one in test/runner/indirect-tests.ts, or run npm run test:all.')
 }
 
 await (isQuick ? runQuick() : runNamed())

@@ -1,25 +1,35 @@
-/** The duration of each slow test file, in seconds, during a whole run on two cores. */
+/** The duration of each test file's tests in each tier, in seconds, during a whole run on two cores. */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ROOT } from './checkout.ts'
+import { TIERS, type Tier } from './tiers.ts'
 
 const PATH = join(import.meta.dirname, 'durations.json')
-const RECORDED_SECONDS_MIN = 3
 const START_SECONDS = 2
 const NEW_END_TO_END_SECONDS = 30
 
-const recorded: Readonly<Record<string, number>> = JSON.parse(readFileSync(PATH, 'utf8'))
+export const RECORDED: Readonly<Record<Tier, Readonly<Record<string, number>>>> = JSON.parse(
+  readFileSync(PATH, 'utf8'),
+)
 
 /** Estimates the time of a test file in a process of its own. */
-export const secondsOf = (test: string): number =>
-  START_SECONDS + (recorded[test] ?? (test.startsWith('test/e2e/') ? NEW_END_TO_END_SECONDS : 0))
+export function secondsOf(test: string, tiers: readonly Tier[] = TIERS): number {
+  const isNew = test.startsWith('test/e2e/') && TIERS.every((tier) => !RECORDED[tier][test])
+  const seconds = tiers.reduce((sum, tier) => sum + (RECORDED[tier][test] ?? 0), 0)
+  return START_SECONDS + (isNew ? NEW_END_TO_END_SECONDS : seconds)
+}
 
-/** Replaces the durations of these files, and drops those of deleted files. */
-export function saveDurations(measuredMs: ReadonlyMap<string, number>): void {
-  const all = new Map(Object.entries(recorded))
-  for (const [test, ms] of measuredMs) all.set(test, Math.round(ms / 1000))
-  const kept = [...all]
-    .filter(([test, seconds]) => seconds >= RECORDED_SECONDS_MIN && existsSync(join(ROOT, test)))
-    .toSorted(([a], [b]) => (a < b ? -1 : 1))
-  writeFileSync(PATH, `${JSON.stringify(Object.fromEntries(kept), undefined, 2)}\n`)
+/** Replaces the durations of these files. It drops those of deleted files, and those that round to zero. */
+export function saveDurations(
+  measuredMs: Readonly<Record<Tier, ReadonlyMap<string, number>>>,
+): void {
+  const tiers = TIERS.map((tier) => {
+    const all = new Map(Object.entries(RECORDED[tier]))
+    for (const [test, ms] of measuredMs[tier]) all.set(test, Math.round(ms / 1000))
+    const kept = [...all]
+      .filter(([test, seconds]) => seconds > 0 && existsSync(join(ROOT, test)))
+      .toSorted(([a], [b]) => (a < b ? -1 : 1))
+    return [tier, Object.fromEntries(kept)]
+  })
+  writeFileSync(PATH, `${JSON.stringify(Object.fromEntries(tiers), undefined, 2)}\n`)
 }

@@ -2,7 +2,7 @@
  * The tests' dependencies outside npm, and how to install them. A test declares `{ skip: lacks('nginx') }`.
  * `test/run.ts` prints the install command for skipped tests, and `.ci/run` installs everything.
  *
- * Run as a program, this file prints the missing Debian packages.
+ * Run as a program, this file prints the Debian packages of the missing programs, or of those among its arguments.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
@@ -207,8 +207,15 @@ const PREFIX = 'not installed: '
 
 const isThere = (need: string): boolean => made.get(need)?.isThere() ?? has(need)
 
+/** The runner sets this variable for the core, whose result must not depend on what else is installed. */
+export const CORE_ENV = 'MESH_TEST_CORE'
+const OF_CORE: ReadonlySet<Need> = new Set(['bash', 'cc', 'gcc', 'make'])
+
 /** Returns a skip reason that lists the missing dependencies, or false if none are missing. */
 export function lacks(...needs: readonly Need[]): string | false {
+  const foreign = needs.filter((need) => !OF_CORE.has(need))
+  if (process.env[CORE_ENV] === '1' && foreign.length > 0)
+    return `it needs ${foreign.join(', ')}, so its title needs the tag for tools (test/runner/tiers.ts)`
   const lacking = [...new Set(needs)].filter((need) => !isThere(need))
   return lacking.length > 0 && `${PREFIX}${lacking.join(', ')}`
 }
@@ -237,5 +244,8 @@ export function installCommand(reasons: readonly string[]): string | undefined {
   return steps.length === 0 ? undefined : steps.join(' && ')
 }
 
-if (import.meta.main)
-  console.log(packagesOf([...packages.keys()].filter((name) => !has(name))).join(' '))
+if (import.meta.main) {
+  const named = process.argv.slice(2)
+  const programs = named.length > 0 ? named : [...packages.keys()]
+  console.log(packagesOf(programs.filter((name) => !has(name))).join(' '))
+}

@@ -18,6 +18,7 @@ import type { Signal } from '../../src/node/program/node-system.ts'
 import { runNode } from '../../src/node/program/run-node.ts'
 import type { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import { SILENT } from '../cli/silent-output.ts'
+import './cpu-time.ts'
 
 export interface NodeLine {
   readonly argv: readonly string[]
