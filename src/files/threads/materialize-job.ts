@@ -25,9 +25,6 @@ const NAMES_PER_TURN = 64
 /** A copy of up to this size does not yield to other jobs. */
 const SMALL_BYTES = 64 * 1024
 
-/** Error codes of file systems without reflink support. */
-const CANNOT_SHARE = ['ENOTSUP', 'EOPNOTSUPP', 'EXDEV', 'EINVAL', 'ENOTTY', 'ENOSYS']
-
 export type FileEntry = Extract<Entry, { kind: 'file' }>
 
 /** The attributes of files that a listing does not specify. */
@@ -156,8 +153,8 @@ class Linker {
     try {
       if (this.#canShare)
         copyFileSync(from, to, constants.COPYFILE_EXCL | constants.COPYFILE_FICLONE_FORCE)
-    } catch (error) {
-      if (!hasCode(error, ...CANNOT_SHARE)) throw error
+    } catch {
+      // No list of codes is complete: ZFS has EAGAIN, and containers EPERM. The plain copy reports a real fault.
       this.#canShare = false
     }
     return this.#canShare
