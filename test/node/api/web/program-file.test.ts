@@ -1,0 +1,50 @@
+/** A root that has Node for both architectures serves the single file to both. */
+import assert from 'node:assert/strict'
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { test } from 'node:test'
+import { NODEJS_BINARY_PATHS, UNBUNDLED_PACKAGES } from '../../../../src/install/installation.ts'
+import { MeshExecutables } from '../../../../src/node/api/web/program-file.ts'
+import { temporaryDirectory } from '../../../store/support.ts'
+
+/** Creates a small installation of the published package, which is also the data directory. */
+function openExecutables(root: string, ...others: readonly string[]): MeshExecutables {
+  const manifests = UNBUNDLED_PACKAGES.map((name) => `node_modules/${name}/package.json`)
+  const programs = ['dist/node/main.js', ...Object.values(NODEJS_BINARY_PATHS)]
+  for (const path of ['package.json', ...manifests, ...programs, ...others]) {
+    mkdirSync(dirname(join(root, path)), { recursive: true })
+    writeFileSync(join(root, path), '{}')
+  }
+  return new MeshExecutables({ data: root, version: '1', root })
+}
+
+async function platformFor(executables: MeshExecutables, machine: string): Promise<string> {
+  const { path } = await executables.find(machine)
+  return /linux-\w+/.exec(readFileSync(path, 'latin1'))?.[0] ?? ''
+}
+
+test('program file: packing one architecture keeps the file of the other', async () => {
+  using root = temporaryDirectory()
+  const executables = openExecutables(root.path, 'programs/own-x64.new')
+  assert.equal(await platformFor(executables, 'x86_64'), 'linux-x64')
+  assert.equal(await platformFor(executables, 'aarch64'), 'linux-arm64')
+  assert.deepEqual(readdirSync(join(root.path, 'programs')).toSorted(), ['own-arm64', 'own-x64'])
+  assert.equal(await platformFor(executables, 'x86_64'), 'linux-x64')
+})
+
+test('program file: packing one architecture keeps the draft of the other', async () => {
+  using root = temporaryDirectory()
+  await openExecutables(root.path, 'programs/own-arm64.new').find('x86_64')
+  assert(readdirSync(join(root.path, 'programs')).includes('own-arm64.new'))
+})
+
+test('program file: overlapping downloads succeed, also after the files were deleted', async () => {
+  using root = temporaryDirectory()
+  const executables = openExecutables(root.path)
+  const machines = ['x86_64', 'aarch64', 'x86_64']
+  for (let round = 0; round < 2; round++) {
+    const platforms = await Promise.all(machines.map((one) => platformFor(executables, one)))
+    assert.deepEqual(platforms, ['linux-x64', 'linux-arm64', 'linux-x64'])
+    rmSync(join(root.path, 'programs'), { recursive: true })
+  }
+})
