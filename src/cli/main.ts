@@ -6,7 +6,7 @@ import { systemRandom } from '../base/random.ts'
 import { drained } from '../io/async/drained.ts'
 import type { Context, Output } from '../client/invocation/context.ts'
 import { runCommandLine, printCommandError } from './dispatch/run-command-line.ts'
-import { callerEnvironment } from './jobserver/caller-environment.ts'
+import { callerEnvironment } from './terminal/caller-environment.ts'
 import { styleOf } from '../client/text/style.ts'
 
 /** Exit code of a program that writes to a closed pipe (128 + SIGPIPE). */

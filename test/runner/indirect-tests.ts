@@ -142,7 +142,8 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/store/**': ['store/**/*'],
   'src/{views,web}/**': ['web/**/*'],
 
-  'bin/*': ['cli/launcher', 'cli/warm/*'],
+  'bin/*': ['cli/launcher', 'cli/launcher-variables', 'cli/warm/*'],
+  'src/{install/single-file.sh,cli/terminal/caller-environment.ts}': ['cli/launcher-variables'],
   '{*.md,docs/**}': ['docs/*', 'cli/docs'],
   'examples/**': ['examples/*'],
 }

@@ -6,6 +6,7 @@ import { hasCode, isMeshError, MeshError, messageOf } from '../../base/errors.ts
 import { decodeTextOrThrow } from '../../base/text.ts'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { useCallerEnvironment } from '../terminal/caller-environment.ts'
 import { installGraphModuleHooks } from './generator-hooks.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 
@@ -81,7 +82,9 @@ async function check(path: string, file: string): Promise<void> {
 
 /** Imports a generator and awaits its default export, calling it if it is a function. The generator is not sandboxed. */
 async function importModule(path: string, file: string): Promise<ParsedFile> {
-  using _ = installGraphModuleHooks()
+  using running = new DisposableStack()
+  running.use(installGraphModuleHooks())
+  running.use(useCallerEnvironment())
   try {
     const module: unknown = await import(pathToFileURL(path).href)
     const exported: unknown =

@@ -7,7 +7,7 @@ import { hasCode, messageOf } from '../../base/errors.ts'
 import { shellQuote } from '../../base/quote.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { findProgram } from '../../io/fs/find-program.ts'
-import { originalBytesOf } from './caller-environment.ts'
+import { originalBytesOf } from '../terminal/caller-environment.ts'
 import { inheritedDescriptors } from './inherited-descriptors.ts'
 
 /** Exit codes as used by `env` and shells. */

@@ -30,6 +30,20 @@ export function callerEnvironment(): Context['env'] {
   return Object.fromEntries(saved ?? Object.entries(process.env).filter(([name]) => !isOwn(name)))
 }
 
+/** Makes `process.env` the caller's until disposal, for the user's code that runs in this process. */
+export function useCallerEnvironment(): Disposable {
+  const own = { ...process.env }
+  replaceEnvironment(callerEnvironment())
+  return { [Symbol.dispose]: () => replaceEnvironment(own) }
+}
+
+/** Leaves equal values alone, since an assignment would garble those that are not UTF-8. */
+function replaceEnvironment(env: Context['env']): void {
+  for (const name of Object.keys(process.env)) if (env[name] === undefined) delete process.env[name]
+  for (const [name, value] of Object.entries(env))
+    if (value !== undefined && process.env[name] !== value) process.env[name] = value
+}
+
 /** Returns the bytes of an argument or a `NAME=value` of this process that Node has garbled, as it is not UTF-8. */
 export function originalBytesOf(word: string): Buffer | undefined {
   if (!word.includes('\uFFFD')) return undefined
