@@ -38,6 +38,9 @@ interface BlobCollector {
   addBytes(digest: Digest, bytes: Uint8Array): void
 }
 
+/** The output paths of derivations, by their `.drv` paths. */
+export type PlannedBuilds = ReadonlyMap<string, readonly string[]>
+
 export interface GraphPlanDeps {
   /** Receives the blobs that the graph refers to. */
   readonly upload: BlobCollector
@@ -52,8 +55,8 @@ export interface GraphPlanDeps {
   readonly earlier?: EarlierOutputs
   /** Whether to build the wanted derivations even if their outputs exist. */
   readonly rebuilds?: boolean
-  /** Receives the `.drv` paths of all that is left to build, in this part or later. */
-  readonly onPlanned?: (toBuild: ReadonlySet<string>) => void
+  /** Receives all that is left to build, in this part or later. */
+  readonly onPlanned?: (toBuild: PlannedBuilds) => void
 }
 
 /**
@@ -77,7 +80,7 @@ export async function planDerivationGraph(
       ),
   )
   const needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
-  deps.onPlanned?.(needed)
+  deps.onPlanned?.(new Map(needed.values().map((path) => [path, outputPathsOf(known, path)])))
   await plan.available([...needed].flatMap((path) => outputPathsOf(known, path)))
   const part = new PartCollector(earlier, deps.partBytesMax)
   for (const [path, { inputs: made, sources, outputs }] of known) {

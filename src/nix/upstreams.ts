@@ -2,7 +2,7 @@
 import { setMaxListeners } from 'node:events'
 import { request, type Dispatcher } from 'undici'
 import { sleep, type Clock, type Timer } from '../base/clock.ts'
-import { MeshError, messageOf } from '../base/errors.ts'
+import { hasCode, MeshError, messageOf } from '../base/errors.ts'
 import { BoundedMap } from '../base/bounded-map.ts'
 import { isAbsentStatus, isSigned, readNarInfoText, parseNarInfo, type NarInfo } from './narinfo.ts'
 import { hashPartOfPath } from './store-path.ts'
@@ -12,8 +12,9 @@ import { openRedirectingAgent, withoutPassword } from '../io/net/external-http.t
 const ABSENT_MS = 30_000
 /** How long a hit is cached. Upstream caches evict only objects that were unused for weeks. */
 const PRESENT_MS = 3600_000
-/** How long a cache's failure is repeated without asking it. Lookups with `fallback` skip it for longer. */
+/** How long a cache's failure is repeated without asking it. */
 const FAILED_MS = 5_000
+/** For this long after a failure, a lookup with `fallback` waits only for a probe of the cache, and not for retries. */
 const BROKEN_MS = 60_000
 /** Pauses before the retries of a lookup, as in Nix. No retry starts later than `RETRYING_MS` after the first try. */
 const RETRY_PAUSES_MS = [250, 500, 1_000, 2_000]
@@ -31,14 +32,24 @@ const PUBLIC_KEYS: Readonly<Record<string, string>> = {
     '7D602902D3A2DBB83F8A0FB98602A754C5493B0B778C8D1DD4E0F41DE14DE34F',
 }
 
+export const FALLBACK_HINT =
+  'try again later, or build from source what it may have: mesh submit --fallback, or for Nix and Guix a node without --strict-upstreams'
+
 export const builtInKeysOf = (urls: readonly string[]): string[] =>
   urls.flatMap((url) => PUBLIC_KEYS[url] ?? [])
 
 export interface UpstreamLookup {
   /** Whether a cache that fails counts as a miss. */
   readonly fallback?: boolean | undefined
+  /** Receives the failure that `fallback` has turned into a miss. */
+  readonly onFallback?: (error: unknown) => void
   /** Whether a cache that lists the object, but has lost its archive, counts as a miss. */
   readonly checksArchive?: boolean
+}
+
+interface Question {
+  readonly fallback: boolean
+  readonly checksArchive: boolean
 }
 
 type Log = Readonly<Record<'warn' | 'debug', (fields: object, message: string) => void>>
@@ -54,7 +65,14 @@ interface Cache {
   readonly url: string
   readonly dispatcher: Dispatcher
   contact?: 'responded' | 'unreachable'
-  failure?: { readonly atMs: number; readonly error: MeshError }
+  failure?: Failure | undefined
+}
+
+interface Failure {
+  readonly atMs: number
+  readonly error: MeshError
+  /** Resolves when the one probe that follows this failure has ended, or has been silent for `SILENT_MS`. */
+  probed?: Promise<unknown>
 }
 
 interface Known {
@@ -106,10 +124,26 @@ export class UpstreamCacheClient implements AsyncDisposable {
     return this.#caches
   }
 
-  /** Returns the narinfo for a store path hash, with an absolute URL. Throws MESH0504 if a cache that may have it fails. */
+  /**
+   * Returns the narinfo for a store path hash, with an absolute URL. Without `fallback`, throws MESH0504 if a cache that
+   * may have it fails. Such a lookup is never cached as a miss.
+   */
   async find(
     hash: string,
-    { fallback = false, checksArchive = false }: UpstreamLookup = {},
+    { fallback = false, checksArchive = false, onFallback }: UpstreamLookup = {},
+  ): Promise<NarInfo | undefined> {
+    try {
+      return await this.#findOrThrow(hash, { fallback, checksArchive })
+    } catch (error) {
+      if (!fallback || !hasCode(error, 'MESH0504')) throw error
+      onFallback?.(error)
+      return undefined
+    }
+  }
+
+  async #findOrThrow(
+    hash: string,
+    { fallback, checksArchive }: Question,
   ): Promise<NarInfo | undefined> {
     if (this.#urls.length === 0) return undefined
     const known = this.#known.get(hash)
@@ -132,16 +166,14 @@ export class UpstreamCacheClient implements AsyncDisposable {
   }
 
   /** Queries the caches with hedging, and returns the first hit. */
-  async #ask(
-    hash: string,
-    { fallback, checksArchive }: Required<UpstreamLookup>,
-  ): Promise<NarInfo | undefined> {
+  async #ask(hash: string, { fallback, checksArchive }: Question): Promise<NarInfo | undefined> {
     const errors: unknown[] = []
     const asked: Promise<NarInfo>[] = []
     const first = (): Promise<NarInfo | undefined> => Promise.any(asked).catch(() => undefined)
     for (const cache of this.#all) {
-      const { failure, contact } = cache
-      if (contact === 'unreachable') continue
+      if (cache.contact === 'unreachable') continue
+      if (fallback) await this.#probe(cache, hash)
+      const { failure } = cache
       if (failure && this.#clock.nowMs() - failure.atMs < (fallback ? BROKEN_MS : FAILED_MS)) {
         errors.push(failure.error)
         continue
@@ -155,9 +187,24 @@ export class UpstreamCacheClient implements AsyncDisposable {
       if ((await this.#forAWhile([first(), answer])) !== undefined) break
     }
     const info = await first()
-    if (info !== undefined || errors.length === 0) this.#remember(hash, info, checksArchive)
-    else if (!fallback) throw errors[0]
+    if (info === undefined && errors.length > 0) throw errors[0]
+    this.#remember(hash, info, checksArchive)
     return info
+  }
+
+  /** Asks a cache that has failed lately once more, and forgets its failure if it responds. */
+  async #probe(cache: Cache, hash: string): Promise<void> {
+    const { failure } = cache
+    if (failure === undefined) return
+    const ageMs = this.#clock.nowMs() - failure.atMs
+    if (ageMs < FAILED_MS || ageMs >= BROKEN_MS) return
+    failure.probed ??= this.#forAWhile([
+      this.#askOne(cache, hash).then(
+        () => void (cache.failure = undefined),
+        (error: unknown) => void this.#failed(cache, messageOf(error)),
+      ),
+    ])
+    await failure.probed
   }
 
   async #forAWhile<T>(answers: readonly Promise<T>[]): Promise<T | undefined> {
@@ -176,7 +223,9 @@ export class UpstreamCacheClient implements AsyncDisposable {
     const untilMs = this.#clock.nowMs() + RETRYING_MS
     for (let tries = 0; ; tries++)
       try {
-        return await this.#askOne(cache, hash)
+        const info = await this.#askOne(cache, hash)
+        cache.failure = undefined
+        return info
       } catch (error) {
         const pauseMs = RETRY_PAUSES_MS[tries]
         if (pauseMs === undefined || this.#clock.nowMs() >= untilMs) {
@@ -195,9 +244,7 @@ export class UpstreamCacheClient implements AsyncDisposable {
     const error = new MeshError(
       'MESH0504',
       `the binary cache ${withoutPassword(cache.url)} cannot be queried: ${reason}`,
-      {
-        hints: ['try again later, or build from source what it may have: mesh submit --fallback'],
-      },
+      { hints: [FALLBACK_HINT] },
     )
     cache.failure = { atMs: this.#clock.nowMs(), error }
     return error

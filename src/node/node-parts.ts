@@ -123,7 +123,7 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
   const work = await openWork(startup, self, base, { ...blobs, machine: opening })
   const isEndpoint = config.endpoint !== undefined
   const endpointLinks = new EndpointLinks(startup.clock, { isEndpoint })
-  const { urls, keys } = config.upstreams
+  const { urls, keys, isStrict } = config.upstreams
   const storeObjects = new NixObjectStore({
     clock: startup.clock,
     index: base.objects,
@@ -134,6 +134,7 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
         { urls, keys: [...keys, ...builtInKeysOf(urls)] },
       ),
     ),
+    isStrict,
     ask: storeObjectLocator((path, body) => self.coordinatorProxy.ask(path, body)),
     ...binaryCacheBlobSources(
       { store: base.store, blobs: blobs.blobs, endpointLinks },

@@ -114,3 +114,36 @@ test("upstreams: a user's cache is skipped with a warning if it never responds, 
     [true],
   )
 })
+
+test('upstreams: with fallback a failure is a reported miss, which ends when the cache is back', async (t) => {
+  const { path, info, key } = described()
+  let status = 401
+  let questions = 0
+  const clock = new ManualClock()
+  const url = await serve(t, (_, response) => {
+    // The first response takes all the time that there is for retries.
+    if (++questions === 1) clock.step(15_000)
+    response.writeHead(status).end(info)
+  })
+  await using upstreams = new UpstreamCacheClient(
+    { clock, log: pino({ enabled: false }) },
+    { urls: [url], keys: [key] },
+  )
+  const failures: unknown[] = []
+  const find = async (): Promise<string | undefined> =>
+    (await upstreams.find(HASH, { fallback: true, onFallback: (error) => failures.push(error) }))
+      ?.path
+
+  assert.equal(await find(), undefined)
+  assert.match(String(failures[0]), /HTTP status 401/)
+
+  assert.equal(await find(), undefined)
+  assert.equal(questions, 1)
+  clock.step(5_000)
+  assert.equal(await find(), undefined)
+  assert.equal(questions, 2)
+  status = 200
+  clock.step(5_000)
+  assert.equal(await find(), path)
+  assert.equal(failures.length, 3)
+})

@@ -19,6 +19,8 @@ const LIST_OPTIONS: readonly OptionSpec[] = [
 ]
 const EXIT_QUERY = '0 ok, 2 bad usage, 5 not found, 69 no daemon, 77 denied.'
 
+const ON_CACHE_FAILURE = 'if a cache of Nix or Guix fails: build from source (default), or exit 75'
+
 export const COMMANDS: readonly CommandSpec[] = [
   {
     name: 'submit',
@@ -53,7 +55,12 @@ export const COMMANDS: readonly CommandSpec[] = [
         text: 'continue after a failure and build as much as possible',
       },
       { name: 'keep-failed', text: 'keep the build directory of a failed job: mesh get CID' },
-      { name: 'fallback', text: 'Nix and Guix: build from source if a binary cache fails' },
+      {
+        name: 'fallback',
+        text: 'build from source if a binary cache fails (default)',
+        sharedText: ON_CACHE_FAILURE,
+      },
+      { name: 'no-fallback', text: 'fail if a binary cache fails', sharedText: ON_CACHE_FAILURE },
       {
         name: 'dry-run',
         text: 'show cache hits, downloads, jobs to build, matching nodes and expected time',

@@ -6,7 +6,8 @@ import { lstatSync } from 'node:fs'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { keepAlive } from '../../base/keep-alive.ts'
 import type { Client } from '../../client/api/client.ts'
-import { UpstreamCacheClient } from '../../nix/upstreams.ts'
+import { UnconfirmedPaths } from '../../nix/unconfirmed-paths.ts'
+import { FALLBACK_HINT, UpstreamCacheClient } from '../../nix/upstreams.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
 import { parseNarInfo } from '../../nix/narinfo.ts'
 import type { LocateStoreObjects, StoreObjectLocation } from '../../nix/object-plan.ts'
@@ -21,7 +22,7 @@ import type { LocalStore, Registration, SubstituterSettings } from './local-stor
 import { checkSubstituters, sortSubstituters } from './substituters.ts'
 
 const LOOKUPS_AT_ONCE = 64
-const NO_SUBSTITUTERS: SubstituterSettings = { urls: [], keys: [], fallback: false }
+const NO_SUBSTITUTERS: SubstituterSettings = { urls: [], keys: [] }
 const NO_LOG = { warn: (): void => undefined, debug: (): void => undefined }
 
 interface Deps {
@@ -41,34 +42,44 @@ interface Substituters {
 }
 
 export class StoreObjectFinder implements AsyncDisposable {
+  readonly unconfirmed = new UnconfirmedPaths()
   readonly #deps: Deps
-  #settings: SubstituterSettings | undefined
+  #nodeFailure: unknown
   #substituters: Substituters | undefined
 
   constructor(deps: Deps) {
     this.#deps = deps
   }
 
-  /** Throws MESH0504 if a binary cache fails, and one of the paths is nowhere else. */
+  /** Without `fallback`, throws MESH0504 if a binary cache fails, and one of the paths is nowhere else. */
   readonly find: LocateStoreObjects = async (paths) => {
     using _ = keepAlive()
     const found = new Map<string, StoreObjectLocation>()
     const rest = (): string[] => paths.filter((path) => !found.has(path))
-    const failures: unknown[] = []
-    const remember = (error: unknown): undefined => {
+    const { client, fallback } = this.#deps
+    const failures = new Map<string, unknown>()
+    const remember = (asked: readonly string[], error: unknown): undefined => {
       if (!hasCode(error, 'MESH0504')) throw error
-      failures.push(error)
+      for (const path of asked) if (!failures.has(path)) failures.set(path, error)
     }
-    const fallback = (): boolean => this.#deps.fallback || this.#settings?.fallback === true
-    const fromNode = async (asked: readonly string[]): Promise<StoreObjectLocation[]> =>
-      (await askNode(this.#deps.client, asked, fallback()).catch(remember)) ??
-      askNode(this.#deps.client, asked, true)
+    // The node reports a failure only without `fallback`. One report is enough: each further one would wait for retries.
+    const fromNode = async (asked: readonly string[]): Promise<StoreObjectLocation[]> => {
+      try {
+        if (!fallback || this.#nodeFailure === undefined) return await askNode(client, asked, false)
+      } catch (error) {
+        this.#nodeFailure = error
+      }
+      remember(asked, this.#nodeFailure)
+      return askNode(client, asked, true)
+    }
     const fromPublic = async (asked: readonly string[]): Promise<StoreObjectLocation[]> => {
       const { open } = await this.#openSubstituters()
-      const lookup = { fallback: fallback(), checksArchive: true }
-      const infos = await mapLimited(asked, LOOKUPS_AT_ONCE, (path) =>
-        open.find(hashPartOfPath(path), lookup).catch(remember),
-      )
+      const infos = await mapLimited(asked, LOOKUPS_AT_ONCE, (path) => {
+        const onFallback = (error: unknown): undefined => remember([path], error)
+        return open
+          .find(hashPartOfPath(path), { fallback, checksArchive: true, onFallback })
+          .catch(onFallback)
+      })
       return infos.flatMap((info) => (info ? { kind: 'cache', path: info.path, info } : []))
     }
     const fromStore = (asked: readonly string[]): Promise<StoreObjectLocation[]> =>
@@ -76,25 +87,29 @@ export class StoreObjectFinder implements AsyncDisposable {
     const fromPrivate = async (asked: readonly string[]): Promise<StoreObjectLocation[]> => {
       const { privateUrls } = await this.#openSubstituters()
       if (privateUrls.length === 0) return []
-      await this.#substitute(asked, privateUrls).catch(remember)
+      await this.#substitute(asked, privateUrls).catch((error: unknown) => remember(asked, error))
       return fromStore(asked)
     }
     for (const source of [fromNode, fromPublic, fromStore, fromPrivate]) {
       for (const object of await source(rest())) found.set(object.path, object)
       if (rest().length === 0) return found
     }
-    if (failures.length > 0 && !fallback()) throw failures[0]
+    for (const [path, error] of failures) {
+      if (found.has(path)) continue
+      if (!fallback) throw error
+      this.unconfirmed.add(path, error)
+    }
     return found
   }
 
   async #openSubstituters(): Promise<Substituters> {
     if (this.#substituters !== undefined) return this.#substituters
     const { client, store, warn } = this.#deps
-    this.#settings = await store.substituters().catch((error: unknown) => {
+    const settings = await store.substituters().catch((error: unknown) => {
       if (!hasCode(error, 'ENOENT')) warn(`your substituters are not used: ${messageOf(error)}`)
       return NO_SUBSTITUTERS
     })
-    const { urls, privateUrls } = await sortSubstituters(this.#settings.urls)
+    const { urls, privateUrls } = await sortSubstituters(settings.urls)
     const open = new UpstreamCacheClient(
       {
         clock: client.context.clock,
@@ -102,7 +117,7 @@ export class StoreObjectFinder implements AsyncDisposable {
         // Nix has a substituter by default, also on a site without internet access.
         onUnreachable: ({ message }) => warn(`${message}; this submission goes on without it`),
       },
-      { urls, keys: this.#settings.keys },
+      { urls, keys: settings.keys },
     )
     return (this.#substituters = { open, privateUrls })
   }
@@ -114,7 +129,7 @@ export class StoreObjectFinder implements AsyncDisposable {
       await checkSubstituters(urls)
     } catch (error) {
       throw new MeshError('MESH0504', `a substituter has failed: ${messageOf(error)}`, {
-        hints: ['try again later, or build from source what it may have: mesh submit --fallback'],
+        hints: [FALLBACK_HINT],
       })
     }
   }

@@ -43,8 +43,7 @@ export function openLocalGuix(context: Context): LocalStore {
     async substituters() {
       const { GUIX_BUILD_OPTIONS: options = '', GUIX_CONFIGURATION_DIRECTORY: etc = '/etc/guix' } =
         context.env
-      const fallback = words(options).includes('--fallback')
-      if (words(options).includes('--no-substitutes')) return { urls: [], keys: [], fallback }
+      if (words(options).includes('--no-substitutes')) return { urls: [], keys: [] }
       const given = /--substitute-urls=(\S*)/.exec(options)?.[1]
       const listed = given === undefined ? (await query(URLS)).flat() : words(given)
       const urls = listed.map((url) => url.replace(/\/*$/, '/'))
@@ -52,7 +51,7 @@ export function openLocalGuix(context: Context): LocalStore {
       const acl = ifAccessible(() => readFileSync(join(etc, 'acl'), 'utf8'))
       const keys =
         acl === undefined ? builtInKeysOf(urls) : (acl.match(/(?<=\(q\s+#)[0-9A-F]{64}/gi) ?? [])
-      return { urls, keys, fallback }
+      return { urls, keys }
     },
   }
 }

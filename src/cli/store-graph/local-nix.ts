@@ -45,7 +45,6 @@ export function openLocalNix(context: Context, root: string): LocalStore {
         keys: words(settings.get('trusted-public-keys')).filter((key) =>
           /^[^:]+:[\w+/]{43}=$/.test(key),
         ),
-        fallback: settings.get('fallback') === 'true',
       }
     },
     substitute: async (paths) =>

@@ -10,8 +10,6 @@ export interface Registration {
 export interface SubstituterSettings {
   readonly urls: readonly string[]
   readonly keys: readonly string[]
-  /** Whether the user builds from source if a substituter fails. */
-  readonly fallback: boolean
 }
 
 export interface LocalStore {

@@ -8,6 +8,7 @@ import { DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
+import type { PlannedBuilds } from '../../nix/derivation-graph.ts'
 import { bootstrapWarningOf } from './bootstrap-warning.ts'
 import { StoreObjectFinder } from './find-objects.ts'
 import { openLocalGuix } from './local-guix.ts'
@@ -26,7 +27,7 @@ interface DrvSourceOptions {
 /** Opens `.drv` files as a graph source. Throws MESH0203 for an empty list, and MESH0210 for too many. */
 export function openDrvGraphSource(
   paths: readonly string[],
-  { fallback, rebuilds }: DrvSourceOptions = { fallback: false, rebuilds: false },
+  { fallback, rebuilds }: DrvSourceOptions = { fallback: true, rebuilds: false },
   hints: readonly string[] = [],
 ): GraphSource {
   if (paths.length === 0)
@@ -60,7 +61,11 @@ export function openDrvGraphSource(
       const store = path.startsWith('/gnu/') ? openLocalGuix(context) : openLocalNix(context, root)
       const reader = new LocalNixStoreReader(upload)
       await using finder = new StoreObjectFinder({ client, store, reader, root, fallback, warn })
-      const onPlanned = (toBuild: ReadonlySet<string>): void => warn(bootstrapWarningOf(toBuild))
+      const onPlanned = (toBuild: PlannedBuilds): void => {
+        const failure = finder.unconfirmed.warningFor(toBuild)
+        warn(failure && `${failure} (--no-fallback refuses that)`)
+        warn(bootstrapWarningOf(toBuild))
+      }
       return await graphFromDrvFiles(
         { upload, find: finder.find, earlier, rebuilds, onPlanned },
         files,

@@ -28,7 +28,10 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
         hints: ['one FILE may hold many derivations, or submit each by itself'],
       },
     )
-  const options = { fallback: args.flag('fallback'), rebuilds: Number(args.text('verify')) > 1 }
+  const options = {
+    fallback: args.flag('fallback') || !args.flag('no-fallback'),
+    rebuilds: Number(args.text('verify')) > 1,
+  }
   if (flakes.length > 0) {
     const { evaluateFlakes } = await import('../store-graph/flakes.ts')
     files.push(...(await evaluateFlakes(context, flakes)))

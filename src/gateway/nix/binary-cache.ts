@@ -54,9 +54,10 @@ export function binaryCache(
       })
     } catch (error) {
       // Respond if possible: a load balancer treats a closed connection as a dead node. A miss lets Nix continue.
-      // An upstream's failure is not a miss, which Nix would remember for an hour, and build from source.
-      const isMiss =
-        !hasCode(error, 'MESH0504') && (path.endsWith('.narinfo') || hasCode(error, 'MESH0501'))
+      // After a 503, Nix aborts an upload, and stops using this cache for a minute.
+      const isMiss = hasCode(error, 'MESH0504')
+        ? !deps.objects.isStrict
+        : path.endsWith('.narinfo') || hasCode(error, 'MESH0501')
       if (!response.headersSent && !response.destroyed)
         sendTextResponse(response, request, isMiss ? 404 : 503, `${messageOf(error)}\n`)
       else {

@@ -16,12 +16,14 @@ import { parseDerivation } from '../../nix/derivation-text.ts'
 import { fingerprintOf } from '../../nix/narinfo.ts'
 import { StoreObjectFetchPlan, type LocateStoreObjects } from '../../nix/object-plan.ts'
 import { hashPartOfPath } from '../../nix/store-path.ts'
+import { UnconfirmedPaths } from '../../nix/unconfirmed-paths.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { DERIVATIONS_MAX, tooManyDerivations, type Graph } from '../../wire/jobs/derivation.ts'
 import { storePath, type PathInfo } from './command-reader.ts'
 import { LOOKUPS_AT_ONCE, type BuildObserver, type ServeDeps } from './session.ts'
 import { lostOf } from './single-build.ts'
+import type { LocateOptions } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
 import { buildLeadingParts, type EarlierOutputs, type GraphPart } from '../../nix/graph-parts.ts'
 
@@ -67,10 +69,10 @@ export class RemoteStore {
   /** Locates the valid paths. A path whose contents are lost is invalid, so that it is uploaded or built again. */
   readonly #locate = async (
     paths: readonly string[],
-    fallback = false,
+    options?: LocateOptions,
   ): ReturnType<LocateStoreObjects> => {
     const { objects } = this.#deps
-    const found = new Map(await objects.locate(paths, this.#signal, { fallback }))
+    const found = new Map(await objects.locate(paths, this.#signal, options))
     await mapLimited([...found.values()], LOOKUPS_AT_ONCE, async ({ kind, path }) => {
       if (kind === 'mesh' && !(await objects.findServed(hashPartOfPath(path), this.#signal)))
         found.delete(path)
@@ -80,7 +82,7 @@ export class RemoteStore {
 
   /** Returns the paths that Nix need not upload. It uploads those that a failing upstream cannot confirm. */
   async validPaths(paths: readonly string[]): Promise<string[]> {
-    return [...(await this.#locate(paths, true)).keys()]
+    return [...(await this.#locate(paths, { fallback: true })).keys()]
   }
 
   /** Returns the metadata of a valid path, with the same signatures as in the binary cache. */
@@ -177,14 +179,21 @@ export class RemoteStore {
   ): Promise<PlannedPart> {
     const blobs = new Map<Digest, Uint8Array>()
     const located = new Set<string>()
+    const unconfirmed = new UnconfirmedPaths()
     const { graph, laterCount } = await planDerivationGraph(
       {
         earlier,
         upload: { addBytes: (digest, bytes) => void blobs.set(digest, bytes) },
         find: async (paths) => {
-          const found = await this.#locate(paths)
+          const found = await this.#locate(paths, {
+            onFallback: (path, error) => unconfirmed.add(path, error),
+          })
           for (const path of found.keys()) located.add(path)
           return found
+        },
+        onPlanned: (toBuild) => {
+          const warning = unconfirmed.warningFor(toBuild)
+          if (warning !== undefined && earlier.size === 0) this.#observer.notice(warning)
         },
         async read(path) {
           await nextTurn()

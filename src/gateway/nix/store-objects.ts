@@ -42,6 +42,8 @@ export interface NixObjectStoreDeps {
   readonly index: ObjectIndex
   readonly store: BlobStore
   readonly upstreams: UpstreamCacheClient
+  /** Whether a failing upstream is an error instead of a miss, in lookups that do not choose. */
+  readonly isStrict: boolean
   /** Queries the coordinator's index for these store path hashes. */
   readonly ask: (hashes: readonly string[]) => Promise<readonly IndexedObject[]>
   /** Brings one blob into the store. Throws MESH0501. */
@@ -72,6 +74,11 @@ export interface LocatedStoreObject extends StoreObject {
 
 export interface UploadedObject extends StoreObject {
   readonly upload?: UploadedNarinfoFields
+}
+
+export interface LocateOptions extends Pick<UpstreamLookup, 'fallback'> {
+  /** Receives each path that is omitted because an upstream has failed. */
+  readonly onFallback?: (path: string, error: unknown) => void
 }
 
 interface Question {
@@ -220,11 +227,18 @@ export class NixObjectStore {
     }
   }
 
-  /** Locates each path, in the mesh or else in an upstream cache. Omits paths that are not found. Throws MESH0504. */
+  get isStrict(): boolean {
+    return this.#deps.isStrict
+  }
+
+  /**
+   * Locates each path, in the mesh or else in an upstream cache. Omits paths that are not found. Without `fallback`,
+   * throws MESH0504.
+   */
   async locate(
     paths: readonly string[],
     signal: AbortSignal,
-    { fallback }: Pick<UpstreamLookup, 'fallback'> = {},
+    { fallback = !this.isStrict, onFallback }: LocateOptions = {},
   ): Promise<ReadonlyMap<string, StoreObjectLocation>> {
     const found = new Map<string, StoreObjectLocation>()
     await mapLimited(paths, LOOKUPS_AT_ONCE, async (path) => {
@@ -235,8 +249,17 @@ export class NixObjectStore {
         found.set(path, { kind: 'mesh', path, ...(await this.#ownClosure(object)) })
         return
       }
-      const info = await this.#deps.upstreams.find(hashOf(base), { fallback, checksArchive: true })
-      const location = info?.path === path ? await this.#locateUpstream(info, signal) : undefined
+      const info = await this.upstream(hashOf(base), {
+        fallback,
+        checksArchive: true,
+        onFallback: (error) => onFallback?.(path, error),
+      })
+      if (info?.path !== path) return
+      const location = await this.#locateUpstream(info, signal).catch((error: unknown) => {
+        if (!fallback || !hasCode(error, 'MESH0504')) throw error
+        onFallback?.(path, error)
+        return undefined
+      })
       if (location !== undefined) found.set(path, location)
     })
     return found
@@ -394,9 +417,9 @@ export class NixObjectStore {
     return this.#deps.store.sizeOf(digest)
   }
 
-  /** Looks up an object's narinfo in the upstream caches. Throws MESH0504. */
+  /** Looks up an object's narinfo in the upstream caches. Without `fallback`, throws MESH0504. */
   upstream(hash: string, lookup?: UpstreamLookup): Promise<NarInfo | undefined> {
-    return this.#deps.upstreams.find(hash, lookup)
+    return this.#deps.upstreams.find(hash, { fallback: !this.isStrict, ...lookup })
   }
 
   /** Fetches an object from its upstream cache, sharing concurrent fetches. Throws MESH0502 or MESH0504. */

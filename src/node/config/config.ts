@@ -56,7 +56,11 @@ export interface Config {
   readonly mirrors: readonly string[]
   readonly bucket: BucketConfig | undefined
   /** Upstream Nix binary caches: URLs with trailing slashes, and their public keys. */
-  readonly upstreams: { readonly urls: readonly string[]; readonly keys: readonly string[] }
+  readonly upstreams: {
+    readonly urls: readonly string[]
+    readonly keys: readonly string[]
+    readonly isStrict: boolean
+  }
   /** Key file for signing responses to Nix, used instead of the node's key. */
   readonly nixSecretKeyFile: string | undefined
   /** Maximum size of the store. If undefined, only the disk limits it. */
@@ -167,7 +171,11 @@ export function configOf(
     keepLogsBytes: parseSize(store['keep-logs-size']),
     mirrors: store.mirrors.map(withSlash),
     bucket: bucketConfigOf(bucket, env),
-    upstreams: { urls: nix.upstreams.map(withSlash), keys: nix.keys },
+    upstreams: {
+      urls: nix.upstreams.map(withSlash),
+      keys: nix.keys,
+      isStrict: nix['strict-upstreams'],
+    },
     nixSecretKeyFile: nix['secret-key-file'],
     allow: node.allow?.includes('any') ? 'any' : (node.allow ?? 'loopback'),
     joinTokenFile: node['join-token-file'],

@@ -193,6 +193,14 @@ export const SETTINGS: readonly SettingSpec[] = [
   },
   {
     section: 'nix',
+    key: 'strict-upstreams',
+    flag: 'strict-upstreams',
+    env: 'MESH_STRICT_UPSTREAMS',
+    value: '',
+    isSwitch: true,
+  },
+  {
+    section: 'nix',
     key: 'secret-key-file',
     flag: 'nix-secret-key',
     env: 'MESH_NIX_SECRET_KEY',

@@ -250,6 +250,10 @@ export const Settings = z.strictObject({
         .max(ADDRESSES_MAX)
         .default([])
         .describe("public key of such a cache; the public caches' keys are built in"),
+      'strict-upstreams': z
+        .boolean('expected true or false')
+        .default(false)
+        .describe('give Nix and Guix an error, not a miss, if such a cache fails'),
       'secret-key-file': written(isPath, PATH_FORMAT_HINT)
         .optional()
         .describe('secret key of Nix to sign objects with, for all nodes that have it'),

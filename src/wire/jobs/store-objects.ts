@@ -14,7 +14,7 @@ export type NixHashQuery = z.infer<typeof NixHashQuery>
 /** A client's lookup of objects by full store path. */
 export const NixPathQuery = z.object({
   paths: z.array(text(512)).max(OBJECTS_PER_QUERY_MAX),
-  /** Whether an upstream cache that fails counts as a miss, instead of failing the lookup. */
+  /** Whether an upstream cache that fails counts as a miss, instead of failing the lookup. Default: as the node is set. */
   fallback: z.boolean().optional(),
 })
 export type NixPathQuery = z.infer<typeof NixPathQuery>

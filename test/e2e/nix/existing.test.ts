@@ -77,23 +77,27 @@ test('nix: existing outputs', { timeout: 180_000 }, async (t) => {
     assert.equal(existsSync(nix.root + low), false)
   })
 
-  await t.test('a cache that keeps failing is an error, unless the user falls back', async () => {
+  await t.test('a cache that keeps failing is a miss, unless the user refuses that', async () => {
     failing = 'always'
     const mirror = await mesh.start({
       name: 'mirror',
       role: 'root,store',
-      args: ['--upstream', url],
+      args: ['--upstream', url, '--strict-upstreams'],
     })
     const [ended, { status }] = await Promise.all([
-      submit('down', 'top'),
+      submit('down', 'top', '--no-fallback'),
       fetch(`${mirror.file.http}/nix/${'a'.repeat(32)}.narinfo`),
     ])
     assert.match(problem(ended).message, /127\.0\.0\.2.*HTTP status 503/)
     assert.deepEqual([ended.code, status], [75, 503])
-    assert.deepEqual(await built('down', '--fallback'), ['low', 'middle', 'high', 'top'])
+    assert.deepEqual(await built('down'), ['low', 'middle', 'high', 'top'])
     // Nix itself would skip this one, which only it can read.
     configure(`${url}/?trusted=1\ndownload-attempts = 1`)
-    assert.match(problem(await submit('skipped', 'top')).message, /trusted.*HTTP status 503/)
+    const refused = await submit('skipped', 'top', '--no-fallback')
+    assert.match(problem(refused).message, /trusted.*HTTP status 503/)
+    const warned = await submit('skipped', 'middle')
+    assert.equal(warned.code, 0, warned.stderr)
+    assert.match(warned.stderr, /trusted.*HTTP status 503; 2 derivations/)
     configure(url)
   })
 

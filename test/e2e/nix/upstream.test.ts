@@ -166,7 +166,10 @@ test('nix: the password of an upstream stays on its node', { timeout: 120_000 },
   )
   await desk.untilReady('root')
   const top = nix.root + derivations.get('top')
-  assert.match((await desk.mesh('submit', top)).stderr, /ci:\*\*\*@.*cannot be queried/)
+  assert.match(
+    (await desk.mesh('submit', top, '--no-fallback')).stderr,
+    /ci:\*\*\*@.*cannot be queried/,
+  )
   assert.equal(submitted(await desk.mesh('submit', top, '--fallback', '--json')).state, 'done')
   assert.deepEqual((await desk.jobs()).map(({ name }) => name).toSorted(), [
     'flat.txt',
@@ -179,8 +182,9 @@ test('nix: the password of an upstream stays on its node', { timeout: 120_000 },
   const alone = mesh.desk(
     await mesh.start({ name: 'alone', role: 'root,worker,store', args, isProcess: true }),
   )
-  const { stderr } = await alone.mesh('submit', top, '--fallback')
-  assert.match(stderr, /ci:\*\*\*@.*\.nar\.zst/)
+  const { code, stderr } = await alone.mesh('submit', top)
+  assert.equal(code, 0, stderr)
+  assert.match(stderr, /ci:\*\*\*@.*built from source/)
   assert.match(
     readFileSync(join(mesh.directory, 'dev.log'), 'utf8'),
     /<redacted>@.*does not answer/,

@@ -194,6 +194,7 @@ async function startServer(wordsFor: (path: string) => Word[], expected: RegExp)
       ),
     ).objects,
     upstreams: stack.use(new UpstreamCacheClient({ clock, log }, { urls: [], keys: [] })),
+    isStrict: false,
     ask: async () => [],
     clock,
     sizeAtEndpoints: async () => undefined,

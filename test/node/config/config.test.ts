@@ -78,7 +78,7 @@ test('config: without any setting one machine is root, worker and store on loopb
     parents: [],
     roles: ['root', 'worker', 'store'],
     mirrors: [],
-    upstreams: { urls: [], keys: [] },
+    upstreams: { urls: [], keys: [], isStrict: false },
     vm: { isWanted: false, kernelRoots: [] },
     nixSecretKeyFile: undefined,
     quotaBytes: undefined,
