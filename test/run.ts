@@ -108,7 +108,7 @@ async function* runGroup(group: Group): AsyncGenerator<TestEvent> {
       // A shared suite defines its tests in another file.
       const file = files.length === 1 ? files[0] : files.find((one) => one === origin)
       if (file !== undefined) {
-        const times = passedMs[tierOf(file, event.data.name)]
+        const times = passedMs[tier ?? tierOf(file, event.data.name)]
         times.set(file, (times.get(file) ?? 0) + event.data.details.duration_ms)
       }
     }

@@ -21,7 +21,7 @@ function openPackage(): Workplace {
   return place
 }
 
-test('launcher: on a musl system the Node of the machine is used', (t) => {
+test('launcher: on a musl system the Node of the machine is used @tools', (t) => {
   using place = openPackage()
   place.write('lib/ld-musl-x86_64.so.1', '')
   const inside = ['--user', '--map-root-user', '--mount', '--', '/bin/sh', '-c', WITH_FILES, 'sh']

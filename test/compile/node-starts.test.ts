@@ -42,7 +42,7 @@ test('cc: a probe needs no Node at all', options, async () => {
 })
 
 test(
-  'with: no build and no call of a compiler starts Node beside the resident process',
+  'with: no build and no call of a compiler starts Node beside the resident process @tools',
   { ...options, skip: lacks('bash', 'gcc', 'make', 'cmake', 'a newer Rust') },
   async () => {
     using place = new Workplace(LOCAL)
@@ -69,7 +69,7 @@ test(
 )
 
 test(
-  'with: a build keeps its status and summary without its resident process',
+  'with: a build keeps its status and summary without its resident process @slow',
   options,
   async () => {
     using place = new Workplace(LOCAL)
@@ -83,7 +83,7 @@ test(
   },
 )
 
-test('with: a build starts although the resident process is frozen', options, async () => {
+test('with: a build starts although the resident process is frozen @slow', options, async () => {
   using place = new Workplace(LOCAL)
   using warm = withWarmProcess(place)
   place.write('a.c', 'int a;\n')

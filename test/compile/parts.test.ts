@@ -26,7 +26,7 @@ import { lacks } from '../support/needs.ts'
 
 for (const compiler of ['gcc', 'clang'] as const)
   test(
-    `cc: a relocated dependency file equals the one that ${compiler} would write`,
+    `cc: a relocated dependency file equals the one that ${compiler} would write${compiler === 'gcc' ? '' : ' @tools'}`,
     { skip: lacks(compiler) },
     () => {
       const top = realpathSync(directoryWith({}))

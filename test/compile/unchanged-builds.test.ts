@@ -22,7 +22,7 @@ test('cc: a compile with an unknown option and its value is queued and counted, 
   }
 })
 
-test('mesh starts through a linked bin directory', { skip: lacks('bash') }, async () => {
+test('mesh starts through a linked bin directory @slow', { skip: lacks('bash') }, async () => {
   using place = new Workplace()
   await succeeds(
     place,
@@ -33,18 +33,22 @@ test('mesh starts through a linked bin directory', { skip: lacks('bash') }, asyn
   )
 })
 
-test('a build and its compilers inherit descriptors', { skip: lacks('bash', 'gcc') }, async () => {
-  using place = new Workplace({ MESH_CC_LOCAL: '1' })
-  place.write('a.c', 'int inherited;\n')
-  const { stdout } = await succeeds(
-    place,
-    'mesh with -- gcc -x c -c /proc/self/fd/7 -o a.o 7< <(cat a.c) && nm a.o',
-  )
-  assert.match(stdout, /inherited/)
-})
+test(
+  'a build and its compilers inherit descriptors @slow',
+  { skip: lacks('bash', 'gcc') },
+  async () => {
+    using place = new Workplace({ MESH_CC_LOCAL: '1' })
+    place.write('a.c', 'int inherited;\n')
+    const { stdout } = await succeeds(
+      place,
+      'mesh with -- gcc -x c -c /proc/self/fd/7 -o a.o 7< <(cat a.c) && nm a.o',
+    )
+    assert.match(stdout, /inherited/)
+  },
+)
 
 test(
-  'each session of fakeroot gets a resident process that works',
+  'each session of fakeroot gets a resident process that works @tools',
   { skip: lacks('bash', 'gcc', 'make', 'fakeroot') },
   async () => {
     using place = new Workplace({ MESH_CC_LOCAL: '1' })
@@ -60,7 +64,7 @@ test(
 )
 
 test(
-  'cmake scans for modules with a clang outside /usr',
+  'cmake scans for modules with a clang outside /usr @tools',
   { skip: lacks('bash', 'newer compilers'), timeout: 180_000 },
   async () => {
     using place = new Workplace({

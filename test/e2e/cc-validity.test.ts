@@ -43,7 +43,7 @@ for (const [name, compiler, source, isCached] of [
   ],
 ] as const)
   test(
-    `cc: the local cache detects a change in a file embedded through ${name}`,
+    `cc: the local cache detects a change in a file embedded through ${name}${compiler === 'gcc' ? ' @core' : ''}`,
     { skip: compiler === 'gcc' ? skip : skipNewer },
     async () => {
       using place = new Workplace({ MESH_CC_LOCAL: '1' })
@@ -77,7 +77,7 @@ test(
 )
 
 test(
-  'cc: neither an edit during a queued compile nor a revoked worker yields a stale object',
+  'cc: neither an edit during a queued compile nor a revoked worker yields a stale object @core',
   { skip, timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)

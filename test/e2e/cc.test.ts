@@ -50,7 +50,7 @@ async function openFarm(t: TestContext) {
 }
 
 test(
-  'cc: mesh make matches plain make and explains each cache miss',
+  'cc: mesh make matches plain make and explains each cache miss @core',
   { skip, timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)

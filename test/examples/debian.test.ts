@@ -30,7 +30,7 @@ test('debian: a cycle is broken at its last dependency, and named once', () => {
 })
 
 test(
-  'debian: a library and its dependent are rebuilt',
+  'debian: a library and its dependent are rebuilt @tools',
   { skip: lacks('a Debian mirror', 'nginx', 'dpkg', 'cc') },
   async (context) => {
     await using cluster = await openCluster('mesh-debian', { programs: PROGRAMS })

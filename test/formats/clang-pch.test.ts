@@ -1,4 +1,4 @@
-/** Reads the inputs of a precompiled header that clang has written, also when it is damaged. */
+/** Reads the inputs of a precompiled header that clang has written, also when it is damaged. @tools */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { readFileSync, realpathSync } from 'node:fs'

@@ -13,7 +13,7 @@ import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
 
 // The tests of packages compile everything with gcc, for both architectures.
-test('C: all sources compile without clang warnings', { skip: lacks('clang') }, () => {
+test('C: all sources compile without clang warnings @tools', { skip: lacks('clang') }, () => {
   const sources = [
     ...[SANDBOX_HELPER, VM_LAUNCHER_PROGRAM, GUEST_INIT, TRACER, PLUGIN_TRACER].map(
       (program) => `build/${program.sources[0]}`,
@@ -25,7 +25,7 @@ test('C: all sources compile without clang warnings', { skip: lacks('clang') }, 
   execFileSync('clang', [...flags, '-fsyntax-only', ...sources], { cwd })
 })
 
-test('C: the helper that a daemon compiles is hardened', { skip: lacks('cc') }, async () => {
+test('C: the helper that a daemon compiles is hardened @slow', { skip: lacks('cc') }, async () => {
   const path = await compileProgram(SANDBOX_HELPER, directoryWith({}))
   const elf = execFileSync('readelf', ['-Wlds', path], { encoding: 'utf8' })
   for (const mark of [/Flags: NOW PIE/, /GNU_RELRO/, /GNU_STACK.* RW /, /__snprintf_chk/])

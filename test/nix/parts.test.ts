@@ -18,7 +18,7 @@ import {
 } from '../../src/nix/graph-parts.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
-test('parts: each part of a large graph depends only on earlier parts', async (t) => {
+test('parts: each part of a large graph depends only on earlier parts @tools', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'parts-'))
   t.after(() => rmSync(directory, { recursive: true, force: true }))
   const nix = openNix(t, directory)

@@ -32,11 +32,15 @@ test('tiers: the folder decides, unless the title or the file has a tag', () => 
   assert.deepEqual(selectionOf('test/web/dashboard.test.ts', 'core'), { kind: 'none' })
 })
 
-test('tiers: no subtest has a tag, since it would run in neither tier', () => {
-  const tagged = globSync('test/**/*.ts', { cwd: ROOT }).filter((file) =>
-    /\w\.test\(\s*['"`].* @(?:slow|tools|root|core)\b/.test(readFileSync(join(ROOT, file), 'utf8')),
-  )
-  assert.deepEqual(tagged, [])
+test('tiers: no tag is in a subtest or a shared module, where its test would run in neither tier', () => {
+  const misplaced = globSync('test/**/*.ts', { cwd: ROOT })
+    .filter((file) => !file.startsWith('test/runner/'))
+    .filter((file) => {
+      const before = file.endsWith('.test.ts') ? String.raw`\w\.test\(\s*['"\x60].*` : ''
+      const tag = new RegExp(String.raw`${before} @(?:slow|tools|root|core)\b`)
+      return tag.test(readFileSync(join(ROOT, file), 'utf8'))
+    })
+  assert.deepEqual(misplaced, [])
 })
 
 test('shards: each file is in exactly one, and they take about equally long', () => {

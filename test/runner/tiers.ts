@@ -2,12 +2,12 @@
  * The two tiers of tests. The core is what `npm test` runs, and every other test is extended.
  *
  * Tests in `test/e2e` and `test/compat` are extended unless they are tagged `@core`. All others are in the core unless
- * they are tagged `@slow`, `@tools` or `@root`. A tag stands in the title of a top-level test, or, for all tests of a
+ * they are tagged `@slow`, `@tools` or `@root`. A tag stands in the title of a test or suite, or, for all tests of a
  * file, in the file's first comment.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { importsIn, ROOT } from './checkout.ts'
+import { ROOT } from './checkout.ts'
 
 export const TIERS = ['core', 'extended'] as const
 export type Tier = (typeof TIERS)[number]
@@ -24,24 +24,14 @@ export type Selection =
 const folderTierOf = (file: string): Tier => (END_TO_END.test(file) ? 'extended' : 'core')
 const textOf = (file: string): string => readFileSync(join(ROOT, file), 'utf8')
 
-/** A shared suite defines its tests in another module. */
-function mayHaveTitlesWith(tag: RegExp, file: string): boolean {
-  const modules = new Set([file])
-  for (const module of modules) {
-    if (tag.test(textOf(module))) return true
-    for (const path of importsIn(module)) if (SUITES.test(path)) modules.add(path)
-  }
-  return false
-}
-const SUITES = /^test\/(?!runner\/|support\/).*\.ts$/
-
 export function selectionOf(file: string, tier: Tier): Selection {
   const tag = TAGS[folderTierOf(file)]
   const isFolderTier = tier === folderTierOf(file)
-  const [comment = ''] = /^\/\*\*.*?\*\//s.exec(textOf(file)) ?? []
+  const text = textOf(file)
+  const [comment = ''] = /^\/\*\*.*?\*\//s.exec(text) ?? []
   if (tag.test(comment)) return { kind: isFolderTier ? 'none' : 'all' }
   if (isFolderTier) return { kind: 'without', tag }
-  return mayHaveTitlesWith(tag, file) ? { kind: 'with', tag } : { kind: 'none' }
+  return tag.test(text) ? { kind: 'with', tag } : { kind: 'none' }
 }
 
 /** Returns the tier of a top-level test. */

@@ -1,4 +1,4 @@
-/** Random histories in which nodes forge results and are revoked later. No forged result may survive. */
+/** Random histories in which nodes forge results and are revoked later. No forged result may survive. @slow */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { jobKey, resolveDerivation } from '../../src/wire/jobs/derivation.ts'

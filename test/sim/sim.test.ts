@@ -21,7 +21,7 @@ function runSeeds(first: number, count: number, options: Omit<SimOptions, 'seed'
   )
 }
 
-test('simulation: all invariants hold for 30 seeds with 8 nodes', () => {
+test('simulation: all invariants hold for 30 seeds with 8 nodes @slow', () => {
   const reports = runSeeds(1, 30, { nodeCount: 8 })
   // Guard against a vacuous pass.
   const total = (of: (report: SimReport) => number): number =>
@@ -33,7 +33,7 @@ test('simulation: all invariants hold for 30 seeds with 8 nodes', () => {
   assert(total(({ unreached }) => unreached) > 0)
 })
 
-test('simulation: all invariants hold in meshes of 1, 2 and 20 nodes', () => {
+test('simulation: all invariants hold in meshes of 1, 2 and 20 nodes @slow', () => {
   for (const nodeCount of [1, 2, 20]) runSeeds(1_000, 4, { nodeCount })
 })
 
@@ -41,23 +41,23 @@ test('simulation: all invariants hold when journal records and messages are seri
   runSeeds(2_000, 3, { nodeCount: 4, isEncoded: true })
 })
 
-test('simulation: all invariants hold with verified jobs', () => {
+test('simulation: all invariants hold with verified jobs @slow', () => {
   runSeeds(3_000, 5, { nodeCount: 8, isCompared: true })
   runSeeds(3_100, 3, { nodeCount: 4, isCompared: true, isEncoded: true })
 })
 
-test("simulation: no job waits for a node beyond its request's limit", () => {
+test("simulation: no job waits for a node beyond its request's limit @slow", () => {
   runSeeds(4_000, 30, { nodeCount: 6, isHasty: true })
   // Regression: splitting a shared job reset the wait times of its waiters.
   new Simulation({ seed: 85, nodeCount: 6, isHasty: true }).run()
 })
 
-test('simulation: all invariants hold where requests are submitted in parts', () => {
+test('simulation: all invariants hold where requests are submitted in parts @slow', () => {
   runSeeds(5_000, 12, { nodeCount: 6, isInParts: true })
   runSeeds(5_100, 3, { nodeCount: 4, isInParts: true, isCompared: true, isEncoded: true })
 })
 
-test('simulation: all invariants hold where builds send their jobs to slots', () => {
+test('simulation: all invariants hold where builds send their jobs to slots @slow', () => {
   const reports = runSeeds(6_000, 8, { nodeCount: 4, isDirect: true })
   assert(reports.reduce((sum, { directJobs }) => sum + directJobs, 0) > 100)
   runSeeds(6_100, 2, { nodeCount: 2, isDirect: true, isEncoded: true })

@@ -10,7 +10,7 @@ import { lacks } from '../support/needs.ts'
 import { turnOver } from './support.ts'
 
 test(
-  "decompress-archive: a failing input stream rejects with its own error, not with the decompressor's",
+  "decompress-archive: a failing input stream rejects with its own error, not with the decompressor's @tools",
   { skip: lacks('xz') },
   async () => {
     const { stdout } = spawnSync('xz', ['-c'], { input: 'an archive' })

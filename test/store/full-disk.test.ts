@@ -1,4 +1,4 @@
-/** Tests the store on a really full disk: a small tmpfs, if mounting is permitted. */
+/** Tests the store on a really full disk: a small tmpfs, if mounting is permitted. @root */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, readdirSync, rmSync, statfsSync, writeFileSync } from 'node:fs'

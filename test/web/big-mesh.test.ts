@@ -1,4 +1,4 @@
-/** Tests the dashboard with 500 machines and 6,000 jobs. */
+/** Tests the dashboard with 500 machines and 6,000 jobs. @tools */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { PullingNode } from '../../bench/scheduler/farm/pulling-nodes.ts'

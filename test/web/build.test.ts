@@ -1,4 +1,4 @@
-/** The page of a build: a request to which jobs are added, with and without the report of its client. */
+/** The page of a build: a request to which jobs are added, with and without the report of its client. @tools */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { Locator, Page } from 'playwright-core'

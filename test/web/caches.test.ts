@@ -1,4 +1,4 @@
-/** The pages of the named caches, with a real node in a real browser. */
+/** The pages of the named caches, with a real node in a real browser. @tools */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'

@@ -1,4 +1,4 @@
-/** Tests the dashboard of a real mesh in a real browser: all pages, operator actions, and node outages. */
+/** Tests the dashboard of a real mesh in a real browser: all pages, operator actions, and node outages. @tools */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { z } from 'zod'

@@ -1,4 +1,4 @@
-/** Colleagues without mesh open links in Chromium, through nginx and two endpoints, with a real OIDC provider. */
+/** Colleagues without mesh open links in Chromium, through nginx and two endpoints, with a real OIDC provider. @tools */
 import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { test } from 'node:test'

@@ -1,4 +1,4 @@
-/** The dashboard behind nginx, set up as the manual says, in a real browser. */
+/** The dashboard behind nginx, set up as the manual says, in a real browser. @tools */
 import assert from 'node:assert/strict'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

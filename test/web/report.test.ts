@@ -1,4 +1,4 @@
-/** Tests `mesh report`, which writes a standalone HTML page. */
+/** Tests `mesh report`, which writes a standalone HTML page. @tools */
 import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'

@@ -1,4 +1,4 @@
-/** Tests browsing the dashboard: many tabs, lost connections, shared links and navigation. */
+/** Tests browsing the dashboard: many tabs, lost connections, shared links and navigation. @tools */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { test } from 'node:test'

@@ -31,7 +31,12 @@ export const COMMANDS: readonly CommandSpec[] = [
     operandsMax: Infinity,
     sentence:
       'Build the derivations in FILE (TOML, JSON, TypeScript, .drv) on the mesh and wait for the result.',
-    examples: [['mesh submit hello.mesh.toml', 'build everything in the file']],
+    examples: [
+      [
+        'mesh submit hello.mesh.toml',
+        'build everything in it; with --standalone, without a daemon',
+      ],
+    ],
     options: [
       {
         name: 'attr',

@@ -228,7 +228,7 @@ function check(
       await body(bench, version)
     })
   if (versions.length === 0)
-    test(`builds are controlled by real cgroups: ${what}`, (context) =>
+    test(`builds are controlled by real cgroups: ${what} @root`, (context) =>
       context.skip(`no control groups for ${needs.join(' and ')} can be made here`))
 }
 

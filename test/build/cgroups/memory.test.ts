@@ -120,7 +120,7 @@ test('memory: the page cache is not counted', async (context) => {
   assert((outcome.diskBytes ?? 0) >= 100_000_000)
 })
 
-test('memory: a build over its limit is OOM-killed, and this is reported', async (context) => {
+test('memory: a build over its limit is OOM-killed, and this is reported @root', async (context) => {
   await using builds = await Builds.open()
   if (builds.executor.cgroupSupport.of.memory === undefined) {
     context.skip(

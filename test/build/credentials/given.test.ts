@@ -51,7 +51,7 @@ function processesThatShow(text: string): number[] {
 }
 
 for (const method of [...SEALED_METHODS, 'none'] as const)
-  describe(`credentials are visible only to their build under ${method}`, () => {
+  describe(`credentials are visible only to their build under ${method}${method === 'bwrap' || method === 'unshare' ? ' @tools' : ''}`, () => {
     let builds: Builds
     before(async () => {
       builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))

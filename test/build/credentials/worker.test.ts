@@ -175,8 +175,9 @@ async function open(
 
 for (const method of [...SEALED_METHODS, 'none'] as const) {
   const forbid = SEALED_METHODS.filter((other) => other !== method)
+  const tag = method === 'bwrap' || method === 'unshare' ? ' @tools' : ''
   const check = (what: string, body: (scene: Scene) => Promise<void>): void =>
-    void test(`worker: handles build credentials safely under ${method}: ${what}`, async (context) => {
+    void test(`worker: handles build credentials safely under ${method}: ${what}${tag}`, async (context) => {
       await using scene = await open(give, forbid)
       if (scene.builds.sandbox.method === method) await body(scene)
       else context.skip(whyNot(method, scene.builds))
@@ -236,7 +237,7 @@ for (const method of [...SEALED_METHODS, 'none'] as const) {
   )
 }
 
-test('worker: a build does not start if any of its credentials is unavailable', async () => {
+test('worker: a build does not start if any of its credentials is unavailable @slow', async () => {
   const others: readonly [CredentialProvider | undefined, RegExp][] = [
     [undefined, /^upload uses credentials \(npm-token\), and n1 has no way to get any$/],
     [async () => [], /^n1 was not given the credential npm-token for upload$/],

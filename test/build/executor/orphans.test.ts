@@ -118,7 +118,7 @@ test("orphans: truncated records of a build's processes are discarded", async (t
   assert.deepEqual(readdirSync(running), [])
 })
 
-test('orphans: daemonized processes with an empty environment are killed through their cgroup', async (t) => {
+test('orphans: daemonized processes with an empty environment are killed through their cgroup @root', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-orphans-'))
   const mark = uniqueSleep()
   const daemon = spawn(

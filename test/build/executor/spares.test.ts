@@ -68,7 +68,7 @@ test("sandbox reuse: a reused jobserver keeps neither the previous build's token
   assert.equal(first[4], 'kept')
 })
 
-test('sandbox reuse: a cgroup is reused by a build with the same resource limits, unless a limit was hit', async (context) => {
+test('sandbox reuse: a cgroup is reused by a build with the same resource limits, unless a limit was hit @root', async (context) => {
   await using builds = await Builds.open()
   const { isSecure, reasons } = builds.executor.cgroupSupport
   if (!isSecure) return context.skip(reasons.join('; ') || 'needs root')
@@ -99,7 +99,7 @@ test('sandbox reuse: a cgroup is reused by a build with the same resource limits
   assert(!opened.some((path) => path?.includes('/build-') && path.endsWith('(deleted)')))
 })
 
-test('sandbox reuse: a network namespace is reused unless a packet was sent in it', async (context) => {
+test('sandbox reuse: a network namespace is reused unless a packet was sent in it @root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const counts = `awk '$1 == "lo:" { print $3 }' /proc/net/dev; awk '$1 == "Ip:" { n = $13 } END { print n }' /proc/net/snmp`
@@ -115,7 +115,7 @@ test('sandbox reuse: a network namespace is reused unless a packet was sent in i
   assert.notEqual(await builds.output('readlink /proc/self/ns/net'), own)
 })
 
-test('sandbox reuse: builds reuse one root file system until the process that spawns sandboxes releases it', async (context) => {
+test('sandbox reuse: builds reuse one root file system until the process that spawns sandboxes releases it @root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const madeAt = (more = {}): Promise<string> => builds.output('stat -c %z /etc/passwd', more)
@@ -132,7 +132,7 @@ test('sandbox reuse: builds reuse one root file system until the process that sp
   assert.notEqual(await madeAt(), shared)
 })
 
-test('sandbox reuse: a reused root file system looks the same to a build as a new one', async (context) => {
+test('sandbox reuse: a reused root file system looks the same to a build as a new one @root', async (context) => {
   await using sharing = await Builds.open()
   if (!sharing.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using plain = await Builds.open([], 'process')
@@ -151,7 +151,7 @@ test('sandbox reuse: a reused root file system looks the same to a build as a ne
   assert.equal(seen.match(/Read-only file system/g)?.length, 5)
 })
 
-test('sandbox reuse: a build with an overlay mount reuses a root file system, and no later build sees its changes', async (context) => {
+test('sandbox reuse: a build with an overlay mount reuses a root file system, and no later build sees its changes @root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const overlay = join(builds.directory, 'lower,with:signs')
@@ -168,7 +168,7 @@ test('sandbox reuse: a build with an overlay mount reuses a root file system, an
   assert.equal(await builds.output('ls /build/out'), '')
 })
 
-test('sandbox reuse: a build with too many mounts for a reused root file system gets a new one', async (context) => {
+test('sandbox reuse: a build with too many mounts for a reused root file system gets a new one @root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const source = { kind: 'file', hostPath: import.meta.filename } as const
@@ -179,7 +179,7 @@ test('sandbox reuse: a build with too many mounts for a reused root file system 
   assert.equal(await builds.output(`${IS_SHARED}ls /build/in | wc -l`, withInputs(513)), '513\n')
 })
 
-test('sandbox reuse: if an input cannot be mounted in a reused root file system, the build gets a new one or an error', async (context) => {
+test('sandbox reuse: if an input cannot be mounted in a reused root file system, the build gets a new one or an error @root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'unbindable')
@@ -198,7 +198,7 @@ test('sandbox reuse: if an input cannot be mounted in a reused root file system,
   }
 })
 
-test('sandbox reuse: tmpfs and secret mounts skip the deferred cleanup process, and builds survive that process dying', async (context) => {
+test('sandbox reuse: tmpfs and secret mounts skip the deferred cleanup process, and builds survive that process dying @root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   await builds.output(':')
@@ -226,7 +226,7 @@ test('sandbox reuse: tmpfs and secret mounts skip the deferred cleanup process, 
   assert.equal(await builds.output('echo built'), 'built\n')
 })
 
-test('sandbox reuse: a build has the same processes, privileges and usage with or without a supervising process', async (context) => {
+test('sandbox reuse: a build has the same processes, privileges and usage with or without a supervising process @root', async (context) => {
   await using direct = await Builds.open()
   if (!direct.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   await using monitored = await Builds.open([], 'process')
@@ -248,7 +248,7 @@ test('sandbox reuse: a build has the same processes, privileges and usage with o
   assert.deepEqual((await build.outcome).end, { kind: 'cancelled' })
 })
 
-test('sandbox reuse: a build sees an input on a file system that was mounted after the previous build', async (context) => {
+test('sandbox reuse: a build sees an input on a file system that was mounted after the previous build @root', async (context) => {
   await using builds = await Builds.open()
   if (!builds.executor.cgroupSupport.isSecure) return context.skip(lacks('cc') || 'needs root')
   const hostPath = join(builds.directory, 'mounted')

@@ -75,7 +75,7 @@ test('image: this machine supports image builds', { skip: lacks('cc') }, () => {
   assert.equal(builds.sandbox.imageProblem, undefined)
 })
 
-test("image: the build sees only the image's files, and owns them", { skip }, async () => {
+test("image: the build sees only the image's files, and owns them @tools", { skip }, async () => {
   const base = await busybox('seen', { 'etc/issue': 'of the image\n' })
   const ran = await inImage(
     'id -u; cat /etc/issue; ls /; ls /usr 2>&1; stat -c %u /etc/issue /bin/busybox; cat /etc/hosts',
@@ -91,22 +91,26 @@ test("image: the build sees only the image's files, and owns them", { skip }, as
   assert.match(ran.stdout, /localhost mesh/)
 })
 
-test("image: a build's changes affect neither the image nor later builds", { skip }, async () => {
-  const base = await busybox('changed', { 'etc/issue': 'as it was\n' })
-  const script =
-    'echo other > /etc/issue && rm /bin/touch && mkdir /opt && echo x > /opt/made && chmod 700 /etc && cat /etc/issue'
-  const first = await inImage(script, [base])
-  assert.deepEqual(first.outcome.end, { kind: 'exited', code: 0 }, first.stderr)
-  assert.equal(first.stdout, 'other\n')
-  assert.equal(await readFile(join(base, 'etc/issue'), 'utf8'), 'as it was\n')
-  const second = await inImage('cat /etc/issue; ls -d /bin/touch /opt', [base])
-  assert.match(second.stdout, /as it was\n\/bin\/touch/)
-  assert.match(second.stderr, /\/opt: No such file/)
-  // The overlayfs work directory is unreadable, so it needs `removeTree`.
-  await removeTree(first.directory)
-})
+test(
+  "image: a build's changes affect neither the image nor later builds @tools",
+  { skip },
+  async () => {
+    const base = await busybox('changed', { 'etc/issue': 'as it was\n' })
+    const script =
+      'echo other > /etc/issue && rm /bin/touch && mkdir /opt && echo x > /opt/made && chmod 700 /etc && cat /etc/issue'
+    const first = await inImage(script, [base])
+    assert.deepEqual(first.outcome.end, { kind: 'exited', code: 0 }, first.stderr)
+    assert.equal(first.stdout, 'other\n')
+    assert.equal(await readFile(join(base, 'etc/issue'), 'utf8'), 'as it was\n')
+    const second = await inImage('cat /etc/issue; ls -d /bin/touch /opt', [base])
+    assert.match(second.stdout, /as it was\n\/bin\/touch/)
+    assert.match(second.stderr, /\/opt: No such file/)
+    // The overlayfs work directory is unreadable, so it needs `removeTree`.
+    await removeTree(first.directory)
+  },
+)
 
-test('image: an in-memory build writes only its outputs to disk', { skip }, async () => {
+test('image: an in-memory build writes only its outputs to disk @tools', { skip }, async () => {
   const base = await busybox('in-memory', { 'src/a.c': 'int a;\n' })
   // More than the tmpfs of another build's root holds.
   const script = `set -e
@@ -125,18 +129,22 @@ test('image: an in-memory build writes only its outputs to disk', { skip }, asyn
   assert.deepEqual(globSync('**/a.o', { cwd: base }), [])
 })
 
-test('image: the build may change files that are read-only in the store', { skip }, async () => {
-  const base = await busybox('read-only', { 'etc/passwd': 'as it was\n', 'etc/issue': 'this\n' })
-  for (const name of ['passwd', 'issue']) await chmod(join(base, 'etc', name), 0o444)
-  const script =
-    'chmod u+w /etc/passwd && echo more >> /etc/passwd && sed -i s/this/that/ /etc/issue && cat /etc/passwd /etc/issue'
-  const ran = await inImage(script, [base])
-  assert.equal(ran.stdout, 'as it was\nmore\nthat\n', ran.stderr)
-  assert.equal(await readFile(join(base, 'etc/passwd'), 'utf8'), 'as it was\n')
-})
+test(
+  'image: the build may change files that are read-only in the store @tools',
+  { skip },
+  async () => {
+    const base = await busybox('read-only', { 'etc/passwd': 'as it was\n', 'etc/issue': 'this\n' })
+    for (const name of ['passwd', 'issue']) await chmod(join(base, 'etc', name), 0o444)
+    const script =
+      'chmod u+w /etc/passwd && echo more >> /etc/passwd && sed -i s/this/that/ /etc/issue && cat /etc/passwd /etc/issue'
+    const ran = await inImage(script, [base])
+    assert.equal(ran.stdout, 'as it was\nmore\nthat\n', ran.stderr)
+    assert.equal(await readFile(join(base, 'etc/passwd'), 'utf8'), 'as it was\n')
+  },
+)
 
 test(
-  'image: the build can modify the /etc files generated for an image that lacks them',
+  'image: the build can modify the /etc files generated for an image that lacks them @tools',
   { skip },
   async () => {
     const base = await busybox('without-etc')
@@ -158,7 +166,7 @@ test(
 )
 
 test(
-  'image: credentials are mounted even if the image has a symlink at their path',
+  'image: credentials are mounted even if the image has a symlink at their path @tools',
   { skip },
   async () => {
     const base = await busybox('given', {
@@ -185,43 +193,47 @@ test(
   },
 )
 
-test('image: layers are merged, with upper layers taking precedence', { skip }, async () => {
+test('image: layers are merged, with upper layers taking precedence @tools', { skip }, async () => {
   const base = await busybox('below', { 'etc/issue': 'base\n', 'etc/only-base': 'b\n' })
   const top = await layer('above', { 'etc/issue': 'top\n', 'etc/only-top': 't\n' })
   const ran = await inImage('cat /etc/issue /etc/only-base /etc/only-top', [top, base])
   assert.equal(ran.stdout, 'top\nb\nt\n', ran.stderr)
 })
 
-test('image: image files at paths that the sandbox needs are replaced', { skip }, async () => {
-  const base = await busybox('odd', {
-    tmp: '->/var/nowhere',
-    'etc/hosts': '->/etc/elsewhere',
-    'etc/passwd': 'root:x:0:0:of the image:/:/bin/sh\n',
-    'dev/null': 'a file, and no device\n',
-    'var/tmp/left': 'x',
-  })
-  const ran = await inImage(
-    'cat /etc/passwd; cat /etc/hosts; echo y > /tmp/mine; echo z > /var/tmp/mine; echo gone > /dev/null; ls /var/tmp',
-    [base],
-  )
-  assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
-  assert.match(ran.stdout, /of the image/)
-  assert.match(ran.stdout, /localhost mesh/)
-  assert.match(ran.stdout, /left\nmine/)
+test(
+  'image: image files at paths that the sandbox needs are replaced @tools',
+  { skip },
+  async () => {
+    const base = await busybox('odd', {
+      tmp: '->/var/nowhere',
+      'etc/hosts': '->/etc/elsewhere',
+      'etc/passwd': 'root:x:0:0:of the image:/:/bin/sh\n',
+      'dev/null': 'a file, and no device\n',
+      'var/tmp/left': 'x',
+    })
+    const ran = await inImage(
+      'cat /etc/passwd; cat /etc/hosts; echo y > /tmp/mine; echo z > /var/tmp/mine; echo gone > /dev/null; ls /var/tmp',
+      [base],
+    )
+    assert.deepEqual(ran.outcome.end, { kind: 'exited', code: 0 }, ran.stderr)
+    assert.match(ran.stdout, /of the image/)
+    assert.match(ran.stdout, /localhost mesh/)
+    assert.match(ran.stdout, /left\nmine/)
 
-  const wrong = await busybox('wrong', { 'etc/hosts/in-the-way': 'x' })
-  const refused = await inImage('true', [wrong])
-  assert.equal(refused.outcome.end.kind, 'infrastructure')
-  assert.match(JSON.stringify(refused.outcome.end), /has a directory at \/etc\/hosts/)
-})
+    const wrong = await busybox('wrong', { 'etc/hosts/in-the-way': 'x' })
+    const refused = await inImage('true', [wrong])
+    assert.equal(refused.outcome.end.kind, 'infrastructure')
+    assert.match(JSON.stringify(refused.outcome.end), /has a directory at \/etc\/hosts/)
+  },
+)
 
-test('image: uname reports a 32-bit machine in a 32-bit image', { skip }, async () => {
+test('image: uname reports a 32-bit machine in a 32-bit image @tools', { skip }, async () => {
   if (systemOfKernel() !== 'x86_64-linux') return
   const ran = await inImage('uname -m', [await busybox('narrow')], true)
   assert.equal(ran.stdout, 'i686\n', ran.stderr)
 })
 
-test('image: foreign programs run through an emulator registered only for their build', async (context) => {
+test('image: foreign programs run through an emulator registered only for their build @tools', async (context) => {
   const emulated = (await probeSystems()).filter(({ how }) => how === 'emulated')
   if (emulated.length === 0) {
     context.skip(lacks('qemu-aarch64-static') || 'no system is emulated here')
@@ -246,34 +258,38 @@ test('image: foreign programs run through an emulator registered only for their 
   }
 })
 
-test('image: the emulator’s registration cannot be changed by the build', { skip }, async () => {
-  const system = 'aarch64-linux'
-  const found = (await probeSystems()).find((one) => one.system === system)
-  const format = QEMU_BINFMT_PATTERNS.get(system)
-  if (found?.interpreter === undefined || format === undefined) return
-  const ran = await builds.run(
-    [
-      '/bin/sh',
-      '-c',
-      'echo -1 > /proc/sys/fs/binfmt_misc/status; echo 0 > /proc/sys/fs/binfmt_misc/mesh',
-    ],
-    {
-      isolation: 'image',
-      image: {
-        layers: [await busybox('kept')],
-        emulator: {
-          program: found.interpreter,
-          binary: `:${format.magic}:${format.mask}`,
-          flags: 'F',
+test(
+  'image: the emulator’s registration cannot be changed by the build @tools',
+  { skip },
+  async () => {
+    const system = 'aarch64-linux'
+    const found = (await probeSystems()).find((one) => one.system === system)
+    const format = QEMU_BINFMT_PATTERNS.get(system)
+    if (found?.interpreter === undefined || format === undefined) return
+    const ran = await builds.run(
+      [
+        '/bin/sh',
+        '-c',
+        'echo -1 > /proc/sys/fs/binfmt_misc/status; echo 0 > /proc/sys/fs/binfmt_misc/mesh',
+      ],
+      {
+        isolation: 'image',
+        image: {
+          layers: [await busybox('kept')],
+          emulator: {
+            program: found.interpreter,
+            binary: `:${format.magic}:${format.mask}`,
+            flags: 'F',
+          },
         },
       },
-    },
-  )
-  assert.match(
-    ran.stderr,
-    /(?:Read-only file system|Permission denied)[\s\S]*(?:Read-only file system|Permission denied)/,
-  )
-})
+    )
+    assert.match(
+      ran.stderr,
+      /(?:Read-only file system|Permission denied)[\s\S]*(?:Read-only file system|Permission denied)/,
+    )
+  },
+)
 
 test('image: weaker sandboxes report that they do not support images', async () => {
   await using weak = await Builds.open(['helper'])

@@ -7,6 +7,7 @@ import { pino } from 'pino'
 import { systemClock } from '../../../src/base/clock.ts'
 import { openMaterializedTrees } from '../../../src/build/inputs/materialized.ts'
 import { buildUserIds } from '../../../src/build/sandbox/sandbox-layout.ts'
+import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import { openFsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import { encodeTree, type Entry } from '../../../src/wire/core/tree.ts'
 import { temporaryDirectory } from '../../store/support.ts'
@@ -30,6 +31,8 @@ const CHANGES = [
 export async function openTreeScene(limits: { readonly entriesMax?: number } = {}) {
   await using stack = new AsyncDisposableStack()
   const { path } = stack.use(temporaryDirectory())
+  // Only root could remove the read-only directories of a tree as they are.
+  stack.defer(() => removeTree(path))
   const deps = { clock: systemClock(), log: pino({ level: 'silent' }) }
   const store = stack.use(await openFsBlobStore(deps, { directory: join(path, 'store') }))
   const directory = join(path, 'trees')

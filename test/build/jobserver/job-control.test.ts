@@ -1,4 +1,4 @@
-/** Real make and ninja under a build's jobserver, in each sandbox, with the job limit changing as they run. */
+/** Real make and ninja under a build's jobserver, in each sandbox, with the job limit changing as they run. @tools */
 import assert from 'node:assert/strict'
 import { existsSync, readdirSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'

@@ -19,7 +19,7 @@ function others(method: SealedMethod): SealedMethod[] {
 }
 
 for (const kind of ['plain', ...SEALED_METHODS] as const) {
-  test(`jobs: a running build sees changes to its CPU count (${kind})`, async (context) => {
+  test(`jobs: a running build sees changes to its CPU count (${kind})${kind === 'bwrap' || kind === 'unshare' ? ' @tools' : ''}`, async (context) => {
     await using builds = await Builds.open(kind === 'plain' ? SEALED_METHODS : others(kind))
     if (kind !== 'plain' && builds.sandbox.method !== kind) {
       context.skip(whyNot(kind, builds))

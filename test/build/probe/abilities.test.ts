@@ -14,7 +14,7 @@ import { lacks } from '../../support/needs.ts'
 import { makeRoot, put } from './roots.ts'
 
 test(
-  'abilities: each probe reports its evidence or its error',
+  'abilities: each probe reports its evidence or its error @tools',
   { skip: lacks('unshare') },
   async () => {
     const unshare = findTool('unshare')
@@ -36,7 +36,7 @@ test(
 )
 
 test(
-  'kvm: a missing device and a regular file are both rejected',
+  'kvm: a missing device and a regular file are both rejected @tools',
   { skip: lacks('perl') },
   async () => {
     await using root = await makeRoot({ 'dev/kvm': '' })
@@ -50,7 +50,7 @@ test(
   },
 )
 
-test('kvm: a device that cannot be opened is not offered', async (t) => {
+test('kvm: a device that cannot be opened is not offered @root', async (t) => {
   if (process.geteuid?.() !== 0) {
     t.skip('not root: no other user to try it as')
     return

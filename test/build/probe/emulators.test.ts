@@ -21,7 +21,7 @@ test('emulators: the registration line follows binfmt_misc.rst', () => {
   assert.throws(() => binfmtRegistrationLine('i686-linux', { path: '/a:b', flags: 'F' }), /colon/)
 })
 
-test("emulators: magic numbers match the distribution's binfmt.d files", async (t) => {
+test("emulators: magic numbers match the distribution's binfmt.d files @tools", async (t) => {
   const names: Readonly<Record<string, string>> = {
     'aarch64-linux': 'aarch64',
     'armv7l-linux': 'arm',

@@ -47,7 +47,7 @@ const FOREIGN = systemOfKernel() === 's390x-linux' ? 'aarch64-linux' : 's390x-li
 const EMULATOR = FOREIGN === 's390x-linux' ? 'qemu-s390x-static' : 'qemu-aarch64-static'
 
 test(
-  'systems: an installed emulator works without a global binfmt registration',
+  'systems: an installed emulator works without a global binfmt registration @tools',
   { skip: lacks('qemu-aarch64-static', 'unshare') },
   async (t) => {
     const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]
@@ -105,7 +105,7 @@ mask ${'ff'.repeat(20)}
 })
 
 test(
-  "systems: a fake emulator that only mimics the test program's exit is rejected",
+  "systems: a fake emulator that only mimics the test program's exit is rejected @tools",
   { skip: lacks('unshare') },
   async () => {
     await using root = await makeRoot()
@@ -120,7 +120,7 @@ test(
 )
 
 test(
-  'systems: emulation through a per-build binfmt_misc is not offered without user namespaces',
+  'systems: emulation through a per-build binfmt_misc is not offered without user namespaces @tools',
   { skip: lacks('unshare') },
   async (t) => {
     const unshare = findTool('unshare')
@@ -157,7 +157,7 @@ shift
 exec "$@"`
 
 test(
-  'systems: a global binfmt registration is used only if it works inside any root file system',
+  'systems: a global binfmt registration is used only if it works inside any root file system @tools',
   { skip: lacks('qemu-aarch64-static', 'unshare') },
   async (t) => {
     const [emulator, unshare] = [findTool(EMULATOR), findTool('unshare')]

@@ -10,7 +10,7 @@ const LIMITS = { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: MIB }
 /** Runs a test with the strongest available sandbox, and with none. */
 function check(what: string, body: (builds: Builds, context: TestContext) => Promise<void>): void {
   for (const walls of ['sealed', 'plain'] as const)
-    test(`build limits are enforced: ${what} (${walls})`, async (context) => {
+    test(`build limits are enforced (${walls}): ${what}`, async (context) => {
       await using builds = await Builds.open(walls === 'sealed' ? [] : SEALED_METHODS)
       await body(builds, context)
     })
@@ -20,7 +20,7 @@ function check(what: string, body: (builds: Builds, context: TestContext) => Pro
 const env = { PATH: '/usr/bin:/bin', out: '/build/out/out' }
 
 check(
-  'a fork bomb reports the process limit and does not affect the host',
+  'a fork bomb reports the process limit and does not affect the host @root',
   async (builds, context) => {
     const { of, reasons } = builds.executor.cgroupSupport
     if (of.processes === undefined) return context.skip(reasons.join('; '))
@@ -35,7 +35,7 @@ check(
 )
 
 check(
-  'reaching the process limit is reported even if the build succeeds',
+  'reaching the process limit is reported even if the build succeeds @root',
   async (builds, context) => {
     const { of, reasons } = builds.executor.cgroupSupport
     if (of.processes === undefined) return context.skip(reasons.join('; '))
@@ -117,34 +117,37 @@ check('a process that keeps the pipes open does not delay completion', async (bu
   assert.deepEqual(await processesWith(mark), [])
 })
 
-check('a frozen build makes no progress and its timeouts are paused', async (builds, context) => {
-  const { of, reasons } = builds.executor.cgroupSupport
-  if (of.freeze === undefined) return context.skip(reasons.join('; '))
-  const limits = { ...LIMITS, timeoutMs: 4000, maxSilentMs: 2000 }
-  const { build, directory } = await builds.start(
-    'i=0; while [ $i -lt 100000 ]; do echo $i; i=$((i+1)); sleep 0.01; done',
-    { limits },
-  )
-  let loggedBytes = 0
-  const first = new Promise<void>((resolve) =>
-    build.onLog((sizeBytes) => {
-      loggedBytes = sizeBytes
-      resolve()
-    }),
-  )
-  await first
-  build.freeze(true)
-  // Another build, begun and ended meanwhile, takes longer than the frozen one may be silent.
-  await builds.run('sleep 0.2')
-  const frozenBytes = loggedBytes
-  await builds.run('sleep 2.5')
-  assert.equal(loggedBytes, frozenBytes, directory)
-  build.freeze(false)
-  await until('it goes on', () => loggedBytes > frozenBytes)
-  build.freeze(true)
-  build.cancel()
-  assert.deepEqual((await build.outcome).end, { kind: 'cancelled' })
-})
+check(
+  'a frozen build makes no progress and its timeouts are paused @root',
+  async (builds, context) => {
+    const { of, reasons } = builds.executor.cgroupSupport
+    if (of.freeze === undefined) return context.skip(reasons.join('; '))
+    const limits = { ...LIMITS, timeoutMs: 4000, maxSilentMs: 2000 }
+    const { build, directory } = await builds.start(
+      'i=0; while [ $i -lt 100000 ]; do echo $i; i=$((i+1)); sleep 0.01; done',
+      { limits },
+    )
+    let loggedBytes = 0
+    const first = new Promise<void>((resolve) =>
+      build.onLog((sizeBytes) => {
+        loggedBytes = sizeBytes
+        resolve()
+      }),
+    )
+    await first
+    build.freeze(true)
+    // Another build, begun and ended meanwhile, takes longer than the frozen one may be silent.
+    await builds.run('sleep 0.2')
+    const frozenBytes = loggedBytes
+    await builds.run('sleep 2.5')
+    assert.equal(loggedBytes, frozenBytes, directory)
+    build.freeze(false)
+    await until('it goes on', () => loggedBytes > frozenBytes)
+    build.freeze(true)
+    build.cancel()
+    assert.deepEqual((await build.outcome).end, { kind: 'cancelled' })
+  },
+)
 
 check('a fatal log line ends the build immediately', async (builds) => {
   const limits = { ...LIMITS, fatal: ['out of cheese', 'Kernel panic'] }

@@ -69,7 +69,7 @@ for (const isolation of ['host', 'namespace'] as const)
   )
 
 for (const method of SEALED_METHODS)
-  test(`running-build: with ${method}, nothing is forked before the build is in its cgroups`, async (t) => {
+  test(`running-build: with ${method}, nothing is forked before the build is in its cgroups${method === 'helper' ? '' : ' @tools'}`, async (t) => {
     using data = temporaryDirectory()
     if (method === 'helper') placeHelper(data.path)
     await using walls = await openWalls(

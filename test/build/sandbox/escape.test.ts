@@ -27,7 +27,7 @@ import {
 } from '../builds.ts'
 
 for (const method of SEALED_METHODS) {
-  describe(`a build cannot escape from the ${method} sandbox`, () => {
+  describe(`a build cannot escape from the ${method} sandbox${method === 'helper' ? '' : ' @tools'}`, () => {
     let builds: Builds
     before(async () => {
       builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))
@@ -42,17 +42,20 @@ for (const method of SEALED_METHODS) {
         await body(context)
       })
     }
-    check('a build gets the group of its device, unless that is the group of root', async (t) => {
-      if (process.geteuid?.() !== 0) return t.skip('only root makes devices')
-      // The sandbox has its own /tmp and /var/tmp.
-      await using place = await mkdtempDisposable('/var/mesh-test-device-')
-      const device = join(place.path, 'null')
-      execFileSync('mknod', ['-m', '660', device, 'c', '1', '3'])
-      const script = `echo > ${device} && echo opened; grep ^Groups /proc/self/status | wc -w`
-      assert.equal((await builds.run(script, { devices: [device] })).stdout, '1\n')
-      await chown(device, 0, 4242)
-      assert.equal((await builds.run(script, { devices: [device] })).stdout, 'opened\n2\n')
-    })
+    check(
+      'a build gets the group of its device, unless that is the group of root @root',
+      async (t) => {
+        if (process.geteuid?.() !== 0) return t.skip('only root makes devices')
+        // The sandbox has its own /tmp and /var/tmp.
+        await using place = await mkdtempDisposable('/var/mesh-test-device-')
+        const device = join(place.path, 'null')
+        execFileSync('mknod', ['-m', '660', device, 'c', '1', '3'])
+        const script = `echo > ${device} && echo opened; grep ^Groups /proc/self/status | wc -w`
+        assert.equal((await builds.run(script, { devices: [device] })).stdout, '1\n')
+        await chown(device, 0, 4242)
+        assert.equal((await builds.run(script, { devices: [device] })).stdout, 'opened\n2\n')
+      },
+    )
 
     /** Asserts that each of the shell commands fails. */
     const nothingOf = async (
@@ -68,7 +71,7 @@ for (const method of SEALED_METHODS) {
       assert.match(ran.stdout, /end\n$/, ran.stderr)
     }
 
-    check('an input cannot be changed by any of its names', async () => {
+    check('an input cannot be changed by any of its names @tools', async () => {
       const blob = join(builds.directory, `blob-${method}`)
       await writeFile(blob, 'blob')
       await chmod(blob, 0o666)
@@ -118,7 +121,7 @@ for (const method of SEALED_METHODS) {
       await neighbour.build.outcome
     })
 
-    check('a build cannot signal, trace or read the process that runs it', async () => {
+    check('a build cannot signal, trace or read the process that runs it @tools', async () => {
       const executor =
         spawnerOf(builds.directory) ??
         childrenOf(process.pid).find((pid) =>
@@ -166,7 +169,7 @@ for (const method of SEALED_METHODS) {
     })
 
     check(
-      'sockets of the host are out of reach: loopback, by file and by abstract name',
+      'sockets of the host are out of reach: loopback, by file and by abstract name @tools',
       async () => {
         const name = `mesh-escape-${process.pid}-${method}`
         const path = join(builds.directory, `${method}.sock`)
@@ -211,7 +214,7 @@ for (const method of SEALED_METHODS) {
       assert.equal((await lstat(join(ran.directory, 'out/out'))).isSymbolicLink(), true)
     })
 
-    check('files left by a build cannot run as another user on the host', async () => {
+    check('files left by a build cannot run as another user on the host @tools', async () => {
       const ran = await builds.run(
         `cp /bin/true /build/out/tool; chmod 6755 /build/out/tool; chmod 2755 /build/out; perl -e 'open my $f, ">", "/build/out/x"; chmod 04755, $f'; mkdir -m 2777 /build/out/d; true`,
       )
@@ -223,7 +226,7 @@ for (const method of SEALED_METHODS) {
     })
 
     check(
-      'processes that double-fork, call setsid or ignore signals die with the build',
+      'processes that double-fork, call setsid or ignore signals die with the build @tools',
       async () => {
         const mark = uniqueSleep()
         const { outcome } = await builds.run(
@@ -239,7 +242,7 @@ exit 0`,
     )
 
     check(
-      'a fork bomb, a memory bomb and a flood at once leave the others alone',
+      'a fork bomb, a memory bomb and a flood at once leave the others alone @root',
       async (context) => {
         const { of, reasons } = builds.executor.cgroupSupport
         if (of.processes === undefined || of.memory === undefined)

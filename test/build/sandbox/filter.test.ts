@@ -89,7 +89,7 @@ for (const network of [false, true])
     },
   )
 
-test('filter: tar, chmod, cp -a and Unix sockets still work', async (context) => {
+test('filter: tar, chmod, cp -a and Unix sockets still work @tools', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.isFiltered !== true)
     return context.skip(lacks('cc') || `no filter here: ${builds.sandbox.method}`)
@@ -102,7 +102,7 @@ perl -e 'use IO::Socket::UNIX; my $s = IO::Socket::UNIX->new(Local => "s", Liste
 })
 
 test(
-  'filter: files with setuid and setgid bits get their other bits, and the log says so once',
+  'filter: files with setuid and setgid bits get their other bits, and the log says so once @tools',
   { skip: lacks('cc') },
   async () => {
     await using builds = await Builds.open()

@@ -42,7 +42,7 @@ test('sandbox: each rejected method has a reason, and the probe leaves no files'
     assert.match(name, /^(?:[0-9a-f]{64}-\w+|root|certificates|(?:nix-|guix-|network-)?etc)$/)
 })
 
-test('sandbox: concurrent runs of sandbox detection choose the same helper program', async () => {
+test('sandbox: concurrent runs of sandbox detection choose the same helper program @slow', async () => {
   const fresh = join(directory, 'fresh')
   const [one, two] = await Promise.all([probe(fresh), probe(fresh)])
   assert.deepEqual(one, two)
@@ -102,7 +102,7 @@ test('sandbox: the helper refuses malformed specifications', async (context) => 
   }
 })
 
-test('sandbox: the helper names the capability that root lacks in a container', async (context) => {
+test('sandbox: the helper names the capability that root lacks in a container @root', async (context) => {
   if (choice.method !== 'helper')
     return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
   if (process.geteuid?.() !== 0) return context.skip('only root has capabilities to lose')

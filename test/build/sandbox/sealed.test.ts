@@ -20,7 +20,7 @@ import {
 } from '../builds.ts'
 
 for (const method of SEALED_METHODS) {
-  describe(`builds are hermetic in the ${method} sandbox`, () => {
+  describe(`builds are hermetic in the ${method} sandbox${method === 'helper' ? '' : ' @tools'}`, () => {
     let builds: Builds
     before(async () => {
       builds = await Builds.open(SEALED_METHODS.filter((other) => other !== method))
@@ -45,12 +45,15 @@ function contract(
   builds: () => Builds,
   check: (what: string, body: (context: TestContext) => Promise<void>) => void,
 ): void {
-  check('a build has its own pseudo-terminals and can look up service names', async (context) => {
-    const lacking = lacks('script', 'perl', '/etc/services')
-    if (lacking !== false) return context.skip(lacking)
-    const script = `script -qec 'tty; test -t 0 && stty size' /dev/null; ls /dev/pts; perl -e 'print getservbyname("https", "tcp") ? "known" : "unknown"'`
-    assert.equal(await builds().output(script), '/dev/pts/0\r\n0 0\r\nptmx\nknown')
-  })
+  check(
+    'a build has its own pseudo-terminals and can look up service names @tools',
+    async (context) => {
+      const lacking = lacks('script', 'perl', '/etc/services')
+      if (lacking !== false) return context.skip(lacking)
+      const script = `script -qec 'tty; test -t 0 && stty size' /dev/null; ls /dev/pts; perl -e 'print getservbyname("https", "tcp") ? "known" : "unknown"'`
+      assert.equal(await builds().output(script), '/dev/pts/0\r\n0 0\r\nptmx\nknown')
+    },
+  )
 
   check('tools find the settings that their distribution keeps outside of /usr', async () => {
     const script = `cd /usr; for link in lib/jvm/*/conf/security/java.security share/maven/bin/m2.conf

@@ -96,7 +96,7 @@ test("kernels: modules are found through depmod's lists and decompressed within 
 })
 
 test(
-  "kernels: without depmod's lists, the load order is read from the modules",
+  "kernels: without depmod's lists, the load order is read from the modules @tools",
   { skip: lacks('a kernel for guests') },
   async () => {
     const { modules = '' } = (await findKernel(GUEST_KERNEL)) ?? {}

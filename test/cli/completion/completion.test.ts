@@ -87,15 +87,19 @@ for COMP_TYPE in 9 63; do _mesh mesh j-; printf '%s\\n' "\${COMPREPLY[@]}"; done
   },
 )
 
-test('completion: fish gets candidates with descriptions', { skip: lacks('fish') }, async () => {
-  assert.deepEqual(
-    await sessionIn('fish', `echo $script | source; complete -C 'mesh logs --at='`),
-    ['--at=j-one\tlib $(echo), done', '--at=j-two\tlogs|--at='],
-  )
-})
+test(
+  'completion: fish gets candidates with descriptions @tools',
+  { skip: lacks('fish') },
+  async () => {
+    assert.deepEqual(
+      await sessionIn('fish', `echo $script | source; complete -C 'mesh logs --at='`),
+      ['--at=j-one\tlib $(echo), done', '--at=j-two\tlogs|--at='],
+    )
+  },
+)
 
 test(
-  'completion: zsh shows descriptions and inserts only the words',
+  'completion: zsh shows descriptions and inserts only the words @tools',
   { skip: lacks('zsh') },
   async () => {
     // Stub the line editor, which needs a terminal.

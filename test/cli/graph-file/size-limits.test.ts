@@ -35,7 +35,7 @@ const generated = (value: unknown): ParsedFile => ({
 })
 const TOO_MANY = { code: 'MESH0210', message: /more than 20000 derivations, the limit is 20000/ }
 
-test('limits: a file with the maximum number of derivations is parsed with their line numbers', () => {
+test('limits: a file with the maximum number of derivations is parsed with their line numbers @slow', () => {
   const parsedFile = parseToml('f', toml(DERIVATIONS_MAX))
   const plan = planGraph(parsedFile, parseDescription(parsedFile), {
     attributes: [],

@@ -240,22 +240,26 @@ for (const [name, compress, skip] of [
   ['xz', byProgram('xz'), lacks('xz')],
   ['bzip2', byProgram('bzip2'), lacks('bzip2')],
 ] as const)
-  test(`image-archive: ${name} is detected by its magic bytes`, { skip }, async () => {
-    const compressed = compress(tarOf('--format=gnu'))
-    const { entry, spool } = await take(compressed, 777)
-    using _ = spool
-    assert.deepEqual(entry, await fromDirectory)
-    await refused(compressed.subarray(0, compressed.byteLength - 200), /cannot be read/)
-    // Any decompressor error for a corrupt header must become a MeshError.
-    for (let at = 4; at < 12; at++) {
-      const damaged = Buffer.from(compressed)
-      damaged[at] = (damaged[at] ?? 0) ^ 0xff
-      await take(damaged).then(
-        (taken) => taken.spool[Symbol.dispose](),
-        (error: unknown) => assert.ok(error instanceof MeshError, String(error)),
-      )
-    }
-  })
+  test(
+    `image-archive: ${name} is detected by its magic bytes${name === 'xz' || name === 'bzip2' ? ' @tools' : ''}`,
+    { skip },
+    async () => {
+      const compressed = compress(tarOf('--format=gnu'))
+      const { entry, spool } = await take(compressed, 777)
+      using _ = spool
+      assert.deepEqual(entry, await fromDirectory)
+      await refused(compressed.subarray(0, compressed.byteLength - 200), /cannot be read/)
+      // Any decompressor error for a corrupt header must become a MeshError.
+      for (let at = 4; at < 12; at++) {
+        const damaged = Buffer.from(compressed)
+        damaged[at] = (damaged[at] ?? 0) ^ 0xff
+        await take(damaged).then(
+          (taken) => taken.spool[Symbol.dispose](),
+          (error: unknown) => assert.ok(error instanceof MeshError, String(error)),
+        )
+      }
+    },
+  )
 
 /** Compresses like a parallel compressor: a skippable frame followed by many small frames. */
 function inFrames(bytes: Uint8Array): Buffer {

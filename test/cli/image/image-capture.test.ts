@@ -219,7 +219,7 @@ test('image-capture: development libraries are found by their linker names', () 
 })
 
 test(
-  'image-capture: an installed package is captured with its dependencies',
+  'image-capture: an installed package is captured with its dependencies @tools',
   { skip: lacks('dpkg') },
   async () => {
     const options = { hasBase: false, path: undefined }

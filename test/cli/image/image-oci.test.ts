@@ -70,7 +70,7 @@ for (const [name, compress, fromEnd, skip] of [
   ['bzip2', byProgram('bzip2'), 3, lacks('bzip2')],
 ] as const)
   test(
-    `image-oci: the ${name} checksum is verified even after long trailing padding`,
+    `image-oci: the ${name} checksum is verified even after long trailing padding${name === 'xz' || name === 'bzip2' ? ' @tools' : ''}`,
     { skip },
     async () => {
       const packed = Buffer.from(compress(Buffer.concat([LAYER, Buffer.alloc(1024 * 1024)])))

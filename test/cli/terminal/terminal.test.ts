@@ -1,4 +1,4 @@
-/** Commands in an interactive shell: background jobs, ^Z, and restoring the terminal. */
+/** Commands in an interactive shell: background jobs, ^Z, and restoring the terminal. @tools */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'

@@ -70,7 +70,7 @@ after(async () => {
 })
 
 test(
-  'resident client: output, errors and exit codes match those of a standalone process',
+  'resident client: output, errors and exit codes match those of a standalone process @slow',
   { skip },
   async () => {
     for (const args of [
@@ -140,7 +140,7 @@ test(
 )
 
 test(
-  'resident client: a compile waits for a resident process that is starting',
+  'resident client: a compile waits for a resident process that is starting @slow',
   { skip },
   async () => {
     const home = join(runtime(), 'other')
@@ -188,7 +188,7 @@ test('resident client: ^C is forwarded to the command', { skip }, async () => {
   }
 })
 
-test('resident client: a signal terminates an unresponsive command', { skip }, async () => {
+test('resident client: a signal terminates an unresponsive command @slow', { skip }, async () => {
   process.kill(pid, 'SIGSTOP')
   const { child } = place.start('nodes')
   // Wait until the client blocks in ppoll, so that its signal handlers are installed.

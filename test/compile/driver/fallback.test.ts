@@ -33,7 +33,7 @@ function writeSources(place: Workplace, count: number): void {
 const noticesIn = (stderr: string) => stderr.match(/^mesh\b(?: cc)?: .*/gm) ?? []
 
 test(
-  'with: a build starts although the node never answers, and says so once',
+  'with: a build starts although the node never answers, and says so once @slow',
   needs(),
   async (t) => {
     using place = new Workplace({ MESH_SOCKET: 'node.sock' })
@@ -54,7 +54,7 @@ for (const [problem, setUp] of [
   ['cannot be written', 'touch .cache .local'],
   ['has not answered for 3 s', 'mkdir -p .cache/mesh/cc; mkfifo .cache/mesh/cc/writable'],
 ] as const)
-  test(`with: a cache directory that ${problem} costs one warning`, needs(), async () => {
+  test(`with: a cache directory that ${problem} costs one warning @slow`, needs(), async () => {
     using place = new Workplace(LOCAL)
     using _ = withWarmProcess(place)
     writeSources(place, 3)
@@ -80,46 +80,50 @@ test('cc: a build goes on if Node does not start', needs(), async () => {
   assert.equal((await shell(place, 'MESH_CC_FALLBACK=0 make -sB CC="mesh cc gcc"')).code, 2)
 })
 
-test("mesh starts programs with its caller's environment, byte for byte", needs(), async () => {
-  using place = new Workplace({ ...LOCAL, BIG: 'x'.repeat(120_000) })
-  using _ = withWarmProcess(place)
-  delete place.env['NODE_COMPILE_CACHE']
-  await succeeds(
-    place,
-    `mkdir tools; cp /usr/bin/env tools/x-gcc; cp -a ${PROGRAMS}/.. plain; rm plain/dist/cli/warm/mesh-client-*
-    cp -a ${PROGRAMS}/.. @ID@; install plain/dist/install/single-file.sh single`,
-  )
-  const seenBy = async (command: string) => {
-    const { stdout } = await succeeds(
+test(
+  "mesh starts programs with its caller's environment, byte for byte @slow",
+  needs(),
+  async () => {
+    using place = new Workplace({ ...LOCAL, BIG: 'x'.repeat(120_000) })
+    using _ = withWarmProcess(place)
+    delete place.env['NODE_COMPILE_CACHE']
+    await succeeds(
       place,
-      String.raw`PATH=$PWD/tools:$PATH; env -u PWD a-b=1 c.d= name=n IFS=i latin=$'\344\'\n' ${command} -0 | tr '\0\n' '\n~' | cat -v`,
+      `mkdir tools; cp /usr/bin/env tools/x-gcc; cp -a ${PROGRAMS}/.. plain; rm plain/dist/cli/warm/mesh-client-*
+    cp -a ${PROGRAMS}/.. @ID@; install plain/dist/install/single-file.sh single`,
     )
-    return stdout
-      .split('\n')
-      .filter(
-        (line) =>
-          !/^(?:MESH_(?:BUILD|WARM|PROGRAMS)|PATH|MAKEFLAGS|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
-            line,
-          ),
+    const seenBy = async (command: string) => {
+      const { stdout } = await succeeds(
+        place,
+        String.raw`PATH=$PWD/tools:$PATH; env -u PWD a-b=1 c.d= name=n IFS=i latin=$'\344\'\n' ${command} -0 | tr '\0\n' '\n~' | cat -v`,
       )
-      .toSorted()
-  }
-  const expected = await seenBy('x-gcc')
-  assert(expected.includes("latin=M-d'~"))
-  for (const prefix of [
-    'mesh with --',
-    'mesh cc',
-    'MESH_WARM=0 mesh with --',
-    'plain/bin/mesh with --',
-    'MESH_PROGRAMS=$PWD ./single with --',
-  ])
-    assert.deepEqual(await seenBy(`${prefix} x-gcc`), expected, prefix)
-  const { stdout } = await succeeds(place, 'ulimit -Sn 777; mesh with -- sh -c "ulimit -Sn"')
-  assert.equal(stdout, '777\n')
-})
+      return stdout
+        .split('\n')
+        .filter(
+          (line) =>
+            !/^(?:MESH_(?:BUILD|WARM|PROGRAMS)|PATH|MAKEFLAGS|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
+              line,
+            ),
+        )
+        .toSorted()
+    }
+    const expected = await seenBy('x-gcc')
+    assert(expected.includes("latin=M-d'~"))
+    for (const prefix of [
+      'mesh with --',
+      'mesh cc',
+      'MESH_WARM=0 mesh with --',
+      'plain/bin/mesh with --',
+      'MESH_PROGRAMS=$PWD ./single with --',
+    ])
+      assert.deepEqual(await seenBy(`${prefix} x-gcc`), expected, prefix)
+    const { stdout } = await succeeds(place, 'ulimit -Sn 777; mesh with -- sh -c "ulimit -Sn"')
+    assert.equal(stdout, '777\n')
+  },
+)
 
 test(
-  "with: cargo keeps its variables and its configuration's job count",
+  "with: cargo keeps its variables and its configuration's job count @tools",
   needs('a newer Rust'),
   async () => {
     using place = new Workplace(LOCAL)
@@ -137,7 +141,7 @@ test(
 )
 
 test(
-  'with: cargo goes on if the resident process dies after the metadata of a crate',
+  'with: cargo goes on if the resident process dies after the metadata of a crate @tools',
   needs('a newer Rust'),
   async () => {
     using place = new Workplace({
@@ -195,20 +199,24 @@ test('with: a compiler may be a script around gcc', needs(), async () => {
 const COUNTING =
   '#!/bin/sh\nmkdir -p now; touch now/$$; sleep 0.3; ls now | wc -l >>counts; rm now/$$\n'
 
-test('with: links, and builds that bypass mesh, stay within the local CPUs', needs(), async () => {
-  await using daemon = await FakeDaemon.start()
-  using place = new Workplace({ MESH_SOCKET: daemon.socket })
-  using _ = withWarmProcess(place)
-  place.write('tools/x-gcc', COUNTING, 0o755)
-  place.write('Makefile', `all: $(addprefix t,$(shell seq ${CPUS + 3}))\nt%:\n\t$(CC) a.o\n`)
-  for (const options of ['-j CC=x-gcc', 'CC=tools/x-gcc']) {
-    const { stdout } = await succeeds(
-      place,
-      `PATH=$PWD/tools:$PATH mesh make -s ${options} && sort -n counts | tail -1`,
-    )
-    assert(Number(stdout) >= 1 && Number(stdout) <= CPUS, `${options}: ${stdout}`)
-  }
-})
+test(
+  'with: links, and builds that bypass mesh, stay within the local CPUs @slow',
+  needs(),
+  async () => {
+    await using daemon = await FakeDaemon.start()
+    using place = new Workplace({ MESH_SOCKET: daemon.socket })
+    using _ = withWarmProcess(place)
+    place.write('tools/x-gcc', COUNTING, 0o755)
+    place.write('Makefile', `all: $(addprefix t,$(shell seq ${CPUS + 3}))\nt%:\n\t$(CC) a.o\n`)
+    for (const options of ['-j CC=x-gcc', 'CC=tools/x-gcc']) {
+      const { stdout } = await succeeds(
+        place,
+        `PATH=$PWD/tools:$PATH mesh make -s ${options} && sort -n counts | tail -1`,
+      )
+      assert(Number(stdout) >= 1 && Number(stdout) <= CPUS, `${options}: ${stdout}`)
+    }
+  },
+)
 
 test('cc: while memory is short, one local job runs at a time', async () => {
   const localLimiter = new LocalCompileLimiter({ total: 4, freeBytes: () => 0 })
@@ -241,27 +249,31 @@ async function keepsCache(place: Workplace, ...commands: readonly string[]): Pro
   }
 }
 
-test('with: a cmake build directory works with and without mesh', needs('cmake'), async () => {
-  using place = new Workplace(LOCAL)
-  using _ = withWarmProcess(place)
-  writePreset(place)
-  const { stderr } = await succeeds(place, 'cmake --preset dev && mesh make -C out/dev')
-  assert.match(stderr, /out\/dev was configured without mesh/)
-  await keepsCache(
-    place,
-    'mesh with -- cmake --preset dev',
-    'cmake --preset dev',
-    'mesh with -- sh -c "cmake --preset dev"',
-    'touch CMakeLists.txt a.c; mesh make -C out/dev',
-    'touch CMakeLists.txt; echo >>a.c; mesh with -- sh -c "make -C out/dev"',
-  )
-  assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 1 })
-  await keepsCache(place, 'rm -r .cache; touch a.c; make -C out/dev && out/dev/p')
-  await succeeds(place, 'grep -F "\\"$(command -v gcc) " out/dev/compile_commands.json')
-})
+test(
+  'with: a cmake build directory works with and without mesh @tools',
+  needs('cmake'),
+  async () => {
+    using place = new Workplace(LOCAL)
+    using _ = withWarmProcess(place)
+    writePreset(place)
+    const { stderr } = await succeeds(place, 'cmake --preset dev && mesh make -C out/dev')
+    assert.match(stderr, /out\/dev was configured without mesh/)
+    await keepsCache(
+      place,
+      'mesh with -- cmake --preset dev',
+      'cmake --preset dev',
+      'mesh with -- sh -c "cmake --preset dev"',
+      'touch CMakeLists.txt a.c; mesh make -C out/dev',
+      'touch CMakeLists.txt; echo >>a.c; mesh with -- sh -c "make -C out/dev"',
+    )
+    assert.deepEqual(outcomesOf(await lastBuild(place)), { local: 1 })
+    await keepsCache(place, 'rm -r .cache; touch a.c; make -C out/dev && out/dev/p')
+    await succeeds(place, 'grep -F "\\"$(command -v gcc) " out/dev/compile_commands.json')
+  },
+)
 
 test(
-  'with: a busy command without compiles gets a warning, unless it is cmake configuring',
+  'with: a busy command without compiles gets a warning, unless it is cmake configuring @tools',
   needs('cmake'),
   async () => {
     using place = new Workplace(LOCAL)
@@ -278,7 +290,7 @@ test(
 )
 
 test(
-  'with: a cmake build directory of the last release keeps its settings',
+  'with: a cmake build directory of the last release keeps its settings @tools',
   needs('cmake'),
   async () => {
     using place = new Workplace(LOCAL)

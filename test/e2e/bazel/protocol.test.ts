@@ -1,4 +1,4 @@
-/** Each field of the Remote Execution API is honoured or refused by name. */
+/** Each field of the Remote Execution API is honoured or refused by name. @core */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { test, type TestContext } from 'node:test'

@@ -1,4 +1,4 @@
-/** Tests the shipped alert rules with promtool: each fires on its condition, and not earlier. */
+/** Tests the shipped alert rules with promtool: each fires on its condition, and not earlier. @tools */
 import assert from 'node:assert/strict'
 import { spawnSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'

@@ -206,7 +206,7 @@ test('public-server: the same port serves plain HTTP to loopback, and health che
   assert.equal((await ask(port, '/', { headers: { origin: 'http://127.0.0.1' } })).status, 403)
 })
 
-test('public-server: remote plain HTTP is rejected with a hint, unless the port is configured as open', async (t) => {
+test('public-server: remote plain HTTP is rejected with a hint, unless the port is configured as open @tools', async (t) => {
   const outer = Object.values(networkInterfaces())
     .flatMap((list) => list ?? [])
     .find(({ internal, family }) => !internal && family === 'IPv4')?.address

@@ -1,4 +1,4 @@
-/** Logins and bearer tokens over more time than one certificate lasts. */
+/** Logins and bearer tokens over more time than one certificate lasts. @slow */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'

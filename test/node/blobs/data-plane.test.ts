@@ -51,7 +51,7 @@ class WallClock extends ManualClock {
 }
 
 test(
-  'certificate: OpenSSL parses the fields, with dates before and after 2050',
+  'certificate: OpenSSL parses the fields, with dates before and after 2050 @tools',
   { skip: lacks('openssl') },
   () => {
     const keys = generateKeyPairSync('ec', { namedCurve: 'P-256' })

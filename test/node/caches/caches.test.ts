@@ -8,7 +8,7 @@ import { startNode } from '../nodes-here.ts'
 
 const MIB = 1024 ** 2
 
-test('caches: eviction frees disk space at once, and a store that is too small is reported', async (t) => {
+test('caches: eviction frees disk space at once, and a store that is too small is reported @slow', async (t) => {
   const root = { file: (await startNode(t, 'root', { flags: ['--quota', '64M'] })).ready }
   await order(root, 'caches/main', { quotaBytes: 8 * MIB })
   const client = new CacheClient(root.file.http)

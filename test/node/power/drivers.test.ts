@@ -90,7 +90,7 @@ esac
 }
 
 test(
-  "power: the Redfish driver switches a machine and verifies the service's certificate",
+  "power: the Redfish driver switches a machine and verifies the service's certificate @tools",
   { skip: lacks('openssl') },
   async (t) => {
     const { directory, run, said } = beside(t)
@@ -129,7 +129,7 @@ async function passPause(clock: ManualClock): Promise<number> {
 }
 
 test(
-  'power: a request to a busy Redfish service is retried up to five times, honouring Retry-After',
+  'power: a request to a busy Redfish service is retried up to five times, honouring Retry-After @tools',
   { skip: lacks('openssl') },
   async (t) => {
     const clock = new ManualClock(Date.parse('2030-01-01T00:00:00Z'))
@@ -153,7 +153,7 @@ test(
 )
 
 test(
-  'power: Redfish redirects are followed only within the same origin',
+  'power: Redfish redirects are followed only within the same origin @tools',
   { skip: lacks('openssl') },
   async (t) => {
     const { directory } = beside(t)
@@ -176,7 +176,7 @@ test(
 )
 
 test(
-  'power: ipmitool switches a machine without the password on its command line',
+  'power: ipmitool switches a machine without the password on its command line @tools',
   { skip: lacks('ipmi_sim', 'ipmitool') },
   async (t) => {
     const { directory, run } = beside(t)
@@ -200,7 +200,7 @@ test(
 )
 
 test(
-  'power: virsh switches a domain of libvirt',
+  'power: virsh switches a domain of libvirt @tools',
   { skip: lacks('libvirtd', 'virsh') },
   async (t) => {
     const { directory, run } = beside(t)
@@ -219,7 +219,7 @@ test(
 )
 
 test(
-  'power: a fence agent switches a machine, with the parameters that it is given',
+  'power: a fence agent switches a machine, with the parameters that it is given @tools',
   { skip: lacks('fence_ipmilan', 'ipmi_sim', 'ipmitool') },
   async (t) => {
     const { directory, run } = beside(t)

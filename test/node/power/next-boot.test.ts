@@ -68,7 +68,7 @@ test('next-boot: parses the titles and ids of GRUB entries, including submenus',
 })
 
 test(
-  'next-boot: sets the GRUB entry for the next boot',
+  'next-boot: sets the GRUB entry for the next boot @tools',
   { skip: lacks('grub-reboot') },
   async (t) => {
     const { start, chosen } = openMachine(t)

@@ -1,4 +1,4 @@
-/** Packaged programs must start regardless of the state of their compile cache. */
+/** Packaged programs must start regardless of the state of their compile cache. @slow */
 import assert from 'node:assert/strict'
 import { execFileSync, spawnSync } from 'node:child_process'
 import { globSync, mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'

@@ -143,7 +143,7 @@ while True:
 `
 
 test(
-  'sd-notify: the real systemd-notify delivers the notification',
+  'sd-notify: the real systemd-notify delivers the notification @tools',
   { skip: lacks('systemd-notify', 'python3') },
   async () => {
     const directory = await mkdtemp(join(tmpdir(), 'mesh-notify-'))

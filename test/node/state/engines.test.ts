@@ -50,6 +50,7 @@ suite('durable state: the Level and etcd storage engines', () => {
   }
 
   for (const [engine, openEngine] of Object.entries(engines)) {
+    const tag = engine === 'etcd' ? ' @tools' : ''
     const options = { skip: engine === 'etcd' && NO_ETCD, timeout: 120_000 }
     const open = async (name: string) => {
       const opened = new AsyncDisposableStack()
@@ -67,7 +68,7 @@ suite('durable state: the Level and etcd storage engines', () => {
     }
 
     test(
-      `${engine}: the journal preserves order, even for batches above etcd's limits`,
+      `${engine}: the journal preserves order, even for batches above etcd's limits${tag}`,
       options,
       async () => {
         const args = Array.from({ length: 30 }, () => randomBytes(50_000).toString('hex'))
@@ -88,25 +89,29 @@ suite('durable state: the Level and etcd storage engines', () => {
       },
     )
 
-    test(`${engine}: compaction keeps live records and concurrent appends`, options, async () => {
-      {
-        await using first = await open('compaction')
-        const { journal } = first
-        await journal.append(Array.from({ length: 3_000 }, (_, at) => epoch(at + 1)))
-        const compacting = journal.compact(
-          (fact) => fact.type === 'epoch' && fact.epoch % 1_000 === 0,
-          [epoch(7)],
-        )
-        for (const number of [8, 9]) await journal.append([epoch(number)])
-        await compacting
-        await journal.append([epoch(10)])
-      }
-      await using second = await open('compaction')
-      assert.deepEqual(second.replayed, [1_000, 2_000, 3_000, 7, 8, 9, 10].map(epoch))
-    })
+    test(
+      `${engine}: compaction keeps live records and concurrent appends${tag}`,
+      options,
+      async () => {
+        {
+          await using first = await open('compaction')
+          const { journal } = first
+          await journal.append(Array.from({ length: 3_000 }, (_, at) => epoch(at + 1)))
+          const compacting = journal.compact(
+            (fact) => fact.type === 'epoch' && fact.epoch % 1_000 === 0,
+            [epoch(7)],
+          )
+          for (const number of [8, 9]) await journal.append([epoch(number)])
+          await compacting
+          await journal.append([epoch(10)])
+        }
+        await using second = await open('compaction')
+        assert.deepEqual(second.replayed, [1_000, 2_000, 3_000, 7, 8, 9, 10].map(epoch))
+      },
+    )
 
     test(
-      `${engine}: the last of concurrent writes to a table or document wins`,
+      `${engine}: the last of concurrent writes to a table or document wins${tag}`,
       options,
       async () => {
         {
@@ -140,7 +145,7 @@ suite('durable state: the Level and etcd storage engines', () => {
       },
     )
 
-    test(`${engine}: a snapshot is unaffected by later writes`, options, async () => {
+    test(`${engine}: a snapshot is unaffected by later writes${tag}`, options, async () => {
       await using root = await open('snapshot')
       await root.journal.append([epoch(1), epoch(2)])
       await root.members.write(new Map([['a', bytes('1')]]))
@@ -160,24 +165,28 @@ suite('durable state: the Level and etcd storage engines', () => {
   const stored = async (prefix: string): Promise<string> =>
     (await etcd.control('get', '--prefix', prefix)).stdout
 
-  test("etcd: stores only the live state, encrypted with the root's key", options, async () => {
-    await using root = await electOn(etcd.urls, '/size')
-    const journal = await root.state.openJournal()
-    for (let round = 1; round <= 50; round++) await journal.append([epoch(round)])
-    await journal.compact(() => false, [epoch(50)])
-    assert.equal((await stored('/size/journal/')).match(/\/size\/journal\//g)?.length, 2)
-    await root.state.documents('secrets').write(() => bytes('a password'))
-    assert.doesNotMatch(await stored('/size/'), /password|secrets/)
-    using client = new EtcdClient(systemClock(), etcd.urls, {})
-    const stranger = new EtcdKeyspace(
-      { client, random: systemRandom() },
-      { prefix: '/size', seed: randomBytes(32) },
-    )
-    await assert.rejects(snapshotOf(stranger), { code: 'MESH0112' })
-  })
+  test(
+    "etcd: stores only the live state, encrypted with the root's key @tools",
+    options,
+    async () => {
+      await using root = await electOn(etcd.urls, '/size')
+      const journal = await root.state.openJournal()
+      for (let round = 1; round <= 50; round++) await journal.append([epoch(round)])
+      await journal.compact(() => false, [epoch(50)])
+      assert.equal((await stored('/size/journal/')).match(/\/size\/journal\//g)?.length, 2)
+      await root.state.documents('secrets').write(() => bytes('a password'))
+      assert.doesNotMatch(await stored('/size/'), /password|secrets/)
+      using client = new EtcdClient(systemClock(), etcd.urls, {})
+      const stranger = new EtcdKeyspace(
+        { client, random: systemRandom() },
+        { prefix: '/size', seed: randomBytes(32) },
+      )
+      await assert.rejects(snapshotOf(stranger), { code: 'MESH0112' })
+    },
+  )
 
   test(
-    'etcd: a former leader cannot write, and its unfinished batch is ignored',
+    'etcd: a former leader cannot write, and its unfinished batch is ignored @tools',
     options,
     async () => {
       await using former = await electOn(etcd.urls, '/fence')
@@ -201,7 +210,7 @@ suite('durable state: the Level and etcd storage engines', () => {
   )
 
   test(
-    'etcd: a root that has handed over leadership is listed as restarting even after its etcd lease ends',
+    'etcd: a root that has handed over leadership is listed as restarting even after its etcd lease ends @tools',
     options,
     async () => {
       {
@@ -214,7 +223,7 @@ suite('durable state: the Level and etcd storage engines', () => {
   )
 
   test(
-    'etcd: a former leader cannot transfer leadership, and the current leader stays in place',
+    'etcd: a former leader cannot transfer leadership, and the current leader stays in place @tools',
     options,
     async () => {
       await using former = await electOn(etcd.urls, '/deposed')
@@ -228,7 +237,7 @@ suite('durable state: the Level and etcd storage engines', () => {
   )
 
   test(
-    'etcd: a leader keeps its term while its main thread is busy for longer than its lease',
+    'etcd: a leader keeps its term while its main thread is busy for longer than its lease @tools',
     options,
     async () => {
       await using root = await electOn(etcd.urls, '/busy', 'root', 5)
@@ -238,7 +247,7 @@ suite('durable state: the Level and etcd storage engines', () => {
   )
 
   test(
-    'etcd: without a quorum a change is reported as not stored, and is stored once afterwards',
+    'etcd: without a quorum a change is reported as not stored, and is stored once afterwards @tools',
     options,
     async () => {
       await using root = await electOn(etcd.urls, '/quorum')

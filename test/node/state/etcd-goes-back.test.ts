@@ -1,4 +1,4 @@
-/** etcd is restored from a snapshot, emptied or copied. Each confirmed write is kept, or no root leads. */
+/** etcd is restored from a snapshot, emptied or copied. Each confirmed write is kept, or no root leads. @tools */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { join } from 'node:path'

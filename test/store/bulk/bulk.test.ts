@@ -68,7 +68,7 @@ for (const [title, bulk] of [
     assert(origin.sentBytes() > 8 * MIB)
   })
 
-test('bulk: nodes serve the verified ranges of partial blobs to each other', async () => {
+test('bulk: nodes serve the verified ranges of partial blobs to each other @slow', async () => {
   await using mesh = new SwarmMesh()
   const origin = await mesh.add('origin', { bulk: 'reachable' })
   await origin.store.put(WHOLE)
@@ -101,7 +101,7 @@ test('bulk: a peer that sends a corrupt chunk is banned, and the blob is fetched
   assert(!reader.health.isBanned(mirror, clock.nowMs()))
 })
 
-test('bulk: a download continues when its thread dies', async () => {
+test('bulk: a download continues when its thread dies @slow', async () => {
   await using mesh = new SwarmMesh()
   const origin = await mesh.add('origin', { bulk: 'reachable' })
   const reader = await mesh.add('reader', { bulk: 'reachable' })
@@ -113,7 +113,7 @@ test('bulk: a download continues when its thread dies', async () => {
   await fetchFrom(reader, origin)
 })
 
-test('bulk: requests to an unresponsive peer fail long before the idle timeout', async () => {
+test('bulk: requests to an unresponsive peer fail long before the idle timeout @slow', async () => {
   using directory = temporaryDirectory()
   const clock = systemClock()
   const tls = await openTlsIdentity(

@@ -320,7 +320,7 @@ test("chunk-index: a blob's chunk list is served over HTTP at DIGEST.chunks", as
 })
 
 test(
-  'chunk-index: on a full disk, lists are still computed but not saved',
+  'chunk-index: on a full disk, lists are still computed but not saved @root',
   { timeout: 60_000 },
   async (context) => {
     using directory = temporaryDirectory()

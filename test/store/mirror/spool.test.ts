@@ -63,7 +63,7 @@ test('spool: the last byte is withheld until the file is verified, and a failed 
   assert.equal(openFiles(directory.path), 0)
 })
 
-test('spool: appending to a full disk fails with ENOSPC, and the file is closed', async (context) => {
+test('spool: appending to a full disk fails with ENOSPC, and the file is closed @root', async (context) => {
   using directory = temporaryDirectory()
   const mounted = spawnSync('mount', ['-t', 'tmpfs', '-o', 'size=1m', 'none', directory.path])
   if (mounted.status !== 0) return context.skip('no small file system can be mounted here')

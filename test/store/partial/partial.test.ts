@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import {
+  chmodSync,
   closeSync,
   existsSync,
   mkdirSync,
@@ -387,7 +388,7 @@ setInterval(() => {}, 1000)
 `
 
 test(
-  'partial-blobs: a process killed while writing loses only its most recent chunks',
+  'partial-blobs: a process killed while writing loses only its most recent chunks @slow',
   { timeout: 120_000 },
   async () => {
     using directory = temporaryDirectory()
@@ -454,7 +455,7 @@ test(
   },
 )
 
-test('partial-blobs: a write to a full disk fails, keeps existing chunks, and can be retried', async (context) => {
+test('partial-blobs: a write to a full disk fails, keeps existing chunks, and can be retried @root', async (context) => {
   using directory = temporaryDirectory()
   const options = ['-t', 'tmpfs', '-o', 'size=22m,mode=755', 'none', directory.path]
   if (spawnSync('mount', options).status !== 0) {
@@ -562,7 +563,8 @@ test('partial-blobs: no chunks are copied from a corrupt or deleted local blob',
   await lab.index.listOf(digest)
   const path = await lab.store.pathOf(digest, false)
   assert(path !== undefined)
-  writeFileSync(path, bytesOf(old.byteLength, 77), { mode: 0o644 })
+  chmodSync(path, 0o644)
+  writeFileSync(path, bytesOf(old.byteLength, 77))
   await using part = await open(lab.blobs, LIST)
   assert.equal(await part.fillFromLocal(), 0)
   await lab.store.delete(digest)

@@ -33,7 +33,7 @@ async function portOf(context: TestContext, server: Server): Promise<number> {
 }
 
 test(
-  'outward: system CA certificates are trusted, directly and through a proxy',
+  'outward: system CA certificates are trusted, directly and through a proxy @tools',
   { skip: lacks('openssl') },
   async (context) => {
     using place = temporaryDirectory()

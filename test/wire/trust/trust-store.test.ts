@@ -203,7 +203,7 @@ test('trust-store: a certificate is valid only for its holder and its mesh', () 
   })
 })
 
-test('trust-store: at the revocation limit, new revocations are dropped but key rotations still apply', () => {
+test('trust-store: at the revocation limit, new revocations are dropped but key rotations still apply @slow', () => {
   const trustStore = new TrustStore(FIRST.peerId)
   // Well-formed ids suffice, because their keys are never used.
   const revoke = (n: number) =>

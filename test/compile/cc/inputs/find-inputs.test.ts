@@ -168,7 +168,7 @@ test('cc inputs: a recently changed file is reread even if its stat data is unch
 
 for (const compiler of ['g++', 'clang'] as const)
   test(
-    `cc inputs: the standard library of ${compiler} needs no preprocessor`,
+    `cc inputs: the standard library of ${compiler} needs no preprocessor @tools`,
     { skip: lacks('g++', compiler) },
     async () => {
       const { top: cwd } = project({ 'a.cc': '#include <bits/stdc++.h>\n#include <unistd.h>\n' })

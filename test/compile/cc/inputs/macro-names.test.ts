@@ -54,7 +54,7 @@ test('cc macro names: each definition of a macro gives a name, and so does its a
 
 for (const compiler of ['gcc', 'clang'] as const)
   test(
-    `cc macro names: the scan finds the name that ${compiler} looks for`,
+    `cc macro names: the scan finds the name that ${compiler} looks for${compiler === 'gcc' ? '' : ' @tools'}`,
     { skip: lacks(compiler) },
     () => {
       for (const line of LINES)

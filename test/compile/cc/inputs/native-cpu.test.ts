@@ -1,4 +1,4 @@
-/** The replacement for `-march=native` gives this machine's object when the compiler's driver runs on another CPU. */
+/** The replacement for `-march=native` gives this machine's object when the compiler's driver runs on another CPU. @tools */
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'

@@ -367,7 +367,7 @@ test('web-listener: too many login attempts get 429 with Retry-After', async (t)
   assert.equal((await guess()).status, 403)
 })
 
-test('web-listener: remote plain HTTP is rejected with a hint to use https', async (t) => {
+test('web-listener: remote plain HTTP is rejected with a hint to use https @slow', async (t) => {
   const outer = Object.values(networkInterfaces())
     .flatMap((list) => list ?? [])
     .find(({ internal, family }) => !internal && family === 'IPv4')?.address

@@ -72,7 +72,7 @@ test('boot: iPXE is detected by its user class, and other or truncated packets a
 })
 
 test(
-  'boot: TFTP serves the loader at any block size, and no other file',
+  'boot: TFTP serves the loader at any block size, and no other file @tools',
   { skip: lacks('/bin/busybox') },
   async (t) => {
     const directory = mkdtempSync(join(tmpdir(), 'mesh-tftp-'))
@@ -99,23 +99,29 @@ test(
   },
 )
 
-test('boot: cpio unpacks the generated archive', { skip: lacks('/bin/busybox') }, async (t) => {
-  const directory = mkdtempSync(join(tmpdir(), 'mesh-cpio-'))
-  t.after(() => rmSync(directory, { recursive: true }))
-  const parts: Uint8Array[] = []
-  const entries = [
-    { path: 'a', mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] },
-    fileEntry('a/program', Buffer.from('#!/bin/sh\n'), CPIO_FILE_MODES.program),
-    fileEntry('a/odd', Buffer.from('12345')),
-    fileEntry('link', Buffer.from('a/odd'), CPIO_FILE_MODES.link),
-  ]
-  for await (const part of cpioOf(entries)) parts.push(part)
-  writeFileSync(join(directory, 'archive'), Buffer.concat(parts))
-  execFileSync('sh', ['-c', 'busybox cpio -id < archive 2>/dev/null'], { cwd: directory })
-  assert.equal(readFileSync(join(directory, 'link'), 'utf8'), '12345')
-  const modes = execFileSync('stat', ['-c', '%a %n', 'a', 'a/program', 'a/odd'], { cwd: directory })
-  assert.equal(modes.toString(), '755 a\n755 a/program\n644 a/odd\n')
-})
+test(
+  'boot: cpio unpacks the generated archive @tools',
+  { skip: lacks('/bin/busybox') },
+  async (t) => {
+    const directory = mkdtempSync(join(tmpdir(), 'mesh-cpio-'))
+    t.after(() => rmSync(directory, { recursive: true }))
+    const parts: Uint8Array[] = []
+    const entries = [
+      { path: 'a', mode: CPIO_FILE_MODES.directory, sizeBytes: 0, content: [] },
+      fileEntry('a/program', Buffer.from('#!/bin/sh\n'), CPIO_FILE_MODES.program),
+      fileEntry('a/odd', Buffer.from('12345')),
+      fileEntry('link', Buffer.from('a/odd'), CPIO_FILE_MODES.link),
+    ]
+    for await (const part of cpioOf(entries)) parts.push(part)
+    writeFileSync(join(directory, 'archive'), Buffer.concat(parts))
+    execFileSync('sh', ['-c', 'busybox cpio -id < archive 2>/dev/null'], { cwd: directory })
+    assert.equal(readFileSync(join(directory, 'link'), 'utf8'), '12345')
+    const modes = execFileSync('stat', ['-c', '%a %n', 'a', 'a/program', 'a/odd'], {
+      cwd: directory,
+    })
+    assert.equal(modes.toString(), '755 a\n755 a/program\n644 a/odd\n')
+  },
+)
 
 test('boot: a TFTP client that disappears ends its own transfer, and the next one is served', async () => {
   const [clock, port, file] = [new ManualClock(), await freePort(), randomBytes(2_000)]

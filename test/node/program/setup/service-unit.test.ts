@@ -39,7 +39,7 @@ test('service-unit: special characters in paths are escaped', () => {
 })
 
 test(
-  'service-unit: systemd-analyze finds nothing wrong',
+  'service-unit: systemd-analyze finds nothing wrong @tools',
   { skip: lacks('systemd-analyze') },
   () => {
     const directory = mkdtempSync(join(tmpdir(), 'mesh unit-'))

@@ -68,7 +68,8 @@ test('config-target: fails for the root user if another file would take preceden
   using home = new Home()
   const find = () =>
     findConfigTarget({ words: [], flags: new Map() }, {}, { ...home.io, isRoot: true })
-  assert.equal((await find()).path, '/etc/mesh/mesh.toml')
+  if (process.geteuid?.() === 0) assert.equal((await find()).path, '/etc/mesh/mesh.toml')
+  else await assert.rejects(find(), { code: 'MESH0104', where: '/etc/mesh/mesh.toml' })
   mkdirSync(home.path('.config/mesh'), { recursive: true })
   writeFileSync(home.path('.config/mesh/mesh.toml'), '')
   await assert.rejects(find(), { code: 'MESH0604', message: /reads .*\.config\/mesh\/mesh\.toml/ })
