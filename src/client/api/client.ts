@@ -6,7 +6,6 @@
  */
 import { request as httpRequest, type IncomingMessage } from 'node:http'
 import { Readable } from 'node:stream'
-import { pipeline } from 'node:stream/promises'
 import type { z } from 'zod'
 import { backoffMs } from '../../base/backoff.ts'
 import { idleDeadline, sleep } from '../../base/clock.ts'
@@ -19,6 +18,7 @@ import { selectDaemonTransport } from '../remote/find-route.ts'
 import { UnknownDaemonError } from '../invocation/report-error.ts'
 import type { OutgoingCall, DaemonTransport } from '../remote/route.ts'
 import { openHttpChannel } from '../../io/net/http-channel.ts'
+import { sendRequestBody } from '../../io/net/request-body.ts'
 import type { ChannelOptions } from '../../io/net/stream-channel.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 
@@ -311,7 +311,7 @@ export class Client implements Disposable {
     request.on('error', (error) => reject(signal.aborted ? signal.reason : error))
     if (typeof body === 'function' || (body?.byteLength ?? 0) > PIECE_BYTES) {
       // An early error response takes precedence over the broken pipe that follows it.
-      pipeline(Readable.from(told(piecesOf(body), onSent, length)), request).catch(
+      sendRequestBody(request, Readable.from(told(piecesOf(body), onSent, length))).catch(
         (error: unknown) => {
           if (!hasCode(error, ...LOST, 'ERR_STREAM_PREMATURE_CLOSE')) reject(error)
         },

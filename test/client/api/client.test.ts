@@ -6,8 +6,9 @@ import { Agent, createServer, type IncomingMessage, type RequestListener } from 
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import type { MeshError } from '../../../src/base/errors.ts'
 import { Client } from '../../../src/client/api/client.ts'
-import { UnixSocketTransport } from '../../../src/client/remote/route.ts'
+import { SOCKETS_MAX, UnixSocketTransport } from '../../../src/client/remote/route.ts'
 import { submitGraph } from '../../../src/client/submit/submission.ts'
 import { Upload } from '../../../src/client/upload/upload.ts'
 import { uploadBlob } from '../../../src/client/upload/upload-blob.ts'
@@ -23,8 +24,9 @@ async function clientOf(
   const place = temporaryDirectory()
   const socketPath = join(place.path, 'socket')
   const server = createServer((...asked) => void listener(...asked)).listen(socketPath)
+  server.keepAliveTimeout = 0
   await once(server, 'listening')
-  const agent = new Agent({ keepAlive: true })
+  const agent = new Agent({ keepAlive: true, maxSockets: SOCKETS_MAX })
   const clock = new StepClock()
   const route = {
     isHere: true,
@@ -136,6 +138,51 @@ test('client: an interrupted upload resumes where it stopped', async (t) => {
   assert.equal(sha256(Buffer.concat(arrived)), REF.digest)
   assert.equal(ranges.length, 4)
   assert.match(ranges[3] ?? '', /^bytes 1\d{6}-11999999\/12000000$/)
+})
+
+for (const [title, status, answer, outcome] of [
+  ['has the blob', 200, { stored: 1 }, undefined],
+  [
+    'refuses it',
+    507,
+    { title: '', status: 507, code: 'MESH0503', detail: '', hints: [] },
+    'MESH0503',
+  ],
+] as const)
+  test(
+    `client: an upload frees its connection and its file if the daemon ${title} and answers early`,
+    { timeout: 20_000 },
+    async (t) => {
+      const { client } = await clientOf(t, ({ headers }, response) =>
+        headers['content-range']?.includes('*') === true
+          ? response.end('{"stored":0,"received":0}')
+          : response.writeHead(status).end(JSON.stringify(answer)),
+      )
+      const closings: Promise<void>[] = []
+      async function* openFile(): AsyncGenerator<Uint8Array> {
+        const { promise, resolve } = Promise.withResolvers<void>()
+        closings.push(promise)
+        using _ = { [Symbol.dispose]: resolve }
+        yield* open()
+      }
+      for (let count = 0; count <= SOCKETS_MAX; count++)
+        assert.equal(
+          await uploadBlob(client, REF, openFile).catch(({ code }: MeshError) => code),
+          outcome,
+        )
+      assert.equal((await Promise.all(closings)).length, SOCKETS_MAX + 1)
+    },
+  )
+
+test('client: complete uploads share one connection', async (t) => {
+  const sockets = new Set<unknown>()
+  const { client } = await clientOf(t, async (request, response) => {
+    sockets.add(request.socket)
+    await bytesOf(request)
+    response.end('{"stored":1,"received":0}')
+  })
+  for (let count = 0; count < 2; count++) await uploadBlob(client, REF, open)
+  assert.equal(sockets.size, 1)
 })
 
 test('client: an older daemon without resumable uploads gets the whole blob', async (t) => {

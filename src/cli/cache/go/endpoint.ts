@@ -1,10 +1,10 @@
 /** HTTP requests to one named cache: at a URL with ordinary certificate checks, or at the socket of this machine's node. */
 import { Agent, request as httpRequest, type IncomingMessage, type RequestOptions } from 'node:http'
 import { Agent as TlsAgent } from 'node:https'
-import { pipeline } from 'node:stream/promises'
 import { createSecureContext, getCACertificates } from 'node:tls'
 import { urlToHttpOptions } from 'node:url'
 import { hasCode } from '../../../base/errors.ts'
+import { sendRequestBody } from '../../../io/net/request-body.ts'
 import { CACHE_PATH } from '../../../wire/caches/caches.ts'
 import type { Arguments } from '../../../client/invocation/command.ts'
 import type { Context } from '../../../client/invocation/context.ts'
@@ -63,7 +63,7 @@ export async function openCacheHttpClient(
         else reject(error)
       })
       if (body === undefined) request.end()
-      else pipeline(body.open(), request).catch((error: Error) => request.destroy(error))
+      else sendRequestBody(request, body.open()).catch((error: Error) => request.destroy(error))
     })
   return { send: (call) => send(call, false), [Symbol.dispose]: () => target.agent.destroy() }
 }
