@@ -3,9 +3,10 @@
  * resumes where it stopped: the store reads one stream, however many requests deliver it.
  */
 import { PassThrough, Readable } from 'node:stream'
-import { sleep, type Clock, type Timer } from '../base/clock.ts'
+import type { Clock, Timer } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { formatDuration } from '../base/units.ts'
+import { ConditionVariable } from '../io/async/condition-variable.ts'
 import { drained } from '../io/async/drained.ts'
 import type { BlobStore } from './blob-store.ts'
 import type { BlobRef } from '../wire/core/digest.ts'
@@ -41,19 +42,21 @@ export class Uploads implements Disposable {
   readonly #store: Pick<BlobStore, 'put'>
   /** Uploads by id, in order of interruption. */
   readonly #uploads = new Map<string, Upload>()
+  readonly #senderLeft: ConditionVariable
 
   constructor({ clock, store }: { readonly clock: Clock; readonly store: Pick<BlobStore, 'put'> }) {
     this.#clock = clock
     this.#store = store
+    this.#senderLeft = new ConditionVariable(clock)
   }
 
-  /** Returns the offset at which to resume; 0 if another client is sending the same blob. */
+  /** Returns the offset at which to resume; 0 if another client keeps sending the same blob, or has finished it. */
   async resumeAt({ digest, size }: BlobRef): Promise<number> {
     const upload = this.#uploads.get(digest)
     if (upload?.ref.size !== size) return 0
-    if (upload.sender !== undefined) {
-      const { receivedBytes, sender } = upload
-      await sleep(this.#clock, QUIET_MS)
+    const { receivedBytes, sender } = upload
+    const hasLeft = (): boolean => upload.sender === undefined
+    if (!(await this.#senderLeft.until(hasLeft, QUIET_MS))) {
       if (upload.receivedBytes !== receivedBytes) return 0
       if (sender instanceof Readable) sender.destroy()
       this.#wait(upload)
@@ -122,6 +125,7 @@ export class Uploads implements Disposable {
       upload.timer?.cancel()
       stream.destroy()
       if (this.#uploads.get(id) === upload) this.#uploads.delete(id)
+      this.#dropSender(upload)
     }
     stored.then(forget, forget)
     // `stored` rejects with the reason why the store stopped reading.
@@ -131,9 +135,9 @@ export class Uploads implements Disposable {
 
   async #pass(body: Body, upload: Upload, startBytes: number): Promise<void> {
     let atBytes = startBytes
-    for await (const piece of body) {
-      if (upload.sender !== body) throw wrongOffset(upload.ref, upload, atBytes)
+    for await (const piece of piecesOf(body)) {
       if (upload.stream.destroyed) return
+      if (upload.sender !== body) throw wrongOffset(upload.ref, upload, atBytes)
       const fresh = piece.subarray(upload.receivedBytes - atBytes)
       atBytes += piece.byteLength
       upload.receivedBytes += fresh.byteLength
@@ -148,9 +152,14 @@ export class Uploads implements Disposable {
     upload.stream.end()
   }
 
+  #dropSender(upload: Upload): void {
+    upload.sender = undefined
+    this.#senderLeft.ring()
+  }
+
   #wait(upload: Upload): void {
     const { id } = upload
-    upload.sender = undefined
+    this.#dropSender(upload)
     if (this.#uploads.get(id) !== upload) return
     this.#uploads.delete(id)
     this.#uploads.set(id, upload)
@@ -165,6 +174,16 @@ export class Uploads implements Disposable {
 
   [Symbol.dispose](): void {
     for (const upload of this.#uploads.values()) drop(upload, 'the node is stopping')
+  }
+}
+
+/** Discards the unread rest of a stream. Destroying an HTTP request would leave its connection open, but never read. */
+async function* piecesOf(body: Body): Body {
+  if (!(body instanceof Readable)) return yield* body
+  try {
+    yield* body.iterator({ destroyOnReturn: false })
+  } finally {
+    body.resume()
   }
 }
 

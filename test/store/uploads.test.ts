@@ -3,6 +3,7 @@ import assert from 'node:assert/strict'
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
+import { finished } from 'node:stream/promises'
 import { test } from 'node:test'
 import { Uploads } from '../../src/store/uploads.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
@@ -63,6 +64,28 @@ test('uploads: a stalled upload can be taken over, but an active upload cannot',
   await ended
   await uploads.receive(REF, Readable.from([BYTES]), 0)
   assert.equal(await store.sizeOf(REF.digest), REF.size)
+})
+
+test(
+  'uploads: a second client waits only until the first one has finished or broken off',
+  { timeout: 20_000 },
+  async () => {
+    await using node = await opened()
+    const { uploads } = node
+    const lost = assert.rejects(uploads.receive(REF, Readable.from(broken(200_000)), 0), /broke/)
+    assert.equal(await uploads.resumeAt(REF), 200_000)
+    await lost
+    const rest = uploads.receive(REF, Readable.from([BYTES.subarray(200_000)]), 200_000)
+    assert.equal(await uploads.resumeAt(REF), 0)
+    await rest
+  },
+)
+
+test('uploads: the body of a blob that is already stored is drained, so its connection stays usable', async () => {
+  await using node = await opened()
+  await node.store.put(BYTES, REF)
+  const body = Readable.from([0, 1, 2].map((at) => BYTES.subarray(at * 1e6, (at + 1) * 1e6)))
+  await Promise.all([node.uploads.receive(REF, body, 0), finished(body)])
 })
 
 test('uploads: an abandoned upload expires', async () => {
