@@ -3,8 +3,8 @@
  *
  * `test/compat` lets both work with the version of the checkout. The keys and the secret in the data are test keys:
  * no machine trusts them. After a release, change `released-commit.ts` and run `node scripts/released.ts` in a checkout
- * with history, etcd and MESH_TEST_S3. The data of earlier releases stays, since it must still open. Delete the program of
- * an earlier release unless a test needs it.
+ * with history, etcd and MESH_TEST_S3. The data of earlier releases stays, since it must still open. Keep the previous
+ * release in `SUPPORTED_RELEASES` of `test/compat/released.ts`, and delete a program only if no test needs it.
  */
 import { spawnSync, type SpawnSyncOptions } from 'node:child_process'
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'

@@ -1,4 +1,4 @@
-/** The released version and this one in one mesh, each as the root, on data that the released version left behind. */
+/** A released version and this one in one mesh, each as the root, on data that the released version left behind. */
 import assert from 'node:assert/strict'
 import { readFileSync, readlinkSync, realpathSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -9,11 +9,11 @@ import { PROGRAMS } from '../support/programs.ts'
 import { checkActions, SMALL_LOGS } from '../gateway/reapi/action-cases.ts'
 import { invocationHeaders, RemoteClient } from '../gateway/reapi/remote-client.ts'
 import {
-  LAST_RELEASE,
   OLDER_RELEASE,
   RELEASE_0_1,
   releasedPrograms,
   releasesWith,
+  SUPPORTED_RELEASES,
   unpackData,
 } from './released.ts'
 
@@ -25,20 +25,25 @@ inputs.in = { path = "in" }
 sealed = false
 `
 
-const released = await releasedPrograms()
 const older = await releasedPrograms(OLDER_RELEASE)
 
-for (const [title, release, rootPrograms, workerPrograms] of [
+for (const [title, release, old] of [
   ...releasesWith('data').map(
-    (of) => [`this version goes on with the data of ${of}`, of, PROGRAMS, PROGRAMS] as const,
+    (of) => [`this version goes on with the data of ${of}`, of, 'client'] as const,
   ),
-  ['a released worker builds for a root of this version', LAST_RELEASE, PROGRAMS, released],
-  ['a worker of this version builds for a released root', LAST_RELEASE, released, PROGRAMS],
-  ['an older worker builds for a root of this version', OLDER_RELEASE, PROGRAMS, older],
-  ['a worker of this version builds for an older root', OLDER_RELEASE, older, PROGRAMS],
-] as const)
+  ...[OLDER_RELEASE, ...SUPPORTED_RELEASES].flatMap(
+    (of) =>
+      [
+        [`a worker of ${of} builds for a root of this version`, of, 'worker'],
+        [`a worker of this version builds for a root of ${of}`, of, 'root'],
+      ] as const,
+  ),
+])
   test(`compat: ${title}`, { timeout: 120_000 }, async (t) => {
     await using mesh = await openMesh(t)
+    const ofRelease = SUPPORTED_RELEASES.includes(release) ? await releasedPrograms(release) : older
+    const rootPrograms = old === 'root' ? ofRelease : PROGRAMS
+    const workerPrograms = old === 'worker' ? ofRelease : PROGRAMS
     const told = unpackData(release, mesh.directory)
     const root = await mesh.start({
       name: 'root',
@@ -53,7 +58,6 @@ for (const [title, release, rootPrograms, workerPrograms] of [
       args: ['--isolation', 'host', '--feature', 'gate'],
       programs: workerPrograms,
     })
-    const ofRelease = release === LAST_RELEASE ? released : older
     const oldHome = realpathSync(dirname(ofRelease))
     for (const [{ pid }, programs] of [
       [root, rootPrograms],
@@ -65,7 +69,7 @@ for (const [title, release, rootPrograms, workerPrograms] of [
     const desk = mesh.desk(root)
     /** Use the released client if both nodes run this version, and the current client otherwise. */
     const client = (daemon: Daemon, ...args: readonly string[]): Promise<Finished> =>
-      rootPrograms === PROGRAMS && workerPrograms === PROGRAMS
+      old === 'client'
         ? run(join(ofRelease, 'mesh'), args, {
             env: { MESH_SOCKET: daemon.file.socket },
             cwd: desk.directory,
@@ -102,7 +106,7 @@ for (const [title, release, rootPrograms, workerPrograms] of [
     assert.partialDeepStrictEqual(await ask(root, 'status'), { v: 1, name: 'root', problems: [] })
   })
 
-for (const release of [OLDER_RELEASE, RELEASE_0_1, LAST_RELEASE])
+for (const release of [OLDER_RELEASE, RELEASE_0_1, ...SUPPORTED_RELEASES])
   test(
     `compat: a worker of ${release} runs the actions of this version`,
     { timeout: 120_000 },

@@ -1,18 +1,18 @@
-/** `mesh cc` of this version with a released worker, which has no tracer of its own. */
+/** `mesh cc` of this version with a worker of 0.2, which has no tracer of its own. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { releasedPrograms } from '../compat/released.ts'
+import { RELEASE_0_2, releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { lastBuild, outcomesOf, succeeds } from './compiles.ts'
 import { openMesh } from './meshes.ts'
 
 test(
-  "cc: a released worker compiles with the client's tracer, and earlier results are no hits",
+  "cc: a worker of 0.2 compiles with the client's tracer, and earlier results are no hits",
   { skip: lacks('bash', 'gcc'), timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
-    const programs = await releasedPrograms()
+    const programs = await releasedPrograms(RELEASE_0_2)
     const desk = mesh.desk(await mesh.start({ name: 'old', role: 'root,store,worker', programs }))
     await desk.untilReady('old')
     desk.write('a.c', 'int a;\n')

@@ -8,7 +8,7 @@ import { test, type TestContext } from 'node:test'
 import { z } from 'zod'
 import { RequestView } from '../../src/wire/api/api.ts'
 import { until } from '../../scripts/cluster.ts'
-import { LAST_RELEASE, OLDER_RELEASE, releasedPrograms } from '../compat/released.ts'
+import { OLDER_RELEASE, releasedPrograms, SUPPORTED_RELEASES } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH, PROGRAMS } from '../support/programs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
@@ -260,12 +260,13 @@ test(
   },
 )
 
-for (const [released, release] of [
-  ['root', OLDER_RELEASE],
-  ['worker', OLDER_RELEASE],
-  ['root', LAST_RELEASE],
-  ['worker', LAST_RELEASE],
-] as const)
+for (const [released, release] of [OLDER_RELEASE, ...SUPPORTED_RELEASES].flatMap(
+  (of) =>
+    [
+      ['root', of],
+      ['worker', of],
+    ] as const,
+))
   test(
     `cc: compiles work with a ${released} of release ${release}`,
     { skip, timeout: 180_000 },

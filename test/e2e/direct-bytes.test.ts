@@ -10,7 +10,7 @@ import { bytesOf, refOf } from '../contract/blob-store.ts'
 import { memberClient, memberOf, ownClient } from '../node/nodes-here.ts'
 import { openJobClient, scriptJob } from './job-client.ts'
 import { openMesh, until, type Daemon } from './meshes.ts'
-import { releasedPrograms } from '../compat/released.ts'
+import { RELEASE_0_2, releasedPrograms } from '../compat/released.ts'
 import { printed } from './roots/several-roots.ts'
 import { NodePort } from '../../src/client/remote/node-port.ts'
 import { WorkerAccess } from '../../src/wire/api/node-access.ts'
@@ -166,13 +166,13 @@ test('direct: the bytes of a build', { timeout: 180_000 }, async (t) => {
 })
 
 test(
-  'direct: a released node gets offered inputs, also between two NATs, and uploads after a false hit',
+  'direct: a node of 0.2 gets offered inputs, also between two NATs, and uploads after a false hit',
   { timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })
     const hidden = { listen: 'none', parents: [root] }
-    const programs = await releasedPrograms()
+    const programs = await releasedPrograms(RELEASE_0_2)
     const [desk, laptop, old] = await Promise.all([
       mesh.start({ name: 'desk', role: 'client', parents: [root] }),
       mesh.start({ name: 'laptop', role: 'client', args: ['--http', 'none'], ...hidden }),

@@ -1,7 +1,7 @@
 /** A node is called safe to remove only if its data has verified copies elsewhere. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { releasedPrograms } from '../compat/released.ts'
+import { RELEASE_0_2, releasedPrograms } from '../compat/released.ts'
 import { startEtcd } from '../support/etcd.ts'
 import { lacks } from '../support/needs.ts'
 import { rotAt } from '../support/rot.ts'
@@ -93,7 +93,7 @@ test('safe to remove: the answers of version 0.2 do not count, and a transfer to
     ...store,
     name: 'old',
     isProcess: true,
-    programs: await releasedPrograms('f966cd3'),
+    programs: await releasedPrograms(RELEASE_0_2),
   }
   const [node, old] = await Promise.all([
     mesh.start({ ...store, name: 'new', isProcess: true }),
