@@ -86,7 +86,15 @@ export class Announcer implements Disposable {
     this.#arm()
   }
 
-  /** Announces roots without the batching delay, and resolves like `known`. */
+  /** Whether the blob is among those to announce. The index nodes may not know it yet. */
+  has(digest: Digest): boolean {
+    return this.#digests.has(digest)
+  }
+
+  /**
+   * Announces roots without the batching delay, and resolves like `known`. The wait is only for meshes with nodes that
+   * lack FEATURE_BLOB_SEARCH; all others find a blob as soon as it is added.
+   */
   publish(roots: readonly BlobRef[]): Promise<void> {
     for (const { digest, size } of roots) this.add(digest, size, 'root')
     return this.known()

@@ -135,6 +135,12 @@ export class BlobLookups implements Disposable {
     }
   }
 
+  /** Makes the next lookup of these blobs ask the index. */
+  forget(digests: readonly Digest[]): void {
+    for (const digest of digests) this.#told.delete(digest)
+    this.appeared(digests)
+  }
+
   /** Caches locations that the index pushed, so that looking them up needs no query. */
   told(places: BlobLocations): void {
     const untilMs = this.#deps.clock.nowMs() + TOLD_MS

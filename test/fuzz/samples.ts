@@ -292,6 +292,7 @@ export const callsWith = (record: PeerRecord, wanted: RequestWire): readonly Nod
     call: encodeObject(NodeRpcCall, { method: 'appeared', digests: [digest] }),
   },
   { method: 'survey', path: '/api/nodes', requirement, depth: 1 },
+  { method: 'search', digests: [digest], depth: 1 },
   { method: 'pull', entries: [entry], from: [record] },
   { method: 'push', entries: [entry], to: record },
   { method: 'check', entries: [entry] },

@@ -53,7 +53,8 @@ export async function startNode(
   const directory = join(temporary.path, 'data')
   await options.prepare?.(directory)
   const { roles = 'root,store', flags = [], clock = systemClock() } = options
-  const argv = ['--data', directory, '--name', name, '--role', roles, ...LOOPBACK, ...flags]
+  const ports = flags.includes('--listen') ? [] : LOOPBACK
+  const argv = ['--data', directory, '--name', name, '--role', roles, ...ports, ...flags]
   const io = {
     cwd: temporary.path,
     hostname: name,

@@ -105,7 +105,8 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/{{node,store}/bucket/*,node/coordinator/blobs/bucket-*}': ['e2e/bucket/*'],
   'src/{node/logs/*,cli/commands/logs.ts}': ['e2e/logs', 'e2e/log-views'],
   'src/{node/blobs,node/coordinator/blobs,gossip}/*': [
-    'e2e/{blobs,data-plane,relay,replicator,durability}',
+    'node/blobs/late-announcements',
+    'e2e/{blobs,data-plane,relay,replicator,durability,late-announcements}',
   ],
   'src/{node/coordinator/pulls,store/registry}/*': ['e2e/registry'],
   'src/node/{departure/*,coordinator/fleet/departures.ts}': ['e2e/safe-to-remove', 'e2e/hand-over'],

@@ -33,7 +33,7 @@ export interface LogArchiverDeps {
   readonly log: Logger
   readonly store: BlobStore
   readonly records?: AttemptRecords
-  /** Tells the blob index about a tree. Resolves when other nodes can find it, or after a short timeout. */
+  /** Tells the blob index about a tree. Resolves when older nodes can find it too, or after a short timeout. */
   readonly announce?: (tree: BlobRef) => Promise<void>
 }
 
@@ -94,7 +94,6 @@ export class LogArchiver {
       const logTail = isWhole ? await readLogTail(attempt.logPath, LOG_TAIL_BYTES) : ''
       const log = await this.#keepLog(attempt)
       this.#note(attempt, { end: outcome.kind, lastLine: line, log, kept })
-      // Clients download the directory as soon as they learn of the failure.
       if (kept !== null) await this.#deps.announce?.(kept)
       if (outcome.kind === 'failed') return { ...outcome, log, logTail }
       return outcome.kind === 'missing' ? outcome : { ...outcome, log }

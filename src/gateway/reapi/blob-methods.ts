@@ -33,14 +33,10 @@ const PIECE_BYTES_MAX = 1024 * 1024
 
 export interface CasBackend {
   readonly store: BlobStore
-  /** Fetches a blob from any node; returns false if none has it. `isDue` bypasses a recently cached miss of the index. Throws MESH0501. */
+  /** Fetches a blob from any node; returns false if none has it. Throws MESH0501. */
   obtain(
     digest: Digest,
-    options: {
-      readonly size: number | undefined
-      readonly isTree: boolean
-      readonly isDue?: boolean
-    },
+    options: { readonly size: number | undefined; readonly isTree: boolean },
     signal: AbortSignal,
   ): Promise<boolean>
   /**

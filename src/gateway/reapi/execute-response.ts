@@ -114,8 +114,7 @@ async function isObtained(deps: Deps, digest: Digest, signal: AbortSignal): Prom
   const untilMs = deps.clock.nowMs() + KEPT_MS
   for (;;) {
     try {
-      if (await deps.obtain(digest, { size: undefined, isTree: true, isDue: true }, signal))
-        return true
+      if (await deps.obtain(digest, { size: undefined, isTree: true }, signal)) return true
     } catch (error) {
       if (!hasCode(error, 'MESH0501')) throw error
     }

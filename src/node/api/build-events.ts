@@ -32,7 +32,7 @@ export interface BuildEventRouteDeps {
   readonly store: BlobStore
   readonly obtain: (
     digest: Digest,
-    options: { size: number; isTree: boolean; within: Digest; isDue: boolean },
+    options: { size: number; isTree: boolean; within: Digest },
     signal: AbortSignal,
   ) => Promise<unknown>
   /** Queries the coordinator as the caller of `request`. */
@@ -128,11 +128,9 @@ async function openEvents(
     })
   void reply.header('cache-control', 'no-store')
   const fetchBlob = ({ digest, size }: BlobRef, isTree = false): Promise<unknown> =>
-    obtain(digest, { size, isTree, within: events.digest, isDue: true }, signal).catch(
-      (error: unknown) => {
-        if (!hasCode(error, 'MESH0501')) throw error
-      },
-    )
+    obtain(digest, { size, isTree, within: events.digest }, signal).catch((error: unknown) => {
+      if (!hasCode(error, 'MESH0501')) throw error
+    })
   const read = async ({ digest }: BlobRef): Promise<Uint8Array> => {
     signal.throwIfAborted()
     const bytes = await store.read(digest, SEGMENT_BYTES_MAX)

@@ -119,8 +119,6 @@ export interface ApiBackend {
       readonly size: number | undefined
       readonly isTree: boolean
       readonly within?: Digest | undefined
-      /** Whether the blob should exist by now, so that a cached lookup miss is ignored. */
-      readonly isDue?: boolean
     },
     signal: AbortSignal,
   ): Promise<unknown>

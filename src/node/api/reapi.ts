@@ -123,7 +123,7 @@ export function openReapi(
   }
   const fetchOutputs = async (refs: readonly BlobRef[]): Promise<boolean> =>
     outputs.fetch(refs, ({ digest, size }) =>
-      backend.obtain(digest, { size, isTree: true, isDue: true }, lifetime),
+      backend.obtain(digest, { size, isTree: true }, lifetime),
     )
   const gather = async (refs: readonly BlobRef[]): Promise<boolean> => {
     const gotSome = endpoint.isEnabled && (await endpoint.gather(refs))
@@ -183,7 +183,6 @@ export function openReapi(
       const isGathered =
         size !== undefined &&
         !isTree &&
-        options.isDue !== true &&
         ((await endpoint.gather([{ digest, size }])) || (await fetchOutputs([{ digest, size }])))
       return isGathered || (await backend.obtain(digest, options, signal)) !== undefined
     },

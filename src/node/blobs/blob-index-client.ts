@@ -3,17 +3,23 @@
  * those of this node. The index is kept by the parent; a node without a parent keeps it itself.
  */
 import type { Logger } from 'pino'
-import type { Clock } from '../../base/clock.ts'
+import { deadline, type Clock } from '../../base/clock.ts'
+import { MeshError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { Announcer } from '../../gossip/announcer.ts'
 import { singleIndexResolver, type IndexNodeResolver } from '../../gossip/directory.ts'
 import { BlobLookups } from '../../gossip/blob-lookups.ts'
+import { SEARCH_MS } from '../../gossip/holder-search.ts'
 import { SourceError, type BlobSource } from '../../store/blob-source.ts'
 import type { BlobAnnouncementAck, BlobAnnouncement } from '../../wire/core/announcement.ts'
-import { EMPTY_DIGEST, type BlobRef } from '../../wire/core/digest.ts'
+import { EMPTY_DIGEST, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Entry } from '../../wire/core/tree.ts'
-import type { BlobLocations, LocateBlobsRequest } from '../../wire/work/work-messages.ts'
+import {
+  LOCATE_ITEMS_MAX,
+  type BlobLocations,
+  type LocateBlobsRequest,
+} from '../../wire/work/work-messages.ts'
 
 /** Access to the index of which node has which blob. Both methods throw if the index is unreachable. */
 export interface HolderIndex {
@@ -41,6 +47,7 @@ interface BlobIndexClientDeps {
 /** Placeholder blob for a query that only lists the store nodes. */
 const NOTHING = { digest: EMPTY_DIGEST, size: 0 }
 const STORES_MS = 10_000
+const SEARCH_ANSWER_MS = SEARCH_MS + 2_000
 const NO_INDEX: IndexNodeResolver = { indexNodes: [], indexNodesOf: () => [] }
 
 export class BlobIndexClient implements Disposable {
@@ -49,12 +56,14 @@ export class BlobIndexClient implements Disposable {
   readonly #blobLookups: BlobLookups
   readonly #index: HolderIndex
   readonly #clock: Clock
+  readonly #log: Logger
   #stores: { readonly all: readonly PeerRecord[]; readonly untilMs: number } | undefined
   #indexResolver = NO_INDEX
 
   constructor({ clock, random, log, index, sourcesOf }: BlobIndexClientDeps) {
     this.#index = index
     this.#clock = clock
+    this.#log = log
     this.announcer = new Announcer({
       clock,
       random,
@@ -106,6 +115,31 @@ export class BlobIndexClient implements Disposable {
     return entries.length > 0
       ? this.#index.locate({ refs: [...refs], entries: [...entries], failed: [...failed] }, signal)
       : this.#blobLookups.locate(refs, { within, signal })
+  }
+
+  /**
+   * Returns the holders of the first LOCATE_ITEMS_MAX blobs, including those whose announcements have not arrived. The
+   * index asks every node, so this is only for a download that would otherwise fail. Throws only if `signal` aborts.
+   */
+  async search(digests: readonly Digest[], signal: AbortSignal): Promise<PeerRecord[]> {
+    // With a blob's real size, the lookup would make this node a member of its swarm.
+    const refs = digests.slice(0, LOCATE_ITEMS_MAX).map((digest) => ({ digest, size: 0 }))
+    const late = (): Error =>
+      new MeshError('MESH0120', `no answer within ${SEARCH_ANSWER_MS / 1000} s`)
+    using limit = deadline(this.#clock, SEARCH_ANSWER_MS, late, signal)
+    try {
+      const { peers, providers } = await this.#index.locate(
+        { refs, entries: [], failed: [], asksStores: true, isSearch: true },
+        limit.signal,
+      )
+      this.#blobLookups.forget(providers.map(([digest]) => digest))
+      const holders = new Set(providers.flatMap(([, indexes]) => indexes))
+      return peers.filter((_, at) => holders.has(at))
+    } catch (error) {
+      signal.throwIfAborted()
+      this.#log.debug({ err: error }, 'the mesh was not searched for blobs')
+      return []
+    }
   }
 
   /** Returns the other store nodes, in the order that the index lists them. */

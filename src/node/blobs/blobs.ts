@@ -19,7 +19,7 @@ import { CompleteTreeCache } from '../../store/fetch/complete-trees.ts'
 import { SourceHealth } from '../../store/fetch/source-health.ts'
 import {
   SOURCE_LACKS_BLOB,
-  blobUnavailableError,
+  BlobUnavailableError,
   SourceQueue,
 } from '../../store/fetch/source-queue.ts'
 import {
@@ -66,6 +66,12 @@ interface SizeQuery {
   /** Collects the responses of sources that report no size, keyed by source name. */
   readonly results?: Map<string, string> | undefined
   readonly signal: AbortSignal
+}
+
+/** Where a download starts to look. */
+interface Route {
+  readonly hints: readonly BlobSource[]
+  readonly relay: StoreRelay
 }
 
 export interface BlobTransfersDeps extends Omit<PeerSourcesDeps, 'wrap'> {
@@ -211,9 +217,8 @@ export class BlobTransfers implements AsyncDisposable {
 
   async #obtain(
     entries: readonly Entry[],
-    options: {
-      readonly hints: readonly BlobSource[]
-      readonly relay: StoreRelay
+    options: Route & {
+      readonly within?: Digest | undefined
       readonly signal: AbortSignal
       readonly meter?: FetchProgressListener | undefined
       readonly copyLocal?: LocalFileCopier | undefined
@@ -221,7 +226,9 @@ export class BlobTransfers implements AsyncDisposable {
   ): Promise<FetchedBytes> {
     const { hints, relay, signal, meter, copyLocal } = options
     try {
-      return await this.#fetchTrees(entries, { hints, relay, signal, meter, copyLocal })
+      return await this.#fetchOrSearch(entries, options, (route) =>
+        this.#fetchTrees(entries, { ...route, signal, meter, copyLocal }),
+      )
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0501') throw error
       signal.throwIfAborted()
@@ -229,6 +236,43 @@ export class BlobTransfers implements AsyncDisposable {
       if (stores.length === 0) throw error
       return await this.#fetchTrees(entries, { hints: stores, signal, meter, copyLocal })
     }
+  }
+
+  /**
+   * Runs `fetch`. If no source delivers, searches the mesh for the entries and for the tree `within`, and runs it once
+   * more if that finds other holders. So no download depends on when its blobs are announced.
+   */
+  async #fetchOrSearch<T>(
+    entries: readonly Entry[],
+    options: Route & { readonly within?: Digest | undefined; readonly signal: AbortSignal },
+    fetch: (route: Route) => Promise<T>,
+  ): Promise<T> {
+    const { hints, relay, within, signal } = options
+    try {
+      return await fetch({ hints, relay })
+    } catch (error) {
+      if (!(error instanceof BlobUnavailableError)) throw error
+      const roots = entries.flatMap((entry) => blobOf(entry)?.digest ?? [])
+      // The blob that failed comes first, because a search has a size limit.
+      const digests = new Set([error.digest, ...(within === undefined ? [] : [within]), ...roots])
+      const found = await this.#searchUntried([...digests], error.results, signal)
+      if (found.length === 0) throw error
+      // A relay copies only once, and the first may have done so without these holders.
+      using secondRelay = this.#openRelay(entries, signal)
+      return await fetch({ hints: [...found, ...hints], relay: secondRelay })
+    }
+  }
+
+  /** Searches the mesh, and returns the sources of the holders that have no result in `tried`. */
+  async #searchUntried(
+    digests: readonly Digest[],
+    tried: ReadonlyMap<string, string>,
+    signal: AbortSignal,
+  ): Promise<BlobSource[]> {
+    return (await this.index.search(digests, signal))
+      .map((holder) => this.sourcesOf([holder]))
+      .filter((sources) => !sources.some(({ name }) => tried.has(name)))
+      .flat()
   }
 
   #openRelay(entries: readonly Entry[], signal: AbortSignal): StoreRelay {
@@ -292,18 +336,14 @@ export class BlobTransfers implements AsyncDisposable {
       size,
       isTree = false,
       within,
-      isDue = false,
     }: {
       readonly size: number | undefined
       readonly isTree?: boolean
       readonly within?: Digest | undefined
-      /** Whether the blob should exist by now, so that a cached lookup miss is ignored. */
-      readonly isDue?: boolean | undefined
     },
     signal: AbortSignal,
   ): Promise<BlobRef | undefined> {
     const { store } = this.#deps
-    if (isDue) this.index.appeared([digest])
     // Check the local copy first, so that a corrupt blob is fetched again like a missing one instead of being sent.
     const [lacking] = await store.missing([{ digest, size: size ?? 0 }])
     const own = lacking === undefined ? await store.sizeOf(digest) : undefined
@@ -314,7 +354,7 @@ export class BlobTransfers implements AsyncDisposable {
     const wrong = new Map<number, BlobSource>()
     const results = new Map<string, string>()
     let last: Promise<BlobRef> | undefined
-    for await (const [told, source] of this.#toldSizes(digest, { results, signal })) {
+    for await (const [told, source] of this.#toldSizesOrSearch(digest, results, signal)) {
       if (wrong.has(told)) continue
       last = this.#obtainSized({ digest, size: told }, { isTree, signal })
       try {
@@ -331,7 +371,8 @@ export class BlobTransfers implements AsyncDisposable {
     const isDoubtful = [...results].some(
       ([name, result]) => result !== SOURCE_LACKS_BLOB && !mirrors.has(name),
     )
-    if (last === undefined && isDoubtful) throw blobUnavailableError(digest, cidOf(digest), results)
+    if (last === undefined && isDoubtful)
+      throw new BlobUnavailableError(digest, cidOf(digest), results)
     return last
   }
 
@@ -364,7 +405,7 @@ export class BlobTransfers implements AsyncDisposable {
     // The index does not list the blobs inside a tree, so try the nodes that have the tree.
     const { sources: hints } = await this.#holdersOf(within, signal)
     using relay = this.#openRelay([entry], signal)
-    await this.#obtain([entry], { hints, relay, signal })
+    await this.#obtain([entry], { hints, relay, within, signal })
     return ref
   }
 
@@ -375,15 +416,15 @@ export class BlobTransfers implements AsyncDisposable {
     signal: AbortSignal,
   ): Promise<void> {
     const refs = parts.map(({ digest, size }) => ({ digest, size }))
-    this.index.appeared(refs.map(({ digest }) => digest))
     const { sources: hints } = await this.#holdersOf(tree?.digest, signal)
-    using relay = this.#openRelay(
+    const entries: Entry[] =
       tree === undefined
         ? refs.map(({ digest, size }) => ({ kind: 'file', digest, size, executable: false }))
-        : [{ kind: 'dir', ...tree }],
-      signal,
+        : [{ kind: 'dir', ...tree }]
+    using relay = this.#openRelay(entries, signal)
+    await this.#fetchOrSearch(entries, { hints, relay, signal }, (route) =>
+      this.fetcher.fetchAll(refs, { ...route, signal }),
     )
-    await this.fetcher.fetchAll(refs, { hints, relay, signal })
   }
 
   /** Whether another node, the bucket or a mirror says that it has the blob. */
@@ -419,6 +460,17 @@ export class BlobTransfers implements AsyncDisposable {
     const lastly = (): Promise<readonly BlobSource[]> => relay.find(near)
     yield* this.#sizesAt([...near, ...this.#outside], digest, { lastly, results, signal })
     if (peers.length > 0) yield* this.#sizesAt(await relay.use(near), digest, { results, signal })
+  }
+
+  /** Like `#toldSizes`, and goes on with the holders that only a search finds. */
+  async *#toldSizesOrSearch(
+    digest: Digest,
+    results: Map<string, string>,
+    signal: AbortSignal,
+  ): AsyncGenerator<ToldSize> {
+    yield* this.#toldSizes(digest, { results, signal })
+    if ((await this.#searchUntried([digest], results, signal)).length > 0)
+      yield* this.#toldSizes(digest, { results, signal })
   }
 
   async *#sizesAt(

@@ -4,6 +4,7 @@ import { preciseNowMs, threadCpuMs, type Clock } from '../../base/clock.ts'
 import type { Random } from '../../base/random.ts'
 import { MeshError } from '../../base/errors.ts'
 import { systemOfKernel } from '../../build/probe/systems.ts'
+import { HolderSearch } from '../../gossip/holder-search.ts'
 import type { FairShareOptions } from '../../scheduler/queue/shares.ts'
 import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
 import { schedulerTotals } from '../../scheduler/explain/views.ts'
@@ -163,6 +164,7 @@ export async function openLocalCoordinator(
 class LocalCoordinator implements Coordinator {
   readonly driver: SchedulerDriver
   readonly descendantRpc: DescendantRpcClient
+  readonly holderSearch: HolderSearch
   readonly pulls: ImagePullServices
   readonly bucket: BucketUploadDispatcher
   readonly shutdownTracker: NodeShutdownTracker
@@ -282,6 +284,14 @@ class LocalCoordinator implements Coordinator {
     this.#storePathIndex = new BuiltStorePathIndex({ objects: deps.objects, driver: this.driver })
     const { registrar } = deps.members.trust
     this.#ephemeral = registrar && new EphemeralMembers({ clock, driver: this.driver, registrar })
+    this.holderSearch = new HolderSearch({
+      clock,
+      log: log.child({ component: 'locator' }),
+      selfId: signer.peerId,
+      isAnnouncedHere: (digest) => blobs.index.announcer.has(digest),
+      children: () => this.#children.searchable,
+      signal: this.#lifetime.signal,
+    })
     this.#locator = new LocalBlobIndex({
       clock,
       random,
@@ -291,6 +301,7 @@ class LocalCoordinator implements Coordinator {
       stores: () => this.driver.scheduler.stores(),
       self,
       callDown: (peerId, call, signal) => this.descendantRpc.move(peerId, call, signal),
+      search: (digests, signal) => this.holderSearch.find({ digests, depth: 0 }, signal),
       tell: (peerId, digests) => void this.descendantRpc.tellAppeared(peerId, digests),
     })
     const holders: RemoteBlobCopierDeps = {

@@ -32,6 +32,7 @@ import {
   FEATURE_BLOB_ANNOUNCEMENTS,
   FEATURE_ACCESS_TOKENS,
   FEATURE_LEASE_RELAYING,
+  BlobHolders,
   BlobLocations,
   SubmitResponse as OwnerAnswer,
   CachedResultsResponse,
@@ -228,6 +229,13 @@ class TreeCoordinator implements Coordinator {
       case 'appeared':
         blobs.index.appeared(call.digests)
         return encodeObject(CallStatus, { ok: true, bytes: 0, message: '' })
+      case 'search': {
+        const found = await this.#local.holderSearch.find(call, signal)
+        // The parent accepts only holders that it knows to be below this node.
+        for (const peerId of new Set(found.holders.flatMap(([, peerIds]) => peerIds)))
+          await this.#uplink.untilKnownAbove(peerId, signal)
+        return encodeObject(BlobHolders, found)
+      }
       case 'check':
         return encodeObject(CheckEntriesResponse, await checkBlobs(store, call.entries, signal))
       case 'keep':

@@ -35,6 +35,7 @@ const CALLS = {
   keep: { from: 'parent', needs: 'lead' },
   images: { from: 'parent', needs: 'lead' },
   appeared: { from: 'parent', needs: 'lead' },
+  search: { from: 'parent', needs: 'lead' },
   power: { from: 'parent', needs: 'lead' },
   roots: { from: 'parent', needs: 'lead' },
   handOver: { from: 'parent', needs: 'lead' },

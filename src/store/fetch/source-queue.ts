@@ -165,22 +165,24 @@ export class SourceQueue {
   }
 
   notAvailable({ digest, size }: BlobRef): MeshError {
-    return blobUnavailableError(digest, `${cidOf(digest)} (${size} bytes)`, this.#results)
+    return new BlobUnavailableError(digest, `${cidOf(digest)} (${size} bytes)`, this.#results)
   }
 }
 
-/** Builds the error for a blob that no source delivered, listing each source's result. */
-export function blobUnavailableError(
-  digest: Digest,
-  what: string,
-  results: ReadonlyMap<string, string>,
-): MeshError {
-  const lines = [...results].slice(0, NAMED_MAX).map(([name, result]) => `  ${name}: ${result}`)
-  if (results.size > NAMED_MAX) lines.push(`  and ${results.size - NAMED_MAX} more`)
-  if (lines.length === 0) lines.push('  no source is known')
-  return new MeshError('MESH0501', [`no source gave ${what}`, ...lines].join('\n'), {
-    where: cidOf(digest),
-  })
+/** MESH0501 for a blob that no source delivered. The message lists each source's result. */
+export class BlobUnavailableError extends MeshError {
+  readonly digest: Digest
+  /** The result of each source that was tried, by name. */
+  readonly results: ReadonlyMap<string, string>
+
+  constructor(digest: Digest, what: string, results: ReadonlyMap<string, string>) {
+    const lines = [...results].slice(0, NAMED_MAX).map(([name, result]) => `  ${name}: ${result}`)
+    if (results.size > NAMED_MAX) lines.push(`  and ${results.size - NAMED_MAX} more`)
+    if (lines.length === 0) lines.push('  no source is known')
+    super('MESH0501', [`no source gave ${what}`, ...lines].join('\n'), { where: cidOf(digest) })
+    this.digest = digest
+    this.results = results
+  }
 }
 
 /** Removes and returns the first matching item, discarding the items before it. */

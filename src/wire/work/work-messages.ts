@@ -69,6 +69,8 @@ export const FEATURE_VM = 'vm'
 export const FEATURE_DIAL_BACK = 'call-back'
 /** Feature flag: the node's worker serves slots. */
 export const FEATURE_SLOTS = 'slots'
+/** Feature flag: the node says on request which blobs it and its descendants announce. */
+export const FEATURE_BLOB_SEARCH = 'search'
 
 /** Lease duration from the last exchange, measured on each side's monotonic clock. */
 export const LEASE_MS = 20_000
@@ -499,8 +501,24 @@ export const LocateBlobsRequest = z.object({
   contact: z.object({ peerId: PeerId, wish: z.enum(['echo', 'dial']) }).optional(),
   /** Instead of locating blobs, requests the peer records (names and addresses) of these nodes, if connected. */
   records: z.array(PeerId).max(256).optional(),
+  /** The caller is about to give up on `refs`, so ask the connected nodes first. Older nodes ignore this. */
+  isSearch: z.boolean().optional(),
 })
 export type LocateBlobsRequest = z.infer<typeof LocateBlobsRequest>
+
+export const SEARCH_HOLDERS_MAX = 8
+const BlobSearch = z.object({
+  digests: z.array(DigestBytes).max(LOCATE_ITEMS_MAX),
+  /** Number of ancestor levels that are also waiting for the response. */
+  depth: z.int().min(0).max(ANCESTORS_MAX),
+})
+export type BlobSearch = z.infer<typeof BlobSearch>
+export const BlobHolders = z.object({
+  holders: z
+    .array(z.tuple([DigestBytes, z.array(PeerId).max(SEARCH_HOLDERS_MAX)]))
+    .max(LOCATE_ITEMS_MAX),
+})
+export type BlobHolders = z.infer<typeof BlobHolders>
 
 /** Calls that a node makes to its parent or to a child. A feature in parentheses must be supported by the receiver. */
 export const NodeRpcCall = z.discriminatedUnion('method', [
@@ -537,6 +555,8 @@ export const NodeRpcCall = z.discriminatedUnion('method', [
    * `BlobAnnouncementAck`.
    */
   BlobAnnouncement.extend({ method: z.literal('announce'), of: PeerId.optional() }),
+  /** To a child (FEATURE_BLOB_SEARCH): asks which nodes of its subtree announce the blobs. Returns `BlobHolders`. */
+  BlobSearch.extend({ method: z.literal('search') }),
   /** To a child: reports that watched blobs have become available. Returns `CallStatus`. */
   z.object({
     method: z.literal('appeared'),

@@ -40,6 +40,7 @@ import { decodeTree, encodeTree } from '../../../src/wire/core/tree.ts'
 import {
   ApiResponse,
   NodeRpcCall,
+  BlobHolders,
   CheckEntriesResponse,
   CallStatus,
   BlobLocations,
@@ -82,6 +83,7 @@ export const WIRE: readonly Decoder[] = [
   ]),
   message('answer-results', CachedResultsResponse, [{ results: [signed] }]),
   message('answer-done', CallStatus, [{ ok: true, bytes: 1, message: 'done' }]),
+  message('answer-holders', BlobHolders, [{ holders: [[digest, [BUILDER.peerId]]] }]),
   message('answer-checked', CheckEntriesResponse, [{ held: [digest] }]),
   message('answer-api', ApiResponse, [{ status: 200, body: '{}' }]),
   message('announcement', BlobAnnouncement, [

@@ -67,6 +67,7 @@ const CALLS: readonly [operation: string | undefined, call: NodeRpcCall][] = [
   ['lead', { method: 'handOver', call: { kind: 'bucket' } }],
   ['lead', { method: 'roots', list: { term: 1, leader: 'r1', roots: [] } }],
   ['lead', { method: 'survey', path: '/api/nodes', depth: 0 }],
+  ['lead', { method: 'search', digests: [], depth: 0 }],
   ['lead', { method: 'pull', entries: [], from: [] }],
   ['lead', { method: 'push', entries: [], to: record }],
   ['lead', { method: 'check', entries: [] }],

@@ -25,6 +25,7 @@ import { blobOf, type Entry } from '../../../wire/core/tree.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
   LOCATE_ITEMS_MAX,
+  type BlobHolders,
   type BlobLocations,
   type LocateBlobsRequest,
 } from '../../../wire/work/work-messages.ts'
@@ -62,6 +63,8 @@ export interface LocalBlobIndexDeps {
   readonly self: () => PeerRecord
   /** Calls a connected child, or this node itself. */
   readonly callDown: SendCopyCommand
+  /** Asks the connected nodes which of the blobs they announce. */
+  readonly search: (digests: Digest[], signal: AbortSignal) => Promise<BlobHolders>
   /** Notifies a node that the blobs have a provider. If the message is lost, the node eventually queries again. */
   readonly tell: (peerId: string, digests: Digest[]) => void
 }
@@ -261,6 +264,7 @@ export class LocalBlobIndex {
       const store = await this.#relay(question, asker, signal)
       return { peers: store === undefined ? [] : [store], providers: [] }
     }
+    if (question.isSearch === true) await this.#search(refs, signal)
     const named = new NamedPeers()
     // Blobs inside a tree are not indexed, but a store node may still have them.
     const stores = refs.length === 0 ? [] : this.#stores(new Set([asker])).slice(0, GUESSES_MAX)
@@ -289,6 +293,16 @@ export class LocalBlobIndex {
       ...(away.length === 0 ? {} : { away }),
       peers: named.peers,
     }
+  }
+
+  /** Also asks for blobs that have a provider, since its record may be stale. */
+  async #search(refs: readonly BlobRef[], signal: AbortSignal): Promise<void> {
+    const { holders } = await this.#deps.search(
+      refs.map(({ digest }) => digest),
+      signal,
+    )
+    for (const [digest, peerIds] of holders)
+      for (const peerId of peerIds) this.#addAll([digest], peerId)
   }
 
   /**

@@ -2,12 +2,15 @@
 import type { Logger } from 'pino'
 import type { z } from 'zod'
 import { MeshError } from '../../../base/errors.ts'
+import type { SearchedChild } from '../../../gossip/holder-search.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Policy } from '../../../wire/trust/trust-fact.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import {
+  BlobHolders,
   NodeRpcCall,
   CallStatus,
+  FEATURE_BLOB_SEARCH,
   FEATURE_LEASE_RELAYING,
   type DesiredStateMessage,
 } from '../../../wire/work/work-messages.ts'
@@ -127,6 +130,23 @@ export class ChildConnections {
     return [...this.#children.values()].flatMap(({ link }) =>
       link.remote.features.includes(FEATURE_LEASE_RELAYING) ? [link] : [],
     )
+  }
+
+  /** The responsive children that answer searches for blobs. Each may name only itself and its descendants. */
+  get searchable(): SearchedChild[] {
+    const { members } = this.#deps.driver.scheduler
+    return [...this.#children.values()]
+      .filter(({ link }) => link.isHeard && link.remote.features.includes(FEATURE_BLOB_SEARCH))
+      .map(({ link }) => ({
+        peerId: link.peerId,
+        async search(search, signal) {
+          const call: NodeRpcCall = { method: 'search', ...search }
+          const { holders } = await link.call(call, BlobHolders, { signal })
+          const isInSubtree = (peerId: string): boolean =>
+            peerId === link.peerId || members.of(peerId)?.via === link.peerId
+          return { holders: holders.map(([digest, all]) => [digest, all.filter(isInSubtree)]) }
+        },
+      }))
   }
 
   /** Registers a child's link, and closes any stale link from the same peer. */

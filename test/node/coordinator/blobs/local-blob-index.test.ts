@@ -65,6 +65,7 @@ class Mesh {
       this.carried.push({ peerId, call })
       return this.carry(peerId, call)
     },
+    search: async () => ({ holders: [] }),
     tell: (peerId, digests) => {
       this.told.push({ peerId, digests })
       void this.links

@@ -1,0 +1,44 @@
+/** A blob is found although its announcement has not reached the index. */
+import assert from 'node:assert/strict'
+import { randomUUID } from 'node:crypto'
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { test } from 'node:test'
+import { HolderSearch } from '../../../src/gossip/holder-search.ts'
+import { RequestView } from '../../../src/wire/api/api.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
+import { finished, printed, publish, streamOf } from '../../gateway/bes/events.ts'
+import { connectTo } from '../../gateway/reapi/grpc-client.ts'
+import { temporaryDirectory } from '../../store/support.ts'
+import { mesh, startNode } from '../nodes-here.ts'
+import { get, holdAnnouncements, startChild } from './unannounced.ts'
+
+test('late announcements: uploads and build events are read from another node at once', async (t) => {
+  holdAnnouncements(t)
+  const root = await startNode(t, 'root', { roles: 'root' })
+  const dev = await startChild(t, root, 'dev')
+  using files = temporaryDirectory()
+
+  // The first lookup leaves a cached miss behind.
+  for (const [text, size] of [
+    ['sized', '&size=5'],
+    ['unsized', ''],
+  ] as const) {
+    const path = `/cas/${sha256(text)}?fetch=1${size}`
+    assert.notEqual((await get(root, path)).status, 200)
+    writeFileSync(join(files.path, text), text)
+    await mesh({ MESH_DATA: dev.directory }, 'put', join(files.path, text))
+    assert.equal((await get(root, path)).text, text)
+  }
+
+  await using bazel = connectTo(dev.ready.http)
+  await publish(bazel, streamOf(randomUUID(), [printed('said\n'), finished(0)]))
+  const [build] = RequestView.array().parse(JSON.parse((await get(root, '/api/requests')).text))
+  assert.equal((await get(root, `/api/requests/${build?.id}/console`)).text, 'said\n')
+
+  // The index keeps what a search has found, and only a download that would fail searches.
+  const searches = t.mock.method(HolderSearch.prototype, 'find')
+  const ann = await startChild(t, root, 'ann')
+  assert.equal((await get(ann, `/cas/${sha256('sized')}?fetch=1`)).text, 'sized')
+  assert.equal(searches.mock.callCount(), 0)
+})
