@@ -11,7 +11,7 @@ import type { Clock } from '../../base/clock.ts'
 
 /** A command whose node was killed has this time to reconnect, before its requests count as abandoned. */
 export const RECLAIM_MS = 5_000
-const COMMANDS_MAX = 1_024
+const HOLDS_MAX = 1_024
 
 export interface ActiveRequests {
   ids(): string[]
@@ -71,7 +71,7 @@ export async function acceptHolds(
     socket.on('error', () => release(socket))
     socket.write(`${pid}\n`)
   })
-  server.maxConnections = COMMANDS_MAX
+  server.maxConnections = HOLDS_MAX
   const inherited = new Set(requests.ids())
   const reclaim = clock.setTimer(RECLAIM_MS, () => {
     void cancel((id) => inherited.has(id) && !holds.values().some((own) => own.has(id)))

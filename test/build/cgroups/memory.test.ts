@@ -31,7 +31,7 @@ function spawnHolder(): { readonly pid: number; readonly kill: () => void } {
   return { pid: child.pid, kill: () => child.kill('SIGKILL') }
 }
 
-test('memory: all processes of a build count together', async () => {
+test('memory: all processes of a build count together @tools', async () => {
   await using builds = await Builds.open()
   const { outcome } = await builds.run(`${hold(60)} & ${hold(60)} & wait`)
   const { memory, usage } = outcome
@@ -42,14 +42,14 @@ test('memory: all processes of a build count together', async () => {
   if (builds.sandbox.method === 'helper') assert(usage.maxRssBytes < memory.peakBytes)
 })
 
-test('memory: unsandboxed builds are measured too', async () => {
+test('memory: unsandboxed builds are measured too @tools', async () => {
   await using builds = await Builds.open(SEALED_METHODS)
   // An unsandboxed build starts before it joins its cgroup, so early allocations may be missed.
   const { outcome } = await builds.run(`sleep 0.2; ${hold(60)}`)
   assert((outcome.memory?.peakBytes ?? 0) > 55 * MIB)
 })
 
-test('memory: without a cgroup, children of every thread are counted', async () => {
+test('memory: without a cgroup, children of every thread are counted @tools', async () => {
   const holder = `exec perl -e 'my $x = "a" x (100 * 1024 * 1024); sleep 1000'`
   const { pid } = spawn(process.execPath, ['-e', startedByThreads(2, holder)])
   assert(pid !== undefined)
@@ -78,7 +78,7 @@ test('memory: without a cgroup, the node kills a build that exceeds its limit', 
   assert.deepEqual([isOut, peakBytes > 64 * MIB, ended], [true, true, ['it']])
 })
 
-test('memory: mapped files are not counted', async () => {
+test('memory: mapped files are not counted @tools', async () => {
   using place = temporaryDirectory()
   const file = join(place.path, 'big')
   await writeFile(file, Buffer.alloc(100 * MIB, 'a'))

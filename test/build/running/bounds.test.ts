@@ -89,7 +89,7 @@ check(
   },
 )
 
-check('empty files count toward the limit', async (builds) => {
+check('empty files count toward the limit @tools', async (builds) => {
   const { outcome } = await builds.run(
     `mkdir $out; perl -e 'for (1..10000) { open my $f, ">", "$ENV{out}/$_" or die }'`,
     { env, diskLimitBytes: 2 * MIB },
@@ -97,14 +97,17 @@ check('empty files count toward the limit', async (builds) => {
   assert.deepEqual(outcome.end, { kind: 'limit', limit: 'disk', value: 2 * MIB })
 })
 
-check('a build that exhausts its file descriptors does not affect others', async (builds) => {
-  const { outcome, stdout } = await builds.run(
-    `perl -e 'my @all; for (1..3_000_000) { open my $f, "<", "/dev/null" or last; push @all, $f } print scalar(@all), "\\n"'`,
-  )
-  assert.deepEqual(outcome.end, { kind: 'exited', code: 0 })
-  assert(Number(stdout) > 500 && Number(stdout) < 1_100_000, stdout)
-  assert.equal(await builds.output('echo still here'), 'still here\n')
-})
+check(
+  'a build that exhausts its file descriptors does not affect others @tools',
+  async (builds) => {
+    const { outcome, stdout } = await builds.run(
+      `perl -e 'my @all; for (1..3_000_000) { open my $f, "<", "/dev/null" or last; push @all, $f } print scalar(@all), "\\n"'`,
+    )
+    assert.deepEqual(outcome.end, { kind: 'exited', code: 0 })
+    assert(Number(stdout) > 500 && Number(stdout) < 1_100_000, stdout)
+    assert.equal(await builds.output('echo still here'), 'still here\n')
+  },
+)
 
 check('a process that keeps the pipes open does not delay completion', async (builds) => {
   const mark = uniqueSleep()
