@@ -54,6 +54,8 @@ export async function startNode(
   await options.prepare?.(directory)
   const { roles = 'root,store', flags = [], clock = systemClock() } = options
   const ports = flags.includes('--listen') ? [] : LOOPBACK
+  // A worker would otherwise compile its sandbox helper.
+  if (roles.includes('worker')) (await import('../support/programs.ts')).placeHelper(directory)
   const argv = ['--data', directory, '--name', name, '--role', roles, ...ports, ...flags]
   const io = {
     cwd: temporary.path,
