@@ -156,12 +156,35 @@ test('standalone: a command that is killed while its node starts leaves no node'
 test('standalone: the compiles of mesh make reach the private node of each run', async () => {
   using laptop = new Laptop()
   using _ = withWarmProcess(laptop)
-  for (const value of [1, 2]) {
-    laptop.write('a.c', `int a = ${value};\n/* ${'a'.repeat(1024)} */\n`)
-    await succeeds(laptop, 'mesh --standalone make -B a.o')
+  for (const words of ['--standalone make', 'make --standalone']) {
+    laptop.write('a.c', `char a[] = "${words}";\n/* ${'a'.repeat(1024)} */\n`)
+    await succeeds(laptop, `mesh ${words} -B a.o`)
     assert.equal((await lastBuild(laptop)).counts.remote, 1)
     assert.deepEqual(await laptop.nodes(), [])
   }
+})
+
+test('standalone: a job that the node cannot run does not wait for other nodes, also after a restart', async () => {
+  using laptop = new Laptop()
+  for (const run of ['first', 'second']) {
+    const missing = await shell(laptop, `mesh run --standalone -- no-such-program-${run}`)
+    assert.equal(missing.code, 127, missing.stderr)
+    const large = await shell(laptop, 'mesh run --standalone --cpus 64 -- true')
+    assert.equal(large.code, 125)
+    assert.match(large.stderr, /error\[MESH0301\]: .*cpus >= 64 asked, 2 in all/)
+    assert.doesNotMatch(missing.stderr + large.stderr, /restarted|was seen for/)
+  }
+})
+
+test('standalone: the advice for a damaged node is to delete its cache, and that works', async () => {
+  using laptop = new Laptop()
+  await succeeds(
+    laptop,
+    'mesh jobs --standalone; find .cache/mesh/standalone -type f -exec truncate -s 0 {} +',
+  )
+  const { stderr } = await shell(laptop, 'mesh jobs --standalone')
+  const [, advice = 'false'] = /help: it keeps only a cache: (.*)/.exec(stderr) ?? []
+  await succeeds(laptop, `${advice} && mesh run --standalone -- true`)
 })
 
 test('standalone: errors say why there is no node', async () => {
@@ -177,7 +200,8 @@ test('standalone: errors say why there is no node', async () => {
     ['MESH_CPUS=many mesh jobs', /^the private node did not start: MESH_CPUS "many"/],
     ['XDG_CACHE_HOME=/dev/null mesh jobs', /^the private node has no directory: ENOTDIR/],
     ['mesh jobs --data d', /^--standalone and --data each choose a node/],
-    ['mesh submit -d a.toml', /^--standalone and --detach contradict/],
+    ['mesh submit -d a.toml', /^--detach does not work with --standalone/],
+    ['mesh retry r-a', /^mesh retry does not work with --standalone/],
   ] as const) {
     const error = await errorOf(`${command} --standalone --json`)
     assert.match(error.message, message)

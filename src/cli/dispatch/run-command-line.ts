@@ -77,16 +77,19 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
     throw new MeshError('MESH0002', `there is no command ${JSON.stringify(name)}`, {
       hints: await hintsFor(name),
     })
-  const rest = argv.slice(at + 1)
+  // make has no such option, so `mesh make --standalone` can only mean that of mesh.
+  const ownCount = spec.takesAll === true && argv[at + 1] === '--standalone' ? 1 : 0
+  const own = [...argv.slice(0, at), ...argv.slice(at + 1, at + 1 + ownCount)]
+  const rest = argv.slice(at + 1 + ownCount)
   const isVerbatim = spec.takesAll === true && !/^(?:-h|--help)$/.test(rest.join(' '))
-  const args = readArguments(spec, [...argv.slice(0, at), ...(isVerbatim ? ['--'] : []), ...rest])
+  const args = readArguments(spec, [...own, ...(isVerbatim ? ['--'] : []), ...rest])
   if (args.flag('help')) {
     await printWrapped(context.stdout, helpOf(spec))
     return EXIT.ok
   }
   if (!args.flag('standalone')) return await runCommand(spec, context, args)
   const { runStandalone } = await import('./run-standalone.ts')
-  return await runStandalone(context, args, (...given) => runCommand(spec, ...given))
+  return await runStandalone(spec.name, context, args, (...given) => runCommand(spec, ...given))
 }
 
 async function runCommand(spec: CommandSpec, context: Context, args: Arguments): Promise<number> {

@@ -5,21 +5,26 @@ import type { Context, Output } from '../../client/invocation/context.ts'
 import { nodeFilterOf } from '../../client/options/list-filters.ts'
 import { HeldPrivateNode } from '../../client/remote/private-node.ts'
 
+/** These commands need a node that runs on after them, or that has a port. */
+const NEED_DAEMON: ReadonlySet<string> = new Set(['retry', 'dashboard', 'token', 'login'])
+
 export async function runStandalone(
+  name: string,
   context: Context,
   args: Arguments,
   handler: CommandHandler,
 ): Promise<number> {
   const other = ['data', 'socket', 'node'].find(
-    (name) => args.flag(name) && (name !== 'node' || nodeFilterOf(args) === undefined),
+    (option) => args.flag(option) && (option !== 'node' || nodeFilterOf(args) === undefined),
   )
   if (other !== undefined)
     throw new MeshError('MESH0002', `--standalone and --${other} each choose a node: give one`, {
       hints: ['a private node keeps its data below XDG_CACHE_HOME'],
     })
-  if (args.flag('detach'))
-    throw new MeshError('MESH0002', '--standalone and --detach contradict each other', {
-      hints: ['a private node stops with the command; start one that stays: mesh-node'],
+  const refused = NEED_DAEMON.has(name) ? `mesh ${name}` : args.flag('detach') && '--detach'
+  if (refused !== false)
+    throw new MeshError('MESH0002', `${refused} does not work with --standalone`, {
+      hints: ['a private node has no port and stops with the command; start a daemon: mesh-node'],
     })
   await using privateNode = await HeldPrivateNode.open(context)
   const stderr: Output = {

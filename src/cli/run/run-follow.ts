@@ -39,7 +39,7 @@ export interface FinishedRun {
   readonly isInterrupted: boolean
 }
 
-/** Follows the request. Returns undefined if it was withdrawn because no worker has the program. */
+/** Follows the request. Returns undefined if it was withdrawn or refused because no worker has the program. */
 export async function followRun(
   { client, context, output, say, notice }: RunDeps,
   { id, derivation }: SubmittedRun,
@@ -93,5 +93,7 @@ export async function followRun(
   })
   const isInterrupted = interrupts.count > 0
   if (isWithdrawn && request?.state === 'cancelled' && !isInterrupted) return undefined
+  const isRefused = request?.failures[0]?.code === 'MESH0301' && derivation.tools.length > 0
+  if (isRefused && (await isProgramMissing(client, derivation))) return undefined
   return request && { request, job, isInterrupted }
 }

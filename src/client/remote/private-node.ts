@@ -11,6 +11,7 @@ import { dirname, join } from 'node:path'
 import * as z from 'zod'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { isDiskFull, isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
+import { quoteIfNeeded } from '../../base/quote.ts'
 import { HOLD_SOCKET_FILE, PRIVATE_DATA } from '../../wire/machines/node-file.ts'
 import { printLines, type Context, type PrivateNode } from '../invocation/context.ts'
 import { userCacheDirectory } from '../invocation/user-cache.ts'
@@ -182,7 +183,8 @@ function startNode({ env }: Context, directory: string): StartedNode {
   })
   child.on('close', (code, signal) => {
     started.failure ??=
-      refusalIn(printed) ?? unavailable(directory, `ended with ${signal ?? `exit code ${code}`}`)
+      refusalIn(printed, directory) ??
+      unavailable(directory, `ended with ${signal ?? `exit code ${code}`}`)
   })
   return started
 }
@@ -203,14 +205,16 @@ function openLog(directory: string): number {
   }
 }
 
-function refusalIn(printed: string): MeshError | undefined {
+function refusalIn(printed: string, directory: string): MeshError | undefined {
   const refusal = printed.endsWith('}\n') ? Refusal.safeParse(JSON.parse(printed)).data : undefined
   if (refusal === undefined) return undefined
   const { code, message, where, hints } = refusal.error
   if (!isErrorCode(code)) return undefined
+  // The node's own advice on its files is about backups and the members of a mesh.
+  const isDamaged = code !== 'MESH0503' && `${where} ${message}`.includes(directory)
   return new MeshError(code, `the private node did not start: ${message}`, {
     ...(where === undefined ? {} : { where }),
-    hints,
+    hints: isDamaged ? [`it keeps only a cache: rm -rf ${quoteIfNeeded(directory)}`] : hints,
   })
 }
 

@@ -29,9 +29,10 @@ export async function submitGraph(
     context,
     upload,
   }: { readonly client: Client; readonly context: Context; readonly upload: Upload },
-  submission: Submission,
+  given: Submission,
   onNotice: (text: string) => void,
 ): Promise<RequestView> {
+  const submission = context.privateNode === undefined ? given : forPrivateNode(given)
   checkGraphSize(submission.graph)
   await upload.send(client, onNotice)
   const id = randomId(context.random, 'r')
@@ -43,6 +44,13 @@ export async function submitGraph(
   return await client.send(RequestView, 'PUT', `/api/requests/${id}`, traced, {
     subject: () => signingDigestOfRequest({ id, ...submission }),
   })
+}
+
+/** No other node can join a private one, so a job that it cannot run fails at once. Its VMs are ready only later. */
+function forPrivateNode(submission: Submission): Submission {
+  const { graph, waitLimitMs, noWait } = submission
+  const mayWait = waitLimitMs !== undefined || graph.derivations.some(({ vm }) => vm !== undefined)
+  return { ...submission, noWait: noWait || !mayWait }
 }
 
 /** Checks the daemon's size limits before uploading. Throws MESH0211. */

@@ -165,6 +165,14 @@ export class NodeLiveness {
     this.#context.marks.node(node)
   }
 
+  /** A node that can have neither parents nor children waits only for its own report after a restart. */
+  #endRecoveryIfAlone(): void {
+    const context = this.#context
+    if (context.takesChildren || context.hasParents || !context.hasJustRestarted) return
+    context.recoveringUntilMs = context.eventTime.nowMs
+    context.marks.fleetVersion += 1
+  }
+
   #setHostFiles(node: NodeEntry, hostFiles: NodeEntry['hostFiles']): void {
     node.hostFiles = hostFiles
     this.#context.marks.hostFilesVersion += 1
@@ -240,6 +248,7 @@ export class NodeLiveness {
     node.ahead = message.bundle === undefined ? message.ahead : undefined
     this.#parts.runMeasurements.speeds.told(node, message.speed)
     node.recoveringUntilMs = nowMs + Math.min(message.recoveringMs ?? 0, RECOVERING_MS_MAX)
+    if (peerId === this.#context.selfId) this.#endRecoveryIfAlone()
     node.running = new Set(message.running.map((running) => running.attempt))
     node.finished.clear()
     for (const finished of message.finished) node.finished.set(finished.attempt, finished)
