@@ -210,6 +210,12 @@ function contract(
     assert.equal(await builds().output(look), '')
   })
 
+  check('only a build with network gets the names in /etc/hosts of the host', async () => {
+    const own = await builds().output('cat /etc/hosts')
+    const ofHost = existsSync('/etc/hosts') ? await readFile('/etc/hosts', 'utf8') : ''
+    assert.equal(await builds().output('cat /etc/hosts', { network: true }), own + ofHost)
+  })
+
   check("the host's loopback is out of reach, the own one is up", async (context) => {
     await using server = createServer((socket) => socket.end('hello')).listen(0, '127.0.0.1')
     await new Promise((resolve) => server.once('listening', resolve))

@@ -35,6 +35,13 @@ for (const [name, limit, effect, compiles, capacity] of [
   ['a mesh of unknown size', null, 'faster', QUEUED, { meshCpus: undefined }],
   ['other builds', 'workers', 'slower', [remote(0, 5_000, { crowdedMs: 4_000 })]],
   ['slow transfers', 'link', 'slower', times(4, () => remote(0, 5_000))],
+  [
+    'a lost mesh',
+    'link',
+    'slower',
+    [{ ...remote(0, 5_000, { workerMs: 0 }), kind: 'local', compileMs: 100 }],
+    { meshCpus: undefined },
+  ],
   ['a busy client', 'machine', 'slower', times(4, () => remote(0, 5_000, { busyMs: 4_500 }))],
   ['slow preparation', 'machine', 'slower', times(4, () => remote(0, 5_000, { ms: 1_000 }))],
   ['a chain of dependencies', 'order', 'unclear', CHAIN],

@@ -201,7 +201,7 @@ test('libp2p-host: an unsupported protocol gives MESH0121 and keeps the connecti
     dialer.open({ addresses: listener.listenAddresses() }, '/mesh/none/1', open),
   )
   assert.equal(error.code, 'MESH0121')
-  assert(error.message.includes('/mesh/none/1'), error.message)
+  assert.match(error.message, /does not speak \/mesh\/none\/1, or not yet: a node that starts/)
   assert(dialer.isConnected(listener.peerId))
 })
 
