@@ -75,10 +75,13 @@ const scratchOf = ({ files: [first = ''] }: Group, suffix: string): string =>
 /** Returns a module with all tests of the group, since the test runner starts a process for each module. */
 function moduleOf(group: Group): string {
   const path = scratchOf(group, '.mjs')
-  const imports = ['test/support/cpu-time.ts', ...group.files].map(
-    (file) => `import ${JSON.stringify(pathToFileURL(join(ROOT, file)))}\n`,
-  )
-  writeFileSync(path, imports.join(''))
+  const urlOf = (file: string): string => JSON.stringify(pathToFileURL(join(ROOT, file)))
+  const lines = [
+    `import { recordCpuTime } from ${urlOf('test/support/cpu-time.ts')}`,
+    ...group.files.map((file) => `import ${urlOf(file)}`),
+    'recordCpuTime()',
+  ]
+  writeFileSync(path, lines.join('\n'))
   return path
 }
 

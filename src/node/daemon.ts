@@ -431,8 +431,7 @@ function daemonOf(
         [...local.driver.scheduler.state.requests.values()]
           .filter(({ state }) => state === 'active')
           .map(({ wire }) => wire.id),
-      cancel: async (request) =>
-        void (await local.driver.applyDurably({ type: 'cancel', request })),
+      cancel: (request) => local.driver.applyDurably({ type: 'cancel', request }),
     },
     async reload(next) {
       await members.trust.reload()

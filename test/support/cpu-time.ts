@@ -1,4 +1,4 @@
-/** A process that imports this module records its CPU time for the test runner when it exits. */
+/** Passes the CPU time of test processes to the test runner. */
 import { appendFileSync, existsSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { statOf, TICKS_PER_SECOND } from '../../src/proc/process-stat.ts'
@@ -12,9 +12,12 @@ export function cpuSecondsIn(path: string): number {
   return lines.reduce((sum, line) => sum + Number(line), 0)
 }
 
-const path = process.env[CPU_FILE_ENV]
-process.on('exit', () => {
-  // The runner may have ended first.
-  if (path === undefined || !existsSync(dirname(path))) return
-  appendFileSync(path, `${(statOf(process.pid)?.cpuTicks ?? 0) / TICKS_PER_SECOND}\n`)
-})
+/** Has this process record its time when it exits. */
+export function recordCpuTime(): void {
+  const path = process.env[CPU_FILE_ENV]
+  process.on('exit', () => {
+    // The runner may have ended first.
+    if (path === undefined || !existsSync(dirname(path))) return
+    appendFileSync(path, `${(statOf(process.pid)?.cpuTicks ?? 0) / TICKS_PER_SECOND}\n`)
+  })
+}

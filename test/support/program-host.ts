@@ -18,7 +18,7 @@ import type { Signal } from '../../src/node/program/node-system.ts'
 import { runNode } from '../../src/node/program/run-node.ts'
 import type { DaemonInfoFile } from '../../src/wire/machines/node-file.ts'
 import { SILENT } from '../cli/silent-output.ts'
-import './cpu-time.ts'
+import { recordCpuTime } from './cpu-time.ts'
 
 export interface NodeLine {
   readonly argv: readonly string[]
@@ -139,6 +139,7 @@ async function answer(order: Order): Promise<Answer['value']> {
   }
 }
 
+recordCpuTime()
 process.on('message', (question: Question) => {
   void answer(question).then((value) => process.send?.({ id: question.id, value }))
 })

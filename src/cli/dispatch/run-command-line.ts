@@ -89,7 +89,7 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
   }
   if (!args.flag('standalone')) return await runCommand(spec, context, args)
   const { runStandalone } = await import('./run-standalone.ts')
-  return await runStandalone(spec.name, context, args, (...given) => runCommand(spec, ...given))
+  return await runStandalone(spec.name, context, args, (...call) => runCommand(spec, ...call))
 }
 
 async function runCommand(spec: CommandSpec, context: Context, args: Arguments): Promise<number> {
