@@ -223,7 +223,7 @@ function check(
     needs.every((control) => found[version].includes(control)),
   )
   for (const version of versions)
-    test(`builds are controlled by real cgroups v${version}: ${what}`, async () => {
+    test(`builds are controlled by real cgroups v${version}: ${what} @root`, async () => {
       await using bench = new Bench(version)
       await body(bench, version)
     })

@@ -83,7 +83,8 @@ static int send_request(void)
 	struct queue queue = {4, offsetof(struct memory, table), offsetof(struct memory, available), offsetof(struct memory, used), 0, 0, 0, -1};
 	if (setjmp(refusal) != 0) return -1;
 	if (next_request(&queue, &request)) serve(&request);
-	return -memory->out.head.error;
+	/* A damaged descriptor may put any bytes of an answer here, also those of INT_MIN. */
+	return (int)-(unsigned)memory->out.head.error;
 }
 
 static void walk(char **names)
