@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import type { Arguments, CommandHandler } from '../../client/invocation/command.ts'
 import type { Context, Output } from '../../client/invocation/context.ts'
-import { nodeFilterOf } from '../../client/options/list-filters.ts'
+import { nodeFlagOf } from '../../client/remote/find-route.ts'
 import { HeldPrivateNode } from '../../client/remote/private-node.ts'
 
 /** These commands need a node that runs on after them, or that has a port. */
@@ -14,9 +14,7 @@ export async function runStandalone(
   args: Arguments,
   handler: CommandHandler,
 ): Promise<number> {
-  const other = ['data', 'socket', 'node'].find(
-    (option) => args.flag(option) && (option !== 'node' || nodeFilterOf(args) === undefined),
-  )
+  const other = nodeFlagOf(args)?.name
   if (other !== undefined)
     throw new MeshError('MESH0002', `--standalone and --${other} each choose a node: give one`, {
       hints: ['a private node keeps its data below XDG_CACHE_HOME'],

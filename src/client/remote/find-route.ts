@@ -25,15 +25,17 @@ const VARIABLES = [
   { name: 'MESH_DATA', kind: 'here' },
 ] as const
 
+/** Returns the option that selects a node, if any. In a list, `--node` may be a filter instead. */
+export const nodeFlagOf = (args: Arguments): (typeof FLAGS)[number] | undefined =>
+  FLAGS.find(({ name }) => args.flag(name) && (name !== 'node' || nodeFilterOf(args) === undefined))
+
 /** Chooses the node and transport. Throws MESH0101, MESH0102, or the errors of `SignedHttpsTransport.open`. */
 export async function selectDaemonTransport(
   context: Context,
   args: Arguments,
 ): Promise<DaemonTransport> {
   const { env } = context
-  const flag = FLAGS.find(
-    ({ name }) => args.flag(name) && (name !== 'node' || nodeFilterOf(args) === undefined),
-  )
+  const flag = nodeFlagOf(args)
   const [variable, ...others] = VARIABLES.filter(({ name }) => env[name])
   const chosen = flag ?? variable
   if (flag === undefined && variable !== undefined) {
