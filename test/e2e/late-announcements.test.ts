@@ -4,8 +4,9 @@ import { randomUUID } from 'node:crypto'
 import { cp } from 'node:fs/promises'
 import { test } from 'node:test'
 import { z } from 'zod'
+import { until } from '../../scripts/cluster.ts'
 import { systemOfKernel } from '../../src/build/probe/systems.ts'
-import { RequestView } from '../../src/wire/api/api.ts'
+import { NodeView, RequestView } from '../../src/wire/api/api.ts'
 import { LogLocation } from '../../src/wire/logs/log-messages.ts'
 import * as events from '../gateway/bes/events.ts'
 import { connectTo } from '../gateway/reapi/grpc-client.ts'
@@ -28,11 +29,23 @@ test('late announcements: through a relay', { timeout: 180_000 }, async (t) => {
   const relay = await startChild(t, root, 'relay', { roles: 'relay' })
   const annNode = await startChild(t, relay, 'ann')
   const benNode = await startChild(t, root, 'ben')
-  const flags = ['--system', systemOfKernel(), '--isolation', 'host']
+  const flags = [
+    '--system',
+    systemOfKernel(),
+    '--isolation',
+    'host',
+    '--ignore-changes',
+    '/usr,/var/lib/dpkg',
+  ]
   const w1 = await startChild(t, root, 'w1', { roles: 'worker', flags })
   using ann = deskAt(annNode)
   using ben = deskAt(benNode)
   await ben.untilReady('w1')
+  // A result from before this scan is no cache hit once its worker is offline.
+  await until('w1 to scan its files', async () => {
+    const nodes = await ben.ask(NodeView.array(), '/api/nodes')
+    return nodes?.find(({ name }) => name === 'w1')?.hostFiles?.[0]
+  })
 
   await t.test('the result of a failed job', async () => {
     const file = ann.write('fails.mesh.toml', graph('echo data > kept.txt; exit 4'))
