@@ -1,9 +1,22 @@
 #!/bin/sh
-# large-projects.sh DIR: puts Debian's Linux, configured as tinyconfig, and a part of its LLVM at DIR, for the bench `large`:
-# MESH_LARGE_PROJECTS=DIR. Needs flex, bison, m4 and bc; downloads 300 MB, and installs nothing.
+# large-projects.sh DIR: puts Debian's Linux, configured as tinyconfig, a part of its LLVM, ninja and TagLib at DIR, for the
+# benches `large`, `farm` and `feed`: MESH_LARGE_PROJECTS=DIR. Needs flex, bison, m4 and bc; downloads 300 MB, and installs nothing.
 set -eu
 mkdir -p "${1:?usage: large-projects.sh DIR}/apt/lists/partial"
 cd "$1/apt"
+sources() {
+  apt-get -qq -o "Dir::Etc::sourcelist=$PWD/sources.list" -o Dir::Etc::sourceparts=- -o "Dir::State::lists=$PWD/lists" \
+    -o "Dir::Cache=$PWD" -o "APT::Sandbox::User=$(id -un)" "$@"
+}
+apt-get indextargets --format 'deb-src $(SITE) $(RELEASE) main' | grep -v 'security\|updates' | head -n 1 >sources.list
+sources update
+for package in ninja-build taglib; do
+  [ ! -d "../$package" ] || continue
+  sources source --download-only "$package"
+  mkdir "$package"
+  tar -xf "$package"_*.orig.tar.gz -C "$package" --strip-components=1
+  mv "$package" ..
+done
 if [ ! -d ../linux ]; then
   apt-get -qq -o "APT::Sandbox::User=$(id -un)" download linux-source-6.1
   dpkg-deb --fsys-tarfile linux-source-*.deb | tar -xO ./usr/src/linux-source-6.1.tar.xz | tar -xJ --exclude=asic_reg --exclude=dts
@@ -19,11 +32,7 @@ if [ ! -d ../llvm ]; then
   apt-get -qq -o "APT::Sandbox::User=$(id -un)" download llvm-14-dev
   mkdir -p llvm/include
   dpkg-deb --fsys-tarfile llvm-14-dev_*.deb | tar -x -C llvm/include --strip-components=4 ./usr/include
-  apt-get indextargets --format 'deb-src $(SITE) $(RELEASE) main' | grep -v 'security\|updates' | head -n 1 >sources.list
-  set -- -qq -o "Dir::Etc::sourcelist=$PWD/sources.list" -o Dir::Etc::sourceparts=- -o "Dir::State::lists=$PWD/lists" \
-    -o "Dir::Cache=$PWD" -o "APT::Sandbox::User=$(id -un)"
-  apt-get "$@" update
-  apt-get "$@" source --download-only llvm-toolchain-14
+  sources source --download-only llvm-toolchain-14
   tar -xf llvm-toolchain-14_*.orig.tar.xz -C llvm --strip-components=5 --wildcards --no-wildcards-match-slash '*/llvm/lib/Transforms/Utils/*.cpp'
   mv llvm ..
 fi

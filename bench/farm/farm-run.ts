@@ -1,0 +1,149 @@
+/** One project on one new farm: a build on workers that have never seen it, and one after an edit of a central header. */
+import { chmodSync, existsSync, mkdtempDisposableSync } from 'node:fs'
+import { setTimeout as delay } from 'node:timers/promises'
+import { run } from '../../scripts/cluster.ts'
+import { timed, type Context } from '../subject.ts'
+import { CpuAccounts } from '../support/cpu-accounts.ts'
+import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
+import { sourcesOf, type Project } from './projects.ts'
+import { SlowHosts } from './slow-hosts.ts'
+import type { StartTool, Tool } from './tools.ts'
+
+export const PHASES = ['first use', 'edited header'] as const
+export type Phase = (typeof PHASES)[number]
+
+const IDLE_SAMPLE_MS = 3_000
+/** Gives each worker the compiler, by compiles that include no header. */
+const WARM_UP = `mkdir warm; cd warm
+  for at in $(seq 24); do echo "int a$at;" >c$at.c; echo "int a$at;" >x$at.cc; echo "all: c$at.o x$at.o"; done >Makefile`
+
+/** CPU seconds of a host, and the part that mesh's daemon has used. */
+interface HostCost {
+  readonly all: number
+  readonly daemon: number
+}
+
+export interface BuildCost {
+  /** Scaled to hosts with a whole core each. */
+  readonly elapsedSeconds: number
+  readonly hosts: ReadonlyMap<string, HostCost>
+  /** The CPU time that idle daemons would have used meanwhile. Their timers do not slow down with the hosts. */
+  readonly timerSeconds: number
+  readonly peakBytes: { readonly resident: number; readonly daemon: number }
+  readonly objects: string
+}
+
+export interface Trial extends Context {
+  readonly project: Project
+  /** The place of the sources. Objects record it, so it is the same for all tools. */
+  readonly checkout: string
+}
+
+export interface Farm {
+  readonly start: StartTool
+  readonly machineCount: number
+  readonly phases: readonly Phase[]
+  /** If set, one worker has a third of the speed, and another one is killed after this scaled time. */
+  readonly crashAfterSeconds?: number | undefined
+}
+
+async function shell(
+  { checkout, signal }: Trial,
+  script: string,
+  within: readonly string[] = [],
+  env: Tool['env'] = {},
+): Promise<string> {
+  const ended = await run('env', [...within, 'sh', '-ec', script], { cwd: checkout, env }, signal)
+  if (ended.code !== 0)
+    throw new Error(`${script} ended with ${ended.code}: ${ended.stdout}${ended.stderr}`)
+  return ended.stdout
+}
+
+const copySources = (trial: Trial): Promise<string> =>
+  shell(trial, `find . -mindepth 1 -delete; cp -a ${sourcesOf(trial.project)}/. .`)
+
+const objectsOf = (trial: Trial): Promise<string> =>
+  shell(trial, `find ${trial.project.outputs} -name '*.o' | sort | xargs sha256sum`)
+
+/** Builds without any tool on both cores, which are then as crowded as under a farm. */
+export async function buildAlone(
+  trial: Trial,
+): Promise<{ readonly cpuSeconds: number; readonly objects: string }> {
+  using accounts = new CpuAccounts(['alone'])
+  await copySources(trial)
+  await shell(trial, trial.project.configure)
+  await shell(trial, `${trial.project.build} -j2`, accounts.within('alone'))
+  return { cpuSeconds: accounts.seconds('alone'), objects: await objectsOf(trial) }
+}
+
+export async function buildOnFarm(trial: Trial, farm: Farm): Promise<Map<Phase, BuildCost>> {
+  const { project, signal, log } = trial
+  await using stack = new AsyncDisposableStack()
+  const directory = stack.use(mkdtempDisposableSync('/var/tmp/mesh-farm-')).path
+  chmodSync(directory, 0o777)
+  const hosts = stack.use(new SlowHosts(farm.machineCount))
+  const [tool] = await Promise.all([
+    farm.start({ hosts, directory, stack, signal }),
+    copySources(trial),
+  ])
+  const onLaptop = (script: string): Promise<string> =>
+    shell(trial, script, hosts.laptop.within, tool.env)
+  await onLaptop(
+    `cd ${directory}; ${WARM_UP}; MESH_CC_LOCAL_CPUS=0 ${tool.build('make -s CC=gcc')}`,
+  )
+  await onLaptop(tool.configure?.(project.configure) ?? project.configure)
+
+  const costs = new Map<Phase, BuildCost>()
+  const crashAfterMs = farm.crashAfterSeconds && (1000 * farm.crashAfterSeconds) / hosts.speed
+  for (const phase of farm.phases) {
+    // A comment at the end changes no object.
+    if (phase === 'edited header') await shell(trial, `echo '/* edited */' >>${project.header}`)
+    const idleRate = tool.daemons ? await idleRateOf(hosts, tool) : 0
+    using slow = new DisposableStack()
+    slow.use(hosts.slowDown(crashAfterMs === undefined ? {} : { w2: 1 / 3 }))
+    if (crashAfterMs !== undefined)
+      slow.use(setTimeout(() => hosts.machines.at(-1)?.crash(), crashAfterMs))
+    const used = meterOf(hosts, tool)
+    log(`${phase}: started`)
+    const ms = await timed(async () =>
+      log(await onLaptop(`${tool.build(project.build)} 2>&1 >/dev/null`)),
+    )
+    const peakOf = (pids: Iterable<number> = []): number =>
+      Math.max(0, ...[...pids].filter(isAlive).map(peakResidentBytes))
+    costs.set(phase, {
+      elapsedSeconds: (ms / 1000) * hosts.speed,
+      hosts: used(),
+      timerSeconds: (ms / 1000) * idleRate,
+      peakBytes: { resident: peakOf(tool.resident?.pids), daemon: peakOf(tool.daemons?.values()) },
+      objects: await objectsOf(trial),
+    })
+  }
+  return costs
+}
+
+const isAlive = (pid: number): boolean => existsSync(`/proc/${pid}`)
+
+/** Returns a function that says what each host has used since this call. */
+function meterOf({ laptop, machines }: SlowHosts, { daemons }: Tool): () => Map<string, HostCost> {
+  const meters = [laptop, ...machines].map((host) => {
+    const pid = daemons?.get(host.name)
+    const ofDaemon = (): number => (pid !== undefined && isAlive(pid) ? ownCpuSeconds(pid) : 0)
+    const [all, daemon] = [host.cpuSeconds(), ofDaemon()]
+    return (): [string, HostCost] => [
+      host.name,
+      { all: host.cpuSeconds() - all, daemon: Math.max(0, ofDaemon() - daemon) },
+    ]
+  })
+  return () => new Map(meters.map((read) => read()))
+}
+
+/** The CPU seconds that all idle hosts use in a second. The first sample may still hold work of the last build. */
+async function idleRateOf(hosts: SlowHosts, tool: Tool): Promise<number> {
+  const sample = async (): Promise<number[]> => {
+    const used = meterOf(hosts, tool)
+    await delay(IDLE_SAMPLE_MS)
+    return Array.from(used().values(), ({ all }) => (1000 * all) / IDLE_SAMPLE_MS)
+  }
+  const [first, second] = [await sample(), await sample()]
+  return first.reduce((sum, rate, at) => sum + Math.min(rate, second[at] ?? rate), 0)
+}

@@ -1,0 +1,39 @@
+/** The builds of the farm, from the sources of large-projects.sh. */
+import { join } from 'node:path'
+
+export interface Project {
+  readonly sources: string
+  /** Shell commands, run in a copy of the sources. */
+  readonly configure: string
+  readonly build: string
+  /** The directories of the objects. */
+  readonly outputs: string
+  /** A header that most sources include. */
+  readonly header: string
+}
+
+const CMAKE = {
+  configure:
+    'cmake -G Ninja -B out -DCMAKE_BUILD_TYPE=RelWithDebInfo -DBUILD_TESTING=OFF -DBUILD_SHARED_LIBS=ON',
+  build: 'ninja -C out',
+  outputs: 'out',
+}
+
+export const PROJECTS = {
+  Linux: {
+    sources: 'linux',
+    configure: 'make -s prepare',
+    build: 'make -s fs/ mm/',
+    outputs: 'fs mm',
+    header: 'include/linux/fs.h',
+  },
+  'long C++': { ...CMAKE, sources: 'ninja-build', header: 'src/util.h' },
+  'short C++': { ...CMAKE, sources: 'taglib', header: 'taglib/toolkit/taglib.h' },
+} as const satisfies Record<string, Project>
+
+export function sourcesOf({ sources }: Project): string {
+  const directory = process.env['MESH_LARGE_PROJECTS']
+  if (directory === undefined)
+    throw new Error('run bench/compile/large-projects.sh DIR, and set MESH_LARGE_PROJECTS=DIR')
+  return join(directory, sources)
+}
