@@ -29,7 +29,8 @@ import { hostMounts } from '../sandbox/sandbox-layout.ts'
 import { pathBelowUsr } from '../../wire/jobs/usr-path.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 
-const COPIES_AT_ONCE = 8
+/** Concurrent copies share one write of the store's index. */
+const COPIES_AT_ONCE = 64
 /** After this many files, one of the concurrent copiers yields to the event loop. */
 const FILES_PER_TURN = 32
 

@@ -10,10 +10,13 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
 import { syncFile } from './file-reads.ts'
 import { writeCheckpoint, type FsLayout } from './layout.ts'
+import { syncFileSystem } from './sync-file-system.ts'
 
 const CHECKPOINT_MS = 60_000
 /** Maximum number of unsynced blobs; at the limit, writers wait for a checkpoint. */
 const UNSYNCED_MAX = 200_000
+/** From this many blobs, one sync of the file system is cheaper. It waits for other programs' data too, so only the timer uses it. */
+const BULK_BLOBS_MIN = 256
 const SYNCS_AT_ONCE = 2
 const MARKS_PER_TURN = 500
 
@@ -45,7 +48,7 @@ export class BlobSyncScheduler {
 
   start(): void {
     this.#timer = this.#clock.setTimer(CHECKPOINT_MS, () => {
-      this.#run()
+      this.#run({ isBulk: this.#unsynced.size >= BULK_BLOBS_MIN })
         .catch((error: unknown) => this.#log.error({ err: error }, 'checkpoint failed'))
         .finally(() => {
           if (this.#timer !== undefined) this.start()
@@ -69,24 +72,22 @@ export class BlobSyncScheduler {
     await this.#run()
   }
 
-  #run(): Promise<void> {
-    this.#running ??= this.#syncAll().finally(() => {
+  #run({ isBulk } = { isBulk: false }): Promise<void> {
+    this.#running ??= this.#syncAll(isBulk).finally(() => {
       this.#running = undefined
     })
     return this.#running
   }
 
   /** Syncs the blobs committed so far. Blobs committed during the call belong to the next checkpoint. */
-  async #syncAll(): Promise<void> {
+  async #syncAll(isBulk: boolean): Promise<void> {
     if (this.#unsynced.size === 0) return
     const digests = [...this.#unsynced]
     const atWallMs = Math.max(this.#clock.wallMs(), this.#atWallMs)
     this.#unsynced = new Set()
     try {
-      await mapLimited(digests, SYNCS_AT_ONCE, (digest) => syncFile(this.#layout.blob(digest)))
-      const prefixes = new Set(digests.map((digest) => digest.slice(0, 2)))
-      for (const prefix of prefixes) await syncFile(join(this.#layout.blobs, prefix))
-      await syncFile(this.#layout.blobs)
+      const isSynced = isBulk && (await syncFileSystem(this.#layout.blobs))
+      if (!isSynced) await this.#syncEach(digests)
       await this.#markSynced(digests)
       await writeCheckpoint(this.#layout.directory, { atWallMs, clean: false })
       this.#atWallMs = atWallMs
@@ -94,6 +95,13 @@ export class BlobSyncScheduler {
       for (const digest of digests) this.#unsynced.add(digest)
       throw error
     }
+  }
+
+  async #syncEach(digests: readonly Digest[]): Promise<void> {
+    await mapLimited(digests, SYNCS_AT_ONCE, (digest) => syncFile(this.#layout.blob(digest)))
+    const prefixes = new Set(digests.map((digest) => digest.slice(0, 2)))
+    for (const prefix of prefixes) await syncFile(join(this.#layout.blobs, prefix))
+    await syncFile(this.#layout.blobs)
   }
 
   async #markSynced(digests: readonly Digest[]): Promise<void> {
