@@ -46,11 +46,13 @@ export interface FetchProgressListener {
 
 interface FetchOptions extends SourcePlanOptions {
   readonly meter?: FetchProgressListener | undefined
-  /** Supplies missing files from the local machine before any source is tried. */
+  /** The wait before a second source is asked, for a download that nobody waits for. */
+  readonly hedgeMs?: number | undefined
+  /** Supplies missing files from the local machine, or from the job's client, before any source is tried. */
   readonly copyLocal?: LocalFileCopier | undefined
 }
 
-/** Copies into the store any of `files` that exist elsewhere on this machine. */
+/** Copies into the store any of `files` that can be had without a download. */
 export type LocalFileCopier = (files: readonly FileWithPath[], signal: AbortSignal) => Promise<void>
 
 interface BatchOptions extends FetchOptions {
@@ -162,9 +164,10 @@ class StoreFetcher implements Fetcher {
     options: FetchOptions,
     work: (download: Download) => Promise<T>,
   ): Promise<T> {
-    const { signal, meter } = options
+    const { signal, meter, hedgeMs } = options
     const download = new Download(this.#deps, {
       signal,
+      hedgeMs,
       onBytes: ({ kind }, byteCount) => {
         this.totals[kind] += byteCount
         meter?.came(byteCount)

@@ -68,6 +68,13 @@ interface SizeQuery {
   readonly signal: AbortSignal
 }
 
+interface TransferOptions {
+  readonly signal: AbortSignal
+  readonly meter?: FetchProgressListener | undefined
+  readonly copyLocal?: LocalFileCopier | undefined
+  readonly hedgeMs?: number | undefined
+}
+
 /** Where a download starts to look. */
 interface Route {
   readonly hints: readonly BlobSource[]
@@ -197,37 +204,20 @@ export class BlobTransfers implements AsyncDisposable {
    */
   async obtain(
     entries: readonly Entry[],
-    options: {
-      readonly peers: readonly PeerRecord[]
-      readonly signal: AbortSignal
-      readonly meter?: FetchProgressListener | undefined
-      readonly copyLocal?: LocalFileCopier | undefined
-    },
+    { peers, ...options }: TransferOptions & { readonly peers: readonly PeerRecord[] },
   ): Promise<FetchedBytes> {
-    const { signal, peers, meter, copyLocal } = options
-    using relay = this.#openRelay(entries, signal)
-    return await this.#obtain(entries, {
-      hints: this.sourcesOf(peers),
-      relay,
-      signal,
-      meter,
-      copyLocal,
-    })
+    using relay = this.#openRelay(entries, options.signal)
+    return await this.#obtain(entries, { ...options, hints: this.sourcesOf(peers), relay })
   }
 
   async #obtain(
     entries: readonly Entry[],
-    options: Route & {
-      readonly within?: Digest | undefined
-      readonly signal: AbortSignal
-      readonly meter?: FetchProgressListener | undefined
-      readonly copyLocal?: LocalFileCopier | undefined
-    },
+    options: Route & TransferOptions & { readonly within?: Digest | undefined },
   ): Promise<FetchedBytes> {
-    const { hints, relay, signal, meter, copyLocal } = options
+    const { hints, relay, signal, meter, copyLocal, hedgeMs } = options
     try {
       return await this.#fetchOrSearch(entries, options, (route) =>
-        this.#fetchTrees(entries, { ...route, signal, meter, copyLocal }),
+        this.#fetchTrees(entries, { ...route, signal, meter, copyLocal, hedgeMs }),
       )
     } catch (error) {
       if (!(error instanceof MeshError) || error.code !== 'MESH0501') throw error

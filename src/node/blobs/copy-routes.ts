@@ -61,10 +61,11 @@ export function uploadCopier(
 export function downloadCopier(
   blobs: Pick<BlobTransfers, 'obtain'>,
   peers: readonly PeerRecord[],
+  options: { readonly hedgeMs?: number } = {},
 ): CopyBlobsFunction {
   const route: CopyBlobsFunction = async (entries, signal) => {
     try {
-      await blobs.obtain(entries, { peers, signal })
+      await blobs.obtain(entries, { ...options, peers, signal })
       return []
     } catch (error) {
       signal.throwIfAborted()

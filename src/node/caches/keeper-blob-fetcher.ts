@@ -37,6 +37,8 @@ const NO_ROOM = 'the store has no space for more copies; see mesh du there, and 
 /** Number of trees fetched between disk space checks, since a tree's total size is not known in advance. */
 const TREES_AT_ONCE = 16
 const HOLDERS_AT_ONCE = 4
+/** A worker that is busy with builds answers late, and an early second request would make it send each output twice. */
+const HEDGE_MS = 2_000
 const ASK_MS = 5_000
 /** How long downloads from an output's listed holders may fail before the output counts as unavailable. */
 const NOT_GIVEN_MS = 60_000
@@ -194,7 +196,7 @@ export class KeeperBlobFetcher {
       else refused.push(entry)
     }
     const failed = await replicator.copy(
-      { reason: 'output', entries, route: downloadCopier(blobs, from) },
+      { reason: 'output', entries, route: downloadCopier(blobs, from, { hedgeMs: HEDGE_MS }) },
       signal,
     )
     return [...failed, ...failedCopiesOf(refused, NO_ROOM)]

@@ -22,6 +22,7 @@ interface DownloadOptions {
   readonly signal: AbortSignal
   readonly onBytes: (source: BlobSource, byteCount: number) => void
   readonly onCorrupt?: () => void
+  readonly hedgeMs?: number | undefined
 }
 
 export class Download {
@@ -29,6 +30,7 @@ export class Download {
   readonly log: Logger
   readonly health: SourceHealth
   readonly signal: AbortSignal
+  readonly hedgeMs: number | undefined
   /** Bytes received so far, including those that came twice. */
   readonly receivedBytes = { peer: 0, mirror: 0 }
   readonly #options: DownloadOptions
@@ -38,6 +40,7 @@ export class Download {
     this.log = deps.log
     this.health = deps.health
     this.signal = options.signal
+    this.hedgeMs = options.hedgeMs
     this.#options = options
   }
 

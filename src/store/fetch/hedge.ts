@@ -11,6 +11,8 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 interface Deps {
   readonly clock: Clock
   readonly health: SourceHealth
+  /** The wait before the next source is asked too. By default, it follows the source's usual latency. */
+  readonly hedgeMs?: number | undefined
 }
 
 /** A response that has started to arrive. The caller must finish or abandon `items`, then call `close`. */
@@ -85,7 +87,7 @@ export async function hedgedFetch<T>(
           else {
             if (isBlob) health.noteAsked(outcome.source)
             running.set(outcome.source, begin(deps, outcome.source, open, signal))
-            hedgeAtMs = clock.nowMs() + health.hedgeMs(outcome.source)
+            hedgeAtMs = clock.nowMs() + (deps.hedgeMs ?? health.hedgeMs(outcome.source))
             blocked = hedgeIfBlocked(outcome.source)
           }
           break

@@ -5,7 +5,8 @@ import type { BlobSource } from '../../../src/store/blob-source.ts'
 import { hedgedQuery } from '../../../src/store/fetch/hedge.ts'
 import { SourceHealth } from '../../../src/store/fetch/source-health.ts'
 import { SOURCE_LACKS_BLOB, SourceQueue } from '../../../src/store/fetch/source-queue.ts'
-import { never, random, StepClock } from '../support.ts'
+import { never, random, StepClock, turnOver } from '../support.ts'
+import { ManualClock } from '../../node/manual-clock.ts'
 
 const blocked = (name: string): BlobSource => ({
   name,
@@ -52,4 +53,23 @@ test('hedge: a fetch falls back to an intermediate node when the last reachable 
     { signal: never, limitMs: () => 5_000 },
   )
   assert.equal(answer?.[0], 'relayed')
+})
+
+test('hedge: a download with a delay of its own asks no second source before that', async () => {
+  const [clock, health] = [new ManualClock(), new SourceHealth({ random })]
+  const sources = ['a', 'b'].map((name) => ({ ...blocked(name), isBlocked: async () => false }))
+  const asked: string[] = []
+  const answer = hedgedQuery(
+    { clock, health, hedgeMs: 2_000 },
+    new SourceQueue({ health }, [async () => sources]),
+    ({ name }) =>
+      asked.push(name) > 1 ? Promise.resolve(name) : new Promise<string>(() => undefined),
+    { signal: never, limitMs: () => 5_000 },
+  )
+  await turnOver()
+  clock.step(1_999)
+  await turnOver()
+  assert.deepEqual(asked, ['a'])
+  clock.step(1)
+  assert.equal((await answer)?.[0], 'b')
 })
