@@ -182,6 +182,29 @@ test("the root schedules a client's jobs under ordinary leases if the client lea
   assert.deepEqual([node.names, updateOf(world)?.withheld], [['a'], ['a']])
 })
 
+test('a client that still submits jobs gets new slots for those that it was too busy to use', () => {
+  const { world, node } = begin([a], 1)
+  world.pass(4_000)
+  addPart(world, 'ann', [b])
+  world.pass(1_000)
+  node.finish(RETURNED)
+  world.pass(250)
+  assert.deepEqual([node.names, updateOf(world)?.withheld], [['mesh-slot'], []])
+})
+
+test("the root's last free CPU gets a slot only after those of other workers", () => {
+  const world = new World()
+  const nodes = ['root', 'w'].map((name) => slotWorker(world, name, 1))
+  const counts = [a, b].map((job) => {
+    addPart(world, 'ann', [job])
+    return nodes.map((node) => slotsOn(node).length)
+  })
+  assert.deepEqual(counts, [
+    [0, 1],
+    [1, 1],
+  ])
+})
+
 test('jobs get ordinary leases if an older worker without slots could run them', () => {
   const { world } = begin([derivation('a'), derivation('b')], 1)
   assert.deepEqual(world.node('old').names, ['a', 'b'])

@@ -6,6 +6,8 @@ import type { Estimate } from '../state/estimates.ts'
 import { clampSpeed } from '../state/run-statistics.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 
+/** The short benchmarks of equal machines differ by up to this factor, as a core's other thread works or rests. */
+export const SPEED_NOISE = 1.75
 /** Weight of one job's duration in a node's speed estimate, if that job's durations never vary. */
 const WEIGHT = 0.2
 /** How strongly the variance of a job's durations lowers an observation's weight. */

@@ -23,7 +23,12 @@ import type { InputReachability } from '../queue/input-reachability.ts'
 import type { DelayScheduling } from './delay-scheduling.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import type { FairShareScoreCache } from '../queue/scores.ts'
-import { environmentFor, hasCapacityNow, environmentsMatchNow } from '../match/match.ts'
+import {
+  environmentFor,
+  freeCapacityOf,
+  hasCapacityNow,
+  environmentsMatchNow,
+} from '../match/match.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { bestRelayOfferFor, speedOfOffer } from '../nodes/offers.ts'
@@ -37,6 +42,7 @@ import { freeCpuFractionOf } from '../nodes/capacity-index.ts'
 import { fitsCapacity } from '../queue/forecast.ts'
 import { largestJobInputsOf, NO_INPUTS, estimateTransferMs } from '../queue/transfer.ts'
 import { estimateRunMs } from '../queue/run-time.ts'
+import { SPEED_NOISE } from '../nodes/node-speed.ts'
 
 /** Expected finish times within this factor count as a tie. */
 const TIE_FACTOR = 1.1
@@ -128,11 +134,27 @@ export class Placement {
     const best = this.#bestFree(item, barred) ?? this.#bestLater(item, barred)
     if (best === undefined) return this.#behindReserved(item, barred)
     const { candidate, environment } = best
+    const other = job.slot && this.#insteadOfOwnLastCpu(item, candidate, barred)
+    if (other !== undefined) return other
     if (canDeferMore(jobClass)) {
       const why = this.#parts.delayScheduling.decline(item, candidate, barred)
       if (why !== undefined) return { kind: 'aside', why }
     }
     return { kind: 'start', node: candidate.node, environment }
+  }
+
+  /** The coordinator works for each job of a build, so its last free CPU is slower than that of a similar node. */
+  #insteadOfOwnLastCpu(
+    item: QueueItem,
+    { node, speed }: Candidate,
+    barred: ReadonlySet<string>,
+  ): PlacementChoice | undefined {
+    const { selfId } = this.#context
+    if (node.peerId !== selfId || freeCapacityOf(node).cpus > item.jobClass.requirement.cpusMin)
+      return undefined
+    const other = this.#bestFree(item, new Set([...barred, selfId]))
+    if (other === undefined || other.candidate.speed * SPEED_NOISE <= speed) return undefined
+    return { kind: 'start', node: other.candidate.node, environment: other.environment }
   }
 
   /** Returns the environment that the class would use on the node, or undefined if it cannot start there now. */

@@ -101,7 +101,8 @@ export class SlotProvisioner {
     const grantedMs = demand?.serving.get(slot)
     const hasDied = outcome.kind === 'infrastructure' && outcome.died === true
     if (demand !== undefined && grantedMs !== undefined) {
-      const [clearedMs = nowMs] = demand.cleared.values()
+      // A client that still submits jobs is only busy, and the scheduler's queue would cost it more.
+      const clearedMs = [...demand.cleared.values()].at(-1) ?? nowMs
       const unusedMs = nowMs - Math.max(grantedMs, clearedMs, demand.reportedAtMs)
       const isUseless =
         outcome.kind === 'returned'
