@@ -402,6 +402,7 @@ export class Worker {
       hints: lease,
       signal,
       meter: attempt.inputMeter,
+      askClient: attempt.askClient,
       onMoved(moved) {
         for (const from of ['peer', 'mirror', 'local'] as const) attempt.bytes[from] += moved[from]
       },

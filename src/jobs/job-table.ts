@@ -9,11 +9,21 @@
 import type { Digest } from '../wire/core/digest.ts'
 import { slotKindOf, type DirectSessionUpdate, type SlotPool } from '../wire/jobs/direct.ts'
 import type { AssignedRequestRef, Job, JobOutcome, SlotOutcome } from './port.ts'
+import {
+  chooseJob,
+  chooseLane,
+  loadOf,
+  slotCountOf,
+  type Lane,
+  type WorkerHistory,
+} from './lanes.ts'
 
 /** Consecutive cache misses after which pure jobs start without waiting for their cache lookup. */
 const MISSES_MIN = 8
 /** While jobs are this short, each slot has a second one queued at its worker, which hides the round trip. */
 const SHORT_MS = 3_000
+/** So it has for longer jobs, if the round trip takes this share of a job, and the worker gives queued jobs back. */
+const GAP_SHARE = 0.02
 const TRIES_MAX = 4
 
 /** The root's decision about a direct job: none yet, that it may go to a slot, or that it may not for now. */
@@ -23,6 +33,7 @@ type Verdict = 'lookup' | 'cleared' | 'withheld'
 export interface JobRun {
   readonly lane: Lane
   readonly isQueued: boolean
+  isWithdrawn?: true
   /** The state to which the job returns if the worker does not run it. */
   verdict: Verdict
   /** The root's result, which waits for the worker's answer because that has the outputs. */
@@ -37,18 +48,16 @@ export interface JobRecord {
   readonly name: string
   state: JobState
   tries: number
+  readonly arrival: number
   session?: ClientSession
   /** The kind of slot that can run the job. */
   shape?: Digest | undefined
   request?: AssignedRequestRef
 }
 
-/** A lane is one worker's slots of one kind. It gets no jobs for a while after a rejection or a failed connection. */
-export interface Lane {
-  pool: SlotPool
-  inFlight: number
-  pause?: 'bounced' | 'lost' | undefined
-}
+/** A job that is `spent` has used up its tries, and is given to the root once that has cleared it. */
+const LISTS = ['lookup', 'cleared', 'spent'] as const
+type WaitingJobs = Record<(typeof LISTS)[number], Set<JobRecord>>
 
 /** The slots that the root has leased for one request. */
 export interface ClientSession {
@@ -57,12 +66,13 @@ export interface ClientSession {
   lanes: Lane[]
   hasHadSlots?: boolean
   /** An index of the jobs that wait for a slot, by its kind, by state and in order of arrival. */
-  readonly waiting: Map<Digest, Record<'lookup' | 'cleared', Set<JobRecord>>>
+  readonly waiting: Map<Digest, WaitingJobs>
 }
 
 export type SlotEffect =
   | { kind: 'run'; record: JobRecord; run: JobRun; session: string }
   | { kind: 'stop'; run: JobRun }
+  | { kind: 'withdraw'; run: JobRun }
   | { kind: 'return'; records: readonly JobRecord[]; request: string; session: string }
 
 type Effect =
@@ -84,7 +94,14 @@ export class JobTable {
   /** The last session takes new jobs; earlier ones belong to requests that are full. */
   readonly #sessions: ClientSession[] = []
   readonly #effects: Effect[] = []
+  /** By peer id. */
+  readonly #workers = new Map<string, WorkerHistory>()
+  /** The runs that should still be in their workers' queues, oldest first. */
+  readonly #queued = new Set<JobRun>()
+  #sentCount = 0
   #missCount = 0
+  /** A moving average of the time between two jobs of a slot without a queue. */
+  #gapMs: number | undefined
   /** A moving average of the jobs' durations. */
   #buildMs: number | undefined
   /** Whether jobs have early outputs. A new job must then run beside the job that it depends on, and not wait for its slot. */
@@ -99,8 +116,7 @@ export class JobTable {
   }
 
   get slotCount(): number {
-    const lanes = this.#sessions.at(-1)?.lanes ?? []
-    return lanes.reduce((sum, { pool, pause }) => sum + (pause ? 0 : pool.slots.length), 0)
+    return slotCountOf(this.#sessions.at(-1)?.lanes ?? [])
   }
 
   get #skipsLookups(): boolean {
@@ -116,7 +132,13 @@ export class JobTable {
   }
 
   add(job: Job): JobRecord {
-    const record: JobRecord = { job, name: job.derivation.name, state: 'durable', tries: 0 }
+    const record: JobRecord = {
+      job,
+      name: job.derivation.name,
+      state: 'durable',
+      tries: 0,
+      arrival: this.#sentCount,
+    }
     this.#open.set(record.name, record)
     return record
   }
@@ -157,8 +179,18 @@ export class JobTable {
     const before = new Map(session.lanes.map((lane) => [keyOf(lane.pool), lane]))
     session.lanes = pools
       .filter(({ slots }) => slots.length > 0)
-      .map((pool) => Object.assign(before.get(keyOf(pool)) ?? { inFlight: 0 }, { pool }))
+      .map((pool) => Object.assign(before.get(keyOf(pool)) ?? this.#newLane(pool), { pool }))
     session.hasHadSlots ||= session.lanes.length > 0
+  }
+
+  #newLane(pool: SlotPool): Lane {
+    const worker = this.#workers.get(pool.peerId) ?? {
+      cpuMs: 0,
+      wallMs: 0,
+      allowsWithdrawal: false,
+    }
+    this.#workers.set(pool.peerId, worker)
+    return { pool, inFlight: 0, worker }
   }
 
   #judge(session: ClientSession, name: string, verdict: Verdict): void {
@@ -169,6 +201,7 @@ export class JobTable {
     else if ((run?.verdict ?? record.state) === 'lookup') this.#missCount += 1
     if (run === undefined) this.#enter(record, verdict)
     else run.verdict = verdict
+    if (run !== undefined && verdict === 'withheld' && this.#mayWithdraw(run)) this.#withdraw(run)
   }
 
   /** Stops waiting for the root's cache lookups, to keep the slots busy during a fail-over. */
@@ -184,18 +217,24 @@ export class JobTable {
     else this.end(name, outcome)
   }
 
-  /** Records a worker's answer. Returns why the lane is now paused until `resume`, if it is. */
-  answered(record: JobRecord, run: JobRun, answer: SlotOutcome): Lane['pause'] {
+  /** Records a worker's answer, which took `elapsedMs`. Returns why the lane is now paused until `resume`, if it is. */
+  answered(record: JobRecord, run: JobRun, answer: SlotOutcome, elapsedMs = 0): Lane['pause'] {
     run.lane.inFlight -= 1
+    // The slot of a job that has run takes the worker's oldest queued one.
+    const dequeued = this.#queued.has(run)
+      ? run
+      : this.#queued.values().find(({ lane }) => lane === run.lane)
+    if (dequeued !== undefined) this.#queued.delete(dequeued)
     if (record.state !== run) return undefined
     this.#enter(record, 'durable')
     if (answer.kind === 'built') {
       const { result, blobs } = answer
-      this.#buildMs = 0.75 * (this.#buildMs ?? result.buildMs) + 0.25 * result.buildMs
+      this.#learn(run, answer, elapsedMs)
       this.end(record.name, { ...result, blobs })
       if (this.#areJobsPure && run.reported === undefined) this.unreported.add(record.name)
     } else if (run.reported !== undefined) this.end(record.name, run.reported)
     else if (answer.kind === 'reported') this.#missCount = 0
+    else if (answer.kind === 'bounced' && run.isWithdrawn) this.#enter(record, run.verdict)
     else {
       if (answer.kind === 'bounced' && run.isQueued) this.#buildMs = undefined
       else record.tries += 1
@@ -205,6 +244,22 @@ export class JobTable {
       return (run.lane.pause = answer.kind)
     }
     return undefined
+  }
+
+  #learn(
+    { lane: { worker }, isQueued }: JobRun,
+    answer: Extract<SlotOutcome, { kind: 'built' }>,
+    elapsedMs: number,
+  ): void {
+    const { buildMs, attempt } = answer.result
+    const { fetch = 0, build = 0, upload = 0 } = attempt?.phases ?? {}
+    // A worker's first job also pays for the connection and for most headers.
+    if (!isQueued && worker.wallMs > 0)
+      this.#gapMs = averaged(this.#gapMs, elapsedMs - fetch - build - upload)
+    this.#buildMs = averaged(this.#buildMs, buildMs)
+    worker.cpuMs = averaged(worker.cpuMs, answer.cpuMs ?? 0)
+    worker.wallMs = averaged(worker.wallMs, buildMs)
+    worker.allowsWithdrawal = this.#areJobsPure && answer.allowsWithdrawal === true
   }
 
   resume(lane: Lane): void {
@@ -251,31 +306,63 @@ export class JobTable {
     for (const [shape, waiting] of session.waiting) {
       const lanes = session.lanes.filter(({ pool }) => pool.shape === shape)
       const isCutOff = lanes.length > 0 && lanes.every(({ pause }) => pause === 'lost')
-      for (const verdict of ['cleared', 'lookup'] as const) {
-        if (verdict === 'lookup' && (isCutOff || !this.#skipsLookups)) break
-        for (const record of waiting[verdict]) {
-          if (isCutOff || record.tries >= TRIES_MAX) {
-            if (verdict === 'cleared') returned.push(record)
-            continue
-          }
-          const lane = this.#freeLane(lanes, waiting.cleared.size + waiting.lookup.size)
-          if (lane === undefined) break
-          const run = { lane, verdict, isQueued: loadOf(lane) >= 1 }
-          lane.inFlight += 1
-          this.#enter(record, run)
-          this.#effects.push({ kind: 'run', record, run, session: session.id })
-        }
-      }
+      for (const record of waiting.spent) returned.push(record)
+      if (isCutOff) for (const record of waiting.cleared) returned.push(record)
+      else this.#fill(session, lanes, waiting)
     }
     if (returned.length > 0 && session.request) this.#return(returned, session, session.request)
+    if (this.#queued.size > 0) this.#rebalance(session)
   }
 
-  /** Returns the least loaded worker with capacity. A build's last jobs are not queued at workers, but wait here. */
-  #freeLane(lanes: readonly Lane[], waitingCount: number): Lane | undefined {
-    const mayQueue =
-      !this.#isPipelined && (this.#buildMs ?? Infinity) < SHORT_MS && waitingCount >= lanes.length
-    const least = Math.min(...lanes.map(loadOf))
-    return least < (mayQueue ? 2 : 1) ? lanes.find((lane) => loadOf(lane) === least) : undefined
+  #fill({ id }: ClientSession, lanes: readonly Lane[], { cleared, lookup }: WaitingJobs): void {
+    const ready = this.#skipsLookups ? [cleared, lookup] : [cleared]
+    // A build's last jobs are not queued at workers, but wait here.
+    const mayQueue = (lane: Lane): boolean =>
+      cleared.size + lookup.size >= lanes.length && this.#gainsByQueue(lane)
+    for (;;) {
+      const lane = chooseLane(lanes, mayQueue)
+      const record = lane && chooseJob(ready, { lane, lanes, sentCount: this.#sentCount })
+      if (lane === undefined || record === undefined) return
+      const verdict = cleared.has(record) ? 'cleared' : 'lookup'
+      const run: JobRun = { lane, verdict, isQueued: loadOf(lane) >= 1 }
+      if (run.isQueued) this.#queued.add(run)
+      lane.inFlight += 1
+      this.#sentCount += 1
+      this.#enter(record, run)
+      this.#effects.push({ kind: 'run', record, run, session: id })
+    }
+  }
+
+  #gainsByQueue({ worker }: Lane): boolean {
+    if (this.#isPipelined || this.#buildMs === undefined) return false
+    if (this.#buildMs < SHORT_MS) return true
+    return worker.allowsWithdrawal && (this.#gapMs ?? 0) >= GAP_SHARE * this.#buildMs
+  }
+
+  /** Withdraws a queued job for each slot that is idle. */
+  #rebalance({ lanes }: ClientSession): void {
+    const free = lanes.filter((lane) => loadOf(lane) < 1)
+    for (const [shape, some] of Map.groupBy(free, ({ pool }) => pool.shape)) {
+      const queued = [...this.#queued].filter(
+        ({ lane }) => lane.pool.shape === shape && loadOf(lane) > 1,
+      )
+      const idleCount = some.reduce(
+        (sum, { pool, inFlight }) => sum + pool.slots.length - inFlight,
+        0,
+      )
+      const count = Math.max(0, idleCount - queued.filter(({ isWithdrawn }) => isWithdrawn).length)
+      const newestFirst = queued.filter((run) => this.#mayWithdraw(run)).toReversed()
+      for (const run of newestFirst.slice(0, count)) this.#withdraw(run)
+    }
+  }
+
+  #mayWithdraw(run: JobRun): boolean {
+    return this.#queued.has(run) && run.lane.worker.allowsWithdrawal && !run.isWithdrawn
+  }
+
+  #withdraw(run: JobRun): void {
+    run.isWithdrawn = true
+    this.#effects.push({ kind: 'withdraw', run })
   }
 
   #return(records: readonly JobRecord[], { id }: ClientSession, request: string): void {
@@ -296,11 +383,16 @@ export class JobTable {
     record.state = state
     if (state === 'ended' && this.#open.get(name) === record) this.#open.delete(name)
     if (session === undefined || shape === undefined) return
-    const waiting = session.waiting.get(shape) ?? { lookup: new Set(), cleared: new Set() }
-    for (const verdict of ['lookup', 'cleared'] as const)
-      if (state === verdict) waiting[verdict].add(record)
-      else waiting[verdict].delete(record)
-    if (waiting.lookup.size + waiting.cleared.size > 0) session.waiting.set(shape, waiting)
+    const waiting = session.waiting.get(shape) ?? {
+      lookup: new Set(),
+      cleared: new Set(),
+      spent: new Set(),
+    }
+    const list = record.tries < TRIES_MAX ? state : state === 'cleared' && 'spent'
+    for (const one of LISTS)
+      if (one === list) waiting[one].add(record)
+      else waiting[one].delete(record)
+    if (LISTS.some((one) => waiting[one].size > 0)) session.waiting.set(shape, waiting)
     else session.waiting.delete(shape)
   }
 }
@@ -308,5 +400,5 @@ export class JobTable {
 const runOf = (record: JobRecord | undefined): JobRun | undefined =>
   typeof record?.state === 'object' ? record.state : undefined
 const keyOf = ({ shape, peerId }: SlotPool): string => shape + peerId
-const loadOf = ({ inFlight, pool, pause }: Lane): number =>
-  pause ? Infinity : inFlight / pool.slots.length
+const averaged = (average: number | undefined, sample: number): number =>
+  0.75 * (average ?? sample) + 0.25 * sample

@@ -21,10 +21,22 @@ interface InlineOutputs {
   readonly blobs?: ReadonlyMap<Digest, Uint8Array> | undefined
 }
 
-export type SlotOutcome = WorkerOutcome & InlineOutputs
+/** Facts about a built job that only the holder of its stream learns. */
+interface WorkerFacts {
+  readonly cpuMs?: number
+  readonly allowsWithdrawal?: boolean
+}
+
+export type SlotOutcome = WorkerOutcome & InlineOutputs & WorkerFacts
+
+export interface SlotHooks {
+  readonly onEarly?: EarlyOutputSink | undefined
+  /** Resolves to have the job bounced if it is still in its worker's queue. */
+  readonly withdrawn?: Promise<void> | undefined
+}
 
 export interface DirectJobApi {
-  run(job: DirectJob, signal: AbortSignal, onEarly?: EarlyOutputSink): Promise<SlotOutcome>
+  run(job: DirectJob, signal: AbortSignal, hooks?: SlotHooks): Promise<SlotOutcome>
   release(session: string): Promise<void>
 }
 
@@ -53,6 +65,8 @@ export interface Job {
   /** Called when the mesh accepts the job, with the id of its request or part. */
   onAccepted?(id: string): void
   onRunning?(isRunning: boolean): void
+  /** The expected run time, by which long jobs start first. A job with 0 gets only a slot that would be idle. */
+  readonly costMs?: () => number
   /**
    * Receives the early output of a direct job, only before the job's outcome. If the job is retried, each run may
    * send one, and the result may come from another run than these bytes.

@@ -2,8 +2,9 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import { RETURNED_JOBS_MAX } from '../wire/jobs/direct.ts'
 import type { EarlyOutputSink } from '../wire/jobs/compile-action.ts'
-import type { JobRecord, JobTable, Lane, JobRun, SlotEffect } from './job-table.ts'
+import type { JobRecord, JobTable, JobRun, SlotEffect } from './job-table.ts'
 import type { JobApi } from './port.ts'
+import type { Lane } from './lanes.ts'
 
 /** How long a worker gets no jobs after it rejected one (`bounced`) or its connection failed (`lost`). */
 const PAUSE_MS = { bounced: 100, lost: 10_000 }
@@ -20,6 +21,7 @@ interface Deps {
 export class SlotCalls {
   readonly #deps: Deps
   readonly #stops = new WeakMap<JobRun, AbortController>()
+  readonly #withdrawals = new WeakMap<JobRun, () => void>()
   readonly #pauses = new WeakMap<Lane, Timer>()
   #isClosed = false
 
@@ -30,6 +32,7 @@ export class SlotCalls {
   perform(effect: SlotEffect): void {
     if (effect.kind === 'run') void this.#run(effect.record, effect.run, effect.session)
     else if (effect.kind === 'stop') this.#stops.get(effect.run)?.abort()
+    else if (effect.kind === 'withdraw') this.#withdrawals.get(effect.run)?.()
     else
       this.#return(
         effect.request,
@@ -45,8 +48,17 @@ export class SlotCalls {
     this.#stops.set(run, stop)
     record.job.onRunning?.(true)
     const job = { session, worker: lane.pool.record, derivation: record.job.derivation }
-    const running = port().direct?.run(job, stop.signal, earlySinkOf(record, run))
-    const pause = table.answered(record, run, (await running?.catch(() => LOST)) ?? LOST)
+    const withdrawn =
+      run.isQueued && lane.worker.allowsWithdrawal
+        ? new Promise<void>((resolve) => void this.#withdrawals.set(run, resolve))
+        : undefined
+    const sentAtMs = clock.nowMs()
+    const running = port().direct?.run(job, stop.signal, {
+      onEarly: earlySinkOf(record, run),
+      withdrawn,
+    })
+    const answer = (await running?.catch(() => LOST)) ?? LOST
+    const pause = table.answered(record, run, answer, clock.nowMs() - sentAtMs)
     if (pause !== undefined) {
       const resume = (): void => {
         table.resume(lane)

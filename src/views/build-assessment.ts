@@ -70,7 +70,7 @@ function adviceFor(
     machine:
       compileMs.local > compileMs.remote + compileMs.cached
         ? 'it did most of the compiling. See the reasons for local compiles.'
-        : `it was busy with the inputs and results of compiles. Stop other programs, or use a machine with more than ${plural(localCpus, 'CPU')}.`,
+        : `it was busy with the inputs and results of compiles, and with the build's other commands. Stop other programs, or use a machine with more than ${plural(localCpus, 'CPU')}.`,
     steps:
       'linking, scripts and commands that mesh cannot distribute. Shorten them; more workers will not help.',
     link: 'compiles waited for transfers and round trips. A first build also uploads the compiler; if it happens again, raise the job count or build nearer to the workers.',

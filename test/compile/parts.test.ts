@@ -122,7 +122,7 @@ test('cc: the tree of a layer with reused entries equals a freshly encoded one',
 })
 
 test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', async () => {
-  const localLimiter = new LocalCompileLimiter({ total: 1, runnable: () => 0 })
+  const localLimiter = new LocalCompileLimiter({ total: 1 })
   const first = await localLimiter.acquire()
   const caller = new AbortController()
   const second = localLimiter.acquire(caller.signal)
@@ -137,7 +137,7 @@ test('cc: local compiles queue for a CPU, and an aborted one leaves the queue', 
 })
 
 test("mesh with: the user's -j takes precedence", () => {
-  assert.deepEqual([jobCountFor(0, 4), jobCountFor(20, 4), jobCountFor(5_000, 4)], [4, 44, 128])
+  assert.deepEqual([jobCountFor(0, 4), jobCountFor(20, 4), jobCountFor(5_000, 4)], [4, 84, 128])
   assert.equal(withJobCount(['make'], { MAKEFLAGS: '-k' }, 9).env['MAKEFLAGS'], '-k -j9')
   assert.equal(withJobCount(['make'], { MAKEFLAGS: '-kj3' }, 9).env['MAKEFLAGS'], '-kj3')
   assert.deepEqual(withJobCount(['ninja', '-j3'], {}, 9).words, ['ninja', '-j9', '-j3'])

@@ -210,7 +210,9 @@ test(
       const running: Promise<JobOutcome>[] = []
       for (const name of ['library', 'dependent']) {
         const early = Promise.withResolvers<Buffer>()
-        running.push(build.jobs.run(scriptJob(name, scriptOf(name)), t.signal, early.resolve))
+        running.push(
+          build.jobs.run(scriptJob(name, scriptOf(name)), t.signal, { onEarly: early.resolve }),
+        )
         assert((await early.promise).toString() === expected)
       }
       desk.write(node.name, '')

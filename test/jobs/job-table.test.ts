@@ -2,8 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { JobTable, type JobRecord, type JobRun } from '../../src/jobs/job-table.ts'
-import type { JobOutcome } from '../../src/jobs/port.ts'
-import type { WorkerOutcome } from '../../src/wire/api/direct-jobs.ts'
+import type { JobOutcome, SlotOutcome } from '../../src/jobs/port.ts'
 import { slotKindOf } from '../../src/wire/jobs/direct.ts'
 import { derivation } from '../scheduler/samples.ts'
 
@@ -21,6 +20,8 @@ function open(mayRunTwice: boolean, ...workers: string[]) {
   const [sent, returned] = [new Array<string>(), new Array<string>()]
   const [stopped, outcomes] = [new Array<JobRun>(), new Array<JobOutcome>()]
   const runs = new Map<string, [JobRecord, JobRun]>()
+  const withdrawn: JobRun[] = []
+  const costs: Record<string, number> = {}
   const table = new JobTable(mayRunTwice)
   const pools = workers.map((name) => ({ shape, peerId: name, name, record: name, slots: ['a'] }))
   const act = (): void => {
@@ -30,25 +31,31 @@ function open(mayRunTwice: boolean, ...workers: string[]) {
         runs.set(effect.record.name, [effect.record, effect.run])
       } else if (effect.kind === 'return') returned.push(...effect.records.map(({ name }) => name))
       else if (effect.kind === 'stop') stopped.push(effect.run)
+      else if (effect.kind === 'withdraw') withdrawn.push(effect.run)
       else if (effect.kind === 'resolve') outcomes.push(effect.outcome)
   }
   const add = (name: string): JobRecord => {
     const { signal } = new AbortController()
-    const record = table.add({ derivation: derivation(name), title: '', signal })
+    const record = table.add({
+      derivation: derivation(name),
+      title: '',
+      signal,
+      ...(name in costs && { costMs: () => costs[name] ?? 0 }),
+    })
     table.join(record, REQUEST.id, () => id)
     act()
     return record
   }
   return {
-    ...{ sent, returned, stopped, outcomes, table, pools, add, act },
+    ...{ sent, returned, stopped, withdrawn, costs, outcomes, table, pools, add, act },
     clear: (...cleared: string[]): JobRecord[] => {
       const records = cleared.map(add)
       table.update(REQUEST.id, { session: id, cleared, withheld: [], pools })
       act()
       return records
     },
-    end: (name: string, answer: WorkerOutcome = BUILT): void => {
-      table.answered(...(runs.get(name) ?? assert.fail(name)), answer)
+    end: (name: string, answer: SlotOutcome = BUILT, elapsedMs = 0): void => {
+      table.answered(...(runs.get(name) ?? assert.fail(name)), answer, elapsedMs)
       act()
     },
   }
@@ -160,3 +167,66 @@ test('job table: jobs that land in a new request are left to the root', () => {
   end('a')
   assert.deepEqual([sent, returned], [['a@w1'], ['b']])
 })
+
+const LONG = { ...BUILT, result: { ...BUILT.result, buildMs: 10_000 }, cpuMs: 10_000 }
+
+test('job table: the longest job goes to the fastest worker, and the shortest to a slow one', () => {
+  const { sent, costs, pools, clear } = open(true, 'slow', 'usual', 'fast')
+  for (const [at, pool] of pools.entries()) Object.assign(pool, { speed: [0.3, 1, 2][at] })
+  Object.assign(costs, { a: 20, b: 10, c: 90, d: 50 })
+  clear('a', 'b', 'c', 'd')
+  assert.deepEqual(sent, ['c@fast', 'd@usual', 'b@slow'])
+})
+
+test('job table: a worker whose jobs got a third of a CPU counts as slow', () => {
+  const { sent, clear, end } = open(true, 'w1', 'w2')
+  clear('a', 'b')
+  end('a', { ...LONG, cpuMs: 3_300 })
+  end('b', LONG)
+  clear('c')
+  assert.equal(sent.at(-1), 'c@w2')
+})
+
+test('job table: a short job is overtaken only a bounded number of times', () => {
+  const { sent, costs, clear, end } = open(true, 'w1')
+  Object.assign(costs, { short: 1, long0: 9 })
+  clear('short', 'long0')
+  for (let at = 1; at <= 18; at += 1) {
+    costs[`long${at}`] = 9
+    clear(`long${at}`)
+    end(`long${at - 1}`, LONG)
+  }
+  assert.equal(sent.indexOf('short@w1'), 18)
+})
+
+test('job table: a job that also runs locally gets only a slot that would be idle', () => {
+  const { sent, costs, clear, end } = open(true, 'w1')
+  Object.assign(costs, { local: 0, a: 5, b: 5 })
+  clear('local', 'a', 'b')
+  end('a')
+  assert.deepEqual(sent, ['a@w1', 'b@w1'])
+  end('b')
+  assert.equal(sent.at(-1), 'local@w1')
+})
+
+for (const allowsWithdrawal of [true, false]) {
+  const worker = allowsWithdrawal ? 'a current worker' : 'an older worker'
+
+  test(`job table: a job in the queue of ${worker} moves to an idle one`, () => {
+    const { sent, withdrawn, clear, end } = open(true, 'w1', 'w2')
+    clear('a', 'b', 'c', 'd', 'e')
+    for (const name of 'ab') end(name, { ...BUILT, allowsWithdrawal })
+    assert.deepEqual([sent.slice(2), withdrawn], [['c@w1', 'd@w1', 'e@w2'], []])
+    end('e')
+    assert.equal(withdrawn.length, allowsWithdrawal ? 1 : 0)
+    end('d', { kind: 'bounced' })
+    assert.equal(sent.at(-1), 'd@w2')
+  })
+
+  test(`job table: over a slow link, ${worker} queues ${allowsWithdrawal ? 'a' : 'no'} long job`, () => {
+    const { sent, clear, end } = open(true, 'w1')
+    clear('a', 'b', 'c', 'd')
+    for (const name of 'ab') end(name, { ...LONG, allowsWithdrawal }, 1_000)
+    assert.equal(sent.at(-1), allowsWithdrawal ? 'd@w1' : 'c@w1')
+  })
+}

@@ -9,6 +9,7 @@ import type { Lease, Limits, RunningAttempt } from '../../wire/work/work-message
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import type { Build, BuildSpec } from '../executor/executor.ts'
 import type { InputDownloadMeter } from './input-meter.ts'
+import type { ClientInputs } from './inputs.ts'
 
 /** A live log: the spool file and how much of it is written. */
 export interface LiveLog {
@@ -38,6 +39,8 @@ export class Attempt {
   build: Build | undefined
   /** Set if the client of a direct job wants its early output. */
   onEarly: EarlyOutputSink | undefined
+  /** Set if the client of a direct job sends inputs on request. */
+  askClient: ClientInputs | undefined
   /** The credentials that the build was given, which are removed from messages about it. */
   credentials: BuildSpec['credentials']
   limits: Limits

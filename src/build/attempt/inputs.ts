@@ -5,7 +5,7 @@ import { mapLimited } from '../../io/async/map-limited.ts'
 import { fetchBatchedWithFallback } from '../../store/fetch/batch-fallback.ts'
 import type { FetchProgressListener } from '../../store/fetcher.ts'
 import { namedInputsOfAction, type Action } from '../../wire/jobs/action.ts'
-import type { Digest } from '../../wire/core/digest.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import type { BytesMoved } from '../../wire/work/journal-records.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { blobOf, type Entry } from '../../wire/core/tree.ts'
@@ -21,6 +21,9 @@ import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 /** Maximum number of peer groups that one attempt downloads from concurrently. */
 const HOLDERS_AT_ONCE = 8
 
+/** Stores those of the files that the client of a direct job sends on request. Never rejects. */
+export type ClientInputs = (refs: readonly BlobRef[]) => Promise<void>
+
 /** Downloads inputs into the store from any available source. Throws MESH0501. */
 export type InputDownloader = (
   entries: readonly Entry[],
@@ -28,6 +31,7 @@ export type InputDownloader = (
     readonly peers: readonly PeerRecord[]
     readonly signal: AbortSignal
     readonly meter?: FetchProgressListener | undefined
+    readonly askClient?: ClientInputs | undefined
   },
 ) => Promise<BytesMoved>
 
@@ -75,16 +79,17 @@ export async function obtainInputs(
     readonly signal: AbortSignal
     readonly onMoved?: (bytes: BytesMoved) => void
     readonly meter?: FetchProgressListener
+    readonly askClient?: ClientInputs | undefined
   },
 ): Promise<void> {
-  const { name, hints = { hints: [], peers: [] }, signal, meter } = options
+  const { name, hints = { hints: [], peers: [] }, signal, meter, askClient } = options
   const missing: Digest[] = []
   let message = ''
   await mapLimited(byHolders(action, hints), HOLDERS_AT_ONCE, ({ inputs, peers }) =>
     fetchBatchedWithFallback(inputs, async (some) => {
       try {
         const entries = some.map(({ entry }) => entry)
-        const moved = await obtain(entries, { peers, signal, meter })
+        const moved = await obtain(entries, { peers, signal, meter, askClient })
         options.onMoved?.(moved)
       } catch (error) {
         const [only, ...others] = some

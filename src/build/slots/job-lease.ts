@@ -14,6 +14,7 @@ import { SLOT_TERMS_ENV_VAR, SlotLeaseTerms } from '../../wire/work/slot-leases.
 import { traceparentOf } from '../../wire/core/traceparent.ts'
 import { Limits, type Lease } from '../../wire/work/work-messages.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
+import type { ClientInputs } from '../attempt/inputs.ts'
 
 export interface IncomingDirectJob {
   readonly derivation: Derivation
@@ -24,6 +25,9 @@ export interface IncomingDirectJob {
   /** Aborted to kill the job if it is running. */
   readonly cancelled: AbortSignal
   readonly onEarly?: EarlyOutputSink | undefined
+  readonly askClient?: ClientInputs | undefined
+  /** Whether the sender withdraws the job from the queue when another worker is idle. */
+  readonly staysQueued?: boolean | undefined
 }
 
 export interface SlotLease {

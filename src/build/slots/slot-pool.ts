@@ -8,6 +8,7 @@ import type { Slot } from './slot.ts'
 const QUEUED_MAX = 1_024
 /** A job that has been queued this long is rejected, since another worker may be idle by then. */
 const QUEUED_MS_MAX = 2_000
+const STAYING_MS_MAX = 20_000
 
 export class SlotJobQueue {
   /** The slots that take jobs. The oldest idle one gets the next job, so that surplus slots stay idle and end. */
@@ -30,7 +31,7 @@ export class SlotJobQueue {
         resolve(slot?.run(job))
       }
       const drop = (): void => start(undefined)
-      const timer = this.#clock.setTimer(QUEUED_MS_MAX, drop)
+      const timer = this.#clock.setTimer(job.staysQueued ? STAYING_MS_MAX : QUEUED_MS_MAX, drop)
       job.dropped.addEventListener('abort', drop)
       this.#queue.add(start)
       this.dispatch()

@@ -117,6 +117,7 @@ export class Slot {
     const report = { slot, name, jobKey, action: sha256(lease.action), startedAtWall }
     const started = start({ ...lease, cpus })
     started.attempt.onEarly = job.onEarly
+    started.attempt.askClient = job.askClient
     this.#job = { ...started, report }
     this.#idleTimer?.cancel()
     reporter.schedule()

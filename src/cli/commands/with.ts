@@ -1,4 +1,5 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
+import { availableParallelism } from 'node:os'
 import { basename, resolve } from 'node:path'
 import { sleep } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
@@ -28,6 +29,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { runCommand, type SpawningContext } from '../jobserver/command-process.ts'
 import { openGrowingJobserver } from '../jobserver/growing-jobserver.ts'
+import { cpuQuotas } from '../../proc/cgroup-limits.ts'
 
 const SUMMARY_ROWS_MAX = 3
 /** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
@@ -160,6 +162,7 @@ async function runBuild(
   })
   const cpuTicks = (): number => liveStatOf(pid)?.cpuTicks ?? 0
   const startTicks = cpuTicks()
+  const startUsage = process.cpuUsage()
   const { code, problem } = await runCommand(
     {
       words: counted.words,
@@ -171,11 +174,17 @@ async function runBuild(
     context.spawn,
   )
   if (log.hasBegun) {
-    log.add({ commandMs: clock.nowMs() - startMs, atWallMs: clock.wallMs() })
+    const commandMs = clock.nowMs() - startMs
+    const { user, system } = process.cpuUsage(startUsage)
+    const cpuMs = (1000 * (cpuTicks() - startTicks)) / TICKS_PER_SECOND + (user + system) / 1000
+    const localCpus = Math.min(availableParallelism(), ...cpuQuotas().map(({ cpus }) => cpus))
+    log.add({ commandMs, atWallMs: clock.wallMs() })
     log.add({
       capacity: {
         jobs: jobserver ? jobs : effectiveJobCount(counted.words, counted.env),
         meshCpus: mesh?.status?.cpus.total || undefined,
+        // Without the resident process, the command's CPU time includes optional local compiles.
+        localLoad: context.gone && Math.max(0, cpuMs) / (Math.max(1, commandMs) * localCpus),
       },
     })
   }

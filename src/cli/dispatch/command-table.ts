@@ -250,7 +250,7 @@ export const COMMANDS: readonly CommandSpec[] = [
         name: 'jobs',
         short: 'j',
         value: 'N',
-        text: 'jobs at once (default: twice the CPUs of the mesh, plus the local ones)',
+        text: 'jobs at once (default: four for each CPU of the mesh, plus the local ones)',
       },
       {
         name: 'thinlto',

@@ -540,8 +540,9 @@ static void start_server(const char *program, int lock)
 	for (int fd = 0; fd < 3; fd++) dup2(fd == 0 ? lock : null, fd);
 	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0) for (int fd = 3; fd < 1024; fd++) close(fd);
 	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
-	/* By default, V8 lets the heap grow to four times its live data. */
-	execl(node[0], node[0], "--max-semi-space-size=4", "--heap-growing-percent=150", program, place, compiler != NULL || is_build ? "cc" : "any", (char *)NULL);
+	/* By default, V8 lets the heap grow to four times its live data, and optimizes code that a short build hardly runs. */
+	execl(node[0], node[0], "--max-semi-space-size=16", "--heap-growing-percent=150", "--invocation-count-for-turbofan=30000",
+	      program, place, compiler != NULL || is_build ? "cc" : "any", (char *)NULL);
 	_exit(126);
 }
 

@@ -34,14 +34,15 @@ import { CancelledByUser } from './cancellation.ts'
 import { CompileTimeEstimator } from './compile-times.ts'
 import {
   Dispatcher,
-  type Claim,
+  type LocalRunTerms,
+  type RemoteRunHooks,
   type CompileCapacity,
   type DispatchedCompileResult,
 } from './dispatcher.ts'
 import { hasBuildEnded, type BuildIdentity } from './identity.ts'
 import { InvalidationStampFetcher } from './invalidation-stamp.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
-import { RemoteCompileQueue } from './mesh-jobs.ts'
+import { RemoteCompileQueue, type JobHooks } from './mesh-jobs.ts'
 import { CompilerUploadTracker } from './new-compilers.ts'
 import { SharedManifests } from './shared-manifests.ts'
 import type { MeshWait } from './timeline.ts'
@@ -101,12 +102,12 @@ export interface LocalCompileResult extends TracedCompilerOutput {
 }
 
 interface PlacementHooks {
-  readonly runHere: (stop: AbortSignal, claim: Claim) => Promise<LocalCompileResult>
+  readonly runHere: (stop: AbortSignal, terms: LocalRunTerms) => Promise<LocalCompileResult>
   /** Receives the job's early output, unless a local compiler races it. */
   readonly onEarly: ((bytes: Buffer) => void) | undefined
 }
 
-type JobOptions = Partial<Pick<PlacementHooks, 'onEarly'> & { readonly signal: AbortSignal }>
+type JobOptions = JobHooks & { readonly signal?: AbortSignal }
 
 interface Deps {
   readonly context: Context
@@ -248,28 +249,32 @@ export class Build {
     { runHere, onEarly }: PlacementHooks,
     signal: AbortSignal,
   ): Promise<DispatchedCompileResult<RemoteCompileResult, LocalCompileResult>> {
-    const { job, object, checkJob } = plan
+    const { job, object, sourceBytes, checkJob } = plan
     const compilerKey = compilerKeyOf(checkJob)
-    const run = async (stop: AbortSignal, claim: Claim): Promise<RemoteCompileResult> => {
+    const run = async (
+      stop: AbortSignal,
+      { claim, ...hooks }: RemoteRunHooks,
+    ): Promise<RemoteCompileResult> => {
       // Read the cache invalidation stamp before the job runs, so that a later invalidation applies to its result.
       void this.stamp.first()
       const [, ended] = await Promise.all([
         this.#check(plan, compilerKey),
         this.#run(job, object, {
+          ...hooks,
           signal: stop,
           onEarly: onEarly && ((bytes) => (claim() ? onEarly(bytes) : undefined)),
         }),
       ])
       return ended
     }
-    const send = (stop: AbortSignal, claim: Claim): Promise<RemoteCompileResult> =>
-      this.#runUnlessShared(plan, (until) => run(until, claim), stop)
+    const send = (stop: AbortSignal, hooks: RemoteRunHooks): Promise<RemoteCompileResult> =>
+      this.#runUnlessShared(plan, (until) => run(until, hooks), stop)
     const isCached = async (): Promise<boolean> => {
       const shared = this.#findShared(plan)
       return (await this.#isCached(job).catch(() => false)) || (await shared).length > 0
     }
     void this.#findCompiler(checkJob, compilerKey)
-    return this.#dispatcher.place({ object, send, runHere, isCached }, signal)
+    return this.#dispatcher.place({ object, sourceBytes, send, runHere, isCached }, signal)
   }
 
   /** Starts to measure a wait for the mesh. The returned function ends it. */
@@ -366,6 +371,8 @@ export class Build {
     const isCold = this.#newCompilers.size > 0 || this.#watchdog.isSilent
     return {
       isCold,
+      isSilent: this.#watchdog.isSilent,
+      compileCount: this.#activeCount,
       cpus: this.#status?.cpus.total,
       idleCpusMax: this.#cancelled
         ? 0
@@ -404,12 +411,12 @@ export class Build {
   async #runOnce(
     job: CompileJob,
     name: string,
-    { signal, onEarly }: JobOptions,
+    { signal, ...hooks }: JobOptions,
   ): Promise<RemoteCompileResult> {
     if (this.#cancelled) throw this.#cancelled
     const submittable = this.#deps.derivations.of(job, name)
     try {
-      return await this.#watchdog.guard((stop) => this.#submit(submittable, stop, onEarly), signal)
+      return await this.#watchdog.guard((stop) => this.#submit(submittable, stop, hooks), signal)
     } catch (error) {
       if (error instanceof CancelledByUser && this.#identity.isBuildTool) this.#cancelled = error
       if (isMeshWideError(error)) this.#watchdog.reportOutage(error)
@@ -437,7 +444,7 @@ export class Build {
   async #submit(
     submittable: DerivationWithBlobs,
     signal: AbortSignal,
-    onEarly: JobOptions['onEarly'],
+    hooks: JobHooks,
   ): Promise<RemoteCompileResult> {
     const { compileQueue } = await this.#connected.get()
     signal.throwIfAborted()
@@ -445,7 +452,7 @@ export class Build {
       if (!outcome.outputs && !outcome.failure) throw await compileQueue.whyCancelled(outcome)
       return await this.#download(compileQueue, outcome)
     }
-    const result = await compileQueue.run(submittable, signal, onEarly)
+    const result = await compileQueue.run(submittable, signal, hooks)
     try {
       return await take(result)
     } catch (error) {
@@ -474,7 +481,9 @@ export class Build {
   #check({ checkJob, toolchain, command }: PlannedCompile, key: string): Promise<void> {
     let check = this.#checks.get(key)
     if (check === undefined) {
-      check = this.#run(checkJob, `check-${command.program.split('/').at(-1)}`).then(
+      // All results wait for this job, so it goes first.
+      const name = `check-${command.program.split('/').at(-1)}`
+      check = this.#run(checkJob, name, { costMs: () => Number.MAX_SAFE_INTEGER }).then(
         ({ bytes, failure }) => {
           this.#newCompilers.markKnown(key)
           const printed = bytes && decodeResult(bytes)?.stderr.toString()

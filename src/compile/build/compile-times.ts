@@ -7,6 +7,8 @@ const AVERAGES = sha256('averages')
 const WEIGHT = 0.25
 /** Caps a timing sample at this multiple of the average, so that a one-off compiler upload barely skews estimates. */
 const OUTLIER = 4
+/** The headers of a source take about as long as this much of its own text. */
+const HEADER_BYTES = 16 * 1024
 
 export interface CompileTimeEstimate {
   readonly localMs: number
@@ -30,6 +32,8 @@ export class CompileTimeEstimator {
   /** Ratio of the run time on a worker to the local run time. */
   #ratio: number
   #hasChanged = false
+  /** The sizes and the workers' times of this build's compiles, after one typical compile. */
+  readonly #sized: { bytes: number; ms: number }
 
   constructor(store: Store) {
     this.#store = store
@@ -37,11 +41,16 @@ export class CompileTimeEstimator {
     this.#overheadMs = overheadMs
     this.#typicalMs = typicalMs
     this.#ratio = ratio
+    this.#sized = { bytes: 2 * HEADER_BYTES, ms: typicalMs * ratio }
   }
 
   /** The latency that compiling remotely adds when a worker is idle. */
   get overheadMs(): number {
     return this.#overheadMs
+  }
+
+  get typicalMs(): number {
+    return this.#typicalMs
   }
 
   of(object: string): CompileTimeEstimate {
@@ -53,6 +62,16 @@ export class CompileTimeEstimator {
       isLocalMeasured: local !== undefined,
       isWorkerMeasured: worker !== undefined,
     }
+  }
+
+  /** Estimates a worker's time for a source that has never been compiled here. */
+  bySize(sourceBytes = HEADER_BYTES): number {
+    return ((sourceBytes + HEADER_BYTES) * this.#sized.ms) / this.#sized.bytes
+  }
+
+  addSized(ms: number, sourceBytes = HEADER_BYTES): void {
+    this.#sized.bytes += sourceBytes + HEADER_BYTES
+    this.#sized.ms += ms
   }
 
   /** Returns the last measured time of an object, preferably on this machine. */

@@ -4,14 +4,13 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import type { Client } from '../../client/api/client.ts'
 import { NodePort } from '../../client/remote/node-port.ts'
-import type { DirectJobApi, SlotOutcome } from '../../jobs/port.ts'
+import type { DirectJobApi, SlotHooks, SlotOutcome } from '../../jobs/port.ts'
 import { WorkerLink } from '../../jobs/stream/worker-link.ts'
 import type { Clock } from '../../base/clock.ts'
 import type { DirectJob } from '../../wire/api/direct-jobs.ts'
 import { WorkerAccess } from '../../wire/api/node-access.ts'
 import { decodeObject } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import { resolveDerivation } from '../../wire/jobs/derivation.ts'
 import { DELEGATION_TTL_MS } from '../../wire/trust/delegation.ts'
 import { PeerRecord } from '../../wire/trust/peer-record.ts'
@@ -67,17 +66,20 @@ export class DirectPort implements DirectJobApi {
     this.#throughNode = throughNode(client)
   }
 
-  async run(job: DirectJob, signal: AbortSignal, onEarly?: EarlyOutputSink): Promise<SlotOutcome> {
+  async run(job: DirectJob, signal: AbortSignal, hooks?: SlotHooks): Promise<SlotOutcome> {
     const { session, worker, derivation } = job
     const access = await raceWithAbort(this.#accessTo(worker), signal)
     const link = await raceWithAbort(linkOf(this.#client.context.clock, access), signal)
     const resolved = resolveDerivation(derivation, () => undefined)
     if (link === undefined || resolved === undefined)
-      return await this.#throughNode.run(job, signal, onEarly)
+      return await this.#throughNode.run(job, signal, hooks)
     const { user } = access
     this.#used.set(link, user)
     const blobs = new Map<Digest, Uint8Array>()
-    const outcome = await link.run({ session, user, derivation, resolved, onEarly }, signal, {
+    // A remote node is nearer to the workers, and gets each input only once.
+    const suppliesInputs = this.#client.isHere
+    const outgoing = { session, user, derivation, resolved, suppliesInputs, ...hooks }
+    const outcome = await link.run(outgoing, signal, {
       read: this.#inputs.readerOf(derivation.name),
       async put(bytes, ref) {
         blobs.set(ref.digest, bytes)

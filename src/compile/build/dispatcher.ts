@@ -6,10 +6,11 @@
 import type { Clock } from '../../base/clock.ts'
 import type { CompileTimeEstimator, CompileTimeEstimate } from './compile-times.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
+import type { Job } from '../../jobs/port.ts'
 
 /** Minimum limit on jobs in flight: enough to keep workers busy and to batch cache lookups. */
 const WINDOW_MIN = 64
-const WINDOW_PER_CPU = 3
+const WINDOW_PER_CPU = 4
 /** Delay before a compile is duplicated on an idle CPU. A build tool with more work sends it within this time. */
 const QUIET_MS = 50
 /** A compile is overdue after this multiple of its expected time. */
@@ -39,15 +40,26 @@ interface Local {
  * Reserves a compile for one side, before that side gives an early output to the build tool. Both sides need not produce
  * equal bytes, so the rest must come from the same run. Returns false if the other side may write the outputs.
  */
-export type Claim = () => boolean
+type Claim = () => boolean
+
+export interface LocalRunTerms {
+  readonly claim: Claim
+  /** Whether the compiler gets only the CPU time that the build tool and this process leave over. */
+  readonly isBackground: boolean
+}
+
+export interface RemoteRunHooks extends Required<Pick<Job, 'costMs' | 'onRunning'>> {
+  readonly claim: Claim
+}
 
 export interface CompileTask<R, L> {
   /** The path of the object, which identifies the compile across builds. */
   readonly object: string
+  readonly sourceBytes?: number | undefined
   /** Runs the compile on the mesh. Keeps the result in memory, since the local compiler may be writing the outputs. */
-  readonly send: (signal: AbortSignal, claim: Claim) => Promise<R>
+  readonly send: (signal: AbortSignal, hooks: RemoteRunHooks) => Promise<R>
   /** Runs the compile locally. Settles only after all compiler processes have exited. */
-  readonly runHere: (signal: AbortSignal, claim: Claim) => Promise<L>
+  readonly runHere: (signal: AbortSignal, terms: LocalRunTerms) => Promise<L>
   /** Whether the mesh has a cached result. Never rejects. */
   readonly isCached: () => Promise<boolean>
 }
@@ -60,6 +72,7 @@ interface Ticket<R, L>
   extends CompileTask<R, L>, PromiseWithResolvers<DispatchedCompileResult<R, L>> {
   readonly stop: AbortController
   isClaimed?: boolean
+  isAtWorker?: boolean
   estimate?: CompileTimeEstimate
   sent?: { readonly atMs: number; readonly expectedMs: number }
   local?: { readonly atMs: number; readonly ended: Promise<void> } | undefined
@@ -75,6 +88,9 @@ export interface CompileCapacity {
   readonly isStalled: boolean
   /** The mesh is not known to have the compiler, or is silent. */
   readonly isCold: boolean
+  readonly isSilent: boolean
+  /** The build's unfinished compiles, including those that are still being planned. */
+  readonly compileCount: number
 }
 
 interface Deps {
@@ -159,20 +175,41 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     return this.#waiting.size + this.#sent.size + this.#here.size
   }
 
+  #unplannedCount({ compileCount }: CompileCapacity): number {
+    return Math.max(0, compileCount - this.#waiting.size - this.#sent.union(this.#here).size)
+  }
+
   #expectsHits(): boolean {
     return this.#deps.clock.nowMs() - (this.#hitAtMs ?? -Infinity) < HEAD_START_MS
   }
 
   /** Whether local CPUs should get through the waiting compiles before the compiler could be uploaded to the mesh. */
-  #endsBeforeUpload({ isCold, idleCpusMax }: CompileCapacity): boolean {
+  #endsBeforeUpload(state: CompileCapacity): boolean {
+    const { isCold, idleCpusMax } = state
     if (!isCold || idleCpusMax === 0 || this.#sent.size > 0 || this.#expectsHits()) return false
     let ms = this.#deps.clock.nowMs() - this.#startMs
+    ms += (this.#unplannedCount(state) * this.#deps.times.typicalMs) / idleCpusMax
     for (const ticket of this.#waiting) ms += this.#estimateOf(ticket).localMs / idleCpusMax
     return ms < UPLOAD_MS
   }
 
   #estimateOf(ticket: Ticket<R, L>): CompileTimeEstimate {
     return (ticket.estimate ??= this.#deps.times.of(ticket.object))
+  }
+
+  #costOf(ticket: Ticket<R, L>): number {
+    const { workerMs, isWorkerMeasured, isLocalMeasured } = this.#estimateOf(ticket)
+    return isWorkerMeasured || isLocalMeasured
+      ? workerMs
+      : this.#deps.times.bySize(ticket.sourceBytes)
+  }
+
+  /** Whether most compiles on the mesh are at least as long. A long one must not depend on spare CPU time. */
+  #isShort(ticket: Ticket<R, L>): boolean {
+    const costMs = this.#costOf(ticket)
+    return (
+      [...this.#sent].filter((other) => this.#costOf(other) >= costMs).length > this.#sent.size / 2
+    )
   }
 
   /** The expected time until the mesh has compiled a job that is sent now. */
@@ -184,21 +221,23 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   #isSoonerHere(ticket: Ticket<R, L>, state: CompileCapacity): boolean {
     const { localMs, isLocalMeasured } = this.#estimateOf(ticket)
     if (this.#expectsHits()) return isLocalMeasured && localMs < this.#deps.times.overheadMs
-    return state.isStalled || state.isCold || localMs < this.#remoteMs(ticket, state)
+    if (state.isStalled || state.isCold) return true
+    if (localMs >= this.#remoteMs(ticket, state) || this.#here.size >= state.idleCpusMax)
+      return false
+    return !isWide(state) || (this.#sent.size >= (state.cpus ?? Infinity) && this.#isShort(ticket))
   }
 
   #race(state: CompileCapacity): void {
     const nowMs = this.#deps.clock.nowMs()
     const isQuiet = nowMs - this.#activeAtMs >= QUIET_MS
-    const mayStart = this.#here.size < state.idleCpusMax && !this.#expectsHits()
-    // Duplicate the most recently sent remote compiles locally first, since they are the least likely to have started.
-    for (const ticket of mayStart ? [...this.#sent].toReversed() : []) {
-      if (ticket.local !== undefined || ticket.sent === undefined || ticket.isClaimed) continue
-      if (ticket.hasCrashedHere) continue
+    const isUrgent = state.isStalled || state.isCold
+    const mayStart =
+      this.#here.size < state.idleCpusMax && !this.#expectsHits() && (isUrgent || isQuiet)
+    for (const ticket of mayStart ? this.#rivals() : []) {
+      if (ticket.sent === undefined) continue
       const { atMs, expectedMs } = ticket.sent
       const mayWin = isWorthRacing(nowMs - atMs, expectedMs, this.#estimateOf(ticket).localMs)
-      const isDue = state.isStalled || state.isCold || (isQuiet && mayWin)
-      if (isDue && !this.#startHere(ticket, state)) break
+      if ((isUrgent || mayWin) && !this.#startHere(ticket, state)) break
     }
     if (this.#endsBeforeUpload(state)) return
     for (const ticket of this.#here) {
@@ -211,6 +250,15 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     }
   }
 
+  /** The compiles on the mesh that may run here too. Those that a worker would start last come first. */
+  #rivals(): Ticket<R, L>[] {
+    const all = [...this.#sent]
+      .filter(({ local, isClaimed, hasCrashedHere }) => !local && !isClaimed && !hasCrashedHere)
+      .toReversed()
+    const queued = all.filter(({ isAtWorker }) => !isAtWorker)
+    return queued.length > 0 ? queued.toSorted((a, b) => this.#costOf(a) - this.#costOf(b)) : all
+  }
+
   /** Checks the remote cache for a local compile. Otherwise a build that runs entirely locally would get no remote hits. */
   async #lookUp(ticket: Ticket<R, L>): Promise<void> {
     this.#unsentCount += 1
@@ -221,18 +269,21 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
     if (this.#here.has(ticket) && ticket.sent === undefined) this.#send(ticket, this.#deps.state())
   }
 
-  #startHere(ticket: Ticket<R, L>, { idleCpusMax, isCold }: CompileCapacity): boolean {
+  #startHere(ticket: Ticket<R, L>, state: CompileCapacity): boolean {
+    const { idleCpusMax, isCold } = state
+    // Planning feeds the workers, and needs one of the CPUs.
+    const isPlanning = this.#unplannedCount(state) > idleCpusMax && !this.#endsBeforeUpload(state)
+    const cpusMax = idleCpusMax - Number(isPlanning)
     const { clock, localLimiter, times } = this.#deps
     // Ignore the load until the compiler is uploaded, because mesh's own processes then make the machine look busy.
-    const cpu = isCold
-      ? localLimiter.acquireFree(idleCpusMax)
-      : localLimiter.acquireIdle(idleCpusMax)
+    const cpu = isCold ? localLimiter.acquireFree(cpusMax) : localLimiter.acquireIdle(cpusMax)
     if (cpu === undefined) return false
     const atMs = clock.nowMs()
     const { signal } = ticket.stop
+    const isBackground = !state.isSilent && (this.#sent.size > 0 || (isWide(state) && !isCold))
     this.#here.add(ticket)
     const ended = ticket
-      .runHere(signal, () => (ticket.isClaimed = !signal.aborted))
+      .runHere(signal, { claim: () => (ticket.isClaimed = !signal.aborted), isBackground })
       .then((result) => {
         ticket.hasCrashedHere = result.hasCrashed === true && !ticket.isClaimed
         if (!ticket.hasCrashedHere)
@@ -243,7 +294,9 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
         const ms = (this.#activeAtMs = clock.nowMs()) - atMs
         // A local compile killed because the remote one finished first gives a lower bound on its duration.
         const wasSlow = signal.reason === LOST && ms > this.#estimateOf(ticket).localMs
-        if (hasSucceeded === true || wasSlow) times.add(ticket.object, 'local', ms)
+        // The time of a compile in the background says more about the load than about the source.
+        if (!isBackground && (hasSucceeded === true || wasSlow))
+          times.add(ticket.object, 'local', ms)
         if (ticket.hasCrashedHere && !signal.aborted) this.#leaveToMesh(ticket)
         else this.#remove(ticket, LOST)
         cpu[Symbol.dispose]()
@@ -276,6 +329,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       if (ticket.local !== undefined) this.#remove(ticket, LOST)
       if (cached || bytes === undefined || buildMs === 0) return
       times.add(ticket.object, 'worker', buildMs)
+      times.addSized(buildMs, ticket.sourceBytes)
       if (isTimed && hasFreeCpu) times.addOverhead(clock.nowMs() - atMs - buildMs)
     }
     const end = (settle: () => void): void => {
@@ -283,8 +337,12 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       settle()
       this.dispatch()
     }
-    const claim: Claim = () => ticket.local === undefined && (ticket.isClaimed = true)
-    ticket.send(ticket.stop.signal, claim).then(
+    const hooks: RemoteRunHooks = {
+      claim: () => ticket.local === undefined && (ticket.isClaimed = true),
+      costMs: () => (ticket.local === undefined ? this.#costOf(ticket) : 0),
+      onRunning: (isRunning) => (ticket.isAtWorker = isRunning),
+    }
+    ticket.send(ticket.stop.signal, hooks).then(
       (result) => end(() => take(result)),
       (error: unknown) => end(() => ticket.local === undefined && ticket.reject(error)),
     )
@@ -300,3 +358,6 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
 /** Returns whether a second run that starts now should finish first, or the first run is overdue. */
 const isWorthRacing = (ranMs: number, expectedMs: number, rivalMs: number): boolean =>
   rivalMs < expectedMs - ranMs || ranMs > expectedMs * OVERDUE
+
+const isWide = ({ compileCount, idleCpusMax }: CompileCapacity): boolean =>
+  compileCount > idleCpusMax

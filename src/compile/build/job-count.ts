@@ -6,8 +6,8 @@ import * as z from 'zod'
 import { parseTomlValue } from '../../formats/toml-value.ts'
 import type { Context } from '../../client/invocation/context.ts'
 
-/** Two jobs per worker CPU: one running and one in transit. */
-const JOBS_PER_MESH_CPU = 2
+/** For each worker CPU, one job runs, one is in transit, and two wait, so that the longest can start first. */
+const JOBS_PER_MESH_CPU = 4
 /** Cap per local CPU, because generators and tests run locally and share the build tool's job limit. */
 const JOBS_PER_LOCAL_CPU_MAX = 32
 const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)|^[a-zA-Z]*j\d+\b/

@@ -23,6 +23,8 @@ const SMALL_BYTES_MAX = 256 * 1024
 const UNASKED = { bytesMax: 256 * 1024, countMax: 32 }
 /** Maximum number of digests remembered as uploaded. The set is cleared when it overflows. */
 const UPLOADED_MAX = 100_000
+/** The memory for verified inputs, which each worker needs at the start of a build. It is emptied when it is full. */
+const READ_BYTES_MAX = 24 * 1024 * 1024
 
 export interface OpenInputs extends Disposable {
   readonly layers: readonly (readonly IngestedBlob[])[]
@@ -48,6 +50,8 @@ export class JobInputs implements Disposable {
     return []
   })
   #uploadCount = 0
+  readonly #read = new Map<Digest, Uint8Array>()
+  #readBytes = 0
 
   constructor(client: Client, isCached: (derivation: Derivation) => Promise<boolean>) {
     this.#client = client
@@ -107,9 +111,21 @@ export class JobInputs implements Disposable {
       for (const blob of layer) blobs.set(blob.ref.digest, blob)
     return async (digest, bytesMax) => {
       const blob = blobs.get(digest)
-      const bytes = blob && (await collectBytes(blob.open(), bytesMax))
-      return bytes && sha256(bytes) === digest ? bytes : undefined
+      if (blob === undefined || blob.ref.size > bytesMax) return undefined
+      return this.#read.get(digest) ?? (await this.#readVerified(blob))
     }
+  }
+
+  async #readVerified(blob: IngestedBlob): Promise<Uint8Array | undefined> {
+    const { digest, size } = blob.ref
+    const bytes = await collectBytes(blob.open(), size)
+    if (sha256(bytes) !== digest) return undefined
+    if ((this.#readBytes += size) > READ_BYTES_MAX) {
+      this.#read.clear()
+      this.#readBytes = size
+    }
+    this.#read.set(digest, bytes)
+    return bytes
   }
 
   async #supply(wanted: Set<Digest>): Promise<void> {

@@ -1,6 +1,7 @@
 /** Bounds the compiles and links that run on this machine, for all builds of one process. */
-import { readFileSync } from 'node:fs'
 import { availableParallelism, freemem, totalmem } from 'node:os'
+import { systemClock } from '../../base/clock.ts'
+import { IdleCpus } from './idle-cpus.ts'
 
 /** The memory that a compile or link is assumed to need. */
 const JOB_BYTES = 512 * 1024 ** 2
@@ -10,16 +11,26 @@ function capacity(): number {
   return Math.max(1, Math.min(availableParallelism(), Math.floor(bytes / JOB_BYTES)))
 }
 
+interface Options {
+  readonly total: number
+  readonly idle: Pick<IdleCpus, 'hasOne' | 'forget'>
+  readonly freeBytes: () => number
+}
+
 export class LocalCompileLimiter {
   readonly #total: number
-  readonly #runnable: () => number
+  readonly #idle: Options['idle']
   readonly #freeBytes: () => number
   readonly #waiting = new Set<() => void>()
   #used = 0
 
-  constructor({ total = capacity(), runnable = otherRunnableThreads, freeBytes = freemem } = {}) {
+  constructor({
+    total = capacity(),
+    idle = new IdleCpus(systemClock()),
+    freeBytes = freemem,
+  }: Partial<Options> = {}) {
     this.#total = total
-    this.#runnable = runnable
+    this.#idle = idle
     this.#freeBytes = freeBytes
   }
 
@@ -47,7 +58,7 @@ export class LocalCompileLimiter {
 
   /** Takes a CPU only if the machine has an idle one, for a compile that could also run on the mesh. */
   acquireIdle(usedMax: number): Disposable | undefined {
-    const isIdle = this.#used < usedMax && this.#runnable() < this.#total
+    const isIdle = this.#used < usedMax && this.#idle.hasOne()
     return isIdle ? this.acquireFree(usedMax) : undefined
   }
 
@@ -64,6 +75,7 @@ export class LocalCompileLimiter {
         if (isReleased) return
         isReleased = true
         this.#used -= 1
+        this.#idle.forget()
         for (const turn of this.#waiting) {
           if (!this.#hasRoom) return
           this.#waiting.delete(turn)
@@ -73,7 +85,3 @@ export class LocalCompileLimiter {
     }
   }
 }
-
-/** Returns the number of runnable threads other than this one, from /proc/loadavg. */
-const otherRunnableThreads = (): number =>
-  Number.parseInt(readFileSync('/proc/loadavg', 'latin1').split(' ')[3] ?? '', 10) - 1

@@ -40,6 +40,8 @@ const CROWDED: ReadonlySet<WaitReasonKind> = new Set(['busy', 'share', 'reserved
 const DELIBERATE: ReadonlySet<WaitReasonKind> = new Set(['held', 'faster', 'locality'])
 const CANCEL_PATH = /^\/api\/\w+\/([^/]+)\/cancel$/
 
+export type JobHooks = Pick<Job, 'onEarly' | 'onRunning' | 'costMs'>
+
 type NamedOutcome = JobOutcome & { readonly name: string }
 
 interface Owner {
@@ -116,7 +118,7 @@ export class RemoteCompileQueue {
   async run(
     submittable: DerivationWithBlobs,
     signal: AbortSignal,
-    onEarly?: Job['onEarly'],
+    { onEarly, ...hooks }: JobHooks = {},
   ): Promise<NamedOutcome> {
     let isDelivered = false
     const once = (bytes: Buffer): void => {
@@ -124,7 +126,7 @@ export class RemoteCompileQueue {
       isDelivered = true
     }
     const start = (job: Job): Promise<JobOutcome> =>
-      this.queue.run({ ...job, onEarly: onEarly && once }, this.#jobApi)
+      this.queue.run({ ...job, ...hooks, onEarly: onEarly && once }, this.#jobApi)
     const { name: usual } = submittable.derivation
     const unique = (): string => randomId(this.#client.context.random, usual, 4)
     // A request runs each name once, and an identical compile may get cancelled.

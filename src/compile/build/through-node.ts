@@ -15,7 +15,7 @@ const POST = {
 } as const
 
 export const throughNode = (client: Client): DirectJobApi => ({
-  async run(job, signal, onEarly) {
+  async run(job, signal, { onEarly } = {}) {
     const options = { ...POST, body: Buffer.from(JSON.stringify(job)), signal }
     if (onEarly === undefined)
       return decoded(await client.json(DirectJobOutcome, '/api/direct-jobs', options))

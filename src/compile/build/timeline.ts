@@ -34,6 +34,8 @@ export const BuildCapacity = z.object({
   localCpus: z.int().min(1).optional(),
   meshCpus: z.int().min(0).optional(),
   jobs: z.int().min(1).optional(),
+  /** The share of this machine's CPU time that the build tool, its commands and mesh's client have used. */
+  localLoad: z.number().min(0).optional(),
 })
 export type BuildCapacity = z.infer<typeof BuildCapacity>
 
@@ -86,10 +88,13 @@ export class BuildTimeline {
     this.#spread('running', runMs, endMs, 1)
   }
 
-  timing({ localCpus, meshCpus, jobs }: BuildCapacity): BuildTiming | undefined {
+  timing({ localCpus, meshCpus, jobs, localLoad = 0 }: BuildCapacity): BuildTiming | undefined {
     if (localCpus === undefined || this.#intervals.size === 0) return undefined
     const elapsedMs = this.#endMs - this.#startMs
     const waits = { machine: 0, steps: elapsedMs, link: 0, workers: 0, order: 0, jobs: 0 }
+    // Full workers are not the limit if this machine is busier still: more of them would only wait for it.
+    const workerLoad = this.#compileMs.remote / (elapsedMs * (meshCpus ?? 1))
+    const ofFullWorkers = localLoad >= Math.max(FULL, workerLoad) ? 'machine' : 'workers'
     let asObservedMs = 0
     for (const [at, { here, held, transit, crowded, running, work }] of this.#intervals) {
       const open = here + held + transit + crowded + running
@@ -100,7 +105,7 @@ export class BuildTimeline {
       waits.steps -= ms
       asObservedMs += work / Math.min(localCpus, open / ms)
       if (fills(running, meshCpus)) {
-        waits.workers += ms
+        waits[ofFullWorkers] += ms
         continue
       }
       // A compile that runs beside free CPUs shows that the build tool started too few.

@@ -26,6 +26,7 @@ import { CANONICAL_PROJECT_DIRECTORY } from './job/relocation.ts'
 import { splitKeyOf } from './job/split-key.ts'
 import { findTraceMismatch } from './job/verify.ts'
 import { HeaderHistory, headersLackedBy } from './job/header-history.ts'
+import type { LocalRunTerms } from '../build/dispatcher.ts'
 
 /** After this many jobs that lacked a header, the next such job makes the local preprocessor find them all. */
 const LEARNING_JOBS_MAX = 2
@@ -125,7 +126,11 @@ export class CcCompile implements Language<Plan> {
     }
   }
 
-  async runLocally(guess: Plan, signal: AbortSignal): Promise<TracedCompilerOutput | undefined> {
+  async runLocally(
+    guess: Plan,
+    signal: AbortSignal,
+    { isBackground }: LocalRunTerms,
+  ): Promise<TracedCompilerOutput | undefined> {
     // A local compiler sees all files, so its inputs must be hashed, and its secrets known, before it starts.
     const plan = (this.#confirmed = await this.confirm(guess))
     signal.throwIfAborted()
@@ -133,7 +138,7 @@ export class CcCompile implements Language<Plan> {
     if (plan.command.colour === 'recorded' && stderr.isTty && plan.secret === undefined)
       return undefined
     const printed = await runTraced(
-      { cwd, env: { ...env, MESH_TRACE_OUTPUTS: '1' }, gone: signal },
+      { cwd, env: { ...env, MESH_TRACE_OUTPUTS: '1' }, gone: signal, isBackground },
       plan.localWords,
       {
         tracer: plan.toolchain.tracer,

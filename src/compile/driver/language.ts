@@ -3,7 +3,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { LocalCompileResult } from '../build/build.ts'
-import type { Claim } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/dispatcher.ts'
 import type { FileIndex, FileNode } from '../inputs/file-index.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import type { LocalCache } from '../job/local-cache.ts'
@@ -68,7 +68,11 @@ export interface Language<P extends KeyedCompile> {
   /** The plan whose early output the build tool has got. The compile can then neither be planned again nor start afresh. */
   readonly announced?: P | undefined
   /** Runs the local compiler under the tracer. Returns undefined if the original command must run instead. */
-  runLocally(plan: P, signal: AbortSignal, claim: Claim): Promise<TracedCompilerOutput | undefined>
+  runLocally(
+    plan: P,
+    signal: AbortSignal,
+    terms: LocalRunTerms,
+  ): Promise<TracedCompilerOutput | undefined>
   /** Verifies a successful local compile. Reads the outputs synchronously, since the build tool may then change them. */
   pack(plan: P, compiled: LocalCompileResult): Promise<CacheableResult>
   print(plan: P, printed: Pick<Result, 'stdout' | 'stderr'>): Promise<void>

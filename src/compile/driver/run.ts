@@ -6,7 +6,7 @@ import type { Entry } from '../../wire/core/tree.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import type { Build, LocalCompileResult, RemoteCompileResult } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
-import type { Claim } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/dispatcher.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
 import { LocalOnly } from '../local/local-only.ts'
@@ -176,7 +176,7 @@ export class Run<P extends KeyedCompile> {
       return await this.#deps.build.place(
         { ...plan, split: this.#split },
         {
-          runHere: (stop, claim) => this.#compile(plan, IDLE_CPU, stop, claim),
+          runHere: (stop, terms) => this.#compile(plan, IDLE_CPU, stop, terms),
           onEarly: deliverEarly && onEarly,
         },
         this.#deps.signal,
@@ -261,12 +261,12 @@ export class Run<P extends KeyedCompile> {
     plan: P,
     reason: string,
     signal: AbortSignal,
-    claim: Claim = () => true,
+    terms: LocalRunTerms = { claim: () => true, isBackground: false },
   ): Promise<LocalCompileResult> {
     const { context } = this.#deps
     const startMs = context.clock.nowMs()
     const startWallMs = context.clock.wallMs()
-    const printed = await this.#language.runLocally(plan, signal, claim)
+    const printed = await this.#language.runLocally(plan, signal, terms)
     signal.throwIfAborted()
     if (printed === undefined) throw new LocalOnly(reason)
     const ms = context.clock.nowMs() - startMs

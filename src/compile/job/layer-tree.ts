@@ -1,6 +1,6 @@
 /** Encodes a layer of a job as a tree. A file is encoded once for all jobs that share its `LayerEntry` object. */
 import { createReadStream, readFileSync } from 'node:fs'
-import { SMALL_FILE_BYTES, type IngestedBlob } from '../../files/ingest.ts'
+import type { IngestedBlob } from '../../files/ingest.ts'
 import { OBJECT_BYTES_MAX } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import {
@@ -14,6 +14,9 @@ import { MeshError } from '../../base/errors.ts'
 
 /** Location of /tmp inputs in the image. The sandbox mounts its own /tmp, so the script copies them there. */
 export const TMP_IN_IMAGE = '/.mesh-tmp'
+
+/** The scan has just read such a file, so a blocking read takes less time than a stream. */
+const READ_AT_ONCE_BYTES_MAX = 1024 * 1024
 
 /** An entry of the file system as it was when the compile was planned. */
 export type LayerEntry = { readonly path: string } & (
@@ -127,6 +130,6 @@ const blobOf = (ref: IngestedBlob['ref'], source: Uint8Array | string): Ingested
 
 async function* piecesOf(source: Uint8Array | string, size: number): AsyncGenerator<Uint8Array> {
   if (typeof source !== 'string') yield source
-  else if (size > SMALL_FILE_BYTES) yield* createReadStream(source, { end: size - 1 })
+  else if (size > READ_AT_ONCE_BYTES_MAX) yield* createReadStream(source, { end: size - 1 })
   else yield readFileSync(source).subarray(0, size)
 }

@@ -5,6 +5,8 @@ export interface PlannedCompile {
   readonly job: CompileJob
   /** The real absolute path of the main output, which also names the job. */
   readonly object: string
+  /** The size of the main source, from which the time of a first compile is estimated. */
+  readonly sourceBytes?: number | undefined
   readonly command: { readonly program: string }
   /** Runs once on a worker, to show that the compiler behaves there as it does here. */
   readonly checkJob: CompileJob

@@ -3,6 +3,7 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { lowerPriority } from '../../proc/lower-priority.ts'
 
 /** Maximum output per stream, sized for a preprocessed source. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
@@ -21,6 +22,8 @@ export interface CompilerOutput {
 export interface CompilerProcess extends Pick<Context, 'cwd' | 'env' | 'gone'> {
   /** Sees the diagnostics as they are printed. */
   readonly onStderr?: ((piece: Buffer) => void) | undefined
+  /** Gives the compiler a low priority. Needs `gone`. */
+  readonly isBackground?: boolean
 }
 
 /** Whether a compiler has failed for another reason than an error in its input, so that another run may succeed. */
@@ -32,7 +35,7 @@ export function hasCrashed({ code, stderr }: CompilerOutput): boolean {
 
 /** Runs a local compiler. Returns undefined if it cannot be started or exceeds the output limit. */
 export async function runCompiler(
-  { cwd, env, gone, onStderr }: CompilerProcess,
+  { cwd, env, gone, onStderr, isBackground }: CompilerProcess,
   [program = '', ...words]: readonly string[],
   input = '',
 ): Promise<CompilerOutput | undefined> {
@@ -43,6 +46,7 @@ export async function runCompiler(
     env: { ...env, MESH_TRACE_PARENT: String(process.pid) },
     detached: gone !== undefined,
   })
+  if (isBackground && gone !== undefined && child.pid !== undefined) lowerPriority(child.pid)
   const stop = (): void => {
     if (child.pid === undefined) return
     try {

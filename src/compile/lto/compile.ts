@@ -15,6 +15,7 @@ import { cacheKeyVariables, parseTrace } from '../trace/trace.ts'
 import { runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import { moduleNameOf, pathFrom, type BackEnd } from './job-file.ts'
 import { JOB_DIRECTORY, JOB_OBJECT, type BackEndPlan, type BackEndPlanner } from './plan.ts'
+import type { LocalRunTerms } from '../build/dispatcher.ts'
 
 const NAMES_FILES = 'its output names a file of the link'
 
@@ -79,10 +80,11 @@ export class BackEndCompile implements Language<BackEndPlan> {
   runLocally(
     { toolchain: { tracer } }: BackEndPlan,
     gone: AbortSignal,
+    { isBackground }: LocalRunTerms,
   ): Promise<TracedCompilerOutput | undefined> {
     const { cwd, env } = this.#deps.context
     const { words, module: source } = this.#backEnd
-    return runTraced({ cwd, env, gone }, words, { tracer, source })
+    return runTraced({ cwd, env, gone, isBackground }, words, { tracer, source })
   }
 
   async pack(

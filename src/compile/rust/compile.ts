@@ -4,7 +4,7 @@ import { PLUGIN_TRACER } from '../../install/tracers.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { LocalCompileResult } from '../build/build.ts'
-import type { Claim } from '../build/dispatcher.ts'
+import type { LocalRunTerms } from '../build/dispatcher.ts'
 import {
   OutdatedPlanError,
   type CacheableResult,
@@ -134,7 +134,7 @@ export class RustCompile implements Language<RustPlan> {
   async runLocally(
     plan: RustPlan,
     signal: AbortSignal,
-    claim: Claim,
+    { claim, isBackground }: LocalRunTerms,
   ): Promise<TracedCompilerOutput | undefined> {
     const { context, command } = this.#deps
     const readMetadata = (): Buffer | undefined =>
@@ -149,11 +149,15 @@ export class RustCompile implements Language<RustPlan> {
         this.#announce(plan, { stderr, trace: readTrace() }, readMetadata()).catch(() => undefined)
     }
     const env = { ...localEnvironment(context.env), ...plan.tracerEnv }
-    const printed = await runTraced({ cwd: context.cwd, env, gone: signal }, plan.localWords, {
-      tracer: plan.tracer,
-      source: '',
-      onStderr,
-    })
+    const printed = await runTraced(
+      { cwd: context.cwd, env, gone: signal, isBackground },
+      plan.localWords,
+      {
+        tracer: plan.tracer,
+        source: '',
+        onStderr,
+      },
+    )
     if (printed && this.#markSecret(plan, printed.trace) === undefined && printed.code === 0)
       unmarkOutputs(command)
     if (printed?.code === 0 && isRepeated && !this.#keepsMetadata(readMetadata()))

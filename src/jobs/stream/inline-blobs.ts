@@ -5,7 +5,7 @@ import { tryDecodeTree } from '../../wire/core/tree-or-none.ts'
 import { isCompile } from '../../wire/jobs/compile-action.ts'
 import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type BlobRef, type Digest } from '../../wire/core/digest.ts'
-import { INLINE_JOB_BLOBS_MAX } from '../../wire/work/job-messages.ts'
+import { INLINE_JOB_BLOBS_MAX, WANTED_BYTES_MAX } from '../../wire/work/job-messages.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 
 /** Maximum sizes of inline blobs, before compression. */
@@ -13,7 +13,7 @@ const INPUT_BYTES_MAX = 1024 * 1024
 const IMAGE_BYTES_MAX = 256 * 1024
 const OUTPUT_BYTES_MAX = 2 * 1024 * 1024
 const SEEN_MAX = 32_768
-const PUTS_AT_ONCE = 32
+const PUTS_AT_ONCE = 128
 
 /** A node's store, or the files and outputs of a client's job. */
 export interface JobBlobs {
@@ -62,6 +62,11 @@ export class InlineBlobs {
       IMAGE_BYTES_MAX,
       (path) => pathBelowUsr(path) !== undefined,
     )
+  }
+
+  async addWanted(refs: readonly BlobRef[]): Promise<void> {
+    const budget = { bytes: WANTED_BYTES_MAX }
+    for (const ref of refs) await this.#take(ref, budget)
   }
 
   addOutputs(outputs: readonly Entry[]): Promise<void> {

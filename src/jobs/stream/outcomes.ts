@@ -1,7 +1,7 @@
 /** Converts a slot's finished job to the worker's response, and that response to the client's outcome. Pure. */
 import { MeshError } from '../../base/errors.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import type { WorkerOutcome } from '../../wire/api/direct-jobs.ts'
+import type { SlotOutcome } from '../port.ts'
 import type { WorkerResponse } from '../../wire/work/job-messages.ts'
 import { verifySignedResult } from '../../wire/jobs/result.ts'
 import type { SlotJob } from '../../wire/work/slot-leases.ts'
@@ -29,7 +29,7 @@ export function workerResponseOf(id: number, job: SlotJob | undefined): WorkerRe
 export function outcomeFromWorkerResponse(
   answer: WorkerResponse,
   { name, key, worker }: { readonly name: string; readonly key: Digest; readonly worker: string },
-): WorkerOutcome {
+): SlotOutcome {
   if (answer.type !== 'built') return { kind: answer.type }
   const { jobKey, builder, outputs, usage, exitCode, endedAtWallMs } = verifySignedResult(
     answer.result,
@@ -49,5 +49,6 @@ export function outcomeFromWorkerResponse(
   return {
     kind: 'built',
     result: { name, cached: false, node: builder.name, buildMs: usage.wallMs, outputs, attempt },
+    cpuMs: usage.cpuMs,
   }
 }

@@ -5,8 +5,9 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { jobKey, type Derivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
-import type { Digest } from '../../wire/core/digest.ts'
-import type { WorkerOutcome } from '../../wire/api/direct-jobs.ts'
+import type { BlobRef, Digest } from '../../wire/core/digest.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { SlotOutcome, SlotHooks } from '../port.ts'
 import {
   SlotHolderMessage,
   JOB_CALLS_MAX,
@@ -35,12 +36,13 @@ export interface WorkerLinkDeps {
   readonly onBuilt: (digests: readonly Digest[]) => void
 }
 
-export interface OutgoingJob {
+export interface OutgoingJob extends SlotHooks {
   readonly session: string
   readonly user: string
   readonly derivation: Derivation
   readonly resolved: ResolvedDerivation
-  readonly onEarly?: EarlyOutputSink | undefined
+  /** Lets the worker ask for any blob of the job's store, which must therefore hold only this job's inputs. */
+  readonly suppliesInputs?: boolean
 }
 
 interface Call {
@@ -58,6 +60,10 @@ export class WorkerLink {
   readonly #calls = new Map<number, (answer: WorkerResponse | undefined) => void>()
   /** The calls that still expect pieces of an early output. */
   readonly #early = new Map<number, { readonly sink: EarlyOutputSink; bytesLeft: number }>()
+  /** The inputs of the open calls that supply them on request. */
+  readonly #inputs = new Map<number, JobBlobs>()
+  #wantCount = 0
+  #allowsWithdrawal = false
   readonly #sessions = new BoundedMap<string, true>(SESSIONS_MAX)
   /** Serializes the packing and sending of jobs, since each omits the blobs sent with earlier jobs. */
   #turn: Promise<unknown> = Promise.resolve()
@@ -75,9 +81,9 @@ export class WorkerLink {
   }
 
   /** Sends a job to the worker and returns its outcome. `store` has its inputs and gets its outputs. Throws only on abort. */
-  async run(job: OutgoingJob, signal: AbortSignal, store: JobBlobs): Promise<WorkerOutcome> {
+  async run(job: OutgoingJob, signal: AbortSignal, store: JobBlobs): Promise<SlotOutcome> {
     const inlineBlobs = new InlineBlobs(store, this.#sentBlobs)
-    const sending = this.#turn.then(() => this.#send(job, inlineBlobs, signal))
+    const sending = this.#turn.then(() => this.#send(job, { store, inlineBlobs }, signal))
     this.#turn = sending.then(() => this.#stream.sent).catch(() => undefined)
     try {
       const call = await raceWithAbort(sending, signal)
@@ -88,7 +94,7 @@ export class WorkerLink {
       return await this.#accept(job, answer, store)
     } catch (error) {
       void sending.then(
-        (call) => this.#cancel(call),
+        (call) => this.#tell('cancel', call),
         () => undefined,
       )
       signal.throwIfAborted()
@@ -110,14 +116,15 @@ export class WorkerLink {
   }
 
   async #send(
-    { resolved, onEarly, ...job }: OutgoingJob,
-    inlineBlobs: InlineBlobs,
+    { resolved, onEarly, suppliesInputs, withdrawn, ...job }: OutgoingJob,
+    { store, inlineBlobs }: { readonly store: JobBlobs; readonly inlineBlobs: InlineBlobs },
     signal: AbortSignal,
   ): Promise<Call | undefined> {
     if (signal.aborted) return undefined
     await inlineBlobs.addInputs(resolved)
     const record = this.#deps.self()
     const news = record === this.#sentRecord ? {} : { record }
+    const staysQueued = withdrawn !== undefined && this.#allowsWithdrawal
     const call = this.#call({
       type: 'job',
       id: this.#nextId++,
@@ -125,8 +132,12 @@ export class WorkerLink {
       blobs: inlineBlobs.blobs.splice(0),
       ...news,
       ...(onEarly && { wantsEarly: true }),
+      ...(suppliesInputs && { suppliesInputs }),
+      ...(staysQueued && { staysQueued }),
     })
     if (call === undefined) return undefined
+    if (suppliesInputs) this.#inputs.set(call.id, store)
+    if (staysQueued) void withdrawn.then(() => this.#tell('withdraw', call))
     if (onEarly !== undefined)
       this.#early.set(call.id, { sink: onEarly, bytesLeft: EARLY_OUTPUT_BYTES_MAX })
     this.#sentRecord = record
@@ -135,7 +146,7 @@ export class WorkerLink {
   }
 
   /** Sends a message and registers its call. Returns undefined if it cannot be sent. */
-  #call(message: SlotHolderMessage): Call | undefined {
+  #call(message: Extract<SlotHolderMessage, { type: 'job' | 'release' }>): Call | undefined {
     const bytes = encodeObject(SlotHolderMessage, message)
     if (
       this.#isClosed ||
@@ -150,16 +161,16 @@ export class WorkerLink {
     return { id: message.id, answer: promise }
   }
 
-  #cancel(call: Call | undefined): void {
+  #tell(type: 'cancel' | 'withdraw', call: Call | undefined): void {
     if (call !== undefined && this.#calls.has(call.id))
-      void this.#stream.send(encodeObject(SlotHolderMessage, { type: 'cancel', id: call.id }))
+      void this.#stream.send(encodeObject(SlotHolderMessage, { type, id: call.id }))
   }
 
   async #accept(
     { derivation: { name }, resolved }: OutgoingJob,
     answer: WorkerResponse,
     store: JobBlobs,
-  ): Promise<WorkerOutcome> {
+  ): Promise<SlotOutcome> {
     const outcome = outcomeFromWorkerResponse(answer, {
       name,
       key: jobKey(resolved),
@@ -173,13 +184,16 @@ export class WorkerLink {
     )
     for (const { digest } of stored) this.#sentBlobs.add(digest)
     this.#deps.onBuilt([...answer.omitted, ...roots].map(({ digest }) => digest))
-    return outcome
+    this.#allowsWithdrawal = answer.allowsWithdrawal === true
+    return { ...outcome, allowsWithdrawal: this.#allowsWithdrawal }
   }
 
   async #read(): Promise<void> {
     await this.#stream.read((bytes) => {
       const answer = decodeObject(WorkerMessage, bytes, 'answer of a worker')
       if (answer.type === 'early') return this.#passEarly(answer.id, answer)
+      if (answer.type === 'want') return this.#supply(this.#inputs.get(answer.id), answer.refs)
+      this.#inputs.delete(answer.id)
       this.#early.delete(answer.id)
       this.#calls.get(answer.id)?.(answer)
       if (this.#calls.delete(answer.id) && this.#calls.size === 0) this.#closeWhenIdle()
@@ -188,6 +202,20 @@ export class WorkerLink {
     this.#idleTimer?.cancel()
     for (const resolve of this.#calls.values()) resolve(undefined)
     this.#calls.clear()
+  }
+
+  /** Answers in the order of the requests. Throws MESH0211 if the worker asks without reading the answers. */
+  #supply(store: JobBlobs | undefined, refs: readonly BlobRef[]): void {
+    if ((this.#wantCount += 1) > JOB_CALLS_MAX)
+      throw new MeshError('MESH0211', `${this.#wantCount} requests for inputs are open`)
+    this.#turn = this.#turn.then(async () => {
+      const wanted = store && new InlineBlobs(store)
+      await wanted?.addWanted(refs)
+      await this.#stream.send(
+        encodeObject(SlotHolderMessage, { type: 'inputs', blobs: wanted?.blobs ?? [] }),
+      )
+      this.#wantCount -= 1
+    })
   }
 
   #passEarly(id: number, piece: Parameters<EarlyOutputSink>[0]): void {

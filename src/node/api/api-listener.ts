@@ -237,7 +237,8 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     },
     direct: (by) => ({
       // Node shutdown does not cancel the job: its client may wait for the result at another endpoint.
-      run: (job, signal, onEarly) => parts.direct.run(job, principalOf(by).user, signal, onEarly),
+      run: (job, signal, { onEarly } = {}) =>
+        parts.direct.run(job, principalOf(by).user, signal, onEarly),
       release: (session) => parts.direct.release(session, principalOf(by).user),
     }),
     takeOffers: (channel) => parts.offers.serve(channel),

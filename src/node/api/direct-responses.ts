@@ -25,7 +25,7 @@ export async function inlineSmallOutputs(
         Buffer.from(await collectBytes(reader, output.size)).toString('base64'),
       ])
   }
-  return { ...outcome, blobs }
+  return { kind: 'built', result: outcome.result, blobs }
 }
 
 /** Runs a job and yields its events as JSON. The size limit of an early output bounds the buffer for a slow client. */

@@ -301,7 +301,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const job = parseWith(DirectJob, request.body, 'direct job')
     const signal = abortOnDisconnect(reply.raw)
     const events = directJobEvents(backend.store, (onEarly) =>
-      backend.direct(askerOf(request)).run(job, signal, onEarly),
+      backend.direct(askerOf(request)).run(job, signal, { onEarly }),
     )
     void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
   })

@@ -19,6 +19,8 @@ import { InlineBlobs, storeInlineBlobs } from '../../jobs/stream/inline-blobs.ts
 import { MessageStream } from '../../jobs/stream/message-stream.ts'
 import { workerResponseOf } from '../../jobs/stream/outcomes.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
+import type { IncomingDirectJob } from '../../build/slots/job-lease.ts'
+import { InputRequests } from './input-requests.ts'
 
 /** Maximum total size of the unanswered jobs on one stream; further jobs are returned to the sender. */
 const HELD_BYTES_MAX = 64 * 1024 * 1024
@@ -52,6 +54,8 @@ class JobServer {
   readonly #deps: ServeDirectJobsDeps
   readonly #channel: FrameChannel
   readonly #stream: MessageStream
+  readonly #inputs: InputRequests
+  #isClosed = false
   readonly #calls = new Map<number, Call>()
   #peers: readonly PeerRecord[] = []
   #heldBytes = 0
@@ -62,16 +66,26 @@ class JobServer {
     this.#deps = deps
     this.#channel = channel
     this.#stream = new MessageStream({ ...deps, channel, isBusy: () => this.#calls.size > 0 })
+    this.#inputs = new InputRequests({
+      clock: deps.clock,
+      send: (id, refs) =>
+        void this.#stream.send(encodeObject(WorkerMessage, { type: 'want', id, refs })),
+      store: (blobs) => this.#store(blobs),
+    })
   }
 
   async serve(): Promise<void> {
     await this.#stream.read((bytes) => this.#take(bytes))
+    this.#isClosed = true
+    this.#inputs.close()
     for (const { dropped } of this.#calls.values()) dropped.abort()
   }
 
   #take(bytes: Uint8Array): void {
     const message = decodeObject(SlotHolderMessage, bytes, 'message of a job stream')
+    if (message.type === 'inputs') return this.#inputs.take(message.blobs)
     const { id } = message
+    if (message.type === 'withdraw') return this.#calls.get(id)?.dropped.abort()
     if (message.type === 'cancel') {
       this.#calls.get(id)?.dropped.abort()
       this.#calls.get(id)?.cancelled.abort()
@@ -88,7 +102,7 @@ class JobServer {
   }
 
   async #answer(
-    message: Exclude<SlotHolderMessage, { type: 'cancel' }>,
+    message: Extract<SlotHolderMessage, { type: 'job' | 'release' }>,
     sizeBytes: number,
   ): Promise<void> {
     const { id, session, user } = message
@@ -118,36 +132,48 @@ class JobServer {
     const pool = await this.#admit(message)
     const sendEarly: EarlyOutputSink = (piece) =>
       this.#stream.send(encodeObject(WorkerMessage, { type: 'early', id, ...piece }))
-    const job = {
+    const job: IncomingDirectJob = {
       derivation,
       peers: this.#peers,
       dropped: dropped.signal,
       cancelled: cancelled.signal,
       onEarly: message.wantsEarly && sendEarly,
+      askClient: message.suppliesInputs && ((refs) => this.#inputs.ask(id, refs)),
+      staysQueued: message.staysQueued,
     }
     const answer = workerResponseOf(id, await pool?.run(job))
     if (answer.type === 'bounced' && pool !== undefined) return { ...answer, hasKeptBlobs: true }
-    if (answer.type !== 'built' || dropped.signal.aborted) return answer
+    if (answer.type !== 'built' || cancelled.signal.aborted || this.#isClosed) return answer
     const inlineBlobs = new InlineBlobs(this.#deps.store)
     if (this.#stream.unsentBytes < HELD_BYTES_MAX)
       await inlineBlobs.addOutputs(Object.values(decodeUnverifiedResult(answer.result).outputs))
     // The entry node leaves large files here, and the worker of the next action will look them up.
     if (inlineBlobs.omitted.length > 0 && isRemoteAction(derivation)) this.#deps.announceNow?.()
-    return { ...answer, blobs: inlineBlobs.blobs, omitted: inlineBlobs.omitted }
+    return {
+      ...answer,
+      blobs: inlineBlobs.blobs,
+      omitted: inlineBlobs.omitted,
+      allowsWithdrawal: true,
+    }
   }
 
   /** Returns the sender's slot pool and stores the inline blobs. Stores nothing if the sender has no lease. */
   async #admit({ session, user, derivation, blobs }: JobMessage): Promise<JobRunner | undefined> {
-    const { slots, store, log, isRevoked, onJob } = this.#deps
+    const { slots, isRevoked, onJob } = this.#deps
     const holder = this.#channel.remotePeer
     if (this.#heldBytes > HELD_BYTES_MAX || isRevoked(holder)) return undefined
     const pool = await slots.poolFor({ holder, session, user }, derivation)
     if (pool === undefined) return undefined
     onJob(blobs.length)
+    await this.#store(blobs)
+    return pool
+  }
+
+  #store(blobs: readonly Uint8Array[]): Promise<unknown> {
+    const { store, log } = this.#deps
     this.#storing = this.#storing
       .then(() => storeInlineBlobs(store, blobs))
       .catch((error: unknown) => log.debug({ err: error }, 'carried inputs were not stored'))
-    await this.#storing
-    return pool
+    return this.#storing
   }
 }

@@ -50,6 +50,7 @@ import { HostFilesMonitor } from './host-files.ts'
 import { startFileWatcher } from '../../build/running/file-watcher.ts'
 import { buildUserIds } from '../../build/sandbox/sandbox-layout.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
+import { raceWithAbort } from '../../base/or-aborted.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock
@@ -144,11 +145,18 @@ export class NodeWorker implements AsyncDisposable {
   constructor(deps: NodeWorkerDeps, config: Config, { machine, trees, records }: Parts) {
     const { clock, log, store, blobs, workers, executor, signer, credentials } = deps
     const directory = join(config.data, 'build')
-    const copyLocal = createHostInputCopier({ store, log, chunks: deps.chunks })
+    const copyFromHost = createHostInputCopier({ store, log, chunks: deps.chunks })
     const offersHost = (): boolean =>
       machine.environments.some(({ isolation }) => isolation !== 'image')
-    const obtain: DebugShellDeps['obtain'] = (entries, options) =>
-      blobs.obtain(entries, { ...options, copyLocal: offersHost() ? copyLocal : undefined })
+    const obtain: DebugShellDeps['obtain'] = (entries, { askClient, ...options }) =>
+      blobs.obtain(entries, {
+        ...options,
+        async copyLocal(files, signal) {
+          if (offersHost()) await copyFromHost?.(files, signal)
+          if (askClient === undefined) return
+          await raceWithAbort(askClient(await store.missing(files.map(({ ref }) => ref))), signal)
+        },
+      })
     const hold: DebugShellDeps['hold'] = (entries) =>
       store.leases.use(entries.filter((entry) => entry.kind !== 'symlink'))
     this.#log = log

@@ -38,6 +38,8 @@ export const SlotPool = z.object({
   record: z.base64().max(16_384),
   /** Attempt ids of the slots, except slots that the root has asked to end. */
   slots: z.array(z.string()),
+  /** The speed of one of the worker's CPUs, relative to the reference machine. */
+  speed: z.number().positive().optional(),
 })
 export type SlotPool = z.infer<typeof SlotPool>
 

@@ -19,6 +19,8 @@ export const JOB_TUNNEL_PROTOCOL = '/mesh/job-tunnel/1'
 export const JOB_FRAME_BYTES_MAX = 64 * 1024
 export const JOB_MESSAGE_BYTES_MAX = 4 * 1024 * 1024
 export const INLINE_JOB_BLOBS_MAX = 1_024
+/** Maximum total size of the blobs that one `want` names. */
+export const WANTED_BYTES_MAX = 2 * 1024 * 1024
 /** Maximum number of pending calls per stream. */
 export const JOB_CALLS_MAX = 1_024
 
@@ -35,7 +37,15 @@ export const SlotHolderMessage = z.discriminatedUnion('type', [
     /** The sender's peer record; sent with the first job and after a change. */
     record: PeerRecord.optional(),
     wantsEarly: z.literal(true).optional(),
+    /** The sender answers a `want` for this job. */
+    suppliesInputs: z.literal(true).optional(),
+    /** The job may stay in the worker's queue for long, since the sender withdraws it when another worker is idle. */
+    staysQueued: z.literal(true).optional(),
   }),
+  /** Answers the oldest open `want` of the stream, with those of its blobs that the sender has. */
+  z.object({ type: z.literal('inputs'), blobs: Carried }),
+  /** Has a job bounced unless it has started. Only for a worker that has said `allowsWithdrawal`. */
+  z.object({ type: z.literal('withdraw'), id }),
   z.object({ type: z.literal('cancel'), id }),
   z.object({ type: z.literal('release'), ...caller }),
 ])
@@ -51,6 +61,7 @@ export const WorkerResponse = z.discriminatedUnion('type', [
     blobs: Carried,
     /** Blobs of the outputs that stay on the worker. */
     omitted: z.array(BlobRefWire).max(INLINE_JOB_BLOBS_MAX),
+    allowsWithdrawal: z.literal(true).optional(),
   }),
   z.object({ type: z.literal('bounced'), id, hasKeptBlobs: z.literal(true).optional() }),
   /** Response to a release of slots, or to a job that produced no result. */
@@ -58,8 +69,9 @@ export const WorkerResponse = z.discriminatedUnion('type', [
 ])
 export type WorkerResponse = z.infer<typeof WorkerResponse>
 
-/** A response, or before it a piece of the early output of a job with `wantsEarly`. */
+/** A response, or before it a request for inputs, or a piece of the early output of a job with `wantsEarly`. */
 export const WorkerMessage = z.discriminatedUnion('type', [
   ...WorkerResponse.options,
+  z.object({ type: z.literal('want'), id, refs: z.array(BlobRefWire).max(INLINE_JOB_BLOBS_MAX) }),
   z.object({ type: z.literal('early'), id, bytes: z.instanceof(Uint8Array), isLast: z.boolean() }),
 ])

@@ -5,21 +5,32 @@ import { CompileTimeEstimator } from '../../../src/compile/build/compile-times.t
 import {
   Dispatcher,
   type CompileCapacity,
+  type LocalRunTerms,
   type RemoteOutcome,
+  type RemoteRunHooks,
 } from '../../../src/compile/build/dispatcher.ts'
 import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
 import { SimClock } from '../../sim/sim-clock.ts'
 
-type Started<T> = PromiseWithResolvers<T> & {
-  readonly signal: AbortSignal
-  readonly claim: () => boolean
-}
+type Started<T> = PromiseWithResolvers<T> &
+  Partial<LocalRunTerms & RemoteRunHooks> & {
+    readonly signal: AbortSignal
+    readonly claim: () => boolean
+  }
 const BUILT: RemoteOutcome = { cached: false, buildMs: 500, bytes: Buffer.from('object') }
 
 /** Builds that share `stored` run on one machine. */
 function openBuild(given: Partial<CompileCapacity> = {}, stored = new Map<string, Buffer>()) {
-  const state = { cpus: 8, idleCpusMax: 1, isStalled: false, isCold: false, ...given }
+  const state = {
+    cpus: 8,
+    idleCpusMax: 1,
+    isStalled: false,
+    isCold: false,
+    isSilent: false,
+    compileCount: 0,
+    ...given,
+  }
   const facts = { isCached: false, runnable: 0, abandonedCount: 0 }
   const clock = new SimClock()
   const sent: Started<RemoteOutcome>[] = []
@@ -27,7 +38,10 @@ function openBuild(given: Partial<CompileCapacity> = {}, stored = new Map<string
   const ended: string[] = []
   const dispatcher = new Dispatcher<RemoteOutcome, { code: number }>({
     clock,
-    localLimiter: new LocalCompileLimiter({ total: 4, runnable: () => facts.runnable }),
+    localLimiter: new LocalCompileLimiter({
+      total: 4,
+      idle: { hasOne: () => facts.runnable < 4, forget() {} },
+    }),
     times: new CompileTimeEstimator({
       get: (_, key) => stored.get(key),
       set: (_, key, body) => void stored.set(key, body),
@@ -37,14 +51,14 @@ function openBuild(given: Partial<CompileCapacity> = {}, stored = new Map<string
   })
   const starter =
     <T>(all: Started<T>[]) =>
-    (signal: AbortSignal, claim: () => boolean) => {
-      const run = { ...Promise.withResolvers<T>(), signal, claim }
+    (signal: AbortSignal, terms: LocalRunTerms | RemoteRunHooks) => {
+      const run = { ...Promise.withResolvers<T>(), signal, ...terms }
       all.push(run)
       return run.promise
     }
   const ways = { send: starter(sent), runHere: starter(here), isCached: async () => facts.isCached }
-  const place = (signal = new AbortController().signal) =>
-    void dispatcher.place({ object: 'a.o', ...ways }, signal).then(
+  const place = (signal = new AbortController().signal, sourceBytes?: number) =>
+    void dispatcher.place({ object: 'a.o', sourceBytes, ...ways }, signal).then(
       ({ where }) => ended.push(where),
       () => ended.push('error'),
     )
@@ -207,4 +221,29 @@ test('cc: the mesh decides a compile whose local compiler was killed', async () 
   sent[0]?.resolve(BUILT)
   await after()
   assert.deepEqual(ended, ['mesh'])
+})
+
+test('cc: a wide build feeds the workers first, and then takes its shortest waiting compile at a low priority', async () => {
+  const { place, after, sent, here } = openBuild({ cpus: 1, compileCount: 5 })
+  for (const sourceBytes of [100, 1_000, 50_000]) place(undefined, sourceBytes)
+  sent[0]?.onRunning?.(true)
+  assert.deepEqual(await after(100), [3, 0])
+  for (const sourceBytes of [60_000, 70_000]) place(undefined, sourceBytes)
+  assert.deepEqual([await after(100), here[0]?.isBackground], [[5, 1], true])
+  assert.deepEqual(
+    sent.map(({ costMs }) => Math.round(costMs?.() ?? -1)),
+    [252, 0, 1013, 1166, 1318],
+  )
+})
+
+test('cc: a single compile, or one beside a silent mesh, keeps its priority', async () => {
+  const { state, place, after, here } = openBuild({ idleCpusMax: 2, compileCount: 1 })
+  place()
+  assert.deepEqual(await after(1_000), [1, 1])
+  Object.assign(state, { isSilent: true, isCold: true, compileCount: 3 })
+  place()
+  assert.deepEqual(
+    here.map(({ isBackground }) => isBackground),
+    [false, false],
+  )
 })

@@ -32,6 +32,14 @@ const CHAIN = times(5, (at) => remote(at * 1_000, 1_000))
 
 for (const [name, limit, effect, compiles, capacity] of [
   ['a queue for full workers', 'workers', 'faster', QUEUED],
+  [
+    'full workers and a busier laptop',
+    'machine',
+    'faster',
+    [...QUEUED, remote(2_000, 1_000)],
+    { localLoad: 0.9 },
+  ],
+  ['a busy laptop and busier workers', 'workers', 'faster', QUEUED, { localLoad: 0.9 }],
   ['a mesh of unknown size', null, 'faster', QUEUED, { meshCpus: undefined }],
   ['other builds', 'workers', 'slower', [remote(0, 5_000, { crowdedMs: 4_000 })]],
   ['slow transfers', 'link', 'slower', times(4, () => remote(0, 5_000))],

@@ -20,6 +20,7 @@ import { hello } from '../hosts.ts'
 import { ManualClock } from '../manual-clock.ts'
 import { slotLease } from './samples.ts'
 import type { WorkerOutcome } from '../../../src/wire/api/direct-jobs.ts'
+import { blobOf } from '../../../src/wire/core/tree.ts'
 
 export interface Scene extends AsyncDisposable {
   readonly worker: Worker
@@ -69,8 +70,11 @@ export async function openScene(checks: readonly string[] = []): Promise<Scene> 
   const worker = new Worker(
     {
       ...{ clock, log, store, trees, executor, signer: BUILDER, onChange() {} },
-      // Nothing is fetched, so a job has only the inputs that were sent inline.
-      obtain: async () => ({ peer: 0, mirror: 0, local: 0 }),
+      // Nothing is fetched, so a job has only the inputs that came on its stream.
+      async obtain(entries, { askClient }) {
+        await askClient?.(await store.missing(entries.flatMap((entry) => blobOf(entry) ?? [])))
+        return { peer: 0, mirror: 0, local: 0 }
+      },
       hold: () => new DisposableStack(),
       checks: acceptanceChecks({ executor, onNote() {} }, { paths: checks, node: 'w1' }),
       hasUserland: () => state.hasUserland,

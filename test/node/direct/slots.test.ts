@@ -207,3 +207,36 @@ test("a client's stream cannot use the slots of another user of its node", async
   await own.release(CALLER.session, CALLER.user)
   assert.deepEqual(finishedIn(scene), ['own built'])
 })
+
+test('a worker asks the client for the inputs that did not fit into the job', async () => {
+  await using scene = await openScene()
+  scene.grant()
+  const inputs: Derivation['inputs'] = {}
+  for (const name of 'abcd')
+    Object.assign(inputs, { [name]: (await inputsWith(scene, name.repeat(900_000))).inputs['src'] })
+  const sent = {
+    ...job('count', 'cat $a $b $c $d | wc -c >$out', { inputs }),
+    suppliesInputs: true,
+  }
+  assert.equal((await scene.connect().run(sent, never)).kind, 'built')
+  assert.equal(await scene.stores.holder.has(sha256('3600000\n')), true)
+})
+
+test('a job that its client can withdraw stays queued until then, and a running one goes on', async () => {
+  await using scene = await openScene()
+  scene.grant()
+  const link = scene.connect()
+  await link.run(job('first'), never)
+  const { promise: withdrawn, resolve: withdraw } = Promise.withResolvers<void>()
+  const ended: string[] = []
+  for (const name of ['running', 'queued'])
+    void link
+      .run({ ...job(name, ENDLESS), withdrawn }, never)
+      .then(({ kind }) => ended.push(`${name} ${kind}`))
+  await scene.pass(5_000)
+  assert.equal(ended.length, 0)
+  withdraw()
+  await until('an answer has come', () => ended.length > 0)
+  await scene.pass(1_000)
+  assert.deepEqual([ended, finishedIn(scene)], [['queued bounced'], ['first built']])
+})

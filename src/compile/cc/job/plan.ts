@@ -45,6 +45,7 @@ import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 import type { KeyedCompile } from '../../driver/language.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { HeaderHistory } from './header-history.ts'
+import { PlanningTurns } from './planning-turns.ts'
 
 /** Variables by which gcc and clang run other programs, take further options or write further files. */
 const STEERING = [
@@ -103,6 +104,7 @@ export class Planner {
   readonly #clock: Clock
   readonly #index: FileIndex
   readonly #toolchains: ToolchainCache
+  readonly #turns = new PlanningTurns()
   /** The last entry of each file. Jobs that share the object also share its encoding. */
   readonly #entries = new WeakMap<
     FileNode,
@@ -157,8 +159,13 @@ export class Planner {
       command.hasDebugInfo
     )
       throw new LocalOnly('clang records its temporary directory in assembled debug information')
-    const planWith = (answer?: PreprocessorFindings): Plan =>
-      this.#planWith(asked, { toolchain, answer, mayRelocate })
+    const sourceBytes = this.#index.walk(this.#index.root, resolve(context.cwd, command.source))
+      ?.node.size
+    await this.#turns.take(sourceBytes ?? 0)
+    const planWith = (answer?: PreprocessorFindings): Plan => ({
+      ...this.#planWith(asked, { toolchain, answer, mayRelocate }),
+      sourceBytes,
+    })
     // Only the contents of presumed files are confirmed later, so times that are part of the key must be current.
     const mayBeTimed =
       toolchain.isClang && (command.output === 'header' || command.options.includes('-include-pch'))

@@ -10,9 +10,12 @@ import type { Session } from '../../../scheduler/work/sessions.ts'
 import { encodeObject } from '../../../wire/codec/cbor.ts'
 import type { DirectSessionUpdate, SlotPool } from '../../../wire/jobs/direct.ts'
 import { PeerRecord } from '../../../wire/trust/peer-record.ts'
+import { SPEED_NOISE } from '../../../scheduler/nodes/node-speed.ts'
 
 /** Minimum delay between updates, for each slot pool. All pools are resent each time, so more pools mean fewer updates. */
 const MS_PER_POOL = 5
+/** The CPU time that the root takes from its own worker during a build. */
+const ROOT_CPUS = 0.25
 
 const encodedRecords = new WeakMap<PeerRecord, string>()
 
@@ -43,8 +46,17 @@ function poolsOf(scheduler: Scheduler, { demands }: Session): SlotPool[] {
           name,
           record: encoded(record),
           slots: [slot.id],
+          ...(holder && { speed: holder.speed }),
         })
     }
+  const speeds = [...pools.values()].flatMap(({ speed }) => speed ?? []).toSorted((a, b) => a - b)
+  const median = speeds[speeds.length >> 1] ?? 1
+  for (const pool of pools.values()) {
+    if (pool.speed === undefined) continue
+    if (Math.max(pool.speed / median, median / pool.speed) < SPEED_NOISE) pool.speed = median
+    if (scheduler.recordOf(pool.peerId)?.roles.includes('root'))
+      pool.speed *= 1 - ROOT_CPUS / pool.slots.length
+  }
   return [...pools.values()]
 }
 

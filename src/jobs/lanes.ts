@@ -1,0 +1,93 @@
+/** Chooses the next job for a build's slots, and its worker: the longest job goes to the fastest free CPU. Pure. */
+import type { SlotPool } from '../wire/jobs/direct.ts'
+import type { Job } from './port.ts'
+
+/** A worker below this share of the typical speed gets the shortest jobs. */
+const SLOW = 0.8
+/** A short job, which others may depend on, is overtaken by at most this many jobs for each slot. */
+const OVERTAKES_PER_SLOT_MAX = 16
+
+/** A lane is one worker's slots of one kind. It gets no jobs for a while after a rejection or a failed connection. */
+export interface Lane {
+  pool: SlotPool
+  inFlight: number
+  pause?: 'bounced' | 'lost' | undefined
+  readonly worker: WorkerHistory
+}
+
+/** What a build has learnt about a worker from its jobs. */
+export interface WorkerHistory {
+  cpuMs: number
+  wallMs: number
+  allowsWithdrawal: boolean
+}
+
+interface Waiting {
+  readonly job: Pick<Job, 'costMs'>
+  /** The number of jobs that had been sent to slots when this one arrived. */
+  readonly arrival: number
+}
+
+export const loadOf = ({ inFlight, pool, pause }: Lane): number =>
+  pause ? Infinity : inFlight / pool.slots.length
+
+export const slotCountOf = (lanes: readonly Lane[]): number =>
+  lanes.reduce((sum, { pool, pause }) => sum + (pause ? 0 : pool.slots.length), 0)
+
+/** The CPU's speed times the share of it that jobs have got, which a quota or other programs reduce. */
+const speedOf = ({ pool: { speed = 1 }, worker: { cpuMs, wallMs } }: Lane): number =>
+  speed * (cpuMs > 0 ? Math.min(1, cpuMs / wallMs) : 1)
+
+/** Whether a lane is clearly slower than the median of those about which as much is known. */
+function isSlow(lane: Lane, lanes: readonly Lane[]): boolean {
+  const alike = lanes.filter(({ worker }) => worker.cpuMs > 0 === lane.worker.cpuMs > 0)
+  const speed = speedOf(lane)
+  return alike.filter((other) => speed < SLOW * speedOf(other)).length >= alike.length / 2
+}
+
+/** Returns the best lane with a free slot, or else the least loaded one whose worker may queue a job. */
+export function chooseLane(
+  lanes: readonly Lane[],
+  mayQueue: (lane: Lane) => boolean,
+): Lane | undefined {
+  const free = lanes.filter((lane) => loadOf(lane) < 1)
+  // Jobs on one machine share its caches and cores, so a full machine counts as half as fast.
+  if (free.length > 0) return maxBy(free, (lane) => speedOf(lane) / (1 + loadOf(lane)))
+  return maxBy(
+    lanes.filter((lane) => loadOf(lane) < 2 && mayQueue(lane)),
+    (lane) => -loadOf(lane),
+  )
+}
+
+/** Returns the job for `lane`. `waiting` is in order of arrival, which also holds for jobs without an estimate. */
+export function chooseJob<T extends Waiting>(
+  waiting: readonly ReadonlySet<T>[],
+  {
+    lane,
+    lanes,
+    sentCount,
+  }: { readonly lane: Lane; readonly lanes: readonly Lane[]; readonly sentCount: number },
+): T | undefined {
+  const [first] = waiting.find(({ size }) => size > 0) ?? []
+  if (first?.job.costMs === undefined) return first
+  const costOf = ({ job }: T): number => job.costMs?.() ?? 0
+  const needed = waiting.flatMap((some) => [...some].filter((one) => costOf(one) > 0))
+  const [oldest] = needed
+  if (oldest === undefined) return loadOf(lane) < 1 ? first : undefined
+  if (sentCount - oldest.arrival >= OVERTAKES_PER_SLOT_MAX * slotCountOf(lanes) + needed.length)
+    return oldest
+  return maxBy(needed, isSlow(lane, lanes) ? (one) => -costOf(one) : costOf)
+}
+
+/** Of equal items, the first wins. */
+function maxBy<T>(items: readonly T[], valueOf: (item: T) => number): T | undefined {
+  let best: T | undefined
+  let bestValue = -Infinity
+  for (const item of items) {
+    const value = valueOf(item)
+    if (value <= bestValue) continue
+    best = item
+    bestValue = value
+  }
+  return best
+}
