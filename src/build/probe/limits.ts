@@ -4,7 +4,7 @@ import { availableParallelism, totalmem } from 'node:os'
 import { join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { probedProperty, type MachineProperty } from './machine-property.ts'
-import { cpuQuotas, groupDirectories, readLimit } from '../../proc/cgroup-limits.ts'
+import { cpuQuotas, groupDirectories, readLimit } from '../../io/fs/cgroup-limits.ts'
 
 /** Returns the CPU count allowed by the affinity mask and all cgroup quotas, rounded up. Tests override `root`. */
 export function probeCpuCount(root = '/'): MachineProperty<number> {

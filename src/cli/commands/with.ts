@@ -29,7 +29,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { runCommand, type SpawningContext } from '../jobserver/command-process.ts'
 import { openGrowingJobserver } from '../jobserver/growing-jobserver.ts'
-import { cpuQuotas } from '../../proc/cgroup-limits.ts'
+import { cpuQuotas } from '../../io/fs/cgroup-limits.ts'
 
 const SUMMARY_ROWS_MAX = 3
 /** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */

@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
-import { cpuQuotas, type CpuQuota } from '../../proc/cgroup-limits.ts'
+import { cpuQuotas, type CpuQuota } from '../../io/fs/cgroup-limits.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 

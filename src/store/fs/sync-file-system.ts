@@ -1,8 +1,8 @@
 /** Syncs all files of a file system with one call. */
 import { execFile } from 'node:child_process'
-import { statfs } from 'node:fs/promises'
 import { release } from 'node:os'
 import { promisify } from 'node:util'
+import { fileSystemTypeOf } from '../../io/fs/disk-space.ts'
 
 /** ext4, XFS and Btrfs. On some others, such as FUSE, syncfs(2) promises less than an fsync of each file. */
 const RELIABLE_TYPES: ReadonlySet<number> = new Set([0xef53, 0x5846_5342, 0x9123_683e])
@@ -16,7 +16,7 @@ export async function syncFileSystem(directory: string): Promise<boolean> {
     .map((part) => Number.parseInt(part, 10))
   if ((major - KERNEL_MIN.major || minor - KERNEL_MIN.minor) < 0) return false
   try {
-    if (!RELIABLE_TYPES.has((await statfs(directory)).type)) return false
+    if (!RELIABLE_TYPES.has(fileSystemTypeOf(directory))) return false
     // Node has no binding for the call.
     await promisify(execFile)('/bin/sync', ['-f', directory])
     return true

@@ -1,7 +1,7 @@
 /** Reads the limits of this process's cgroups. Tests override `root`. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { ifAccessible } from '../io/fs/if-accessible.ts'
+import { ifAccessible } from './if-accessible.ts'
 
 export interface CpuQuota {
   readonly cpus: number
