@@ -269,7 +269,9 @@ export class Run<P extends KeyedCompile> {
     const printed = await this.#language.runLocally(plan, signal, terms)
     signal.throwIfAborted()
     if (printed === undefined) throw new LocalOnly(reason)
-    const ms = context.clock.nowMs() - startMs
+    // A compile in the background also waits for the CPU, which would inflate the time that mesh claims to save.
+    const msMax = terms.isBackground ? this.#deps.build.times.of(plan.object).localMs : Infinity
+    const ms = Math.min(context.clock.nowMs() - startMs, Math.ceil(msMax))
     const trace = parseTrace(printed.trace)
     this.#checkEncoding(trace.variables)
     // If the compiler read stdin or /dev/fd, run the original command instead: this run lacked the caller's descriptors.
