@@ -1,7 +1,8 @@
 /**
  * How much sooner a build ends with 2, 4 and 8 emulated machines: by mesh with its default settings, by icecream and by
- * distcc. Needs root, the peers, and the sources of large-projects.sh. All cases take hours, so BENCH_CASES chooses among
- * names such as `Linux, 8 machines, first use, icecream`. `--long` gives medians of three rounds.
+ * distcc. Needs root, the peers, newer-distcc.sh for the pump mode, and the sources of large-projects.sh.
+ * All cases take hours, so BENCH_CASES chooses among names such as `Linux, 8 machines, first use, icecream`.
+ * `--long` gives medians of three rounds.
  */
 import { mkdtempDisposableSync } from 'node:fs'
 import {
@@ -15,7 +16,7 @@ import {
 } from '../subject.ts'
 import { buildAlone, buildOnFarm, PHASES, type BuildCost, type Trial } from './farm-run.ts'
 import { PROJECTS } from './projects.ts'
-import { startDistcc, startIcecream, startMesh } from './tools.ts'
+import { startDistcc, startIcecream, startMesh, startPump } from './tools.ts'
 
 const MACHINE_COUNTS = [8, 4, 2]
 const FAULTY = 'mesh with a slow and a killed worker'
@@ -23,6 +24,7 @@ const FAULTY = 'mesh with a slow and a killed worker'
 const TOOLS = {
   icecream: startIcecream,
   distcc: startDistcc,
+  pump: startPump,
   mesh: startMesh(''),
   'mesh without local compiles': startMesh('0'),
   [FAULTY]: startMesh(''),

@@ -90,11 +90,25 @@ export const startIcecream: StartTool = async (site) => {
   return peerOf(site, '/usr/bin/icecc', { ...socketOf(hosts.laptop), ICECC_CARET_WORKAROUND: '0' })
 }
 
-export const startDistcc: StartTool = async (site) => {
+export const startDistcc: StartTool = (site) => startDistccFrom(site, '/usr/bin', '')
+
+export const startPump: StartTool = async (site) => {
+  const newer = process.env['MESH_NEWER_DISTCC']
+  if (newer === undefined)
+    throw new Error('run bench/farm/newer-distcc.sh DIR, and set MESH_NEWER_DISTCC=DIR')
+  const plain = await startDistccFrom(site, `${newer}/programs`, ',cpp,lzo')
+  // As under distcc-pump, each build gets a new include server, which assumes that no source changes.
+  const script = `at=$(mktemp -d -p ${site.directory}); export INCLUDE_SERVER_PORT=$at/socket
+    DISTCC_CLIENT_TMP=/tmp ${newer}/programs/include-server --port $at/socket --pid_file $at/pid
+    trap "kill $(cat $at/pid)" EXIT; "$@"`
+  return { ...plain, build: (command) => `sh -ec '${script}' pump ${plain.build(command)}` }
+}
+
+async function startDistccFrom(site: Site, programs: string, options: string): Promise<Tool> {
   const { hosts, directory } = site
   for (const host of hosts.machines) {
     startOn(host, [
-      ...['distccd', '--no-detach', '--daemon', '--enable-tcp-insecure', '-j', '2'],
+      ...[`${programs}/distccd`, '--no-detach', '--daemon', '--enable-tcp-insecure', '-j', '2'],
       ...['--allow', hosts.laptop.address, '--listen', host.address],
     ])
     await until('distccd to listen', async () => {
@@ -102,8 +116,8 @@ export const startDistcc: StartTool = async (site) => {
       return stdout.includes(host.address) || undefined
     })
   }
-  return peerOf(site, '/usr/bin/distcc', {
-    DISTCC_HOSTS: hosts.machines.map(({ address }) => `${address}/2`).join(' '),
+  return peerOf(site, `${programs}/distcc`, {
+    DISTCC_HOSTS: hosts.machines.map(({ address }) => `${address}/2${options}`).join(' '),
     DISTCC_DIR: directory,
     DISTCC_NO_REWRITE_CROSS: '1',
   })
