@@ -41,6 +41,7 @@ export async function openJobClient(
     reachesWorkers = true,
     patienceMs = 0,
     expectsHits = false,
+    awaitsRoot = false,
   } = {},
 ) {
   const client = 'file' in node ? await ownClient(t, { ready: node.file }, patienceMs) : node
@@ -56,6 +57,7 @@ export async function openJobClient(
     id,
     name,
     isResident,
+    rootWaitMs: awaitsRoot ? 120_000 : undefined,
     ownCancels: new Set<string>(),
     isCached: async () => expectsHits,
     report,

@@ -50,6 +50,8 @@ interface Owner {
   /** Whether this is the resident process. A process that serves a single compile does not use slots. */
   readonly isResident: boolean
   readonly ownCancels: OwnCancels
+  /** How long to wait for a lost root. By default, only a build with slots waits. */
+  readonly rootWaitMs?: number | undefined
   /** Predicts the root's cache lookup. Never rejects. */
   readonly isCached: (derivation: Derivation) => Promise<boolean>
   report(): BuildReport
@@ -111,7 +113,8 @@ export class RemoteCompileQueue {
 
   get #patienceMs(): number {
     if (this.#isRootLost) return 0
-    return this.queue.slotCount > 0 || this.queue.hasUnreported ? FAIL_OVER_MS : 0
+    const hasSlots = this.queue.slotCount > 0 || this.queue.hasUnreported
+    return this.#owner.rootWaitMs ?? (hasSlots ? FAIL_OVER_MS : 0)
   }
 
   /** Runs a job. Calls `onEarly` at most once. Throws the mesh's error, or that of reading an input. */

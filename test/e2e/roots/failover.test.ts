@@ -75,7 +75,8 @@ test('roots: a mesh keeps working after its leading root fails', options, async 
 
   /** Starts a build that runs one job after another in a slot, until the returned function checks and ends it. */
   const keepBuilding = async (name: string) => {
-    const build = await openJobClient(t, dev, { name })
+    // A real build would compile locally after 15 s, or at once between two slots. This client has no such fallback.
+    const build = await openJobClient(t, dev, { name, awaitsRoot: true })
     let [total, directCount, isOver] = [0, 0, false]
     const work = async (): Promise<void> => {
       await using _ = build
