@@ -62,8 +62,12 @@ async function shell(
 const copySources = (trial: Trial): Promise<string> =>
   shell(trial, `find . -mindepth 1 -delete; cp -a ${sourcesOf(trial.project)}/. .`)
 
+/** Leaves out cmake's probes for LTO, to which gcc gives random symbols. */
 const objectsOf = (trial: Trial): Promise<string> =>
-  shell(trial, `find ${trial.project.outputs} -name '*.o' | sort | xargs sha256sum`)
+  shell(
+    trial,
+    `find ${trial.project.outputs} -name '*.o' ! -path '*/_CMakeLTOTest-*' | sort | xargs sha256sum`,
+  )
 
 /** Builds without any tool on both cores, which are then as crowded as under a farm. */
 export async function buildAlone(
