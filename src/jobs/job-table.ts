@@ -22,7 +22,7 @@ import {
 const MISSES_MIN = 8
 /** While jobs are this short, each slot has a second one queued at its worker, which hides the round trip. */
 const SHORT_MS = 3_000
-/** So it has for longer jobs, if the round trip takes this share of a job, and the worker gives queued jobs back. */
+/** Longer jobs are queued too if the round trip takes this share of a job, and the worker gives queued jobs back. */
 const GAP_SHARE = 0.02
 const TRIES_MAX = 4
 

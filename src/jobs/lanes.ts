@@ -15,7 +15,7 @@ export interface Lane {
   readonly worker: WorkerHistory
 }
 
-/** What a build has learnt about a worker from its jobs. */
+/** Moving averages of a build's jobs on one worker, and whether that worker gives queued jobs back. */
 export interface WorkerHistory {
   cpuMs: number
   wallMs: number
@@ -79,7 +79,7 @@ export function chooseJob<T extends Waiting>(
   return maxBy(needed, isSlow(lane, lanes) ? (one) => -costOf(one) : costOf)
 }
 
-/** Of equal items, the first wins. */
+/** Returns the first item with the highest value. */
 function maxBy<T>(items: readonly T[], valueOf: (item: T) => number): T | undefined {
   let best: T | undefined
   let bestValue = -Infinity
