@@ -48,7 +48,7 @@ process.on('exit', () => rmSync(batches, { recursive: true, force: true }))
 
 /** A test without a timeout of its own fails after this time; so does a subtest, whatever its parent's timeout is. */
 const TEST_MS_MAX = 10 * 60_000
-/** Ends a process that spins, or that a failed test keeps alive. */
+/** Ends a process that spins. */
 const PROCESS_MS_MAX = 40 * 60_000
 /** Many tests wait for daemons. So this many processes may run beyond one per CPU, if they find idle CPU time. */
 const EXTRA_PROCESSES = 2
@@ -78,8 +78,10 @@ function moduleOf(group: Group): string {
   const urlOf = (file: string): string => JSON.stringify(pathToFileURL(join(ROOT, file)))
   const lines = [
     `import { recordCpuTime } from ${urlOf('test/support/cpu-time.ts')}`,
+    `import { failIfLingering } from ${urlOf('test/runner/lingering.ts')}`,
     ...group.files.map((file) => `import ${urlOf(file)}`),
     'recordCpuTime()',
+    'failIfLingering()',
   ]
   writeFileSync(path, lines.join('\n'))
   return path
@@ -274,3 +276,5 @@ async function runQuick(): Promise<void> {
 }
 
 await (isQuick ? runQuick() : runNamed())
+// An orphan of a failed test may still hold a pipe to this process.
+process.stdout.write('', () => process.exit())

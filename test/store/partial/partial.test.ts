@@ -16,6 +16,7 @@ import {
 } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
 import { test } from 'node:test'
 import fc from 'fast-check'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
@@ -363,7 +364,7 @@ test('partial-blobs: corrupt chunk bitmaps and orphaned files are deleted, and u
   assert.deepEqual(lab.blobs.stats(), { count: 0, bytes: 0 })
 })
 
-/** A script that writes chunks in reverse order and prints their numbers until it is killed. */
+/** A script that writes some missing chunks in reverse order, prints their numbers, and is killed within the next one. */
 const WRITER = `
 import { readFileSync } from 'node:fs'
 import { systemClock } from ${JSON.stringify(import.meta.resolve('../../../src/base/clock.ts'))}
@@ -371,7 +372,7 @@ import { Chunker } from ${JSON.stringify(import.meta.resolve('../../../src/forma
 import { inlineFileWorkers } from ${JSON.stringify(import.meta.resolve('../../../src/files/threads/file-workers.ts'))}
 import { openPartialBlobs } from ${JSON.stringify(import.meta.resolve('../../../src/store/partial/part-directory.ts'))}
 import { sha256 } from ${JSON.stringify(import.meta.resolve('../../../src/wire/core/digest.ts'))}
-const [directory, file] = process.argv.slice(1)
+const [directory, file, count] = process.argv.slice(1)
 const whole = readFileSync(file)
 const chunker = new Chunker()
 chunker.add(whole)
@@ -379,12 +380,13 @@ const ref = { digest: sha256(whole), size: whole.byteLength }
 const log = { warn() {} }
 const blobs = await openPartialBlobs({ workers: inlineFileWorkers(), clock: systemClock(), log }, { directory })
 const part = await blobs.open(ref, { ...ref, chunks: chunker.finish() })
-for (const [chunk, { offset, length }] of [...part.list.chunks.entries()].toReversed()) {
-  if (part.has(chunk)) continue
-  await part.write(chunk, whole.subarray(offset, offset + length))
+const missing = [...part.list.chunks.entries()].toReversed().filter(([chunk]) => !part.has(chunk))
+for (const [at, [chunk, { offset, length }]] of missing.entries()) {
+  const writing = part.write(chunk, whole.subarray(offset, offset + length))
+  if (at === Number(count)) process.kill(process.pid, 'SIGKILL')
+  await writing
   process.stdout.write(chunk + '\\n')
 }
-setInterval(() => {}, 1000)
 `
 
 test(
@@ -399,19 +401,13 @@ test(
     const parts = join(directory.path, 'store', 'part')
     mkdirSync(parts, { recursive: true })
     let doneBytes = 0
-    for (const lines of [70, 30]) {
+    for (const count of ['90', '30']) {
       const child = spawn(
         process.execPath,
-        ['--conditions=source', '--input-type=module', '-e', WRITER, parts, file],
+        ['--conditions=source', '--input-type=module', '-e', WRITER, parts, file, count],
         { stdio: ['ignore', 'pipe', 'inherit'] },
       )
-      let output = ''
-      child.stdout.setEncoding('utf8')
-      for await (const piece of child.stdout) {
-        output += String(piece)
-        if (output.split('\n').length > lines) child.kill('SIGKILL')
-      }
-      if (child.signalCode === null) await once(child, 'exit')
+      const [output] = await Promise.all([text(child.stdout), once(child, 'exit')])
       assert.equal(child.signalCode, 'SIGKILL')
       for (const line of output.split('\n').slice(0, -1))
         doneBytes += list.chunks[Number(line)]?.length ?? 0
