@@ -13,7 +13,9 @@ const HELD_BYTES_MAX = 64 * 1024 * 1024
 /** Number of pieces to skip after an incompressible one, since the rest of the blob is probably similar. */
 const TRIES_SAVED = 15
 
-export const compressWithZstd = (bytes: Uint8Array): Promise<Uint8Array> => compress(bytes, FASTEST)
+/** Each chunk of output costs a round trip to the thread pool, so one chunk has room for a typical result. */
+export const compressWithZstd = (bytes: Uint8Array): Promise<Uint8Array> =>
+  compress(bytes, { ...FASTEST, chunkSize: Math.max(bytes.byteLength >> 1, PACKED_BYTES_MIN) })
 
 const isWorthIt = (result: Uint8Array, bytes: Uint8Array): boolean =>
   result.byteLength < bytes.byteLength * SHARE_MAX

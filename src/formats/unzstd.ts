@@ -4,6 +4,9 @@
  */
 import { constants, createZstdDecompress, type ZstdDecompress } from 'node:zlib'
 
+/** Each piece of output costs a round trip to the thread pool. This is the size of a zstd block; Node's default is 16 KiB. */
+const OUTPUT_PIECE_BYTES = 128 * 1024
+
 export interface UnzstdOptions {
   /** Maximum window size; 128 MiB by default. */
   readonly windowBytesMax?: number
@@ -40,11 +43,12 @@ class Decoder {
   #wake = (): void => undefined
 
   constructor({ windowBytesMax }: UnzstdOptions) {
-    this.#stream = createZstdDecompress(
-      windowBytesMax === undefined
-        ? {}
-        : { params: { [constants.ZSTD_d_windowLogMax]: Math.floor(Math.log2(windowBytesMax)) } },
-    )
+    this.#stream = createZstdDecompress({
+      chunkSize: OUTPUT_PIECE_BYTES,
+      ...(windowBytesMax !== undefined && {
+        params: { [constants.ZSTD_d_windowLogMax]: Math.floor(Math.log2(windowBytesMax)) },
+      }),
+    })
     this.#stream.on('readable', () => this.#wake())
     this.#stream.once('end', () => {
       this.isOver = true
