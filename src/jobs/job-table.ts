@@ -12,6 +12,8 @@ import type { AssignedRequestRef, Job, JobOutcome, SlotOutcome } from './port.ts
 import {
   chooseJob,
   chooseLane,
+  costOf,
+  isBehindLongJobs,
   loadOf,
   slotCountOf,
   type Lane,
@@ -33,6 +35,7 @@ type Verdict = 'lookup' | 'cleared' | 'withheld'
 export interface JobRun {
   readonly lane: Lane
   readonly isQueued: boolean
+  readonly costMs: number
   isWithdrawn?: true
   /** The state to which the job returns if the worker does not run it. */
   verdict: Verdict
@@ -190,7 +193,7 @@ export class JobTable {
       allowsWithdrawal: false,
     }
     this.#workers.set(pool.peerId, worker)
-    return { pool, inFlight: 0, worker }
+    return { pool, runs: new Set(), worker }
   }
 
   #judge(session: ClientSession, name: string, verdict: Verdict): void {
@@ -219,7 +222,7 @@ export class JobTable {
 
   /** Records a worker's answer, which took `elapsedMs`. Returns why the lane is now paused until `resume`, if it is. */
   answered(record: JobRecord, run: JobRun, answer: SlotOutcome, elapsedMs = 0): Lane['pause'] {
-    run.lane.inFlight -= 1
+    run.lane.runs.delete(run)
     // The slot of a job that has run takes the worker's oldest queued one.
     const dequeued = this.#queued.has(run)
       ? run
@@ -316,17 +319,22 @@ export class JobTable {
 
   #fill({ id }: ClientSession, lanes: readonly Lane[], { cleared, lookup }: WaitingJobs): void {
     const ready = this.#skipsLookups ? [cleared, lookup] : [cleared]
+    const blocked = new Set<Lane>()
     // A build's last jobs are not queued at workers, but wait here.
     const mayQueue = (lane: Lane): boolean =>
-      cleared.size + lookup.size >= lanes.length && this.#gainsByQueue(lane)
+      cleared.size + lookup.size >= lanes.length && !blocked.has(lane) && this.#gainsByQueue(lane)
     for (;;) {
       const lane = chooseLane(lanes, mayQueue)
       const record = lane && chooseJob(ready, { lane, lanes, sentCount: this.#sentCount })
       if (lane === undefined || record === undefined) return
       const verdict = cleared.has(record) ? 'cleared' : 'lookup'
-      const run: JobRun = { lane, verdict, isQueued: loadOf(lane) >= 1 }
+      const run: JobRun = { lane, verdict, isQueued: loadOf(lane) >= 1, costMs: costOf(record) }
+      if (run.isQueued && isBehindLongJobs(lane, run.costMs)) {
+        blocked.add(lane)
+        continue
+      }
       if (run.isQueued) this.#queued.add(run)
-      lane.inFlight += 1
+      lane.runs.add(run)
       this.#sentCount += 1
       this.#enter(record, run)
       this.#effects.push({ kind: 'run', record, run, session: id })
@@ -346,10 +354,7 @@ export class JobTable {
       const queued = [...this.#queued].filter(
         ({ lane }) => lane.pool.shape === shape && loadOf(lane) > 1,
       )
-      const idleCount = some.reduce(
-        (sum, { pool, inFlight }) => sum + pool.slots.length - inFlight,
-        0,
-      )
+      const idleCount = some.reduce((sum, { pool, runs }) => sum + pool.slots.length - runs.size, 0)
       const count = Math.max(0, idleCount - queued.filter(({ isWithdrawn }) => isWithdrawn).length)
       const newestFirst = queued.filter((run) => this.#mayWithdraw(run)).toReversed()
       for (const run of newestFirst.slice(0, count)) this.#withdraw(run)

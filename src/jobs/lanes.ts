@@ -4,13 +4,16 @@ import type { Job } from './port.ts'
 
 /** A worker below this share of the typical speed gets the shortest jobs. */
 const SLOW = 0.8
+/** A job is not queued behind jobs that are all this many times as long. */
+const LONGER = 1.2
 /** A short job, which others may depend on, is overtaken by at most this many jobs for each slot. */
 const OVERTAKES_PER_SLOT_MAX = 16
 
 /** A lane is one worker's slots of one kind. It gets no jobs for a while after a rejection or a failed connection. */
 export interface Lane {
   pool: SlotPool
-  inFlight: number
+  /** The jobs that the worker has not answered, with their expected times. */
+  readonly runs: Set<{ readonly costMs: number }>
   pause?: 'bounced' | 'lost' | undefined
   readonly worker: WorkerHistory
 }
@@ -28,8 +31,10 @@ interface Waiting {
   readonly arrival: number
 }
 
-export const loadOf = ({ inFlight, pool, pause }: Lane): number =>
-  pause ? Infinity : inFlight / pool.slots.length
+export const costOf = ({ job }: Pick<Waiting, 'job'>): number => job.costMs?.() ?? 0
+
+export const loadOf = ({ runs, pool, pause }: Lane): number =>
+  pause ? Infinity : runs.size / pool.slots.length
 
 export const slotCountOf = (lanes: readonly Lane[]): number =>
   lanes.reduce((sum, { pool, pause }) => sum + (pause ? 0 : pool.slots.length), 0)
@@ -59,6 +64,10 @@ export function chooseLane(
   )
 }
 
+/** Whether a job would wait in the lane's queue for much longer than it runs. Another slot is then free sooner. */
+export const isBehindLongJobs = ({ runs }: Lane, costMs: number): boolean =>
+  costMs > 0 && runs.values().every((run) => run.costMs > LONGER * costMs)
+
 /** Returns the job for `lane`. `waiting` is in order of arrival, which also holds for jobs without an estimate. */
 export function chooseJob<T extends Waiting>(
   waiting: readonly ReadonlySet<T>[],
@@ -70,7 +79,6 @@ export function chooseJob<T extends Waiting>(
 ): T | undefined {
   const [first] = waiting.find(({ size }) => size > 0) ?? []
   if (first?.job.costMs === undefined) return first
-  const costOf = ({ job }: T): number => job.costMs?.() ?? 0
   const needed = waiting.flatMap((some) => [...some].filter((one) => costOf(one) > 0))
   const [oldest] = needed
   if (oldest === undefined) return loadOf(lane) < 1 ? first : undefined

@@ -230,3 +230,11 @@ for (const allowsWithdrawal of [true, false]) {
     assert.equal(sent.at(-1), allowsWithdrawal ? 'd@w1' : 'c@w1')
   })
 }
+
+test('job table: a job is queued behind a similar job, and not behind a much longer one', () => {
+  const { sent, costs, clear, end } = open(true, 'w1', 'w2')
+  Object.assign(costs, { long: 900, a: 110, b: 105, c: 100, d: 95, e: 90, f: 85 })
+  clear('a', 'b', 'c', 'd', 'e', 'f', 'long')
+  end('a')
+  assert.deepEqual(sent, ['long@w1', 'a@w2', 'b@w2', 'c@w2'])
+})
