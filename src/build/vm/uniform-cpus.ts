@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { allowedCpusIn } from '../../proc/allowed-cpus.ts'
 
 /** Returns the allowed CPUs of the type with the highest total capacity; none if there is only one type. */
 export function selectSameTypeCpus(root = '/'): number[] {
@@ -12,12 +13,7 @@ export function selectSameTypeCpus(root = '/'): number[] {
     ifAccessible(() => readFileSync(join(root, path), 'utf8')) ?? ''
   const ofCpu = (cpu: number, name: string): string =>
     read(`sys/devices/system/cpu/cpu${cpu}/${name}`)
-  const ranges =
-    /^Cpus_allowed_list:\s*(\S+)/m.exec(read('proc/self/status'))?.[1]?.split(',') ?? []
-  const allowed = ranges.flatMap((range) => {
-    const [first = 0, last = first] = range.split('-').map(Number)
-    return Array.from({ length: last - first + 1 }, (_, at) => first + at)
-  })
+  const allowed = allowedCpusIn(read('proc/self/status'))
   const types = Map.groupBy(allowed, (cpu) => ofCpu(cpu, 'regs/identification/midr_el1'))
   // Ignore CPUs of unknown type: offline and non-Arm CPUs have no midr_el1 file.
   types.delete('')

@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { cpuQuotas, type CpuQuota } from '../../io/fs/cgroup-limits.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { allowedCpusIn } from '../../proc/allowed-cpus.ts'
 import { TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 
 /** A sample covers at least two usual periods of a quota. An older one says nothing about the present. */
@@ -58,10 +59,8 @@ export class IdleCpus {
   }
 
   #readLimits(nowMs: number): void {
-    const [, list = ''] = /^Cpus_allowed_list:\s*(.*)$/m.exec(this.#read('proc/self/status')) ?? []
-    const ranges = list.split(',').map((range) => range.split('-').map(Number))
-    const isOwn = ({ cpu }: { readonly cpu: number }): boolean =>
-      ranges.some(([first = 0, last = first]) => cpu >= first && cpu <= last)
+    const allowed = new Set(allowedCpusIn(this.#read('proc/self/status')))
+    const isOwn = ({ cpu }: { readonly cpu: number }): boolean => allowed.has(cpu)
     const all = this.#cpuTimes()
     const own: Limit = {
       cpus: all.filter(isOwn).length,
