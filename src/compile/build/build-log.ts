@@ -47,6 +47,8 @@ const CompileLogEntry = z.object({
   /** For a cache hit: how long the last compile of the object took. */
   cachedMs: z.number().optional(),
   wait: MeshWait.optional(),
+  /** Set if the compile ran on an idle local CPU, although a worker could have run it. */
+  isOptional: z.boolean().optional(),
 })
 export type CompileLogEntry = z.infer<typeof CompileLogEntry>
 const Line = z.union([
@@ -214,6 +216,7 @@ export class BuildLog {
           kind: TIME_KINDS[outcome],
           compileMs: ms ?? cachedMs,
           wait,
+          isOptional: line.isOptional,
         })
       this.#lastCompileWallMs = atWallMs
       const file = bounded(line.file)

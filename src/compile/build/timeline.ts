@@ -28,6 +28,8 @@ export interface TimedCompile {
   /** The compiler's run time, if known. For a cache hit, that of the object's last compile. */
   readonly compileMs: number | undefined
   readonly wait?: MeshWait | undefined
+  /** Set if the compile ran on an idle local CPU, although a worker could have run it. */
+  readonly isOptional?: boolean | undefined
 }
 
 export const BuildCapacity = z.object({
@@ -40,7 +42,7 @@ export const BuildCapacity = z.object({
 export type BuildCapacity = z.infer<typeof BuildCapacity>
 
 /** `work` is compile time, spread over the compile's span. The others are the states of an unfinished compile. */
-const MEASURES = ['here', 'held', 'transit', 'crowded', 'running', 'work'] as const
+const MEASURES = ['here', 'optional', 'held', 'transit', 'crowded', 'running', 'work'] as const
 type Interval = Record<(typeof MEASURES)[number], number>
 
 export class BuildTimeline {
@@ -66,7 +68,7 @@ export class BuildTimeline {
     }
   }
 
-  add({ startMs, endMs, kind, compileMs, wait }: TimedCompile): void {
+  add({ startMs, endMs, kind, compileMs, wait, isOptional }: TimedCompile): void {
     this.cover(startMs, endMs)
     if (compileMs === undefined) this.#untimed += 1
     else {
@@ -76,7 +78,7 @@ export class BuildTimeline {
     }
     // The workers' clocks may differ from this one, so only durations are used, in their usual order.
     const sentMs = Math.max(startMs, endMs - (wait?.ms ?? 0))
-    this.#spread('here', startMs, sentMs, 1)
+    this.#spread(isOptional ? 'optional' : 'here', startMs, sentMs, 1)
     if (wait === undefined || wait.ms === 0) return
     this.#hasUsedWorkers ||= wait.workerMs > 0
     const runMs = Math.max(sentMs, endMs - wait.workerMs)
@@ -96,8 +98,13 @@ export class BuildTimeline {
     const workerLoad = this.#compileMs.remote / (elapsedMs * (meshCpus ?? 1))
     const ofFullWorkers = localLoad >= Math.max(FULL, workerLoad) ? 'machine' : 'workers'
     let asObservedMs = 0
-    for (const [at, { here, held, transit, crowded, running, work }] of this.#intervals) {
-      const open = here + held + transit + crowded + running
+    // If workers did most of the work, a compile on an idle CPU shows no lack of local CPUs.
+    const isHelping = this.#compileMs.remote > this.#compileMs.local
+    for (const [at, interval] of this.#intervals) {
+      const { held, transit, crowded, running, work } = interval
+      const helping = isHelping ? interval.optional : 0
+      const here = interval.here + interval.optional - helping
+      const open = here + helping + held + transit + crowded + running
       const ms = Math.min(open, this.#overlapMs(at, this.#startMs, this.#endMs))
       if (ms <= 0) continue
       const fills = (used: number, count = Infinity): boolean =>
@@ -113,6 +120,7 @@ export class BuildTimeline {
       const share = ms / open
       waits[fills(here, localCpus) ? 'machine' : tooFew] += here * share
       waits[fills(here, localCpus) && here > running ? 'machine' : tooFew] += running * share
+      waits[tooFew] += helping * share
       waits.machine += held * share
       waits.link += transit * share
       waits.workers += crowded * share
@@ -158,7 +166,7 @@ export class BuildTimeline {
   #at(at: number): Interval {
     let interval = this.#intervals.get(at)
     if (interval === undefined) {
-      interval = { here: 0, held: 0, transit: 0, crowded: 0, running: 0, work: 0 }
+      interval = { here: 0, optional: 0, held: 0, transit: 0, crowded: 0, running: 0, work: 0 }
       this.#intervals.set(at, interval)
     }
     return interval

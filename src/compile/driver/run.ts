@@ -1,6 +1,7 @@
 /** One compile: from the local cache, else on the mesh or an idle local CPU, else by running the original command. */
 import { relative, resolve } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
+import { afterPendingIo } from '../../io/async/pending-io.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { Context } from '../../client/invocation/context.ts'
@@ -192,6 +193,8 @@ export class Run<P extends KeyedCompile> {
     // Only cargo takes early outputs, and it compares sources with the start of a compile, not with its end.
     if (this.#language.announced) return
     await this.#checkToolchain(plan)
+    // The results that arrive meanwhile share the refresh, and so one `lstat` for each common header.
+    await afterPendingIo()
     await plan.index.refresh()
     if (isOutdated(plan, this.#cache)) throw new OutdatedPlanError()
   }
@@ -305,7 +308,8 @@ export class Run<P extends KeyedCompile> {
   async #finish(plan: P, compiled: LocalCompileResult, reason: string): Promise<number> {
     await this.#language.print(plan, compiled)
     if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
-    return this.record({ outcome: 'local', ms: compiled.ms, local: reason })
+    const isOptional = reason === IDLE_CPU || reason === WON_RACE
+    return this.record({ outcome: 'local', ms: compiled.ms, local: reason, isOptional })
   }
 
   /** Runs the original compiler command with the caller's streams and file descriptors. */

@@ -53,6 +53,16 @@ for (const [name, limit, effect, compiles, capacity] of [
   ['a busy client', 'machine', 'slower', times(4, () => remote(0, 5_000, { busyMs: 4_500 }))],
   ['slow preparation', 'machine', 'slower', times(4, () => remote(0, 5_000, { ms: 1_000 }))],
   ['a chain of dependencies', 'order', 'unclear', CHAIN],
+  [
+    'a chain that ends on an idle local CPU',
+    'order',
+    'slower',
+    [
+      ...CHAIN,
+      { startMs: 5_000, endMs: 15_000, kind: 'local', compileMs: 4_000, isOptional: true },
+    ],
+    { localCpus: 1 },
+  ],
   ['-j1', 'jobs', 'unclear', CHAIN, { jobs: 1 }],
   ['a long generator', 'steps', 'unclear', [remote(0, 1_000), remote(9_000, 1_000)]],
   [

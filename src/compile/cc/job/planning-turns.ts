@@ -3,9 +3,7 @@
  * could otherwise not be sent before the last was planned. Of those that arrive together, large sources go first.
  */
 import { nextTurn } from '../../../io/async/map-limited.ts'
-
-/** A turn of the event loop accepts one connection, or sends one frame of a job. An empty one takes microseconds. */
-const TURNS_FOR_IO = 32
+import { afterPendingIo } from '../../../io/async/pending-io.ts'
 
 export class PlanningTurns {
   readonly #waiting: { readonly sourceBytes: number; readonly resolve: () => void }[] = []
@@ -26,7 +24,7 @@ export class PlanningTurns {
         .splice(0)
         .toSorted((a, b) => b.sourceBytes - a.sourceBytes)) {
         resolve()
-        for (let turn = 0; turn < TURNS_FOR_IO; turn += 1) await nextTurn()
+        await afterPendingIo()
       }
     this.#isRunning = false
   }
