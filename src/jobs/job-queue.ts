@@ -144,6 +144,10 @@ export class JobQueue {
     return this.#table.slotCount
   }
 
+  lacksSlots(cpus: number): boolean {
+    return this.#table.lacksSlots(cpus)
+  }
+
   get hasUnreported(): boolean {
     return this.#table.unreported.size > 0
   }

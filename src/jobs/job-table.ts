@@ -122,6 +122,12 @@ export class JobTable {
     return slotCountOf(this.#sessions.at(-1)?.lanes ?? [])
   }
 
+  /** Whether jobs wait because the mesh gives the build only some of its `cpus`, as after the loss of a worker. */
+  lacksSlots(cpus: number): boolean {
+    const { slotCount } = this
+    return slotCount > 0 && slotCount < Math.min(cpus, this.#open.size)
+  }
+
   get #skipsLookups(): boolean {
     return this.#areJobsPure && this.#missCount >= MISSES_MIN
   }

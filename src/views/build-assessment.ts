@@ -74,7 +74,7 @@ function adviceFor(
     steps:
       'linking, scripts and commands that mesh cannot distribute. Shorten them; more workers will not help.',
     link: 'compiles waited for transfers and round trips. A first build also uploads the compiler; if it happens again, raise the job count or build nearer to the workers.',
-    workers: `this build or others occupied their ${plural(meshCpus, 'CPU')}. Add workers, or see mesh nodes.`,
+    workers: `this build or others occupied their ${plural(meshCpus, 'CPU')}, or some were offline. Add workers, or see mesh nodes.`,
     order: `too few compiles were ready at once. ${jobs === undefined ? 'Check the job count (-j), and split' : 'Split'} the slowest files or remove dependencies between targets.`,
     jobs: `only ${plural(jobs ?? 1, 'job')} could run at once. Raise -j or --jobs.`,
   }

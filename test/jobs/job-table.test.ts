@@ -238,3 +238,14 @@ test('job table: a job is queued behind a similar job, and not behind a much lon
   end('a')
   assert.deepEqual(sent, ['long@w1', 'a@w2', 'b@w2', 'c@w2'])
 })
+
+test('job table: waiting jobs lack slots after the loss of a worker, but not on a full mesh', () => {
+  const { table, clear, end } = open(true, 'w1', 'w2')
+  clear('a', 'b', 'c')
+  assert.equal(table.lacksSlots(2), false)
+  end('b', LOST)
+  assert.equal(table.lacksSlots(2), true)
+  end('a')
+  end('c')
+  assert.equal(table.lacksSlots(2), false)
+})

@@ -556,8 +556,10 @@ export class Build {
     this.#timer = clock.setTimer(TICK_MS, () => this.#tick())
     if (this.#connection === undefined) return
     const { client, compileQueue } = this.#connection
-    if (compileQueue.isCrowded || (this.#status && isSharedAndFull(this.#status)))
-      this.#crowdedMs += TICK_MS
+    const known = this.#status
+    const isShort =
+      known && (isSharedAndFull(known) || compileQueue.queue.lacksSlots(known.cpus.total))
+    if (compileQueue.isCrowded || isShort) this.#crowdedMs += TICK_MS
     if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
       this.#statusAtMs = nowMs
       client.json(Status, '/api/status').then(

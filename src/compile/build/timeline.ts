@@ -16,7 +16,7 @@ export const MeshWait = z.object({
   workerMs: duration,
   /** The part in which this process was busy, and so could neither send nor receive. */
   busyMs: duration,
-  /** The part in which other builds occupied the workers. */
+  /** The part in which other builds occupied the workers, or some workers were unavailable. */
   crowdedMs: duration,
 })
 export type MeshWait = z.infer<typeof MeshWait>
