@@ -1,7 +1,6 @@
 /** Ends a test process that stays alive after its last test, such as one whose timed-out test has left a child. */
 import { after } from 'node:test'
-import { hasCode } from '../../src/base/errors.ts'
-import { descendantsOf } from '../../src/proc/process-tree.ts'
+import { signalTree } from '../../src/proc/signal-processes.ts'
 
 const LINGER_MS_MAX = 120_000
 
@@ -13,11 +12,6 @@ export function failIfLingering(lingerMsMax = LINGER_MS_MAX): void {
 function killTree(): void {
   const resources = process.getActiveResourcesInfo().join(', ')
   console.error(`All tests have ended, but these keep their process alive: ${resources}`)
-  for (const pid of descendantsOf(process.pid))
-    try {
-      process.kill(pid, 'SIGKILL')
-    } catch (error) {
-      if (!hasCode(error, 'ESRCH')) throw error
-    }
+  signalTree(process.pid, 'SIGKILL', { isRootIncluded: false })
   process.exit(1)
 }
