@@ -4,11 +4,13 @@ import { mkdirSync, symlinkSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { lastJson, openCluster, run, until } from '../../scripts/cluster.ts'
-import { joinHost, startRoot } from '../../scripts/printed-lines.ts'
+import { joinHost, startRoot, type HostOptions } from '../../scripts/printed-lines.ts'
 import { Status } from '../../src/wire/api/api.ts'
 import { MESH, PROGRAMS } from '../../test/support/programs.ts'
 import { WarmClient } from '../support/warm-client.ts'
 import type { SlowHost, SlowHosts } from './slow-hosts.ts'
+
+const SLOW_TIMERS = join(import.meta.dirname, 'slow-timers.ts')
 
 type Env = Readonly<Record<string, string>>
 
@@ -37,10 +39,19 @@ export const startMesh =
   (localCpus: string): StartTool =>
   async ({ hosts, directory, stack, signal }) => {
     const cluster = stack.use(await openCluster('mesh-bench', { signal, programs: PROGRAMS }))
-    const root = await startRoot(cluster, hosts.first)
+    const slowTimers = {
+      NODE_OPTIONS: `${process.env['NODE_OPTIONS'] ?? ''} --import ${SLOW_TIMERS}`,
+      BENCH_HOST_SPEED: String(hosts.speed),
+    }
+    const assignments = Object.entries(slowTimers).map((pair) => pair.join('='))
+    const slowed = ({ name, within }: SlowHost): HostOptions => ({
+      name,
+      within: [...within, 'env', ...assignments],
+    })
+    const root = await startRoot(cluster, slowed(hosts.first))
     const [laptop, ...workers] = await Promise.all([
-      joinHost(cluster, root, { ...hosts.laptop, role: 'client' }),
-      ...hosts.machines.slice(1).map((host) => joinHost(cluster, root, host)),
+      joinHost(cluster, root, { ...slowed(hosts.laptop), role: 'client' }),
+      ...hosts.machines.slice(1).map((host) => joinHost(cluster, root, slowed(host))),
     ])
     const daemons = [root, laptop, ...workers]
     await until('all workers to be ready', async () => {
@@ -52,6 +63,7 @@ export const startMesh =
     return {
       env: {
         ...resident.env,
+        ...slowTimers,
         MESH_SOCKET: laptop.file.socket,
         MESH_CC_CACHE: join(directory, 'cache'),
         MESH_CC_LOCAL_CPUS: localCpus,

@@ -335,7 +335,7 @@ export class JobTable {
       if (lane === undefined || record === undefined) return
       const verdict = cleared.has(record) ? 'cleared' : 'lookup'
       const run: JobRun = { lane, verdict, isQueued: loadOf(lane) >= 1, costMs: costOf(record) }
-      if (run.isQueued && isBehindLongJobs(lane, run.costMs)) {
+      if (run.isQueued && isBehindLongJobs(lane, lanes, run.costMs)) {
         blocked.add(lane)
         continue
       }

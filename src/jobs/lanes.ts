@@ -4,7 +4,7 @@ import type { Job } from './port.ts'
 
 /** A worker below this share of the typical speed gets the shortest jobs. */
 const SLOW = 0.8
-/** A job is not queued behind jobs that are all this many times as long. */
+/** A job is not queued behind jobs that are all this many times as long as itself, or as the average job. */
 const LONGER = 1.2
 /** A short job, which others may depend on, is overtaken by at most this many jobs for each slot. */
 const OVERTAKES_PER_SLOT_MAX = 16
@@ -64,9 +64,12 @@ export function chooseLane(
   )
 }
 
-/** Whether a job would wait in the lane's queue for much longer than it runs. Another slot is then free sooner. */
-export const isBehindLongJobs = ({ runs }: Lane, costMs: number): boolean =>
-  costMs > 0 && runs.values().every((run) => run.costMs > LONGER * costMs)
+/** Whether a job would wait long in the lane's queue. Another slot is then free sooner. */
+export function isBehindLongJobs({ runs }: Lane, lanes: readonly Lane[], costMs: number): boolean {
+  const all = lanes.flatMap((lane) => [...lane.runs])
+  const meanMs = all.reduce((sum, run) => sum + run.costMs, 0) / all.length
+  return costMs > 0 && runs.values().every((run) => run.costMs > LONGER * Math.min(costMs, meanMs))
+}
 
 /** Returns the job for `lane`. `waiting` is in order of arrival, which also holds for jobs without an estimate. */
 export function chooseJob<T extends Waiting>(

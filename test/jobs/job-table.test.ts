@@ -239,6 +239,16 @@ test('job table: a job is queued behind a similar job, and not behind a much lon
   assert.deepEqual(sent, ['long@w1', 'a@w2', 'b@w2', 'c@w2'])
 })
 
+test('job table: the longest job is not queued behind the second longest', () => {
+  const { sent, costs, clear, end } = open(true, 'w1', 'w2')
+  Object.assign(costs, { long: 900, longest: 1_000, a: 110, b: 105, c: 100, d: 95, e: 90 })
+  clear('long', 'a', 'b', 'c', 'd', 'e')
+  end('a')
+  clear('longest')
+  end('b')
+  assert.deepEqual(sent, ['long@w1', 'a@w2', 'b@w2', 'c@w2', 'longest@w2'])
+})
+
 test('job table: waiting jobs lack slots after the loss of a worker, but not on a full mesh', () => {
   const { table, clear, end } = open(true, 'w1', 'w2')
   clear('a', 'b', 'c')

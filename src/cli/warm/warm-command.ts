@@ -15,7 +15,7 @@ import { NoticeThrottle } from './notice-throttle.ts'
 const HEAD_BYTES = 5
 /** Maximum frame size, larger than any process's arguments and environment. */
 const FRAME_BYTES_MAX = 16 * 1024 * 1024
-const HEARTBEAT_MS = 2_000
+const HEARTBEAT_MS = 1_500
 const SIZE_DEFAULT = { columns: 80, rows: 24 } as const
 /** Arguments that the resident process cannot handle: stdin, /dev/fd paths, and JS or TS files (Node caches modules). */
 const OF_CALLER = /^-$|(?:^|=)\/(?:dev\/(?:fd|std)|proc\/self)|\.[cm]?[jt]s$/

@@ -273,7 +273,7 @@ export class Build {
       const shared = this.#findShared(plan)
       return (await this.#isCached(job).catch(() => false)) || (await shared).length > 0
     }
-    void this.#findCompiler(checkJob, compilerKey)
+    void this.#findCompiler(checkJob)
     return this.#dispatcher.place({ object, sourceBytes, send, runHere, isCached }, signal)
   }
 
@@ -349,11 +349,12 @@ export class Build {
   }
 
   /** Marks the compiler as already uploaded if the mesh has cached the job that tests this compiler on a worker. */
-  async #findCompiler(checkJob: CompileJob, key: string): Promise<void> {
+  async #findCompiler(checkJob: CompileJob): Promise<void> {
     // Only the resident process can count the local compiles of a build.
     if (!this.#deps.isResident || this.#deps.settings.idleCpusMax === 0) return
-    if (!this.#newCompilers.add(key) || !(await this.#isCached(checkJob).catch(() => false))) return
-    this.#newCompilers.markKnown(key)
+    if (!this.#newCompilers.add(checkJob) || !(await this.#isCached(checkJob).catch(() => false)))
+      return
+    this.#newCompilers.markKnown(checkJob)
     this.#dispatcher.dispatch()
   }
 
@@ -485,7 +486,7 @@ export class Build {
       const name = `check-${command.program.split('/').at(-1)}`
       check = this.#run(checkJob, name, { costMs: () => Number.MAX_SAFE_INTEGER }).then(
         ({ bytes, failure }) => {
-          this.#newCompilers.markKnown(key)
+          this.#newCompilers.markKnown(checkJob)
           const printed = bytes && decodeResult(bytes)?.stderr.toString()
           if (printed !== undefined && toolchain.check.accepts(printed)) return
           const why =

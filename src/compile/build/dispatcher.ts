@@ -187,10 +187,18 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   #endsBeforeUpload(state: CompileCapacity): boolean {
     const { isCold, idleCpusMax } = state
     if (!isCold || idleCpusMax === 0 || this.#sent.size > 0 || this.#expectsHits()) return false
-    let ms = this.#deps.clock.nowMs() - this.#startMs
-    ms += (this.#unplannedCount(state) * this.#deps.times.typicalMs) / idleCpusMax
-    for (const ticket of this.#waiting) ms += this.#estimateOf(ticket).localMs / idleCpusMax
-    return ms < UPLOAD_MS
+    const nowMs = this.#deps.clock.nowMs()
+    // The typical time may be that of another project, so a compile that runs longer overrules it.
+    const typicalMs = Math.max(
+      this.#deps.times.typicalMs,
+      ...this.#here.values().map(({ local }) => nowMs - (local?.atMs ?? nowMs)),
+    )
+    let workMs = this.#unplannedCount(state) * typicalMs
+    for (const ticket of this.#waiting) {
+      const { localMs, isLocalMeasured, isWorkerMeasured } = this.#estimateOf(ticket)
+      workMs += isLocalMeasured || isWorkerMeasured ? localMs : typicalMs
+    }
+    return nowMs - this.#startMs + workMs / idleCpusMax < UPLOAD_MS
   }
 
   #estimateOf(ticket: Ticket<R, L>): CompileTimeEstimate {

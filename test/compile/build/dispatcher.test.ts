@@ -11,6 +11,7 @@ import {
 } from '../../../src/compile/build/dispatcher.ts'
 import { LocalCompileLimiter } from '../../../src/compile/build/local-cpus.ts'
 import { nextTurn } from '../../../src/io/async/map-limited.ts'
+import { sha256 } from '../../../src/wire/core/digest.ts'
 import { SimClock } from '../../sim/sim-clock.ts'
 
 type Started<T> = PromiseWithResolvers<T> &
@@ -101,6 +102,14 @@ test('cc: a large build uploads its compiler at once, and local CPUs take its jo
   assert.deepEqual(await after(), [18, 2])
   here[0]?.resolve({ code: 0 })
   assert.deepEqual(await after(), [18, 3])
+})
+
+test('cc: a large build uploads its compiler soon, even if earlier compiles were tiny', async () => {
+  const stored = new Map([[sha256('averages'), Buffer.from('100 20 1')]])
+  const { place, after } = openBuild({ isCold: true }, stored)
+  for (let at = 0; at < 31; at += 1) place()
+  assert.deepEqual(await after(), [0, 1])
+  assert.deepEqual(await after(150), [30, 1])
 })
 
 test('cc: without local CPUs, every compile waits for the mesh', async () => {
