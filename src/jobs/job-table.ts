@@ -237,9 +237,9 @@ export class JobTable {
     if (record.state !== run) return undefined
     this.#enter(record, 'durable')
     if (answer.kind === 'built') {
-      const { result, blobs } = answer
+      const { result, blobs, cpuMs } = answer
       this.#learn(run, answer, elapsedMs)
-      this.end(record.name, { ...result, blobs })
+      this.end(record.name, { ...result, blobs, cpuMs })
       if (this.#areJobsPure && run.reported === undefined) this.unreported.add(record.name)
     } else if (run.reported !== undefined) this.end(record.name, run.reported)
     else if (answer.kind === 'reported') this.#missCount = 0

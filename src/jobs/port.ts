@@ -76,7 +76,7 @@ export interface Job {
 
 /** A job's outcome; cancelled if it has neither outputs nor a failure. */
 export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failure' | 'attempt'> &
-  Partial<Pick<JobResult, 'job' | 'buildMs' | 'cachedMs'>> &
+  Partial<Pick<JobResult, 'job' | 'buildMs' | 'cpuMs' | 'cachedMs'>> &
   InlineOutputs
 
 /** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */

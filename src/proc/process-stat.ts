@@ -33,6 +33,13 @@ export function liveStatOf(pid: number): ProcessStat | undefined {
   return stat?.state === 'Z' || stat?.state === 'X' ? undefined : stat
 }
 
+/** Returns the CPU time of all children that this process has reaped. Node does not tell that of a single one. */
+export function cpuMsOfEndedChildren(): number {
+  const text = readUnlessExited(() => readFileSync('/proc/self/stat', 'latin1')) ?? ''
+  const [user = 0, system = 0] = text.slice(text.lastIndexOf(')')).split(' ').slice(14).map(Number)
+  return (1000 * (user + system)) / TICKS_PER_SECOND
+}
+
 /** Returns the kernel's boot id. Start times are comparable only within one boot. */
 export function bootId(): string {
   return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()

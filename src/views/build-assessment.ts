@@ -43,16 +43,14 @@ const exceeds = (ms: number, otherMs: number): boolean =>
 function effectOf(timing: BuildTiming): Pick<BuildAssessment, 'effect' | 'summary'> {
   const { elapsedMs, compileMs, untimed, estimatedAloneMs } = timing
   const { min, max } = estimatedAloneMs
-  const unknown = `the time of ${plural(untimed, 'compile')} is unknown`
-  if (exceeds(min, elapsedMs)) {
-    const saved = `mesh saved an estimated ${rangeOf(min - elapsedMs, max - elapsedMs)}`
-    return {
-      effect: 'faster',
-      summary: untimed > 0 ? `${saved} or more: ${unknown}.` : `${saved}.`,
-    }
-  }
-  if (untimed > 0)
+  if (untimed > 0) {
+    const unknown = `the time of ${plural(untimed, 'compile')} is unknown`
     return { effect: 'unclear', summary: `mesh cannot tell whether it helped: ${unknown}.` }
+  }
+  if (exceeds(min, elapsedMs)) {
+    const saved = rangeOf(min - elapsedMs, max - elapsedMs)
+    return { effect: 'faster', summary: `mesh saved an estimated ${saved}.` }
+  }
   if (exceeds(elapsedMs, max)) {
     const lost = rangeOf(elapsedMs - max, elapsedMs - min)
     return { effect: 'slower', summary: `mesh made this build slower by an estimated ${lost}.` }
@@ -103,11 +101,9 @@ export function timeBars(timing: BuildTiming): TimeBar[] {
   const { elapsedMs, compileMs, untimed, estimatedAloneMs } = timing
   const { remote, cached, local } = compileMs
   const { min, max } = estimatedAloneMs
-  const alone = untimed > 0 ? `${formatDuration(min)} or more` : rangeOf(min, max)
-  const isEstimated = untimed === 0 || exceeds(min, elapsedMs)
   return [
     barOf('elapsed', elapsedMs),
-    ...(isEstimated ? [barOf('without mesh', min, `${alone} (estimate)`)] : []),
+    ...(untimed === 0 ? [barOf('without mesh', min, `${rangeOf(min, max)} (estimate)`)] : []),
     barOf('compiles on workers', remote),
     barOf('compiles from caches', cached, `${formatDuration(cached)} (estimate)`),
     barOf('compiles run locally', local),

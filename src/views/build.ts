@@ -67,6 +67,15 @@ export function reportedOutcomeCounts({ unit, counts }: BuildReport): OutcomeCou
   )
 }
 
+/** Returns the job counts to show. A build that goes on has cancelled only jobs that it finished in another way. */
+export function shownCountsOf(
+  request: Pick<RequestView, 'counts' | 'isOpen' | 'state'>,
+): RequestView['counts'] {
+  const { counts, state } = request
+  if (!isBuild(request) || state === 'cancelled' || state === 'failed') return counts
+  return { ...counts, total: counts.total - counts.cancelled, cancelled: 0 }
+}
+
 export const jobOutcomeCounts = ({ counts }: Pick<RequestView, 'counts'>): OutcomeCount[] =>
   [
     { kind: 'cached', label: 'cache hits', count: counts.cached },

@@ -115,6 +115,32 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
     },
   )
 
+  await t.test(
+    'with map-paths, another user has hits, and the bytes of rustc with its option',
+    async () => {
+      const checkoutOf = (name: string) =>
+        open(name, {
+          CARGO_HOME: join(top.path, `cargo of ${name}`),
+          MESH_CC_CACHE: join(top.path, `cache-${name}`),
+        }).write({
+          ...WORKSPACE,
+          '.mesh-cc.toml': 'map-paths = true',
+          [`../cargo of ${name}/.keep`]: '',
+        })
+      await checkoutOf('carla').build()
+      const other = checkoutOf('jörg@2')
+      const { tied, ...build } = await other.build()
+      assert.deepEqual([outcomesOf(build), tied], [{ remoteHit: 6 }, []])
+      const SUMS = 'cksum target/debug/app target/debug/deps/*.rlib'
+      const byMesh = await other.run(SUMS)
+      other.write({
+        wrapper: `#!/bin/sh\nexec "$@" '--remap-path-prefix=${other.directory}=.' "--remap-path-prefix=$CARGO_HOME=/cargo"\n`,
+      })
+      await other.run('chmod +x wrapper && rm -r target && RUSTC_WRAPPER=$PWD/wrapper cargo build')
+      assert.deepEqual(byMesh, await other.run(SUMS))
+    },
+  )
+
   await t.test('dependencies are hits in another checkout without any setting', async () => {
     const checkoutOf = (name: string) =>
       open(name).write({

@@ -4,8 +4,11 @@ import { MeshError } from '../../base/errors.ts'
 import { formatSize } from '../../base/units.ts'
 import { BuildLog, latestBuild } from '../../compile/build/build-log.ts'
 import { findEnclosingBuild } from '../../compile/build/identity.ts'
+import { findWrapper, settingsEnvOf } from '../../compile/build/wrapper.ts'
 import { parseCompileCommand } from '../../compile/cc/command/compile-command.ts'
 import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
+import { prefixMapOf } from '../../compile/cc/command/prefix-map.ts'
+import { isNestedTool, runNestedTool } from '../../compile/cc/nested-tools.ts'
 import { CcCompile } from '../../compile/cc/compile.ts'
 import { allowFallback } from '../../compile/driver/fallback.ts'
 import { compile, runOriginal } from '../../compile/driver/compile.ts'
@@ -14,7 +17,8 @@ import { withUsableCache } from '../../compile/local/cache-directory.ts'
 import { NAMES_STREAM } from '../../compile/local/local-only.ts'
 import { settingsOf } from '../../compile/local/settings.ts'
 import { RustCompile } from '../../compile/rust/compile.ts'
-import { parseRustCommand } from '../../compile/rust/inputs/command.ts'
+import { parseRustCommand, type RustCommand } from '../../compile/rust/inputs/command.ts'
+import { remappingsOf } from '../../compile/rust/job/remap.ts'
 import { distributorOptionsFor } from '../../compile/lto/link.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -22,7 +26,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { isCompilerWrapper, skipStandIn } from '../../compile/cc/launchers.ts'
 
 const CACHE = /(?:^|\/)s?ccache$/
-const INPUT = /\.(?:o|obj|lo|a|so|c|cc|cpp|cxx)$|^@/
+const INPUT = /\.(?:o|obj|lo|a|so|c|cc|cpp|cxx|s|f|for|f\d\d)$|^@/i
 /** Such a command is short, or may be part of a pipeline whose other end holds the CPU. */
 const NOT_QUEUED = /^(?:-|-E|-MM?|-###|\/(?:dev|proc)\/.*)$/
 /** A file that only the caller can open. Macros and prefix maps merely record such a path. */
@@ -42,7 +46,7 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
   } catch (error) {
     context.gone?.throwIfAborted()
     const source = given.findLast((word) => /\.(?:c|cc|cpp|cxx|rs)$/.test(word)) ?? '/dev/null'
-    await allowFallback({ context, settings: settingsOf(context.env), source }, error)
+    await allowFallback({ context, settings: settingsOf(settingsEnvOf(context)), source }, error)
     return await runOriginal(context, given)
   }
 }
@@ -53,6 +57,7 @@ const needsCpu = ([, ...rest]: readonly string[]): boolean =>
 
 async function dispatch(context: Context, args: Arguments): Promise<number> {
   const given = args.operands
+  if (isNestedTool(given, context.env)) return await runNestedTool(context, given)
   // Drop a ccache or sccache prefix, since mesh's cache replaces it.
   const [program = '', ...rest] = CACHE.test(given[0] ?? '') ? given.slice(1) : given
   const words = [skipStandIn(program, context.env), ...rest]
@@ -62,33 +67,62 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
     return await context.become(given)
   }
   const crate = parseRustCommand(words)
-  if (crate !== undefined)
-    return await compile(context, args, {
-      words,
-      source: crate.source,
-      name: `${context.env['CARGO_PKG_NAME'] ?? crate.stem} (${basename(crate.source)})`,
-      open: (deps) => new RustCompile({ ...deps, command: crate }),
-    })
+  if (crate !== undefined) return await compileCrate(context, args, words, crate)
   const expanded = expandResponseFiles(words, context.cwd)
-  const command = expanded && parseCompileCommand(expanded.words, context.cwd)
-  if (expanded === undefined || command === undefined) {
+  const asGiven = expanded && parseCompileCommand(expanded.words, context.cwd)
+  if (expanded === undefined || asGiven === undefined) {
+    recordOtherCall(context)
     const all = [
       ...given,
       ...(await distributorOptionsFor(context, expanded?.words ?? words, words)),
     ]
     return await (needsCpu(words) ? runOriginal(context, all) : context.become(all))
   }
+  const map = await prefixMapOf(context, asGiven)
+  const command = (map && parseCompileCommand(map.addTo(expanded.words), context.cwd)) ?? asGiven
+  const request = {
+    command,
+    words: map?.addTo(words) ?? words,
+    responseFiles: expanded.files,
+    isMapped: map !== undefined,
+  }
   return await compile(context, args, {
-    words,
+    words: request.words,
     source: command.source,
-    open: (deps) => new CcCompile({ ...deps, command, words, responseFiles: expanded.files }),
+    mappings: map?.mappings ?? [],
+    open: (deps) => new CcCompile({ ...deps, ...request }),
   })
+}
+
+function compileCrate(
+  context: Context,
+  args: Arguments,
+  given: readonly string[],
+  asGiven: RustCommand,
+): Promise<number> {
+  const mappings = remappingsOf(context, asGiven, findWrapper(context)?.cwd)
+  const words = [...given, ...mappings.map(({ from, to }) => `--remap-path-prefix=${from}=${to}`)]
+  const command = parseRustCommand(words) ?? asGiven
+  return compile(context, args, {
+    words,
+    mappings,
+    source: command.source,
+    name: `${context.env['CARGO_PKG_NAME'] ?? command.stem} (${basename(command.source)})`,
+    open: (deps) => new RustCompile({ ...deps, command }),
+  })
+}
+
+/** A probe, a link or a compile of Fortran shows `mesh with` that the build does not bypass its launchers. */
+function recordOtherCall(context: Context): void {
+  if (findWrapper(context) === undefined) return
+  const { directory } = settingsOf(settingsEnvOf(context))
+  new BuildLog(directory, findEnclosingBuild(context).id).touch()
 }
 
 async function recordCompileInCaller(context: Context, words: readonly string[]): Promise<void> {
   const command = parseRustCommand(words) ?? parseCompileCommand(words, context.cwd)
   if (command === undefined) return
-  const { settings } = await withUsableCache(context, settingsOf(context.env))
+  const { settings } = await withUsableCache(context, settingsOf(settingsEnvOf(context)))
   const { id, name } = findEnclosingBuild(context)
   const log = new BuildLog(settings.directory, id)
   if (!log.hasBegun) log.begin(name)
@@ -104,7 +138,7 @@ async function manage(context: Context, args: Arguments): Promise<number> {
   const { stdout } = context
   if (args.operands.length > 0)
     throw new MeshError('MESH0002', 'mesh cc: --stats and --clear take no compiler')
-  const settings = settingsOf(context.env)
+  const settings = settingsOf(settingsEnvOf(context))
   const cache = new LocalCache(context, settings)
   if (args.flag('clear')) cache.clear()
   const build = (args.flag('stats') ? latestBuild(settings.directory) : undefined)?.stats() ?? null

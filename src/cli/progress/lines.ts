@@ -1,5 +1,5 @@
 /** Formats the progress display: pure functions from state to lines, shared by all modes. */
-import { failedCountOf, failureNote, isBuild } from '../../views/build.ts'
+import { failedCountOf, failureNote, isBuild, shownCountsOf } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api/api.ts'
@@ -185,7 +185,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
     running: 'warn',
   } as const
   const parts = [`${counts.built} built`, `${counts.cached} cached`, `${counts.failed} failed`]
-  if (counts.cancelled > 0) parts.push(`${counts.cancelled} cancelled`)
+  if (shownCountsOf(request).cancelled > 0) parts.push(`${counts.cancelled} cancelled`)
   const lines = [
     `${paint(style, tones[request.state], `${request.id} ${request.state}`)} in ${formatDuration(request.wallMs)}: ${parts.join(', ')}`,
   ]

@@ -134,6 +134,28 @@ static void restore_environment(void)
 	environ = words_of(bytes, size, NULL);
 }
 
+/* Takes the variables that select the server from the enclosing `mesh with`, since a build may change them. */
+static void use_places_of_build(void)
+{
+	static const char *const names[] = {"HOME", "XDG_CACHE_HOME", "XDG_RUNTIME_DIR"};
+	const char *build = getenv("MESH_BUILD");
+	char path[64], *word = NULL;
+	size_t room = 0;
+	struct stat own, other;
+	snprintf(path, sizeof path, "/proc/%d/environ", build == NULL ? 0 : atoi(build));
+	if (stat(path, &other) < 0 || stat("/proc/self/environ", &own) < 0 || own.st_uid != other.st_uid) return;
+	FILE *variables = fopen(path, "re");
+	if (variables == NULL) return;
+	for (size_t i = 0; i < sizeof names / sizeof *names; i++) unsetenv(names[i]);
+	while (getdelim(&word, &room, 0, variables) > 0)
+		for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
+			size_t length = strlen(names[i]);
+			if (!strncmp(word, names[i], length) && word[length] == '=') setenv(names[i], word + length + 1, 1);
+		}
+	free(word);
+	fclose(variables);
+}
+
 /* Sets Node's code cache as bin/mesh does. */
 static void set_code_cache(void)
 {
@@ -210,6 +232,10 @@ __attribute__((noreturn)) static void run_compiler(const char *reason, int is_qu
 __attribute__((noreturn)) static void run_here(void)
 {
 	if (compiler != NULL && lost != NULL) run_compiler(lost, 0);
+	if (compiler != NULL) {
+		environ = words_of(NULL, 0, original);
+		set_code_cache();
+	}
 	list_descriptors();
 	struct sigaction hangup;
 	if (sigaction(SIGHUP, NULL, &hangup) == 0 && hangup.sa_handler == SIG_IGN) setenv("MESH_NOHUP", "1", 1);
@@ -278,13 +304,20 @@ static int is_probe(char **words)
 	return !has_operand || (preprocesses && !may_scan_modules);
 }
 
-static void remove_launchers_from_path(void)
+/* Removes the launchers from PATH. With `compilers`, those of build tools stay, after these directories. */
+static void set_launchers_in_path(const char *compilers)
 {
 	const char *path = getenv("PATH");
-	char *rest = path == NULL ? NULL : strdup(path), *kept = rest == NULL ? NULL : calloc(strlen(rest) + 2, 1);
+	char *rest = path == NULL ? NULL : strdup(path);
+	char *kept = rest == NULL ? NULL : calloc(strlen(rest) + (compilers == NULL ? 0 : strlen(compilers)) + 3, 1);
 	if (kept == NULL) return;
-	for (char *one; (one = strsep(&rest, ":")) != NULL;)
-		if (strstr(one, "/launchers/path-") == NULL) strcat(strcat(kept, ":"), one);
+	for (char *one; (one = strsep(&rest, ":")) != NULL;) {
+		if (compilers != NULL && strstr(one, "/launchers/path-tools-") != NULL) {
+			if (*compilers != 0) strcat(strcat(kept, ":"), compilers);
+			compilers = "";
+		} else if (strstr(one, "/launchers/path-") != NULL) continue;
+		strcat(strcat(kept, ":"), one);
+	}
 	setenv("PATH", kept + 1, 1);
 }
 
@@ -299,7 +332,37 @@ static int builds_beside(const char *name, char **arguments)
 	return faccessat(directory, name, F_OK, 0) == 0;
 }
 
-/* Runs the command beside this program: `CLIENT NODE MAIN cc [COMPILER]`, or `TOOL FILE`. Returns if there is none. */
+/*
+ * Runs make, ninja or cmake for `words`, which are CLIENT NODE MAIN tool PROGRAM. cmake must not find the launchers of
+ * compilers, also when a build regenerates its files, whereas any other build needs them.
+ */
+__attribute__((noreturn)) static void run_tool(char **words, char **argv)
+{
+	const char *name = strrchr(words[4], '/') + 1, *mode = argv[1] == NULL ? "" : argv[1];
+	const char *compilers = getenv("MESH_LAUNCHERS"), *path = getenv("PATH");
+	int is_cmake = strstr(name, "cmake") != NULL, is_sub_make = !is_cmake && strstr(name, "make") != NULL && getenv("MAKELEVEL") != NULL;
+	int is_query = !strcmp(mode, "--version") || (is_cmake && !strcmp(mode, "-E"));
+	if (getenv("MESH_JOBS") != NULL && getenv("MESH_ADJUSTED") == NULL && !is_sub_make && !is_query && access(words[1], X_OK) == 0) {
+		/* nested-tools.ts adjusts the command, and runs this launcher again. So does the fallback of a compile. */
+		char **asked = words_of(NULL, 0, words);
+		asked[3] = "cc";
+		asked[4] = "--";
+		if ((asked = realloc(asked, (6 + count_of(argv)) * sizeof *asked)) == NULL) abort();
+		memcpy(asked + 5, argv, (count_of(argv) + 1) * sizeof *argv);
+		setenv("MESH_ADJUSTED", "1", 1);
+		execv(asked[0], asked);
+	}
+	unsetenv("MESH_ADJUSTED");
+	if (is_cmake) set_launchers_in_path(strcmp(mode, "--build") ? NULL : "");
+	else if (builds_beside("CMakeCache.txt", argv + 1)) set_launchers_in_path("");
+	else if (compilers != NULL && path != NULL && strstr(path, compilers) == NULL) set_launchers_in_path(compilers);
+	/* make has its own name in $(MAKE), and cmake finds its modules by it. */
+	if (strchr(argv[0], '/') == NULL) execv(words[4], argv);
+	argv[0] = words[4];
+	run_program(argv, environ);
+}
+
+/* Runs the command beside this program: `CLIENT NODE MAIN cc [COMPILER]`, or that of `run_tool`. Returns if there is none. */
 static void launch(char **argv)
 {
 	char **arguments = argv + 1;
@@ -314,13 +377,7 @@ static void launch(char **argv)
 	int fd = open(path, O_RDONLY | O_CLOEXEC);
 	if (fd < 0 || (size = read(fd, bytes, sizeof bytes)) <= 0) return;
 	char **words = words_of(bytes, (size_t)size, arguments);
-	if (count_of(words) - count_of(arguments) == 2) {
-		if (words[1][0] == 0 || builds_beside(words[1], arguments)) remove_launchers_from_path();
-		/* make has its own name in $(MAKE), and cmake finds its modules by it. */
-		if (strchr(argv[0], '/') == NULL) execv(words[0], argv);
-		argv[0] = words[0];
-		run_program(argv, environ);
-	}
+	if (!strcmp(words[3], "tool")) run_tool(words, argv);
 	if (words[4] != NULL && is_probe(words + 4)) run_program(words + 4, environ);
 	if (access(words[1], X_OK) == 0 && access(words[2], R_OK) == 0) execv(words[0], words);
 	/* mesh has been removed. */
@@ -848,12 +905,14 @@ __attribute__((noreturn)) static void run_build(void)
 {
 	char **fields = are_utf8(node) && are_utf8(original) && find_server() ? run_in_server() : NULL;
 	if (fields != NULL && fields != node) {
-		child_status = run_child(fields);
-		run_in_server();
+		/* The server sends several commands if it makes goals one after the other. */
+		int count = 0, failure = 0;
+		for (char **next = fields; next != NULL && next != node; next = run_in_server(), count++)
+			if ((child_status = run_child(next)) != 0) failure = child_status;
 		/* The server is lost, so it has not removed its FIFO. */
 		if (unlink(fields[0]) == 0) rmdir(dirname(fields[0]));
-		char ended[32];
-		snprintf(ended, sizeof ended, "%d %d", (int)getpid(), child_status);
+		char ended[48];
+		snprintf(ended, sizeof ended, "%d %d %d", (int)getpid(), failure, count);
 		setenv("MESH_BUILD_EXIT", ended, 1);
 	}
 	run_here();
@@ -870,10 +929,11 @@ int main(int argc, char **argv)
 	node = argv + 1;
 	restore_environment();
 	original = words_of(NULL, 0, environ);
-	set_code_cache();
 	char **words = skip_options(node + 2);
 	const char *command = *words == NULL ? "" : *words, *choice = getenv("MESH_WARM");
 	if (!strcmp(command, "cc")) take_compiler(skip_options(words + 1));
+	if (compiler != NULL) use_places_of_build();
+	set_code_cache();
 	is_compile = compiler != NULL || !strcmp(command, "thinlto");
 	is_build = !strcmp(command, "with") || !strcmp(command, "make");
 	if (choice != NULL && !strcmp(choice, "0")) run_here();

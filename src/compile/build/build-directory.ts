@@ -1,48 +1,144 @@
 /** Reads how the build directory of a command calls its compilers. */
-import { readFileSync } from 'node:fs'
+import { readFileSync, readSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
+import { quoteIfNeeded } from '../../base/quote.ts'
+import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 
 export const CMAKE = /^(?:c?cmake3?|cmake-gui)$/
-export const MAKE_OR_NINJA = /^(?:g?make|ninja(?:-build)?|samu)$/
+export const NINJA = /^(?:ninja(?:-build)?|samu)$/
+export const MAKE = /^g?make$/
+/** cmake has no launcher for assembly, so mesh is put into this rule. */
+export const ASSEMBLY_RULE = 'CMAKE_ASM_COMPILE_OBJECT'
 const RECORDED_LAUNCHER = /^set\(CMAKE_\w+_COMPILER "([^"]*\/launchers)\/path-/m
+/** Matches a launcher list that has mesh, or ccache, which calls mesh. */
+const REACHES_MESH = /(?:^|[;/])(?:ccache|mesh|mesh-cc)(?:;|$)/
+/** The options with which cmake does something else than to configure. */
+const OTHER_MODE =
+  /^(?:-[EPN]$|-h$|--(?:build|install|open|workflow|find-package|version|help.*|list-presets.*|system-information)$)/
+/** Matches a command or variable that begins with a compiler, and captures the compiler's directory. */
+const COMPILER_CALL =
+  /^[ \t]*\w+ ?= ?(?:\[')?(\S*\/)?(?:[\w.-]+-)?(?:g?cc|[cg]\+\+|clang(?:\+\+)?)(?:-[\d.]+)?(?![^\s'])/gm
 
 export interface BuildDirectory {
   /** Whether cmake runs, or may be started to regenerate the build files. */
   readonly usesCmake: boolean
   /** The launchers that cmake has recorded as compilers, as it did under version 0.2. */
   readonly launchers?: string | undefined
-  /** The directory, if the command builds there and no compile can reach mesh. */
-  readonly bypassed?: string | undefined
+  /** Set if the command has cmake configure a directory that lacks mesh's rule for assembly. */
+  readonly takesAssemblyRule?: boolean
+  /** The make that `cmake --build` starts. */
+  readonly makeProgram?: string | undefined
+  /** Why no compile of the command can reach mesh, and what to do about it. */
+  readonly obstacle?: string | undefined
+  /** What to do so that all compiles reach mesh. */
+  readonly advice?: string | undefined
 }
 
 const read = (...parts: string[]): string =>
   ifAccessible(() => readFileSync(join(...parts), 'utf8'), 'ENAMETOOLONG') ?? ''
 
-export function inspectBuildDirectory(
-  [program = '', ...words]: readonly string[],
-  cwd: string,
-): BuildDirectory {
-  const isCmake = CMAKE.test(basename(program))
-  if (!isCmake && !MAKE_OR_NINJA.test(basename(program))) return { usesCmake: false }
-  for (const name of isCmake ? directoriesOfCmake(words, cwd) : [valueOf(words, '-C') ?? '.']) {
-    const directory = resolve(cwd, name)
-    const cache = read(directory, 'CMakeCache.txt')
-    if (cache === '') continue
-    const files = join(directory, 'CMakeFiles')
-    const compilers = readdirOrEmptySync(files)
-      .filter((one) => /^\d+\.\d/.test(one))
-      .flatMap((version) =>
-        ['C', 'CXX'].map((one) => read(files, version, `CMake${one}Compiler.cmake`)),
-      )
-    const [, launchers] = RECORDED_LAUNCHER.exec(compilers.join('\n')) ?? []
-    const reachesMesh =
-      launchers !== undefined || /_COMPILER_LAUNCHER:\w+=.|\/(?:ccache|mesh)$/m.test(cache)
-    const builds = !isCmake || words.includes('--build')
-    return { usesCmake: true, launchers, bypassed: builds && !reachesMesh ? directory : undefined }
+/** A file of ninja may have hundreds of megabytes, and begins with its rules. */
+const readStart = (...parts: string[]): string =>
+  ifAccessible(() => {
+    using file = openFile(join(...parts), 'r')
+    const piece = Buffer.allocUnsafe(PIECE_BYTES)
+    return piece.toString('latin1', 0, readSync(file.fd, piece))
+  }, 'ENAMETOOLONG') ?? ''
+
+/** waf is a script in the project, which users also start through python. */
+export const isWaf = (words: readonly string[]): boolean =>
+  words.slice(0, 2).some((word) => basename(word) === 'waf')
+
+export const configuresWithCmake = ([program = '', ...words]: readonly string[]): boolean =>
+  CMAKE.test(basename(program)) && !words.some((word) => OTHER_MODE.test(word))
+
+export function inspectBuildDirectory(command: readonly string[], cwd: string): BuildDirectory {
+  const [program = '', ...words] = command
+  const tool = basename(program)
+  if (isWaf(command)) return { usesCmake: false, obstacle: obstacleOfWaf(words, cwd) }
+  const isCmake = CMAKE.test(tool)
+  if (!isCmake && !MAKE.test(tool) && !NINJA.test(tool)) return { usesCmake: false }
+  const named = resolve(cwd, valueOf(words, '-C') ?? '.')
+  for (const name of isCmake ? directoriesOfCmake(words, cwd) : [named]) {
+    const found = inspectCmakeDirectory(command, resolve(cwd, name))
+    if (found !== undefined) return found
   }
-  return { usesCmake: isCmake }
+  if (isCmake) return { usesCmake: true, takesAssemblyRule: configuresWithCmake(command) }
+  const calls = NINJA.test(tool)
+    ? ['build.ninja', 'toolchain.ninja'].map((name) => readStart(named, name)).join('\n')
+    : ''
+  const obstacle =
+    namesCompilersByPath(calls) &&
+    `${named} names its compiler by a path; configure it with CC="mesh cc PATH"`
+  return { usesCmake: false, obstacle: obstacle || undefined }
+}
+
+function inspectCmakeDirectory(
+  command: readonly string[],
+  directory: string,
+): BuildDirectory | undefined {
+  const cache = read(directory, 'CMakeCache.txt')
+  if (cache === '') return undefined
+  const valueIn = (name: string): string | undefined =>
+    new RegExp(`^${name}:\\w+=(.+)$`, 'm').exec(cache)?.[1]
+  const files = join(directory, 'CMakeFiles')
+  const versions = readdirOrEmptySync(files).filter((one) => /^\d+\.\d/.test(one))
+  const compilersOf = (...languages: string[]): string =>
+    versions
+      .flatMap((version) =>
+        languages.map((one) => read(files, version, `CMake${one}Compiler.cmake`)),
+      )
+      .join('')
+  const [, launchers] = RECORDED_LAUNCHER.exec(compilersOf('C', 'CXX')) ?? []
+  const lacksRule = launchers === undefined && valueIn(ASSEMBLY_RULE) === undefined
+  const found = { usesCmake: true, launchers }
+  if (CMAKE.test(basename(command[0] ?? '')) && !command.includes('--build'))
+    return { ...found, takesAssemblyRule: lacksRule && configuresWithCmake(command) }
+
+  const given = ['C', 'CXX'].flatMap((one) => {
+    const variable = `CMAKE_${one}_COMPILER_LAUNCHER`
+    const launcher = valueIn(variable)
+    return launcher === undefined ? [] : [{ variable, launcher }]
+  })
+  const reachesMesh =
+    launchers !== undefined ||
+    given.some(({ launcher }) => REACHES_MESH.test(launcher)) ||
+    // A project may have found ccache, and may set it as its launcher without the cache.
+    (given.length === 0 && /\/(?:ccache|mesh|mesh-cc)$/m.test(cache))
+  const options = given.map(({ variable, launcher }) => `-D${variable}=${launcher};mesh;cc`)
+  const obstacle =
+    given[0] === undefined
+      ? `${directory} was configured without mesh; run once: mesh with -- cmake ${quoteIfNeeded(directory)}`
+      : `${directory} has the launcher ${given[0].launcher}; add mesh to it: ${['cmake', ...options, directory].map(quoteIfNeeded).join(' ')}`
+  return {
+    ...found,
+    makeProgram: valueIn('CMAKE_MAKE_PROGRAM'),
+    obstacle: reachesMesh ? undefined : obstacle,
+    advice:
+      reachesMesh && lacksRule && compilersOf('ASM') !== ''
+        ? `assembly is compiled on this machine; run once: mesh with -- cmake ${quoteIfNeeded(directory)}`
+        : undefined,
+  }
+}
+
+function obstacleOfWaf(words: readonly string[], cwd: string): string | undefined {
+  if (words.includes('configure')) return undefined
+  const [, out] = /^out_dir = '(.+)'$/m.exec(read(cwd, '.lock-waf_linux_build')) ?? []
+  const compilers = out && read(out, 'c4che/_cache.py').match(/^(?:CC|CXX) = .*/gm)
+  return compilers && namesCompilersByPath(compilers.join('\n'))
+    ? `${out} was configured without mesh; run waf configure under mesh with once`
+    : undefined
+}
+
+function namesCompilersByPath(text: string): boolean {
+  const directories = Array.from(text.matchAll(COMPILER_CALL), ([, directory]) => directory)
+  return (
+    directories.length > 0 &&
+    directories.every((one) => one !== undefined) &&
+    !/\/launchers\/|\bmesh cc |\bccache /.test(text)
+  )
 }
 
 function directoriesOfCmake(words: readonly string[], cwd: string): string[] {

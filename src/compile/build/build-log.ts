@@ -18,12 +18,14 @@ import {
   type BuildReport,
   type ReasonCounts,
 } from '../../wire/jobs/build-report.ts'
+import { PathMapping } from '../local/path-map.ts'
 import type { OwnCancels } from './cancellation.ts'
 import { BuildCapacity, BuildTimeline, MeshWait } from './timeline.ts'
 
 const OWN_CANCELS_MAX = 100_000
 /** Number of build logs to keep; older logs are removed. */
 const BUILDS_KEPT = 20
+const MAPPINGS_MAX = 16
 const OTHER_REASONS = 'other reasons'
 const TIME_KINDS = {
   localHit: 'cached',
@@ -39,8 +41,10 @@ const CompileLogEntry = z.object({
   /** How long the compiler ran, and on which node. */
   ms: z.number().optional(),
   node: z.string().optional(),
+  cpuMs: z.number().optional(),
   miss: z.string().optional(),
   local: z.string().optional(),
+  tie: z.string().optional(),
   atWallMs: z.number().optional(),
   /** The time from the call of the compiler until `atWallMs`. */
   spanMs: z.number().optional(),
@@ -55,6 +59,7 @@ const Line = z.union([
   CompileLogEntry,
   z.object({ name: z.string() }),
   z.object({ capacity: BuildCapacity }),
+  z.object({ mapping: PathMapping }),
   z.object({ commandMs: z.number(), atWallMs: z.number() }),
   z.object({ isCancelled: z.literal(true) }),
   z.object({ ownCancel: z.string() }),
@@ -69,6 +74,8 @@ export interface BuildStats extends BuildReport {
   /** Ids of the build's requests. There are several only if the build was very large or paused for a long time. */
   readonly requests: readonly string[]
   readonly assessment?: BuildAssessment
+  /** The directories that mesh made the compilers record under other names. */
+  readonly mappings?: readonly PathMapping[]
 }
 
 const logsIn = (directory: string): string[] =>
@@ -107,6 +114,8 @@ export class BuildLog {
   readonly #counts = { localHit: 0, remoteHit: 0, remote: 0, local: 0, failed: 0 }
   readonly #misses = new ReasonTally()
   readonly #local = new ReasonTally()
+  readonly #tied = new ReasonTally()
+  readonly #mappings = new Map<string, PathMapping>()
   readonly #requests = new Set<string>()
   readonly #failed: string[] = []
   readonly #timeline = new BuildTimeline()
@@ -134,7 +143,31 @@ export class BuildLog {
 
   /** Whether a compile has reached mesh. */
   get hasBegun(): boolean {
+    if (this.#name === '' && this.exists) quietly(() => this.#readNew())
+    return this.#name !== ''
+  }
+
+  /** Whether any call of a compiler has reached mesh. */
+  get exists(): boolean {
     return existsSync(this.#path)
+  }
+
+  touch(): void {
+    quietly(() => appendFileSync(this.#path, ''))
+  }
+
+  remove(): void {
+    quietly(() => rmSync(this.#path))
+  }
+
+  addMapping(mapping: PathMapping): void {
+    if (this.#takeMapping(mapping)) this.add({ mapping })
+  }
+
+  #takeMapping(mapping: PathMapping): boolean {
+    if (this.#mappings.has(mapping.from) || this.#mappings.size >= MAPPINGS_MAX) return false
+    this.#mappings.set(mapping.from, mapping)
+    return true
   }
 
   add(line: z.infer<typeof Line>): void {
@@ -174,8 +207,10 @@ export class BuildLog {
       counts: { ...this.#counts },
       misses: this.#misses.list(),
       local: this.#local.list(),
+      tied: this.#tied.list(),
       slowest: this.#slowest,
       failed: [...this.#failed],
+      ...(this.#mappings.size > 0 && { mappings: [...this.#mappings.values()] }),
       ...(timing && { timing, assessment: assessBuild(timing) }),
     }
   }
@@ -196,6 +231,7 @@ export class BuildLog {
   #count(line: z.infer<typeof Line>): void {
     if ('name' in line) this.#name = line.name
     else if ('capacity' in line) this.#capacity = { ...this.#capacity, ...line.capacity }
+    else if ('mapping' in line) this.#takeMapping(line.mapping)
     else if ('commandMs' in line)
       this.#timeline.cover(line.atWallMs - line.commandMs, line.atWallMs)
     else if ('isCancelled' in line) this.wasCancelled = true
@@ -215,6 +251,7 @@ export class BuildLog {
           endMs: atWallMs,
           kind: TIME_KINDS[outcome],
           compileMs: ms ?? cachedMs,
+          cpuMs: line.cpuMs,
           wait,
           isOptional: line.isOptional,
         })
@@ -223,6 +260,7 @@ export class BuildLog {
       this.#counts[outcome] += 1
       if (miss !== undefined) this.#misses.add(bounded(miss), file)
       if (local !== undefined) this.#local.add(bounded(local), file)
+      if (line.tie !== undefined) this.#tied.add(bounded(line.tie), file)
       if (outcome === 'failed' && this.#failed.length < REPORT_SLOWEST_MAX) this.#failed.push(file)
       if (ms !== undefined)
         this.#slowest = [...this.#slowest, { file, ms: Math.round(ms), node: node ?? null }]

@@ -44,7 +44,7 @@ import { InvalidationStampFetcher } from './invalidation-stamp.ts'
 import type { LocalCompileLimiter } from './local-cpus.ts'
 import { RemoteCompileQueue, type JobHooks } from './mesh-jobs.ts'
 import { CompilerUploadTracker } from './new-compilers.ts'
-import { SharedManifests } from './shared-manifests.ts'
+import { SharedManifests, type SharedHeaders } from './shared-manifests.ts'
 import type { MeshWait } from './timeline.ts'
 import {
   MeshWatchdog,
@@ -77,6 +77,9 @@ export const isMeshWideError = (error: unknown): boolean =>
 
 const isSharedAndFull = ({ cpus, requests }: Status): boolean =>
   requests.active > 1 && cpus.busy >= cpus.total
+
+const nodeCountOf = ({ nodes }: Status): number =>
+  Object.values(nodes).reduce((sum, count) => sum + count, 0)
 
 const compilerKeyOf = ({ words, cwd, layers }: CompileJob): string =>
   JSON.stringify([words, cwd, layers.at(-1)?.text])
@@ -136,6 +139,10 @@ export class Build {
   readonly redactor: Redactor
   readonly stamp: InvalidationStampFetcher
   readonly times: CompileTimeEstimator
+  readonly sharedHeaders: SharedHeaders = {
+    find: async (key) => (await this.#manifests())?.findHeaders(key),
+    add: (key, names) => void this.#manifests().then((one) => one?.addHeaders(key, names)),
+  }
   readonly #deps: Deps
   readonly #identity: BuildIdentity
   readonly #dispatcher: Dispatcher<RemoteCompileResult, LocalCompileResult>
@@ -155,6 +162,8 @@ export class Build {
   #areKeepersSilent = false
   #pullCount = 0
   #crowdedMs = 0
+  /** The time for which compiles have waited for the upload of their compiler. */
+  #uploadMs = 0
   readonly #ended = new AbortController()
   readonly #startMs: number
   #timer: Timer
@@ -282,12 +291,15 @@ export class Build {
     const { clock } = this.#deps.context
     const startMs = clock.nowMs()
     const loop = performance.eventLoopUtilization()
-    const crowdedMs = this.#crowdedMs
+    const [crowdedMs, uploadMs] = [this.#crowdedMs, this.#uploadMs]
     return (outcome) => ({
       ms: clock.nowMs() - startMs,
       workerMs:
         !outcome || outcome.cached ? 0 : (outcome.attempt?.phases.build ?? outcome.buildMs ?? 0),
-      busyMs: Math.max(0, Math.round(performance.eventLoopUtilization(loop).active)),
+      busyMs: Math.max(
+        0,
+        Math.round(performance.eventLoopUtilization(loop).active) - (this.#uploadMs - uploadMs),
+      ),
       crowdedMs: this.#crowdedMs - crowdedMs,
     })
   }
@@ -302,6 +314,11 @@ export class Build {
     if (out?.kind !== 'file' || isEquivalent) return
     const blob = { digest: out.digest, size: out.size }
     this.#connection?.manifests.add(split, result, { key, blob })
+  }
+
+  async #manifests(): Promise<SharedManifests | undefined> {
+    if (this.#deps.settings.isLocal || this.#cancelled || this.#watchdog.isSilent) return undefined
+    return (await this.#connected.get().catch(() => undefined))?.manifests
   }
 
   /** Returns the shared results of equivalent jobs, or none if the action cache should have this very job. Never rejects. */
@@ -363,24 +380,27 @@ export class Build {
     return Boolean(await peek(this.#deps.derivations.of(job, 'lookup').derivation))
   }
 
-  #meshState(): CompileCapacity {
-    const { context, settings } = this.#deps
+  get #isCheckSlow(): boolean {
     const [checkedAtMs = Infinity] = this.#checking.values()
+    return this.#deps.context.clock.nowMs() - checkedAtMs > CHECK_MS
+  }
+
+  #meshState(): CompileCapacity {
+    const { settings } = this.#deps
     // If the local daemon is a worker, mesh jobs already use this machine's CPUs, so local compiles are limited.
     const isWorker =
       this.#connection?.client.isHere === true && this.#status?.roles.includes('worker') === true
     const isCold = this.#newCompilers.size > 0 || this.#watchdog.isSilent
     return {
       isCold,
+      isOnlyWorker: isWorker && this.#status !== undefined && nodeCountOf(this.#status) === 1,
       isSilent: this.#watchdog.isSilent,
       compileCount: this.#activeCount,
       cpus: this.#status?.cpus.total,
       idleCpusMax: this.#cancelled
         ? 0
         : Math.min(settings.idleCpusMax, isWorker && !isCold ? 1 : Infinity),
-      isStalled:
-        this.#connection?.compileQueue.isCrowded === true ||
-        context.clock.nowMs() - checkedAtMs > CHECK_MS,
+      isStalled: this.#connection?.compileQueue.isCrowded === true || this.#isCheckSlow,
     }
   }
 
@@ -540,6 +560,7 @@ export class Build {
       if (this.#activeCount === 0) void this.end({ isLast: true })
     }
     if (this.#deps.isResident) this.log.onCommandEnd(endIfIdle, this.#ended.signal)
+    this.#refreshStatus(client)
     return this.#connection
   }
 
@@ -560,18 +581,21 @@ export class Build {
     const known = this.#status
     const isShort =
       known && (isSharedAndFull(known) || compileQueue.queue.lacksSlots(known.cpus.total))
-    if (compileQueue.isCrowded || isShort) this.#crowdedMs += TICK_MS
-    if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) {
-      this.#statusAtMs = nowMs
-      client.json(Status, '/api/status').then(
-        (status) => {
-          this.#status = status
-          if (status.cpus.total > 0) this.log.add({ capacity: { meshCpus: status.cpus.total } })
-        },
-        // Daemon errors are reported through the jobs.
-        () => undefined,
-      )
-    }
+    if (this.#isCheckSlow && !compileQueue.isCrowded) this.#uploadMs += TICK_MS
+    else if (compileQueue.isCrowded || isShort) this.#crowdedMs += TICK_MS
+    if (this.#activeCount > 0 && nowMs - this.#statusAtMs >= STATUS_MS) this.#refreshStatus(client)
     this.#dispatcher.dispatch()
+  }
+
+  #refreshStatus(client: Client): void {
+    this.#statusAtMs = this.#deps.context.clock.nowMs()
+    client.json(Status, '/api/status').then(
+      (status) => {
+        this.#status = status
+        if (status.cpus.total > 0) this.log.add({ capacity: { meshCpus: status.cpus.total } })
+      },
+      // Daemon errors are reported through the jobs.
+      () => undefined,
+    )
   }
 }

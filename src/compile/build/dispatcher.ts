@@ -89,6 +89,8 @@ export interface CompileCapacity {
   /** The mesh is not known to have the compiler, or is silent. */
   readonly isCold: boolean
   readonly isSilent: boolean
+  /** The mesh is just this machine, which gains nothing by running a compile twice. */
+  readonly isOnlyWorker?: boolean
   /** The build's unfinished compiles, including those that are still being planned. */
   readonly compileCount: number
 }
@@ -162,7 +164,7 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
       this.#waiting.delete(ticket)
     }
     if (!mayRunHere || this.#openCount === 0) return
-    if (this.#waiting.size === 0) this.#race(state)
+    if (this.#waiting.size === 0 && mayRace(state)) this.#race(state)
     if (this.#hasTimer) return
     this.#hasTimer = true
     this.#deps.clock.setTimer(QUIET_MS, () => {
@@ -270,7 +272,8 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
   /** Checks the remote cache for a local compile. Otherwise a build that runs entirely locally would get no remote hits. */
   async #lookUp(ticket: Ticket<R, L>): Promise<void> {
     this.#unsentCount += 1
-    if (this.#unsentCount <= UNSENT_MAX || this.#endsBeforeUpload(this.#deps.state())) {
+    const state = this.#deps.state()
+    if (this.#unsentCount <= UNSENT_MAX || !mayRace(state) || this.#endsBeforeUpload(state)) {
       if (!(await ticket.isCached())) return
       this.#hitAtMs = this.#deps.clock.nowMs()
     }
@@ -366,6 +369,8 @@ export class Dispatcher<R extends RemoteOutcome, L extends Local> {
 /** Returns whether a second run that starts now should finish first, or the first run is overdue. */
 const isWorthRacing = (ranMs: number, expectedMs: number, rivalMs: number): boolean =>
   rivalMs < expectedMs - ranMs || ranMs > expectedMs * OVERDUE
+
+const mayRace = ({ isOnlyWorker, isSilent }: CompileCapacity): boolean => !isOnlyWorker || isSilent
 
 const isWide = ({ compileCount, idleCpusMax }: CompileCapacity): boolean =>
   compileCount > idleCpusMax

@@ -7,11 +7,11 @@ import { Redactor } from '../../base/credentials.ts'
 import { derivedId } from '../../base/random.ts'
 import { bootId, liveStatOf, readUnlessExited, type ProcessStat } from '../../proc/process-stat.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { BUILD_PID_ENV, findWrapper } from './wrapper.ts'
 
-/** Environment variable that `mesh with` sets to its own pid. */
-export const BUILD_PID_ENV = 'MESH_BUILD'
 const BUILD_TOOL = /^(?:[bg]?make|ninja(?:-build)?|samu|scons|waf|cargo|b2)$/
 const MAY_TAKE_VALUE = /^-(?!j\d)[^=]*$/
+const FLAGS_OF_MAKE = /^-[Bikns]+$/
 const DEPTH_MAX = 64
 const KNOWN_MAX = 1_024
 const NAME_CHARS_MAX = 100
@@ -30,13 +30,10 @@ export interface BuildIdentity {
 const known = new BoundedMap<string, BuildIdentity | undefined>(KNOWN_MAX)
 let machine: string | undefined
 
-export function findEnclosingBuild({
-  env,
-  cwd,
-  pid,
-}: Pick<Context, 'env' | 'cwd' | 'pid'>): BuildIdentity {
+export function findEnclosingBuild(context: Pick<Context, 'env' | 'cwd' | 'pid'>): BuildIdentity {
+  const { env, cwd, pid } = context
   const declared = Number(env[BUILD_PID_ENV])
-  const wrapper = declared > 0 ? liveStatOf(declared) : undefined
+  const wrapper = findWrapper(context)?.stat ?? (declared > 0 ? liveStatOf(declared) : undefined)
   if (wrapper !== undefined) return wrapperIdentity(wrapper)
   const self = liveStatOf(pid)
   const tool = self && toolAbove(self.parent, 0)
@@ -59,9 +56,11 @@ export function buildIdentityOfProcess(leader: BuildIdentity['leader']): BuildId
   const [program = 'build', ...rest] = words.slice(
     words[start] === '--' ? start + 1 : start < 0 ? commandAfterWith(words) : start,
   )
+  const mayTakeValue = (option: string): boolean =>
+    MAY_TAKE_VALUE.test(option) && !(program.endsWith('make') && FLAGS_OF_MAKE.test(option))
   // Include only targets: all members see the name, and options and variables may contain secrets.
   const targets = rest.filter(
-    (word, at) => /^[A-Za-z][\w./-]*$/.test(word) && !MAY_TAKE_VALUE.test(rest[at - 1] ?? ''),
+    (word, at) => /^[A-Za-z][\w./-]*$/.test(word) && !mayTakeValue(rest[at - 1] ?? ''),
   )
   const directory = readUnlessExited(() => readlinkSync(`/proc/${pid}/cwd`)) ?? ''
   const name = `${basename(directory)}: ${[basename(program), ...targets].join(' ')}`

@@ -5,7 +5,10 @@ import { basename, dirname, join } from 'node:path'
 import * as z from 'zod'
 import { parseTomlValue } from '../../formats/toml-value.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { isWaf, MAKE } from './build-directory.ts'
 
+/** The variable with the job count, for the build tools that a script starts. */
+export const JOBS_ENV = 'MESH_JOBS'
 /** For each worker CPU, one job runs, one is in transit, and two wait, so that the longest can start first. */
 const JOBS_PER_MESH_CPU = 4
 /** Cap per local CPU, because generators and tests run locally and share the build tool's job limit. */
@@ -13,6 +16,7 @@ const JOBS_PER_LOCAL_CPU_MAX = 32
 const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)|^[a-zA-Z]*j\d+\b/
 const JOB_COUNT = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs|--parallel)(?:[= ]?(\d{1,9}))?(?=\s|$)/g
 const JOBS_BY_OPTION = /^(?:ninja(?:-build)?|samu|scons)$/
+const DEBIAN_BUILD = /(?:^|\/)(?:dpkg-buildpackage|debian\/rules)$/
 const CargoJobs = z.object({ build: z.object({ jobs: z.union([z.number(), z.string()]) }) })
 
 export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
@@ -24,8 +28,7 @@ const hasMakeJobs = ({ MAKEFLAGS = '', GNUMAKEFLAGS = '' }: Context['env']): boo
 export const isMakeWithoutJobs = (
   [program = '', ...rest]: readonly string[],
   env: Context['env'],
-): boolean =>
-  /^g?make$/.test(basename(program)) && !hasMakeJobs(env) && !JOB_OPTION.test(rest.join(' '))
+): boolean => MAKE.test(basename(program)) && !hasMakeJobs(env) && !JOB_OPTION.test(rest.join(' '))
 
 /** Whether cargo's configuration has `build.jobs`, which a variable would override. */
 export function hasCargoJobs({ cwd, env }: Pick<Context, 'cwd' | 'env'>): boolean {
@@ -63,15 +66,25 @@ export function withJobCount(
   words: readonly string[],
   env: Context['env'],
   jobs: number,
-  { skipsCargo = false, jobserver = '' } = {},
+  { skipsCargo = false, skipsScons = false, jobserver = '' } = {},
 ): { readonly words: readonly string[]; readonly env: Context['env'] } {
   const [program = '', ...rest] = words
   const flags = env['MAKEFLAGS'] ?? ''
+  const { DEB_BUILD_OPTIONS = '', SCONSFLAGS } = env
+  // debian/rules passes the count on to the steps that can take it. MAKEFLAGS would run its own targets in parallel.
+  const isDebian = words.slice(0, 2).some((word) => DEBIAN_BUILD.test(word))
   const told = {
+    ...(isWaf(words) && { JOBS: String(jobs) }),
     CMAKE_BUILD_PARALLEL_LEVEL: String(jobs),
     ...(!skipsCargo && { CARGO_BUILD_JOBS: String(jobs) }),
     ...env,
-    MAKEFLAGS: hasMakeJobs(env) ? env['MAKEFLAGS'] : `${flags} -j${jobs} ${jobserver}`.trim(),
+    ...(isDebian &&
+      !DEB_BUILD_OPTIONS.includes('parallel=') && {
+        DEB_BUILD_OPTIONS: `${DEB_BUILD_OPTIONS} parallel=${jobs}`.trim(),
+      }),
+    ...(SCONSFLAGS !== undefined && !skipsScons && { SCONSFLAGS: `-j${jobs} ${SCONSFLAGS}` }),
+    MAKEFLAGS:
+      isDebian || hasMakeJobs(env) ? env['MAKEFLAGS'] : `${flags} -j${jobs} ${jobserver}`.trim(),
   }
   // These build tools take the job count only as an option. The user's own option comes later and wins.
   const name = basename(program)

@@ -55,6 +55,10 @@ export class MeshContact implements Disposable {
   /** Returns the CPUs of the mesh, or its last known size if it is slow to answer. */
   async cpus(cache: LocalCache): Promise<number> {
     if (await this.#settlesBy(START_MS)) return this.status?.cpus.total ?? 0
+    return this.lastCpus(cache)
+  }
+
+  lastCpus(cache: LocalCache): number {
     return Number(
       cache.get('stamp', LAST_CPUS)?.toString() ?? CPUS_ASSUMED * availableParallelism(),
     )

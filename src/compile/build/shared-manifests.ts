@@ -1,10 +1,17 @@
-/** Shares manifests between machines through a named cache, if the mesh has that cache (ADR 37). Any failure is a miss. */
+/**
+ * Shares manifests, and the headers that a preprocessor has found, between machines through a named cache, if the mesh
+ * has that cache (ADR 37). Any failure is a miss.
+ */
+import { hash } from 'node:crypto'
 import * as z from 'zod'
 import { deadline } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import type { Client, RequestOptions } from '../../client/api/client.ts'
 import { CACHE_PATH } from '../../wire/caches/caches.ts'
+import { sha256, type Digest } from '../../wire/core/digest.ts'
 import {
+  decrypt,
+  encrypt,
   Manifest,
   ManifestEntries,
   type ManifestMatch,
@@ -21,6 +28,20 @@ const WRITES_MAX = 256
 
 const Access = z.object({ mayWrite: z.boolean() })
 type Access = z.infer<typeof Access>
+
+const HeaderNames = z.array(z.string()).max(20_000)
+
+/** `key` covers all that the scan has found for a compile. */
+export interface SharedHeaders {
+  find(key: Digest): Promise<readonly string[] | undefined>
+  add(key: Digest, names: readonly string[]): void
+}
+
+/** As with a manifest, only a reader who has the compile's inputs can decrypt the entry. */
+const headersEntryOf = (key: Digest): { readonly name: Digest; readonly cipherKey: Buffer } => ({
+  name: sha256(`headers 1 ${key}`),
+  cipherKey: hash('sha256', `names of headers ${key}`, 'buffer'),
+})
 
 interface Deps {
   readonly client: Client
@@ -51,8 +72,29 @@ export class SharedManifests {
 
   /** Lists a result of the mesh in the background. Of two concurrent writers, one may lose its entry. */
   add(split: SplitKey, result: Result, pointer: ResultPointer): void {
+    this.#inBackground(() => this.#write(split, result, pointer))
+  }
+
+  async findHeaders(key: Digest): Promise<readonly string[] | undefined> {
+    if ((await this.#getAccess()) === undefined) return undefined
+    const { name, cipherKey } = headersEntryOf(key)
+    const sealed = await this.#call(z.string(), name).catch(() => undefined)
+    return sealed === undefined ? undefined : decrypt(HeaderNames, sealed, cipherKey)
+  }
+
+  addHeaders(key: Digest, names: readonly string[]): void {
+    this.#inBackground(async () => {
+      if ((await this.#getAccess())?.mayWrite !== true) return
+      const { name, cipherKey } = headersEntryOf(key)
+      const sealed = encrypt(names, cipherKey, this.#deps.client.context.random)
+      const body = Buffer.from(JSON.stringify(sealed))
+      await this.#call(z.unknown(), name, { method: 'PUT', body })
+    })
+  }
+
+  #inBackground(work: () => Promise<void>): void {
     if (this.#writes.size >= WRITES_MAX) return
-    const write = this.#write(split, result, pointer)
+    const write = work()
       .catch(() => undefined)
       .finally(() => this.#writes.delete(write))
     this.#writes.add(write)
@@ -78,12 +120,16 @@ export class SharedManifests {
     return fetched
   }
 
-  async #fetch(split: SplitKey): Promise<Fetched | undefined> {
-    const { client, token, stamp } = this.#deps
+  async #getAccess(): Promise<Access | undefined> {
+    const { client, token } = this.#deps
     // A named cache takes only bearer tokens from other machines.
     if (!client.isHere && token === undefined) return undefined
-    if ((await (this.#access ??= this.#call(Access, '').catch(() => undefined))) === undefined)
-      return undefined
+    return await (this.#access ??= this.#call(Access, '').catch(() => undefined))
+  }
+
+  async #fetch(split: SplitKey): Promise<Fetched | undefined> {
+    const { stamp } = this.#deps
+    if ((await this.#getAccess()) === undefined) return undefined
     // An invalidation makes all earlier manifests unreachable, and a build that saw both stamps uses none.
     const scope = await stamp.current()
     if (scope === undefined || scope !== (await stamp.first())) return undefined

@@ -1,18 +1,30 @@
 /** The statistics of a build for a terminal: `mesh cc --stats`, and the summary of `mesh with`. Pure. */
+import { quoteIfNeeded } from '../../base/quote.ts'
 import { formatDuration, formatTruncatedList, plural } from '../../base/units.ts'
 import { reportedOutcomeCounts, percentOf, jobNounOf } from '../../views/build.ts'
 import { assessBuild, limitBars, timeBars, type TimeBar } from '../../views/build-assessment.ts'
+import type { BuildVerdict } from '../../wire/jobs/build-details.ts'
 import type { BuildTiming, ReasonCounts } from '../../wire/jobs/build-report.ts'
 import { bar } from '../../client/text/bars.ts'
 import { printableLine, type Style } from '../../client/text/style.ts'
 import { table, type TableOptions } from '../../client/text/table.ts'
 import { wrap } from '../../client/text/wrap.ts'
+import { CHECKOUT_FILE, MAP_SETTING, MAPPED_TOP, UNMAPPED } from '../local/path-map.ts'
 import type { BuildStats } from './build-log.ts'
 
 const LABEL_COLUMNS = 20
 const BAR_COLUMNS = 24
 const TEXT_COLUMNS = 100
 const FILES_NAMED = 3
+const SUMMARY_ROWS_MAX = 3
+const ALL_STATS = 'mesh cc --stats --json'
+
+/** The reasons that the summary leaves out, because they are normal and ask nothing of the user. */
+export const USUAL_REASONS = {
+  firstCompile: 'first compile of this object here',
+  idleCpu: 'a CPU was idle',
+  wonRace: 'it ended here before the mesh answered',
+} as const
 
 export const compileCountOf = ({ counts }: BuildStats): number =>
   Object.values(counts).reduce((sum, count) => sum + count, 0)
@@ -22,17 +34,14 @@ export function statsLines(
   stats: BuildStats,
   options: TableOptions,
   rowsMax: number,
-  command = 'mesh cc --stats --json',
+  command = ALL_STATS,
 ): string[] {
-  const { name, requests, misses, local, slowest, failed } = stats
-  const where = requests.length === 0 ? '' : ` (${requests.join(', ')})`
-  const sections = [
-    [
-      `${printableLine(name)}: ${plural(compileCountOf(stats), jobNounOf(stats))}${where}`,
-      ...chartOf(stats, options.style),
-    ],
+  const { misses, local, tied = [], slowest } = stats
+  return joined([
+    chartOf(stats, options.style),
     reasonLines('CACHE MISS', misses, options, { rowsMax, command }),
     reasonLines('COMPILED LOCALLY', local, options, { rowsMax, command }),
+    reasonLines('TIED TO THIS PATH BY', tied, options, { rowsMax, command }),
     slowest.length === 0
       ? []
       : table(
@@ -47,24 +56,59 @@ export function statsLines(
           slowest.slice(0, rowsMax),
           options,
         ),
-    ...(stats.timing ? timingSections(stats.timing, options) : []),
-    failed.length === 0 ? [] : [`failed: ${printableLine(formatTruncatedList(failed))}`],
-  ].filter((lines) => lines.length > 0)
-  return sections.flatMap((lines, at) => (at === 0 ? lines : ['', ...lines]))
+    timingLines(stats.timing, options, { showsLimits: true }),
+    sharingLines(stats, options),
+    failedLines(stats),
+  ])
 }
 
+/** The short form, which `mesh with` prints. After a failure it must not push the compiler's error off the screen. */
+export function summaryLines(
+  stats: BuildStats,
+  options: TableOptions,
+  verdict: BuildVerdict,
+): string[] {
+  const chart = chartOf(stats, options.style)
+  const usual: readonly string[] = Object.values(USUAL_REASONS)
+  const unusual = (header: string, reasons: ReasonCounts): string[] =>
+    reasons.every(({ reason }) => usual.includes(reason))
+      ? []
+      : reasonLines(header, reasons, options, { rowsMax: SUMMARY_ROWS_MAX, command: ALL_STATS })
+  const local = unusual('COMPILED LOCALLY', stats.local)
+  if (verdict.state !== 'done') return joined([chart, local, [...failedLines(stats), verdict.text]])
+  return joined([
+    chart,
+    unusual('CACHE MISS', stats.misses),
+    local,
+    timingLines(stats.timing, options, { showsLimits: false }),
+    sharingLines(stats, options),
+    failedLines(stats),
+  ])
+}
+
+const joined = (sections: readonly string[][]): string[] =>
+  sections.filter((lines) => lines.length > 0).flatMap((lines, at) => (at ? ['', ...lines] : lines))
+
+const failedLines = ({ failed }: BuildStats): string[] =>
+  failed.length === 0 ? [] : [`failed: ${printableLine(formatTruncatedList(failed))}`]
+
 function chartOf(stats: BuildStats, style: Style): string[] {
+  const { name, requests } = stats
   const total = compileCountOf(stats)
-  return reportedOutcomeCounts(stats).map(({ label, count }) => {
+  const where = requests.length === 0 ? '' : ` (${requests.join(', ')})`
+  const bars = reportedOutcomeCounts(stats).map(({ label, count }) => {
     const figures = `${String(count).padStart(String(total).length)} ${percentOf(count, total).padStart(4)}`
     return `  ${label.padEnd(LABEL_COLUMNS)}  ${bar(style, count, total, BAR_COLUMNS)}  ${figures}`
   })
+  return [`${printableLine(name)}: ${plural(total, jobNounOf(stats))}${where}`, ...bars]
 }
 
-function timingSections(
-  timing: BuildTiming,
+function timingLines(
+  timing: BuildTiming | undefined,
   { style, width = TEXT_COLUMNS }: TableOptions,
-): string[][] {
+  { showsLimits }: { readonly showsLimits: boolean },
+): string[] {
+  if (timing === undefined) return []
   const { summary, advice } = assessBuild(timing)
   const section = (title: string, bars: readonly TimeBar[]): string[] => {
     const wholeMs = Math.max(timing.elapsedMs, ...bars.map(({ ms }) => ms))
@@ -76,10 +120,53 @@ function timingSections(
       ),
     ]
   }
-  return [
-    section(summary, timeBars(timing)),
-    advice === null ? [] : section(advice, limitBars(timing)),
+  const limits = advice === null ? [] : section(advice, showsLimits ? limitBars(timing) : [])
+  return joined([section(summary, timeBars(timing)), limits])
+}
+
+function sharingLines(stats: BuildStats, { width = TEXT_COLUMNS }: TableOptions): string[] {
+  const { mappings = [], tied = [] } = stats
+  const notes = sharingNotesOf(stats)
+  const directories = mappings.filter(({ to }) => to === MAPPED_TOP).slice(0, 1)
+  const forGdb = [
+    ...directories.flatMap(({ from }) => ['-d', from]),
+    ...mappings
+      .filter(({ to }) => to !== MAPPED_TOP)
+      .flatMap(({ from, to }) => ['-ex', `set substitute-path ${to} ${JSON.stringify(from)}`]),
   ]
+  return [
+    ...notes.flatMap((text) => wrap(printableLine(text), Math.min(width, TEXT_COLUMNS))),
+    ...(notes.length > 0 && tied.some(({ reason }) => reason === UNMAPPED)
+      ? [`  echo '${MAP_SETTING}' >${CHECKOUT_FILE}`]
+      : []),
+    ...(forGdb.length > 0
+      ? [`To find the sources: ${printableLine(['gdb', ...forGdb].map(quoteIfNeeded).join(' '))}`]
+      : []),
+  ]
+}
+
+function sharingNotesOf({ unit, counts, local, tied = [], requests }: BuildStats): string[] {
+  if (unit === 'action' || requests.length === 0) return []
+  const optional: readonly string[] = [USUAL_REASONS.idleCpu, USUAL_REASONS.wonRace]
+  const advice = local.some(({ reason }) => optional.includes(reason))
+    ? ' MESH_CC_LOCAL_CPUS=0 leaves idle CPUs alone.'
+    : ''
+  const { unmapped = [], other = [] } = Object.groupBy(tied, ({ reason }) =>
+    reason === UNMAPPED ? 'unmapped' : 'other',
+  )
+  const subjectOf = (reasons: ReasonCounts): string =>
+    `Checkouts at other paths cannot use ${plural(
+      reasons.reduce((sum, { count }) => sum + count, 0),
+      'result',
+    )}`
+  return [
+    counts.local > 0 &&
+      `The team does not get ${plural(counts.local, 'result')} that this machine compiled.${advice}`,
+    other.length > 0 &&
+      `${subjectOf(other)}, ${other.length > 1 ? 'mostly ' : ''}because of ${other[0]?.reason}.`,
+    unmapped.length > 0 &&
+      `${subjectOf(unmapped)}. To share them, commit this at the top of the checkout:`,
+  ].filter((text) => text !== false)
 }
 
 function reasonLines(

@@ -27,6 +27,8 @@ export interface TimedCompile {
   readonly kind: keyof BuildTiming['compileMs']
   /** The compiler's run time, if known. For a cache hit, that of the object's last compile. */
   readonly compileMs: number | undefined
+  /** The compiler's CPU time, which unlike its run time does not grow on a busy machine. */
+  readonly cpuMs?: number | undefined
   readonly wait?: MeshWait | undefined
   /** Set if the compile ran on an idle local CPU, although a worker could have run it. */
   readonly isOptional?: boolean | undefined
@@ -38,6 +40,8 @@ export const BuildCapacity = z.object({
   jobs: z.int().min(1).optional(),
   /** The share of this machine's CPU time that the build tool, its commands and mesh's client have used. */
   localLoad: z.number().min(0).optional(),
+  /** The CPU time of the build tool and of the commands that ran unchanged. */
+  commandCpuMs: duration.optional(),
 })
 export type BuildCapacity = z.infer<typeof BuildCapacity>
 
@@ -52,7 +56,8 @@ export class BuildTimeline {
   #startMs = Infinity
   #endMs = -Infinity
   #longestMs = 0
-  #untimed = 0
+  #cpuMs = 0
+  readonly #untimed = { remote: 0, cached: 0, local: 0 }
   #hasUsedWorkers = false
 
   /** Extends the build to include this time. */
@@ -68,13 +73,15 @@ export class BuildTimeline {
     }
   }
 
-  add({ startMs, endMs, kind, compileMs, wait, isOptional }: TimedCompile): void {
+  add({ startMs, endMs, kind, compileMs, cpuMs, wait, isOptional }: TimedCompile): void {
     this.cover(startMs, endMs)
-    if (compileMs === undefined) this.#untimed += 1
+    if (compileMs === undefined) this.#untimed[kind] += 1
     else {
       this.#compileMs[kind] += Math.round(compileMs)
-      this.#longestMs = Math.max(this.#longestMs, compileMs)
-      this.#spread('work', startMs, endMs, compileMs / (endMs - startMs))
+      this.#cpuMs += cpuMs ?? compileMs
+      const undisturbedMs = Math.min(compileMs, cpuMs ?? Infinity)
+      this.#longestMs = Math.max(this.#longestMs, undisturbedMs)
+      this.#spread('work', startMs, endMs, undisturbedMs / (endMs - startMs))
     }
     // The workers' clocks may differ from this one, so only durations are used, in their usual order.
     const sentMs = Math.max(startMs, endMs - (wait?.ms ?? 0))
@@ -90,7 +97,8 @@ export class BuildTimeline {
     this.#spread('running', runMs, endMs, 1)
   }
 
-  timing({ localCpus, meshCpus, jobs, localLoad = 0 }: BuildCapacity): BuildTiming | undefined {
+  timing(capacity: BuildCapacity): BuildTiming | undefined {
+    const { localCpus, meshCpus, jobs, localLoad = 0, commandCpuMs } = capacity
     if (localCpus === undefined || this.#intervals.size === 0) return undefined
     const elapsedMs = this.#endMs - this.#startMs
     const waits = { machine: 0, steps: elapsedMs, link: 0, workers: 0, order: 0, jobs: 0 }
@@ -126,16 +134,16 @@ export class BuildTimeline {
       waits.workers += crowded * share
     }
     const { remote, cached, local } = this.#compileMs
-    const parallelMs = (remote + cached + local) / Math.min(localCpus, jobs ?? Infinity)
-    const leastMs = Math.max(this.#longestMs, parallelMs)
+    const compilingMs = Math.max(this.#longestMs, asObservedMs, this.#cpuMs / localCpus)
+    // Other commands that ran beside the compiles would have to share the CPUs with them.
+    const besideMs = Math.max(0, (commandCpuMs ?? 0) - waits.steps) / localCpus
+    const aloneMs = whole(waits.steps + compilingMs + besideMs)
+    const untimed = this.#untimed
     return {
       elapsedMs: whole(elapsedMs),
       compileMs: { remote, cached, local },
-      untimed: this.#untimed,
-      estimatedAloneMs: {
-        min: whole(waits.steps + leastMs),
-        max: whole(waits.steps + Math.max(leastMs, asObservedMs)),
-      },
+      untimed: untimed.remote + untimed.cached + (commandCpuMs === undefined ? untimed.local : 0),
+      estimatedAloneMs: { min: aloneMs, max: aloneMs },
       // Without the size of the mesh, a queue for the workers would look like a slow link.
       ...((meshCpus !== undefined || !this.#hasUsedWorkers) && {
         estimatedWaitMs: {

@@ -13,11 +13,13 @@ import type { FileNode } from '../inputs/file-index.ts'
 import type { SplitKey } from '../job/manifest.ts'
 import type { Result } from '../job/result.ts'
 import { listSecretOutput } from '../job/secret-outputs.ts'
+import { withoutLaunchers } from '../local/launcher-path.ts'
 import { parseTrace, type Trace } from '../trace/trace.ts'
 import { runTraced, type TracedCompilerOutput } from '../trace/tracer.ts'
 import {
   writeCompileOutputs,
   PathDependentResultError,
+  StyleDependentResultError,
   printCompilerOutput,
   packLocalCompileResult,
 } from './job/deliver.ts'
@@ -41,21 +43,31 @@ export class CcCompile implements Language<Plan> {
   readonly #planner: Planner
   readonly #history: HeaderHistory
   #mayRelocate = true
+  #mayShareStyle: boolean
   #mayGuess: boolean
+  /** A local run has a CPU, on which its preprocessor runs too. */
+  #hasCpu = false
   #learntCount = 0
   /** The plan of the last local run. */
   #confirmed: Plan | undefined
 
   constructor(deps: LanguageDeps & PlanRequest) {
     if (planner === undefined || planner.isFull) planner = new Planner(deps.context.clock)
-    this.#deps = deps
+    // The launchers' directories have links to the assembler, which are at another path for each user.
+    const { env } = deps.context
+    const value = { ...env, PATH: env['PATH'] && withoutLaunchers(env['PATH']) }
+    this.#deps = { ...deps, context: Object.create(deps.context, { env: { value } }) }
     this.#planner = planner
     this.#history = new HeaderHistory(deps.cache, deps.context.cwd, deps.command)
     this.#mayGuess = !deps.settings.isLocal
+    this.#mayShareStyle = !deps.settings.isLocal || env['GCC_COLORS'] === undefined
   }
 
   plan(presumedSinceMs = Infinity): Promise<Plan> {
+    const { localLimiter, context } = this.#deps
     return this.#planner.plan(this.#deps, {
+      acquireCpu: async () => (this.#hasCpu ? undefined : await localLimiter.acquire(context.gone)),
+      mayShareStyle: this.#mayShareStyle,
       mayRelocate: this.#mayRelocate,
       mayGuess: this.#mayGuess,
       history: this.#history,
@@ -80,12 +92,12 @@ export class CcCompile implements Language<Plan> {
     return (await this.confirm(plan)).key !== plan.key
   }
 
-  describe({ localWords, job, relocation, toolchain, cwd }: Plan): CompileDescription {
+  describe({ localWords, job, relocation, toolchain, cwd, styles }: Plan): CompileDescription {
     const [project = '', system, programs] = job.layers.map(({ text }) => text)
     const base = relocation?.base
     return {
       words: localWords,
-      env: job.env,
+      env: { ...job.env, ...styles.own },
       compiler: `${programs}${toolchain.check.expected}`,
       files: `${base === undefined ? project : project.replaceAll(CANONICAL_PROJECT_DIRECTORY, base)}${system}`,
       cwd,
@@ -120,8 +132,9 @@ export class CcCompile implements Language<Plan> {
       this.#listIfSecret(plan)
       return undefined
     } catch (error) {
-      if (!(error instanceof PathDependentResultError)) throw error
-      this.#mayRelocate = false
+      if (error instanceof PathDependentResultError) this.#mayRelocate = false
+      else if (error instanceof StyleDependentResultError) this.#mayShareStyle = false
+      else throw error
       throw new OutdatedPlanError()
     }
   }
@@ -132,6 +145,7 @@ export class CcCompile implements Language<Plan> {
     { isBackground }: LocalRunTerms,
   ): Promise<TracedCompilerOutput | undefined> {
     // A local compiler sees all files, so its inputs must be hashed, and its secrets known, before it starts.
+    this.#hasCpu = true
     const plan = (this.#confirmed = await this.confirm(guess))
     signal.throwIfAborted()
     const { cwd, env, stderr } = this.#deps.context

@@ -53,9 +53,16 @@ export class LauncherWriter {
     return path
   }
 
-  /** Writes a launcher that runs `program` with no launchers in PATH, unless its build directory lacks `file`. */
-  withoutLaunchers(path: string, program: string, file: string): void {
-    if (this.#program !== undefined) this.#link(this.#program, path, [program, file])
+  /** Writes a launcher for a build tool, which hides the compilers' launchers from cmake: see `run_tool` in mesh-client.c. */
+  forBuildTool(path: string, program: string): void {
+    if (this.#program !== undefined)
+      this.#link(this.#program, path, [CLIENT, process.execPath, MAIN, 'tool', program])
+  }
+
+  /** Returns `path`. */
+  forText(path: string, text: string): string {
+    this.#write(path, Buffer.from(text), 0o644)
+    return path
   }
 
   #link(program: string, path: string, command: readonly string[]): void {

@@ -12,13 +12,23 @@ import { findOnPath } from '../../io/fs/find-program.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { CMAKE, MAKE_OR_NINJA, type BuildDirectory } from '../build/build-directory.ts'
+import { configuresWithCmake, type BuildDirectory } from '../build/build-directory.ts'
 import { spareDirectory } from '../local/cache-directory.ts'
+import { LAUNCHER_MARKER, LAUNCHERS } from '../local/launcher-path.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import { isCompiler } from './command/compile-command.ts'
 import { hasClient, LauncherWriter } from './launcher-files.ts'
+import { isBuildTool } from './nested-tools.ts'
+import { writeToolHooks } from './tool-hooks.ts'
 
-const LAUNCHERS = 'launchers'
+const PREFIX = 'mesh-cc'
+/** The variable with the compilers' launchers, which the launcher of a build tool adds to PATH for a sub-build. */
+const LAUNCHERS_ENV = 'MESH_LAUNCHERS'
+/** These get a launcher only so that they wait for a local CPU. */
+const FORTRAN = /^(?:.+-)?(?:gfortran|flang(?:-new)?)(?:-\d+)?$/
+/** Builds look for these programs beside the compiler. */
+const BINUTILS =
+  /^(?:.+-)?(?:ar|as|ld|nm|ranlib|strip|obj(?:copy|dump)|readelf|size|addr2line|gcov|cpp)(?:-\d+)?$/
 /** Matches compiler wrappers that masquerade under a compiler's name. */
 const STAND_IN = /^(?:s?ccache|distcc|icecc)/
 /** Wrappers of compilers in these directories need no `lib` or `include` beside them: tools find those anyway. */
@@ -26,10 +36,9 @@ const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
 /** The parts of an installation that clang's driver looks for beside `bin`; the last pattern is a target triple. */
 const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
 
-const MARKER = `/${LAUNCHERS}/path-`
-const CMAKE_VARIABLES = ['C', 'CXX', 'OBJC', 'OBJCXX'].flatMap((language) =>
-  ['COMPILER', 'LINKER'].map((tool) => `CMAKE_${language}_${tool}_LAUNCHER`),
-)
+const CMAKE_VARIABLES = ['C', 'CXX', 'OBJC', 'OBJCXX']
+  .flatMap((language) => ['COMPILER', 'LINKER'].map((tool) => `CMAKE_${language}_${tool}_LAUNCHER`))
+  .concat('CMAKE_Fortran_COMPILER_LAUNCHER')
 
 const LISTINGS_MAX = 256
 /** A directory that changed this recently may change again with the same timestamp. */
@@ -44,11 +53,15 @@ export const hasOtherRustWrapper = ({ RUSTC_WRAPPER = '' }: Context['env']): boo
   !STAND_IN.test(basename(RUSTC_WRAPPER)) &&
   !RUSTC_WRAPPER.endsWith(`/${LAUNCHERS}/rustc-wrapper`)
 
+interface LaunchedBuild extends BuildDirectory {
+  readonly words: readonly string[]
+}
+
 /** Writes the launchers, and returns the variables that make a build use them. Throws MESH0503 only without a fallback. */
 export function installLaunchers(
   context: Context,
   settings: CompileSettings,
-  build: BuildDirectory,
+  build: LaunchedBuild,
 ): { readonly env: Context['env']; readonly problem?: string } {
   let problem = ''
   for (const home of homesOf(context.env, settings, build))
@@ -78,24 +91,32 @@ function* homesOf(
   if (spare !== undefined) yield join(spare, LAUNCHERS)
 }
 
-function installAt(context: Context, home: string, build: BuildDirectory): Context['env'] {
-  const { env } = context
+function installAt(context: Context, home: string, build: LaunchedBuild): Context['env'] {
+  const { env, cwd } = context
+  const { words } = build
   const { PATH = '/usr/bin:/bin' } = env
   const programs = programsIn(context.clock, PATH)
   const writer = new LauncherWriter(context, home)
-  const prefix = writer.forCompiler(join(home, 'mesh-cc'))
+  const prefix = writer.forCompiler(join(home, PREFIX))
   // Fails on a file system that is mounted `noexec`.
   accessSync(prefix, constants.X_OK)
   // cmake deletes its cache if PATH leads to another compiler than the one that it has recorded.
   const isRecorded = build.launchers !== undefined
-  const places = build.usesCmake && !isRecorded ? [] : writeForPath(writer, home, programs)
+  // The name of a recorded directory must stay, and it was derived from the compilers alone.
+  const wanted = isRecorded ? programs.filter(([name]) => isCompiler(name)) : programs
+  const ofCompilers = writeForPath(writer, home, wanted)
+  const places = build.usesCmake && !isRecorded ? [] : [...ofCompilers]
   // ccache splits its variable at spaces.
   const prefixed = [
     ...(isRecorded ? [] : CMAKE_VARIABLES),
     ...(/\s/.test(prefix) ? [] : ['CCACHE_PREFIX']),
   ]
-  if (!build.usesCmake && hasClient()) places.push(writeForCmake(writer, home, programs))
+  // cmake would record the launcher of make, unless its own launcher hides that.
+  const isBareCmake = configuresWithCmake(words) && words[0]?.includes('/') === true
+  if (!isRecorded && !isBareCmake && hasClient()) places.push(writeForTools(writer, home, programs))
   return {
+    ...writeToolHooks(writer, prefix, { cwd, env, words }),
+    [LAUNCHERS_ENV]: ofCompilers.join(':'),
     ...Object.fromEntries(prefixed.map((name) => [name, env[name] ?? prefix])),
     PATH: [...places, PATH].join(':'),
     // ccache would preprocess locally, and mistake the launcher for the compiler.
@@ -108,7 +129,7 @@ function installAt(context: Context, home: string, build: BuildDirectory): Conte
 
 type Programs = readonly (readonly [name: string, path: string])[]
 
-const isBuildTool = (name: string): boolean => CMAKE.test(name) || MAKE_OR_NINJA.test(name)
+const getsLauncher = (name: string): boolean => isCompiler(name) || FORTRAN.test(name)
 
 function namesIn(clock: Clock, directory: string): readonly string[] {
   const found = ifAccessible(() => statSync(directory, { throwIfNoEntry: false }))
@@ -116,7 +137,9 @@ function namesIn(clock: Clock, directory: string): readonly string[] {
   const key = `${found.dev} ${found.ino} ${found.ctimeMs}`
   const names =
     listings.get(key) ??
-    readdirOrEmptySync(directory).filter((one) => isCompiler(one) || isBuildTool(one))
+    readdirOrEmptySync(directory).filter(
+      (one) => getsLauncher(one) || isBuildTool(one) || BINUTILS.test(one),
+    )
   if (clock.wallMs() - found.ctimeMs > RACY_MS) listings.setNewest(key, names)
   return names
 }
@@ -124,47 +147,74 @@ function namesIn(clock: Clock, directory: string): readonly string[] {
 function programsIn(clock: Clock, PATH: string): Programs {
   const programs = new Map<string, string>()
   for (const directory of PATH.split(':').filter(
-    (one) => one.startsWith('/') && !one.includes(MARKER),
+    (one) => one.startsWith('/') && !one.includes(LAUNCHER_MARKER),
   ))
     for (const name of namesIn(clock, directory).filter((one) => !programs.has(one))) {
       const path = findOnPath(name, directory)
-      if (path !== undefined && !STAND_IN.test(basename(realpathSync(path))))
+      if (
+        path !== undefined &&
+        !(getsLauncher(name) && STAND_IN.test(basename(realpathSync(path))))
+      )
         programs.set(name, path)
     }
   return [...programs]
 }
 
-/** Hides the launchers from a cmake that a script starts, or that make or ninja starts to regenerate its files. */
-function writeForCmake(writer: LauncherWriter, home: string, programs: Programs): string {
+/** Writes a launcher for each build tool in PATH, and returns their directory. */
+function writeForTools(writer: LauncherWriter, home: string, programs: Programs): string {
   const tools = new Map(programs.filter(([name]) => isBuildTool(name)))
-  const directory = join(home, derivedId('path', JSON.stringify([...tools.values()])))
-  for (const [name, path] of tools)
-    writer.withoutLaunchers(join(directory, name), path, CMAKE.test(name) ? '' : 'CMakeCache.txt')
+  const directory = join(home, derivedId('path-tools', JSON.stringify([...tools.values()])))
+  for (const [name, path] of tools) writer.forBuildTool(join(directory, name), path)
   return directory
 }
 
 /** Writes a launcher for each compiler in PATH, and returns their directories. */
 function writeForPath(writer: LauncherWriter, home: string, programs: Programs): string[] {
-  const compilers = new Map(programs.filter(([name]) => isCompiler(name)))
+  const compilers = new Map(programs.filter(([name]) => getsLauncher(name)))
+  const binutils = programs.filter(([name]) => BINUTILS.test(name))
   // Builds with other compilers in PATH get another directory.
-  const directory = join(home, derivedId('path', JSON.stringify([...compilers.values()])))
+  const paths = [...compilers, ...binutils].map(([, path]) => path)
+  const directory = join(home, derivedId('path', JSON.stringify(paths)))
   const places = [directory]
   for (const [name, path] of compilers) writer.forCompiler(join(directory, name), path)
+  linkPrograms(directory, binutils)
   for (const [bin, own] of Map.groupBy(compilers, ([, path]) => dirname(path))) {
     if (SYSTEM_DIRECTORIES.includes(bin)) continue
     // Do not name the directory `bin`: CMake searches for packages next to every `bin` directory in PATH.
     const place = join(directory, derivedId('.prefix', bin), 'compilers')
     for (const [name, path] of own) writer.forCompiler(join(place, name), path)
+    linkPrograms(
+      place,
+      binutils.filter(([, path]) => dirname(path) === bin),
+    )
     linkInstallation(bin, place)
     places.unshift(place)
   }
   return places
 }
 
+function linkPrograms(directory: string, programs: Programs): void {
+  const present = new Set(readdirOrEmptySync(directory))
+  // Without a compiler, there is no directory.
+  if (present.size === 0) return
+  for (const [name, path] of programs) if (!present.has(name)) link(path, join(directory, name))
+}
+
+function link(target: string, path: string): void {
+  try {
+    symlinkSync(target, path)
+  } catch (error) {
+    if (!hasCode(error, 'EEXIST')) throw error
+  }
+}
+
 /** Whether a command's program is a launcher, which calls `mesh cc` itself. */
 export function isCompilerWrapper(program: string, { PATH = '' }: Context['env']): boolean {
-  if (program.includes('/')) return program.includes(MARKER)
-  return PATH.includes(MARKER) && findOnPath(program, PATH)?.includes(MARKER) === true
+  if (program.includes('/'))
+    return program.includes(LAUNCHER_MARKER) || program.endsWith(`/${LAUNCHERS}/${PREFIX}`)
+  return (
+    PATH.includes(LAUNCHER_MARKER) && findOnPath(program, PATH)?.includes(LAUNCHER_MARKER) === true
+  )
 }
 
 /** Replaces a link to ccache or distcc that has a compiler's name with the compiler that it would run. */
@@ -188,9 +238,5 @@ function linkInstallation(bin: string, place: string): void {
     [dirname(realpathSync(bin)), dirname(place), OF_INSTALLATION],
   ] as const)
     for (const name of readdirOrEmptySync(from).filter((one) => pattern.test(one)))
-      try {
-        symlinkSync(join(from, name), join(to, name))
-      } catch (error) {
-        if (!hasCode(error, 'EEXIST')) throw error
-      }
+      link(join(from, name), join(to, name))
 }

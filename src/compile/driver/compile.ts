@@ -6,6 +6,7 @@ import { Build } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
 import { findEnclosingBuild, type BuildIdentity } from '../build/identity.ts'
 import { LocalCompileLimiter } from '../build/local-cpus.ts'
+import { settingsEnvOf } from '../build/wrapper.ts'
 import { CompileDerivationBuilder } from '../job/derivation.ts'
 import { withUsableCache } from '../local/cache-directory.ts'
 import { settingsOf, type CompileSettings } from '../local/settings.ts'
@@ -67,11 +68,17 @@ async function inBuild<P extends KeyedCompile>(
 ): Promise<number> {
   // A wrapper only waits for this compile, which may need its CPU.
   originals.cpuAbove(context.pid)?.[Symbol.dispose]()
-  const { settings, warning } = await withUsableCache(context, settingsOf(context.env))
+  // The build outlives the command that starts it, so it does not get that caller's disconnect signal.
+  const env = settingsEnvOf(context)
+  const lasting: Context = Object.create(context, {
+    env: { value: env },
+    gone: { value: undefined },
+  })
+  const { settings, warning } = await withUsableCache(lasting, settingsOf(env))
   const identity = findEnclosingBuild(context)
-  const build = buildOf(context, args, { settings, identity })
-  using _ = build.enter()
   const isResident = context.gone !== undefined
+  const build = buildOf(lasting, args, { settings, identity, isResident })
+  using _ = build.enter()
   const interrupted = new AbortController()
   // The resident background process does not get the user's Ctrl-C, so it treats a disconnect as an interrupt.
   const listening = isResident ? undefined : context.onInterrupt(() => interrupted.abort())
@@ -102,7 +109,15 @@ async function inBuild<P extends KeyedCompile>(
 function buildOf(
   context: Context,
   args: Arguments,
-  { settings, identity }: { readonly settings: CompileSettings; readonly identity: BuildIdentity },
+  {
+    settings,
+    identity,
+    isResident,
+  }: {
+    readonly settings: CompileSettings
+    readonly identity: BuildIdentity
+    readonly isResident: boolean
+  },
 ): Build {
   const route = [
     ...ROUTE_VARIABLES.map((name) => context.env[name]),
@@ -111,21 +126,9 @@ function buildOf(
   const key = JSON.stringify([identity.id, settings, route])
   let build = builds.get(key)
   if (build === undefined) {
-    // Drop the caller's disconnect signal, because the build outlives the compile command that started it.
-    const lasting: Context = Object.create(context, { gone: { value: undefined } })
     const onEnd = (): void => void builds.delete(key)
-    build = new Build(
-      {
-        context: lasting,
-        args,
-        settings,
-        localLimiter,
-        derivations,
-        onEnd,
-        isResident: context.gone !== undefined,
-      },
-      identity,
-    )
+    const deps = { context, args, settings, localLimiter, derivations, onEnd, isResident }
+    build = new Build(deps, identity)
     builds.set(key, build)
   }
   return build

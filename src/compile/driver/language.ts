@@ -4,12 +4,15 @@ import type { Digest } from '../../wire/core/digest.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import type { LocalCompileResult } from '../build/build.ts'
 import type { LocalRunTerms } from '../build/dispatcher.ts'
+import type { LocalCompileLimiter } from '../build/local-cpus.ts'
+import type { SharedHeaders } from '../build/shared-manifests.ts'
 import type { FileIndex, FileNode } from '../inputs/file-index.ts'
 import type { LayerEntry } from '../job/derivation.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 import type { SplitKey } from '../job/manifest.ts'
 import type { PlannedCompile } from '../job/planned-compile.ts'
 import type { Result } from '../job/result.ts'
+import type { PathMapping } from '../local/path-map.ts'
 import type { CompileSettings } from '../local/settings.ts'
 import type { TracedCompilerOutput } from '../trace/tracer.ts'
 import type { CompileDescription } from './miss-reason.ts'
@@ -25,6 +28,8 @@ export interface KeyedCompile extends PlannedCompile {
   readonly placed: ReadonlyMap<FileNode, LayerEntry>
   /** Why the compile must run locally, if it must. The result is still cached. */
   readonly localReason: string | undefined
+  /** What keeps a checkout at another path from sharing the result, if anything does. */
+  readonly tie?: string | undefined
   /** An expired toolchain is probed again, by a new plan, before a result is used. */
   readonly toolchain: PlannedCompile['toolchain'] & { readonly isExpired?: true }
 }
@@ -45,6 +50,8 @@ export interface LanguageDeps {
   readonly cache: LocalCache
   /** Named images, which lie below the files of this machine in a job. */
   readonly images: readonly Entry[]
+  readonly localLimiter: LocalCompileLimiter
+  readonly sharedHeaders: SharedHeaders
 }
 
 /** A local compile as a cache entry, or the reason why it is not cached if the user should see that. */
@@ -84,5 +91,7 @@ export interface CompilerCall<P extends KeyedCompile> {
   readonly source: string
   /** Names the compile in statistics, in place of the path of its source. */
   readonly name?: string
+  /** The path mappings that mesh has added to the command. */
+  readonly mappings?: readonly PathMapping[]
   open(deps: LanguageDeps): Language<P>
 }

@@ -3,6 +3,7 @@ import { relative } from 'node:path'
 import type { Redactor } from '../../base/credentials.ts'
 import { formatTruncatedList } from '../../base/units.ts'
 import { sha256 } from '../../wire/core/digest.ts'
+import { USUAL_REASONS } from '../build/stats.ts'
 import { TIMES_PATH_IN_IMAGE } from '../job/derivation.ts'
 import type { LocalCache } from '../job/local-cache.ts'
 
@@ -45,9 +46,7 @@ export function missReason(
   const key = sha256(object)
   const before = cache.get('last', key)?.toString().split(SEPARATOR)
   cache.set('last', key, Buffer.from(now.join(SEPARATOR)))
-  return before === undefined
-    ? 'first compile of this object here'
-    : differenceOf(before, now, compile)
+  return before === undefined ? USUAL_REASONS.firstCompile : differenceOf(before, now, compile)
 }
 
 function differenceOf(

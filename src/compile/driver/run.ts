@@ -10,6 +10,7 @@ import { CancelledByUser } from '../build/cancellation.ts'
 import type { LocalRunTerms } from '../build/dispatcher.ts'
 import type { CompileLogEntry } from '../build/build-log.ts'
 import type { LocalCompileLimiter } from '../build/local-cpus.ts'
+import { USUAL_REASONS } from '../build/stats.ts'
 import { LocalOnly } from '../local/local-only.ts'
 import {
   findEquivalentResult,
@@ -39,8 +40,7 @@ import {
 const ATTEMPTS_MAX = 6
 /** A local cache hit that took longer rechecks its inputs for edits. A real compiler races with edits too. */
 const UNCHECKED_MS_MAX = 20
-const IDLE_CPU = 'a CPU was idle'
-const WON_RACE = 'it ended here before the mesh answered'
+const { idleCpu: IDLE_CPU, wonRace: WON_RACE } = USUAL_REASONS
 const CRASHED = 'its first run here was killed or crashed'
 const OF_CALLER = /^\/(?:dev\/(?:fd\/|stdin$)|proc\/self\/fd\/)/
 
@@ -61,15 +61,21 @@ export class Run<P extends KeyedCompile> {
   readonly #startMs: number
   #wait: CompileLogEntry['wait']
   #miss: string | undefined
+  #tie: string | undefined
   /** The split key of the current plan. Computed only after its full key has missed. */
   #split: SplitKey | undefined
 
   constructor(deps: RunDeps<P>) {
-    const { context, settings } = deps
+    const { context, settings, localLimiter, build, mappings = [] } = deps
     this.#deps = deps
     this.#startMs = context.clock.nowMs()
     this.#cache = new LocalCache(context, settings)
-    this.#language = deps.open({ context, settings, cache: this.#cache, images: this.#images })
+    this.#language = deps.open({
+      ...{ context, settings, localLimiter, sharedHeaders: build.sharedHeaders },
+      cache: this.#cache,
+      images: this.#images,
+    })
+    for (const mapping of mappings) build.log.addMapping(mapping)
   }
 
   async untilDone(imageNames: readonly string[]): Promise<number> {
@@ -103,6 +109,7 @@ export class Run<P extends KeyedCompile> {
   async #run(plan: P): Promise<number> {
     const { context, build, settings, signal } = this.#deps
     this.#checkEncoding(Object.keys(plan.job.env))
+    this.#tie = plan.tie
     const plannedAtMs = context.clock.nowMs()
     const stamp = (): Promise<string | undefined> => build.stamp.current()
     const exact = await findResult(this.#cache, plan.key, stamp)
@@ -155,8 +162,8 @@ export class Run<P extends KeyedCompile> {
     // An earlier plan has missed, but the next miss must be compared with this one.
     if (this.#miss !== undefined) this.#explainMiss(plan)
     this.#miss = undefined
-    // Another checkout has the result's key, but not the path of its object.
-    const cachedMs = times.measuredMs(plan.object) ?? times.measuredMs(plan.key)
+    // The key has the CPU time of this very compile. An equivalent result has only the last time of its object.
+    const cachedMs = times.measuredMs(plan.key) ?? times.measuredMs(plan.object)
     return this.record({ outcome: 'localHit', cachedMs })
   }
 
@@ -207,7 +214,7 @@ export class Run<P extends KeyedCompile> {
 
   async #take(plan: P, ended: RemoteCompileResult, stamp: string | undefined): Promise<number> {
     const { context, settings } = this.#deps
-    const { bytes, failure, cached, node, buildMs = 0, cachedMs, job = failure?.job } = ended
+    const { bytes, failure, cached, node, buildMs = 0, cpuMs, cachedMs, job = failure?.job } = ended
     const result = bytes && decodeResult(bytes)
     if (bytes !== undefined && result !== undefined) {
       if (stamp !== undefined) storeResult(this.#cache, plan.key, bytes, stamp)
@@ -222,12 +229,12 @@ export class Run<P extends KeyedCompile> {
       if (this.#split) this.#deps.build.share(this.#split, { key: plan.key, result }, ended)
       if (cached) this.#miss = undefined
       const { times } = this.#deps.build
-      const workerMs = cached ? cachedMs : buildMs
+      const workerMs = cached ? cachedMs : cpuMs || buildMs
       if (workerMs !== undefined) times.remember(plan.key, 'worker', workerMs)
       return this.record({
         outcome: cached ? 'remoteHit' : 'remote',
-        ...(node === null ? {} : { ms: buildMs, node }),
-        ...(cached && { cachedMs: times.measuredMs(plan.object) ?? cachedMs }),
+        ...(node === null ? {} : { ms: buildMs, cpuMs: workerMs, node }),
+        ...(cached && { cachedMs: cachedMs ?? times.measuredMs(plan.object) }),
       })
     }
     if (failure === undefined)
@@ -295,7 +302,7 @@ export class Run<P extends KeyedCompile> {
     const packed = await this.#language.pack(plan, compiled)
     if ('mismatch' in packed) return packed.mismatch
     storeResult(this.#cache, packed.key, encodeResult(packed.result), LOCAL_RESULT_STAMP)
-    this.#deps.build.times.remember(packed.key, 'local', compiled.ms)
+    this.#deps.build.times.remember(packed.key, 'local', compiled.cpuMs || compiled.ms)
     if (packed.key === plan.key) this.#list(plan.key, packed.result)
     return undefined
   }
@@ -309,7 +316,8 @@ export class Run<P extends KeyedCompile> {
     await this.#language.print(plan, compiled)
     if (compiled.code !== 0) return this.record({ outcome: 'failed' }, compiled.code)
     const isOptional = reason === IDLE_CPU || reason === WON_RACE
-    return this.record({ outcome: 'local', ms: compiled.ms, local: reason, isOptional })
+    const { ms, cpuMs } = compiled
+    return this.record({ outcome: 'local', ms, cpuMs, local: reason, isOptional })
   }
 
   /** Runs the original compiler command with the caller's streams and file descriptors. */
@@ -328,6 +336,7 @@ export class Run<P extends KeyedCompile> {
       ...how,
       local: how.local && build.redactor.text(how.local),
       miss: this.#miss,
+      tie: this.#tie && build.redactor.text(this.#tie),
       atWallMs: context.clock.wallMs(),
       spanMs: Math.max(1, context.clock.nowMs() - this.#startMs),
       wait: this.#wait,

@@ -62,7 +62,7 @@ export class Manifest {
     for (const { used, sealed } of entries) {
       const cipherKey = cipherKeys.get(used) ?? this.#cipherKeyOf(used)
       cipherKeys.set(used, cipherKey)
-      const pointer = decrypt(sealed, cipherKey)
+      const pointer = decrypt(ResultPointer, sealed, cipherKey)
       if (pointer !== undefined)
         yield { ...pointer, accepts: (result) => this.#usedBy(result) === used }
     }
@@ -80,7 +80,7 @@ export class Manifest {
     const cipherKey = this.#cipherKeyOf(used)
     const others: ManifestEntries = []
     for (const entry of entries) {
-      const old = entry.used === used ? decrypt(entry.sealed, cipherKey) : undefined
+      const old = entry.used === used ? decrypt(ResultPointer, entry.sealed, cipherKey) : undefined
       if (old === undefined) others.push(entry)
       else if (old.key === pointer.key && old.blob?.digest === pointer.blob?.digest)
         return undefined
@@ -109,22 +109,22 @@ export class Manifest {
   }
 }
 
-function encrypt(pointer: ResultPointer, key: Buffer, random: Random): string {
+export function encrypt(value: unknown, key: Buffer, random: Random): string {
   const nonce = random.bytes(NONCE_BYTES)
   const cipher = createCipheriv('aes-256-gcm', key, nonce)
-  const body = [cipher.update(JSON.stringify(pointer)), cipher.final()]
+  const body = [cipher.update(JSON.stringify(value)), cipher.final()]
   return Buffer.concat([nonce, ...body, cipher.getAuthTag()]).toString('base64')
 }
 
 /** Returns undefined if the entry has another key or is malformed. */
-function decrypt(sealed: string, key: Buffer): ResultPointer | undefined {
+export function decrypt<T>(schema: z.ZodType<T>, sealed: string, key: Buffer): T | undefined {
   const bytes = Buffer.from(sealed, 'base64')
   try {
     const nonce = bytes.subarray(0, NONCE_BYTES)
     const decipher = createDecipheriv('aes-256-gcm', key, nonce, { authTagLength: TAG_BYTES })
     decipher.setAuthTag(bytes.subarray(-TAG_BYTES))
     const body = [decipher.update(bytes.subarray(NONCE_BYTES, -TAG_BYTES)), decipher.final()]
-    return ResultPointer.parse(JSON.parse(Buffer.concat(body).toString()))
+    return schema.parse(JSON.parse(Buffer.concat(body).toString()))
   } catch {
     return undefined
   }

@@ -4,6 +4,7 @@ import { once } from 'node:events'
 import { collectBytes } from '../../io/async/collect-bytes.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { lowerPriority } from '../../proc/lower-priority.ts'
+import { cpuMsOfEndedChildren } from '../../proc/process-stat.ts'
 
 /** Maximum output per stream, sized for a preprocessed source. */
 const OUTPUT_BYTES_MAX = 256 * 1024 * 1024
@@ -17,6 +18,8 @@ export interface CompilerOutput {
   readonly code: number | null
   readonly stdout: Buffer
   readonly stderr: Buffer
+  /** The CPU time of the compiler. If several end at once, the first gets the time of all. */
+  readonly cpuMs?: number
 }
 
 export interface CompilerProcess extends Pick<Context, 'cwd' | 'env' | 'gone'> {
@@ -25,6 +28,8 @@ export interface CompilerProcess extends Pick<Context, 'cwd' | 'env' | 'gone'> {
   /** Gives the compiler a low priority. Needs `gone`. */
   readonly isBackground?: boolean
 }
+
+let countedCpuMs = 0
 
 /** Whether a compiler has failed for another reason than an error in its input, so that another run may succeed. */
 export function hasCrashed({ code, stderr }: CompilerOutput): boolean {
@@ -47,6 +52,11 @@ export async function runCompiler(
     detached: gone !== undefined,
   })
   if (isBackground && gone !== undefined && child.pid !== undefined) lowerPriority(child.pid)
+  let cpuMs = 0
+  child.once('exit', () => {
+    cpuMs = cpuMsOfEndedChildren() - countedCpuMs
+    countedCpuMs += cpuMs
+  })
   const stop = (): void => {
     if (child.pid === undefined) return
     try {
@@ -68,7 +78,7 @@ export async function runCompiler(
       collectBytes(child.stderr, OUTPUT_BYTES_MAX),
       once(child, 'close'),
     ])
-    return { code: child.exitCode, stdout: Buffer.from(stdout), stderr: Buffer.from(stderr) }
+    return { code: child.exitCode, stdout: Buffer.from(stdout), stderr: Buffer.from(stderr), cpuMs }
   } catch {
     stop()
     return undefined

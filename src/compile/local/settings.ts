@@ -58,7 +58,7 @@ export function settingsOf(env: Context['env']): CompileSettings {
   }
 }
 
-function parseSwitch(text: string): boolean | undefined {
+export function parseSwitch(text: string): boolean | undefined {
   if (/^(?:1|true|yes|on)$/i.test(text)) return true
   return /^(?:0|false|no|off)$/i.test(text) ? false : undefined
 }

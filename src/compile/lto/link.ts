@@ -3,6 +3,7 @@ import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { BuildLog } from '../build/build-log.ts'
 import { findEnclosingBuild } from '../build/identity.ts'
+import { settingsEnvOf } from '../build/wrapper.ts'
 import { isCompiler } from '../cc/command/compile-command.ts'
 import { expandResponseFiles } from '../cc/command/response-files.ts'
 import { MESH } from '../cc/launcher-files.ts'
@@ -38,7 +39,7 @@ export async function distributorOptionsFor(
     expanded.some((word) => NO_LINK.test(word) || word === '--')
   )
     return []
-  const { distributesThinLto, directory } = settingsOf(context.env)
+  const { distributesThinLto, directory } = settingsOf(settingsEnvOf(context))
   if (!distributesThinLto) return []
   const planned = await runCompiler(context, [...words, '-###'])
   const printed = planned?.code === 0 ? planned.stderr.toString() : ''

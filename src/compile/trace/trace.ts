@@ -97,7 +97,7 @@ const NOT_IN_KEY: ReadonlySet<string> = new Set([
   ...['SOURCE_DATE_EPOCH', 'TZ'],
   // Variables that only describe the terminal.
   ...['TERM', 'TERMINFO', 'TERMINFO_DIRS', 'COLORTERM', 'COLUMNS', 'LINES', 'NO_COLOR'],
-  ...['GCC_URLS', 'TERM_URLS'],
+  ...['GCC_COLORS', 'GCC_URLS', 'TERM_URLS'],
   // Variables for temporary files, linking and other languages. Files found through HOME are traced anyway.
   ...['TMPDIR', 'TMP', 'TEMP', 'TEMPDIR', 'HOME', 'XDG_CACHE_HOME', 'CLANG_CRASH_DIAGNOSTICS_DIR'],
   ...['MAKEFLAGS', 'LIBRARY_PATH', 'LPATH', 'ROCM_PATH', 'HIP_PATH'],

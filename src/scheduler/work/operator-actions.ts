@@ -136,7 +136,9 @@ export class OperatorActions {
       by,
       atWall: this.#context.eventTime.wallMs,
     })
-    this.#context.notice(request, `${derivation.name} was cancelled by ${by}`)
+    // A build's client cancels the jobs that it has finished in another way.
+    if (request.inParts === undefined || by !== request.wire.user)
+      this.#context.notice(request, `${derivation.name} was cancelled by ${by}`)
   }
 
   #retry(request: Request, derivation: string | undefined, rebind: boolean, by: string): void {

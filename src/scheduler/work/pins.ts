@@ -48,10 +48,11 @@ export class StepResultAssigner {
     bindUserland(this.#context, takers, system, result.userland)
     const storeName = this.#parts.stores.nameOf(peerId)
     const { wallMs } = this.#context.eventTime
+    const { usage } = result
     for (const step of takers) {
       if (!job.waiters.has(step)) continue
       const before = step.outputs
-      step.cachedMs = cached ? result.usage?.wallMs : undefined
+      step.cachedMs = cached && usage ? Math.min(usage.wallMs, usage.cpuMs || Infinity) : undefined
       this.#context.fact({
         type: 'pinned',
         request: step.request.wire.id,

@@ -7,6 +7,7 @@ import {
   percentOf,
   sumOutcomeCounts,
   jobNounOf,
+  shownCountsOf,
 } from '../../views/build.ts'
 import { assessBuild, limitBars, timeBars, type TimeBar } from '../../views/build-assessment.ts'
 import { shortName } from '../../views/short-name.ts'
@@ -25,9 +26,10 @@ interface BuildProps {
 
 /** Shows a build's counts. Finished work comes from the report, since the mesh does not see local hits and compiles. */
 export function BuildReportCounts({
-  request: { counts, isOpen },
+  request,
   report,
 }: BuildProps & { readonly report: BuildReport }) {
+  const counts = shownCountsOf(request)
   const parts = [
     ...reportedOutcomeCounts(report),
     ...(['cancelled', 'running', 'waiting'] as const)
@@ -47,7 +49,7 @@ export function BuildReportCounts({
       </span>
       <span>
         {plural(sumOutcomeCounts(parts), jobNounOf(report))}
-        {isOpen === true && ' so far'}: {listed.join(', ')}
+        {request.isOpen === true && ' so far'}: {listed.join(', ')}
       </span>
     </div>
   )
@@ -69,6 +71,7 @@ export function BuildCards({
         <div>
           <HitsAndMisses request={request} report={report} />
           <ReasonsCard title="Reasons for cache misses" reasons={report?.misses ?? []} />
+          <ReasonsCard title="Tied to the checkout's path by" reasons={report?.tied ?? []} />
         </div>
         {slowest.length + local.length > 0 && (
           <div>

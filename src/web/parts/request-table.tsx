@@ -1,6 +1,6 @@
 /** The table of requests and their outcomes. */
 import { formatDuration } from '../../base/units.ts'
-import { failureNote, titleOf } from '../../views/build.ts'
+import { failureNote, shownCountsOf, titleOf } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import {
   TimeAgo,
@@ -65,10 +65,10 @@ const COLUMNS: readonly Column<RequestView>[] = [
   { title: 'By', class: 'wide', cell: ({ user }) => user },
   {
     title: 'Jobs',
-    cell: ({ counts }) => (
+    cell: (request) => (
       <span class="jobs">
-        <Progress counts={counts} />
-        <small class="wide">{jobCountsText(counts)}</small>
+        <Progress counts={shownCountsOf(request)} />
+        <small class="wide">{jobCountsText(shownCountsOf(request))}</small>
       </span>
     ),
   },

@@ -276,7 +276,9 @@ export const JobResult = z.object({
   /** The node that built the job, and the build time; null and 0 for a cache hit. */
   node: z.string().nullable(),
   buildMs: count,
-  /** For a cache hit, the build time of the original run. Older roots omit it, and a restart of the root forgets it. */
+  /** The CPU time of the build. Older roots omit it. */
+  cpuMs: count.optional(),
+  /** For a cache hit, the build time of the original run, or its CPU time if that is less. Older roots omit it, and a restart of the root forgets it. */
   cachedMs: count.optional(),
   outputs: z.record(z.string(), EntryJson).optional(),
   failure: Failure.optional(),

@@ -40,7 +40,7 @@ const BuildTiming = z.object({
   compileMs: z.object({ remote: count, cached: count, local: count }),
   /** The number of compiles whose run time is unknown. The sums and `estimatedAloneMs` omit them. */
   untimed: count,
-  /** The elapsed time without mesh: with all local CPUs in use, and with the observed parallelism. */
+  /** The elapsed time without mesh, with a job for each local CPU. Only older clients give a range. */
   estimatedAloneMs: z.object({ min: count, max: count }),
   estimatedWaitMs: BuildWaits.optional(),
   localCpus: count,
@@ -64,6 +64,8 @@ export const BuildReport = z.object({
   misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */
   local: ReasonCounts,
+  /** What keeps checkouts at other paths from sharing results. Older clients omit it, and older roots drop it. */
+  tied: ReasonCounts.optional(),
   /** The slowest compiles; `node` is null for the client's machine. */
   slowest: z
     .array(z.object({ file: Text, ms: count, node: Text.nullable() }))

@@ -112,6 +112,12 @@ test('cc: a large build uploads its compiler soon, even if earlier compiles were
   assert.deepEqual(await after(150), [30, 1])
 })
 
+test('cc: a machine that is the only worker does not race itself', async () => {
+  const { place, after } = openBuild({ cpus: 2, isOnlyWorker: true })
+  place()
+  assert.deepEqual(await after(60_000), [0, 1])
+})
+
 test('cc: without local CPUs, every compile waits for the mesh', async () => {
   const { place, after } = openBuild({ idleCpusMax: 0, isStalled: true })
   place()

@@ -84,16 +84,19 @@ test('timeline: a cache hit counts only with a measured time', () => {
     'mesh cannot tell whether it helped: the time of 1 compile is unknown.',
   )
   assert.deepEqual(timeBars(unknown), [{ label: 'elapsed', ms: 2_000, text: '2s' }])
-  assert.equal(
-    assessBuild(timingOf([hit, { ...hit, compileMs: 9_000 }])).summary,
-    'mesh saved an estimated 7s or more: the time of 1 compile is unknown.',
-  )
+  assert.equal(assessBuild(timingOf([hit, { ...hit, compileMs: 9_000 }])).effect, 'unclear')
+})
+
+test("timeline: a worker's load is no saving, and the build's other commands count", () => {
+  const compiles = times(8, () => ({ ...remote(0, 4_000, { workerMs: 4_000 }), cpuMs: 1_000 }))
+  assert.deepEqual(timingOf(compiles).estimatedAloneMs, { min: 4_000, max: 4_000 })
+  assert.equal(timingOf(compiles, { commandCpuMs: 3_000 }).estimatedAloneMs.max, 5_500)
 })
 
 test('timeline: merging the intervals of a long build loses no time', () => {
   assert.partialDeepStrictEqual(timingOf(times(5_000, (at) => remote(1e12 + at * 1_500, 1_500))), {
     elapsedMs: 7_500_000,
-    estimatedAloneMs: { min: 2_500_000, max: 5_000_000 },
+    estimatedAloneMs: { min: 5_000_000, max: 5_000_000 },
     estimatedWaitMs: { order: 5_000_000, link: 2_500_000, steps: 0 },
   })
 })

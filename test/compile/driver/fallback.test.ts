@@ -101,7 +101,7 @@ test(
         .split('\n')
         .filter(
           (line) =>
-            !/^(?:MESH_(?:BUILD|WARM|PROGRAMS)|PATH|MAKEFLAGS|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
+            !/^(?:MESH_(?:BUILD|CMAKE_CACHE|JOBS|LAUNCHERS|WARM|PROGRAMS)|PATH|MAKEFLAGS|RUSTC_WRAPPER|(?:CMAKE|CARGO|CCACHE)_\w+)=/.test(
               line,
             ),
         )

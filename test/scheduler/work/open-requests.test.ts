@@ -8,6 +8,7 @@ import { checkNoRedefinitions } from '../../../src/scheduler/state/destination.t
 import { Estimates } from '../../../src/scheduler/state/estimates.ts'
 import type { Request } from '../../../src/scheduler/state/model.ts'
 import { FINISHED_OPEN_REQUESTS_MAX } from '../../../src/scheduler/work/requests.ts'
+import { shownCountsOf } from '../../../src/views/build.ts'
 import type { RequestView } from '../../../src/wire/api/api.ts'
 import {
   OPEN_REQUEST_IDLE_MS,
@@ -384,4 +385,18 @@ test('build: the report of a build that outlasted its request is kept', () => {
     world.scheduler.state.requests.get(requestId('build'))?.inParts?.report?.counts,
     counts,
   )
+})
+
+test('open request: a job that its own client cancels is no warning, and is not counted', () => {
+  const world = new World()
+  const { wire } = part(world, 'a')
+  part(world, 'b')
+  const cancel = (name: string, by: string) => {
+    const target = { request: wire.id, derivation: name }
+    world.apply({ type: 'lever', lever: { kind: 'cancel', target }, by })
+    return viewOf(world).notices
+  }
+  assert.deepEqual(cancel('a', wire.user), [])
+  assert.partialDeepStrictEqual(shownCountsOf(viewOf(world)), { total: 1, cancelled: 0 })
+  assert.deepEqual(cancel('b', 'operator'), ['b was cancelled by operator'])
 })

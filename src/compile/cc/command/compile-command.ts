@@ -9,6 +9,7 @@ import {
   COLOUR_INCOMPATIBLE_OPTION,
   JOINED_OPTION,
   LOCAL_ONLY_OPTION,
+  RECORDING_OPTION,
   TOOLCHAIN_OPTION,
   SELF_CONTAINED_OPTION,
   REMOTABLE_OPTION,
@@ -54,6 +55,8 @@ export interface CompileCommand extends HeaderOptions, SourceType {
   readonly preprocessWords: readonly string[]
   /** Whether all options are known to read and write no extra files (`SELF_CONTAINED_OPTION`). */
   readonly isPlain: boolean
+  /** The first option that is not known to be so. */
+  readonly special: string | undefined
   readonly hasDebugInfo: boolean
   /** `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the output. */
   readonly colour: 'fixed' | 'addable' | 'recorded'
@@ -61,18 +64,21 @@ export interface CompileCommand extends HeaderOptions, SourceType {
   readonly localReason: string | undefined
 }
 
-const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
+export const COMPILER = /^(?:.+-)?(?:cc|gcc|clang|[cg]\+\+|clang\+\+)(?:-\d+(?:\.\d+)*)?$/
 /** Options whose paths are only recorded, never opened. */
 const RENAMES = /^-f\w+-(?:prefix-map|compilation-dir)\b/
 /** Options whose values are keywords or labels. A file that happens to have such a name must not be uploaded. */
 const NAMES_NO_INPUT =
   /^-(?:dump(?:base|base-ext)|main-file-name|object-file-name=.*|(?![^=]*(?:list|file|plugin|map|path|embed|instrument))[fgOR][^=]*=[^./]*)$/
 const IN_SYSROOT = /^(?:=|\$SYSROOT)/
-/** Matches the feature probes of configure, CMake and Meson, which are small and may be expected to fail. */
+/** Matches the feature probes of configure, CMake, Meson, scons, waf and cgo, which are small and may be expected to fail. */
 const TRIAL =
-  /(?:^|\/)(?:conftest\.|CMakeFiles\/(?:CMakeTmp|CMakeScratch|_CMakeLTOTest-\w+)\/|meson-private\/)/
+  /(?:^|\/)(?:conftest\.|\.sconf_temp\/|\.?conf_check_[\da-f]+\/|cgo-gcc-input-\d+|CMakeFiles\/(?:CMakeTmp|CMakeScratch|_CMakeLTOTest-\w+)\/|meson-private\/)/
 
 export const isCompiler = (program: string): boolean => COMPILER.test(basename(program))
+
+export const recordingOptionOf = ({ options }: CompileCommand): string | undefined =>
+  options.find((option) => RECORDING_OPTION.test(option))
 
 interface Option {
   /** The option name; empty for a source file. */
@@ -173,6 +179,7 @@ export function parseCompileCommand(
         : one.words,
     ),
     isPlain: special.length === 0 && output === 'object' && type.form === 'source',
+    special: special[0]?.name,
     hasDebugInfo: has(/^-g(?!0$)|^-Wa,.*-g/),
     colour: has(EXPLICIT_COLOUR_OPTION)
       ? 'fixed'

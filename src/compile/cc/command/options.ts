@@ -46,6 +46,10 @@ const PLAIN_FEATURES = String.raw`
   (?:tree|ipa)-[a-z-]+ (?:slp-)?vectorize align-(?:functions|jumps|labels|loops)(?:=\d+)? optimize-sibling-calls
   reorder-(?:blocks|functions) use-ld= (?:max-errors|error-limit)= message-length=
   diagnostics-(?:color(?:=\w+)?|show-(?:option|caret)) color-diagnostics crash-diagnostics(?:-dir)?=
+  openmp(?:-simd)? (?:input|exec)-charset=(?:UTF|utf)-8 gcse(?:-[a-z-]+)? expensive-optimizations strength-reduce
+  schedule-insns2? rename-registers web prefetch-loop-arrays move-loop-invariants split-(?:loops|paths|wide-types)
+  devirtualize(?:-speculatively)? keep-(?:inline-functions|static-consts) toplevel-reorder defer-pop float-store
+  cx-limited-range single-precision-constant blocks declspec pack-struct(?:=\d+)? check-new dollars-in-identifiers
   gnu-unique unique-section-names complete-member-pointers canonical-system-headers pch-instantiate-templates
 `.replaceAll(/=(?=\s)/g, '=.*')
 
@@ -54,13 +58,13 @@ const PLAIN_FEATURES = String.raw`
  * debug information.
  */
 export const SELF_CONTAINED_OPTION = anyOf(String.raw`
-  -O(?:[0-9gsz]|fast)? -g(?:[0-3]|gdb[0-3]?|dwarf(?:-[2-5])?|line-tables-only|(?:no-)?(?:column-info|strict-dwarf))?
+  -O(?:[0-9gsz]|fast)? -g(?:[0-3]|gdb[0-3]?|dwarf(?:-[2-5])?|line-tables-only|(?:no-)?(?:column-info|strict-dwarf|record-gcc-switches))?
   -W(?![ap],).* -w --?pedantic(?:-errors)? -Qunused-arguments --?std=.+ -ansi -pthread -pipe -undef -MM?D -MP -A --param
   -m(?!llvm)[\w+.,=-]+ -Wa(?:,--noexecstack|,--gdwarf-?\d|,--defsym[,=]\w+=\w+|,-m[\w+.=-]+)+
   -Wa,--(?:fatal-warnings|no-warn) -[lL](?!oad$).* -(?:shared|static|rdynamic|pie|no-pie|static-pie|(?:static|shared)-lib\S+|s)
   -no(?:stdlib(?:\+\+)?|startfiles|defaultlibs|libc) --?(?:rtlib|unwindlib|ld-path)=.* -Xlinker -rpath -[uze] -T.* -G\d*
   --(?:start|end)-no-unused-arguments -Q[ny]
-  -f(?:no-)?(?:${PLAIN_FEATURES.trim().split(/\s+/).join('|')})
+  -fno-[a-z\d-]+ -f(?:no-)?(?:${PLAIN_FEATURES.trim().split(/\s+/).join('|')})
 `)
 
 /**

@@ -43,6 +43,17 @@ const CLOCK_MACRO = /\b__(?:DATE|TIME|TIMESTAMP)__\b/
 /** Trigraphs for `#` and `\`, which only some language standards have. */
 const TRIGRAPH = /^[ \t]*\?\?=|\?\?\/[ \t]*$/m
 
+const HEADER_IN_MACRO =
+  /<[\w./+-]+\.(?:h|hh|[hi]pp|hxx|in[cl])>|"[\w./+-]+\.(?:h|hh|[hi]pp|hxx|in[cl])"/g
+/** Matches two or more directories before a macro in capitals, as in `boost/mpl/vector/AUX778076_VECTOR_HEADER`. */
+const DIRECTORY_BEFORE_MACRO = /(?<![\w./])(?:[a-z]\w*\/){2,}(?=[A-Z][A-Z\d_]+\b(?![./]))/g
+
+/** What a computed include may lead to, judged by the text of a file's macros alone. */
+interface Mentions {
+  readonly headers: readonly HeaderName[]
+  readonly directories: readonly string[]
+}
+
 /** The memory for the lists and maps of a typical header. */
 const FIXED_BYTES = 2_000
 
@@ -62,6 +73,8 @@ export class Directives {
   /** Only the preprocessor can tell what the file reads, or whether it uses the date. */
   readonly needsPreprocessor: boolean
   readonly mentionsClock: boolean
+  /** Whether the text has the quotation marks that gcc prints in a UTF-8 locale. */
+  readonly hasCurlyQuotes: boolean
   /** Whether the file uses `#pragma GCC dependency`, which makes the compiler compare modification times. */
   readonly dependsOnTimes: boolean
   /** The file may have `#pragma once` in some spelling. */
@@ -72,6 +85,7 @@ export class Directives {
   readonly testsFiles: boolean
   /** One line per `#define` and per condition. Conditions are prefixed with `?`. */
   readonly #lines: string
+  #mentions: Mentions | undefined
   readonly #macros = new Map<string, readonly Macro[]>()
   readonly #tests = new Map<string, readonly HasIncludeTest[]>()
 
@@ -95,6 +109,7 @@ export class Directives {
     const inputs = assemblerInputsIn(text)
     for (const name of inputs) if (name !== undefined) this.assemblerInputs.push(copyOf(name))
     this.mentionsClock = CLOCK_MACRO.test(text)
+    this.hasCurlyQuotes = text.includes('\u00E2\u0080') && /\u00E2\u0080[\u0098\u0099]/.test(text)
     this.needsPreprocessor =
       inputs.includes(undefined) || (text.includes('??') && TRIGRAPH.test(text))
     this.dependsOnTimes = /\bGCC\s+dependency\s+\\?["<]/.test(text)
@@ -104,6 +119,17 @@ export class Directives {
 
   get memoryBytes(): number {
     return FIXED_BYTES + this.#lines.length
+  }
+
+  get mentions(): Mentions {
+    const find = (pattern: RegExp): string[] => {
+      const text = [this.#lines, ...this.computed].join('\n')
+      return [...new Set(text.match(pattern))].map(copyOf)
+    }
+    return (this.#mentions ??= {
+      headers: find(HEADER_IN_MACRO),
+      directories: find(DIRECTORY_BEFORE_MACRO),
+    })
   }
 
   macroNames(): Set<string> {

@@ -5,6 +5,7 @@
  * directories, `#include_next` and the compiler's rules for duplicates need no model here: the other machine gets all
  * candidates, and its compiler chooses among them as the local one would.
  */
+import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { HeaderOptions } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { Directives, type HeaderName } from './directives.ts'
@@ -16,6 +17,9 @@ import { directivesOf, macroIndexOf, pathOfHeader } from './parsed-sources.ts'
 
 /** Maximum number of included files. A compile with more runs locally. */
 const FILES_MAX = 20_000
+/** Maximum number of entries below a directory whose headers are all taken. */
+const LISTED_MAX = 1_000
+const HEADER = /^[\w./+-]+\.(?:h|hh|[hi]pp|hxx)$/
 
 /** The compiler's implicit search directories, includes and macros. */
 export interface CompilerDefaults {
@@ -55,6 +59,7 @@ export interface Inputs {
   /** The argument of a `__has_include` could not be worked out. */
   readonly hasComputedTest: boolean
   readonly mentionsClock: boolean
+  readonly hasCurlyQuotes: boolean
   readonly dependsOnTimes: boolean
   /** Whether any header may be include-once, because of `#import` or a macro that expands to `#pragma once`. */
   readonly marksOthersOnce: boolean
@@ -91,6 +96,9 @@ class Finder {
   /** Included files in the order of their discovery. A file that is reached through links may be here once for each directory. */
   readonly #sources: { readonly directory: FileNode; readonly directives: Directives }[] = []
   readonly #seen = new Map<FileNode, FileNode[]>()
+  readonly #listed = new Set<string>()
+  /** The number of sources whose mentions have been followed. */
+  #mentionedCount = 0
   #searchPath: SearchPath | undefined
   #includers: FileNode[] = []
   #hasComputedTest = false
@@ -153,6 +161,7 @@ class Finder {
       dependsOnTimes: all.some(({ dependsOnTimes }) => dependsOnTimes),
       marksOthersOnce: all.some(({ marksOthersOnce }) => marksOthersOnce),
       mentionsClock: all.some(({ mentionsClock }) => mentionsClock),
+      hasCurlyQuotes: all.some(({ hasCurlyQuotes }) => hasCurlyQuotes),
     }
   }
 
@@ -200,10 +209,49 @@ class Finder {
       this.#follow(name, directory === undefined ? everywhere() : [directory])
     }
     this.#includers = [...new Set(computing.map(({ directory }) => directory))]
+    if (this.#unexpanded.size > 0) this.#followMentions()
     const { reported } = this.#search
     if (reported === undefined) return
     for (const name of reported.headers) this.#follow(name, this.#includers)
     for (const name of reported.assemblerInputs) this.#followForAssembler(name)
+  }
+
+  /**
+   * Guesses where the includes that could not be expanded lead: to the headers that macros name, as Boost.Preprocessor's
+   * iterations do, or into a directory whose name precedes a macro. Every machine makes the same guess.
+   */
+  #followMentions(): void {
+    for (const { directory, directives } of this.#sources.slice(this.#mentionedCount)) {
+      this.#mentionedCount += 1
+      const { headers, directories } = directives.mentions
+      for (const name of headers) this.#follow(name, [directory])
+      for (const name of directories.flatMap((one) => this.#headersBelow(one)))
+        this.#follow(`<${name}>`, [])
+    }
+  }
+
+  /** Returns the headers below a directory of the search path, at its first use. A huge one gives none. */
+  #headersBelow(name: string): string[] {
+    if (this.#listed.has(name)) return []
+    this.#listed.add(name)
+    return [...this.#directories].flatMap((from) => {
+      const top = this.#index.walk(from, name)?.node
+      if (top?.kind !== 'dir') return []
+      const found: string[] = []
+      // The list grows in the loop.
+      const paths = ['']
+      for (const path of paths) {
+        if (paths.length > LISTED_MAX) return []
+        if (HEADER.test(path)) found.push(name + path.slice(1))
+        else if (this.#index.walk(top, `.${path}`)?.node.kind === 'dir')
+          paths.push(
+            ...readdirOrEmptySync(top.path + path)
+              .toSorted()
+              .map((one) => `${path}/${one}`),
+          )
+      }
+      return found
+    })
   }
 
   /** Includes all candidates for a header. `beside` lists the directories of the files that may include it. */

@@ -28,7 +28,14 @@ const UTF8_LOCALE = '/usr/lib/locale/C.utf8'
 /** An invalid source whose error message reveals the language and quotation marks of diagnostics. */
 const FAULTY_SOURCE = 'int a = b;\n'
 
+type Locale = Readonly<Record<string, string>>
+
 export interface Toolchain extends CompilerDefaults {
+  /** The command's program, as a job names it. */
+  readonly program: string
+  readonly major: number
+  /** The variables that give a job the messages of this machine, and those that most jobs have. */
+  readonly locales: { readonly own: Locale; readonly usual: Locale }
   /** Files and directories to send, as the programs name them. */
   readonly paths: readonly string[]
   /** Paths that options name. They are sent too, but a directory among them may change freely. */
@@ -43,7 +50,7 @@ export interface Toolchain extends CompilerDefaults {
   readonly isConfiguredNative: boolean
   readonly tracer: string
   readonly variables: readonly string[]
-  /** Environment variables for a remote job. */
+  /** Environment variables for a remote job, except for its locale. */
   readonly env: Readonly<Record<string, string>>
   /** Whether the program or one of its passes is a wrapper, which may read unknown files or variables. */
   readonly isWrapper: boolean
@@ -107,7 +114,10 @@ export async function probeToolchain(
   if (!isClang && splitsDwarf(command))
     passes.push((await ask([...driver, '-print-prog-name=objcopy'])).trim())
   const [realDriver = program] = isClang ? passes : matches(/^COLLECT_GCC=(.*)$/gm)
-  const compilers = [found, ...[realDriver, ...passes].map(locate)]
+  // With /bin before /usr/bin in PATH, gcc is the same program and names the same headers. clang does not.
+  const isAlias = !isClang && !verbose.includes('/bin/../') && realpathSync('/bin') === '/usr/bin'
+  const usual = (one: string): string => (isAlias ? one.replace(/^\/bin(?=\/|$)/, '/usr/bin') : one)
+  const compilers = [found, ...[realDriver, ...passes].map(locate)].map(usual)
   const untraceable = trace.read.includes('/dev/null')
     ? compilers.find((one) => !loads(one, tracer))
     : program
@@ -154,10 +164,20 @@ export async function probeToolchain(
     faulty?.stderr.toString() ?? '',
   )?.[1]
   const isUtf8 = quotation === '‘'
-  const hasLocale = isUtf8 && readdirOrEmptySync(UTF8_LOCALE).length > 0
+  const hasLocale = !isClang && readdirOrEmptySync(UTF8_LOCALE).length > 0
   const directories = new Set(compilers.map((one) => dirname(one)))
   const expected = nativeCpu?.planned ?? asGiven
   return {
+    program: usual(program),
+    major,
+    locales: {
+      own: {
+        LC_ALL: isUtf8 && hasLocale ? 'C.UTF-8' : 'C',
+        // LANG=C makes gcc 14 and newer draw the diagrams in their diagnostics in ASCII.
+        ...(env['LANG'] === 'C' && trace.variables.includes('LANG') && !isClang && { LANG: 'C' }),
+      },
+      usual: { LC_ALL: hasLocale ? 'C.UTF-8' : 'C' },
+    },
     isClang,
     plugins,
     mayLoadPlugins: loadable.length > 0,
@@ -197,13 +217,13 @@ export async function probeToolchain(
     env: {
       PATH: [
         ...new Set([
-          ...path.split(':').filter((one) => directories.has(resolve(cwd, one))),
+          ...path
+            .split(':')
+            .map(usual)
+            .filter((one) => directories.has(resolve(cwd, one))),
           ...SCRIPT_PATH.split(':'),
         ]),
       ].join(':'),
-      LC_ALL: hasLocale ? 'C.UTF-8' : 'C',
-      // Pass on LANG=C, which makes gcc 14 and newer draw the diagrams in their diagnostics in ASCII.
-      ...(env['LANG'] === 'C' && trace.variables.includes('LANG') ? { LANG: 'C' } : {}),
       ...programs.env,
       ...Object.fromEntries(
         variables.flatMap((name) => (env[name] === undefined ? [] : [[name, env[name]]])),
@@ -212,10 +232,10 @@ export async function probeToolchain(
     isWrapper:
       compilers.some((one) => readElf(one) === undefined) ||
       realpathSync(found) !== realpathSync(locate(realDriver)),
-    hasSameMessages: quotation !== undefined && isUtf8 === hasLocale,
+    hasSameMessages: quotation !== undefined && (hasLocale || !isUtf8),
     knowsSourceDateEpoch: major >= (isClang ? 16 : 7),
     check: {
-      words: [...checkWords, ...(nativeCpu?.words ?? [])],
+      words: [usual(program), ...checkWords.slice(1), ...(nativeCpu?.words ?? [])],
       expected,
       accepts: (stderr) => commandLinesOf(stderr) === expected,
     },

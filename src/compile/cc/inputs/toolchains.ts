@@ -65,7 +65,7 @@ export class ToolchainCache {
       const hasSameVariables = toolchain.variables.every(
         (name) => env[name] === toolchain.env[name],
       )
-      if (hasSameVariables && this.#index.stampOf(watched) === stamp)
+      if (hasSameVariables && this.#stampOf(toolchain, watched, cwd) === stamp)
         return isExpired ? { ...toolchain, isExpired } : toolchain
     }
     const found = locate(program, { path, cwd })
@@ -77,13 +77,20 @@ export class ToolchainCache {
         ? { ...probed, tracer: await findTracer(cacheDirectory, PLUGIN_TRACER) }
         : probed
       const watched = watchedPathsOf(toolchain, { cwd, path })
-      return { toolchain, watched, stamp: this.#index.stampOf(watched) }
+      return { toolchain, watched, stamp: this.#stampOf(toolchain, watched, cwd) }
     })
     known = { asked, atMs: this.#clock.nowMs(), isUsable: false }
     this.#known.setNewest(key, known)
     const { toolchain } = await asked
     known.isUsable = !toolchain.isWrapper
     return toolchain
+  }
+
+  /** A directory that an option names may change, but a link on its path must lead to the same place. */
+  #stampOf({ named }: Toolchain, watched: readonly string[], cwd: string): string {
+    const index = this.#index
+    const places = named.map((path) => index.walk(index.root, absolute(path, cwd))?.node.path)
+    return `${index.stampOf(watched)} ${places.join()}`
   }
 
   /** The files of a toolchain, with the links and directories on the way to them. */

@@ -7,6 +7,7 @@ import { replaceFile } from '../../local/replace-file.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
 import { rewriteDepfilePaths } from './dependency-file.ts'
+import { differInColours, fitsOwnLocale, withOwnQuotes } from './message-style.ts'
 import type { Plan } from './plan.ts'
 import {
   isInside,
@@ -23,7 +24,10 @@ const COLOURS = /\u001B\[[\d;]*m(?:\u001B\[K)?/g
 /** Thrown when a job that ran under a checkout-independent path gave a result that depends on that path. */
 export class PathDependentResultError extends Error {}
 
-/** Writes a result's files and prints its output. Throws LocalOnly before printing, or PathDependentResultError before writing. */
+/** Thrown when a job's messages cannot be converted to the user's locale or colours. */
+export class StyleDependentResultError extends Error {}
+
+/** Writes a result's files and prints its output. Throws LocalOnly before printing, or one of the errors above before writing. */
 export async function writeCompileOutputs(
   context: Context,
   plan: Plan,
@@ -37,6 +41,7 @@ export async function writeCompileOutputs(
     throw new LocalOnly('its messages are translated')
   if (stderr.byteLength > 0 && plan.command.colour === 'recorded' && showsColour(context))
     throw new LocalOnly('its messages need colours, which cannot be added to this command')
+  if (!suitsStyle(context, plan, shared)) throw new StyleDependentResultError()
   const object = files.get(plan.object)
   if (object === undefined && plan.command.output !== 'none')
     throw new LocalOnly('the mesh returned no object')
@@ -54,8 +59,19 @@ export async function writeCompileOutputs(
   for (const [path, bytes] of others) replaceFile(context, path, bytes)
   // Write the object last, because make treats the compile as complete once the object exists.
   if (object !== undefined) replaceFile(context, plan.object, object)
-  await printCompilerOutput(context, plan, { stdout, stderr })
+  await printCompilerOutput(context, plan, { stdout, stderr: withOwnQuotes(plan.styles, stderr) })
 }
+
+function suitsStyle(context: Context, plan: Plan, { stderr }: Pick<Result, 'stderr'>): boolean {
+  const { styles, addsColour, inputs, toolchain } = plan
+  const hasColours = stderr.includes('\u001B') && (!addsColour || showsColour(context))
+  // Before version 10, gcc aligns labels by their bytes.
+  const mayReplaceQuotes = !inputs.hasCurlyQuotes && toolchain.major >= 10 && !wrapsMessages(plan)
+  return !(hasColours && differInColours(styles)) && fitsOwnLocale(styles, stderr, mayReplaceQuotes)
+}
+
+const wrapsMessages = ({ command }: Plan): boolean =>
+  command.options.some((one) => /^-fmessage-length=0*[1-9]/.test(one))
 
 export async function printCompilerOutput(
   context: Context,
@@ -74,6 +90,8 @@ export function packLocalCompileResult(
   { stdout, stderr, trace }: TracedCompilerOutput,
 ): Result | undefined {
   if (!plan.toolchain.hasSameMessages) return undefined
+  // A hit could not tell the user's colours from those of a job.
+  if (stderr.byteLength > 0 && differInColours(plan.styles)) return undefined
   const paths = plan.command.isPlain
     ? [plan.object, ...(plan.dependencyFile === undefined ? [] : [plan.dependencyFile])]
     : writtenFilesOf(plan, trace)
@@ -105,8 +123,12 @@ function writtenFilesOf({ cwd }: Plan, trace: Buffer): string[] {
 const showsColour = ({ stderr, env }: Context): boolean =>
   stderr.isTty && (env['TERM'] ?? 'dumb') !== 'dumb'
 
-const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer =>
-  Buffer.from(bytes.toString('latin1').replaceAll(from, to), 'latin1')
+const latin1 = (text: string): string => Buffer.from(text).toString('latin1')
+
+const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer => {
+  const pattern = typeof from === 'string' ? latin1(from) : from
+  return Buffer.from(bytes.toString('latin1').replaceAll(pattern, latin1(to)), 'latin1')
+}
 
 /**
  * Rewrites a result's paths between this checkout and the fixed project directory that all checkouts share. Returns
@@ -120,21 +142,28 @@ function moved(plan: Plan, result: Result, place: 'here' | 'shared'): Result | u
   for (const [path, bytes] of result.files) {
     const target = isInside(path, from) ? to + path.slice(from.length) : path
     const isList = [path, target].includes(plan.dependencyFile ?? '')
-    if (!bytes.includes(from)) files.set(target, bytes)
+    // gcc compresses the code for an accelerator, with its paths.
+    if (plan.command.options.includes('-fopenmp') && bytes.includes('.gnu.offload_lto'))
+      return undefined
+    if (!bytes.includes(isList ? from.replaceAll(' ', '\\ ') : from)) files.set(target, bytes)
     else if (isList && isAbsolute) {
       const { isClang } = plan.toolchain
-      const text = rewriteDepfilePaths(bytes.toString('latin1'), { from, to, isClang })
+      const text = rewriteDepfilePaths(bytes.toString('latin1'), {
+        from: latin1(from),
+        to: latin1(to),
+        isClang,
+      })
       if (text === undefined) return undefined
       files.set(target, Buffer.from(text, 'latin1'))
     } else return undefined
   }
   // With -fmessage-length, paths in diagnostics cannot be rewritten, since their length affects line wrapping.
-  const isWrapped = plan.command.options.some((one) => /^-fmessage-length=0*[1-9]/.test(one))
+  const isWrapped = wrapsMessages(plan)
   if (result.stdout.includes(from) || ((isWrapped || !isAbsolute) && result.stderr.includes(from)))
     return undefined
   // Rewrite project paths in the file access trace, except reads whose absolute path must come from a source file.
   const movable = new RegExp(
-    `(?<=^${isAbsolute ? '.' : '[^r]'})${from.replaceAll(/[.+]/g, '[$&]')}(?=/|$)`,
+    `(?<=^${isAbsolute ? '.' : '[^r]'})${latin1(from).replaceAll(/[$()*+.?[\\\]^{|}]/g, '\\$&')}(?=/|$)`,
     'gm',
   )
   const trace = place === 'shared' ? replaced(result.trace, movable, to) : result.trace

@@ -36,12 +36,14 @@ const likeClang: Wrap = (targets, files) => {
   text += ':'
   column += 1
   for (const name of files) {
-    if (column + name.length + 3 > CLANG_COLUMNS) {
+    // clang counts a file's name before it escapes it.
+    const { length } = name.replaceAll('\\ ', ' ')
+    if (column + length + 3 > CLANG_COLUMNS) {
       text += ' \\\n '
       column = 2
     }
     text += ` ${name}`
-    column += name.length + 1
+    column += length + 1
   }
   return text
 }
@@ -56,8 +58,9 @@ export function rewriteDepfilePaths(
   const [targets = [], files = []] = rule
     .replaceAll('\\\n', ' ')
     .split(': ')
-    .map((part) => part.trim().split(/ +/))
-  if (/\\[^\n]/.test(rule) || wrap(targets, files) !== rule) return undefined
-  const move = (name: string): string => name.replaceAll(from, to)
+    .map((part) => part.trim().split(/(?<!\\) +/))
+  if (/\\[^\n ]/.test(rule) || wrap(targets, files) !== rule) return undefined
+  const escaped = (path: string): string => path.replaceAll(' ', '\\ ')
+  const move = (name: string): string => name.replaceAll(escaped(from), escaped(to))
   return wrap(targets.map(move), files.map(move)) + move(text.slice(rule.length))
 }

@@ -2,10 +2,10 @@
 import { lstatSync } from 'node:fs'
 import { dirname, resolve } from 'node:path'
 import type { Clock } from '../../../base/clock.ts'
-import { sha256 } from '../../../wire/core/digest.ts'
+import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import type { Context } from '../../../client/invocation/context.ts'
-import type { CompileCommand } from '../command/compile-command.ts'
+import { recordingOptionOf, type CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
 import { readSmallTextFile } from '../command/response-files.ts'
 import type { CompileSettings } from '../../local/settings.ts'
@@ -18,7 +18,6 @@ import { findSecretOutput } from '../../job/secret-outputs.ts'
 import type { Toolchain } from '../inputs/toolchain.ts'
 import { ToolchainCache, toolchainDependsOnCwd } from '../inputs/toolchains.ts'
 import { tracerEnvironment } from '../../trace/trace.ts'
-import { RECORDING_OPTION } from '../command/options.ts'
 import { findPrecompiledHeaders, timedFilesOf } from '../inputs/clang-precompiled.ts'
 import { NATIVE_SPECS_IN_IMAGE, nativeOptionsOf } from '../inputs/native-cpu.ts'
 import { profilesOf } from '../inputs/profiles.ts'
@@ -37,14 +36,16 @@ import type { LocalCache } from '../../job/local-cache.ts'
 import {
   isInside,
   toRelocatedPath,
-  relocationOf,
+  placementOf,
   CANONICAL_PROJECT_DIRECTORY,
   type Relocation,
 } from './relocation.ts'
 import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 import type { KeyedCompile } from '../../driver/language.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { HeaderHistory } from './header-history.ts'
+import type { SharedHeaders } from '../../build/shared-manifests.ts'
+import { HeaderHistory, withinSearchPath } from './header-history.ts'
+import { mayRecordStyle, messageStylesOf, type MessageStyles } from './message-style.ts'
 import { PlanningTurns } from './planning-turns.ts'
 
 /** Variables by which gcc and clang run other programs, take further options or write further files. */
@@ -72,6 +73,20 @@ export interface PlanRequest {
   readonly images: readonly Entry[]
   readonly cache: LocalCache
   readonly settings: CompileSettings
+  /** Whether the checkout's setting has added a prefix map to the command. */
+  readonly isMapped?: boolean
+  readonly sharedHeaders?: SharedHeaders
+}
+
+interface PlanOptions {
+  readonly mayRelocate?: boolean
+  /** Whether the job may have another locale and other colours than the user. */
+  readonly mayShareStyle?: boolean
+  readonly mayGuess?: boolean
+  readonly presumedSinceMs?: number
+  readonly history?: HeaderHistory
+  /** Waits for a local CPU on which the preprocessor may run. */
+  readonly acquireCpu?: () => Promise<Disposable | undefined>
 }
 
 export interface Plan extends KeyedCompile {
@@ -92,6 +107,7 @@ export interface Plan extends KeyedCompile {
   readonly localWords: readonly string[]
   /** Whether mesh added an option for coloured diagnostics that the user's command did not have. */
   readonly addsColour: boolean
+  readonly styles: MessageStyles
   readonly relocation: Relocation | undefined
   /** The working directory, as a real absolute path like `dependencyFile`. */
   readonly cwd: string
@@ -136,10 +152,12 @@ export class Planner {
     asked: PlanRequest,
     {
       mayRelocate = true,
+      mayShareStyle = true,
       mayGuess = true,
+      acquireCpu,
       presumedSinceMs = Infinity,
       history = new HeaderHistory(asked.cache, asked.context.cwd, asked.command),
-    } = {},
+    }: PlanOptions = {},
   ): Promise<Plan> {
     const { context, command, cache } = asked
     checkCommand(asked)
@@ -163,7 +181,7 @@ export class Planner {
       ?.node.size
     await this.#turns.take(sourceBytes ?? 0)
     const planWith = (answer?: PreprocessorFindings): Plan => ({
-      ...this.#planWith(asked, { toolchain, answer, mayRelocate }),
+      ...this.#planWith(asked, { toolchain, answer, mayRelocate, mayShareStyle }),
       sourceBytes,
     })
     // Only the contents of presumed files are confirmed later, so times that are part of the key must be current.
@@ -176,10 +194,15 @@ export class Planner {
     const { isUnsure, mentionsClock, hasComputedTest, doubtful } = plan.inputs
     const mayPreprocess = isUnsure || mentionsClock || doubtful.length > 0
     if (!mayPreprocess && !hasComputedTest) return plan
+    // An image could supply a header that a guess lacks, in another version than this machine's.
+    const isGuessing = mayGuess && asked.images.length === 0
+    const scanKey = (): Digest => cacheKeyOf(plan.job, plan.conditions)
+    if (isGuessing && isUnsure && history.get() === undefined)
+      history.add(withinSearchPath((await asked.sharedHeaders?.find(scanKey())) ?? []))
     const last = history.get()
     const isHard =
       last?.usesClock ?? plan.inputs.unexpanded.some((text) => this.#deepIncludes.has(text))
-    if (!mayPreprocess || (mayGuess && !isHard)) {
+    if ((!mayPreprocess && asked.images.length === 0) || (isGuessing && !isHard)) {
       const guess = last?.headers.length
         ? guessWith({ headers: last.headers, files: [], assemblerInputs: [], clockMacros: [] })
         : plan
@@ -199,19 +222,29 @@ export class Planner {
       remember(earlier)
       return again
     }
+    const cpu = await acquireCpu?.()
     const askedAtMs = this.#clock.wallMs()
-    const answer = await runPreprocessor(context, command, toolchain.tracer)
+    const answer = await runPreprocessor(context, command, toolchain.tracer).finally(() =>
+      cpu?.[Symbol.dispose](),
+    )
     remember(answer)
     await this.#index.refresh()
     const sure = planWith(answer)
     if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
     cache.set('answer', answerKey, Buffer.from(`${sure.key}\n${JSON.stringify(answer)}`))
+    if (isUnsure && sure.localReason === undefined)
+      asked.sharedHeaders?.add(scanKey(), answer.headers)
     return sure
   }
 
   #planWith(
     asked: PlanRequest,
-    how: { toolchain: Toolchain; answer: PreprocessorFindings | undefined; mayRelocate: boolean },
+    how: {
+      toolchain: Toolchain
+      answer: PreprocessorFindings | undefined
+      mayRelocate: boolean
+      mayShareStyle: boolean
+    },
   ): Plan {
     const { context, words, responseFiles, images, cache } = asked
     const { toolchain, answer } = how
@@ -277,10 +310,13 @@ export class Planner {
 
     const isTied = toolchainDependsOnCwd(command, toolchain.env)
     const toolchainNodes = this.#toolchains.nodesOf(toolchain, context.cwd, isTied)
-    const relocation =
-      how.mayRelocate && !isTied && responseFiles.length === 0
-        ? relocationOf({ command, words, inputs, toolchainNodes, isClang: toolchain.isClang })
-        : undefined
+    const obstacle =
+      (!how.mayRelocate && 'a path in the output') ||
+      (isTied && 'a relative path in PATH or to the compiler') ||
+      (responseFiles.length > 0 && 'a response file')
+    const { relocation, tie } = obstacle
+      ? { relocation: undefined, tie: obstacle }
+      : placementOf({ command, words, inputs, toolchainNodes, toolchain }, asked.isMapped === true)
     const placed = new Map<FileNode, LayerEntry>()
     const place = (node: FileNode): LayerEntry => {
       const one = this.#place(node, { relocation, cache })
@@ -299,13 +335,15 @@ export class Planner {
     const addsColour = command.colour === 'addable'
     const localWords = addsColour ? [...words, '-fdiagnostics-color=always'] : words
     const clock = clockOf(context, toolchain, answer, this.#clock)
-    const colours = context.env['GCC_COLORS']
+    const isStyleShared = how.mayShareStyle && !mayRecordStyle(command)
+    const styles = messageStylesOf(context.env, toolchain, isStyleShared)
     const inJob = (word: string): string =>
       relocation === undefined ? word : word.replace(relocation.base, CANONICAL_PROJECT_DIRECTORY)
     const job = tracedBy(place(tracer), {
       ...(inputs.isUnsure && { script: TENTATIVE_SCRIPT }),
       words: [
-        ...localWords.map(inJob),
+        toolchain.program,
+        ...localWords.slice(1).map(inJob),
         ...(nativeCpu?.words ?? []),
         // Without -c, gcc looks for its linker plug-in, which is not sent.
         ...(command.output === 'none' && !isClang ? ['-fno-use-linker-plugin'] : []),
@@ -316,7 +354,7 @@ export class Planner {
         ...clock.env,
         ...(times === '' ? {} : { MESH_TRACE_TIMES: TIMES_PATH_IN_IMAGE }),
         ...tracerEnvironment(words, inJob(command.source)),
-        ...(colours === undefined ? {} : { GCC_COLORS: colours }),
+        ...styles.ofJob,
       },
       outputDirectories: [...new Set(outputDirectories.flatMap((path) => realOf(path) ?? []))].map(
         (path) => toRelocatedPath(path, relocation) || '/',
@@ -355,7 +393,9 @@ export class Planner {
       }),
       localWords,
       addsColour,
+      styles,
       relocation,
+      tie,
       cwd: inputs.cwd.path,
       object,
       dependencyFile: command.dependencyFile && dependencyFile,
@@ -369,7 +409,7 @@ export class Planner {
         (last, node) => (node.kind === 'dir' ? last : Math.max(last, node.changedAtMs)),
         0,
       ),
-      key: cacheKeyOf(job, conditions),
+      key: cacheKeyOf(job, [conditions, styles.own]),
     }
   }
 
@@ -466,8 +506,8 @@ const moduleProbesOf = (command: CompileCommand, { searchDirectories }: Toolchai
       )
     : []
 
-const recordsCommand = ({ options }: CompileCommand): boolean =>
-  options.some((option) => RECORDING_OPTION.test(option))
+const recordsCommand = (command: CompileCommand): boolean =>
+  recordingOptionOf(command) !== undefined
 
 /** Corrects the properties of a command that depend on the compiler or on files. */
 function refined(

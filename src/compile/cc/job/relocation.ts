@@ -2,10 +2,12 @@
  * Decides whether a compile gives the same object in any directory. Such a compile runs below one fixed directory, so that
  * all checkouts of a project share its result. Any other runs at its real paths. Pure.
  */
-import { dirname, normalize } from 'node:path'
-import type { CompileCommand } from '../command/compile-command.ts'
+import { dirname, normalize, resolve } from 'node:path'
+import { recordingOptionOf, type CompileCommand } from '../command/compile-command.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
+import { commonDirectoryOf, MAPPED_TOP, UNMAPPED } from '../../local/path-map.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
+import type { Toolchain } from '../inputs/toolchain.ts'
 
 /** Fixed path that replaces the project directory in jobs, so that checkouts share results. Unlikely in a source. */
 export const CANONICAL_PROJECT_DIRECTORY = '/.mesh-project'
@@ -30,47 +32,120 @@ export const fromRelocatedPath = (path: string, relocation: Relocation | undefin
     ? relocation.base + path.slice(CANONICAL_PROJECT_DIRECTORY.length)
     : path
 
+/** A compile that must run at its real paths. `tie` names the cause for the user. */
+interface Tied {
+  readonly tie: string
+}
+
 interface Compile {
   readonly command: CompileCommand
   readonly words: readonly string[]
   readonly inputs: Inputs
   readonly toolchainNodes: ReadonlySet<FileNode>
-  readonly isClang: boolean
+  readonly toolchain: Pick<Toolchain, 'isClang' | 'major' | 'searchDirectories'>
 }
 
-export function relocationOf(compile: Compile): Relocation | undefined {
-  const { command, words, inputs, toolchainNodes, isClang } = compile
-  if (!command.isPlain || inputs.hasAbsoluteName) return undefined
+/** Excludes the characters that need more than a backslash before a blank in dependency files, or that end an option. */
+const MOVABLE = /^(?:\/[^\p{Cc}\\$#:="/\uFFFD]+)+$/u
+const PATH_OPTION = /^-(?:[ILo]|M[FTQ]|i(?:quote|nclude|macros|system|dirafter)|Wp,-MM?D,)(?=\/)/
+const PREFIX_MAP = /^-f(debug|file|macro)-prefix-map=([^=]*)=/
+/** An older clang ignores the mapping in the type names of lambdas. */
+const CLANG_MAPS_TYPES = 17
+const OUTSIDE = 'a path that leaves the checkout'
+
+/**
+ * Returns how the compile moves, if it can, and what keeps other checkouts from sharing it. That is UNMAPPED if the
+ * checkout's setting would help.
+ */
+export function placementOf(
+  compile: Compile,
+  isSettingOn: boolean,
+): { readonly relocation: Relocation | undefined; readonly tie: string | undefined } {
+  const { command, inputs } = compile
+  const found = relocationOf(compile)
+  const relocation = 'tie' in found ? undefined : found
+  // Only the working directory has moved if the command names its source by a path outside.
+  const source = resolve(inputs.cwd.path || '/', command.source)
+  if (relocation !== undefined && isInside(source, relocation.base))
+    return { relocation, tie: undefined }
+  if (isSettingOn) return { relocation, tie: 'tie' in found ? found.tie : OUTSIDE }
+  const top = commonDirectoryOf(highestOf(inputs) || '/', dirname(source))
+  const options = [`-ffile-prefix-map=${top}=${MAPPED_TOP}`, ...command.options]
+  const mapped = relocationOf({ ...compile, command: { ...command, options } })
+  return { relocation, tie: 'tie' in mapped ? mapped.tie : UNMAPPED }
+}
+
+function relocationOf(compile: Compile): Relocation | Tied {
+  const { command, words, inputs, toolchain } = compile
+  const special = command.special ?? (toolchain.isClang ? recordingOptionOf(command) : undefined)
+  if (special !== undefined) return { tie: `the option ${special.replace(/=.*/s, '')}` }
+  if (!command.isPlain) return { tie: 'a precompiled header, or another kind of input or output' }
+  if (inputs.hasAbsoluteName) return { tie: 'an absolute path in a source' }
   const cwd = inputs.cwd.path
   const maps = command.options.flatMap((option) => {
-    const [, kind, from = ''] = /^-f(debug|file|macro)-prefix-map=([^=]*)=/.exec(option) ?? []
+    const [, kind, from = ''] = PREFIX_MAP.exec(option) ?? []
     return kind !== undefined && cwd.startsWith(from) ? [{ kind, from }] : []
   })
-  const [map, ...more] = maps
-  if (more.length > 0 || (command.hasDebugInfo && (map?.kind ?? 'macro') === 'macro'))
-    return undefined
-  const base = map?.from ?? highestOf(inputs)
-  // Allow only path characters that compilers write to dependency files without escaping.
-  if (!/^(?:\/[\w.+-]+)+$/.test(base) || !isInside(cwd, base)) return undefined
+  // The other mappings lie within the outermost one, and so move with it.
+  const [outermost] = maps.map(({ from }) => from).toSorted((a, b) => a.length - b.length)
+  const base = outermost ?? highestOf(inputs)
+  const isMapped = (what: string): boolean =>
+    maps.some(({ kind, from }) => from === base && (kind === what || kind === 'file'))
+  if (command.hasDebugInfo && !isMapped('debug')) return { tie: OUTSIDE }
+  if (!MOVABLE.test(base) || !isInside(cwd, base))
+    return { tie: base === '' ? OUTSIDE : "a special character in the checkout's path" }
 
   const mentions = words.filter((word) => word.includes(base) && !/^-f\w+-prefix-map=/.test(word))
   const isAbsolute = mentions.length > 0
-  // clang ignores -ffile-prefix-map in lambda type names and in the checksum of preprocessed assembly.
-  const mapsAll = map?.kind === 'file' && !(isClang && command.language !== 'c')
+  if (isAbsolute && !isMapped('macro')) return { tie: OUTSIDE }
+  const { isClang, major } = toolchain
+  const mapsLanguage =
+    command.language === 'c' || (command.language === 'c++' && major >= CLANG_MAPS_TYPES)
+  if (isAbsolute && isClang && !mapsLanguage)
+    return { tie: `absolute paths, which clang ${major} maps only for C` }
   const isPath = (word: string): boolean =>
-    isInside(word.replace(/^-(?:I|o|M[FTQ]|iquote|include|imacros)(?=\/)/, ''), base) &&
-    word.indexOf(base) === word.lastIndexOf(base)
-  if (isAbsolute && !(mapsAll && mentions.every(isPath))) return undefined
-  if (command.options.some((one) => one.split(base).length > 2)) return undefined
+    isInside(word.replace(PATH_OPTION, ''), base) && word.indexOf(base) === word.lastIndexOf(base)
+  const other =
+    mentions.find((word) => !isPath(word)) ??
+    command.options.find((one) => one.split(base).length > 2) ??
+    // The compiler does not escape blanks in such a target.
+    words.find((word, at) => {
+      const isTarget = word.startsWith('-MT') && `${word}${words[at + 1]}`.includes(base)
+      return isTarget && base.includes(' ')
+    })
+  if (other !== undefined) return { tie: `a path in ${other.replace(/[=/].*/s, '')}` }
+  return findCrossing(compile, base) ?? { base, isAbsolute }
+}
 
-  const crosses = (node: FileNode): boolean => {
-    if (isInside(node.path, base)) return node.kind === 'link'
+/** Finds an input or a path whose meaning would change if `base` moved. */
+function findCrossing(
+  { command, inputs, toolchain, toolchainNodes }: Compile,
+  base: string,
+): Tied | undefined {
+  if (toolchainNodes.values().some(({ path }) => isInside(path, base)))
+    return { tie: 'a compiler inside the checkout' }
+  // gcc prints the real path of a system header if that is shorter. Only for an absolute path does a move not matter.
+  const hasRelativeSystem = [...command.systemDirectories, ...toolchain.searchDirectories].some(
+    (path) => !path.startsWith('/'),
+  )
+  if (hasRelativeSystem && inputs.systemDirectories.some(({ path }) => isInside(path, base)))
+    return { tie: 'a relative path in -isystem' }
+  for (const node of inputs.nodes) {
+    const isInProject = isInside(node.path, base)
     // -ffile-prefix-map matches string prefixes, so it would also rewrite a sibling such as `proj2` next to `proj`.
-    if (node.path.startsWith(base)) return true
-    if (node.kind !== 'link')
-      return isInside(base, node.kind === 'dir' ? node.path : node.parent.path)
-    const target = lastOf(stepsOf(node.parent.path, node.target ?? ''))
-    return isInside(target, base) || isInside(base, target)
+    if (!isInProject && node.path.startsWith(base)) return { tie: OUTSIDE }
+    if (node.kind === 'link') {
+      const steps = stepsOf(node.parent.path, node.target ?? '')
+      const target = steps.at(-1) ?? ''
+      // `..` after a link to a directory would not lead where `stepsOf` assumes.
+      const isSafe = isInProject
+        ? node.target?.startsWith('/') === false &&
+          steps.every((step) => isInside(step, base)) &&
+          inputs.nodes.values().some((one) => one.kind === 'file' && one.path === target)
+        : !isInside(target, base) && !isInside(base, target)
+      if (!isSafe) return { tie: 'a symbolic link' }
+    } else if (!isInProject && isInside(base, node.kind === 'dir' ? node.path : node.parent.path))
+      return { tie: OUTSIDE }
   }
   const staysOnItsSide = ([from, path]: Inputs['escapes'][number]): boolean => {
     const isMapped = isInside(path, base)
@@ -78,12 +153,7 @@ export function relocationOf(compile: Compile): Relocation | undefined {
     const startsInside = isMapped || (!path.startsWith('/') && isInside(from.path, base))
     return steps.every((step) => isInside(step, base) === startsInside)
   }
-  const isSafe =
-    // System headers must be outside the project: gcc prints their real path if shorter, which relocation could change.
-    [...toolchainNodes, ...inputs.systemDirectories].every(({ path }) => !isInside(path, base)) &&
-    !inputs.nodes.values().some(crosses) &&
-    inputs.escapes.every(staysOnItsSide)
-  return isSafe ? { base, isAbsolute } : undefined
+  return inputs.escapes.every(staysOnItsSide) ? undefined : { tie: OUTSIDE }
 }
 
 /** The highest directory that relative paths lead to from the working directory. */
@@ -106,5 +176,3 @@ function stepsOf(from: string, path: string): string[] {
     return here === '/' ? '' : here
   })
 }
-
-const lastOf = (steps: readonly string[]): string => steps.at(-1) ?? ''

@@ -8,6 +8,8 @@ import type { FileNode } from '../../inputs/file-index.ts'
 import { layerOf, type LayerEntry } from '../../job/derivation.ts'
 import type { SplitKey } from '../../job/manifest.ts'
 import type { Result } from '../../job/result.ts'
+import { recordingOptionOf } from '../command/compile-command.ts'
+import { mayRecordStyle } from './message-style.ts'
 import type { Plan } from './plan.ts'
 import { isInside } from './relocation.ts'
 
@@ -16,8 +18,6 @@ const MESSAGE_STYLE = 'message style'
 /** `PATH` only leads to programs, which are in the key with their paths. */
 const STYLE_VARIABLES = ['LC_ALL', 'LANG', 'GCC_COLORS', 'PATH']
 const LOCALES = '/usr/lib/locale'
-/** Options with which the locale or the compiler's path may reach an output file. */
-const RECORDS_STYLE = /^-[fg][^=]*(?:charset|record-|plugin)/
 const PRECOMPILED = /\.[gp]ch(?:\/|$)|^-include-pch/
 
 /** `filesUsedBy` verifies the trace of a result. Returns undefined if no input is optional. */
@@ -40,10 +40,9 @@ export function splitKeyOf(
     ({ path }) => (isInside(path, LOCALES) ? 'locale' : 'other'),
   )
   const [program = '', ...words] = job.words
-  const style = [program, layerOf(locale).text, STYLE_VARIABLES.map((name) => job.env[name])]
+  const style = [program, layerOf(locale).text, job.env['PATH'], plan.styles.own]
   optional.set(MESSAGE_STYLE, JSON.stringify(style))
-  const mayRecordStyle =
-    !command.isPlain || command.options.some((option) => RECORDS_STYLE.test(option))
+  const isStyleRecorded = mayRecordStyle(command) || recordingOptionOf(command) !== undefined
   const fixed = {
     ...job,
     ownTracer: undefined,
@@ -61,7 +60,7 @@ export function splitKeyOf(
       const files = filesUsedBy(result)
       if (files === undefined) return undefined
       const names = Array.from(files, (file) => placed.get(file)?.path ?? '')
-      if (mayRecordStyle || result.stdout.length + result.stderr.length > 0)
+      if (isStyleRecorded || result.stdout.length + result.stderr.length > 0)
         names.push(MESSAGE_STYLE)
       return names.filter((name) => optional.has(name))
     },

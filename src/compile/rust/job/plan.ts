@@ -20,6 +20,7 @@ import {
   type LayerEntry,
 } from '../../job/derivation.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import { UNMAPPED } from '../../local/path-map.ts'
 import {
   codegenValuesOf,
   searchPathOf,
@@ -194,6 +195,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     ...{ command, index, inputs, sources, variables, placed, relocation, portable, job, tracer },
     ...{ tracerEnv, roots, inheritedSecret, stateOfFile, withheld, foreseen },
     localWords: [tools.program, ...wordsOf(command.options)],
+    tie: tieOf(command, relocation),
     omitsWidth: options.length < command.options.length,
     // No such file exists. The path identifies the compile, and its last part names the job.
     object: `${command.outDirectory}/${command.stem}/${valuesOf(command, '--crate-name').join()}.crate`,
@@ -214,6 +216,12 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
       (isNative ? 'it targets the CPU of this machine' : sandboxClashOf(job)),
     key: cacheKeyOf(job, isNative && cpuModel()),
   }
+}
+
+function tieOf(command: RustCommand, { roots }: RustRelocation): string | undefined {
+  if (command.isClippy) return 'clippy'
+  if (valuesOf(command, '--remap-path-prefix').length === 0) return UNMAPPED
+  return roots.length > 0 ? undefined : "a crate's use of its real paths"
 }
 
 function addPredicted(

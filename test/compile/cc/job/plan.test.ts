@@ -10,6 +10,7 @@ import { settingsOf } from '../../../../src/compile/local/settings.ts'
 import { isOutdated } from '../../../../src/compile/driver/language.ts'
 import { LocalCache } from '../../../../src/compile/job/local-cache.ts'
 import { Planner } from '../../../../src/compile/cc/job/plan.ts'
+import { sha256 } from '../../../../src/wire/core/digest.ts'
 import { directoryWith } from '../../../support/directory-with.ts'
 import { lacks } from '../../../support/needs.ts'
 
@@ -59,5 +60,35 @@ test(
     nowMs += 60_000
     assert.equal((await guess()).toolchain.isExpired, true)
     assert.equal((await planner.plan(asked)).toolchain.isExpired, undefined)
+  },
+)
+
+test(
+  'cc plan: with an image, the preprocessor finds a computed include, and waits for a CPU',
+  { skip: lacks('gcc') },
+  async () => {
+    const source = '#define S(x, ...) #x\n#include S(a.h, 1, 2)\n'
+    const cwd = realpathSync(directoryWith({ 'a.c': source, 'a.h': 'int a;\n' }))
+    const clock = { ...systemClock(), wallMs: () => Date.now() + 3_600_000 }
+    const env = { PATH: process.env['PATH'], MESH_CC_CACHE: directoryWith({}) }
+    const settings = settingsOf(env)
+    const cache = new LocalCache({ clock, random: systemRandom() }, settings)
+    const words = ['gcc', '-c', 'a.c']
+    const command = parseCompileCommand(words, cwd) ?? assert.fail()
+    const asked = { context: { cwd, env }, command, words, responseFiles: [], cache, settings }
+    const events: string[] = []
+    const acquireCpu = async () => {
+      events.push('acquired')
+      return { [Symbol.dispose]: () => void events.push('released') }
+    }
+    const planner = new Planner(clock)
+    assert.equal((await planner.plan({ ...asked, images: [] }, { acquireCpu })).isTentative, true)
+    const image = { kind: 'dir', digest: sha256('image'), size: 1 } as const
+    const { isTentative, placed } = await planner.plan(
+      { ...asked, images: [image] },
+      { acquireCpu },
+    )
+    assert.deepEqual([isTentative, events], [false, ['acquired', 'released']])
+    assert(placed.keys().some(({ name }) => name === 'a.h'))
   },
 )

@@ -1,0 +1,165 @@
+/** Runs the command of `mesh with`, with the launchers and a job count. */
+import { readFileSync } from 'node:fs'
+import { availableParallelism } from 'node:os'
+import { join } from 'node:path'
+import type { Context } from '../../client/invocation/context.ts'
+import { inspectBuildDirectory } from '../../compile/build/build-directory.ts'
+import type { BuildLog } from '../../compile/build/build-log.ts'
+import {
+  effectiveJobCount,
+  hasCargoJobs,
+  isMakeWithoutJobs,
+  jobCountFor,
+  JOBS_ENV,
+  withJobCount,
+} from '../../compile/build/job-count.ts'
+import { commandsForGoals, keepsGoing } from '../../compile/build/make-goals.ts'
+import type { MeshContact } from '../../compile/build/mesh-contact.ts'
+import { hasOtherRustWrapper, installLaunchers } from '../../compile/cc/launchers.ts'
+import { ADJUSTED_ENV, isBuildTool } from '../../compile/cc/nested-tools.ts'
+import { isScons, serialMakeOf, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
+import { LocalCache } from '../../compile/job/local-cache.ts'
+import { TOOLS_MARKER } from '../../compile/local/launcher-path.ts'
+import type { CompileSettings } from '../../compile/local/settings.ts'
+import { cpuQuotas } from '../../io/fs/cgroup-limits.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
+import { runCommand, type SpawningContext } from './command-process.ts'
+import { openGrowingJobserver } from './growing-jobserver.ts'
+
+/** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
+export const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
+/** A command with less CPU time probably had nothing to compile. */
+const BUSY_MS = 2_000
+
+/** The commands of a build that have run before this process started, and the exit code of the last one that failed. */
+export interface EndedCommands {
+  readonly count: number
+  readonly code: number
+}
+
+interface BuildOptions {
+  readonly settings: CompileSettings
+  readonly mesh: MeshContact | undefined
+  readonly log: BuildLog
+  /** The value of `--jobs`. */
+  readonly given: number | undefined
+  readonly env: Context['env']
+  readonly ended: EndedCommands | undefined
+}
+
+export async function runBuild(
+  context: SpawningContext,
+  command: readonly string[],
+  { settings, mesh, log, given, env, ended }: BuildOptions,
+): Promise<{ readonly code: number; readonly jobs?: number }> {
+  const { stdout, stderr, cwd } = context
+  const isPlainMake = isMakeWithoutJobs(command, context.env)
+  const inOrder = isPlainMake ? commandsForGoals(command) : [command]
+  const commands = (inOrder ?? [command]).slice(ended?.count)
+  let code = ended?.code ?? 0
+  const isOver = (): boolean => code !== 0 && (INTERRUPTED.has(code) || !keepsGoing(command))
+  if (commands.length === 0 || isOver()) return { code }
+
+  const measure = startMeasuring(context)
+  const directory = inspectBuildDirectory(command, cwd)
+  const launchers = installLaunchers(context, settings, { ...directory, words: command })
+  const launched = { ...context.env, ...launchers.env, ...env }
+  const obstacle =
+    launchers.problem ?? directory.obstacle ?? obstacleOfScons(context, command, launchers.env)
+  if (obstacle !== undefined)
+    await stderr.write(`mesh: the build runs on this machine: ${obstacle}\n`)
+  const cache = new LocalCache(context, settings)
+  let jobs = given ?? jobCountFor(0)
+  const fitsMesh = given === undefined && obstacle === undefined && mesh !== undefined
+  const finalJobs = (): number | undefined =>
+    mesh?.status && log.hasBegun ? (jobs = jobCountFor(mesh.status.cpus.total)) : undefined
+  using jobserver =
+    fitsMesh && isPlainMake
+      ? await openGrowingJobserver(context, command[0] ?? '', { jobs, finalJobs })
+      : undefined
+  if (fitsMesh && !jobserver) jobs = jobCountFor(await mesh.cpus(cache))
+  const nestedJobs = mesh && jobserver ? jobCountFor(mesh.lastCpus(cache)) : jobs
+  const options = {
+    skipsCargo: given === undefined && (hasOtherRustWrapper(context.env) || hasCargoJobs(context)),
+    skipsScons: launchers.env['SCONSFLAGS'] === undefined,
+    jobserver: jobserver?.option ?? '',
+  }
+  if (inOrder === undefined && nestedJobs > 1)
+    await stderr.write(
+      `mesh: make runs one job at a time, to keep its goals in order; add -j${nestedJobs} if they are independent\n`,
+    )
+  const firstJobs = jobs
+  const hasToolLaunchers = launchers.env['PATH']?.includes(TOOLS_MARKER) === true
+  let jobsOfLast: number | undefined
+  for (const words of commands) {
+    const hooked = inOrder
+      ? withCmakeHooks(words, launched, directory)
+      : serialMakeOf(words, launched)
+    const counted = withJobCount(hooked.words, { ...launched, ...hooked.env }, firstJobs, options)
+    const ran = await runCommand(
+      {
+        words: counted.words,
+        cwd,
+        env: {
+          ...counted.env,
+          [JOBS_ENV]: String(nestedJobs),
+          [ADJUSTED_ENV]: hasToolLaunchers && isBuildTool(words[0] ?? '') ? '1' : undefined,
+        },
+        open: jobserver?.open,
+        hasTerminal: stdout.isTty || stderr.isTty,
+      },
+      context.spawn,
+    )
+    if (ran.problem !== undefined) await stderr.write(`mesh: ${ran.problem}\n`)
+    jobsOfLast = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
+    code = ran.code || code
+    if (isOver()) break
+  }
+
+  const { commandMs, commandCpuMs, localLoad } = measure()
+  if (log.hasBegun) {
+    log.add({ commandMs, atWallMs: context.clock.wallMs() })
+    const meshCpus = mesh?.status?.cpus.total || undefined
+    // Without the resident process, the command's CPU time includes mesh's own and that of local compiles.
+    log.add({
+      capacity: { jobs: jobsOfLast, meshCpus, ...(context.gone && { localLoad, commandCpuMs }) },
+    })
+    if (directory.advice !== undefined) await stderr.write(`mesh: ${directory.advice}\n`)
+  } else if (log.exists) log.remove()
+  // Configuring with cmake compiles only probes, which need no launcher.
+  else if (obstacle === undefined && !directory.usesCmake && commandCpuMs > BUSY_MS)
+    await stderr.write(
+      'mesh: no compile of this command reached mesh; a compiler with a path needs the prefix mesh cc\n',
+    )
+  return { code, jobs }
+}
+
+/** scons ignores PATH, unless its project passes that on. */
+function obstacleOfScons(
+  { cwd }: Context,
+  command: readonly string[],
+  { SCONSFLAGS }: Context['env'],
+): string | undefined {
+  if (!isScons(command) || SCONSFLAGS !== undefined) return undefined
+  const project = ifAccessible(() => readFileSync(join(cwd, 'SConstruct'), 'latin1')) ?? ''
+  return /\benviron\b/.test(project)
+    ? undefined
+    : "scons does not find mesh; add to SConstruct: env.PrependENVPath('PATH', os.environ['PATH'])"
+}
+
+function startMeasuring({
+  clock,
+  pid,
+}: Context): () => Record<'commandMs' | 'commandCpuMs' | 'localLoad', number> {
+  const cpuTicks = (): number => liveStatOf(pid)?.cpuTicks ?? 0
+  const [startMs, startTicks, startUsage] = [clock.nowMs(), cpuTicks(), process.cpuUsage()]
+  return () => {
+    const commandMs = clock.nowMs() - startMs
+    const commandCpuMs = Math.max(0, (1000 * (cpuTicks() - startTicks)) / TICKS_PER_SECOND)
+    const { user, system } = process.cpuUsage(startUsage)
+    const localCpus = Math.min(availableParallelism(), ...cpuQuotas().map(({ cpus }) => cpus))
+    const cpuMs = commandCpuMs + (user + system) / 1000
+    return { commandMs, commandCpuMs, localLoad: cpuMs / (Math.max(1, commandMs) * localCpus) }
+  }
+}
