@@ -63,6 +63,8 @@ async function build(site: Site, project: RealProject, user: User): Promise<Buil
     LANG: user.locale ?? 'C.UTF-8',
     // The pinned Node of mesh has no headers for node-gyp.
     PATH: '/usr/sbin:/usr/bin:/sbin:/bin',
+    // meson would use an installed ccache, but only without mesh.
+    CCACHE_DISABLE: '1',
     MESH_SOCKET: site.node.file.socket,
     MESH_CC_LOCAL_CPUS: user.mapsPaths ? '0' : '',
   }

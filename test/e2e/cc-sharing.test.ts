@@ -15,7 +15,8 @@ const LONG = 'a-header-with-a-long-name'
 const FILES = {
   '.mesh-cc.toml': 'map-paths = true\n',
   [`inc/${LONG}.h`]: 'static const char *const header = __FILE__;\nstatic void unused(void) {}\n',
-  'third/v.h': '#define V 1\n',
+  'third/v.h': '#define V 1\n#if 0\n#include "unread.h"\n#endif\n',
+  'third/unread.h': '/* ‘so’ */\n',
   'src/a.c': `#include <${LONG}.h>\n#include <v.h>\n#include <stddef.h>\nconst char *f(int n) { return n == V ? header : __FILE__; }\n`,
   'src/b.cc':
     'template <class T> const char *g(T) { return __PRETTY_FUNCTION__; }\nconst char *f() { return g([] {}); }\n',

@@ -59,7 +59,6 @@ export interface Inputs {
   /** The argument of a `__has_include` could not be worked out. */
   readonly hasComputedTest: boolean
   readonly mentionsClock: boolean
-  readonly hasCurlyQuotes: boolean
   readonly dependsOnTimes: boolean
   /** Whether any header may be include-once, because of `#import` or a macro that expands to `#pragma once`. */
   readonly marksOthersOnce: boolean
@@ -161,7 +160,6 @@ class Finder {
       dependsOnTimes: all.some(({ dependsOnTimes }) => dependsOnTimes),
       marksOthersOnce: all.some(({ marksOthersOnce }) => marksOthersOnce),
       mentionsClock: all.some(({ mentionsClock }) => mentionsClock),
-      hasCurlyQuotes: all.some(({ hasCurlyQuotes }) => hasCurlyQuotes),
     }
   }
 

@@ -6,6 +6,7 @@ import { LocalOnly } from '../../local/local-only.ts'
 import { replaceFile } from '../../local/replace-file.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
+import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 import { rewriteDepfilePaths } from './dependency-file.ts'
 import { differInColours, fitsOwnLocale, withOwnQuotes } from './message-style.ts'
 import type { Plan } from './plan.ts'
@@ -41,7 +42,7 @@ export async function writeCompileOutputs(
     throw new LocalOnly('its messages are translated')
   if (stderr.byteLength > 0 && plan.command.colour === 'recorded' && showsColour(context))
     throw new LocalOnly('its messages need colours, which cannot be added to this command')
-  if (!suitsStyle(context, plan, shared)) throw new StyleDependentResultError()
+  if (!suitsStyle(context, plan, shared, trace)) throw new StyleDependentResultError()
   const object = files.get(plan.object)
   if (object === undefined && plan.command.output !== 'none')
     throw new LocalOnly('the mesh returned no object')
@@ -62,11 +63,18 @@ export async function writeCompileOutputs(
   await printCompilerOutput(context, plan, { stdout, stderr: withOwnQuotes(plan.styles, stderr) })
 }
 
-function suitsStyle(context: Context, plan: Plan, { stderr }: Pick<Result, 'stderr'>): boolean {
-  const { styles, addsColour, inputs, toolchain } = plan
+function suitsStyle(context: Context, plan: Plan, { stderr }: Result, trace: Trace): boolean {
+  const { styles, addsColour, inputs, index, relocation, toolchain } = plan
   const hasColours = stderr.includes('\u001B') && (!addsColour || showsColour(context))
+  const hasCurlyQuotes = (path: string): boolean => {
+    const node = /^\/(?:dev|proc)\/(?!shm\/)/.test(path)
+      ? undefined
+      : index.walk(inputs.cwd, fromRelocatedPath(path, relocation))?.node
+    return node !== undefined && cachedParsedSource(node)?.directives.hasCurlyQuotes === true
+  }
   // Before version 10, gcc aligns labels by their bytes.
-  const mayReplaceQuotes = !inputs.hasCurlyQuotes && toolchain.major >= 10 && !wrapsMessages(plan)
+  const mayReplaceQuotes = (): boolean =>
+    toolchain.major >= 10 && !wrapsMessages(plan) && !trace.read.some(hasCurlyQuotes)
   return !(hasColours && differInColours(styles)) && fitsOwnLocale(styles, stderr, mayReplaceQuotes)
 }
 

@@ -8,6 +8,7 @@ import type { Toolchain } from '../inputs/toolchain.ts'
 
 /** Options with which the locale or the compiler's path may reach an output file. */
 const RECORDS_STYLE = /^-[fg][^=]*(?:charset(?!=utf-?8$)|record-(?!gcc-switches)|plugin)/i
+const NOT_ASCII = /\P{ASCII}/u
 const CURLY_QUOTES = /[‘’]/g
 
 /** Has those of `LC_ALL`, `LANG` and `GCC_COLORS` that a job sets. */
@@ -38,11 +39,12 @@ export const differInColours = ({ own, ofJob }: MessageStyles): boolean =>
 export function fitsOwnLocale(
   { own, ofJob }: MessageStyles,
   stderr: Buffer,
-  mayReplaceQuotes: boolean,
+  mayReplaceQuotes: () => boolean,
 ): boolean {
   if (own['LC_ALL'] === ofJob['LC_ALL'] && own['LANG'] === ofJob['LANG']) return true
   const text = stderr.toString()
-  return !/\P{ASCII}/u.test(mayReplaceQuotes ? text.replaceAll(CURLY_QUOTES, '') : text)
+  if (!NOT_ASCII.test(text)) return true
+  return !NOT_ASCII.test(text.replaceAll(CURLY_QUOTES, '')) && mayReplaceQuotes()
 }
 
 export const withOwnQuotes = ({ own, ofJob }: MessageStyles, stderr: Buffer): Buffer =>
