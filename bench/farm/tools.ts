@@ -10,7 +10,7 @@ import { MESH, PROGRAMS } from '../../test/support/programs.ts'
 import { WarmClient } from '../support/warm-client.ts'
 import type { SlowHost, SlowHosts } from './slow-hosts.ts'
 
-const SLOW_TIMERS = join(import.meta.dirname, 'slow-timers.ts')
+const SLOW_TIMERS = import.meta.resolve('./slow-timers.ts')
 
 type Env = Readonly<Record<string, string>>
 

@@ -92,7 +92,8 @@ function inspectCmakeDirectory(
       )
       .join('')
   const [, launchers] = RECORDED_LAUNCHER.exec(compilersOf('C', 'CXX')) ?? []
-  const lacksRule = launchers === undefined && valueIn(ASSEMBLY_RULE) === undefined
+  const lacksRule =
+    launchers === undefined && (valueIn(ASSEMBLY_RULE) === undefined || command.includes('--fresh'))
   const found = { usesCmake: true, launchers }
   if (CMAKE.test(basename(command[0] ?? '')) && !command.includes('--build'))
     return { ...found, takesAssemblyRule: lacksRule && configuresWithCmake(command) }

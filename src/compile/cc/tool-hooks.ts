@@ -87,7 +87,12 @@ export function withCmakeHooks(
   const [program = '', ...rest] = words
   const { PATH = '', [CMAKE_CACHE_ENV]: initialCache } = env
   // The user's own options come later and win.
-  if (takesAssemblyRule && initialCache !== undefined && rest.length > 0)
+  if (
+    takesAssemblyRule &&
+    initialCache !== undefined &&
+    rest.length > 0 &&
+    !program.endsWith('-gui')
+  )
     return { words: [program, '-C', initialCache, ...rest], env: {} }
   // `cmake --build` starts make by its path. So would `$(MAKE)` in a sub-build, past the launcher that shows it the compilers.
   const name = basename(makeProgram)
