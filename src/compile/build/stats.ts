@@ -149,23 +149,23 @@ function sharingNotesOf({ unit, counts, local, tied = [], requests }: BuildStats
   if (unit === 'action' || requests.length === 0) return []
   const optional: readonly string[] = [USUAL_REASONS.idleCpu, USUAL_REASONS.wonRace]
   const advice = local.some(({ reason }) => optional.includes(reason))
-    ? ' MESH_CC_LOCAL_CPUS=0 leaves idle CPUs alone.'
+    ? ' MESH_CC_LOCAL_CPUS=0 uses no idle CPU.'
     : ''
   const { unmapped = [], other = [] } = Object.groupBy(tied, ({ reason }) =>
     reason === UNMAPPED ? 'unmapped' : 'other',
   )
   const subjectOf = (reasons: ReasonCounts): string =>
-    `Checkouts at other paths cannot use ${plural(
+    `Other checkouts cannot use ${plural(
       reasons.reduce((sum, { count }) => sum + count, 0),
       'result',
     )}`
   return [
     counts.local > 0 &&
-      `The team does not get ${plural(counts.local, 'result')} that this machine compiled.${advice}`,
+      `The team does not get ${plural(counts.local, 'result')} compiled here.${advice}`,
     other.length > 0 &&
       `${subjectOf(other)}, ${other.length > 1 ? 'mostly ' : ''}because of ${other[0]?.reason}.`,
     unmapped.length > 0 &&
-      `${subjectOf(unmapped)}. To share them, commit this at the top of the checkout:`,
+      `${subjectOf(unmapped)}. To share them, commit this file at the top of yours:`,
   ].filter((text) => text !== false)
 }
 
