@@ -145,7 +145,7 @@ function obstacleOfScons(
   const project = ifAccessible(() => readFileSync(join(cwd, 'SConstruct'), 'latin1')) ?? ''
   return /\benviron\b/.test(project)
     ? undefined
-    : "scons does not find mesh; add to SConstruct: env.PrependENVPath('PATH', os.environ['PATH'])"
+    : "scons does not find mesh; add to SConstruct: import os; env.PrependENVPath('PATH', os.environ['PATH'])"
 }
 
 function startMeasuring({

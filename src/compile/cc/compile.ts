@@ -23,7 +23,7 @@ import {
   printCompilerOutput,
   packLocalCompileResult,
 } from './job/deliver.ts'
-import { Planner, type PlanRequest, type Plan } from './job/plan.ts'
+import { learnFromTeam, Planner, type PlanRequest, type Plan } from './job/plan.ts'
 import { CANONICAL_PROJECT_DIRECTORY } from './job/relocation.ts'
 import { splitKeyOf } from './job/split-key.ts'
 import { findTraceMismatch } from './job/verify.ts'
@@ -85,7 +85,10 @@ export class CcCompile implements Language<Plan> {
   async #learn(plan: Plan, trace: Trace, { stderr }: Result): Promise<boolean> {
     if (!plan.isTentative) return false
     if (this.#learntCount >= LEARNING_JOBS_MAX) this.#planner.distrust(plan)
-    else if (this.#history.add(headersLackedBy(plan, trace, stderr))) {
+    else if (
+      (await learnFromTeam(this.#deps, plan, this.#history)) ||
+      this.#history.add(headersLackedBy(plan, trace, stderr))
+    ) {
       this.#learntCount += 1
       if ((await this.plan()).key !== plan.key) return true
     }

@@ -196,12 +196,10 @@ export class Planner {
     if (!mayPreprocess && !hasComputedTest) return plan
     // An image could supply a header that a guess lacks, in another version than this machine's.
     const isGuessing = mayGuess && asked.images.length === 0
-    const scanKey = (): Digest => cacheKeyOf(plan.job, plan.conditions)
-    if (isGuessing && isUnsure && history.get() === undefined)
-      history.add(withinSearchPath((await asked.sharedHeaders?.find(scanKey())) ?? []))
+    const isDeep = plan.inputs.unexpanded.some((text) => this.#deepIncludes.has(text))
+    if (isGuessing && isDeep) await learnFromTeam(asked, plan, history)
     const last = history.get()
-    const isHard =
-      last?.usesClock ?? plan.inputs.unexpanded.some((text) => this.#deepIncludes.has(text))
+    const isHard = last?.usesClock ?? isDeep
     if ((!mayPreprocess && asked.images.length === 0) || (isGuessing && !isHard)) {
       const guess = last?.headers.length
         ? guessWith({ headers: last.headers, files: [], assemblerInputs: [], clockMacros: [] })
@@ -233,7 +231,7 @@ export class Planner {
     if (sure.changedAtMs > askedAtMs) throw new LocalOnly('an input changed during the compile')
     cache.set('answer', answerKey, Buffer.from(`${sure.key}\n${JSON.stringify(answer)}`))
     if (isUnsure && sure.localReason === undefined)
-      asked.sharedHeaders?.add(scanKey(), answer.headers)
+      asked.sharedHeaders?.add(scanKeyOf(plan), answer.headers)
     return sure
   }
 
@@ -450,6 +448,19 @@ export class Planner {
     this.#entries.set(node, { base: relocation?.base, entry })
     return entry
   }
+}
+
+/** `plan` has only the headers of the scan, so that all machines get the same key. */
+const scanKeyOf = ({ job, conditions }: Plan): Digest => cacheKeyOf(job, conditions)
+
+/** Gives an object without a history the headers that another machine's preprocessor has found. Returns whether it did. */
+export async function learnFromTeam(
+  { sharedHeaders }: PlanRequest,
+  plan: Plan,
+  history: HeaderHistory,
+): Promise<boolean> {
+  if (history.get() !== undefined) return false
+  return history.add(withinSearchPath((await sharedHeaders?.find(scanKeyOf(plan))) ?? []))
 }
 
 /** Only the local preprocessor may release a private file. A source that itself mentions the date probably uses it. */
