@@ -32,7 +32,7 @@ export interface BuildDirectory {
   readonly makeProgram?: string | undefined
   /** Why no compile of the command can reach mesh, and what to do about it. */
   readonly obstacle?: string | undefined
-  /** What to do so that all compiles reach mesh. */
+  /** Advice for the user, if only some compiles reach mesh. */
   readonly advice?: string | undefined
 }
 

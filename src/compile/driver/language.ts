@@ -28,7 +28,7 @@ export interface KeyedCompile extends PlannedCompile {
   readonly placed: ReadonlyMap<FileNode, LayerEntry>
   /** Why the compile must run locally, if it must. The result is still cached. */
   readonly localReason: string | undefined
-  /** What keeps a checkout at another path from sharing the result, if anything does. */
+  /** The reason why a checkout at another path cannot share the result, if there is one. */
   readonly tie?: string | undefined
   /** An expired toolchain is probed again, by a new plan, before a result is used. */
   readonly toolchain: PlannedCompile['toolchain'] & { readonly isExpired?: true }

@@ -10,7 +10,7 @@ export const CHECKOUT_FILE = '.mesh-cc.toml'
 export const MAP_SETTING = 'map-paths = true'
 /** The reason why a compile is tied to its checkout's path, if the setting would end that. */
 export const UNMAPPED = 'paths that are not mapped'
-/** What the top of the checkout is recorded as. */
+/** The name that compilers record for the top of the checkout. */
 export const MAPPED_TOP = '.'
 const STICKY = 0o1000
 const FILE_BYTES_MAX = 64 * 1024

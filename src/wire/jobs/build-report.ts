@@ -64,7 +64,7 @@ export const BuildReport = z.object({
   misses: ReasonCounts,
   /** Why compiles ran on the client's machine, the most frequent reason first. */
   local: ReasonCounts,
-  /** What keeps checkouts at other paths from sharing results. Older clients omit it, and older roots drop it. */
+  /** The reasons why checkouts at other paths cannot share results. Older clients omit them, and older roots drop them. */
   tied: ReasonCounts.optional(),
   /** The slowest compiles; `node` is null for the client's machine. */
   slowest: z

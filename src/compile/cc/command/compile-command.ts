@@ -55,7 +55,7 @@ export interface CompileCommand extends HeaderOptions, SourceType {
   readonly preprocessWords: readonly string[]
   /** Whether all options are known to read and write no extra files (`SELF_CONTAINED_OPTION`). */
   readonly isPlain: boolean
-  /** The first option that is not known to be so. */
+  /** The first option that may read or write extra files. */
   readonly special: string | undefined
   readonly hasDebugInfo: boolean
   /** `fixed`: the command sets colours. `addable`: a colour option can be added. `recorded`: adding one would change the output. */

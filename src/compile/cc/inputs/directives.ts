@@ -48,7 +48,7 @@ const HEADER_IN_MACRO =
 /** Matches two or more directories before a macro in capitals, as in `boost/mpl/vector/AUX778076_VECTOR_HEADER`. */
 const DIRECTORY_BEFORE_MACRO = /(?<![\w./])(?:[a-z]\w*\/){2,}(?=[A-Z][A-Z\d_]+\b(?![./]))/g
 
-/** What a computed include may lead to, judged by the text of a file's macros alone. */
+/** The headers and directories that a file's macros name. A computed include may lead to them. */
 interface Mentions {
   readonly headers: readonly HeaderName[]
   readonly directories: readonly string[]
@@ -56,6 +56,9 @@ interface Mentions {
 
 /** The memory for the lists and maps of a typical header. */
 const FIXED_BYTES = 2_000
+
+/** Returns a text as it appears in a file that was decoded as Latin-1. */
+export const latin1 = (text: string): string => Buffer.from(text).toString('latin1')
 
 export const parseHeaderLiteral = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
 

@@ -6,6 +6,7 @@ import { LocalOnly } from '../../local/local-only.ts'
 import { replaceFile } from '../../local/replace-file.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
+import { latin1 } from '../inputs/directives.ts'
 import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 import { rewriteDepfilePaths } from './dependency-file.ts'
 import { differInColours, fitsOwnLocale, withOwnQuotes } from './message-style.ts'
@@ -130,8 +131,6 @@ function writtenFilesOf({ cwd }: Plan, trace: Buffer): string[] {
 
 const showsColour = ({ stderr, env }: Context): boolean =>
   stderr.isTty && (env['TERM'] ?? 'dumb') !== 'dumb'
-
-const latin1 = (text: string): string => Buffer.from(text).toString('latin1')
 
 const replaced = (bytes: Buffer, from: string | RegExp, to: string): Buffer => {
   const pattern = typeof from === 'string' ? latin1(from) : from

@@ -12,7 +12,7 @@ import { LACKED_HEADER } from '../../job/derivation.ts'
 import type { LocalCache } from '../../job/local-cache.ts'
 import type { Trace } from '../../trace/trace.ts'
 import type { CompileCommand } from '../command/compile-command.ts'
-import { parseHeaderLiteral, type HeaderName } from '../inputs/directives.ts'
+import { latin1, parseHeaderLiteral, type HeaderName } from '../inputs/directives.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
 import { fromRelocatedPath, isInside, type Relocation } from './relocation.ts'
 
@@ -72,8 +72,6 @@ export class HeaderHistory {
 /** Drops the names by which another machine could ask for a file outside the include directories. */
 export const withinSearchPath = (names: readonly HeaderName[]): HeaderName[] =>
   names.filter((name) => parseHeaderLiteral(name) === name && !splitPath(name.slice(1, -1)).escapes)
-
-const latin1 = (text: string): string => Buffer.from(text).toString('latin1')
 
 interface Scanned {
   readonly index: FileIndex

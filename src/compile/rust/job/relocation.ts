@@ -3,6 +3,7 @@
  * result. These are cargo's target directory, and each directory that `--remap-path-prefix` renames. Pure.
  */
 import { dirname } from 'node:path'
+import { commonDirectoryOf } from '../../local/path-map.ts'
 import { searchPathOf, valuesOf, type RustCommand, type RustOption } from '../inputs/command.ts'
 
 /** The beginning of all fixed paths. An output that contains it depends on where it was compiled. */
@@ -51,10 +52,7 @@ export class RustRelocation {
 
 /** Returns the directory that contains the outputs and all compiled dependencies, such as target/release. */
 export function buildDirectoryOf(command: RustCommand): string {
-  let common = dirname(command.outDirectory)
-  for (const path of searchPathOf(command, 'crates'))
-    while (common !== '/' && !isWithin(path, common)) common = dirname(common)
-  return common
+  return commonDirectoryOf(dirname(command.outDirectory), ...searchPathOf(command, 'crates')) || '/'
 }
 
 export function relocationOf(
