@@ -39,6 +39,8 @@ export interface DaemonOptions {
   readonly args?: readonly string[]
   /** A command prefix that execs the daemon, such as `nsenter --net=FILE`. */
   readonly within?: readonly string[]
+  /** How long the daemon may take to start. */
+  readonly readyMs?: number
   /** A directory that holds `mesh-node`. Default: that of the cluster. */
   readonly programs?: string
 }
@@ -108,7 +110,7 @@ export async function openCluster(
       signal?.throwIfAborted()
       const child = spawnDaemon(directory, { programs, ...options })
       children.push(child)
-      const file = await untilReady(child, signal)
+      const file = await untilReady(child, options.readyMs ?? READY_MS_MAX, signal)
       return {
         name: options.name,
         directory: child.directory,
@@ -188,7 +190,7 @@ function spawnDaemon(base: string, options: DaemonOptions & { readonly programs:
 }
 
 /** Waits for `node.json` of this very process; a stale one has another pid. */
-function untilReady(child: Child, signal?: AbortSignal): Promise<DaemonInfoFile> {
+function untilReady(child: Child, limitMs: number, signal?: AbortSignal): Promise<DaemonInfoFile> {
   return new Promise((resolve, reject) => {
     let isOver = false
     const end = (settle: () => void): void => {
@@ -214,7 +216,7 @@ function untilReady(child: Child, signal?: AbortSignal): Promise<DaemonInfoFile>
     }
     const onAbort = (): void => end(() => reject(signal?.reason))
     const watcher = watch(child.directory, look)
-    const timer = setTimeout(() => fail(`was not ready in ${READY_MS_MAX / 1000} s`), READY_MS_MAX)
+    const timer = setTimeout(() => fail(`was not ready in ${limitMs / 1000} s`), limitMs)
     signal?.addEventListener('abort', onAbort, { once: true })
     void child.exited.then(() =>
       fail(`ended with ${child.process.exitCode ?? child.process.signalCode} before it was ready`),

@@ -1,8 +1,9 @@
 /**
  * debian-mirror.ts DIRECTORY SOURCE...: copies a part of this machine's Debian mirror, for tests and benchmarks without
- * network. It has the signed indexes, and the files needed to build the source packages and to install the results.
+ * network. It has the signed indexes, and the files needed to build the source packages, by mesh or in a root of mmdebstrap.
  */
-import { execSync } from 'node:child_process'
+import assert from 'node:assert/strict'
+import { execFileSync, execSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { Apt, machineMirror } from '../examples/debian/apt.ts'
@@ -12,23 +13,26 @@ import { readGraphFile } from '../src/cli/graph-file/read-graph-file.ts'
 const [directory, ...names] = process.argv.slice(2)
 if (directory === undefined) throw new Error('usage: debian-mirror.ts DIRECTORY SOURCE...')
 const shell = (script: string): string => execSync(script, { encoding: 'utf8' }).trim()
-const site = machineMirror()
+const site = machineMirror('Debian') ?? assert.fail("this machine's apt has no Debian mirror")
 const suite = process.env['SUITE'] ?? 'bookworm'
 
-Object.assign(process.env, { MIRROR: site, PACKAGES: names.join(' ') })
+// The copy has only the main suite, so the generator must not see the others.
+Object.assign(process.env, { MIRROR: site, UPDATES: 'no', PACKAGES: names.join(' ') })
 const { parsedFile } = await readGraphFile(
   { cwd: import.meta.dirname, stdin: process.stdin },
   '../examples/debian/graph.ts',
 )
-using apt = new Apt(site, `${suite} main`)
-const installed = await apt.closure([
-  ...['?priority(required)', 'apt', 'usrmerge'],
-  ...names.map((name) => `?source-package(^${name}$)`),
-])
-const pool = new Set([
-  ...Object.values(parseDescription(parsedFile).sources ?? {}).flatMap(({ urls }) => urls),
-  ...installed.map(({ url }) => url),
-])
+const patterns = ['?priority(required)', 'apt', 'usrmerge']
+const installed = execFileSync('apt-get', ['-qq', 'install', '--print-uris', ...patterns], {
+  env: { ...process.env, APT_CONFIG: new Apt([`${site} ${suite} main`]).configuration },
+  encoding: 'utf8',
+})
+const pool = new Set(
+  [
+    ...Object.values(parseDescription(parsedFile).sources ?? {}).flatMap(({ urls }) => urls),
+    ...(installed.match(/(?<=^')[^']+/gm) ?? []),
+  ].map((url) => url.replaceAll('+', '%2b')),
+)
 const indexes = [
   'InRelease',
   'main/source/Sources.xz',

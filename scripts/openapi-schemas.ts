@@ -100,6 +100,7 @@ const SCHEMAS = {
   Submission: api.Submission,
   AttemptView: api.AttemptView,
   JobView: api.JobView,
+  RequestResults: api.RequestResults,
   RequestView: api.RequestView,
   BuildReport,
   BuildUpdate,

@@ -1,28 +1,27 @@
 /**
- * examples/debian on 20 source packages, beside mmdebstrap and dpkg-buildpackage. The hosts are network namespaces at
- * 1 Gbit/s that join by the printed lines, and nginx is the mirror. Each case has new daemons. Needs root.
+ * examples/debian on small source packages that a seed draws, beside mmdebstrap and dpkg-buildpackage. The hosts are
+ * network namespaces at 1 Gbit/s that join by the printed lines, and nginx serves a copy of this machine's mirror. Each
+ * case has new daemons. Needs root.
  */
 import assert from 'node:assert/strict'
 import {
   chmodSync,
   existsSync,
+  mkdirSync,
   mkdtempDisposableSync,
   readdirSync,
   readFileSync,
-  statSync,
+  writeFileSync,
 } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
 import { z } from 'zod'
-import { lastJson, openCluster, run } from '../../scripts/cluster.ts'
+import { openCluster, run } from '../../scripts/cluster.ts'
 import { openLan, type Lan } from '../../scripts/lan.ts'
-import { startSmallMesh, Submitted, type Host } from '../../scripts/small-mesh.ts'
-import { JobView } from '../../src/wire/api/api.ts'
+import { startSmallMesh, type Host } from '../../scripts/small-mesh.ts'
 import { DEBIAN_MIRROR } from '../../test/support/needs.ts'
 import { MESH, PROGRAMS } from '../../test/support/programs.ts'
 import { findNginx, startNginx } from '../support/nginx.ts'
-import { ownCpuSeconds } from '../support/processes.ts'
 import {
   compared,
   figure,
@@ -32,25 +31,25 @@ import {
   type Figures,
   type Subject,
 } from '../subject.ts'
+import { Apt, machineMirror } from '../../examples/debian/apt.ts'
+import { draw, sourcePackages } from './draw.ts'
 
 const CHECKOUT = join(import.meta.dirname, '../..')
 const EXAMPLE = join(CHECKOUT, 'examples/debian')
 const PEER = join(import.meta.dirname, 'debian-peer.sh')
-/** The first three are a chain. dpkg needs libmd, so all others wait for it. liblockfile has a setgid program. */
-const PACKAGES =
-  'libmd libbsd signify-openbsd tinycdb dbskkd-cdb liblockfile bsdiff cowsay cpulimit ed figlet mbw ncompress nyancat pipebench rolldice sl sysvbanner tofrodos tree'
-const PATCHES = join(CHECKOUT, 'test/fixtures/debian-patches')
+const CASES = {
+  // A patch breaks the first package. The peer builds only the others that failed.
+  fifty: { seed: 85, count: 50, isBroken: true },
+  twenty: { seed: 2027, count: 20, isBroken: false },
+}
+/** A small package has at most this much source, and needs at most this many packages beyond the root. */
+const SMALL = { sourceBytes: 256 * 1024, dependencyCount: 100 }
 const HOSTS = { root: 0, laptop: 1, mirror: 2, workers: [3, 4] }
-/** Prints the generator's graph. Nearly all of its time is apt's. */
-const GENERATE = `${process.execPath} --input-type=module -e "
-  import { readGraphFile } from '${CHECKOUT}/src/cli/graph-file/read-graph-file.ts'
-  console.log(JSON.stringify((await readGraphFile({ cwd: '${EXAMPLE}' }, 'graph.ts')).parsedFile.value))"`
-const Generated = z.object({
-  sources: z.record(z.string(), z.object({ urls: z.tuple([z.string()]) })),
-  derivation: z.record(
-    z.string(),
-    z.object({ inputs: z.record(z.string(), z.object({ source: z.string().optional() })) }),
-  ),
+
+const COPY_MIRROR = join(CHECKOUT, 'scripts/debian-mirror.ts')
+const Ended = z.object({
+  failures: z.array(z.object({ name: z.string() })),
+  cancelled: z.array(z.string()).optional(),
 })
 
 interface Site extends Context {
@@ -64,161 +63,126 @@ const hostOf = (lan: Lan, at: number): Host => ({ within: lan.at(at), address: l
 const secondsOf = async (work: () => Promise<unknown>): Promise<number> =>
   (await timed(work)) / 1000
 
-async function openMesh({ lan, shell, signal, log }: Site, stack: AsyncDisposableStack) {
-  const cluster = stack.use(await openCluster('mesh-bench', { signal, programs: PROGRAMS }))
-  const laptop = hostOf(lan, HOSTS.laptop)
-  const { dev, workers } = await startSmallMesh(cluster, {
-    hosts: {
-      farm: hostOf(lan, HOSTS.root),
-      developer: laptop,
-      colleague: laptop,
-      workers: HOSTS.workers.map((at) => hostOf(lan, at)),
-    },
-  })
-  const mesh = (words: string, env = {}): Promise<string> =>
-    shell(`${MESH} ${words}`, { MESH_SOCKET: dev.file.socket, ...env })
-  return {
-    workers,
-    report: async (request = ''): Promise<void> =>
-      log(await mesh(`report ${request} -o ${tmpdir()}/mesh-debian-${request}.html`)),
-    submit: async (out: string, env = {}): Promise<Submitted> =>
-      Submitted.parse(
-        JSON.parse(
-          await mesh(
-            `submit ${EXAMPLE}/graph.ts -o ${out} --progress quiet --keep-going --json`,
-            env,
-          ),
-        ),
-      ),
-    jobs: async (...args: readonly string[]): Promise<JobView[]> =>
-      z.array(JobView).parse(lastJson(await cluster.mesh(dev, ['jobs', '--json', ...args]))),
+/** Draws small packages until `count` of them have all their files on the mirror. Returns the others as `lacking`. */
+async function drawSmall(
+  seed: number,
+  count: number,
+): Promise<{ names: string[]; lacking: string[] }> {
+  const small = sourcePackages().filter(({ sizeBytes }) => sizeBytes <= SMALL.sourceBytes)
+  const drawn = draw(
+    small.map(({ name }) => name),
+    seed,
+    8 * count,
+  )
+  const apt = new Apt([`${machineMirror('Debian')} bookworm main`])
+  apt.update()
+  const { sources } = apt.resolve(drawn)
+  const isThere = async (url = ''): Promise<boolean> =>
+    (
+      await run(
+        'curl',
+        ['-fsSL', '--retry', '2', '-o', '/dev/null', url.replaceAll('+', '%2b')],
+        {},
+      )
+    ).code === 0
+  const names: string[] = []
+  const lacking: string[] = []
+  for (const name of drawn) {
+    const { files = [], packages = [] } = sources[name] ?? {}
+    if (names.length === count || packages.length > SMALL.dependencyCount) continue
+    const found = await Promise.all(files.map(({ url }) => isThere(url)))
+    ;(found.every(Boolean) ? names : lacking).push(name)
   }
+  return { names, lacking }
 }
 
-/** Installs and runs the packages of a result, and compares them with the peer's, which the case `clean` builds. */
-async function check({ directory, shell, log }: Site, out: string): Promise<Figures> {
-  const repository = join(directory, out, 'repository')
-  await shell(`${PEER} install ${repository}`)
-  if (!isChosen('clean')) return {}
-  const names = readdirSync(join(directory, 'debs'))
-  const different = names.filter(
-    (name) =>
-      !readFileSync(join(directory, 'debs', name)).equals(readFileSync(join(repository, name))),
-  )
-  for (const name of different) log(`${name} differs from the peer's`)
-  return {
-    [`${out}: binary packages with the peer's bytes`]: compared(
-      names.length - different.length,
-      '',
-      names.length,
-    ),
-  }
-}
-
-async function measureTimes(site: Site): Promise<Figures> {
-  const { lan, shell, directory } = site
-  const peerSeconds = await secondsOf(() => shell(`${PEER} packages`))
-  await using stack = new AsyncDisposableStack()
-  const { workers, report, submit, jobs } = await openMesh(site, stack)
-  const counters = (): number[] => [
-    lan.sentBytes(HOSTS.mirror),
-    lan.sentBytes(HOSTS.root),
-    workers.reduce((sum, { pid }) => sum + ownCpuSeconds(pid), 0),
-  ]
-  const before = counters()
-  const seconds = await secondsOf(() => submit('clean'))
-  const [mirrorBytes = 0, rootBytes = 0, daemonSeconds = 0] = counters().map(
-    (value, at) => value - (before[at] ?? 0),
-  )
-  const all = await jobs()
-  await report(all[0]?.request)
-  const startMs = Math.min(
-    ...all.flatMap(({ attempts }) => attempts.map(({ startedAt }) => Date.parse(startedAt))),
-  )
-  const first =
-    all.find(({ name }) => name === 'libmd')?.attempts[0] ?? assert.fail('libmd did not run')
-  const enteredMs = Date.parse(first.startedAt) + (first.phases.fetch ?? 0)
-
-  const again = await secondsOf(async () => assert.equal((await submit('clean')).jobs.built, 0))
-  const aptSeconds = await secondsOf(() => shell(`${GENERATE} >graph.json`))
-  const patched = await jobs((await submit('patched', { PATCHES })).request)
-  assert.deepEqual(
-    patched
-      .filter(({ cached }) => !cached)
-      .map(({ name }) => name)
-      .toSorted(),
-    ['dbskkd-cdb', 'repository', 'tinycdb'],
-  )
-
-  const { sources, derivation } = Generated.parse(
-    JSON.parse(readFileSync(join(directory, 'graph.json'), 'utf8')),
-  )
-  const urlsOf = (name: string): Set<string> =>
-    new Set(
-      Object.values(derivation[name]?.inputs ?? {}).flatMap(
-        ({ source = '' }) => sources[source]?.urls ?? [],
-      ),
+async function measure(
+  site: Site,
+  name: string,
+  { seed, count, isBroken }: (typeof CASES)['fifty'],
+): Promise<Figures> {
+  const { lan, shell, signal, log } = site
+  const { names, lacking } = await drawSmall(seed, count)
+  log(`${name}: ${names.join(' ')}; the mirror lacks ${lacking.join(' ')}`)
+  const copied = await run(process.execPath, [COPY_MIRROR, DEBIAN_MIRROR, ...names], {}, signal)
+  assert.equal(copied.code, 0, copied.stderr)
+  const directory = join(site.directory, name)
+  const broken = isBroken ? names.slice(0, 1) : []
+  mkdirSync(join(directory, 'patches'), { recursive: true })
+  for (const one of broken)
+    writeFileSync(
+      join(directory, `patches/${one}.patch`),
+      '--- a/debian/rules\n+++ b/debian/rules\n@@ -1,0 +2 @@\n+$(error broken on purpose)\n',
     )
-  const essential = urlsOf('root_unpacked')
-  const rootSeconds = await secondsOf(() =>
-    shell(`${PEER} root`, {
-      ESSENTIAL: [...essential].join(' '),
-      OTHERS: [...urlsOf('root_debhelper').difference(essential)].join(' '),
-    }),
-  )
-  const indexBytes = Number(
-    await shell(`cat $(find ${DEBIAN_MIRROR}/dists/bookworm -type f) | wc -c`),
-  )
-  const distinctBytes = Object.values(sources).reduce(
-    (sum, { urls: [url] }) =>
-      sum + statSync(DEBIAN_MIRROR + decodeURIComponent(new URL(url).pathname)).size,
-    indexBytes,
-  )
-  return {
-    'clean: elapsed (peer: mmdebstrap and dpkg-buildpackage)': compared(seconds, 's', peerSeconds),
-    "clean: CPU time of the workers' daemons": figure(daemonSeconds, 's'),
-    'clean: until a build has entered its root (peer: curl, dpkg and chroot)': compared(
-      (enteredMs - startMs) / 1000,
-      's',
-      rootSeconds,
-    ),
-    'clean: sent by the mirror, with packet headers (peer: distinct bytes)': compared(
-      mirrorBytes / 2 ** 20,
-      'MiB',
-      distinctBytes / 2 ** 20,
-    ),
-    'clean: sent by the root': figure(rootBytes / 2 ** 20, 'MiB'),
-    'clean: the same again (peer: apt alone)': compared(again, 's', aptSeconds),
-  }
-}
 
-/** Kills the worker that builds the middle of the chain. */
-async function buildWithKill(site: Site): Promise<void> {
-  await using stack = new AsyncDisposableStack()
-  const { workers, report, submit, jobs } = await openMesh(site, stack)
-  const kill = async (): Promise<void> => {
-    for (;;) {
-      await delay(5_000)
-      const [job] = await jobs('--name', 'libbsd', '--state', 'running')
-      const worker = workers.find(({ name }) => name === job?.attempts[0]?.node)
-      if (worker !== undefined) return worker.kill()
-    }
+  await using cluster = await openCluster('mesh-bench', { signal, programs: PROGRAMS })
+  const laptop = hostOf(lan, HOSTS.laptop)
+  const workers = HOSTS.workers.map((at) => hostOf(lan, at))
+  const hosts = { farm: hostOf(lan, HOSTS.root), developer: laptop, colleague: laptop, workers }
+  const { dev } = await startSmallMesh(cluster, { hosts })
+  // Without a suffix, the packages can be compared with the peer's.
+  const env = {
+    MESH_SOCKET: dev.file.socket,
+    PACKAGES: names.join(' '),
+    PATCHES: 'patches',
+    SUFFIX: '',
+    UPDATES: 'no',
   }
-  await Promise.all([submit('killed'), kill()])
-  const [job] = await jobs('--name', 'libbsd')
-  await report(job?.request)
-  assert.deepEqual(
-    job?.attempts.map(({ state }) => state),
-    ['lost', 'done'],
+  const progress = join(tmpdir(), `mesh-debian-${name}.log`)
+  const submit = `cd ${name}; ${MESH} submit ${EXAMPLE}/graph.ts --keep-going --json 2>${progress} || true`
+  let result = ''
+  const seconds = await secondsOf(async () => (result = await shell(submit, env)))
+  const { failures, cancelled = [] } = Ended.parse(JSON.parse(result))
+  const failed = [...failures.map((failure) => failure.name), ...cancelled].filter(
+    (one) => names.includes(one) && !broken.includes(one),
   )
+  log(`${name}: mesh did not build ${failed.join(' ') || 'the broken ones'}; see ${progress}`)
+  assert(broken.every((one) => failures.some((failure) => failure.name === one)))
+
+  const ofPeer = isBroken ? failed : names
+  let printed = ''
+  const peerSeconds = await secondsOf(async () => {
+    if (ofPeer.length > 0)
+      printed = await shell(`cd ${name}; ${PEER}`, { PACKAGES: ofPeer.join(' ') })
+  })
+  const peerFailed = printed.match(/\S+/g) ?? []
+  log(`${name}: the peer did not build ${peerFailed.join(' ') || 'the broken ones'}`)
+  const tried = count - broken.length
+  const figures = {
+    [`${name}: drawn, but not on the mirror`]: figure(lacking.length, ''),
+    [`${name}: packages that build (peer: a plain chroot)`]: compared(
+      tried - failed.length,
+      '',
+      tried - peerFailed.length,
+    ),
+  }
+  if (isBroken) return { ...figures, [`${name}: elapsed`]: figure(seconds, 's') }
+  const debs = readdirSync(join(directory, 'debs'))
+  const isEqual = (deb: string): boolean => {
+    const own = join(directory, 'result/repository', deb)
+    return existsSync(own) && readFileSync(own).equals(readFileSync(join(directory, 'debs', deb)))
+  }
+  log(`${name}: these differ from the peer's: ${debs.filter((deb) => !isEqual(deb)).join(' ')}`)
+  return {
+    ...figures,
+    [`${name}: elapsed (peer: mmdebstrap and dpkg-buildpackage)`]: compared(
+      seconds,
+      's',
+      peerSeconds,
+    ),
+    [`${name}: binary packages with the peer's bytes`]: compared(
+      debs.filter(isEqual).length,
+      '',
+      debs.length,
+    ),
+  }
 }
 
 export const subject: Subject = {
   name: 'debian',
   async run(context) {
     const program = (await findNginx()) ?? assert.fail('install nginx')
-    if (!existsSync(join(DEBIAN_MIRROR, 'pool/main/t/tree')))
-      throw new Error(`run scripts/debian-mirror.ts ${DEBIAN_MIRROR} ${PACKAGES}`)
+    mkdirSync(DEBIAN_MIRROR, { recursive: true })
     using top = mkdtempDisposableSync('/var/tmp/mesh-debian-')
     // apt reads files as a user of its own.
     chmodSync(top.path, 0o755)
@@ -230,7 +194,7 @@ export const subject: Subject = {
       scratch: join(top.path, 'nginx'),
     })
     const shell: Site['shell'] = async (script, more = {}) => {
-      const env = { MIRROR: nginx.url, PACKAGES, EXAMPLE, XDG_CACHE_HOME: top.path, ...more }
+      const env = { MIRROR: nginx.url, XDG_CACHE_HOME: top.path, ...more }
       const ended = await run(
         'env',
         [...lan.at(HOSTS.laptop), 'sh', '-ec', script],
@@ -243,12 +207,8 @@ export const subject: Subject = {
     }
     const site = { ...context, lan, shell, directory: top.path }
     const figures = {}
-    if (isChosen('clean'))
-      Object.assign(figures, await measureTimes(site), await check(site, 'clean'))
-    if (isChosen('killed')) {
-      await buildWithKill(site)
-      Object.assign(figures, await check(site, 'killed'))
-    }
+    for (const [name, options] of Object.entries(CASES))
+      if (isChosen(name)) Object.assign(figures, await measure(site, name, options))
     return figures
   },
 }

@@ -9,6 +9,15 @@ import { PeerAuthorizer } from '../../src/node/trust/peer-authorizer.ts'
 import type { Membership } from '../../src/node/trust/membership-file.ts'
 import { decodeJoinToken } from '../../src/wire/trust/join-token.ts'
 import { verifyJoinResponse } from '../../src/wire/trust/trust-store.ts'
+import { createParentConnector } from '../../src/node/links/parents.ts'
+import { Links } from '../../src/node/links/links.ts'
+import { encodeObject } from '../../src/wire/codec/cbor.ts'
+import {
+  CallStatus,
+  TrustSyncResponse,
+  type NodeRpcCall,
+} from '../../src/wire/work/work-messages.ts'
+import type { LinkHandlers, PeerLink } from '../../src/node/links/peer-link.ts'
 
 const clock = systemClock()
 const random = systemRandom()
@@ -55,4 +64,64 @@ export function hostOf(
     ),
     connectionsMax: 100,
   })
+}
+
+/** Responds to the root's calls as a child that is up to date, and keeps all blobs. */
+function answered(call: NodeRpcCall): Promise<Uint8Array<ArrayBuffer>> {
+  if (call.method === 'keep')
+    return Promise.resolve(encodeObject(CallStatus, { ok: true, bytes: 0, message: '' }))
+  if (call.method !== 'trust') return Promise.reject(new Error(`the root asks for ${call.method}`))
+  return Promise.resolve(encodeObject(TrustSyncResponse, { known: call.known, facts: [] }))
+}
+
+/** Keeps a link to the root, as a daemon does. */
+export async function child(
+  member: Member,
+  root: string,
+  worker?: Pick<LinkHandlers, 'onDesired'> & { readonly onLink: (link: PeerLink) => void },
+): Promise<AsyncDisposable & { isLinked(): boolean }> {
+  const { identity, name, membership } = member
+  const host = await hostOf(member, [])
+  const links = new Links(
+    {
+      clock,
+      log,
+      host,
+      linkAuthorizer: {
+        checkParent: () => undefined,
+        checkChild: () => undefined,
+        guard: (handlers) => handlers,
+        onLink: () => undefined,
+      },
+    },
+    {
+      mesh: '0.1.0',
+      boot: name,
+      epoch: () => 0,
+      record: () => ({
+        peerId: identity.peerId,
+        name,
+        roles: [worker ? 'worker' : 'store'],
+        addresses: [],
+        http: null,
+        certificate: membership.certificate,
+      }),
+    },
+  )
+  const parents = createParentConnector(
+    {
+      ...deps,
+      connect: (address, { signal }) =>
+        links.dial(address, { ...worker, onCall: answered }, signal),
+    },
+    { addresses: [root], onLink: (link) => worker?.onLink(link) },
+  )
+  parents.start()
+  return {
+    isLinked: () => parents.link() !== undefined,
+    async [Symbol.asyncDispose]() {
+      await parents.stop()
+      await host[Symbol.asyncDispose]()
+    },
+  }
 }

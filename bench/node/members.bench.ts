@@ -10,20 +10,10 @@ import { noise } from '@chainsafe/libp2p-noise'
 import { tcp } from '@libp2p/tcp'
 import { yamux } from '@libp2p/yamux'
 import { createLibp2p } from 'libp2p'
-import { pino } from 'pino'
 import { openCluster, type Cluster, type Daemon } from '../../scripts/cluster.ts'
-import { systemClock } from '../../src/base/clock.ts'
-import { systemRandom } from '../../src/base/random.ts'
 import { mapLimited } from '../../src/io/async/map-limited.ts'
-import { createParentConnector } from '../../src/node/links/parents.ts'
-import { Links } from '../../src/node/links/links.ts'
-import { encodeObject } from '../../src/wire/codec/cbor.ts'
-import {
-  TrustSyncResponse,
-  WORK_PROTOCOL,
-  type NodeRpcCall,
-} from '../../src/wire/work/work-messages.ts'
-import { hostOf, joined, type Member } from './member-host.ts'
+import { WORK_PROTOCOL } from '../../src/wire/work/work-messages.ts'
+import { child, hostOf, joined, type Member } from './member-host.ts'
 import { ownCpuSeconds, residentBytes } from '../support/processes.ts'
 import {
   compared,
@@ -39,67 +29,6 @@ const CHILDREN = 500
 const AT_ONCE = 8
 const DIALS = 100
 const LOOPBACK = '/ip4/127.0.0.1/tcp/0'
-
-const clock = systemClock()
-const random = systemRandom()
-const log = pino({ level: 'silent' })
-const deps = { clock, random, log }
-
-/** Responds to the root's trust call as a child that is up to date. */
-function answered(call: NodeRpcCall): Promise<Uint8Array<ArrayBuffer>> {
-  if (call.method !== 'trust') return Promise.reject(new Error(`the root asks for ${call.method}`))
-  return Promise.resolve(encodeObject(TrustSyncResponse, { known: call.known, facts: [] }))
-}
-
-/** Keeps a link to the root, as a daemon does. */
-async function child(
-  member: Member,
-  root: string,
-): Promise<AsyncDisposable & { isLinked(): boolean }> {
-  const { identity, name, membership } = member
-  const host = await hostOf(member, [])
-  const links = new Links(
-    {
-      clock,
-      log,
-      host,
-      linkAuthorizer: {
-        checkParent: () => undefined,
-        checkChild: () => undefined,
-        guard: (handlers) => handlers,
-        onLink: () => undefined,
-      },
-    },
-    {
-      mesh: '0.1.0',
-      boot: name,
-      epoch: () => 0,
-      record: () => ({
-        peerId: identity.peerId,
-        name,
-        roles: ['store'],
-        addresses: [],
-        http: null,
-        certificate: membership.certificate,
-      }),
-    },
-  )
-  const parents = createParentConnector(
-    {
-      ...deps,
-      connect: (address, { signal }) => links.dial(address, { onCall: answered }, signal),
-    },
-    { addresses: [root], onLink: () => undefined },
-  )
-  parents.start()
-  return {
-    isLinked: () => parents.link() !== undefined,
-    async [Symbol.asyncDispose]() {
-      await parents.stop()
-      await host[Symbol.asyncDispose]()
-    },
-  }
-}
 
 async function until(is: () => boolean | Promise<boolean>, signal: AbortSignal): Promise<void> {
   while (!(await is())) {

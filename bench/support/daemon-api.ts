@@ -11,7 +11,7 @@ export async function fetchInto(daemon: Daemon, entry: Entry): Promise<void> {
 /** Sends a request and returns the response body. Throws unless the status is 200. */
 export function askDaemon(
   daemon: Daemon,
-  method: 'GET' | 'POST',
+  method: 'GET' | 'POST' | 'PUT',
   path: string,
   body = '',
 ): Promise<string> {

@@ -1,170 +1,151 @@
 /** Asks apt about an archive. It gets its own configuration and state, so this machine's packages play no part. */
-import { execFile, execFileSync } from 'node:child_process'
+import { execFileSync, spawnSync } from 'node:child_process'
 import { hash } from 'node:crypto'
-import { mkdirSync, mkdtempDisposableSync, writeFileSync } from 'node:fs'
-import { homedir, tmpdir } from 'node:os'
+import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
+import { homedir } from 'node:os'
 import { join } from 'node:path'
 
 export interface ArchiveFile {
-  readonly name: string
   readonly url: string
   readonly sha256: string
 }
 
-export interface BinaryPackage extends ArchiveFile {
-  /** The name of its source package. */
-  readonly source: string
-  /** Its paragraph in the index. */
-  readonly record: string
+export interface SourcePackage {
+  readonly name: string
+  /** Empty for a package on this machine. */
+  readonly files: readonly (ArchiveFile & { readonly name: string })[]
+  readonly root: 'plain' | 'debhelper'
+  /** The binary packages that it needs beyond its root, or why they cannot be installed. */
+  readonly packages: readonly string[]
+  readonly problem?: string
 }
 
-export interface Installation {
-  readonly packages: readonly BinaryPackage[]
-  /** The arguments of each call of dpkg, in an order that satisfies Pre-Depends. */
-  readonly steps: readonly string[]
+export interface Answers {
+  readonly roots: Readonly<Record<'essential' | SourcePackage['root'], readonly string[]>>
+  readonly binaries: Readonly<Record<string, ArchiveFile & { readonly source: string }>>
+  readonly sources: Readonly<Record<string, SourcePackage>>
 }
 
-const fieldOf = (record: string, name: string): string | undefined =>
-  new RegExp(`^${name}: (\\S+)`, 'm').exec(record)?.[1]
+const RESOLVER = join(import.meta.dirname, 'resolve.py')
+const ofMachine = (program: string, ...args: string[]): string =>
+  execFileSync(program, args, { encoding: 'utf8' })
 
-/** Returns the Debian mirror that this machine's apt uses. */
-export function machineMirror(): string {
-  const args = ['indextargets', '--format', '$(SITE)', 'Label: Debian']
-  const site = /^https?:\S+/m.exec(execFileSync('apt-get', args, { encoding: 'utf8' }))?.[0]
-  if (site === undefined)
-    throw new Error("this machine's apt has no index of a Debian mirror: set MIRROR=URL")
-  return site
-}
+/** Returns the mirror with this label that this machine's apt uses. */
+export const machineMirror = (label: 'Debian' | 'Debian-Security'): string | undefined =>
+  /^https?:\S+/m.exec(
+    ofMachine('apt-get', 'indextargets', '--format', '$(SITE)', `Label: ${label}`),
+  )?.[0]
 
-export class Apt implements Disposable {
-  readonly #mirror: string
-  readonly #temporary = mkdtempDisposableSync(join(tmpdir(), 'mesh-debian-'))
-  readonly #statusFiles = new Map<readonly BinaryPackage[], string>()
+export class Apt {
+  readonly configuration: string
+  readonly #lines: readonly string[]
+  readonly #state: string
 
-  /** `suite` is the end of a line of sources.list, such as `bookworm main`. */
-  constructor(mirror: string, suite: string) {
-    this.#mirror = mirror.replace(/\/+$/, '')
-    const line = `${this.#mirror} ${suite}\n`
+  /** Each line is the end of one of sources.list, such as `URL bookworm main`. Only the first suite has to exist. */
+  constructor(lines: readonly string[]) {
+    this.#lines = lines
     const cache = process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache')
-    const state = join(cache, 'mesh-debian', hash('sha256', line).slice(0, 16))
-    const etc = this.#temporary.path
-    for (const path of [`${state}/lists`, `${etc}/apt.conf.d`, `${etc}/preferences.d`])
-      mkdirSync(path, { recursive: true })
-    writeFileSync(`${state}/sources.list`, `deb ${line}deb-src ${line}`)
-    writeFileSync(
-      `${etc}/apt.conf`,
-      `Dir::Etc "${etc}"; Dir::Etc::sourcelist "${state}/sources.list"; Dir::Etc::trustedparts "/etc/apt/trusted.gpg.d";
-      Dir::State "${state}"; Dir::State::status "/dev/null"; Dir::Cache "${state}"; Dir::Log "${etc}";
-      Acquire::Languages "none"; APT::Install-Recommends "false"; APT::Sandbox::User "root";
-      pkgCacheGen::ForceEssential ",";`,
-    )
+    const state = join(cache, 'mesh-debian', hash('sha256', lines.join()).slice(0, 16))
+    this.#state = state
+    this.configuration = join(state, 'apt.conf')
+    for (const name of ['lists', 'apt.conf.d', 'preferences.d'])
+      mkdirSync(join(state, name), { recursive: true })
+    const proxies =
+      ofMachine('apt-config', 'dump').match(/^Acquire::https?::(?:Proxy|Auto).*/gim) ?? []
+    const settings = `Dir::Etc "${state}"; Dir::State "${state}"; Dir::Cache "${state}"; Dir::Log "${state}";
+      Dir::Etc::trustedparts "/etc/apt/trusted.gpg.d"; Dir::State::status "/dev/null";
+      Dir::Etc::netrc "/etc/apt/auth.conf"; Dir::Etc::netrcparts "/etc/apt/auth.conf.d";
+      APT::Architectures "${ofMachine('dpkg', '--print-architecture').trim()}"; APT::Install-Recommends "false";
+      Acquire::Languages "none"; APT::Sandbox::User "root"; pkgCacheGen::ForceEssential ",";`
+    this.#write('apt.conf', [settings, ...proxies].join('\n'))
   }
 
-  /** Downloads the indexes, and checks their signature with the keys that this machine's apt trusts. */
-  async update(): Promise<void> {
-    await this.#run('apt-get', '-qq', 'update', '--error-on=any')
+  /** Downloads the indexes, and checks their signatures with the keys that this machine's apt trusts. */
+  update(): void {
+    for (const lines = [...this.#lines]; ;) {
+      this.#write('sources.list', lines.map((line) => `deb ${line}\ndeb-src ${line}\n`).join(''))
+      try {
+        this.#run('apt-get', ['-qq', 'update', '--error-on=any'])
+        return
+      } catch (error) {
+        const isAbsent = (line: string): boolean =>
+          String(error).includes(`${line.split(' ')[1]} Release' does not have a Release file`)
+        const at = lines.findIndex(isAbsent)
+        if (at < 1) throw error
+        console.log(`there is no suite ${lines.splice(at, 1).join()}`)
+      }
+    }
   }
 
-  /** Returns the packages that match the patterns, with all that they depend on. */
-  async closure(patterns: readonly string[]): Promise<BinaryPackage[]> {
-    const text = await this.#run('apt-get', '-qq', 'install', '--print-uris', ...patterns)
-    return this.#show([...text.matchAll(/^'\S+' ([^_]+)_/gm)].map(([, name = '']) => name))
-  }
-
-  async sourceFiles(source: string): Promise<ArchiveFile[]> {
-    const text = await this.#run(
-      'apt-get',
-      '-qq',
-      'source',
-      '--only-source',
-      '--print-uris',
-      '-oAcquire::ForceHash=SHA256',
-      '--',
-      source,
-    )
-    const files = text.matchAll(/^'(\S+)' (\S+) \d+ SHA256:(\w+)$/gm)
-    return [...files].map(([, url = '', name = '', sha256 = '']) => ({ name, url, sha256 }))
-  }
-
-  async usesDebhelper(source: string): Promise<boolean> {
-    const record = await this.#run('apt-cache', 'showsrc', '--only-source', source)
-    return /^Build-Depends:.* debhelper\b/m.test(record)
-  }
-
-  /** Returns the changes that a root with the packages `installed` needs to build a source package. */
-  async buildDependencies(
-    source: string,
-    installed: readonly BinaryPackage[],
-  ): Promise<Installation> {
-    const status = this.#statusFile(installed)
-    const options = [`-oDir::State::status=${status}`, `-oDir::Cache::pkgcache=${status}.bin`]
-    const text = await this.#run(
-      'apt-get',
-      ...options,
-      '--simulate',
-      'build-dep',
-      '--only-source',
-      source,
-    )
-    const namesIn = (lines: string, verb: string): string[] =>
-      lines.match(new RegExp(`(?<=^${verb} )\\S+`, 'gm')) ?? []
-    const steps = [...text.matchAll(/^(Inst|Conf|Remv) .*\n(?:\1 .*\n)*/gm)].map(
-      ([lines, verb = '']) => {
-        const names = namesIn(lines, verb)
-        if (verb === 'Inst') return `--unpack ${names.map((name) => `${name}.deb`).join(' ')}`
-        return `${verb === 'Conf' ? '--configure' : '--force-depends --remove'} ${names.join(' ')}`
-      },
-    )
-    return { packages: await this.#show(namesIn(text, 'Inst')), steps }
-  }
-
-  #statusFile(installed: readonly BinaryPackage[]): string {
-    const known = this.#statusFiles.get(installed)
-    if (known !== undefined) return known
-    const path = join(this.#temporary.path, `status-${this.#statusFiles.size}`)
-    writeFileSync(
-      path,
-      installed.map(({ record }) => `${record}\nStatus: install ok installed\n\n`).join(''),
-    )
-    this.#statusFiles.set(installed, path)
-    return path
-  }
-
-  async #show(names: readonly string[]): Promise<BinaryPackage[]> {
-    if (names.length === 0) return []
-    const text = await this.#run('apt-cache', 'show', '--no-all-versions', ...names)
-    return text
+  /** Resolves source packages: names, `*` for all, or absolute paths of control files. Answers last as long as the index. */
+  resolve(names: readonly string[]): Answers {
+    const indexes = this.#run('apt-get', [
+      'indextargets',
+      '--format',
+      '$(FILENAME) $(REPO_URI) $(IDENTIFIER)',
+    ])
       .trim()
-      .split('\n\n')
-      .map((record) => {
-        const name = fieldOf(record, 'Package') ?? ''
-        return {
-          name,
-          source: fieldOf(record, 'Source') ?? name,
-          url: `${this.#mirror}/${fieldOf(record, 'Filename')?.replaceAll('+', '%2b')}`,
-          sha256: fieldOf(record, 'SHA256') ?? '',
-          record,
-        }
-      })
+      .split('\n')
+      .map((line) => /^(.*) (\S+) (\S+)$/.exec(line) ?? [])
+      .filter(([, path = '']) => existsSync(path))
+    const version = [RESOLVER, ...indexes.map(([, path = '']) => path)]
+      .map((path) => hash('sha1', readFileSync(path)))
+      .join()
+    const file = join(this.#state, 'answers.json')
+    type Kept = Answers & { version: string; all?: string[] }
+    const read: Kept | undefined = existsSync(file)
+      ? JSON.parse(readFileSync(file, 'utf8'))
+      : undefined
+    let kept = read?.version === version ? read : undefined
+    const isAll = names[0] === '*'
+    const missing = names.filter((name) =>
+      isAll ? !kept?.all : name.startsWith('/') || !kept?.sources[name],
+    )
+    if (kept === undefined || missing.length > 0) {
+      const sources = indexes.flatMap(([, path, url, kind]) =>
+        kind === 'Sources' ? [{ path, url }] : [],
+      )
+      const fresh: Answers = JSON.parse(
+        this.#run('/usr/bin/python3', [RESOLVER, JSON.stringify(sources)], JSON.stringify(missing)),
+      )
+      kept = {
+        ...{
+          ...kept,
+          version,
+          roots: fresh.roots,
+          ...(isAll && { all: Object.keys(fresh.sources) }),
+        },
+        binaries: { ...kept?.binaries, ...fresh.binaries },
+        sources: { ...kept?.sources, ...fresh.sources },
+      }
+      this.#write('answers.json', JSON.stringify(kept))
+    }
+    const asked = new Set(isAll ? kept.all : names)
+    return {
+      ...kept,
+      sources: Object.fromEntries(Object.entries(kept.sources).filter(([name]) => asked.has(name))),
+    }
   }
 
-  #run(program: string, ...args: readonly string[]): Promise<string> {
-    const cwd = this.#temporary.path
-    const env = { ...process.env, APT_CONFIG: `${cwd}/apt.conf`, LC_ALL: 'C' }
-    return new Promise((resolve, reject) => {
-      execFile(program, args, { cwd, env, maxBuffer: 2 ** 26 }, (error, stdout, stderr) => {
-        if (error === null) resolve(stdout)
-        else
-          reject(
-            new Error(
-              `${program} for ${this.#mirror}: ${`${stdout}${stderr}`.trim() || error.message}`,
-            ),
-          )
-      })
+  /** Replaces a file at once, since another submission may be reading it. */
+  #write(name: string, text: string): void {
+    const path = join(this.#state, name)
+    if (existsSync(path) && readFileSync(path, 'utf8') === text) return
+    writeFileSync(`${path}.${process.pid}`, text, { mode: 0o600 })
+    renameSync(`${path}.${process.pid}`, path)
+  }
+
+  /** Runs a program while no other submission uses the indexes. Descriptor 3 shows its progress. */
+  #run(program: string, args: readonly string[], input = ''): string {
+    const env = { ...process.env, APT_CONFIG: this.configuration, LC_ALL: 'C.UTF-8' }
+    const { status, stdout, stderr, error } = spawnSync('flock', [this.#state, program, ...args], {
+      ...{ env, input, encoding: 'utf8', maxBuffer: 2 ** 29 },
+      stdio: ['pipe', 'pipe', 'pipe', 2],
     })
-  }
-
-  [Symbol.dispose](): void {
-    this.#temporary.remove()
+    if (status === 0) return stdout
+    const hint = /apt_pkg'|execute .*python3/.test(stderr)
+      ? '\ninstall the package python3-apt'
+      : ''
+    throw new Error(`${program} for ${this.#lines[0]}: ${error?.message ?? stderr.trim()}${hint}`)
   }
 }

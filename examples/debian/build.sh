@@ -1,21 +1,29 @@
 # Installs the build dependencies of one source package, and builds it.
-if [ -n "$steps" ]; then
-  for deb in *.built/*.deb; do
-    [ ! -e "$deb" ] || ln -s "$deb" "$(basename "${deb%%_*}").deb"
-  done
-  # The files of an image start out read-only, and maintainer scripts write to these.
-  find /etc /var -path /var/lib/dpkg/info -prune -o -type f -exec chmod u+w {} +
-  echo "$steps" | fakeroot xargs -L 1 sh -c 'dpkg "$@" || exit 255' dpkg
-fi
+[ -z "$problem" ] || { echo "the build dependencies cannot be installed: $problem" >&2; exit 1; }
+for name in $rebuilt; do ln -s ./*.built/"$name"_*.deb "$name.deb"; done
+set -- ./*.deb
+[ ! -e "$1" ] || fakeroot apt-get -qy --allow-downgrades install "$@"
 
 mkdir package
 cd package
-# mesh has checked the files against the archive's signed index.
-dpkg-source --no-check --extract ../*.dsc
+if [ -d ../source.tree ]; then
+  cp -RP ../source.tree source
+  chmod -R u+w source
+else
+  # mesh has checked the files against the archive's signed index.
+  dpkg-source --no-check --no-copy --extract ../*.dsc
+fi
 cd ./*/
 [ ! -e ../../local.patch ] || patch -p1 --forward --batch <../../local.patch
+if [ -n "$suffix" ]; then
+  # The entry has the date of the one before, so that equal sources give equal packages.
+  field() { dpkg-parsechangelog --show-field "$1"; }
+  printf '%s (%s) %s; urgency=low\n\n  * Rebuild.\n\n -- %s  %s\n\n' "$(field Source)" "$(field Version)$suffix" \
+    "$(field Distribution)" 'Rebuild <build@localhost>' "$(field Date)" | cat - debian/changelog >../changelog
+  cat ../changelog >debian/changelog
+fi
 # The sandbox drops setuid bits unless fakeroot records them, so every package is packed under fakeroot.
-env -i PATH="$PATH" HOME="$HOME" LC_ALL=C.UTF-8 DEB_BUILD_OPTIONS="$DEB_BUILD_OPTIONS" \
+env -i PATH="$PATH" HOME="$HOME" USER=build LOGNAME=build LC_ALL=C.UTF-8 DEB_BUILD_OPTIONS="$DEB_BUILD_OPTIONS" \
   dpkg-buildpackage --build=binary --no-sign --rules-requires-root --jobs-try="$MESH_JOBS"
 
 mkdir "$out" "$buildinfo"

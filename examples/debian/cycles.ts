@@ -1,27 +1,30 @@
 /** Orders source packages whose build dependencies may have cycles. */
 
-/** The first source package is built with a binary package of the second. */
-export type Dependency = readonly [dependent: string, dependency: string]
-
 /**
- * Keeps each dependency that closes no cycle with those before it. Returns the kept ones by their dependent, and the
- * cycle of each other one, which begins with that dependency's two packages.
+ * Visits each package and its dependencies, depth first, and drops each dependency that closes a cycle. Returns the
+ * others by package, in the order in which the visits end, and the dropped ones as pairs of package and dependency.
  */
-export function breakCycles(dependencies: readonly Dependency[]): {
+export function breakCycles(
+  names: readonly string[],
+  dependenciesOf: (name: string) => Iterable<string>,
+): {
   readonly kept: ReadonlyMap<string, ReadonlySet<string>>
-  readonly cycles: readonly (readonly string[])[]
+  readonly dropped: readonly (readonly [string, string])[]
 } {
   const kept = new Map<string, Set<string>>()
-  const cycles = new Map<string, string[]>()
-  for (const [dependent, dependency] of dependencies) {
-    const paths = new Map([[dependency, [dependent, dependency]]])
-    for (const [name, path] of paths)
-      for (const next of kept.get(name) ?? [])
-        if (!paths.has(next)) paths.set(next, [...path, next])
-    const cycle = paths.get(dependent)
-    if (cycle === undefined)
-      kept.set(dependent, (kept.get(dependent) ?? new Set<string>()).add(dependency))
-    else cycles.set(`${dependent} ${dependency}`, cycle)
+  const dropped: [string, string][] = []
+  const begun = new Set<string>()
+  const visit = (name: string): void => {
+    if (begun.has(name)) return
+    begun.add(name)
+    const own = new Set<string>()
+    for (const dependency of new Set(dependenciesOf(name))) {
+      visit(dependency)
+      if (kept.has(dependency)) own.add(dependency)
+      else dropped.push([name, dependency])
+    }
+    kept.set(name, own)
   }
-  return { kept, cycles: [...cycles.values()] }
+  for (const name of names) visit(name)
+  return { kept, dropped }
 }

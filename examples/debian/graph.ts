@@ -3,150 +3,192 @@
  *
  *     PACKAGES='tinycdb dbskkd-cdb' mesh submit examples/debian/graph.ts
  */
-import { existsSync, readdirSync } from 'node:fs'
-import { availableParallelism } from 'node:os'
-import { resolve } from 'node:path'
-import {
-  defineGraph,
-  path,
-  source,
-  type DerivationOptions,
-  type Input,
-  type OutputRef,
-} from '@buildmesh/mesh/api'
-import {
-  Apt,
-  machineMirror,
-  type ArchiveFile,
-  type BinaryPackage,
-  type Installation,
-} from './apt.ts'
-import { breakCycles, type Dependency } from './cycles.ts'
+import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
+import { dirname, join, resolve } from 'node:path'
+import { defineGraph, path, source, type DerivationOptions, type Input } from '@buildmesh/mesh/api'
+import { Apt, machineMirror, type SourcePackage } from './apt.ts'
+import { breakCycles } from './cycles.ts'
 
-interface SourcePackage extends Installation {
-  readonly name: string
-  readonly files: readonly ArchiveFile[]
-  readonly root: 'plain' | 'debhelper'
-}
-
+const { env } = process
 const {
   PACKAGES = '',
-  MIRROR = machineMirror(),
   SUITE = 'bookworm',
   COMPONENTS = 'main',
   PATCHES,
   DEB_BUILD_OPTIONS = '',
-} = process.env
-const ESSENTIAL = ['?essential', '?exact-name(usr-is-merged)', 'fakeroot']
+} = env
+// This sorts after a binary rebuild (+b1), and before a security update (+deb12u1).
+const { SUFFIX = '+custom1', UPDATES = 'yes' } = env
+const mirror = (env['MIRROR'] ?? machineMirror('Debian'))?.replace(/\/+$/, '')
+if (mirror === undefined)
+  throw new Error("this machine's apt has no index of a Debian mirror: set MIRROR=URL")
+const security =
+  env['SECURITY_MIRROR'] ??
+  (env['MIRROR'] === undefined ? machineMirror('Debian-Security') : undefined) ??
+  new URL('debian-security', mirror).href
 const PATH = '/usr/sbin:/usr/bin:/sbin:/bin'
+/** The number of packages that one job collects. A job has room for some thousand inputs. */
+const COLLECTED_MAX = 1000
 
-// Sorted, so that the order of the names does not decide where a cycle is broken.
-const names = [...new Set(PACKAGES.match(/[^\s,]+/g))].toSorted()
-if (names.length === 0) throw new Error("name the source packages: PACKAGES='hello tree'")
+/** Returns the name of a source package, or the control file of one on this machine. */
+function nameOrFile(word: string): string {
+  if (!word.includes('/') && !word.endsWith('.dsc') && word !== '.') return word
+  const file = resolve(word, word.endsWith('.dsc') ? '' : 'debian/control')
+  if (!existsSync(file)) throw new Error(`PACKAGES names ${word}, but ${file} does not exist`)
+  return file
+}
+const words = [...new Set(PACKAGES.match(/[^\s,]+/g)?.map(nameOrFile))]
+if (words.length === 0) throw new Error("name the source packages: PACKAGES='hello tree'")
 if (PATCHES && !existsSync(PATCHES))
   throw new Error(`PATCHES names ${PATCHES}, which does not exist`)
-const patches = new Map<string, Input>()
-if (PATCHES)
-  for (const file of readdirSync(PATCHES)) {
-    const name = names.find((each) => file === `${each}.patch`)
-    if (name === undefined)
-      console.log(`${file} is not applied: it is not NAME.patch for a name in PACKAGES`)
-    else patches.set(name, path(resolve(PATCHES, file)))
-  }
 
-using apt = new Apt(MIRROR, `${SUITE} ${COMPONENTS}`)
+const suites = [`${mirror} ${SUITE}`]
+if (UPDATES === 'yes') suites.push(`${mirror} ${SUITE}-updates`, `${security} ${SUITE}-security`)
+const apt = new Apt(suites.map((suite) => `${suite} ${COMPONENTS}`))
 console.log(`apt resolves the build dependencies in ${SUITE}`)
-await apt.update()
-const [essential, plain, debhelper] = await Promise.all([
-  apt.closure(ESSENTIAL),
-  apt.closure([...ESSENTIAL, 'build-essential']),
-  apt.closure([...ESSENTIAL, 'build-essential', 'debhelper']),
-])
-/** Nearly all packages need debhelper, so it is installed once. A root that no package uses is not built. */
-const roots = { plain, debhelper }
+apt.update()
+const { roots, binaries, sources } = apt.resolve(words)
+// Sorted, so that the order of the names does not decide where a cycle is broken.
+const builds = new Map(
+  Object.entries(sources)
+    .map(([word, build]) => [build.name, { ...build, word }] as const)
+    .toSorted(([a], [b]) => (a < b ? -1 : 1)),
+)
+if (builds.size < Object.keys(sources).length)
+  throw new Error('PACKAGES has two source packages of one name')
+const patches = new Map<string, string>()
+for (const file of PATCHES ? readdirSync(PATCHES) : [])
+  if (file.endsWith('.patch') && builds.has(file.slice(0, -6)))
+    patches.set(file.slice(0, -6), resolve(PATCHES ?? '', file))
+  else console.log(`${file} is not applied: it is not NAME.patch for a name in PACKAGES`)
 
-async function describe(name: string): Promise<SourcePackage> {
-  const files = await apt.sourceFiles(name)
-  const root = (await apt.usesDebhelper(name)) ? 'debhelper' : 'plain'
-  return { name, files, root, ...(await apt.buildDependencies(name, roots[root])) }
+const sourceOf = (binary: string): string => binaries[binary]?.source ?? ''
+const rebuiltSourcesOf = (packages: readonly string[] = []): string[] =>
+  packages.map(sourceOf).filter((name) => builds.has(name))
+const needsOf = (name: string): string[] => rebuiltSourcesOf(builds.get(name)?.packages)
+/** The packages of the roots, and all that they need, are built in the archive's roots. All others get rebuilt roots. */
+const ofRoots = rebuiltSourcesOf(roots.debhelper)
+const early = breakCycles(ofRoots, needsOf).kept
+const { kept, dropped } = breakCycles([...ofRoots, ...builds.keys()], needsOf)
+for (const [name, dependency] of dropped.slice(0, 10))
+  console.log(`cycle: ${name} is built with the archive's ${dependency}`)
+if (dropped.length > 10)
+  console.log(`cycle: ${dropped.length - 10} more dependencies come from the archive`)
+
+const download = ({ url, sha256 }: { url: string; sha256: string }, name: string): Input =>
+  source.http(url, { sha256, name })
+const debs = new Map(
+  Object.entries(binaries).map(([name, file]) => [name, download(file, `${name}.deb`)]),
+)
+/** Returns the inputs with the binary packages: a file from the archive, or the directory of a rebuilt source package. */
+function inputsFor(
+  packages: readonly string[],
+  isRebuilt: (name: string) => boolean = () => false,
+): Record<string, Input> {
+  const inputs: Record<string, Input> = {}
+  for (const name of packages)
+    if (isRebuilt(sourceOf(name)))
+      inputs[`${sourceOf(name)}.built`] = { output: `${sourceOf(name)}.out` }
+    else inputs[`${name}.deb`] = debs.get(name) ?? path(name)
+  return inputs
 }
-const builds: SourcePackage[] = []
-for (const left = [...names]; left.length > 0;)
-  builds.push(...(await Promise.all(left.splice(0, availableParallelism()).map(describe))))
-
-const dependenciesOf = (name: string, packages: readonly BinaryPackage[]): Dependency[] =>
-  packages.filter((each) => names.includes(each.source)).map((each) => [name, each.source])
-// Build-Depends come first, so a cycle is rather broken at a package that every root has.
-const { kept, cycles } = breakCycles([
-  ...builds.flatMap(({ name, packages }) => dependenciesOf(name, packages)),
-  ...builds.flatMap(({ name, root }) => dependenciesOf(name, roots[root])),
-])
-for (const cycle of cycles)
-  console.log(`cycle ${cycle.join(' → ')}: ${cycle[0]} is built with the archive's ${cycle[1]}`)
-
-const debsOf = (packages: readonly BinaryPackage[]): Record<string, Input> =>
-  Object.fromEntries(
-    packages.map(({ name, url, sha256 }) => [
-      `${name}.deb`,
-      source.http(url, { sha256, name: `${name}.deb` }),
-    ]),
-  )
-const outputsOf = (sources: Iterable<string>): Record<string, OutputRef> =>
-  Object.fromEntries([...sources].map((name) => [`${name}.built`, { output: `${name}.out` }]))
 const script = (name: string, inputs: Record<string, Input>): DerivationOptions<['out']> => ({
   builder: '/bin/sh',
   args: ['-eu', name],
   inputs: { ...inputs, [name]: path(name) },
 })
 
+function sourceInputs({ files, word }: SourcePackage & { word: string }): Record<string, Input> {
+  if (!word.startsWith('/'))
+    return Object.fromEntries(files.map((file) => [file.name, download(file, file.name)]))
+  if (!word.endsWith('.dsc'))
+    return { 'source.tree': path(dirname(dirname(word)), { exclude: ['/.git'] }) }
+  const listed = [...readFileSync(word, 'utf8').matchAll(/^ [\da-f]{32} \d+ (\S+)$/gm)]
+  return {
+    'source.dsc': path(word),
+    ...Object.fromEntries(listed.map(([, name = '']) => [name, path(join(dirname(word), name))])),
+  }
+}
+
+/** A patched package has the time of its patch in its version, so that apt installs it again after each change. */
+function suffixOf(word: string, patch: string | undefined): string {
+  if (word.startsWith('/') || SUFFIX === '') return ''
+  return patch
+    ? `${SUFFIX}.${statSync(patch).mtime.toISOString().replaceAll(/\D/g, '').slice(0, 14)}`
+    : SUFFIX
+}
+
 export default defineGraph(
   (graph) => {
     const unpacked = graph.derivation('root_unpacked', {
-      ...script('unpack.sh', debsOf(essential)),
+      ...script('unpack.sh', inputsFor(roots.essential)),
       needs: { tools: ['dpkg-deb', 'tar'] },
     })
-    for (const root of new Set(builds.map((build) => build.root)))
-      graph.derivation(`root_${root}`, {
-        ...script('install.sh', debsOf(roots[root])),
-        env: { essential: Object.keys(debsOf(essential)).join(' ') },
-        needs: { image: unpacked.out },
-      })
+    const images = new Set<string>()
+    /** Adds a root at its first use. Nearly all packages need debhelper, so it is installed once. */
+    const imageOf = (root: SourcePackage['root'], isRebuilt: boolean): { output: string } => {
+      const rebuilt = isRebuilt ? roots[root].filter((name) => builds.has(sourceOf(name))) : []
+      const name = `root_${root}${rebuilt.length > 0 ? '_rebuilt' : ''}`
+      if (!images.has(name))
+        graph.derivation(name, {
+          ...script(
+            'install.sh',
+            inputsFor(rebuilt.length > 0 ? rebuilt : roots[root], () => rebuilt.length > 0),
+          ),
+          env:
+            rebuilt.length > 0
+              ? { rebuilt: rebuilt.join(' ') }
+              : { essential: Object.keys(inputsFor(roots.essential)).join(' ') },
+          needs: { image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
+        })
+      images.add(name)
+      return { output: name }
+    }
 
-    for (const { name, files, root, packages, steps } of builds) {
-      const rebuilt = kept.get(name) ?? new Set()
-      const isRebuilt = (each: BinaryPackage): boolean => rebuilt.has(each.source)
-      const replaced = Object.keys(debsOf(roots[root].filter(isRebuilt)))
+    for (const [name, build] of builds) {
+      const { root, packages, problem = '', word } = build
+      const isRebuilt = (other: string): boolean => kept.get(name)?.has(other) === true
+      // The binary packages of one source often need each other in the same version.
+      const replaced = early.has(name) ? roots[root].filter((one) => isRebuilt(sourceOf(one))) : []
+      const rebuilt = [...replaced, ...packages.filter((one) => isRebuilt(sourceOf(one)))]
       const patch = patches.get(name)
       graph.derivation(name, {
         ...script('build.sh', {
-          ...Object.fromEntries(
-            files.map(({ url, ...file }) => [
-              file.name,
-              source.http(url, { ...file, placed: true }),
-            ]),
-          ),
-          ...debsOf(packages.filter((each) => !isRebuilt(each))),
-          ...outputsOf(rebuilt),
-          ...(patch && { 'local.patch': patch }),
+          ...sourceInputs(build),
+          ...inputsFor(packages, isRebuilt),
+          ...(patch && { 'local.patch': path(patch) }),
         }),
         // The build record has a date. As a separate output, it does not cause dependents to be rebuilt.
         outputs: ['out', 'buildinfo'],
         env: {
           DEB_BUILD_OPTIONS,
-          steps: [
-            ...(replaced.length > 0 ? [`--install ${replaced.join(' ')}`] : []),
-            ...steps,
-          ].join('\n'),
+          problem,
+          rebuilt: rebuilt.join(' '),
+          suffix: suffixOf(word, patch),
         },
-        needs: { image: { output: `root_${root}` }, cpus: { min: 1, max: 16 } },
+        needs: { image: imageOf(root, !early.has(name)), cpus: { min: 1, max: 16 } },
         run: { timeout: '24h', 'max-silent': '150m' },
       })
     }
 
-    graph.derivation('repository', {
-      ...script('repository.sh', outputsOf(names)),
-      needs: { image: { output: `root_${builds[0]?.root}` } },
-    })
+    const image = imageOf([...builds.values()][0]?.root ?? 'plain', false)
+    const collect = (name: string, parts: readonly string[]): string => {
+      const inputs = parts.map(
+        (part) => [`${part}.built`, { output: `${part}.out`, optional: true }] as const,
+      )
+      graph.derivation(name, {
+        ...script('repository.sh', Object.fromEntries(inputs)),
+        needs: { image },
+        run: { timeout: '24h' },
+      })
+      return name
+    }
+    const names = [...builds.keys()]
+    const groups = [...Map.groupBy(names, (_, at) => Math.floor(at / COLLECTED_MAX))]
+    collect(
+      'repository',
+      groups.length === 1 ? names : groups.map(([at, some]) => collect(`repository_${at}`, some)),
+    )
   },
   { defaults: { env: { PATH, DEBIAN_FRONTEND: 'noninteractive' } } },
 )

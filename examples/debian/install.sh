@@ -1,12 +1,17 @@
-# Installs packages over the unpacked essential ones, and outputs the whole root.
-chmod -R u+w /etc /var
-# Unpacking is much faster without fakeroot, and a tree has no owners anyway.
-dpkg --force-depends,not-root --unpack $essential
-fakeroot-sysv dpkg --force-depends --configure --pending
-echo 'man-db man-db/auto-update boolean false' | debconf-set-selections
-dpkg --force-depends,not-root --skip-same-version --unpack *.deb
-fakeroot dpkg --configure --pending
+# Installs packages over the unpacked essential ones, or rebuilt ones over those of the archive, and outputs the whole root.
+if [ -n "${rebuilt-}" ]; then
+  for name in $rebuilt; do ln -s ./*.built/"$name"_*.deb "$name.deb"; done
+  fakeroot apt-get -qy --allow-downgrades install ./*.deb
+else
+  # Unpacking is much faster without fakeroot, and a tree has no owners anyway.
+  dpkg --force-depends,not-root --unpack $essential
+  fakeroot-sysv dpkg --force-depends --configure --pending
+  echo 'man-db man-db/auto-update boolean false' | debconf-set-selections
+  dpkg --force-depends,not-root --skip-same-version --unpack ./*.deb
+  fakeroot dpkg --configure --pending
+  echo 'APT::Sandbox::User "root"; APT::Install-Recommends "false"; Dpkg::Use-Pty "false";' >/etc/apt/apt.conf.d/build
+fi
 # Without these files, which have times and inode numbers, a root that is built again is the same.
-rm -f /var/log/*.log /var/cache/ldconfig/aux-cache
+rm -f /var/log/*.log /var/log/apt/* /var/cache/apt/*.bin /var/cache/ldconfig/aux-cache
 mkdir "$out"
-find / -mindepth 1 -maxdepth 1 ! -name build ! -name dev ! -name proc ! -name tmp -exec cp -RP -t "$out" {} +
+find / -mindepth 1 -maxdepth 1 ! -name build ! -name dev ! -name proc ! -name sys ! -name tmp -exec cp -RP -t "$out" {} +

@@ -1,6 +1,7 @@
 # Makes a flat repository for apt. Its date is fixed, so that equal packages give an equal repository.
 mkdir "$out"
-cp ./*.built/* "$out"
+find . -path './*.built/*' \( -name '*deb' -o -name INCOMPLETE \) -exec cp -ft "$out" {} +
+[ -z "${MESH_MISSING_INPUTS-}" ] || { rm -f "$out/INCOMPLETE"; echo 'Some packages failed to build.' >"$out/INCOMPLETE"; }
 cd "$out"
 dpkg-scanpackages . >Packages
 cat >Release <<END

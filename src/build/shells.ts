@@ -1,24 +1,28 @@
 /**
  * Recreates an action's sandbox for interactive use: the same root, inputs and environment, with a shell instead of the
- * builder.
+ * builder. If the failed attempt was kept, the shell has its files.
  *
  * The daemon only prepares the sandbox. The client starts it at its own terminal, so it must run as the daemon's user.
  */
-import { chmod, mkdir, writeFile } from 'node:fs/promises'
+import { chmod, mkdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
 import { runJob, type FileWorkers } from '../files/threads/file-workers.ts'
 import { inputEntriesOfAction, type Action } from '../wire/jobs/action.ts'
-import type { Entry } from '../wire/core/tree.ts'
+import { decodeTree, type Entry } from '../wire/core/tree.ts'
 import { makeAttemptDirectory } from './attempt/attempt-directory.ts'
 import { materializeInputs, obtainInputs, type InputDownloader } from './attempt/inputs.ts'
 import type { BuildSpec, SandboxChoice } from './executor/executor.ts'
 import type { MaterializedTrees } from './inputs/materialized.ts'
 import type { RunnableSystem } from './probe/systems.ts'
 import { shellCommand, rerunBuilderScript } from './sandbox/sandbox-command.ts'
-import { readHostLayout } from './sandbox/sandbox-layout.ts'
+import { readHostLayout, type HostLayout } from './sandbox/sandbox-layout.ts'
 import { sandboxDirectory } from './sandbox/sandbox.ts'
 import type { PreparedVmLaunch } from './vm/guest-build.ts'
+import { afterRemovals, restoreDirectories } from './attempt/restored-directory.ts'
+import { KEPT_IMAGE } from './attempt/kept-directory.ts'
+import { OBJECT_BYTES_MAX } from '../wire/codec/cbor.ts'
+import type { BlobStore } from '../store/blob-store.ts'
 
 const SHELLS_MAX = 16
 /** Interactive shells have no timeouts. */
@@ -39,6 +43,7 @@ export interface DebugShellDeps {
   readonly machine: { readonly systems: readonly RunnableSystem[] }
   readonly vms: { shellOf(spec: BuildSpec, signal: AbortSignal): Promise<PreparedVmLaunch> }
   readonly workers: FileWorkers
+  readonly store: BlobStore
   readonly obtain: InputDownloader
   readonly hold: (entries: readonly Entry[]) => Disposable
 }
@@ -51,6 +56,8 @@ export interface DebugShellRequest {
   readonly env: Readonly<Record<string, string>>
   /** The command to run instead of the builder; an interactive shell if empty. */
   readonly argv: readonly string[]
+  /** The directory that `--keep-failed` kept, which is in the store with all its files. */
+  readonly kept?: Extract<Entry, { kind: 'dir' }> | undefined
   /** The client process that starts the sandbox. The sandbox dies with it. */
   readonly parentPid: number
 }
@@ -87,7 +94,12 @@ export class DebugShellManager {
     const directory = join(this.#directory, `shell-${process.pid}-${(this.#count += 1)}`)
     await mkdir(directory, { mode: 0o711 })
     cleanup.defer(() => runJob(workers, 'remove-tree', directory))
-    const own = await this.#specOf(request, directory, { cleanup, signal })
+    const layout = readHostLayout(sandboxDirectory(this.#data))
+    const fresh = await this.#specOf(request, directory, { cleanup, signal })
+    const own =
+      request.kept === undefined
+        ? fresh
+        : await this.#restore(fresh, request.kept, { cleanup, owner: layout })
     const script = join(directory, 'home', 'builder.sh')
     // A VM has its own home directory, so pass the script as an input.
     const shown = {
@@ -98,13 +110,35 @@ export class DebugShellManager {
       own.guest === undefined
         ? own
         : cleanup.use(await vms.shellOf({ ...own, inputs: [...own.inputs, shown] }, signal)).spec
-    const layout = readHostLayout(sandboxDirectory(this.#data))
     makeAttemptDirectory(spec, layout)
-    await writeFile(script, rerunBuilderScript(action.argv))
+    // The kept home directory may have a link of this name.
+    await rm(script, { recursive: true, force: true })
+    await writeFile(script, rerunBuilderScript(action.argv), { flag: 'wx' })
     await chmod(script, 0o644) // the umask may have removed bits
     const command = shellCommand(executor.sandbox, layout, spec, request.parentPid)
     const opened = cleanup.move()
     return { command, [Symbol.asyncDispose]: () => opened.disposeAsync() }
+  }
+
+  /** Fills the shell's directories, and puts the build's changes to its image on top as one more layer. */
+  async #restore(
+    spec: BuildSpec,
+    kept: NonNullable<DebugShellRequest['kept']>,
+    { cleanup, owner }: { readonly cleanup: AsyncDisposableStack; readonly owner: HostLayout },
+  ): Promise<BuildSpec> {
+    const { trees, store, hold } = this.#deps
+    cleanup.use(hold([kept]))
+    const { path } = cleanup.adopt(await trees.acquire(kept), (tree) => tree.release())
+    await restoreDirectories(path, spec.directory, owner)
+    const restored = { ...spec, env: { ...spec.env, MESH_RERUN: '1' } }
+    const listing = await store.read(kept.digest, OBJECT_BYTES_MAX)
+    const changes = listing && decodeTree(listing).find(({ name }) => name === KEPT_IMAGE.changed)
+    if (spec.image === undefined || changes?.entry.kind !== 'dir') return restored
+    const top = cleanup.adopt(await trees.acquireLayer(changes.entry, 'layer'), (tree) =>
+      tree.release(),
+    )
+    const image = { ...spec.image, layers: [top.path, ...spec.image.layers] }
+    return { ...restored, image, argv: afterRemovals(path, spec.argv) }
   }
 
   #refuse(action: Action): void {

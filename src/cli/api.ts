@@ -6,9 +6,9 @@
  */
 import { isAbsolute, join } from 'node:path'
 import { MeshError } from '../base/errors.ts'
-import { DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/derivation.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
 import { ProjectInputFinder } from '../compile/cc/project-files.ts'
+import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/graph-pieces.ts'
 
 export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>
@@ -19,6 +19,8 @@ type FilePart = NonNullable<FileInput['files']>[string]
 /** The output of another derivation. */
 export interface OutputRef {
   readonly output: string
+  /** With `--keep-going`, the job runs without this input if its derivation fails. */
+  readonly optional?: boolean
 }
 
 /** A file from a URL, with the sha256 that it must have. */
@@ -127,7 +129,8 @@ export function defineGraph(
       if (isFinished) throw tooLate(name)
       if (derivations.has(name))
         throw new Error(`the derivation ${JSON.stringify(name)} is defined twice`)
-      if (derivations.size + sources.size >= DERIVATIONS_MAX) throw tooManyDerivations('the graph')
+      if (derivations.size + sources.size >= GRAPH_DERIVATIONS_MAX)
+        throw tooManyDerivations('the graph')
       derivations.set(name, {
         ...rest,
         ...(outputs === undefined ? {} : { outputs: [...outputs] }),
@@ -257,6 +260,8 @@ function addSource(sources: Map<string, Sources[string]>, http: HttpSource['http
   const before = sources.get(name)
   const key =
     before === undefined || before.sha256 === sha256 ? name : `${name}-${sha256.slice(0, 8)}`
-  sources.set(key, { urls: [...new Set([...(sources.get(key)?.urls ?? []), ...urls])], sha256 })
+  const known = sources.get(key)?.urls ?? []
+  if (known.length === 0 || urls.some((url) => !known.includes(url)))
+    sources.set(key, { urls: [...new Set([...known, ...urls])], sha256 })
   return key
 }

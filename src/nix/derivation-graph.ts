@@ -15,11 +15,10 @@ import {
 } from './mesh-derivation.ts'
 import { StoreObjectFetchPlan, type LocateStoreObjects } from './object-plan.ts'
 import { hashPartOfPath } from './store-path.ts'
-import { type Graph, type InputRef } from '../wire/jobs/derivation.ts'
+import type { Derivation, Graph, InputRef } from '../wire/jobs/derivation.ts'
 import { refOfBytes, sha256, type Digest } from '../wire/core/digest.ts'
 import type { Entry } from '../wire/core/tree.ts'
 import { withGitCheckout } from './git-download.ts'
-import { PartCollector, type EarlierOutputs, type GraphPart } from './graph-parts.ts'
 
 /** A compact summary of a derivation, since 50,000 may be in memory. */
 export interface DerivationSummary {
@@ -51,51 +50,41 @@ export interface GraphPlanDeps {
     sources: readonly string[],
     plan: StoreObjectFetchPlan,
   ) => Promise<Record<string, InputRef>>
-  readonly partBytesMax?: number
-  readonly earlier?: EarlierOutputs
   /** Whether to build the wanted derivations even if their outputs exist. */
   readonly rebuilds?: boolean
-  /** Receives all that is left to build, in this part or later. */
+  /** Receives all that is left to build. */
   readonly onPlanned?: (toBuild: PlannedBuilds) => void
 }
 
 /**
  * Plans the build of the `wanted` derivations, whose store paths map to names in the graph. `known` has them and their
- * dependencies, in dependency order. An oversized graph is returned in parts, dependencies first; the next call finds
- * the built outputs.
+ * dependencies, in dependency order, as the graph has.
  */
 export async function planDerivationGraph(
   deps: GraphPlanDeps,
   known: ReadonlyMap<string, DerivationSummary>,
   wanted: ReadonlyMap<string, string>,
-): Promise<GraphPart> {
-  const { upload, find, read, inputsFor, earlier = new Map(), rebuilds = false } = deps
+): Promise<Graph> {
+  const { upload, find, read, inputsFor, rebuilds = false } = deps
   const taken = new Set(wanted.values())
   const plan = new StoreObjectFetchPlan(find, taken)
-  const forced = new Set(
-    wanted
-      .keys()
-      .filter(
-        (path) => rebuilds && !outputPathsOf(known, path).some((object) => earlier.has(object)),
-      ),
-  )
+  const forced = new Set(rebuilds ? wanted.keys() : [])
   const needed = await derivationsToBuild(known, plan, [...wanted.keys()], forced)
   deps.onPlanned?.(new Map(needed.values().map((path) => [path, outputPathsOf(known, path)])))
   await plan.available([...needed].flatMap((path) => outputPathsOf(known, path)))
-  const part = new PartCollector(earlier, deps.partBytesMax)
+  const derivations: Derivation[] = []
+  const takeDownloads = (): void => {
+    for (const download of plan.derivations.splice(0)) derivations.push(download)
+  }
   for (const [path, { inputs: made, sources, outputs }] of known) {
     if (!needed.has(path)) continue
     const name = wanted.get(path) ?? uniqueDerivationName(path, taken)
     const objects = made.flatMap(([input, names]) => outputPathsOf(known, input, names))
     const inputs = plan.inputsFor(objects)
-    part.offer(plan.derivations.splice(0))
     for (const [output, object] of outputs)
       plan.provide(object, { kind: 'output', derivation: name, output: outputVariableOf(output) })
-    // Sources are read only for the derivations of this part, but they may have to be fetched by another.
-    if (part.defers(name, [...outputs.values()], inputs)) continue
     const ofSources = await inputsFor(sources, plan)
-    part.offer(plan.derivations.splice(0))
-    if (part.defers(name, [], ofSources)) continue
+    takeDownloads()
     const derivation = await read(path)
     refuseOpen(path, derivation)
     const seen = [...sources, ...objects]
@@ -108,33 +97,28 @@ export async function planDerivationGraph(
       run: NIX_BUILD_TIME_LIMITS,
       where: path,
     })
-    part.addTogether(withGitCheckout(derivation, build))
+    derivations.push(...withGitCheckout(derivation, build))
   }
   const existing = [...wanted].filter(([path]) => !needed.has(path))
   plan.inputsFor(existing.flatMap(([path]) => outputPathsOf(known, path)))
-  part.offer(plan.derivations.splice(0))
-  // The last part outputs all targets, also those that it does not build.
-  if (part.laterCount === 0) {
-    for (const [path, name] of existing) {
-      const { outputs } = known.get(path) ?? missing(path)
-      plan.add(
-        name,
-        new Map([...outputs].map(([output, object]) => [outputVariableOf(output), object])),
-      )
-    }
-    part.addTogether(plan.derivations)
+  // The graph outputs all targets, also those that it does not build.
+  for (const [path, name] of existing) {
+    const { outputs } = known.get(path) ?? missing(path)
+    plan.add(
+      name,
+      new Map([...outputs].map(([output, object]) => [outputVariableOf(output), object])),
+    )
   }
+  takeDownloads()
   upload.addBytes(sha256(EMPTY_IMAGE_TREE), EMPTY_IMAGE_TREE)
   for (const [digest, bytes] of plan.blobs) upload.addBytes(digest, bytes)
-  const { derivations, laterCount } = part
   const [name = '', ...others] = wanted.values()
-  const graph: Graph = {
+  return {
     v: 1,
     name: others.length === 0 ? name : `${name} and ${others.length} more`,
     derivations,
-    wanted: laterCount === 0 ? [...wanted.values()] : derivations.map((one) => one.name),
+    wanted: [...wanted.values()],
   }
-  return { graph, laterCount }
 }
 
 /** Returns the store paths of the named outputs of a derivation, or of all. */

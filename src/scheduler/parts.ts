@@ -78,6 +78,7 @@ import { DirectJobAdmission } from './work/clearing.ts'
 import { UnrecordedJobs } from './work/unrecorded-jobs.ts'
 import { DirectJobRecorder } from './work/slot-reports.ts'
 import { SlotRecalls } from './plan/recalls.ts'
+import { GraphAssembler } from './work/graph-assembler.ts'
 
 export interface SchedulerOptions {
   readonly selfId: string
@@ -90,13 +91,15 @@ export interface SchedulerOptions {
   readonly auditShare?: number
   /** Fair-share settings: user groups and the half-life of past usage. */
   readonly shares?: FairShareOptions
+  /** Maximum total weight of unfinished requests. */
+  readonly weightMax?: number
 }
 
 export type SchedulerComponents = ReturnType<typeof makeSchedulerComponents>
 
 export function makeSchedulerComponents(options: SchedulerOptions) {
-  const { selfId, hasParents, takesChildren, shares: { halfLifeMs } = {} } = options
-  const context = new SchedulerContext({ selfId, hasParents, takesChildren, halfLifeMs })
+  const { selfId, hasParents, takesChildren, weightMax, shares: { halfLifeMs } = {} } = options
+  const context = new SchedulerContext({ selfId, hasParents, takesChildren, halfLifeMs, weightMax })
 
   const drains = new Drains(context)
   const cpuOverrides = new NodeCpuOverrides(context)
@@ -249,7 +252,9 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     revocationHandler,
   })
   const grants = new LeaseGranter(context, resourceTracker)
+  const assembler = new GraphAssembler(context, requests)
   const submissions = new Submissions(context, {
+    assembler,
     sessions,
     programSearch,
     steps,
@@ -284,6 +289,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     placementIndex,
   })
   const reconciler = new ChangeReconciler(context, {
+    steps,
     slotSupply,
     attempts,
     leaseForwarder,
@@ -465,6 +471,7 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     revocationHandler,
     operatorActions,
     grants,
+    assembler,
     submissions,
     outputReplication,
     unbinding,

@@ -31,11 +31,12 @@ import { acceptsCachedResult } from './state/credentials.ts'
 import { hasNoChildWorkers } from './tree/subtree-offer.ts'
 import type { DesiredNodeState, Effect, Event, EventTime } from './state/events.ts'
 import type { DescendantNodes } from './state/members.ts'
-import { isAttemptLive, type Job, type Request, type Step } from './state/model.ts'
+import { isAttemptLive, lacksPieces, type Job, type Request, type Step } from './state/model.ts'
 import type { NodeEntry, RelayedLease } from './state/node-entry.ts'
 import type { State } from './state/state.ts'
 import type { ProgramSearch } from './work/program-search.ts'
 import type { CacheFreshnessChecker } from './work/freshness.ts'
+import type { Admitted } from './state/admission-limits.ts'
 
 /** Grace period after a restart for nodes to report their running attempts. */
 export const RESTART_GRACE_MS = 30_000
@@ -147,7 +148,7 @@ export class Scheduler {
     return this.#parts.audits
   }
   /** Returns why the request cannot be admitted, or undefined if it can. */
-  whyFull(request: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
+  whyFull(request: Admitted): string | undefined {
     return this.#parts.submissions.whyFull(request)
   }
 
@@ -181,7 +182,8 @@ export class Scheduler {
       request.rootBytesBefore = eventTime.ownBlobBytes
       for (const step of request.steps.values()) parts.steps.open(step)
       const isMade = request.unsettledCount + request.failedCount + request.cancelledCount === 0
-      if (isMade && request.inParts?.isOpen !== true) parts.outputReplication.resume(request)
+      if (isMade && request.inParts?.isOpen !== true && !lacksPieces(request))
+        parts.outputReplication.resume(request)
       else context.marks.requests.add(request)
     }
     parts.reconciler.settle()

@@ -93,9 +93,9 @@ export function percentOf(count: number, total: number): string {
   return percent === 100 && count < total ? '>99%' : `${percent}%`
 }
 
-/** Returns the number of failed jobs. For a build, `failures` has only the first few. */
+/** Returns the number of failed jobs. `failures` may have only the first few. */
 export const failedCountOf = (request: RequestView): number =>
-  isBuild(request) ? request.counts.failed : request.failures.length
+  Math.max(request.counts.failed, isBuild(request) ? 0 : request.failures.length)
 
 /** What went wrong in a request, for its row in a list. Empty if nothing did. */
 export function failureNote(request: RequestView): string {
@@ -113,3 +113,18 @@ export function failureNote(request: RequestView): string {
     return `${name}${more > 0 ? ` and ${more} more` : ''} failed on the mesh, but the build succeeded`
   return `${name}: ${first.message || first.code}${more > 0 ? `; ${more} more` : ''}`
 }
+
+/** Returns the counts of the jobs that are not downloads. */
+export function countsWithoutDownloads({ counts, downloads }: RequestView): RequestView['counts'] {
+  if (downloads === undefined) return counts
+  const less = (key: keyof typeof counts): number => counts[key] - downloads[key]
+  return {
+    ...{ total: less('total'), built: less('built'), cached: less('cached') },
+    ...{ failed: less('failed'), cancelled: less('cancelled') },
+    ...{ running: less('running'), waiting: less('waiting') },
+  }
+}
+
+/** Formats the counter of downloads, such as `1009/1045, 20 failed`. */
+export const downloadsText = ({ built, cached, failed, total }: RequestView['counts']): string =>
+  `${built + cached}/${total}${failed > 0 ? `, ${failed} failed` : ''}`

@@ -35,7 +35,7 @@ function unpack(packed: Buffer, directory: string): void {
   if (status !== 0) throw new Error(`tar ended with ${status}: ${stderr}`)
 }
 
-const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
+export const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
 /** This release has no offers of blobs, tunnels or verified copies, and its workers have no tracer. */
 export const RELEASE_0_2 = 'f966cd3'
 /** The releases whose nodes work in one mesh with this version. */

@@ -57,6 +57,8 @@ const Submitted = z.strictObject({
     ),
   ),
   replicas: z.number().nullable(),
+  cancelled: z.array(z.string()).optional(),
+  incomplete: z.array(z.string()).optional(),
   bytes: BytesByOrigin,
   wallMs: z.number(),
   serialMs: z.number(),

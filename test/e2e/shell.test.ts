@@ -1,8 +1,8 @@
 /** Tests `mesh shell`, which recreates a job's sandbox and inputs in the user's terminal. */
 import assert from 'node:assert/strict'
-import { spawn } from 'node:child_process'
+import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { readdirSync } from 'node:fs'
+import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { lacks } from '../support/needs.ts'
@@ -138,5 +138,58 @@ test(
     await shows(/code 4/)
     child.stdin.end()
     await closed
+  },
+)
+
+const IN_IMAGE = `mesh = 1
+[defaults]
+needs.image = ["extra", "base"]
+
+[derivation.system]
+builder = "/bin/sh"
+args = ["-ec", '''
+exec >$out
+ls /etc/services /etc/protocols 2>/dev/null || echo no names
+stat -c %a /opt/word /bin/sh -L
+cp /opt/word copy; cp /opt/word copy; echo more >>/opt/word
+cat /sys/devices/system/cpu/online
+ls /sys/devices/system; touch /sys/x 2>/dev/null || echo read-only
+script -qec 'echo own terminal >/dev/tty' /dev/null | tr -d '\\r'
+(: >/dev/tty) 2>/dev/null || echo no terminal
+''']
+
+[derivation.fails]
+builder = "/bin/sh"
+args = ["-c", 'echo half >made; echo installed >/opt/new; rm /opt/word; exit 3']
+`
+
+test(
+  'shell: an image is a whole system, and a failed job is entered where it stopped',
+  { skip: lacks('cc'), timeout: 180_000 },
+  async (t) => {
+    await using mesh = await openMesh(t)
+    const desk = mesh.desk(await mesh.start({ name: 'one', role: 'root,worker,store' }))
+    await desk.untilReady('one')
+    desk.write('extra/opt/word', 'word\n')
+    desk.write('graph.mesh.toml', IN_IMAGE)
+    await desk.mesh('image', 'capture', 'sh', 'script', 'stat', '--name', 'base')
+    await desk.mesh('image', 'put', 'extra', 'extra', '--system', 'any')
+    const built = await desk.mesh('submit', 'graph.mesh.toml', '-A', 'system')
+    assert.equal(built.code, 0, built.stderr)
+    const cpus = readFileSync('/sys/devices/system/cpu/online', 'utf8')
+    assert.equal(
+      desk.read('result/system'),
+      `no names\n644\n755\n${cpus}cpu\nread-only\nown terminal\nno terminal\n`,
+    )
+
+    const failed = await desk.mesh('submit', 'graph.mesh.toml', '-A', 'fails', '--keep-failed')
+    const look = ['--', '/bin/sh', '-c', 'echo more >>made; cat made /opt/*']
+    assert.equal((await desk.mesh('shell', 'fails', ...look)).stdout, 'half\nmore\ninstalled\n')
+    assert.equal((await desk.mesh('shell', 'fails', '--fresh', ...look)).stdout, 'more\nword\n')
+
+    await desk.mesh('get', /mesh get (\S+)/.exec(failed.stderr)?.[1] ?? '', '-o', 'kept')
+    const rerun = spawnSync(join(desk.directory, 'kept/mesh-rerun.sh'), { encoding: 'utf8' })
+    assert.equal(rerun.status, 2)
+    assert.match(rerun.stderr, /ran in an image.*mesh shell j-/)
   },
 )

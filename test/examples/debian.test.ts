@@ -1,6 +1,7 @@
 /** examples/debian with Debian's own packages, from nginx. The benchmark `debian` builds 20 of them on several hosts. */
 import assert from 'node:assert/strict'
 import { execSync } from 'node:child_process'
+import { mkdirSync, readdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { startNginx } from '../../bench/support/nginx.ts'
@@ -13,25 +14,34 @@ import { PROGRAMS } from '../support/programs.ts'
 const GRAPH = join(import.meta.dirname, '../../examples/debian/graph.ts')
 const PATCHES = join(import.meta.dirname, '../fixtures/debian-patches')
 
+/** Writes a source package with an empty binary one. That of the name `broken` needs a package that does not exist. */
+function writePackage(directory: string, name: string) {
+  const files = {
+    control: `Source: ${name}\nMaintainer: Test <test@localhost>\nBuild-Depends: debhelper-compat (= 13)${name === 'broken' ? ', no-such-package' : ''}\n\nPackage: ${name}\nArchitecture: all\nDescription: empty\n`,
+    changelog: `${name} (1~rc1) unstable; urgency=low\n\n  * First.\n\n -- Test <test@localhost>  Sat, 01 Jan 2000 00:00:00 +0000\n`,
+    rules: '#!/usr/bin/make -f\n%:\n\tdh $@\n',
+  }
+  mkdirSync(join(directory, 'debian'), { recursive: true })
+  for (const [file, text] of Object.entries(files))
+    writeFileSync(join(directory, 'debian', file), text, { mode: file === 'rules' ? 0o755 : 0o644 })
+}
+
 test('debian: a cycle is broken at its last dependency, and named once', () => {
-  const { kept, cycles } = breakCycles([
-    ['a', 'b'],
-    ['b', 'c'],
+  const needs: Record<string, string[]> = { a: ['b', 'c'], b: ['c'], c: ['a', 'a'], d: ['d'] }
+  const { kept, dropped } = breakCycles(Object.keys(needs), (name) => needs[name] ?? [])
+  assert.deepEqual(
+    [...kept].map(([name, own]) => [name, ...own].join('')),
+    ['c', 'bc', 'abc', 'd'],
+  )
+  assert.deepEqual(dropped, [
     ['c', 'a'],
-    ['c', 'a'],
-    ['a', 'c'],
-    ['d', 'd'],
-  ])
-  assert.deepEqual(Object.fromEntries(kept), { a: new Set(['b', 'c']), b: new Set(['c']) })
-  assert.deepEqual(cycles, [
-    ['c', 'a', 'b', 'c'],
     ['d', 'd'],
   ])
 })
 
 test(
   'debian: a library and its dependent are rebuilt @tools',
-  { skip: lacks('a Debian mirror', 'nginx', 'dpkg', 'cc') },
+  { skip: lacks('a Debian mirror', 'nginx', 'dpkg', 'cc', '/usr/lib/python3/dist-packages/apt') },
   async (context) => {
     await using cluster = await openCluster('mesh-debian', { programs: PROGRAMS })
     const cwd = cluster.directory
@@ -75,6 +85,21 @@ test(
     await context.test('a patch reaches the dependent, and the root is a cache hit', async () => {
       assert.equal(await build({ PATCHES }), 3)
       assert.equal(withResult(COUNT_MARKS), '1\n')
+      assert.match(
+        withResult('ls *.deb'),
+        /^dbskkd-cdb_\S+\+custom1_.*^tinycdb_0.78\+custom1.\d{14}_/ms,
+      )
+    })
+    await context.test('own packages are delivered, although another one fails', async () => {
+      for (const name of ['own', 'packed', 'broken']) writePackage(join(cwd, name), name)
+      execSync('dpkg-source --build packed', { cwd, stdio: 'pipe' })
+      const PACKAGES = './own packed_1~rc1.dsc ./broken'
+      const { code, stderr } = await submit({ PACKAGES }, '--keep-going')
+      assert.equal(code, 1, stderr)
+      assert.match(stderr, /incomplete repository/)
+      assert.deepEqual(readdirSync(join(cwd, 'result/repository')).toSorted(), [
+        ...['INCOMPLETE', 'Packages', 'Release', 'own_1~rc1_all.deb', 'packed_1~rc1_all.deb'],
+      ])
     })
     await context.test('an unknown package is named', async () => {
       const { code, stderr } = await submit({ PACKAGES: 'libcdb1' })
@@ -84,7 +109,6 @@ test(
     await context.test('a file that the mirror lacks is named', async () => {
       const { code, stderr } = await submit({ PACKAGES: 'sensible-utils' })
       assert.equal(code, 75)
-      assert.match(stderr, /cycle sensible-utils → sensible-utils/)
       assert.match(stderr, /MESH0504.*\/pool\/main\/\S+: HTTP status 404/)
     })
   },

@@ -5,11 +5,11 @@ import {
   OFFLINE_NODE_RETENTION_MS,
   NODES_MAX,
 } from '../../src/scheduler/work/offline-node-reaper.ts'
-import { FINISHED_STEPS_MAX } from '../../src/scheduler/work/requests.ts'
 import { encodeObject } from '../../src/wire/codec/cbor.ts'
 import { JournalRecord } from '../../src/wire/work/journal-records.ts'
 import { derivation, requestId } from './samples.ts'
 import { World } from './world.ts'
+import { FINISHED_STEPS_MAX } from '../../src/scheduler/state/request-history.ts'
 
 const queued = (world: World): number =>
   [...world.scheduler.queues.all].reduce((sum, queue) => sum + queue.items.length, 0)

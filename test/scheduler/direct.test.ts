@@ -2,11 +2,7 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { DirectJobUpdates } from '../../src/node/coordinator/driver/direct-feed.ts'
-import {
-  requestView,
-  schedulerTotals,
-  waitExplanationView,
-} from '../../src/scheduler/explain/views.ts'
+import { schedulerTotals, waitExplanationView } from '../../src/scheduler/explain/views.ts'
 import { checkGraph } from '../../src/scheduler/state/check-request.ts'
 import { TRUSTED_BUILDER_TAG } from '../../src/wire/jobs/derivation.ts'
 import { slotKindOf } from '../../src/wire/jobs/direct.ts'
@@ -25,6 +21,7 @@ import {
 import { derivation, environment, peerOf, requestId, requestWire, sha } from './samples.ts'
 import { broken, failed, World, type WorldNode } from './world.ts'
 import { drainView } from '../../src/scheduler/explain/node-status-view.ts'
+import { requestView } from '../../src/scheduler/explain/request-view.ts'
 
 const a = bazelAction('a')
 const b = bazelAction('b')

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { OperatorActionTarget } from '../../src/scheduler/state/events.ts'
-import { FINISHED_STEPS_MAX } from '../../src/scheduler/work/requests.ts'
 import { priorityOf } from '../../src/scheduler/state/model.ts'
 import { derivation, environment, requestId } from './samples.ts'
 import { failed, World } from './world.ts'
+import { FINISHED_STEPS_MAX } from '../../src/scheduler/state/request-history.ts'
 
 const of = (request: string, name?: string): OperatorActionTarget => ({
   request: requestId(request),

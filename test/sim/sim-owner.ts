@@ -409,7 +409,10 @@ function factSubject(fact: JournalRecord): string {
     case 'epoch':
       return String(fact.epoch)
     case 'accepted':
+    case 'announced':
       return fact.request.id
+    case 'extended':
+      return `${fact.request} ${fact.graph.derivations.length}`
     case 'added':
       return `${fact.request} ${fact.part}`
     case 'granted':
@@ -433,6 +436,7 @@ function factSubject(fact: JournalRecord): string {
     case 'ended':
       return `${fact.attempt} ${fact.state} ${fact.error ?? ''}`
     case 'joined':
+    case 'joined-incomplete':
       return `${fact.request} ${fact.derivation} ${fact.job} ${fact.key.slice(0, 6)}`
     case 'failed':
       return `${fact.request} ${fact.derivation} ${fact.failure.code}`

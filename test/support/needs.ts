@@ -17,6 +17,7 @@ const PACKAGES = {
   '/usr/bin/chromium': 'chromium',
   '/usr/include/boost': 'libboost-dev',
   '/usr/lib/ipxe/ipxe.efi': 'ipxe',
+  '/usr/lib/python3/dist-packages/apt': 'python3-apt',
   '/usr/share/OVMF/OVMF_CODE_4M.fd': 'ovmf',
   'aarch64-linux-gnu-gcc': 'gcc-aarch64-linux-gnu libc6-dev-arm64-cross',
   bash: 'bash',

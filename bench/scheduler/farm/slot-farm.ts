@@ -5,7 +5,6 @@ import type { SchedulerDriver } from '../../../src/node/coordinator/driver/drive
 import { encodeEventLines } from '../../../src/node/coordinator/driver/event-feed.ts'
 import { streamJobResults } from '../../../src/node/coordinator/driver/result-feed.ts'
 import { handleSlotReport } from '../../../src/node/coordinator/routes/direct-api.ts'
-import { requestView } from '../../../src/scheduler/explain/views.ts'
 import type { Attempt, Request } from '../../../src/scheduler/state/model.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import type { Derivation } from '../../../src/wire/jobs/derivation.ts'
@@ -17,6 +16,7 @@ import { sessionId, slotJob } from '../../../test/scheduler/direct-world.ts'
 import { derivation, environment, requestId, requestWire } from '../../../test/scheduler/samples.ts'
 import type { SimClock } from '../../../test/sim/sim-clock.ts'
 import { newSigner } from './pulling-nodes.ts'
+import { requestView } from '../../../src/scheduler/explain/request-view.ts'
 
 export const CPUS = 32
 export const JOB_MS = 2_000

@@ -130,7 +130,9 @@ export async function materializeInputs(
     held.adopt(await acquiring, (tree) => tree.release()).path
   const pathOf = (entry: Exclude<Entry, { kind: 'symlink' }>): Promise<string> =>
     hold(trees.acquire(entry, linked))
-  const layerOf: PathOf = action.vm ? pathOf : (entry) => hold(trees.acquireLayer(entry, linked))
+  const layered = linked === 'object' ? linked : 'layer'
+  const layerOf: PathOf = (entry) =>
+    hold(action.vm ? trees.acquire(entry, layered) : trees.acquireLayer(entry, layered))
   const inputs: BuildInput[] = []
   const isOverlaid = mayOverlay && trees.hasWritable && isRemoteAction(action)
   let overlay: string | undefined

@@ -1,6 +1,6 @@
 /**
  * Prepares the directory of a failed attempt to be stored as a tree (`--keep-failed`): working directory, partial
- * outputs, home, tmp, and a script that reruns the command.
+ * outputs, home, tmp, its changes to its image, and a script that reruns the command.
  *
  * A tree holds only files, directories and links with UTF-8 names; other entries are skipped and listed in LEFT_OUT.
  */
@@ -15,11 +15,15 @@ import { cidOf } from '../../wire/core/digest.ts'
 import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
 import { takeOwnership } from './attempt-directory.ts'
 import { splitAtBuildRoot } from './moved-paths.ts'
-import { WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
+import { IMAGE_CHANGES_DIRECTORY, WRITABLE_DIRECTORIES } from '../sandbox/sandbox-layout.ts'
 
 /** Subdirectory of the attempt directory in which the tree is assembled. */
 const KEPT = 'kept'
 const RERUN = 'mesh-rerun.sh'
+/** The files that the build added to its image or changed, and the NUL-terminated paths of those that it removed. */
+export const KEPT_IMAGE = { changed: 'image', removed: 'mesh-removed-from-image' } as const
+/** Directories in the root of an image that only hold the mounts of the sandbox. */
+const MOUNT_POINTS = ['build', 'dev', 'proc', 'sys', 'tmp']
 const LEFT_OUT = 'mesh-left-out.txt'
 /** Maximum number of entries in a kept directory. A larger directory is not kept at all. */
 const ENTRIES_MAX = 200_000
@@ -59,13 +63,39 @@ export async function prepareKeptDirectory(
     throw new DirectoryNotKeptError(
       `it has ${sizeBytes} bytes, at most ${sizeBytesMax} are kept (keep-logs-size)`,
     )
+  const ofImage = await keepImageChanges(directory, path, sizeBytesMax - sizeBytes)
+  leftOut.push(...ofImage.leftOut)
   if (leftOut.length > 0)
     await writeFile(
       join(path, LEFT_OUT),
       `No tree can hold these, so they are not here:\n${leftOut.join('\n')}\n`,
     )
   await writeFile(join(path, RERUN), rerunScript(attempt, action), { mode: 0o755 })
-  return { path, sizeBytes }
+  return { path, sizeBytes: sizeBytes + ofImage.sizeBytes }
+}
+
+/** Moves the upper directory of the image's overlay to `kept`, if there is one and it is within the limits. */
+async function keepImageChanges(
+  directory: string,
+  kept: string,
+  sizeBytesMax: number,
+): Promise<{ sizeBytes: number; leftOut: string[] }> {
+  const upper = join(directory, IMAGE_CHANGES_DIRECTORY, 'upper')
+  if (lstatSync(upper, { throwIfNoEntry: false }) === undefined)
+    return { sizeBytes: 0, leftOut: [] }
+  await takeOwnership(upper)
+  for (const name of MOUNT_POINTS) rmSync(join(upper, name), { recursive: true, force: true })
+  try {
+    const { sizeBytes, leftOut, whiteouts } = await clean(upper)
+    if (sizeBytes > sizeBytesMax) throw new DirectoryNotKeptError(`it has ${sizeBytes} bytes`)
+    await rename(upper, join(kept, KEPT_IMAGE.changed))
+    if (whiteouts.length > 0)
+      await writeFile(join(kept, KEPT_IMAGE.removed), whiteouts.map((one) => `/${one}\0`).join(''))
+    return { sizeBytes, leftOut: leftOut.map((line) => `${KEPT_IMAGE.changed}/${line}`) }
+  } catch (error) {
+    if (!(error instanceof DirectoryNotKeptError)) throw error
+    return { sizeBytes: 0, leftOut: [`${KEPT_IMAGE.changed}  ${error.message}`] }
+  }
 }
 
 /**
@@ -100,8 +130,9 @@ export async function prepareKeptOutputs(
 async function clean(
   root: string,
   entriesMax = ENTRIES_MAX,
-): Promise<{ sizeBytes: number; leftOut: string[] }> {
+): Promise<{ sizeBytes: number; leftOut: string[]; whiteouts: string[] }> {
   const leftOut: string[] = []
+  const whiteouts: string[] = []
   const pending: { path: Buffer; depth: number }[] = [{ path: Buffer.from(root), depth: 0 }]
   let sizeBytes = 0
   let count = 0
@@ -112,8 +143,9 @@ async function clean(
     const why = whyNot(next.path, next.depth)
     if (typeof why === 'string') {
       rmSync(next.path, { recursive: true, force: true })
-      if (leftOut.length < LEFT_OUT_MAX)
-        leftOut.push(`${next.path.subarray(Buffer.byteLength(root) + 1).toString()}  ${why}`)
+      const name = next.path.subarray(Buffer.byteLength(root) + 1).toString()
+      if (why === WHITEOUT) whiteouts.push(name)
+      else if (leftOut.length < LEFT_OUT_MAX) leftOut.push(`${name}  ${why}`)
       continue
     }
     if (why.isFile()) sizeBytes += why.size
@@ -124,8 +156,11 @@ async function clean(
           depth: next.depth + 1,
         })
   }
-  return { sizeBytes, leftOut }
+  return { sizeBytes, leftOut, whiteouts }
 }
+
+/** How overlayfs marks a file that was removed from a lower layer. */
+const WHITEOUT = 'it is a whiteout'
 
 /** Returns the file's stats, or the reason why a tree cannot represent it. */
 function whyNot(path: Buffer, depth: number): Stats | string {
@@ -133,6 +168,7 @@ function whyNot(path: Buffer, depth: number): Stats | string {
   if (depth >= TREE_DEPTH_MAX) return `it lies deeper than ${TREE_DEPTH_MAX} directories`
   try {
     const stat = lstatSync(path)
+    if (stat.isCharacterDevice() && stat.rdev === 0) return WHITEOUT
     return stat.isFile() || stat.isDirectory() || stat.isSymbolicLink()
       ? stat
       : 'it is no file, directory or link'
@@ -145,11 +181,19 @@ function whyNot(path: Buffer, depth: number): Stats | string {
 /** Quotes a word for the shell, replacing `/build` with the script's directory. */
 const placed = (text: string): string => splitAtBuildRoot(text).map(shellQuote).join('"$here"')
 
-/** Returns a script that downloads missing inputs and reruns the command in its own directory, unsandboxed. */
+/**
+ * Returns a script that downloads missing inputs and reruns the command in its own directory, unsandboxed.
+ * The script of a job that had a root of its own only refuses.
+ */
 function rerunScript(
   { id, job, name }: { readonly id: string; readonly job: string; readonly name: string },
   action: Action,
 ): string {
+  if (action.image !== undefined || action.vm !== undefined) {
+    const place = action.vm === undefined ? 'an image' : 'a virtual machine'
+    const refusal = `${name} ran in ${place}, and on this machine its command could change your files. To enter it: mesh shell ${job}`
+    return `#!/bin/sh\necho ${shellQuote(refusal)} >&2\nexit 2\n`
+  }
   const lines = [
     '#!/bin/sh',
     `# ${name} (${job}), attempt ${id}: the command as it was run, in this directory instead of /build.`,

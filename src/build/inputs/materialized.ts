@@ -37,11 +37,14 @@ const WRITABLE_TIME_SECONDS = 315_619_200
 type MountableEntry = Exclude<Entry, { kind: 'symlink' }>
 
 type DirEntry = Extract<Entry, { kind: 'dir' }>
-/** Kinds of hard-linked tree: `link` is the default, and `object` has the directory modes of a Nix store. */
-type Linked = 'link' | 'object'
+/**
+ * Kinds of hard-linked tree: `link` is the default, and `object` has the directory modes of a Nix store. A `layer` of an
+ * image has ordinary file modes, so it links to copies of the blobs.
+ */
+type Linked = 'link' | 'object' | 'layer'
 /**
  * How a tree is materialized. A `writable` tree links to copies of the blobs that the build's user owns. So does an
- * `owned` one, which has the modes and times of `link`.
+ * `owned` one, which has the modes and times of a `layer`.
  */
 type How = Linked | 'writable' | 'owned'
 
@@ -106,11 +109,14 @@ interface SharedTree {
 
 function attributesByKind(owner: TreeAttributes['owner']): Record<How, TreeAttributes> {
   const link = { timeSeconds: FILE_TIME_SECONDS, directoryMode: 0o755, fileMode: 0o444 }
+  const daemon = { uid: process.geteuid?.() ?? 0, gid: process.getegid?.() ?? 0 }
+  const layer = { ...link, fileMode: 0o644, owner: daemon }
   return {
     link,
+    layer,
     object: { ...link, directoryMode: 0o555 },
-    owned: { ...link, owner },
-    writable: { ...link, owner, timeSeconds: WRITABLE_TIME_SECONDS, fileMode: 0o644 },
+    owned: { ...layer, owner },
+    writable: { ...layer, owner, timeSeconds: WRITABLE_TIME_SECONDS },
   }
 }
 

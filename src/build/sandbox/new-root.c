@@ -222,7 +222,8 @@ static void mount_layers(const struct spec *spec, int as_root)
 	make_owned("changes/work", 0755);
 	/* The changes are thrown away. Without `volatile`, each unmount would sync the whole file system. */
 	strcat(options, ",upperdir=changes/upper,workdir=changes/work,volatile");
-	if (!as_root) strcat(options, ",userxattr");
+	/* With --keep-failed the upper directory is stored, so it must hold whole files. */
+	strcat(options, as_root ? ",metacopy=off" : ",userxattr");
 	check(mkdir("merged", 0755), "mkdir for the image");
 	check(mount("image", "merged", "overlay", MS_NOSUID | MS_NODEV, options), "mount the image (overlay, %s)", options);
 	check(chdir("merged"), "chdir to the image");

@@ -14,13 +14,14 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { STORE_DIRECTORIES, type StoreDirectory } from '../../nix/store-path.ts'
 import type { BuildSpec } from '../executor/executor-protocol.ts'
 import { toolConfigPaths } from '../host/tool-config.ts'
 import { binShMountsFor } from './store-shell.ts'
 import { findNixSystemProfile } from '../../io/fs/tool-path.ts'
+import { readCpuFiles } from './cpu-files.ts'
 
 /** A mount or symlink in the sandbox. Lists have links last, so that no mount can follow a link. */
 export interface SandboxMount {
@@ -40,6 +41,8 @@ export interface HostLayout {
   /** Files in /etc of the sandbox, most of them generated. */
   readonly etc: readonly SandboxMount[]
   readonly devices: readonly SandboxMount[]
+  /** The CPUs in /sys, for builds in an image. */
+  readonly cpus: readonly SandboxMount[]
   /** Files in /etc for Nix and Guix builds. */
   readonly storeEtc: Readonly<Record<StoreDirectory, readonly SandboxMount[]>>
   /** Extra mounts for builds with network access. Their /etc/hosts replaces the usual one. */
@@ -74,7 +77,7 @@ const TOOLS = [
 /** Files up to this size are faster to copy than to mount. */
 const COPIED_BYTES_MAX = 64 * 1024
 const DEVICES = ['null', 'zero', 'full', 'random', 'urandom']
-/** Files with the names of ports and protocols, which programs look up for loopback connections as well. */
+/** Files with the names of ports and protocols, which programs look up for loopback connections as well. An image has its own. */
 const NAMES = ['/etc/services', '/etc/protocols']
 const CERTIFICATES = '/etc/ssl/certs'
 const NETWORK = [
@@ -127,7 +130,9 @@ export function readHostLayout(directory: string): HostLayout {
   const tools = toolMounts()
   const devices = DEVICES.map((name) => deviceAt(`/dev/${name}`))
   const network = networkMounts(directory)
-  return { root, tools, etc: made, storeEtc, devices, network, ...buildUserIds() }
+  writeFiles(directory, 'sys', readCpuFiles())
+  const cpus: SandboxMount[] = [{ kind: 'dir', from: join(directory, 'sys'), at: '/sys' }]
+  return { root, tools, etc: made, storeEtc, devices, cpus, network, ...buildUserIds() }
 }
 
 function networkMounts(directory: string): SandboxMount[] {
@@ -156,9 +161,8 @@ function copyCertificates(directory: string): string {
     if (found?.isFile() === true && (found.mode & 0o004) !== 0)
       files[name] = readFileSync(path, 'utf8')
   }
-  writeEtc(directory, 'certificates', files)
+  writeFiles(directory, 'certificates', files)
   const copy = join(directory, 'certificates')
-  chmodSync(copy, 0o755)
   for (const name of readdirSync(copy))
     if (!Object.hasOwn(files, name)) rmSync(join(copy, name), { force: true })
   return copy
@@ -182,18 +186,37 @@ function writeEtc(
   place: string,
   files: Readonly<Record<string, string>>,
 ): SandboxMount[] {
-  mkdirSync(join(directory, place), { recursive: true, mode: 0o755 })
-  return Object.entries(files).map(([name, content]) => {
-    const from = join(directory, place, name)
-    if (ifAccessible(() => readFileSync(from, 'utf8')) !== content) {
-      // Replace the file atomically, because a starting build may be reading it.
-      const draft = join(directory, `etc-${process.pid}`)
-      writeFileSync(draft, content)
-      chmodSync(draft, 0o644) // the umask may have removed bits
-      renameSync(draft, from)
-    }
-    return { kind: 'copy', from, at: `/etc/${name}` }
-  })
+  writeFiles(directory, place, files)
+  return Object.keys(files).map((name) => ({
+    kind: 'copy',
+    from: join(directory, place, name),
+    at: `/etc/${name}`,
+  }))
+}
+
+/** Writes files that every user can read to the subdirectory `place`, whatever the umask is. */
+function writeFiles(
+  directory: string,
+  place: string,
+  files: Readonly<Record<string, string>>,
+): void {
+  const makeDirectory = (path: string): void => {
+    if (existsSync(path)) return
+    makeDirectory(dirname(path))
+    mkdirSync(path, { recursive: true })
+    chmodSync(path, 0o755)
+  }
+  makeDirectory(join(directory, place))
+  for (const [name, content] of Object.entries(files)) {
+    const path = join(directory, place, name)
+    if (ifAccessible(() => readFileSync(path, 'utf8')) === content) continue
+    makeDirectory(dirname(path))
+    // Replace the file atomically, because a starting build may be reading it.
+    const draft = join(directory, `etc-${process.pid}`)
+    writeFileSync(draft, content)
+    chmodSync(draft, 0o644)
+    renameSync(draft, path)
+  }
 }
 
 /** Returns all mounts of a build, in order. `control` overrides the path of its control directory. */
@@ -212,7 +235,10 @@ export function commonMountsOf(layout: HostLayout, spec: BuildSpec): SandboxMoun
     places.push(...layout.storeEtc[spec.store.directory], deviceAt('/dev/tty'))
     if (spec.store.directory === '/nix/store') places.push(...binShMountsFor(spec.argv[0] ?? ''))
   } else if (spec.image === undefined) places.push(...layout.etc, ...layout.tools)
-  else places.push(...layout.etc.map(besideImage))
+  else {
+    const generated = layout.etc.filter(({ at }) => !NAMES.includes(at))
+    places.push(...generated.map(besideImage), ...layout.cpus, deviceAt('/dev/tty'))
+  }
   places.push(...layout.devices)
   for (const path of spec.devices ?? []) places.push(deviceAt(path))
   if (spec.network) {

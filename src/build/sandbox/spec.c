@@ -3,7 +3,7 @@
 #define INNER_ID 1000
 #define SPEC_BYTES_MAX (256u * 1024 * 1024)
 #define PATH_BYTES_MAX 4096u
-#define LAYERS_MAX 8
+#define LAYERS_MAX 9 /* those of a derivation, and the kept changes in a shell */
 #define CREDENTIALS_MAX 16
 #define GROUPS_MAX 8
 /* Maximum number of a build's own mounts with a shared root, where each needs a descriptor. */

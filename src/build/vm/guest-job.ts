@@ -2,7 +2,7 @@
  * Describes a build to its VM. The guest gets the sandbox's specification with guest paths instead of host paths, so
  * both assemble the same root from one list of mounts. Pure.
  */
-import { join } from 'node:path'
+import { basename, join } from 'node:path'
 import { FIFO_NAME } from '../../jobserver/jobserver.ts'
 import { jobserverVariables, type JobserverStyle } from '../../jobserver/make-style.ts'
 import type { BuildInput, BuildSpec } from '../executor/executor.ts'
@@ -17,6 +17,7 @@ import {
 } from '../sandbox/sandbox-layout.ts'
 import type { GuestDiskSize, GuestSize } from './guest-size.ts'
 import { LAUNCHER_PATHS } from './qemu-command.ts'
+import { guestCpuFiles } from '../sandbox/cpu-files.ts'
 
 /** Paths in the guest. The first three must match guest/mesh-init.c. */
 const IN_GUEST = { share: '/share', disk: '/disk', control: '/control', root: '/new' }
@@ -52,7 +53,7 @@ export function guestJobOf(
 ): GuestJob {
   const share = new Share()
   const owner = guestUidOf(spec)
-  const layout = { ...host, uid: owner, gid: owner, root: IN_GUEST.root }
+  const layout = { ...host, uid: owner, gid: owner, root: IN_GUEST.root, cpus: [] }
   const jobserver = { path: `/build/${CONTROL_DIRECTORY}/${FIFO_NAME}`, descriptors: JOBSERVER_FDS }
   const control =
     spec.jobs === undefined || spec.store !== undefined
@@ -79,6 +80,13 @@ export function guestJobOf(
       kind: 'copy',
       from: share.write(`file-${at}`, content),
       at: join(spec.cwd, name),
+    })
+  const isInImage = spec.image !== undefined && spec.store === undefined
+  for (const [path, content] of Object.entries(isInImage ? guestCpuFiles(guestSize.cpus) : {}))
+    places.push({
+      kind: 'copy',
+      from: share.write(`cpus-${basename(path)}`, content),
+      at: `/sys/${path}`,
     })
   const inherited = style === 'descriptors' ? jobserver.path : undefined
   const words = ['parent', '1', ...encodeSandboxSpec(layout, inGuest, { places, inherited }), '']

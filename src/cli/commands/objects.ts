@@ -72,6 +72,9 @@ export async function get(context: Context, args: Arguments): Promise<number> {
   if (failed + cancelled + running + waiting > 0)
     await printLines(context.stderr, [
       `note: ${request.id} is ${request.state}: ${path} has only what was made so far`,
+      ...(request.incomplete ?? []).map(
+        (name) => `note: ${name} is incomplete: it lacks inputs that failed`,
+      ),
     ])
   const rethrow = (error: unknown): never => {
     throw withRebuild(error, request)
@@ -107,6 +110,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
     await printJson(context.stdout, {
       path,
       request: request.id,
+      ...(request.incomplete?.length && { incomplete: request.incomplete }),
       outputs: places.map(({ name, entry }) => ({ name, ...describe(entry) })),
     })
   return 0

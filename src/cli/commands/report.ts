@@ -20,11 +20,23 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { ignoreNotFound } from '../../client/api/not-found.ts'
 import { fetchJobs } from '../../client/api/resolve-job.ts'
 import { writeFileOrStdout } from '../../client/outputs/write-result.ts'
+import { MeshError } from '../../base/errors.ts'
 
 export async function report(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const path = `/api/requests/${encodeURIComponent(args.operand(0))}`
   const request = await client.json(RequestView, path)
+  if (request.graphSize !== undefined)
+    throw new MeshError(
+      'MESH0211',
+      `${request.id} has ${request.graphSize} jobs, too many for one page`,
+      {
+        hints: [
+          `see it live: mesh dashboard ${request.id}`,
+          `list its jobs: mesh jobs ${request.id} --json`,
+        ],
+      },
+    )
   const [jobs, build, files] = await Promise.all([
     fetchJobs(client, { request: request.id }),
     fetchBuildReport(client, request),

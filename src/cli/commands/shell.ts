@@ -34,6 +34,7 @@ export async function shell(context: Context, args: Arguments): Promise<number> 
   const query = new URLSearchParams({ pid: String(process.pid), argv: JSON.stringify(argv) })
   const attempt = args.text('attempt')
   if (attempt !== undefined) query.set('attempt', attempt)
+  if (args.flag('fresh')) query.set('fresh', '1')
   const path = `/api/jobs/${encodeURIComponent(job.id)}/shell?${query.toString()}`
   try {
     // The daemon keeps the sandbox's files while this stream is open.
@@ -61,8 +62,9 @@ async function enter(
     ...(ready.warning === null ? [] : [`warning: ${ready.warning}`]),
     ...(argv.length === 0
       ? [
-          `in the environment of ${ready.name}: inputs in /build/in, work in /build/work, and everything is deleted when you exit`,
+          `in the environment of ${ready.name}${ready.isRestored ? ', with the files that it left when it failed' : ''}: inputs in /build/in, work in /build/work, and everything is deleted when you exit`,
           'what was built: sh /build/home/builder.sh',
+          ...(ready.note === undefined ? [] : [ready.note]),
         ]
       : []),
   ]

@@ -31,8 +31,7 @@ import { parseDuration } from '../../base/units.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
 import { TreeSizeCalculator } from '../../client/upload/tree-size.ts'
 import { Upload } from '../../client/upload/upload.ts'
-import { buildLeadingParts, type EarlierOutputs, type GraphPart } from '../../nix/graph-parts.ts'
-import { LeadingParts } from '../submit/leading-parts.ts'
+import { leadingDerivationsOf } from '../../jobs/large-graph.ts'
 
 const OUT_DEFAULT = 'result'
 const HINTS_MAX = 5
@@ -55,9 +54,9 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   const progress = isDry ? undefined : openProgress(context, args.text('progress'))
   const onNotice = (text: string): void => progress?.notice(text)
   for (const hint of source.hints.slice(0, HINTS_MAX)) onNotice(hint)
-  const read = async (earlier: EarlierOutputs = new Map()): Promise<Read> => {
+  const read = async (): Promise<Read> => {
     const upload = new Upload({ outputs: directory })
-    const { graph, laterCount } = await source.graph(client, upload, earlier)
+    const graph = await source.graph(client, upload)
     const submission = {
       graph: withRun(graph, {
         ...(verify === undefined ? {} : { verify }),
@@ -66,46 +65,27 @@ export async function submit(context: Context, args: Arguments): Promise<number>
       priority,
       keepGoing: args.flag('keep-going'),
       noWait: args.flag('no-wait'),
-      takesCopy: !args.flag('detach') && laterCount === 0,
+      takesCopy: !args.flag('detach'),
       ...(waitLimitMs === undefined ? {} : { waitLimitMs }),
     }
-    return { upload, submission, graph, laterCount }
+    return { upload, submission }
   }
   if (progress === undefined) {
     return await dryRun(context, args, client, await retryIfInputsChange(read, onNotice))
   }
-  const send = ({ upload, submission, laterCount }: Read): Promise<RequestView> => {
-    for (const text of upload.leftOut) onNotice(text)
-    if (laterCount > 0) onNotice(laterText(laterCount))
-    return submitGraph({ client, context, upload }, submission, onNotice)
-  }
   const following = { client, context, progress }
-  const parts = new LeadingParts(following, { keepGoing: args.flag('keep-going') })
-  const last = await retryIfInputsChange(async () => {
-    const part = await buildLeadingParts({
-      clock: context.clock,
-      plan: read,
-      build: async (leading, stop) => parts.follow(await send(leading), stop),
-    })
-    return part && send(part)
+  const accepted = await retryIfInputsChange(async () => {
+    const { upload, submission } = await read()
+    for (const text of upload.leftOut) onNotice(text)
+    return submitGraph({ client, context, upload }, submission, onNotice)
   }, onNotice)
-  const { request: accepted, isDetached } = last
-    ? { request: last, isDetached: args.flag('detach') }
-    : parts.outcome(source.places)
-  if (last === undefined) {
-    onNotice('the rest of the graph was not submitted')
-    if (!isDetached) {
-      const failed = (await fetchOrRebuildOutputs(following, accepted)) ?? accepted
-      return await writeRequestResult(following, args, failed, { out, placed: source.placed })
-    }
-  }
   const isSilent = args.flag('detach') || isQuiet(context, args)
   const outlook = warnIfUnsatisfiable(client, accepted.id, {
     isAll: isSilent,
     notice: (text) => (isSilent ? void context.stderr.write(`! ${text}\n`) : progress.notice(text)),
   })
   if (args.flag('detach')) await outlook
-  const [first] = isDetached
+  const [first] = args.flag('detach')
     ? [undefined]
     : await Promise.all([followWithProgress(following, accepted.id), outlook])
   using notice = first && new OutputDownloadNotifier(context.clock, progress)
@@ -129,13 +109,10 @@ export async function submit(context: Context, args: Arguments): Promise<number>
   })
 }
 
-interface Read extends GraphPart {
+interface Read {
   readonly upload: Upload
   readonly submission: Submission
 }
-
-const laterText = (count: number): string =>
-  `${count} derivations are too many for this request, and follow after it`
 
 function parsePriority(text: string): number | undefined {
   return /^\d{1,3}$/.test(text) ? Priority.safeParse(Number(text)).data : undefined
@@ -185,9 +162,17 @@ async function dryRun(
   context: Context,
   args: Arguments,
   client: Client,
-  { upload, submission, laterCount }: Read,
+  { upload, submission: whole }: Read,
 ): Promise<number> {
-  if (laterCount > 0) await context.stderr.write(`! ${laterText(laterCount)}\n`)
+  const derivations = leadingDerivationsOf(whole.graph)
+  const { length } = whole.graph.derivations
+  const isCut = derivations.length < length
+  if (isCut)
+    await context.stderr.write(
+      `! a dry run examines only the first ${derivations.length} of ${length} derivations; choose some with -A NAME\n`,
+    )
+  const wanted = isCut ? derivations.map(({ name }) => name) : whole.graph.wanted
+  const submission = { ...whole, graph: { ...whole.graph, derivations, wanted } }
   const told = await client.send(DryRun, 'POST', '/api/dry-run', submission)
   const answer = { ...told, derivations: await withTreeSizes(told, upload, submission) }
   if (args.flag('json')) {

@@ -568,12 +568,15 @@ export const COMMANDS: readonly CommandSpec[] = [
     completes: 'JOB CMD ARG...',
     operandsMin: 1,
     operandsMax: 1001,
-    sentence: 'Open a shell in the sandbox of a job, with its inputs. Needs a local daemon.',
+    sentence: 'Open a shell in the sandbox of a job, where it failed. Needs a local daemon.',
     examples: [
       ['mesh shell r-k3m9/hello', 'look around; sh /build/home/builder.sh builds it'],
       ['mesh shell j-4fz8 -- env', 'one command'],
     ],
-    options: [{ name: 'attempt', value: 'N', text: 'of an earlier attempt' }],
+    options: [
+      { name: 'attempt', value: 'N', text: 'of an earlier attempt' },
+      { name: 'fresh', text: 'without the files that --keep-failed kept' },
+    ],
     exit: "the command's own, 2 it cannot be opened here, 5 no such job, 69 no daemon, 77 remote daemon.",
     load: async () => (await import('../commands/shell.ts')).shell,
   },

@@ -25,6 +25,7 @@ import { AnySystem } from '../../wire/core/systems.ts'
 import { ImageRequirement, IsolationRequirement, Layer } from './image-description.ts'
 import { spellingSuggestions } from '../../base/nearest.ts'
 import { parseDuration, parseSize } from '../../base/units.ts'
+import { isPathSegment } from '../../wire/core/tree.ts'
 
 /** Maps common wrong keys to the correct key, for suggestions. */
 const SYNONYMS: Readonly<Record<string, string>> = {
@@ -127,6 +128,7 @@ type InputShape = {
   readonly output?: unknown
   readonly source?: unknown
   readonly files?: unknown
+  readonly optional?: unknown
 }
 function checkInput(input: InputShape, context: z.core.$RefinementCtx): void {
   const kinds = (['path', 'cid', 'output', 'source', 'files'] as const).filter(
@@ -142,6 +144,8 @@ function checkInput(input: InputShape, context: z.core.$RefinementCtx): void {
   else if (kinds[0] !== 'path' && (input.include !== undefined || input.exclude !== undefined))
     fail('include and exclude belong to path')
   else if (kinds[0] !== 'cid' && input.executable !== undefined) fail('executable belongs to cid')
+  else if (input.optional !== undefined && kinds[0] !== 'output' && kinds[0] !== 'source')
+    fail('optional belongs to output and source')
 }
 
 const Part = strict({ ...LocalFile, ...StoredObject }).superRefine(checkInput)
@@ -157,27 +161,30 @@ const Input = strict({
   placed: z.boolean().optional(),
   /** Provides a writable copy of the input at `./NAME`. */
   writable: z.boolean().optional(),
+  /** With `--keep-going`, the job runs without the input if its derivation fails. */
+  optional: z.boolean().optional(),
 }).superRefine(checkInput)
 export type Input = z.infer<typeof Input>
 
 const args = z.array(text(ARG_BYTES_MAX)).max(ARGS_MAX)
 const env = z.record(VariableName, text(ARG_BYTES_MAX))
-/** An input name that may be a file name. Inputs not exposed at `./NAME` must also match the stricter `InputName`. */
+/** Any name that a tree can hold. An input without a dot in its name is a variable, unless it is placed. */
 const PlacedName = z
   .string()
-  .regex(
-    /^(?!__proto__$)(?!\.\.?$)[A-Za-z0-9_.+-][A-Za-z0-9_.+ -]{0,127}$/,
-    'the name of an input has letters from a to z, digits, and _ . + -; one with placed = true also blanks',
-  )
+  .refine(isPathSegment, 'the name of an input is a file name: 1 to 255 bytes, without "/"')
 const inputs = z.record(PlacedName, Input).superRefine((all, context) => {
   for (const [name, { placed, writable }] of Object.entries(all)) {
-    const isNamed = placed === true || writable === true || InputName.safeParse(name).success
+    const isNamed =
+      placed === true ||
+      writable === true ||
+      name.includes('.') ||
+      InputName.safeParse(name).success
     if (!isNamed)
       context.addIssue({
         code: 'custom',
         path: [name],
         message:
-          'an input is a variable name, or a file name with a dot and without blanks; any file name with placed = true',
+          'an input is a variable name, or a file name with a dot; any file name with placed = true',
       })
   }
 })
@@ -262,7 +269,12 @@ const DerivationDescription = strict({
         image: ImageRequirement.optional(),
         args: args.optional(),
         env: env.optional(),
-        inputs: inputs.optional(),
+        inputs: inputs
+          .refine(
+            (all) => Object.values(all).every(({ optional }) => optional !== true),
+            'an input of "when" cannot be optional',
+          )
+          .optional(),
       }),
     )
     .max(VARIANTS_MAX)

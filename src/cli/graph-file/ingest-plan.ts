@@ -18,7 +18,7 @@ import type { Upload } from '../../client/upload/upload.ts'
 import { rejectUnknownSystems } from './check-systems.ts'
 import type { Input } from './description.ts'
 import { readLayer, type LayerResolutionContext, type PlannedLayer } from './image-plan.ts'
-import { errorAt, type ParsedFile } from './parsed-file.ts'
+import { errorAt, type KeyPath, type ParsedFile } from './parsed-file.ts'
 import type { GraphPlan, PlannedInput, PlannedInputs } from './plan.ts'
 
 export interface IngestContext {
@@ -40,9 +40,7 @@ export async function ingestPlan(
 ): Promise<Graph> {
   // Derivations often share inputs: each is read once.
   const known = new Map<string, Promise<Entry>>()
-  const convert = async (input: PlannedInput): Promise<InputRef> => {
-    if (input.kind === 'output')
-      return { kind: 'output', derivation: input.derivation, output: input.output }
+  const convert = async (input: Extract<PlannedInput, { kind: 'local' }>): Promise<InputRef> => {
     const key = JSON.stringify(input.input)
     const entry = known.get(key) ?? ingestInput(context, input.input)
     known.set(key, entry)
@@ -55,7 +53,10 @@ export async function ingestPlan(
   const convertAll = async (inputs: PlannedInputs): Promise<Record<string, InputRef>> => {
     const converted: Record<string, InputRef> = {}
     for (const [inputName, input] of Object.entries(inputs))
-      converted[inputName] = await convert(input)
+      converted[inputName] =
+        input.kind === 'output'
+          ? { kind: 'output', derivation: input.derivation, output: input.output }
+          : await convert(input)
     return converted
   }
   const knownLayers = new Map<string, ReturnType<typeof readLayer>>()
@@ -159,7 +160,7 @@ const LOCATED_CODES = [
 /** Adds the input's source position to an error. */
 function located(
   { parsedFile: file }: IngestContext,
-  { path }: Pick<PlannedInput, 'path'>,
+  { path }: { readonly path: KeyPath },
   error: unknown,
 ): unknown {
   if (

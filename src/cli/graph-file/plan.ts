@@ -6,7 +6,7 @@ import type { MeshError } from '../../base/errors.ts'
 import { inputsOf, type DerivationWithInputs } from '../../wire/jobs/derivation-inputs.ts'
 import { DEFAULT_LIMITS, DEFAULT_NEEDS, type Derivation } from '../../wire/jobs/derivation.ts'
 import { isDigest } from '../../wire/core/digest.ts'
-import { InputName, VariableName } from '../../wire/core/names.ts'
+import { InputName } from '../../wire/core/names.ts'
 import { makeDownloadDerivation } from '../../wire/jobs/source-derivation.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { spellingSuggestions } from '../../base/nearest.ts'
@@ -27,7 +27,9 @@ export type PlannedInput =
       readonly kind: 'output'
       readonly derivation: string
       readonly output: string
-      readonly path: KeyPath
+      /** Where it is written. A graph may have millions of these, so they share the path of their table. */
+      readonly table: KeyPath
+      readonly name: string
     }
   | { readonly kind: 'local'; readonly input: Input; readonly path: KeyPath }
 export type PlannedInputs = Readonly<Record<string, PlannedInput>>
@@ -86,7 +88,10 @@ export function planGraph(
   return { derivations: order.filter(({ name }) => needed.has(name)), wanted }
 }
 
-type OutputInput = Extract<PlannedInput, { kind: 'output' }>
+type OutputInput = Extract<PlannedInput | PlannedLayer, { kind: 'output' }>
+
+const pathOf = (input: OutputInput | undefined): KeyPath =>
+  input === undefined ? [] : 'path' in input ? input.path : [...input.table, input.name, 'output']
 
 /** Returns the outputs of other derivations that any variant uses as an input, image or kernel. */
 export function outputsUsedBy<
@@ -117,6 +122,7 @@ class DerivationPlan {
   readonly #parsedFile: ParsedFile
   readonly #description: GraphDescription
   readonly #name: string
+  readonly #optional: string[] = []
 
   constructor(parsedFile: ParsedFile, description: GraphDescription, name: string) {
     this.#parsedFile = parsedFile
@@ -132,7 +138,7 @@ class DerivationPlan {
     const run = { timeout: defaults.timeout, ...defaults.run, ...own.run }
     const outputs = own.outputs ?? ['out']
     const placed: WorkdirInput[] = []
-    const inputs = this.#inputs([...path, 'inputs'], own.inputs ?? {}, placed)
+    const inputs = this.#inputs([...path, 'inputs'], own.inputs ?? {}, { placed, outputs })
     const variants = (own.when ?? []).flatMap((when, at) =>
       when.system !== undefined && when.system !== system
         ? []
@@ -142,7 +148,10 @@ class DerivationPlan {
               ...(when.machine === undefined ? {} : { machine: when.machine }),
               args: when.args ?? [],
               env: when.env ?? {},
-              inputs: this.#inputs([...path, 'when', at, 'inputs'], when.inputs ?? {}, placed),
+              inputs: this.#inputs([...path, 'when', at, 'inputs'], when.inputs ?? {}, {
+                placed,
+                outputs,
+              }),
               ...(when.image === undefined
                 ? {}
                 : { image: this.#layers([...path, 'when', at, 'image'], when.image) }),
@@ -214,6 +223,7 @@ class DerivationPlan {
       lines: this.#lines(own),
       ...(image === undefined || image.length === 0 ? {} : { image }),
       ...(vm === undefined ? {} : { vm }),
+      ...(this.#optional.length === 0 ? {} : { optional: this.#optional }),
     }
   }
 
@@ -307,16 +317,21 @@ class DerivationPlan {
   #inputs(
     path: KeyPath,
     inputs: Readonly<Record<string, Input>>,
-    placed: WorkdirInput[],
+    { placed, outputs }: { readonly placed: WorkdirInput[]; readonly outputs: readonly string[] },
   ): PlannedInputs {
     return Object.fromEntries(
       Object.entries(inputs).map(([name, input]) => {
-        const { writable = false, placed: isPlaced = writable, ...what } = input
-        const planned = this.#input([...path, name], what)
-        const isVariable = VariableName.safeParse(name).success
-        // Inputs with a dot in their name already appear read-only in the working directory.
-        if (!isPlaced || (!writable && !isVariable && InputName.safeParse(name).success))
-          return [name, planned]
+        const { writable = false, placed: isPlaced = writable } = input
+        const planned = this.#input(path, name, input)
+        const isPlain = InputName.safeParse(name).success
+        const isFileName = name.includes('.')
+        const add = (variable: string): [string, PlannedInput] => {
+          if (input.optional === true) this.#optional.push(variable)
+          return [variable, planned]
+        }
+        // Inputs with a dot in a plain name already appear read-only in the working directory.
+        if (isPlain && (!isPlaced || (!writable && isFileName))) return add(name)
+        const isVariable = isPlain && !isFileName && !outputs.includes(name)
         const known = placed.find((one) => one.name === name && one.isWritable === writable)
         if (known === undefined && isVariable && placed.some((one) => one.name === name))
           throw this.#bad(
@@ -327,18 +342,18 @@ class DerivationPlan {
           known?.variable ??
           (isVariable ? name : `${INTERNAL_INPUT_ENV_PREFIX}${placed.length + 1}`)
         if (known === undefined) placed.push({ name, variable, isWritable: writable })
-        return [variable, planned]
+        return add(variable)
       }),
     )
   }
 
-  #input(path: KeyPath, input: Input): PlannedInput {
+  #input(table: KeyPath, name: string, input: Input): PlannedInput {
     if (input.source !== undefined) {
       const sources = this.#description.sources ?? {}
       if (!Object.hasOwn(sources, input.source))
         throw unknownName(
           this.#parsedFile,
-          [...path, 'source'],
+          [...table, name, 'source'],
           'source',
           input.source,
           Object.keys(sources),
@@ -347,11 +362,16 @@ class DerivationPlan {
         kind: 'output',
         derivation: sourceDerivationName(input.source),
         output: 'out',
-        path: [...path, 'source'],
+        table,
+        name,
       }
     }
-    if (input.output === undefined) return { kind: 'local', input, path }
-    return { kind: 'output', ...this.#reference(input.output), path: [...path, 'output'] }
+    if (input.output === undefined) {
+      const { placed: _placed, writable: _writable, ...what } = input
+      return { kind: 'local', input: what, path: [...table, name] }
+    }
+    const { derivation, output } = this.#reference(input.output)
+    return { kind: 'output', derivation, output, table, name }
   }
 
   /** Splits `DERIVATION.OUTPUT` at the last dot. A bare derivation name, even with dots, refers to `out`. */
@@ -403,15 +423,17 @@ function unknownName(
 function checkReference(
   parsedFile: ParsedFile,
   all: ReadonlyMap<string, PlannedDerivation>,
-  { derivation, output, path }: OutputInput,
+  input: OutputInput,
 ): void {
+  const { derivation, output } = input
   const target = all.get(derivation)
+  if (target?.outputs.includes(output) === true) return
+  const path = pathOf(input)
   if (target === undefined) {
     const others = [...all.keys()].filter((name) => name !== path[1])
     throw unknownName(parsedFile, path, 'derivation', derivation, others)
   }
-  if (!target.outputs.includes(output))
-    throw unknownName(parsedFile, path, `output of ${derivation} named`, output, target.outputs)
+  throw unknownName(parsedFile, path, `output of ${derivation} named`, output, target.outputs)
 }
 
 /** Sorts topologically without recursion, since graphs may be 20,000 levels deep. Throws MESH0204 for a cycle. */
@@ -466,12 +488,12 @@ function circleError(
 ): MeshError {
   const [first = ''] = names
   const steps = names.map((name, at) => {
-    const path = edges[at]?.path ?? []
+    const path = pathOf(edges[at])
     return `${formatPosition(parsedFile, parsedFile.positions.find('value', path))}: ${name} needs ${names[at + 1] ?? first}`
   })
   return errorAt(
     { ...parsedFile, lines: [] },
-    parsedFile.positions.find('value', edges[0]?.path ?? []),
+    parsedFile.positions.find('value', pathOf(edges[0])),
     'MESH0204',
     `${[...names, first].join(' -> ')}\n${steps.join('\n')}`,
   )

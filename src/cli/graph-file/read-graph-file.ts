@@ -10,7 +10,7 @@ import { useCallerEnvironment } from '../terminal/caller-environment.ts'
 import { installGraphModuleHooks } from './generator-hooks.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 
-const FILE_BYTES_MAX = 64 * 1024 * 1024
+const FILE_BYTES_MAX = 256 * 1024 * 1024
 const MODULE_EXTENSIONS = ['.ts', '.mts', '.cts', '.js', '.mjs', '.cjs']
 
 export interface GraphFile {
@@ -77,6 +77,7 @@ async function check(path: string, file: string): Promise<void> {
     throw new MeshError(
       'MESH0211',
       `${file} has ${found.size} bytes, the limit is ${FILE_BYTES_MAX}`,
+      { hints: ['a generator in TypeScript has no such limit'] },
     )
 }
 

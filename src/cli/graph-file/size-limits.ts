@@ -1,8 +1,9 @@
 /** Refuses a derivation file that is over a limit, before its values are built or checked. */
 import { DEPTH_MAX, KeyPositionIndex, type KeyPositionIndexOptions } from '../../formats/outline.ts'
-import { DERIVATIONS_MAX, INPUTS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.ts'
+import { INPUTS_MAX } from '../../wire/jobs/derivation.ts'
 import { KEYS_MAX } from '../../wire/codec/parse-first.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
+import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
 
 /** The tables that count toward the derivation limit. Each source becomes a derivation. */
 const TABLES = ['derivation', 'sources']
@@ -19,7 +20,7 @@ export function scanWithinLimits(
 ): KeyPositionIndex {
   const keyPositions = new KeyPositionIndex(text, {
     format,
-    limit: { tables: TABLES, max: DERIVATIONS_MAX },
+    limit: { tables: TABLES, max: GRAPH_DERIVATIONS_MAX },
   })
   if (keyPositions.excess === undefined) return keyPositions
   const { of, position } = keyPositions.excess
@@ -34,7 +35,7 @@ export function checkGraphSizeLimits(parsedFile: ParsedFile): void {
   const derivations = tableIn(parsedFile.value, 'derivation')
   const names = Object.keys(derivations)
   const count = names.length + Object.keys(tableIn(parsedFile.value, 'sources')).length
-  if (count > DERIVATIONS_MAX) {
+  if (count > GRAPH_DERIVATIONS_MAX) {
     const { code, message, hints } = tooManyDerivations('the file', count)
     throw errorAt(parsedFile, undefined, code, message, hints)
   }

@@ -1,5 +1,12 @@
 /** Formats the progress display: pure functions from state to lines, shared by all modes. */
-import { failedCountOf, failureNote, isBuild, shownCountsOf } from '../../views/build.ts'
+import {
+  countsWithoutDownloads,
+  downloadsText,
+  failedCountOf,
+  failureNote,
+  isBuild,
+  shownCountsOf,
+} from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type { AttemptView, Failure, JobView, RequestView } from '../../wire/api/api.ts'
@@ -29,9 +36,8 @@ const NAME_WIDTH_MIN = 12
 /** Width reserved next to a running job's name for its symbol, phase, time and most of its node's name. */
 const BESIDE_NAME_WIDTH = 40
 const FETCHED_WIDTH = 8
+const DOWNLOADS_WIDTH = 20
 export const LIVE_DISPLAY_LINES_MAX = 8
-/** Number of lines always in the live region: separator, counts and key help. */
-const REGION_FIXED_LINES = 3
 const FAILURES_SHOWN_MAX = 20
 
 /** Formats a state change as symbol, state, name, duration and node, without a timestamp. */
@@ -39,7 +45,10 @@ export function transitionLine(style: Style, transition: Transition): string {
   switch (transition.kind) {
     case 'accepted': {
       const { request } = transition
-      const size = plural(request.counts.total, isBuild(request) ? 'job' : 'derivation')
+      const { downloads } = request
+      const size =
+        plural(countsWithoutDownloads(request).total, isBuild(request) ? 'job' : 'derivation') +
+        (downloads === undefined ? '' : `, ${plural(downloads.total, 'download')}`)
       return `${statusSymbol(style, 'running')} request ${request.id}  ${printableLine(request.name)}  ${size}${request.isOpen === true ? ' so far' : ''}`
     }
     case 'started': {
@@ -76,8 +85,8 @@ export function transitionLine(style: Style, transition: Transition): string {
         'done',
         transition.job.name,
         attemptTime(transition.job),
-        attempt?.node ?? '',
-        'good',
+        `${attempt?.node ?? ''}${transition.job.isIncomplete ? '  incomplete' : ''}`,
+        transition.job.isIncomplete ? 'warn' : 'good',
       )
     }
     case 'cached':
@@ -142,7 +151,7 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
     ...(failure.kept === undefined
       ? []
       : [
-          `   what it left is kept: ${meshCommand(style, `get ${printableLine(failure.kept)} -o DIR`)}`,
+          `   what it left is kept: ${meshCommand(style, `get ${printableLine(failure.kept)} -o DIR`)}, or ${meshCommand(style, `shell ${failure.job}`)}`,
         ]),
     // A job that never ran has no log.
     `   ${failure.node === null ? '' : `full log: ${meshCommand(style, `logs ${failure.job}`)}   `}explained: mesh explain ${printableLine(failure.code)}`,
@@ -168,6 +177,42 @@ export function quietModeLines(style: Style, request: RequestView): string[] {
       ? [`${id} ${state}${note === '' ? '' : `: ${note}`}`]
       : failureLines(style, failures.slice(0, 1)).slice(1)),
     ...(more > 0 ? [`   and ${plural(more, 'more failure')}: mesh jobs ${id} --state failed`] : []),
+    ...incompleteLines(style, request),
+  ]
+}
+
+const NAMES_SHOWN_MAX = 20
+
+/** Formats a line of the summary with the first names, and the command that lists all. */
+function namesLines(label: string, names: readonly string[], command: string): string[] {
+  if (names.length === 0) return []
+  const shown = names.slice(0, NAMES_SHOWN_MAX).map((name) => printableLine(shortName(name)))
+  const hidden = names.length - shown.length
+  return [
+    `  ${padEnd(label, 10)} ${shown.join(', ')}${hidden > 0 ? `, and ${hidden} more: ${command}` : ''}`,
+  ]
+}
+
+const incompleteLines = (style: Style, { incomplete = [], id }: RequestView): string[] =>
+  namesLines('incomplete', incomplete, meshCommand(style, `wait ${id} --json`)).map(
+    (line) => `${line}: built without the inputs that failed`,
+  )
+
+/** Names what `--keep-going` could not build. */
+function unbuiltLines(style: Style, state: ProgressState, request: RequestView): string[] {
+  const { id, failures, cancelled = [] } = request
+  const failed = failures.filter(({ job }) => state.jobs.get(job)?.isDownload !== true)
+  const listing = (jobState: string): string => meshCommand(style, `jobs ${id} --state ${jobState}`)
+  // A single failure has its own paragraph right above.
+  const isAlone = failures.length === 1 && cancelled.length === 0
+  return [
+    ...namesLines(
+      'failed',
+      isAlone || isBuild(request) ? [] : failed.map(({ name }) => name),
+      listing('failed'),
+    ),
+    ...namesLines('cancelled', cancelled, listing('cancelled')),
+    ...incompleteLines(style, request),
   ]
 }
 
@@ -176,7 +221,8 @@ const SPEED_UP_MIN = 1.1
 
 /** Formats the final summary: counts, nodes, bytes transferred and time. Empty items are omitted. */
 export function summaryLines(style: Style, state: ProgressState, request: RequestView): string[] {
-  const { counts, bytes } = request
+  const { bytes, downloads } = request
+  const counts = countsWithoutDownloads(request)
   const tones = {
     done: 'good',
     failed: 'bad',
@@ -185,17 +231,20 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
     running: 'warn',
   } as const
   const parts = [`${counts.built} built`, `${counts.cached} cached`, `${counts.failed} failed`]
-  if (shownCountsOf(request).cancelled > 0) parts.push(`${counts.cancelled} cancelled`)
+  if (shownCountsOf({ ...request, counts }).cancelled > 0)
+    parts.push(`${counts.cancelled} cancelled`)
   const lines = [
     `${paint(style, tones[request.state], `${request.id} ${request.state}`)} in ${formatDuration(request.wallMs)}: ${parts.join(', ')}`,
   ]
   // Add a note if the outcome contradicts the counts: a build may succeed despite failed jobs, or fail without any.
   const note = request.state === 'done' || counts.failed === 0 ? failureNote(request) : ''
   if (isBuild(request) && note !== '') lines.push(`  note       ${printableLine(note)}`)
+  lines.push(...unbuiltLines(style, state, request))
+  if (downloads !== undefined) lines.push(`  downloads  ${downloadsText(downloads)}`)
   const perNode = new Map<string, number>()
   for (const job of state.jobs.values()) {
     const attempt = decisiveAttempt(job.attempts)
-    if (job.state === 'done' && !job.cached && attempt !== undefined)
+    if (job.state === 'done' && !job.cached && !job.isDownload && attempt !== undefined)
       perNode.set(attempt.node, (perNode.get(attempt.node) ?? 0) + 1)
   }
   if (perNode.size > 0)
@@ -203,7 +252,9 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
       `  built on   ${[...perNode]
         .toSorted(([, a], [, b]) => b - a)
         .map(([node, count]) => `${printableLine(node)} ${count}`)
-        .join(', ')}${isBuild(request) ? '' : `; ran locally: ${request.ranLocally}`}`,
+        .join(
+          ', ',
+        )}${isBuild(request) || downloads !== undefined ? '' : `; ran locally: ${request.ranLocally}`}`,
     )
   const moved = [
     [bytes.peer, 'from peers'],
@@ -233,29 +284,33 @@ export function heartbeatLine(
   request: RequestView,
   nowWallMs: number,
 ): string {
-  const { counts } = request
+  const { downloads } = request
+  const counts = countsWithoutDownloads(request)
   const [longest] = runningJobs(state)
   const attempt = longest?.attempts.at(-1)
   const detail =
     longest === undefined || attempt === undefined
       ? ''
       : ` (longest ${shortName(longest.name)} ${formatDuration(nowWallMs - Date.parse(attempt.startedAt))} on ${printableLine(attempt.node)})`
-  return `${request.id} ${fractionOf(request)} done, ${counts.running} running${detail}, ${counts.waiting} waiting`
+  const ended = (['failed', 'cancelled'] as const).map((kind) =>
+    counts[kind] > 0 && !isBuild(request) ? `, ${counts[kind]} ${kind}` : '',
+  )
+  return `${request.id} ${fractionOf(request)} done${ended.join('')}, ${counts.running} running${detail}, ${counts.waiting} waiting${downloads ? `; downloads ${downloadsText(downloads)}` : ''}`
 }
 
-const finished = ({ counts }: RequestView): number =>
-  counts.built + counts.cached + counts.failed + counts.cancelled
-
-/** Formats finished and total job counts. `+` marks a total that is still growing. */
-const fractionOf = (request: RequestView): string =>
-  `${finished(request)}/${request.counts.total}${request.isOpen === true ? '+' : ''}`
+/** Formats successful and total job counts; for a build, all that have ended. `+` marks a total that is still growing. */
+function fractionOf(request: RequestView): string {
+  const { built, cached, running, waiting, total } = countsWithoutDownloads(request)
+  const done = isBuild(request) ? total - running - waiting : built + cached
+  return `${done}/${total}${request.isOpen === true ? '+' : ''}`
+}
 
 const startOf = (job: JobView): string => job.attempts.at(-1)?.startedAt ?? ''
 
 /** Returns the running jobs, longest-running first. */
 function runningJobs(state: ProgressState): JobView[] {
-  return [...state.jobs.values()]
-    .filter(({ state: jobState }) => jobState === 'running' || jobState === 'leased')
+  return [...state.unfinished.values()]
+    .filter((job) => job.state !== 'waiting' && job.isDownload !== true)
     .toSorted((a, b) => (startOf(a) < startOf(b) ? -1 : startOf(a) > startOf(b) ? 1 : 0))
 }
 
@@ -285,7 +340,8 @@ export function liveDisplayLines(
 ): string[] {
   const { request } = state
   if (request === undefined) return []
-  const { counts } = request
+  const { downloads } = request
+  const counts = countsWithoutDownloads(request)
   const room = width - 1
   const elapsed = formatDuration(nowWallMs - Date.parse(request.submittedAt))
   const left = ` ${request.id}  ${fractionOf(request)}  ${statusSymbol(style, 'done')}${counts.built} built ${statusSymbol(style, 'cached')}${counts.cached} cached ${statusSymbol(style, 'failed')}${counts.failed} failed  run ${counts.running}  wait ${counts.waiting}`
@@ -294,16 +350,16 @@ export function liveDisplayLines(
     horizontalRule(style, Math.min(room, 80)),
     `${padEnd(truncate(style, left, besideElapsed), besideElapsed)} ${elapsed}`,
   ]
-  const waiting = [...state.jobs.values()].filter(
-    (job) =>
-      job.state === 'waiting' &&
-      job.why !== undefined &&
-      job.why.class !== 'inputs' &&
-      job.why.class !== 'lookup',
-  )
+  if (downloads !== undefined && downloads.running + downloads.waiting > 0)
+    lines.push(
+      ` ${statusSymbol(style, 'running')} downloads ${bar(style, downloads.built + downloads.cached, downloads.total, DOWNLOADS_WIDTH)} ${downloadsText(downloads)}`,
+    )
+  const waiting = state.unfinished
+    .values()
+    .filter((job) => job.state === 'waiting' && job.isDownload !== true)
   const shown = [...runningJobs(state), ...waiting].slice(
     0,
-    Math.max(0, Math.min(LIVE_DISPLAY_LINES_MAX, height - 1) - REGION_FIXED_LINES),
+    Math.max(0, Math.min(LIVE_DISPLAY_LINES_MAX, height - 1) - lines.length - 1),
   )
   const longest = shown.reduce(
     (most, { name }) => Math.max(most, displayWidth(shortName(name))),
@@ -319,7 +375,7 @@ export function liveDisplayLines(
         : ` ${statusSymbol(style, job.paused === undefined ? 'running' : 'waiting')} ${name} ${padEnd(phaseOf(job, attempt), 7)} ${padStart(formatDuration(nowWallMs - Date.parse(attempt.startedAt)), 6)}  ${printableLine([attempt.node, job.paused ?? fetchedOf(style, attempt)].filter(Boolean).join(': '))}`,
     )
   }
-  if (request.isOpen === true && finished(request) === counts.total)
+  if (request.isOpen === true && counts.running + counts.waiting === 0)
     lines.push(` ${statusSymbol(style, 'waiting')} the build may add more jobs`)
   else if (!isBuild(request) && counts.total === counts.built + counts.cached)
     lines.push(

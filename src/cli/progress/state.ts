@@ -37,12 +37,23 @@ const TOLD_REASONS: ReadonlySet<string> = new Set([
   'other',
 ])
 
+/** Maximum number of failed downloads that get a line. An offline mirror fails all of them. */
+const FAILED_DOWNLOADS_MAX = 10
+
+const waitsForNode = ({ state, why }: JobView): boolean =>
+  state === 'waiting' && why !== undefined && why.class !== 'inputs' && why.class !== 'lookup'
+
 export class ProgressState {
   /** Undefined before the first event. */
   request: RequestView | undefined
   readonly jobs = new Map<string, JobView>()
   readonly #notices = new Set<string>()
+  /** The jobs that run or wait for a node, which are few even in a large graph. */
+  readonly unfinished = new Map<string, JobView>()
   #rootLost = ''
+  #downloadsWaitFor: JobView['why']
+  #attachedAt: string | undefined
+  #failedDownloadCount = 0
   readonly #failed = new Set<string>()
   /** Failures that have not been reported yet, keyed by job id. */
   readonly #untold = new Map<string, Failure>()
@@ -50,10 +61,13 @@ export class ProgressState {
   apply(event: Event): Transition[] {
     switch (event.type) {
       case 'request':
+        this.#attachedAt ??= event.at
         return this.#applyRequest(event.request)
       case 'end':
         return [...this.#applyRequest(event.request), ...this.#failures([...this.#untold.keys()])]
       case 'job':
+        if (event.failure !== undefined && !this.#failed.has(event.job.id))
+          this.#untold.set(event.job.id, event.failure)
         return this.#applyJob(event.job)
       case 'results':
         return []
@@ -86,7 +100,9 @@ export class ProgressState {
       if (failure === undefined) return []
       this.#untold.delete(id)
       this.#failed.add(id)
-      return [{ kind: 'failed', failure, job: this.jobs.get(id) }]
+      const job = this.jobs.get(id)
+      if (job?.isDownload === true && ++this.#failedDownloadCount > FAILED_DOWNLOADS_MAX) return []
+      return [{ kind: 'failed', failure, job }]
     })
   }
 
@@ -104,6 +120,9 @@ export class ProgressState {
   #applyJob(job: JobView): Transition[] {
     const before = this.jobs.get(job.id)
     this.jobs.set(job.id, job)
+    if (job.state === 'running' || job.state === 'leased' || waitsForNode(job))
+      this.unfinished.set(job.id, job)
+    else this.unfinished.delete(job.id)
     const transitions: Transition[] = []
     for (const attempt of job.attempts) {
       const known = before?.attempts.find(({ id }) => id === attempt.id)
@@ -123,13 +142,28 @@ export class ProgressState {
       !isSameWaitReason(before?.why, job.why)
     )
       transitions.push({ kind: 'waiting', job, reason: job.why.text })
-    // Do not print jobs of a build that ended before the client attached; there may be thousands.
-    const isPast = before === undefined && this.request !== undefined && isBuild(this.request)
-    if (job.state !== before?.state && !isPast) {
+    if (job.state !== before?.state && (before !== undefined || !this.#isPast(job))) {
       if (job.state === 'done') transitions.push({ kind: job.cached ? 'cached' : 'done', job })
       if (job.state === 'cancelled') transitions.push({ kind: 'cancelled', job })
     }
-    return [...transitions, ...this.#failures([job.id])]
+    // Downloads have a counter. Only their failures, and reasons why they cannot start, get lines.
+    const shown = job.isDownload ? transitions.filter((one) => this.#isNewReason(one)) : transitions
+    return [...shown, ...this.#failures([job.id])]
+  }
+
+  #isNewReason(transition: Transition): boolean {
+    const why = transition.kind === 'waiting' ? transition.job.why : undefined
+    if (why === undefined || isSameWaitReason(this.#downloadsWaitFor, why)) return false
+    this.#downloadsWaitFor = why
+    return true
+  }
+
+  /** Whether a job that is first seen finished is one of thousands: of a build, or old or cached in a large graph. */
+  #isPast({ attempts }: JobView): boolean {
+    if (this.request === undefined) return false
+    if (isBuild(this.request)) return true
+    const endedAt = decisiveAttempt(attempts)?.endedAt ?? ''
+    return this.request.graphSize !== undefined && endedAt < (this.#attachedAt ?? '')
   }
 }
 

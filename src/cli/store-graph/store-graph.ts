@@ -7,9 +7,8 @@ import {
 } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { inputNameOfPath } from '../../nix/mesh-derivation.ts'
-import type { InputRef } from '../../wire/jobs/derivation.ts'
+import type { Graph, InputRef } from '../../wire/jobs/derivation.ts'
 import type { Upload } from '../../client/upload/upload.ts'
-import type { GraphPart } from '../../nix/graph-parts.ts'
 import { LocalNixStoreReader } from './local-objects.ts'
 import { readDerivations, readDrvFile, type DrvFileLocation } from './read-derivations.ts'
 
@@ -22,7 +21,7 @@ export async function graphFromDrvFiles(
   deps: DrvGraphDeps,
   files: readonly DrvFileLocation[],
   wanted: ReadonlyMap<string, string>,
-): Promise<GraphPart> {
+): Promise<Graph> {
   const copies = new Map(files.map(({ path, copy }) => [path, copy]))
   const root = files[0]?.root ?? ''
   const known = new Map<string, DerivationSummary>()

@@ -4,7 +4,6 @@ import { MeshError } from '../../base/errors.ts'
 import { uniqueDerivationName } from '../../nix/derivation-graph.ts'
 import { parseDerivation } from '../../nix/derivation-text.ts'
 import { outputVariableOf } from '../../nix/mesh-derivation.ts'
-import { DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/derivation.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { outputFileName } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
@@ -16,6 +15,7 @@ import { openLocalNix } from './local-nix.ts'
 import { LocalNixStoreReader } from './local-objects.ts'
 import { findDerivation, readDrvFile } from './read-derivations.ts'
 import { graphFromDrvFiles } from './store-graph.ts'
+import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
 
 interface DrvSourceOptions {
   /** Whether to build from source what a failing binary cache may have. */
@@ -32,9 +32,8 @@ export function openDrvGraphSource(
 ): GraphSource {
   if (paths.length === 0)
     throw new MeshError('MESH0203', 'none of the derivations can be evaluated', { hints })
-  // Dependencies can be split over several requests, but the user's targets must all fit into the last.
   const { size } = new Set(paths)
-  if (size > DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
+  if (size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', size)
   const files = paths.map(findDerivation)
   const taken = new Set<string>()
   const wanted = new Map(files.map(({ path }) => [path, uniqueDerivationName(path, taken)]))
@@ -50,10 +49,10 @@ export function openDrvGraphSource(
   return {
     places: [...objects.keys()],
     hints,
-    async graph(client, upload, earlier) {
+    async graph(client, upload) {
       const { context } = client
       const warn = (text: string | undefined): void => {
-        if (text === undefined || warned.has(text) || earlier.size > 0) return
+        if (text === undefined || warned.has(text)) return
         warned.add(text)
         void context.stderr.write(`! ${text}\n`)
       }
@@ -67,7 +66,7 @@ export function openDrvGraphSource(
         warn(bootstrapWarningOf(toBuild))
       }
       return await graphFromDrvFiles(
-        { upload, find: finder.find, earlier, rebuilds, onPlanned },
+        { upload, find: finder.find, rebuilds, onPlanned },
         files,
         wanted,
       )

@@ -2,6 +2,7 @@
 import { resolve } from 'node:path'
 import {
   FetchBlobsResponse,
+  FETCHED_ENTRIES_MAX,
   RequestView as RequestViewSchema,
   type RequestView,
 } from '../../wire/api/api.ts'
@@ -27,8 +28,6 @@ export interface FollowContext {
   readonly client: Client
   readonly context: Context
   readonly progress: Progress
-  /** Detaches from the request. */
-  readonly signal?: AbortSignal
 }
 
 /**
@@ -71,7 +70,10 @@ async function lostOutputs(
   const fetchAll = async (wanted: RequestView['outputs']): Promise<boolean> => {
     const entries = Object.values(wanted).flatMap((named) => Object.values(named))
     try {
-      await client.send(FetchBlobsResponse, 'POST', '/api/blobs/fetch', entries, { isLong: true })
+      for (let at = 0; at < entries.length; at += FETCHED_ENTRIES_MAX) {
+        const some = entries.slice(at, at + FETCHED_ENTRIES_MAX)
+        await client.send(FetchBlobsResponse, 'POST', '/api/blobs/fetch', some, { isLong: true })
+      }
       return true
     } catch (error) {
       if (error instanceof MeshError && error.code === 'MESH0501') return false
@@ -87,7 +89,7 @@ async function lostOutputs(
 
 /** Returns the finished request, or undefined if the user detaches. Ctrl-C cancels it unless `onInterrupt` is given. */
 export async function followWithProgress(
-  { client, context, progress, signal }: FollowContext,
+  { client, context, progress }: FollowContext,
   id: string,
   onInterrupt?: () => void,
 ): Promise<RequestView | undefined> {
@@ -122,7 +124,7 @@ export async function followWithProgress(
       },
       onNotice,
       isBrief: progress === NO_PROGRESS,
-      signal: signal ? AbortSignal.any([signal, detach.signal]) : detach.signal,
+      signal: detach.signal,
     })
   } finally {
     keys?.[Symbol.dispose]()
@@ -184,6 +186,7 @@ export async function writeRequestResult(
 export function resultJson(request: RequestView): Record<string, unknown> {
   const { built, cached, failed, cancelled } = request.counts
   const { state, bytes, wallMs, serialMs, ranLocally, failures, replicas } = request
+  const { cancelled: cancelledNames = [], incomplete = [] } = request
   const outputs = Object.fromEntries(
     Object.entries(request.outputs).map(([derivation, made]) => [
       derivation,
@@ -213,5 +216,7 @@ export function resultJson(request: RequestView): Record<string, unknown> {
     serialMs,
     ranLocally,
     failures,
+    ...(cancelledNames.length > 0 && { cancelled: cancelledNames }),
+    ...(incomplete.length > 0 && { incomplete }),
   }
 }

@@ -66,8 +66,8 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
       .filter(({ name }) => wanted.has(name))
       .flatMap(({ name, outputs }) => outputs.map((output) => outputFileName(name, output))),
     hints: graphLintHints(plan),
-    graph: async (client, upload) => ({
-      graph: await ingestPlan(
+    graph: (client, upload) =>
+      ingestPlan(
         {
           parsedFile: file.parsedFile,
           directory: file.directory,
@@ -78,7 +78,5 @@ export async function openGraphSource(context: Context, args: Arguments): Promis
         plan,
         file.name,
       ),
-      laterCount: 0,
-    }),
   }
 }

@@ -1,12 +1,15 @@
 /** Gets a request in order to download its outputs; fails if it has none or the user may not see them. */
 import { MeshError } from '../../base/errors.ts'
-import { RequestView } from '../../wire/api/api.ts'
+import { RequestResults, RequestView } from '../../wire/api/api.ts'
 import type { Client } from './client.ts'
+import { withAllResults } from '../../jobs/large-graph.ts'
 
 /** Fetches a request. Throws MESH0601 if it has no outputs, or MESH0603 if the user may not read them. */
 export async function fetchRequestWithOutputs(client: Client, name: string): Promise<RequestView> {
   const path = `/api/requests/${encodeURIComponent(name)}?outputs=1`
-  const request = await client.json(RequestView, path)
+  const request = await withAllResults(await client.json(RequestView, path), (page) =>
+    client.json(RequestResults, page),
+  )
   if (Object.keys(request.outputs).length === 0)
     throw new MeshError(
       'MESH0601',

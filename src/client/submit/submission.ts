@@ -2,19 +2,25 @@
 import { endianness } from 'node:os'
 import { arch, platform } from 'node:process'
 import type { Clock } from '../../base/clock.ts'
-import { MeshError } from '../../base/errors.ts'
+import { EXIT, MeshError } from '../../base/errors.ts'
 import { randomId } from '../../base/random.ts'
 import { checkActionLimits } from '../../wire/jobs/action-limits.ts'
-import { RequestView, type Event, type Submission } from '../../wire/api/api.ts'
+import { RequestResults, RequestView, type Event, type Submission } from '../../wire/api/api.ts'
 import { signingDigestOfRequest } from '../../wire/work/journal-records.ts'
 import { normalizeSystemName } from '../../wire/core/systems.ts'
 import { Traceparent } from '../../wire/core/traceparent.ts'
-import { API_BODY_BYTES_MAX } from '../../wire/work/work-messages.ts'
 import type { Client } from '../api/client.ts'
 import type { Context } from '../invocation/context.ts'
 import type { Upload } from '../upload/upload.ts'
+import {
+  fitsOneCall,
+  submitInPieces,
+  withAllResults,
+  type PieceSender,
+} from '../../jobs/large-graph.ts'
 
 const UNANSWERED_MS = 3_000
+const SENDING_NOTICE_MS = 15_000
 
 /** Returns this machine's system, such as `x86_64-linux`, which is the default for derivations. */
 export function thisSystem(): string {
@@ -33,17 +39,65 @@ export async function submitGraph(
   onNotice: (text: string) => void,
 ): Promise<RequestView> {
   const submission = context.privateNode === undefined ? given : forPrivateNode(given)
-  checkGraphSize(submission.graph)
+  for (const derivation of submission.graph.derivations) checkActionLimits(derivation)
   await upload.send(client, onNotice)
   const id = randomId(context.random, 'r')
   context.privateNode?.claim(id)
   const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
   const traced = traceparent === undefined ? submission : { ...submission, traceparent }
+  const put = (putId: string, body: Submission): Promise<RequestView> =>
+    client.send(RequestView, 'PUT', `/api/requests/${putId}`, body, {
+      subject: () => signingDigestOfRequest({ id: putId, ...body }),
+    })
+  if (!fitsOneCall(submission.graph))
+    return await submitLargeGraph({ client, put, onNotice }, id, traced)
   // Acceptance can stall, for example when the root's disk is full and it cannot journal the request.
   using _ = warnIfNoResponse(context.clock, onNotice, 'the request is not accepted yet')
-  return await client.send(RequestView, 'PUT', `/api/requests/${id}`, traced, {
-    subject: () => signingDigestOfRequest({ id, ...submission }),
+  return await put(id, traced)
+}
+
+/** Reports progress at intervals. Ctrl-C cancels the request. */
+async function submitLargeGraph(
+  {
+    client,
+    put,
+    onNotice,
+  }: Pick<PieceSender, 'put'> & {
+    readonly client: Client
+    readonly onNotice: (text: string) => void
+  },
+  id: string,
+  submission: Submission,
+): Promise<RequestView> {
+  const { clock, random } = client.context
+  const { length } = submission.graph.derivations
+  const stop = new AbortController()
+  using _interrupts = client.context.onInterrupt(() => {
+    if (stop.signal.aborted) client.context.leave(EXIT.cancelled)
+    stop.abort(new MeshError('MESH0304', `${id} was cancelled before its graph was sent`))
   })
+  let sentCount = 0
+  let toldCount = -1
+  const tell = (): void => {
+    const stalled = sentCount === toldCount ? '; the root does not answer, see mesh status' : ''
+    onNotice(`sending the graph: ${sentCount} of ${length} derivations${stalled}`)
+    toldCount = sentCount
+    timer = clock.setTimer(SENDING_NOTICE_MS, tell)
+  }
+  let timer = clock.setTimer(UNANSWERED_MS, tell)
+  try {
+    return await submitInPieces(
+      {
+        ...{ clock, random, put, signal: stop.signal },
+        cancel: () => client.send(RequestView, 'POST', `/api/requests/${id}/cancel`),
+        onProgress: (count) => void (sentCount = count),
+      },
+      id,
+      submission,
+    )
+  } finally {
+    timer.cancel()
+  }
 }
 
 /** No other node can join a private one, so a job that it cannot run fails at once. Its VMs are ready only later. */
@@ -51,21 +105,6 @@ function forPrivateNode(submission: Submission): Submission {
   const { graph, waitLimitMs, noWait } = submission
   const mayWait = waitLimitMs !== undefined || graph.derivations.some(({ vm }) => vm !== undefined)
   return { ...submission, noWait: noWait || !mayWait }
-}
-
-/** Checks the daemon's size limits before uploading. Throws MESH0211. */
-export function checkGraphSize(graph: Submission['graph']): void {
-  let bytes = 0
-  for (const derivation of graph.derivations) {
-    checkActionLimits(derivation)
-    bytes += Buffer.byteLength(JSON.stringify(derivation))
-  }
-  if (bytes <= API_BODY_BYTES_MAX) return
-  throw new MeshError(
-    'MESH0211',
-    `the ${graph.derivations.length} derivations of ${graph.name} take ${bytes} bytes as JSON, the limit is ${API_BODY_BYTES_MAX}`,
-    { hints: ['submit a part of them with -A NAME, or move long arguments into input files'] },
-  )
 }
 
 /** Prints a notice unless disposed within a few seconds. The daemon delays responses while it waits for a lost root. */
@@ -97,7 +136,8 @@ export async function followRequest(
     onNotice('the connection to the daemon was lost; the request goes on; connecting again')
   for await (const event of client.events(id, signal, onLost, { isBrief })) {
     await onEvent(event)
-    if (event.type === 'end') return event.request
+    if (event.type === 'end')
+      return withAllResults(event.request, (path) => client.json(RequestResults, path))
   }
   if (signal.aborted) return undefined
   throw new MeshError('MESH0001', `the event stream of ${id} ended early`)

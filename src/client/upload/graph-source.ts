@@ -1,17 +1,17 @@
 /** The input of `mesh submit`: a derivation file of the mesh, or derivations of Nix or Guix. */
 import type { ReadBlob } from '../../files/materialize.ts'
-import type { EarlierOutputs, GraphPart } from '../../nix/graph-parts.ts'
 import type { Client } from '../api/client.ts'
 import type { NamedOutput } from '../outputs/output-directory.ts'
 import type { Upload } from './upload.ts'
+import type { Graph } from '../../wire/jobs/derivation.ts'
 
 export interface GraphSource {
   /** File names that will be written in the output directory. */
   readonly places: readonly string[]
   /** Warnings about likely mistakes. */
   readonly hints: readonly string[]
-  /** Builds the graph, rereading all files on each call. */
-  graph(client: Client, upload: Upload, earlier: EarlierOutputs): Promise<GraphPart>
+  /** Builds the graph in dependency order, rereading all files on each call. */
+  graph(client: Client, upload: Upload): Promise<Graph>
   /** Selects the part of an output to write. By default the whole output is written. */
   readonly placed?: ((place: NamedOutput, read: ReadBlob) => Promise<NamedOutput>) | undefined
 }

@@ -125,7 +125,8 @@ class Linker {
 
   *#linkToPool(file: FileToPlace, pool: string): Generator<undefined, void> {
     const { to, entry } = file
-    const shared = `${pool}/${entry.digest}.${this.#modeOf(entry)}`
+    const { timeSeconds, owner } = this.#attributes
+    const shared = `${pool}/${entry.digest}.${this.#modeOf(entry)}.${timeSeconds}.${owner?.uid}`
     // Look first, since the error of a failed link costs as much as a small copy.
     if (existsSync(shared) && isLinked(shared, to)) return
     yield* this.#copy(file)

@@ -4,12 +4,23 @@ import { MeshError, messageOf } from '../../base/errors.ts'
 import { randomId, type Random } from '../../base/random.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { mapLimited } from '../../io/async/map-limited.ts'
-import { BLOCKING_WAIT_REASONS, type JobView, type RequestView } from '../../wire/api/api.ts'
+import {
+  BLOCKING_WAIT_REASONS,
+  PRIORITY_DEFAULT,
+  RequestResults,
+  RequestView,
+  type JobView,
+} from '../../wire/api/api.ts'
 import { GraphJson, type Graph } from '../../wire/jobs/derivation.ts'
 import { buildOutputOf } from '../../wire/logs/log-record.ts'
 import { eventsOf, type GatewayRequestApi } from '../requests.ts'
 import { LOOKUPS_AT_ONCE, type BuildObserver, type ServeDeps } from './session.ts'
 import type { NixObjectStore } from './store-objects.ts'
+import { fitsOneCall, submitInPieces, withAllResults } from '../../jobs/large-graph.ts'
+import { parseWith } from '../../wire/codec/cbor.ts'
+import { parseApiResponse } from '../../wire/work/api-response.ts'
+import type { ApiResponse } from '../../wire/work/work-messages.ts'
+import type { ZodType } from 'zod'
 
 const LOG_UNTOLD_MS = 15_000
 /** A log is opened after this delay, so that short, silent builds need no log stream. */
@@ -32,7 +43,18 @@ export async function followBuild(
   const { random, objects, requests } = deps
   const { signal } = observer
   const id = randomId(random, 'r')
-  await requests.submit(id, { graph: GraphJson.parse(graph), takesCopy })
+  if (fitsOneCall(graph)) await requests.submit(id, { graph: GraphJson.parse(graph), takesCopy })
+  else
+    await submitInPieces(
+      {
+        ...{ clock: deps.clock, random, signal },
+        put: async (pieceId, piece) =>
+          parsed(RequestView, await requests.submitPart(pieceId, piece)),
+        cancel: () => requests.cancel(id),
+      },
+      id,
+      { graph, takesCopy, priority: PRIORITY_DEFAULT, keepGoing: false, noWait: false },
+    )
   await using logs = new JobLogs(deps, graph, observer)
   let reason = ''
   try {
@@ -47,12 +69,15 @@ export async function followBuild(
         logs.update(job)
       }
       if (event.type !== 'end') continue
-      const outputs = Object.values(event.request.outputs).flatMap((named) => Object.values(named))
+      const ended = await withAllResults(event.request, async (path) =>
+        parsed(RequestResults, await requests.ask(path)),
+      )
+      const outputs = Object.values(ended.outputs).flatMap((named) => Object.values(named))
       await mapLimited(outputs, LOOKUPS_AT_ONCE, async (output) => {
         if (output.kind === 'dir') await objects.built(output, signal)
       })
       await logs.finish()
-      return event.request
+      return ended
     }
   } catch (error) {
     if (signal.aborted) await requests.cancel(id)
@@ -61,6 +86,9 @@ export async function followBuild(
   await requests.cancel(id)
   throw new MeshError('MESH0304', 'the client left')
 }
+
+const parsed = <T>(schema: ZodType<T>, response: ApiResponse): T =>
+  parseWith(schema, parseApiResponse(response), 'response of the root')
 
 interface FollowedJob {
   readonly job: JobView

@@ -19,13 +19,13 @@ import { hashPartOfPath } from '../../nix/store-path.ts'
 import { UnconfirmedPaths } from '../../nix/unconfirmed-paths.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { Digest } from '../../wire/core/digest.ts'
-import { DERIVATIONS_MAX, tooManyDerivations, type Graph } from '../../wire/jobs/derivation.ts'
+import type { Graph } from '../../wire/jobs/derivation.ts'
 import { storePath, type PathInfo } from './command-reader.ts'
 import { LOOKUPS_AT_ONCE, type BuildObserver, type ServeDeps } from './session.ts'
 import { lostOf } from './single-build.ts'
 import type { LocateOptions } from './store-objects.ts'
 import { uploadInfoOf } from './upload-records.ts'
-import { buildLeadingParts, type EarlierOutputs, type GraphPart } from '../../nix/graph-parts.ts'
+import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../../wire/jobs/graph-pieces.ts'
 
 /** Maximum total size of the `.drv` files of one build, which are held in memory. */
 const DRV_GRAPH_BYTES_MAX = 256 * 1024 * 1024
@@ -50,7 +50,8 @@ interface LoadedGraph {
   readonly read: (path: string) => DrvFile
 }
 
-interface PlannedPart extends GraphPart {
+interface PlannedGraph {
+  readonly graph: Graph
   /** The existing store paths that the plan relies on. */
   readonly located: ReadonlySet<string>
 }
@@ -150,17 +151,10 @@ export class RemoteStore {
     )
     const graph = await this.#load(targets)
     const unbuilt = await unbuiltOf(graph, targets, plan)
-    if (unbuilt.size > DERIVATIONS_MAX) throw tooManyDerivations('the list', unbuilt.size)
+    if (unbuilt.size > GRAPH_DERIVATIONS_MAX) throw tooManyDerivations('the list', unbuilt.size)
     const taken = new Set<string>()
     const wanted = new Map([...unbuilt].map((path) => [path, uniqueDerivationName(path, taken)]))
-    if (wanted.size > 0) {
-      const last = await buildLeadingParts({
-        clock: this.#deps.clock,
-        plan: (earlier) => this.#planPart(graph, wanted, earlier),
-        build: (part, stop) => this.#buildPart(part, AbortSignal.any([stop, this.#signal])),
-      })
-      if (last !== undefined) await this.#buildPart(last, this.#signal)
-    }
+    if (wanted.size > 0) await this.#run(await this.#plan(graph, wanted))
     return targets.map((target) => {
       const hash =
         target.outputs && graph.hashes.outputHashOf(target.path, graph.read(target.path).derivation)
@@ -171,18 +165,16 @@ export class RemoteStore {
     })
   }
 
-  /** Plans as much as fits into one request, and stores the blobs that it refers to. */
-  async #planPart(
+  /** Plans the request, and stores the blobs that it refers to. */
+  async #plan(
     { known, read }: LoadedGraph,
     wanted: ReadonlyMap<string, string>,
-    earlier: EarlierOutputs,
-  ): Promise<PlannedPart> {
+  ): Promise<PlannedGraph> {
     const blobs = new Map<Digest, Uint8Array>()
     const located = new Set<string>()
     const unconfirmed = new UnconfirmedPaths()
-    const { graph, laterCount } = await planDerivationGraph(
+    const graph = await planDerivationGraph(
       {
-        earlier,
         upload: { addBytes: (digest, bytes) => void blobs.set(digest, bytes) },
         find: async (paths) => {
           const found = await this.#locate(paths, {
@@ -193,7 +185,7 @@ export class RemoteStore {
         },
         onPlanned: (toBuild) => {
           const warning = unconfirmed.warningFor(toBuild)
-          if (warning !== undefined && earlier.size === 0) this.#observer.notice(warning)
+          if (warning !== undefined) this.#observer.notice(warning)
         },
         async read(path) {
           await nextTurn()
@@ -208,18 +200,13 @@ export class RemoteStore {
       wanted,
     )
     await mapLimited([...blobs.values()], LOOKUPS_AT_ONCE, (bytes) => this.#deps.store.put(bytes))
-    return { graph, laterCount, located }
+    return { graph, located }
   }
 
-  /** Throws unless the part is built. */
-  async #buildPart({ graph, located }: PlannedPart, signal: AbortSignal): Promise<'done'> {
-    const observer: BuildObserver = {
-      signal,
-      notice: (text) => this.#observer.notice(text),
-      started: (derivation, node) => this.#observer.started(derivation, node),
-    }
-    const ended = await this.#deps.build({ graph, takesCopy: false }, observer)
-    if (ended.state === 'done') return 'done'
+  /** Throws unless the graph is built. */
+  async #run({ graph, located }: PlannedGraph): Promise<void> {
+    const ended = await this.#deps.build({ graph, takesCopy: false }, this.#observer)
+    if (ended.state === 'done') return
     const isLost = ended.failures.some(({ code }) => code === 'MESH0501')
     const hint = isLost ? await lostOf(this.#deps, [...located], this.#signal) : ''
     throw new Error(describeFailure(graph, ended, hint))

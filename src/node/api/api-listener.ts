@@ -272,6 +272,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
           shells: worker?.shells,
           environments: () => worker?.environments ?? [],
           node: config.name,
+          obtainTree: (digest, limit) => obtain(digest, { size: undefined, isTree: true }, limit),
           ask: (path) => queryCoordinator({ coordinator, by }, path),
         },
         job,

@@ -1,5 +1,5 @@
 /** The backend of `mesh shell`: each shell lives as long as the connection of the client that opened it. */
-import { MeshError } from '../../base/errors.ts'
+import { hasCode, MeshError } from '../../base/errors.ts'
 import type { HostEnvironment } from '../../build/host/host-environment.ts'
 import type { DebugShellManager } from '../../build/shells.ts'
 import { decodeAction } from '../../wire/jobs/action.ts'
@@ -9,23 +9,28 @@ import {
   type SandboxShellLaunch,
 } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
+import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
+import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
 
 export interface ShellEndpointDeps {
   readonly shells: DebugShellManager | undefined
   readonly environments: () => HostEnvironment['environments']
   readonly node: string
+  /** Fetches a tree with its files. Returns undefined if no node has it. */
+  readonly obtainTree: (digest: Digest, signal: AbortSignal) => Promise<BlobRef | undefined>
   /** Sends a GET to the coordinator. Throws on an error response. */
   readonly ask: (path: string) => Promise<unknown>
 }
 
 /** Prepares a shell, yields one line when it is ready, and cleans up when the client disconnects. */
 export async function* openShell(
-  { shells, environments, node, ask }: ShellEndpointDeps,
+  { shells, environments, node, ask, obtainTree }: ShellEndpointDeps,
   job: string,
   query: unknown,
   signal: AbortSignal,
 ): AsyncIterable<string> {
-  const { pid, argv, attempt } = parseWith(SandboxShellQuery, query, 'question for a shell')
+  const { pid, argv, attempt, fresh } = parseWith(SandboxShellQuery, query, 'question for a shell')
   if (shells === undefined)
     throw new MeshError('MESH0604', `${node} has no worker: ask a node that builds`)
   const path = `/api/jobs/${encodeURIComponent(job)}/shell-target?attempt=${attempt}`
@@ -39,8 +44,22 @@ export async function* openShell(
     TERM: 'xterm-256color',
     PS1: `mesh ${target.name}$ `,
   }
+  // The sandboxes of virtual machines, Nix and Bazel do not have the directories that are kept.
+  const canRestore =
+    fresh === undefined &&
+    action.vm === undefined &&
+    action.argv[0] !== NIX_STORE_BUILDER &&
+    !isRemoteAction(action)
+  const digest = canRestore ? parseCid(target.kept ?? '')?.digest : undefined
+  const ref =
+    digest &&
+    (await obtainTree(digest, signal).catch((error: unknown) => {
+      if (!hasCode(error, 'MESH0501')) throw error
+      return undefined
+    }))
+  const kept = ref && { kind: 'dir' as const, ...ref }
   await using shell = await shells.open(
-    { action, host: target.host, env, argv, parentPid: pid },
+    { action, host: target.host, env, argv, kept, parentPid: pid },
     signal,
   )
   const ready: SandboxShellLaunch = {
@@ -48,6 +67,12 @@ export async function* openShell(
     uid: process.geteuid?.() ?? 0,
     name: target.name,
     warning: differenceOf(target, environments()),
+    isRestored: kept !== undefined,
+    ...(canRestore &&
+      target.kept !== undefined &&
+      kept === undefined && {
+        note: `this is the state before the build; ${target.kept === null ? 'to get the one in which it failed' : 'no node has the files of the failed one any more'}: mesh submit --keep-failed`,
+      }),
   }
   yield JSON.stringify(ready)
   // Wait for the client to disconnect.

@@ -13,7 +13,8 @@ export function requestFromSubmission(
   by: { readonly entry: PeerRecord; readonly user: string; readonly wallMs: number },
 ): RequestWire {
   const submission = parseWith(Submission, body, 'submission')
-  checkGraph(submission.graph)
+  // Only the coordinator can check a piece, since it refers to earlier ones.
+  if (submission.piece === undefined) checkGraph(submission.graph)
   return {
     id: parseWith(RequestId, id, 'request id'),
     user: by.user,
@@ -27,6 +28,7 @@ export function requestFromSubmission(
     ...(submission.traceparent === undefined ? {} : { traceparent: submission.traceparent }),
     ...(submission.replacesCached === true ? { replacesCached: true } : {}),
     ...(submission.partOf === undefined ? {} : { partOf: submission.partOf }),
+    ...(submission.piece === undefined ? {} : { piece: submission.piece }),
     ...(submission.session === undefined ? {} : { session: submission.session }),
     ...(submission.sessionJobs === undefined ? {} : { sessionJobs: submission.sessionJobs }),
     submittedAtWall: by.wallMs,

@@ -24,19 +24,20 @@ import {
 } from '../../wire/trust/proof.ts'
 import type { OperationName } from '../../wire/trust/roles.ts'
 import {
+  AccessTokenResponse,
   ApiResponse,
-  CertifyResponse as CertifiedAnswer,
-  NodeRpcCall,
-  CheckEntriesResponse,
-  CallStatus,
-  FEATURE_BLOB_ANNOUNCEMENTS,
-  FEATURE_ACCESS_TOKENS,
-  FEATURE_LEASE_RELAYING,
   BlobHolders,
   BlobLocations,
-  SubmitResponse as OwnerAnswer,
   CachedResultsResponse,
-  AccessTokenResponse,
+  CallStatus,
+  CertifyResponse as CertifiedAnswer,
+  CheckEntriesResponse,
+  FEATURE_ACCESS_TOKENS,
+  FEATURE_BLOB_ANNOUNCEMENTS,
+  FEATURE_GRAPH_PIECES,
+  FEATURE_LEASE_RELAYING,
+  NodeRpcCall,
+  SubmitResponse as OwnerAnswer,
   type LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 import {
@@ -291,13 +292,15 @@ class TreeCoordinator implements Coordinator {
    * that this subtree cannot build stays queued for the root.
    */
   #answersFor(request: RequestWire): boolean {
-    if (this.#local.ownsRequest(request.id)) return true
+    if (this.#local.ownsRequest(request.piece?.of ?? request.id)) return true
     // Only the root has secrets.
     if (usesSecrets(request)) return false
     // Jobs added to an open request go to the node that already coordinates that request.
     if (request.partOf !== undefined && this.#local.ownsRequest(request.partOf)) return true
     if (this.#uplink.link() !== undefined || !this.#isHead) return false
     if (this.#uplink.isTop) return true
+    // Only the whole graph shows whether this subtree could build it.
+    if (request.piece !== undefined) return false
     const { driver } = this.#local
     // Start looking for the required programs, so that the result is known when the sender retries.
     driver.apply(requiredProgramsOf(request.graph))
@@ -312,7 +315,13 @@ class TreeCoordinator implements Coordinator {
     if (proof !== undefined) request.proof = this.#deps.authenticator.passOn(proof, via)
     // If this node coordinates the open request, give the forwarded part its own id, or clients could not follow it.
     if (partOf !== undefined && this.#local.ownsRequest(partOf)) request.partOf = asked.id
-    return this.#link().call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
+    const link = this.#link()
+    if (asked.piece !== undefined && !link.remote.features.includes(FEATURE_GRAPH_PIECES))
+      throw new MeshError(
+        'MESH0121',
+        `${link.remote.record.name} takes no graphs in pieces: upgrade it`,
+      )
+    return link.call({ method: 'submit', request, hops }, OwnerAnswer, { signal })
   }
 
   /** Submits a request. Resolves when the coordinator has accepted it, or after a timeout with it queued on disk. */

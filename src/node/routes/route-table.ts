@@ -10,6 +10,7 @@ import {
   JobState,
   PREFER_RETURN_MINIMAL,
   RequestState,
+  ResultsQuery,
   SandboxShellQuery,
 } from '../../wire/api/api.ts'
 import { TrafficTimeRange } from '../../wire/caches/caches.ts'
@@ -104,7 +105,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
   Requests: {
     'PUT /api/requests/{id}': post('submit', 'Submit a graph', 'Submission', 'RequestView', {
       description:
-        'The client chooses the full id: `r-` and 6 to 32 lower-case letters or digits. Submitting the same id again returns the same request. With `partOf` the graph is a part of an open request, and the response is that request.',
+        'The client chooses the full id: `r-` and 6 to 32 lower-case letters or digits. Submitting the same id again returns the same request. With `partOf` the graph is a part of an open request, and the response is that request. A graph that is too large for one call is sent with `piece`: first without derivations, and then in dependency order, each piece with a new id, after the response to the one before has `accepted: "owned"`.',
     }),
     'POST /api/builds': post('submit', 'Open, describe or end the request of a build tool', 'BuildUpdate', 'RequestView', {
       description: 'The request then ends only by a verdict, a cancel, or five minutes without a call.',
@@ -124,6 +125,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
         'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures.',
       query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
     }),
+    'GET /api/requests/{id}/results': get('read', 'List all outputs and failures of a request, in pages', 'RequestResults', { query: ResultsQuery }),
     'GET /api/requests/{id}/graph': get('read', 'Get the submitted graph', 'Graph', {
       query: z.object({ derivation: text('Return only the derivation with this name.') }),
     }),
@@ -169,6 +171,7 @@ export const ROUTES_BY_TAG: Readonly<Record<string, Readonly<Record<string, Rout
         ...{ state: states(JobState), user, limit },
         node: text('A glob that the node of an attempt has to match.'),
         name: text('A glob that the name of the derivation has to match.'),
+        downloads: z.enum(['0', '1']).optional().describe('Omit the downloads for other jobs, or list only those.'),
         after: text('The id of a job; the list begins behind it.'),
       }),
     }),

@@ -230,7 +230,7 @@ export class NodeWorker implements AsyncDisposable {
       },
     )
     this.shells = new DebugShellManager(
-      { trees, executor, machine, vms, workers, obtain, hold },
+      { trees, executor, machine, vms, workers, store, obtain, hold },
       { data: config.data, directory },
     )
     const cpuPool = new LocalBuildCpuPool(machine.capacity.cpus)

@@ -14,21 +14,23 @@ import type { UserlandUnbinder } from '../plan/unbinding.ts'
 import type { NodePlacementIndex } from '../nodes/profiles.ts'
 import { environmentFor } from '../match/match.ts'
 import {
+  executingNodeOf,
   holdOf,
   holdOfStep,
   isAttemptLive,
-  executingNodeOf,
+  lacksPieces,
   type Hold,
   type Job,
+  type NodeJobRefusal,
   type Step,
   type WaitReason,
-  type NodeJobRefusal,
 } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { progressText } from './duration-text.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { requirementOf, withoutBoundUserlands } from '../match/requirements.ts'
 import type { Sessions, SlotDemand } from '../work/sessions.ts'
+import { isAwaitedBy } from '../state/dependencies.ts'
 
 /** Maximum number of nodes to check for unreachable inputs. */
 const OBSTACLES_LOOKED_FOR_MAX = 64
@@ -202,7 +204,9 @@ export class WaitReasons {
     const hold = holdOfStep(step)
     if (hold !== undefined) return heldReason(hold)
     const wallMs = this.#context.eventTime.wallMs + (nowMs - this.#context.eventTime.nowMs)
-    const missing = step.dependencies.filter((dependency) => dependency.phase !== 'done')
+    const missing = step.dependencies.filter((dependency) => isAwaitedBy(step, dependency))
+    if (lacksPieces(step.request))
+      return { class: 'lookup', text: 'its client is still sending the graph' }
     if (missing.length === 0)
       return { class: 'lookup', text: 'asking the nodes which of its tools they have' }
     const named = missing

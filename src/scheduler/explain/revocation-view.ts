@@ -12,7 +12,7 @@ import {
 } from '../state/distrusted-steps.ts'
 import { executingNodeOf, type Request, type Step } from '../state/model.ts'
 import type { State } from '../state/state.ts'
-import { requestState } from './views.ts'
+import { requestState } from './request-view.ts'
 
 /**
  * Returns the requests with results that the node built since `sinceWall`, or that depend on such results. Includes

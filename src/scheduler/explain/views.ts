@@ -1,30 +1,25 @@
-/** Converts jobs, requests, nodes and wait reasons to their API form. */
+/** Converts jobs, nodes and wait reasons to their API form. */
 import { environmentName } from '../../wire/jobs/environment.ts'
-import { ERRORS, EXIT, isErrorCode } from '../../base/errors.ts'
 import { decisiveAttempt } from '../../wire/api/decisive-attempt.ts'
 import type {
   AttemptView,
   JobState,
   JobView,
+  JobWaitExplanation,
   NodeState,
   NodeView,
-  RequestState,
-  RequestView,
-  JobWaitExplanation,
 } from '../../wire/api/api.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { SharingPolicyView, SharingPolicyWire } from '../../wire/machines/policy.ts'
-import type { Entry } from '../../wire/core/tree.ts'
 import {
+  allJobsOfStep,
+  executingNodeOf,
   holdOfStep,
   isAttemptLive,
+  isSupportingDownload,
   priorityOf,
-  executingNodeOf,
-  allJobsOfStep,
   type Attempt,
   type Hold,
-  type OpenRequestState,
-  type Request,
   type Step,
   type WaitReason,
 } from '../state/model.ts'
@@ -37,11 +32,7 @@ import { pauseReasonOf } from './pause.ts'
 import type { ReadonlyScheduler } from './readonly-scheduler.ts'
 import { isoTimestamp, cpuOverrideView } from './cpu-override-view.ts'
 import type { NodeStatusView } from './node-status-view.ts'
-import { readSteps } from '../state/archive.ts'
 import { servesOthers } from '../../wire/trust/roles.ts'
-
-/** Maximum number of failures listed for an open request. */
-const FAILURES_IN_PARTS_MAX = 20
 
 function attemptView(attempt: Attempt): AttemptView {
   const [arch = '', platform = ''] = attempt.system.split('-')
@@ -94,23 +85,10 @@ export function jobState(step: Step): JobState {
   }
 }
 
-const isRunning = ({ phase, job }: Step): boolean =>
+export const isRunning = ({ phase, job }: Step): boolean =>
   phase === 'open' && job?.attempts.some(isAttemptLive) === true
 
-/** Returns the request's API state. It is `waiting` until one of its jobs is running or has been built. */
-export function requestState({ state, steps, inParts }: Request): RequestState {
-  if (state !== 'active') return state
-  if (inParts !== undefined) {
-    const { sums, unfinished } = inParts
-    const isWaiting =
-      sums.built === 0 && unfinished.size > 0 && !unfinished.values().some(isRunning)
-    return isWaiting ? 'waiting' : 'running'
-  }
-  const hasBegun = (step: Step): boolean => (step.phase === 'done' ? !step.cached : isRunning(step))
-  return [...steps.values()].some(hasBegun) ? 'running' : 'waiting'
-}
-
-function heldView(hold: Hold | undefined): Pick<JobView, 'held'> {
+export function heldView(hold: Hold | undefined): Pick<JobView, 'held'> {
   return hold === undefined
     ? {}
     : { held: { by: hold.by, reason: hold.reason, at: isoTimestamp(hold.atWall) } }
@@ -159,6 +137,8 @@ export function jobView(scheduler: ReadonlyScheduler, step: Step, eventTime: Eve
     key: step.key ?? null,
     state: jobState(step),
     cached: step.cached,
+    ...(isSupportingDownload(step) && { isDownload: true }),
+    ...(step.isIncomplete && { isIncomplete: true }),
     ...(step.cached && step.action !== undefined ? { action: step.action } : {}),
     ...(why === undefined ? {} : { why }),
     attempts: attempts.map((attempt, at) => Object.assign(attemptView(attempt), { n: at + 1 })),
@@ -171,166 +151,6 @@ export function jobView(scheduler: ReadonlyScheduler, step: Step, eventTime: Eve
     ...pauseView(scheduler, step),
     ...(step.slots === undefined ? {} : { slots: cpuOverrideView(step.slots) }),
   }
-}
-
-/** Returns the outputs of the requested derivations that have finished so far. */
-export function outputsOf(request: Request): RequestView['outputs'] {
-  const { wire, steps, inParts } = request
-  const outputs: Record<string, Record<string, Entry>> = {}
-  const wanted =
-    inParts === undefined
-      ? wire.graph.wanted.map((name) => steps.get(name))
-      : readSteps(request).filter(({ isWanted }) => isWanted)
-  for (const step of wanted)
-    if (step?.phase === 'done' && step.outputs !== undefined)
-      outputs[step.derivation.name] = step.outputs
-  return outputs
-}
-
-type Progress = Pick<
-  RequestView,
-  'counts' | 'outputs' | 'serialMs' | 'ranLocally' | 'failures' | 'replicas' | 'isOpen' | 'why'
->
-
-/** Returns the progress of an open request. Omits outputs to stay O(unfinished steps). */
-function progressInParts(
-  scheduler: ReadonlyScheduler,
-  request: Request,
-  inParts: OpenRequestState,
-  nowMs: number,
-): Progress {
-  const { unfinished, failed, sums, isOpen } = inParts
-  const { serialMs, ranLocally, ...ended } = sums
-  let running = 0
-  let queued: Step | undefined
-  for (const step of unfinished)
-    if (isRunning(step)) running += 1
-    else if (step.job?.phase === 'waiting') queued ??= step
-  const why =
-    running > 0 || queued === undefined ? undefined : waitReasonOf(scheduler, queued, nowMs)
-  return {
-    counts: { total: request.steps.size, ...ended, running, waiting: unfinished.size - running },
-    outputs: {},
-    serialMs,
-    ranLocally,
-    failures: [...failed.values().take(FAILURES_IN_PARTS_MAX)].flatMap(
-      ({ failure }) => failure ?? [],
-    ),
-    replicas: null,
-    isOpen,
-    ...(why === undefined ? {} : { why }),
-  }
-}
-
-function progressOfWhole(scheduler: ReadonlyScheduler, request: Request): Progress {
-  const counts = {
-    total: request.steps.size,
-    built: 0,
-    cached: 0,
-    failed: 0,
-    cancelled: 0,
-    running: 0,
-    waiting: 0,
-  }
-  /** Attempts whose time is already counted, since equal derivations share one attempt. */
-  const timed = new Set<string>()
-  let serialMs = 0
-  let ranLocally = 0
-  const failures = []
-  for (const step of request.steps.values()) {
-    switch (jobState(step)) {
-      case 'done': {
-        counts[step.cached ? 'cached' : 'built'] += 1
-        const attempt = step.job?.attempts.findLast((candidate) => candidate.state === 'done')
-        if (step.cached || attempt === undefined) break
-        if (!timed.has(attempt.id)) serialMs += attempt.usage?.wallMs ?? 0
-        timed.add(attempt.id)
-        if (executingNodeOf(attempt).peerId === request.wire.entry.peerId) ranLocally += 1
-        break
-      }
-      case 'failed':
-        counts.failed += 1
-        break
-      case 'cancelled':
-        counts.cancelled += 1
-        break
-      case 'leased':
-      case 'running':
-        counts.running += 1
-        break
-      case 'waiting':
-        counts.waiting += 1
-        break
-    }
-    if (step.failure !== undefined) failures.push(step.failure)
-  }
-  const isBad = request.state === 'failed' || request.state === 'cancelled'
-  const replicas = isBad ? null : (scheduler.replicasOf(request) ?? null)
-  return { counts, outputs: outputsOf(request), serialMs, ranLocally, failures, replicas }
-}
-
-/** Returns the API view of a request, without outputs for an open request. `ownerName` is this node's name, and times use its clock. */
-export function requestView(
-  scheduler: ReadonlyScheduler,
-  request: Request,
-  ownerName: string,
-  eventTime: EventTime,
-): RequestView {
-  const { counts, outputs, serialMs, ranLocally, failures, replicas, ...ofParts } =
-    request.inParts === undefined
-      ? progressOfWhole(scheduler, request)
-      : progressInParts(scheduler, request, request.inParts, eventTime.nowMs)
-  const isActive = request.state === 'active'
-  const rootBytes = isActive
-    ? Math.max(0, eventTime.ownBlobBytes - request.rootBytesBefore)
-    : request.rootBytes
-  return {
-    id: request.wire.id,
-    name: request.wire.graph.name,
-    user: request.wire.user,
-    state: requestState(request),
-    accepted: 'owned',
-    owner: ownerName,
-    detachable: request.detachable,
-    submittedAt: isoTimestamp(request.wire.submittedAtWall),
-    endedAt:
-      request.endedAtWall === undefined || isActive ? null : isoTimestamp(request.endedAtWall),
-    counts,
-    outputs,
-    bytes: { ...request.bytes, root: rootBytes },
-    wallMs: Math.max(
-      0,
-      (isActive ? eventTime.wallMs : (request.endedAtWall ?? eventTime.wallMs)) -
-        request.wire.submittedAtWall,
-    ),
-    serialMs,
-    ranLocally,
-    failures,
-    exit: exitOf(request),
-    replicas,
-    notices: [...request.notices],
-    priority: request.boost ?? request.wire.priority,
-    ...heldView(request.hold),
-    ...ofParts,
-    ...(request.inParts?.build && { build: request.inParts.build }),
-  }
-}
-
-/** Returns a finished request's exit code. The lowest failure code wins, as it says most about the user's code. */
-function exitOf(request: Request): number {
-  if (request.state === 'cancelled') return EXIT.cancelled
-  if (request.state !== 'failed') return EXIT.ok
-  const { inParts, steps } = request
-  if (inParts?.build?.verdict?.exit !== undefined) return EXIT.buildFailed
-  if ((inParts?.report?.counts.failed ?? 0) > 0) return EXIT.buildFailed
-  // No job failed, so the request failed because its client timed out.
-  if (inParts?.failed.size === 0) return EXIT.temporary
-  const exits: number[] = []
-  for (const step of inParts?.failed ?? steps.values()) {
-    const code = step.failure?.code
-    if (code !== undefined) exits.push(isErrorCode(code) ? ERRORS[code].exit : EXIT.temporary)
-  }
-  return Math.min(...exits, 255)
 }
 
 export function policyView({ untilWall, ...policy }: SharingPolicyWire): SharingPolicyView {

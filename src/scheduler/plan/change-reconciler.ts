@@ -13,12 +13,14 @@ import type { WaitingJobs } from './waiting.ts'
 import type { Drains, ActiveDrain } from '../nodes/drains.ts'
 import type { OutputReplication } from './copies.ts'
 import type { RequestFinisher } from '../work/requests.ts'
-import { isAttemptLive, type Request } from '../state/model.ts'
+import { isAttemptLive, lacksPieces, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { OpenRequests } from '../work/open-requests.ts'
 import type { SlotProvisioner } from '../work/slot-supply.ts'
+import type { StepJobLinker } from '../work/steps.ts'
 
 interface Parts {
+  readonly steps: StepJobLinker
   readonly slotSupply: SlotProvisioner
   readonly attempts: AttemptFinisher
   readonly leaseForwarder: LeaseForwarder
@@ -48,6 +50,7 @@ export class ChangeReconciler {
       nodeStateUpdater.settle()
       this.#emptyDrained()
       leaseForwarder.settle()
+      this.#openRelieved()
       if (this.#fleetVersion !== marks.fleetVersion) {
         this.#fleetVersion = marks.fleetVersion
         waiting.refresh()
@@ -61,7 +64,17 @@ export class ChangeReconciler {
       )
         this.#end(request)
       this.#parts.slotSupply.settle()
-      if (marks.standing.size + marks.jobs.size + marks.requests.size === 0) return
+      const { relieved } = this.#context.state
+      if (marks.standing.size + marks.jobs.size + marks.requests.size + relieved.size === 0) return
+    }
+  }
+
+  /** Starts the steps that waited only for optional inputs that have failed. */
+  #openRelieved(): void {
+    const { relieved } = this.#context.state
+    for (const step of relieved) {
+      relieved.delete(step)
+      if (!endsEarly(step.request)) this.#parts.steps.open(step)
     }
   }
 
@@ -103,12 +116,13 @@ export class ChangeReconciler {
       outputReplication.repair(request)
       return
     }
-    const hasFailed = request.failedCount > 0
-    // Only a failure ends the request early: a user who cancelled individual jobs still wants the rest to finish.
-    const endsEarly = hasFailed && !request.wire.keepGoing && !request.isPartial
-    if (request.unsettledCount > 0 && !endsEarly) return
-    if (hasFailed) requests.close(request, 'failed')
+    if (lacksPieces(request) || (request.unsettledCount > 0 && !endsEarly(request))) return
+    if (request.failedCount > 0) requests.close(request, 'failed')
     else if (request.cancelledCount > 0) requests.close(request, 'cancelled')
     else outputReplication.settle(request)
   }
 }
+
+/** Only a failure ends a request early: a user who cancelled individual jobs still wants the rest to finish. */
+const endsEarly = ({ failedCount, wire, isPartial }: Request): boolean =>
+  failedCount > 0 && !wire.keepGoing && !isPartial

@@ -22,6 +22,7 @@ import { stepsToRetry } from '../state/steps-to-retry.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
 import { requirementOf, withoutBoundUserlands } from '../match/requirements.ts'
 import { barredNodesOf } from '../state/votes.ts'
+import { waitsForDependency } from '../state/dependencies.ts'
 
 /** Maximum number of automatic restarts per request. The count resets when the coordinator restarts. */
 const STARTS_OVER_MAX = 3
@@ -166,11 +167,7 @@ export class UserlandUnbinder {
   /** Makes steps wait again for a dependency that is being rebuilt, since its remaining outputs are from the old userland. */
   #leaveInputs({ steps }: Request): void {
     for (const step of steps.values())
-      if (
-        step.phase === 'open' &&
-        step.job?.phase !== 'leased' &&
-        step.dependencies.some(({ phase }) => phase !== 'done')
-      )
+      if (step.phase === 'open' && step.job?.phase !== 'leased' && waitsForDependency(step))
         this.#parts.steps.reopen(step)
   }
 }

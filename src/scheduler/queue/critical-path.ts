@@ -7,10 +7,12 @@
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { JobClassQueues } from './queue.ts'
 import { sortTopologically } from '../state/make-request.ts'
-import { isStepUnfinished, type Request, type Step } from '../state/model.ts'
+import { isInPieces, isStepUnfinished, type Request, type Step } from '../state/model.ts'
 
 /** Minimum interval between recomputations for one request. */
 const REFRESH_MS = 3_000
+/** A large graph has a longer interval, so that recomputations take the same share of the time at any size. */
+const REFRESH_MS_PER_STEP = 1
 /** A duration that is off its estimate by this factor triggers a recomputation. */
 const SURPRISE_FACTOR = 1.5
 /** A waiting job is requeued only if its critical path changes by more than this factor. */
@@ -52,8 +54,9 @@ export class CriticalPaths {
     if (ratio < SURPRISE_FACTOR && ratio > 1 / SURPRISE_FACTOR) return
     const { request } = step
     if (request.state !== 'active' || this.#due.has(request)) return
+    const refreshMs = Math.max(REFRESH_MS, REFRESH_MS_PER_STEP * request.unsettledCount)
     const sinceMs = this.#lastMs.get(request) ?? Number.NEGATIVE_INFINITY
-    this.#due.set(request, Math.max(this.#context.eventTime.nowMs, sinceMs + REFRESH_MS))
+    this.#due.set(request, Math.max(this.#context.eventTime.nowMs, sinceMs + refreshMs))
   }
 
   get nextDeadlineMs(): number {
@@ -83,7 +86,7 @@ export class CriticalPaths {
     let cpuMs = 0
     let count = 0
     this.#lastMs.set(request, this.#context.eventTime.nowMs)
-    for (const step of sortTopologically(steps).toReversed()) {
+    for (const step of (isInPieces(request) ? steps : sortTopologically(steps)).toReversed()) {
       let afterMs = 0
       for (const dependent of step.dependents) afterMs = Math.max(afterMs, dependent.criticalMs)
       const own = isStepUnfinished(step) ? estimates.of(step.derivation) : undefined

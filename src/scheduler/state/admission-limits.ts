@@ -10,7 +10,7 @@ import type { Request } from './model.ts'
 type Kept = Pick<Request, 'state' | 'weight'> & { readonly wire: { readonly user: string } }
 
 export const UNFINISHED_REQUESTS_MAX = 10_000
-/** Maximum total weight of unfinished requests: about 1 GiB of memory. */
+/** Maximum total weight of unfinished requests on a small machine: about 1 GiB of memory. */
 export const UNFINISHED_WEIGHT_MAX = 250_000
 /** Fraction of each limit that one member may use. */
 const MEMBER_SHARE = 1 / 2
@@ -18,8 +18,14 @@ const MEMBER_SHARE = 1 / 2
 const USUAL_BYTES = 4 * 1024
 /** Fixed overhead of a derivation, excluding its strings. */
 const LEAST_BYTES = 300
-/** Approximate size of one input: name, digest and length. */
-const INPUT_BYTES = 200
+/** Approximate size of one input: name, digest and length. The output of a derivation has only two names. */
+const INPUT_BYTES = { entry: 200, output: 120 }
+/** Fraction of the heap that unfinished requests may use. */
+const HEAP_SHARE = 3 / 4
+
+/** Returns the maximum total weight of unfinished requests for a heap of this size. */
+export const weightMaxFor = (heapBytes: number): number =>
+  Math.max(UNFINISHED_WEIGHT_MAX, Math.floor((HEAP_SHARE * heapBytes) / USUAL_BYTES))
 
 export function graphMemoryWeight({ derivations }: Pick<Graph, 'derivations'>): number {
   return derivations.reduce((sum, derivation) => sum + weightOfOne(derivation), 0)
@@ -39,7 +45,8 @@ const weightOfOne = (derivation: Derivation): number =>
 
 function bytesOfOne(derivation: Derivation): number {
   const { fetch, variants, tools } = derivation
-  let bytes = inputsOf(derivation).length * INPUT_BYTES
+  let bytes = 0
+  for (const { kind } of inputsOf(derivation)) bytes += INPUT_BYTES[kind]
   for (const { args, env } of [derivation, ...variants])
     for (const text of [...args, ...Object.keys(env), ...Object.values(env)]) bytes += text.length
   for (const text of [...tools, ...(fetch?.urls ?? [])]) bytes += text.length
@@ -49,13 +56,21 @@ function bytesOfOne(derivation: Derivation): number {
 /** Returns the member that a user's requests count against, e.g. `ann` for `ann/local`. */
 export const memberOfUser = (user: string): string => user.split('/', 1)[0] ?? user
 
+export interface Admitted {
+  readonly user: string
+  readonly graph: Graph
+  /** The announced weight, for the first piece of a graph. */
+  readonly weight?: number
+}
+
 /** Describes the limit that the new request would exceed, or returns undefined if it fits. O(requests). */
 export function admissionRefusalOf(
   requests: Iterable<Kept>,
-  { user, graph }: { readonly user: string; readonly graph: Graph },
+  { user, graph, weight: added = graphMemoryWeight(graph) }: Admitted,
+  weightMax = UNFINISHED_WEIGHT_MAX,
 ): string | undefined {
   const member = memberOfUser(user)
-  const all = { count: 1, weight: graphMemoryWeight(graph) }
+  const all = { count: 1, weight: added }
   const own = { ...all }
   for (const { state, weight, wire } of requests) {
     if (state !== 'active') continue
@@ -65,14 +80,14 @@ export function admissionRefusalOf(
     }
   }
   const ownCountMax = UNFINISHED_REQUESTS_MAX * MEMBER_SHARE
-  const ownWeightMax = UNFINISHED_WEIGHT_MAX * MEMBER_SHARE
+  const ownWeightMax = Math.floor(weightMax * MEMBER_SHARE)
   if (own.count > ownCountMax)
     return `${member} has ${ownCountMax} unfinished requests, the most for one member`
   if (own.weight > ownWeightMax)
     return `with this request ${member} would have ${own.weight} unfinished jobs, and one member may have ${ownWeightMax}`
   if (all.count > UNFINISHED_REQUESTS_MAX)
     return `all members together have ${UNFINISHED_REQUESTS_MAX} unfinished requests, the most that are kept`
-  if (all.weight > UNFINISHED_WEIGHT_MAX)
-    return `with this request there would be ${all.weight} unfinished jobs of all members, and ${UNFINISHED_WEIGHT_MAX} are kept`
+  if (all.weight > weightMax)
+    return `with this request there would be ${all.weight} unfinished jobs of all members, and ${weightMax} are kept`
   return undefined
 }

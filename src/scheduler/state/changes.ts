@@ -17,18 +17,21 @@ const NOTHING: Change = { steps: [], jobs: [] }
 export function changeCausedBy(fact: JournalRecord, state: State): Change {
   switch (fact.type) {
     case 'accepted':
+    case 'announced':
       return { ...NOTHING, request: state.requests.get(fact.request.id) }
     case 'added': {
       const request = state.requests.get(fact.request)
       const steps = fact.graph?.derivations.flatMap(({ name }) => request?.steps.get(name) ?? [])
       return { request, steps: steps ?? [], jobs: [] }
     }
+    case 'extended':
     case 'detachable':
     case 'left':
     case 'noticed':
     case 'stored':
       return { ...NOTHING, request: state.requests.get(fact.request) }
     case 'joined':
+    case 'joined-incomplete':
     case 'pinned':
     case 'failed':
     case 'rewound':

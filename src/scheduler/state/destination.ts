@@ -47,7 +47,7 @@ export function requestForPart(state: State, part: RequestWire, partOf: string):
 
 type Owner = Pick<RequestWire, 'user' | 'holder'>
 
-const isOwnedBy = (wire: RequestWire, { user, holder }: Owner): boolean =>
+export const isOwnedBy = (wire: RequestWire, { user, holder }: Owner): boolean =>
   wire.user === user && (wire.holder ?? holder) === holder
 
 export const requestsNamed = (state: State, name: string): Request[] => [

@@ -1,11 +1,16 @@
 /** Constructs a request and its linked steps from a graph. */
 import assert from 'node:assert/strict'
 import { derivedId } from '../../base/random.ts'
-import { dependenciesOf, type Graph } from '../../wire/jobs/derivation.ts'
+import {
+  dependenciesOf,
+  type Derivation,
+  type Graph,
+  type InputRef,
+} from '../../wire/jobs/derivation.ts'
 import { PRIORITY_DEFAULT } from '../../wire/api/api.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import { graphMemoryWeight } from './admission-limits.ts'
-import type { Request, Step, SessionRef } from './model.ts'
+import { lacksPieces, type Request, type SessionRef, type Step } from './model.ts'
 import { makeOpenRequestState, updateStepCounts } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 import { readSteps } from './archive.ts'
@@ -43,6 +48,41 @@ export function makeRequest(wire: RequestWire, seq: number): Request {
   const request = withoutSteps(wire, seq, undefined)
   addSteps(request, wire.graph)
   return request
+}
+
+/** Creates a request from the first piece of its graph, which is empty. */
+export function makeRequestInPieces(wire: RequestWire, seq: number): Request {
+  const graph = { ...wire.graph, derivations: [], wanted: [] }
+  return withoutSteps({ ...wire, graph }, seq, undefined)
+}
+
+/** Adds the next piece of the request's graph, and returns the new steps. */
+export function addPiece(request: Request, piece: Pick<Graph, 'derivations' | 'wanted'>): Step[] {
+  const { graph } = request.wire
+  for (const derivation of piece.derivations) graph.derivations.push(derivation)
+  for (const name of piece.wanted) graph.wanted.push(name)
+  const added = linkSteps(request, piece)
+  shareOutputRefs(request, piece.derivations)
+  if (!lacksPieces(request)) setHeights([...request.steps.values()])
+  return added
+}
+
+/** The first reference to each output of a graph that is still arriving. */
+const outputRefs = new WeakMap<Request, Map<string, InputRef>>()
+
+/** Replaces equal references to outputs by one object. A graph has millions of them, each with two strings. */
+function shareOutputRefs(request: Request, derivations: readonly Derivation[]): void {
+  const known = outputRefs.get(request) ?? new Map<string, InputRef>()
+  if (lacksPieces(request)) outputRefs.set(request, known)
+  else outputRefs.delete(request)
+  for (const { inputs } of derivations)
+    for (const [name, input] of Object.entries(inputs)) {
+      if (input.kind !== 'output') continue
+      const key = `${input.derivation} ${input.output}`
+      const shared = known.get(key)
+      if (shared === undefined) known.set(key, input)
+      else inputs[name] = shared
+    }
 }
 
 export const sessionOf = ({ session, entry }: RequestWire): SessionRef | undefined =>
@@ -123,6 +163,8 @@ export function makeStep(
     isWanted,
     dependents: [],
     dependencies: [],
+    awaitedIndex: 0,
+    isIncomplete: false,
     isIndependent: false,
     session: undefined,
     isDurable: false,
@@ -159,6 +201,23 @@ export function makeStep(
 
 /** Adds a step per derivation and returns the new steps. Their names must be new to the request. */
 export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'wanted'>): Step[] {
+  const added = linkSteps(request, graph)
+  if (request.inParts !== undefined)
+    for (const step of added)
+      step.isIndependent =
+        step.dependencies.length + step.dependents.length === 0 && votesWantedBy(step) <= 1
+  setHeights(sortTopologically(added))
+  return added
+}
+
+/** `steps` is in dependency order. */
+function setHeights(steps: readonly Step[]): void {
+  for (const step of steps.toReversed())
+    step.height =
+      1 + step.dependents.reduce((height, dependent) => Math.max(height, dependent.height), 0)
+}
+
+function linkSteps(request: Request, graph: Pick<Graph, 'derivations' | 'wanted'>): Step[] {
   const { wire, steps, inParts } = request
   const wanted = new Set(graph.wanted)
   const added: Step[] = []
@@ -182,13 +241,6 @@ export function addSteps(request: Request, graph: Pick<Graph, 'derivations' | 'w
       dependency.dependents.push(step)
     }
   }
-  if (inParts !== undefined)
-    for (const step of added)
-      step.isIndependent =
-        step.dependencies.length + step.dependents.length === 0 && votesWantedBy(step) <= 1
-  for (const step of sortTopologically(added).toReversed())
-    step.height =
-      1 + step.dependents.reduce((height, dependent) => Math.max(height, dependent.height), 0)
   return added
 }
 

@@ -7,7 +7,7 @@ import type { AttemptState, Failure, WaitReasonKind } from '../../wire/api/api.t
 import type { BuildDescription } from '../../wire/jobs/build-details.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
-import type { Derivation, ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import { isDownload, type Derivation, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import type { Isolation, Userland } from '../../wire/jobs/environment.ts'
 import type {
   BuildProvenance,
@@ -78,6 +78,10 @@ export interface Step {
   readonly isWanted: boolean
   readonly dependents: Step[]
   readonly dependencies: Step[]
+  /** Volatile: index of the dependency that the step was last found waiting for. */
+  awaitedIndex: number
+  /** Whether its job lacks an optional input, or uses the outputs of an incomplete step. */
+  isIncomplete: boolean
   /**
    * Whether the step belongs to an open request and has no dependencies, dependents or verification. Such a step may
    * use any userland. Set once.
@@ -155,8 +159,10 @@ export interface OpenRequestState {
 }
 
 export interface Request {
-  /** The request as submitted. For an open request its graph is empty; use `graphOf`. */
-  /** Replaced once, by the first part of a build that was opened without jobs. */
+  /**
+   * The request as submitted. Its graph grows with each piece, and is empty for an open request; use `graphOf`. The
+   * first part of a build that was opened without jobs replaces it.
+   */
   wire: RequestWire
   /** State of an open request; undefined for a request that was submitted whole. */
   readonly inParts: OpenRequestState | undefined
@@ -397,6 +403,22 @@ export function isAttemptLive(attempt: Attempt): boolean {
 export function isStepUnfinished({ phase }: Pick<Step, 'phase'>): boolean {
   return phase === 'blocked' || phase === 'open'
 }
+
+/** Whether the step has failed, been skipped or been cancelled. */
+export function hasEndedBadly({ phase }: Step): boolean {
+  return phase === 'failed' || phase === 'cancelled' || phase === 'skipped'
+}
+
+/** Whether the step is a download that only serves other steps. */
+export const isSupportingDownload = ({ derivation, isWanted }: Step): boolean =>
+  !isWanted && isDownload(derivation)
+
+/** Whether the request's graph was sent in pieces. Its steps are then in dependency order. */
+export const isInPieces = ({ wire }: Request): boolean => wire.piece !== undefined
+
+/** Whether pieces of the request's graph are missing. None of its steps starts before they have arrived. */
+export const lacksPieces = ({ wire, steps }: Request): boolean =>
+  wire.piece !== undefined && steps.size < wire.piece.total
 
 /** Iterates over the unfinished steps. For an open request, finished steps add no cost. */
 export function unfinishedStepsOf({ inParts, steps }: Request): IteratorObject<Step> {

@@ -10,6 +10,16 @@ export interface HistoryLimits {
   readonly weightMax: number
 }
 
+export const FINISHED_STEPS_MAX = 10_000
+
+export type HistoryKind = 'whole' | 'large' | 'inParts'
+
+/** A request is large if it alone would fill the history of whole ones, and so be evicted by the next of them. */
+export function historyKindOf({ inParts, weight }: Request): HistoryKind {
+  if (inParts !== undefined) return 'inParts'
+  return weight > FINISHED_STEPS_MAX ? 'large' : 'whole'
+}
+
 /** Requests in order of completion, divided among owners. */
 class Share {
   readonly requests = new Set<Request>()

@@ -9,6 +9,7 @@ import type { Job, Request, Step } from './model.ts'
 import type { NodeEntry } from './node-entry.ts'
 import { State } from './state.ts'
 import { ToolSearchRegistry } from './searches.ts'
+import { UNFINISHED_WEIGHT_MAX } from './admission-limits.ts'
 
 /** Effects that components request explicitly, rather than through journal records or dirty sets. */
 type Errand = Extract<
@@ -25,6 +26,7 @@ export interface SchedulerContextOptions {
   readonly takesChildren?: boolean | undefined
   /** Half-life of past CPU usage in fair-share scores. */
   readonly halfLifeMs?: number | undefined
+  readonly weightMax?: number | undefined
 }
 
 /** A node that restarts, or whose connection broke, is usually back within this time. */
@@ -41,6 +43,8 @@ export class SchedulerContext {
   readonly selfId: string
   readonly hasParents: boolean
   readonly takesChildren: boolean
+  /** Maximum total weight of unfinished requests; see admission-limits.ts. */
+  readonly weightMax: number
   /** End of the grace period in which nodes may reconnect after a restart. */
   recoveringUntilMs = 0
   eventTime: EventTime = { nowMs: 0, wallMs: 0, ownBlobBytes: 0 }
@@ -59,8 +63,10 @@ export class SchedulerContext {
     hasParents = false,
     takesChildren = true,
     halfLifeMs,
+    weightMax = UNFINISHED_WEIGHT_MAX,
   }: SchedulerContextOptions) {
     this.selfId = selfId
+    this.weightMax = weightMax
     this.hasParents = hasParents
     this.takesChildren = takesChildren
     this.state = new State({ halfLifeMs })

@@ -19,18 +19,21 @@ import { ImageNameTable } from './images.ts'
 import { recordRunStatistics, restoreRunStatistics, type RunStatistics } from './run-statistics.ts'
 import { makeAttempt, makeJob } from './make-job.ts'
 import {
+  addPiece,
   addSteps,
   awaitsFirstPart,
   makeEmptyBuild,
   makeOpenRequest,
   makeRequest,
+  makeRequestInPieces,
   sessionOf,
 } from './make-request.ts'
 import {
-  isStepUnfinished,
+  executingNodeOf,
+  hasEndedBadly,
   isAttemptLive,
   isBlamelessLoss,
-  executingNodeOf,
+  isStepUnfinished,
   sameOutputs,
   type Attempt,
   type Job,
@@ -39,7 +42,7 @@ import {
 } from './model.ts'
 import { DurableNodeState } from './durable-node-state.ts'
 import { resolveStep } from './resolved.ts'
-import { hasFailedDependency, setPhase, StateTables } from './tables.ts'
+import { setPhase, StateTables } from './tables.ts'
 import { stepsToRetry } from './steps-to-retry.ts'
 import { UsageTable } from './usage.ts'
 import { VerificationHistory, hasVoted, votesWantedBy } from './votes.ts'
@@ -47,6 +50,7 @@ import { makeSlot } from './make-slot.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import type { ReadonlyPagedMap } from './paged-map.ts'
 import type { RequestHistory } from './request-history.ts'
+import { hasFailedDependency } from './dependencies.ts'
 
 /** Notices kept per request; later ones are dropped. */
 const NOTICES_MAX = 50
@@ -68,6 +72,7 @@ export class State implements RunStatistics {
   readonly leases: ReadonlyMap<string, ReadonlySet<Attempt>> = this.#tables.leases
   readonly openJobs: ReadonlyMap<string, ReadonlySet<Job>> = this.#tables.openJobs
   readonly finished: ReadonlySet<Request> = this.#tables.finished
+  readonly relieved = this.#tables.relieved
   /** Slots that the root has ended. A reconnecting worker may still run them, and their CPUs count until it stops. */
   readonly stoppedSlots = new BoundedMap<string, Attempt>(STOPPED_SLOTS_MAX)
   /** Outcomes of verification builds and audits. */
@@ -87,8 +92,8 @@ export class State implements RunStatistics {
   }
 
   get finishedWeight(): number {
-    const { whole, inParts } = this.#tables.histories
-    return whole.weight + inParts.weight
+    const { whole, large, inParts } = this.#tables.histories
+    return whole.weight + large.weight + inParts.weight
   }
 
   /** Returns the list of finished requests whose retention limits apply to this one; open requests have their own. */
@@ -129,11 +134,22 @@ export class State implements RunStatistics {
       case 'added':
         this.#add(fact)
         return
+      case 'announced':
+        if (!this.requests.has(fact.request.id))
+          this.#insert(makeRequestInPieces(fact.request, (this.#requestSeq += 1)))
+        return
+      case 'extended': {
+        const request = this.requests.get(fact.request)
+        for (const step of request ? addPiece(request, fact.graph) : [])
+          this.#tables.steps.set(step.id, step)
+        return
+      }
       case 'image-set':
       case 'image-removed':
         this.images.evolve(fact)
         return
       case 'joined':
+      case 'joined-incomplete':
         this.#join(fact)
         return
       case 'granted':
@@ -304,7 +320,7 @@ export class State implements RunStatistics {
     }
   }
 
-  #join(fact: Extract<JournalRecord, { type: 'joined' }>): void {
+  #join(fact: Extract<JournalRecord, { type: 'joined' | 'joined-incomplete' }>): void {
     const step = this.requests.get(fact.request)?.steps.get(fact.derivation)
     if (step === undefined) return
     let job = this.jobs.get(fact.job)
@@ -320,6 +336,7 @@ export class State implements RunStatistics {
     if (step.job !== undefined && step.job !== job) step.earlier.push(step.job)
     step.job = job
     step.key = fact.key
+    step.isIncomplete = step.dependencies.some((one) => one.isIncomplete || hasEndedBadly(one))
     if (fact.isDurable === true) step.isDurable = true
     setPhase(step, 'open')
   }

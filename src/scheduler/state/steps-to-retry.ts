@@ -1,16 +1,18 @@
 /** Selects the steps to rerun for `mesh retry`. */
 import { BUILTIN_FETCH } from '../../wire/jobs/derivation.ts'
-import type { Request, Step } from './model.ts'
+import { hasEndedBadly, lacksPieces, type Request, type Step } from './model.ts'
+import { canDoWithout } from './dependencies.ts'
 
 /**
  * Returns the unsuccessful steps among `derivation`, its dependencies and its dependents, or all unsuccessful steps if
- * none is named. With `rebind`, also returns every step built with a userland, since a request cannot mix two.
+ * none is named. Incomplete dependents run again too. With `rebind`, also returns every step built with a userland, since a request cannot mix two.
  */
 export function stepsToRetry(
   request: Request,
   derivation: string | undefined,
   rebind: boolean,
 ): Step[] {
+  if (lacksPieces(request)) return []
   if (rebind) return [...request.steps.values()].filter(isOfUserland)
   const named = derivation === undefined ? undefined : request.steps.get(derivation)
   const chosen = new Set<Step>()
@@ -20,22 +22,18 @@ export function stepsToRetry(
     chosen.add(step)
     open.push(...step.dependencies)
   }
-  const dependents = [...chosen].flatMap((step) => step.dependents)
-  for (let step = dependents.pop(); step !== undefined; step = dependents.pop()) {
-    // Do not retry a dependent that has another unsuccessful input.
-    const isHopeful = step.dependencies.every(
-      (dependency) => chosen.has(dependency) || !hasEndedBadly(dependency),
-    )
-    if (chosen.has(step) || !hasEndedBadly(step) || !isHopeful) continue
-    chosen.add(step)
-    dependents.push(...step.dependents)
-  }
+  // Set iteration also visits elements added during the loop.
+  for (const retried of chosen)
+    for (const step of retried.dependents) {
+      if (chosen.has(step) || !(hasEndedBadly(step) || step.isIncomplete)) continue
+      // Do not retry a dependent that needs another unsuccessful input.
+      const isHopeful = step.dependencies.every(
+        (one) => chosen.has(one) || !hasEndedBadly(one) || canDoWithout(step, one),
+      )
+      if (isHopeful) chosen.add(step)
+    }
   // Use graph order, so that replay gives the same result.
   return [...request.steps.values()].filter((step) => chosen.has(step))
-}
-
-function hasEndedBadly({ phase }: Step): boolean {
-  return phase === 'failed' || phase === 'cancelled' || phase === 'skipped'
 }
 
 function isOfUserland(step: Step): boolean {

@@ -15,7 +15,8 @@ import { updateStepCounts } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 import { PagedMap } from './paged-map.ts'
 import { StepArchive } from './archive.ts'
-import { RequestHistory } from './request-history.ts'
+import { historyKindOf, RequestHistory, type HistoryKind } from './request-history.ts'
+import { canDoWithout, hasFailedDependency } from './dependencies.ts'
 
 export class StateTables {
   readonly requests = new Map<string, Request>()
@@ -33,10 +34,13 @@ export class StateTables {
   /** Finished requests, in order of completion. */
   readonly finished = new Set<Request>()
   /** Finished requests by kind; each kind has its own retention limits. */
-  readonly histories: Readonly<Record<'whole' | 'inParts', RequestHistory>> = {
+  readonly histories: Readonly<Record<HistoryKind, RequestHistory>> = {
     whole: new RequestHistory(),
+    large: new RequestHistory(),
     inParts: new RequestHistory(),
   }
+  /** Blocked steps with an optional input that has just failed, which may be able to start now. */
+  readonly relieved = new Set<Step>()
   /** Number of attempts pruned so far. */
   forgottenCount = 0
 
@@ -82,8 +86,8 @@ export class StateTables {
     if (isFinished) this.finish(request)
   }
 
-  historyOf({ inParts }: Request): RequestHistory {
-    return this.histories[inParts === undefined ? 'whole' : 'inParts']
+  historyOf(request: Request): RequestHistory {
+    return this.histories[historyKindOf(request)]
   }
 
   #leaveHistory(request: Request): void {
@@ -118,6 +122,7 @@ export class StateTables {
       step.action = undefined
       step.log = undefined
       step.cached = false
+      step.isIncomplete = false
       this.settle(step, 'blocked')
     }
     // Skip steps with an input that was lost in the meantime and failed to rebuild.
@@ -151,6 +156,10 @@ export class StateTables {
     for (let step = open.pop(); step !== undefined; step = open.pop()) {
       for (const dependent of step.dependents) {
         if (dependent.phase !== 'blocked') continue
+        if (canDoWithout(dependent, step)) {
+          this.relieved.add(dependent)
+          continue
+        }
         setPhase(dependent, 'skipped')
         open.push(dependent)
       }
@@ -210,11 +219,4 @@ export function setPhase(step: Step, phase: Step['phase']): void {
   request.cancelledCount += Number(phase === 'cancelled') - Number(step.phase === 'cancelled')
   step.phase = phase
   if (request.inParts !== undefined) updateStepCounts(request.inParts, step)
-}
-
-/** Whether a dependency has failed, been skipped or been cancelled. */
-export function hasFailedDependency({ dependencies }: Step): boolean {
-  return dependencies.some(
-    ({ phase }) => phase === 'failed' || phase === 'skipped' || phase === 'cancelled',
-  )
 }

@@ -83,7 +83,7 @@ export class StepResultAssigner {
           if (dependent.phase === 'open' && dependent.job?.phase !== 'leased')
             this.#parts.steps.reopen(dependent)
       }
-      for (const dependent of step.dependents) this.#parts.steps.open(dependent)
+      this.#parts.steps.openAll(step.dependents)
     }
   }
 }

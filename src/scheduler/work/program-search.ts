@@ -45,7 +45,10 @@ export class ProgramSearch {
   >()
 
   /** Newly accepted steps that wait for the nodes' responses, with their deadlines. */
-  readonly #preparing = new Map<readonly Step[], number>()
+  readonly #preparing = new Map<
+    readonly Step[],
+    { readonly programs: readonly string[]; readonly untilMs: number }
+  >()
 
   constructor(context: SchedulerContext) {
     this.#context = context
@@ -84,16 +87,15 @@ export class ProgramSearch {
   prepare(steps: readonly Step[]): void {
     this.#context.searches.add(customPathLookupsOfSteps(steps))
     const programs = hostProgramsUsedBy(steps)
-    this.#preparing.set(steps, this.#context.eventTime.nowMs + ANSWER_MS)
+    this.#preparing.set(steps, { programs, untilMs: this.#context.eventTime.nowMs + ANSWER_MS })
     if (programs.length > 0 && !this.isKnown(programs)) this.ask(programs)
   }
 
   /** Dequeues the new steps whose program queries have been answered or have timed out. */
   takeReady(): (readonly Step[])[] {
     const ready: (readonly Step[])[] = []
-    for (const [steps, untilMs] of this.#preparing) {
-      if (this.#context.eventTime.nowMs < untilMs && !this.isKnown(hostProgramsUsedBy(steps)))
-        continue
+    for (const [steps, { programs, untilMs }] of this.#preparing) {
+      if (this.#context.eventTime.nowMs < untilMs && !this.isKnown(programs)) continue
       this.#preparing.delete(steps)
       ready.push(steps)
     }
@@ -156,7 +158,7 @@ export class ProgramSearch {
   get nextDeadlineMs(): number {
     let nextMs = Number.POSITIVE_INFINITY
     for (const { untilMs } of this.#held.values()) nextMs = Math.min(nextMs, untilMs)
-    for (const untilMs of this.#preparing.values()) nextMs = Math.min(nextMs, untilMs)
+    for (const { untilMs } of this.#preparing.values()) nextMs = Math.min(nextMs, untilMs)
     return nextMs
   }
 }

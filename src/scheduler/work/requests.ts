@@ -3,21 +3,26 @@ import type { Failure } from '../../wire/api/api.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { StoreNodes } from '../nodes/stores.ts'
 import type { Request, Step } from '../state/model.ts'
-import type { HistoryLimits } from '../state/request-history.ts'
+import {
+  FINISHED_STEPS_MAX,
+  historyKindOf,
+  type HistoryKind,
+  type HistoryLimits,
+} from '../state/request-history.ts'
 
-export const FINISHED_STEPS_MAX = 10_000
 export const FINISHED_OPEN_REQUESTS_MAX = 1_000
 const FINISHED_BUILDS_MAX = 4_000
 const FINISHED_STEPS_IN_PARTS_MAX = 40_000
-/** Open requests have limits of their own, so that they do not evict other requests. */
+/** Open and large requests have limits of their own, so that they do not evict other requests. */
 const HISTORY_LIMITS = {
   whole: { countOfOwnerMax: 10_000, countMax: 10_000, weightMax: FINISHED_STEPS_MAX },
+  large: { countOfOwnerMax: 10, countMax: 20, weightMax: 100_000 },
   inParts: {
     countOfOwnerMax: FINISHED_OPEN_REQUESTS_MAX,
     countMax: FINISHED_BUILDS_MAX,
     weightMax: FINISHED_STEPS_IN_PARTS_MAX,
   },
-} satisfies Record<string, HistoryLimits>
+} satisfies Record<HistoryKind, HistoryLimits>
 
 export class RequestFinisher {
   readonly #context: SchedulerContext
@@ -48,10 +53,22 @@ export class RequestFinisher {
   /** Evicts finished requests of the same kind as `last` down to the limits, but never `last` itself. */
   #evict(last: Request): void {
     const history = this.#context.state.historyOf(last)
-    const limits = HISTORY_LIMITS[last.inParts === undefined ? 'whole' : 'inParts']
+    const limits = HISTORY_LIMITS[historyKindOf(last)]
     for (;;) {
       const request = history.nextToEvict(last, limits)
       if (request === undefined) return
+      this.#context.fact({ type: 'evicted', request: request.wire.id })
+    }
+  }
+
+  /** Evicts finished large requests, oldest first, while they take memory that the unfinished ones may use. */
+  makeRoom(): void {
+    const { state, weightMax } = this.#context
+    let weight = state.active.values().reduce((sum, one) => sum + one.weight, state.finishedWeight)
+    for (const request of state.finished) {
+      if (weight <= weightMax) return
+      if (historyKindOf(request) !== 'large') continue
+      weight -= request.weight
       this.#context.fact({ type: 'evicted', request: request.wire.id })
     }
   }

@@ -41,7 +41,7 @@ export class StepRestarter {
     if (!wasActive)
       request.rootBytesBefore = this.#context.eventTime.ownBlobBytes - request.rootBytes
     for (const job of left) this.#leave(job, why)
-    for (const step of steps) this.#parts.steps.open(step)
+    this.#parts.steps.openAll(steps)
   }
 
   /** Cancels a job with no waiters. Otherwise the restarted step would rejoin the job and be tied to the job's userland. */

@@ -10,10 +10,12 @@ import type { BuilderAvailability } from '../queue/builders.ts'
 import type { JobClassQueues } from '../queue/queue.ts'
 import { secretsAllowSharing, acceptsCachedResult } from '../state/credentials.ts'
 import {
-  requiredUserlandsOf,
-  isAttemptLive,
-  REWINDS_MAX,
   allJobsOfStep,
+  isAttemptLive,
+  isInPieces,
+  lacksPieces,
+  requiredUserlandsOf,
+  REWINDS_MAX,
   type Job,
   type Step,
 } from '../state/model.ts'
@@ -30,6 +32,7 @@ import {
   mergeUserlands,
 } from '../match/userlands.ts'
 import { slotKindOfStep } from '../state/make-slot.ts'
+import { missingInputsOf, waitsForDependency } from '../state/dependencies.ts'
 
 interface Parts {
   readonly lookups: PendingCacheLookups
@@ -37,6 +40,11 @@ interface Parts {
   readonly queues: JobClassQueues
   readonly userlands: UserlandChoice
 }
+
+/** The work of one slice, some tens of milliseconds, in units of one input. Creating a job costs as much as OPEN_COST. */
+const SLICE_COST_MAX = 10_000
+const OPEN_COST = 20
+const SLICE_PAUSE_MS = 5
 
 /** Returns a key that is equal for steps of one job that have the same requirements. */
 const demandOf = ({ request, derivation, rebuild }: Step): string =>
@@ -47,17 +55,47 @@ export class StepJobLinker {
   readonly #parts: Parts
   /** For each shared job, one representative of each group of waiters with the same request and requirements. */
   readonly #demands = new WeakMap<Job, Map<string, Step>>()
+  /** Steps of large graphs that may be able to start. At most one list per step, and one per request. */
+  readonly #backlog: Iterator<Step, undefined>[] = []
+  #backlogDueMs = 0
 
   constructor(context: SchedulerContext, parts: Parts) {
     this.#context = context
     this.#parts = parts
   }
 
+  get nextDeadlineMs(): number {
+    return this.#backlog.length === 0 ? Number.POSITIVE_INFINITY : this.#backlogDueMs
+  }
+
+  /** Opens those of one request's steps that can start. A large graph's are opened in slices, between other events. */
+  openAll(steps: readonly Step[]): void {
+    const [first] = steps
+    if (first === undefined || !isInPieces(first.request)) for (const step of steps) this.open(step)
+    else if (this.#backlog.push(steps.values()) === 1)
+      this.#backlogDueMs = this.#context.eventTime.nowMs + SLICE_PAUSE_MS
+  }
+
+  tick(): void {
+    let left = SLICE_COST_MAX
+    while (left > 0 && this.#backlog.length > 0) {
+      const step = this.#backlog.at(-1)?.next().value
+      if (step === undefined) {
+        this.#backlog.pop()
+        continue
+      }
+      const { job } = step
+      this.open(step)
+      left -= step.job === job ? 1 : OPEN_COST + step.dependencies.length
+    }
+    this.#backlogDueMs = this.#context.eventTime.nowMs + SLICE_PAUSE_MS
+  }
+
   /** Attaches the step to a new or existing job, if all its inputs are known. */
   open(step: Step): void {
     const { request } = step
     if (step.phase !== 'blocked' || request.state !== 'active') return
-    if (step.dependencies.some((dependency) => dependency.phase !== 'done')) return
+    if (lacksPieces(request) || waitsForDependency(step)) return
     const resolved = resolveStep(step)
     if (resolved === undefined) return
     const key = jobKey(resolved)
@@ -65,7 +103,7 @@ export class StepJobLinker {
     const runs = allJobsOfStep(step).length
     const id = existing?.id ?? (runs === 0 ? step.id : derivedId('j', `${step.id}/${runs}`))
     this.#context.fact({
-      type: 'joined',
+      type: missingInputsOf(step).length > 0 ? 'joined-incomplete' : 'joined',
       request: request.wire.id,
       derivation: step.derivation.name,
       job: id,

@@ -6,13 +6,14 @@ import type { StepJobLinker } from './steps.ts'
 import type { CriticalPaths } from '../queue/critical-path.ts'
 import type { RequestFinisher } from './requests.ts'
 import type { InputReachability } from '../queue/input-reachability.ts'
-import { admissionRefusalOf } from '../state/admission-limits.ts'
+import { admissionRefusalOf, type Admitted } from '../state/admission-limits.ts'
 import { makeRequest, sessionOf } from '../state/make-request.ts'
 import { hostProgramsUsedBy } from '../match/programs.ts'
 import { requestForPart, PARTS_MAX } from '../state/destination.ts'
 import type { Request } from '../state/model.ts'
 import type { OpenRequests } from './open-requests.ts'
 import type { Sessions } from './sessions.ts'
+import type { GraphAssembler } from './graph-assembler.ts'
 
 interface Parts {
   readonly sessions: Sessions
@@ -22,6 +23,7 @@ interface Parts {
   readonly requests: RequestFinisher
   readonly openRequests: OpenRequests
   readonly reach: InputReachability
+  readonly assembler: GraphAssembler
 }
 
 export class Submissions {
@@ -33,8 +35,8 @@ export class Submissions {
     this.#parts = parts
   }
 
-  whyFull(wire: Pick<RequestWire, 'user' | 'graph'>): string | undefined {
-    return admissionRefusalOf(this.#context.state.active, wire)
+  whyFull(admitted: Admitted): string | undefined {
+    return admissionRefusalOf(this.#context.state.active, admitted, this.#context.weightMax)
   }
 
   /** Whether every derivation matches some known node, including its programs and ignoring current load. */
@@ -50,6 +52,11 @@ export class Submissions {
     if (state.requestOrPart(wire.id) !== undefined) return
     // Drop `audits`: only the coordinator itself may create audit requests.
     const { audits: _audits, partOf, session, sessionJobs, ...asked } = wire
+    if (asked.piece !== undefined) {
+      const whole = this.#parts.assembler.add(asked, asked.piece)
+      if (whole !== undefined) this.#begin(whole)
+      return
+    }
     if (partOf === undefined) {
       this.#accept(asked)
       return
@@ -72,8 +79,12 @@ export class Submissions {
     this.#context.fact({ type: 'accepted', request: wire, ...(part === undefined ? {} : { part }) })
     const request = this.#context.state.requests.get(wire.id)
     if (request === undefined) return
-    request.rootBytesBefore = this.#context.eventTime.ownBlobBytes
     if (part !== undefined) this.#parts.openRequests.heard(request, wire.entry.peerId)
+    this.#begin(request)
+  }
+
+  #begin(request: Request): void {
+    request.rootBytesBefore = this.#context.eventTime.ownBlobBytes
     this.#parts.criticalPaths.begun(request)
     this.#parts.programSearch.prepare([...request.steps.values()])
   }
@@ -117,7 +128,6 @@ export class Submissions {
 
   /** Starts scheduling new steps once it is known which nodes have the programs that they declare. */
   resume(): void {
-    for (const steps of this.#parts.programSearch.takeReady())
-      for (const step of steps) this.#parts.steps.open(step)
+    for (const steps of this.#parts.programSearch.takeReady()) this.#parts.steps.openAll(steps)
   }
 }

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from 'preact'
 import { useContext, useEffect, useMemo, useState } from 'preact/hooks'
 import { formatDuration, formatSize, plural } from '../../base/units.ts'
-import { isBuild, titleOf } from '../../views/build.ts'
+import { countsWithoutDownloads, downloadsText, isBuild, titleOf } from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { shortName } from '../../views/short-name.ts'
 import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
@@ -45,6 +45,7 @@ import { RequestTimeline } from '../parts/request-timeline.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { now } from '../time.ts'
 import { usePermissionCheck } from '../current-user.ts'
+import { JobSearch } from '../parts/job-search.tsx'
 
 interface Answers {
   readonly told: {
@@ -55,12 +56,25 @@ interface Answers {
 }
 
 export function LiveRequestPage({ id }: { readonly id: string }) {
+  const [largeId, setLargeId] = useState<string>()
+  return largeId === id ? (
+    <OfLargeGraph id={id} />
+  ) : (
+    <OfEvents id={id} onLarge={() => setLargeId(id)} />
+  )
+}
+
+/** Follows all jobs of a request, until it turns out to have too many. */
+function OfEvents({ id, onLarge }: { readonly id: string; readonly onLarge: () => void }) {
   const { answers, problem } = useLiveResponses<Answers>({ told: `/api/requests/${id}/events` })
   const { told } = answers
   useTitle(told?.request && titleOf(told.request))
+  const isLarge = told?.request?.graphSize !== undefined
+  useEffect(() => (isLarge ? onLarge() : undefined), [isLarge])
   // A user without read access sees only the request's progress.
   if (problem?.code === 'MESH0603') return <OfOthers id={id} />
-  if (told?.request === undefined) return <PagePlaceholder title={id} problem={problem} />
+  if (told?.request === undefined || isLarge)
+    return <PagePlaceholder title={id} problem={problem} />
   return (
     <>
       {problem !== undefined && <ProblemNote problem={problem} />}
@@ -99,6 +113,30 @@ function OfGraph(told: Answers['told']) {
   )
 }
 
+/** Renders a graph that was sent in pieces. The root filters its jobs, and the page has only a few at a time. */
+function OfLargeGraph({ id }: { readonly id: string }) {
+  const { answers, problem } = useLiveResponses<{ request: RequestView }>({
+    request: `/api/requests/${id}`,
+  })
+  const { request } = answers
+  useTitle(request?.name)
+  if (request === undefined) return <PagePlaceholder title={id} problem={problem} />
+  return (
+    <>
+      {problem !== undefined && <ProblemNote problem={problem} />}
+      <Head request={request} />
+      {request.notices.map((text) => (
+        <p key={text} class="notice">
+          {text}
+        </p>
+      ))}
+      <Failures request={request} report={undefined} />
+      <JobSearch request={request} />
+      <Moved request={request} />
+    </>
+  )
+}
+
 function OfOthers({ id }: { readonly id: string }) {
   const { answers, problem } = useLiveResponses<{ request: RequestView }>({
     request: `/api/requests/${id}`,
@@ -119,7 +157,8 @@ function OfOthers({ id }: { readonly id: string }) {
 const OF_OTHERS_MAX = 500
 
 function JobsOfOthers({ request }: { readonly request: RequestView }) {
-  const isLarge = isBuild(request) && request.counts.total > OF_OTHERS_MAX
+  const isLarge =
+    (isBuild(request) || request.graphSize !== undefined) && request.counts.total > OF_OTHERS_MAX
   const only = isLarge ? '&state=failed,running,leased,waiting' : ''
   const { jobs } = useLiveResponses<{ jobs: readonly JobView[] }>({
     jobs: `/api/jobs?request=${request.id}&limit=${OF_OTHERS_MAX}${only}`,
@@ -192,7 +231,8 @@ function Compare({
 }
 
 function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
-  const { id, user, state, submittedAt, endedAt, counts, held } = request
+  const { id, user, state, submittedAt, endedAt, downloads, graphSize = 0, held } = request
+  const counts = countsWithoutDownloads(request)
   const fromMs = Date.parse(submittedAt)
   return (
     <>
@@ -214,12 +254,19 @@ function Head({ request, report }: Pick<RequestParts, 'request' | 'report'>) {
             <Progress counts={counts} />
             <span>
               {plural(counts.total, 'job')}
-              {request.isOpen === true && ' so far'}: {jobCountsText(counts)}
+              {(request.isOpen === true || request.counts.total < graphSize) && ' so far'}:{' '}
+              {jobCountsText(counts)}
             </span>
           </div>
         )
       ) : (
         <BuildReportCounts request={request} report={report} />
+      )}
+      {downloads !== undefined && (
+        <div class="counts">
+          <Progress counts={downloads} />
+          <span>Downloads: {downloadsText(downloads)}</span>
+        </div>
       )}
     </>
   )
@@ -415,13 +462,13 @@ function useFilters(): readonly [
 
 function Jobs({ jobs }: { readonly jobs: readonly JobView[] }) {
   const [{ state, name: sought }, change] = useFilters()
-  const counts = useMemo(() => Map.groupBy(jobs, stateOfJob), [jobs])
+  const counts = useMemo(() => Map.groupBy(jobs, groupOf), [jobs])
   const shown = useMemo(
     () =>
       jobs
         .filter(
           (job) =>
-            (state === '' || stateOfJob(job) === state) && isSought(job.name, sought.toLowerCase()),
+            (state === '' || groupOf(job) === state) && isSought(job.name, sought.toLowerCase()),
         )
         .toSorted((a, b) => rank(a) - rank(b)),
     [jobs, state, sought],
@@ -470,7 +517,10 @@ const isSought = (name: string, sought: string): boolean =>
 
 /** Sort order of job states, most interesting first. */
 const ORDER = ['failed', 'running', 'leased', 'held', 'waiting', 'done', 'cached', 'cancelled']
-const rank = (job: JobView): number => ORDER.indexOf(stateOfJob(job))
+const rank = (job: JobView): number =>
+  ORDER.indexOf(stateOfJob(job)) + (job.isDownload ? ORDER.length : 0)
+
+const groupOf = (job: JobView): string => (job.isDownload ? 'downloads' : stateOfJob(job))
 
 function Moved({
   request: { bytes, serialMs, wallMs, replicas },

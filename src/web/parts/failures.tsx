@@ -1,6 +1,6 @@
 /** Shows a request's failed jobs, each with the tail of its log. */
 import { useContext, useState } from 'preact/hooks'
-import { plural } from '../../base/units.ts'
+import { formatTruncatedList, plural } from '../../base/units.ts'
 import { failedCountOf, failureNote, isBuild, jobNounOf } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { Failure, RequestView } from '../../wire/api/api.ts'
@@ -12,6 +12,7 @@ import { ReportedFileList } from './build-cards.tsx'
 
 /** Number of failures initially shown for a build, where one broken header can fail many compiles. */
 const OF_BUILD_SHOWN = 2
+const OF_GRAPH_SHOWN = 5
 
 interface FailuresProps {
   readonly request: RequestView
@@ -22,14 +23,23 @@ export function Failures({ request, report }: FailuresProps) {
   const [isWhole, setWhole] = useState(false)
   const { failures, state } = request
   const isHarmless = isBuild(request) && state === 'done'
-  const shown =
-    isWhole || !isBuild(request) ? failures : failures.slice(0, isHarmless ? 0 : OF_BUILD_SHOWN)
+  const firstCount = isHarmless
+    ? 0
+    : isBuild(request) || request.isAbridged
+      ? OF_BUILD_SHOWN
+      : OF_GRAPH_SHOWN
+  const shown = isWhole ? failures : failures.slice(0, firstCount)
   const hiddenCount = failures.length - shown.length
   const unlistedCount = failedCountOf(request) - failures.length
   return (
     <>
       {report !== undefined && <ReportedFailures request={request} report={report} />}
       {isHarmless && failures.length > 0 && <p class="notice">{failureNote(request)}.</p>}
+      {request.incomplete !== undefined && (
+        <p class="notice">
+          Incomplete, because inputs have failed: {formatTruncatedList(request.incomplete)}.
+        </p>
+      )}
       {shown.map((failure) => (
         <FailureCard key={failure.job} failure={failure} />
       ))}

@@ -1,6 +1,6 @@
 /** The table of requests and their outcomes. */
 import { formatDuration } from '../../base/units.ts'
-import { failureNote, shownCountsOf, titleOf } from '../../views/build.ts'
+import { countsWithoutDownloads, failureNote, shownCountsOf, titleOf } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import {
   TimeAgo,
@@ -39,6 +39,9 @@ function FailureNote({ request }: { readonly request: RequestView }) {
   )
 }
 
+const countsOf = (request: RequestView): RequestView['counts'] =>
+  shownCountsOf({ ...request, counts: countsWithoutDownloads(request) })
+
 const COLUMNS: readonly Column<RequestView>[] = [
   {
     title: 'State',
@@ -67,8 +70,8 @@ const COLUMNS: readonly Column<RequestView>[] = [
     title: 'Jobs',
     cell: (request) => (
       <span class="jobs">
-        <Progress counts={shownCountsOf(request)} />
-        <small class="wide">{jobCountsText(shownCountsOf(request))}</small>
+        <Progress counts={countsOf(request)} />
+        <small class="wide">{jobCountsText(countsOf(request))}</small>
       </span>
     ),
   },

@@ -15,6 +15,7 @@ import { CpuCountOverride } from '../machines/cpu-overrides.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryJson } from '../core/tree.ts'
 import { Role } from '../trust/roles.ts'
+import { GraphPiece } from '../jobs/graph-pieces.ts'
 
 /** Media type of a blob batch (../blobs/blob-batch.ts). */
 export const BATCH_CONTENT_TYPE = 'application/x-mesh-blobs'
@@ -50,6 +51,8 @@ export const Submission = z.object({
    * Older coordinators ignore the field and create an ordinary request.
    */
   partOf: RequestId.optional(),
+  /** Set if `graph` is a piece of a graph that is too large for one call. The response describes the whole request. */
+  piece: GraphPiece.optional(),
   /** The client's session, for sending jobs directly to worker slots if the root allows it. Requires `partOf`. */
   session: SessionId.optional(),
   /** Number of jobs that the client awaits, including these, which limits the slots it gets. Requires `session`. */
@@ -165,6 +168,10 @@ export const JobView = z.object({
   key: DigestHex.nullable(),
   state: JobState,
   cached: z.boolean(),
+  /** Set for a download that other jobs need, which `downloads` of its request counts. */
+  isDownload: z.boolean().optional(),
+  /** Set if the job runs without an optional input that has failed, or on the outputs of such a job. */
+  isIncomplete: z.boolean().optional(),
   /** The action digest of the cache hit, if any. */
   action: DigestHex.optional(),
   why: z
@@ -212,6 +219,16 @@ export type RequestState = z.infer<typeof RequestState>
 export const BytesByOrigin = z.object({ peer: count, mirror: count, local: count, root: count })
 export type BytesByOrigin = z.infer<typeof BytesByOrigin>
 
+const JobCounts = z.object({
+  total: count,
+  built: count,
+  cached: count,
+  failed: count,
+  cancelled: count,
+  running: count,
+  waiting: count,
+})
+
 export const RequestView = z.object({
   /** Changes to the client's slots and direct jobs; present only in the response to a part with a session. */
   direct: DirectSessionUpdate.optional(),
@@ -228,15 +245,11 @@ export const RequestView = z.object({
   detachable: z.boolean(),
   submittedAt: iso,
   endedAt: iso.nullable(),
-  counts: z.object({
-    total: count,
-    built: count,
-    cached: count,
-    failed: count,
-    cancelled: count,
-    running: count,
-    waiting: count,
-  }),
+  counts: JobCounts,
+  /** The part of `counts` that is downloads for other jobs. */
+  downloads: JobCounts.optional(),
+  /** The number of derivations of a graph that is sent in pieces. `counts` has those that have arrived. */
+  graphSize: count.optional(),
   /** Outputs of the requested derivations, once known. */
   outputs: z.record(DerivationName, z.record(z.string(), EntryJson)),
   bytes: BytesByOrigin,
@@ -245,7 +258,14 @@ export const RequestView = z.object({
   serialMs: count,
   /** Number of jobs that ran on the entry node. */
   ranLocally: count,
+  /** Failed downloads come last. */
   failures: z.array(Failure),
+  /** With `keepGoing`, the names of the jobs that were cancelled, usually because a dependency has failed. */
+  cancelled: z.array(DerivationName).optional(),
+  /** The requested derivations whose outputs lack an optional input that has failed. */
+  incomplete: z.array(DerivationName).optional(),
+  /** Set if `outputs`, `failures`, `cancelled` or `incomplete` is cut short. The route `results` has all. */
+  isAbridged: z.boolean().optional(),
   /** The exit code that `mesh submit` ends with once the request has ended. */
   exit: z.int().min(0).max(255),
   /** Number of copies of the requested outputs on store nodes or the client; null until the outputs are known. */
@@ -264,6 +284,21 @@ export const RequestView = z.object({
   build: BuildDescription.optional(),
 })
 export type RequestView = z.infer<typeof RequestView>
+
+export const ResultsQuery = z.object({
+  from: z.coerce.number().int().min(0).default(0).describe('The `next` of the previous page.'),
+})
+/** One page of the results of a request. */
+export const RequestResults = RequestView.pick({
+  outputs: true,
+  failures: true,
+  cancelled: true,
+  incomplete: true,
+}).extend({
+  /** The value of `from` for the next page; absent on the last. */
+  next: count.optional(),
+})
+export type RequestResults = z.infer<typeof RequestResults>
 
 /** The value of the header `Prefer` (RFC 7240) that asks for the events of a request without those of its jobs. */
 export const PREFER_RETURN_MINIMAL = 'return=minimal'
@@ -303,7 +338,7 @@ export const Event = z.discriminatedUnion('type', [
     started: z.array(z.string()).optional(),
   }),
   /** A job changed its state, phase, node or reason to wait. */
-  z.object({ type: z.literal('job'), at: iso, job: JobView }),
+  z.object({ type: z.literal('job'), at: iso, job: JobView, failure: Failure.optional() }),
   /** A message to show the user once. */
   z.object({
     type: z.literal('notice'),
@@ -673,6 +708,8 @@ export const SandboxShellTarget = z.object({
   host: z.string(),
   /** Where the attempt ran; null if there was no attempt. */
   ran: z.object({ node: z.string(), label: z.string(), base: DigestHex.nullable() }).nullable(),
+  /** Set if the attempt failed: the CID of its directory, or null if that was not kept. */
+  kept: z.string().nullish(),
 })
 export type SandboxShellTarget = z.infer<typeof SandboxShellTarget>
 
@@ -695,6 +732,7 @@ export const SandboxShellQuery = z.object({
     })
     .pipe(z.array(z.string()).max(SHELL_ARGS_MAX)),
   attempt: z.coerce.number().int().min(0).default(0),
+  fresh: z.literal('1').optional().describe('Do not restore the files of a failed attempt.'),
 })
 /** How the client starts the sandbox: `program` reads `input` from the socket on descriptor 3, and reports on it. */
 export const SandboxShellLaunch = z.object({
@@ -705,11 +743,16 @@ export const SandboxShellLaunch = z.object({
   name: z.string(),
   /** How this environment differs from the one that the job ran in. */
   warning: z.string().nullable(),
+  /** Whether the sandbox has the files of the failed attempt. */
+  isRestored: z.boolean().optional(),
+  /** Why it does not. */
+  note: z.string().optional(),
 })
 export type SandboxShellLaunch = z.infer<typeof SandboxShellLaunch>
 
 export const BlobRefs = z.array(BlobRefJson).max(20_000)
-export const Entries = z.array(EntryJson).max(20_000)
+export const FETCHED_ENTRIES_MAX = 20_000
+export const Entries = z.array(EntryJson).max(FETCHED_ENTRIES_MAX)
 export const FetchBlobsResponse = z.object({ fetched: count })
 export const Digests = z.array(DigestHex).max(20_000)
 export const BatchUploadResponse = z.object({

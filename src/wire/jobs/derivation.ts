@@ -5,7 +5,6 @@
  * them are known as digests it is *resolved*: two resolved derivations with equal bytes are one job.
  */
 import * as z from 'zod'
-import { MeshError } from '../../base/errors.ts'
 import { encodePooled, encodeObject } from '../codec/cbor.ts'
 import { inputsOf, type DerivationWithInputs } from './derivation-inputs.ts'
 import { DigestBytes, DigestHex, sha256, type Digest } from '../core/digest.ts'
@@ -22,20 +21,8 @@ import {
 } from '../core/names.ts'
 import { EntryWire, EntryJson, type Entry } from '../core/tree.ts'
 
+/** Maximum number of derivations in one message. A larger graph is sent in pieces; see graph-pieces.ts. */
 export const DERIVATIONS_MAX = 20_000
-/** Builds the error for exceeding DERIVATIONS_MAX. Omit `count` if counting stopped at the limit. */
-export function tooManyDerivations(what: string, count?: number): MeshError {
-  const observed = count ?? `more than ${DERIVATIONS_MAX}`
-  return new MeshError(
-    'MESH0210',
-    `${what} has ${observed} derivations, the limit is ${DERIVATIONS_MAX}`,
-    {
-      hints: [
-        'split it into several requests: a later one takes the outputs of an earlier one by their CIDs',
-      ],
-    },
-  )
-}
 export const INPUTS_MAX = 10_000
 export const ARGS_MAX = 10_000
 export const ARG_BYTES_MAX = 128 * 1024
@@ -72,6 +59,9 @@ export const VM_COMPAT_MARKERS = {
   feature: 'newer-mesh-for-vm',
   variable: 'mesh_needs_vm',
 } as const
+
+/** Set to the number of optional inputs that a job lacks, so that its key is never that of a complete job. */
+export const MISSING_INPUTS_VARIABLE = 'MESH_MISSING_INPUTS'
 
 /** Marks jobs and trusted nodes when `trust.builders` is set. No certificate can claim it, because of the `+`. */
 export const TRUSTED_BUILDER_TAG = 'trusted-builder+'
@@ -164,6 +154,8 @@ const derivationSchema = <D extends z.ZodType<Digest>, E extends z.ZodType<Entry
     args: Args,
     env: Env,
     inputs,
+    /** Names of the inputs that the job runs without if their derivations fail. Older nodes drop it, and cancel the job. */
+    optional: z.array(InputName).max(INPUTS_MAX).optional(),
     outputs: z.array(OutputName).min(1).max(OUTPUTS_MAX),
     /** The system that the outputs run on. */
     system: System,
@@ -211,8 +203,8 @@ const graphSchema = <D extends z.ZodType<Derivation>>(derivation: D) =>
     v: z.literal(1),
     /** Display name, usually the graph file's name. */
     name: text(256),
-    derivations: z.array(derivation).min(1).max(DERIVATIONS_MAX),
-    wanted: z.array(DerivationName).min(1).max(DERIVATIONS_MAX),
+    derivations: z.array(derivation).max(DERIVATIONS_MAX),
+    wanted: z.array(DerivationName).max(DERIVATIONS_MAX),
   })
 export const GraphWire = graphSchema(DerivationWire)
 export const GraphJson = graphSchema(DerivationJson)
@@ -340,6 +332,10 @@ export function dependenciesOf(derivation: Derivation): string[] {
   for (const input of inputsOf(derivation)) if (input.kind === 'output') names.add(input.derivation)
   return [...names]
 }
+
+/** Whether the derivation only downloads something: a source, or store objects from a binary cache. */
+export const isDownload = ({ builder, inputs }: Derivation): boolean =>
+  builder === BUILTIN_FETCH || (builder === NIX_STORE_BUILDER && NARINFO_INPUT_NAME in inputs)
 
 export const inputEntriesOf = (resolved: DerivationWithInputs<Entry>): Entry[] => inputsOf(resolved)
 

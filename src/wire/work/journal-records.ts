@@ -11,7 +11,12 @@ import { BuildReport } from '../jobs/build-report.ts'
 import { decodeObject, encodeObject } from '../codec/cbor.ts'
 import { BlobRefWire, DigestBytes, sha256, type Digest } from '../core/digest.ts'
 import { NamedImage } from '../images/images.ts'
-import { DERIVATIONS_MAX, GraphWire, VERIFICATION_BUILDS_MAX } from '../jobs/derivation.ts'
+import {
+  DERIVATIONS_MAX,
+  DerivationWire,
+  GraphWire,
+  VERIFICATION_BUILDS_MAX,
+} from '../jobs/derivation.ts'
 import { Isolation, UserlandWire } from '../jobs/environment.ts'
 import {
   AttemptId,
@@ -31,6 +36,7 @@ import { SessionId } from '../jobs/direct.ts'
 import { Traceparent } from '../core/traceparent.ts'
 import { EntryWire } from '../core/tree.ts'
 import { CallerProofBytes } from '../trust/proof.ts'
+import { GRAPH_DERIVATIONS_MAX, GraphPiece } from '../jobs/graph-pieces.ts'
 
 const wallMs = z.int().min(0)
 const count = z.int().min(0)
@@ -79,6 +85,8 @@ export const RequestWire = z.object({
   replacesCached: z.boolean().optional(),
   /** The open request that this part is added to. Unsigned, since older nodes drop the field. */
   partOf: RequestId.optional(),
+  /** Set if `graph` is a piece of a large one. Only for nodes with FEATURE_GRAPH_PIECES. */
+  piece: GraphPiece.optional(),
   session: SessionId.optional(),
   sessionJobs: count.optional(),
   /** Set on the coordinator's own audit requests: the job to rebuild elsewhere, and the result to compare with. */
@@ -89,15 +97,16 @@ export const RequestWire = z.object({
 })
 export type RequestWire = z.infer<typeof RequestWire>
 
-/** The fields of a request that its user signs. */
+/** The fields of a request that its user signs. Older nodes drop `optional`, and would reject a signature of it. */
 const Asked = RequestWire.pick({
   id: true,
-  graph: true,
   priority: true,
   keepGoing: true,
   noWait: true,
   takesCopy: true,
   waitLimitMs: true,
+}).extend({
+  graph: GraphWire.extend({ derivations: z.array(DerivationWire.omit({ optional: true })) }),
 })
 
 type Asked = z.infer<typeof Asked>
@@ -167,11 +176,30 @@ export const RUNS_PER_ESTIMATE_MAX = 32
 /** Maximum list length in a statistics snapshot record, to keep records small. */
 export const STATISTICS_PER_RECORD_MAX = 256
 
+/** The derivation was resolved and attached to `job`, which identical steps share. */
+const Joined = z.object({
+  type: z.literal('joined'),
+  request: RequestId,
+  derivation: DerivationName,
+  job: JobId,
+  key: DigestBytes,
+  /** Set when this record is written again because a direct job has moved to the scheduler's queue. */
+  isDurable: z.boolean().optional(),
+})
+
 export const JournalRecord = z.discriminatedUnion('type', [
   /** The node started. `epoch` is the start time in ms, or the previous epoch plus one if that is greater. */
   z.object({ type: z.literal('epoch'), epoch: count }),
   /** A request was accepted. If `part` (its first part's id) is set, it is open and takes more parts until closed. */
   z.object({ type: z.literal('accepted'), request: RequestWire, part: RequestId.optional() }),
+  /** The first piece of a large graph was accepted. Older versions do not open a journal with this record. */
+  z.object({ type: z.literal('announced'), request: RequestWire }),
+  /** The next piece of a large graph. */
+  z.object({
+    type: z.literal('extended'),
+    request: RequestId,
+    graph: GraphWire.pick({ derivations: true, wanted: true }),
+  }),
   /** A further part of an open request. `graph` has the derivations that are new, and is absent if none is. */
   z.object({
     type: z.literal('added'),
@@ -207,16 +235,9 @@ export const JournalRecord = z.discriminatedUnion('type', [
   }),
   /** The request may use any userland for `system` again, since none of its results used the one chosen earlier. */
   z.object({ type: z.literal('unbound'), request: RequestId, system: System }),
-  /** The derivation was resolved and attached to `job`, which identical steps share. */
-  z.object({
-    type: z.literal('joined'),
-    request: RequestId,
-    derivation: DerivationName,
-    job: JobId,
-    key: DigestBytes,
-    /** Set when this record is written again because a direct job has moved to the scheduler's queue. */
-    isDurable: z.boolean().optional(),
-  }),
+  Joined,
+  /** The same without optional inputs that failed. Older versions cannot resolve that, and do not open the journal. */
+  Joined.extend({ type: z.literal('joined-incomplete') }),
   z.object({
     type: z.literal('granted'),
     job: JobId,
@@ -438,7 +459,7 @@ export const JournalRecord = z.discriminatedUnion('type', [
     derivations: z
       .array(z.object({ name: DerivationName, node: PeerId, isDirect: z.boolean() }))
       .min(1)
-      .max(DERIVATIONS_MAX),
+      .max(GRAPH_DERIVATIONS_MAX),
     /** Whether the steps are rebuilt, or keep their outputs. */
     isRebuilt: z.boolean(),
   }),

@@ -67,6 +67,8 @@ export const FEATURE_IMAGES = 'images'
 export const FEATURE_VM = 'vm'
 /** Feature flag: the node asks blob holders that it cannot dial to dial back. */
 export const FEATURE_DIAL_BACK = 'call-back'
+/** Feature flag: the node takes a large graph in pieces. */
+export const FEATURE_GRAPH_PIECES = 'pieces'
 /** Feature flag: the node's worker serves slots. */
 export const FEATURE_SLOTS = 'slots'
 /** Feature flag: the node says on request which blobs it and its descendants announce. */

@@ -110,6 +110,7 @@ async function open(
       machine: { systems: [] },
       vms: { shellOf: () => assert.fail() },
       workers,
+      store,
       obtain,
       hold,
     },

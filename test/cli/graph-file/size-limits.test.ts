@@ -11,7 +11,6 @@ import { parseDescription } from '../../../src/cli/graph-file/parse-description.
 import { planGraph } from '../../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../../src/cli/graph-file/toml.ts'
 import { openDrvGraphSource } from '../../../src/cli/store-graph/store-source.ts'
-import { checkGraphSize } from '../../../src/client/submit/submission.ts'
 import { Upload } from '../../../src/client/upload/upload.ts'
 import { walk } from '../../../src/files/walk.ts'
 import { METADATA_FILE_BYTES_MAX } from '../../../src/nix/closure.ts'
@@ -19,8 +18,9 @@ import { OBJECT_BYTES_MAX } from '../../../src/wire/codec/cbor.ts'
 import { DERIVATIONS_MAX } from '../../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { encodeTree, TREE_DEPTH_MAX, type Entry } from '../../../src/wire/core/tree.ts'
-import { derivation, fileEntry } from '../../scheduler/samples.ts'
+import { fileEntry } from '../../scheduler/samples.ts'
 import { temporaryDirectory } from '../../store/support.ts'
+import { GRAPH_DERIVATIONS_MAX } from '../../../src/wire/jobs/graph-pieces.ts'
 
 const names = (count: number): string[] => Array.from({ length: count }, (_, at) => `d${at}`)
 const toml = (count: number): string =>
@@ -33,9 +33,9 @@ const generated = (value: unknown): ParsedFile => ({
   positions: { find: () => undefined },
   lines: [],
 })
-const TOO_MANY = { code: 'MESH0210', message: /more than 20000 derivations, the limit is 20000/ }
+const TOO_MANY = { code: 'MESH0210', message: /more than 250000 derivations, the limit is 250000/ }
 
-test('limits: a file with the maximum number of derivations is parsed with their line numbers @slow', () => {
+test('limits: a file with as many derivations as one message holds is parsed with their line numbers @slow', () => {
   const parsedFile = parseToml('f', toml(DERIVATIONS_MAX))
   const plan = planGraph(parsedFile, parseDescription(parsedFile), {
     attributes: [],
@@ -47,14 +47,14 @@ test('limits: a file with the maximum number of derivations is parsed with their
 
 test('limits: parsing stops at the first derivation over the limit', () => {
   const rest = '[sources.one]\nthis is no TOML'
-  assert.throws(() => parseToml('f', toml(DERIVATIONS_MAX) + rest), {
+  assert.throws(() => parseToml('f', toml(GRAPH_DERIVATIONS_MAX) + rest), {
     ...TOO_MANY,
-    where: 'f:40002:10',
+    where: 'f:500002:10',
   })
-  const entries = names(DERIVATIONS_MAX + 1).map((name) => `"${name}": {},\n`)
+  const entries = names(GRAPH_DERIVATIONS_MAX + 1).map((name) => `"${name}": {},\n`)
   assert.throws(() => parseJsonText('f', `{"derivation": {\n${entries.join('')} no JSON`), {
     ...TOO_MANY,
-    where: 'f:20002:1',
+    where: 'f:250002:1',
   })
 })
 
@@ -65,7 +65,7 @@ test('limits: a generator is stopped at the first derivation over the limit', ()
       for (; ; count++) graph.derivation(`d${count}`, { builder: '/bin/sh' })
     })
   assert.throws(endless, TOO_MANY)
-  assert.equal(count, DERIVATIONS_MAX)
+  assert.equal(count, GRAPH_DERIVATIONS_MAX)
 })
 
 test("limits: a generated graph's size is checked before any of its derivations is read", () => {
@@ -73,9 +73,9 @@ test("limits: a generated graph's size is checked before any of its derivations 
     const entry = { enumerable: true, get: (): never => assert.fail('an entry was read') }
     return Object.defineProperties({}, Object.fromEntries(names(count).map((one) => [one, entry])))
   }
-  assert.throws(() => parseDescription(generated({ derivation: unread(20_001) })), {
+  assert.throws(() => parseDescription(generated({ derivation: unread(250_001) })), {
     code: 'MESH0210',
-    message: 'the file has 20001 derivations, the limit is 20000',
+    message: 'the file has 250001 derivations, the limit is 250000',
   })
   const value = { derivation: { a: { inputs: unread(10_001) } } }
   assert.throws(() => parseDescription(generated(value)), {
@@ -93,22 +93,16 @@ test('limits: a very long string in JSON is a bad value, not an internal error',
 })
 
 test('limits: too many or oversized Nix derivations are rejected without being read', () => {
-  const missing = names(DERIVATIONS_MAX + 1).map((name) => `/nowhere/${name}.drv`)
-  assert.throws(() => openDrvGraphSource(missing), { code: 'MESH0210', message: /has 20001 deriv/ })
+  const missing = names(GRAPH_DERIVATIONS_MAX + 1).map((name) => `/nowhere/${name}.drv`)
+  assert.throws(() => openDrvGraphSource(missing), {
+    code: 'MESH0210',
+    message: /has 250001 deriv/,
+  })
   using place = temporaryDirectory()
   const file = join(place.path, 'large.drv')
   writeFileSync(file, '')
   truncateSync(file, 10 * METADATA_FILE_BYTES_MAX)
   assert.throws(() => openDrvGraphSource([file]), { code: 'MESH0211', message: /671088640 bytes/ })
-})
-
-test('limits: a request that is too large as JSON is refused by the client', () => {
-  const args = ['x'.repeat(100_000)]
-  const derivations = names(130).map((name) => derivation(name, { args }))
-  assert.throws(() => checkGraphSize({ v: 1, name: 'g', derivations, wanted: ['d0'] }), {
-    code: 'MESH0211',
-    message: /^the 130 derivations of g take 130\d{5} bytes as JSON, the limit is 12582912$/,
-  })
 })
 
 test('limits: a directory whose listing is too long is refused before a file is read', () => {

@@ -141,7 +141,7 @@ test('progress: the live region shows totals, active jobs and keys', () => {
     }),
     [
       '────────────────────────────────────────────────────────────────────────────────',
-      ' r-91kabcdefgh  301/353  ✔212 built =88 cached ✘1 failed  run 2  wait 50   3m10s',
+      ' r-91kabcdefgh  300/353  ✔212 built =88 cached ✘1 failed  run 2  wait 50   3m10s',
       ' ⏵ chromium-base            build    1m02s  ci-a',
       ' ⏵ linux-headers            fetch       4s  arm-1',
       ' ⏸ kernel-arm               waiting  no node has 32 GiB',
@@ -177,7 +177,7 @@ test('progress: the live display renders in ASCII on a narrow terminal', () => {
     }),
     [
       '---------------------------------------',
-      ' r-91kabcdefgh  301/353  +212 bu~ 3m10s',
+      ' r-91kabcdefgh  300/353  +212 bu~ 3m10s',
       ' > chromium-ba~ build    1m02s  ci-a',
       ' > linux-heade~ fetch       4s  arm-1',
       ' | kernel-arm   waiting  no node has 3~',
@@ -384,7 +384,7 @@ test('progress: under-replicated outputs are shown in the summary and the live d
 test('progress: the heartbeat line shows counts and the longest running job', () => {
   assert.equal(
     heartbeatLine(running(), request(), T0 + 190_000),
-    'r-91kabcdefgh 301/353 done, 2 running (longest chromium-base 1m02s on ci-a), 50 waiting',
+    'r-91kabcdefgh 300/353 done, 1 failed, 2 running (longest chromium-base 1m02s on ci-a), 50 waiting',
   )
 })
 
@@ -438,4 +438,33 @@ test("progress: a build's row notes that it is open or why it failed", () => {
   )
   assert.equal(noteOf({ state: 'failed', exit: 1 }), "the build failed on the client's machine")
   assert.equal(noteOf({ state: 'failed', exit: 75, notices: ['it was silent'] }), 'it was silent')
+})
+
+test('progress: downloads are one counter, and the end names what was not built', () => {
+  const none = { built: 0, cached: 0, failed: 0, cancelled: 0, running: 0, waiting: 0 }
+  const failure = {
+    job: 'j-bad',
+    name: 'bad',
+    code: 'MESH0401',
+    message: '',
+    node: 'w',
+    logTail: '',
+  }
+  const ended = request({
+    state: 'failed',
+    counts: { ...none, total: 1003, built: 1001, failed: 1, cancelled: 1 },
+    downloads: { ...none, total: 1000, built: 1000 },
+    failures: [failure],
+    cancelled: ['dependent'],
+  })
+  const state = new ProgressState()
+  const download = { ...job('sources.a.deb', { state: 'done' }), isDownload: true }
+  assert.deepEqual(state.apply({ type: 'job', at: at(0), job: download }), [])
+  assert.equal(
+    heartbeatLine(state, ended, T0),
+    'r-91kabcdefgh 1/3 done, 1 failed, 1 cancelled, 0 running, 0 waiting; downloads 1000/1000',
+  )
+  const [first = '', ...names] = summaryLines(PLAIN, state, ended).slice(0, 4)
+  assert.match(first, /: 1 built, 0 cached, 1 failed, 1 cancelled$/)
+  assert.deepEqual(names, ['  failed     bad', '  cancelled  dependent', '  downloads  1000/1000'])
 })

@@ -4,12 +4,13 @@ import { test } from 'node:test'
 import fc from 'fast-check'
 import { REPLICA_REPAIRS_MAX, REPLICATION_WAIT_MS_MAX } from '../../../src/scheduler/plan/copies.ts'
 import { STORE_OFFLINE_GRACE_MS } from '../../../src/scheduler/nodes/stores.ts'
-import { requestView, waitExplanationView } from '../../../src/scheduler/explain/views.ts'
+import { waitExplanationView } from '../../../src/scheduler/explain/views.ts'
 import { decodeObject, encodeObject } from '../../../src/wire/codec/cbor.ts'
 import { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { blobOf } from '../../../src/wire/core/tree.ts'
 import { derivation, peerOf, type RequestOptions } from '../samples.ts'
 import { World, type WorldNode } from '../world.ts'
+import { requestView } from '../../../src/scheduler/explain/request-view.ts'
 
 const STORE = { roles: ['store'], environments: [] } as const
 const BUILDER = { roles: ['worker', 'store'] } as const

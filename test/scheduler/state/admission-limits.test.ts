@@ -7,9 +7,9 @@ import {
   graphMemoryWeight,
   admissionRefusalOf,
 } from '../../../src/scheduler/state/admission-limits.ts'
-import { FINISHED_STEPS_MAX } from '../../../src/scheduler/work/requests.ts'
 import { derivation, requestWire } from '../samples.ts'
 import { World } from '../world.ts'
+import { FINISHED_STEPS_MAX } from '../../../src/scheduler/state/request-history.ts'
 
 const one = (user: string) => requestWire('one', [derivation('a')], { user })
 const kept = (user: string, count: number, weight = 1) =>

@@ -7,17 +7,13 @@ import { TimelineRecorder } from '../../../src/node/coordinator/driver/timeline.
 import { compactionFilterOf } from '../../../src/node/coordinator/journal/compaction-filter.ts'
 import { listJobs } from '../../../src/node/coordinator/queries/lists.ts'
 import { NameResolver } from '../../../src/node/coordinator/queries/name-resolver.ts'
-import {
-  jobView,
-  outputsOf,
-  requestView,
-  waitExplanationView,
-} from '../../../src/scheduler/explain/views.ts'
+import { jobView, waitExplanationView } from '../../../src/scheduler/explain/views.ts'
 import { readSteps } from '../../../src/scheduler/state/archive.ts'
 import { graphOf } from '../../../src/scheduler/state/make-request.ts'
 import { addPart, report, slotJob, slotsOn, slotWorker } from '../direct-world.ts'
 import { derivation, requestId } from '../samples.ts'
 import { World } from '../world.ts'
+import { outputsOf, requestView } from '../../../src/scheduler/explain/request-view.ts'
 
 /** The first job waits, and the others have ended in reverse order. They fill more than one page. */
 function build() {

@@ -3,7 +3,6 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EXIT } from '../../../src/base/errors.ts'
 import { derivedId } from '../../../src/base/random.ts'
-import { requestView } from '../../../src/scheduler/explain/views.ts'
 import { checkNoRedefinitions } from '../../../src/scheduler/state/destination.ts'
 import { Estimates } from '../../../src/scheduler/state/estimates.ts'
 import type { Request } from '../../../src/scheduler/state/model.ts'
@@ -21,6 +20,7 @@ import { compactionFilterOf } from '../../../src/node/coordinator/journal/compac
 import { derivation, environment, requestId, requestWire, type RequestOptions } from '../samples.ts'
 import { World } from '../world.ts'
 import { ACTION_DIGEST_ENV_VAR } from '../../../src/wire/jobs/remote-action.ts'
+import { requestView } from '../../../src/scheduler/explain/request-view.ts'
 
 const job = (name: string): Derivation => derivation(name, { args: [name] })
 

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { retainedEvents } from '../../../src/node/coordinator/blobs/retained-events.ts'
-import { FINISHED_STEPS_MAX } from '../../../src/scheduler/work/requests.ts'
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { derivation, requestId } from '../samples.ts'
 import { World } from '../world.ts'
+import { FINISHED_STEPS_MAX } from '../../../src/scheduler/state/request-history.ts'
 
 function finishBuilds(world: World, user: string, count: number, totalBytes = 0): void {
   for (let at = 0; at < count; at++)

@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import type { AttemptOutcome } from '../../../src/wire/work/work-messages.ts'
-import { requestView } from '../../../src/scheduler/explain/views.ts'
 import { limitsOf } from '../../../src/scheduler/desired.ts'
 import { QUEUE_WAIT_MS_MAX } from '../../../src/scheduler/plan/waiting.ts'
 import { collectGarbage } from '../../support/collect-garbage.ts'
 import { derivation, environment, fileEntry, GIB, requestId, resultOf } from '../samples.ts'
 import { broken, failed, liveOf, missing, World } from '../world.ts'
+import { requestView } from '../../../src/scheduler/explain/request-view.ts'
 
 test('scheduler: a graph is built in dependency order', () => {
   const world = new World()

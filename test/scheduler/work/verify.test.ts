@@ -3,10 +3,11 @@ import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { EXIT } from '../../../src/base/errors.ts'
 import { DISCONNECT_GRACE_MS } from '../../../src/scheduler/nodes/occupancy.ts'
-import { requestView, waitReasonOf } from '../../../src/scheduler/explain/views.ts'
+import { waitReasonOf } from '../../../src/scheduler/explain/views.ts'
 import type { JournalRecord } from '../../../src/wire/work/journal-records.ts'
 import { derivation, environment, peerOf } from '../samples.ts'
 import { broken, failed, liveOf, missing, World, type WorldNode } from '../world.ts'
+import { requestView } from '../../../src/scheduler/explain/request-view.ts'
 
 const twice = (name: string, count = 2) => derivation(name, { run: { verify: count } })
 

@@ -214,8 +214,11 @@ export function* blobsToRetain(state: State): Generator<Entry> {
   for (const { digest, size } of state.images.list()) yield { kind: 'dir', digest, size }
   for (const { digest, size } of retainedEvents(state.requests.values()))
     yield { kind: 'dir', digest, size }
-  for (const { state: requestState, steps, inParts } of [...state.finished].toReversed())
-    if (requestState === 'done' && inParts === undefined)
+  for (const { state: requestState, steps, inParts, wire } of [...state.finished].toReversed())
+    if (
+      (requestState === 'done' || (requestState === 'failed' && wire.keepGoing)) &&
+      inParts === undefined
+    )
       for (const { isWanted, outputs, stores } of steps.values())
         if (isWanted && stores.size < 2) yield* Object.values(outputs ?? {})
   for (const { votes } of [...state.comparisons.divergences.values()].toReversed())

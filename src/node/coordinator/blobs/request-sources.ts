@@ -1,5 +1,5 @@
 /** Copies the sources of each active request to a store node, so that the submitter can go offline. */
-import type { Request } from '../../../scheduler/state/model.ts'
+import { lacksPieces, type Request } from '../../../scheduler/state/model.ts'
 import type { Replicator } from '../../blobs/replicator.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { RemoteBlobCopier } from './blob-copier.ts'
@@ -31,7 +31,7 @@ export class RequestSourceReplicator {
   want(request: Request): void {
     if (request.state !== 'active' || request.detachable || this.#wanted.has(request)) return
     // An open request needs no copy: its client stays online until the end, and workers fetch sources from it.
-    if (request.inParts !== undefined) return
+    if (request.inParts !== undefined || lacksPieces(request)) return
     const { driver, replicator, copier, isStore, signal } = this.#deps
     const { id, entry } = request.wire
     const wanted = new AbortController()

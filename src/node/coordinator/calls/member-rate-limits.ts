@@ -12,8 +12,8 @@ import { PeerTimeBudgets, type PeerTimeBudgetsDeps } from '../../links/time-shar
 
 /** Event loop time in ms for one member's queries: 10% on average, in bursts of up to five seconds. */
 const TIME = { perSecond: 100, burst: 5_000 }
-/** Rate limit on one member's submitted bytes, all of which go into the journal. */
-const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 256 * 1024 * 1024 }
+/** Rate limit on one member's submitted bytes, all of which go into the journal. The largest graph fits into a burst. */
+const SUBMITTED_BYTES = { perSecond: 128 * 1024, burst: 1024 ** 3 }
 
 type Asking = Pick<Principal, 'user' | 'grant'>
 

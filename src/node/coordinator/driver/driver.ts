@@ -5,6 +5,7 @@
  * Journal records (facts) are group-committed: during a write, events are still applied, and their effects wait for the
  * next one. Nothing that depends on a record leaves the node before that record is on disk.
  */
+import { getHeapStatistics } from 'node:v8'
 import type { Logger } from 'pino'
 import { preciseNowMs, sleep, type Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
@@ -47,6 +48,9 @@ import { compactionFilterOf } from '../journal/compaction-filter.ts'
 import { TimelineRecorder } from './timeline.ts'
 import type { SlotJob } from '../../../wire/work/slot-leases.ts'
 import { compressInMemory } from './pack.ts'
+import { weightMaxFor } from '../../../scheduler/state/admission-limits.ts'
+import { isNewPiece } from '../../../scheduler/work/graph-assembler.ts'
+import type { GraphPiece } from '../../../wire/jobs/graph-pieces.ts'
 
 /** Delay before retrying a failed journal write. */
 const JOURNAL_RETRY_MS = 1_000
@@ -56,6 +60,11 @@ const COMPACT_LENGTH_MIN = 10_000
 const COMPACT_RUNNING_LENGTH_MIN = 100_000
 /** Maximum number of pages of finished jobs compressed at a time. Each page takes a few milliseconds. */
 const ARCHIVED_PAGES_MAX = 8
+
+const LARGE_GRAPH_HINTS = [
+  'wait for other requests to end, or submit a part of the graph with -A NAME',
+  "the limit grows with the root's heap: start it with NODE_OPTIONS=--max-old-space-size=MIB",
+]
 
 /** The channel that sends a node its desired state. */
 export interface DesiredStateChannel {
@@ -170,6 +179,7 @@ export class SchedulerDriver {
       hasParents,
       ...(takesChildren === undefined ? {} : { takesChildren }),
       auditShare,
+      weightMax: weightMaxFor(getHeapStatistics().heap_size_limit),
       ...(shares === undefined ? {} : { shares }),
     })
     this.timeline = new TimelineRecorder(this.scheduler.state)
@@ -219,6 +229,7 @@ export class SchedulerDriver {
 
   /** Accepts a request or part, and returns its request once durable. Throws MESH0202-0211, MESH0303 or MESH0604. */
   async submit(wire: RequestWire): Promise<Request | undefined> {
+    if (wire.piece !== undefined) return this.#submitPiece(wire, wire.piece)
     const { state } = this.scheduler
     if (state.requestOrPart(wire.id) === undefined) this.#check(wire)
     this.apply({ type: 'submit', request: wire })
@@ -226,6 +237,19 @@ export class SchedulerDriver {
     const request = state.requestOrPart(wire.id) ?? state.requestOrPart(wire.partOf ?? '')
     await this.synced()
     return request
+  }
+
+  async #submitPiece(wire: RequestWire, piece: GraphPiece): Promise<Request | undefined> {
+    const { state } = this.scheduler
+    if (this.#isStopped) throw new MeshError('MESH0108', 'this node is stopping')
+    if (isNewPiece(state, wire, piece)) {
+      const { user, graph } = wire
+      const why = this.scheduler.whyFull({ user, graph, ...(wire.id === piece.of && piece) })
+      if (why !== undefined) throw new MeshError('MESH0303', why, { hints: LARGE_GRAPH_HINTS })
+      this.apply({ type: 'submit', request: wire })
+    }
+    await this.synced()
+    return state.requests.get(piece.of)
   }
 
   #check(wire: RequestWire): void {

@@ -1,11 +1,18 @@
 /** The event stream of one request for one watcher: the current state, then changes until the request ends. */
 import { hash } from 'node:crypto'
-import type { Clock } from '../../../base/clock.ts'
-import { unfinishedStepsOf, type Request, type Step } from '../../../scheduler/state/model.ts'
-import { jobView, outputsOf, requestView } from '../../../scheduler/explain/views.ts'
+import { sleep, type Clock } from '../../../base/clock.ts'
+import {
+  isInPieces,
+  isSupportingDownload,
+  unfinishedStepsOf,
+  type Request,
+  type Step,
+} from '../../../scheduler/state/model.ts'
+import { isRunning, jobView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
 import type { SchedulerDriver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
+import { outputsOf, requestView } from '../../../scheduler/explain/request-view.ts'
 
 /** Time after a message during which changes are coalesced, to one event per job. */
 const GATHER_MS = 100
@@ -16,18 +23,32 @@ const REQUEST_MS = 200
 const REASONS_MS = 1_000
 const REASONS_MAX = 50
 
-/** Strips the outputs from a view; they are only sent in the `end` event. */
-const counts = (view: RequestView): RequestView => ({ ...view, outputs: {} })
+/** The same interval for a request in pieces, and the number of its jobs that are examined in one turn. */
+const LARGE_REASONS_MS = 5_000
+const LARGE_JOBS_PER_TURN = 500
+/** Maximum number of failures in a `request` event. The event of a job has its own. */
+const FAILURES_MAX = 20
+
+/** Strips the results from a view; they are only sent in the `end` event. */
+function counts({ cancelled: _cancelled, ...view }: RequestView): RequestView {
+  return { ...view, outputs: {}, failures: view.failures.slice(0, FAILURES_MAX) }
+}
+
+/** Whether a job of a request in pieces gets an event without having had one. Most of them only wait. */
+const isNoteworthy = (step: Step): boolean =>
+  step.phase === 'failed' ||
+  (!isSupportingDownload(step) && (step.phase === 'done' || isRunning(step)))
 
 const fingerprintOf = (view: JobView | RequestView): number =>
   hash('sha1', JSON.stringify(view), 'buffer').readUIntBE(0, 6)
 
 /** Returns the jobs whose views depend on node state, and so may change without a job event. */
 function restlessOf(request: Request): Step[] {
-  const open = [...unfinishedStepsOf(request)].filter(({ phase }) => phase === 'open')
-  return ['waiting', 'leased'].flatMap((phase) =>
-    open.filter(({ job }) => job?.phase === phase).slice(0, REASONS_MAX),
-  )
+  return ['waiting', 'leased'].flatMap((phase) => [
+    ...unfinishedStepsOf(request)
+      .filter((step) => step.phase === 'open' && step.job?.phase === phase)
+      .take(REASONS_MAX),
+  ])
 }
 
 /** Encodes events as JSON lines, each of which begins with the `type` field. */
@@ -46,6 +67,8 @@ class Told {
   readonly #ownerName: string
   /** Whether to omit job events. */
   readonly #isBrief: boolean
+  readonly #isLarge: boolean
+  readonly #reasonsEveryMs: number
   readonly #changed = new Set<Step>()
   /** Fingerprint of the view last sent for each job; keeping the views would take too much memory. */
   readonly #jobs = new Map<string, number>()
@@ -66,11 +89,20 @@ class Told {
     this.#request = request
     this.#ownerName = ownerName
     this.#isBrief = isBrief
+    this.#isLarge = isInPieces(request)
+    this.#reasonsEveryMs = this.#isLarge ? LARGE_REASONS_MS : REASONS_MS
     this.mark(readSteps(request))
   }
 
   mark(steps: Iterable<Step>): void {
-    if (!this.#isBrief) for (const step of steps) this.#changed.add(step)
+    if (this.#isBrief) return
+    for (const step of steps)
+      if (!this.#isLarge || isNoteworthy(step) || this.#jobs.has(step.id)) this.#changed.add(step)
+  }
+
+  /** Whether `news` has left changes for the next turn. */
+  get hasBacklog(): boolean {
+    return this.#changed.size > 0
   }
 
   /** Returns the unsent events, including the request's job counts only if they are due. */
@@ -89,30 +121,28 @@ class Told {
         events.push({ type: 'request', at, request: view })
       this.#requestFingerprint = fingerprint
     }
-    if (this.#reasonsMs + REASONS_MS <= eventTime.nowMs) {
+    if (this.#reasonsMs + this.#reasonsEveryMs <= eventTime.nowMs) {
       this.#reasonsMs = eventTime.nowMs
-      if (!this.#isBrief) this.mark(restlessOf(request))
+      for (const step of this.#isBrief ? [] : restlessOf(request)) this.#changed.add(step)
     }
-    for (const step of this.#changed) {
+    for (const step of this.#changed
+      .values()
+      .take(this.#isLarge ? LARGE_JOBS_PER_TURN : Infinity)) {
+      this.#changed.delete(step)
       const job = jobView(this.#driver.scheduler, step, eventTime)
       const fingerprint = fingerprintOf(job)
       if (this.#jobs.get(step.id) === fingerprint) continue
       this.#jobs.set(step.id, fingerprint)
-      events.push({ type: 'job', at, job })
+      events.push({ type: 'job', at, job, ...(step.failure && { failure: step.failure }) })
     }
-    this.#changed.clear()
     for (const text of request.notices.slice(this.#notices))
       events.push({ type: 'notice', at, text })
     this.#notices = request.notices.length
-    if (hasEnded)
-      events.push({
-        type: 'end',
-        at,
-        request: {
-          ...requestView(this.#driver.scheduler, request, this.#ownerName, eventTime),
-          outputs: outputsOf(request),
-        },
-      })
+    if (hasEnded && !this.hasBacklog) {
+      const view = requestView(this.#driver.scheduler, request, this.#ownerName, eventTime)
+      const outputs = request.inParts === undefined ? view.outputs : outputsOf(request)
+      events.push({ type: 'end', at, request: { ...view, outputs } })
+    }
     return events
   }
 
@@ -164,8 +194,13 @@ export async function* streamRequestEvents(
       if (isLast) await driver.synced()
       isChanged = false
       const news = told.news(isLast)
+      const { hasBacklog } = told
       const nextAtMs = clock.nowMs() + (isBrief ? REQUEST_MS : GATHER_MS)
       for (let at = 0; at < news.length; at += TOGETHER_MAX) yield news.slice(at, at + TOGETHER_MAX)
+      if (hasBacklog) {
+        await sleep(clock, 1)
+        continue
+      }
       if (isLast) return
       if (!isChanged && !signal.aborted) {
         const { promise, resolve } = Promise.withResolvers<void>()

@@ -1,5 +1,5 @@
 /** The results-only event stream of an open request: all job results so far, then each new result. */
-import { attemptsOf, jobState, requestView } from '../../../scheduler/explain/views.ts'
+import { attemptsOf, jobState } from '../../../scheduler/explain/views.ts'
 import {
   executingNodeOf,
   type Attempt,
@@ -14,6 +14,7 @@ import { isoTimestamp } from '../../../scheduler/explain/cpu-override-view.ts'
 import type { EventFeedDeps } from './event-feed.ts'
 import { DirectJobUpdates } from './direct-feed.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
+import { requestView } from '../../../scheduler/explain/request-view.ts'
 
 /** Time after a message during which results are batched. Short, because a build tool is waiting for each. */
 const GATHER_MS = 4

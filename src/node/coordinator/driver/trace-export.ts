@@ -9,7 +9,7 @@ import { sleep, type Clock } from '../../../base/clock.ts'
 import { messageOf } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { collectBytes } from '../../../io/async/collect-bytes.ts'
-import { jobView, requestView } from '../../../scheduler/explain/views.ts'
+import { jobView } from '../../../scheduler/explain/views.ts'
 import { AUDIT_USER } from '../../../scheduler/plan/audits.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import { openRedirectingAgent } from '../../../io/net/external-http.ts'
@@ -17,6 +17,7 @@ import { dependencyMapOf } from '../../../views/dependencies.ts'
 import { otlpSpans, type FinishedRequest, type OtlpSpan } from '../../../views/otlp.ts'
 import type { SchedulerDriver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
+import { requestView } from '../../../scheduler/explain/request-view.ts'
 
 const PENDING_MAX = 100
 const TOLD_MAX = 1_000

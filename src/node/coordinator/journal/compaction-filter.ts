@@ -27,6 +27,7 @@ function isNeeded(fact: JournalRecord, state: Known): boolean {
     case 'epoch':
       return fact.epoch === state.epoch
     case 'accepted':
+    case 'announced':
       return state.requests.has(fact.request.id)
     case 'granted':
     case 'raised':
@@ -67,6 +68,7 @@ function isNeeded(fact: JournalRecord, state: Known): boolean {
     case 'bound':
     case 'unbound':
     case 'joined':
+    case 'joined-incomplete':
     case 'pinned':
     case 'stored':
     case 'failed':
@@ -75,6 +77,7 @@ function isNeeded(fact: JournalRecord, state: Known): boolean {
     case 'distrusted':
     case 'noticed':
     case 'added':
+    case 'extended':
     case 'closed':
     // A request id may be reused after eviction; the records of both requests are then kept.
     case 'evicted':

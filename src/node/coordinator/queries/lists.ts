@@ -3,9 +3,14 @@ import { MeshError } from '../../../base/errors.ts'
 import { matchesGlob } from '../../../base/glob.ts'
 import { AUDIT_USER } from '../../../scheduler/plan/audits.ts'
 import type { EventTime } from '../../../scheduler/state/events.ts'
-import { executingNodeOf, type Request, type Step } from '../../../scheduler/state/model.ts'
+import {
+  executingNodeOf,
+  isSupportingDownload,
+  type Request,
+  type Step,
+} from '../../../scheduler/state/model.ts'
 import type { Scheduler } from '../../../scheduler/scheduler.ts'
-import { attemptsOf, jobState, jobView, requestView } from '../../../scheduler/explain/views.ts'
+import { attemptsOf, jobState, jobView } from '../../../scheduler/explain/views.ts'
 import {
   JobState,
   LIST_ROWS_MAX,
@@ -16,6 +21,7 @@ import {
 import { BUILD_FIELDS } from '../../../views/build.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
+import { requestView } from '../../../scheduler/explain/request-view.ts'
 
 /** Maximum length of a name or pattern in a query. */
 const PATTERN_CHARS_MAX = 256
@@ -38,9 +44,11 @@ export function listJobs(
   const isNode = patternOf(query, 'node')
   const isName = patternOf(query, 'name')
   const limit = parseRowLimit(query)
+  const downloads = query.get('downloads')
   const isMeant = (step: Step): boolean =>
-    isName(step.derivation.name) &&
     (states === undefined || states.has(jobState(step))) &&
+    (downloads === null || isSupportingDownload(step) === (downloads === '1')) &&
+    isName(step.derivation.name) &&
     (!query.has('node') ||
       attemptsOf(step).some(
         (attempt) => isNode(executingNodeOf(attempt).name) || isNode(attempt.node.name),

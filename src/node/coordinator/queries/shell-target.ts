@@ -25,6 +25,9 @@ export function describeJobForShell(step: Step, n: number): SandboxShellTarget {
     // The environment fingerprint does not affect the shell, so it is left empty.
     action: Buffer.from(encodeAction(makeAction(resolved, place, EMPTY_DIGEST))).toString('base64'),
     host: place.system,
+    ...(attempt?.state === 'failed' && {
+      kept: (attempt === attempts.at(-1) ? step.failure?.kept : null) ?? null,
+    }),
     ran:
       attempt === undefined
         ? null

@@ -1,17 +1,13 @@
 /** The coordinator's handlers for the routes of node/routes/route-table.ts. The caller's permission is already checked. */
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
-import type { Request } from '../../../scheduler/state/model.ts'
+import { isInPieces, type Request } from '../../../scheduler/state/model.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
+import { jobView, schedulerTotals } from '../../../scheduler/explain/views.ts'
 import {
-  jobView,
-  outputsOf,
-  requestView,
-  schedulerTotals,
-} from '../../../scheduler/explain/views.ts'
-import {
-  type CacheValidityStamp,
+  ResultsQuery,
   Submission,
+  type CacheValidityStamp,
   type JobView,
   type RequestView,
 } from '../../../wire/api/api.ts'
@@ -84,6 +80,8 @@ import type { Detours } from '../fleet/detours.ts'
 import { withoutUrlLogins } from '../../../base/credentials.ts'
 import type { Graph } from '../../../wire/jobs/derivation.ts'
 import { limitedWorkerNotices } from '../../../scheduler/explain/limited-workers.ts'
+import { outputsOf, requestView } from '../../../scheduler/explain/request-view.ts'
+import { resultsOf } from '../../../scheduler/explain/request-results.ts'
 
 /** How long the explanation of cache misses waits for the directories of inputs. */
 const LISTINGS_MS = 8_000
@@ -245,10 +243,16 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     const view = viewOf(parts, request)
     if (query.get('outputs') !== '1') return parts.authorizer.seen(view, call.principal)
     parts.authorizer.checkRead(request.wire.id, call.principal)
-    return { ...view, outputs: outputsOf(request) }
+    return view.isAbridged === true ? view : { ...view, outputs: outputsOf(request) }
+  },
+  'GET /api/requests/{id}/results'({ names }, { id, query }) {
+    const { from } = parseWith(ResultsQuery, Object.fromEntries(query), 'question for results')
+    return resultsOf(names.request(id), from)
   },
   'GET /api/requests/{id}/outlook'({ driver: { scheduler }, names, actions }, { id, query }) {
     const request = names.request(id)
+    // To examine a graph in pieces would keep the root from all other work for seconds.
+    if (isInPieces(request)) return EMPTY_DRY_RUN
     const isWanted = query.get('if') !== 'hopeless' || mayBeUnsatisfiable(scheduler, request)
     return isWanted ? dryRunRemaining(scheduler, request, actions) : EMPTY_DRY_RUN
   },
@@ -256,6 +260,12 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     const request = names.request(id)
     const { wire, steps } = request
     const name = query.get('derivation')
+    if (name === null && isInPieces(request))
+      throw new MeshError(
+        'MESH0211',
+        `the graph of ${wire.id} has ${steps.size} derivations, and is too large for one response`,
+        { hints: [`list its jobs: mesh jobs ${wire.id}`] },
+      )
     if (name === null) return withoutLogins(graphOf(request))
     const step = steps.get(name)
     if (step === undefined)

@@ -5,7 +5,7 @@ import { holdOfStep, type Request, type Step } from '../../../scheduler/state/mo
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { drainView } from '../../../scheduler/explain/node-status-view.ts'
 import { stepsToRetry } from '../../../scheduler/state/steps-to-retry.ts'
-import { jobView, requestView } from '../../../scheduler/explain/views.ts'
+import { jobView } from '../../../scheduler/explain/views.ts'
 import {
   BoostRequest,
   DrainRequest,
@@ -22,6 +22,7 @@ import { DRAINS_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { requestView } from '../../../scheduler/explain/request-view.ts'
 
 /** Actions that a user can apply to a request or job. */
 export const OPERATOR_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as const

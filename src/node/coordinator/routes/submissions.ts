@@ -1,6 +1,5 @@
 /** Accepts submitted requests at the coordinator, on behalf of the submitting user. */
 import { plural } from '../../../base/units.ts'
-import { requestView } from '../../../scheduler/explain/views.ts'
 import type { Request } from '../../../scheduler/state/model.ts'
 import type { RequestView } from '../../../wire/api/api.ts'
 import { signingDigestOfRequest, type RequestWire } from '../../../wire/work/journal-records.ts'
@@ -27,6 +26,7 @@ import type { ForwardedCallContext } from '../calls/coordinator.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import { submitResponseOf } from '../calls/submit-response.ts'
 import { sessionUpdateForPart } from './direct-api.ts'
+import { requestView } from '../../../scheduler/explain/request-view.ts'
 
 interface SubmissionsDeps {
   readonly driver: SchedulerDriver
@@ -35,15 +35,15 @@ interface SubmissionsDeps {
   readonly self: () => PeerRecord
   readonly policy: () => Policy | undefined
   readonly hasAudits: boolean
-  /** Called after acceptance. `submitted` is the whole request, or the part added to an open request. */
+  /** Called after acceptance. `submitted` is the whole request, or the part or piece that was added. */
   readonly onAccepted: (request: Request, submitted: RequestWire) => void
 }
 
-const deedOf = (by: string, { id, graph }: RequestWire) => ({
+const deedOf = (by: string, { id, graph, piece }: RequestWire) => ({
   by,
   did: 'submit',
   to: id,
-  note: plural(graph.derivations.length, 'derivation'),
+  note: plural(piece?.total ?? graph.derivations.length, 'derivation'),
 })
 
 export class SubmissionsApi {
@@ -53,10 +53,10 @@ export class SubmissionsApi {
     this.#deps = deps
   }
 
-  /** Accepts a request that the caller has already authorized. For a part, returns the request's view as JSON. */
+  /** Accepts a request that the caller has already authorized. For a part or piece, returns the request's view as JSON. */
   async submit(wire: RequestWire): Promise<string | undefined> {
     const request = await this.#accept(wire)
-    return request?.inParts === undefined
+    return request === undefined || (request.inParts ?? wire.piece) === undefined
       ? undefined
       : JSON.stringify(await this.#viewOf(request, wire))
   }
@@ -81,7 +81,7 @@ export class SubmissionsApi {
     )
     const asked = isConfined ? confineToVms(wanted) : wanted
     const deed = deedOf(asked.user, asked)
-    const isNew = !this.#isKnown(asked.id)
+    const isNew = !this.#isKnown(asked.piece?.of ?? asked.id)
     const request = await auditDenials(audit, deed, () =>
       driver.submit(applyResultPolicy(secrets?.admit(asked) ?? asked, policy())),
     )
@@ -93,7 +93,8 @@ export class SubmissionsApi {
     // The audit log has one line for a request, however many parts it has.
     if (isNew && (inParts === undefined || inParts.partIds[0] === asked.id))
       await audit.add({ ...deed, to: wire.id })
-    if (inParts === undefined) onAccepted(request, wire)
+    if (asked.piece !== undefined) onAccepted(request, asked)
+    else if (inParts === undefined) onAccepted(request, wire)
     else if (isNew) onAccepted(request, asked)
     return request
   }

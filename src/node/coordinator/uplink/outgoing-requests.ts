@@ -211,7 +211,7 @@ export class OutgoingRequests implements AsyncDisposable {
         }
       } catch (error) {
         // A refusal by the coordinator is permanent, so it is not retried.
-        if (!isPermanentRejection(error)) throw error
+        if (!isPermanentRejection(error) && !isRefusedPiece(request, error)) throw error
         log.warn({ err: error, request: request.id }, 'request was refused by its coordinator')
         this.#refused.set(request.id, error)
       }
@@ -231,6 +231,10 @@ export class OutgoingRequests implements AsyncDisposable {
     }
   }
 }
+
+/** A piece is first checked by the coordinator, and its client waits for the answer. */
+const isRefusedPiece = ({ piece }: RequestWire, error: unknown): error is MeshError =>
+  piece !== undefined && hasCode(error, 'MESH0121', 'MESH0203', 'MESH0206', 'MESH0303')
 
 export function isPermanentRejection(error: unknown): error is MeshError {
   return (

@@ -1,12 +1,12 @@
 /** The coordinator's response to a submission. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { requestView } from '../../../../src/scheduler/explain/views.ts'
 import { submitResponseOf } from '../../../../src/node/coordinator/calls/submit-response.ts'
 import { encodeObject } from '../../../../src/wire/codec/cbor.ts'
 import { SubmitResponse, REQUEST_VIEW_CHARS_MAX } from '../../../../src/wire/work/work-messages.ts'
 import { derivation, peerOf, requestId } from '../../../scheduler/samples.ts'
 import { World } from '../../../scheduler/world.ts'
+import { requestView } from '../../../../src/scheduler/explain/request-view.ts'
 
 test('coordinator response: a request view that is too long for the message is omitted', () => {
   const world = new World()

@@ -1,0 +1,82 @@
+/** The jobs of a request that has too many for the browser. The root filters them by state and name. */
+import { useEffect, useState } from 'preact/hooks'
+import { countsWithoutDownloads } from '../../views/build.ts'
+import type { JobView, RequestView } from '../../wire/api/api.ts'
+import { useLiveResponses } from '../live.ts'
+import { setQuery } from '../route.ts'
+import { later } from '../time.ts'
+import { Card, EmptyState, Loading } from './basics.tsx'
+import { JobTable } from './job-table.tsx'
+
+const ROWS_MAX = 200
+/** The pause in typing after which the root is asked. */
+const TYPING_MS = 300
+
+export function JobSearch({ request }: { readonly request: RequestView }) {
+  const { failed, running, waiting, built, cached, cancelled, total } =
+    countsWithoutDownloads(request)
+  const downloads = request.downloads?.total ?? 0
+  const groups = Object.entries({
+    failed,
+    running,
+    waiting,
+    done: built + cached,
+    cancelled,
+    downloads,
+    all: total,
+  }).filter(([, count]) => count > 0)
+  const query = new URLSearchParams(location.search)
+  const sought = query.get('name') ?? ''
+  const group = query.get('state') ?? (sought === '' ? groups[0]?.[0] : undefined) ?? 'all'
+  const [name, setName] = useState(sought)
+  useEffect(() => {
+    const timer = later(TYPING_MS, () => setName(sought))
+    return () => timer[Symbol.dispose]()
+  }, [sought])
+  const filter = new URLSearchParams({
+    request: request.id,
+    limit: String(ROWS_MAX),
+    downloads: group === 'downloads' ? '1' : '0',
+  })
+  if (name !== '') filter.set('name', `*${name}*`)
+  if (group !== 'all' && group !== 'downloads')
+    filter.set('state', group === 'running' ? 'running,leased' : group)
+  const { jobs } = useLiveResponses<{ jobs: readonly JobView[] }>({
+    jobs: `/api/jobs?${filter}`,
+  }).answers
+  return (
+    <Card
+      title="Jobs"
+      aside={
+        <span class="filters">
+          <span class="choice" role="group" aria-label="State">
+            {groups.map(([one, count]) => (
+              <button
+                key={one}
+                type="button"
+                aria-pressed={one === group}
+                onClick={() => setQuery({ state: one })}
+              >
+                {one} {count}
+              </button>
+            ))}
+          </span>
+          <input
+            type="search"
+            placeholder="Name"
+            aria-label="Jobs by name"
+            value={sought}
+            onInput={(event) => setQuery({ name: event.currentTarget.value })}
+          />
+        </span>
+      }
+    >
+      {jobs === undefined && <Loading />}
+      {jobs?.length === 0 && <EmptyState>There is no such job.</EmptyState>}
+      {jobs?.length === ROWS_MAX && (
+        <p class="dim">These are the first {ROWS_MAX}. Search by name for others.</p>
+      )}
+      {jobs !== undefined && jobs.length > 0 && <JobTable jobs={jobs} />}
+    </Card>
+  )
+}
