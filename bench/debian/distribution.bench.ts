@@ -172,10 +172,10 @@ export const subject: Subject = {
       )
     }
     if (!isChosen('whole')) return figures
+    const whole = await schedule(context, envOf(['*']), { isKilled: true })
     const tenth = await schedule(context, envOf(draw(names, SEED, names.length / 10)), {
       isKilled: false,
     })
-    const whole = await schedule(context, envOf(['*']), { isKilled: true })
     return {
       ...figures,
       'whole: derivations': figure(whole.total, ''),

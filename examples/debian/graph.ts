@@ -3,6 +3,7 @@
  *
  *     PACKAGES='tinycdb dbskkd-cdb' mesh submit examples/debian/graph.ts
  */
+import assert from 'node:assert'
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { defineGraph, path, source, type DerivationOptions, type Input } from '@buildmesh/mesh/api'
@@ -77,37 +78,41 @@ if (dropped.length > 10)
 
 const download = ({ url, sha256 }: { url: string; sha256: string }, name: string): Input =>
   source.http(url, { sha256, name })
+type Inputs = readonly (readonly [name: string, input: Input])[]
 const debs = new Map(
-  Object.entries(binaries).map(([name, file]) => [name, download(file, `${name}.deb`)]),
+  Object.entries(binaries).map(([name, file]) => [
+    name,
+    [`${name}.deb`, download(file, `${name}.deb`)] as const,
+  ]),
+)
+const outputs = new Map(
+  builds.keys().map((name) => [name, [`${name}.built`, { output: `${name}.out` }] as const]),
 )
 /** Returns the inputs with the binary packages: a file from the archive, or the directory of a rebuilt source package. */
-function inputsFor(
+const inputsFor = (
   packages: readonly string[],
   isRebuilt: (name: string) => boolean = () => false,
-): Record<string, Input> {
-  const inputs: Record<string, Input> = {}
-  for (const name of packages)
-    if (isRebuilt(sourceOf(name)))
-      inputs[`${sourceOf(name)}.built`] = { output: `${sourceOf(name)}.out` }
-    else inputs[`${name}.deb`] = debs.get(name) ?? path(name)
-  return inputs
+): Inputs =>
+  packages.map(
+    (name) =>
+      (isRebuilt(sourceOf(name)) ? outputs.get(sourceOf(name)) : debs.get(name)) ??
+      assert.fail(name),
+  )
+function script(name: string, given: Inputs): DerivationOptions<['out']> {
+  const inputs: Record<string, Input> = { [name]: path(name) }
+  for (const [key, input] of given) inputs[key] = input
+  return { builder: '/bin/sh', args: ['-eu', name], inputs }
 }
-const script = (name: string, inputs: Record<string, Input>): DerivationOptions<['out']> => ({
-  builder: '/bin/sh',
-  args: ['-eu', name],
-  inputs: { ...inputs, [name]: path(name) },
-})
 
-function sourceInputs({ files, word }: SourcePackage & { word: string }): Record<string, Input> {
-  if (!word.startsWith('/'))
-    return Object.fromEntries(files.map((file) => [file.name, download(file, file.name)]))
+function sourceInputs({ files, word }: SourcePackage & { word: string }): Inputs {
+  if (!word.startsWith('/')) return files.map((file) => [file.name, download(file, file.name)])
   if (!word.endsWith('.dsc'))
-    return { 'source.tree': path(dirname(dirname(word)), { exclude: ['/.git'] }) }
+    return [['source.tree', path(dirname(dirname(word)), { exclude: ['/.git'] })]]
   const listed = [...readFileSync(word, 'utf8').matchAll(/^ [\da-f]{32} \d+ (\S+)$/gm)]
-  return {
-    'source.dsc': path(word),
-    ...Object.fromEntries(listed.map(([, name = '']) => [name, path(join(dirname(word), name))])),
-  }
+  return [
+    ['source.dsc', path(word)],
+    ...listed.map(([, name = '']) => [name, path(join(dirname(word), name))] as const),
+  ]
 }
 
 /** A patched package has the time of its patch in its version, so that apt installs it again after each change. */
@@ -138,7 +143,7 @@ export default defineGraph(
           env:
             rebuilt.length > 0
               ? { rebuilt: rebuilt.join(' ') }
-              : { essential: Object.keys(inputsFor(roots.essential)).join(' ') },
+              : { essential: roots.essential.map((one) => `${one}.deb`).join(' ') },
           needs: { image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
         })
       images.add(name)
@@ -153,11 +158,11 @@ export default defineGraph(
       const rebuilt = [...replaced, ...packages.filter((one) => isRebuilt(sourceOf(one)))]
       const patch = patches.get(name)
       graph.derivation(name, {
-        ...script('build.sh', {
+        ...script('build.sh', [
           ...sourceInputs(build),
           ...inputsFor(packages, isRebuilt),
-          ...(patch && { 'local.patch': path(patch) }),
-        }),
+          ...(patch ? [['local.patch', path(patch)] as const] : []),
+        ]),
         // The build record has a date. As a separate output, it does not cause dependents to be rebuilt.
         outputs: ['out', 'buildinfo'],
         env: {
@@ -177,7 +182,7 @@ export default defineGraph(
         (part) => [`${part}.built`, { output: `${part}.out`, optional: true }] as const,
       )
       graph.derivation(name, {
-        ...script('repository.sh', Object.fromEntries(inputs)),
+        ...script('repository.sh', inputs),
         needs: { image },
         run: { timeout: '24h' },
       })

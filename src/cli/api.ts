@@ -9,6 +9,7 @@ import { MeshError } from '../base/errors.ts'
 import type { GraphDescriptionInput } from './graph-file/description.ts'
 import { ProjectInputFinder } from '../compile/cc/project-files.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/graph-pieces.ts'
+import { recordOf } from '../base/record-of.ts'
 
 export type GraphDescription = GraphDescriptionInput
 type Derivations = NonNullable<GraphDescription['derivation']>
@@ -108,19 +109,25 @@ export function defineGraph(
   const sources = new Map<string, Sources[string]>()
   let isFinished = false
 
+  /** Each source is registered once, however many derivations use it. */
+  const converted = new WeakMap<HttpSource, FileInput>()
+  const convertSource = (input: HttpSource): FileInput => {
+    const { http, ...placement } = input
+    const known = converted.get(input) ?? { source: addSource(sources, http), ...placement }
+    converted.set(input, known)
+    return known
+  }
   const convert = (
     of: string,
     inputs: Readonly<Record<string, Input | string | null | undefined>>,
   ): Record<string, FileInput> =>
-    Object.fromEntries(
-      Object.entries(inputs).map(([name, input]): [string, FileInput] => {
+    recordOf(
+      Object.entries(inputs).map(([name, input]) => {
         if (typeof input !== 'object' || input === null)
           throw new Error(
             `the input ${JSON.stringify(name)} of the derivation ${JSON.stringify(of)} is ${JSON.stringify(input)}: ${adviceFor(input)}`,
           )
-        if (!('http' in input)) return [name, input]
-        const { http, ...placement } = input
-        return [name, { source: addSource(sources, http), ...placement }]
+        return [name, 'http' in input ? convertSource(input) : input]
       }),
     )
 
@@ -260,8 +267,6 @@ function addSource(sources: Map<string, Sources[string]>, http: HttpSource['http
   const before = sources.get(name)
   const key =
     before === undefined || before.sha256 === sha256 ? name : `${name}-${sha256.slice(0, 8)}`
-  const known = sources.get(key)?.urls ?? []
-  if (known.length === 0 || urls.some((url) => !known.includes(url)))
-    sources.set(key, { urls: [...new Set([...known, ...urls])], sha256 })
+  sources.set(key, { urls: [...new Set([...(sources.get(key)?.urls ?? []), ...urls])], sha256 })
   return key
 }

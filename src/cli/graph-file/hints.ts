@@ -17,10 +17,9 @@ export function graphLintHints({ derivations }: GraphPlan): string[] {
       )
     for (const one of [{ env, inputs: {} }, ...variants])
       for (const [key, value] of Object.entries(one.env)) {
-        const known = [...Object.keys({ ...inputs, ...one.inputs }), ...outputs]
         const used = [...value.matchAll(/\$\{?(\w+)/g)]
           .map(([, variable = '']) => variable)
-          .find((variable) => known.includes(variable))
+          .find((variable) => variables.includes(variable) || Object.hasOwn(one.inputs, variable))
         if (used !== undefined)
           hints.push(
             `${name}: the variable ${key} has $${used} as it is written, since nothing expands variables in env: write /build/${outputs.includes(used) ? 'out' : 'in'}/${used}`,

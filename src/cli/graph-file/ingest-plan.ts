@@ -50,13 +50,20 @@ export async function ingestPlan(
       throw located(context, input, error)
     }
   }
+  const outputRefs = new Map<string, InputRef>()
+  const outputRefOf = ({
+    derivation,
+    output,
+  }: Record<'derivation' | 'output', string>): InputRef => {
+    const key = `${derivation} ${output}`
+    const ref = outputRefs.get(key) ?? { kind: 'output', derivation, output }
+    outputRefs.set(key, ref)
+    return ref
+  }
   const convertAll = async (inputs: PlannedInputs): Promise<Record<string, InputRef>> => {
     const converted: Record<string, InputRef> = {}
     for (const [inputName, input] of Object.entries(inputs))
-      converted[inputName] =
-        input.kind === 'output'
-          ? { kind: 'output', derivation: input.derivation, output: input.output }
-          : await convert(input)
+      converted[inputName] = input.kind === 'output' ? outputRefOf(input) : await convert(input)
     return converted
   }
   const knownLayers = new Map<string, ReturnType<typeof readLayer>>()

@@ -3,6 +3,7 @@ import { describeLookalike } from '../../base/odd-characters.ts'
 import type { KeyPositionIndex } from '../../formats/outline.ts'
 import { errorAt, type ParsedFile } from './parsed-file.ts'
 import { scanWithinLimits } from './size-limits.ts'
+import { recordOf } from '../../base/record-of.ts'
 
 /** Matches any JSON token except a string. */
 const TOKEN = /[{}[\]:,]|(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)(?![\w.])/y
@@ -59,7 +60,7 @@ class Parser {
       entries.set(key, this.#value())
     }
     this.#expect('}')
-    return Object.fromEntries(entries)
+    return recordOf(entries)
   }
 
   #array(): unknown {

@@ -20,6 +20,7 @@ import type { ImageRequirement } from './image-description.ts'
 import { planLayers, resolveIsolation, type PlannedLayer } from './image-plan.ts'
 import { errorAt, formatPosition, type ParsedFile, type KeyPath } from './parsed-file.ts'
 import { INTERNAL_INPUT_ENV_PREFIX, withWorkdirInputs, type WorkdirInput } from './placed-inputs.ts'
+import { recordOf } from '../../base/record-of.ts'
 
 /** An input: the output of another derivation, or something that is yet to be ingested. */
 export type PlannedInput =
@@ -319,7 +320,7 @@ class DerivationPlan {
     inputs: Readonly<Record<string, Input>>,
     { placed, outputs }: { readonly placed: WorkdirInput[]; readonly outputs: readonly string[] },
   ): PlannedInputs {
-    return Object.fromEntries(
+    return recordOf(
       Object.entries(inputs).map(([name, input]) => {
         const { writable = false, placed: isPlaced = writable } = input
         const planned = this.#input(path, name, input)
