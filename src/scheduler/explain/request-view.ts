@@ -26,8 +26,10 @@ const FAILURES_LISTED_MAX = 20
 const REUSE_MS = 1_000
 
 /** Returns the request's API state. It is `waiting` until one of its jobs is running or has been built. */
-export function requestState({ state, steps, inParts }: Request): RequestState {
+export function requestState(request: Request): RequestState {
+  const { state, steps, inParts } = request
   if (state !== 'active') return state
+  if (lacksPieces(request)) return 'waiting'
   if (inParts !== undefined) {
     const { sums, unfinished } = inParts
     const isWaiting =

@@ -31,7 +31,8 @@ export class PagedMap<V> {
 
   /** Yields all values, decompressing every compressed page. Hot paths should use `loaded` or `readSteps`. */
   *values(): Generator<V> {
-    for (const [, value] of this) yield value
+    for (const [key, entry] of this.#entries)
+      yield entry instanceof ArchivedPage ? this.#restored(key, entry) : entry
   }
 
   *[Symbol.iterator](): Generator<[string, V]> {

@@ -27,7 +27,8 @@ export function JobSearch({ request }: { readonly request: RequestView }) {
   }).filter(([, count]) => count > 0)
   const query = new URLSearchParams(location.search)
   const sought = query.get('name') ?? ''
-  const group = query.get('state') ?? (sought === '' ? groups[0]?.[0] : undefined) ?? 'all'
+  const [firstGroup] = useState(groups[0]?.[0])
+  const group = query.get('state') ?? (sought === '' ? firstGroup : undefined) ?? 'all'
   const [name, setName] = useState(sought)
   useEffect(() => {
     const timer = later(TYPING_MS, () => setName(sought))

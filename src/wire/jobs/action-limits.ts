@@ -10,8 +10,8 @@ export const ACTION_INLINE_BYTES_MAX = 1024 * 1024
 const SOME_DIGEST = sha256('')
 /** Placeholder for an output that is not built yet. */
 const SOME_OUTPUT: Entry = { kind: 'file', digest: SOME_DIGEST, size: 0, executable: false }
-/** Upper bounds on the encoded size of one input, and of an action's fixed parts. */
-const INPUT_BYTES = 5_000
+/** Upper bounds on the encoded size of one input, which may be a symlink, and of an action's fixed parts. */
+const INPUT_BYTES = { entry: 5_000, output: 600 }
 const FIXED_BYTES = 64 * 1024
 
 type Part = Pick<Derivation, 'args' | 'env' | 'inputs'>
@@ -47,7 +47,8 @@ export function checkActionLimits(derivation: Derivation): void {
 
 /** Returns a cheap upper bound on the encoded size; over the limit if there are more than ARGS_MAX arguments. */
 function boundOf({ args, env, inputs }: Part): number {
-  let bytes = Object.keys(inputs).length * INPUT_BYTES
+  let bytes = 0
+  for (const { kind } of Object.values(inputs)) bytes += INPUT_BYTES[kind]
   for (const arg of args) bytes += 3 * arg.length + ACTION_INLINE_BYTES_MAX / ARGS_MAX
   for (const [name, value] of Object.entries(env)) bytes += 3 * (name.length + value.length) + 10
   return bytes
