@@ -5,7 +5,7 @@ import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from '
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 
-export interface ArchiveFile {
+interface ArchiveFile {
   readonly url: string
   readonly sha256: string
 }

@@ -153,7 +153,8 @@ export class ProgressState {
 
   #isNewReason(transition: Transition): boolean {
     const why = transition.kind === 'waiting' ? transition.job.why : undefined
-    if (why === undefined || isSameWaitReason(this.#downloadsWaitFor, why)) return false
+    if (why === undefined || why.class === 'retry') return false
+    if (isSameWaitReason(this.#downloadsWaitFor, why)) return false
     this.#downloadsWaitFor = why
     return true
   }

@@ -72,7 +72,7 @@ async function submitLargeGraph(
   const { clock, random } = client.context
   const { length } = submission.graph.derivations
   const stop = new AbortController()
-  using _interrupts = client.context.onInterrupt(() => {
+  using _ = client.context.onInterrupt(() => {
     if (stop.signal.aborted) client.context.leave(EXIT.cancelled)
     stop.abort(new MeshError('MESH0304', `${id} was cancelled before its graph was sent`))
   })

@@ -9,7 +9,7 @@ const OUTPUT_BYTES = 200
 const FAILURE_BYTES = 300
 
 /** Whether the step is one that `--keep-going` could not build. Without it, a failure cancels all others. */
-export const isListedAsCancelled = ({ phase, request }: Step): boolean =>
+const isListedAsCancelled = ({ phase, request }: Step): boolean =>
   (phase === 'skipped' || phase === 'cancelled') &&
   request.wire.keepGoing &&
   request.state !== 'cancelled'

@@ -20,15 +20,16 @@ export const GraphPiece = z.object({
 })
 export type GraphPiece = z.infer<typeof GraphPiece>
 
-export const SPLIT_GRAPH_HINT =
-  'split it into several requests: a later one takes the outputs of an earlier one by their CIDs'
-
 /** Builds the error for exceeding GRAPH_DERIVATIONS_MAX. Omit `count` if counting stopped at the limit. */
 export function tooManyDerivations(what: string, count?: number): MeshError {
   const observed = count ?? `more than ${GRAPH_DERIVATIONS_MAX}`
   return new MeshError(
     'MESH0210',
     `${what} has ${observed} derivations, the limit is ${GRAPH_DERIVATIONS_MAX}`,
-    { hints: [SPLIT_GRAPH_HINT] },
+    {
+      hints: [
+        'split it into several requests: a later one takes the outputs of an earlier one by their CIDs',
+      ],
+    },
   )
 }
