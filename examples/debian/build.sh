@@ -2,7 +2,9 @@
 [ -z "$problem" ] || { echo "the build dependencies cannot be installed: $problem" >&2; exit 1; }
 for name in $rebuilt; do ln -s ./*.built/"$name"_*.deb "$name.deb"; done
 set -- ./*.deb
-[ ! -e "$1" ] || fakeroot apt-get -qy --allow-downgrades install "$@"
+# quick-dpkg unpacks without fakeroot, which a few packages cannot do without.
+[ ! -e "$1" ] || apt-get -qy -o Dir::Bin::dpkg=/usr/lib/apt/quick-dpkg --allow-downgrades install "$@" ||
+  fakeroot apt-get -qy --fix-broken --allow-downgrades install "$@"
 
 mkdir package
 cd package

@@ -10,6 +10,8 @@ else
   dpkg --force-depends,not-root --skip-same-version --unpack ./*.deb
   fakeroot dpkg --configure --pending
   echo 'APT::Sandbox::User "root"; APT::Install-Recommends "false"; Dpkg::Use-Pty "false";' >/etc/apt/apt.conf.d/build
+  printf '%s\n' '#!/bin/sh' 'case " $* " in *" --unpack "*) exec dpkg --force-not-root "$@" ;; esac' 'exec fakeroot dpkg "$@"' >/usr/lib/apt/quick-dpkg
+  chmod +x /usr/lib/apt/quick-dpkg
 fi
 # Without these files, which have times and inode numbers, a root that is built again is the same.
 rm -f /var/log/*.log /var/log/apt/* /var/cache/apt/*.bin /var/cache/ldconfig/aux-cache

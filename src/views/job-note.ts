@@ -9,6 +9,8 @@ export function jobNote(job: JobView): string {
   if (job.paused !== undefined) return `paused: ${job.paused}`
   if (job.slots !== undefined && job.state === 'running')
     return `${decisiveAttempt(job.attempts)?.cpus ?? '?'} of ${plural(job.slots.cpus, 'CPU')} (${job.slots.by})`
+  if (job.isIncomplete === true && job.state === 'done')
+    return 'incomplete: it lacks inputs that failed'
   return job.state === 'failed'
     ? (decisiveAttempt(job.attempts)?.error ?? failureText(job))
     : retries(job)

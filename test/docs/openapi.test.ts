@@ -193,7 +193,7 @@ async function callRequests(client: CheckingClient): Promise<void> {
   assert.equal(view.state, 'done')
 
   for (const id of [built, failed, waiting])
-    for (const part of ['', '/graph', '/outlook'])
+    for (const part of ['', '/graph', '/outlook', '/results'])
       await client.call(`GET /api/requests/{id}${part}`, { id })
   for (const id of [builtJob, failedJob, waitingJob])
     for (const part of ['', '/why']) await client.call(`GET /api/jobs/{id}${part}`, { id })

@@ -41,7 +41,8 @@ test(
     const { code, stderr } = await desk.mesh('submit', 'g.json', '--keep-going')
     assert.deepEqual([code, desk.read('result/all')], [1, 'good\nlacks 2\n'], stderr)
     assert.match(stderr, /^ {2}failed +bad\n {2}cancelled +dependent\n {2}incomplete all: /m)
-    assert.match((await desk.mesh('get', 'g.json', '-o', 'got')).stderr, /all is incomplete/)
+    const got = await desk.mesh('get', 'g.json', '-o', 'got')
+    assert.deepEqual([got.code, /all is incomplete/.test(got.stderr)], [1, true])
   },
 )
 

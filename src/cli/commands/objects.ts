@@ -2,7 +2,7 @@
 import { realpathSync } from 'node:fs'
 import { mkdir, rm } from 'node:fs/promises'
 import { dirname, join, resolve } from 'node:path'
-import { hasCode, MeshError } from '../../base/errors.ts'
+import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { ingest } from '../../files/ingest.ts'
 import { materialize, type ReadBlob } from '../../files/materialize.ts'
 import { makeDirectories } from '../../io/fs/make-directories.ts'
@@ -113,7 +113,7 @@ export async function get(context: Context, args: Arguments): Promise<number> {
       ...(request.incomplete?.length && { incomplete: request.incomplete }),
       outputs: places.map(({ name, entry }) => ({ name, ...describe(entry) })),
     })
-  return 0
+  return request.incomplete?.length ? EXIT.buildFailed : 0
 }
 
 async function getObject(client: Client, text: string, path: string): Promise<Entry> {

@@ -346,7 +346,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       ['mesh get r-k3m9 -o result', 'one output: PATH itself; several: below PATH'],
     ],
     options: [OUT],
-    exit: EXIT_QUERY,
+    exit: '0 ok, 1 incomplete output, 2 bad usage, 5 not found, 69 no daemon, 77 denied.',
     load: async () => (await import('../commands/objects.ts')).get,
   },
   {

@@ -90,7 +90,14 @@ export function transitionLine(style: Style, transition: Transition): string {
       )
     }
     case 'cached':
-      return jobLine(style, 'cached', 'cached', transition.job.name, '', '')
+      return jobLine(
+        style,
+        'cached',
+        'cached',
+        transition.job.name,
+        '',
+        transition.job.isIncomplete ? 'incomplete' : '',
+      )
     case 'cancelled':
       return jobLine(style, 'cancelled', 'cancel', transition.job.name, '', '')
     case 'failed': {
@@ -233,6 +240,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   const parts = [`${counts.built} built`, `${counts.cached} cached`, `${counts.failed} failed`]
   if (shownCountsOf({ ...request, counts }).cancelled > 0)
     parts.push(`${counts.cancelled} cancelled`)
+  if (downloads?.failed) parts.push(`${plural(downloads.failed, 'download')} failed`)
   const lines = [
     `${paint(style, tones[request.state], `${request.id} ${request.state}`)} in ${formatDuration(request.wallMs)}: ${parts.join(', ')}`,
   ]

@@ -23,7 +23,9 @@ export function cancelReason(
     failures,
     endedAt,
     state,
-  }: Pick<RequestView, 'id' | 'failures' | 'endedAt'> & Partial<Pick<RequestView, 'state'>>,
+    cancelled,
+  }: Pick<RequestView, 'id' | 'failures' | 'endedAt' | 'cancelled'> &
+    Partial<Pick<RequestView, 'state'>>,
   deeds: readonly AuditEntry[],
 ): string {
   const deed = deeds.find(
@@ -32,6 +34,9 @@ export function cancelReason(
   const when = deed?.at ?? endedAt
   const time = when === null ? '' : ` at ${dateTime(Date.parse(when), { hasSeconds: true })}`
   const [failure] = failures
+  // Only a request with --keep-going lists its cancelled jobs.
+  if (deed === undefined && failure !== undefined && cancelled !== undefined)
+    return `a job that it needs has failed: mesh jobs ${id} --state failed`
   if (deed === undefined && failure !== undefined)
     return `${failure.name} failed, which cancels the other jobs of ${id}: mesh logs ${failure.job}; with mesh submit --keep-going they are built`
   if (deed === undefined && state === 'done')

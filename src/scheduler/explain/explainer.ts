@@ -263,6 +263,7 @@ export class Explainer {
         const places = this.#parts.outputReplication.describe(step)
         const parts = [
           `${name} does not wait: it is done${step.cached ? ', from the action cache' : ''}`,
+          ...(step.isIncomplete ? ['it is incomplete, because it lacks inputs that failed'] : []),
           ...(places === undefined ? [] : [places]),
           ...(step.agreed > 1 ? [`${step.agreed} nodes produced identical outputs`] : []),
           ...(step.hasDiverged

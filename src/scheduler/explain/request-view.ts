@@ -183,6 +183,7 @@ function progressInPieces(scheduler: ReadonlyScheduler, request: Request, nowMs:
   const empty = {
     ...{ outputs: {}, failures: [], serialMs: 0, ranLocally: 0, replicas: null },
     ...{ graphSize: request.wire.piece?.total ?? size, isAbridged: true },
+    ...(request.wire.keepGoing && { cancelled: [] }),
   }
   const isActive = request.state === 'active'
   if (isActive && request.unsettledCount === size && lacksPieces(request))

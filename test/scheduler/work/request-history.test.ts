@@ -36,7 +36,7 @@ test('history: a flood of builds evicts only builds of its own token', () => {
   )
 })
 
-test('history: a huge request evicts only requests of its own user', () => {
+test('history: a huge request neither evicts others nor is evicted by them', () => {
   const world = new World()
   const heavy = derivation('heavy', {
     args: Array.from({ length: FINISHED_STEPS_MAX / 25 }, () => 'x'.repeat(26 * 4096)),
@@ -45,12 +45,16 @@ test('history: a huge request evicts only requests of its own user', () => {
     ['small', 'ann', derivation('a')],
     ['earlier', 'bob', derivation('b')],
     ['huge', 'bob', heavy],
+    ['later', 'bob', derivation('c')],
   ] as const
   for (const [name, user, one] of requests) {
     world.submit(name, [one], { user })
     world.cancel(name)
   }
-  assert.deepEqual([...world.scheduler.state.requests.keys()], ['small', 'huge'].map(requestId))
+  assert.deepEqual(
+    [...world.scheduler.state.requests.keys()],
+    requests.map(([name]) => requestId(name)),
+  )
 })
 
 test('history: the events of one token leave room for those of others', () => {

@@ -1,7 +1,7 @@
 /** The coordinator's API for operator actions: drain nodes, and hold, boost, cancel or retry requests and jobs. */
 import { MeshError } from '../../../base/errors.ts'
 import type { OperatorAction, OperatorActionTarget } from '../../../scheduler/state/events.ts'
-import { holdOfStep, type Request, type Step } from '../../../scheduler/state/model.ts'
+import { holdOfStep, lacksPieces, type Request, type Step } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { drainView } from '../../../scheduler/explain/node-status-view.ts'
 import { stepsToRetry } from '../../../scheduler/state/steps-to-retry.ts'
@@ -195,6 +195,10 @@ function checkStep(step: Step, verb: OperatorVerb): void {
 }
 
 function checkRetryOfAll(request: Request, rebind: boolean): void {
+  if (request.state !== 'active' && lacksPieces(request))
+    throw new MeshError('MESH0604', `the graph of ${request.wire.id} has not arrived whole`, {
+      hints: ['submit it again'],
+    })
   if (request.state === 'active' || stepsToRetry(request, undefined, rebind).length > 0) return
   throw new MeshError(
     'MESH0604',
