@@ -79,7 +79,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
   },
   web: { folders: ['views', 'wire', 'base'], packages: ['preact', 'preact/*', 'uplot'] },
   client: {
-    folders: ['nix', 'files', 'formats', 'io', 'views', 'wire', 'base'],
+    folders: ['jobs', 'nix', 'files', 'formats', 'io', 'views', 'wire', 'base'],
     packages: ['node:*', 'zod', 'undici'],
   },
   compile: {

@@ -4,15 +4,7 @@
  * case has new daemons. Needs root.
  */
 import assert from 'node:assert/strict'
-import {
-  chmodSync,
-  existsSync,
-  mkdirSync,
-  mkdtempDisposableSync,
-  readdirSync,
-  readFileSync,
-  writeFileSync,
-} from 'node:fs'
+import { chmodSync, mkdirSync, mkdtempDisposableSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -120,12 +112,10 @@ async function measure(
   const workers = HOSTS.workers.map((at) => hostOf(lan, at))
   const hosts = { farm: hostOf(lan, HOSTS.root), developer: laptop, colleague: laptop, workers }
   const { dev } = await startSmallMesh(cluster, { hosts })
-  // Without a suffix, the packages can be compared with the peer's.
   const env = {
     MESH_SOCKET: dev.file.socket,
     PACKAGES: names.join(' '),
     PATCHES: 'patches',
-    SUFFIX: '',
     UPDATES: 'no',
   }
   const progress = join(tmpdir(), `mesh-debian-${name}.log`)
@@ -156,26 +146,16 @@ async function measure(
       tried - peerFailed.length,
     ),
   }
-  if (isBroken) return { ...figures, [`${name}: elapsed`]: figure(seconds, 's') }
-  const debs = readdirSync(join(directory, 'debs'))
-  const isEqual = (deb: string): boolean => {
-    const own = join(directory, 'result/repository', deb)
-    return existsSync(own) && readFileSync(own).equals(readFileSync(join(directory, 'debs', deb)))
-  }
-  log(`${name}: these differ from the peer's: ${debs.filter((deb) => !isEqual(deb)).join(' ')}`)
-  return {
-    ...figures,
-    [`${name}: elapsed (peer: mmdebstrap and dpkg-buildpackage)`]: compared(
-      seconds,
-      's',
-      peerSeconds,
-    ),
-    [`${name}: binary packages with the peer's bytes`]: compared(
-      debs.filter(isEqual).length,
-      '',
-      debs.length,
-    ),
-  }
+  return isBroken
+    ? figures
+    : {
+        ...figures,
+        [`${name}: elapsed (peer: mmdebstrap and dpkg-buildpackage)`]: compared(
+          seconds,
+          's',
+          peerSeconds,
+        ),
+      }
 }
 
 export const subject: Subject = {

@@ -2,11 +2,11 @@
 import { sleep, type Clock } from '../base/clock.ts'
 import { hasCode, MeshError } from '../base/errors.ts'
 import { randomId, type Random } from '../base/random.ts'
-import { graphMemoryWeight } from '../scheduler/state/admission-limits.ts'
 import type { RequestResults, RequestView, Submission } from '../wire/api/api.ts'
 import { DERIVATIONS_MAX, type Derivation, type Graph } from '../wire/jobs/derivation.ts'
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/graph-pieces.ts'
 import { API_BODY_BYTES_MAX } from '../wire/work/work-messages.ts'
+import { graphMemoryWeight } from '../wire/jobs/graph-weight.ts'
 
 /** Leaves space for the rest of the body. */
 const CALL_BYTES_MAX = API_BODY_BYTES_MAX - 64 * 1024

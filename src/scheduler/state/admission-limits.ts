@@ -3,9 +3,9 @@
  * request's weight is its memory use on the coordinator, in units of a typical derivation.
  */
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
-import type { Derivation, Graph } from '../../wire/jobs/derivation.ts'
-import { inputsOf } from '../../wire/jobs/derivation-inputs.ts'
+import type { Graph } from '../../wire/jobs/derivation.ts'
 import type { Request } from './model.ts'
+import { graphMemoryWeight, USUAL_BYTES } from '../../wire/jobs/graph-weight.ts'
 
 type Kept = Pick<Request, 'state' | 'weight'> & { readonly wire: { readonly user: string } }
 
@@ -14,12 +14,6 @@ export const UNFINISHED_REQUESTS_MAX = 10_000
 export const UNFINISHED_WEIGHT_MAX = 250_000
 /** Fraction of each limit that one member may use. */
 const MEMBER_SHARE = 1 / 2
-/** Size of a typical derivation. Each multiple of it adds one to a derivation's weight. */
-const USUAL_BYTES = 4 * 1024
-/** Fixed overhead of a derivation, excluding its strings. */
-const LEAST_BYTES = 300
-/** Approximate size of one input: name, digest and length. The output of a derivation has only two names. */
-const INPUT_BYTES = { entry: 200, output: 120 }
 /** Fraction of the heap that unfinished requests may use. */
 const HEAP_SHARE = 3 / 4
 
@@ -27,30 +21,8 @@ const HEAP_SHARE = 3 / 4
 export const weightMaxFor = (heapBytes: number): number =>
   Math.max(UNFINISHED_WEIGHT_MAX, Math.floor((HEAP_SHARE * heapBytes) / USUAL_BYTES))
 
-export function graphMemoryWeight({ derivations }: Pick<Graph, 'derivations'>): number {
-  return derivations.reduce((sum, derivation) => sum + weightOfOne(derivation), 0)
-}
-
 export function reportMemoryWeight(report: BuildReport): number {
   return Math.floor(JSON.stringify(report).length / USUAL_BYTES)
-}
-
-/** Estimates the graph's size in the journal. */
-export function estimateGraphBytes({ derivations }: Graph): number {
-  return derivations.reduce((sum, derivation) => sum + LEAST_BYTES + bytesOfOne(derivation), 0)
-}
-
-const weightOfOne = (derivation: Derivation): number =>
-  1 + Math.floor(bytesOfOne(derivation) / USUAL_BYTES)
-
-function bytesOfOne(derivation: Derivation): number {
-  const { fetch, variants, tools } = derivation
-  let bytes = 0
-  for (const { kind } of inputsOf(derivation)) bytes += INPUT_BYTES[kind]
-  for (const { args, env } of [derivation, ...variants])
-    for (const text of [...args, ...Object.keys(env), ...Object.values(env)]) bytes += text.length
-  for (const text of [...tools, ...(fetch?.urls ?? [])]) bytes += text.length
-  return bytes
 }
 
 /** Returns the member that a user's requests count against, e.g. `ann` for `ann/local`. */

@@ -9,12 +9,12 @@ import {
 } from '../../wire/jobs/derivation.ts'
 import { PRIORITY_DEFAULT } from '../../wire/api/api.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
-import { graphMemoryWeight } from './admission-limits.ts'
 import { lacksPieces, type Request, type SessionRef, type Step } from './model.ts'
 import { makeOpenRequestState, updateStepCounts } from './tally.ts'
 import { votesWantedBy } from './votes.ts'
 import { readSteps } from './archive.ts'
 import { PagedMap } from './paged-map.ts'
+import { graphMemoryWeight } from '../../wire/jobs/graph-weight.ts'
 
 /** An empty array shared by all steps to save memory. */
 const NOBODY_YET: readonly never[] = []

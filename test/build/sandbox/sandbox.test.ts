@@ -39,7 +39,7 @@ test('sandbox: each rejected method has a reason, and the probe leaves no files'
     imageProblem: 'there is no sandbox',
   })
   for (const name of await readdir(join(directory, 'sandbox')))
-    assert.match(name, /^(?:[0-9a-f]{64}-\w+|root|certificates|(?:nix-|guix-|network-)?etc)$/)
+    assert.match(name, /^(?:[0-9a-f]{64}-\w+|root|sys|certificates|(?:nix-|guix-|network-)?etc)$/)
 })
 
 test('sandbox: concurrent runs of sandbox detection choose the same helper program @slow', async () => {

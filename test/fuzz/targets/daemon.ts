@@ -221,7 +221,9 @@ const API = [
   ),
   http('GET /api/jobs?request=r&state=waiting,done&user=u&node=n&name=*&limit=3'),
   http('GET /api/requests?state=waiting&limit=3'),
-  ...['', '/outlook', '/graph', '/events'].map((what) => http(`GET /api/requests/r${what}`)),
+  ...['', '/outlook', '/results', '/graph', '/events'].map((what) =>
+    http(`GET /api/requests/r${what}`),
+  ),
   ...['', '/why?node=n', '/diff', '/shell-target?attempt=1', '/log-target?attempt=1'].map((what) =>
     http(`GET /api/jobs/a${what}`),
   ),

@@ -49,6 +49,7 @@ const KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
   read: [
     'GET requests/ID/outlook',
+    'GET requests/ID/results',
     'GET requests/ID/build',
     'GET requests/ID/graph',
     'GET requests/ID/misses',

@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import {
+  admissionRefusalOf,
   UNFINISHED_REQUESTS_MAX,
   UNFINISHED_WEIGHT_MAX,
-  graphMemoryWeight,
-  admissionRefusalOf,
 } from '../../../src/scheduler/state/admission-limits.ts'
 import { derivation, requestWire } from '../samples.ts'
 import { World } from '../world.ts'
 import { FINISHED_STEPS_MAX } from '../../../src/scheduler/state/request-history.ts'
+import { graphMemoryWeight } from '../../../src/wire/jobs/graph-weight.ts'
 
 const one = (user: string) => requestWire('one', [derivation('a')], { user })
 const kept = (user: string, count: number, weight = 1) =>

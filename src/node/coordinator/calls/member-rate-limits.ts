@@ -5,10 +5,11 @@
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
-import { estimateGraphBytes, memberOfUser } from '../../../scheduler/state/admission-limits.ts'
+import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import type { Graph } from '../../../wire/jobs/derivation.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { PeerTimeBudgets, type PeerTimeBudgetsDeps } from '../../links/time-shares.ts'
+import { estimateGraphBytes } from '../../../wire/jobs/graph-weight.ts'
 
 /** Event loop time in ms for one member's queries: 10% on average, in bursts of up to five seconds. */
 const TIME = { perSecond: 100, burst: 5_000 }

@@ -27,11 +27,11 @@ const REASONS_MAX = 50
 const LARGE_REASONS_MS = 5_000
 const LARGE_JOBS_PER_TURN = 500
 /** Maximum number of failures in a `request` event. The event of a job has its own. */
-const FAILURES_MAX = 20
+const FAILURES_PER_EVENT_MAX = 20
 
 /** Strips the results from a view; they are only sent in the `end` event. */
 function counts({ cancelled: _cancelled, ...view }: RequestView): RequestView {
-  return { ...view, outputs: {}, failures: view.failures.slice(0, FAILURES_MAX) }
+  return { ...view, outputs: {}, failures: view.failures.slice(0, FAILURES_PER_EVENT_MAX) }
 }
 
 /** Whether a job of a request in pieces gets an event without having had one. Most of them only wait. */

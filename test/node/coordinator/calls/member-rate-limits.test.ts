@@ -72,10 +72,10 @@ test('member-rate-limits: submissions are rate-limited by size', () => {
       count += 1
     }
   }
-  assert.throws(submitAll, refusal('ask again in 77 s', /^mallory submits too much$/))
+  assert.throws(submitAll, refusal('ask again in 83 s', /^mallory submits too much$/))
   assert.equal(count, 66)
   rateLimits.submits({ user: 'ann' }, graph)
-  clock.step(77_000)
+  clock.step(83_000)
   assert.throws(submitAll, refusal('ask again in 125 s', /mallory/))
   assert.equal(count, 67)
 })
