@@ -168,7 +168,9 @@ function progressOfWhole(scheduler: ReadonlyScheduler, request: Request): Progre
   const { failed: _failed, incomplete: _incomplete, ...tally } = tallyOf(request)
   const { next, ...results } = resultsOf(request)
   const replicas = replicasOf(scheduler, request)
-  return { ...tally, ...results, replicas, ...(next !== undefined && { isAbridged: true }) }
+  // All outputs are listed in the order in which they were requested.
+  const rest = next === undefined ? { outputs: outputsOf(request) } : { isAbridged: true }
+  return { ...tally, ...results, replicas, ...rest }
 }
 
 /** The last progress of each request in pieces. That of a finished one holds until its end changes. */

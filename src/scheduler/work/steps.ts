@@ -42,7 +42,7 @@ interface Parts {
 }
 
 /** The work of one slice, some tens of milliseconds, in units of one input. Creating a job costs as much as OPEN_COST. */
-const SLICE_COST_MAX = 10_000
+const SLICE_COST_MAX = 2_000
 const OPEN_COST = 20
 const SLICE_PAUSE_MS = 5
 
