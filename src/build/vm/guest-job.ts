@@ -81,8 +81,9 @@ export function guestJobOf(
       from: share.write(`file-${at}`, content),
       at: join(spec.cwd, name),
     })
-  const isInImage = spec.image !== undefined && spec.store === undefined
-  for (const [path, content] of Object.entries(isInImage ? guestCpuFiles(guestSize.cpus) : {}))
+  // A build that is root has the guest's own /sys.
+  const needsCpus = spec.image !== undefined && spec.store === undefined && spec.guest?.isRoot !== true
+  for (const [path, content] of Object.entries(needsCpus ? guestCpuFiles(guestSize.cpus) : {}))
     places.push({
       kind: 'copy',
       from: share.write(`cpus-${basename(path)}`, content),
