@@ -82,7 +82,8 @@ export function guestJobOf(
       at: join(spec.cwd, name),
     })
   // A build that is root has the guest's own /sys.
-  const needsCpus = spec.image !== undefined && spec.store === undefined && spec.guest?.isRoot !== true
+  const needsCpus =
+    spec.image !== undefined && spec.store === undefined && spec.guest?.isRoot !== true
   for (const [path, content] of Object.entries(needsCpus ? guestCpuFiles(guestSize.cpus) : {}))
     places.push({
       kind: 'copy',
