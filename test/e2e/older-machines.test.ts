@@ -52,7 +52,7 @@ test(
       await printed(desk, 'submit', desk.write('graph.mesh.toml', graphFor(feature)))
       assert.equal(
         desk.read('result/look'),
-        '. 1000 1000 755 1\nlink 1000 1000 777 1\nword 1000 1000 444 1\ntext\n',
+        '. 1000 1000 755 1\nlink 1000 1000 777 1\nword 1000 1000 644 1\ntext\n',
         feature,
       )
     }

@@ -85,7 +85,7 @@ test("image: the build sees only the image's files, and owns them @tools", { ski
   const lines = ran.stdout.trim().split('\n')
   assert.equal(lines[0], '1000')
   assert.equal(lines[1], 'of the image')
-  assert.deepEqual(lines.slice(2, 8), ['bin', 'build', 'dev', 'etc', 'proc', 'tmp'])
+  assert.deepEqual(lines.slice(2, 9), ['bin', 'build', 'dev', 'etc', 'proc', 'sys', 'tmp'])
   assert.match(ran.stdout, /\/usr: No such file/)
   assert.match(ran.stdout, /^1000\n1000$/m)
   assert.match(ran.stdout, /localhost mesh/)
