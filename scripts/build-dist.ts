@@ -2,8 +2,8 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { compileProgram, CROSS_COMPILERS, findCompiler } from '../src/install/c-program.ts'
-import { SANDBOX_HELPER } from '../src/build/sandbox/helper-program.ts'
-import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../src/build/vm/vm-programs.ts'
+import { SANDBOX_HELPER } from '../src/worker/sandbox/helper-program.ts'
+import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../src/worker/vm/vm-programs.ts'
 import { PLUGIN_TRACER, TRACER } from '../src/install/tracers.ts'
 import { bundle } from './bundle.ts'
 import { writeBundledPackages } from './bundled-packages.ts'
@@ -40,7 +40,7 @@ export async function buildDist(
         TRACER,
         PLUGIN_TRACER,
       ])
-        await compileProgram(program, join(dist.path, 'build/sandbox'), arch, { isStrict: true })
+        await compileProgram(program, join(dist.path, 'worker/sandbox'), arch, { isStrict: true })
     }
     return dist
   } catch (error) {

@@ -60,7 +60,7 @@ const STARTS_PROGRAMS = new Set([
   'test/support/programs.ts',
   'test/cli/mesh-process.ts',
   'test/e2e/meshes.ts',
-  'test/build/builds.ts',
+  'test/worker/builds.ts',
 ])
 /** Folders with CPU-bound tests. Other tests mostly wait for daemons, builds and timeouts. */
 const COMPUTING = /^test\/(?:base|files|fuzz|gossip|nix|scheduler|sim|store|views|wire)\//

@@ -37,7 +37,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
     folders: ['files', 'formats', 'io', 'wire', 'base'],
     packages: ['node:*', '@noble/curves/*', 'undici'],
   },
-  build: {
+  worker: {
     folders: [
       'nix',
       'store',
@@ -63,7 +63,7 @@ const LAYERS: Record<string, { folders: readonly string[]; packages: readonly st
       'gateway',
       'install',
       'nix',
-      'build',
+      'worker',
       'store',
       'files',
       'formats',
@@ -131,7 +131,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'blobs',
     'caches',
     'bucket',
-    'worker',
+    'machine',
     'direct',
     'departure',
     'coordinator',
@@ -197,7 +197,7 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
   ],
   [
     /\bprocess\.exit\(/,
-    /^(?:node|cli|build)\/(?:.*-)?main\.ts$/,
+    /^(?:node|cli|worker)\/(?:.*-)?main\.ts$/,
     'return, and let main end the process',
   ],
   // The next three rules keep an I/O error from crashing the process or being cached.

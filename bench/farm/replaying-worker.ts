@@ -6,7 +6,7 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { isMainThread } from 'node:worker_threads'
-import type { Build, BuildOutcome, BuildSpec } from '../../src/build/executor/executor.ts'
+import type { Build, BuildOutcome, BuildSpec } from '../../src/worker/executor/executor.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
 
 /** The directory of a round's objects. All have names of one length, so a result keeps its layout. */
@@ -43,7 +43,7 @@ if (isMainThread) {
   // A worker offers no more CPUs than it sees.
   process.getBuiltinModule('os').availableParallelism = (): number => 1_024
   process.getBuiltinModule('module').syncBuiltinESMExports()
-  const { prototype } = (await import('../../src/node/worker/virtual-machines.ts')).VirtualMachines
+  const { prototype } = (await import('../../src/node/machine/virtual-machines.ts')).VirtualMachines
   const start = Reflect.get(prototype, 'start')
   prototype.start = function (spec): Build {
     return simulate(spec, () => start.call(this, spec))

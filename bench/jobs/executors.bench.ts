@@ -9,15 +9,15 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pino } from 'pino'
 import { systemClock } from '../../src/base/clock.ts'
-import { openExecutor } from '../../src/build/executor/open-executor.ts'
-import type { BuildInput, BuildSpec, Executor } from '../../src/build/executor/executor.ts'
-import { openMaterializedTrees } from '../../src/build/inputs/materialized.ts'
-import { systemOfKernel } from '../../src/build/probe/systems.ts'
+import { openExecutor } from '../../src/worker/executor/open-executor.ts'
+import type { BuildInput, BuildSpec, Executor } from '../../src/worker/executor/executor.ts'
+import { openMaterializedTrees } from '../../src/worker/inputs/materialized.ts'
+import { systemOfKernel } from '../../src/worker/probe/systems.ts'
 import {
   PROBE_ELF_TARGETS,
   generateProbeElf,
   PROBE_SUCCESS_EXIT_CODE,
-} from '../../src/build/probe/trial-program.ts'
+} from '../../src/worker/probe/trial-program.ts'
 import { findTool } from '../../src/io/fs/tool-path.ts'
 import { hashingSink, ingest } from '../../src/files/ingest.ts'
 import { openFileWorkers } from '../../src/files/threads/file-workers.ts'

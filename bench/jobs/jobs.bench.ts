@@ -4,14 +4,14 @@
  *
  * GNU make 4.4 and ninja 1.13 are included if MESH_NEWER_TOOLS has them (scripts/newer-tools.sh).
  */
-import { Builds } from '../../test/build/builds.ts'
+import { Builds } from '../../test/worker/builds.ts'
 import {
   count,
   lastOver,
   parallelWork,
   WorkEvents,
   type WorkTool,
-} from '../../test/build/parallel-work.ts'
+} from '../../test/worker/parallel-work.ts'
 import { lacks } from '../../test/support/needs.ts'
 import {
   breathe,

@@ -5,15 +5,15 @@ import { existsSync } from 'node:fs'
 import { chmod, mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import type { BuildSpec } from '../../src/build/executor/executor.ts'
-import { findSandboxHelper } from '../../src/build/sandbox/helper-program.ts'
+import type { BuildSpec } from '../../src/worker/executor/executor.ts'
+import { findSandboxHelper } from '../../src/worker/sandbox/helper-program.ts'
 import {
   sandboxMountsOf,
   readHostLayout,
   WRITABLE_DIRECTORIES,
   type HostLayout,
-} from '../../src/build/sandbox/sandbox-layout.ts'
-import { sandboxHelperCommand } from '../../src/build/sandbox/helper-command.ts'
+} from '../../src/worker/sandbox/sandbox-layout.ts'
+import { sandboxHelperCommand } from '../../src/worker/sandbox/helper-command.ts'
 import { timed } from '../subject.ts'
 
 /** Equal to the number of workers in the small mesh. */

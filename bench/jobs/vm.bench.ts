@@ -8,7 +8,7 @@ import { once } from 'node:events'
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { findKernel } from '../../src/build/vm/kernel-files.ts'
+import { findKernel } from '../../src/worker/vm/kernel-files.ts'
 import { cpioOf, fileEntry, CPIO_FILE_MODES } from '../../src/formats/cpio.ts'
 import { openMesh, type Desk } from '../../test/e2e/meshes.ts'
 import {

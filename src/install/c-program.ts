@@ -15,12 +15,12 @@ export const CROSS_COMPILERS: Readonly<Record<string, string>> = {
   arm64: 'aarch64-linux-gnu-gcc',
 }
 /** Directory of the precompiled programs in a package. */
-const SHIPPED = join(import.meta.dirname, '../build/sandbox')
-const SOURCES = join(import.meta.dirname, '../build')
+const SHIPPED = join(import.meta.dirname, '../worker/sandbox')
+const SOURCES = join(import.meta.dirname, '../worker')
 
 export interface CProgram {
   readonly name: string
-  /** Source files relative to `src/build`. The first includes the others. */
+  /** Source files relative to `src/worker`. The first includes the others. */
   readonly sources: readonly [string, ...string[]]
   /** Whether the program must run without a C library installed. */
   readonly mustBeStatic?: boolean

@@ -36,7 +36,7 @@ import { isEnrolledInEtcd } from './roots/etcd-marker.ts'
 import { localState } from './roots/local-state.ts'
 import { rootBackup } from './roots/root-backup.ts'
 import { rootMetrics } from './roots/root-metrics.ts'
-import { ResultInvalidator } from './worker/result-invalidator.ts'
+import { ResultInvalidator } from './machine/result-invalidator.ts'
 
 /** Delay before disk space is reserved for the next start, so that short-lived nodes skip the write. */
 const SPARE_AFTER_MS = 60_000

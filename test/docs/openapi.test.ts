@@ -12,7 +12,7 @@ import type { FastifyInstance } from 'fastify'
 import { z } from 'zod'
 import document from '../../docs/openapi.json' with { type: 'json' }
 import { openApiText } from '../../scripts/openapi.ts'
-import { systemOfKernel } from '../../src/build/probe/systems.ts'
+import { systemOfKernel } from '../../src/worker/probe/systems.ts'
 import { HANDLERS } from '../../src/node/coordinator/routes/handlers.ts'
 import { JobView, RequestView, Status } from '../../src/wire/api/api.ts'
 import { encodeBlobHeader } from '../../src/wire/blobs/blob-batch.ts'

@@ -5,7 +5,7 @@ import { createServer } from 'node:http'
 import { after, before, test } from 'node:test'
 import { JobWaitExplanation } from '../../src/wire/api/api.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { processesWith } from '../build/builds.ts'
+import { processesWith } from '../worker/builds.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, problem, submitted, until, type Desk, type Mesh } from './meshes.ts'
 

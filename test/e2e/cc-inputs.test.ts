@@ -123,7 +123,7 @@ test(
       await succeeds(
         desk,
         `setsid -w mesh cc gcc -c a.c; mkdir other; cp -a ${DIST}/../. other
-      for tracer in other/dist/build/sandbox/*/mesh-trace*.so; do echo >>$tracer; done`,
+      for tracer in other/dist/worker/sandbox/*/mesh-trace*.so; do echo >>$tracer; done`,
       )
       for (const [prepare, outcome] of [
         ['true', 'localHit'],

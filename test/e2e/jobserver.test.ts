@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { processesWith, uniqueSleep } from '../build/builds.ts'
+import { processesWith, uniqueSleep } from '../worker/builds.ts'
 import { openMesh, submitted, until } from './meshes.ts'
 
 const DESK = {

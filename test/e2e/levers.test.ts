@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { DrainView, JobView, Status, UndrainResponse } from '../../src/wire/api/api.ts'
 import { lastJson } from '../../scripts/cluster.ts'
-import { processesWith } from '../build/builds.ts'
+import { processesWith } from '../worker/builds.ts'
 import { openMesh, submitted, until } from './meshes.ts'
 
 const graph = (parts: Readonly<Record<string, string>>, isSealed = true): string =>

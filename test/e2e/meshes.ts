@@ -18,7 +18,7 @@ import {
   type Finished,
 } from '../../scripts/cluster.ts'
 import { freePort } from '../../scripts/free-port.ts'
-import { systemOfKernel } from '../../src/build/probe/systems.ts'
+import { systemOfKernel } from '../../src/worker/probe/systems.ts'
 import {
   BytesByOrigin,
   JobView,

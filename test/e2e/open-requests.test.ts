@@ -12,7 +12,7 @@ import {
 import { BuildReport } from '../../src/wire/jobs/build-report.ts'
 import type { Derivation } from '../../src/wire/jobs/derivation.ts'
 import { sha256 } from '../../src/wire/core/digest.ts'
-import { systemOfKernel } from '../../src/build/probe/systems.ts'
+import { systemOfKernel } from '../../src/worker/probe/systems.ts'
 import { ownClient } from '../node/nodes-here.ts'
 import { derivation, requestId, requestWire } from '../scheduler/samples.ts'
 import { openJobClient, scriptJob, textOf } from './job-client.ts'

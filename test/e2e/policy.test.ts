@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { z } from 'zod'
 import { NodeView, TopSnapshot } from '../../src/wire/api/api.ts'
-import { FakeMachine } from '../node/worker/fake-machine.ts'
+import { FakeMachine } from '../node/machine/fake-machine.ts'
 import { openMesh, submitted, until, type Daemon, type Mesh } from './meshes.ts'
 
 /** Mimics a tool that respects its job count: runs that many processes per round, repeatedly. */
@@ -109,7 +109,7 @@ test(
     )
     await untilJobs(place, 'one', 2)
 
-    // test/node/worker/policy-controller.test.ts checks the delay, with a manual clock.
+    // test/node/machine/policy-controller.test.ts checks the delay, with a manual clock.
     const homeMs = comesHome()
     const tookMs = (await untilJobs(place, 'one', 1)).atWallMs - homeMs
     t.diagnostic(`from the key to fewer jobs: ${tookMs} ms`)

@@ -4,7 +4,7 @@ import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createServer, type Server } from 'node:http'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
-import { processesWith, uniqueSleep } from '../build/builds.ts'
+import { processesWith, uniqueSleep } from '../worker/builds.ts'
 import {
   freePort,
   openMesh,

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { test } from 'node:test'
 import { childrenOf } from '../../src/proc/process-tree.ts'
-import { processesWith } from '../build/builds.ts'
+import { processesWith } from '../worker/builds.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp, until, type Daemon } from './meshes.ts'
 

@@ -6,8 +6,8 @@ import { test } from 'node:test'
 import { compileSmallParts, SMALL_PARTS } from '../../scripts/compile-small.ts'
 import { hardeningFlags, STRICT_FLAGS } from '../../src/install/c-flags.ts'
 import { compileProgram } from '../../src/install/c-program.ts'
-import { SANDBOX_HELPER } from '../../src/build/sandbox/helper-program.ts'
-import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../../src/build/vm/vm-programs.ts'
+import { SANDBOX_HELPER } from '../../src/worker/sandbox/helper-program.ts'
+import { GUEST_INIT, VM_LAUNCHER_PROGRAM } from '../../src/worker/vm/vm-programs.ts'
 import { PLUGIN_TRACER, TRACER } from '../../src/install/tracers.ts'
 import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
@@ -16,7 +16,7 @@ import { lacks } from '../support/needs.ts'
 test('C: all sources compile without clang warnings @tools', { skip: lacks('clang') }, () => {
   const sources = [
     ...[SANDBOX_HELPER, VM_LAUNCHER_PROGRAM, GUEST_INIT, TRACER, PLUGIN_TRACER].map(
-      (program) => `build/${program.sources[0]}`,
+      (program) => `worker/${program.sources[0]}`,
     ),
     ...SMALL_PARTS.map(({ name }) => `${name}.c`),
   ]

@@ -10,7 +10,7 @@ import { setImmediate } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { systemRandom } from '../../src/base/random.ts'
 import { CLIENTS_MAX, JobCountSocket, makeToken } from '../../src/jobserver/count-socket.ts'
-import { until } from '../build/builds.ts'
+import { until } from '../worker/builds.ts'
 import { ManualClock } from '../node/manual-clock.ts'
 
 const TOKEN = makeToken(systemRandom())

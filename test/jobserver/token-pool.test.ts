@@ -10,7 +10,7 @@ import { promisify } from 'node:util'
 import { systemClock } from '../../src/base/clock.ts'
 import { TokenFifo } from '../../src/jobserver/token-fifo.ts'
 import { TokenPool } from '../../src/jobserver/token-pool.ts'
-import { until } from '../build/builds.ts'
+import { until } from '../worker/builds.ts'
 
 class Pools implements AsyncDisposable {
   readonly pool: TokenPool

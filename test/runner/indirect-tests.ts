@@ -5,32 +5,37 @@
  * earlier tests are preferred. So a specific row comes before that of its folder.
  */
 export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
-  'src/build/attempt/store-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
-  'src/build/attempt/{tracer-input,job-kinds,closure-cache}.ts': [
+  'src/worker/attempt/store-*': ['e2e/nix/submit', 'e2e/nix/upstream', 'e2e/nix/sandbox'],
+  'src/worker/attempt/{tracer-input,job-kinds,closure-cache}.ts': [
     'e2e/cc-validity',
     'e2e/direct-bytes',
   ],
-  'src/build/{worker.ts,attempt/*,logs/*}': [
-    'build/credentials/worker',
+  'src/worker/{worker.ts,attempt/*,logs/*}': [
+    'worker/credentials/worker',
     'e2e/logs',
     'e2e/log-views',
     'e2e/bad-graphs',
     'e2e/blobs',
   ],
   'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
-  'src/build/shells.ts': ['e2e/shell'],
-  'src/build/credentials/*': ['build/credentials/*', 'e2e/secrets'],
-  'src/build/{cgroups,executor,running,sandbox,spawner}/*': [
-    'build/{cgroups,executor,running,sandbox}/*',
-    'build/inputs/image',
+  'src/worker/shells.ts': ['e2e/shell'],
+  'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
+  'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [
+    'worker/{cgroups,executor,running,sandbox}/*',
+    'worker/inputs/image',
     'e2e/older-machines',
     'e2e/bombs',
   ],
-  'src/build/{vm/**,probe/vm-*}': ['build/vm/*', 'e2e/vm/vm'],
-  'src/build/{host,probe}/*': ['node/worker/machine', 'e2e/reload', 'e2e/levers', 'e2e/host-files'],
-  'src/build/inputs/*': ['e2e/blobs', 'e2e/container-images'],
-  'src/build/jobserver/*': ['build/jobserver/*', 'e2e/slots'],
-  'src/{build/slots,jobs,node/direct}/**': [
+  'src/worker/{vm/**,probe/vm-*}': ['worker/vm/*', 'e2e/vm/vm'],
+  'src/worker/{host,probe}/*': [
+    'node/machine/machine',
+    'e2e/reload',
+    'e2e/levers',
+    'e2e/host-files',
+  ],
+  'src/worker/inputs/*': ['e2e/blobs', 'e2e/container-images'],
+  'src/worker/jobserver/*': ['worker/jobserver/*', 'e2e/slots'],
+  'src/{worker/slots,jobs,node/direct}/**': [
     'node/direct/*',
     'e2e/direct-routes',
     'e2e/direct',
@@ -128,7 +133,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/node/power/*': ['e2e/power'],
   'src/node/program/setup/**': ['e2e/init'],
   'src/node/{trust,program/join}/*': ['e2e/join'],
-  'src/node/worker/**': ['e2e/{policy,reload,host-files}'],
+  'src/node/machine/**': ['e2e/{policy,reload,host-files}'],
   'src/node/process/addon.c': ['node/process/trim-heap'],
   'src/node/{*.ts,{config,links,process,program}/**}': [
     'node/main',
@@ -138,7 +143,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/files/**': ['files/**/*'],
   'src/formats/sparse-file.ts': ['cli/image/image-archive'],
   'src/install/*': ['install/*', 'e2e/packages'],
-  'src/jobserver/*': ['build/jobserver/*', 'cli/jobserver/*'],
+  'src/jobserver/*': ['worker/jobserver/*', 'cli/jobserver/*'],
   'src/scheduler/**': ['scheduler/**/*', 'sim/sim'],
   'src/store/**': ['store/**/*'],
   'src/{views,web}/**': ['web/**/*'],

@@ -37,9 +37,9 @@ test('quick: tests are found through imports, helpers, programs and the browser'
     'src/jobs/part-sender.ts': 'jobs/job-queue',
     'src/node/departure/pass.ts': 'node/departure/hand-over',
     'src/compile/lto/link.ts': 'e2e/thinlto',
-    'src/build/sandbox/mesh-filter.c': 'build/sandbox/filter',
+    'src/worker/sandbox/mesh-filter.c': 'worker/sandbox/filter',
     'src/web/pages/queue.tsx': 'web/dashboard',
-    'test/build/sandbox/forbidden-calls.c': 'build/sandbox/filter',
+    'test/worker/sandbox/forbidden-calls.c': 'worker/sandbox/filter',
     'test/base/glob.test.ts': 'base/glob',
   }))
     assert(chosenFor(file).includes(`test/${expected}.test.ts`), file)

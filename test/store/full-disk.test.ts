@@ -10,7 +10,7 @@ import { diskSpaceOfStatfs } from '../../src/io/fs/disk-space.ts'
 import { openFsBlobStore } from '../../src/store/fs-blob-store.ts'
 import { sha256, type BlobRef } from '../../src/wire/core/digest.ts'
 import { bytesOf, inPieces, readAll, refOf } from '../contract/blob-store.ts'
-import { StoreSpaceMonitor } from '../../src/node/worker/store-space-monitor.ts'
+import { StoreSpaceMonitor } from '../../src/node/machine/store-space-monitor.ts'
 import { log, StepClock, temporaryDirectory } from './support.ts'
 
 const HOUR_MS = 60 * 60_000

@@ -78,13 +78,13 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
   const { bundle } = await import('../../scripts/bundle.ts')
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
   const { compileProgram, findCompiler } = await import('../../src/install/c-program.ts')
-  const { SANDBOX_HELPER } = await import('../../src/build/sandbox/helper-program.ts')
+  const { SANDBOX_HELPER } = await import('../../src/worker/sandbox/helper-program.ts')
   const { PLUGIN_TRACER, TRACER } = await import('../../src/install/tracers.ts')
   // Without a compiler, daemons run without the helper, as they would in production.
   const compiler = findCompiler(process.arch)
   if (compiler !== undefined) {
     for (const program of [SANDBOX_HELPER, TRACER, PLUGIN_TRACER])
-      await compileProgram(program, join(directory, 'dist/build/sandbox'), process.arch, {
+      await compileProgram(program, join(directory, 'dist/worker/sandbox'), process.arch, {
         isStrict: true,
       })
     compileSmallParts(join(directory, 'dist'), process.arch, compiler)
@@ -100,10 +100,10 @@ export const MESH = join(PROGRAMS, 'mesh')
 export const MESH_NODE = join(PROGRAMS, 'mesh-node')
 export const MESH_SERVE = join(PROGRAMS, 'mesh-serve')
 /** The bundled executor, whose sandbox helper is precompiled. */
-export const EXECUTOR = join(current, 'dist/build/executor/executor-process.js')
+export const EXECUTOR = join(current, 'dist/worker/executor/executor-process.js')
 /** Copies the compiled sandbox helper into a data directory, so that an unbundled executor need not compile it. */
 export function placeHelper(dataDirectory: string): void {
   const options = { recursive: true, filter: (path: string) => !path.endsWith('.c') }
-  cpSync(join(current, 'dist/build/sandbox'), join(dataDirectory, 'sandbox'), options)
+  cpSync(join(current, 'dist/worker/sandbox'), join(dataDirectory, 'sandbox'), options)
 }
 export const PROGRAM_HOST = join(current, 'dist/program-host.js')

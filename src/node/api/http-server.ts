@@ -49,7 +49,7 @@ import { addLocalBuildRoutes } from './local-builds.ts'
 import { addNixRoutes, type NixEndpoint } from './nix.ts'
 import { logAsPlainText } from './web/log-text.ts'
 import { LOG_PATH_PREFIX } from './web/pages.ts'
-import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
+import type { LocalBuildCpus } from '../machine/local-build-cpus.ts'
 import { addBuildEventRoutes, type BuildEventRouteDeps } from './build-events.ts'
 import { acceptHttpChannel } from '../../io/net/http-channel.ts'
 import {

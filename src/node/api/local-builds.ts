@@ -7,7 +7,7 @@ import {
   LocalBuild,
   type LocalBuildCpuGrant,
 } from '../../wire/machines/local-build.ts'
-import type { LocalBuildCpus } from '../worker/local-build-cpus.ts'
+import type { LocalBuildCpus } from '../machine/local-build-cpus.ts'
 
 /** Registers the routes. Without a worker, `takers` returns undefined and builds get all the CPUs they request. */
 export function addLocalBuildRoutes(

@@ -1,7 +1,7 @@
 /** The backend of `mesh shell`: each shell lives as long as the connection of the client that opened it. */
 import { hasCode, MeshError } from '../../base/errors.ts'
-import type { HostEnvironment } from '../../build/host/host-environment.ts'
-import type { DebugShellManager } from '../../build/shells.ts'
+import type { HostEnvironment } from '../../worker/host/host-environment.ts'
+import type { DebugShellManager } from '../../worker/shells.ts'
 import { decodeAction } from '../../wire/jobs/action.ts'
 import {
   SandboxShellQuery,

@@ -2,7 +2,7 @@
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import type { JobRunner, LeasedSlots } from '../../build/slots/leased-slots.ts'
+import type { JobRunner, LeasedSlots } from '../../worker/slots/leased-slots.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
@@ -19,7 +19,7 @@ import { InlineBlobs, storeInlineBlobs } from '../../jobs/stream/inline-blobs.ts
 import { MessageStream } from '../../jobs/stream/message-stream.ts'
 import { workerResponseOf } from '../../jobs/stream/outcomes.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
-import type { IncomingDirectJob } from '../../build/slots/job-lease.ts'
+import type { IncomingDirectJob } from '../../worker/slots/job-lease.ts'
 import { InputRequests } from './input-requests.ts'
 
 /** Maximum total size of the unanswered jobs on one stream; further jobs are returned to the sender. */

@@ -1,8 +1,8 @@
 /** Reads the logs of local attempts: from the spool file while they run, and from a blob afterwards. */
 import { open, type FileHandle } from 'node:fs/promises'
 import { hasCode } from '../../base/errors.ts'
-import type { AttemptRecords } from '../../build/attempt/attempt-records.ts'
-import type { LiveLog } from '../../build/attempt/attempt.ts'
+import type { AttemptRecords } from '../../worker/attempt/attempt-records.ts'
+import type { LiveLog } from '../../worker/attempt/attempt.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { isUnfiltered, type LogView } from '../../wire/logs/log-view.ts'

@@ -13,7 +13,7 @@ import { DIST } from '../../support/programs.ts'
 
 test('tracers: the version belongs to these sources', () => {
   const texts = PLUGIN_TRACER.sources.map((path) =>
-    readFileSync(join(import.meta.dirname, '../../../src/build', path)),
+    readFileSync(join(import.meta.dirname, '../../../src/worker', path)),
   )
   assert.equal(
     `${TRACER.name} ${sha256(Buffer.concat(texts)).slice(0, 12)}`,
@@ -37,7 +37,7 @@ test('tracers: dlopen and dlsym still see their caller', { skip: lacks('cc') }, 
     ],
     { cwd },
   )
-  const printed = globSync(`${DIST}/build/sandbox/*/mesh-trace*.so`).map((LD_PRELOAD) =>
+  const printed = globSync(`${DIST}/worker/sandbox/*/mesh-trace*.so`).map((LD_PRELOAD) =>
     execFileSync(join(cwd, 'a.out'), { cwd, env: { LD_PRELOAD }, encoding: 'utf8' }),
   )
   assert.deepEqual(printed, ['1 1', '1 1'])

@@ -1,8 +1,8 @@
 /** Both ends of a job stream, and a client's offers of inputs. */
 import assert from 'node:assert/strict'
-import { Attempt } from '../../../src/build/attempt/attempt.ts'
-import { slotLeaseOf } from '../../../src/build/slots/job-lease.ts'
-import { LeasedSlots } from '../../../src/build/slots/leased-slots.ts'
+import { Attempt } from '../../../src/worker/attempt/attempt.ts'
+import { slotLeaseOf } from '../../../src/worker/slots/job-lease.ts'
+import { LeasedSlots } from '../../../src/worker/slots/leased-slots.ts'
 import { MeshError } from '../../../src/base/errors.ts'
 import { serveDirectJobs } from '../../../src/node/direct/job-server.ts'
 import { MessageStream } from '../../../src/jobs/stream/message-stream.ts'

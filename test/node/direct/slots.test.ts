@@ -11,7 +11,7 @@ import {
 import { sha256 } from '../../../src/wire/core/digest.ts'
 import { verifySignedResult } from '../../../src/wire/jobs/result.ts'
 import { LEASE_MS } from '../../../src/wire/work/work-messages.ts'
-import { until } from '../../build/builds.ts'
+import { until } from '../../worker/builds.ts'
 import { never } from '../../store/support.ts'
 import { signerOf } from '../../wire/samples.ts'
 import { CALLER, job } from './samples.ts'

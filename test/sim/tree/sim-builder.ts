@@ -1,5 +1,5 @@
 /**
- * A simulated worker with the protocol of `src/build/worker.ts`. It keeps outcomes until they are acknowledged, and
+ * A simulated worker with the protocol of `src/worker/worker.ts`. It keeps outcomes until they are acknowledged, and
  * dies with its daemon.
  */
 import type { Timer } from '../../../src/base/clock.ts'

@@ -1,7 +1,7 @@
 /** Tests the aliases of system names. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { PROBE_ELF_TARGETS } from '../../../src/build/probe/trial-program.ts'
+import { PROBE_ELF_TARGETS } from '../../../src/worker/probe/trial-program.ts'
 import { normalizeNodeSelector } from '../../../src/client/options/node-selector.ts'
 import {
   AnySystem,

@@ -1,5 +1,5 @@
 /** Fetches the secrets of a build from the root just before it starts, encrypted end to end. */
-import type { CredentialProvider } from '../../../build/attempt/credentials.ts'
+import type { CredentialProvider } from '../../../worker/attempt/credentials.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import {
   decryptSecrets,

@@ -3,7 +3,7 @@ import { CoalescedTask } from '../../../io/async/once-per-turn.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { DesiredStateMessage } from '../../../wire/work/work-messages.ts'
 import { withTags } from '../../trust/link-rules.ts'
-import type { LocalWorkerLink } from '../../worker/own-node.ts'
+import type { LocalWorkerLink } from '../../machine/own-node.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
 export interface LocalHandshake {

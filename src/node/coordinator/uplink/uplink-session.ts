@@ -3,7 +3,7 @@
  * detection. `Uplink` runs it over the network; the simulator runs it in virtual time.
  */
 import { BoundedMap } from '../../../base/bounded-map.ts'
-import { MachineFactsSender } from '../../worker/machine-facts-sender.ts'
+import { MachineFactsSender } from '../../machine/machine-facts-sender.ts'
 import type { Event } from '../../../scheduler/state/events.ts'
 import type { SubtreeMembersReport } from '../../../scheduler/state/members.ts'
 import { sameEnvironments } from '../../../scheduler/match/same-environments.ts'

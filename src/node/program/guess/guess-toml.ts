@@ -1,6 +1,6 @@
 /** Formats probe results as a TOML configuration fragment. */
-import type { RootfsFacts } from '../../../build/probe/root-facts.ts'
-import { formatVmSupport } from '../../../build/probe/vm-offer.ts'
+import type { RootfsFacts } from '../../../worker/probe/root-facts.ts'
+import { formatVmSupport } from '../../../worker/probe/vm-offer.ts'
 import type { MachineProbeReport } from './guess.ts'
 import { probeNoticesOf } from './guess-view.ts'
 

@@ -1,8 +1,8 @@
 /** Human-readable output of `mesh-node guess-env`: each value and its source. */
 import { formatSize, plural } from '../../../base/units.ts'
-import type { FeatureProbeResult } from '../../../build/probe/machine-property.ts'
-import type { RootfsFacts } from '../../../build/probe/root-facts.ts'
-import { formatVmSupport } from '../../../build/probe/vm-offer.ts'
+import type { FeatureProbeResult } from '../../../worker/probe/machine-property.ts'
+import type { RootfsFacts } from '../../../worker/probe/root-facts.ts'
+import { formatVmSupport } from '../../../worker/probe/vm-offer.ts'
 import type { MachineProbeReport } from './guess.ts'
 
 const COLUMNS_MAX = 34

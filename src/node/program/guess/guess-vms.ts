@@ -1,9 +1,9 @@
 /** Probes VM support for `mesh-node guess-env`. A test boot takes seconds, so it runs only with `--vm`. */
-import type { Executor } from '../../../build/executor/executor.ts'
-import type { BuildCapabilities } from '../../../build/probe/machine-facts.ts'
-import type { GuestVmSupport } from '../../../build/probe/vm-offer.ts'
-import { findVmPrerequisites } from '../../../build/probe/vm-prerequisites.ts'
-import { VmExecutor } from '../../../build/vm/vm-executor.ts'
+import type { Executor } from '../../../worker/executor/executor.ts'
+import type { BuildCapabilities } from '../../../worker/probe/machine-facts.ts'
+import type { GuestVmSupport } from '../../../worker/probe/vm-offer.ts'
+import { findVmPrerequisites } from '../../../worker/probe/vm-prerequisites.ts'
+import { VmExecutor } from '../../../worker/vm/vm-executor.ts'
 import type { Config } from '../../config/config.ts'
 
 interface Place {

@@ -1,8 +1,8 @@
 /** The results of `mesh-node guess-env`, before formatting. */
-import type { CustomFacts } from '../../../build/probe/custom-facts.ts'
-import type { MachineFacts } from '../../../build/probe/machine-facts.ts'
-import type { DeclaredResources, OfferedResources } from '../../../build/probe/offered.ts'
-import type { GuestVmSupport } from '../../../build/probe/vm-offer.ts'
+import type { CustomFacts } from '../../../worker/probe/custom-facts.ts'
+import type { MachineFacts } from '../../../worker/probe/machine-facts.ts'
+import type { DeclaredResources, OfferedResources } from '../../../worker/probe/offered.ts'
+import type { GuestVmSupport } from '../../../worker/probe/vm-offer.ts'
 
 export interface MachineProbeReport {
   readonly facts: MachineFacts

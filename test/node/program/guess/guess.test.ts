@@ -9,7 +9,7 @@ import type { ConfigIo } from '../../../../src/node/config/config-io.ts'
 import { resolveConfig } from '../../../../src/node/config/resolve-config.ts'
 import { guessEnv } from '../../../../src/node/program/guess/guess-env.ts'
 import { EnvironmentJson } from '../../../../src/wire/jobs/environment.ts'
-import { makeRoot } from '../../../build/probe/roots.ts'
+import { makeRoot } from '../../../worker/probe/roots.ts'
 
 const IO: ConfigIo = {
   cwd: '/',

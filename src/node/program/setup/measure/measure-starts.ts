@@ -2,7 +2,7 @@
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Clock } from '../../../../base/clock.ts'
-import type { Executor } from '../../../../build/executor/executor.ts'
+import type { Executor } from '../../../../worker/executor/executor.ts'
 import type { Isolation } from '../../../../wire/jobs/environment.ts'
 import type { MachineMeasurements } from '../machine.ts'
 

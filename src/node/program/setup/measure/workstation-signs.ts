@@ -5,7 +5,7 @@
 import { readdir, readFile, readlink } from 'node:fs/promises'
 import { join } from 'node:path'
 import { hasCode } from '../../../../base/errors.ts'
-import { isSessionFile, parseAssignments } from '../../../worker/sensors/sessions.ts'
+import { isSessionFile, parseAssignments } from '../../../machine/sensors/sessions.ts'
 
 export interface WorkstationSigns {
   /** Evidence that the machine is a workstation, one line each. */

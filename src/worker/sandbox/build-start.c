@@ -1,0 +1,145 @@
+/* Starts a builder and waits for it, as PID 1 of a namespace; part of mesh-sandbox.c and of ../vm/mesh-init.c. */
+#include <sys/signalfd.h>
+
+#include "mesh-filter.c"
+#include "set-id-calls.c"
+
+#define OPEN_FILES_SOFT 1024u
+/* Well above the descriptors that scripts use. Must match src/worker/jobserver/build-jobs.ts. */
+static const int JOBSERVER_FDS[] = {198, 199};
+
+static void interface_up(const char *name)
+{
+	struct ifreq request = {0};
+	strcpy(request.ifr_name, name);
+	int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+	check(fd, "open a socket");
+	request.ifr_flags = IFF_UP;
+	check(ioctl(fd, SIOCSIFFLAGS, &request), "bring the interface %s up (a container needs the capability NET_ADMIN)", name);
+	close(fd);
+}
+
+static void limit(int resource, rlim_t soft)
+{
+	struct rlimit value;
+	check(getrlimit(resource, &value), "getrlimit");
+	value.rlim_cur = value.rlim_max < soft ? value.rlim_max : soft;
+	check(setrlimit(resource, &value), "setrlimit");
+}
+
+static void prepare_start(const struct spec *spec)
+{
+	const char *host = spec->host == NULL ? "mesh" : spec->host;
+	check(sethostname(host, strlen(host)), "sethostname (a container needs seccomp=unconfined)");
+	check(setdomainname("(none)", 6), "setdomainname");
+	write_file("/proc/self/oom_score_adj", "500"); /* OOM-kill builds before the daemon */
+	limit(RLIMIT_CORE, 0);
+	limit(RLIMIT_NOFILE, OPEN_FILES_SOFT);
+}
+
+/* make 4.2 and 4.3 take their tokens from inherited descriptors alone. */
+static void open_jobserver(const char *path)
+{
+	for (int i = 0; i < 2; i++) {
+		int fd = open(path, O_RDWR | O_CLOEXEC); /* O_RDWR does not block on a FIFO */
+		check(fd, "open %s", path);
+		check(dup2(fd, JOBSERVER_FDS[i]), "place a descriptor of %s", path);
+		close(fd);
+	}
+}
+
+/* Sets the handler for the signals that a terminal generates. */
+static void handle_terminal(void (*handler)(int))
+{
+	static const int signals[] = {SIGINT, SIGQUIT, SIGTSTP, SIGTTOU, SIGTTIN};
+	for (size_t i = 0; i < sizeof signals / sizeof *signals; i++) signal(signals[i], handler);
+}
+
+/*
+ * Whether the file is a script with Windows line ends: the kernel then looks for the interpreter "/bin/sh\r", which
+ * does not exist.
+ */
+static int has_windows_lines(const char *path)
+{
+	char head[256] = {0};
+	int file = open(path, O_RDONLY | O_CLOEXEC);
+	ssize_t length = file < 0 ? 0 : read(file, head, sizeof head - 1);
+	const char *end = strchr(head, '\n');
+	return length > 2 && head[0] == '#' && head[1] == '!' && end != NULL && end[-1] == '\r';
+}
+
+__attribute__((noreturn)) static void run_build(const struct spec *spec)
+{
+	if (spec->terminal) {
+		/* Create a process group inside this PID namespace: a shell returns the terminal to its initial group. */
+		check(setpgid(0, 0), "setpgid");
+		tcsetpgrp(STDIN_FILENO, getpid()); /* fails harmlessly without a terminal */
+		handle_terminal(SIG_DFL);
+	} else check(setsid(), "setsid");
+	if (spec->linux32) check(personality(PER_LINUX32), "set the personality linux32");
+	if (spec->fixed_addresses) personality((spec->linux32 ? PER_LINUX32 : PER_LINUX) | ADDR_NO_RANDOMIZE);
+	check(chdir(spec->cwd), "chdir %s", spec->cwd);
+	if (spec->jobserver != NULL) open_jobserver(spec->jobserver);
+	umask(022);
+	sigset_t none;
+	sigemptyset(&none);
+	sigprocmask(SIG_SETMASK, &none, NULL);
+	environ = spec->env; /* execvp looks the builder up in the build's own PATH */
+	const char *program = spec->program == NULL ? spec->argv[0] : spec->program;
+	execvp(program, spec->argv);
+	const char *why = strerror(errno);
+	tell("builder", "%s: %s", program,
+		has_windows_lines(program) ? "it has Windows line ends: save it with those of Unix (LF)" : why);
+	_exit(127);
+}
+
+struct start {
+	const struct spec *spec;
+	int is_filtered, listener;
+};
+
+/* Runs with the init's memory and descriptors, so that the init gets the filter's listener but not the filter. */
+static int start_build(void *argument)
+{
+	struct start *start = argument;
+	if (start->is_filtered) start->listener = apply_filter(start->spec);
+	check(unshare(CLONE_FILES), "unshare the descriptors");
+	run_build(start->spec);
+}
+
+/* Reaps processes and answers the filter until the builder has ended. Returns its status. */
+static int await_build(pid_t build, int listener)
+{
+	sigset_t child;
+	sigemptyset(&child);
+	sigaddset(&child, SIGCHLD);
+	sigprocmask(SIG_BLOCK, &child, NULL);
+	struct pollfd events[] = {{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN}, {.fd = listener, .events = POLLIN}};
+	check(events[0].fd, "signalfd");
+	for (;;) {
+		int status;
+		pid_t pid = waitpid(-1, &status, WNOHANG);
+		check(pid, "wait for the build");
+		if (pid == build) return status;
+		if (pid > 0 || poll(events, 2, -1) < 0) continue;
+		struct signalfd_siginfo received;
+		if (events[0].revents != 0) check(read(events[0].fd, &received, sizeof received), "read a signal");
+		if (events[1].revents & POLLIN) answer_set_id_call(listener);
+		if (events[1].revents & POLLHUP) events[1].fd = -1;
+	}
+}
+
+/* Reports how the builder ended, and returns its status when no other process of the namespace is alive. */
+static int run_and_reap(const struct spec *spec, int is_filtered)
+{
+	static _Alignas(16) char stack[1024 * 1024]; /* execvp may copy the list of arguments to it */
+	struct start start = {spec, is_filtered, -1};
+	pid_t build = clone(start_build, stack + sizeof stack, CLONE_VM | CLONE_VFORK | CLONE_FILES | SIGCHLD, &start);
+	check(build, "fork");
+	int status = await_build(build, start.listener);
+	kill(-1, SIGKILL);
+	while (waitpid(-1, NULL, 0) > 0 || errno == EINTR) continue;
+	if (WIFSIGNALED(status)) tell("signalled", "%d", WTERMSIG(status));
+	else tell("exited", "%d", WEXITSTATUS(status));
+	return status;
+}

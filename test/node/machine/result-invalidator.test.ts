@@ -1,0 +1,75 @@
+/** Tests invalidating results after a build input was corrupted: locally at once, and at the coordinator when it is reachable. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { MeshError } from '../../../src/base/errors.ts'
+import { ResultInvalidator } from '../../../src/node/machine/result-invalidator.ts'
+import type { Invalidation } from '../../../src/wire/jobs/invalidation.ts'
+import { log, StepClock, turnOver } from '../../store/support.ts'
+
+interface Scene {
+  readonly clock: StepClock
+  readonly takeBack: ResultInvalidator
+  /** Invalidations applied locally. */
+  readonly here: Invalidation[]
+  readonly told: unknown[]
+  /** Error that calls to the coordinator throw. */
+  problem: MeshError | undefined
+}
+
+function setUp(): Scene {
+  const clock = new StepClock()
+  const here: Invalidation[] = []
+  const told: unknown[] = []
+  const takeBack = new ResultInvalidator({
+    clock,
+    log,
+    actions: { withdraw: async (_name, doubt) => here.push(doubt) },
+    name: 'w1',
+    async askOwner(path, body) {
+      told.push([path, JSON.parse(body)])
+      if (scene.problem !== undefined) throw scene.problem
+      return { forgotten: 1 }
+    },
+  })
+  const scene: Scene = { clock, takeBack, here, told, problem: undefined }
+  return scene
+}
+
+const span = (sinceWallMs: number, untilWallMs: number): Invalidation => ({
+  sinceWallMs,
+  untilWallMs,
+})
+
+test('invalidation: an offline coordinator receives all invalidations when it returns', async () => {
+  const scene = setUp()
+  using takeBack = scene.takeBack
+  scene.problem = new MeshError('MESH0120', 'the root is not reached')
+  await takeBack.take(span(20, 30))
+  await takeBack.take(span(10, 15))
+  assert.deepEqual(scene.here, [span(20, 30), span(10, 15)])
+  scene.problem = undefined
+  while (scene.told.length < 2) {
+    scene.clock.step(60_000)
+    await turnOver()
+  }
+  for (let turn = 0; turn < 5; turn++) {
+    scene.clock.step(60_000)
+    await turnOver()
+  }
+  assert.deepEqual(scene.told, [
+    ['/api/doubts', span(20, 30)],
+    ['/api/doubts', span(10, 30)],
+  ])
+})
+
+test('invalidation: the call is not retried if the coordinator is too old to support it', async () => {
+  const scene = setUp()
+  using takeBack = scene.takeBack
+  scene.problem = new MeshError('MESH0601', 'the API has no POST doubts')
+  await takeBack.take(span(1, 2))
+  for (let turn = 0; turn < 5; turn++) {
+    scene.clock.step(60_000)
+    await turnOver()
+  }
+  assert.equal(scene.told.length, 1)
+})

@@ -1,0 +1,203 @@
+/** A real executor in a temporary directory, and builds on it, for the tests of this folder. */
+import assert from 'node:assert/strict'
+import { existsSync, readlinkSync } from 'node:fs'
+import { mkdir, mkdtemp, readdir, readFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
+import { systemClock } from '../../src/base/clock.ts'
+import { openExecutor } from '../../src/worker/executor/open-executor.ts'
+import type {
+  Build,
+  BuildOutcome,
+  BuildSpec,
+  Executor,
+  SandboxChoice,
+} from '../../src/worker/executor/executor.ts'
+import type { ForbiddenSandboxMethods } from '../../src/worker/executor/executor-protocol.ts'
+import { PipePool } from '../../src/worker/executor/pipe-pool.ts'
+import { readHostLayout } from '../../src/worker/sandbox/sandbox-layout.ts'
+import { createSandboxDirectory, probeSandbox } from '../../src/worker/sandbox/sandbox.ts'
+import { removeTree } from '../../src/files/threads/remove-job.ts'
+import { childrenOf } from '../../src/proc/process-tree.ts'
+import { LogDecoder, type LogRecord } from '../../src/wire/logs/log-record.ts'
+import { lacks } from '../support/needs.ts'
+import { EXECUTOR, placeHelper } from '../support/programs.ts'
+import { sweeperOf } from '../support/sweeper.ts'
+
+export const SEALED_METHODS = ['helper', 'bwrap', 'unshare'] as const
+export type SealedMethod = (typeof SEALED_METHODS)[number]
+
+export interface Ran {
+  readonly outcome: BuildOutcome
+  readonly directory: string
+  readonly records: readonly LogRecord[]
+  readonly stdout: string
+  readonly stderr: string
+  readonly notes: string
+}
+
+export class Builds implements AsyncDisposable {
+  readonly directory: string
+  readonly executor: Executor
+  #count = 0
+
+  private constructor(directory: string, executor: Executor) {
+    this.directory = directory
+    this.executor = executor
+  }
+
+  /** `by` says who starts the processes: the spawner, where it can, or a second process of Node. */
+  static async open(
+    forbid: ForbiddenSandboxMethods = [],
+    by: 'spawner' | 'process' = 'spawner',
+  ): Promise<Builds> {
+    const directory = await mkdtemp(join(tmpdir(), 'mesh-build-'))
+    const isSpawned = by === 'spawner' && (forbid.length === 3 || !forbid.includes('helper'))
+    if (isSpawned) placeHelper(directory)
+    const executor = await openExecutor(
+      { clock: systemClock(), log: { info() {}, warn() {} } },
+      { directory, forbid, ...(isSpawned ? {} : { program: EXECUTOR }) },
+    )
+    return new Builds(directory, executor)
+  }
+
+  get sandbox(): SandboxChoice {
+    return this.executor.sandbox
+  }
+
+  async start(
+    script: string | readonly string[],
+    more: Partial<BuildSpec> = {},
+  ): Promise<{ build: Build; directory: string }> {
+    const attempt = `a-${process.pid}x${this.#count++}`
+    const directory = more.directory ?? join(this.directory, attempt)
+    if (more.directory === undefined) await mkdir(directory)
+    const build = this.executor.start({
+      attempt,
+      isolation: this.sandbox.method === 'none' ? 'host' : 'namespace',
+      directory,
+      argv: typeof script === 'string' ? ['/bin/sh', '-c', script] : script,
+      env: { PATH: '/usr/bin:/bin', HOME: '/build/home' },
+      cwd: '/build/work',
+      inputs: [],
+      network: false,
+      limits: { timeoutMs: 60_000, maxSilentMs: 60_000, maxLogBytes: 1024 * 1024 },
+      ...more,
+    })
+    return { build, directory }
+  }
+
+  async run(script: string | readonly string[], more: Partial<BuildSpec> = {}): Promise<Ran> {
+    const { build, directory } = await this.start(script, more)
+    return readRun(await build.outcome, directory)
+  }
+
+  /** Runs a script that must exit 0; its stdout. */
+  async output(script: string, more: Partial<BuildSpec> = {}): Promise<string> {
+    const ran = await this.run(script, more)
+    assert.deepEqual(
+      ran.outcome.end,
+      { kind: 'exited', code: 0 },
+      `${script}\n${ran.stdout}${ran.stderr}`,
+    )
+    return ran.stdout
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.executor[Symbol.asyncDispose]()
+    await removeTree(this.directory)
+  }
+}
+
+/** Opens the sandbox dependencies of a `RunningBuild` in a data directory. */
+export async function openWalls(
+  data: string,
+  forbid: ForbiddenSandboxMethods = [],
+  clock = systemClock(),
+) {
+  const directory = await createSandboxDirectory(data)
+  const layout = readHostLayout(directory)
+  const pipes = await PipePool.open(directory, layout)
+  const sandbox = await probeSandbox({ clock, layout, pipes }, { directory, forbid })
+  return {
+    clock,
+    layout,
+    pipes,
+    sandbox,
+    [Symbol.asyncDispose]: () => pipes[Symbol.asyncDispose](),
+  }
+}
+
+export async function readRun(outcome: BuildOutcome, directory: string): Promise<Ran> {
+  const decoder = new LogDecoder()
+  // A build that prints nothing may leave no file.
+  const bytes = existsSync(join(directory, 'log'))
+    ? await readFile(join(directory, 'log'))
+    : Buffer.alloc(0)
+  const records = decoder.push(bytes)
+  assert.equal(decoder.pendingBytes, 0)
+  assert.equal(outcome.logBytes, bytes.byteLength)
+  const text = (stream: LogRecord['stream']): string =>
+    Buffer.concat(
+      records.filter((record) => record.stream === stream).map(({ bytes: part }) => part),
+    ).toString('latin1')
+  return {
+    outcome,
+    directory,
+    records,
+    stdout: text('stdout'),
+    stderr: text('stderr'),
+    notes: text('mesh'),
+  }
+}
+
+/** Waits for a condition, at most 20 s. */
+export async function until(
+  what: string,
+  condition: () => Promise<boolean> | boolean,
+): Promise<void> {
+  const deadline = performance.now() + 20_000
+  // Back off, since some conditions scan all processes.
+  for (let pauseMs = 10; !(await condition()); pauseMs = Math.min(pauseMs * 1.2, 100)) {
+    assert(performance.now() < deadline, `never came true: ${what}`)
+    await delay(pauseMs)
+  }
+}
+
+/** Pids of the processes, of all namespaces, that have this word in their command line. */
+export async function processesWith(word: string): Promise<number[]> {
+  const found: number[] = []
+  for (const name of await readdir('/proc')) {
+    if (!/^\d+$/.test(name) || Number(name) === process.pid) continue
+    const line = await readFile(`/proc/${name}/cmdline`, 'utf8').catch(() => '')
+    if (line.split('\0').includes(word)) found.push(Number(name))
+  }
+  return found
+}
+
+/** The process that starts the builds of a data directory. */
+export const spawnerOf = (dataDirectory: string, daemon = process.pid): number | undefined =>
+  childrenOf(daemon).find(
+    (pid) => readlinkSync(`/proc/${pid}/cwd`) === join(dataDirectory, 'sandbox'),
+  )
+
+/** The first process of each build. */
+export function firstProcessesOf(spawner: number): number[] {
+  const sweeper = sweeperOf(spawner)
+  return childrenOf(spawner).filter((pid) => pid !== sweeper)
+}
+
+let marks = 0
+/** A duration for `sleep` that no other process on this machine has, to find its process by. */
+export const uniqueSleep = (): string => `${100_000 + process.pid}.${++marks}`
+
+/** Returns the skip reason for a test whose sandbox method is unavailable. */
+export function whyNot(
+  method: Builds['sandbox']['method'],
+  { sandbox }: Pick<Builds, 'sandbox'>,
+): string {
+  const reason = sandbox.reasons.find((line) => line.startsWith(`${method}:`)) ?? method
+  const lacking = method !== 'none' && lacks(method === 'helper' ? 'cc' : method)
+  return lacking || `this machine cannot seal with ${reason}`
+}

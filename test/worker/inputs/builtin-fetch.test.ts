@@ -1,0 +1,130 @@
+/** The built-in HTTP fetcher, which should match curl in content encoding and proxy handling. */
+import assert from 'node:assert/strict'
+import { readFile } from 'node:fs/promises'
+import type { RequestListener } from 'node:http'
+import { join } from 'node:path'
+import { test, type TestContext } from 'node:test'
+import { brotliCompressSync, gzipSync } from 'node:zlib'
+import { systemClock } from '../../../src/base/clock.ts'
+import { fetchSource, type SourceFetchResult } from '../../../src/worker/inputs/builtin-fetch.ts'
+import { sha256, type Digest } from '../../../src/wire/core/digest.ts'
+import { never, serve, StepClock, temporaryDirectory } from '../../store/support.ts'
+
+async function fetched(
+  url: string,
+  digest: Digest,
+): Promise<{ readonly end: SourceFetchResult; readonly bytes: Buffer | undefined }> {
+  using place = temporaryDirectory()
+  const path = join(place.path, 'source')
+  const options = { urls: [url], mirrors: [], sha256: digest, path, signal: never }
+  const end = await fetchSource({ clock: systemClock() }, options, () => undefined)
+  return { end, bytes: end.kind === 'fetched' ? await readFile(path) : undefined }
+}
+
+const text = Buffer.from('text '.repeat(1000))
+const archive = gzipSync(text)
+
+/** Sets variables of this process until the test ends. */
+function setEnvironment(context: TestContext, variables: Readonly<Record<string, string>>): void {
+  for (const [name, value] of Object.entries(variables)) {
+    const before = process.env[name]
+    process.env[name] = value
+    context.after(() => {
+      if (before === undefined) delete process.env[name]
+      else process.env[name] = before
+    })
+  }
+}
+
+test('builtin-fetch: an archive served with Content-Encoding is not decompressed', async (context) => {
+  const asked: (string | undefined)[] = []
+  const answers: Readonly<Record<string, RequestListener>> = {
+    '/moved': (_, response) => void response.writeHead(302, { location: '/a.tar.gz' }).end(),
+    '/a.tar.gz': (request, response) => {
+      asked.push(String(request.headers['accept-encoding']))
+      response.writeHead(200, { 'content-encoding': 'x-gzip' }).end(archive)
+    },
+    '/text': (_, response) =>
+      void response.writeHead(200, { 'content-encoding': 'br' }).end(brotliCompressSync(text)),
+    '/lie': (_, response) => void response.writeHead(200, { 'content-encoding': 'gzip' }).end(text),
+  }
+  const url = await serve(context, (request, response) =>
+    answers[request.url ?? '']?.(request, response),
+  )
+  assert.deepEqual((await fetched(`${url}/moved`, sha256(archive))).bytes, archive)
+  assert.deepEqual(asked, ['identity'])
+  // The content is decompressed if the declared digest is that of the decoded bytes.
+  assert.deepEqual((await fetched(`${url}/a.tar.gz`, sha256(text))).bytes, text)
+  assert.deepEqual((await fetched(`${url}/text`, sha256(text))).bytes, text)
+  assert.deepEqual((await fetched(`${url}/lie`, sha256(text))).bytes, text)
+  const wrong = await fetched(`${url}/a.tar.gz`, sha256('other'))
+  assert.deepEqual(wrong.end, {
+    kind: 'wrong',
+    message: `${url}/a.tar.gz: sha256 is ${sha256(archive)}, declared is ${sha256('other')}`,
+  })
+})
+
+test('builtin-fetch: http_proxy is used, except for loopback and no_proxy hosts', async (context) => {
+  const seen: string[] = []
+  const proxy = await serve(context, (request, response) => {
+    seen.push(request.url ?? '')
+    response.end(text)
+  })
+  const direct = await serve(context, (_, response) => void response.end(archive))
+  setEnvironment(context, { http_proxy: proxy, no_proxy: 'direct.invalid' })
+  assert.deepEqual((await fetched('http://source.invalid/a', sha256(text))).bytes, text)
+  assert.deepEqual(seen, ['http://source.invalid/a'])
+  assert.deepEqual((await fetched(`${direct}/a`, sha256(archive))).bytes, archive)
+  assert.equal((await fetched('http://direct.invalid/a', sha256(text))).end.kind, 'unreachable')
+  assert.equal(seen.length, 1)
+})
+
+test('builtin-fetch: an unresponsive server is retried last, with a longer timeout', async (context) => {
+  const clock = new StepClock()
+  using place = temporaryDirectory()
+  const path = join(place.path, 'source')
+  let asked = 0
+  const silent = await serve(context, (_, response) => {
+    if (++asked > 2) response.end(archive)
+    else clock.step(10_000)
+  })
+  const good = await serve(context, (_, response) => void response.end(archive))
+  const without = await serve(context, (_, response) => void response.writeHead(404).end())
+  const begun = [`fetching ${silent}`, `${silent}: sent nothing for 10 s`]
+  for (const [other, lines] of [
+    [good, [...begun, `fetching ${good}`]],
+    [
+      without,
+      [...begun, `fetching ${without}`, `${without}: HTTP status 404`, `fetching ${silent}`],
+    ],
+  ] as const) {
+    const said: string[] = []
+    const options = { urls: [silent, other], mirrors: [], sha256: sha256(archive), path }
+    const end = await fetchSource({ clock }, { ...options, signal: never }, (line) =>
+      said.push(line),
+    )
+    assert.equal(end.kind, 'fetched')
+    assert.deepEqual(await readFile(path), archive)
+    assert.deepEqual(said, lines)
+  }
+})
+
+test("builtin-fetch: a mirror's password is redacted in logs and errors", async (context) => {
+  const url = await serve(context, (_, response) => void response.writeHead(404).end())
+  using place = temporaryDirectory()
+  const lines: string[] = []
+  const end = await fetchSource(
+    { clock: systemClock() },
+    {
+      urls: ['mirror:///a'],
+      mirrors: [url.replace('//', '//ops:hunter2@')],
+      sha256: sha256(text),
+      path: join(place.path, 'source'),
+      signal: never,
+    },
+    (line) => lines.push(line),
+  )
+  const shown = `${url.replace('//', '//ops:***@')}/a`
+  assert.deepEqual(lines, [`fetching ${shown}`, `${shown}: HTTP status 404`])
+  assert.deepEqual(end, { kind: 'unreachable', message: lines[1] })
+})

@@ -1,0 +1,41 @@
+/** The notice that a node shows when no sandbox is available. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { noSandboxNotice } from '../../../src/worker/probe/no-sandbox.ts'
+
+const none = {
+  method: 'none',
+  reasons: ['helper: permission denied', 'bwrap: not installed'],
+} as const
+
+test('no sandbox: the notice names the blocking sysctl and how to change it', () => {
+  const settings: Record<string, string> = {
+    'kernel.apparmor_restrict_unprivileged_userns': '1',
+    'user.max_user_namespaces': '95000',
+  }
+  const read = (name: string): string | undefined => settings[name]
+  const told = noSandboxNotice(none, { isRoot: false, read })
+  assert.match(told ?? '', /apparmor_restrict_unprivileged_userns is 1/)
+  assert.match(told ?? '', /sudo sysctl -w kernel\.apparmor_restrict_unprivileged_userns=0/)
+  // That sysctl does not restrict root.
+  assert.match(noSandboxNotice(none, { isRoot: true, read }) ?? '', /: helper: permission denied; /)
+})
+
+test('no sandbox: there is no notice if a sandbox works or is disabled', () => {
+  assert.equal(noSandboxNotice({ method: 'helper', reasons: [] }), undefined)
+  assert.equal(
+    noSandboxNotice({ method: 'none', reasons: ['helper: not allowed here'] }),
+    undefined,
+  )
+})
+
+test('no sandbox: the notice names a kernel that is too old', () => {
+  const isBlamed = (kernel: string) =>
+    noSandboxNotice(none, { isRoot: true, kernel })?.includes(
+      `5.12 or newer, and this is ${kernel}`,
+    )
+  assert.deepEqual(
+    ['5.4.0-216-generic', '5.10.0-32-amd64', '5.12.0', '5.15.0-91-generic', '6.1.0'].map(isBlamed),
+    [true, true, false, false, false],
+  )
+})
