@@ -1,7 +1,6 @@
-/** The zod schemas that the OpenAPI document names, and their JSON Schemas. */
+/** The JSON Schemas of the OpenAPI document, and their names. */
 import * as z from 'zod'
-import { CoordinatorTotals } from '../src/node/api/status.ts'
-import { BrowserLoginRequest } from '../src/node/api/web/access.ts'
+import { CoordinatorTotals } from '../src/wire/api/totals.ts'
 import {
   DirectJob,
   DirectJobEvent,
@@ -59,7 +58,8 @@ import {
   WorkerAccessRequest,
 } from '../src/wire/api/node-access.ts'
 
-const SCHEMAS = {
+/** Generated clients depend on these names. A schema that is not listed is named after its route. */
+const NAMES = {
   ...{ Digest: DigestHex, BlobRef: BlobRefJson, Entry: EntryJson, Environment: EnvironmentJson },
   ...{
     Graph: GraphJson,
@@ -80,7 +80,7 @@ const SCHEMAS = {
     LocalBuild,
     LocalShare: LocalBuildCpuGrant,
     LogTarget: LogLocation,
-    Invitation: BrowserLoginRequest,
+    Invitation: logins.BrowserLoginRequest,
     RootsView,
   },
   ...{
@@ -210,9 +210,8 @@ const SCHEMAS = {
   LoginResponse: logins.LoginResponse,
   GrantOrder: catalog.OidcGrantRequest,
   GrantMade: catalog.OidcGrantResponse,
-  // No code parses these responses.
-  Empty: z.object({}),
-  LoginCode: z.object({ code: z.string(), http: z.string(), isProxied: z.boolean() }),
+  Empty: api.Empty,
+  LoginCode: logins.LoginCode,
 }
 
 export const schemaUri = (name: string): string => `#/components/schemas/${name}`
@@ -240,13 +239,27 @@ const embedded = ({ $schema: _dialect, $id: _uri, ...schema }: JsonSchema): Json
 export const jsonSchemaOf = (schema: z.ZodType): JsonSchema =>
   embedded(z.toJSONSchema(schema, OPTIONS))
 
-export function namedSchemas(): Record<string, JsonSchema> {
-  const registry = z.registry<{ id: string }>()
-  for (const [id, schema] of Object.entries(SCHEMAS)) registry.add(schema, { id })
-  const { schemas } = z.toJSONSchema(registry, { ...OPTIONS, uri: schemaUri })
-  return Object.fromEntries(
-    Object.keys(SCHEMAS)
-      .toSorted()
-      .map((name) => [name, embedded(schemas[name] ?? {})]),
+export class SchemaRegistry {
+  readonly #names = new Map<z.core.$ZodType, string>(
+    Object.entries(NAMES).map(([name, schema]) => [schema, name]),
   )
+
+  /** Returns a reference to the schema, or to the elements of a plain array. */
+  referenceTo(schema: z.core.$ZodType, fallbackName: string): JsonSchema {
+    const name = this.#names.get(schema)
+    if (name !== undefined) return { $ref: schemaUri(name) }
+    if (schema instanceof z.ZodArray && schema.def.checks === undefined)
+      return { type: 'array', items: this.referenceTo(schema.element, fallbackName) }
+    this.#names.set(schema, fallbackName)
+    return { $ref: schemaUri(fallbackName) }
+  }
+
+  components(): Record<string, JsonSchema> {
+    const registry = z.registry<{ id: string }>()
+    for (const [schema, id] of this.#names) registry.add(schema, { id })
+    const { schemas } = z.toJSONSchema(registry, { ...OPTIONS, uri: schemaUri })
+    return Object.fromEntries(
+      [...this.#names.values()].toSorted().map((name) => [name, embedded(schemas[name] ?? {})]),
+    )
+  }
 }

@@ -6,10 +6,10 @@ import { HANDLERS } from '../src/node/coordinator/routes/handlers.ts'
 import { packageVersion } from '../src/node/process/version.ts'
 import { PARTIAL_VIEW_HEADER } from '../src/wire/api/api.ts'
 import { OPERATIONS, ROLES, type Role } from '../src/wire/trust/roles.ts'
-import { ROUTES_BY_TAG } from '../src/node/routes/route-table.ts'
-import type { BodyContentType, Permission, Route } from '../src/node/routes/route.ts'
+import { ROUTES_BY_TAG } from '../src/wire/routes/route-table.ts'
+import type { Content, Permission, Route } from '../src/wire/routes/route.ts'
 import { DigestHex } from '../src/wire/core/digest.ts'
-import { jsonSchemaOf, namedSchemas, schemaUri } from './openapi-schemas.ts'
+import { jsonSchemaOf, SchemaRegistry, schemaUri } from './openapi-schemas.ts'
 
 /** Descriptions of path variables, keyed by name or by preceding segment and name. */
 const PATH_VARIABLES: Readonly<Record<string, z.ZodType>> = {
@@ -42,15 +42,12 @@ function accessOf(permission: Permission): { text: string; roles?: readonly Role
   return { text: `${text} For a request of another user: ${others.join(', ')}${unless}.`, roles }
 }
 
-function contentOf(content: BodyContentType): object {
-  if (content.includes('/')) return { [content]: {} }
-  const schema = { $ref: schemaUri(content.replace(/\[\]$| lines$/, '')) }
-  if (content.endsWith(' lines')) return { 'application/x-ndjson': { schema } }
-  return {
-    'application/json': {
-      schema: content.endsWith('[]') ? { type: 'array', items: schema } : schema,
-    },
-  }
+/** `name` is for a schema that has no published name. */
+function contentOf(content: Content, name: string, schemas: SchemaRegistry): object {
+  if (typeof content === 'string') return { [content]: {} }
+  if ('lines' in content)
+    return { 'application/x-ndjson': { schema: schemas.referenceTo(content.lines, name) } }
+  return { 'application/json': { schema: schemas.referenceTo(content, name) } }
 }
 
 function parametersOf(place: 'query' | 'header', object: z.ZodObject | undefined): object[] {
@@ -73,8 +70,19 @@ function pathParametersOf(path: string): object[] {
   })
 }
 
-function responsesOf(route: string, { status = 200, response, others = {} }: Route): object {
-  const isLines = response?.endsWith(' lines') === true
+const operationIdOf = (route: string): string =>
+  route
+    .toLowerCase()
+    .replace('/api/', '/')
+    .replaceAll('{', 'by-')
+    .replaceAll(/\W+(\w?)/g, (_, letter: string) => letter.toUpperCase())
+
+function responsesOf(
+  route: string,
+  { status = 200, response, others = {} }: Route,
+  schemas: SchemaRegistry,
+): object {
+  const isLines = typeof response === 'object' && 'lines' in response
   const isOfCoordinator = route in HANDLERS
   return {
     [status]: {
@@ -82,7 +90,7 @@ function responsesOf(route: string, { status = 200, response, others = {} }: Rou
       headers: isOfCoordinator
         ? { [PARTIAL_VIEW_HEADER]: { $ref: '#/components/headers/Part' } }
         : undefined,
-      content: response && contentOf(response),
+      content: response && contentOf(response, `${operationIdOf(route)}Response`, schemas),
     },
     ...Object.fromEntries(
       Object.entries(others).map(([other, description]) => [other, { description }]),
@@ -91,7 +99,7 @@ function responsesOf(route: string, { status = 200, response, others = {} }: Rou
   }
 }
 
-function operationOf(tag: string, route: string, doc: Route): object {
+function operationOf(tag: string, route: string, doc: Route, schemas: SchemaRegistry): object {
   const permission = doc.needs
   const access = accessOf(permission)
   const parameters = [
@@ -100,11 +108,7 @@ function operationOf(tag: string, route: string, doc: Route): object {
     ...parametersOf('header', doc.headers),
   ]
   return {
-    operationId: route
-      .toLowerCase()
-      .replace('/api/', '/')
-      .replaceAll('{', 'by-')
-      .replaceAll(/\W+(\w?)/g, (_, letter: string) => letter.toUpperCase()),
+    operationId: operationIdOf(route),
     tags: [tag],
     summary: doc.summary,
     description: [doc.description ?? [], access.text].flat().join('\n\n'),
@@ -112,18 +116,25 @@ function operationOf(tag: string, route: string, doc: Route): object {
     'x-roles': access.roles,
     security: access.roles === undefined ? [] : undefined,
     parameters: parameters.length === 0 ? undefined : parameters,
-    requestBody: doc.body && { required: !doc.isBodyOptional, content: contentOf(doc.body) },
-    responses: responsesOf(route, doc),
+    requestBody: doc.body && {
+      required: !doc.isBodyOptional,
+      content: contentOf(doc.body, `${operationIdOf(route)}Body`, schemas),
+    },
+    responses: responsesOf(route, doc, schemas),
   }
 }
 
 /** The document as JSON. */
 export function openApiText(): string {
+  const schemas = new SchemaRegistry()
   const paths: Record<string, Record<string, object>> = {}
   for (const [tag, routes] of Object.entries(ROUTES_BY_TAG))
-    for (const [route, doc] of Object.entries(routes)) {
+    for (const [route, doc] of Object.entries<Route>(routes)) {
       const [method = '', path = ''] = route.split(' ')
-      paths[path] = { ...paths[path], [method.toLowerCase()]: operationOf(tag, route, doc) }
+      paths[path] = {
+        ...paths[path],
+        [method.toLowerCase()]: operationOf(tag, route, doc, schemas),
+      }
     }
   return JSON.stringify({
     openapi: '3.1.0',
@@ -155,7 +166,7 @@ export function openApiText(): string {
           content: { 'application/problem+json': { schema: { $ref: schemaUri('Problem') } } },
         },
       },
-      schemas: namedSchemas(),
+      schemas: schemas.components(),
     },
   })
 }

@@ -124,7 +124,6 @@ const ROOMS: Record<string, readonly string[]> = {
     'config',
     'links',
     'process',
-    'routes',
     'state',
     'power',
     'trust',
@@ -188,6 +187,11 @@ const BANNED: readonly [RegExp, RegExp, string][] = [
     /\bMath\.random\(|\brandomUUID\(|\brandomBytes\(|\brandomInt\(/,
     /^base\/random\.ts$/,
     'take a Random',
+  ],
+  [
+    /['`]\/api\/[a-z]/,
+    /^(?:node\/api\/(?:http-server|web\/login-script)|node\/coordinator\/(?:children\/survey|tree-coordinator)|wire\/trust\/proof)\.ts$/,
+    'name a route of the table, with `call` or `pathOf`',
   ],
   [/\bconsole\./, /^cli\//, 'log with the logger passed in'],
   [

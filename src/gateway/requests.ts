@@ -4,6 +4,8 @@ import { Event } from '../wire/api/api.ts'
 import { parseWith } from '../wire/codec/cbor.ts'
 import type { ApiResponse } from '../wire/work/work-messages.ts'
 import type { UploadReporter } from './nix/store-objects.ts'
+import type { AskJson } from '../wire/routes/route-call.ts'
+import { parseApiResponse } from '../wire/work/api-response.ts'
 
 export interface GatewayRequestApi {
   /** Submits a request, and resolves when it is accepted. */
@@ -20,6 +22,11 @@ export interface GatewayRequestApi {
   /** Reports uploaded store objects, so that all nodes can find them. */
   readonly announce: UploadReporter
 }
+
+export const askJsonOf =
+  (requests: Pick<GatewayRequestApi, 'ask'>): AskJson =>
+  async (path, body) =>
+    parseApiResponse(await requests.ask(path, body === '' ? undefined : body))
 
 /** Parses events from chunks of complete JSON lines. */
 export async function* eventsOf(texts: AsyncIterable<string>): AsyncGenerator<Event> {

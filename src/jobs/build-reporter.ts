@@ -2,6 +2,7 @@
 import type { Clock, Timer } from '../base/clock.ts'
 import type { BuildReportRequest } from '../wire/jobs/build-report.ts'
 import type { JobApi } from './port.ts'
+import { pathOf } from '../wire/routes/route-path.ts'
 
 const REPORT_MS = 5_000
 
@@ -44,7 +45,7 @@ export class BuildReporter {
     const { port, contents } = this.#deps
     const order: BuildReportRequest = { ...contents(), ...how }
     await port()
-      .post(`/api/requests/${id}/report`, order)
+      .post(pathOf('POST /api/requests/{id}/report', { id }), order)
       .catch(() => undefined)
   }
 }

@@ -7,6 +7,7 @@ import { DERIVATIONS_MAX, type Derivation, type Graph } from '../wire/jobs/deriv
 import { GRAPH_DERIVATIONS_MAX, tooManyDerivations } from '../wire/jobs/graph-pieces.ts'
 import { API_BODY_BYTES_MAX } from '../wire/work/work-messages.ts'
 import { graphMemoryWeight } from '../wire/jobs/graph-weight.ts'
+import { pathOf, type ApiPath } from '../wire/routes/route-path.ts'
 
 /** Leaves space for the rest of the body. */
 const CALL_BYTES_MAX = API_BODY_BYTES_MAX - 64 * 1024
@@ -114,13 +115,15 @@ const tooOldError = ({ name, derivations }: Graph, cause?: unknown): MeshError =
 /** Completes an abridged view. `read` calls `GET` with a path. */
 export async function withAllResults(
   view: RequestView,
-  read: (path: string) => Promise<RequestResults>,
+  read: (path: ApiPath<RequestResults>) => Promise<RequestResults>,
 ): Promise<RequestView> {
   const { isAbridged = false, ...rest } = view
   if (!isAbridged) return view
   const pages: RequestResults[] = []
   for (let from: number | undefined = 0; from !== undefined; from = pages.at(-1)?.next)
-    pages.push(await read(`/api/requests/${view.id}/results?from=${from}`))
+    pages.push(
+      await read(pathOf('GET /api/requests/{id}/results', { id: view.id, query: { from } })),
+    )
   // The view's own failures stay first, since it has chosen builds over downloads from all pages.
   const failures = [view, ...pages].flatMap((page) => page.failures)
   return {

@@ -8,11 +8,12 @@ import {
   type RequestView,
   type Submission,
 } from '../wire/api/api.ts'
-import { parseWith } from '../wire/codec/cbor.ts'
 import type { Derivation } from '../wire/jobs/derivation.ts'
 import type { DirectJob, WorkerOutcome } from '../wire/api/direct-jobs.ts'
 import type { EarlyOutputSink } from '../wire/jobs/compile-action.ts'
 import type { Digest } from '../wire/core/digest.ts'
+import { pathOf, type ApiPath } from '../wire/routes/route-path.ts'
+import { callRoute } from '../wire/routes/route-call.ts'
 
 export type Part = Omit<Submission, 'noWait'>
 
@@ -48,7 +49,7 @@ export interface JobApi {
   ): Promise<AssignedRequestRef & Partial<Pick<RequestView, 'state' | 'counts' | 'direct'>>>
   cancel(request: string): Promise<unknown>
   get(path: string): Promise<unknown>
-  post(path: string, body?: unknown): Promise<unknown>
+  post<Body>(path: ApiPath<unknown, Body>, body?: NoInfer<Body>): Promise<unknown>
   events(request: string, signal: AbortSignal, isBrief: boolean): AsyncIterable<Event>
   /** Runs jobs directly in slots. Undefined for a client with too few jobs to keep a slot busy. */
   readonly direct?: DirectJobApi | undefined
@@ -81,9 +82,12 @@ export type JobOutcome = Pick<JobResult, 'cached' | 'node' | 'outputs' | 'failur
 
 /** Cancels a job by name; a no-op if it has ended. Throws MESH0601 or MESH0603. */
 export async function cancelJob(jobApi: JobApi, request: string, name: string): Promise<void> {
-  const query = new URLSearchParams({ request, name }).toString()
-  for (const { id } of parseWith(z.array(JobView), await jobApi.get(`/api/jobs?${query}`), 'jobs'))
-    await jobApi.post(`/api/jobs/${id}/cancel`).catch((error: unknown) => {
+  const query = { request, name }
+  const jobs = await callRoute((path) => jobApi.get(path), 'GET /api/jobs', z.array(JobView), {
+    query,
+  })
+  for (const { id } of jobs)
+    await jobApi.post(pathOf('POST /api/jobs/{id}/cancel', { id })).catch((error: unknown) => {
       if (!hasCode(error, 'MESH0604')) throw error
     })
 }

@@ -5,6 +5,7 @@ import type { EarlyOutputSink } from '../wire/jobs/compile-action.ts'
 import type { JobRecord, JobTable, JobRun, SlotEffect } from './job-table.ts'
 import type { JobApi } from './port.ts'
 import type { Lane } from './lanes.ts'
+import { pathOf } from '../wire/routes/route-path.ts'
 
 /** How long a worker gets no jobs after it rejected one (`bounced`) or its connection failed (`lost`). */
 const PAUSE_MS = { bounced: 100, lost: 10_000 }
@@ -76,7 +77,7 @@ export class SlotCalls {
     for (let at = 0; at < all.length && !this.#isClosed; at += RETURNED_JOBS_MAX) {
       const names = all.slice(at, at + RETURNED_JOBS_MAX)
       port()
-        .post(`/api/requests/${request}/return`, { session, names })
+        .post(pathOf('POST /api/requests/{id}/return', { id: request }), { session, names })
         .catch(() => clock.setTimer(RETURN_AGAIN_MS, () => this.#return(request, session, names)))
     }
   }

@@ -61,6 +61,7 @@ import { LocalWorkerLink } from './machine/own-node.ts'
 import { StoreSpaceMonitor } from './machine/store-space-monitor.ts'
 import { EndpointLinks } from './caches/endpoint-links.ts'
 import { binaryCacheBlobSources } from './api/object-sources.ts'
+import { encodeCall } from '../wire/routes/route-call.ts'
 
 /** Search path for power control programs. */
 const PROGRAMS = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin'
@@ -112,8 +113,7 @@ export async function openNodeComponents(startup: StartupContext): Promise<NodeC
     self.catalog.current?.nodes.get(peerId)?.isKeeper === true
   const onRoute = (peer: string, isBlocked: boolean): void =>
     void self.coordinatorProxy.order(
-      '/api/detours',
-      JSON.stringify({ node: self.signer.peerId, peer, isBlocked }),
+      ...encodeCall('POST /api/detours', { body: { node: self.signer.peerId, peer, isBlocked } }),
     )
   const blobs = await openBlobServices(
     { ...startup, ...base, peers, index, isKeeper, onRoute, self: () => record() },
@@ -422,9 +422,7 @@ async function openWork(
         executor: await machine.executor,
         initialProbe: machine.initialProbe,
         signer,
-        credentials: secretsFetcher((path, body) =>
-          coordinatorProxy.ask(path, JSON.stringify(body)),
-        ),
+        credentials: secretsFetcher((path, body) => coordinatorProxy.ask(path, body)),
         order: (path, body) => coordinatorProxy.order(path, body),
         onRecord({ log: ref }) {
           if (ref.size <= COPIED_LOG_BYTES_MAX)

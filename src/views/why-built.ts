@@ -3,6 +3,7 @@ import type { JobView, RequestView } from '../wire/api/api.ts'
 import type { Graph } from '../wire/jobs/derivation.ts'
 import { dependencyMapOf } from './dependencies.ts'
 import type { DependencyMap } from './spans.ts'
+import type { QueryOf } from '../wire/routes/route-types.ts'
 
 type Derivation = Omit<Graph['derivations'][number], 'fetch'>
 
@@ -90,8 +91,8 @@ function changedKeys(
   )
 }
 
-/** API path that lists the candidates for the previous request. */
-export const RECENT_REQUESTS_PATH = '/api/requests?limit=500&outputs=0'
+/** The query that lists the candidates for the previous request. */
+export const RECENT_REQUESTS: QueryOf<'GET /api/requests'> = { limit: 500, outputs: '0' }
 
 type Listed = Pick<RequestView, 'id' | 'name' | 'user' | 'submittedAt'>
 

@@ -1,5 +1,6 @@
 /** The dashboard's API client for the node that serves it. */
 import type { Problem } from '../wire/api/api.ts'
+import type { ApiPath } from '../wire/routes/route-path.ts'
 
 /** An error response from the node or the coordinator. */
 export class ApiError extends Error {
@@ -11,7 +12,7 @@ export class ApiError extends Error {
 }
 
 /** Fetches JSON, which the node has already validated. Throws `ApiError`. */
-export async function getJson<T>(path: string): Promise<T> {
+export async function getJson<T>(path: ApiPath<T>): Promise<T> {
   return await answered<T>(await fetch(path))
 }
 
@@ -19,10 +20,10 @@ export async function getJson<T>(path: string): Promise<T> {
 export const getText = async (path: string): Promise<string> => textOf(await fetch(path))
 
 /** Posts JSON and returns the response. Throws `ApiError`. */
-export async function postJson<T>(path: string, body: object = {}): Promise<T> {
+export async function postJson<T, Body>(path: ApiPath<T, Body>, body?: NoInfer<Body>): Promise<T> {
   const headers = { 'content-type': 'application/json' }
   return await answered<T>(
-    await fetch(path, { method: 'POST', headers, body: JSON.stringify(body) }),
+    await fetch(path, { method: 'POST', headers, body: JSON.stringify(body ?? {}) }),
   )
 }
 

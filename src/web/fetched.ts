@@ -9,9 +9,9 @@ interface Fetched<T> {
 }
 
 /** Loads `path` whenever it or `version` changes, and keeps the previous result meanwhile. */
-export function useFetched<T>(
-  load: (path: string) => Promise<T>,
-  path: string,
+export function useFetched<T, Path extends string>(
+  load: (path: Path) => Promise<T>,
+  path: Path,
   version = '',
 ): Fetched<T> {
   const [result, setResult] = useState<Fetched<T>>({})

@@ -4,6 +4,7 @@ import { responseFromRows } from '../views/rows.ts'
 import type { Problem } from '../wire/api/api.ts'
 import { getJson, problemOf, redirectToLogin } from './api.ts'
 import { every, later, now } from './time.ts'
+import { pathOf, type ApiPath } from '../wire/routes/route-path.ts'
 
 /** Idle timeout of the stream. The node sends an event at least every ten seconds. */
 const SILENT_MS = 15_000
@@ -132,7 +133,7 @@ class Stream {
     this.#forget()
     const query = new URLSearchParams(this.#asked.map((path) => ['watch', path]))
     query.set('after', known.map(({ position }) => position).join(','))
-    const source = new EventSource(`/api/live?${query}`)
+    const source = new EventSource(`${pathOf('GET /api/live')}?${query}`)
     this.#source = source
     const heard = (): void => {
       this.#heardMs = now()
@@ -156,7 +157,7 @@ class Stream {
       // EventSource does not retry after a non-stream response, such as from an expired login or a starting node.
       if (source.readyState !== EventSource.CLOSED) return
       this.#retry = later(RETRY_MS, () => {
-        getJson('/api/whoami').then(
+        getJson(pathOf('GET /api/whoami')).then(
           () => this.#open(),
           (error: unknown) => {
             if (problemOf(error).status === 403) redirectToLogin()
@@ -234,16 +235,22 @@ export interface LiveResponses<A> {
   readonly problem: Problem | undefined
 }
 
-/** Subscribes to API paths, keyed by name. A `#a,b` suffix on a path selects only those properties. */
-export function useLiveResponses<A extends object>(
-  paths: Readonly<Record<keyof A & string, string>>,
-): LiveResponses<A> {
+/** Narrows a watched path to some properties of its response. */
+export const only = <T, K extends keyof T & string>(
+  path: ApiPath<T>,
+  ...keys: readonly K[]
+): ApiPath<Pick<T, K>> => `${path}#${keys.join(',')}`
+
+/** Subscribes to API paths, keyed by name. */
+export function useLiveResponses<A extends object>(paths: {
+  readonly [K in keyof A]: ApiPath<A[K]>
+}): LiveResponses<A> {
   const key = JSON.stringify(paths)
   const [, redraw] = useState(0)
   const all = Object.values<string>(paths).map((path) => stream.answered(path))
   useEffect(() => {
     const onNews = (): void => redraw((count) => count + 1)
-    const watching = stream.watch({ paths: Object.values(paths), onNews })
+    const watching = stream.watch({ paths: Object.values<string>(paths), onNews })
     // Responses may have arrived between rendering and subscribing.
     if (Object.values<string>(paths).some((path, at) => stream.answered(path) !== all[at])) onNews()
     return () => watching[Symbol.dispose]()

@@ -24,6 +24,7 @@ import { StorePage } from './pages/store.tsx'
 import { usePageRoute, type PageRoute } from './route.ts'
 import { later } from './time.ts'
 import { CurrentUserContext, readsOnlyBuilds } from './current-user.ts'
+import { pathOf } from '../wire/routes/route-path.ts'
 
 /** Navigation entries: first path segment, title, and the required permission if any. */
 const PAGES: readonly (readonly [page: string, title: string, needs?: string])[] = [
@@ -119,7 +120,7 @@ function useWho(): WhoAmI | undefined {
   const [who, setWho] = useState<WhoAmI>()
   useEffect(() => {
     const find = (): void => {
-      getJson<WhoAmI>('/api/whoami').then(setWho, (error: unknown) => {
+      getJson(pathOf('GET /api/whoami')).then(setWho, (error: unknown) => {
         if (problemOf(error).status === 403) redirectToLogin()
         else later(RETRY_MS, find)
       })

@@ -62,11 +62,9 @@ test('openapi: the document lists exactly the routes that a node serves', async 
   const served = new Set(Object.keys(HANDLERS))
   const listener = (message: unknown): void => {
     const { fastify } = z.object({ fastify: z.custom<FastifyInstance>() }).parse(message)
-    fastify.addHook('onRoute', ({ method, url }) => {
+    fastify.addHook('onRoute', ({ method, url, config }) => {
       // This wildcard route forwards to the coordinator's handlers.
-      if (url === '/api/*') return
-      const path = url.replaceAll(/:(\w+)/g, '{$1}').replace('*', '{file}')
-      for (const verb of [method].flat()) served.add(`${verb} ${path}`)
+      if (url !== '/api/*') served.add(config?.route ?? `${String(method)} ${url}`)
     })
   }
   subscribe('fastify.initialization', listener)

@@ -17,6 +17,7 @@ import { derivation, environment, requestId, requestWire } from '../../../test/s
 import type { SimClock } from '../../../test/sim/sim-clock.ts'
 import { newSigner } from './pulling-nodes.ts'
 import { requestView } from '../../../src/scheduler/explain/request-view.ts'
+import { parseBody } from '../../../src/wire/routes/route-body.ts'
 
 export const CPUS = 32
 export const JOB_MS = 2_000
@@ -230,6 +231,15 @@ export class SlotWorker {
     })
     const principal = { user: 'worker', holder: node, roles: [], tags: [] }
     const call = { verb: 'POST', path: '', body, principal, hops: 0 } as const
-    this.#reportIn((await handleSlotReport(this.#farm.driver, call, { selfId: '' })).againMs)
+    this.#reportIn(
+      (
+        await handleSlotReport(
+          this.#farm.driver,
+          parseBody('POST /api/slot-reports', JSON.parse(body)),
+          call,
+          { selfId: '' },
+        )
+      ).againMs,
+    )
   }
 }

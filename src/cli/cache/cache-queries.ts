@@ -18,7 +18,7 @@ export async function requireCacheSupport<T>(client: Client, asked: Promise<T>):
     return await asked
   } catch (error) {
     if (!hasCode(error, 'MESH0601')) throw error
-    if ((await ignoreNotFound(client.json(z.array(z.unknown()), '/api/caches'))) !== undefined)
+    if ((await ignoreNotFound(client.call('GET /api/caches', z.array(z.unknown())))) !== undefined)
       throw error
     throw new MeshError('MESH0121', 'the root of this mesh has a version without named caches', {
       cause: error,
@@ -32,4 +32,7 @@ export const fetchCache = (
   name: string,
   span: TrafficTimeRange,
 ): Promise<CacheDetail> =>
-  requireCacheSupport(client, client.json(CacheDetail, `/api/caches/${name}?span=${span}`))
+  requireCacheSupport(
+    client,
+    client.call('GET /api/caches/{id}', CacheDetail, { id: name, query: { span } }),
+  )

@@ -69,8 +69,8 @@ async function ownOrigin(client: Client, args: Arguments): Promise<string | unde
   const file = await readNodeInfoFile(dirname(socket))
   if (file?.socket === socket) return parseOrigin(file.http)
   // Query the node for its ID, because this user may not be able to read its data directory.
-  const { peerId } = await client.json(Status, '/api/status')
-  const nodes = await client.json(z.array(NodeView), '/api/nodes')
+  const { peerId } = await client.call('GET /api/status', Status)
+  const nodes = await client.call('GET /api/nodes', z.array(NodeView))
   return parseOrigin(
     nodes.find((node) => node.peerId === peerId)?.http?.replace(/^https/, 'http') ?? '',
   )

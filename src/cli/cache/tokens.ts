@@ -29,11 +29,10 @@ import { printList } from '../views/print-list.ts'
 import { viewOptions } from '../views/query-views.ts'
 import { cacheNameOf, fetchCache, requireCacheSupport } from './cache-queries.ts'
 
-const PATH = '/api/cache-tokens'
 const SECRET_BYTES = 32
 
 export const fetchCacheTokens = (client: Client): Promise<CacheTokenView[]> =>
-  client.json(z.array(CacheTokenView), PATH)
+  client.call('GET /api/cache-tokens', z.array(CacheTokenView))
 
 /** Creates a cache token and prints it. Only the token's digest is sent to the root. */
 export async function makeCacheToken(
@@ -58,17 +57,19 @@ export async function makeCacheToken(
   using client = await openClient(context, args)
   const { token, unconfirmed } = await requireCacheSupport(
     client,
-    client.send(CacheTokenResponse, 'POST', PATH, order).catch((error: unknown) => {
-      if (![NIX_CACHE_NAME, BUILDS_TOKEN_SCOPE].includes(cache) || !hasCode(error, 'MESH0601'))
-        throw error
-      throw new MeshError(
-        'MESH0604',
-        `the root is too old to make tokens for ${cache === NIX_CACHE_NAME ? 'the Nix cache' : 'the dashboard'}`,
-        {
-          hints: ['upgrade the root and the endpoints'],
-        },
-      )
-    }),
+    client
+      .call('POST /api/cache-tokens', CacheTokenResponse, { body: order })
+      .catch((error: unknown) => {
+        if (![NIX_CACHE_NAME, BUILDS_TOKEN_SCOPE].includes(cache) || !hasCode(error, 'MESH0601'))
+          throw error
+        throw new MeshError(
+          'MESH0604',
+          `the root is too old to make tokens for ${cache === NIX_CACHE_NAME ? 'the Nix cache' : 'the dashboard'}`,
+          {
+            hints: ['upgrade the root and the endpoints'],
+          },
+        )
+      }),
   )
   if (args.flag('json')) await printJson(context.stdout, { v: 1, pass, ...token, unconfirmed })
   else {
@@ -111,10 +112,9 @@ export async function revokeCacheToken(
   id: string,
 ): Promise<number> {
   using client = await openClient(context, args)
-  const path = `${PATH}/${encodeURIComponent(id)}/revoke`
   const { token, unconfirmed } = await requireCacheSupport(
     client,
-    client.send(CacheTokenResponse, 'POST', path),
+    client.call('POST /api/cache-tokens/{id}/revoke', CacheTokenResponse, { id }),
   )
   if (args.flag('json')) await printJson(context.stdout, { ...token, unconfirmed })
   else {

@@ -12,6 +12,7 @@ import { dateTime, parseTimeOption } from '../../client/options/moment.ts'
 import { viewOptions, type ViewOptions } from '../views/query-views.ts'
 import { printableLine } from '../../client/text/style.ts'
 import { table } from '../../client/text/table.ts'
+import type { QueryOf } from '../../wire/routes/route-types.ts'
 
 export async function audit(context: Context, args: Arguments): Promise<number> {
   const [what] = args.operands
@@ -21,48 +22,37 @@ export async function audit(context: Context, args: Arguments): Promise<number> 
     })
   using client = await openClient(context, args)
   if (what === 'builds') {
-    const answer = await client.json(Audits, '/api/audits', { isShown: true })
+    const answer = await client.call('GET /api/audits', Audits, { isShown: true })
     if (args.flag('json')) await printJson(context.stdout, answer)
     else await printLines(context.stdout, auditLines(context, answer))
     return 0
   }
   const query = queryOf(context, args)
-  const deeds = await client.json(z.array(AuditEntry), `/api/deeds?${query.toString()}`, {
-    isShown: true,
-  })
+  const deeds = await client.call('GET /api/deeds', z.array(AuditEntry), { query, isShown: true })
   if (args.flag('json')) await printJson(context.stdout, deeds)
-  else
-    await printLines(
-      context.stdout,
-      deedLines(deeds, query.get('sinceWallMs'), viewOptions(context)),
-    )
+  else await printLines(context.stdout, deedLines(deeds, query.sinceWallMs, viewOptions(context)))
   return 0
 }
 
-function queryOf({ clock }: Context, args: Arguments): URLSearchParams {
-  const query = new URLSearchParams()
-  const user = args.text('user')
-  if (user !== undefined) query.set('user', user)
-  const since = parseTimeOption(args, 'since', { nowWallMs: clock.wallMs(), side: 'past' })
-  if (since !== undefined) query.set('sinceWallMs', String(since))
+function queryOf({ clock }: Context, args: Arguments): QueryOf<'GET /api/deeds'> {
+  const sinceWallMs = parseTimeOption(args, 'since', { nowWallMs: clock.wallMs(), side: 'past' })
   const isCount = (text: string): boolean => /^\d{1,5}$/.test(text) && Number(text) >= 1
   const limit = args.parsed(
     'limit',
     (text) => (isCount(text) && Number(text) <= AUDIT_ENTRIES_MAX ? text : undefined),
     `a number from 1 to ${AUDIT_ENTRIES_MAX}`,
   )
-  if (limit !== undefined) query.set('limit', limit)
-  return query
+  return { user: args.text('user'), sinceWallMs, limit }
 }
 
 function deedLines(
   deeds: readonly AuditEntry[],
-  sinceWallMs: string | null,
+  sinceWallMs: string | number | undefined,
   options: ViewOptions,
 ): string[] {
   if (deeds.length === 0)
     return [
-      `nothing is on record${sinceWallMs === null ? '' : ` since ${dateTime(Number(sinceWallMs))}`}`,
+      `nothing is on record${sinceWallMs === undefined ? '' : ` since ${dateTime(Number(sinceWallMs))}`}`,
     ]
   return table(
     [

@@ -33,8 +33,8 @@ export async function autoscale(context: Context, args: Arguments): Promise<numb
   using client = await openClient(context, args)
   const view =
     Object.keys(order).length === 0
-      ? await client.json(AutoscaleView, '/api/autoscale')
-      : await client.send(AutoscaleView, 'POST', '/api/autoscale', order)
+      ? await client.call('GET /api/autoscale', AutoscaleView)
+      : await client.call('POST /api/autoscale', AutoscaleView, { body: order })
   if (args.flag('json')) {
     await printJson(context.stdout, view)
     return EXIT.ok

@@ -6,10 +6,10 @@ import { randomId } from '../../base/random.ts'
 import { decodeTextOrThrow } from '../../base/text.ts'
 import { formatSize } from '../../base/units.ts'
 import { syncDirectory } from '../../io/fs/replace-file.ts'
-import { BACKUP_PATH } from '../../wire/trust/roots.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 type Bytes = AsyncIterable<Uint8Array>
 
@@ -17,7 +17,7 @@ export async function backup(context: Context, args: Arguments): Promise<number>
   const [name = ''] = args.operands
   const encrypt = await encryptionOf(context, args)
   using client = await openClient(context, args)
-  const plain = client.stream(BACKUP_PATH, undefined, { method: 'POST' })
+  const plain = client.stream(pathOf('POST /api/backup'), undefined, { method: 'POST' })
   const file = resolve(context.cwd, name)
   const bytes = await writeWhole(
     context,

@@ -32,6 +32,7 @@ import {
 } from '../views/cache-views.ts'
 import { printList } from '../views/print-list.ts'
 import { viewOptions } from '../views/query-views.ts'
+import type { RouteName } from '../../wire/routes/route-types.ts'
 
 interface Verb {
   readonly operands: readonly string[]
@@ -83,7 +84,10 @@ export async function cache(context: Context, args: Arguments): Promise<number> 
 
 async function list(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const caches = await requireCacheSupport(client, client.json(z.array(CacheView), '/api/caches'))
+  const caches = await requireCacheSupport(
+    client,
+    client.call('GET /api/caches', z.array(CacheView)),
+  )
   return printList(context, args, caches, {
     empty: 'there is no cache yet: mesh cache create NAME',
     columns: cacheColumns(context.stdout.style),
@@ -107,7 +111,7 @@ async function show(context: Context, args: Arguments): Promise<number> {
 function create(context: Context, args: Arguments): Promise<number> {
   const meanwhile = 'it does not serve this cache'
   return change(context, args, {
-    action: '',
+    route: 'POST /api/caches/{id}',
     body: limitsOf(args),
     linesOf: cacheCreatedLines,
     meanwhile,
@@ -119,7 +123,7 @@ function set(context: Context, args: Arguments): Promise<number> {
     throw new MeshError('MESH0002', 'mesh cache set: --quota SIZE or --max-age TIME is missing')
   const meanwhile = 'it keeps the old limits'
   return change(context, args, {
-    action: '/set',
+    route: 'POST /api/caches/{id}/set',
     body: limitsOf(args),
     linesOf: cacheUpdatedLines,
     meanwhile,
@@ -135,7 +139,7 @@ function clear(context: Context, args: Arguments): Promise<number> {
     'a writer as mesh cache show lists it, or the id or name of a token',
   )
   return change(context, args, {
-    action: '/clear',
+    route: 'POST /api/caches/{id}/clear',
     body: body ?? {},
     linesOf: cacheClearedLines,
     meanwhile: STILL_SERVES,
@@ -144,7 +148,7 @@ function clear(context: Context, args: Arguments): Promise<number> {
 
 function remove(context: Context, args: Arguments): Promise<number> {
   return change(context, args, {
-    action: '/remove',
+    route: 'POST /api/caches/{id}/remove',
     body: {},
     linesOf: cacheRemovedLines,
     meanwhile: STILL_SERVES,
@@ -168,7 +172,7 @@ function limitsOf(args: Arguments): CacheSettingsRequest {
 
 interface Change {
   /** Suffix of the API path. */
-  readonly action: string
+  readonly route: Extract<RouteName, `POST /api/caches/${string}`>
   readonly body: CacheSettingsRequest | ClearCacheRequest
   readonly linesOf: (changed: CacheChangeResponse) => string[]
   /** Describes how a node behaves until it receives the change. */
@@ -178,13 +182,13 @@ interface Change {
 async function change(
   context: Context,
   args: Arguments,
-  { action, body, linesOf, meanwhile }: Change,
+  { route, body, linesOf, meanwhile }: Change,
 ): Promise<number> {
-  const path = `/api/caches/${cacheNameOf(args.operand(0))}${action}`
+  const id = cacheNameOf(args.operand(0))
   using client = await openClient(context, args)
   const changed = await requireCacheSupport(
     client,
-    client.send(CacheChangeResponse, 'POST', path, body),
+    client.call(route, CacheChangeResponse, { id, body }),
   )
   if (args.flag('json')) await printJson(context.stdout, changed)
   else {

@@ -24,7 +24,11 @@ export async function dashboard(context: Context, args: Arguments): Promise<numb
   using client = await openClient(context, args)
   // The token has all of the user's permissions, because the dashboard also makes changes.
   const pass = await client.pass(PASS_MS, null)
-  const { code, http, isProxied } = await client.send(Invited, 'POST', '/api/sessions', { pass })
+  const { code, http, isProxied } = await client.call(
+    'POST /api/sessions',
+    Invited,
+    pass === undefined ? {} : { body: { pass } },
+  )
   if (http === '')
     throw new MeshError('MESH0604', 'this node has no dashboard: it serves no HTTP', {
       hints: ['start it without --http none'],
@@ -54,9 +58,9 @@ async function placeOf(client: Client, name: string | undefined): Promise<string
   if (name === undefined) return '/'
   if (isInvocationId(name)) {
     // A UUID is a Bazel invocation id, unless a node has it as its name.
-    const nodes = await client.json(z.array(z.object({ name: z.string() })), '/api/nodes')
+    const nodes = await client.call('GET /api/nodes', z.array(z.object({ name: z.string() })))
     if (!nodes.some((node) => node.name === name))
-      return `/requests/${(await client.json(z.object({ id: z.string() }), `/api/requests/${name}`)).id}`
+      return `/requests/${(await client.call('GET /api/requests/{id}', z.object({ id: z.string() }), { id: name })).id}`
   }
   const page = name.startsWith('r-') ? 'requests' : name.startsWith('j-') ? 'jobs' : 'nodes'
   return `/${page}/${encodeURIComponent(name)}`

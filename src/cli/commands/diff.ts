@@ -51,7 +51,7 @@ export async function diff(context: Context, args: Arguments): Promise<number> {
 /** Fetches a job's comparison. A job that the coordinator has forgotten can be found only by its id. */
 async function fetchDiff(client: Client, text: string): Promise<JobDiff> {
   const id = text.startsWith('j-') ? text : (await resolveJob(client, text)).id
-  return await client.json(JobDiff, `/api/jobs/${encodeURIComponent(id)}/diff`)
+  return await client.call('GET /api/jobs/{id}/diff', JobDiff, { id })
 }
 
 /** Returns the output of `mesh diff --json`, which is a public interface. */

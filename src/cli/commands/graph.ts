@@ -61,7 +61,9 @@ async function ofFile(context: Context, args: Arguments): Promise<Drawn> {
 
 async function ofRequest(context: Context, args: Arguments, id: string): Promise<Drawn> {
   using client = await openClient(context, args)
-  const { wanted, derivations } = await client.json(GraphJson, `/api/requests/${id}/graph`)
+  const { wanted, derivations } = await client.call('GET /api/requests/{id}/graph', GraphJson, {
+    id,
+  })
   return draw(wanted, derivations)
 }
 

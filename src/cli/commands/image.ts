@@ -5,7 +5,6 @@ import * as z from 'zod'
 import { EXIT, hasCode, MeshError } from '../../base/errors.ts'
 import { closestWords } from '../../base/nearest.ts'
 import { parseCid } from '../../wire/core/digest.ts'
-import { imagePath } from '../../wire/images/image-pull.ts'
 import { registryReferenceOf } from '../../wire/images/image-reference.ts'
 import { ImageView } from '../../wire/images/images.ts'
 import { openClient, type Client } from '../../client/api/client.ts'
@@ -161,7 +160,7 @@ async function pull(context: Context, args: Arguments): Promise<number> {
 async function ls(context: Context, args: Arguments): Promise<number> {
   operandsOf(args, 'ls', [])
   using client = await openClient(context, args)
-  const images = await client.json(z.array(ImageView), '/api/images')
+  const images = await client.call('GET /api/images', z.array(ImageView))
   if (args.flag('json')) await printJson(context.stdout, images)
   else await printLines(context.stdout, imageLines(images, viewOptions(context)))
   return EXIT.ok
@@ -171,8 +170,7 @@ async function show(context: Context, args: Arguments): Promise<number> {
   const [name = ''] = operandsOf(args, 'show', ['NAME'])
   const system = parseSystemOption(args.text('system'))
   using client = await openClient(context, args)
-  const query = system === undefined ? '' : `?system=${system}`
-  const view = await client.json(ImageView, imagePath(name) + query)
+  const view = await client.call('GET /api/images/{id}', ImageView, { id: name, query: { system } })
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, imageDetailLines(view))
   return EXIT.ok
@@ -181,7 +179,7 @@ async function show(context: Context, args: Arguments): Promise<number> {
 async function rm(context: Context, args: Arguments): Promise<number> {
   const [name = ''] = operandsOf(args, 'rm', ['NAME'])
   using client = await openClient(context, args)
-  const view = await client.send(ImageView, 'POST', `${imagePath(name)}/remove`)
+  const view = await client.call('POST /api/images/{id}/remove', ImageView, { id: name })
   if (args.flag('json')) await printJson(context.stdout, view)
   else
     await context.stdout.write(

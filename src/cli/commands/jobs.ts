@@ -1,7 +1,6 @@
 /** `mesh jobs` and `mesh requests`: filtered lists, job details, and aliases of the operator actions. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import { BUILD_FIELDS } from '../../views/build.ts'
 import { JobState, JobView, LIST_ROWS_MAX, RequestView } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -19,6 +18,7 @@ import {
 import { resolveJob } from '../../client/api/resolve-job.ts'
 import { diff } from './diff.ts'
 import { boost, cancel, hold, release, retry } from './operator-actions.ts'
+import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
 
 const JOB_STATES = [...JobState.options, 'held', 'cached']
 const REQUEST_STATES = [...RequestView.shape.state.options, 'held']
@@ -48,7 +48,7 @@ export async function jobs(context: Context, args: Arguments): Promise<number> {
   if (args.flag('requests')) return await requests(context, asked)
   using client = await openClient(context, args)
   const query = filterQuery(asked, JOB_STATES)
-  const rows = await client.json(z.array(JobView), `/api/jobs${query}`, { isShown: true })
+  const rows = await client.call('GET /api/jobs', z.array(JobView), { query, isShown: true })
   const answer = applyListFilters(asked, JOB_STATES, { rows, wordOf: jobStateWord })
   if (args.flag('json')) await printJson(context.stdout, answer)
   else if (args.flag('quiet'))
@@ -75,7 +75,7 @@ export async function requests(context: Context, args: Arguments): Promise<numbe
   using client = await openClient(context, args)
   // The prefix filter runs on the client, so the limit must be applied after it.
   const query = filterQuery(prefix === undefined ? args : args.without('limit'), REQUEST_STATES)
-  const all = await client.json(z.array(RequestView), `/api/requests${query}`, { isShown: true })
+  const all = await client.call('GET /api/requests', z.array(RequestView), { query, isShown: true })
   // A root of version 0.1 ignores these filters, and has no build that could match them.
   const needsDetails = BUILD_FIELDS.some(({ filter }) => args.text(filter))
   const rows = all
@@ -89,7 +89,7 @@ export async function requests(context: Context, args: Arguments): Promise<numbe
     )
   // The state filter may hide all matches, so check with the coordinator whether the name exists.
   if (prefix !== undefined && rows.length === 0)
-    await checkNameExists(client.json(RequestView, `/api/requests/${encodeURIComponent(prefix)}`))
+    await checkNameExists(client.call('GET /api/requests/{id}', RequestView, { id: prefix }))
   const answer = applyListFilters(args, REQUEST_STATES, { rows, wordOf: requestStateWord })
   if (args.flag('json')) await printJson(context.stdout, answer)
   else if (args.flag('quiet'))

@@ -25,16 +25,24 @@ export async function machine(context: Context, args: Arguments): Promise<number
       `mesh machine ${args.operands.join(' ')}: expected add, show, provision, boot, rm or clear with a NAME, or ls`,
       { hints: ['mesh machine --help'] },
     )
-  const path = `/api/machines/${encodeURIComponent(name)}`
   const order = verb === 'add' ? orderOf(args) : undefined
   using client = await openClient(context, args)
   if (verb === 'provision' || verb === 'boot')
-    return await followPowerCommands(context, args, client, await started(verb, args, client, path))
-  if (verb === 'show') return show(context, args, await client.json(MachineView, path))
+    return await followPowerCommands(context, args, client, await started(verb, args, client, name))
+  if (verb === 'show')
+    return show(
+      context,
+      args,
+      await client.call('GET /api/machines/{id}', MachineView, { id: name }),
+    )
   const view =
     order === undefined
-      ? await client.send(MachineView, 'POST', `${path}/${verb === 'rm' ? 'remove' : verb}`)
-      : await client.send(MachineView, 'POST', path, order)
+      ? await client.call(
+          `POST /api/machines/{id}/${verb === 'rm' ? 'remove' : 'clear'}`,
+          MachineView,
+          { id: name },
+        )
+      : await client.call('POST /api/machines/{id}', MachineView, { id: name, body: order })
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, [saidOf(verb, view)])
   return 0
@@ -45,7 +53,7 @@ function started(
   verb: 'provision' | 'boot',
   args: Arguments,
   client: Client,
-  path: string,
+  id: string,
 ): Promise<PowerView[]> {
   const [option, hints] =
     verb === 'boot'
@@ -54,9 +62,11 @@ function started(
   const value = args.text(option)
   if (value === undefined)
     throw new MeshError('MESH0002', `mesh machine ${verb}: --${option} is missing`, { hints })
-  const order =
-    verb === 'boot' ? { entry: value } : { image: value === 'none' ? null : imageNameOf(value) }
-  return client.send(z.array(PowerView), 'POST', `${path}/${verb}`, order)
+  const commands = z.array(PowerView)
+  if (verb === 'boot')
+    return client.call('POST /api/machines/{id}/boot', commands, { id, body: { entry: value } })
+  const image = value === 'none' ? null : imageNameOf(value)
+  return client.call('POST /api/machines/{id}/provision', commands, { id, body: { image } })
 }
 
 function saidOf(verb: string, { name, via, power }: MachineView): string {
@@ -129,7 +139,7 @@ async function show(context: Context, args: Arguments, view: MachineView): Promi
 
 async function list(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const machines = await client.json(z.array(MachineView), '/api/machines')
+  const machines = await client.call('GET /api/machines', z.array(MachineView))
   const options = viewOptions(context)
   return printList(context, args, machines, {
     empty: 'there is no machine yet: mesh machine add NAME --power HOW',

@@ -9,7 +9,7 @@ import { viewOptions } from '../views/query-views.ts'
 
 export async function members(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const all = await client.json(z.array(MemberView), '/api/members', { isShown: true })
+  const all = await client.call('GET /api/members', z.array(MemberView), { isShown: true })
   if (args.flag('json')) await printJson(context.stdout, all)
   else await printLines(context.stdout, memberLines(all, viewOptions(context)))
   return 0
@@ -17,7 +17,7 @@ export async function members(context: Context, args: Arguments): Promise<number
 
 export async function whoami(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const answer = await client.json(WhoAmI, '/api/whoami', { isShown: true })
+  const answer = await client.call('GET /api/whoami', WhoAmI, { isShown: true })
   if (args.flag('json')) await printJson(context.stdout, answer)
   else await printLines(context.stdout, whoAmILines(answer))
   return 0

@@ -64,7 +64,7 @@ async function ls(context: Context, args: Arguments): Promise<number> {
       `mesh mirror ls: ${JSON.stringify(extra)} is one argument too many`,
     )
   using client = await openClient(context, args)
-  const mirrors = await client.json(z.array(MirrorView), '/api/mirrors')
+  const mirrors = await client.call('GET /api/mirrors', z.array(MirrorView))
   if (args.flag('json')) await printJson(context.stdout, mirrors)
   else if (mirrors.length === 0)
     await printLines(context.stdout, ['this node uses no mirror: start it with --mirror URL'])
@@ -122,7 +122,7 @@ async function test(context: Context, args: Arguments): Promise<number> {
     ...(cid === undefined ? {} : { digest: cid.digest }),
   }
   using client = await openClient(context, args)
-  const tests = await client.send(z.array(MirrorTest), 'POST', '/api/mirrors/test', query)
+  const tests = await client.call('POST /api/mirrors/test', z.array(MirrorTest), { body: query })
   if (args.flag('json')) await printJson(context.stdout, tests)
   else if (tests.length === 0)
     await printLines(context.stdout, ['this node uses no mirror: name one, mesh mirror test URL'])

@@ -8,6 +8,7 @@ import { Problem } from '../../wire/api/api.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { findSocket } from '../../client/remote/find-socket.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const HEAD_BYTES = 5
 const STANDARD_ERROR = 2
@@ -19,7 +20,7 @@ export async function nixServe(context: Context, args: Arguments): Promise<numbe
   const asked = request({
     socketPath: await findSocket(context, args),
     method: 'POST',
-    path: '/api/nix/serve',
+    path: pathOf('POST /api/nix/serve'),
     headers: { 'content-type': 'application/octet-stream' },
   })
   const answering = new Promise<IncomingMessage>((resolve, reject) => {

@@ -45,7 +45,7 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
       },
     )
   using client = await openClient(context, args)
-  const all = await client.json(z.array(NodeView), '/api/nodes', { isShown: true })
+  const all = await client.call('GET /api/nodes', z.array(NodeView), { isShown: true })
   if (name === undefined) {
     if (args.flag('json')) await printJson(context.stdout, all)
     else await printLines(context.stdout, nodeLines(all, viewOptions(context)))
@@ -64,9 +64,9 @@ export async function nodes(context: Context, args: Arguments): Promise<number> 
       ],
     })
   const nodeName = found[0]?.name ?? name
-  const query = new URLSearchParams({ node: nodeName, state: 'leased,running' })
+  const query = { node: nodeName, state: 'leased,running' }
   // The node filter also matches jobs whose attempt on this node has already ended.
-  const running = (await client.json(z.array(JobView), `/api/jobs?${query.toString()}`)).filter(
+  const running = (await client.call('GET /api/jobs', z.array(JobView), { query })).filter(
     ({ attempts }) => attempts.some((one) => one.node === nodeName && one.endedAt === null),
   )
   // Several nodes may have one name; then all of them are shown.
@@ -88,7 +88,9 @@ async function check(context: Context, args: Arguments, name: string): Promise<n
   const order: RemovalCheckRequest = { name, handsOver: args.flag('hand-over') }
   let found: NodeRemovalCheck | undefined
   while (found === undefined)
-    ({ check: found } = await client.send(RemovalCheckProgress, 'POST', '/api/nodes/check', order))
+    ({ check: found } = await client.call('POST /api/nodes/check', RemovalCheckProgress, {
+      body: order,
+    }))
   const { node, isSafe, problems } = found
   if (args.flag('json')) await printJson(context.stdout, found)
   else if (isSafe) await printLines(context.stdout, [`${node} can be thrown away`])
@@ -106,7 +108,7 @@ async function check(context: Context, args: Arguments, name: string): Promise<n
 async function forget(context: Context, args: Arguments, name: string): Promise<number> {
   using client = await openClient(context, args)
   const order: ForgetNodeRequest = { name }
-  const forgotten = await client.send(ForgetNodeResponse, 'POST', '/api/nodes/forget', order)
+  const forgotten = await client.call('POST /api/nodes/forget', ForgetNodeResponse, { body: order })
   if (args.flag('json')) await printJson(context.stdout, forgotten)
   else
     await printLines(

@@ -8,6 +8,9 @@ import {
   RequestView,
   UndrainResponse,
   type DrainRequest,
+  type BoostRequest,
+  type HoldRequest,
+  type RetryRequest,
 } from '../../wire/api/api.ts'
 import { openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
@@ -40,7 +43,7 @@ export async function drain(context: Context, args: Arguments): Promise<number> 
   const deadlineWallMs = parseTimeOption(args, 'deadline', { nowWallMs, side: 'future' })
   using client = await openClient(context, args)
   if (selector === undefined) {
-    const drains = await client.json(z.array(DrainView), '/api/drains', { isShown: true })
+    const drains = await client.call('GET /api/drains', z.array(DrainView), { isShown: true })
     if (args.flag('json')) await printJson(context.stdout, drains)
     else await printLines(context.stdout, drainListLines(drains, viewOptions(context)))
     return 0
@@ -50,7 +53,7 @@ export async function drain(context: Context, args: Arguments): Promise<number> 
     reason: args.text('reason') ?? '',
     deadlineMs: deadlineWallMs === undefined ? null : deadlineWallMs - nowWallMs,
   }
-  const view = await client.send(DrainView, 'POST', '/api/nodes/drain', order, { isShown: true })
+  const view = await client.call('POST /api/nodes/drain', DrainView, { body: order, isShown: true })
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, drainLines(view, viewOptions(context)))
   return 0
@@ -59,13 +62,10 @@ export async function drain(context: Context, args: Arguments): Promise<number> 
 export async function undrain(context: Context, args: Arguments): Promise<number> {
   const selector = normalizeNodeSelector(args.operand(0))
   using client = await openClient(context, args)
-  const undrained = await client.send(
-    UndrainResponse,
-    'POST',
-    '/api/nodes/undrain',
-    { selector },
-    { isShown: true },
-  )
+  const undrained = await client.call('POST /api/nodes/undrain', UndrainResponse, {
+    body: { selector },
+    isShown: true,
+  })
   if (args.flag('json')) await printJson(context.stdout, undrained)
   else await printLines(context.stdout, [undrainedLine(selector, undrained)])
   return 0
@@ -94,23 +94,26 @@ export const retry = (context: Context, args: Arguments): Promise<number> =>
 export const cancel = (context: Context, args: Arguments): Promise<number> =>
   pull(context, args, 'cancel', {})
 
-type Pulled = JobView | RequestView
-
 async function pull(
   context: Context,
   args: Arguments,
   lever: OperatorActionName,
-  body: Readonly<Record<string, unknown>>,
+  body: Partial<BoostRequest & HoldRequest & RetryRequest>,
 ): Promise<number> {
   using client = await openClient(context, args)
   const { kind, id } = await resolveOperatorTarget(client, args.operand(0))
-  const [View, path] =
-    kind === 'job'
-      ? [JobView, `/api/jobs/${encodeURIComponent(id)}`]
-      : [RequestView, `/api/requests/${encodeURIComponent(id)}`]
   // Fetch the previous state, because the response has only the new state.
-  const before = lever === 'release' ? await client.json<Pulled>(View, path) : undefined
-  const view = await client.send<Pulled>(View, 'POST', `${path}/${lever}`, body)
+  const before =
+    lever !== 'release'
+      ? undefined
+      : kind === 'job'
+        ? await client.call('GET /api/jobs/{id}', JobView, { id })
+        : await client.call('GET /api/requests/{id}', RequestView, { id })
+  const order = { id, body }
+  const view =
+    kind === 'job'
+      ? await client.call(`POST /api/jobs/{id}/${lever}`, JobView, order)
+      : await client.call(`POST /api/requests/{id}/${lever}`, RequestView, order)
   if (args.flag('json')) await printJson(context.stdout, view)
   else await printLines(context.stdout, [operatorActionLine(lever, view, before)])
   return 0

@@ -26,7 +26,7 @@ export async function power(context: Context, args: Arguments): Promise<number> 
     )
   using client = await openClient(context, args)
   const order = { machines, action, force: args.flag('force') }
-  const given = await client.send(z.array(PowerView), 'POST', '/api/power', order)
+  const given = await client.call('POST /api/power', z.array(PowerView), { body: order })
   return await followPowerCommands(context, args, client, given)
 }
 
@@ -54,7 +54,7 @@ async function untilEnded(
   const ids = new Set(given.map(({ id }) => id))
   const told = new Map<string, string>()
   for (;;) {
-    const all = await client.json(z.array(PowerView), '/api/power')
+    const all = await client.call('GET /api/power', z.array(PowerView))
     const ours = all.filter(({ id }) => ids.has(id)).toReversed()
     // A power command disappears if its machine is removed.
     const gone = given.find(({ id }) => !ours.some((one) => one.id === id))
@@ -82,7 +82,7 @@ function lineOf({ machine, action, state, note }: PowerView): string {
 
 async function list(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const commands = await client.json(z.array(PowerView), '/api/power')
+  const commands = await client.call('GET /api/power', z.array(PowerView))
   const options = viewOptions(context)
   const shown = args.flag('json') ? commands : commands.slice(0, SHOWN_MAX)
   return printList(context, args, shown, {

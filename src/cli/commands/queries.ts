@@ -12,7 +12,7 @@ import { statusLines } from '../views/query-views.ts'
 
 export async function status(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const answer = await client.json(Status, '/api/status')
+  const answer = await client.call('GET /api/status', Status)
   if (!client.isHere)
     (answer.notices ??= []).push(
       `this machine runs no node, so its inputs and outputs cross "${answer.name}": to send them straight to the workers, join with the line of mesh token create --role client`,

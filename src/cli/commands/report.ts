@@ -5,11 +5,7 @@ import { readDashboard } from '../../install/dashboard-files.ts'
 import { isBuild } from '../../views/build.ts'
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { reportPage, freezeReportAt, type Report } from '../../views/report.ts'
-import {
-  RECENT_REQUESTS_PATH,
-  readPreviousGraph,
-  explainCacheMisses,
-} from '../../views/why-built.ts'
+import { RECENT_REQUESTS, readPreviousGraph, explainCacheMisses } from '../../views/why-built.ts'
 import { RequestView, type JobView } from '../../wire/api/api.ts'
 import { ActionMisses } from '../../wire/api/misses.ts'
 import { GraphJson } from '../../wire/jobs/derivation.ts'
@@ -24,8 +20,7 @@ import { MeshError } from '../../base/errors.ts'
 
 export async function report(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const path = `/api/requests/${encodeURIComponent(args.operand(0))}`
-  const request = await client.json(RequestView, path)
+  const request = await client.call('GET /api/requests/{id}', RequestView, { id: args.operand(0) })
   if (request.graphSize !== undefined)
     throw new MeshError(
       'MESH0211',
@@ -53,7 +48,7 @@ export async function report(context: Context, args: Arguments): Promise<number>
           reasons: [],
           build,
           misses: await ignoreNotFound(
-            client.json(ActionMisses, `/api/requests/${request.id}/misses`),
+            client.call('GET /api/requests/{id}/misses', ActionMisses, { id: request.id }),
           ),
         }
       : await ofGraph(client, request, jobs)),
@@ -79,10 +74,10 @@ async function ofGraph(
   jobs: readonly JobView[],
 ): Promise<Pick<Report, 'needs' | 'reasons'>> {
   const graphOf = (id: string): Promise<z.infer<typeof GraphJson>> =>
-    client.json(GraphJson, `/api/requests/${id}/graph`)
+    client.call('GET /api/requests/{id}/graph', GraphJson, { id })
   const [graph, listed] = await Promise.all([
     graphOf(request.id),
-    client.json(z.array(RequestView), RECENT_REQUESTS_PATH),
+    client.call('GET /api/requests', z.array(RequestView), { query: RECENT_REQUESTS }),
   ])
   const earlier = await readPreviousGraph(request, listed, (id) =>
     ignoreNotFound(graphOf(id), 'MESH0603'),

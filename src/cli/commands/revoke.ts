@@ -17,8 +17,10 @@ export async function revoke(context: Context, args: Arguments, name: string): P
     rebuild: args.flag('rebuild'),
   }
   using client = await openClient(context, args)
-  const path = `/api/members/${encodeURIComponent(name)}/revoke`
-  const revoked = await client.send(RevokeResponse, 'POST', path, order)
+  const revoked = await client.call('POST /api/members/{id}/revoke', RevokeResponse, {
+    id: name,
+    body: order,
+  })
   if (args.flag('json')) await printJson(context.stdout, revoked)
   else
     await printLines(

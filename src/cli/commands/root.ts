@@ -8,6 +8,7 @@ import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
 import { table } from '../../client/text/table.ts'
 import { viewOptions } from '../views/query-views.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const MOVE_MS_MAX = 30_000
 const LOOK_MS = 100
@@ -33,12 +34,12 @@ export async function root(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const view =
     verb === 'confirm-restore'
-      ? await client.send(RootsView, 'POST', '/api/confirm-restore')
+      ? await client.call('POST /api/confirm-restore', RootsView)
       : name === undefined
-        ? await client.json(RootsView, '/api/roots', { isShown: true })
+        ? await client.call('GET /api/roots', RootsView, { isShown: true })
         : verb === 'move'
           ? await transferLeadership(client, name)
-          : await client.send(RootsView, 'POST', `/api/roots/${encodeURIComponent(name)}/remove`)
+          : await client.call('POST /api/roots/{id}/remove', RootsView, { id: name })
   if (args.flag('json')) {
     await printJson(context.stdout, { v: 1, ...view })
     return 0
@@ -99,7 +100,7 @@ export async function transferLeadership(
     return undefined
   }
   const order = (): Promise<RootsView> =>
-    client.json(RootsView, `/api/roots/${encodeURIComponent(name)}/lead`, {
+    client.json(RootsView, pathOf('POST /api/roots/{id}/lead', { id: name }), {
       method: 'POST',
       isTriedOnce: true,
     })
@@ -115,7 +116,7 @@ export async function transferLeadership(
     clock.nowMs() < endMs;
     await sleep(clock, LOOK_MS)
   ) {
-    const view = await client.json(RootsView, '/api/roots').catch(unlessChanging)
+    const view = await client.json(RootsView, pathOf('GET /api/roots')).catch(unlessChanging)
     const leader = view?.roots.find(({ state }) => state === 'leader')
     if (view === undefined || leader === undefined) continue
     if (leader.name === name) return view

@@ -18,8 +18,7 @@ export async function secret(context: Context, args: Arguments): Promise<number>
   if (verb === 'set' && name !== undefined) return set(context, args, name)
   if (verb === 'rm' && name !== undefined) {
     using client = await openClient(context, args)
-    const path = `/api/secrets/${encodeURIComponent(name)}/remove`
-    const view = await client.send(SecretView, 'POST', path)
+    const view = await client.call('POST /api/secrets/{id}/remove', SecretView, { id: name })
     if (args.flag('json')) await printJson(context.stdout, view)
     else await printLines(context.stdout, [`${view.name} is no longer given to builds`])
     return 0
@@ -51,8 +50,7 @@ async function set(context: Context, args: Arguments, name: string): Promise<num
     value: Buffer.from(value).toString('base64'),
   }
   using client = await openClient(context, args)
-  const path = `/api/secrets/${encodeURIComponent(name)}`
-  const view = await client.send(SecretView, 'POST', path, order)
+  const view = await client.call('POST /api/secrets/{id}', SecretView, { id: name, body: order })
   if (args.flag('json')) await printJson(context.stdout, view)
   else
     await printLines(context.stdout, [
@@ -64,7 +62,7 @@ async function set(context: Context, args: Arguments, name: string): Promise<num
 
 async function list(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const secrets = await client.json(z.array(SecretView), '/api/secrets')
+  const secrets = await client.call('GET /api/secrets', z.array(SecretView))
   const options = viewOptions(context)
   return printList(context, args, secrets, {
     empty: 'there is no secret yet: mesh secret set NAME --tag TAG',

@@ -8,6 +8,7 @@ import { linesOf, openClient } from '../../client/api/client.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printLines, type Context } from '../../client/invocation/context.ts'
 import { resolveJob } from '../../client/api/resolve-job.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const REPORT_CHARS_MAX = 64 * 1024
 
@@ -31,11 +32,15 @@ export async function shell(context: Context, args: Arguments): Promise<number> 
     )
   const job = await resolveJob(client, args.operand(0))
   const leaving = new AbortController()
-  const query = new URLSearchParams({ pid: String(process.pid), argv: JSON.stringify(argv) })
-  const attempt = args.text('attempt')
-  if (attempt !== undefined) query.set('attempt', attempt)
-  if (args.flag('fresh')) query.set('fresh', '1')
-  const path = `/api/jobs/${encodeURIComponent(job.id)}/shell?${query.toString()}`
+  const path = pathOf('GET /api/jobs/{id}/shell', {
+    id: job.id,
+    query: {
+      pid: process.pid,
+      argv: JSON.stringify(argv),
+      attempt: args.text('attempt'),
+      fresh: args.flag('fresh') ? '1' : undefined,
+    },
+  })
   try {
     // The daemon keeps the sandbox's files while this stream is open.
     for await (const line of linesOf(client.stream(path, leaving.signal)))

@@ -51,12 +51,10 @@ export async function slots(context: Context, args: Arguments): Promise<number> 
       throw new MeshError('MESH0002', 'mesh slots: a job has at least one CPU', {
         hints: [`to have it wait: mesh hold ${target}`, `to end it: mesh cancel ${target}`],
       })
-    const job = await client.send(
-      JobView,
-      'POST',
-      `/api/jobs/${encodeURIComponent(meant.id)}/slots`,
-      { cpus },
-    )
+    const job = await client.call('POST /api/jobs/{id}/slots', JobView, {
+      id: meant.id,
+      body: { cpus },
+    })
     if (args.flag('json')) await printJson(context.stdout, job)
     else await printLines(context.stdout, [jobCpuOverrideLine(job)])
     return 0
@@ -68,7 +66,8 @@ export async function slots(context: Context, args: Arguments): Promise<number> 
     forMs: forMs ?? null,
     reason: reason ?? '',
   }
-  const view = await client.send(CpuOverridesView, 'POST', '/api/nodes/slots', order, {
+  const view = await client.call('POST /api/nodes/slots', CpuOverridesView, {
+    body: order,
     isShown: true,
   })
   if (args.flag('json')) await printJson(context.stdout, view)
@@ -83,7 +82,7 @@ async function show(
   client: Client,
   target: string | undefined,
 ): Promise<number> {
-  const all = await client.json(CpuOverridesView, '/api/slots', { isShown: true })
+  const all = await client.call('GET /api/slots', CpuOverridesView, { isShown: true })
   const view: CpuOverridesView =
     target === undefined
       ? all
@@ -122,7 +121,7 @@ async function targetOf(client: Client, text: string): Promise<Target> {
     return { kind: 'job', id: jobIdOf(text, await resolveJobs(client, text)) }
   if (/[*=,]/.test(text) || text.startsWith('12D3KooW'))
     return { kind: 'nodes', selector: normalizeNodeSelector(text) }
-  const isNode = (await client.json(z.array(NodeView), '/api/nodes')).some(
+  const isNode = (await client.call('GET /api/nodes', z.array(NodeView))).some(
     ({ name }) => name === text,
   )
   // A node's CPU count can be set even while the root is offline.

@@ -17,7 +17,7 @@ import { gcLines, pinLines, pinnedCid, storageLines } from '../views/storage-vie
 
 export async function du(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const storage = await client.json(Storage, '/api/storage')
+  const storage = await client.call('GET /api/storage', Storage)
   if (args.flag('json')) await printJson(context.stdout, storage)
   else await printWrapped(context.stdout, storageLines(storage, context.stdout.style))
   return 0
@@ -32,9 +32,11 @@ export async function gc(context: Context, args: Arguments): Promise<number> {
       `mesh gc: --free ${JSON.stringify(text)} is no size such as "20 GiB"`,
     )
   using client = await openClient(context, args)
-  const report = await client.send(GcReport, 'POST', '/api/gc', {
-    dryRun: args.flag('dry-run'),
-    ...(freeBytes === undefined ? {} : { freeBytes }),
+  const report = await client.call('POST /api/gc', GcReport, {
+    body: {
+      dryRun: args.flag('dry-run'),
+      ...(freeBytes === undefined ? {} : { freeBytes }),
+    },
   })
   if (args.flag('json')) await printJson(context.stdout, report)
   else await printLines(context.stdout, gcLines(report))
@@ -46,7 +48,7 @@ export async function pin(context: Context, args: Arguments): Promise<number> {
   const [cid] = args.operands
   using client = await openClient(context, args)
   if (cid === undefined) {
-    const pins = await client.json(z.array(Pin), '/api/pins')
+    const pins = await client.call('GET /api/pins', z.array(Pin))
     if (args.flag('json')) await printJson(context.stdout, pins.map(withCid))
     else
       await printLines(
@@ -60,10 +62,12 @@ export async function pin(context: Context, args: Arguments): Promise<number> {
     return 0
   }
   const object = objectOf(cid)
-  const pinned = await client.send(Pin, 'POST', '/api/pins', {
-    digest: object.digest,
-    kind: object.kind === 'object' ? 'dir' : 'file',
-    label: args.text('label') ?? '',
+  const pinned = await client.call('POST /api/pins', Pin, {
+    body: {
+      digest: object.digest,
+      kind: object.kind === 'object' ? 'dir' : 'file',
+      label: args.text('label') ?? '',
+    },
   })
   if (args.flag('json')) await printJson(context.stdout, withCid(pinned))
   else
@@ -76,7 +80,9 @@ export async function pin(context: Context, args: Arguments): Promise<number> {
 export async function unpin(context: Context, args: Arguments): Promise<number> {
   const { digest, kind } = objectOf(args.operand(0))
   using client = await openClient(context, args)
-  const removed = await ignoreNotFound(client.send(Pin, 'POST', '/api/pins/remove', { digest }))
+  const removed = await ignoreNotFound(
+    client.call('POST /api/pins/remove', Pin, { body: { digest } }),
+  )
   if (removed === undefined)
     throw new MeshError('MESH0601', `the node that was asked has no pin of ${args.operand(0)}`, {
       hints: ['list its pins: mesh pin'],

@@ -140,7 +140,7 @@ function parseWaitLimit(text: string): number | undefined {
 /** Reports that this client will not download the outputs, so that the mesh makes another replica. */
 async function leave(client: Client, id: string): Promise<void> {
   try {
-    await client.send(RequestViewSchema, 'POST', `/api/requests/${id}/leave`)
+    await client.call('POST /api/requests/{id}/leave', RequestViewSchema, { id })
   } catch (error) {
     // If the root is unreachable, the request continues with one replica fewer.
     if (!(error instanceof MeshError) || error.code !== 'MESH0120') throw error
@@ -173,7 +173,7 @@ async function dryRun(
     )
   const wanted = isCut ? derivations.map(({ name }) => name) : whole.graph.wanted
   const submission = { ...whole, graph: { ...whole.graph, derivations, wanted } }
-  const told = await client.send(DryRun, 'POST', '/api/dry-run', submission)
+  const told = await client.call('POST /api/dry-run', DryRun, { body: submission })
   const answer = { ...told, derivations: await withTreeSizes(told, upload, submission) }
   if (args.flag('json')) {
     await printJson(context.stdout, { v: 1, ...answer })

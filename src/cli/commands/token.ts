@@ -68,8 +68,7 @@ export async function token(context: Context, args: Arguments): Promise<number> 
   if (verb === 'create' && id === undefined) return create(context, args)
   if (verb === 'revoke' && id !== undefined) {
     using client = await openClient(context, args)
-    const path = `/api/tokens/${encodeURIComponent(id)}/revoke`
-    const view = await client.send(TokenView, 'POST', path)
+    const view = await client.call('POST /api/tokens/{id}/revoke', TokenView, { id })
     if (args.flag('json')) await printJson(context.stdout, view)
     else
       await printLines(context.stdout, [`${view.id} is revoked and can no longer be used to join`])
@@ -89,7 +88,7 @@ async function list(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const options = viewOptions(context)
   const fetchJoinTokens = (): Promise<TokenView[]> =>
-    client.json(z.array(TokenView), '/api/tokens', { isShown: true })
+    client.call('GET /api/tokens', z.array(TokenView), { isShown: true })
   if (args.flag('json')) {
     await printJson(context.stdout, await fetchJoinTokens())
     return 0
@@ -173,7 +172,7 @@ async function pass(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
   const made =
     (await client.pass(ttlMs)) ??
-    (await client.send(CreateBearerTokenResponse, 'POST', '/api/passes', { ttlMs })).pass
+    (await client.call('POST /api/passes', CreateBearerTokenResponse, { body: { ttlMs } })).pass
   const { certificate, notAfterWallMs } = verifyProofSignature(
     Buffer.from(made.slice(BEARER_TOKEN_PREFIX.length), 'base64url'),
   )

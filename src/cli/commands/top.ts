@@ -14,7 +14,7 @@ const FOOTER = 'q quits'
 
 export async function top(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const first = await client.json(TopSnapshot, '/api/top', { isShown: true })
+  const first = await client.call('GET /api/top', TopSnapshot, { isShown: true })
   const { stdout } = context
   if (args.flag('json')) {
     await printJson(stdout, first)
@@ -72,7 +72,7 @@ async function follow(context: Context, client: Client, first: TopSnapshot): Pro
     await sleep(clock, REFRESH_MS, quit.signal).catch(() => undefined)
     if (quit.signal.aborted) break
     try {
-      add(await client.json(TopSnapshot, '/api/top', { signal: quit.signal }))
+      add(await client.call('GET /api/top', TopSnapshot, { signal: quit.signal }))
       stale = undefined
     } catch (error) {
       stale = `not answered since ${timeOfDay(Date.parse(shown.at))}: ${messageOf(error)}`

@@ -14,11 +14,10 @@ const VIEWER = 'https://ui.perfetto.dev'
 
 export async function trace(context: Context, args: Arguments): Promise<number> {
   using client = await openClient(context, args)
-  const path = `/api/requests/${encodeURIComponent(args.operand(0))}`
-  const request = await client.json(RequestView, path)
+  const request = await client.call('GET /api/requests/{id}', RequestView, { id: args.operand(0) })
   const [jobs, graph] = await Promise.all([
     fetchJobs(client, { request: request.id }),
-    client.json(GraphJson, `/api/requests/${request.id}/graph`),
+    client.call('GET /api/requests/{id}/graph', GraphJson, { id: request.id }),
   ])
   const events = traceEvents({
     fromMs: Date.parse(request.submittedAt),

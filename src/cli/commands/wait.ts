@@ -19,8 +19,7 @@ export async function wait(context: Context, args: Arguments): Promise<number> {
   const out = args.text('out')
   if (out !== undefined) await checkWritable(resolve(context.cwd, out))
   using client = await openClient(context, args, { patienceMs: FOLLOW_RECONNECT_TIMEOUT_MS })
-  const path = `/api/requests/${encodeURIComponent(args.operand(0))}`
-  const { id } = await client.json(RequestView, path)
+  const { id } = await client.call('GET /api/requests/{id}', RequestView, { id: args.operand(0) })
   const progress = openProgress(context, args.text('progress'), 'leave')
   const following = { client, context, progress }
   const first = await followWithProgress(following, id, () => {

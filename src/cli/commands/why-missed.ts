@@ -17,15 +17,14 @@ export async function whyMissed(client: Client, args: Arguments): Promise<number
   const { stdout } = client.context
   const operand = args.operand(0)
   const build = await ignoreNotFound(
-    client.json(RequestView, `/api/requests/${encodeURIComponent(operand)}`),
+    client.call('GET /api/requests/{id}', RequestView, { id: operand }),
   )
   const [job] = build === undefined ? await resolveJobs(client, operand) : []
   const request = build?.id ?? job?.request
-  const query = job === undefined ? '' : `?derivation=${encodeURIComponent(job.name)}`
-  const { actions, hasMore } = await client.json(
-    ActionMisses,
-    `/api/requests/${request}/misses${query}`,
-  )
+  const { actions, hasMore } = await client.call('GET /api/requests/{id}/misses', ActionMisses, {
+    id: request ?? operand,
+    query: { derivation: job?.name },
+  })
   const compiles = (build && (await fetchBuildReport(client, build))?.misses) ?? []
   if (args.flag('json')) {
     await printJson(stdout, { v: 1, request, actions, hasMore, compiles })

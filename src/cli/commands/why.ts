@@ -24,13 +24,10 @@ export async function why(context: Context, args: Arguments): Promise<number> {
   const culprit = isOfMany ? jobs.find(({ state }) => state === 'failed') : undefined
   const [job = culprit ?? jobs[0], ...others] = isOfMany ? waiting : []
   const node = args.operands[1]
-  const path = `/api/jobs/${job.id}/why`
-  const shown = await client.json(
-    JobWaitExplanation,
-    node === undefined ? path : `${path}?node=${encodeURIComponent(node)}`,
-  )
-  if (node !== undefined && shown.nodes.length === 0)
-    throw unknownNode(node, await client.json(JobWaitExplanation, path))
+  const explain = (query: { readonly node?: string | undefined }): Promise<JobWaitExplanation> =>
+    client.call('GET /api/jobs/{id}/why', JobWaitExplanation, { id: job.id, query })
+  const shown = await explain({ node })
+  if (node !== undefined && shown.nodes.length === 0) throw unknownNode(node, await explain({}))
   if (args.flag('json')) {
     await printJson(context.stdout, shown)
     return 0

@@ -147,8 +147,8 @@ async function close(
   try {
     using client = await openClient(context, args, { patienceMs: 0 })
     const order: BuildReportRequest = { report: stats, isLast: !isInterrupted }
-    await client.send(RequestView, 'POST', `/api/requests/${id}/report`, order)
-    if (isInterrupted) await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
+    await client.call('POST /api/requests/{id}/report', RequestView, { id, body: order })
+    if (isInterrupted) await client.call('POST /api/requests/{id}/cancel', RequestView, { id })
   } catch {
     // Keep the build's exit status. The root eventually closes the request itself.
   }

@@ -9,28 +9,31 @@ export type CompletionItem = readonly [word: string, text: string]
 const LIMIT = 100
 
 const namesAt =
-  (path: string) =>
+  (route: `GET /api/${'machines' | 'images' | 'caches' | 'secrets'}`) =>
   async (client: Client): Promise<CompletionItem[]> =>
-    (await client.json(z.array(z.object({ name: z.string() })), path)).map(({ name }) => [name, ''])
+    (await client.call(route, z.array(z.object({ name: z.string() })))).map(({ name }) => [
+      name,
+      '',
+    ])
 
 export const PLACEHOLDER_COMPLETERS: Readonly<
   Record<string, (client: Client) => Promise<CompletionItem[]>>
 > = {
   async REQUEST(client) {
-    const path = `/api/requests?limit=${LIMIT}&outputs=0`
-    const rows = await client.json(z.array(RequestView), path)
+    const query = { limit: LIMIT, outputs: '0' }
+    const rows = await client.call('GET /api/requests', z.array(RequestView), { query })
     return rows.map((row) => [row.id, `${row.name}, ${requestStateWord(row)}`])
   },
   async JOB(client) {
-    const rows = await client.json(z.array(JobView), `/api/jobs?limit=${LIMIT}`)
+    const rows = await client.call('GET /api/jobs', z.array(JobView), { query: { limit: LIMIT } })
     return rows.map((row) => [row.id, `${row.name}, ${jobStateWord(row)}`])
   },
   async NODE(client) {
-    const rows = await client.json(z.array(NodeView), '/api/nodes')
+    const rows = await client.call('GET /api/nodes', z.array(NodeView))
     return rows.map(({ name, state }) => [name, state])
   },
-  MACHINE: namesAt('/api/machines'),
-  IMAGE: namesAt('/api/images'),
-  CACHE: namesAt('/api/caches'),
-  SECRET: namesAt('/api/secrets'),
+  MACHINE: namesAt('GET /api/machines'),
+  IMAGE: namesAt('GET /api/images'),
+  CACHE: namesAt('GET /api/caches'),
+  SECRET: namesAt('GET /api/secrets'),
 }

@@ -1,6 +1,6 @@
 /** All commands of `mesh`: the one place that names them, their options and their help. */
-import { BUILD_FIELDS } from '../../views/build.ts'
 import type { CommandSpec, OptionSpec } from '../../client/invocation/command.ts'
+import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
 
 const RUN_RESOURCES = 'the resources for CMD (default: 1 CPU); a size is like "8 GiB"'
 const RUN_VM = "in a virtual machine, as root there, with an image's kernel"

@@ -1,7 +1,6 @@
 /** Registers a tree as a named image with the coordinator, and waits until a store node has it. */
 import { sleep } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
-import { imagePath } from '../../wire/images/image-pull.ts'
 import { ImageReference } from '../../wire/images/image-reference.ts'
 import { Status } from '../../wire/api/api.ts'
 import { SYSTEM_FORMAT_HINT, normalizeSystemName } from '../../wire/core/systems.ts'
@@ -45,9 +44,9 @@ interface Way {
 
 export async function registerNamedImage(way: Way, name: string, image: Named): Promise<ImageView> {
   const { client, context } = way
-  const status = await client.json(Status, '/api/status')
+  const status = await client.call('GET /api/status', Status)
   const order: PutImageRequest = { ...image, from: { peerId: status.peerId, name: status.name } }
-  const view = await client.send(ImageView, 'POST', imagePath(name), order)
+  const view = await client.call('POST /api/images/{id}', ImageView, { id: name, body: order })
   if (image.env !== undefined && view.env === undefined)
     await context.stderr.write(
       `warning: builds do not get the image's Env (${Object.keys(image.env).join(', ')}), since the root runs an older version: upgrade it, and put the image again\n`,
@@ -67,7 +66,7 @@ export async function waitForImageReplica(
   let view = named
   while (isOnItsWay(view) && clock.nowMs() < giveUpAtMs) {
     await sleep(clock, ASK_MS)
-    view = await client.json(ImageView, imagePath(named.name))
+    view = await client.call('GET /api/images/{id}', ImageView, { id: named.name })
   }
   if (view.stores.length === 0)
     await context.stderr.write(

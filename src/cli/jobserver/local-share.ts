@@ -9,12 +9,9 @@ import { sleep } from '../../base/clock.ts'
 import { isErrorCode, MeshError, messageOf } from '../../base/errors.ts'
 import { Problem } from '../../wire/api/api.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import {
-  LOCAL_BUILDS_PATH,
-  LocalBuildCpuGrant,
-  type LocalBuild,
-} from '../../wire/machines/local-build.ts'
+import { LocalBuildCpuGrant, type LocalBuild } from '../../wire/machines/local-build.ts'
 import type { Context } from '../../client/invocation/context.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const RETRY = { firstMs: 500, maxMs: 10_000 } as const
 /** Maximum length of a line from the daemon, which should contain only a number. */
@@ -69,7 +66,7 @@ function connect(
     const lost = Promise.withResolvers<string>()
     const call = request({
       socketPath,
-      path: LOCAL_BUILDS_PATH,
+      path: pathOf('POST /api/local-builds'),
       method: 'POST',
       headers: { 'content-type': 'application/json' },
       agent: false,

@@ -64,7 +64,7 @@ export async function followRun(
       })
     } else if (derivation.tools.length > 0 && (await isProgramMissing(client, derivation))) {
       isWithdrawn = true
-      await client.send(RequestView, 'POST', `/api/requests/${id}/cancel`)
+      await client.call('POST /api/requests/{id}/cancel', RequestView, { id })
     }
     // Print the reason even without a terminal, since the job fails only after its wait timeout.
     else say(`waiting: ${why.text}`)

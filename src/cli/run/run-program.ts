@@ -42,7 +42,7 @@ function defaultPath(found: string | undefined): string {
 
 /** Whether some worker for the derivation's system has reported that it lacks the program. */
 export async function isProgramMissing(client: Client, derivation: Derivation): Promise<boolean> {
-  const nodes = await client.json(z.array(NodeView), '/api/nodes')
+  const nodes = await client.call('GET /api/nodes', z.array(NodeView))
   const reports = nodes
     .flatMap(({ environments }) => environments)
     .filter(({ system, isolation }) => system === derivation.system && isolation !== 'image')

@@ -176,7 +176,8 @@ async function askNode(
 async function ask(client: Client, query: NixPathQuery): Promise<NixPathQueryResponse> {
   try {
     // The node downloads the objects of a private upstream before it answers.
-    return await client.send(NixPathQueryResponse, 'POST', '/api/nix/objects', query, {
+    return await client.call('POST /api/nix/objects', NixPathQueryResponse, {
+      body: query,
       isLong: true,
     })
   } catch (error) {

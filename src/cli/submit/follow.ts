@@ -49,11 +49,10 @@ export async function fetchOrRebuildOutputs(
       })
     for (const name of lost) {
       progress.notice(`no node has the outputs of ${name} any more; it is built again`)
-      await client.send(
-        RequestViewSchema,
-        'POST',
-        `/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`,
-      )
+      await client.call('POST /api/requests/{id}/lost', RequestViewSchema, {
+        id: request.id,
+        query: { derivation: name },
+      })
     }
     const again = await followWithProgress(following, request.id)
     if (again === undefined) return undefined
@@ -72,7 +71,7 @@ async function lostOutputs(
     try {
       for (let at = 0; at < entries.length; at += FETCHED_ENTRIES_MAX) {
         const some = entries.slice(at, at + FETCHED_ENTRIES_MAX)
-        await client.send(FetchBlobsResponse, 'POST', '/api/blobs/fetch', some, { isLong: true })
+        await client.call('POST /api/blobs/fetch', FetchBlobsResponse, { body: some, isLong: true })
       }
       return true
     } catch (error) {

@@ -25,7 +25,7 @@ export async function diffUnreproducibleOutputs(
   const differing = failures.filter(({ code }) => code === 'MESH0405').slice(0, FAILURES_MAX)
   for (const { job, name } of differing) {
     try {
-      const answer = await client.json(JobDiff, `/api/jobs/${job}/diff`)
+      const answer = await client.call('GET /api/jobs/{id}/diff', JobDiff, { id: job })
       const pair = differingPair(answer)
       if (pair === undefined) continue
       const { differences, count } = await compareBuildPair(client, pair)

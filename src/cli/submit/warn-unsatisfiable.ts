@@ -21,7 +21,10 @@ export async function warnIfUnsatisfiable(
 ): Promise<void> {
   let answer: DryRun
   try {
-    answer = await client.json(DryRun, `/api/requests/${request}/outlook?if=hopeless`)
+    answer = await client.call('GET /api/requests/{id}/outlook', DryRun, {
+      id: request,
+      query: { if: 'hopeless' },
+    })
   } catch (error) {
     // The coordinator is too old, or has not received the request yet.
     if (error instanceof MeshError) return

@@ -11,7 +11,7 @@ export async function fetchCancelReason(
   client: Client,
   { job, request: id }: Pick<JobWaitExplanation, 'job' | 'request'>,
 ): Promise<string> {
-  const request = await client.json(RequestView, `/api/requests/${encodeURIComponent(id)}`)
+  const request = await client.call('GET /api/requests/{id}', RequestView, { id })
   return cancelReason(job, request, await deedsSince(client, Date.parse(request.submittedAt)))
 }
 
@@ -47,8 +47,8 @@ export function cancelReason(
 
 async function deedsSince(client: Client, sinceWallMs: number): Promise<readonly AuditEntry[]> {
   try {
-    const query = `sinceWallMs=${sinceWallMs}&limit=${AUDIT_ENTRIES_MAX}`
-    return await client.json(z.array(AuditEntry), `/api/deeds?${query}`)
+    const query = { sinceWallMs, limit: AUDIT_ENTRIES_MAX }
+    return await client.call('GET /api/deeds', z.array(AuditEntry), { query })
   } catch (error) {
     if (error instanceof MeshError) return []
     throw error

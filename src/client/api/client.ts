@@ -1,5 +1,5 @@
 /**
- * The client of the daemon's HTTP API (wire/api/api.ts): parses responses and turns problem documents into errors.
+ * The client of the daemon's HTTP API (wire/routes/route-table.ts): parses responses and turns problem documents into errors.
  *
  * Every call of this API is safe to repeat. When the connection is lost because the daemon was killed or restarts, the
  * client retries for a while, since accepted requests survive a restart.
@@ -21,6 +21,13 @@ import { openHttpChannel } from '../../io/net/http-channel.ts'
 import { sendRequestBody } from '../../io/net/request-body.ts'
 import type { ChannelOptions } from '../../io/net/stream-channel.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
+import {
+  pathOf,
+  fillPath,
+  type UncheckedArguments,
+  type ApiPath,
+} from '../../wire/routes/route-path.ts'
+import type { CallArguments, JsonRouteName, Last, Reader } from '../../wire/routes/route-types.ts'
 
 const ANSWER_BYTES_MAX = 256 * 1024 * 1024
 /** A daemon that neither accepts nor sends a byte for this long counts as hung. */
@@ -68,6 +75,8 @@ export interface RequestOptions {
   readonly signal?: AbortSignal | undefined
 }
 
+type CallOptions = Pick<RequestOptions, 'subject' | 'isLong' | 'isShown' | 'isTriedOnce' | 'signal'>
+
 export class Client implements Disposable {
   readonly context: Context
   readonly #route: DaemonTransport
@@ -98,8 +107,25 @@ export class Client implements Disposable {
     return this.#route.pass(lifeMs, subject)
   }
 
-  /** Sends a request (GET by default) and parses the JSON response. */
-  async json<T>(schema: z.ZodType<T>, path: string, options: RequestOptions = {}): Promise<T> {
+  /** Calls a route of the table, and parses its response. */
+  call<N extends JsonRouteName, Output, Input>(
+    route: N,
+    schema: Reader<N, Output, Input>,
+    ...given: Last<CallArguments<N> & CallOptions>
+  ): Promise<Output> {
+    const all: UncheckedArguments & CallOptions = given[0] ?? {}
+    const { id: _id, query: _query, body, ...options } = all
+    const path = fillPath(route, all)
+    if (route.startsWith('GET ')) return this.json(schema, path, options)
+    return this.send(schema, route.startsWith('PUT ') ? 'PUT' : 'POST', path, body, options)
+  }
+
+  /** Sends a request (GET by default) and parses the JSON response. `call` is for routes that take JSON or no body. */
+  async json<T>(
+    schema: z.ZodType<T>,
+    path: ApiPath<NoInfer<T>>,
+    options: RequestOptions = {},
+  ): Promise<T> {
     const ask = async (): Promise<Buffer> => {
       using limit = idleDeadline(
         this.context.clock,
@@ -129,7 +155,7 @@ export class Client implements Disposable {
     method: 'POST' | 'PUT',
     path: string,
     value?: unknown,
-    options: Pick<RequestOptions, 'subject' | 'isLong' | 'isShown'> = {},
+    options: CallOptions = {},
   ): Promise<T> {
     return this.json(schema, path, {
       ...options,
@@ -144,7 +170,7 @@ export class Client implements Disposable {
   async sizeOf(digest: Digest): Promise<number> {
     // Use GET, because an error response to HEAD has no body with the reason.
     const response = await this.#patiently(undefined, () =>
-      this.#open(`/cas/${digest}?fetch=1`, {}),
+      this.#open(pathOf('GET /cas/{hex}', { id: digest, query: { fetch: '1' } }), {}),
     )
     response.destroy()
     const length = response.headers['content-length']
@@ -169,24 +195,19 @@ export class Client implements Disposable {
     },
     signal?: AbortSignal,
   ): AsyncIterable<Uint8Array> => {
-    const query = [
-      'fetch=1',
-      ...(size === undefined ? [] : [`size=${size}`]),
-      ...(isTree ? ['tree=1'] : []),
-      ...(within === undefined ? [] : [`within=${within}`]),
-    ]
-    return this.stream(`/cas/${digest}?${query.join('&')}`, signal)
+    const query = { fetch: '1', size, tree: isTree ? '1' : undefined, within }
+    return this.stream(pathOf('GET /cas/{hex}', { id: digest, query }), signal)
   }
 
   /** Opens a file that the daemon may still be fetching, so that its errors only break the response. The caller destroys it. */
   openEarly(digest: Digest, size: number | undefined): Promise<IncomingMessage> {
-    const path = `/cas/${digest}?fetch=1&early=1${size === undefined ? '' : `&size=${size}`}`
+    const path = pathOf('GET /cas/{hex}', { id: digest, query: { fetch: '1', early: '1', size } })
     return this.#patiently(undefined, () => this.#open(path, {}))
   }
 
   /** Reports that the bytes received for a digest were wrong: the daemon hashes its copy, and drops it if it is damaged. */
   async complain(digest: Digest): Promise<void> {
-    const response = await this.#open(`/cas/${digest}`, { isFresh: true })
+    const response = await this.#open(pathOf('GET /cas/{hex}', { id: digest }), { isFresh: true })
     response.destroy()
   }
 
@@ -228,7 +249,7 @@ export class Client implements Disposable {
     while (!signal.aborted) {
       try {
         for await (const line of linesOf(
-          this.stream(`/api/requests/${requestId}/events`, signal, options),
+          this.stream(pathOf('GET /api/requests/{id}/events', { id: requestId }), signal, options),
         )) {
           const event = parseEvent(line)
           if (event === undefined) continue

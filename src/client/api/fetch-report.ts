@@ -11,5 +11,7 @@ export async function fetchBuildReport(
   request: RequestView,
 ): Promise<BuildReport | undefined> {
   if (!isBuild(request)) return undefined
-  return await ignoreNotFound(client.json(BuildReport, `/api/requests/${request.id}/report`))
+  return await ignoreNotFound(
+    client.call('GET /api/requests/{id}/report', BuildReport, { id: request.id }),
+  )
 }

@@ -19,7 +19,7 @@ export function warnIfRootUnreachable(
     for (;;) {
       await sleep(clock, LOOK_MS, signal)
       try {
-        await client.json(JobView, `/api/jobs/${encodeURIComponent(job)}`, { signal })
+        await client.call('GET /api/jobs/{id}', JobView, { id: job, signal })
         isTold = false
       } catch (error) {
         // The log reader reports other errors.

@@ -11,12 +11,10 @@ export async function requestJoinToken(
 ): Promise<NewToken> {
   const keys = makeBoxKeys()
   const key = Buffer.from(keys.publicKey).toString('base64url')
-  const { sealed, ...made } = await client.send(
-    CreateTokenResponse,
-    'POST',
-    `/api/tokens?key=${key}`,
-    order,
-  )
+  const { sealed, ...made } = await client.call('POST /api/tokens', CreateTokenResponse, {
+    query: { key },
+    body: order,
+  })
   const token = Buffer.from(unseal(Buffer.from(sealed, 'base64'), keys)).toString()
   return { ...made, token }
 }

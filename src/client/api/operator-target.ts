@@ -19,7 +19,7 @@ export async function resolveOperatorTarget(client: Client, text: string): Promi
   if (text.startsWith('r-')) return { kind: 'request', id: text }
   const [named] = (await fetchJobs(client, { name: text })).filter(({ name }) => name === text)
   const request = await ignoreNotFound(
-    client.json(RequestView, `/api/requests/${encodeURIComponent(text)}`),
+    client.call('GET /api/requests/{id}', RequestView, { id: text }),
   )
   if (named !== undefined && request?.id.startsWith(`r-${text}`) === true)
     throw new MeshError(
@@ -28,6 +28,6 @@ export async function resolveOperatorTarget(client: Client, text: string): Promi
     )
   if (named !== undefined) return { kind: 'job', id: named.id }
   if (request !== undefined) return { kind: 'request', id: request.id }
-  const job = await client.json(JobView, `/api/jobs/${encodeURIComponent(text)}`)
+  const job = await client.call('GET /api/jobs/{id}', JobView, { id: text })
   return { kind: 'job', id: job.id }
 }

@@ -6,6 +6,7 @@ import { LogResumeTracker } from '../../wire/logs/log-progress.ts'
 import type { LogView } from '../../wire/logs/log-view.ts'
 import type { Client } from './client.ts'
 import type { Context } from '../invocation/context.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const RETRY_MS = 250
 /** Maximum number of consecutive reconnects without receiving data. A root recovers within seconds. */
@@ -80,15 +81,17 @@ function logPath(
   },
 ): string {
   const { streams, sinceMs, grep, ignoreCase, tail } = view
-  const query = new URLSearchParams({
-    offset: String(offsetBytes),
-    ...(follow ? { follow: '1' } : {}),
-    ...(attempt === undefined ? {} : { attempt: String(attempt) }),
-    ...(streams === undefined ? {} : { stream: streams.join(',') }),
-    ...(sinceMs === undefined ? {} : { since: String(sinceMs) }),
-    ...(grep === undefined ? {} : { grep }),
-    ...(ignoreCase === true ? { ignoreCase: '1' } : {}),
-    ...(tail === undefined ? {} : { tail: String(tail) }),
+  return pathOf('GET /api/jobs/{id}/log', {
+    id: job,
+    query: {
+      offset: offsetBytes,
+      follow: follow ? '1' : undefined,
+      attempt,
+      stream: streams?.join(','),
+      since: sinceMs,
+      grep,
+      ignoreCase: ignoreCase === true ? '1' : undefined,
+      tail,
+    },
   })
-  return `/api/jobs/${encodeURIComponent(job)}/log?${query.toString()}`
 }

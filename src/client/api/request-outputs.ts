@@ -6,10 +6,11 @@ import { withAllResults } from '../../jobs/large-graph.ts'
 
 /** Fetches a request. Throws MESH0601 if it has no outputs, or MESH0603 if the user may not read them. */
 export async function fetchRequestWithOutputs(client: Client, name: string): Promise<RequestView> {
-  const path = `/api/requests/${encodeURIComponent(name)}?outputs=1`
-  const request = await withAllResults(await client.json(RequestView, path), (page) =>
-    client.json(RequestResults, page),
-  )
+  const view = await client.call('GET /api/requests/{id}', RequestView, {
+    id: name,
+    query: { outputs: '1' },
+  })
+  const request = await withAllResults(view, (path) => client.json(RequestResults, path))
   if (Object.keys(request.outputs).length === 0)
     throw new MeshError(
       'MESH0601',

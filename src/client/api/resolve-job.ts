@@ -6,6 +6,8 @@ import { hashedNameGlob, shortName } from '../../views/short-name.ts'
 import { JobView, LIST_ROWS_MAX } from '../../wire/api/api.ts'
 import type { Client } from './client.ts'
 import { ignoreNotFound } from './not-found.ts'
+import type { QueryOf } from '../../wire/routes/route-types.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const Jobs = z.array(JobView)
 const NAMED_MAX = 10
@@ -15,19 +17,17 @@ export async function fetchJobs(
   client: Pick<Client, 'json'>,
   only: { readonly request?: string | undefined; readonly name?: string | undefined } = {},
 ): Promise<JobView[]> {
-  const query = new URLSearchParams()
-  if (only.request !== undefined) query.set('request', only.request)
-  if (only.name !== undefined) query.set('name', only.name)
-  const ask = (): Promise<JobView[]> =>
-    client.json(Jobs, `/api/jobs${query.size === 0 ? '' : `?${query.toString()}`}`)
+  const ask = (paging: QueryOf<'GET /api/jobs'> = {}): Promise<JobView[]> =>
+    client.json(
+      Jobs,
+      pathOf('GET /api/jobs', { query: { request: only.request, name: only.name, ...paging } }),
+    )
   const jobs = await ask()
   if (only.request === undefined) return jobs
   let page = jobs
   for (let last = page[LIST_ROWS_MAX - 1]; last !== undefined; last = page[LIST_ROWS_MAX - 1]) {
     // Page by request id, because the name may now refer to a newer request.
-    query.set('request', last.request)
-    query.set('after', last.id)
-    page = await ask()
+    page = await ask({ request: last.request, after: last.id })
     // An older root ignores `after`.
     if (page[0]?.id === jobs[0]?.id) break
     for (const job of page) jobs.push(job)
@@ -38,7 +38,7 @@ export async function fetchJobs(
 /** Returns the jobs that match `text`, newest first. Throws MESH0601 if there are none. */
 export async function resolveJobs(client: Client, text: string): Promise<[JobView, ...JobView[]]> {
   if (text.startsWith('j-') || text.startsWith('a-'))
-    return [await client.json(JobView, `/api/jobs/${encodeURIComponent(text)}`)]
+    return [await client.call('GET /api/jobs/{id}', JobView, { id: text })]
   const slash = text.indexOf('/')
   const request = slash !== -1 ? text.slice(0, slash) : text.startsWith('r-') ? text : undefined
   const name = slash !== -1 ? text.slice(slash + 1) : request === undefined ? text : undefined

@@ -1,9 +1,10 @@
 /** Turns the filter options of list commands into an API query. The coordinator applies the filters. */
-import { BUILD_FIELDS } from '../../views/build.ts'
 import { MeshError } from '../../base/errors.ts'
 import { closestWords } from '../../base/nearest.ts'
 import { LIST_ROWS_MAX } from '../../wire/api/api.ts'
 import type { Arguments } from '../invocation/command.ts'
+import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
+import type { QueryOf } from '../../wire/routes/route-types.ts'
 
 /** Aliases that expand to several states. */
 const GROUPS: Readonly<Record<string, readonly string[]>> = {
@@ -17,27 +18,24 @@ const SHOWN: Readonly<Record<string, readonly string[]>> = {
   cached: ['done'],
 }
 
-/** Returns the query string for the filter options. Throws MESH0002 for an unknown state. */
-export function filterQuery(args: Arguments, states: readonly string[]): string {
-  const query = new URLSearchParams()
+/** Returns the query for the filter options. Throws MESH0002 for an unknown state. */
+export function filterQuery(
+  args: Arguments,
+  states: readonly string[],
+): QueryOf<'GET /api/jobs'> & QueryOf<'GET /api/requests'> {
   const asked = statesOf(args, states)
-  if (asked !== undefined)
-    query.set('state', [...new Set(asked.flatMap((state) => SHOWN[state] ?? state))].join(','))
-  for (const name of [
-    'request',
-    'user',
-    'node',
-    'name',
-    ...BUILD_FIELDS.map(({ filter }) => filter),
-  ]) {
-    const value = name === 'node' ? nodeFilterOf(args) : args.text(name)
-    if (value !== undefined) query.set(name, value)
-  }
   const limit = limitOf(args)
   // Omit the limit if a requested state is filtered on the client, which must then apply the limit itself.
-  if (limit !== undefined && !asked?.some((state) => Object.hasOwn(SHOWN, state)))
-    query.set('limit', String(limit))
-  return query.size === 0 ? '' : `?${query.toString()}`
+  const isFilteredHere = asked?.some((state) => Object.hasOwn(SHOWN, state)) === true
+  return {
+    state: asked && [...new Set(asked.flatMap((state) => SHOWN[state] ?? state))].join(','),
+    request: args.text('request'),
+    user: args.text('user'),
+    node: nodeFilterOf(args),
+    name: args.text('name'),
+    ...Object.fromEntries(BUILD_FIELDS.map(({ filter }) => [filter, args.text(filter)])),
+    limit: isFilteredHere ? undefined : limit,
+  }
 }
 
 /** Filters the coordinator's rows by their actual or displayed state, and applies `--limit`. */

@@ -39,6 +39,7 @@ import type { Context } from '../invocation/context.ts'
 import { fetchRequestWithOutputs } from '../api/request-outputs.ts'
 import { fetchJobs } from '../api/resolve-job.ts'
 import { digestMismatchError } from '../api/digest-mismatch.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const BLOBS_AT_ONCE = 8
 /** Maximum number of distinct blobs per export, to bound memory use. */
@@ -106,7 +107,7 @@ function explained(error: unknown, directory: string): unknown {
 }
 
 async function pinned(client: Client): Promise<Entry[]> {
-  const pins = await client.json(z.array(Pin), '/api/pins')
+  const pins = await client.call('GET /api/pins', z.array(Pin))
   return pins.map(({ kind, digest, size }): Entry =>
     kind === 'dir' ? { kind, digest, size } : { kind, digest, size, executable: false },
   )
@@ -254,7 +255,7 @@ class Export {
   async #writeResults(job: JobView): Promise<void> {
     const built = job.attempts.flatMap(({ action, state }) => (state === 'done' ? [action] : []))
     for (const action of new Set(built.concat(job.action ?? []))) {
-      const bytes = await this.#find(`/ac/${action}`, RESULT_BYTES_MAX)
+      const bytes = await this.#find(pathOf('GET /ac/{hex}', { id: action }), RESULT_BYTES_MAX)
       if (bytes === undefined) {
         this.#results.absent++
         continue

@@ -9,8 +9,9 @@ import { RenewCertificateResponse } from '../../wire/api/members.ts'
 import type { Context } from '../invocation/context.ts'
 import { readLogin, writeLogin, type StoredLogin } from './login-file.ts'
 import type { HttpTarget, OutgoingCall } from './route.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
-const PATH = '/api/renewals'
+const PATH = pathOf('POST /api/renewals')
 /** Timeout of a renewal; short because it delays the user's command. */
 const ANSWER_MS = 5_000
 

@@ -1,13 +1,12 @@
 /** Gets images from the mesh, and shows the progress of those that the root has to pull first. */
 import { formatSize, plural } from '../../base/units.ts'
+import type { ImagePullRequest, PullProgress } from '../../wire/images/image-pull.ts'
 import {
   obtainImage,
   pullImage,
   type ImageApiClient,
   type ObtainedImage,
-  type ImagePullRequest,
-  type PullProgress,
-} from '../../wire/images/image-pull.ts'
+} from '../../wire/images/obtain-image.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import type { Client } from '../api/client.ts'
 import { printableLine } from '../text/style.ts'

@@ -46,7 +46,9 @@ export async function submitGraph(
   const { data: traceparent } = Traceparent.safeParse(context.env['TRACEPARENT'])
   const traced = traceparent === undefined ? submission : { ...submission, traceparent }
   const put = (putId: string, body: Submission): Promise<RequestView> =>
-    client.send(RequestView, 'PUT', `/api/requests/${putId}`, body, {
+    client.call('PUT /api/requests/{id}', RequestView, {
+      id: putId,
+      body,
       subject: () => signingDigestOfRequest({ id: putId, ...body }),
     })
   if (!fitsOneCall(submission.graph))
@@ -89,7 +91,7 @@ async function submitLargeGraph(
     return await submitInPieces(
       {
         ...{ clock, random, put, signal: stop.signal },
-        cancel: () => client.send(RequestView, 'POST', `/api/requests/${id}/cancel`),
+        cancel: () => client.call('POST /api/requests/{id}/cancel', RequestView, { id }),
         onProgress: (count) => void (sentCount = count),
       },
       id,
@@ -153,7 +155,7 @@ export function cancelOnInterrupt(
   const interrupt = (): void => {
     if (++count > 1) context.leave(options.exit)
     options.onNotice(`cancelling ${id}; jobs that others need go on; ^C again leaves at once`)
-    client.send(RequestView, 'POST', `/api/requests/${id}/cancel`).catch((error: unknown) => {
+    client.call('POST /api/requests/{id}/cancel', RequestView, { id }).catch((error: unknown) => {
       options.onNotice(
         `${id} could not be cancelled: ${error instanceof Error ? error.message : String(error)}`,
       )

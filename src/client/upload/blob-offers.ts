@@ -1,16 +1,11 @@
 /** The client's end of the channel on which it offers blobs to its node. It reconnects while it has blobs to offer. */
 import { hasCode, MeshError } from '../../base/errors.ts'
-import {
-  OFFER_CHANNEL,
-  OFFER_DIGESTS_MAX,
-  OfferMessage,
-  OFFERS_PATH,
-  Want,
-} from '../../wire/blobs/offers.ts'
+import { OFFER_CHANNEL, OFFER_DIGESTS_MAX, OfferMessage, Want } from '../../wire/blobs/offers.ts'
 import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { Client } from '../api/client.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const RECONNECT_MS = 200
 
@@ -55,7 +50,11 @@ export class BlobOffers implements Disposable {
 
   async #open(): Promise<FrameChannel | undefined> {
     try {
-      const channel = await this.#client.channel(OFFERS_PATH, OFFER_CHANNEL, this.#lifetime.signal)
+      const channel = await this.#client.channel(
+        pathOf('POST /api/blobs/offers'),
+        OFFER_CHANNEL,
+        this.#lifetime.signal,
+      )
       this.#offerAll(channel)
       void this.#answer(channel)
         .catch(() => undefined)

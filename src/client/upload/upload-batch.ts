@@ -3,13 +3,14 @@ import type { IngestedBlob } from '../../files/ingest.ts'
 import { BATCH_BYTES_MAX, BATCH_CONTENT_TYPE, BatchUploadResponse } from '../../wire/api/api.ts'
 import { BATCH_HEAD_BYTES, encodeBlobHeader } from '../../wire/blobs/blob-batch.ts'
 import type { Client } from '../api/client.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** Minimum number of bytes to buffer for each socket write. */
 const PIECE_BYTES = 256 * 1024
 
 export async function uploadBatches(client: Client, blobs: readonly IngestedBlob[]): Promise<void> {
   for (const { batch, bytes } of batchesOf(blobs))
-    await client.json(BatchUploadResponse, '/api/blobs', {
+    await client.json(BatchUploadResponse, pathOf('POST /api/blobs'), {
       method: 'POST',
       body: () => bodyOf(batch),
       contentLength: bytes,

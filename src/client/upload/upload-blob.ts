@@ -6,6 +6,7 @@ import { formatSize } from '../../base/units.ts'
 import { BatchUploadResponse, RESUMABLE_UPLOAD_BYTES_MIN } from '../../wire/api/api.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import type { Client } from '../api/client.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** How long to retry after a lost connection. The timeout resets whenever the upload makes progress. */
 const PATIENCE_MS = 120_000
@@ -23,7 +24,7 @@ export async function uploadBlob(
   const put = { method: 'PUT', contentType: 'application/octet-stream' } as const
   const first = ref.size < RESUMABLE_UPLOAD_BYTES_MIN ? undefined : await askWhere(client, ref)
   if (first === undefined) {
-    await client.json(BatchUploadResponse, pathOf(ref), {
+    await client.json(BatchUploadResponse, uploadPath(ref), {
       ...put,
       body: open,
       contentLength: ref.size,
@@ -35,7 +36,7 @@ export async function uploadBlob(
   for (let attempt = 1; ; attempt++) {
     const from = startBytes
     try {
-      await client.json(BatchUploadResponse, pathOf(ref), {
+      await client.json(BatchUploadResponse, uploadPath(ref), {
         ...put,
         body: () => after(open(), from),
         contentLength: ref.size - from,
@@ -69,12 +70,12 @@ const givenUp = (cause: unknown, sentBytes: number): MeshError =>
     },
   )
 
-const pathOf = ({ digest }: BlobRef): string => `/cas/${digest}`
+const uploadPath = ({ digest }: BlobRef): string => pathOf('PUT /cas/{hex}', { id: digest })
 
 /** Returns how many bytes of the blob the node has received, or undefined if the node is too old to resume uploads. */
 async function askWhere(client: Client, ref: BlobRef): Promise<number | undefined> {
   try {
-    const answer = await client.json(BatchUploadResponse, pathOf(ref), {
+    const answer = await client.json(BatchUploadResponse, uploadPath(ref), {
       method: 'PUT',
       body: new Uint8Array(),
       contentType: 'application/octet-stream',

@@ -95,7 +95,7 @@ export class Upload {
     const { blobs } = this
     for (let at = 0; at < blobs.length; at += QUESTION_BLOBS_MAX) {
       const asked = blobs.slice(at, at + QUESTION_BLOBS_MAX).map(({ ref }) => ref)
-      const missing = await client.send(Digests, 'POST', '/api/blobs/missing', asked)
+      const missing = await client.call('POST /api/blobs/missing', Digests, { body: asked })
       const bytes = missing.reduce(
         (sum, digest) => sum + (this.#blobs.get(digest)?.ref.size ?? 0),
         0,
@@ -121,5 +121,5 @@ export class Upload {
 export async function announceEntry(client: Client, entry: Entry): Promise<void> {
   const root = blobOf(entry)
   if (root !== undefined)
-    await ignoreNotFound(client.send(Digests, 'POST', '/api/blobs/announce', [root]))
+    await ignoreNotFound(client.call('POST /api/blobs/announce', Digests, { body: [root] }))
 }

@@ -60,12 +60,11 @@ export class BuildPage implements Disposable {
   }
 
   async #send(update: Omit<BuildUpdate, 'title'>): Promise<void> {
-    const body = Buffer.from(
-      JSON.stringify({ ...update, title: this.#identity.name, details: await this.#details }),
-    )
-    await this.#client.json(RequestView, '/api/builds', {
-      ...{ method: 'POST', contentType: 'application/json', body },
-      ...{ isTriedOnce: true, signal: this.#ended.signal },
+    const body = { ...update, title: this.#identity.name, details: await this.#details }
+    await this.#client.call('POST /api/builds', RequestView, {
+      body,
+      isTriedOnce: true,
+      signal: this.#ended.signal,
     })
   }
 }

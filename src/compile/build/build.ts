@@ -195,7 +195,7 @@ export class Build {
         probe: async (signal) => {
           // Uploads may occupy all connections of the build's client.
           using client = await openClient(context, deps.args, { patienceMs: 0 })
-          return await client.json(Status, '/api/status', { signal })
+          return await client.call('GET /api/status', Status, { signal })
         },
         isWorking: () => this.#pullCount > 0 || this.#connection?.compileQueue.isWorking === true,
         onChange: (isMeshDown) => {
@@ -535,9 +535,11 @@ export class Build {
         CACHE_LOOKUP_JOBS_MAX,
         async (derivations: readonly Derivation[]) =>
           (
-            await client.send(CacheLookupResponse, 'POST', '/api/cache-hits', {
-              derivations,
-              indexOnly,
+            await client.call('POST /api/cache-hits', CacheLookupResponse, {
+              body: {
+                derivations,
+                indexOnly,
+              },
             })
           ).outputs,
       )
@@ -589,7 +591,7 @@ export class Build {
 
   #refreshStatus(client: Client): void {
     this.#statusAtMs = this.#deps.context.clock.nowMs()
-    client.json(Status, '/api/status').then(
+    client.call('GET /api/status', Status).then(
       (status) => {
         this.#status = status
         if (status.cpus.total > 0) this.log.add({ capacity: { meshCpus: status.cpus.total } })

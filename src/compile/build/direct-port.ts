@@ -113,7 +113,7 @@ export class DirectPort implements DirectJobApi {
     if (known !== undefined && wallMs < known.untilWallMs) return known.answer
     // An older node lacks the route.
     const answer = this.#client
-      .send(WorkerAccess, 'POST', '/api/direct-jobs/access', { worker })
+      .call('POST /api/direct-jobs/access', WorkerAccess, { body: { worker } })
       .catch(() => NO_ACCESS)
     this.#accesses.set(worker, { answer, untilWallMs: wallMs + DELEGATION_TTL_MS })
     return answer

@@ -69,7 +69,7 @@ export class InvalidationStampFetcher implements Disposable {
     if (connect === undefined) return undefined
     using client = await connect()
     const { signal } = this.#lifetime
-    const answer = await client.json(ReceivedCacheStamp, '/api/cache-stamp', { signal })
+    const answer = await client.call('GET /api/cache-stamp', ReceivedCacheStamp, { signal })
     const stamp = answer.invalidations
     if (stamp === null) return undefined
     if (cache.get('stamp', LAST_KNOWN)?.toString() !== stamp)

@@ -36,7 +36,7 @@ export class MeshContact implements Disposable {
     const { signal } = this.#ended
     const ask = async (): Promise<void> => {
       const client = (this.#client ??= await openClient(context, args, { patienceMs: 0 }))
-      const status = await client.json(Status, '/api/status', { signal })
+      const status = await client.call('GET /api/status', Status, { signal })
       if (!hasCoordinator(status)) return
       this.status = status
       onAnswer(client)

@@ -27,6 +27,7 @@ import type { TransferOptions } from '../../client/remote/node-port.ts'
 import type { Derivation } from '../../wire/jobs/derivation.ts'
 import { JobInputs } from './job-inputs.ts'
 import { OutputDownloads } from './output-downloads.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** Poll interval while waiting for a slow root to accept a batch of jobs. */
 const ASK_MS = 500
@@ -88,7 +89,7 @@ export class RemoteCompileQueue {
     }
     this.#jobApi = {
       submit: (_id, part) => this.#submit(part),
-      cancel: (id) => post(`/api/requests/${id}/cancel`),
+      cancel: (id) => post(pathOf('POST /api/requests/{id}/cancel', { id })),
       get: (path) => client.json(z.unknown(), path),
       post,
       events: (id, signal) => this.#events(id, signal),
@@ -177,7 +178,7 @@ export class RemoteCompileQueue {
       throw new MeshError('MESH0501', `no node has the output of ${name}`)
     return await this.#attempt(submittable, { name, signal, uploadsFirst: true }, async (job) => {
       await this.#jobApi.post(
-        `/api/requests/${request.id}/lost?derivation=${encodeURIComponent(name)}`,
+        pathOf('POST /api/requests/{id}/lost', { id: request.id, query: { derivation: name } }),
       )
       return await this.queue.resume(job, this.#jobApi, request)
     })
@@ -198,8 +199,9 @@ export class RemoteCompileQueue {
     const id =
       job === undefined
         ? this.#request?.id
-        : (await client.json(JobView, `/api/jobs/${job}`)).request
-    const request = await client.json(RequestView, `/api/requests/${id}`)
+        : (await client.call('GET /api/jobs/{id}', JobView, { id: job })).request
+    if (id === undefined) return new MeshError('MESH0304', 'the job was cancelled')
+    const request = await client.call('GET /api/requests/{id}', RequestView, { id })
     await this.#withdrawing
     const error = cancellationOf(request, job, this.#owner.ownCancels)
     if (request.endedAt !== null && !(error instanceof CancelledByUser))
@@ -231,10 +233,12 @@ export class RemoteCompileQueue {
         throw noRoot()
       }
       await sleep(context.clock, ASK_MS)
-      view = await client.json(RequestView, `/api/requests/${first.id}`).catch((error: unknown) => {
-        if (isOverdue) throw error
-        return first
-      })
+      view = await client
+        .call('GET /api/requests/{id}', RequestView, { id: first.id })
+        .catch((error: unknown) => {
+          if (isOverdue) throw error
+          return first
+        })
     }
     this.#isRootLost = false
     this.#mayBeAudited = view.mayBeAudited ?? true
@@ -244,9 +248,9 @@ export class RemoteCompileQueue {
 
   /** A node or relay that has lost its parents answers in the root's place, but knows no invalidations. */
   async #reachesRoot(): Promise<boolean> {
-    if (!(await this.#client.json(Status, '/api/status')).root.connected) return false
+    if (!(await this.#client.call('GET /api/status', Status)).root.connected) return false
     const stamp = await this.#client
-      .json(CacheValidityStamp, '/api/cache-stamp')
+      .call('GET /api/cache-stamp', CacheValidityStamp)
       .catch(() => undefined)
     return stamp?.invalidations !== null
   }

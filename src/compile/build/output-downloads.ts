@@ -20,7 +20,7 @@ export class OutputDownloads {
   /** The store node that had the last output. It is asked for the next one without a lookup. */
   #keeper: { readonly access: NodeAccess; readonly untilWallMs: number } | undefined
   readonly #locate = batched(LOCATED_BLOBS_MAX, (digests: readonly Digest[]) =>
-    this.#client.send(BlobAccess, 'POST', '/api/blobs/access', digests).catch(() => []),
+    this.#client.call('POST /api/blobs/access', BlobAccess, { body: digests }).catch(() => []),
   )
 
   /** Only a resident process with a local node bypasses it for hits. Other clients would gain less than a TLS handshake costs. */

@@ -6,6 +6,7 @@ import type { DirectJobApi, SlotOutcome } from '../../jobs/port.ts'
 import { DirectJobEvent, DirectJobOutcome } from '../../wire/api/direct-jobs.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import { sha256 } from '../../wire/core/digest.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const POST = {
   method: 'POST',
@@ -18,9 +19,10 @@ export const throughNode = (client: Client): DirectJobApi => ({
   async run(job, signal, { onEarly } = {}) {
     const options = { ...POST, body: Buffer.from(JSON.stringify(job)), signal }
     if (onEarly === undefined)
-      return decoded(await client.json(DirectJobOutcome, '/api/direct-jobs', options))
+      return decoded(await client.json(DirectJobOutcome, pathOf('POST /api/direct-jobs'), options))
     let outcome: DirectJobOutcome | undefined
-    for await (const line of linesOf(client.stream('/api/direct-jobs/stream', signal, options))) {
+    const path = pathOf('POST /api/direct-jobs/stream')
+    for await (const line of linesOf(client.stream(path, signal, options))) {
       const event = parseWith(DirectJobEvent, JSON.parse(line), 'event of a direct job')
       if (event.kind === 'early')
         await onEarly({ bytes: Buffer.from(event.bytes, 'base64'), isLast: event.isLast })
@@ -31,7 +33,7 @@ export const throughNode = (client: Client): DirectJobApi => ({
     return decoded(outcome)
   },
   async release(session) {
-    await client.send(z.unknown(), 'POST', '/api/direct-jobs/release', { session })
+    await client.call('POST /api/direct-jobs/release', z.unknown(), { body: { session } })
   },
 })
 

@@ -2,11 +2,8 @@
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
-import {
-  obtainImage,
-  type ImageApiClient,
-  type ImagePullRequest,
-} from '../../wire/images/image-pull.ts'
+import type { ImagePullRequest } from '../../wire/images/image-pull.ts'
+import { obtainImage, type ImageApiClient } from '../../wire/images/obtain-image.ts'
 import type { ImageView } from '../../wire/images/images.ts'
 import { GrpcError, grpcErrorOf, STATUS } from '../grpc/status.ts'
 import type { GatewayRequestApi } from '../requests.ts'

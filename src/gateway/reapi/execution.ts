@@ -22,7 +22,7 @@ import { TREE_DEPTH_MAX } from '../../wire/core/tree.ts'
 import { encode, set, type Message } from '../grpc/protobuf.ts'
 import type { Call } from '../grpc/server.ts'
 import { GrpcError, STATUS } from '../grpc/status.ts'
-import type { GatewayRequestApi } from '../requests.ts'
+import { type GatewayRequestApi, askJsonOf } from '../requests.ts'
 import { actionOf, derivationOf, type ActionDerivation } from './action-derivation.ts'
 import { ActionImageResolver } from './action-images.ts'
 import { ActionResultBuilder } from './action-result.ts'
@@ -54,6 +54,8 @@ import {
   type Producer,
   type Rerun,
 } from './deferred-outputs.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
+import { callRoute } from '../../wire/routes/route-call.ts'
 
 /** Maximum interval between status updates. Some clients drop a silent connection. */
 const TELL_MS = 20_000
@@ -256,9 +258,10 @@ export class ExecutionService {
     const { user, requests, headers, connection } = client
     const known = this.#operations.get(name)
     if (known?.user === user) return known
-    const { path, job, instance } = placeOf(name)
-    const query = job === undefined ? '' : `?derivation=${encodeURIComponent(job)}`
-    const answer = await requests.ask(`${path}/graph${query}`)
+    const { id, job, instance } = placeOf(name)
+    const answer = await requests.ask(
+      pathOf('GET /api/requests/{id}/graph', { id, query: { derivation: job } }),
+    )
     // Report other errors as NOT_FOUND too: the client then resubmits, which waits for an unreachable root.
     const isUnknown = known === undefined && ![200, 403].includes(answer.status)
     const graph = isUnknown ? undefined : parseWith(GraphJson, parseApiResponse(answer), 'graph')
@@ -267,7 +270,9 @@ export class ExecutionService {
     if (derivation === undefined || ref === undefined)
       throw new GrpcError(STATUS.notFound, `there is no operation ${JSON.stringify(name)}`)
     if (known !== undefined) return known
-    const request = parseWith(RequestView, parseApiResponse(await requests.ask(path)), 'request')
+    const request = await callRoute(askJsonOf(requests), 'GET /api/requests/{id}', RequestView, {
+      id,
+    })
     const caller = parseClientMetadata(headers)
     const isShared =
       request.isOpen === true && request.user === user && request.name === caller.invocation
@@ -392,8 +397,7 @@ export class ExecutionService {
     const { user, abort } = await this.find(name, client)
     const { id, job } = placeOf(name)
     if (user === client.user) abort.abort(new MeshError('MESH0304', 'the client has cancelled it'))
-    else if (job === undefined)
-      parseApiResponse(await client.requests.cancel(encodeURIComponent(id)))
+    else if (job === undefined) parseApiResponse(await client.requests.cancel(id))
     else await cancelJob(inProcessJobApi(client.requests), id, job)
   }
 
@@ -543,11 +547,10 @@ async function writableCache(
 function placeOf(name: string): {
   instance: string
   id: string
-  path: string
   job: string | undefined
 } {
   const [, instance = '', id = '', job] = /^(?:([^:/]*):)?([^/]*)(?:\/(.*))?$/s.exec(name) ?? []
-  return { instance, id, path: `/api/requests/${encodeURIComponent(id)}`, job }
+  return { instance, id, job }
 }
 
 export function operationMessage({ name, action, stage, response }: Operation): Uint8Array {

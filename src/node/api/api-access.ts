@@ -1,22 +1,16 @@
 /** Authorization for the routes that a node serves itself. The node's own Unix user may use all of them. */
+import assert from 'node:assert/strict'
 import { MeshError } from '../../base/errors.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
-import { ROUTES } from '../routes/route-table.ts'
-import type { Permission } from '../routes/route.ts'
+import { ROUTES } from '../../wire/routes/route-table.ts'
+import type { Permission } from '../../wire/routes/route.ts'
 import { permissionDeniedError } from '../trust/denied.ts'
 import type { Principal } from '../trust/principals.ts'
+import type { RouteName } from '../../wire/routes/route-types.ts'
 
-/** The pattern of the routes that a node forwards to the coordinator, which checks their permissions. */
-export const FORWARDED_ROUTE_PATTERN = '/api/*'
-
-/** Looks up a route by its pattern in Fastify's syntax. Throws MESH0001 if the route table lacks it. */
-export function permissionOf(method: string, pattern: string): Permission {
-  if (pattern === FORWARDED_ROUTE_PATTERN) return 'nothing'
-  const name = `${method} ${pattern.replaceAll(/:(\w+)/g, '{$1}').replace('*', '{file}')}`
-  const route = ROUTES.get(name)
-  if (route === undefined) throw new MeshError('MESH0001', `the route table has no ${name}`)
-  return route.needs
-}
+/** Returns the permission of a route. A node forwards the routes that it does not serve to the coordinator, which checks. */
+export const permissionOf = (route: RouteName | undefined): Permission =>
+  route === undefined ? 'nothing' : (ROUTES.get(route) ?? assert.fail(route)).needs
 
 /** Throws MESH0603 unless the principal may call the route on this listener. */
 export function checkAccess(

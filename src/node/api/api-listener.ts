@@ -16,11 +16,7 @@ import type { Status } from '../../wire/api/api.ts'
 import type { MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
-import {
-  RegisterNixObjectsResponse,
-  type RegisterNixObjectsRequest,
-} from '../../wire/jobs/store-objects.ts'
-import { CreateBearerTokenRequest } from '../../wire/api/members.ts'
+import { RegisterNixObjectsResponse } from '../../wire/jobs/store-objects.ts'
 import { BEARER_TOKEN_PREFIX, signingDigestOfCall } from '../../wire/trust/proof.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
@@ -53,6 +49,8 @@ import { RequestBodyLimiter } from './request-body-limiter.ts'
 import type { DirectJobs } from '../direct/direct-jobs.ts'
 import type { ClientAccess } from '../direct/client-access.ts'
 import type { OfferedBlobs } from '../blobs/offered-blobs.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
+import { encodeCall } from '../../wire/routes/route-call.ts'
 
 export interface ApiBackendDeps extends FetchCacheHitsDeps {
   readonly clock: Clock
@@ -143,10 +141,10 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
   }
   /** The routes that this node answers itself when a dashboard watches them through `/api/live`. */
   const own = new Map<string, (by: Caller) => unknown>([
-    ['/api/status', status],
-    ['/api/mirrors', mirrors],
-    ['/api/storage', () => storageReportOf(storage)],
-    ['/api/pins', () => pinsOf(storage)],
+    [pathOf('GET /api/status'), status],
+    [pathOf('GET /api/mirrors'), mirrors],
+    [pathOf('GET /api/storage'), () => storageReportOf(storage)],
+    [pathOf('GET /api/pins'), () => pinsOf(storage)],
   ])
   const live = new LiveQueries({
     clock,
@@ -229,7 +227,11 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     async submit(id, body, from) {
       const { by, shown } = await accept(id, body, from)
       if (shown !== undefined) return { status: 200, body: shown }
-      const call = { verb: 'GET' as const, path: `/api/requests/${id}`, body: '' }
+      const call = {
+        verb: 'GET' as const,
+        path: pathOf('GET /api/requests/{id}', { id }),
+        body: '',
+      }
       return coordinator.answer({ ...call, by: web.reading(from.request, by), hops: 0 })
     },
     async accept(id, body, from) {
@@ -254,8 +256,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
         isProxied: proxied !== undefined,
       }
     },
-    async pass(by, body) {
-      const { ttlMs } = parseWith(CreateBearerTokenRequest, body, 'bearer token')
+    async pass(by, { ttlMs }) {
       // The token expires with its embedded certificate. The client warns if that is earlier than requested.
       await parts
         .renew(ttlMs)
@@ -291,11 +292,9 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       return here.map(({ digest }) => digest)
     },
     async announce(uploads, by) {
-      const body = JSON.stringify({
-        ...uploads,
-        node: self().peerId,
-      } satisfies RegisterNixObjectsRequest)
-      const path = '/api/object-places'
+      const [path, body] = encodeCall('POST /api/object-places', {
+        body: { ...uploads, node: self().peerId },
+      })
       const answer = await coordinator.answer({ verb: 'POST', path, body, by, hops: 0 })
       // An older coordinator lacks this route; the uploaded store objects are then known only to this node.
       return parseWith(

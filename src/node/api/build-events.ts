@@ -1,7 +1,7 @@
 /** The routes that read Bazel's build events. They need only the permission to read the request. */
 import { posix } from 'node:path'
 import { Readable } from 'node:stream'
-import type { FastifyInstance, FastifyRequest, FastifyReply } from 'fastify'
+import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { hasCode, MeshError } from '../../base/errors.ts'
 import { EventReader } from '../../gateway/bes/event-reader.ts'
 import { casKey } from '../../gateway/cache/bazel-results.ts'
@@ -18,8 +18,9 @@ import {
   TargetQuery,
   type TargetDetail,
 } from '../../wire/jobs/build-events.ts'
-import { parseApiResponse } from '../../wire/work/api-response.ts'
-import type { ApiResponse } from '../../wire/work/work-messages.ts'
+import { serveRoute, type ServedCall } from './serve-route.ts'
+import type { RouteName } from '../../wire/routes/route-types.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 const SEGMENT_BYTES_MAX = 32 * 1024 * 1024
 const TEXT = 'text/plain; charset=utf-8'
@@ -36,34 +37,30 @@ export interface BuildEventRouteDeps {
     signal: AbortSignal,
   ) => Promise<unknown>
   /** Queries the coordinator as the caller of `request`. */
-  readonly ask: (request: FastifyRequest, path: string) => Promise<ApiResponse>
-}
-
-interface OfRequest {
-  Params: { id: string }
+  readonly askAs: (request: FastifyRequest) => AskJson
 }
 
 export function addBuildEventRoutes(app: FastifyInstance, deps: BuildEventRouteDeps): void {
-  app.get<OfRequest>('/api/requests/:id/targets', async (request, reply) => {
-    const { reader } = await openEvents(deps, request, reply)
-    return reader.targets(parseWith(TargetListQuery, request.query, 'query'))
+  serveRoute(app, 'GET /api/requests/{id}/targets', async (call) => {
+    const { reader } = await openEvents(deps, call)
+    return reader.targets(parseWith(TargetListQuery, call.query, 'query'))
   })
-  app.get<OfRequest>('/api/requests/:id/target', async (request, reply) => {
-    const { reader } = await openEvents(deps, request, reply)
-    return targetOf(deps, reader, parseWith(TargetQuery, request.query, 'query').label)
+  serveRoute(app, 'GET /api/requests/{id}/target', async (call) => {
+    const { reader } = await openEvents(deps, call)
+    return targetOf(deps, reader, parseWith(TargetQuery, call.query, 'query').label)
   })
-  app.get<OfRequest>('/api/requests/:id/console', async (request, reply) => {
-    const { reader } = await openEvents(deps, request, reply)
-    const { tail } = parseWith(ConsoleQuery, request.query, 'query')
+  serveRoute(app, 'GET /api/requests/{id}/console', async (call) => {
+    const { reader } = await openEvents(deps, call)
+    const { tail } = parseWith(ConsoleQuery, call.query, 'query')
     const body =
       tail === undefined
         ? Readable.from(reader.console(), { objectMode: false })
         : await reader.consoleTail()
-    return reply.type(TEXT).send(body)
+    return call.reply.type(TEXT).send(body)
   })
-  app.get<OfRequest>('/api/requests/:id/file', async (request, reply) => {
-    const { reader, fetchFile } = await openEvents(deps, request, reply)
-    const { label, digest } = parseWith(TargetFileQuery, request.query, 'query')
+  serveRoute(app, 'GET /api/requests/{id}/file', async (call) => {
+    const { reader, fetchFile } = await openEvents(deps, call)
+    const { label, digest } = parseWith(TargetFileQuery, call.query, 'query')
     const { attempts, outputs } = await targetOf(deps, reader, label)
     const file = [...attempts.flatMap(({ files }) => files), ...outputs].find(
       ({ blob }) => blob?.digest === digest,
@@ -78,7 +75,7 @@ export function addBuildEventRoutes(app: FastifyInstance, deps: BuildEventRouteD
         `no connected node has ${file.name}: Bazel did not upload it, or it was evicted`,
       )
     // Always a download, so that a browser never renders a build's file as a page of the dashboard.
-    return reply
+    return call.reply
       .type('application/octet-stream')
       .header('content-length', content.sizeBytes)
       .header(
@@ -114,14 +111,16 @@ async function targetOf(
 
 /** Throws MESH0603 unless the caller may read the request, and MESH0601 if its events do not exist. */
 async function openEvents(
-  { store, obtain, ask }: BuildEventRouteDeps,
-  request: FastifyRequest<OfRequest>,
-  reply: FastifyReply,
+  { store, obtain, askAs }: BuildEventRouteDeps,
+  { request, reply, id }: Pick<ServedCall<RouteName>, 'request' | 'reply' | 'id'>,
 ): Promise<{ reader: EventReader; fetchFile: (ref: BlobRef) => Promise<unknown> }> {
-  const { id } = request.params
   const signal = abortOnDisconnect(reply.raw)
-  const answer = await ask(request, `/api/requests/${encodeURIComponent(id)}/build`)
-  const { events } = parseWith(BuildDescription, parseApiResponse(answer), 'build')
+  const { events } = await callRoute(
+    askAs(request),
+    'GET /api/requests/{id}/build',
+    BuildDescription,
+    { id },
+  )
   if (events === undefined)
     throw new MeshError('MESH0601', `request ${id} has no build events`, {
       hints: ['run Bazel with --bes_backend'],

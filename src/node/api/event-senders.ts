@@ -3,7 +3,6 @@ import type { EventSender } from '../../gateway/bes/recording.ts'
 import { casKey } from '../../gateway/cache/bazel-results.ts'
 import type { NamedCacheHandle } from '../../gateway/cache/open-cache.ts'
 import { RequestView } from '../../wire/api/api.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import { EMPTY_DIGEST, sha256 } from '../../wire/core/digest.ts'
 import {
   BuildDescription,
@@ -14,6 +13,7 @@ import { hasPermission } from '../../wire/trust/roles.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 export type EventSenderDeps = Pick<
   ApiBackendDeps,
@@ -34,12 +34,9 @@ async function announced(
 export const memberSender = (deps: EventSenderDeps, by: Caller): EventSender => ({
   user: by.principal?.user ?? '',
   async update(update) {
-    const body = JSON.stringify(await announced(deps, update))
-    return parseWith(
-      RequestView,
-      await queryCoordinator({ ...deps, by }, '/api/builds', body),
-      'request',
-    ).build
+    const body = await announced(deps, update)
+    const ask: AskJson = (...call) => queryCoordinator({ ...deps, by }, ...call)
+    return (await callRoute(ask, 'POST /api/builds', RequestView, { body })).build
   },
   restrict: async () => undefined,
 })
@@ -65,12 +62,9 @@ export const tokenSender = (
       user,
       key: sha256(`build owner\n${token}`),
     }
-    const answer = await queryCoordinator(
-      { ...deps, by: { principal: node } },
-      '/api/token-builds',
-      JSON.stringify(body),
-    )
-    return parseWith(BuildDescription, answer, 'build')
+    const ask: AskJson = (...call) =>
+      queryCoordinator({ ...deps, by: { principal: node } }, ...call)
+    return callRoute(ask, 'POST /api/token-builds', BuildDescription, { body })
   },
   async restrict(instance, files) {
     const named = files.flatMap((file) =>

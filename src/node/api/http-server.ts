@@ -4,29 +4,23 @@ import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import fastify, { type FastifyReply, type FastifyRequest } from 'fastify'
 import type { Logger } from 'pino'
-import type { z } from 'zod'
 import { MeshError, hasCode } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import { drained } from '../../io/async/drained.ts'
 import type { RegisterNixObjectsResponse, UploadReport } from '../../wire/jobs/store-objects.ts'
-import type { GatewayRequestApi } from '../../gateway/requests.ts'
+import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
 import {
   BATCH_CONTENT_TYPE,
-  type BatchUploadResponse,
-  BlobRefs,
   RESUMABLE_UPLOAD_BYTES_MIN,
-  Entries,
   PARTIAL_VIEW_HEADER,
   PREFER_RETURN_MINIMAL,
   type Status,
 } from '../../wire/api/api.ts'
 import type { DirectJobApi } from '../../jobs/port.ts'
-import { DirectJob, ReleaseSlotsRequest } from '../../wire/api/direct-jobs.ts'
 import { CacheLookupRequest, type CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
-import type { Permission } from '../routes/route.ts'
-import { FORWARDED_ROUTE_PATTERN, permissionOf } from './api-access.ts'
+import type { Permission } from '../../wire/routes/route.ts'
+import { permissionOf } from './api-access.ts'
 import {
   isDigest,
   VERIFIED_FILE_HEADER,
@@ -36,8 +30,7 @@ import {
 import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { API_BODY_BYTES_MAX, type ApiResponse } from '../../wire/work/work-messages.ts'
-import { parseLogQuery } from '../routes/log-query.ts'
-import { BACKUP_PATH } from '../../wire/trust/roots.ts'
+import { parseLogQuery } from '../../wire/logs/log-query.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { LogOptions } from '../logs/logs.ts'
 import { problemDocumentOf } from '../process/problem.ts'
@@ -48,20 +41,17 @@ import { storeBatch } from './blob-batch.ts'
 import { addLocalBuildRoutes } from './local-builds.ts'
 import { addNixRoutes, type NixEndpoint } from './nix.ts'
 import { logAsPlainText } from './web/log-text.ts'
-import { LOG_PATH_PREFIX } from './web/pages.ts'
 import type { LocalBuildCpus } from '../machine/local-build-cpus.ts'
 import { addBuildEventRoutes, type BuildEventRouteDeps } from './build-events.ts'
 import { acceptHttpChannel } from '../../io/net/http-channel.ts'
-import {
-  BlobAccessRequest,
-  WorkerAccessRequest,
-  type BlobAccess,
-  type WorkerAccess,
-} from '../../wire/api/node-access.ts'
-import { OFFER_CHANNEL, OFFERS_PATH } from '../../wire/blobs/offers.ts'
+import type { BlobAccess, WorkerAccess } from '../../wire/api/node-access.ts'
+import { OFFER_CHANNEL } from '../../wire/blobs/offers.ts'
 import type { FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { isLocalConnection } from '../blobs/gate.ts'
 import type { GrowingBlob } from '../../store/partial/growing-blob.ts'
+import { serveRoute } from './serve-route.ts'
+import type { BodyOf, ReplyOf } from '../../wire/routes/route-types.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -94,12 +84,9 @@ export interface ApiBackend {
   workerAccess(record: string, by: Caller, place: { readonly isLocal: boolean }): WorkerAccess
   blobAccess(digests: readonly Digest[], by: Caller): Promise<BlobAccess>
   /** Creates a code that logs a browser in as the caller. */
-  invite(
-    by: Caller,
-    body: unknown,
-  ): Promise<{ readonly code: string; readonly http: string; readonly isProxied: boolean }>
+  invite(by: Caller, body: unknown): Promise<ReplyOf<'POST /api/sessions'>>
   /** Creates a bearer token that lets scripts act as the caller. */
-  pass(by: Caller, body: unknown): Promise<{ readonly pass: string }>
+  pass(by: Caller, order: BodyOf<'POST /api/passes'>): Promise<{ readonly pass: string }>
   /** Streams the request's events as JSON lines. `isBrief` omits job events. */
   events(id: string, by: Caller, signal: AbortSignal, isBrief?: boolean): AsyncIterable<string>
   /** Streams changes of API results as server-sent events; see live/live.ts. */
@@ -171,7 +158,12 @@ export const gatewayRequestApi = (
   submit: (id, submission) => backend.accept(id, submission, from),
   submitPart: (id, submission) => backend.submit(id, submission, from),
   cancel: (id) =>
-    backend.answer({ verb: 'POST', path: `/api/requests/${id}/cancel`, body: '', by }),
+    backend.answer({
+      verb: 'POST',
+      path: pathOf('POST /api/requests/{id}/cancel', { id }),
+      body: '',
+      by,
+    }),
   ask: (path, body) =>
     backend.answer({ verb: body === undefined ? 'GET' : 'POST', path, body: body ?? '', by }),
   events: (id, signal, isBrief) => backend.events(id, by, signal, isBrief),
@@ -225,12 +217,8 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const { method, url: path = '' } = request.raw
     const verb = method ?? 'GET'
     if (verb === 'PUT' && path.startsWith('/api/requests/')) return
-    const { url = path } = request.routeOptions
-    // Unknown routes need authentication, but no permission.
-    const route = {
-      route: `${verb} ${url}`,
-      needs: request.is404 ? 'nothing' : permissionOf(verb, url),
-    }
+    const { route: name } = request.routeOptions.config
+    const route = { route: name ?? `${verb} ${path}`, needs: permissionOf(name) }
     const body = texts.get(request.raw) ?? ''
     askers.set(request, backend.askerOf(incoming(request), { verb, path, body, ...route }))
   })
@@ -250,8 +238,8 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     ),
   )
 
-  app.get('/api/status', (request) => backend.status(askerOf(request)))
-  app.get('/api/openapi.json', async () => {
+  serveRoute(app, 'GET /api/status', ({ request }) => backend.status(askerOf(request)))
+  serveRoute(app, 'GET /api/openapi.json', async () => {
     return (await import('../../../docs/openapi.json', { with: { type: 'json' } })).default
   })
   addStorageRoutes(app, backend.storage)
@@ -259,7 +247,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     peekCache: backend.peekCache,
     store: backend.store,
     obtain: (digest, options, signal) => backend.obtain(digest, options, signal),
-    ask: (request, path) => backend.answer({ verb: 'GET', path, body: '', by: askerOf(request) }),
+    askAs: (request) => askJsonOf(gatewayRequestApi(backend, incoming(request), askerOf(request))),
   })
   addLocalBuildRoutes(app, () => backend.takers())
   addNixRoutes(
@@ -267,58 +255,55 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     () => backend.nix(),
     (request) => gatewayRequestApi(backend, incoming(request), askerOf(request)),
   )
-  app.get('/api/mirrors', async () => backend.mirrors())
-  app.post('/api/sessions', async (request) => backend.invite(askerOf(request), request.body))
-  app.post('/api/passes', async (request) => backend.pass(askerOf(request), request.body))
-  app.post(BACKUP_PATH, (request, reply) => {
+  serveRoute(app, 'GET /api/mirrors', async () => backend.mirrors())
+  serveRoute(app, 'POST /api/sessions', async ({ request }) =>
+    backend.invite(askerOf(request), request.body),
+  )
+  serveRoute(app, 'POST /api/passes', async ({ request, body }) =>
+    backend.pass(askerOf(request), body()),
+  )
+  serveRoute(app, 'POST /api/backup', ({ request, reply }) => {
     void streamTo(reply, 'application/octet-stream', backend.backup(incoming(request)), backend.log)
   })
-  app.post('/api/mirrors/test', async (request, reply) =>
-    backend.testMirrors(
-      parseWith(MirrorTestQuery, request.body, 'mirror test'),
-      abortOnDisconnect(reply.raw),
-    ),
+  serveRoute(app, 'POST /api/mirrors/test', async ({ reply, body }) =>
+    backend.testMirrors(body(), abortOnDisconnect(reply.raw)),
   )
-  app.get('/ac/:hex', async (request, reply) => {
+  serveRoute(app, 'GET /ac/{hex}', async ({ request, reply }) => {
     reply.hijack()
     await backend.cas(request.raw, reply.raw)
   })
-  app.post('/api/cache-hits', async (request, reply) =>
-    backend.hits(
-      parseWith(CacheLookupRequest, request.body, 'cache lookup'),
-      askerOf(request),
-      abortOnDisconnect(reply.raw),
-    ),
+  serveRoute(app, 'POST /api/cache-hits', async ({ request, reply, body }) =>
+    backend.hits(body(), askerOf(request), abortOnDisconnect(reply.raw)),
   )
-  app.post('/api/direct-jobs', async (request, reply) => {
-    const job = parseWith(DirectJob, request.body, 'direct job')
+  serveRoute(app, 'POST /api/direct-jobs', async ({ request, reply, body }) => {
+    const job = body()
     return inlineSmallOutputs(
       backend.store,
       await backend.direct(askerOf(request)).run(job, abortOnDisconnect(reply.raw)),
     )
   })
-  app.post('/api/direct-jobs/stream', (request, reply) => {
-    const job = parseWith(DirectJob, request.body, 'direct job')
+  serveRoute(app, 'POST /api/direct-jobs/stream', ({ request, reply, body }) => {
+    const job = body()
     const signal = abortOnDisconnect(reply.raw)
     const events = directJobEvents(backend.store, (onEarly) =>
       backend.direct(askerOf(request)).run(job, signal, { onEarly }),
     )
     void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
   })
-  app.post('/api/direct-jobs/release', async (request) => {
-    const release = parseWith(ReleaseSlotsRequest, request.body, 'release of slots')
+  serveRoute(app, 'POST /api/direct-jobs/release', async ({ request, body }) => {
+    const release = body()
     await backend.direct(askerOf(request)).release(release.session)
     return release
   })
-  app.post('/api/direct-jobs/access', async (request) => {
-    const { worker } = parseWith(WorkerAccessRequest, request.body, 'request for access')
+  serveRoute(app, 'POST /api/direct-jobs/access', async ({ request, body }) => {
+    const { worker } = body()
     const isLocal = incoming(request).by !== 'tcp' || isLocalConnection(request.socket)
     return backend.workerAccess(worker, askerOf(request), { isLocal })
   })
-  app.post('/api/blobs/access', async (request) =>
-    backend.blobAccess(parseWith(BlobAccessRequest, request.body, 'digests'), askerOf(request)),
+  serveRoute(app, 'POST /api/blobs/access', async ({ request, body }) =>
+    backend.blobAccess(body(), askerOf(request)),
   )
-  app.post(OFFERS_PATH, async (request, reply) => {
+  serveRoute(app, 'POST /api/blobs/offers', async ({ request, reply }) => {
     if (!(request.body instanceof Readable))
       throw new MeshError('MESH0210', 'offers have the content type application/octet-stream')
     reply.hijack()
@@ -329,65 +314,52 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       )
     reply.raw.end()
   })
-  app.post('/api/blobs/missing', async (request) => {
-    const refs = parseWith(BlobRefs, request.body, 'blob references')
+  serveRoute(app, 'POST /api/blobs/missing', async ({ body }) => {
+    const refs = body()
     return (await backend.store.missing(refs)).map((ref) => ref.digest)
   })
-  app.post('/api/blobs/announce', async (request) =>
-    backend.announceBlobs(parseWith(BlobRefs, request.body, 'blob references')),
-  )
-  app.post('/api/blobs/fetch', async (request, reply) => {
-    const entries = parseWith(Entries, request.body, 'entries')
+  serveRoute(app, 'POST /api/blobs/announce', async ({ body }) => backend.announceBlobs(body()))
+  serveRoute(app, 'POST /api/blobs/fetch', async ({ reply, body }) => {
+    const entries = body()
     await backend.obtainAll(entries, abortOnDisconnect(reply.raw))
     return { fetched: entries.length }
   })
-  app.post('/api/blobs', async (request): Promise<z.infer<typeof BatchUploadResponse>> => {
+  serveRoute(app, 'POST /api/blobs', async ({ request }) => {
     const isBatch =
       request.headers['content-type']?.toLowerCase().startsWith(BATCH_CONTENT_TYPE) === true
     if (!isBatch || !(request.body instanceof Readable))
       throw new MeshError('MESH0210', `a blob batch has the content type ${BATCH_CONTENT_TYPE}`)
     return { stored: await storeBatch(backend.store, request.body) }
   })
-  app.put<{ Params: { hex: string } }>(
-    '/cas/:hex',
-    async (request): Promise<z.infer<typeof BatchUploadResponse>> => {
-      const { hex } = request.params
-      const length = Number(request.headers['content-length'])
-      if (!isDigest(hex) || !Number.isSafeInteger(length))
-        throw new MeshError(
-          'MESH0210',
-          'PUT /cas/HEX needs 64 lower-case hex digits and a content-length',
-        )
-      if (!(request.body instanceof Readable))
-        throw new MeshError(
-          'MESH0210',
-          'PUT /cas/HEX needs the content type application/octet-stream',
-        )
-      const range = rangeOf(request.headers['content-range'], length)
-      const ref = { digest: hex, size: range.sizeBytes }
-      if (range.startBytes === undefined)
-        return { stored: 0, received: await uploads.resumeAt(ref) }
-      if (ref.size < RESUMABLE_UPLOAD_BYTES_MIN) await backend.store.put(request.body, ref)
-      else await uploads.receive(ref, request.body, range.startBytes)
-      return { stored: 1 }
-    },
-  )
-  app.route<{
-    Params: { hex: string }
-    Querystring: { fetch?: string; size?: string; tree?: string; within?: string; early?: string }
-  }>({
-    method: ['GET', 'HEAD'],
-    url: '/cas/:hex',
-    async handler(request, reply) {
-      const { hex } = request.params
-      if (request.query.fetch === '1' && isDigest(hex)) {
-        const { size, tree, within, early } = request.query
+  serveRoute(app, 'PUT /cas/{hex}', async ({ request, id: hex }) => {
+    const length = Number(request.headers['content-length'])
+    if (!isDigest(hex) || !Number.isSafeInteger(length))
+      throw new MeshError(
+        'MESH0210',
+        'PUT /cas/HEX needs 64 lower-case hex digits and a content-length',
+      )
+    if (!(request.body instanceof Readable))
+      throw new MeshError(
+        'MESH0210',
+        'PUT /cas/HEX needs the content type application/octet-stream',
+      )
+    const range = rangeOf(request.headers['content-range'], length)
+    const ref = { digest: hex, size: range.sizeBytes }
+    if (range.startBytes === undefined) return { stored: 0, received: await uploads.resumeAt(ref) }
+    if (ref.size < RESUMABLE_UPLOAD_BYTES_MIN) await backend.store.put(request.body, ref)
+    else await uploads.receive(ref, request.body, range.startBytes)
+    return { stored: 1 }
+  })
+  for (const route of ['GET /cas/{hex}', 'HEAD /cas/{hex}'] as const)
+    serveRoute(app, route, async ({ request, reply, id: hex, query }) => {
+      if (query.fetch === '1' && isDigest(hex)) {
+        const { size, tree, within, early } = query
         const download = backend.obtain(
           hex,
           {
             size: size === undefined ? undefined : Number(size),
             isTree: tree === '1',
-            within: within !== undefined && isDigest(within) ? within : undefined,
+            within: typeof within === 'string' && isDigest(within) ? within : undefined,
           },
           abortOnDisconnect(reply.raw),
         )
@@ -403,61 +375,56 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       }
       reply.hijack()
       await backend.cas(request.raw, reply.raw)
-    },
-  })
-  app.put<{ Params: { id: string } }>('/api/requests/:id', async (request, reply) => {
-    sendAnswer(reply, await backend.submit(request.params.id, request.body, incoming(request)))
+    })
+  serveRoute(app, 'PUT /api/requests/{id}', async ({ request, reply, id }) => {
+    sendAnswer(reply, await backend.submit(id, request.body, incoming(request)))
     return reply
   })
-  app.get<{ Params: { id: string } }>('/api/jobs/:id/shell', (request, reply) => {
+  serveRoute(app, 'GET /api/jobs/{id}/shell', ({ request, reply, id }) => {
     const signal = abortOnDisconnect(reply.raw)
-    const answer = backend.shell(request.params.id, request.query, askerOf(request), signal)
+    const answer = backend.shell(id, request.query, askerOf(request), signal)
     void streamTo(reply, 'application/x-ndjson', lines(answer), backend.log)
   })
-  app.get<{ Params: { id: string } }>('/api/requests/:id/events', (request, reply) => {
+  serveRoute(app, 'GET /api/requests/{id}/events', ({ request, reply, id }) => {
     const signal = abortOnDisconnect(reply.raw)
     const isBrief = request.headers['prefer'] === PREFER_RETURN_MINIMAL
-    const events = backend.events(request.params.id, askerOf(request), signal, isBrief)
+    const events = backend.events(id, askerOf(request), signal, isBrief)
     void streamTo(reply, 'application/x-ndjson', lines(events), backend.log)
   })
-  app.get<{ Querystring: { watch?: string | string[]; after?: string } }>(
-    '/api/live',
-    (request, reply) => {
-      const { watch = [], after = '' } = request.query
-      const last = request.headers['last-event-id']
-      const events = backend.live(
-        [watch].flat(),
-        askerOf(request),
-        typeof last === 'string' ? last : after,
-        abortOnDisconnect(reply.raw),
-      )
-      void streamTo(reply, 'text/event-stream', events, backend.log)
-    },
-  )
-  app.get<{
-    Params: { id: string }
-  }>('/api/jobs/:id/log', (request, reply) => {
+  serveRoute(app, 'GET /api/live', ({ request, reply, query }) => {
+    const { watch = [], after = '' } = query
+    const last = request.headers['last-event-id']
+    const events = backend.live(
+      [watch].flat(),
+      askerOf(request),
+      typeof last === 'string' ? last : String(after),
+      abortOnDisconnect(reply.raw),
+    )
+    void streamTo(reply, 'text/event-stream', events, backend.log)
+  })
+  serveRoute(app, 'GET /api/jobs/{id}/log', ({ request, reply, id }) => {
     const question = parseLogQuery(request.query)
     const signal = abortOnDisconnect(reply.raw)
-    const bytes = backend.readLog(request.params.id, {
+    const bytes = backend.readLog(id, {
       ...question,
       by: askerOf(request),
       signal,
     })
     void streamTo(reply, 'application/octet-stream', bytes, backend.log)
   })
-  app.get<{ Params: { id: string } }>(`${LOG_PATH_PREFIX}:id`, (request, reply) => {
+  serveRoute(app, 'GET /logs/{id}', ({ request, reply, id }) => {
     const signal = abortOnDisconnect(reply.raw)
     const by = askerOf(request)
     const { attempt } = parseLogQuery(request.query)
-    const log = backend.readLog(request.params.id, {
+    const log = backend.readLog(id, {
       ...{ attempt, offsetBytes: 0, follow: true, by, signal },
     })
     void streamTo(reply, 'text/plain; charset=utf-8', logAsPlainText(log), backend.log)
   })
+  // All other routes are the coordinator's.
   app.route({
     method: ['GET', 'POST'],
-    url: FORWARDED_ROUTE_PATTERN,
+    url: '/api/*',
     async handler(request, reply) {
       if (request.body instanceof Readable)
         throw new MeshError('MESH0210', `${request.method} ${request.url} takes JSON`)

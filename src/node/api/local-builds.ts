@@ -1,21 +1,17 @@
 /** Routes for local builds (`mesh jobserver`): each is sent its share of the CPUs while it is connected. */
 import type { ServerResponse } from 'node:http'
 import type { FastifyInstance } from 'fastify'
-import { parseWith } from '../../wire/codec/cbor.ts'
-import {
-  LOCAL_BUILDS_PATH,
-  LocalBuild,
-  type LocalBuildCpuGrant,
-} from '../../wire/machines/local-build.ts'
+import type { LocalBuildCpuGrant } from '../../wire/machines/local-build.ts'
 import type { LocalBuildCpus } from '../machine/local-build-cpus.ts'
+import { serveRoute } from './serve-route.ts'
 
 /** Registers the routes. Without a worker, `takers` returns undefined and builds get all the CPUs they request. */
 export function addLocalBuildRoutes(
   app: FastifyInstance,
   takers: () => LocalBuildCpus | undefined,
 ): void {
-  app.post(LOCAL_BUILDS_PATH, (request, reply) => {
-    const { cpus, pid } = parseWith(LocalBuild, request.body, 'local build')
+  serveRoute(app, 'POST /api/local-builds', ({ reply, body }) => {
+    const { cpus, pid } = body()
     const share = new ShareStream(reply.raw)
     const taking = takers()?.take({ cpus, pid, onShare: (now) => share.tell(now) })
     reply.hijack()

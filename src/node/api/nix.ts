@@ -8,23 +8,19 @@ import { followBuild } from '../../gateway/nix/follow-build.ts'
 import type { ServeDeps } from '../../gateway/nix/session.ts'
 import { serveNix } from '../../gateway/nix/serve-session.ts'
 import { receiveNixUpload } from '../../gateway/nix/uploads.ts'
-import type { GatewayRequestApi } from '../../gateway/requests.ts'
+import { type GatewayRequestApi, askJsonOf } from '../../gateway/requests.ts'
 import { printNarInfo } from '../../nix/narinfo.ts'
-import {
-  ObjectLocations,
-  NixPathQuery,
-  type NixPathQueryResponse,
-} from '../../wire/jobs/store-objects.ts'
+import { ObjectLocations } from '../../wire/jobs/store-objects.ts'
 import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import type { FastifyInstance, FastifyRequest } from 'fastify'
 import { Readable } from 'node:stream'
 import { problemDocumentOf } from '../process/problem.ts'
 import { hashPartOfPath, isDerivation, parseStorePath } from '../../nix/store-path.ts'
-import { parseApiResponse } from '../../wire/work/api-response.ts'
 import type { BlobRef } from '../../wire/core/digest.ts'
 import { BUILD_LOG_ROUTES } from './web/pages.ts'
+import { serveRoute } from './serve-route.ts'
+import { callRoute } from '../../wire/routes/route-call.ts'
 
 /** Frame types for the client's standard output and standard error. */
 const FRAME = { output: 1, error: 2 } as const
@@ -42,8 +38,8 @@ export function addNixRoutes(
   endpoint: () => NixEndpoint,
   requestsOf: (request: FastifyRequest) => GatewayRequestApi,
 ): void {
-  app.post('/api/nix/objects', async (request, reply): Promise<NixPathQueryResponse> => {
-    const { paths, fallback } = parseWith(NixPathQuery, request.body, 'question for store objects')
+  serveRoute(app, 'POST /api/nix/objects', async ({ reply, body }) => {
+    const { paths, fallback } = body()
     const found = await endpoint().objects.locate(paths, abortOnDisconnect(reply.raw), { fallback })
     return {
       objects: [...found.values()].map((object) =>
@@ -54,30 +50,23 @@ export function addNixRoutes(
     }
   })
   for (const [prefix, store] of BUILD_LOG_ROUTES)
-    app.route<{ Params: { name: string } }>({
-      method: ['GET', 'HEAD'],
-      url: `${prefix}:name`,
-      async handler(request, reply) {
-        const log = await logOf(requestsOf(request), `${store}/${request.params.name}`)
+    for (const method of ['GET', 'HEAD'] as const)
+      serveRoute(app, `${method} ${prefix}{name}`, async ({ request, reply, id }) => {
+        const log = await logOf(requestsOf(request), `${store}/${id}`)
         const printed = await endpoint().objects.log(log, abortOnDisconnect(reply.raw))
         void reply.header('cache-control', 'no-cache').type('text/plain; charset=utf-8')
         return request.method === 'GET' ? Readable.from(printed, { objectMode: false }) : ''
-      },
-    })
+      })
   void app.register(async (uploads) => {
     // Nix uses a different content type for each kind of file.
     uploads.removeAllContentTypeParsers()
     uploads.addContentTypeParser('*', (_request, payload, done) => done(null, payload))
-    uploads.put<{ Params: { '*': string } }>('/nix/*', async (request, reply) => {
+    serveRoute(uploads, 'PUT /nix/{file}', async ({ request, reply, id }) => {
       const { body } = request
       if (!(body instanceof Readable)) throw new MeshError('MESH0210', 'an upload has a body')
       try {
         const signal = abortOnDisconnect(reply.raw)
-        const object = await receiveNixUpload(
-          endpoint(),
-          { name: request.params['*'], body },
-          signal,
-        )
+        const object = await receiveNixUpload(endpoint(), { name: id, body }, signal)
         const { announce } = requestsOf(request)
         // Two jobs may push the same path, and any error would fail `nix copy` of the later one.
         if (object && !(await endpoint().objects.upload(object, announce, signal)))
@@ -91,7 +80,7 @@ export function addNixRoutes(
       return reply.code(201).send()
     })
   })
-  app.post('/api/nix/serve', (request, reply) => {
+  serveRoute(app, 'POST /api/nix/serve', ({ request, reply }) => {
     const { body } = request
     if (!(body instanceof Readable))
       throw new MeshError('MESH0210', 'POST /api/nix/serve takes application/octet-stream')
@@ -136,11 +125,11 @@ export function addNixRoutes(
 /** Returns a derivation's build log. Throws MESH0601 if there is none, and MESH0603 if the user may not read it. */
 async function logOf(requests: GatewayRequestApi, derivation: string): Promise<BlobRef> {
   const hashes = parseStorePath(derivation) === undefined ? [] : [hashPartOfPath(derivation)]
-  const answer = await requests.ask('/api/objects', JSON.stringify({ hashes }))
-  const { objects, withheld = [] } = parseWith(
+  const { objects, withheld = [] } = await callRoute(
+    askJsonOf(requests),
+    'POST /api/objects',
     ObjectLocations,
-    parseApiResponse(answer),
-    'place of a log',
+    { body: { hashes } },
   )
   if (withheld.includes(derivation))
     throw new MeshError('MESH0603', `the log of ${derivation} belongs to another user`, {

@@ -39,6 +39,7 @@ import { OutputTreeIndex } from './output-trees.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import type { Replicator } from '../blobs/replicator.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 export interface ListenersDeps extends Pick<PublicServerDeps, 'cas' | 'bulk'> {
   readonly clock: Clock
@@ -97,7 +98,10 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       ready.promise,
     ])
     const askStamp = (): Promise<unknown> =>
-      queryCoordinator({ coordinator, by: { principal: authenticator.node } }, '/api/cache-stamp')
+      queryCoordinator(
+        { coordinator, by: { principal: authenticator.node } },
+        pathOf('GET /api/cache-stamp'),
+      )
     return new Endpoint({ ...deps, caches, askStamp, web: access }, config.endpoint)
   })
   const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)

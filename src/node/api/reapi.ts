@@ -30,6 +30,9 @@ import type { Replicator } from '../blobs/replicator.ts'
 import type { LazyCaches } from '../caches/lazy-caches.ts'
 import { memberSender, tokenSender, type EventSenderDeps } from './event-senders.ts'
 import { findUnheld } from '../blobs/find-unheld.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
+import { callRoute } from '../../wire/routes/route-call.ts'
+import { askJsonOf } from '../../gateway/requests.ts'
 
 const NO_CALL = { verb: 'POST', path: '/reapi', body: '' } as const
 
@@ -52,11 +55,11 @@ async function cacheStampOf(backend: ApiBackend): Promise<string> {
   )
   const ask = (path: string): Promise<ApiResponse> =>
     backend.answer({ verb: 'GET', path, body: '', by })
-  const answer = await ask('/api/cache-stamp')
+  const answer = await ask(pathOf('GET /api/cache-stamp'))
   if (answer.status !== 404)
     return parseWith(CacheValidityStamp, parseApiResponse(answer), 'cache stamp').stamp
   // An older root sends no cache version, so derive the version from its nodes' userlands.
-  const nodes = parseWith(z.array(NodeView), parseApiResponse(await ask('/api/nodes')), 'nodes')
+  const nodes = await callRoute(askJsonOf({ ask }), 'GET /api/nodes', z.array(NodeView))
   const bases = nodes.flatMap(({ environments }) => environments.map(({ base }) => base))
   return [...new Set(bases)].toSorted().join()
 }

@@ -12,6 +12,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
+import { callRoute } from '../../wire/routes/route-call.ts'
 
 export interface ShellEndpointDeps {
   readonly shells: DebugShellManager | undefined
@@ -33,8 +34,10 @@ export async function* openShell(
   const { pid, argv, attempt, fresh } = parseWith(SandboxShellQuery, query, 'question for a shell')
   if (shells === undefined)
     throw new MeshError('MESH0604', `${node} has no worker: ask a node that builds`)
-  const path = `/api/jobs/${encodeURIComponent(job)}/shell-target?attempt=${attempt}`
-  const target = parseWith(SandboxShellTarget, await ask(path), 'place of a job')
+  const target = await callRoute(ask, 'GET /api/jobs/{id}/shell-target', SandboxShellTarget, {
+    id: job,
+    query: { attempt },
+  })
   const action = decodeAction(Buffer.from(target.action, 'base64'))
   const env = {
     MESH_JOB: target.job,

@@ -9,33 +9,16 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
 import type { Coordinator } from '../coordinator/calls/coordinator.ts'
 import type { Caller } from '../trust/principals.ts'
+import { CoordinatorTotals } from '../../wire/api/totals.ts'
+import { pathOf, type ApiPath } from '../../wire/routes/route-path.ts'
 
 /** Timeout of the coordinator queries. Status must still respond when the coordinator is unreachable. */
 const OWNER_MS = 5_000
 
-/** The coordinator's response to `GET /api/totals`. */
-export const CoordinatorTotals = z.object({
-  nodes: Status.shape.nodes,
-  cpus: Status.shape.cpus,
-  jobs: Status.shape.jobs,
-  activeRequests: z.int(),
-  root: z.object({ name: z.string(), peerId: z.string() }),
-  /** Whether the coordinator has just started and its nodes are reconnecting. Older versions omit this. */
-  isRecovering: z.boolean().default(false),
-  /** Number of broken machines, including those whose nodes are running. Older versions omit this. */
-  brokenMachines: z.int().optional(),
-  /** Problems with etcd or with other roots. */
-  problems: z.array(z.string()).optional(),
-  notices: Status.shape.notices,
-  dashboard: Status.shape.dashboard,
-  bucket: Status.shape.bucket,
-  copies: Status.shape.copies,
-})
-
 const Waiting = TopSnapshot.pick({ waiting: true })
 
 /** Totals reported while the coordinator is unreachable. */
-const NOTHING: Omit<z.infer<typeof CoordinatorTotals>, 'root' | 'isRecovering'> = {
+const NOTHING: Omit<CoordinatorTotals, 'root' | 'isRecovering'> = {
   nodes: { ready: 0, draining: 0, full: 0, lost: 0, sleeping: 0, waking: 0, broken: 0 },
   cpus: { total: 0, busy: 0 },
   jobs: { waiting: 0, running: 0 },
@@ -66,7 +49,10 @@ export async function statusOf(
 ): Promise<Status> {
   const silence = `the root did not answer within ${OWNER_MS / 1000} s`
   using limit = deadline(clock, OWNER_MS, () => new Error(silence))
-  const ask = async <T>(path: string, schema: z.ZodType<T>): Promise<T | undefined> => {
+  const ask = async <T>(
+    path: ApiPath<NoInfer<T>>,
+    schema: z.ZodType<T>,
+  ): Promise<T | undefined> => {
     const asked = coordinator.answer({ verb: 'GET', path, body: '', by: own.by, hops: 0 })
     const answer = await raceWithAbort(asked, limit.signal).catch((error: unknown) => {
       if (!limit.signal.aborted) throw error
@@ -74,8 +60,8 @@ export async function statusOf(
     return answer?.status === 200 ? parseWith(schema, JSON.parse(answer.body), path) : undefined
   }
   const [totals, top] = await Promise.all([
-    ask('/api/totals', CoordinatorTotals),
-    ask('/api/top', Waiting),
+    ask(pathOf('GET /api/totals'), CoordinatorTotals),
+    ask(pathOf('GET /api/top'), Waiting),
   ])
   const { nodes, cpus, jobs, activeRequests } = totals ?? NOTHING
   const { lost = 0, broken = 0 } = nodes

@@ -5,19 +5,18 @@ import { MeshError } from '../../base/errors.ts'
 import { abortOnDisconnect } from '../../io/async/client-left.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import type { StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import {
   GcRequest,
   PinRequest,
-  UnpinRequest,
   type GcReport,
   type Pin,
   type DiskUsageView,
   type Storage,
 } from '../../wire/blobs/storage.ts'
+import { serveRoute } from './serve-route.ts'
 
 export interface StorageDeps {
   readonly clock: Clock
@@ -34,16 +33,14 @@ export interface StorageDeps {
 }
 
 export function addStorageRoutes(app: FastifyInstance, deps: StorageDeps): void {
-  app.get('/api/storage', () => storageReportOf(deps))
-  app.post('/api/gc', (request) =>
-    collect(deps, parseWith(GcRequest, request.body ?? {}, 'gc request')),
+  serveRoute(app, 'GET /api/storage', () => storageReportOf(deps))
+  serveRoute(app, 'POST /api/gc', ({ body }) => collect(deps, body()))
+  serveRoute(app, 'GET /api/pins', async () => pinsOf(deps))
+  serveRoute(app, 'POST /api/pins', ({ reply, body }) =>
+    pin(deps, body(), abortOnDisconnect(reply.raw)),
   )
-  app.get('/api/pins', async () => pinsOf(deps))
-  app.post('/api/pins', (request, reply) =>
-    pin(deps, parseWith(PinRequest, request.body, 'pin'), abortOnDisconnect(reply.raw)),
-  )
-  app.post('/api/pins/remove', async (request): Promise<Pin> => {
-    const { digest } = parseWith(UnpinRequest, request.body, 'unpin')
+  serveRoute(app, 'POST /api/pins/remove', async ({ body }) => {
+    const { digest } = body()
     const own = deps.store.pins.find(digest)
     deps.store.pins.remove(digest)
     const saved = await deps.bucket?.unpin(digest)

@@ -28,6 +28,7 @@ import { gatherBlobs, type GatherBlobsDeps } from './gatherer.ts'
 import { BucketHoldController } from './hold-controller.ts'
 import type { OpenBucket } from './open-bucket.ts'
 import { BucketWorkPoller } from './root-link.ts'
+import type { AskJson } from '../../wire/routes/route-call.ts'
 
 const ROUND_MS = 1_000
 /** Maximum age of the cached bucket listing, before a write and when idle. Scaled by the listing's page count. */
@@ -53,7 +54,7 @@ export interface BucketSaverDeps {
   readonly caches: LazyCaches
   readonly self: { readonly name: string; readonly peerId: string }
   /** Sends an API request to the root as this node. */
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
 }
 
 /** The contents of the bucket, according to a fresh listing. */

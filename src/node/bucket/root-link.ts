@@ -12,8 +12,8 @@ import {
   type BucketPollRequest,
   type ContentRef,
 } from '../../wire/blobs/bucket.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 const REPORT_MS = 4_000
 const RETRY_MS = 1_000
@@ -23,7 +23,7 @@ interface RootLinkDeps {
   readonly clock: Clock
   readonly log: Logger
   readonly selfId: string
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
   readonly report: () => Pick<
     BucketPollRequest,
     'state' | 'isWell' | 'wantsBatch' | 'hasCacheIndex' | 'writtenBytes' | 'losses'
@@ -92,11 +92,9 @@ export class BucketWorkPoller {
       ...(this.batch && { wantsBatch: false, batch: this.batch.id }),
       ...(done && { done }),
     }
-    const work = parseWith(
-      BucketPollResponse,
-      await this.#ask('/api/bucket-turn', turn),
-      'work of a bucket',
-    )
+    const work = await callRoute(this.#ask, 'POST /api/bucket-turn', BucketPollResponse, {
+      body: turn,
+    })
     if (this.#done === done) this.#done = undefined
     this.isRootOld = false
     this.reportedLosses = turn.losses ?? 0
@@ -115,19 +113,17 @@ export class BucketWorkPoller {
     const order: CopyToNodeRequest = { node: selfId, entries: [...entries] }
     try {
       for (let isDone = false; !isDone;)
-        ({ isDone } = parseWith(
-          CopyToNodeResponse,
-          await this.#ask('/api/bucket-bring', order),
-          'copies',
-        ))
+        ({ isDone } = await callRoute(this.#ask, 'POST /api/bucket-bring', CopyToNodeResponse, {
+          body: order,
+        }))
     } catch (error) {
       log.debug({ reason: messageOf(error) }, 'outputs were not brought')
     }
   }
 
-  #ask(path: string, body: object): Promise<unknown> {
+  readonly #ask: AskJson = (path, body) => {
     const { ask, signal } = this.#deps
     signal.throwIfAborted()
-    return raceWithAbort(ask(path, JSON.stringify(body)), signal)
+    return raceWithAbort(ask(path, body), signal)
   }
 }

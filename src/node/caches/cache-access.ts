@@ -10,13 +10,13 @@ import {
 } from '../../wire/caches/cache-catalog.ts'
 import type { Credential } from '../../wire/caches/cache-messages.ts'
 import { CACHE_TOKEN_PREFIX } from '../../wire/caches/caches.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import { CLOCK_SKEW_MS_MAX } from '../../wire/trust/handshake.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import type { Principal, CallerAuthenticator } from '../trust/principals.ts'
 import type { PeerPermissions } from '../trust/peer-permissions.ts'
 import type { CacheCatalogPoller } from './catalog-follower.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** Maximum number of OIDC access grants, and of verified bearer tokens, kept in memory. */
 const KNOWN_MAX = 10_000
@@ -45,7 +45,7 @@ interface AccessDeps {
   readonly clock: Clock
   readonly catalog: Pick<CacheCatalogPoller, 'current' | 'confirmed' | 'refresh' | 'openSigned'>
   readonly authenticator: Pick<CallerAuthenticator, 'identify' | 'local' | 'shared'>
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
 }
 
 interface Exchange {
@@ -179,10 +179,10 @@ export class CacheAccess {
     using limit = deadline(clock, GRANT_MS_MAX, () => new Error('the root is slow'))
     try {
       const answer = await raceWithAbort(
-        ask('/api/oidc-grants', JSON.stringify({ token })),
+        callRoute(ask, 'POST /api/oidc-grants', OidcGrantResponse, { body: { token } }),
         limit.signal,
       )
-      const signed = Buffer.from(parseWith(OidcGrantResponse, answer, 'grant').grant, 'base64')
+      const signed = Buffer.from(answer.grant, 'base64')
       const grant = catalog.openSigned(SIGNED_GRANT_FORMAT, signed)
       if (grant.token !== digest || clock.wallMs() > grant.notAfterWallMs + CLOCK_SKEW_MS_MAX)
         throw new Error('the grant is for another token, or has expired')

@@ -15,6 +15,7 @@ import {
   type CacheClientKind,
   type Traffic,
 } from '../../wire/caches/caches.ts'
+import { encodeCall, type AskJson } from '../../wire/routes/route-call.ts'
 
 const DELAY_MS = 200
 /** Minimum interval between a cache replica's reports. Other nodes, which may be thousands, report less often. */
@@ -27,7 +28,7 @@ const USERS_MAX = TRAFFIC_COUNTS_MAX / 5
 interface ReporterDeps {
   readonly clock: Clock
   readonly log: Logger
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
   readonly replicaState: () => Promise<ReplicaState | undefined>
 }
 
@@ -87,7 +88,7 @@ export class CacheReporter implements Disposable {
       const replica = await replicaState()
       const report: CacheReport = { node: this.#selfId, counts, ...(replica && { replica }) }
       if (counts.length > 0 || replica !== undefined)
-        await ask('/api/cache-report', JSON.stringify(report))
+        await ask(...encodeCall('POST /api/cache-report', { body: report }))
       this.#notBeforeMs = clock.nowMs() + (replica === undefined ? GAP_MS : REPLICA_GAP_MS)
     } catch (error) {
       log.debug({ reason: messageOf(error) }, 'the use of caches was not reported')

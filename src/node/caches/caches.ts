@@ -45,6 +45,7 @@ import { openCacheReplica, type CacheReplica } from './open-replica.ts'
 import { RemoteIndex } from './remote-index.ts'
 import type { EndpointLinks } from './endpoint-links.ts'
 import { EndpointResponse } from '../../wire/caches/endpoint-messages.ts'
+import type { AskJson } from '../../wire/routes/route-call.ts'
 
 /** Maximum number of replicas that a node outside the catalog connects to; keepers are preferred. */
 const CONTACTS_MAX = 4
@@ -63,7 +64,7 @@ export interface CacheServiceDeps
   readonly standingOf: (peerId: string) => PeerPermissions | undefined
   readonly self: () => PeerRecord
   /** Sends an API request to the root as this node. */
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
 }
 
 export class CacheService implements AsyncDisposable {

@@ -21,11 +21,11 @@ import {
   type SignedByRoot,
   type CatalogSyncRequest,
 } from '../../wire/caches/cache-catalog.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { verifySignedObject, type SignedObjectFormat } from '../../wire/core/signed-object.ts'
 import { readCertificate } from '../../wire/trust/certificate.ts'
 import type { TrustStore } from '../../wire/trust/trust-store.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 const RETRY_MS = 5_000
 /** Poll interval for a version 0.1 root, which has no catalog. */
@@ -54,7 +54,7 @@ interface FollowerDeps {
   /** The trust state. Undefined on a node that joined without a certificate and trusts its parent. */
   readonly trustStore: TrustStore | undefined
   /** Sends an API request to the root as this node. */
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
 }
 
 export class CacheCatalogPoller implements AsyncDisposable {
@@ -182,12 +182,8 @@ export class CacheCatalogPoller implements AsyncDisposable {
     }
     this.#askedAtMs = clock.nowMs()
     await this.#applied
-    const send = async (more: Partial<CatalogSyncRequest>): Promise<CatalogSyncResponse> =>
-      parseWith(
-        CatalogSyncResponse,
-        await ask('/api/cache-sync', JSON.stringify({ ...order, ...more })),
-        'catalog of caches',
-      )
+    const send = (more: Partial<CatalogSyncRequest>): Promise<CatalogSyncResponse> =>
+      callRoute(ask, 'POST /api/cache-sync', CatalogSyncResponse, { body: { ...order, ...more } })
     const first = await send({})
     const { catalog, againMs } =
       first.wantsOwn && signed ? await send({ own: Buffer.from(signed).toString('base64') }) : first

@@ -82,6 +82,7 @@ import type { RootFinder } from './uplink/root-finder.ts'
 import { UnreportedResults } from './uplink/unreported-results.ts'
 import { rootUnreachableError, queuedRequestView } from './uplink/waiting-requests.ts'
 import { Uplink } from './uplink/uplink.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** Timeout of a call to the coordinator. */
 const ANSWER_MS = 15_000
@@ -414,9 +415,9 @@ class TreeCoordinator implements Coordinator {
     const waiting = this.waiting.get(id)
     const withdrawn = this.#outgoing.withdrawnView(id)
     const { pathname } = urlOfPath(path)
-    if (pathname === `/api/requests/${id}`)
+    if (pathname === pathOf('GET /api/requests/{id}', { id }))
       return waiting === undefined ? withdrawn : this.#view(waiting)
-    if (pathname !== `/api/requests/${id}/cancel`) return undefined
+    if (pathname !== pathOf('POST /api/requests/{id}/cancel', { id })) return undefined
     if (waiting === undefined || by.principal === undefined) return withdrawn
     checkMayControlRequest(by.principal, waiting)
     return this.#outgoing.withdraw(waiting)

@@ -8,7 +8,7 @@ import {
   HANDED_OVER_MESSAGE,
   NOT_HANDED_OVER_MESSAGE,
 } from '../../views/node-check.ts'
-import { decodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import { decodeObject } from '../../wire/codec/cbor.ts'
 import {
   HandOverPlan,
   EncodedHandOverResponse,
@@ -26,6 +26,7 @@ import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { HandOverReceiver, type HandOverReceiverDeps } from './offer-receiver.ts'
 import { HandOverPass, type HandOverPassDeps } from './pass.ts'
 import type { HandOverPassOptions } from './successors.ts'
+import { callRoute } from '../../wire/routes/route-call.ts'
 
 const PLAN_MS = 10_000
 /** Delay before retrying an incomplete hand-over of data. */
@@ -218,11 +219,10 @@ export class HandOver {
     using limit = deadline(clock, PLAN_MS, () => new Error('it did not answer in time'), signal)
     const order: HandOverPlanRequest = { node: self().peerId, isLeaving: this.#isLeaving, prefix }
     try {
-      const answer = await raceWithAbort(
-        ask('/api/hand-over-plan', JSON.stringify(order)),
+      const { packed } = await raceWithAbort(
+        callRoute(ask, 'POST /api/hand-over-plan', EncodedHandOverResponse, { body: order }),
         limit.signal,
       )
-      const { packed } = parseWith(EncodedHandOverResponse, answer, 'plan of a hand-over')
       return decodeObject(HandOverPlan, Buffer.from(packed, 'base64'), 'plan of a hand-over')
     } catch (error) {
       if (!hasCode(error, 'MESH0601')) throw error

@@ -2,7 +2,7 @@
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { retainedToBlobEntry, type BlobEntry } from '../../store/incomplete-entries.ts'
-import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import type { CopyProof } from '../../wire/blobs/copies.ts'
 import type { BlobRef, Digest } from '../../wire/core/digest.ts'
 import {
@@ -19,6 +19,7 @@ import { uploadCopier } from '../blobs/copy-routes.ts'
 import { transferTimeoutMs } from '../blobs/transfer-limit.ts'
 import { copyUntilConfirmed, findUnconfirmed, type CopyHolder } from '../blobs/verified-copies.ts'
 import type { HandOverReceiverDeps } from './offer-receiver.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** How long a successor may answer that it is busy with one offer, plus the time to transfer its blobs. */
 const BUSY_MS = 600_000
@@ -32,7 +33,7 @@ export interface SuccessorsDeps extends Pick<
   readonly blobs: Pick<BlobTransfers, 'push'>
   readonly self: () => PeerRecord
   /** Sends an API request to the root as this node. */
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
 }
 
 export interface HandOverPassOptions {
@@ -100,8 +101,10 @@ export class Successors {
         'base64',
       ),
     }
-    const answer = await raceWithAbort(ask('/api/hand-over-offer', JSON.stringify(order)), signal)
-    const { packed } = parseWith(EncodedHandOverResponse, answer, 'answer to an offer')
+    const { packed } = await raceWithAbort(
+      callRoute(ask, 'POST /api/hand-over-offer', EncodedHandOverResponse, { body: order }),
+      signal,
+    )
     return decodeObject(HandOverOfferResponse, Buffer.from(packed, 'base64'), 'answer to an offer')
   }
 

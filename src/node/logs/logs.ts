@@ -13,7 +13,7 @@ import { TokenBuckets } from '../../base/token-bucket.ts'
 import type { Worker } from '../../worker/worker.ts'
 import { memberOfUser } from '../../scheduler/state/admission-limits.ts'
 import type { BlobStore } from '../../store/blob-store.ts'
-import { decodeObject, encodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import { decodeObject, encodeObject } from '../../wire/codec/cbor.ts'
 import { LOG_FRAME_BYTES_MAX, type FrameChannel } from '../../wire/codec/frame-channel.ts'
 import { LogResumeTracker } from '../../wire/logs/log-progress.ts'
 import { encodeLogRecord, lostLogText } from '../../wire/logs/log-record.ts'
@@ -28,6 +28,7 @@ import type { Host } from '../links/libp2p-host.ts'
 import { LineSearchPool } from './line-search.ts'
 import { LocalLogs } from './local-logs.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** Retry interval for a log that should exist. */
 const RETRY_MS = 150
@@ -158,13 +159,12 @@ export class BuildLogService {
 
   /** Gets the log's location from the coordinator. Throws MESH0601 while the job has no attempt. */
   async #locate(job: string, { attempt, by }: Reading): Promise<LogLocation> {
-    const path = `/api/jobs/${encodeURIComponent(job)}/log-target?attempt=${attempt}`
     const { coordinator } = this.#deps
-    return parseWith(
-      LogLocation,
-      await queryCoordinator({ coordinator, by }, path),
-      'place of a log',
-    )
+    const ask: AskJson = (path) => queryCoordinator({ coordinator, by }, path)
+    return callRoute(ask, 'GET /api/jobs/{id}/log-target', LogLocation, {
+      id: job,
+      query: { attempt },
+    })
   }
 
   /** Reads the log from the local store, else from the attempt's node, else from any holder of the blob. */

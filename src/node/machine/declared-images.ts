@@ -17,6 +17,7 @@ import { imageNameOf } from '../../wire/images/image-reference.ts'
 import type { PutImageRequest } from '../../wire/images/images.ts'
 import type { ApiResponse } from '../../wire/work/work-messages.ts'
 import type { DeclaredImage } from '../config/image-settings.ts'
+import { encodeCall } from '../../wire/routes/route-call.ts'
 
 /** Retry delay for an image directory that cannot be read, e.g. while it is being created. */
 const AGAIN_MS = 60_000
@@ -137,8 +138,7 @@ export class DeclaredImages implements AsyncDisposable {
     const order: PutImageRequest = { ...image, from: { peerId, name: node }, isNew: true }
     for (;;) {
       const { status, body } = await ask(
-        `/api/images/${encodeURIComponent(name)}`,
-        JSON.stringify(order),
+        ...encodeCall('POST /api/images/{id}', { id: name, body: order }),
       )
       signal.throwIfAborted()
       if (status === 200) {

@@ -25,7 +25,7 @@ import { Worker } from '../../worker/worker.ts'
 import type { FileWorkers } from '../../files/threads/file-workers.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import { parseApiResponse } from '../../wire/work/api-response.ts'
-import { encodeObject, parseWith } from '../../wire/codec/cbor.ts'
+import { encodeObject } from '../../wire/codec/cbor.ts'
 import { toolDigestOf, type Environment, type Userland } from '../../wire/jobs/environment.ts'
 import { SlotJobs, SlotReportResponse, type SlotJob } from '../../wire/work/slot-leases.ts'
 import type { MachineFact } from '../../wire/machines/machine-fact.ts'
@@ -51,6 +51,7 @@ import { startFileWatcher } from '../../worker/running/file-watcher.ts'
 import { buildUserIds } from '../../worker/sandbox/sandbox-layout.ts'
 import type { ChunkIndex } from '../../store/chunks/chunk-index.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 export interface NodeWorkerDeps {
   readonly clock: Clock
@@ -436,8 +437,8 @@ async function reportJobs(
     node: signer.peerId,
     jobs: Buffer.from(encodeObject(SlotJobs, jobs)).toString('base64'),
   }
-  const answer = await order('/api/slot-reports', JSON.stringify(report))
-  return parseWith(SlotReportResponse, parseApiResponse(answer), 'answer to a report')
+  const ask: AskJson = async (...call) => parseApiResponse(await order(...call))
+  return callRoute(ask, 'POST /api/slot-reports', SlotReportResponse, { body: report })
 }
 
 /** Adds the requested tool digests and the ready images to the environments. */

@@ -7,8 +7,8 @@ import type { Logger } from 'pino'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { ActionCache } from '../../store/results/action-cache.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import { InvalidationResponse, type Invalidation } from '../../wire/jobs/invalidation.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** Retry delay for an unreachable coordinator. Retries continue until the process exits. */
 const AGAIN_MS = 60_000
@@ -20,7 +20,7 @@ export interface ResultInvalidatorDeps {
   /** The name of this node in action results. */
   readonly name: string
   /** Sends a request to the coordinator. Undefined on a root, and on a node without a worker. */
-  readonly askOwner: ((path: string, body: string) => Promise<unknown>) | undefined
+  readonly askOwner: AskJson | undefined
 }
 
 export class ResultInvalidator implements Disposable {
@@ -52,8 +52,9 @@ export class ResultInvalidator implements Disposable {
     while (this.#untold !== undefined && !signal.aborted) {
       const doubt = this.#untold
       try {
-        const answer = await askOwner('/api/doubts', JSON.stringify(doubt))
-        const { forgotten } = parseWith(InvalidationResponse, answer, 'response to an invalidation')
+        const { forgotten } = await callRoute(askOwner, 'POST /api/doubts', InvalidationResponse, {
+          body: doubt,
+        })
         log.warn({ ...doubt, forgotten }, 'the coordinator invalidated results that may be wrong')
         if (this.#untold === doubt) this.#untold = undefined
       } catch (error) {

@@ -9,7 +9,6 @@ import { deadline, type Clock, type Timer } from '../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
 import { lazyResource, type LazyResource } from '../../base/on-demand.ts'
 import { randomId, type Random } from '../../base/random.ts'
-import { parseWith } from '../../wire/codec/cbor.ts'
 import {
   JOIN_TOKEN_SECRET_NAME,
   PowerPollResponse,
@@ -21,6 +20,7 @@ import { makeBoxKeys } from '../../wire/trust/sealed-box.ts'
 import type { Provisioner } from './boot/provisioner.ts'
 import type { PowerTarget } from './driver.ts'
 import { executePowerCommand, bootFromNetwork, type PowerCommandResult } from './execute-command.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 /** Timeout for a command, including all retries. */
 const COMMAND_MS = 300_000
@@ -38,7 +38,7 @@ export interface PowerControllerDeps {
   readonly random: Random
   readonly log: Logger
   /** Sends an API request to the root as this node. Throws the root's error. */
-  readonly ask: (path: string, body: string) => Promise<unknown>
+  readonly ask: AskJson
   /** Search path for programs. */
   readonly path: string
   /** Directory of the operator's power control scripts. */
@@ -146,8 +146,9 @@ export class PowerController implements AsyncDisposable {
       }
       let againMs: number | null = RETRY_MS
       try {
-        const answer = await ask('/api/power-work', JSON.stringify(report))
-        const work = parseWith(PowerPollResponse, answer, 'commands for machines')
+        const work = await callRoute(ask, 'POST /api/power-work', PowerPollResponse, {
+          body: report,
+        })
         againMs = work.againMs
         for (const { id } of ended) this.#ended.delete(id)
         for (const { machine } of consoles) this.#consoles.delete(machine)

@@ -9,7 +9,6 @@ import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import type { DaemonInfoFile } from '../../wire/machines/node-file.ts'
-import { BACKUP_PATH } from '../../wire/trust/roots.ts'
 import { ignoreResponseErrors } from '../api/response-errors.ts'
 import { listenOnSocket } from '../api/unix-socket.ts'
 import type { Config } from '../config/config.ts'
@@ -20,6 +19,7 @@ import { snapshotOf } from './etcd-state.ts'
 import { healthOf, rootsView } from './leadership.ts'
 import { rootBackup } from './root-backup.ts'
 import { rootMetrics } from './root-metrics.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const STANDBY_CONNECTIONS_MAX = 1_024
 
@@ -58,8 +58,9 @@ export async function openStandby(
     )
   }
   const ofSocket: RequestListener = ({ method, url }, response) => {
-    if (method === 'GET' && url === '/api/roots') sendJson(response, 200, rootsView(election))
-    else if (method === 'POST' && url === BACKUP_PATH)
+    if (method === 'GET' && url === pathOf('GET /api/roots'))
+      sendJson(response, 200, rootsView(election))
+    else if (method === 'POST' && url === pathOf('POST /api/backup'))
       backup(response).catch((error: unknown) => sendProblem(response, error))
     else if (url === '/healthz' || url === '/livez') response.end('ok\n')
     else sendProblem(response, refusal())

@@ -11,6 +11,7 @@ import { ProblemNote } from '../parts/basics.tsx'
 import { parseAnsiStyles } from './ansi.ts'
 import { findErrorLines, findIgnoringCase } from './find.ts'
 import { LogLines, type LogLine } from './log-lines.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** Height of a log line; must match the style sheet. */
 const LINE_PX = 20
@@ -190,8 +191,8 @@ function useLog(job: string, attempt: string) {
     }
     const read = async (signal: AbortSignal): Promise<void> => {
       lines.reopen()
-      const query = new URLSearchParams({ attempt, offset: String(lines.position), follow: '1' })
-      const answer = await fetch(`/api/jobs/${job}/log?${query}`, { signal })
+      const query = { attempt, offset: lines.position, follow: '1' }
+      const answer = await fetch(pathOf('GET /api/jobs/{id}/log', { id: job, query }), { signal })
       if (!answer.ok || answer.body === null)
         throw new ApiError(parseErrorResponse(await answer.text(), answer.status))
       const reader = answer.body.getReader()

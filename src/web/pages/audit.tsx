@@ -6,6 +6,7 @@ import { useLiveResponses } from '../live.ts'
 import { TimeAgo, Card, EmptyState, Link, Loading, ProblemNote } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
 import { usePermissionCheck } from '../current-user.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const DEEDS_SHOWN = 500
 
@@ -22,7 +23,7 @@ export function AuditPage() {
 
 function AuditLogTable() {
   const { answers, problem } = useLiveResponses<{ readonly deeds: readonly AuditEntry[] }>({
-    deeds: `/api/deeds?limit=${DEEDS_SHOWN}`,
+    deeds: pathOf('GET /api/deeds', { query: { limit: DEEDS_SHOWN } }),
   })
   const { deeds } = answers
   return (
@@ -67,7 +68,7 @@ function AuditLogTable() {
 
 function Compared() {
   const { answers, problem } = useLiveResponses<{ readonly audits: Audits }>({
-    audits: '/api/audits',
+    audits: pathOf('GET /api/audits'),
   })
   const { audits } = answers
   if (audits === undefined)

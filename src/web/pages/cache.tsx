@@ -26,6 +26,7 @@ import { CacheSetupInstructions, HitRate } from '../parts/cache-parts.tsx'
 import { Chart } from '../parts/chart.tsx'
 import { Table } from '../parts/table.tsx'
 import { setQuery } from '../route.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** The time ranges, duplicated from wire/caches/caches.ts so that the dashboard does not load its schemas. */
 const SPANS = ['2h', '1d', '30d'] as const satisfies readonly TrafficTimeRange[]
@@ -43,7 +44,7 @@ export function CachePage({
 }) {
   const span = SPANS.find((one) => one === query.get('span')) ?? '1d'
   const { answers, problem } = useLiveResponses<{ cache: CacheDetail }>({
-    cache: `/api/caches/${encodeURIComponent(name)}?span=${span}`,
+    cache: pathOf('GET /api/caches/{id}', { id: name, query: { span } }),
   })
   // Keep showing the old data while another time range loads, so that the button keeps the focus.
   const last = useRef<CacheDetail | undefined>(undefined)

@@ -13,10 +13,11 @@ import {
 } from '../parts/basics.tsx'
 import { CacheSetupInstructions, HitRate } from '../parts/cache-parts.tsx'
 import { Table } from '../parts/table.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 export function CacheListPage() {
   const { answers, problem } = useLiveResponses<{ caches: readonly CacheView[] }>({
-    caches: '/api/caches',
+    caches: pathOf('GET /api/caches'),
   })
   const { caches } = answers
   if (caches === undefined)

@@ -5,7 +5,7 @@ import { jobNote } from '../../views/job-note.ts'
 import { ATTEMPT_PHASES } from '../../views/spans.ts'
 import { buildNodeMatchTable } from '../../views/why-table.ts'
 import type { AttemptView, JobView, JobWaitExplanation } from '../../wire/api/api.ts'
-import { useLiveResponses } from '../live.ts'
+import { useLiveResponses, only } from '../live.ts'
 import { Log } from '../log/log-view.tsx'
 import { ActionMissesCard } from '../parts/build-details.tsx'
 import { Button, useActionSender } from '../parts/actions.tsx'
@@ -22,11 +22,12 @@ import {
 import { stateOfJob } from '../parts/job-table.tsx'
 import { setQuery, useTitle } from '../route.ts'
 import { usePermissionCheck } from '../current-user.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** Renders a job's page. `run` selects the attempt whose log is shown; empty for the one that decided the job. */
 export function JobPage({ id, run }: { readonly id: string; readonly run: string }) {
   const { answers, problem } = useLiveResponses<{ readonly job: JobView }>({
-    job: `/api/jobs/${id}`,
+    job: pathOf('GET /api/jobs/{id}', { id }),
   })
   const { job } = answers
   useTitle(job?.name)
@@ -106,10 +107,9 @@ function Levers({ job: { id, state, held, request } }: { readonly job: JobView }
   const may = usePermissionCheck()
   const { give, isBusy, outcome } = useActionSender()
   const { answers } = useLiveResponses<{ readonly of: { readonly user: string } }>({
-    of: `/api/requests/${request}#user`,
+    of: only(pathOf('GET /api/requests/{id}', { id: request }), 'user'),
   })
   if (!may('steer', answers.of?.user)) return null
-  const path = `/api/jobs/${id}`
   const isAhead = state === 'waiting' || state === 'leased' || state === 'running'
   return (
     <span class="actions">
@@ -118,17 +118,31 @@ function Levers({ job: { id, state, held, request } }: { readonly job: JobView }
         <>
           <Button
             isBusy={isBusy}
-            onClick={() => void give(`${path}/boost`, { priority: 100 }, 'comes first now')}
+            onClick={() =>
+              void give(
+                pathOf('POST /api/jobs/{id}/boost', { id }),
+                { priority: 100 },
+                'comes first now',
+              )
+            }
           >
             Run first
           </Button>
-          <Button isBusy={isBusy} onClick={() => void give(`${path}/hold`, {}, 'held')}>
+          <Button
+            isBusy={isBusy}
+            onClick={() => void give(pathOf('POST /api/jobs/{id}/hold', { id }), {}, 'held')}
+          >
             Hold
           </Button>
         </>
       )}
       {held !== undefined && isAhead && (
-        <Button isBusy={isBusy} onClick={() => void give(`${path}/release`, {}, 'released')}>
+        <Button
+          isBusy={isBusy}
+          onClick={() =>
+            void give(pathOf('POST /api/jobs/{id}/release', { id }), undefined, 'released')
+          }
+        >
           Release
         </Button>
       )}
@@ -136,13 +150,18 @@ function Levers({ job: { id, state, held, request } }: { readonly job: JobView }
         <Button
           isBusy={isBusy}
           sure="Cancel it?"
-          onClick={() => void give(`${path}/cancel`, {}, 'cancelled')}
+          onClick={() =>
+            void give(pathOf('POST /api/jobs/{id}/cancel', { id }), undefined, 'cancelled')
+          }
         >
           Cancel
         </Button>
       )}
       {(state === 'failed' || state === 'cancelled') && (
-        <Button isBusy={isBusy} onClick={() => void give(`${path}/retry`, {}, 'tried again')}>
+        <Button
+          isBusy={isBusy}
+          onClick={() => void give(pathOf('POST /api/jobs/{id}/retry', { id }), {}, 'tried again')}
+        >
           Retry
         </Button>
       )}
@@ -228,7 +247,7 @@ function Verify({ job: { verify } }: { readonly job: JobView }) {
 /** Shows the table of requirements by machine, like `mesh why`. */
 function WhyCard({ id }: { readonly id: string }) {
   const { answers, problem } = useLiveResponses<{ readonly why: JobWaitExplanation }>({
-    why: `/api/jobs/${id}/why`,
+    why: pathOf('GET /api/jobs/{id}/why', { id }),
   })
   const { why } = answers
   // A guest who only reads builds may not see the machines.

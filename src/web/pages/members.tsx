@@ -10,6 +10,7 @@ import {
   PagePlaceholder,
 } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 interface Answers {
   readonly members: readonly MemberView[]
@@ -18,8 +19,8 @@ interface Answers {
 
 export function MembersPage() {
   const { answers, problem } = useLiveResponses<Answers>({
-    members: '/api/members',
-    tokens: '/api/tokens',
+    members: pathOf('GET /api/members'),
+    tokens: pathOf('GET /api/tokens'),
   })
   const { members, tokens } = answers
   if (members === undefined || tokens === undefined)

@@ -3,7 +3,7 @@ import { useMemo, useState } from 'preact/hooks'
 import { formatSize, plural } from '../../base/units.ts'
 import type { JobView, NodeView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
 import type { Timeline } from '../../wire/work/timeline.ts'
-import { useLiveResponses } from '../live.ts'
+import { useLiveResponses, only } from '../live.ts'
 import { Button, useActionSender } from '../parts/actions.tsx'
 import {
   TimeAgo,
@@ -20,6 +20,7 @@ import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../parts/job-table.t
 import { TaskTimeline } from '../parts/stream.tsx'
 import { usePermissionCheck } from '../current-user.ts'
 import { systemsOf } from './nodes.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 interface Answers {
   readonly nodes: readonly NodeView[]
@@ -33,11 +34,11 @@ const STREAM_MS = 15 * 60_000
 
 export function NodePage({ name }: { readonly name: string }) {
   const { answers, problem } = useLiveResponses<Answers>({
-    nodes: '/api/nodes',
-    top: '/api/top#nodes',
-    jobs: `/api/jobs?node=${encodeURIComponent(name)}&state=running,leased&limit=200`,
+    nodes: pathOf('GET /api/nodes'),
+    top: only(pathOf('GET /api/top'), 'nodes'),
+    jobs: pathOf('GET /api/jobs', { query: { node: name, state: 'running,leased', limit: 200 } }),
     requests: ACTIVE_REQUESTS_PATH,
-    timeline: '/api/timeline',
+    timeline: pathOf('GET /api/timeline'),
   })
   const { nodes, top, jobs, requests = [], timeline } = answers
   const bars = useMemo(
@@ -120,7 +121,9 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
       {isKeptBack ? (
         <Button
           isBusy={isBusy}
-          onClick={() => void give('/api/nodes/undrain', { selector: name }, 'takes jobs again')}
+          onClick={() =>
+            void give(pathOf('POST /api/nodes/undrain'), { selector: name }, 'takes jobs again')
+          }
         >
           Undrain
         </Button>
@@ -135,7 +138,11 @@ function DrainLever({ node: { name, drain, state } }: { readonly node: NodeView 
           <Button
             isBusy={isBusy}
             onClick={() =>
-              void give('/api/nodes/drain', { selector: name, reason }, 'takes no further jobs')
+              void give(
+                pathOf('POST /api/nodes/drain'),
+                { selector: name, reason },
+                'takes no further jobs',
+              )
             }
           >
             Drain
@@ -151,7 +158,7 @@ function Slots({ node, cpus }: { readonly node: NodeView; readonly cpus: number 
   const { give, isBusy, outcome } = useActionSender()
   const set = (count: number | null): Promise<boolean> =>
     give(
-      '/api/nodes/slots',
+      pathOf('POST /api/nodes/slots'),
       { selector: node.name, cpus: count },
       count === null ? "the node's default" : `${plural(count, 'CPU')} for builds`,
     )

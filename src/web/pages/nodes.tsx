@@ -1,7 +1,7 @@
 /** The list of nodes, with their state, capabilities and load. */
 import { formatSize, plural } from '../../base/units.ts'
 import type { NodeView, TopSnapshot } from '../../wire/api/api.ts'
-import { useLiveResponses } from '../live.ts'
+import { useLiveResponses, only } from '../live.ts'
 import {
   TimeAgo,
   Card,
@@ -14,6 +14,7 @@ import {
 import { Table, type Column } from '../parts/table.tsx'
 import { TopologyMap } from '../parts/tree-map.tsx'
 import { setQuery } from '../route.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 interface Answers {
   readonly nodes: readonly NodeView[]
@@ -88,8 +89,8 @@ export function systemsOf({ environments }: NodeView): {
 
 export function NodeListPage({ query }: { readonly query: URLSearchParams }) {
   const { answers, problem } = useLiveResponses<Answers>({
-    nodes: '/api/nodes',
-    top: '/api/top#nodes',
+    nodes: pathOf('GET /api/nodes'),
+    top: only(pathOf('GET /api/top'), 'nodes'),
   })
   const sought = query.get('name') ?? ''
   const { nodes, top } = answers

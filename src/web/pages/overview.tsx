@@ -4,7 +4,7 @@ import { formatDuration, plural } from '../../base/units.ts'
 import { LOST_NODES_HINT, DISK_SPACE_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
 import type { NodeView, RequestView, Status, TopSnapshot } from '../../wire/api/api.ts'
 import type { UtilizationHistory, UtilizationSample, Timeline } from '../../wire/work/timeline.ts'
-import { useLiveResponses } from '../live.ts'
+import { useLiveResponses, only } from '../live.ts'
 import { now } from '../time.ts'
 import {
   Card,
@@ -20,13 +20,14 @@ import { Chart } from '../parts/chart.tsx'
 import { RequestTable } from '../parts/request-table.tsx'
 import { TaskTimeline } from '../parts/stream.tsx'
 import { TopologyMap } from '../parts/tree-map.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const SPANS_MIN = [1, 5, 15, 60] as const
 const REQUESTS_SHOWN = 12
 
 interface Answers {
   readonly top: Pick<TopSnapshot, 'totals' | 'nodes' | 'waiting' | 'users'>
-  readonly status: Status
+  readonly status: Pick<Status, 'problems' | 'notices' | 'root' | 'name'>
   readonly requests: readonly RequestView[]
   readonly timeline: Pick<Timeline, 'bars'>
   readonly history: UtilizationHistory
@@ -34,12 +35,12 @@ interface Answers {
 }
 
 const PATHS = {
-  top: '/api/top#totals,nodes,waiting,users',
-  status: '/api/status#problems,notices,root,name',
-  requests: `/api/requests?limit=${REQUESTS_SHOWN}&outputs=0`,
-  timeline: '/api/timeline',
-  history: '/api/history?minutes=60',
-  nodes: '/api/nodes',
+  top: only(pathOf('GET /api/top'), 'totals', 'nodes', 'waiting', 'users'),
+  status: only(pathOf('GET /api/status'), 'problems', 'notices', 'root', 'name'),
+  requests: pathOf('GET /api/requests', { query: { limit: REQUESTS_SHOWN, outputs: '0' } }),
+  timeline: pathOf('GET /api/timeline'),
+  history: pathOf('GET /api/history', { query: { minutes: 60 } }),
+  nodes: pathOf('GET /api/nodes'),
 }
 
 export function OverviewPage() {
@@ -151,7 +152,7 @@ function Attention({
   status,
   top,
 }: {
-  readonly status: Status | undefined
+  readonly status: Answers['status'] | undefined
   readonly top: Answers['top']
 }) {
   const nodes = top.nodes.filter(({ state }) => TROUBLED.has(state))

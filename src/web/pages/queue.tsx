@@ -1,9 +1,10 @@
 /** The queue page: waiting jobs, their wait reasons, and usage by user. */
 import type { JobView, RequestView, TopSnapshot } from '../../wire/api/api.ts'
-import { useLiveResponses } from '../live.ts'
+import { useLiveResponses, only } from '../live.ts'
 import { Card, EmptyState, ProblemNote, PagePlaceholder } from '../parts/basics.tsx'
 import { ACTIVE_REQUESTS_PATH, MultiRequestJobTable } from '../parts/job-table.tsx'
 import { UserUsageCard, WaitReasonsCard } from './overview.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const LIMIT = 500
 
@@ -15,8 +16,8 @@ interface Answers {
 
 export function QueuePage() {
   const { answers, problem } = useLiveResponses<Answers>({
-    top: '/api/top#totals,waiting,users',
-    jobs: `/api/jobs?state=waiting&limit=${LIMIT}`,
+    top: only(pathOf('GET /api/top'), 'totals', 'waiting', 'users'),
+    jobs: pathOf('GET /api/jobs', { query: { state: 'waiting', limit: LIMIT } }),
     requests: ACTIVE_REQUESTS_PATH,
   })
   const { top, jobs, requests = [] } = answers

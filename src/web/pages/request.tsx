@@ -6,11 +6,7 @@ import { countsWithoutDownloads, downloadsText, isBuild, titleOf } from '../../v
 import { dependencyMapOf } from '../../views/dependencies.ts'
 import { shortName } from '../../views/short-name.ts'
 import { attemptSpans, criticalPath, type DependencyMap, type Span } from '../../views/spans.ts'
-import {
-  RECENT_REQUESTS_PATH,
-  readPreviousGraph,
-  explainCacheMisses,
-} from '../../views/why-built.ts'
+import { RECENT_REQUESTS, readPreviousGraph, explainCacheMisses } from '../../views/why-built.ts'
 import type { JobView, RequestView } from '../../wire/api/api.ts'
 import type { BuildDescription } from '../../wire/jobs/build-details.ts'
 import type { BuildReport } from '../../wire/jobs/build-report.ts'
@@ -46,6 +42,7 @@ import { setQuery, useTitle } from '../route.ts'
 import { now } from '../time.ts'
 import { usePermissionCheck } from '../current-user.ts'
 import { JobSearch } from '../parts/job-search.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 interface Answers {
   readonly told: {
@@ -66,7 +63,10 @@ export function LiveRequestPage({ id }: { readonly id: string }) {
 
 /** Follows all jobs of a request, until it turns out to have too many. */
 function OfEvents({ id, onLarge }: { readonly id: string; readonly onLarge: () => void }) {
-  const { answers, problem } = useLiveResponses<Answers>({ told: `/api/requests/${id}/events` })
+  const { answers, problem } = useLiveResponses<Answers>({
+    // A watched stream of events yields their sum, and not single events.
+    told: String(pathOf('GET /api/requests/{id}/events', { id })),
+  })
   const { told } = answers
   useTitle(told?.request && titleOf(told.request))
   const isLarge = told?.request?.graphSize !== undefined
@@ -88,8 +88,8 @@ function OfBuild(told: Answers['told']) {
   // Ignore errors, since not every client sends a report.
   const { report, build } = useLiveResponses<{ report: BuildReport; build: BuildDescription }>({
     // Details and build events change without an event of the request.
-    build: `/api/requests/${told.request.id}/build`,
-    report: `/api/requests/${told.request.id}/report`,
+    build: pathOf('GET /api/requests/{id}/build', { id: told.request.id }),
+    report: pathOf('GET /api/requests/{id}/report', { id: told.request.id }),
   }).answers
   return (
     <RequestPage
@@ -116,7 +116,7 @@ function OfGraph(told: Answers['told']) {
 /** Renders a graph that was sent in pieces. The root filters its jobs, and the page has only a few at a time. */
 function OfLargeGraph({ id }: { readonly id: string }) {
   const { answers, problem } = useLiveResponses<{ request: RequestView }>({
-    request: `/api/requests/${id}`,
+    request: pathOf('GET /api/requests/{id}', { id }),
   })
   const { request } = answers
   useTitle(request?.name)
@@ -139,7 +139,7 @@ function OfLargeGraph({ id }: { readonly id: string }) {
 
 function OfOthers({ id }: { readonly id: string }) {
   const { answers, problem } = useLiveResponses<{ request: RequestView }>({
-    request: `/api/requests/${id}`,
+    request: pathOf('GET /api/requests/{id}', { id }),
   })
   const { request } = answers
   useTitle(request?.name)
@@ -159,9 +159,9 @@ const OF_OTHERS_MAX = 500
 function JobsOfOthers({ request }: { readonly request: RequestView }) {
   const isLarge =
     (isBuild(request) || request.graphSize !== undefined) && request.counts.total > OF_OTHERS_MAX
-  const only = isLarge ? '&state=failed,running,leased,waiting' : ''
+  const state = isLarge ? 'failed,running,leased,waiting' : undefined
   const { jobs } = useLiveResponses<{ jobs: readonly JobView[] }>({
-    jobs: `/api/jobs?request=${request.id}&limit=${OF_OTHERS_MAX}${only}`,
+    jobs: pathOf('GET /api/jobs', { query: { request: request.id, limit: OF_OTHERS_MAX, state } }),
   }).answers
   if (jobs === undefined) return <Loading />
   return (
@@ -183,7 +183,7 @@ function useGraph(id: string): Graph | undefined {
   const [graph, setGraph] = useState<Graph>()
   useEffect(() => {
     let isMeant = true
-    getJson<Graph>(`/api/requests/${id}/graph`).then(
+    getJson(pathOf('GET /api/requests/{id}/graph', { id })).then(
       (answer) => isMeant && setGraph(answer),
       // The page's other queries display the error.
       () => undefined,
@@ -209,9 +209,9 @@ function Compare({
   const [earlier, setEarlier] = useState<{ readonly graph: Graph | undefined }>()
   const built = request.counts.total - request.counts.cached
   const compare = async (): Promise<void> => {
-    const listed = await getJson<RequestView[]>(RECENT_REQUESTS_PATH)
+    const listed = await getJson(pathOf('GET /api/requests', { query: RECENT_REQUESTS }))
     const read = (id: string): Promise<Graph | undefined> =>
-      getJson<Graph>(`/api/requests/${id}/graph`).catch(() => undefined)
+      getJson(pathOf('GET /api/requests/{id}/graph', { id })).catch(() => undefined)
     setEarlier({ graph: await readPreviousGraph(request, listed, read) })
   }
   if (built === 0 || request.endedAt === null) return null
@@ -276,9 +276,12 @@ function Levers({ request }: { readonly request: RequestView }) {
   const { id, user, state, counts, priority = 50, held } = request
   const may = usePermissionCheck()
   const { give, isBusy, outcome } = useActionSender()
-  const path = `/api/requests/${id}`
   const draft = useInputDraft(String(priority), ({ valueAsNumber }) =>
-    give(`${path}/boost`, { priority: valueAsNumber }, 'priority set'),
+    give(
+      pathOf('POST /api/requests/{id}/boost', { id }),
+      { priority: valueAsNumber },
+      'priority set',
+    ),
   )
   if (!may('steer', user)) return null
   const isActive = state === 'running' || state === 'waiting'
@@ -291,18 +294,28 @@ function Levers({ request }: { readonly request: RequestView }) {
             Priority <input type="number" min={0} max={100} disabled={isBusy} {...draft} />
           </label>
           {held === undefined ? (
-            <Button isBusy={isBusy} onClick={() => void give(`${path}/hold`, {}, 'held')}>
+            <Button
+              isBusy={isBusy}
+              onClick={() => void give(pathOf('POST /api/requests/{id}/hold', { id }), {}, 'held')}
+            >
               Hold
             </Button>
           ) : (
-            <Button isBusy={isBusy} onClick={() => void give(`${path}/release`, {}, 'released')}>
+            <Button
+              isBusy={isBusy}
+              onClick={() =>
+                void give(pathOf('POST /api/requests/{id}/release', { id }), undefined, 'released')
+              }
+            >
               Release
             </Button>
           )}
           <Button
             isBusy={isBusy}
             sure={`Cancel ${isBuild(request) ? 'the build' : plural(counts.waiting + counts.running, 'job')}?`}
-            onClick={() => void give(`${path}/cancel`, {}, 'cancelled')}
+            onClick={() =>
+              void give(pathOf('POST /api/requests/{id}/cancel', { id }), undefined, 'cancelled')
+            }
           >
             Cancel
           </Button>
@@ -310,7 +323,12 @@ function Levers({ request }: { readonly request: RequestView }) {
       )}
       {/* A build cannot be retried, because its build tool has exited. */}
       {(state === 'failed' || state === 'cancelled') && !isBuild(request) && (
-        <Button isBusy={isBusy} onClick={() => void give(`${path}/retry`, {}, 'tried again')}>
+        <Button
+          isBusy={isBusy}
+          onClick={() =>
+            void give(pathOf('POST /api/requests/{id}/retry', { id }), {}, 'tried again')
+          }
+        >
           Retry
         </Button>
       )}

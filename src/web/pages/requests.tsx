@@ -1,5 +1,4 @@
 /** All requests that the mesh remembers, by state, user and the details of builds. */
-import { BUILD_FIELDS } from '../../views/build.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import { useLiveResponses } from '../live.ts'
 import { Card, EmptyState, Loading, ProblemNote } from '../parts/basics.tsx'
@@ -7,6 +6,8 @@ import { useInputDraft } from '../parts/draft.ts'
 import { RequestTable } from '../parts/request-table.tsx'
 import { setQuery } from '../route.ts'
 import { newestFirst } from './overview.tsx'
+import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const LIMIT = 500
 const STATES = ['', 'running,waiting', 'failed', 'done', 'cancelled'] as const
@@ -40,12 +41,14 @@ function Filter({ filter, title, value }: Record<'filter' | 'title' | 'value', s
 
 export function RequestListPage({ query }: { readonly query: URLSearchParams }) {
   const state = query.get('state') ?? ''
-  const asked = new URLSearchParams({ limit: String(LIMIT), outputs: '0' })
-  if (state !== '') asked.set('state', state)
-  for (const { filter } of FILTERS)
-    if (query.get(filter)) asked.set(filter, query.get(filter) ?? '')
+  const asked = {
+    limit: LIMIT,
+    outputs: '0',
+    state: state || undefined,
+    ...Object.fromEntries(FILTERS.map(({ filter }) => [filter, query.get(filter) || undefined])),
+  }
   const { answers, problem } = useLiveResponses<{ readonly requests: readonly RequestView[] }>({
-    requests: `/api/requests?${asked}`,
+    requests: pathOf('GET /api/requests', { query: asked }),
   })
   const { requests } = answers
   return (

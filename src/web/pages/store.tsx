@@ -15,6 +15,7 @@ import {
   PagePlaceholder,
 } from '../parts/basics.tsx'
 import { Table } from '../parts/table.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 interface Answers {
   readonly storage: Storage
@@ -36,10 +37,10 @@ const CLASSES = [
 
 export function StorePage() {
   const { answers, problem } = useLiveResponses<Answers>({
-    storage: '/api/storage',
-    pins: '/api/pins',
-    mirrors: '/api/mirrors',
-    nodes: '/api/nodes',
+    storage: pathOf('GET /api/storage'),
+    pins: pathOf('GET /api/pins'),
+    mirrors: pathOf('GET /api/mirrors'),
+    nodes: pathOf('GET /api/nodes'),
   })
   const { storage, pins = [], mirrors = [], nodes = [] } = answers
   const stores = nodes.filter(({ roles }) => roles.includes('store'))

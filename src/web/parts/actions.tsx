@@ -4,13 +4,18 @@ import { useEffect, useState } from 'preact/hooks'
 import type { Problem } from '../../wire/api/api.ts'
 import { postJson, problemOf } from '../api.ts'
 import { later } from '../time.ts'
+import type { ApiPath } from '../../wire/routes/route-path.ts'
 
 /** How long a confirmation button waits for the second click. */
 const SURE_MS = 4_000
 
 export interface ActionSender {
   /** Posts an action and displays its outcome. Resolves to whether it succeeded. */
-  readonly give: (path: string, body?: object, done?: string) => Promise<boolean>
+  readonly give: <Body>(
+    path: ApiPath<unknown, Body>,
+    body: NoInfer<Body> | undefined,
+    done: string,
+  ) => Promise<boolean>
   readonly isBusy: boolean
   /** The success or error message of the last action. */
   readonly outcome: ComponentChildren
@@ -26,7 +31,7 @@ export function useActionSender(): ActionSender {
   }, [said])
   return {
     isBusy,
-    async give(path, body = {}, done = 'done') {
+    async give(path, body, done) {
       setBusy(true)
       setSaid({})
       try {

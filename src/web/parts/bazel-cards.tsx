@@ -9,6 +9,7 @@ import { Button } from './actions.tsx'
 import { Card, EmptyState, ProblemNote, StandaloneReportContext, StateBadge } from './basics.tsx'
 import { LogText, TargetCard, ToolLogs, type EventSource } from './bazel-target.tsx'
 import { Table, type Column } from './table.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** Rows per list at first, and after "Show more". The second number is the API's maximum. */
 const LIMITS = { first: 20, more: 10_000 }
@@ -16,19 +17,17 @@ const LIMITS = { first: 20, more: 10_000 }
 export function BazelCards({ request }: { readonly request: RequestView }) {
   const events = request.build?.events
   if (useContext(StandaloneReportContext) || events === undefined) return null
-  return (
-    <EventCards key={request.id} path={`/api/requests/${request.id}`} version={events.digest} />
-  )
+  return <EventCards key={request.id} id={request.id} version={events.digest} />
 }
 
 function EventCards(source: EventSource) {
-  const { path, version } = source
+  const { id, version } = source
   const [filter, setFilter] = useState('')
   const [limit, setLimit] = useState(LIMITS.first)
   const [chosen, setChosen] = useState<string>()
   const { value, problem } = useFetched(
     getJson<BuildTargets>,
-    `${path}/targets?limit=${limit}&filter=${encodeURIComponent(filter)}`,
+    pathOf('GET /api/requests/{id}/targets', { id, query: { limit, filter } }),
     version,
   )
   if (problem !== undefined) return <ProblemNote problem={problem} />
@@ -56,12 +55,15 @@ function EventCards(source: EventSource) {
       <Card
         title="Console output"
         aside={
-          <a href={`${path}/console`} download="bazel-output.txt">
+          <a href={pathOf('GET /api/requests/{id}/console', { id })} download="bazel-output.txt">
             Whole output
           </a>
         }
       >
-        <LogText path={`${path}/console?tail=1`} version={version} />
+        <LogText
+          path={pathOf('GET /api/requests/{id}/console', { id, query: { tail: '1' } })}
+          version={version}
+        />
         <ToolLogs {...source} />
       </Card>
       <div class="filters">

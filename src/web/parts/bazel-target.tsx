@@ -7,6 +7,7 @@ import { useFetched } from '../fetched.ts'
 import { parseAnsiStyles } from '../log/ansi.ts'
 import { Card, EmptyState, Loading, ProblemNote, StateBadge } from './basics.tsx'
 import { TOOL_LOGS_LABEL } from '../../views/build-event-names.ts'
+import { pathOf, type ApiPath } from '../../wire/routes/route-path.ts'
 
 /** Larger logs and test reports can only be downloaded. */
 const SHOWN_FILE_BYTES_MAX = 8 * 1024 * 1024
@@ -14,27 +15,33 @@ const SHOWN_CHARS_MAX = 64 * 1024
 const SHOWN_CASES_MAX = 200
 
 export interface EventSource {
-  /** The request's path in the API. */
-  readonly path: string
+  /** The id of the request. */
+  readonly id: string
   /** Changes when the request has new events. */
   readonly version: string
 }
 
 type UrlOfFile = (file: EventFile) => string
 
+const targetPath = (id: string, label: string): ApiPath<TargetDetail> =>
+  pathOf('GET /api/requests/{id}/target', { id, query: { label } })
+const filePaths =
+  (id: string, label: string): UrlOfFile =>
+  ({ blob }) =>
+    pathOf('GET /api/requests/{id}/file', { id, query: { label, digest: blob?.digest } })
+
 export function TargetCard({
-  path,
+  id,
   version,
   label,
   isChosen,
 }: EventSource & { readonly label: string; readonly isChosen: boolean }) {
-  const query = `label=${encodeURIComponent(label)}`
-  const { value, problem } = useFetched(getJson<TargetDetail>, `${path}/target?${query}`, version)
+  const { value, problem } = useFetched(getJson<TargetDetail>, targetPath(id, label), version)
   const title = useRef<HTMLElement>(null)
   useEffect(() => {
     if (isChosen) title.current?.focus()
   }, [isChosen])
-  const urlOf: UrlOfFile = ({ blob }) => `${path}/file?${query}&digest=${blob?.digest}`
+  const urlOf = filePaths(id, label)
   const { attempts = [], outputs = [] } = value ?? {}
   const opened =
     attempts.find(({ status }) => status === 'failed' || status === 'timeout') ?? attempts[0]
@@ -66,11 +73,10 @@ export function TargetCard({
 }
 
 /** Links to Bazel's profile and execution log. */
-export function ToolLogs({ path, version }: EventSource) {
-  const query = `label=${TOOL_LOGS_LABEL}`
-  const { value } = useFetched(getJson<TargetDetail>, `${path}/target?${query}`, version)
+export function ToolLogs({ id, version }: EventSource) {
+  const { value } = useFetched(getJson<TargetDetail>, targetPath(id, TOOL_LOGS_LABEL), version)
   const files = value?.attempts.flatMap((row) => row.files) ?? []
-  const urlOf: UrlOfFile = ({ blob }) => `${path}/file?${query}&digest=${blob?.digest}`
+  const urlOf = filePaths(id, TOOL_LOGS_LABEL)
   return files.length === 0 ? null : <Files title="Bazel's logs" files={files} urlOf={urlOf} />
 }
 
@@ -141,7 +147,7 @@ const Files = ({
 )
 
 /** Shows the end of a log. */
-export function LogText({ path, version }: EventSource) {
+export function LogText({ path, version }: { readonly path: string; readonly version: string }) {
   const { value, problem } = useFetched(getText, path, version)
   const box = useRef<HTMLPreElement>(null)
   const runs = useMemo(

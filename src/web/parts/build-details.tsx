@@ -1,11 +1,12 @@
 /** The cards that say where a build comes from, and why its actions missed the cache. */
 import { useEffect, useState } from 'preact/hooks'
-import { BUILD_FIELDS } from '../../views/build.ts'
 import { shortName } from '../../views/short-name.ts'
 import type { RequestView } from '../../wire/api/api.ts'
 import type { ActionMisses } from '../../wire/api/misses.ts'
 import { getJson } from '../api.ts'
 import { Card, Link } from './basics.tsx'
+import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 const MISSES_SHOWN = 8
 
@@ -54,10 +55,10 @@ export function ActionMissesCard({
   readonly request: string
   readonly name?: string
 }) {
-  const path = `/api/requests/${request}/misses${name === undefined ? '' : `?derivation=${encodeURIComponent(name)}`}`
+  const path = pathOf('GET /api/requests/{id}/misses', { id: request, query: { derivation: name } })
   const [answer, setAnswer] = useState<ActionMisses & { readonly path: string }>()
   useEffect(() => {
-    getJson<ActionMisses>(path).then(
+    getJson(path).then(
       (misses) => setAnswer({ ...misses, path }),
       // The page's other queries display the error.
       () => undefined,

@@ -1,43 +1,44 @@
 /** The footer that shows the CLI command and API URL equivalent to the current page. */
 import type { PageRoute } from '../route.ts'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 /** The command and API path for each page, in its list and detail forms. */
 const TWINS: Readonly<Record<string, readonly [list: Twin, one: Twin]>> = {
   '': [
-    ['top', '/api/top'],
-    ['top', '/api/top'],
+    ['top', pathOf('GET /api/top')],
+    ['top', pathOf('GET /api/top')],
   ],
   requests: [
-    ['requests', '/api/requests'],
-    ['requests ID', '/api/requests/ID'],
+    ['requests', pathOf('GET /api/requests')],
+    ['requests ID', pathOf('GET /api/requests/{id}', { id: 'ID' })],
   ],
   jobs: [
-    ['jobs', '/api/jobs'],
-    ['jobs show ID', '/api/jobs/ID'],
+    ['jobs', pathOf('GET /api/jobs')],
+    ['jobs show ID', pathOf('GET /api/jobs/{id}', { id: 'ID' })],
   ],
   queue: [
-    ['jobs --state waiting', '/api/jobs?state=waiting'],
-    ['jobs', '/api/jobs'],
+    ['jobs --state waiting', pathOf('GET /api/jobs', { query: { state: 'waiting' } })],
+    ['jobs', pathOf('GET /api/jobs')],
   ],
   nodes: [
-    ['nodes', '/api/nodes'],
-    ['nodes ID', '/api/nodes'],
+    ['nodes', pathOf('GET /api/nodes')],
+    ['nodes ID', pathOf('GET /api/nodes')],
   ],
   store: [
-    ['du', '/api/storage'],
-    ['du', '/api/storage'],
+    ['du', pathOf('GET /api/storage')],
+    ['du', pathOf('GET /api/storage')],
   ],
   caches: [
-    ['cache ls', '/api/caches'],
-    ['cache show ID', '/api/caches/ID'],
+    ['cache ls', pathOf('GET /api/caches')],
+    ['cache show ID', pathOf('GET /api/caches/{id}', { id: 'ID' })],
   ],
   members: [
-    ['members', '/api/members'],
-    ['members', '/api/members'],
+    ['members', pathOf('GET /api/members')],
+    ['members', pathOf('GET /api/members')],
   ],
   audit: [
-    ['audit', '/api/deeds'],
-    ['audit', '/api/deeds'],
+    ['audit', pathOf('GET /api/deeds')],
+    ['audit', pathOf('GET /api/deeds')],
   ],
 }
 type Twin = readonly [command: string, path: string]

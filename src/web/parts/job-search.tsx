@@ -7,6 +7,8 @@ import { setQuery } from '../route.ts'
 import { later } from '../time.ts'
 import { Card, EmptyState, Loading } from './basics.tsx'
 import { JobTable } from './job-table.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
+import type { QueryOf } from '../../wire/routes/route-types.ts'
 
 const ROWS_MAX = 200
 /** The pause in typing after which the root is asked. */
@@ -34,16 +36,16 @@ export function JobSearch({ request }: { readonly request: RequestView }) {
     const timer = later(TYPING_MS, () => setName(sought))
     return () => timer[Symbol.dispose]()
   }, [sought])
-  const filter = new URLSearchParams({
+  const states = group === 'running' ? 'running,leased' : group
+  const filter: QueryOf<'GET /api/jobs'> = {
     request: request.id,
-    limit: String(ROWS_MAX),
+    limit: ROWS_MAX,
     downloads: group === 'downloads' ? '1' : '0',
-  })
-  if (name !== '') filter.set('name', `*${name}*`)
-  if (group !== 'all' && group !== 'downloads')
-    filter.set('state', group === 'running' ? 'running,leased' : group)
+    name: name === '' ? undefined : `*${name}*`,
+    state: group === 'all' || group === 'downloads' ? undefined : states,
+  }
   const { jobs } = useLiveResponses<{ jobs: readonly JobView[] }>({
-    jobs: `/api/jobs?${filter}`,
+    jobs: pathOf('GET /api/jobs', { query: filter }),
   }).answers
   return (
     <Card

@@ -5,6 +5,7 @@ import { shortName } from '../../views/short-name.ts'
 import type { AttemptView, JobView, RequestView } from '../../wire/api/api.ts'
 import { Link, WrappableName, StateBadge, ElapsedTime } from './basics.tsx'
 import { Table, type Column } from './table.tsx'
+import { pathOf } from '../../wire/routes/route-path.ts'
 
 export const stateOfJob = ({ cached, held, state }: JobView): string =>
   cached ? 'cached' : held !== undefined && state === 'waiting' ? 'held' : state
@@ -49,7 +50,9 @@ const TOOK: Column<JobView> = {
 }
 
 /** API path of the active requests, for job lists that span several requests. */
-export const ACTIVE_REQUESTS_PATH = '/api/requests?state=running,waiting&limit=500&outputs=0'
+export const ACTIVE_REQUESTS_PATH = pathOf('GET /api/requests', {
+  query: { state: 'running,waiting', limit: 500, outputs: '0' },
+})
 
 function columnsOf(requests: readonly RequestView[]): readonly Column<JobView>[] {
   const known = new Map(requests.map((request) => [request.id, request]))

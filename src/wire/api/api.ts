@@ -612,8 +612,11 @@ export const ForgetNodeResponse = z.object({
 })
 export type ForgetNodeResponse = z.infer<typeof ForgetNodeResponse>
 export const BoostRequest = z.object({ priority: Priority })
+export type BoostRequest = z.infer<typeof BoostRequest>
 export const HoldRequest = z.object({ reason: text(512).default('') })
+export type HoldRequest = z.infer<typeof HoldRequest>
 export const RetryRequest = z.object({ rebind: z.boolean().default(false) })
+export type RetryRequest = z.infer<typeof RetryRequest>
 
 export const DrainView = z.object({
   id: z.string(),
@@ -762,6 +765,8 @@ export const BatchUploadResponse = z.object({
 })
 /** Blobs of at least this size are uploaded with a `content-range`, so that the upload can resume after a lost connection. */
 export const RESUMABLE_UPLOAD_BYTES_MIN = 8 * 1024 * 1024
+
+export const Empty = z.object({})
 
 /** RFC 9457 problem document. */
 export const Problem = z.object({

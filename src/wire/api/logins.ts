@@ -1,7 +1,7 @@
 /** The calls by which a node has the root log a browser in, with an OIDC provider or a token. */
 import * as z from 'zod'
 import { text } from '../core/names.ts'
-import { PROOF_BYTES_MAX } from '../trust/proof.ts'
+import { PROOF_BYTES_MAX, BEARER_TOKEN_PREFIX } from '../trust/proof.ts'
 
 export const LOGIN_PROVIDERS_MAX = 8
 export const LOGIN_BODY_BYTES_MAX = 32 * 1024
@@ -36,6 +36,7 @@ const OidcCallback = LoginStartRequest.extend({
 export type OidcCallback = z.infer<typeof OidcCallback>
 
 export const LoginRequest = z.union([z.object({ token: text(2 * PROOF_BYTES_MAX) }), OidcCallback])
+export type LoginRequest = z.infer<typeof LoginRequest>
 
 export const LoginResponse = z.object({
   /** The bearer token of the session. The node keeps it, and gives the browser a cookie. */
@@ -43,3 +44,11 @@ export const LoginResponse = z.object({
   lifeMs: z.int().min(0).max(SESSION_MS_MAX),
 })
 export type LoginResponse = z.infer<typeof LoginResponse>
+
+/** Maximum length of the Authorization header, whose proof may be base64-encoded twice. */
+export const AUTHORIZATION_CHARS_MAX =
+  2 * (BEARER_TOKEN_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 4) / 3) + 16)
+
+export const BrowserLoginRequest = z.object({ pass: z.string().max(AUTHORIZATION_CHARS_MAX) })
+
+export const LoginCode = z.object({ code: z.string(), http: z.string(), isProxied: z.boolean() })

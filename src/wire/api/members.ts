@@ -185,5 +185,6 @@ export const CreateBearerTokenRequest = z.object({
 export const RenewCertificateRequest = z.object({
   certificate: z.base64().max(2 * CERTIFICATE_BYTES_MAX),
 })
+export type RenewCertificateRequest = z.infer<typeof RenewCertificateRequest>
 export const RenewCertificateResponse = z.object({ joined: z.base64() })
 export const CreateBearerTokenResponse = z.object({ pass: z.string() })

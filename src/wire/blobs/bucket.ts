@@ -60,11 +60,11 @@ export const BucketPollRequest = z.object({
 })
 export type BucketPollRequest = z.infer<typeof BucketPollRequest>
 /** For an older node, the bucket's size approximates the bytes written. */
-export const ReceivedBucketPoll = BucketPollRequest.transform((poll) => ({
+export const withWrittenBytes = (poll: BucketPollRequest): ReceivedBucketPoll => ({
   ...poll,
   writtenBytes: poll.writtenBytes ?? poll.state.usedBytes,
-}))
-export type ReceivedBucketPoll = z.infer<typeof ReceivedBucketPoll>
+})
+export type ReceivedBucketPoll = BucketPollRequest & { readonly writtenBytes: number }
 
 export const BucketPollResponse = z.object({
   batch: z.object({ id: text(64), entries: z.array(ContentRef).max(BATCH_ENTRIES_MAX) }).optional(),

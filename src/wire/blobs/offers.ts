@@ -2,7 +2,6 @@
 import * as z from 'zod'
 import { DigestBytes } from '../core/digest.ts'
 
-export const OFFERS_PATH = '/api/blobs/offers'
 export const OFFER_DIGESTS_MAX = 100_000
 export const OFFER_CHANNEL = { remotePeer: '', frameBytesMax: 4 * 1024 * 1024 }
 

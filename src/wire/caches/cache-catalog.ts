@@ -117,6 +117,7 @@ export const SIGNED_GRANT_FORMAT: SignedObjectFormat<OidcAccessGrant> = {
 }
 
 export const OidcGrantRequest = z.object({ token: text(OIDC_TOKEN_CHARS_MAX) })
+export type OidcGrantRequest = z.infer<typeof OidcGrantRequest>
 export const OidcGrantResponse = z.object({ grant: z.base64() })
 
 export const EndpointUrls = z.object({ url: text(512).optional(), plainUrl: text(512).optional() })

@@ -5,8 +5,6 @@
  * it stops.
  */
 import * as z from 'zod'
-import { hasCode, MeshError } from '../../base/errors.ts'
-import { hasRegistryHost } from './image-reference.ts'
 import { ImageView } from './images.ts'
 import { System, text } from '../core/names.ts'
 
@@ -39,60 +37,3 @@ export const PullState = z.object({
   warnings: z.array(z.string()).default([]),
 })
 export type PullState = z.infer<typeof PullState>
-
-export interface ObtainedImage {
-  readonly image: ImageView
-  readonly warnings: readonly string[]
-}
-
-export interface ImageApiClient {
-  /** Sends a GET, or a POST if there is a body. Throws API errors. */
-  ask<T>(schema: z.ZodType<T>, path: string, body?: ImagePullRequest): Promise<T>
-  /** Receives the pull's progress; awaited between polls. */
-  onProgress?(progress: PullProgress): Promise<void>
-}
-
-export const imagePath = (name: string): string => `/api/images/${encodeURIComponent(name)}`
-
-/**
- * Resolves a build's image name. Only a reference with a registry host triggers a first pull, so a typo never pulls
- * from Docker Hub. Throws MESH0601 for an unknown name, and the errors of `pullImage`.
- */
-export async function obtainImage(
-  imageApi: ImageApiClient,
-  name: string,
-  order: ImagePullRequest,
-): Promise<ObtainedImage> {
-  if (!hasRegistryHost(name)) {
-    const image = await imageApi.ask(ImageView, imagePath(name))
-    // Skip the pull for an uploaded image, or one requested by its internal name instead of a registry reference.
-    if (image.pulled === undefined || image.name === name) return { image, warnings: [] }
-  }
-  return pullImage(imageApi, name, () => order)
-}
-
-/** Polls until the pull ends. Throws the pull's error, or MESH0121 if the root is too old to pull. */
-export async function pullImage(
-  imageApi: ImageApiClient,
-  reference: string,
-  order: () => ImagePullRequest,
-): Promise<ObtainedImage> {
-  for (;;) {
-    const { image, progress, warnings } = await imageApi
-      .ask(PullState, `${imagePath(reference)}/pull`, order())
-      .catch((error: unknown) => {
-        // MESH0601 here means that the route is missing; a missing image has a different code.
-        throw hasCode(error, 'MESH0601') ? olderRoot(reference) : error
-      })
-    if (image !== undefined) return { image, warnings }
-    if (progress !== undefined) await imageApi.onProgress?.(progress)
-  }
-}
-
-const olderRoot = (reference: string): MeshError =>
-  new MeshError('MESH0121', `the root runs an older version, which cannot pull ${reference}`, {
-    hints: [
-      'upgrade the root',
-      'or upload the image under a plain name: docker save IMAGE | mesh image put NAME -',
-    ],
-  })

@@ -27,6 +27,7 @@ export type NodeCpuOverrideRequest = z.infer<typeof NodeCpuOverrideRequest>
 export const JobCpuOverrideRequest = z.object({
   cpus: z.int().min(1).max(CPU_OVERRIDE_MAX).nullable(),
 })
+export type JobCpuOverrideRequest = z.infer<typeof JobCpuOverrideRequest>
 
 /** A CPU count override, with its author and time. */
 export const CpuCountOverride = z.object({ cpus: count, by: z.string(), at: iso })

@@ -7,7 +7,6 @@ import * as z from 'zod'
 
 /** Maximum number of CPUs for a local build; the same as for a derivation. */
 export const LOCAL_CPUS_MAX = 4096
-export const LOCAL_BUILDS_PATH = '/api/local-builds'
 
 export const LocalBuild = z.object({
   cpus: z.int().min(1).max(LOCAL_CPUS_MAX),

@@ -13,7 +13,6 @@ import { RootAddress } from './join-token.ts'
 export const ROOTS_MAX = 7
 export const ROOT_ADDRESSES_MAX = 2
 export const ETCD_URLS_MAX = 9
-export const BACKUP_PATH = '/api/backup'
 
 export const RootInfo = z.object({
   name: NodeName,

@@ -36,5 +36,6 @@ export const SlotJobs = z.array(SlotJob).max(1_024)
 
 /** A worker's report of its direct jobs, as CBOR. Finished jobs are repeated until the root answers a report. */
 export const SlotReport = z.object({ node: PeerId, jobs: z.base64() })
+export type SlotReport = z.infer<typeof SlotReport>
 /** The root's response: the minimum delay before the next report, and attempts to cancel. */
 export const SlotReportResponse = z.object({ againMs: z.int().min(0), cancel: z.array(AttemptId) })

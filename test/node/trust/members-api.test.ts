@@ -7,6 +7,17 @@ import { decodeJoinToken } from '../../../src/wire/trust/join-token.ts'
 import { ROLES } from '../../../src/wire/trust/roles.ts'
 import { makeBoxKeys, unseal } from '../../../src/wire/trust/sealed-box.ts'
 import { membersApiOf, registrarOf, rootOf } from './meshes.ts'
+import { CreateTokenRequest } from '../../../src/wire/api/members.ts'
+
+const orderOf = (roles: readonly string[], addresses?: readonly string[]) =>
+  CreateTokenRequest.parse({ roles, tags: [], ttlMs: 60_000, uses: 1, addresses })
+const callTo = (query: string): UserCall => ({
+  verb: 'POST',
+  path: `/api/tokens${query}`,
+  body: '',
+  principal: { user: 'ann', roles: ROLES, tags: [] },
+  hops: 2,
+})
 
 test('members-api: a join token is encrypted for the caller, so relays cannot read it', async (t) => {
   const root = await rootOf()
@@ -15,19 +26,13 @@ test('members-api: a join token is encrypted for the caller, so relays cannot re
     await rm(root.directory, { recursive: true, force: true })
   })
   const api = membersApiOf(root)
-  const order: UserCall = {
-    verb: 'POST',
-    path: '/api/tokens',
-    body: JSON.stringify({ roles: ['operator'], tags: [], ttlMs: 60_000, uses: 1 }),
-    principal: { user: 'ann', roles: ROLES, tags: [] },
-    hops: 2,
-  }
-  await assert.rejects(api.createToken(order), { code: 'MESH0210' })
+  const order = orderOf(['operator'])
+  await assert.rejects(api.createToken(order, callTo('')), { code: 'MESH0210' })
   assert.deepEqual(registrarOf(root.trust).tokens, [])
 
   const keys = makeBoxKeys()
   const key = Buffer.from(keys.publicKey).toString('base64url')
-  const made = await api.createToken({ ...order, path: `/api/tokens?key=${key}` })
+  const made = await api.createToken(order, callTo(`?key=${key}`))
   const token = Buffer.from(unseal(Buffer.from(made.sealed, 'base64'), keys)).toString()
   const { secret } = decodeJoinToken(token)
   const told = JSON.stringify(made)
@@ -46,14 +51,7 @@ test('members-api: warns only about a token that other machines cannot use', asy
   const api = membersApiOf(root, { addresses })
   const key = Buffer.from(makeBoxKeys().publicKey).toString('base64url')
   const noticesFor = async (named?: readonly string[], at = api): Promise<readonly string[]> => {
-    const order = { roles: ['worker'], tags: [], ttlMs: 60_000, uses: 1, addresses: named }
-    const made = await at.createToken({
-      verb: 'POST',
-      path: `/api/tokens?key=${key}`,
-      body: JSON.stringify(order),
-      principal: { user: 'ann', roles: ROLES, tags: [] },
-      hops: 2,
-    })
+    const made = await at.createToken(orderOf(['worker'], named), callTo(`?key=${key}`))
     return made.notices
   }
   assert.match((await noticesFor()).join(), /^only this machine reaches .* start it with --listen/)
@@ -77,14 +75,8 @@ test('members-api: a token accepts the usual IPv6 notations, but no link-local a
   const keys = makeBoxKeys()
   const key = Buffer.from(keys.publicKey).toString('base64url')
   const placesFor = async (...addresses: readonly string[]) => {
-    const named = addresses.length === 0 ? {} : { addresses }
-    const made = await api.createToken({
-      verb: 'POST',
-      path: `/api/tokens?key=${key}`,
-      body: JSON.stringify({ roles: ['worker'], tags: [], ttlMs: 60_000, uses: 1, ...named }),
-      principal: { user: 'ann', roles: ROLES, tags: [] },
-      hops: 2,
-    })
+    const named = addresses.length === 0 ? undefined : addresses
+    const made = await api.createToken(orderOf(['worker'], named), callTo(`?key=${key}`))
     return decodeJoinToken(Buffer.from(unseal(Buffer.from(made.sealed, 'base64'), keys)).toString())
       .places
   }

@@ -12,7 +12,7 @@ import type { NodeTrustState } from '../../../src/node/trust/trust.ts'
 import { isResultTrusted } from '../../../src/store/results/action-cache.ts'
 import { countersignResult, signResult, type SignedResult } from '../../../src/wire/jobs/result.ts'
 import type { Signer } from '../../../src/wire/core/signature.ts'
-import { RevokeResponse } from '../../../src/wire/api/members.ts'
+import { RevokeResponse, RevokeRequest } from '../../../src/wire/api/members.ts'
 import { ROLES } from '../../../src/wire/trust/roles.ts'
 import type { FinishedAttempt } from '../../../src/wire/work/work-messages.ts'
 import {
@@ -195,7 +195,9 @@ class Root implements AsyncDisposable {
       principal,
       hops: 0,
     }
-    return RevokeResponse.parse(await this.#api.revoke(name, call, this.owner))
+    return RevokeResponse.parse(
+      await this.#api.revoke(name, RevokeRequest.parse(body), call, this.owner),
+    )
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

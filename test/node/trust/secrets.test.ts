@@ -12,7 +12,8 @@ import { JobView } from '../../../src/wire/api/api.ts'
 import {
   FetchSecretsResponse,
   SECRETS_MAX,
-  type PutSecretRequest,
+  FetchSecretsRequest,
+  PutSecretRequest,
 } from '../../../src/wire/trust/secrets.ts'
 import { derivation, requestWire } from '../../scheduler/samples.ts'
 import { failed } from '../../scheduler/world.ts'
@@ -116,9 +117,9 @@ async function openApi(directory: string) {
   const said: string[] = []
   /** Requests the secrets like a worker, and records the traffic that relays would see. */
   const ask = async (principal: Principal) => {
-    const give = secretsFetcher(async (path, body) => {
-      const text = JSON.stringify(body)
-      const answer = api.release({ verb: 'POST', path, body: text, principal, hops: 3 })
+    const give = secretsFetcher(async (path, text) => {
+      const body = FetchSecretsRequest.parse(JSON.parse(text))
+      const answer = api.release(body, { verb: 'POST', path, body: text, principal, hops: 3 })
       said.push(text, JSON.stringify(answer))
       return answer
     })
@@ -192,8 +193,13 @@ test('secrets: can be set only directly at the root, not through relays', async 
   await using root = await openApi(place.path)
   const set = (name: string, hops: number) => {
     const principal = { user: 'ann', roles: ['operator' as const], tags: [] }
-    const body = JSON.stringify(order())
-    return root.api.set(name, { verb: 'POST', path: '', body, principal, hops })
+    return root.api.set(name, PutSecretRequest.parse(order()), {
+      verb: 'POST',
+      path: '',
+      body: '',
+      principal,
+      hops,
+    })
   }
   assert.equal((await set('two', 0)).by, 'ann')
   await assert.rejects(set('two', 1), {

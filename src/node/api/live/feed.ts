@@ -8,6 +8,8 @@ import { parseWith } from '../../../wire/codec/cbor.ts'
 import { Timeline } from '../../../wire/work/timeline.ts'
 import { problemDocumentOf } from '../../process/problem.ts'
 import { VersionedRows } from './versioned-rows.ts'
+import { pathOf } from '../../../wire/routes/route-path.ts'
+import { callRoute } from '../../../wire/routes/route-call.ts'
 
 const PERIOD_MS = 1_000
 /** Polling interval of queries that fan out to other nodes or change slowly. */
@@ -15,7 +17,7 @@ const SLOW_MS = 5_000
 const SLOW =
   /^\/api\/(?:nodes|history|storage|pins|mirrors|members|tokens|deeds|audits|jobs\/[^/]+\/why)\b/
 const EVENTS = /^\/api\/requests\/([\w-]{1,64})\/events$/
-const TIMELINE = '/api/timeline'
+const TIMELINE = pathOf('GET /api/timeline')
 /** Maximum number of timeline bars, matching the coordinator's limit. */
 const BARS_MAX = 20_000
 /** Key of the row that holds the last error, until the query succeeds again. */
@@ -141,8 +143,12 @@ export class QueryPoller {
     }
     for (;;) {
       await sleep(this.#pollerDeps.clock, SLOW_MS, signal)
-      const answer = await this.#pollerDeps.ask(`/api/requests/${request}`)
-      const { endedAt } = parseWith(RequestView, answer, 'request')
+      const { endedAt } = await callRoute(
+        (path) => this.#pollerDeps.ask(path),
+        'GET /api/requests/{id}',
+        RequestView,
+        { id: request },
+      )
       if (endedAt === null) return
     }
   }

@@ -5,7 +5,6 @@
 import { timingSafeEqual } from 'node:crypto'
 import type { IncomingHttpHeaders, IncomingMessage } from 'node:http'
 import { join } from 'node:path'
-import * as z from 'zod'
 import { MeshError } from '../../../base/errors.ts'
 import type { Random } from '../../../base/random.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
@@ -13,7 +12,6 @@ import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import {
   READ_ONLY_PROOF_SCOPE,
   BEARER_TOKEN_PREFIX,
-  PROOF_BYTES_MAX,
   PROOF_AUTH_SCHEME,
   READ_PROOF_HEADER,
 } from '../../../wire/trust/proof.ts'
@@ -25,14 +23,10 @@ import type {
   SignedCallKind,
 } from '../../trust/principals.ts'
 import type { BrowserSessions } from './sessions.ts'
+import { AUTHORIZATION_CHARS_MAX, BrowserLoginRequest } from '../../../wire/api/logins.ts'
 
 /** Name of the token file beside node.json, regenerated at each startup. */
 const BEARER_FILE = 'bearer'
-/** Maximum length of the Authorization header, whose proof may be base64-encoded twice. */
-const HEADER_CHARS_MAX =
-  2 * (BEARER_TOKEN_PREFIX.length + Math.ceil((PROOF_BYTES_MAX * 4) / 3) + 16)
-
-export const BrowserLoginRequest = z.object({ pass: z.string().max(HEADER_CHARS_MAX) })
 
 type Shown = Pick<IncomingMessage, 'headers'>
 
@@ -126,7 +120,7 @@ export class WebAuthenticator {
   }
 
   #shownIn(headers: IncomingHttpHeaders): Caller {
-    if ((headers.authorization ?? '').length > HEADER_CHARS_MAX)
+    if ((headers.authorization ?? '').length > AUTHORIZATION_CHARS_MAX)
       throw new MeshError('MESH0603', 'the header authorization is too long')
     const shown = this.#find(headers)
     if (shown !== undefined) return shown

@@ -9,6 +9,7 @@ import { parseWith } from '../../../wire/codec/cbor.ts'
 import { throwIfRateLimited } from '../../coordinator/calls/member-rate-limits.ts'
 import type { Caller, CallerAuthenticator } from '../../trust/principals.ts'
 import type { BrowserSessions } from './sessions.ts'
+import { pathOf } from '../../../wire/routes/route-path.ts'
 
 /** Rate of all anonymous calls that this node passes on. They count against its own share of the root's time. */
 const LOGIN_CALLS = { perSecond: 20, burst: 400 }
@@ -35,7 +36,11 @@ export class RootLogins {
   /** Lists the providers: none if the root is too old, or this node may not serve other users. */
   async providers(): Promise<LoginProviders> {
     try {
-      return parseWith(LoginProviders, await this.#ask('/api/oidc-providers'), 'providers')
+      return parseWith(
+        LoginProviders,
+        await this.#ask(pathOf('GET /api/oidc-providers')),
+        'providers',
+      )
     } catch (error) {
       if (hasCode(error, 'MESH0603', 'MESH0604')) return { providers: [] }
       throw error
@@ -45,7 +50,7 @@ export class RootLogins {
   async start(body: string): Promise<LoginStartResponse> {
     return parseWith(
       LoginStartResponse,
-      await this.#ask('/api/login-starts', body || '{}'),
+      await this.#ask(pathOf('POST /api/login-starts'), body || '{}'),
       'login',
     )
   }
@@ -54,7 +59,7 @@ export class RootLogins {
   async finish(body: string, options: { readonly isSecure: boolean }): Promise<string> {
     const { proof, lifeMs } = parseWith(
       LoginResponse,
-      await this.#ask('/api/logins', body || '{}'),
+      await this.#ask(pathOf('POST /api/logins'), body || '{}'),
       'login',
     )
     return this.#deps.sessions.begin(new Uint8Array(Buffer.from(proof, 'base64')), {
@@ -107,7 +112,7 @@ export class RootLogins {
         return true
       isVerified = true
       using limit = deadline(clock, CHECK_MS_MAX, () => new Error('the root is slow'))
-      await raceWithAbort(ask(session, '/api/whoami'), limit.signal)
+      await raceWithAbort(ask(session, pathOf('GET /api/whoami')), limit.signal)
       return true
     } catch (error) {
       // An outage of the root logs nobody out.

@@ -11,12 +11,11 @@ import {
   type CacheTokenResponse,
   type CacheTokenView,
 } from '../../../wire/caches/caches.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import type { Revocation } from '../../../wire/trust/trust-fact.ts'
 import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import {
   cacheNamed,
   type CacheRegistry,
@@ -66,13 +65,9 @@ export class CacheTokens {
     )
   }
 
-  async create(call: UserCall): Promise<CacheTokenResponse> {
+  async create(body: CreateCacheTokenRequest, call: UserCall): Promise<CacheTokenResponse> {
     const { clock, random, cacheRegistry, catalogPublisher } = this.#deps
-    const { name, ttlMs, ...order } = parseWith(
-      CreateCacheTokenRequest,
-      bodyOf(call),
-      'cache token',
-    )
+    const { name, ttlMs, ...order } = body
     const isOperator = hasPermission(call.principal.roles, 'writeCaches')
     if (order.mayWrite && !isOperator) throw permissionDeniedError(call.principal, 'writeCaches')
     const id = randomId(random, 'c', 8)

@@ -40,7 +40,7 @@ import type { TrustConfig } from '../../config/trust-settings.ts'
 import type { Documents } from '../../state/documents.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
 import type { NodeTrustState } from '../../trust/trust.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import {
   CacheRegistry,
   cacheNamed,
@@ -194,7 +194,11 @@ class CachesApi implements AsyncDisposable {
     return this.#views.detail(cacheNamed(this.#cacheRegistry.state, name), span)
   }
 
-  async create(asked: string, call: UserCall): Promise<CacheChangeResponse> {
+  async create(
+    asked: string,
+    order: CacheSettingsRequest,
+    call: UserCall,
+  ): Promise<CacheChangeResponse> {
     const name = parseWith(CacheName, asked, 'name of a cache')
     if (name === NIX_CACHE_NAME || name === BUILDS_TOKEN_SCOPE)
       throw new MeshError(
@@ -204,7 +208,6 @@ class CachesApi implements AsyncDisposable {
           hints: ['choose another name'],
         },
       )
-    const order = parseWith(CacheSettingsRequest, bodyOf(call), 'cache')
     const { quotaBytes = QUOTA_BYTES_DEFAULT, ageMs = EVICTION_AGE_MS_DEFAULT } = order
     const made = { by: callerNameOf(call), atWallMs: this.#deps.clock.wallMs() }
     const cache = { id: this.#newId(), name, quotaBytes, ageMs, cleared: [], ...made }
@@ -222,8 +225,10 @@ class CachesApi implements AsyncDisposable {
     return this.#changed(cache)
   }
 
-  async set(name: string, call: UserCall): Promise<CacheChangeResponse> {
-    const { quotaBytes, ageMs } = parseWith(CacheSettingsRequest, bodyOf(call), 'cache')
+  async set(
+    name: string,
+    { quotaBytes, ageMs }: CacheSettingsRequest,
+  ): Promise<CacheChangeResponse> {
     const state = await this.#cacheRegistry.grant((before) =>
       withCache(before, name, (cache) => ({
         quotaBytes: quotaBytes ?? cache.quotaBytes,
@@ -233,8 +238,7 @@ class CachesApi implements AsyncDisposable {
     return this.#changed(cacheNamed(state, name))
   }
 
-  async clear(name: string, call: UserCall): Promise<CacheChangeResponse> {
-    const { by } = parseWith(ClearCacheRequest, bodyOf(call), 'clearing of a cache')
+  async clear(name: string, { by }: ClearCacheRequest): Promise<CacheChangeResponse> {
     const cache = cacheNamed(this.#cacheRegistry.state, name)
     if (by !== undefined) return this.#clearWriter(cache, this.#writerNamed(cache, by))
     const { entries, bytes } = this.#views.view(cache)
@@ -342,9 +346,8 @@ class CachesApi implements AsyncDisposable {
     return randomId(this.#deps.random, '').slice(1)
   }
 
-  async sync(call: UserCall): Promise<CatalogSyncResponse> {
+  async sync(order: CatalogSyncRequest, call: UserCall): Promise<CatalogSyncResponse> {
     const { log, signer } = this.#deps
-    const order = parseWith(CatalogSyncRequest, bodyOf(call), 'question for caches')
     if (order.own !== undefined && this.#cacheRegistry.lacks(order.version)) {
       const later = verifySignedObject(SIGNED_CATALOG_FORMAT, Buffer.from(order.own, 'base64'))
       if (later.root === signer.peerId)
@@ -358,8 +361,7 @@ class CachesApi implements AsyncDisposable {
     return this.#cacheRegistry.lacks(order.version) ? { ...synced, wantsOwn: true } : synced
   }
 
-  report(call: UserCall): object {
-    const { node, counts, replica } = parseWith(CacheReport, bodyOf(call), 'report of caches')
+  report({ node, counts, replica }: CacheReport, call: UserCall): Record<string, never> {
     const { caches } = this.#cacheRegistry.state
     if (replica !== undefined) this.#catalogPublisher.report(node, replica, call.principal)
     for (const counted of counts)
@@ -371,8 +373,8 @@ class CachesApi implements AsyncDisposable {
     return {}
   }
 
-  async grant(call: UserCall): Promise<{ grant: string }> {
-    const { token } = parseWith(OidcGrantRequest, bodyOf(call), 'OIDC token')
+  async grant(body: OidcGrantRequest): Promise<{ grant: string }> {
+    const { token } = body
     // Take the catalog version first, so that the grant counts as outdated if the OIDC rules change meanwhile.
     const { head } = this.#catalogPublisher
     const grant = { ...head, ...(await (await this.#grants.get()).grant(token)) }

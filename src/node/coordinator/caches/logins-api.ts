@@ -15,7 +15,6 @@ import {
   type OidcCallback,
 } from '../../../wire/api/logins.ts'
 import { BUILDS_TOKEN_SCOPE } from '../../../wire/caches/caches.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
 import { sha256, type Digest } from '../../../wire/core/digest.ts'
 import { BEARER_TOKEN_PREFIX } from '../../../wire/trust/proof.ts'
 import type { Role } from '../../../wire/trust/roles.ts'
@@ -27,7 +26,7 @@ import { visitorNameOf } from '../../trust/visitors.ts'
 import type { CallerAuthenticator } from '../../trust/principals.ts'
 import { vmOnlyUserName } from '../../trust/vm-policy.ts'
 import { throwIfRateLimited } from '../calls/member-rate-limits.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { CacheTokens } from './cache-tokens.ts'
 import type { OidcCodeFlow } from './oidc-code-flow.ts'
 import { dashboardAccessOf, personOf } from './oidc-rules.ts'
@@ -103,17 +102,15 @@ export class LoginsApi implements AsyncDisposable {
     return { providers: this.#providers.map(({ settings }) => settings.name) }
   }
 
-  async start(call: UserCall): Promise<LoginStartResponse> {
-    const { provider, origin } = parseWith(LoginStartRequest, bodyOf(call), 'login')
+  async start({ provider, origin }: LoginStartRequest): Promise<LoginStartResponse> {
     const secret = Buffer.from(this.#deps.random.bytes(32)).toString('base64url')
     const flow = await this.#providerNamed(provider).flow.get()
     return { url: await flow.start(origin, secret), secret }
   }
 
   /** Returns a session, and audits the login or its refusal. Throws MESH0504, MESH0603 and MESH0605. */
-  async finish(call: UserCall, audit: AuditLog): Promise<LoginResponse> {
+  async finish(request: LoginRequest, call: UserCall, audit: AuditLog): Promise<LoginResponse> {
     const { clock } = this.#deps
-    const request = parseWith(LoginRequest, bodyOf(call), 'login')
     const entry = { by: '(unknown)', did: 'dashboard login', to: callerNameOf(call) }
     let session: Session
     try {

@@ -2,7 +2,7 @@
 import { MeshError } from '../../../base/errors.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
-import type { Route } from '../../routes/route.ts'
+import type { Route } from '../../../wire/routes/route.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import { throwIfRateLimited } from './member-rate-limits.ts'
 import { callerNameOf, type UserCall } from './user-call.ts'

@@ -1,16 +1,15 @@
 /** Asks the coordinator where Nix and Guix store objects are. */
 import { MeshError } from '../../../base/errors.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
-import { ObjectLocations, type NixHashQuery } from '../../../wire/jobs/store-objects.ts'
+import { ObjectLocations } from '../../../wire/jobs/store-objects.ts'
+import { callRoute, type AskJson } from '../../../wire/routes/route-call.ts'
 
 export function storeObjectLocator(
-  ask: (path: string, body: string) => Promise<unknown>,
+  ask: AskJson,
 ): (hashes: readonly string[]) => Promise<ObjectLocations['objects']> {
   return async (hashes) => {
-    const query: NixHashQuery = { hashes: [...hashes] }
     try {
-      const answer = await ask('/api/objects', JSON.stringify(query))
-      return parseWith(ObjectLocations, answer, 'places of store objects').objects
+      return (await callRoute(ask, 'POST /api/objects', ObjectLocations, { body: { hashes } }))
+        .objects
     } catch (error) {
       // An older coordinator lacks this route, and builds no store objects.
       if (error instanceof MeshError && error.code === 'MESH0601') return []

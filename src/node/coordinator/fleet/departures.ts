@@ -4,7 +4,7 @@ import { hasCode, MeshError } from '../../../base/errors.ts'
 import { nextTurn } from '../../../io/async/map-limited.ts'
 import { standbyDataProblem } from '../../../views/node-check.ts'
 import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
-import { decodeObject, encodeObject, parseWith } from '../../../wire/codec/cbor.ts'
+import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
 import {
   RemovalCheckRequest,
@@ -24,7 +24,7 @@ import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
 import type { Entry } from '../../../wire/core/tree.ts'
 import { checkSenderIsNode } from '../../trust/speaks-for.ts'
 import { jobOutputsAndLogs, blobsToPreserve } from '../blobs/last-copies.ts'
-import { bodyOf, type UserCall } from '../calls/user-call.ts'
+import type { UserCall } from '../calls/user-call.ts'
 import type { DescendantRpcClient } from '../children/node-calls.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import type { RootsApi } from './roots.ts'
@@ -73,13 +73,9 @@ export class NodeShutdownTracker {
     return this.#deps.driver.scheduler.stores().filter(({ peerId }) => !this.isLeaving(peerId))
   }
 
-  async plan(call: UserCall): Promise<EncodedHandOverResponse> {
+  async plan(body: HandOverPlanRequest, call: UserCall): Promise<EncodedHandOverResponse> {
     const { placeCaches, onStoreLeaving } = this.#deps
-    const {
-      node,
-      isLeaving,
-      prefix = '',
-    } = parseWith(HandOverPlanRequest, bodyOf(call), 'request for a hand-over')
+    const { node, isLeaving, prefix = '' } = body
     const record = this.#callerOf(node, call)
     for (const peerId of this.#leaving.keys())
       if (!this.isLeaving(peerId)) this.#leaving.delete(peerId)
@@ -138,9 +134,9 @@ export class NodeShutdownTracker {
   }
 
   /** Forwards a stopping node's data offer to a successor. Throws MESH0603 if forbidden, MESH0505 if the successor stops. */
-  async offer(call: UserCall): Promise<EncodedHandOverResponse> {
+  async offer(body: HandOverOfferRequest, call: UserCall): Promise<EncodedHandOverResponse> {
     const { descendantRpc, self, placeCaches } = this.#deps
-    const { node, to, offer: text } = parseWith(HandOverOfferRequest, bodyOf(call), 'offer')
+    const { node, to, offer: text } = body
     const from = this.#callerOf(node, call)
     const offer = decodeObject(HandOverOffer, Buffer.from(text, 'base64'), 'offer')
     const isRoot = node === self().peerId
@@ -164,14 +160,10 @@ export class NodeShutdownTracker {
   }
 
   /** Checks if a node can be removed safely. Throws MESH0601 (unknown), MESH0602 (ambiguous) or MESH0505 (offline). */
-  async check(call: UserCall): Promise<RemovalCheckProgress> {
+  async check(body: RemovalCheckRequest): Promise<RemovalCheckProgress> {
     const { driver, descendantRpc, roots, self } = this.#deps
     this.#checkRoot()
-    const { name, handsOver = false } = parseWith(
-      RemovalCheckRequest,
-      bodyOf(call),
-      'node to check',
-    )
+    const { name, handsOver = false } = body
     const root = roots.view().roots.find((one) => one.name === name)
     if (root?.state === 'standby') {
       const check = safeToRemove(name)

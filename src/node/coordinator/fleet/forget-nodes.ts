@@ -2,18 +2,17 @@
 import { MeshError } from '../../../base/errors.ts'
 import { spellingSuggestions } from '../../../base/nearest.ts'
 import { ForgetNodeRequest, type ForgetNodeResponse } from '../../../wire/api/api.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
 import type { MembersApi } from './members-api.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 /** Removes the offline nodes with this name. Throws MESH0601 if it is unknown, and MESH0604 for a connected node. */
 export async function forgetNodes(
   driver: SchedulerDriver,
   members: Pick<MembersApi, 'forget' | 'has'>,
+  { name }: ForgetNodeRequest,
   call: UserCall,
 ): Promise<ForgetNodeResponse> {
-  const { name } = parseWith(ForgetNodeRequest, bodyOf(call), 'order to forget a node')
   const { nodes } = driver.scheduler
   const known = [...nodes.values()]
   const meant = known.filter(({ peerId, record }) => record.name === name || peerId === name)

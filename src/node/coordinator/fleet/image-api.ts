@@ -21,7 +21,7 @@ import {
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageReplicationGoal } from '../blobs/image-goal.ts'
 
 export interface ImageApiDeps {
@@ -81,11 +81,11 @@ export class ImageApi {
     return image?.pulled === undefined ? image : undefined
   }
 
-  async put(name: string, call: UserCall): Promise<ImageView> {
+  async put(name: string, body: PutImageRequest, call: UserCall): Promise<ImageView> {
     const { images, wallMs, record, onChange } = this.#deps
     const { text: known } = parseReference(parseWith(ImageReference, name, 'name of an image'))
     const stored = imageNameOf(known)
-    const { isNew = false, ...order } = parseWith(PutImageRequest, bodyOf(call), 'image')
+    const { isNew = false, ...order } = body
     const before = images.find(stored)
     // The new image would replace or shadow an image pulled from a registry.
     const pulled = before ?? images.list().find((one) => isPulledAs(one, known))

@@ -38,7 +38,7 @@ import {
 } from '../../config/config-values.ts'
 import { urlOfPath } from '../calls/api-path.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import { revokedEvent } from '../driver/follow-revocations.ts'
 import type { RootCluster } from './roots.ts'
 import type { Principal } from '../../trust/principals.ts'
@@ -84,12 +84,9 @@ export class MembersApi {
   }
 
   /** Renews the caller's certificate. Throws MESH0603 for another member's, and the errors of `TrustStore.admit`. */
-  async renew(call: UserCall): Promise<{ joined: string }> {
+  async renew(body: RenewCertificateRequest, call: UserCall): Promise<{ joined: string }> {
     const { trust, self } = this.#deps
-    const held = Buffer.from(
-      parseWith(RenewCertificateRequest, bodyOf(call), 'renewal').certificate,
-      'base64',
-    )
+    const held = Buffer.from(body.certificate, 'base64')
     const { name, holder } = verifyCertificateSignature(held)
     if (name !== call.principal.user)
       throw new MeshError(
@@ -109,8 +106,7 @@ export class MembersApi {
     return this.#desk.tokens.map((token) => this.#tokenView(token))
   }
 
-  async createToken(call: UserCall): Promise<CreateTokenResponse> {
-    const order = parseWith(CreateTokenRequest, bodyOf(call), 'join token')
+  async createToken(order: CreateTokenRequest, call: UserCall): Promise<CreateTokenResponse> {
     const query = Object.fromEntries(urlOfPath(call.path).searchParams)
     const { key } = parseWith(TokenQuery, query, 'key that a join token is sealed for')
     const places = this.#named(order) ?? this.#places()
@@ -172,10 +168,10 @@ export class MembersApi {
    */
   async revoke(
     name: string,
+    order: RevokeRequest,
     call: UserCall,
     driver: Pick<SchedulerDriver, 'applyDurably' | 'scheduler'>,
   ): Promise<RevokeResponse> {
-    const order = parseWith(RevokeRequest, bodyOf(call), 'revocation')
     const desk = this.#desk
     const member = desk.find(name)
     if (member.holder === this.#deps.self.peerId)

@@ -31,7 +31,7 @@ import {
   type MachineControllerDeps,
 } from './machine-controller.ts'
 import type { MembersApi } from './members-api.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 /** Power drivers that support a graceful OS shutdown. */
 const ASKS_SYSTEM = /^(?:ipmi|redfish|virsh):/
@@ -73,8 +73,7 @@ export class PowerApi {
     return this.#view(this.#machineRegistry.find(name))
   }
 
-  async put(name: string, call: UserCall): Promise<MachineView> {
-    const order = parseWith(PutMachineRequest, bodyOf(call), 'machine')
+  async put(name: string, order: PutMachineRequest, call: UserCall): Promise<MachineView> {
     const meant = parseWith(NodeName, name, 'name of a machine')
     const address = parsePowerAddress(order.power)
     const programs = [
@@ -104,8 +103,7 @@ export class PowerApi {
     return this.#machineRegistry.commands.map((command) => this.#commandView(command))
   }
 
-  order(call: UserCall): Promise<PowerView[]> {
-    const order = parseWith(PowerRequest, bodyOf(call), 'order for machines')
+  order(order: PowerRequest, call: UserCall): Promise<PowerView[]> {
     return this.#machineController.alone(() => this.#given(order, callerNameOf(call)))
   }
 
@@ -119,16 +117,13 @@ export class PowerApi {
     return this.#machineController.scale()
   }
 
-  async setScale(call: UserCall): Promise<AutoscaleView> {
-    await this.#machineRegistry.setScale(
-      parseWith(AutoscaleRequest, bodyOf(call), 'order for machines'),
-    )
+  async setScale(body: AutoscaleRequest): Promise<AutoscaleView> {
+    await this.#machineRegistry.setScale(body)
     return this.scale()
   }
 
   /** Makes the machine network-boot from an image from now on, and join as a node of the same name. */
-  async provision(name: string, call: UserCall): Promise<PowerView[]> {
-    const { image } = parseWith(ProvisionRequest, bodyOf(call), 'order for a machine')
+  async provision(name: string, { image }: ProvisionRequest, call: UserCall): Promise<PowerView[]> {
     if (image !== null) this.#machineController.startOf(image)
     return await this.#machineController.alone(async () => {
       await this.#machineRegistry.change(name, { image })
@@ -138,8 +133,7 @@ export class PowerApi {
   }
 
   /** Boots the machine once into another boot loader entry. */
-  async boot(name: string, call: UserCall): Promise<PowerView[]> {
-    const { entry } = parseWith(BootRequest, bodyOf(call), 'order for a machine')
+  async boot(name: string, { entry }: BootRequest, call: UserCall): Promise<PowerView[]> {
     return await this.#machineController.alone(async () => {
       if (this.#machineController.nodesHere()(this.#machineRegistry.find(name))?.connected !== true)
         throw new MeshError('MESH0604', `no node is there on ${name}, which knows its boot loader`)
@@ -152,8 +146,7 @@ export class PowerApi {
   }
 
   /** Records the calling node's report, and returns the commands for the machines it controls. */
-  work(call: UserCall): Promise<PowerPollResponse> {
-    const report = parseWith(PowerReport, bodyOf(call), 'report on machines')
+  work(report: PowerReport, call: UserCall): Promise<PowerPollResponse> {
     return this.#machineController.alone(() => this.#work(report, call.principal))
   }
 

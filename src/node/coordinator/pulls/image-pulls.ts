@@ -7,7 +7,6 @@ import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
 import {
   ImagePullRequest,
   type PullProgress,
@@ -15,7 +14,7 @@ import {
 } from '../../../wire/images/image-pull.ts'
 import { pulledImageNameOf, registryReferenceOf } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { PulledImage, PulledImages } from './pulled-images.ts'
 import type { ImagePuller, ImagePullSpec } from './puller.ts'
@@ -79,9 +78,9 @@ export class ImagePulls implements AsyncDisposable {
   }
 
   /** Returns the image or the pull's progress. Throws MESH0604, MESH0605, and like `resolveRegistryAccess` and `ImagePuller.pull`. */
-  async answer(text: string, call: UserCall): Promise<PullState> {
+  async answer(text: string, body: ImagePullRequest, call: UserCall): Promise<PullState> {
     const { clock, api, pulled, secrets, config } = this.#deps
-    const { system, build, maxAgeMs } = parseWith(ImagePullRequest, bodyOf(call), 'order to pull')
+    const { system, build, maxAgeMs } = body
     const put = api.findPut(text)
     if (put !== undefined) {
       if (maxAgeMs === undefined) return { image: api.viewOf(put), warnings: [] }

@@ -27,7 +27,7 @@ export function openImagePullServices(
   const puller = new ImagePuller({ ...deps, http, pulled })
   const pulls = stack.use(new ImagePulls({ ...deps, pulled, puller, config: () => config }))
   return {
-    answer: (reference, call) => pulls.answer(reference, call),
+    answer: (...asked) => pulls.answer(...asked),
     beat: () => pulled.holdOnlyCopies(),
     reload(next) {
       config = next

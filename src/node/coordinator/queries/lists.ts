@@ -18,10 +18,10 @@ import {
   type JobView,
   type RequestView,
 } from '../../../wire/api/api.ts'
-import { BUILD_FIELDS } from '../../../views/build.ts'
 import type { NameResolver } from './name-resolver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
 import { requestView } from '../../../scheduler/explain/request-view.ts'
+import { BUILD_FIELDS } from '../../../wire/jobs/build-fields.ts'
 
 /** Maximum length of a name or pattern in a query. */
 const PATTERN_CHARS_MAX = 256

@@ -6,7 +6,7 @@ import type { ApiResponse } from '../../../wire/work/work-messages.ts'
 import { problemResponse } from '../../process/problem.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { decodePathSegment, urlOfPath } from '../calls/api-path.ts'
-import { ROUTES } from '../../routes/route-table.ts'
+import { ROUTES } from '../../../wire/routes/route-table.ts'
 import { HANDLERS, type CoordinatorApiDeps, type RouteHandlerDeps } from './handlers.ts'
 import { ApiAuthorizer } from './api-rules.ts'
 import { CommandAuditor } from '../calls/command-auditor.ts'
@@ -16,8 +16,12 @@ import { NameResolver } from '../queries/name-resolver.ts'
 import { SecretsApi } from './secrets-api.ts'
 import { CpuOverrideApi } from './cpu-override-api.ts'
 import { TopApi } from './top-api.ts'
-import type { UserCall } from '../calls/user-call.ts'
+import { type UserCall, bodyOf } from '../calls/user-call.ts'
 import { Detours } from '../fleet/detours.ts'
+import { parseBody } from '../../../wire/routes/route-body.ts'
+import type { BodyOf, JsonRouteName } from '../../../wire/routes/route-types.ts'
+
+const isHandled = (name: string): name is JsonRouteName => Object.hasOwn(HANDLERS, name)
 
 export class CoordinatorApi {
   readonly #parts: RouteHandlerDeps
@@ -67,16 +71,23 @@ export class CoordinatorApi {
     const words = [collection, id === '' || isOfNodes ? id : '{id}', action]
     const name = `${verb} /api/${words.filter((word) => word !== '').join('/')}`
     const route = ROUTES.get(name)
-    const handler = HANDLERS[name]
-    if (route === undefined || handler === undefined)
+    if (route === undefined || !isHandled(name))
       throw new MeshError('MESH0601', `the API has no ${name}`)
     // Commands on nodes name their targets in the body, so the path has no target id for the audit log.
     const to = collection === 'nodes' ? '' : id
     const { nowMs } = this.#parts.driver.moment()
     return this.#auditor.obey({ route, to, call, nowMs }, async () => {
       this.#parts.authorizer.check({ ...route, name }, id, principal)
-      return handler(this.#parts, { call, id, query })
+      return this.#handle(name, { call, id, query })
     })
+  }
+
+  #handle<N extends JsonRouteName>(
+    name: N,
+    { call, ...rest }: { call: UserCall; id: string; query: URLSearchParams },
+  ): unknown {
+    const body = (): BodyOf<N> => parseBody(name, bodyOf(call))
+    return HANDLERS[name]?.(this.#parts, { ...rest, call, body })
   }
 
   /** Throws MESH0603 unless the principal may watch the request's events. */

@@ -5,7 +5,6 @@ import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { cpuOverridesView } from '../../../scheduler/explain/cpu-overrides-view.ts'
 import { jobView } from '../../../scheduler/explain/views.ts'
 import type { JobView } from '../../../wire/api/api.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
 import {
   JobCpuOverrideRequest,
   NodeCpuOverrideRequest,
@@ -15,7 +14,7 @@ import { NODE_CPU_OVERRIDES_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { normalizeSelector } from './operator-api.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 
 export class CpuOverrideApi {
   readonly #driver: SchedulerDriver
@@ -37,8 +36,7 @@ export class CpuOverrideApi {
   }
 
   /** Sets or clears the CPU override of the selected nodes. Throws MESH0002, MESH0211 and MESH0604. */
-  async ofNodes(call: UserCall): Promise<CpuOverridesView> {
-    const order = parseWith(NodeCpuOverrideRequest, bodyOf(call), 'slots')
+  async ofNodes(order: NodeCpuOverrideRequest, call: UserCall): Promise<CpuOverridesView> {
     const selector = normalizeSelector(order.selector)
     const { slots } = this.#driver.scheduler.state.nodeFacts
     if (order.cpus === null) this.#checkSet(selector)
@@ -56,8 +54,7 @@ export class CpuOverrideApi {
     return this.view(selector)
   }
 
-  async ofJob(id: string, call: UserCall): Promise<JobView> {
-    const { cpus } = parseWith(JobCpuOverrideRequest, bodyOf(call), 'slots of a job')
+  async ofJob(id: string, { cpus }: JobCpuOverrideRequest, call: UserCall): Promise<JobView> {
     const step = this.#names.step(id)
     const { derivation, request, phase } = step
     if (!isStepUnfinished(step))

@@ -8,12 +8,12 @@ import {
   type Request,
   type Step,
 } from '../../../scheduler/state/model.ts'
-import { decodeObject, parseWith } from '../../../wire/codec/cbor.ts'
+import { decodeObject } from '../../../wire/codec/cbor.ts'
 import type { DirectSessionUpdate } from '../../../wire/jobs/direct.ts'
 import type { RequestWire } from '../../../wire/work/journal-records.ts'
 import { SlotJobs, SlotReport } from '../../../wire/work/slot-leases.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
-import { bodyOf, type UserCall } from '../calls/user-call.ts'
+import type { UserCall } from '../calls/user-call.ts'
 import { DirectJobUpdates } from '../driver/direct-feed.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 
@@ -36,6 +36,7 @@ const isLookedUp = (step: Step | undefined): boolean =>
 /** Resolves when the report is on disk. Throws MESH0603 if the caller does not run one of the slots. */
 export async function handleSlotReport(
   driver: SchedulerDriver,
+  body: SlotReport,
   call: UserCall,
   {
     selfId,
@@ -45,7 +46,7 @@ export async function handleSlotReport(
   // The response renews the slots' leases, so it must come from the root, which granted them.
   if (driver.hasParents) throw new MeshError('MESH0120', 'only the root takes reports of slots')
   const { state, nodes, directJobRecorder } = driver.scheduler
-  const { node, jobs: bytes } = parseWith(SlotReport, bodyOf(call), 'slot report')
+  const { node, jobs: bytes } = body
   const jobs = decodeObject(SlotJobs, Buffer.from(bytes, 'base64'), 'jobs of a slot report')
   const sender = call.principal.holder ?? call.via ?? selfId
   const known = jobs.filter(({ slot: id }) => {

@@ -1,37 +1,23 @@
-/** The coordinator's handlers for the routes of node/routes/route-table.ts. The caller's permission is already checked. */
+/** The coordinator's handlers for the routes of wire/routes/route-table.ts. The caller's permission is already checked. */
 import { deadline, type Clock } from '../../../base/clock.ts'
 import { checkGraph } from '../../../scheduler/state/check-request.ts'
 import { isInPieces, type Request } from '../../../scheduler/state/model.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import { jobView, schedulerTotals } from '../../../scheduler/explain/views.ts'
-import {
-  ResultsQuery,
-  Submission,
-  type CacheValidityStamp,
-  type JobView,
-  type RequestView,
-} from '../../../wire/api/api.ts'
+import { ResultsQuery, type RequestView } from '../../../wire/api/api.ts'
 import { sha256 } from '../../../wire/core/digest.ts'
 import type { ActionCache } from '../../../store/results/action-cache.ts'
 import { MeshError } from '../../../base/errors.ts'
 import { parseStorePath } from '../../../nix/store-path.ts'
-import { CopyToNodeRequest, ReceivedBucketPoll } from '../../../wire/blobs/bucket.ts'
+import { withWrittenBytes } from '../../../wire/blobs/bucket.ts'
 import type { ReplicationStatus } from '../../../wire/blobs/copies.ts'
 import type { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
 import type { BuiltStorePathIndex } from '../blobs/built-objects.ts'
 import type { UploadedStorePathIndex } from '../blobs/uploaded-objects.ts'
 import { tokenOwnerOf, updateBuild } from './builds-api.ts'
-import { BuildUpdate, TokenBuildUpdate } from '../../../wire/jobs/build-details.ts'
-import { BuildReportRequest, type BuildReport } from '../../../wire/jobs/build-report.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { AuditQuery } from '../../../wire/trust/audit-entries.ts'
-import { Invalidation, type InvalidationResponse } from '../../../wire/jobs/invalidation.ts'
 import type { PeerRecord } from '../../../wire/trust/peer-record.ts'
-import {
-  RegisterNixObjectsRequest,
-  NixHashQuery,
-  type ObjectLocations,
-} from '../../../wire/jobs/store-objects.ts'
 import type { MachineRegistry } from '../../power/machine-registry.ts'
 import type { AuditLog } from '../../trust/audit-log.ts'
 import type { LogTickets } from '../../trust/log-tickets.ts'
@@ -53,7 +39,7 @@ import { forgetNodes } from '../fleet/forget-nodes.ts'
 import type { ImageApi } from '../fleet/image-api.ts'
 import type { ImagePulls } from '../pulls/image-pulls.ts'
 import type { PowerApi, PowerApiDeps } from '../fleet/power-api.ts'
-import { OPERATOR_VERBS, type OperatorApi } from './operator-api.ts'
+import type { OperatorApi } from './operator-api.ts'
 import { listJobs, listRequests, type ListQueryContext } from '../queries/lists.ts'
 import { locateAttemptLog } from '../queries/log-target.ts'
 import type { MembersApi } from '../fleet/members-api.ts'
@@ -64,24 +50,23 @@ import { describeJobForShell } from '../queries/shell-target.ts'
 import type { CpuOverrideApi } from './cpu-override-api.ts'
 import type { SubtreeQueries } from '../children/survey.ts'
 import type { TopApi } from './top-api.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import {
   awaitReportedJobLookups,
   handleSlotReport,
   type JobsFinishedCallback,
 } from './direct-api.ts'
-import { ReturnDirectJobsRequest } from '../../../wire/jobs/direct.ts'
 import { graphOf } from '../../../scheduler/state/make-request.ts'
 import type { BlobRef } from '../../../wire/core/digest.ts'
 import type { Tree } from '../../../wire/core/tree.ts'
 import { explainMisses } from '../queries/action-misses.ts'
-import { Detour } from '../../../wire/blobs/detour.ts'
 import type { Detours } from '../fleet/detours.ts'
 import { withoutUrlLogins } from '../../../base/credentials.ts'
 import type { Graph } from '../../../wire/jobs/derivation.ts'
 import { limitedWorkerNotices } from '../../../scheduler/explain/limited-workers.ts'
 import { outputsOf, requestView } from '../../../scheduler/explain/request-view.ts'
 import { resultsOf } from '../../../scheduler/explain/request-results.ts'
+import type { BodyOf, JsonRouteName, ReplyOf } from '../../../wire/routes/route-types.ts'
 
 /** How long the explanation of cache misses waits for the directories of inputs. */
 const LISTINGS_MS = 8_000
@@ -136,14 +121,19 @@ export interface RouteHandlerDeps extends CoordinatorApiDeps {
   readonly detours: Detours
 }
 
-interface RouteCall {
+interface RouteCall<Body> {
   readonly call: UserCall
   /** The value of `{id}` in the path; empty where the path has none. */
   readonly id: string
   readonly query: URLSearchParams
+  /** Parses the body. Throws MESH0210. */
+  readonly body: () => Body
 }
 
-type Handler = (parts: RouteHandlerDeps, call: RouteCall) => unknown
+type Handler<N extends JsonRouteName> = (
+  parts: RouteHandlerDeps,
+  call: RouteCall<BodyOf<N>>,
+) => ReplyOf<N> | Promise<ReplyOf<N>>
 
 const listsOf = ({ driver, names, self }: RouteHandlerDeps): ListQueryContext => ({
   scheduler: driver.scheduler,
@@ -165,15 +155,7 @@ const withoutLogins = (graph: Graph): Graph => ({
   ),
 })
 
-const operatorHandlers = OPERATOR_VERBS.flatMap((verb): [string, Handler][] => [
-  [
-    `POST /api/requests/{id}/${verb}`,
-    ({ operator }, { id, call }) => operator.ofRequest(id, verb, call),
-  ],
-  [`POST /api/jobs/{id}/${verb}`, ({ operator }, { id, call }) => operator.ofJob(id, verb, call)],
-])
-
-export const HANDLERS: Readonly<Record<string, Handler>> = {
+export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
   'GET /api/whoami': ({ members }, { call }) => members.whoami(call.principal),
   async 'GET /api/totals'({ driver, self, machines, roots, bucket, copies, dashboard, detours }) {
     const { name, peerId } = self()
@@ -194,8 +176,8 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
       bucket: await bucket.currentSummary(),
     }
   },
-  'POST /api/detours'({ driver, detours }, { call }) {
-    const { node, peer, isBlocked } = parseWith(Detour, bodyOf(call), 'detour')
+  'POST /api/detours'({ driver, detours }, { body, call }) {
+    const { node, peer, isBlocked } = body()
     const [one, other] = [call.principal.holder ?? node, peer].map((id) =>
       driver.scheduler.recordOf(id),
     )
@@ -211,25 +193,26 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   // Routes for nodes.
   'GET /api/nodes': ({ subtreeQueries, signal }) => subtreeQueries.nodes({ depth: 0, signal }),
   'GET /api/drains': ({ operator }) => operator.drains(),
-  'POST /api/nodes/drain': ({ operator }, { call }) => operator.drain(call),
-  'POST /api/nodes/undrain': ({ operator }, { call }) => operator.undrain(call),
-  'POST /api/nodes/forget': ({ driver, members }, { call }) => forgetNodes(driver, members, call),
-  'POST /api/nodes/check': ({ shutdownTracker }, { call }) => shutdownTracker.check(call),
+  'POST /api/nodes/drain': ({ operator }, { body, call }) => operator.drain(body(), call),
+  'POST /api/nodes/undrain': ({ operator }, { body, call }) => operator.undrain(body(), call),
+  'POST /api/nodes/forget': ({ driver, members }, { body, call }) =>
+    forgetNodes(driver, members, body(), call),
+  'POST /api/nodes/check': ({ shutdownTracker }, { body }) => shutdownTracker.check(body()),
   'GET /api/slots': ({ cpuOverrideApi }) => cpuOverrideApi.view(),
-  'POST /api/nodes/slots': ({ cpuOverrideApi }, { call }) => cpuOverrideApi.ofNodes(call),
+  'POST /api/nodes/slots': ({ cpuOverrideApi }, { body, call }) =>
+    cpuOverrideApi.ofNodes(body(), call),
 
   // Routes for requests.
-  async 'POST /api/builds'(parts, { call }) {
-    const update = parseWith(BuildUpdate, bodyOf(call), 'build')
-    return viewOf(parts, await updateBuild(parts.driver, update, call.principal))
+  async 'POST /api/builds'(parts, { body, call }) {
+    return viewOf(parts, await updateBuild(parts.driver, body(), call.principal))
   },
-  async 'POST /api/token-builds'({ driver }, { call }) {
-    const body = parseWith(TokenBuildUpdate, bodyOf(call), 'build')
-    return (await updateBuild(driver, body.update, tokenOwnerOf(body))).inParts?.build ?? {}
+  async 'POST /api/token-builds'({ driver }, { body }) {
+    const told = body()
+    return (await updateBuild(driver, told.update, tokenOwnerOf(told))).inParts?.build ?? {}
   },
   'GET /api/requests/{id}/build': ({ names }, { id }) => names.request(id).inParts?.build ?? {},
-  async 'POST /api/dry-run'({ driver, actions }, { call }) {
-    const { graph } = parseWith(Submission, bodyOf(call), 'submission')
+  async 'POST /api/dry-run'({ driver, actions }, { body }) {
+    const { graph } = body()
     checkGraph(graph)
     await driver.learnPrograms(requiredProgramsOf(graph))
     return dryRun(driver.scheduler, graph, actions)
@@ -285,14 +268,14 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
       readTree: (ref, root) => readTree(ref, root, limit.signal),
     })
   },
-  'GET /api/requests/{id}/report'({ names }, { id }): BuildReport {
+  'GET /api/requests/{id}/report'({ names }, { id }) {
     const { wire, inParts } = names.request(id)
     if (inParts?.report !== undefined) return inParts.report
     throw new MeshError('MESH0601', `request ${wire.id} has no report`)
   },
-  async 'POST /api/requests/{id}/report'(parts, { id, call }) {
+  async 'POST /api/requests/{id}/report'(parts, { id, body, call }) {
     const request = parts.names.request(id)
-    const order = parseWith(BuildReportRequest, bodyOf(call), 'report')
+    const order = body()
     if (request.inParts === undefined)
       throw new MeshError('MESH0604', `request ${request.wire.id} was not submitted in parts`)
     if (order.isLast) await awaitReportedJobLookups(parts.driver, request)
@@ -300,14 +283,13 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     if (order.isLast) await parts.driver.synced()
     return parts.authorizer.seen(viewOf(parts, request), call.principal)
   },
-  async 'POST /api/requests/{id}/return'({ names, driver }, { id, call }) {
+  async 'POST /api/requests/{id}/return'({ names, driver }, { id, body }) {
     const request = names.request(id).wire.id
-    const jobs = parseWith(ReturnDirectJobsRequest, bodyOf(call), 'returned jobs')
-    await driver.applyDurably({ type: 'returned', request, ...jobs })
+    await driver.applyDurably({ type: 'returned', request, ...body() })
     return {}
   },
-  'POST /api/slot-reports': ({ driver, self, onWork }, { call }) =>
-    handleSlotReport(driver, call, { selfId: self().peerId, onWork }),
+  'POST /api/slot-reports': ({ driver, self, onWork }, { body, call }) =>
+    handleSlotReport(driver, body(), call, { selfId: self().peerId, onWork }),
   async 'POST /api/requests/{id}/leave'(parts, { id }) {
     const request = parts.names.request(id)
     await parts.driver.applyDurably({ type: 'left', request: request.wire.id })
@@ -320,11 +302,21 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     await parts.driver.applyDurably({ type: 'lost', request: request.wire.id, derivation })
     return viewOf(parts, request)
   },
+  'POST /api/requests/{id}/boost': ({ operator }, { id, body, call }) =>
+    operator.ofRequest(id, { kind: 'boost', ...body() }, call),
+  'POST /api/requests/{id}/hold': ({ operator }, { id, body, call }) =>
+    operator.ofRequest(id, { kind: 'hold', ...body() }, call),
+  'POST /api/requests/{id}/release': ({ operator }, { id, call }) =>
+    operator.ofRequest(id, { kind: 'release' }, call),
+  'POST /api/requests/{id}/retry': ({ operator }, { id, body, call }) =>
+    operator.ofRequest(id, { kind: 'retry', ...body() }, call),
+  'POST /api/requests/{id}/cancel': ({ operator }, { id, call }) =>
+    operator.ofRequest(id, { kind: 'cancel' }, call),
 
   // Routes for jobs.
   'GET /api/jobs': (parts, { query, call }) =>
     listJobs(listsOf(parts), query).map((view) => parts.authorizer.seenJob(view, call.principal)),
-  'GET /api/jobs/{id}'({ driver, names, authorizer }, { id, call }): JobView {
+  'GET /api/jobs/{id}'({ driver, names, authorizer }, { id, call }) {
     return authorizer.seenJob(
       jobView(driver.scheduler, names.step(id), driver.moment()),
       call.principal,
@@ -343,11 +335,21 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
     locateAttemptLog(names.step(id), query.get('attempt') ?? '0', (attempt) =>
       tickets.mint(attempt, memberOfUser(call.principal.user)),
     ),
-  'POST /api/jobs/{id}/slots': ({ cpuOverrideApi }, { id, call }) => cpuOverrideApi.ofJob(id, call),
-  ...Object.fromEntries(operatorHandlers),
+  'POST /api/jobs/{id}/slots': ({ cpuOverrideApi }, { id, body, call }) =>
+    cpuOverrideApi.ofJob(id, body(), call),
+  'POST /api/jobs/{id}/boost': ({ operator }, { id, body, call }) =>
+    operator.ofJob(id, { kind: 'boost', ...body() }, call),
+  'POST /api/jobs/{id}/hold': ({ operator }, { id, body, call }) =>
+    operator.ofJob(id, { kind: 'hold', ...body() }, call),
+  'POST /api/jobs/{id}/release': ({ operator }, { id, call }) =>
+    operator.ofJob(id, { kind: 'release' }, call),
+  'POST /api/jobs/{id}/retry': ({ operator }, { id, body, call }) =>
+    operator.ofJob(id, { kind: 'retry', ...body() }, call),
+  'POST /api/jobs/{id}/cancel': ({ operator }, { id, call }) =>
+    operator.ofJob(id, { kind: 'cancel' }, call),
   'GET /api/audits': ({ driver }) => auditsView(driver.scheduler, driver.moment()),
 
-  'GET /api/cache-stamp': ({ driver, actions, self, secrets }): CacheValidityStamp => ({
+  'GET /api/cache-stamp': ({ driver, actions, self, secrets }) => ({
     stamp: driver.scheduler.freshness.stamp,
     hosts: driver.scheduler.freshness.hosts,
     invalidations:
@@ -355,12 +357,12 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   }),
 
   // Nix and Guix store objects.
-  'POST /api/objects'({ storePathIndex, authorizer }, { call }): Promise<ObjectLocations> {
-    const { hashes } = parseWith(NixHashQuery, bodyOf(call), 'question for store objects')
+  'POST /api/objects'({ storePathIndex, authorizer }, { body, call }) {
+    const { hashes } = body()
     return storePathIndex.find(hashes, (user) => authorizer.mayRead(call.principal, user))
   },
-  'POST /api/object-places'({ uploads }, { call }) {
-    const told = parseWith(RegisterNixObjectsRequest, bodyOf(call), 'new store objects')
+  'POST /api/object-places'({ uploads }, { body, call }) {
+    const told = body()
     const wrong = told.objects.find(({ path }) => parseStorePath(path) === undefined)
     if (wrong !== undefined) throw new MeshError('MESH0210', `${wrong.path} is in no store`)
     return uploads.take(told, callerNameOf(call))
@@ -370,24 +372,25 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   'GET /api/images': ({ images }, { call }) => images.list(call),
   'GET /api/images/{id}': ({ images }, { id, query, call: { principal } }) =>
     images.find(id, { principal, system: query.get('system') ?? undefined }),
-  'POST /api/images/{id}/pull': ({ pulls }, { id, call }) => pulls.answer(id, call),
-  'POST /api/images/{id}': ({ images }, { id, call }) => images.put(id, call),
+  'POST /api/images/{id}/pull': ({ pulls }, { id, body, call }) => pulls.answer(id, body(), call),
+  'POST /api/images/{id}': ({ images }, { id, body, call }) => images.put(id, body(), call),
   'POST /api/images/{id}/remove': ({ images }, { id, call }) => images.remove(id, call),
 
   // Routes for members and join tokens.
   'GET /api/tokens': ({ members }) => members.tokens(),
-  'POST /api/tokens': ({ members }, { call }) => members.createToken(call),
+  'POST /api/tokens': ({ members }, { body, call }) => members.createToken(body(), call),
   'POST /api/tokens/{id}/revoke': ({ members }, { id, call }) => members.revokeToken(id, call),
-  'POST /api/renewals': ({ members }, { call }) => members.renew(call),
+  'POST /api/renewals': ({ members }, { body, call }) => members.renew(body(), call),
   'GET /api/members': ({ members }) => members.members(),
-  'POST /api/members/{id}/revoke': ({ members, driver }, { id, call }) =>
-    members.revoke(id, call, driver),
+  'POST /api/members/{id}/revoke': ({ members, driver }, { id, body, call }) =>
+    members.revoke(id, body(), call, driver),
   'GET /api/deeds': ({ audit }, { query }) =>
     audit.read(parseWith(AuditQuery, Object.fromEntries(query), 'question for the audit log')),
 
   // Routes for secrets.
   'GET /api/secrets': ({ secretsApi }) => secretsApi.list(),
-  'POST /api/secrets/{id}': ({ secretsApi }, { id, call }) => secretsApi.set(id, call),
+  'POST /api/secrets/{id}': ({ secretsApi }, { id, body, call }) =>
+    secretsApi.set(id, body(), call),
   'POST /api/secrets/{id}/remove': ({ secretsApi }, { id }) => secretsApi.remove(id),
 
   // Root management.
@@ -402,52 +405,49 @@ export const HANDLERS: Readonly<Record<string, Handler>> = {
   // Named caches.
   'GET /api/caches': ({ caches }) => caches().list(),
   'GET /api/caches/{id}': ({ caches }, { id, query }) => caches().show(id, query),
-  'POST /api/caches/{id}': ({ caches }, { id, call }) => caches().create(id, call),
-  'POST /api/caches/{id}/set': ({ caches }, { id, call }) => caches().set(id, call),
-  'POST /api/caches/{id}/clear': ({ caches }, { id, call }) => caches().clear(id, call),
+  'POST /api/caches/{id}': ({ caches }, { id, body, call }) => caches().create(id, body(), call),
+  'POST /api/caches/{id}/set': ({ caches }, { id, body }) => caches().set(id, body()),
+  'POST /api/caches/{id}/clear': ({ caches }, { id, body }) => caches().clear(id, body()),
   'POST /api/caches/{id}/remove': ({ caches }, { id }) => caches().remove(id),
   'GET /api/cache-tokens': ({ caches }, { call }) => caches().tokens.list(call.principal),
-  'POST /api/cache-tokens': ({ caches }, { call }) => caches().tokens.create(call),
+  'POST /api/cache-tokens': ({ caches }, { body, call }) => caches().tokens.create(body(), call),
   'POST /api/cache-tokens/{id}/revoke': ({ caches }, { id, call }) =>
     caches().tokens.revoke(id, call),
 
   // Power-managed machines.
   'GET /api/machines': ({ power }) => power.machines(),
-  'POST /api/machines/{id}': ({ power }, { id, call }) => power.put(id, call),
+  'POST /api/machines/{id}': ({ power }, { id, body, call }) => power.put(id, body(), call),
   'GET /api/machines/{id}': ({ power }, { id }) => power.machine(id),
   'POST /api/machines/{id}/remove': ({ power }, { id }) => power.remove(id),
-  'POST /api/machines/{id}/boot': ({ power }, { id, call }) => power.boot(id, call),
-  'POST /api/machines/{id}/provision': ({ power }, { id, call }) => power.provision(id, call),
+  'POST /api/machines/{id}/boot': ({ power }, { id, body, call }) => power.boot(id, body(), call),
+  'POST /api/machines/{id}/provision': ({ power }, { id, body, call }) =>
+    power.provision(id, body(), call),
   'POST /api/machines/{id}/clear': ({ power }, { id }) => power.clear(id),
   'GET /api/autoscale': ({ power }) => power.scale(),
-  'POST /api/autoscale': ({ power }, { call }) => power.setScale(call),
+  'POST /api/autoscale': ({ power }, { body }) => power.setScale(body()),
   'GET /api/power': ({ power }) => power.commands(),
-  'POST /api/power': ({ power }, { call }) => power.order(call),
+  'POST /api/power': ({ power }, { body, call }) => power.order(body(), call),
 
   // Internal calls from nodes.
-  'POST /api/hand-over-plan': ({ shutdownTracker }, { call }) => shutdownTracker.plan(call),
-  'POST /api/hand-over-offer': ({ shutdownTracker }, { call }) => shutdownTracker.offer(call),
-  'POST /api/bucket-turn': ({ bucket }, { call }) =>
-    bucket.turn(
-      parseWith(ReceivedBucketPoll, bodyOf(call), 'report of a bucket'),
-      call.principal.user,
-    ),
-  'POST /api/bucket-bring': ({ bucket }, { call }) =>
-    bucket.bring(
-      parseWith(CopyToNodeRequest, bodyOf(call), 'outputs to copy'),
-      call.principal.user,
-    ),
-  'POST /api/cache-sync': ({ caches }, { call }) => caches().sync(call),
-  'POST /api/cache-report': ({ caches }, { call }) => caches().report(call),
-  'POST /api/oidc-grants': ({ caches }, { call }) => caches().grant(call),
+  'POST /api/hand-over-plan': ({ shutdownTracker }, { body, call }) =>
+    shutdownTracker.plan(body(), call),
+  'POST /api/hand-over-offer': ({ shutdownTracker }, { body, call }) =>
+    shutdownTracker.offer(body(), call),
+  'POST /api/bucket-turn': ({ bucket }, { body, call }) =>
+    bucket.turn(withWrittenBytes(body()), call.principal.user),
+  'POST /api/bucket-bring': ({ bucket }, { body, call }) =>
+    bucket.bring(body(), call.principal.user),
+  'POST /api/cache-sync': ({ caches }, { body, call }) => caches().sync(body(), call),
+  'POST /api/cache-report': ({ caches }, { body, call }) => caches().report(body(), call),
+  'POST /api/oidc-grants': ({ caches }, { body }) => caches().grant(body()),
   'GET /api/oidc-providers': ({ caches }) => caches().logins.providers(),
-  'POST /api/login-starts': ({ caches }, { call }) => caches().logins.start(call),
-  'POST /api/logins': ({ caches, audit }, { call }) => caches().logins.finish(call, audit),
-  'POST /api/power-work': ({ power }, { call }) => power.work(call),
-  'POST /api/releases': ({ secretsApi }, { call }) => secretsApi.release(call),
-  async 'POST /api/doubts'({ actions }, { call }): Promise<InvalidationResponse> {
-    const doubt = parseWith(Invalidation, bodyOf(call), 'doubt')
+  'POST /api/login-starts': ({ caches }, { body }) => caches().logins.start(body()),
+  'POST /api/logins': ({ caches, audit }, { body, call }) =>
+    caches().logins.finish(body(), call, audit),
+  'POST /api/power-work': ({ power }, { body, call }) => power.work(body(), call),
+  'POST /api/releases': ({ secretsApi }, { body, call }) => secretsApi.release(body(), call),
+  async 'POST /api/doubts'({ actions }, { body, call }) {
     // A worker may only invalidate results that it built itself.
-    return { forgotten: await actions.withdraw(call.principal.user, doubt) }
+    return { forgotten: await actions.withdraw(call.principal.user, body()) }
   },
 }

@@ -1,6 +1,6 @@
 /** The coordinator's API for operator actions: drain nodes, and hold, boost, cancel or retry requests and jobs. */
 import { MeshError } from '../../../base/errors.ts'
-import type { OperatorAction, OperatorActionTarget } from '../../../scheduler/state/events.ts'
+import type { OperatorAction } from '../../../scheduler/state/events.ts'
 import { holdOfStep, lacksPieces, type Request, type Step } from '../../../scheduler/state/model.ts'
 import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { drainView } from '../../../scheduler/explain/node-status-view.ts'
@@ -17,16 +17,20 @@ import {
   type RequestView,
   type UndrainResponse,
 } from '../../../wire/api/api.ts'
-import { parseWith } from '../../../wire/codec/cbor.ts'
 import { DRAINS_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import { requestView } from '../../../scheduler/explain/request-view.ts'
 
 /** Actions that a user can apply to a request or job. */
-export const OPERATOR_VERBS = ['boost', 'hold', 'release', 'retry', 'cancel'] as const
-export type OperatorVerb = (typeof OPERATOR_VERBS)[number]
+/** What a user asks for a request or a job. */
+type OperatorOrder =
+  | ({ readonly kind: 'boost' } & BoostRequest)
+  | ({ readonly kind: 'hold' } & HoldRequest)
+  | ({ readonly kind: 'retry' } & RetryRequest)
+  | { readonly kind: 'release' | 'cancel' }
+type OperatorVerb = OperatorOrder['kind']
 
 export interface OperatorApiDeps {
   readonly driver: SchedulerDriver
@@ -47,9 +51,8 @@ export class OperatorApi {
     return scheduler.drains.active().map((drain) => drainView(scheduler, drain, eventTime))
   }
 
-  async drain(call: UserCall): Promise<DrainView> {
+  async drain(order: DrainRequest, call: UserCall): Promise<DrainView> {
     const { driver } = this.#deps
-    const order = parseWith(DrainRequest, bodyOf(call), 'drain')
     const selector = normalizeSelector(order.selector)
     const { drains } = driver.scheduler.state.nodeFacts
     const isNew = ![...drains.values()].some((drain) => drain.selector === selector)
@@ -64,9 +67,9 @@ export class OperatorApi {
     return view
   }
 
-  async undrain(call: UserCall): Promise<UndrainResponse> {
+  async undrain(body: UndrainRequest, call: UserCall): Promise<UndrainResponse> {
     const { scheduler } = this.#deps.driver
-    const selector = normalizeSelector(parseWith(UndrainRequest, bodyOf(call), 'undrain').selector)
+    const selector = normalizeSelector(body.selector)
     const terms = parseSelector(selector)
     const ended = scheduler.drains
       .active()
@@ -90,7 +93,8 @@ export class OperatorApi {
     return { drains: ended, nodes: freed.map(({ record }) => record.name) }
   }
 
-  async ofRequest(id: string, verb: OperatorVerb, call: UserCall): Promise<RequestView> {
+  async ofRequest(id: string, order: OperatorOrder, call: UserCall): Promise<RequestView> {
+    const verb = order.kind
     const request = this.#found(() => this.#deps.names.request(id), id, verb)
     const target = { request: request.wire.id, derivation: undefined }
     if (verb === 'cancel')
@@ -98,7 +102,7 @@ export class OperatorApi {
     else {
       if (verb === 'retry') this.#checkRoom(request)
       else checkActive(request)
-      const lever = leverOf(verb, target, call)
+      const lever = { ...order, target }
       if (lever.kind === 'retry') checkRetryOfAll(request, lever.rebind)
       await this.#pull(lever, call)
     }
@@ -106,13 +110,14 @@ export class OperatorApi {
     return requestView(driver.scheduler, request, selfName(), driver.moment())
   }
 
-  async ofJob(id: string, verb: OperatorVerb, call: UserCall): Promise<JobView> {
+  async ofJob(id: string, order: OperatorOrder, call: UserCall): Promise<JobView> {
+    const verb = order.kind
     const step = this.#found(() => this.#deps.names.step(id), id, verb)
     const { request, derivation } = step
     checkStep(step, verb)
     if (verb === 'retry') this.#checkRoom(request)
     const target = { request: request.wire.id, derivation: derivation.name }
-    const lever = leverOf(verb, target, call)
+    const lever = { ...order, target }
     if (lever.kind === 'retry') checkRetry(step, lever.rebind)
     await this.#pull(lever, call)
     const { driver } = this.#deps
@@ -156,21 +161,6 @@ export function normalizeSelector(text: string): string {
 
 function isKeptBack(state: string): boolean {
   return state === 'draining' || state === 'drained' || state === 'quarantined'
-}
-
-function leverOf(verb: OperatorVerb, target: OperatorActionTarget, call: UserCall): OperatorAction {
-  switch (verb) {
-    case 'boost':
-      return { kind: 'boost', target, ...parseWith(BoostRequest, bodyOf(call), 'boost') }
-    case 'hold':
-      return { kind: 'hold', target, ...parseWith(HoldRequest, bodyOf(call), 'hold') }
-    case 'release':
-      return { kind: 'release', target }
-    case 'retry':
-      return { kind: 'retry', target, ...parseWith(RetryRequest, bodyOf(call), 'retry') }
-    case 'cancel':
-      return { kind: 'cancel', target }
-  }
 }
 
 function checkActive({ wire, state }: Request): void {

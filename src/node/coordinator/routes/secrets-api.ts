@@ -11,7 +11,7 @@ import {
   type FetchSecretsResponse,
   type SecretView,
 } from '../../../wire/trust/secrets.ts'
-import { bodyOf, callerNameOf, type UserCall } from '../calls/user-call.ts'
+import { callerNameOf, type UserCall } from '../calls/user-call.ts'
 import type { SecretStore } from '../../trust/secret-store.ts'
 
 export interface SecretsApiDeps {
@@ -34,9 +34,8 @@ export class SecretsApi {
     return this.#store.list()
   }
 
-  async set(name: string, call: UserCall): Promise<SecretView> {
+  async set(name: string, order: PutSecretRequest, call: UserCall): Promise<SecretView> {
     if (call.hops > 0) throw forwardedSecretError(this.#deps.selfName())
-    const order = parseWith(PutSecretRequest, bodyOf(call), 'secret')
     const id = parseWith(CredentialName, name, 'name of a secret')
     const view = await this.#store.put(id, order, callerNameOf(call))
     this.#deps.onTags()
@@ -50,8 +49,7 @@ export class SecretsApi {
   }
 
   /** Returns a running attempt's secrets, encrypted for the calling worker. */
-  release(call: UserCall): FetchSecretsResponse {
-    const { attempt, key } = parseWith(FetchSecretsRequest, bodyOf(call), 'question for secrets')
+  release({ attempt, key }: FetchSecretsRequest, call: UserCall): FetchSecretsResponse {
     const { state, selfName } = this.#deps
     const found = state.attempts.get(attempt)
     if (found === undefined || !isAttemptLive(found))

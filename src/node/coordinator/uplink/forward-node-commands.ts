@@ -8,6 +8,7 @@ import type { DrainRequest, UndrainRequest } from '../../../wire/api/api.ts'
 import type { NodeCpuOverrideRequest } from '../../../wire/machines/cpu-overrides.ts'
 import type { ApiResponse } from '../../../wire/work/work-messages.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
+import { pathOf } from '../../../wire/routes/route-path.ts'
 
 interface Word {
   readonly of: 'drains' | 'slots'
@@ -43,12 +44,12 @@ export async function forwardNodeCommands({
   const ended: Word[] = [
     ...drained.ended.map(({ selector }) => ({
       of: 'drains' as const,
-      path: '/api/nodes/undrain',
+      path: pathOf('POST /api/nodes/undrain'),
       order: { selector },
     })),
     ...slotted.ended.map(({ selector }) => ({
       of: 'slots' as const,
-      path: '/api/nodes/slots',
+      path: pathOf('POST /api/nodes/slots'),
       order: { selector, cpus: null, forMs: null, reason: '' },
     })),
   ]
@@ -58,7 +59,7 @@ export async function forwardNodeCommands({
   const given: Word[] = [
     ...drained.given.map((order) => ({
       of: 'drains' as const,
-      path: '/api/nodes/drain',
+      path: pathOf('POST /api/nodes/drain'),
       order: {
         selector: order.selector,
         reason: order.reason,
@@ -71,7 +72,7 @@ export async function forwardNodeCommands({
       const forMs = leftMs === null ? null : Math.max(1, leftMs)
       return {
         of: 'slots' as const,
-        path: '/api/nodes/slots',
+        path: pathOf('POST /api/nodes/slots'),
         order: { selector, cpus, reason, forMs },
       }
     }),

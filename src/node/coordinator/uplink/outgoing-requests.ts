@@ -16,6 +16,7 @@ import type {
 import type { ForwardedCallContext } from '../calls/coordinator.ts'
 import type { Outbox } from './outbox.ts'
 import { cancelledRequestView } from './waiting-requests.ts'
+import { pathOf } from '../../../wire/routes/route-path.ts'
 
 /** Time to wait for the coordinator's acknowledgement before writing the request to the local outbox. */
 const SOON_MS = 100
@@ -142,7 +143,7 @@ export class OutgoingRequests implements AsyncDisposable {
   async settleOffered(): Promise<void> {
     for (const id of [...this.#offered]) {
       if (!this.#deps.local.ownsRequest(id) && !this.#withdrawn.has(id)) continue
-      const { status } = await this.#deps.ask(`/api/requests/${id}/cancel`)
+      const { status } = await this.#deps.ask(pathOf('POST /api/requests/{id}/cancel', { id }))
       if (status === 200 || status === 404) this.#offered.delete(id)
     }
   }

@@ -11,6 +11,7 @@ import { ImageNameTable, type ImageJournalRecord } from '../../../../src/schedul
 import { sha256 } from '../../../../src/wire/core/digest.ts'
 import { IMAGES_MAX, type PutImageRequest } from '../../../../src/wire/images/images.ts'
 import { peerOf } from '../../../scheduler/samples.ts'
+import type { UserCall } from '../../../../src/node/coordinator/calls/user-call.ts'
 
 const order = (content: string, more: Partial<PutImageRequest> = {}): PutImageRequest => ({
   digest: sha256(Buffer.from(content)),
@@ -22,13 +23,13 @@ const order = (content: string, more: Partial<PutImageRequest> = {}): PutImageRe
   from: { peerId: peerOf('dev'), name: 'dev' },
   ...more,
 })
-const call = (body: unknown): Parameters<ImageApi['put']>[1] => ({
+const CALL: UserCall = {
   verb: 'POST',
   path: '',
-  body: JSON.stringify(body),
+  body: '',
   principal: { user: 'dev/local', roles: ['client'], tags: [] },
   hops: 0,
-})
+}
 
 /** An image API on an in-memory table, which collects its journal records. */
 class Names {
@@ -54,19 +55,19 @@ const codeOf = (code: string) => (error: unknown) =>
 
 test("image-api: a new tree increments a name's version, and repeating a put changes nothing", async () => {
   const names = new Names()
-  const first = await names.api.put('cc', call(order('one')))
+  const first = await names.api.put('cc', order('one'), CALL)
   assert.deepEqual([first.version, first.by, first.stores], [1, 'dev/local', ['s1']])
-  assert.equal((await names.api.put('cc', call(order('one')))).version, 1)
+  assert.equal((await names.api.put('cc', order('one'), CALL)).version, 1)
   assert.equal(names.facts.length, 1)
-  assert.equal((await names.api.put('cc', call(order('two')))).version, 2)
+  assert.equal((await names.api.put('cc', order('two'), CALL)).version, 2)
   assert.equal(names.api.find('cc').digest, order('two').digest)
-  assert.equal((await names.api.put('cc', call(order('two', { system: 'any' })))).system, 'any')
+  assert.equal((await names.api.put('cc', order('two', { system: 'any' }), CALL)).system, 'any')
   assert.equal(names.changes, 4)
 })
 
 test('image-api: equivalent forms of a registry reference find the same image', async () => {
   const { api } = new Names()
-  await api.put('docker.io/library/debian:12', call(order('one')))
+  await api.put('docker.io/library/debian:12', order('one'), CALL)
   assert.partialDeepStrictEqual(api.find('debian:12'), {
     name: 'debian+12',
     reference: 'debian:12',
@@ -75,35 +76,35 @@ test('image-api: equivalent forms of a registry reference find the same image', 
     message: /"debian:13"/,
     hints: ['did you mean debian:12?', 'list them: mesh image ls'],
   })
-  await api.remove('docker://debian:12', call({}))
+  await api.remove('docker://debian:12', CALL)
   assert.deepEqual(api.list(), [])
 })
 
 test('image-api: changing the variables or system makes a new version, which other clients may not do', async () => {
   const { api } = new Names()
-  await api.put('cc', call(order('one')))
+  await api.put('cc', order('one'), CALL)
   const env = { CC: 'gcc' }
-  assert.partialDeepStrictEqual(await api.put('cc', call(order('one', { env }))), {
+  assert.partialDeepStrictEqual(await api.put('cc', order('one', { env }), CALL), {
     env,
     version: 2,
   })
-  assert.partialDeepStrictEqual(await api.put('cc', call(order('one', { isNew: true }))), {
+  assert.partialDeepStrictEqual(await api.put('cc', order('one', { isNew: true }), CALL), {
     env,
     version: 2,
   })
   const principal = { user: 'other/local', roles: ['client'], tags: [] } as const
   for (const more of [{ env: { CC: 'evil' } }, {}, { env, system: 'any' }])
     await assert.rejects(
-      api.put('cc', { ...call(order('one', more)), principal }),
+      api.put('cc', order('one', more), { ...CALL, principal }),
       codeOf('MESH0603'),
     )
 })
 
 test('image-api: a put with isNew does not replace a different tree', async () => {
   const names = new Names()
-  await names.api.put('cc', call(order('one')))
-  await names.api.put('cc', call(order('one', { isNew: true })))
-  await assert.rejects(names.api.put('cc', call(order('two', { isNew: true }))), codeOf('MESH0604'))
+  await names.api.put('cc', order('one'), CALL)
+  await names.api.put('cc', order('one', { isNew: true }), CALL)
+  await assert.rejects(names.api.put('cc', order('two', { isNew: true }), CALL), codeOf('MESH0604'))
   assert.equal(names.api.find('cc').version, 1)
 })
 
@@ -113,37 +114,35 @@ test('image-api: an unknown name gets a suggestion, and a removed name is unknow
     () => names.api.find('cc'),
     (error) => codeOf('MESH0601')(error) && /no image has a name/.test(hintsOf(error)),
   )
-  await names.api.put('debian-12', call(order('one')))
+  await names.api.put('debian-12', order('one'), CALL)
   assert.throws(
     () => names.api.find('debain-12'),
     (error) => /did you mean debian-12\?/.test(hintsOf(error)),
   )
-  assert.equal((await names.api.remove('debian-12', call({}))).name, 'debian-12')
+  assert.equal((await names.api.remove('debian-12', CALL)).name, 'debian-12')
   assert.deepEqual(names.api.list(), [])
-  await assert.rejects(names.api.remove('debian-12', call({})), codeOf('MESH0601'))
+  await assert.rejects(names.api.remove('debian-12', CALL), codeOf('MESH0601'))
 })
 const hintsOf = (error: unknown): string => (error instanceof MeshError ? error.hints.join() : '')
 
-test('image-api: invalid names, invalid bodies and names beyond the limit are rejected', async () => {
+test('image-api: invalid names and names beyond the limit are rejected', async () => {
   const names = new Names()
   for (const name of ['', 'A', '../x', '__proto__', 'x'.repeat(65)])
-    await assert.rejects(names.api.put(name, call(order('one'))), codeOf('MESH0210'), name)
-  await assert.rejects(names.api.put('cc', call({ digest: 'x' })), codeOf('MESH0210'))
-  await assert.rejects(names.api.put('cc', { ...call({}), body: '{' }), codeOf('MESH0210'))
-  for (let at = 0; at < IMAGES_MAX; at++) await names.api.put(`image-${at}`, call(order('one')))
-  await assert.rejects(names.api.put('one-more', call(order('one'))), codeOf('MESH0211'))
-  assert.equal((await names.api.put('image-7', call(order('two')))).version, 2)
+    await assert.rejects(names.api.put(name, order('one'), CALL), codeOf('MESH0210'), name)
+  for (let at = 0; at < IMAGES_MAX; at++) await names.api.put(`image-${at}`, order('one'), CALL)
+  await assert.rejects(names.api.put('one-more', order('one'), CALL), codeOf('MESH0211'))
+  assert.equal((await names.api.put('image-7', order('two'), CALL)).version, 2)
 })
 
 test('image-api: replaying the journal gives the same names before and after compaction', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'mesh-names-'))
   try {
     const names = new Names()
-    await names.api.put('gone', call(order('one')))
-    await names.api.put('cc', call(order('one')))
-    await names.api.put('cc', call(order('two')))
-    await names.api.put('debian', call(order('three')))
-    await names.api.remove('gone', call({}))
+    await names.api.put('gone', order('one'), CALL)
+    await names.api.put('cc', order('one'), CALL)
+    await names.api.put('cc', order('two'), CALL)
+    await names.api.put('debian', order('three'), CALL)
+    await names.api.remove('gone', CALL)
     for (const isCompacted of [false, true]) {
       await using journal = await openJournal({ directory: join(directory, String(isCompacted)) })
       await journal.append(names.facts)

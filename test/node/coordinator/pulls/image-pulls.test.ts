@@ -17,11 +17,8 @@ import type { ImagePullSpec } from '../../../../src/node/coordinator/pulls/pulle
 import { resolveRegistryAccess } from '../../../../src/node/coordinator/pulls/registry-access.ts'
 import { ImageNameTable, type ImageJournalRecord } from '../../../../src/scheduler/state/images.ts'
 import { sha256 } from '../../../../src/wire/core/digest.ts'
-import {
-  obtainImage,
-  type ImageApiClient,
-  type PullState,
-} from '../../../../src/wire/images/image-pull.ts'
+import { type PullState, ImagePullRequest } from '../../../../src/wire/images/image-pull.ts'
+import { obtainImage, type ImageApiClient } from '../../../../src/wire/images/obtain-image.ts'
 import { registryReferenceOf } from '../../../../src/wire/images/image-reference.ts'
 import type { PutImageRequest } from '../../../../src/wire/images/images.ts'
 import { peerOf } from '../../../scheduler/samples.ts'
@@ -41,10 +38,10 @@ const filesOf = (label: string): Omit<PutImageRequest, 'isNew'> => ({
   from: { peerId: peerOf('root'), name: 'root' },
 })
 
-const callOf = (body: object, user = 'dev/local'): UserCall => ({
+const callOf = (user = 'dev/local'): UserCall => ({
   verb: 'POST',
   path: '',
-  body: JSON.stringify(body),
+  body: '',
   principal: { user, roles: ['client'], tags: [] },
   hops: 0,
 })
@@ -93,7 +90,9 @@ class Root {
   }
 
   ask(reference: string, order: object = {}, user?: string): Promise<PullState> {
-    return this.clock.run(this.#pulls.answer(reference, callOf({ system, ...order }, user)))
+    return this.clock.run(
+      this.#pulls.answer(reference, ImagePullRequest.parse({ system, ...order }), callOf(user)),
+    )
   }
 
   async labelOf(reference: string, order: object = {}): Promise<string | undefined> {
@@ -159,17 +158,17 @@ test('image-pulls: the least recently used pulled image is evicted', async () =>
 
 test('image-pulls: an uploaded image is not pulled, and a client cannot replace or remove a pulled one', async () => {
   const root = new Root()
-  await root.api.put('registry.test/put:1', callOf(filesOf('mine')))
+  await root.api.put('registry.test/put:1', filesOf('mine'), callOf())
   assert.equal(await root.labelOf('docker://registry.test/put:1'), 'mine')
   assert.equal(root.pullCount, 0)
   await root.ask(TOOLS)
-  await assert.rejects(root.api.put(TOOLS, callOf(filesOf('mine'))), { code: 'MESH0603' })
-  await assert.rejects(root.api.remove(TOOLS, callOf({})), { code: 'MESH0603' })
+  await assert.rejects(root.api.put(TOOLS, filesOf('mine'), callOf()), { code: 'MESH0603' })
+  await assert.rejects(root.api.remove(TOOLS, callOf()), { code: 'MESH0603' })
 })
 
 test('image-pulls: an image name without a registry host is never pulled', async () => {
   const { api } = new Root()
-  await api.put('tools', callOf(filesOf('mine')))
+  await api.put('tools', filesOf('mine'), callOf())
   const imageApi: ImageApiClient = {
     async ask(schema, path, body) {
       assert.equal(body, undefined)

@@ -57,14 +57,8 @@ test("the response to a session's first part includes a slot, and only that slot
     const principal = { user: 'node', holder, roles: [], tags: [] }
     return handleSlotReport(
       driver,
-      {
-        verb: 'POST',
-        path: '',
-        body: JSON.stringify({ node, jobs }),
-        principal,
-        hops: 0,
-        via: holder,
-      },
+      { node, jobs },
+      { verb: 'POST', path: '', body: '', principal, hops: 0, via: holder },
       { selfId: '', onWork: (_, count) => credits.push(count) },
     )
   }

@@ -65,10 +65,11 @@ test('operator-api: forgetting a node reports if it is still a member', async ()
     bench.node(name)
     bench.owner.apply({ type: 'node-down', peerId: peerOf(name), note: '' })
     bench.clock.step(60_000)
-    const call = { verb: 'POST', path: '', body: JSON.stringify({ name }), hops: 0 } as const
+    const call = { verb: 'POST', path: '', body: '', hops: 0 } as const
     const forgotten = await forgetNodes(
       bench.owner,
       { forget: async () => false, has: (peerId) => members.includes(peerId) },
+      { name },
       { ...call, principal: { user: 'ann', roles: ['operator'], tags: [] } },
     )
     assert.deepEqual(forgotten.nodes, [name])

@@ -1,13 +1,8 @@
 /** Parses the query of `GET /api/jobs/ID/log`. */
 import * as z from 'zod'
 import { MeshError } from '../../base/errors.ts'
-import {
-  LogView,
-  PATTERN_CHARS_MAX,
-  regexSyntaxErrorOf,
-  TAIL_LINES_MAX,
-} from '../../wire/logs/log-view.ts'
-import { AttemptId } from '../../wire/core/names.ts'
+import { LogView, PATTERN_CHARS_MAX, regexSyntaxErrorOf, TAIL_LINES_MAX } from './log-view.ts'
+import { AttemptId } from '../core/names.ts'
 
 const whole = z.string().regex(/^\d{1,15}$/, 'expected a whole number')
 

@@ -1,0 +1,22 @@
+/** The counts that the coordinator contributes to the status of each node. */
+import * as z from 'zod'
+import { Status } from './api.ts'
+
+export const CoordinatorTotals = z.object({
+  nodes: Status.shape.nodes,
+  cpus: Status.shape.cpus,
+  jobs: Status.shape.jobs,
+  activeRequests: z.int(),
+  root: z.object({ name: z.string(), peerId: z.string() }),
+  /** Whether the coordinator has just started and its nodes are reconnecting. Older versions omit this. */
+  isRecovering: z.boolean().default(false),
+  /** Number of broken machines, including those whose nodes are running. Older versions omit this. */
+  brokenMachines: z.int().optional(),
+  /** Problems with etcd or with other roots. */
+  problems: z.array(z.string()).optional(),
+  notices: Status.shape.notices,
+  dashboard: Status.shape.dashboard,
+  bucket: Status.shape.bucket,
+  copies: Status.shape.copies,
+})
+export type CoordinatorTotals = z.infer<typeof CoordinatorTotals>
