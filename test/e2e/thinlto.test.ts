@@ -46,8 +46,12 @@ async function compile(
 }
 
 /** Links with mesh and without, asserts equal programs and messages, and returns the statistics. */
-async function link(place: Workplace, command = LINK) {
-  const { stderr } = await succeeds(place, `mesh with --json --thinlto -- ${command} -o program`)
+async function link(place: Workplace, command = LINK, env: Readonly<Record<string, string>> = {}) {
+  const { stderr } = await succeeds(
+    place,
+    `mesh with --json --thinlto -- ${command} -o program`,
+    env,
+  )
   const plain = await succeeds(
     place,
     `${command} -fthinlto-distributor=./plain -o expected && cmp program expected && ./program`,
@@ -69,7 +73,8 @@ test('thinlto: back ends run on the mesh and are cached', options, async (t) => 
   const { desk } = await startPair(mesh, root, { isSealed: true })
   using _ = withWarmProcess(desk)
   await compile(desk)
-  const first = await link(desk)
+  // The three nodes share one thread, and each writes 290 MB of clang. On a busy disk, a build would stop waiting for them.
+  const first = await link(desk, LINK, { MESH_CC_FALLBACK: '0' })
   assert.deepEqual([outcomesOf(first), first.local, first.requests.length], [{ remote: 3 }, [], 1])
   assert.deepEqual(outcomesOf(await link(desk)), { localHit: 3 })
 

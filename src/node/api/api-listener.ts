@@ -26,7 +26,7 @@ import { fetchCacheHits, type FetchCacheHitsDeps } from '../caches/job-hits.ts'
 import type { Config } from '../config/config.ts'
 import { mirrorViews } from '../blobs/mirrors.ts'
 import { testMirrors } from '../blobs/test-mirror.ts'
-import { diskSpace } from '../../io/fs/disk-space.ts'
+import { diskSpaceSync } from '../../io/fs/disk-space.ts'
 import { permissionDeniedError } from '../trust/denied.ts'
 import type { LocalCoordinator } from '../coordinator/local-coordinator.ts'
 import type { Caller, CallerAuthenticator, SignedCallKind } from '../trust/principals.ts'
@@ -116,7 +116,8 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
       store: {
         blobs: store.stats().count,
         bytes: store.stats().bytes,
-        freeBytes: (await diskSpace(config.data)).freeBytes,
+        // Builds ask for the status to learn whether this node is alive, so it must not queue behind disk writes.
+        freeBytes: diskSpaceSync(config.data).freeBytes,
       },
       bucket: parts.bucket?.state(),
       dashboard: config.httpUrl ?? parts.http(),
