@@ -1,11 +1,9 @@
 /** The flags of `mesh-node`: one for each setting, each with a line of help. */
-import type { z } from 'zod'
 import { splitCommandLine, type OptionSyntax } from '../../base/command-line.ts'
 import { MeshError } from '../../base/errors.ts'
 import { closestWords } from '../../base/nearest.ts'
 import { parseBoolean } from './config-values.ts'
-import { SETTINGS } from './setting-table.ts'
-import { configSchema } from './settings.ts'
+import { SETTINGS } from './settings.ts'
 
 export interface CommandLine {
   readonly words: readonly string[]
@@ -28,7 +26,7 @@ const SWITCHES = ['help', 'version']
 const SETTING_FLAGS: readonly OptionSyntax[] = [
   ...SETTINGS.map(({ flag, isSwitch }) => ({
     name: flag,
-    value: isSwitch === true ? ('optional' as const) : ('required' as const),
+    value: isSwitch ? ('optional' as const) : ('required' as const),
   })),
   { name: 'config', value: 'required' },
   { name: 'help', short: 'h', value: 'none' },
@@ -116,19 +114,13 @@ function withJoinedTruths(argv: readonly string[]): string[] {
 }
 
 const isSetting = (flag: string): boolean =>
-  SETTINGS.some((spec) => spec.flag === flag && spec.isSwitch === true)
+  SETTINGS.some((spec) => spec.flag === flag && spec.isSwitch)
 
 export function flagHelp(): string[] {
-  const schema = configSchema()
-  const lines = SETTINGS.map(({ section, key, flag, value, isList }) => {
-    const property = propertyOf(propertyOf(schema, section), key)
-    const standard = [property?.default].flat().join()
-    const text = property?.description ?? ''
-    const note = standard === '' || text.includes('(default') ? '' : ` (default: ${standard})`
-    return helpLine(
-      `--${flag} ${value}`.trimEnd(),
-      `${text}${note}${isList === undefined ? '' : ' *'}`,
-    )
+  const lines = SETTINGS.map(({ flag, value, help, defaultValue, isList }) => {
+    const note =
+      defaultValue === '' || help.includes('(default') ? '' : ` (default: ${defaultValue})`
+    return helpLine(`--${flag} ${value}`.trimEnd(), `${help}${note}${isList ? ' *' : ''}`)
   })
   return [
     ...lines,
@@ -144,8 +136,3 @@ export function flagHelp(): string[] {
 
 export const helpLine = (written: string, text: string): string =>
   `  ${written.padEnd(22)}  ${text}`
-
-function propertyOf(schema: z.core.JSONSchema.JSONSchema | undefined, name: string) {
-  const property = schema?.properties?.[name]
-  return typeof property === 'object' ? property : undefined
-}

@@ -6,8 +6,7 @@ import { describeSchemaIssue } from '../../wire/jobs/expectation.ts'
 import type { ConfigFile } from './config-file.ts'
 import { IMAGE_KEYS } from './image-settings.ts'
 import { POLICY_KEYS } from './policy-settings.ts'
-import { SETTINGS } from './setting-table.ts'
-import { Settings } from './settings.ts'
+import { Settings, SETTINGS } from './settings.ts'
 import { SHARE_GROUP_KEYS, ShareSettings } from './share-settings.ts'
 
 /** Converts a schema issue into errors that point at lines of the file. */

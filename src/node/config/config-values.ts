@@ -119,6 +119,8 @@ export function isOrigin(text: string): boolean {
   return isHttpUrl(text) && new URL(text).href === `${new URL(text).origin}/`
 }
 
+export const withSlash = (url: string): string => (url.endsWith('/') ? url : `${url}/`)
+
 /** Parses a boolean: true/false, yes/no, on/off or 1/0. */
 export function parseBoolean(text: string): boolean | undefined {
   if (/^(?:true|yes|on|1)$/i.test(text)) return true

@@ -1,25 +1,45 @@
 /** The section `[endpoint]` of the configuration: whether the HTTP port serves caches and remote execution to other machines. */
 import * as z from 'zod'
-import { isPath, PATH_FORMAT_HINT } from './config-values.ts'
-
-const File = z
-  .string(`expected ${PATH_FORMAT_HINT}`)
-  .max(4096)
-  .refine(isPath, `expected ${PATH_FORMAT_HINT}`)
-const Switch = z.boolean('expected true or false').default(false)
+import { Path, Switch } from './setting-schemas.ts'
+import { fieldsOf, setting, type FieldsOf } from './setting.ts'
 
 export const EndpointSettings = z.strictObject({
-  enabled: Switch.describe('be an endpoint behind a proxy on this machine'),
-  'tls-cert': File.optional().describe('be an endpoint with this certificate chain (PEM)'),
-  'tls-key': File.optional().describe('private key of that certificate (PEM)'),
-  plain: Switch.describe('be an endpoint that also takes plain HTTP'),
+  'tls-cert': setting({
+    flag: '--tls-cert FILE',
+    env: 'MESH_TLS_CERT',
+    schema: Path.optional(),
+    help: 'be an endpoint with this certificate chain (PEM)',
+    meaning: 'be an [endpoint](caches.md#endpoints) with this certificate chain (PEM)',
+  }),
+  'tls-key': setting({
+    flag: '--tls-key FILE',
+    env: 'MESH_TLS_KEY',
+    schema: Path.optional(),
+    help: 'private key of that certificate (PEM)',
+  }),
+  enabled: setting({
+    flag: '--endpoint',
+    env: 'MESH_ENDPOINT',
+    schema: Switch.default(false),
+    help: 'be an endpoint behind a proxy on this machine',
+    meaning: 'be an endpoint behind a reverse proxy on this machine',
+  }),
+  plain: setting({
+    flag: '--endpoint-plain',
+    env: 'MESH_ENDPOINT_PLAIN',
+    schema: Switch.default(false),
+    help: 'be an endpoint that also takes plain HTTP',
+    meaning: 'be an endpoint that also takes plain HTTP from other machines',
+    toConfig: (allowsPlain) => ({
+      /** Whether remote clients may use plain HTTP, which exposes their tokens to eavesdropping. */
+      allowsPlain,
+    }),
+  }),
 })
 
-export interface EndpointConfig {
+export interface EndpointConfig extends FieldsOf<typeof EndpointSettings> {
   /** Paths of the certificate and key; undefined behind a reverse proxy. */
   readonly tls: { readonly certificate: string; readonly key: string } | undefined
-  /** Whether remote clients may use plain HTTP, which exposes their tokens to eavesdropping. */
-  readonly allowsPlain: boolean
 }
 
 export function endpointConfigOf(
@@ -27,7 +47,9 @@ export function endpointConfigOf(
 ): EndpointConfig | undefined {
   const { enabled, 'tls-cert': certificate, 'tls-key': key, plain } = settings
   const tls = certificate === undefined || key === undefined ? undefined : { certificate, key }
-  return enabled || plain || tls !== undefined ? { tls, allowsPlain: plain } : undefined
+  return enabled || plain || tls !== undefined
+    ? { ...fieldsOf(EndpointSettings, settings), tls }
+    : undefined
 }
 
 /** Returns an error message if the endpoint settings are inconsistent with each other. */

@@ -2,67 +2,123 @@
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { ETCD_URLS_MAX } from '../../wire/trust/roots.ts'
-import { isOrigin, isPath, PATH_FORMAT_HINT } from './config-values.ts'
+import { isOrigin } from './config-values.ts'
+import { Path, Switch } from './setting-schemas.ts'
+import { fieldsOf, setting, type FieldsOf } from './setting.ts'
 
 export const ETCD_PREFIX_DEFAULT = '/mesh'
 const ETCD_PORT = 2379
 
-const File = z
-  .string(`expected ${PATH_FORMAT_HINT}`)
-  .max(4096)
-  .refine(isPath, `expected ${PATH_FORMAT_HINT}`)
-  .optional()
 const withScheme = (text: string, scheme = 'http'): string =>
   text.includes('://') ? text : `${scheme}://${text}`
 const leaseSecondsOf = (text: string): number => Math.ceil((parseDuration(text) ?? 0) / 1000)
 
 export const HaSettings = z.strictObject({
-  etcd: z
-    .array(
-      z
-        .string()
-        .max(512)
-        .refine(
-          (text) => isOrigin(withScheme(text)),
-          'expected a URL such as "https://etcd-1.lan:2379"',
-        ),
-    )
-    .max(ETCD_URLS_MAX)
-    .default([])
-    .describe('member of the etcd that keeps the state of the roots'),
-  prefix: z
-    .string()
-    .regex(/^[!-~]{0,255}[!-.0-~]\/?$/, 'expected a prefix of printable ASCII such as "/mesh"')
-    .optional()
-    .describe(`prefix of the keys in etcd (default: ${ETCD_PREFIX_DEFAULT})`),
-  ca: File.describe("CA of etcd's certificates (PEM)"),
-  cert: File.describe('client certificate for etcd (PEM)'),
-  key: File.describe('private key of that certificate (PEM)'),
-  user: z.string().min(1).max(256).optional().describe('user name at etcd'),
-  'password-file': File.describe("file with that user's password"),
-  lease: z
-    .string()
-    .max(64)
-    .refine(
-      (text) => leaseSecondsOf(text) >= 2 && leaseSecondsOf(text) <= 300,
-      'expected a duration from 2s to 5m',
-    )
-    .default('4s')
-    .describe('silence after which a leader is replaced'),
-  compact: z
-    .boolean('expected true or false')
-    .default(true)
-    .describe("compact etcd's history each minute"),
-  address: z
-    .string()
-    .regex(/^[\w.:-]{1,255}$/, 'expected a host name or an IP address, without a port')
-    .refine(
-      (text) => text.split(':').length !== 2,
-      'expected a host name or an IP address, without a port',
-    )
-    .optional()
-    .describe('host at which members find this root'),
-  'root-key-file': File.describe('secret from which new roots derive one key'),
+  etcd: setting({
+    flag: '--etcd URL',
+    env: 'MESH_ETCD',
+    schema: z
+      .array(
+        z
+          .string()
+          .max(512)
+          .refine(
+            (text) => isOrigin(withScheme(text)),
+            'expected a URL such as "https://etcd-1.lan:2379"',
+          ),
+      )
+      .max(ETCD_URLS_MAX)
+      .default([]),
+    help: 'member of the etcd that keeps the state of the roots',
+    meaning: 'members of the etcd in which [several roots](roots.md) keep their state',
+  }),
+  prefix: setting({
+    flag: '--etcd-prefix PREFIX',
+    env: 'MESH_ETCD_PREFIX',
+    schema: z
+      .string()
+      .regex(/^[!-~]{0,255}[!-.0-~]\/?$/, 'expected a prefix of printable ASCII such as "/mesh"')
+      .optional(),
+    help: `prefix of the keys in etcd (default: ${ETCD_PREFIX_DEFAULT})`,
+    meaning: 'prefix of their keys',
+    defaultText: `\`${ETCD_PREFIX_DEFAULT}\``,
+    toConfig: (prefix) => ({ prefix: prefix?.replace(/\/$/, '') }),
+  }),
+  ca: setting({
+    flag: '--etcd-ca FILE',
+    env: 'MESH_ETCD_CA',
+    schema: Path.optional(),
+    help: "CA of etcd's certificates (PEM)",
+    defaultText: "the machine's",
+  }),
+  cert: setting({
+    flag: '--etcd-cert FILE',
+    env: 'MESH_ETCD_CERT',
+    schema: Path.optional(),
+    help: 'client certificate for etcd (PEM)',
+  }),
+  key: setting({
+    flag: '--etcd-key FILE',
+    env: 'MESH_ETCD_KEY',
+    schema: Path.optional(),
+    help: 'private key of that certificate (PEM)',
+  }),
+  user: setting({
+    flag: '--etcd-user NAME',
+    env: 'MESH_ETCD_USER',
+    schema: z.string().min(1).max(256).optional(),
+    help: 'user name at etcd',
+  }),
+  'password-file': setting({
+    flag: '--etcd-password-file FILE',
+    env: 'MESH_ETCD_PASSWORD_FILE',
+    schema: Path.optional(),
+    help: "file with that user's password",
+  }),
+  lease: setting({
+    flag: '--etcd-lease TIME',
+    env: 'MESH_ETCD_LEASE',
+    schema: z
+      .string()
+      .max(64)
+      .refine(
+        (text) => leaseSecondsOf(text) >= 2 && leaseSecondsOf(text) <= 300,
+        'expected a duration from 2s to 5m',
+      )
+      .default('4s'),
+    help: 'silence after which a leader is replaced',
+    toConfig: (text) => ({ leaseSeconds: leaseSecondsOf(text) }),
+  }),
+  compact: setting({
+    flag: '--etcd-compact',
+    env: 'MESH_ETCD_COMPACT',
+    schema: Switch.default(true),
+    help: "compact etcd's history each minute",
+    toConfig: (compactsHistory) => ({ compactsHistory }),
+  }),
+  address: setting({
+    flag: '--root-address HOST',
+    env: 'MESH_ROOT_ADDRESS',
+    schema: z
+      .string()
+      .regex(/^[\w.:-]{1,255}$/, 'expected a host name or an IP address, without a port')
+      .refine(
+        (text) => text.split(':').length !== 2,
+        'expected a host name or an IP address, without a port',
+      )
+      .optional(),
+    help: 'host at which members find this root',
+    defaultText: "the machine's first",
+    toConfig: (address) => ({ address }),
+  }),
+  'root-key-file': setting({
+    flag: '--root-key-file FILE',
+    env: 'MESH_ROOT_KEY_FILE',
+    schema: Path.optional(),
+    help: 'secret from which new roots derive one key',
+    meaning: 'a secret of 32 characters or more, from which new roots derive one key',
+    toConfig: (keyFile) => ({ keyFile }),
+  }),
 })
 
 /** Credentials for etcd. All fields except `user` are file paths. */
@@ -74,19 +130,14 @@ export interface EtcdCredentials {
   readonly passwordFile?: string | undefined
 }
 
-export interface HaConfig {
+export interface HaConfig extends FieldsOf<typeof HaSettings> {
   /** Origins of the etcd members. If these or the prefix are unset, the values from the previous start apply. */
   readonly urls: readonly string[]
-  readonly prefix: string | undefined
   readonly access: EtcdCredentials
-  readonly leaseSeconds: number
-  readonly compactsHistory: boolean
-  readonly address: string | undefined
-  readonly keyFile: string | undefined
 }
 
 export function haConfigOf(settings: z.infer<typeof HaSettings>): HaConfig {
-  const { etcd, prefix, ca, cert, key, user, lease, compact, address } = settings
+  const { etcd, ca, cert, key, user } = settings
   const originOf = (text: string): string => {
     const hasPort = text.includes('://') || /:\d+$/.test(text)
     return new URL(
@@ -94,12 +145,8 @@ export function haConfigOf(settings: z.infer<typeof HaSettings>): HaConfig {
     ).origin
   }
   return {
+    ...fieldsOf(HaSettings, settings),
     urls: etcd.map(originOf),
-    prefix: prefix?.replace(/\/$/, ''),
     access: { ca, cert, key, user, passwordFile: settings['password-file'] },
-    leaseSeconds: leaseSecondsOf(lease),
-    compactsHistory: compact,
-    address,
-    keyFile: settings['root-key-file'],
   }
 }

@@ -1,7 +1,8 @@
 /** The settings that belong to a mesh rather than to one root: `[trust]`, `[registries]` and `[audit]`. */
 import { sha256 } from '../../wire/core/digest.ts'
-import { parsePercent } from './config-values.ts'
+import { AuditSettings } from './audit-settings.ts'
 import { registryConfigOf, type RegistryConfig } from './registry-settings.ts'
+import { fieldsOf, type FieldsOf } from './setting.ts'
 import { Settings } from './settings.ts'
 import { trustConfigOf, type TrustConfig } from './trust-settings.ts'
 
@@ -11,10 +12,9 @@ const MeshWide = Settings.pick({ trust: true, registries: true, audit: true })
 /** Raw setting values, keyed by names such as `trust.agree`. */
 export type SettingValues = Readonly<Record<string, unknown>>
 
-export interface MeshWideConfig {
+export interface MeshWideConfig extends FieldsOf<typeof AuditSettings> {
   readonly trust: TrustConfig
   readonly registries: RegistryConfig
-  readonly auditShare: number
 }
 
 export const meshWideValuesOf = (
@@ -43,7 +43,7 @@ export function meshWideConfigOf(values: SettingValues): MeshWideConfig | undefi
     data && {
       trust: trustConfigOf(data.trust),
       registries: registryConfigOf(data.registries),
-      auditShare: parsePercent(data.audit.share) ?? 0,
+      ...fieldsOf(AuditSettings, data.audit),
     }
   )
 }

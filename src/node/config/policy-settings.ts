@@ -1,4 +1,4 @@
-/** Settings that limit how much of a machine builds may use: `[worker]`, `[worker.owner]` and `[[worker.window]]`. */
+/** Settings that limit how much of a machine builds may use: `[worker.owner]` and `[[worker.window]]`. */
 import * as z from 'zod'
 import { formatDuration, parseDuration, parseSize, formatExactSize } from '../../base/units.ts'
 import { WORKER_POLICIES, type PolicySettings, type PolicyWindow } from './policy.ts'
@@ -9,6 +9,7 @@ import {
   parseDays,
   WEEKDAYS,
 } from '../../base/week-hours.ts'
+import { checked } from './setting-schemas.ts'
 
 const WINDOWS_MAX = 32
 const CPUS_MAX = 4096
@@ -34,11 +35,6 @@ const cpus = z
   .int({ error: `expected a whole number from 0 to ${CPUS_MAX}` })
   .min(0)
   .max(CPUS_MAX)
-
-export const PolicyName = z
-  .enum(WORKER_POLICIES)
-  .default('dedicated')
-  .describe(`how much of the machine is for builds: ${WORKER_POLICIES.join(', ')}`)
 
 export const WorkstationSettings = z.strictObject({
   cpus: cpus.default(1).describe('CPUs for builds while the workstation is in use or busy'),
@@ -139,9 +135,4 @@ function shownWindow({ days, from, to, cpus: most, policy }: PolicyWindow): stri
     ...(most === undefined ? [] : [`cpus = ${most}`]),
     ...(policy === undefined ? [] : [`policy = ${JSON.stringify(policy)}`]),
   ]
-}
-
-function checked<T>(value: T | undefined): T {
-  if (value === undefined) throw new Error('the schema let a wrong value pass')
-  return value
 }

@@ -3,6 +3,8 @@ import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
 import { CredentialName } from '../../wire/core/names.ts'
 import { isOrigin } from './config-values.ts'
+import { checked, written } from './setting-schemas.ts'
+import { fieldsOf, setting, type FieldsOf } from './setting.ts'
 
 const REGISTRIES_MAX = 64
 const REFRESH_MS_MIN = 1_000
@@ -13,13 +15,11 @@ const PREFIX =
   /^(?=[^/]*[.:]|localhost(?:\/|$))[a-z0-9][a-z0-9.-]*(?::\d{1,5})?(?:\/[a-z0-9][a-z0-9_.-]*)*$/
 
 const listOf = (isRight: (text: string) => boolean, form: string) =>
-  z
-    .array(z.string(`expected ${form}`).max(512).refine(isRight, `expected ${form}`))
-    .max(REGISTRIES_MAX)
+  z.array(written(isRight, form, 512)).max(REGISTRIES_MAX)
 
 const withScheme = (text: string): string => (text.includes('://') ? text : `https://${text}`)
 
-function loginOf(text: string): RegistryConfig['logins'][number] | undefined {
+function loginOf(text: string): { readonly prefix: string; readonly secret: string } | undefined {
   const [, prefix = '', secret = ''] = /^(.*)=(.*)$/.exec(text) ?? []
   return PREFIX.test(prefix) && CredentialName.safeParse(secret).success
     ? { prefix, secret }
@@ -32,56 +32,75 @@ const isRefresh = (text: string): boolean => {
 }
 
 export const RegistrySettings = z.strictObject({
-  allow: listOf(
-    (text) => text === 'any' || text === 'none' || PREFIX.test(text),
-    '"any", "none", or HOST[/PATH] such as "ghcr.io/acme" or "docker.io/library"',
-  )
-    .refine(
-      (list) => list.length <= 1 || !(list.includes('any') || list.includes('none')),
-      '"any" and "none" stand alone',
+  allow: setting({
+    flag: '--registry HOST[/PATH]',
+    env: 'MESH_REGISTRY',
+    schema: listOf(
+      (text) => text === 'any' || text === 'none' || PREFIX.test(text),
+      '"any", "none", or HOST[/PATH] such as "ghcr.io/acme" or "docker.io/library"',
     )
-    .default(['any'])
-    .describe('registry that images may be pulled from, or any, or none'),
-  internal: listOf(
-    (text) => isOrigin(withScheme(text)) && !text.includes('*'),
-    'HOST[:PORT] such as "registry.lan:5000", or "http://registry.lan:5000" for one without TLS',
-  )
-    .default([])
-    .describe('registry that may have a private address'),
-  secrets: listOf(
-    (text) => loginOf(text) !== undefined,
-    'HOST[/PATH]=SECRET such as "ghcr.io/acme=ghcr", with the name of a secret of the mesh',
-  )
-    .default([])
-    .describe('secret that holds USER:PASSWORD for a registry'),
-  refresh: z
-    .string()
-    .max(64)
-    .refine(isRefresh, 'expected a duration from 1s to 30d such as "5m"')
-    .default('5m')
-    .describe('time after which a tag is resolved again'),
+      .refine(
+        (list) => list.length <= 1 || !(list.includes('any') || list.includes('none')),
+        '"any" and "none" stand alone',
+      )
+      .default(['any']),
+    help: 'registry that images may be pulled from, or any, or none',
+    meaning:
+      'on a root: the [registries](registries.md#settings-of-the-root) that images may be pulled from, or `any`, or `none`',
+    isLive: true,
+    toConfig: (prefixes) => ({
+      /** `HOST/REPOSITORY` prefixes from which images may be pulled. */
+      allow: prefixes.includes('any')
+        ? ('any' as const)
+        : prefixes.filter((text) => text !== 'none'),
+    }),
+  }),
+  internal: setting({
+    flag: '--registry-internal HOST',
+    env: 'MESH_REGISTRY_INTERNAL',
+    schema: listOf(
+      (text) => isOrigin(withScheme(text)) && !text.includes('*'),
+      'HOST[:PORT] such as "registry.lan:5000", or "http://registry.lan:5000" for one without TLS',
+    ).default([]),
+    help: 'registry that may have a private address',
+    meaning:
+      'on a root: registries and their servers that may have private addresses; with `http://` for one without TLS',
+    isLive: true,
+    toConfig: (hosts) => ({ internal: hosts.map((text) => new URL(withScheme(text)).origin) }),
+  }),
+  secrets: setting({
+    flag: '--registry-secret HOST=NAME',
+    env: 'MESH_REGISTRY_SECRET',
+    schema: listOf(
+      (text) => loginOf(text) !== undefined,
+      'HOST[/PATH]=SECRET such as "ghcr.io/acme=ghcr", with the name of a secret of the mesh',
+    ).default([]),
+    help: 'secret that holds USER:PASSWORD for a registry',
+    meaning: 'on a root: the secret that holds `USER:PASSWORD` for a host, or for a path at a host',
+    isLive: true,
+    toConfig: (pairs) => ({
+      /** Names of the secrets with registry credentials, longest prefix first. */
+      logins: pairs
+        .flatMap((text) => loginOf(text) ?? [])
+        .toSorted((a, b) => b.prefix.length - a.prefix.length),
+    }),
+  }),
+  refresh: setting({
+    flag: '--registry-refresh TIME',
+    env: 'MESH_REGISTRY_REFRESH',
+    schema: z
+      .string()
+      .max(64)
+      .refine(isRefresh, 'expected a duration from 1s to 30d such as "5m"')
+      .default('5m'),
+    help: 'time after which a tag is resolved again',
+    meaning: 'on a root: how long a tag is used before the registry is asked again',
+    isLive: true,
+    toConfig: (text) => ({ refreshMs: checked(parseDuration(text)) }),
+  }),
 })
 
-export interface RegistryConfig {
-  /** `HOST/REPOSITORY` prefixes from which images may be pulled. */
-  readonly allow: readonly string[] | 'any'
-  /** Origins of the registries that may have private addresses. */
-  readonly internal: readonly string[]
-  /** Names of the secrets with registry credentials, longest prefix first. */
-  readonly logins: readonly { readonly prefix: string; readonly secret: string }[]
-  readonly refreshMs: number
-}
+export type RegistryConfig = FieldsOf<typeof RegistrySettings>
 
-export function registryConfigOf(settings: z.infer<typeof RegistrySettings>): RegistryConfig {
-  const { allow, internal, secrets } = settings
-  const refreshMs = parseDuration(settings.refresh)
-  if (refreshMs === undefined) throw new Error('the schema let a wrong duration pass')
-  return {
-    allow: allow.includes('any') ? 'any' : allow.filter((text) => text !== 'none'),
-    internal: internal.map((text) => new URL(withScheme(text)).origin),
-    logins: secrets
-      .flatMap((text) => loginOf(text) ?? [])
-      .toSorted((a, b) => b.prefix.length - a.prefix.length),
-    refreshMs,
-  }
-}
+export const registryConfigOf = (settings: z.infer<typeof RegistrySettings>): RegistryConfig =>
+  fieldsOf(RegistrySettings, settings)

@@ -16,8 +16,8 @@ import { parseBoolean } from './config-values.ts'
 import { findEndpointConfigError } from './endpoint-settings.ts'
 import { applyMachineDefaults } from './machine-defaults.ts'
 import { meshWideValuesOf } from './mesh-wide.ts'
-import { SETTINGS, type SettingSpec } from './setting-table.ts'
-import { Settings } from './settings.ts'
+import type { SettingSpec } from './setting.ts'
+import { Settings, SETTINGS } from './settings.ts'
 
 interface ShownSetting extends SettingSpec {
   /** The value in TOML syntax; undefined if unset. */
@@ -101,7 +101,7 @@ export function resolveConfig({ flags }: CommandLine, env: Env, io: ConfigIo): R
         : undefined,
     settings: SETTINGS.map((spec) => ({
       ...spec,
-      toml: tomlOf(Reflect.get(resolved[spec.section], spec.key)),
+      toml: tomlOf(Reflect.get(Reflect.get(resolved, spec.section), spec.key)),
       source: sourceOf(spec),
     })),
   }
@@ -126,7 +126,7 @@ function withLists(value: unknown): unknown {
 }
 
 const isListed = (section: string, key: string): boolean =>
-  SETTINGS.some((spec) => spec.section === section && spec.key === key && spec.isList !== undefined)
+  SETTINGS.some((spec) => spec.section === section && spec.key === key && spec.isList)
 
 /** Expands a leading `~` in all strings. This is safe because only paths can start with it. */
 function withHome(value: unknown, home: string): unknown {
@@ -146,7 +146,7 @@ interface Override {
 }
 
 function overrideOf(
-  { key, flag, env: variable, isList, isSwitch: isTruth }: SettingSpec,
+  { flag, env: variable, isList, isSwitch, takesNumber }: SettingSpec,
   flags: CommandLine['flags'],
   env: Env,
 ): Override | undefined {
@@ -157,12 +157,12 @@ function overrideOf(
   const last = texts?.at(-1)
   if (texts === undefined || last === undefined) return undefined
   const source = given === undefined ? variable : `--${flag}`
-  if (isList !== undefined) {
+  if (isList) {
     const value = texts.flatMap((text) => text.split(',')).map((text) => text.trim())
     return { source, text: JSON.stringify(texts.join(',')), value }
   }
-  const isNumber = (key === 'cpus' || key === 'agree') && /^\d{1,9}$/.test(last)
-  const truth = isTruth ? parseBoolean(last) : undefined
+  const isNumber = takesNumber && /^\d{1,9}$/.test(last)
+  const truth = isSwitch ? parseBoolean(last) : undefined
   return { source, text: JSON.stringify(last), value: isNumber ? Number(last) : (truth ?? last) }
 }
 

@@ -1,6 +1,8 @@
 /** The `[shares]` configuration section: how a coordinator divides its nodes among users. */
 import * as z from 'zod'
 import { parseDuration } from '../../base/units.ts'
+import { checked } from './setting-schemas.ts'
+import { fieldsOf, setting, type FieldsOf } from './setting.ts'
 
 const GROUPS_MAX = 256
 const PATTERNS_MAX = 1_000
@@ -28,12 +30,18 @@ const ShareGroup = z.strictObject({
 })
 
 export const ShareSettings = z.strictObject({
-  'half-life': z
-    .string()
-    .max(64)
-    .refine(isHalfLife, 'expected a duration from 1m to 30d such as "4h"')
-    .default('4h')
-    .describe("half-life of a user's past CPU usage"),
+  'half-life': setting({
+    flag: '--share-half-life TIME',
+    env: 'MESH_SHARE_HALF_LIFE',
+    schema: z
+      .string()
+      .max(64)
+      .refine(isHalfLife, 'expected a duration from 1m to 30d such as "4h"')
+      .default('4h'),
+    help: "half-life of a user's past CPU usage",
+    meaning: "half-life of a user's past CPU usage in fair-share scheduling",
+    toConfig: (text) => ({ halfLifeMs: checked(parseDuration(text)) }),
+  }),
   group: z
     .array(ShareGroup)
     .max(GROUPS_MAX)
@@ -46,8 +54,7 @@ export const ShareSettings = z.strictObject({
 })
 export type ShareSettings = z.infer<typeof ShareSettings>
 
-export interface ShareConfig {
-  readonly halfLifeMs: number
+export interface ShareConfig extends FieldsOf<typeof ShareSettings> {
   readonly groups: readonly {
     readonly name: string
     readonly users: readonly string[]
@@ -55,10 +62,8 @@ export interface ShareConfig {
   }[]
 }
 
-export function shareConfigOf({ 'half-life': halfLife, group }: ShareSettings): ShareConfig {
-  const halfLifeMs = parseDuration(halfLife)
-  if (halfLifeMs === undefined) throw new Error('the schema let a wrong duration pass')
-  return { halfLifeMs, groups: group }
+export function shareConfigOf(settings: ShareSettings): ShareConfig {
+  return { ...fieldsOf(ShareSettings, settings), groups: settings.group }
 }
 
 export const SHARE_GROUP_KEYS: readonly string[] = Object.keys(ShareGroup.shape)

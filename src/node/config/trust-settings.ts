@@ -11,6 +11,8 @@ import {
 } from '../../wire/trust/trust-fact.ts'
 import { LoginSettings, type LoginProvider } from './login-settings.ts'
 import { oidcRulesOf, OidcSettings, type OidcRule } from './oidc-settings.ts'
+import { checked, Switch } from './setting-schemas.ts'
+import { fieldsOf, setting, type FieldsOf } from './setting.ts'
 
 const CERTIFICATE_MS_MIN = 60_000
 const CERTIFICATE_MS_MAX = 3650 * 24 * 3600 * 1000
@@ -21,67 +23,94 @@ const isLife = (text: string): boolean => {
 }
 
 export const TrustSettings = z.strictObject({
-  builders: z
-    .array(Tag)
-    .max(TAGS_MAX)
-    .default([])
-    .describe('accept results only from workers with one of these tags'),
-  'cache-tags': z
-    .array(Tag)
-    .max(TAGS_MAX)
-    .default([])
-    .describe('keep caches only on nodes with one of these tags'),
-  'vm-members': z
-    .array(MemberPattern)
-    .max(VM_POLICY_MEMBERS_MAX)
-    .default([])
-    .describe('run the jobs of this member only in VMs; * is any text'),
-  'vm-tags': z
-    .array(Tag)
-    .max(TAGS_MAX)
-    .default([])
-    .describe('run the jobs of members with this tag only in VMs'),
-  agree: z
-    .int({ error: `expected a whole number from 1 to ${VERIFICATION_BUILDS_MAX}` })
-    .min(1)
-    .max(VERIFICATION_BUILDS_MAX)
-    .default(1)
-    .describe('accept a result only when N workers agree on it'),
-  'open-logs': z
-    .boolean('expected true or false')
-    .default(false)
-    .describe("let clients read each other's logs and outputs"),
-  'certificate-life': z
-    .string()
-    .max(64)
-    .refine(isLife, 'expected a duration from 1m to 3650d such as "30d"')
-    .default('30d')
-    .describe('certificate validity: how long a member may be offline'),
+  builders: setting({
+    flag: '--builder-tag TAG',
+    env: 'MESH_BUILDER_TAGS',
+    schema: z.array(Tag).max(TAGS_MAX).default([]),
+    help: 'accept results only from workers with one of these tags',
+    meaning: 'on a root: only workers with one of these tags build',
+    defaultText: 'none: all',
+    isLive: true,
+  }),
+  'vm-members': setting({
+    flag: '--vm-member NAME',
+    env: 'MESH_VM_MEMBERS',
+    schema: z.array(MemberPattern).max(VM_POLICY_MEMBERS_MAX).default([]),
+    help: 'run the jobs of this member only in VMs; * is any text',
+    meaning:
+      'on a root: the jobs of these members run [only in virtual machines](virtual-machines.md#requiring-them); `*` is any text',
+    isLive: true,
+  }),
+  'vm-tags': setting({
+    flag: '--vm-tag TAG',
+    env: 'MESH_VM_TAGS',
+    schema: z.array(Tag).max(TAGS_MAX).default([]),
+    help: 'run the jobs of members with this tag only in VMs',
+    meaning: 'on a root: the same for members with one of these tags',
+    isLive: true,
+  }),
+  'cache-tags': setting({
+    flag: '--cache-tag TAG',
+    env: 'MESH_CACHE_TAGS',
+    schema: z.array(Tag).max(TAGS_MAX).default([]),
+    help: 'keep caches only on nodes with one of these tags',
+    meaning:
+      'on a root: only store nodes with one of these tags keep [named caches](caches.md#where-entries-are-stored)',
+    defaultText: 'none: all',
+    isLive: true,
+    toConfig: (cacheTags) => ({ cacheTags }),
+  }),
+  agree: setting({
+    flag: '--agree N',
+    env: 'MESH_AGREE',
+    schema: z
+      .int({ error: `expected a whole number from 1 to ${VERIFICATION_BUILDS_MAX}` })
+      .min(1)
+      .max(VERIFICATION_BUILDS_MAX)
+      .default(1),
+    help: 'accept a result only when N workers agree on it',
+    meaning: 'on a root: how many workers must produce the same result before it is used',
+    isLive: true,
+  }),
+  'open-logs': setting({
+    flag: '--open-logs',
+    env: 'MESH_OPEN_LOGS',
+    schema: Switch.default(false),
+    help: "let clients read each other's logs and outputs",
+    meaning: "on a root: clients may read each other's logs and outputs",
+    isLive: true,
+  }),
+  'certificate-life': setting({
+    flag: '--certificate-life TIME',
+    env: 'MESH_CERTIFICATE_LIFE',
+    schema: z
+      .string()
+      .max(64)
+      .refine(isLife, 'expected a duration from 1m to 3650d such as "30d"')
+      .default('30d'),
+    help: 'certificate validity: how long a member may be offline',
+    meaning: 'on a root: lifetime of member certificates, and so how long a member may be offline',
+    toConfig: (text) => ({ certificateMs: checked(parseDuration(text)) }),
+  }),
   oidc: OidcSettings,
   login: LoginSettings,
 })
 export type TrustSettings = z.infer<typeof TrustSettings>
 
-export interface TrustConfig {
+export interface TrustConfig extends FieldsOf<typeof TrustSettings> {
   readonly policy: Pick<Policy, 'builders' | 'agree' | 'openLogs'> & {
     readonly vm?: Pick<VmPolicy, 'members' | 'tags'>
   }
-  readonly certificateMs: number
-  /** Tags of which a store node needs at least one to hold caches. Empty allows all store nodes. */
-  readonly cacheTags: readonly string[]
   readonly oidc: readonly OidcRule[]
   readonly login: readonly LoginProvider[]
 }
 
 export function trustConfigOf(settings: TrustSettings): TrustConfig {
-  const certificateMs = parseDuration(settings['certificate-life'])
-  if (certificateMs === undefined) throw new Error('the schema let a wrong duration pass')
   const { builders, agree, 'open-logs': openLogs } = settings
   const vm = { members: settings['vm-members'], tags: settings['vm-tags'] }
   return {
+    ...fieldsOf(TrustSettings, settings),
     policy: { builders: [...new Set(builders)].toSorted(), agree, openLogs, vm },
-    certificateMs,
-    cacheTags: settings['cache-tags'],
     oidc: oidcRulesOf(settings.oidc),
     login: settings.login,
   }

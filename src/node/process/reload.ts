@@ -10,13 +10,6 @@ import type { Config } from '../config/config.ts'
 import type { ResolvedConfig } from '../config/resolve-config.ts'
 import type { ReloadOutcome } from './reload-outcome.ts'
 
-/** Settings that take effect without a restart, by section. */
-const LIVE: Readonly<Record<string, readonly string[]>> = {
-  worker: ['cpus', 'memory', 'facts', 'features', 'systems', 'policy'],
-  registries: ['allow', 'internal', 'secrets', 'refresh'],
-  trust: ['builders', 'agree', 'open-logs', 'cache-tags', 'vm-members', 'vm-tags'],
-}
-
 const TABLES: Readonly<Record<string, (config: Config) => unknown>> = {
   'shares.group': ({ shares }) => shares.groups,
   'worker.image': ({ images }) => images,
@@ -109,8 +102,8 @@ export class ConfigReloader {
 /** Returns the changed settings that need a restart. */
 function changedKeys(before: ResolvedConfig, after: ResolvedConfig): string[] {
   const keys = after.settings
-    .filter(({ section, key, toml }) => {
-      if (LIVE[section]?.includes(key) === true) return false
+    .filter(({ section, key, toml, isLive }) => {
+      if (isLive) return false
       const was = before.settings.find((each) => each.section === section && each.key === key)
       return was?.toml !== toml
     })

@@ -6,7 +6,7 @@ import { HOLD_SOCKET_FILE, PRIVATE_DATA } from '../../../wire/machines/node-file
 import { helpLine, readCommandLine } from '../../config/command-line.ts'
 import type { Env } from '../../config/config-io.ts'
 import { resolveConfig, type ResolvedConfig } from '../../config/resolve-config.ts'
-import { SETTINGS } from '../../config/setting-table.ts'
+import { SETTINGS } from '../../config/settings.ts'
 import { acceptHolds } from '../../process/command-holds.ts'
 import type { ProcessServices, StartDaemon } from '../node-system.ts'
 import { runDaemon } from './run-daemon.ts'
