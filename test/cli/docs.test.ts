@@ -12,6 +12,7 @@ import { parseDescription } from '../../src/cli/graph-file/parse-description.ts'
 import { planGraph } from '../../src/cli/graph-file/plan.ts'
 import { parseToml } from '../../src/cli/graph-file/toml.ts'
 import { cliMarkdown } from '../../scripts/cli-reference.ts'
+import { settingsTable } from '../../scripts/settings-reference.ts'
 import { TOPICS } from '../../src/cli/help/topics.ts'
 import { OPERATIONS, ROLES } from '../../src/wire/trust/roles.ts'
 
@@ -40,17 +41,22 @@ function permissionTable(): string {
   return [line(['', ...ROLES]), rule, ...rows.map(line)].join('\n')
 }
 
-test('docs: the permissions in security.md match the code (UPDATE_DOCS=1 regenerates them)', () => {
-  const path = join(DOCS, 'security.md')
-  const page = readFileSync(path, 'utf8')
-  const made = page.replace(
-    /(<!-- Made from [^\n]*\n)[\s\S]*(<!-- end -->)/,
-    (_, first: string, last: string) => `${first}\n${permissionTable()}\n\n${last}`,
-  )
-  if (process.env['UPDATE_DOCS'] === '1') writeFileSync(path, made)
-  assert.match(made, /read a blob whose digest it knows/)
-  assert.equal(page, made)
-})
+for (const [name, make, sample] of [
+  ['security.md', permissionTable, /read a blob whose digest it knows/],
+  ['configuration.md', settingsTable, /`MESH_DATA`/],
+] as const)
+  test(`docs: the table in ${name} matches the code (UPDATE_DOCS=1 regenerates it)`, () => {
+    const path = join(DOCS, name)
+    const table = make()
+    const made = readFileSync(path, 'utf8').replace(
+      /(<!-- Made from [^\n]*\n)[\s\S]*(<!-- end -->)/,
+      (_, first: string, last: string) => `${first}\n${table}\n\n${last}`,
+    )
+    if (process.env['UPDATE_DOCS'] === '1') writeFileSync(path, made)
+    assert.match(table, sample)
+    assert(made.includes(table), `${name} has no marked place for the table`)
+    assert.equal(readFileSync(path, 'utf8'), made)
+  })
 
 test('docs: every help has at most 25 lines of at most 110 columns', () => {
   for (const command of COMMANDS) {

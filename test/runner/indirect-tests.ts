@@ -135,6 +135,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/node/{trust,program/join}/*': ['e2e/join'],
   'src/node/machine/**': ['e2e/{policy,reload,host-files}'],
   'src/node/process/addon.c': ['node/process/trim-heap'],
+  'src/node/config/*settings.ts': ['cli/docs'],
   'src/node/{*.ts,{config,links,process,program}/**}': [
     'node/main',
     'e2e/{contracts,bad-starts,reload}',
