@@ -150,6 +150,7 @@ const ROOMS: Record<string, readonly string[]> = {
     'caches',
     'pulls',
     'routes',
+    'parts',
     'uplink',
   ],
   client: ['text', 'invocation', 'options', 'remote', 'api', 'outputs', 'upload', 'submit'],

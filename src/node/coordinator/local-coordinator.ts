@@ -1,35 +1,23 @@
-/** The coordinator that runs on this node: the scheduler and its driver, the child nodes, and the blob index. */
-import type { Logger } from 'pino'
-import { preciseNowMs, threadCpuMs, type Clock } from '../../base/clock.ts'
-import type { Random } from '../../base/random.ts'
+/** The coordinator that runs on this node. It starts and stops the parts that `parts/` creates, and passes calls to them. */
 import { MeshError } from '../../base/errors.ts'
-import { systemOfKernel } from '../../worker/probe/systems.ts'
-import { HolderSearch } from '../../gossip/holder-search.ts'
-import type { FairShareOptions } from '../../scheduler/queue/shares.ts'
 import { nodeStatusView, type NodeStatusView } from '../../scheduler/explain/node-status-view.ts'
 import { schedulerTotals } from '../../scheduler/explain/views.ts'
-import type { ImageJournalRecord } from '../../scheduler/state/images.ts'
 import type { Step } from '../../scheduler/state/model.ts'
-import { isResultTrusted, type ActionCache } from '../../store/results/action-cache.ts'
-import type { FsBlobStore } from '../../store/fs-blob-store.ts'
 import type { TopSnapshot } from '../../wire/api/api.ts'
-import { sumReplicationStatus, type ReplicationStatus } from '../../wire/blobs/copies.ts'
+import type { ReplicationStatus } from '../../wire/blobs/copies.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { RequestWire } from '../../wire/work/journal-records.ts'
 import type { BlobAnnouncementAck, BlobAnnouncement } from '../../wire/core/announcement.ts'
 import { mintToken, ACCESS_TOKEN_TTL_MS, type TokenHolder } from '../../wire/trust/access-token.ts'
 import type { SignedResult } from '../../wire/jobs/result.ts'
-import type { Signer } from '../../wire/core/signature.ts'
 import { signingDigestOfCall, signingDigestOfEventStream } from '../../wire/trust/proof.ts'
-import type { HandOverResponse, HandOverCall } from '../../wire/caches/hand-over.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'
-import type { LocalPowerControl } from '../power/power-controller.ts'
-import {
-  type NodeRpcCall,
-  type ApiResponse,
-  type BlobLocations,
-  type SubmitResponse as OwnerAnswer,
-  type LocateBlobsRequest,
+import type {
+  NodeRpcCall,
+  ApiResponse,
+  BlobLocations,
+  SubmitResponse as OwnerAnswer,
+  LocateBlobsRequest,
 } from '../../wire/work/work-messages.ts'
 import {
   childCallHandler,
@@ -39,106 +27,19 @@ import {
   type ForwardedCallContext,
   type EventStreamOptions,
 } from './calls/coordinator.ts'
-import type { BlobTransfers } from '../blobs/blobs.ts'
-import type { CachesApi } from './caches/caches-api.ts'
-import { ChildConnections } from './children/children.ts'
-import { NodeShutdownTracker } from './fleet/departures.ts'
-import { EphemeralMembers } from './fleet/ephemeral-members.ts'
 import { streamRequestEvents, encodeEventLines } from './driver/event-feed.ts'
 import { streamJobResults } from './driver/result-feed.ts'
-import type { DurableState, Journal } from '../state/durable-state.ts'
-import { ImageApi } from './fleet/image-api.ts'
-import { BucketUploadDispatcher } from './blobs/bucket-feed.ts'
-import { ImageReplicationGoal } from './blobs/image-goal.ts'
-import { LocalBlobIndex } from './blobs/local-blob-index.ts'
-import { openImagePullServices, type ImagePullServices } from './pulls/open-pulls.ts'
-import { mayUseSecret } from './pulls/registry-access.ts'
-import type { RegistryConfig } from '../config/registry-settings.ts'
+import type { Journal } from '../state/durable-state.ts'
 import { KnownNodesFile } from './journal/known-nodes.ts'
-import { BlobRetentionLeases } from './blobs/lease-sets.ts'
-import { readDirectory } from '../blobs/read-directory.ts'
-import type { Replicator } from '../blobs/replicator.ts'
-import type { ReplicationGoalHandle } from '../blobs/copy-goal.ts'
-import { BlobEffectRunner, type BlobEffectRunnerDeps } from './blobs/blob-effects.ts'
-import { RemoteBlobCopier, type RemoteBlobCopierDeps } from './blobs/blob-copier.ts'
-import { auditUnrecordedJobs } from './routes/direct-api.ts'
-import { saveLastCopies, blobsToPreserve } from './blobs/last-copies.ts'
-import { SubtreeQueries } from './children/survey.ts'
 import { problemResponse } from '../process/problem.ts'
-import type { ObjectIndex } from '../../gateway/nix/object-index.ts'
-import { MemberRateLimits } from './calls/member-rate-limits.ts'
-import { WorkerTrustChecker } from './routes/builder-rules.ts'
-import type { NixObjectStore } from '../../gateway/nix/store-objects.ts'
-import { UploadedStorePathIndex } from './blobs/uploaded-objects.ts'
-import { BuiltStorePathIndex } from './blobs/built-objects.ts'
-import { DescendantRpcClient } from './children/node-calls.ts'
 import { attachOwnNode, type LocalHandshake } from './children/own-child.ts'
-import { SchedulerDriver } from './driver/driver.ts'
-import { ActionCacheExchange } from './blobs/shared-results.ts'
-import { RequestSourceReplicator } from './blobs/request-sources.ts'
-import { SubmissionsApi } from './routes/submissions.ts'
-import type { TraceExport } from './driver/trace-export.ts'
-import { CoordinatorApi } from './routes/coordinator-api.ts'
 import type { LinkHandlers, PeerLink } from '../links/peer-link.ts'
-import { authorizePeerRecord } from '../trust/link-rules.ts'
-import type { MembersApi } from './fleet/members-api.ts'
-import type { RootsApi } from './fleet/roots.ts'
-import type { MembershipServices } from '../trust/open-members.ts'
 import type { Caller } from '../trust/principals.ts'
-import type { DuplicateRootDetector } from '../trust/duplicate-root.ts'
-import type { PeerPermissions } from '../trust/peer-permissions.ts'
-import type { LocalWorkerLink } from '../machine/own-node.ts'
 import { graphOf } from '../../scheduler/state/make-request.ts'
 import { readSteps } from '../../scheduler/state/archive.ts'
 import { retainedEvents } from './blobs/retained-events.ts'
-
-export interface LocalCoordinatorDeps {
-  readonly clock: Clock
-  readonly random: Random
-  readonly log: Logger
-  readonly state: DurableState
-  readonly actions: ActionCache
-  readonly objects: ObjectIndex
-  readonly storeObjects: NixObjectStore
-  readonly blobs: BlobTransfers
-  readonly replicator: Replicator
-  readonly store: FsBlobStore
-  /** Scratch directory on the store's disk, emptied at startup. */
-  readonly temporary: string
-  readonly registries: RegistryConfig
-  readonly signer: Signer
-  readonly localWorker: LocalWorkerLink
-  readonly self: () => PeerRecord
-  /** Called when a child reports finished jobs. */
-  readonly onWork: (peerId: string, jobCount: number) => void
-  readonly traces?: TraceExport | undefined
-  readonly power: LocalPowerControl
-  readonly answerHandOver: (call: HandOverCall) => Promise<HandOverResponse>
-  readonly rootCopies: Pick<DuplicateRootDetector, 'problems'> | undefined
-  /** Whether this node has parents, whose leases it relays. */
-  readonly hasParents: boolean
-  readonly takesChildren: boolean
-  /** Fraction of finished jobs to rebuild on idle nodes, from 0 to 1. */
-  readonly auditShare: number
-  readonly shares: FairShareOptions
-  readonly members: MembershipServices
-  readonly membersApi: MembersApi
-  readonly rootsApi: RootsApi
-  /** Returns the API of named caches. Throws MESH0120 on a non-root node. */
-  readonly caches: () => CachesApi
-  /** The URL of this node's reverse proxy. */
-  readonly httpUrl?: string | undefined
-}
-
-interface ParentPort {
-  /** Schedules a state report to the parent. */
-  sync(): void
-  belowChanged(): void
-  /** Looks up job keys in the ancestors' action caches. Never throws. */
-  results(keys: readonly Digest[]): Promise<readonly SignedResult[]>
-  /** Offers new results to the parent. */
-  committed(results: readonly SignedResult[]): void
-}
+import type { LocalCoordinatorDeps, ParentPort } from './parts/coordinator-deps.ts'
+import { createCoordinatorParts, type CoordinatorParts } from './parts/coordinator-parts.ts'
 
 /** Minimum interval between writes of the known-nodes file. */
 const KEEP_NODES_MS = 30_000
@@ -162,33 +63,19 @@ export async function openLocalCoordinator(
 }
 
 class LocalCoordinator implements Coordinator {
-  readonly driver: SchedulerDriver
-  readonly descendantRpc: DescendantRpcClient
-  readonly holderSearch: HolderSearch
-  readonly pulls: ImagePullServices
-  readonly bucket: BucketUploadDispatcher
-  readonly shutdownTracker: NodeShutdownTracker
+  readonly driver: CoordinatorParts['driver']
+  readonly descendantRpc: CoordinatorParts['descendantRpc']
+  readonly holderSearch: CoordinatorParts['holderSearch']
+  readonly pulls: CoordinatorParts['pulls']
+  readonly bucket: CoordinatorParts['bucket']
+  readonly shutdownTracker: CoordinatorParts['shutdownTracker']
   readonly #deps: LocalCoordinatorDeps
   readonly #journal: Journal
   readonly #knownNodes: KnownNodesFile
   #keptAtMs = 0
   readonly #hello: LocalHandshake
-  readonly #locator: LocalBlobIndex
-  readonly #trustChecker: WorkerTrustChecker
-  readonly #submissions: SubmissionsApi
-  readonly #results: ActionCacheExchange
-  readonly #storePathIndex: BuiltStorePathIndex
-  readonly #sources: RequestSourceReplicator
-  readonly #effects: BlobEffectRunner
-  readonly #leaseSets: BlobRetentionLeases
-  readonly #imageKeeper: ImageReplicationGoal
-  #imageWatch: ReplicationGoalHandle | undefined
-  readonly #children: ChildConnections
-  readonly #api: CoordinatorApi
-  readonly #subtreeQueries: SubtreeQueries
-  readonly #rateLimits: MemberRateLimits
-  /** Removes departed ephemeral members; undefined except at the root. */
-  readonly #ephemeral: EphemeralMembers | undefined
+  readonly #parts: CoordinatorParts
+  #imageWatch: AsyncDisposable | undefined
   readonly #lifetime = new AbortController()
   #parent: ParentPort | undefined
   readonly waiting: ReadonlyMap<string, RequestWire> = new Map()
@@ -198,266 +85,21 @@ class LocalCoordinator implements Coordinator {
     { journal, knownNodes }: { readonly journal: Journal; readonly knownNodes: KnownNodesFile },
     hello: LocalHandshake,
   ) {
-    const { clock, random, log, actions, blobs, signer, self } = deps
     this.#deps = deps
     this.#journal = journal
     this.#knownNodes = knownNodes
     this.#hello = hello
-    this.#rateLimits = new MemberRateLimits({
-      clock: deps.clock,
-      exactMs: preciseNowMs,
-      threadMs: threadCpuMs,
-    })
-    this.driver = new SchedulerDriver({
-      clock,
-      log: log.child({ component: 'owner' }),
+    this.#parts = createCoordinatorParts(deps, {
       journal,
-      actions,
-      isTrusted: (result) => isResultTrusted(deps.members.trust.trustStore, result),
-      mayBuild: (peerId) => this.#trustChecker.mayBuild(peerId),
-      signer,
-      ownBlobBytes: () => blobs.movedBytes,
-      onResult: (result, peerId) => {
-        this.#locator.addResult(result, peerId)
-        this.#storePathIndex.learn(result)
-        this.bucket.offer(result, { isNew: false })
-      },
-      onFailureLog: (attempt, failureLog) => this.#storePathIndex.learnLog(attempt, failureLog),
-      onUnrecorded: (runs) => void auditUnrecordedJobs(deps.members.audit, runs),
-      onRequestEnd:
-        deps.traces && ((request) => deps.traces?.take(this.driver, request, self().name)),
-      onWaiting: () => this.#api.power.jobsWait(),
-      providersOf: (digest) => this.#locator.providersOf(digest),
-      onCopy: (copy) => this.#effects.copy(copy),
-      onCheck: (attempt, asks) => this.#effects.check(attempt, asks),
-      hasParents: deps.hasParents,
-      takesChildren: deps.takesChildren,
-      auditShare: deps.auditShare,
-      shares: deps.shares,
-      onUplink: () => this.#parent?.sync(),
-      resultsAbove: (keys) => this.#parent?.results(keys) ?? Promise.resolve([]),
-      onCommitted: (signed, result) => {
-        this.#parent?.committed([actions.countersigned(signed)])
-        this.bucket.offer(result, { isNew: true })
-      },
-    })
-    this.descendantRpc = new DescendantRpcClient({
-      ...deps,
-      log: log.child({ component: 'children' }),
-      driver: this.driver,
-      children: () => this.#children,
-    })
-    this.shutdownTracker = new NodeShutdownTracker({
-      ...deps,
-      driver: this.driver,
-      descendantRpc: this.descendantRpc,
-      roots: deps.rootsApi,
-      providersOf: (digest) => this.#locator.providersOf(digest),
-      placeCaches: () => deps.caches().place(),
-      onStoreLeaving: () => naming.onChange(),
       signal: this.#lifetime.signal,
+      parent: () => this.#parent,
     })
-    this.#trustChecker = new WorkerTrustChecker({
-      clock,
-      members: deps.members,
-      selfId: signer.peerId,
-      recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
-    })
-    this.#submissions = new SubmissionsApi({
-      driver: this.driver,
-      members: deps.members,
-      rateLimits: this.#rateLimits,
-      self,
-      policy: () => this.#trustChecker.policy,
-      hasAudits: deps.auditShare > 0,
-      onAccepted: (request, submitted) => {
-        this.#locator.addSources(submitted)
-        // Most requests end while the client is still connected, so delay replicating their sources until the next heartbeat.
-        if (!request.takesCopy) this.#sources.want(request)
-      },
-    })
-    this.#results = new ActionCacheExchange({
-      driver: this.driver,
-      actions,
-      mayBuild: (peerId) => this.#trustChecker.mayBuild(peerId),
-    })
-    this.#storePathIndex = new BuiltStorePathIndex({ objects: deps.objects, driver: this.driver })
-    const { registrar } = deps.members.trust
-    this.#ephemeral = registrar && new EphemeralMembers({ clock, driver: this.driver, registrar })
-    this.holderSearch = new HolderSearch({
-      clock,
-      log: log.child({ component: 'locator' }),
-      selfId: signer.peerId,
-      isAnnouncedHere: (digest) => blobs.index.announcer.has(digest),
-      children: () => this.#children.searchable,
-      signal: this.#lifetime.signal,
-    })
-    this.#locator = new LocalBlobIndex({
-      clock,
-      random,
-      log: log.child({ component: 'locator' }),
-      recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
-      nameOf: (peerId) => this.driver.scheduler.nodes.get(peerId)?.record.name,
-      stores: () => this.driver.scheduler.stores(),
-      self,
-      callDown: (peerId, call, signal) => this.descendantRpc.move(peerId, call, signal),
-      search: (digests, signal) => this.holderSearch.find({ digests, depth: 0 }, signal),
-      tell: (peerId, digests) => void this.descendantRpc.tellAppeared(peerId, digests),
-    })
-    const holders: RemoteBlobCopierDeps = {
-      recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
-      providersOf: (digest) => this.#locator.providersOf(digest),
-      onCopied: (entry, peerId) => this.#locator.add(entry, peerId),
-      carry: (peerId, call, limit) => this.descendantRpc.carry(peerId, call, limit),
-    }
-    const check: BlobEffectRunnerDeps['check'] = (peerId, entries, limit) =>
-      this.descendantRpc.check(peerId, entries, limit)
-    const { replicator } = deps
-    const copying = { ...holders, check, replicator, copier: new RemoteBlobCopier(holders) }
-    this.#sources = new RequestSourceReplicator({
-      driver: this.driver,
-      replicator,
-      // The submitter is waiting, so use a timeout to move on from an unresponsive store node.
-      copier: new RemoteBlobCopier({
-        ...holders,
-        carry: (peerId, call, limit) => this.descendantRpc.move(peerId, call, limit),
-      }),
-      isStore: (peerId) => this.descendantRpc.recordOf(peerId)?.roles.includes('store') === true,
-      signal: this.#lifetime.signal,
-    })
-    this.#effects = new BlobEffectRunner({
-      ...{ clock, ...copying },
-      log: log.child({ component: 'replicator' }),
-      apply: (event) => this.driver.apply(event),
-      awaitsOffline: () =>
-        !this.bucket.isKnown ||
-        this.driver.moment().nowMs < this.driver.scheduler.recoveringUntilMs,
-    })
-    this.bucket = new BucketUploadDispatcher({
-      ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
-      state: this.driver.scheduler.state,
-      isRoot: !deps.hasParents,
-      currentStateOf: (peerId) => this.shutdownTracker.bucketOf(peerId),
-      restoration: deps.members.trust.restoration,
-      hasCaches: () => deps.caches().list().length > 0,
-      signal: this.#lifetime.signal,
-    })
-    this.#leaseSets = new BlobRetentionLeases({
-      clock,
-      log: log.child({ component: 'lease-sets' }),
-      state: this.driver.scheduler.state,
-      providersOf: (digest) =>
-        this.#locator
-          .providersOf(digest)
-          .filter((peerId) => this.descendantRpc.recordOf(peerId) !== undefined),
-      call: (peerId, keep, limit) => this.descendantRpc.keep(peerId, keep, limit),
-    })
-    this.#imageKeeper = new ImageReplicationGoal({
-      clock,
-      log: log.child({ component: 'images' }),
-      images: this.driver.scheduler.state.images,
-      selfId: signer.peerId,
-      stores: () => this.shutdownTracker.stores(),
-      ...copying,
-      onKept: holders.onCopied,
-      hold: (peerId, hold, limit) => this.descendantRpc.holdImages(peerId, hold, limit),
-    })
-    this.#children = new ChildConnections({
-      driver: this.driver,
-      locator: this.#locator,
-      log: log.child({ component: 'children' }),
-      self,
-      onBelow: (forgotten = []) => {
-        for (const peerId of forgotten) this.#ephemeral?.expect(peerId)
-        this.#parent?.belowChanged()
-        replicator.nodesChanged()
-      },
-      onWork: deps.onWork,
-      standingOf: (peerId) => this.#standingOf(peerId),
-      policy: () => this.#trustChecker.policy,
-      judge: (record, by) =>
-        authorizePeerRecord(record, {
-          trustStore: deps.members.trust.trustStore,
-          by,
-          nowWallMs: clock.wallMs(),
-        }),
-    })
-    deps.members.peerAuthorizer.onArrival((arrival) => this.#children.checkArrival(arrival))
-    this.#subtreeQueries = new SubtreeQueries({
-      clock,
-      driver: this.driver,
-      self,
-      subtrees: () => this.#children.subtrees,
-      refusalOf: (peerId) => deps.members.peerAuthorizer.refusalOf(peerId),
-    })
-    const { secrets, audit } = deps.members
-    const naming = {
-      images: this.driver.scheduler.state.images,
-      record: (fact: ImageJournalRecord) => this.driver.applyDurably({ type: 'image', fact }),
-      replicationGoal: this.#imageKeeper,
-      onChange: () => {
-        this.#imageKeeper.nameOrigins()
-        this.#imageWatch?.wake()
-      },
-    }
-    const images = new ImageApi({
-      ...naming,
-      wallMs: () => clock.wallMs(),
-      mayUseSecret: (secret, user) => mayUseSecret(secrets, secret, user),
-      system: systemOfKernel(),
-    })
-    this.pulls = openImagePullServices(
-      { ...deps, ...naming, log: log.child({ component: 'images' }), api: images, secrets, audit },
-      deps.registries,
-    )
-    this.#api = new CoordinatorApi({
-      driver: this.driver,
-      onWork: deps.onWork,
-      actions,
-      self,
-      subtreeQueries: this.#subtreeQueries,
-      images,
-      pulls: this.pulls,
-      bucket: this.bucket,
-      copies: () => this.copies(),
-      shutdownTracker: this.shutdownTracker,
-      storePathIndex: this.#storePathIndex,
-      uploads: new UploadedStorePathIndex({
-        ...this.#deps,
-        audit: this.#deps.members.audit,
-        recordOf: (peerId) => this.descendantRpc.recordOf(peerId),
-        signal: this.#lifetime.signal,
-      }),
-      members: deps.membersApi,
-      secrets,
-      onTags: () => deps.localWorker.changed(),
-      machines: deps.members.machines,
-      caches: deps.caches,
-      roots: deps.rootsApi,
-      clock,
-      tellPower: (node) => void this.descendantRpc.tellPower(node),
-      onLeft: (request) => this.#sources.want(request),
-      checkPower: (node, programs) => this.descendantRpc.checkPower(node, programs),
-      partFrom: (peerId, reason) => this.#children.part(peerId, reason),
-      saveOutputs: (node, resting) => {
-        const { scheduler } = this.driver
-        const lasting = {
-          wanted: () => blobsToPreserve(scheduler.state),
-          stores: () => scheduler.stores().filter(({ peerId }) => !resting.has(peerId)),
-          providersOf: (digest: Digest) =>
-            copying
-              .providersOf(digest)
-              .filter((peerId) => peerId === node.peerId || !resting.has(peerId)),
-        }
-        return saveLastCopies({ ...copying, ...lasting }, node, this.#lifetime.signal)
-      },
-      audit,
-      tickets: deps.members.tickets,
-      dashboard: () => (deps.members.trust.registrar && deps.caches().endpointUrl) ?? deps.httpUrl,
-      readTree: (ref, root, signal) => readDirectory(deps, ref, { root, signal }),
-      openLogs: () => this.#trustChecker.policy?.openLogs ?? false,
-      signal: this.#lifetime.signal,
-    })
+    this.driver = this.#parts.driver
+    this.descendantRpc = this.#parts.descendantRpc
+    this.holderSearch = this.#parts.holderSearch
+    this.pulls = this.#parts.pulls
+    this.bucket = this.#parts.bucket
+    this.shutdownTracker = this.#parts.shutdownTracker
   }
 
   /** Sets the parent that receives state reports, cache lookups and new results. */
@@ -498,15 +140,11 @@ class LocalCoordinator implements Coordinator {
 
   /** Returns this node's replication state, including that of the cache keepers at the root. */
   copies(): ReplicationStatus {
-    const { replicator, members, caches, signer } = this.#deps
-    const reported =
-      members.trust.registrar === undefined ? [] : caches().copiesExcept(signer.peerId)
-    const bucket = { waiting: this.bucket.waitingCount, unavailable: 0, problems: [] }
-    return sumReplicationStatus([replicator.state(), bucket, ...reported])
+    return this.#parts.copies()
   }
 
   waitingReasons(): TopSnapshot['waiting'] {
-    return this.#api.top.waiting
+    return this.#parts.api.top.waiting
   }
 
   totals(): ReturnType<typeof schedulerTotals> {
@@ -515,7 +153,7 @@ class LocalCoordinator implements Coordinator {
 
   /** Returns the blob's known providers, which may include this node. */
   providersOf(digest: Digest): readonly string[] {
-    return this.#locator.providersOf(digest)
+    return this.#parts.locator.providersOf(digest)
   }
 
   get epoch(): number {
@@ -523,10 +161,10 @@ class LocalCoordinator implements Coordinator {
   }
 
   submit(request: RequestWire): Promise<string | undefined> {
-    return this.#submissions.submit(request)
+    return this.#parts.submissions.submit(request)
   }
   handOver(request: RequestWire, from: Pick<ForwardedCallContext, 'via'>): Promise<OwnerAnswer> {
-    return this.#submissions.handOver(request, from)
+    return this.#parts.submissions.handOver(request, from)
   }
 
   async answer({ verb, path, body, by, hops }: ApiCall): Promise<ApiResponse> {
@@ -537,8 +175,8 @@ class LocalCoordinator implements Coordinator {
         subject,
         verb === 'POST' ? 'order' : 'question',
       )
-      if (by.proof !== undefined) this.#rateLimits.begin(principal)
-      return await this.#api.answer({ verb, path, body, principal, hops, via: by.via })
+      if (by.proof !== undefined) this.#parts.rateLimits.begin(principal)
+      return await this.#parts.api.answer({ verb, path, body, principal, hops, via: by.via })
     } catch (error) {
       return problemResponse(error)
     }
@@ -552,29 +190,31 @@ class LocalCoordinator implements Coordinator {
     const { clock, self, members } = this.#deps
     const subject = signingDigestOfEventStream(request)
     const principal = members.authenticator.judge(by, subject, 'question')
-    this.#api.checkEvents(request, principal)
+    this.#parts.api.checkEvents(request, principal)
     const both = AbortSignal.any([signal, this.#lifetime.signal])
     const deps = {
       driver: this.driver,
       clock,
       ownerName: self().name,
-      turn: () => (by.proof === undefined ? Promise.resolve() : this.#rateLimits.turn(principal)),
+      turn: () =>
+        by.proof === undefined ? Promise.resolve() : this.#parts.rateLimits.turn(principal),
     }
-    const found = this.#api.findRequest(request)
+    const found = this.#parts.api.findRequest(request)
     const events =
       isBrief && found.inParts !== undefined
         ? streamJobResults(deps, found, found.inParts, both)
         : streamRequestEvents(deps, found, { signal: both, isBrief })
     for await (const gathered of events) {
       const last = gathered.at(-1)
-      const places = last && via !== undefined ? this.#locator.outputPlaces(last, via) : undefined
+      const places =
+        last && via !== undefined ? this.#parts.locator.outputPlaces(last, via) : undefined
       if (places !== undefined) onPlaces?.(places)
       yield encodeEventLines(gathered)
     }
   }
 
   locate(question: LocateBlobsRequest, asker: string, signal: AbortSignal): Promise<BlobLocations> {
-    return this.#locator.locate(question, asker, signal)
+    return this.#parts.locator.locate(question, asker, signal)
   }
 
   announce(
@@ -582,17 +222,19 @@ class LocalCoordinator implements Coordinator {
     from: string,
     signal: AbortSignal,
   ): Promise<BlobAnnouncementAck> {
-    return this.#locator.announce(announcement, from, signal)
+    return this.#parts.locator.announce(announcement, from, signal)
   }
 
   get relayedBytes(): number {
-    return this.#locator.relayedBytes
+    return this.#parts.locator.relayedBytes
   }
 
   async token(to: TokenHolder, { via }: Pick<ForwardedCallContext, 'via'>): Promise<string> {
     const { clock, signer, members } = this.#deps
     const { roles } =
-      via === undefined ? members.authenticator.node : this.#children.standingOf(to.holder, via)
+      via === undefined
+        ? members.authenticator.node
+        : this.#parts.children.standingOf(to.holder, via)
     const { holder, certificate } = to
     const by = via === undefined ? {} : { via }
     const token = { holder, certificate, roles: [...roles], ...by }
@@ -607,16 +249,16 @@ class LocalCoordinator implements Coordinator {
   }
 
   results(keys: readonly Digest[]): Promise<readonly SignedResult[]> {
-    return this.#results.find(keys)
+    return this.#parts.results.find(keys)
   }
   async offer(results: readonly SignedResult[], child: string): Promise<void> {
-    const taken = await this.#results.takeFrom(child, results)
+    const taken = await this.#parts.results.takeFrom(child, results)
     this.#parent?.committed(taken)
   }
   /** Looks up all open jobs in the parent's action cache. Called after reconnecting. */
   async lookAbove(): Promise<void> {
     const parent = this.#parent
-    if (parent !== undefined) await this.#results.lookAbove((keys) => parent.results(keys))
+    if (parent !== undefined) await this.#parts.results.lookAbove((keys) => parent.results(keys))
   }
 
   parents(): readonly never[] {
@@ -630,15 +272,15 @@ class LocalCoordinator implements Coordinator {
     return [
       ...(problem === undefined ? [] : [problem]),
       ...this.#journal.problems(),
-      ...this.#children.problems(),
+      ...this.#parts.children.problems(),
       ...(this.#deps.rootCopies?.problems() ?? []),
       ...this.#deps.members.trust.problems(),
     ]
   }
 
   attach(link: PeerLink, onCall = childCallHandler(this)): LinkHandlers {
-    this.#ephemeral?.expect(link.peerId)
-    return this.#children.attach(link, onCall)
+    this.#parts.ephemeral?.expect(link.peerId)
+    return this.#parts.children.attach(link, onCall)
   }
 
   /** Handles a parent's query about this node's subtree. */
@@ -646,7 +288,7 @@ class LocalCoordinator implements Coordinator {
     call: Extract<NodeRpcCall, { method: 'survey' }>,
     signal: AbortSignal,
   ): Promise<ApiResponse> {
-    return this.#subtreeQueries.answer(call, signal)
+    return this.#parts.subtreeQueries.answer(call, signal)
   }
 
   /** Has the local worker prefetch the inputs of its queued leases. */
@@ -664,22 +306,22 @@ class LocalCoordinator implements Coordinator {
       {
         driver: this.driver,
         localWorker: this.#deps.localWorker,
-        desired: (peerId, seq) => this.#children.desired(peerId, seq),
-        tags: () => this.#trustChecker.ownTags,
+        desired: (peerId, seq) => this.#parts.children.desired(peerId, seq),
+        tags: () => this.#parts.trustChecker.ownTags,
       },
       self,
       this.#hello,
     )
     this.#deps.blobs.index.reached(self.peerId)
     for (const request of this.driver.scheduler.state.requests.values())
-      this.#locator.addSources({ ...request.wire, graph: graphOf(request) })
+      this.#parts.locator.addSources({ ...request.wire, graph: graphOf(request) })
     this.#indexOutputs()
-    this.#sources.compare()
-    this.#imageWatch = this.#deps.replicator.watch(this.#imageKeeper)
+    this.#parts.sources.compare()
+    this.#imageWatch = this.#parts.watchImages()
   }
 
   #indexOutputs(): void {
-    this.#locator.addOutputs(
+    this.#parts.locator.addOutputs(
       this.#wantedSteps(),
       retainedEvents(this.driver.scheduler.state.requests.values()),
     )
@@ -695,25 +337,19 @@ class LocalCoordinator implements Coordinator {
     this.driver.timeline.beat(nowMs)
     this.driver.archive()
     this.driver.history.take(wallMs, { ...this.totals(), ended: this.driver.jobMetrics.jobs })
-    this.#children.heartbeat()
+    this.#parts.children.heartbeat()
     this.#keepNodes()
-    this.#api.power
+    this.#parts.api.power
       .beat()
       .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'machines are not followed'))
-    this.#ephemeral
+    this.#parts.ephemeral
       ?.beat()
       .catch((error: unknown) => this.#deps.log.warn({ err: error }, 'members are not forgotten'))
     this.#indexOutputs()
-    this.#sources.compare()
-    this.#leaseSets.beat(this.#lifetime.signal)
+    this.#parts.sources.compare()
+    this.#parts.leaseSets.beat(this.#lifetime.signal)
     this.pulls.beat()
     this.bucket.beat()
-  }
-
-  #standingOf(peerId: string): PeerPermissions {
-    const permissions = this.#deps.members.peerAuthorizer.standingOf(peerId)
-    if (permissions !== undefined) return permissions
-    throw new MeshError('MESH0123', `${peerId} does not belong to this mesh any more`)
   }
 
   #keepNodes(): void {
@@ -726,8 +362,8 @@ class LocalCoordinator implements Coordinator {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#knownNodes.keep(this.driver.scheduler)
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
-    this.#effects[Symbol.dispose]()
-    this.#children.close()
+    this.#parts.effects[Symbol.dispose]()
+    this.#parts.children.close()
     await this.#imageWatch?.[Symbol.asyncDispose]()
     await this.pulls[Symbol.asyncDispose]()
     await this.driver.stop()

@@ -13,11 +13,8 @@ import { identityDirectory } from '../process/identity.ts'
 import { openCachesApi, type CachesApi } from './caches/caches-api.ts'
 import type { Coordinator } from './calls/coordinator.ts'
 import { followRevocations } from './driver/follow-revocations.ts'
-import {
-  openLocalCoordinator,
-  type LocalCoordinator,
-  type LocalCoordinatorDeps,
-} from './local-coordinator.ts'
+import { openLocalCoordinator, type LocalCoordinator } from './local-coordinator.ts'
+import type { LocalCoordinatorDeps } from './parts/coordinator-deps.ts'
 import { TraceExport } from './driver/trace-export.ts'
 import {
   rootsApiOf,

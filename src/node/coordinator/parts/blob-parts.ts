@@ -1,0 +1,83 @@
+/** Creates the parts that keep results and their blobs: the indexes of results, copies on store nodes, and the bucket. */
+import { sumReplicationStatus, type ReplicationStatus } from '../../../wire/blobs/copies.ts'
+import { BucketUploadDispatcher } from '../blobs/bucket-feed.ts'
+import { BlobRetentionLeases } from '../blobs/lease-sets.ts'
+import { BlobEffectRunner } from '../blobs/blob-effects.ts'
+import { RemoteBlobCopier } from '../blobs/blob-copier.ts'
+import { BuiltStorePathIndex } from '../blobs/built-objects.ts'
+import { ActionCacheExchange } from '../blobs/shared-results.ts'
+import { RequestSourceReplicator } from '../blobs/request-sources.ts'
+import type { LocalCoordinatorDeps, DrivenContext } from './coordinator-deps.ts'
+import type { SubtreeParts } from './subtree-parts.ts'
+import type { FleetParts } from './fleet-parts.ts'
+
+export interface BlobParts {
+  readonly results: ActionCacheExchange
+  readonly storePathIndex: BuiltStorePathIndex
+  readonly sources: RequestSourceReplicator
+  readonly bucket: BucketUploadDispatcher
+  readonly effects: BlobEffectRunner
+  readonly leaseSets: BlobRetentionLeases
+  /** Returns this node's replication state, including that of the cache keepers at the root. */
+  readonly copies: () => ReplicationStatus
+}
+
+export function createBlobParts(
+  deps: LocalCoordinatorDeps,
+  { driver, signal }: DrivenContext,
+  { descendantRpc, trustChecker, locator, copying, shutdownTracker }: SubtreeParts & FleetParts,
+): BlobParts {
+  const { clock, random, log, actions, replicator } = deps
+  const results = new ActionCacheExchange({
+    driver,
+    actions,
+    mayBuild: (peerId) => trustChecker.mayBuild(peerId),
+  })
+  const storePathIndex = new BuiltStorePathIndex({ objects: deps.objects, driver })
+  const sources = new RequestSourceReplicator({
+    driver,
+    replicator,
+    // The submitter is waiting, so use a timeout to move on from an unresponsive store node.
+    copier: new RemoteBlobCopier({
+      ...copying,
+      carry: (peerId, call, limit) => descendantRpc.move(peerId, call, limit),
+    }),
+    isStore: (peerId) => descendantRpc.recordOf(peerId)?.roles.includes('store') === true,
+    signal,
+  })
+  const bucket = new BucketUploadDispatcher({
+    ...{ clock, random, log: log.child({ component: 'bucket' }), ...copying },
+    state: driver.scheduler.state,
+    isRoot: !deps.hasParents,
+    currentStateOf: (peerId) => shutdownTracker.bucketOf(peerId),
+    restoration: deps.members.trust.restoration,
+    hasCaches: () => deps.caches().list().length > 0,
+    signal,
+  })
+  const effects = new BlobEffectRunner({
+    ...{ clock, ...copying },
+    log: log.child({ component: 'replicator' }),
+    apply: (event) => driver.apply(event),
+    awaitsOffline: () =>
+      !bucket.isKnown || driver.moment().nowMs < driver.scheduler.recoveringUntilMs,
+  })
+  const leaseSets = new BlobRetentionLeases({
+    clock,
+    log: log.child({ component: 'lease-sets' }),
+    state: driver.scheduler.state,
+    providersOf: (digest) =>
+      locator.providersOf(digest).filter((peerId) => descendantRpc.recordOf(peerId) !== undefined),
+    call: (peerId, keep, limit) => descendantRpc.keep(peerId, keep, limit),
+  })
+  const copies = (): ReplicationStatus => replicationStatusOf(deps, bucket)
+  return { results, storePathIndex, sources, bucket, effects, leaseSets, copies }
+}
+
+function replicationStatusOf(
+  { replicator, members, caches, signer }: LocalCoordinatorDeps,
+  bucket: BucketUploadDispatcher,
+): ReplicationStatus {
+  const reported = members.trust.registrar === undefined ? [] : caches().copiesExcept(signer.peerId)
+  const uploads = { waiting: bucket.waitingCount, unavailable: 0, problems: [] }
+  return sumReplicationStatus([replicator.state(), uploads, ...reported])
+}
