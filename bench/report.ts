@@ -21,6 +21,7 @@ const Results = z.looseObject({
     }),
   ),
 })
+export type Results = z.infer<typeof Results>
 
 function git(...args: readonly string[]): string {
   return execFileSync('git', args, {
@@ -102,7 +103,8 @@ export function withEarlier(
   }
 }
 
-function readResults(file: string): z.infer<typeof Results> {
+/** Returns the stored figures with their commits and CPUs. */
+export function readResults(file: string): Results {
   const path = join(RESULTS, `${file}.json`)
   return Results.parse(existsSync(path) ? JSON.parse(readFileSync(path, 'utf8')) : { figures: {} })
 }

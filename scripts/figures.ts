@@ -1,10 +1,16 @@
-/** Writes the newest results of `npm run bench` into the tables of docs/figures.md, and into README.md. */
+/** Writes the newest results of `npm run bench` into the tables of docs/figures.md, README.md and the farm's chart. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { readFigures } from '../bench/report.ts'
+import { readFigures, readResults } from '../bench/report.ts'
 import type { Figure } from '../bench/subject.ts'
+import { farmChart } from './farm-chart.ts'
 
 const SUMMARY = /(<!-- npm run figures -->).*(<!-- end of figures -->)/s
+
+export const CHART_FILE = 'docs/images/farm.svg'
+
+/** Returns the chart of the medians of three rounds. */
+export const currentChart = (): string => farmChart(readResults('farm.long'))
 
 /** Fills in the page's tables. The last column of each row names its figure as `subject: name`. */
 export function withFigures(page: string): string {
@@ -23,20 +29,21 @@ export function withFigures(page: string): string {
 /** Returns the README with updated figures between its two markers. */
 export function withSummary(readme: string): string {
   if (!SUMMARY.test(readme)) throw new Error('README.md has no markers for its figures')
-  const ratio = (subject: string, name: string): string => {
-    const { ratio: value } = figureOf(subject, name)
-    if (value === undefined) throw new Error(`${subject}: ${name} was measured without its peer`)
-    return `${value.toFixed(2)} ×`
-  }
-  const sharedHits = (project: string): string =>
-    ratio('large', `${project}: shared hits, elapsed (peer: ccache with nginx)`)
+  const linux = secondsOf('farm.long', 'Linux, 8 machines, first use, mesh: elapsed')
+  const luabind = secondsOf('projects', 'Boost.MPL: elapsed')
+  const edit = secondsOf('cc', '30 ms: one edited file, under mesh make (peer: the compiler)')
   const lines = [
-    `- **Large C builds gain, if you have spare machines.** A clean kernel build costs the laptop ${ratio('large', "tinyconfig: misses, the laptop's CPU time (peer: ccache)")} the CPU time of a local one. For a part of the kernel, that is ${ratio('large', "linux: misses, the laptop's CPU time (peer: distcc)")} the CPU time that distcc needs there.`,
-    `- **cargo gains from the cache and from spare machines.** A cached build of ripgrep takes ${ratio('rust', 'cached (peer: sccache)')} the time of sccache's local cache (measured with 0.2), and a clean one costs the laptop ${ratio('rust', 'cold, CPU time of the developer (peer: cargo alone)')} the CPU time of cargo alone. Without more CPUs it loses: a clean build takes ${ratio('rust', 'cold (peer: cargo alone)')} as long, and one after an edit ${ratio('rust', 'edit of one crate (peer: cargo alone)')}.`,
-    `- **If you only need a C or C++ cache on a LAN, ccache is faster.** A build from a colleague's results takes ${sharedHits('linux')} its time for a part of Linux, and ${sharedHits('llvm')} for a part of LLVM.`,
-    `- **Tiny jobs lose.** One edited C file takes ${ratio('cc', '30 ms: one edited file, under mesh make (peer: the compiler)')} the time of plain make with the mesh 30 ms away, and an empty Bazel action ${ratio('bazel', 'an action, each (peer: without a mesh)')} that of a local one.`,
+    `- On eight emulated machines, a part of Linux builds in ${linux.mesh}, and with icecream in ${linux.peer}.`,
+    `- Without a spare machine, luabind builds in ${luabind.mesh}, and without mesh in ${luabind.peer}.`,
+    `- With the mesh 30 ms away, one edited C file takes ${edit.mesh}, and with plain make ${edit.peer}.`,
   ]
   return readme.replace(SUMMARY, `$1\n\n${lines.join('\n')}\n\n$2`)
+}
+
+function secondsOf(subject: string, name: string): { mesh: string; peer: string } {
+  const [mesh = '', peer = ''] = cellsOf(figureOf(subject, name))
+  if (peer === '') throw new Error(`${subject}: ${name} was measured without its peer`)
+  return { mesh, peer }
 }
 
 function figureOf(subject: string, name: string): Figure {
@@ -58,12 +65,14 @@ export function cellsOf({ value, unit, peer, ratio }: Figure): string[] {
 const digits = (value: number): string =>
   Number(value.toPrecision(3)).toLocaleString('en-US', { maximumSignificantDigits: 3 })
 
+const pathOf = (file: string): string => join(import.meta.dirname, '..', file)
+
 function rewrite(file: string, change: (text: string) => string): void {
-  const path = join(import.meta.dirname, '..', file)
-  writeFileSync(path, change(readFileSync(path, 'utf8')))
+  writeFileSync(pathOf(file), change(readFileSync(pathOf(file), 'utf8')))
 }
 
 if (import.meta.main) {
   rewrite('docs/figures.md', withFigures)
   rewrite('README.md', withSummary)
+  writeFileSync(pathOf(CHART_FILE), currentChart())
 }

@@ -2,7 +2,8 @@
  * How much sooner a build ends with 2, 4 and 8 emulated machines: by mesh with its default settings, by icecream and by
  * distcc. Needs root, the peers, newer-distcc.sh for the pump mode, and the sources of large-projects.sh.
  * All cases take hours, so BENCH_CASES chooses among names such as `Linux, 8 machines, first use, icecream`.
- * `--long` gives medians of three rounds.
+ * `--long` gives medians of three rounds. The README's chart needs these cases from one commit, which take an hour:
+ * `BENCH_CASES='^short.*first use, (icecream|distcc|mesh)$' npm run bench -- --long farm`
  */
 import { mkdtempDisposableSync } from 'node:fs'
 import {

@@ -1,9 +1,16 @@
-/** The figures in docs/figures.md and README.md are the newest results of the benches. */
+/** The figures in docs/figures.md, README.md and the chart are the newest results of the benches. */
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { cellsOf, withFigures, withSummary } from '../../scripts/figures.ts'
+import { farmChart } from '../../scripts/farm-chart.ts'
+import {
+  cellsOf,
+  CHART_FILE,
+  currentChart,
+  withFigures,
+  withSummary,
+} from '../../scripts/figures.ts'
 
 const page = readFileSync(join(import.meta.dirname, '../../docs/figures.md'), 'utf8')
 /** Without the padding of table cells, which the formatter adds. */
@@ -35,4 +42,25 @@ test("docs: the README's figures match bench/results (npm run figures updates th
   const readme = readFileSync(join(import.meta.dirname, '../../README.md'), 'utf8')
   assert.equal(withSummary(readme), readme)
   assert.throws(() => withSummary('# mesh\n'), /no markers/)
+})
+
+test("docs: the farm's chart matches bench/results (npm run figures updates it)", () => {
+  assert.equal(readFileSync(join(import.meta.dirname, '../..', CHART_FILE), 'utf8'), currentChart())
+})
+
+test('docs: the chart marks figures that are missing or of another commit, and draws no bar', () => {
+  const name = (count: number, tool: string): string =>
+    `short C++, ${count} machines, first use, ${tool}: speed-up`
+  const results = { commit: 'new', cpu: 'Xeon', earlier: { [name(2, 'mesh')]: 'old, Xeon' } }
+  const chart = farmChart({
+    ...results,
+    figures: {
+      [name(2, 'mesh')]: { value: 1.9, unit: '×' },
+      [name(4, 'distcc')]: { value: 3.1, unit: '×' },
+      [name(8, 'mesh')]: { value: 6.2, unit: '×' },
+    },
+  })
+  assert.deepEqual(chart.match(/(?<=>)\d\.\d(?=<)/g), ['3.1', '6.2'])
+  assert.equal(chart.match(/not measured/g)?.length, 7)
+  assert.throws(() => farmChart({ ...results, figures: {} }), /no figure short C\+\+, 8 machines/)
 })
