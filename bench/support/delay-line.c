@@ -1,6 +1,6 @@
 /*
- * delay-line TAP TAP MICROSECONDS: passes frames between two TAP devices, each after a fixed delay. Many kernels lack netem.
- * The program exits at the end of its standard input.
+ * delay-line TAP TAP MICROSECONDS: passes frames between two TAP devices, each after a fixed delay. Many kernels lack
+ * netem. The program exits at the end of its standard input.
  */
 #define _GNU_SOURCE
 #include <err.h>

@@ -1,6 +1,6 @@
 /*
- * linux-5.15 COMMAND...: runs a command with the system calls of that kernel, as Ubuntu 22.04 has it. Later calls do not
- * exist, and overlayfs refuses ID-mapped layers. Needs root.
+ * linux-5.15 COMMAND...: runs a command with the system calls of that kernel, as Ubuntu 22.04 has it. Later calls do
+ * not exist, and overlayfs refuses ID-mapped layers. Needs root.
  */
 #define _GNU_SOURCE
 #include <errno.h>

@@ -5,11 +5,11 @@
  * If no server is usable, it execs NODE MAIN ARGUMENT... instead. A server is started on the second command within a
  * minute, so that a single command leaves no process behind, or by a build. See warm-main.ts.
  *
- * A compile survives the loss of its server (ADR 42). The client kills what is left of that server, and has a new one queue
- * the compile for a local CPU. If that fails too, it execs the compiler.
+ * A compile survives the loss of its server (ADR 42). The client kills what is left of that server, and has a new one
+ * queue the compile for a local CPU. If that fails too, it execs the compiler.
  *
- * For `mesh with`, the server prepares the build and sums it up, but the build is a child of this process. If the server is
- * lost, the build goes on, and NODE MAIN does the rest.
+ * For `mesh with`, the server prepares the build and sums it up, but the build is a child of this process. If the
+ * server is lost, the build goes on, and NODE MAIN does the rest.
  *
  * A copy with a file `.NAME.command` beside it is a launcher of `mesh with`: see launcher-files.ts.
  *
@@ -214,7 +214,8 @@ __attribute__((noreturn)) static void run_program(char **words, char **variables
 static int has_fallback(void)
 {
 	const char *choice = getenv("MESH_CC_FALLBACK");
-	return choice == NULL || (strcmp(choice, "0") && strcasecmp(choice, "false") && strcasecmp(choice, "no") && strcasecmp(choice, "off"));
+	return choice == NULL ||
+		(strcmp(choice, "0") && strcasecmp(choice, "false") && strcasecmp(choice, "no") && strcasecmp(choice, "off"));
 }
 
 /* The rule of fallback.ts, for when no Node is left to apply it. */
@@ -248,8 +249,8 @@ __attribute__((noreturn)) static void run_here(void)
 }
 
 /*
- * Runs a child as command-process.ts does, and returns its exit status. The fields are a FIFO, two descriptors for it, the
- * changes to the environment (`NAME=value` or `NAME`), an empty field, and the command.
+ * Runs a child as command-process.ts does, and returns its exit status. The fields are a FIFO, two descriptors for it,
+ * the changes to the environment (`NAME=value` or `NAME`), an empty field, and the command.
  */
 static int run_child(char **fields)
 {
@@ -278,7 +279,8 @@ static int run_child(char **fields)
 		int number = sigwaitinfo(&ours, NULL);
 		if (number == SIGCHLD && waitpid(pid, &status, WNOHANG) != 0) break;
 		/* A terminal signals the whole process group. */
-		if (number > 0 && number != SIGCHLD && !(has_terminal && (number == SIGINT || number == SIGQUIT))) kill(pid, number);
+		if (number > 0 && number != SIGCHLD && !(has_terminal && (number == SIGINT || number == SIGQUIT)))
+			kill(pid, number);
 	}
 	sigprocmask(SIG_SETMASK, &before, NULL);
 	return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
@@ -287,8 +289,8 @@ static int run_child(char **fields)
 /* ---- launchers ---- */
 
 /*
- * Returns whether a call of a compiler has no operand, only preprocesses, or has stdin, stdout or /dev/null as its source or
- * output. commands/cc.ts would run these unchanged too, and decides all doubtful cases.
+ * Returns whether a call of a compiler has no operand, only preprocesses, or has stdin, stdout or /dev/null as its
+ * source or output. commands/cc.ts would run these unchanged too, and decides all doubtful cases.
  */
 static int is_probe(char **words)
 {
@@ -326,7 +328,10 @@ static int builds_beside(const char *name, char **arguments)
 {
 	int directory = AT_FDCWD;
 	for (char **word = arguments; *word != NULL; word++) {
-		const char *path = !strcmp(*word, "-C") ? word[1] : !strncmp(*word, "-C", 2) ? *word + 2 : !strncmp(*word, "--directory=", 12) ? *word + 12 : NULL;
+		const char *path = !strcmp(*word, "-C")   ? word[1]
+			: !strncmp(*word, "-C", 2)            ? *word + 2
+			: !strncmp(*word, "--directory=", 12) ? *word + 12
+												  : NULL;
 		if (path != NULL) directory = openat(directory, path, O_PATH | O_CLOEXEC);
 	}
 	return faccessat(directory, name, F_OK, 0) == 0;
@@ -340,9 +345,11 @@ __attribute__((noreturn)) static void run_tool(char **words, char **argv)
 {
 	const char *name = strrchr(words[4], '/') + 1, *mode = argv[1] == NULL ? "" : argv[1];
 	const char *compilers = getenv("MESH_LAUNCHERS"), *path = getenv("PATH");
-	int is_cmake = strstr(name, "cmake") != NULL, is_sub_make = !is_cmake && strstr(name, "make") != NULL && getenv("MAKELEVEL") != NULL;
+	int is_cmake = strstr(name, "cmake") != NULL,
+		is_sub_make = !is_cmake && strstr(name, "make") != NULL && getenv("MAKELEVEL") != NULL;
 	int is_query = !strcmp(mode, "--version") || (is_cmake && !strcmp(mode, "-E"));
-	if (getenv("MESH_JOBS") != NULL && getenv("MESH_ADJUSTED") == NULL && !is_sub_make && !is_query && access(words[1], X_OK) == 0) {
+	if (getenv("MESH_JOBS") != NULL && getenv("MESH_ADJUSTED") == NULL && !is_sub_make && !is_query &&
+		access(words[1], X_OK) == 0) {
 		/* nested-tools.ts adjusts the command, and runs this launcher again. So does the fallback of a compile. */
 		char **asked = words_of(NULL, 0, words);
 		asked[3] = "cc";
@@ -362,7 +369,10 @@ __attribute__((noreturn)) static void run_tool(char **words, char **argv)
 	run_program(argv, environ);
 }
 
-/* Runs the command beside this program: `CLIENT NODE MAIN cc [COMPILER]`, or that of `run_tool`. Returns if there is none. */
+/*
+ * Runs the command beside this program: `CLIENT NODE MAIN cc [COMPILER]`, or that of `run_tool`. Returns if there is
+ * none.
+ */
 static void launch(char **argv)
 {
 	char **arguments = argv + 1;
@@ -409,7 +419,8 @@ static char **skip_options(char **word)
 	static const char *const with_value[] = {"--image", "--node", "--socket", "--data", "--color"};
 	while (*word != NULL && **word == '-') {
 		const char *option = *word++;
-		for (size_t i = 0; i < sizeof with_value / sizeof *with_value; i++) word += *word != NULL && !strcmp(option, with_value[i]);
+		for (size_t i = 0; i < sizeof with_value / sizeof *with_value; i++)
+			word += *word != NULL && !strcmp(option, with_value[i]);
 	}
 	return word;
 }
@@ -438,7 +449,8 @@ static void mix_file(const char *path)
 {
 	struct stat file = {0};
 	if (stat(path, &file) < 0) run_here();
-	const uint64_t facts[] = {file.st_dev, file.st_ino, (uint64_t)file.st_size, (uint64_t)file.st_mtim.tv_sec, (uint64_t)file.st_mtim.tv_nsec};
+	const uint64_t facts[] = {file.st_dev, file.st_ino, (uint64_t)file.st_size, (uint64_t)file.st_mtim.tv_sec,
+		(uint64_t)file.st_mtim.tv_nsec};
 	mix(facts, sizeof facts);
 }
 
@@ -449,7 +461,8 @@ static void mix_file(const char *path)
  */
 static int is_of_process(const char *variable)
 {
-	static const char *const beginnings[] = {"FAKE", "HOME=", "LD_", "NODE_", "OPENSSL_", "PSEUDO_", "SSL_", "TMPDIR=", "TZ=", "UV_"};
+	static const char *const beginnings[] = {
+		"FAKE", "HOME=", "LD_", "NODE_", "OPENSSL_", "PSEUDO_", "SSL_", "TMPDIR=", "TZ=", "UV_"};
 	/* cargo sets this for each target directory and build script. Compilers get the value of their own command. */
 	if ((compiler != NULL || is_build) && !strncmp(variable, "LD_LIBRARY_PATH=", strlen("LD_LIBRARY_PATH="))) return 0;
 	for (size_t i = 0; i < sizeof beginnings / sizeof *beginnings; i++)
@@ -474,12 +487,14 @@ static void find_place(void)
 	const char *runtime = getenv("XDG_RUNTIME_DIR");
 	struct stat own;
 	/* After `su`, XDG_RUNTIME_DIR may belong to another user. */
-	int is_own = runtime != NULL && runtime[0] == '/' && strlen(runtime) < sizeof directory - 8 && stat(runtime, &own) == 0 && own.st_uid == geteuid();
+	int is_own = runtime != NULL && runtime[0] == '/' && strlen(runtime) < sizeof directory - 8 &&
+		stat(runtime, &own) == 0 && own.st_uid == geteuid();
 	if (is_own) snprintf(directory, sizeof directory, "%s/mesh", runtime);
 	else snprintf(directory, sizeof directory, "/tmp/mesh-%u", geteuid());
 	if (mkdir(directory, 0700) < 0 && errno != EEXIST) run_here();
 	/* The directory must be owned by this user and inaccessible to others. */
-	if (lstat(directory, &own) < 0 || !S_ISDIR(own.st_mode) || own.st_uid != geteuid() || (own.st_mode & 077) != 0) run_here();
+	if (lstat(directory, &own) < 0 || !S_ISDIR(own.st_mode) || own.st_uid != geteuid() || (own.st_mode & 077) != 0)
+		run_here();
 
 	mix_file(node[1]);
 	struct stat root = {0};
@@ -488,18 +503,23 @@ static void find_place(void)
 	int count = getgroups(GROUPS_MAX, groups);
 	mode_t mask = umask(0);
 	umask(mask);
-	const uint64_t facts[] = {root.st_dev, root.st_ino, mask, getuid(), getgid(), getegid(), (uint64_t)getpriority(PRIO_PROCESS, 0)};
+	const uint64_t facts[] = {
+		root.st_dev, root.st_ino, mask, getuid(), getgid(), getegid(), (uint64_t)getpriority(PRIO_PROCESS, 0)};
 	mix(facts, sizeof facts);
 	for (int resource = 0; resource < RLIMIT_NLIMITS; resource++) {
 		struct rlimit limit = {0};
 		if (getrlimit(resource, &limit) < 0) continue;
-		/* make raises this limit. A compiler that needs more than its server has crashes, and runs again as the original command. */
+		/*
+		 * make raises this limit. A compiler that needs more than its server has crashes, and runs again as the
+		 * original command.
+		 */
 		if (resource == RLIMIT_STACK && limit.rlim_cur > USUAL_STACK_BYTES) limit.rlim_cur = USUAL_STACK_BYTES;
 		mix(&limit, sizeof limit);
 	}
 	mix_text("/proc/self/cgroup");
 	if (count > 0) mix(groups, (size_t)count * sizeof *groups);
-	static const char *const namespaces[] = {"/proc/self/ns/net", "/proc/self/ns/mnt", "/proc/self/ns/pid", "/proc/self/ns/user"};
+	static const char *const namespaces[] = {
+		"/proc/self/ns/net", "/proc/self/ns/mnt", "/proc/self/ns/pid", "/proc/self/ns/user"};
 	for (size_t i = 0; i < sizeof namespaces / sizeof *namespaces; i++) {
 		char name[64];
 		ssize_t size = readlink(namespaces[i], name, sizeof name);
@@ -513,7 +533,8 @@ static void find_place(void)
 		mix(*variable, strlen(*variable) + 1);
 		sum += hash;
 	}
-	if (snprintf(place, sizeof place, "%s/%016llx", directory, (unsigned long long)sum) >= (int)sizeof place) run_here();
+	if (snprintf(place, sizeof place, "%s/%016llx", directory, (unsigned long long)sum) >= (int)sizeof place)
+		run_here();
 }
 
 static const char *at_place(const char *ending)
@@ -595,11 +616,15 @@ static void start_server(const char *program, int lock)
 	if (pid != 0) return;
 	int null = open("/dev/null", O_RDWR);
 	for (int fd = 0; fd < 3; fd++) dup2(fd == 0 ? lock : null, fd);
-	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0) for (int fd = 3; fd < 1024; fd++) close(fd);
+	if (syscall(NR_CLOSE_RANGE, 3u, ~0u, 0u) < 0)
+		for (int fd = 3; fd < 1024; fd++) close(fd);
 	if (setsid() < 0 || fork() != 0 || chdir("/") < 0) _exit(0);
-	/* By default, V8 lets the heap grow to four times its live data, and optimizes code that a short build hardly runs. */
-	execl(node[0], node[0], "--max-semi-space-size=16", "--heap-growing-percent=150", "--invocation-count-for-turbofan=30000",
-	      program, place, compiler != NULL || is_build ? "cc" : "any", (char *)NULL);
+	/*
+	 * By default, V8 lets the heap grow to four times its live data, and optimizes code that a short build hardly runs.
+	 */
+	execl(node[0], node[0], "--max-semi-space-size=16", "--heap-growing-percent=150",
+		"--invocation-count-for-turbofan=30000", program, place, compiler != NULL || is_build ? "cc" : "any",
+		(char *)NULL);
 	_exit(126);
 }
 
@@ -620,14 +645,19 @@ static int find_server(void)
 	char program[4096];
 	/* The extension is .ts in a checkout. */
 	const char *end = strrchr(node[1], '/'), *extension = strrchr(node[1], '.');
-	if (end == NULL || extension == NULL || snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >= (int)sizeof program || access(program, R_OK) < 0) return 0;
+	if (end == NULL || extension == NULL ||
+		snprintf(program, sizeof program, "%.*s/warm/warm-main%s", (int)(end - node[1]), node[1], extension) >=
+			(int)sizeof program ||
+		access(program, R_OK) < 0)
+		return 0;
 	int is_soon = was_touched(at_place(".used"), SOON_S), is_free = has_room();
 	int is_in_build = compiler != NULL && (getenv("MAKELEVEL") != NULL || getenv("MESH_BUILD") != NULL);
 	if (lost == NULL && (!(is_soon || is_in_build || is_build) || !is_free)) return 0;
 	struct stat mark;
 	int has_failed = stat(at_place(".failed"), &mark) == 0 && time(NULL) - mark.st_mtime < SOON_S;
 	/* Compiles wait for a starting server. Otherwise each of make's parallel compiles would start its own Node. */
-	for (int waits = has_failed ? 1 : (is_build ? BUILD_ARRIVAL_MS : ARRIVAL_MS) / LOOK_MS, starts = 0; waits > 0 && starts <= STARTS_MAX; waits--) {
+	for (int waits = has_failed ? 1 : (is_build ? BUILD_ARRIVAL_MS : ARRIVAL_MS) / LOOK_MS, starts = 0;
+		 waits > 0 && starts <= STARTS_MAX; waits--) {
 		int lock = lock_start(), is_there = reach_server();
 		if (lock >= 0) {
 			if (is_there) unlink(at_place(".start"));
@@ -639,7 +669,8 @@ static int find_server(void)
 	}
 	if (is_build || !has_fallback()) return 0;
 	/* Node is broken or overloaded, so one more would not help. */
-	run_compiler("the resident process does not start; see mesh version", has_failed || was_touched(at_place(".failed"), SOON_S));
+	run_compiler("the resident process does not start; see mesh version",
+		has_failed || was_touched(at_place(".failed"), SOON_S));
 }
 
 /* Kills the compilers of a lost server, which would write the same files as the next compiler. Returns their number. */
@@ -700,7 +731,8 @@ static void send_command(void)
 	size_of_terminal(terminal, sizeof terminal);
 	int count = 0;
 	while (node[2 + count] != NULL) count++;
-	snprintf(numbers, sizeof numbers, "%d %d %d %d %d", isatty(0), isatty(1), isatty(2), (int)getpid(), is_compile || is_build);
+	snprintf(numbers, sizeof numbers, "%d %d %d %d %d", isatty(0), isatty(1), isatty(2), (int)getpid(),
+		is_compile || is_build);
 	char total[16];
 	snprintf(total, sizeof total, "%d", count);
 	const char *const first[] = {numbers, terminal, directory, total, NULL};
@@ -713,7 +745,8 @@ static void send_command(void)
 	char *bytes = malloc(size);
 	if (bytes == NULL || size > UINT32_MAX) run_here();
 	for (int i = 0; i < 4; i++)
-		for (const char *const *word = lists[i]; *word != NULL; word++) at = (size_t)(stpcpy(bytes + at, *word) + 1 - bytes);
+		for (const char *const *word = lists[i]; *word != NULL; word++)
+			at = (size_t)(stpcpy(bytes + at, *word) + 1 - bytes);
 	send_frame('R', bytes, (uint32_t)size);
 	free(bytes);
 }
@@ -795,8 +828,8 @@ static int is_server_busy(void)
 }
 
 /*
- * Reads exactly `size` bytes, or returns 0 if the server is gone or hung. Signals are handled only while waiting. Silence
- * is counted second by second, so the time for which the machine was suspended does not count.
+ * Reads exactly `size` bytes, or returns 0 if the server is gone or hung. Signals are handled only while waiting.
+ * Silence is counted second by second, so the time for which the machine was suspended does not count.
  */
 static int read_all(char *bytes, size_t size, const sigset_t *waiting)
 {
@@ -837,7 +870,10 @@ static void scan_for_notice(const char *bytes, size_t size)
 	}
 }
 
-/* Relays the command's output and exits with it. Returns the fields of `L`, `H` or `S`, `node` for `N`, or NULL if the server is lost. */
+/*
+ * Relays the command's output and exits with it. Returns the fields of `L`, `H` or `S`, `node` for `N`, or NULL if the
+ * server is lost.
+ */
 static char **relay(const sigset_t *waiting)
 {
 	static char bytes[64 * 1024];

@@ -56,7 +56,8 @@ static int connect_in(const char *directory)
 /* Connects to the daemon. An explicit choice never falls back to another daemon. */
 static int find_daemon(int count, char **arguments)
 {
-	const char *socket = getenv("MESH_SOCKET"), *data = getenv("MESH_DATA"), *shared = getenv("XDG_DATA_HOME"), *home = getenv("HOME");
+	const char *socket = getenv("MESH_SOCKET"), *data = getenv("MESH_DATA"), *shared = getenv("XDG_DATA_HOME"),
+			   *home = getenv("HOME");
 	for (int i = 1; i + 1 < count; i++) {
 		if (!strcmp(arguments[i], "--socket")) return connect_to(arguments[i + 1]);
 		if (!strcmp(arguments[i], "--data")) return connect_in(arguments[i + 1]);
@@ -65,7 +66,11 @@ static int find_daemon(int count, char **arguments)
 	if (data != NULL && *data != 0) return connect_in(data);
 	char directory[4096];
 	int is_shared = shared != NULL && *shared == '/';
-	snprintf(directory, sizeof directory, "%s%s/mesh", is_shared ? shared : home == NULL ? "" : home, is_shared ? "" : "/.local/share");
+	snprintf(directory, sizeof directory, "%s%s/mesh",
+		is_shared          ? shared
+			: home == NULL ? ""
+						   : home,
+		is_shared ? "" : "/.local/share");
 	int fd = connect_in(directory);
 	if (fd < 0) fd = connect_in("/var/lib/mesh");
 	return fd < 0 ? connect_to("/run/mesh/node.sock") : fd;
@@ -124,7 +129,8 @@ static void read_answer(int daemon)
 		if (!read_exactly(daemon, head + size++, 1)) break;
 	if (!strncmp(head, "HTTP/1.1 200 ", 13)) return;
 	fputs("mesh-serve: the daemon refused: ", stderr);
-	for (ssize_t count; (count = read(daemon, buffer, sizeof buffer)) > 0;) write_all(STDERR_FILENO, buffer, (size_t)count);
+	for (ssize_t count; (count = read(daemon, buffer, sizeof buffer)) > 0;)
+		write_all(STDERR_FILENO, buffer, (size_t)count);
 	fputc('\n', stderr);
 	exit(EXIT_UNAVAILABLE);
 }
@@ -149,15 +155,19 @@ int main(int count, char **arguments)
 	signal(SIGPIPE, SIG_IGN);
 	int daemon = find_daemon(count, arguments);
 	if (daemon < 0) {
-		fputs("mesh-serve: no mesh-node runs here, or this user may not use it; name one with --socket PATH, --data DIR or MESH_SOCKET\n", stderr);
+		fputs("mesh-serve: no mesh-node runs here, or this user may not use it; "
+			  "name one with --socket PATH, --data DIR or MESH_SOCKET\n",
+			stderr);
 		return EXIT_UNAVAILABLE;
 	}
-	static const char request[] = "POST /api/nix/serve HTTP/1.1\r\nhost: mesh\r\ncontent-type: application/octet-stream\r\n"
+	static const char request[] =
+		"POST /api/nix/serve HTTP/1.1\r\nhost: mesh\r\ncontent-type: application/octet-stream\r\n"
 		"transfer-encoding: chunked\r\nconnection: close\r\n\r\n";
 	write_all(daemon, request, sizeof request - 1);
 	read_answer(daemon);
 	/* Poll stdout and stderr for errors to detect that Nix was killed, since a build may be silent for hours. */
-	struct pollfd ends[] = {{.fd = STDIN_FILENO, .events = POLLIN}, {.fd = daemon, .events = POLLIN}, {.fd = STDOUT_FILENO}, {.fd = STDERR_FILENO}};
+	struct pollfd ends[] = {{.fd = STDIN_FILENO, .events = POLLIN}, {.fd = daemon, .events = POLLIN},
+		{.fd = STDOUT_FILENO}, {.fd = STDERR_FILENO}};
 	for (;;) {
 		if (poll(ends, 4, -1) < 0) {
 			if (errno == EINTR) continue;
@@ -166,7 +176,9 @@ int main(int count, char **arguments)
 		if ((ends[2].revents | ends[3].revents) & (POLLERR | POLLHUP)) return EXIT_UNAVAILABLE;
 		if (ends[1].revents != 0 && !pass_output(daemon)) {
 			if (ends[0].fd < 0) return 0; /* Nix has closed its side */
-			fputs("mesh-serve: the mesh daemon has hung up: unless it has said why, see mesh status, and run the same command again\n", stderr);
+			fputs("mesh-serve: the mesh daemon has hung up: "
+				  "unless it has said why, see mesh status, and run the same command again\n",
+				stderr);
 			return EXIT_UNAVAILABLE;
 		}
 		if (ends[0].revents != 0 && !pass_input(daemon)) ends[0].fd = -1;

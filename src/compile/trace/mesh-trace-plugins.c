@@ -1,6 +1,7 @@
 /*
  * mesh-trace.c for compilers with plug-ins, which include the proc macros of rustc. A plug-in may import any function
- * that this library exports (plugins/verify.ts), so each must log all that it tells a plug-in. The log has these further lines:
+ * that this library exports (plugins/verify.ts), so each must log all that it tells a plug-in. The log has these
+ * further lines:
  *
  *   e PATH  is the program of a process      s NAME    was to be started by the compiler or a plug-in
  *   m LINE  came from a plug-in              c         a plug-in asked for an absolute path
@@ -26,9 +27,13 @@ static long enter_kernel(const long words[static 7])
 #ifdef __x86_64__
 	long result = words[0];
 	register long r10 __asm__("r10") = words[4], r8 __asm__("r8") = words[5], r9 __asm__("r9") = words[6];
-	__asm__ volatile("syscall" : "+a"(result) : "D"(words[1]), "S"(words[2]), "d"(words[3]), "r"(r10), "r"(r8), "r"(r9) : "rcx", "r11", "memory");
+	__asm__ volatile("syscall"
+					 : "+a"(result)
+					 : "D"(words[1]), "S"(words[2]), "d"(words[3]), "r"(r10), "r"(r8), "r"(r9)
+					 : "rcx", "r11", "memory");
 #else
-	register long x8 __asm__("x8") = words[0], x0 __asm__("x0") = words[1], x1 __asm__("x1") = words[2], x2 __asm__("x2") = words[3];
+	register long x8 __asm__("x8") = words[0], x0 __asm__("x0") = words[1], x1 __asm__("x1") = words[2],
+					 x2 __asm__("x2") = words[3];
 	register long x3 __asm__("x3") = words[4], x4 __asm__("x4") = words[5], x5 __asm__("x5") = words[6];
 	__asm__ volatile("svc 0" : "+r"(x0) : "r"(x8), "r"(x1), "r"(x2), "r"(x3), "r"(x4), "r"(x5) : "memory");
 	long result = x0;
@@ -37,7 +42,11 @@ static long enter_kernel(const long words[static 7])
 	errno = (int)-result;
 	return -1;
 }
-#define SEVEN_WORDS(n, a, b, c, d, e, f, ...) (const long[]){n, (long)(a), (long)(b), (long)(c), (long)(d), (long)(e), (long)(f)}
+#define SEVEN_WORDS(n, a, b, c, d, e, f, ...) \
+	(const long[]) \
+	{ \
+		n, (long)(a), (long)(b), (long)(c), (long)(d), (long)(e), (long)(f) \
+	}
 #define syscall(...) enter_kernel(SEVEN_WORDS(__VA_ARGS__, 0, 0, 0, 0, 0, 0, 0))
 #endif
 
@@ -73,7 +82,8 @@ static int add_own_segments(struct dl_phdr_info *object, size_t size, void *data
 	(void)size, (void)data;
 	for (const ElfW(Phdr) *part = object->dlpi_phdr; part < object->dlpi_phdr + object->dlpi_phnum; part++)
 		if (part->p_type == PT_LOAD && (part->p_flags & PF_X) != 0 && own_segment_count < SEGMENTS_MAX)
-			own_segments[own_segment_count++] = (struct segment){object->dlpi_addr + part->p_vaddr, part->p_memsz, strstr(object->dlpi_name, "/libstd") != NULL};
+			own_segments[own_segment_count++] = (struct segment){
+				object->dlpi_addr + part->p_vaddr, part->p_memsz, strstr(object->dlpi_name, "/libstd") != NULL};
 	return 0;
 }
 
@@ -95,14 +105,18 @@ static int find_callers(void *frames[static FRAMES_MAX])
 	return count - at;
 }
 
-/* A plug-in may share the standard library of C++, or of an older Rust, with the compiler. Then that library's caller decides. */
+/*
+ * A plug-in may share the standard library of C++, or of an older Rust, with the compiler. Then that library's caller
+ * decides.
+ */
 __attribute__((noinline)) static int is_plugin(void)
 {
 	if (!hosts_plugins || caller == NULL) return 0;
 	const struct segment *owner = own_segment_of(caller);
 	if (owner != NULL && owner->is_standard_library) {
 		void *frames[FRAMES_MAX];
-		for (int at = 0, count = find_callers(frames); at < count && owner != NULL && owner->is_standard_library; at++) owner = own_segment_of(frames[at]);
+		for (int at = 0, count = find_callers(frames); at < count && owner != NULL && owner->is_standard_library; at++)
+			owner = own_segment_of(frames[at]);
 	}
 	return owner == NULL;
 }
@@ -115,9 +129,11 @@ static void log_status(int is_found)
 	char line[STATUS_FRAMES_MAX * (NAME_MAX + 20)];
 	size_t size = 0;
 	Dl_info object;
-	for (int at = 0, count = find_callers(frames); at < count && at < STATUS_FRAMES_MAX && dladdr(frames[at], &object); at++) {
+	for (int at = 0, count = find_callers(frames); at < count && at < STATUS_FRAMES_MAX && dladdr(frames[at], &object);
+		 at++) {
 		const char *slash = strrchr(object.dli_fname, '/');
-		size += (size_t)snprintf(line + size, sizeof line - size, "%.*s+%tx/", NAME_MAX, slash == NULL ? "" : slash + 1, (char *)frames[at] - (char *)object.dli_fbase);
+		size += (size_t)snprintf(line + size, sizeof line - size, "%.*s+%tx/", NAME_MAX, slash == NULL ? "" : slash + 1,
+			(char *)frames[at] - (char *)object.dli_fbase);
 	}
 	log_part('S', line, size);
 }
@@ -139,7 +155,8 @@ static int is_noise(const char *path)
 	const char *directory = real_out_dir != NULL && is_within(path, real_out_dir) ? real_out_dir : out_dir;
 	if (!is_within(path, directory)) return is_within(path, "/proc") || is_within(path, "/sys");
 	const char *name = path + strlen(directory), *end = strrchr(name, '.');
-	return end == NULL || strchr(name, '.') != end || strrchr(name, '/') != name || (strcmp(end, ".rlib") && strcmp(end, ".rmeta") && strcmp(end, ".so") && strcmp(end, ".a"));
+	return end == NULL || strchr(name, '.') != end || strrchr(name, '/') != name ||
+		(strcmp(end, ".rlib") && strcmp(end, ".rmeta") && strcmp(end, ".so") && strcmp(end, ".a"));
 }
 
 static void log_start(const char *program)
@@ -158,19 +175,22 @@ static void log_resolved(const char *path, int is_found)
 WRAP(char *, getcwd, (char *path, size_t size), (path, size), log_of_plugin('c', ""))
 WRAP(int, mkdir, (const char *path, mode_t mode), (path, mode), log_of_plugin('!', "mkdir"))
 WRAP(int, socket, (int domain, int type, int protocol), (domain, type, protocol), log_of_plugin('!', "the network"))
-WRAP(int, getaddrinfo, (const char *host, const char *port, const void *hints, void *found), (host, port, hints, found), log_of_plugin('!', "the network"))
+WRAP(int, getaddrinfo, (const char *host, const char *port, const void *hints, void *found), (host, port, hints, found),
+	log_of_plugin('!', "the network"))
 WRAP(int, gethostname, (char *name, size_t size), (name, size), log_of_plugin('!', "the host name"))
 WRAP(int, uname, (void *names), (names), log_of_plugin('!', "the host name"))
 WRAP(uid_t, getuid, (void), (), log_of_plugin('!', "the user"))
 WRAP(uid_t, geteuid, (void), (), log_of_plugin('!', "the user"))
-WRAP(int, posix_spawnp, (void *pid, const char *name, const void *files, const void *how, const void *words, const void *variables), (pid, name, files, how, words, variables), log_start(name))
+WRAP(int, posix_spawnp,
+	(void *pid, const char *name, const void *files, const void *how, const void *words, const void *variables),
+	(pid, name, files, how, words, variables), log_start(name))
 WRAP(pid_t, fork, (void), (), if (result != 0) log_of_plugin('s', "a program"))
-WRAP(time_t, time, (time_t *now), (now), log_of_plugin('t', ""))
+WRAP(time_t, time, (time_t * now), (now), log_of_plugin('t', ""))
 WRAP(int, gettimeofday, (void *now, void *zone), (now, zone), log_of_plugin('t', ""))
 
 /*
- * Standard libraries bring these imports into plug-ins that never call them, so only a call prevents caching. Each takes
- * at most six integers or pointers. A function that is missing here prevents caching by being imported.
+ * Standard libraries bring these imports into plug-ins that never call them, so only a call prevents caching. Each
+ * takes at most six integers or pointers. A function that is missing here prevents caching by being imported.
  */
 #define REFUSE(name) \
 	DEFINE(long, name, (long a, long b, long c, long d, long e, long f)) \
@@ -181,22 +201,48 @@ WRAP(int, gettimeofday, (void *now, void *zone), (now, zone), log_of_plugin('t',
 		return real == NULL ? (errno = ENOSYS, -1) : real(a, b, c, d, e, f); \
 	}
 
-REFUSE(chmod) REFUSE(fchmod) REFUSE(chown) REFUSE(fchown) REFUSE(lchown) REFUSE(futimens) REFUSE(utimensat)
-REFUSE(linkat) REFUSE(symlink) REFUSE(rmdir) REFUSE(unlinkat) REFUSE(fdopendir) REFUSE(flock) REFUSE(ioctl)
-REFUSE(chroot) REFUSE(setuid) REFUSE(setgid) REFUSE(setgroups) REFUSE(getpwuid_r) REFUSE(getppid) REFUSE(kill)
-REFUSE(pidfd_spawnp) REFUSE(setenv) REFUSE(unsetenv)
+REFUSE(chmod)
+REFUSE(fchmod)
+REFUSE(chown)
+REFUSE(fchown)
+REFUSE(lchown)
+REFUSE(futimens)
+REFUSE(utimensat)
+REFUSE(linkat)
+REFUSE(symlink)
+REFUSE(rmdir)
+REFUSE(unlinkat)
+REFUSE(fdopendir)
+REFUSE(flock)
+REFUSE(ioctl)
+REFUSE(chroot)
+REFUSE(setuid)
+REFUSE(setgid)
+REFUSE(setgroups)
+REFUSE(getpwuid_r)
+REFUSE(getppid)
+REFUSE(kill)
+REFUSE(pidfd_spawnp)
+REFUSE(setenv)
+REFUSE(unsetenv)
 
 /* `dlsym` may find an old version of this function, which cannot allocate its result. */
 DEFINE(char *, realpath, (const char *path, char *full))
 {
-	if (full == NULL) { LOGGED(canonicalize_file_name(path), log_resolved(path, result != NULL)) }
+	if (full == NULL) {
+		LOGGED(canonicalize_file_name(path), log_resolved(path, result != NULL))
+	}
 	FORWARD(realpath, (path, full), log_resolved(path, result != NULL))
 }
 
-REPLACE(ssize_t, readlink, (const char *path, char *target, size_t size), syscall(SYS_readlinkat, AT_FDCWD, path, target, size), log_resolved(path, result >= 0 || error == EINVAL))
-REPLACE(int, clock_gettime, (clockid_t clock, void *now), syscall(SYS_clock_gettime, clock, now), log_of_plugin('t', ""))
+REPLACE(ssize_t, readlink, (const char *path, char *target, size_t size),
+	syscall(SYS_readlinkat, AT_FDCWD, path, target, size), log_resolved(path, result >= 0 || error == EINVAL))
+REPLACE(
+	int, clock_gettime, (clockid_t clock, void *now), syscall(SYS_clock_gettime, clock, now), log_of_plugin('t', ""))
 REPLACE(pid_t, getpid, (void), syscall(SYS_getpid), log_of_plugin('!', "getpid"))
-REPLACE(int, sched_getaffinity, (pid_t pid, size_t size, void *cpus), (syscall(SYS_sched_getaffinity, pid, size, memset(cpus, 0, size)) < 0 ? -1 : 0), log_of_plugin('!', "the number of CPUs"))
+REPLACE(int, sched_getaffinity, (pid_t pid, size_t size, void *cpus),
+	(syscall(SYS_sched_getaffinity, pid, size, memset(cpus, 0, size)) < 0 ? -1 : 0),
+	log_of_plugin('!', "the number of CPUs"))
 
 long __sysconf(int name);
 REPLACE(long, sysconf, (int name), __sysconf(name), if (name != _SC_PAGESIZE) log_of_plugin('!', "sysconf"))

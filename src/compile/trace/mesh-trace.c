@@ -12,13 +12,13 @@
  * A change to what is logged needs a new TRACE_VERSION in install/tracers.ts.
  *
  * MESH_TRACE names the log, which must exist. A process that cannot write the log removes it, so no log is incomplete.
- * Temporary files are left out, since their names are random. For the same reason, only MESH_TRACE_OUTPUTS turns on the `o`
- * lines, and `x` lines for files that did exist.
+ * Temporary files are left out, since their names are random. For the same reason, only MESH_TRACE_OUTPUTS turns on the
+ * `o` lines, and `x` lines for files that did exist.
  *
  * MESH_TRACE_TIMES may name a file with lines of `SECONDS PATH`. The compiler then sees these modification times.
  *
- * A driver surveys the machine for linkers, SDKs and other compilers; toolchain.ts checks what comes of that. So a process
- * with the argument MESH_TRACE_DRIVER logs no path until it opens MESH_TRACE_SOURCE, as clang does.
+ * A driver surveys the machine for linkers, SDKs and other compilers; toolchain.ts checks what comes of that. So a
+ * process with the argument MESH_TRACE_DRIVER logs no path until it opens MESH_TRACE_SOURCE, as clang does.
  *
  * The library is linked without a C library, and so loads with any version of it.
  */
@@ -50,7 +50,7 @@ static struct file_time {
 	dev_t device;
 	ino_t inode;
 	time_t seconds;
-} *file_times;
+} * file_times;
 static size_t file_time_count;
 /* The return address of the wrapped call. */
 static __thread __attribute__((tls_model("initial-exec"))) const void *caller;
@@ -58,9 +58,19 @@ static __thread __attribute__((tls_model("initial-exec"))) const void *caller;
 /* mesh-trace-plugins.c includes this file, and defines these. */
 #ifndef FOR_PLUGINS
 static const int is_rust = 0, hosts_plugins = 1;
-static int is_plugin(void) { return 0; }
-static int is_noise(const char *path) { (void)path; return 0; }
-static void log_status(int is_found) { (void)is_found; }
+static int is_plugin(void)
+{
+	return 0;
+}
+static int is_noise(const char *path)
+{
+	(void)path;
+	return 0;
+}
+static void log_status(int is_found)
+{
+	(void)is_found;
+}
 #define find_next(name) dlsym(RTLD_NEXT, name)
 #endif
 
@@ -194,7 +204,8 @@ static void log_first_missing(const char *path)
 	size_t size = strlen(path);
 	if (size < sizeof parent) {
 		memcpy(parent, path, size + 1);
-		for (char *slash; (slash = strrchr(parent, '/')) != NULL && slash != parent; size = (size_t)(slash - parent) + 1) {
+		for (char *slash; (slash = strrchr(parent, '/')) != NULL && slash != parent;
+			 size = (size_t)(slash - parent) + 1) {
 			*slash = 0;
 			if (syscall(SYS_faccessat, AT_FDCWD, parent, F_OK) == 0) break;
 		}
@@ -222,7 +233,8 @@ static void log_open(int base, const char *path, int flags, int is_open)
 	path = path_at(base, path, full);
 	if (is_open && (flags & O_ACCMODE) != O_RDONLY) log_output(path);
 	if (!is_logged(path)) return;
-	if ((flags & (O_ACCMODE | O_CREAT)) != 0 && (flags & (O_TRUNC | O_EXCL)) != O_TRUNC) log_of_plugin('!', "a file to update");
+	if ((flags & (O_ACCMODE | O_CREAT)) != 0 && (flags & (O_TRUNC | O_EXCL)) != O_TRUNC)
+		log_of_plugin('!', "a file to update");
 	if ((flags & O_ACCMODE) != O_RDONLY) log_write(path);
 	else if (is_open) log_line('r', path);
 	else if (is_rust) log_line('-', path);
@@ -297,7 +309,11 @@ static int log_object(struct dl_phdr_info *object, size_t size, void *data)
 	errno = error; \
 	return result;
 
-#define WRAP(type, name, parameters, arguments, logging) DEFINE(type, name, parameters) { FORWARD(name, arguments, logging) }
+#define WRAP(type, name, parameters, arguments, logging) \
+	DEFINE(type, name, parameters) \
+	{ \
+		FORWARD(name, arguments, logging) \
+	}
 
 #define WRAP_OPEN(name, parameters, arguments, base) \
 	DEFINE(int, name, parameters) \
@@ -310,7 +326,8 @@ static int log_object(struct dl_phdr_info *object, size_t size, void *data)
 	}
 
 #define WRAP_TEST(name, parameters, arguments, base) \
-	WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0); if (mode != F_OK) log_status(result == 0 || error != ENOENT))
+	WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0); \
+		 if (mode != F_OK) log_status(result == 0 || error != ENOENT))
 
 #define WRAP_STAT(name, parameters, arguments, base) \
 	WRAP(int, name, parameters, arguments, log_lookup('+', base, path, result == 0); handle_status(status, result == 0))
@@ -319,33 +336,44 @@ static int log_object(struct dl_phdr_info *object, size_t size, void *data)
 #define WRAP_FILES(bits) \
 	WRAP_OPEN(open##bits, (const char *path, int flags, ...), (path, flags, mode), AT_FDCWD) \
 	WRAP_OPEN(openat##bits, (int base, const char *path, int flags, ...), (base, path, flags, mode), base) \
-	WRAP(int, __open##bits##_2, (const char *path, int flags), (path, flags), log_open(AT_FDCWD, path, flags, result >= 0)) \
-	WRAP(int, __openat##bits##_2, (int base, const char *path, int flags), (base, path, flags), log_open(base, path, flags, result >= 0)) \
-	WRAP(void *, fopen##bits, (const char *path, const char *mode), (path, mode), log_stream(path, mode, result != NULL)) \
-	WRAP(void *, freopen##bits, (const char *path, const char *mode, void *old), (path, mode, old), log_stream(path, mode, result != NULL)) \
-	WRAP(int, mkstemp##bits, (char *path), (path), strncpy(last_temporary, path, sizeof last_temporary - 1); log_of_plugin('!', "mkstemp")) \
+	WRAP(int, __open##bits##_2, (const char *path, int flags), (path, flags), \
+		log_open(AT_FDCWD, path, flags, result >= 0)) \
+	WRAP(int, __openat##bits##_2, (int base, const char *path, int flags), (base, path, flags), \
+		log_open(base, path, flags, result >= 0)) \
+	WRAP(void *, fopen##bits, (const char *path, const char *mode), (path, mode), \
+		log_stream(path, mode, result != NULL)) \
+	WRAP(void *, freopen##bits, (const char *path, const char *mode, void *old), (path, mode, old), \
+		log_stream(path, mode, result != NULL)) \
+	WRAP(int, mkstemp##bits, (char *path), (path), strncpy(last_temporary, path, sizeof last_temporary - 1); \
+		 log_of_plugin('!', "mkstemp")) \
 	WRAP(int, fstat##bits, (int fd, void *status), (fd, status), handle_status(status, result == 0)) \
-	WRAP(int, __fxstat##bits, (int version, int fd, void *status), (version, fd, status), handle_status(status, result == 0)) \
+	WRAP(int, __fxstat##bits, (int version, int fd, void *status), (version, fd, status), \
+		handle_status(status, result == 0)) \
 	WRAP_STAT(stat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
 	WRAP_STAT(lstat##bits, (const char *path, void *status), (path, status), AT_FDCWD) \
 	WRAP_STAT(fstatat##bits, (int base, const char *path, void *status, int flags), (base, path, status, flags), base) \
 	WRAP_STAT(__xstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
 	WRAP_STAT(__lxstat##bits, (int version, const char *path, void *status), (version, path, status), AT_FDCWD) \
-	WRAP_STAT(__fxstatat##bits, (int version, int base, const char *path, void *status, int flags), (version, base, path, status, flags), base)
+	WRAP_STAT(__fxstatat##bits, (int version, int base, const char *path, void *status, int flags), \
+		(version, base, path, status, flags), base)
 
 WRAP_FILES()
 WRAP_FILES(64)
-WRAP(int, statx, (int base, const char *path, int flags, unsigned mask, void *status), (base, path, flags, mask, status), log_lookup('+', base, path, result == 0); log_status(result == 0))
+WRAP(int, statx, (int base, const char *path, int flags, unsigned mask, void *status),
+	 (base, path, flags, mask, status), log_lookup('+', base, path, result == 0);
+	 log_status(result == 0))
 WRAP_TEST(access, (const char *path, int mode), (path, mode), AT_FDCWD)
 WRAP_TEST(faccessat, (int base, const char *path, int mode, int flags), (base, path, mode, flags), base)
-WRAP(void *, opendir, (const char *path), (path), log_lookup('d', AT_FDCWD, path, result != NULL); if (result == NULL) log_of_plugin('d', path))
+WRAP(void *, opendir, (const char *path), (path), log_lookup('d', AT_FDCWD, path, result != NULL);
+	 if (result == NULL) log_of_plugin('d', path))
 WRAP(int, unlink, (const char *path), (path), log_removal(path, result == 0))
 WRAP(int, chdir, (const char *path), (path), if (!is_surveying) log_line('!', "another working directory"))
 WRAP(void *, localtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, gmtime, (const void *time), (time), log_line('t', ""))
 WRAP(void *, localtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
 WRAP(void *, gmtime_r, (const void *time, void *date), (time, date), log_line('t', ""))
-WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_plugin('!', "rename"); if (result == 0) log_output(to))
+WRAP(int, rename, (const char *from, const char *to), (from, to), log_of_plugin('!', "rename");
+	 if (result == 0) log_output(to))
 
 __attribute__((noinline)) static void *load_and_log(void *(*load)(const char *, int), const char *path, int flags)
 {
@@ -369,7 +397,11 @@ DEFINE(void *, dlopen, (const char *path, int flags))
 }
 
 /* Allocators call these while `dlsym` allocates, so they are not forwarded. */
-#define REPLACE(type, name, parameters, call, logging) DEFINE(type, name, parameters) { LOGGED((type)call, logging) }
+#define REPLACE(type, name, parameters, call, logging) \
+	DEFINE(type, name, parameters) \
+	{ \
+		LOGGED((type)call, logging) \
+	}
 
 REPLACE(char *, getenv, (const char *name), variable(name), log_line('v', name))
 REPLACE(char *, secure_getenv, (const char *name), variable(name), log_line('v', name))

@@ -65,7 +65,10 @@ static void open_log(struct log *log, const char *path, uint64_t size_max)
 }
 
 /* Write buffer that batches many short records into one write. */
-static struct { char bytes[4 * (RECORD_HEAD_BYTES + RECORD_BYTES_MAX)]; size_t size; } outgoing;
+static struct {
+	char bytes[4 * (RECORD_HEAD_BYTES + RECORD_BYTES_MAX)];
+	size_t size;
+} outgoing;
 
 /* Creates the log file lazily: most compilers print nothing, and a file is 2.5% of mesh's cost per job. */
 static void make_file(struct log *log)
@@ -85,7 +88,8 @@ static void flush_log(struct log *log)
 		else if (errno != EINTR) log->error = errno;
 	}
 	if (log->error == 0) log->size += outgoing.size;
-	else if (log->file >= 0 && ftruncate(log->file, (off_t)log->size) < 0) log->error = errno; /* drop a partial record */
+	/* Drop a partial record. */
+	else if (log->file >= 0 && ftruncate(log->file, (off_t)log->size) < 0) log->error = errno;
 	outgoing.size = 0;
 }
 
@@ -262,7 +266,8 @@ static void close_log(struct log *log)
 {
 	for (int i = 0; i < STREAMS; i++) {
 		stop_reading(&log->streams[i].fd);
-		if (log->streams[i].watch >= 0) inotify_rm_watch(watches, log->streams[i].watch); /* a watch would keep the pipe alive */
+		/* A watch would keep the pipe alive. */
+		if (log->streams[i].watch >= 0) inotify_rm_watch(watches, log->streams[i].watch);
 		free(log->streams[i].bytes);
 	}
 	free(log->writes);

@@ -15,7 +15,8 @@ static void interface_up(const char *name)
 	int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
 	check(fd, "open a socket");
 	request.ifr_flags = IFF_UP;
-	check(ioctl(fd, SIOCSIFFLAGS, &request), "bring the interface %s up (a container needs the capability NET_ADMIN)", name);
+	check(ioctl(fd, SIOCSIFFLAGS, &request), "bring the interface %s up (a container needs the capability NET_ADMIN)",
+		name);
 	close(fd);
 }
 
@@ -114,7 +115,8 @@ static int await_build(pid_t build, int listener)
 	sigemptyset(&child);
 	sigaddset(&child, SIGCHLD);
 	sigprocmask(SIG_BLOCK, &child, NULL);
-	struct pollfd events[] = {{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN}, {.fd = listener, .events = POLLIN}};
+	struct pollfd events[] = {
+		{.fd = signalfd(-1, &child, SFD_CLOEXEC), .events = POLLIN}, {.fd = listener, .events = POLLIN}};
 	check(events[0].fd, "signalfd");
 	for (;;) {
 		int status;

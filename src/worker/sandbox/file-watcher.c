@@ -2,8 +2,8 @@
  * Summarizes the files of the host that builds can read, and reports when one of them changes; part of mesh-sandbox.c.
  * It is in C because Node takes 40 MiB to watch the 20,000 directories of a large /usr.
  *
- * The arguments are a time in seconds, then `+PATH` for each file or tree to scan and `-PATH` for each one to skip. A byte
- * on stdin starts a scan, and the end of stdin ends the program. It prints these lines:
+ * The arguments are a time in seconds, then `+PATH` for each file or tree to scan and `-PATH` for each one to skip. A
+ * byte on stdin starts a scan, and the end of stdin ends the program. It prints these lines:
  *
  *   changed PATH                      once between two scans; before `scanned` if the change came during the scan
  *   scanned SUM NEWEST_MS UNWATCHED   a checksum of all metadata, the latest ctime, the count of unwatched directories
@@ -14,7 +14,8 @@
 #include <dirent.h>
 #include <sys/inotify.h>
 
-#define WATCH_EVENTS (IN_MODIFY | IN_ATTRIB | IN_CREATE | IN_DELETE | IN_MOVE | IN_DELETE_SELF | IN_MOVE_SELF | IN_DONT_FOLLOW)
+#define WATCH_EVENTS \
+	(IN_MODIFY | IN_ATTRIB | IN_CREATE | IN_DELETE | IN_MOVE | IN_DELETE_SELF | IN_MOVE_SELF | IN_DONT_FOLLOW)
 /* Ignored by scans: Python writes bytecode there on first import, and validates it against the sources. */
 #define DERIVED_DIRECTORY "__pycache__"
 
@@ -25,7 +26,11 @@ static struct {
 	char **paths; /* by watch descriptor */
 	int paths_room;
 	long watches_max;
-	struct { uint64_t sum[2]; long long newest_ms; long watched, unwatched; } scan;
+	struct {
+		uint64_t sum[2];
+		long long newest_ms;
+		long watched, unwatched;
+	} scan;
 } watcher;
 
 static void mix_bytes(uint64_t hash[2], const void *bytes, size_t size)
@@ -44,7 +49,8 @@ static void add_entry(const char *path, const struct stat *stat)
 	int has_content = S_ISREG(stat->st_mode) && stat->st_size > 0;
 	if (has_content) {
 		fields[3] = stat->st_size, fields[4] = stat->st_mtim.tv_sec, fields[5] = stat->st_mtim.tv_nsec;
-		if (stat->st_ctim.tv_sec >= watcher.created) fields[6] = stat->st_ctim.tv_sec, fields[7] = stat->st_ctim.tv_nsec;
+		if (stat->st_ctim.tv_sec >= watcher.created)
+			fields[6] = stat->st_ctim.tv_sec, fields[7] = stat->st_ctim.tv_nsec;
 	}
 	mix_bytes(hash, path, strlen(path) + 1);
 	if (S_ISLNK(stat->st_mode)) {
@@ -63,7 +69,8 @@ static void add_entry(const char *path, const struct stat *stat)
 /* inotify does not see what another machine writes. */
 static int is_remote(const char *path)
 {
-	static const unsigned types[] = {0x6969 /* NFS */, 0xff534d42 /* CIFS */, 0xfe534d42 /* SMB2 */, 0x00c36400 /* Ceph */, 0x01021997 /* 9p */, 0x0bd00bd0 /* Lustre */};
+	static const unsigned types[] = {0x6969 /* NFS */, 0xff534d42 /* CIFS */, 0xfe534d42 /* SMB2 */,
+		0x00c36400 /* Ceph */, 0x01021997 /* 9p */, 0x0bd00bd0 /* Lustre */};
 	struct statfs system;
 	if (statfs(path, &system) < 0) return 0;
 	for (size_t i = 0; i < sizeof types / sizeof *types; i++)
@@ -73,9 +80,12 @@ static int is_remote(const char *path)
 
 static void add_watch(const char *path, int on_remote)
 {
-	int id = on_remote || watcher.scan.watched >= watcher.watches_max ? -1 : inotify_add_watch(watcher.inotify, path, WATCH_EVENTS);
+	int id = on_remote || watcher.scan.watched >= watcher.watches_max
+		? -1
+		: inotify_add_watch(watcher.inotify, path, WATCH_EVENTS);
 	if (id < 0) {
-		watcher.scan.unwatched += on_remote || watcher.scan.watched >= watcher.watches_max || (errno != ENOENT && errno != EACCES);
+		watcher.scan.unwatched +=
+			on_remote || watcher.scan.watched >= watcher.watches_max || (errno != ENOENT && errno != EACCES);
 		return;
 	}
 	watcher.scan.watched++;
@@ -130,7 +140,8 @@ static void report_change(const struct inotify_event *event)
 {
 	const char *directory = event->wd >= 0 && event->wd < watcher.paths_room ? watcher.paths[event->wd] : NULL;
 	char path[2 * PATH_BYTES_MAX];
-	snprintf(path, sizeof path, "%s%s%s", directory == NULL ? "?" : directory, event->len > 0 ? "/" : "", event->len > 0 ? event->name : "");
+	snprintf(path, sizeof path, "%s%s%s", directory == NULL ? "?" : directory, event->len > 0 ? "/" : "",
+		event->len > 0 ? event->name : "");
 	if (is_skipped(path)) return;
 	for (char *at = path; *at != 0; at++)
 		if ((unsigned char)*at < ' ') *at = '?';
@@ -148,7 +159,8 @@ static void read_events(void)
 			if (event->mask & IN_IGNORED) {
 				free(watcher.paths[event->wd]);
 				watcher.paths[event->wd] = NULL;
-			} else if (!watcher.has_reported && !(event->len > 0 && !strcmp(event->name, DERIVED_DIRECTORY))) report_change(event);
+			} else if (!watcher.has_reported && !(event->len > 0 && !strcmp(event->name, DERIVED_DIRECTORY)))
+				report_change(event);
 		}
 }
 
@@ -163,7 +175,8 @@ static void scan_all(void)
 		if (**argument == '+') scan_entry(AT_FDCWD, *argument + 1, path, NULL, 0);
 	}
 	read_events();
-	printf("scanned %016llx%016llx %lld %ld\n", (unsigned long long)watcher.scan.sum[0], (unsigned long long)watcher.scan.sum[1], watcher.scan.newest_ms, watcher.scan.unwatched);
+	printf("scanned %016llx%016llx %lld %ld\n", (unsigned long long)watcher.scan.sum[0],
+		(unsigned long long)watcher.scan.sum[1], watcher.scan.newest_ms, watcher.scan.unwatched);
 }
 
 /* Returns half of the user's inotify watch limit, leaving the rest to editors and other programs. */

@@ -1,10 +1,11 @@
 /*
  * The seccomp filter of hermetic builds; part of mesh-sandbox.c.
  *
- * The filter blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules, mounts,
- * unusual sockets), and calls that create metadata which a tree cannot store (setuid bits, extended attributes). Calls
- * for which programs have a fallback fail with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's own processes is
- * allowed, because tests use debuggers. Most calls with a setuid or setgid bit go to set-id-calls.c instead of failing.
+ * The filter blocks calls that no build needs and that expose the kernel or the host (keys, bpf, io_uring, modules,
+ * mounts, unusual sockets), and calls that create metadata which a tree cannot store (setuid bits, extended
+ * attributes). Calls for which programs have a fallback fail with ENOSYS or ENOTSUP, the rest with EPERM. Tracing one's
+ * own processes is allowed, because tests use debuggers. Most calls with a setuid or setgid bit go to set-id-calls.c
+ * instead of failing.
  *
  * The filter is classic BPF, with one section per ABI because call numbers differ. Other ABIs, such as x32, get ENOSYS.
  * 32-bit x86 programs use `socketcall`, whose arguments a filter cannot read, so only the network namespace restricts
@@ -35,7 +36,8 @@ struct filter {
 	struct sock_filter code[RULES_MAX];
 	place first;
 	int has_listener;
-	int allows_namespaces; /* mounts and owners are left to the kernel, which allows them in the build's own namespaces */
+	/* Mounts and owners are left to the kernel, which allows them in the build's own namespaces. */
+	int allows_namespaces;
 	place allowed, refused; /* the ALLOW and EPERM returns of the current section */
 };
 
@@ -55,7 +57,8 @@ static place answer_error(struct filter *filter, unsigned number)
 static place branch(struct filter *filter, unsigned short test, uint32_t value, place yes, place no)
 {
 	place at = put(filter, BPF_JMP | test | BPF_K, value);
-	if (yes - at - 1 > JUMP_MAX || no - at - 1 > JUMP_MAX) fail("the filter of system calls jumps over more than %d rules", JUMP_MAX);
+	if (yes - at - 1 > JUMP_MAX || no - at - 1 > JUMP_MAX)
+		fail("the filter of system calls jumps over more than %d rules", JUMP_MAX);
 	filter->code[at].jt = (unsigned char)(yes - at - 1);
 	filter->code[at].jf = (unsigned char)(no - at - 1);
 	return at;
@@ -73,7 +76,8 @@ static place load_argument(struct filter *filter, int argument)
 	return load(filter, offsetof(struct seccomp_data, args) + (size_t)argument * sizeof(uint64_t));
 }
 
-static place check_argument(struct filter *filter, int argument, unsigned short test, uint32_t value, place yes, place no)
+static place check_argument(
+	struct filter *filter, int argument, unsigned short test, uint32_t value, place yes, place no)
 {
 	branch(filter, test, value, yes, no);
 	return load_argument(filter, argument);
@@ -119,7 +123,8 @@ static place check_socket(struct filter *filter)
 struct abi {
 	uint32_t name;
 	const short *forbidden, *mounts, *absent, *attributes;
-	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, open, openat, creat, mknod, mknodat, socket, socketpair, ioctl;
+	short chown, lchown, fchown, fchownat, chmod, fchmod, fchmodat, open, openat, creat, mknod, mknodat, socket,
+		socketpair, ioctl;
 	uint32_t ends; /* numbers from here on belong to another ABI; 0 for none */
 };
 
@@ -155,7 +160,8 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 	set_calls(calls, abi->absent, absent);
 	set_calls(calls, abi->attributes, answer_error(filter, ENOTSUP));
 	place set_id = filter->has_listener ? put(filter, BPF_RET | BPF_K, SECCOMP_RET_USER_NOTIF) : filter->refused;
-	place owners = check_owners(filter, 1, gid), mode = check_mode(filter, 1, set_id), mode_at = check_mode(filter, 2, set_id), socket = check_socket(filter);
+	place owners = check_owners(filter, 1, gid), mode = check_mode(filter, 1, set_id),
+		  mode_at = check_mode(filter, 2, set_id), socket = check_socket(filter);
 	set_call(calls, abi->chown, owners);
 	set_call(calls, abi->lchown, owners);
 	set_call(calls, abi->fchown, owners);
@@ -198,53 +204,73 @@ static place check_abi(struct filter *filter, const struct abi *abi, gid_t gid)
 #define ABSENT_EVERYWHERE 425, 426, 427, 437, -1
 #define ATTRIBUTES_EVERYWHERE 463, 464, 465, 466, -1
 
+/* clang-format off */
 #if defined(__x86_64__)
 static const struct abi ABIS[] = {
 	{.name = AUDIT_ARCH_X86_64, .ends = 0x40000000u, /* x32 */
-		.forbidden = (const short[]){298, 321, 246, 320, 175, 313, 176, 174, 167, 168, 169, 163, 179, 164, 227, 305, 172, 173, 300, 103, 304, 212, 180, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){298, 321, 246, 320, 175, 313, 176, 174, 167, 168, 169, 163, 179, 164, 227, 305,
+			172, 173, 300, 103, 304, 212, 180, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){165, 166, 155, 308, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){248, 249, 250, 323, ABSENT_EVERYWHERE},
-		.attributes = (const short[]){188, 189, 190, 191, 192, 193, 194, 195, 196, 197, 198, 199, ATTRIBUTES_EVERYWHERE},
-		.chown = 92, .lchown = 94, .fchown = 93, .fchownat = 260, .chmod = 90, .fchmod = 91, .fchmodat = 268, .open = 2, .openat = 257, .creat = 85, .mknod = 133, .mknodat = 259, .socket = 41, .socketpair = 53, .ioctl = 16},
+		.attributes = (const short[]){188, 189, 190, 191, 192, 193, 194, 195, 196, 197, 198, 199,
+			ATTRIBUTES_EVERYWHERE},
+		.chown = 92, .lchown = 94, .fchown = 93, .fchownat = 260, .chmod = 90, .fchmod = 91, .fchmodat = 268,
+		.open = 2, .openat = 257, .creat = 85, .mknod = 133, .mknodat = 259, .socket = 41, .socketpair = 53,
+		.ioctl = 16},
 	{.name = AUDIT_ARCH_I386,
-		.forbidden = (const short[]){336, 357, 283, 128, 350, 129, 127, 87, 115, 88, 51, 131, 79, 25, 264, 343, 404, 405, 110, 101, 338, 103, 342, 253, 169, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){336, 357, 283, 128, 350, 129, 127, 87, 115, 88, 51, 131, 79, 25, 264, 343, 404,
+			405, 110, 101, 338, 103, 342, 253, 169, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){21, 22, 52, 217, 346, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){286, 287, 288, 374, ABSENT_EVERYWHERE},
-		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237, ATTRIBUTES_EVERYWHERE},
-		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 298, .chmod = 15, .fchmod = 94, .fchmodat = 306, .open = 5, .openat = 295, .creat = 8, .mknod = 14, .mknodat = 297, .socket = 359, .socketpair = 360, .ioctl = 54},
+		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237,
+			ATTRIBUTES_EVERYWHERE},
+		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 298, .chmod = 15, .fchmod = 94, .fchmodat = 306,
+		.open = 5, .openat = 295, .creat = 8, .mknod = 14, .mknodat = 297, .socket = 359, .socketpair = 360,
+		.ioctl = 54},
 };
 #elif defined(__aarch64__)
 static const struct abi ABIS[] = {
 	{.name = AUDIT_ARCH_AARCH64,
-		.forbidden = (const short[]){241, 280, 104, 294, 105, 273, 106, 224, 225, 142, 89, 60, 170, 112, 266, 262, 116, 265, 18, 42, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){241, 280, 104, 294, 105, 273, 106, 224, 225, 142, 89, 60, 170, 112, 266, 262,
+			116, 265, 18, 42, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){40, 39, 41, 268, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){217, 218, 219, 282, ABSENT_EVERYWHERE},
 		.attributes = (const short[]){5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, ATTRIBUTES_EVERYWHERE},
-		.chown = -1, .lchown = -1, .fchown = 55, .fchownat = 54, .chmod = -1, .fchmod = 52, .fchmodat = 53, .open = -1, .openat = 56, .creat = -1, .mknod = -1, .mknodat = 33, .socket = 198, .socketpair = 199, .ioctl = 29},
+		.chown = -1, .lchown = -1, .fchown = 55, .fchownat = 54, .chmod = -1, .fchmod = 52, .fchmodat = 53,
+		.open = -1, .openat = 56, .creat = -1, .mknod = -1, .mknodat = 33, .socket = 198, .socketpair = 199,
+		.ioctl = 29},
 	{.name = AUDIT_ARCH_ARM,
-		.forbidden = (const short[]){364, 386, 347, 401, 128, 379, 129, 87, 115, 88, 51, 131, 79, 262, 372, 404, 405, 367, 103, 371, 249, 169, FORBIDDEN_EVERYWHERE},
+		.forbidden = (const short[]){364, 386, 347, 401, 128, 379, 129, 87, 115, 88, 51, 131, 79, 262, 372, 404,
+			405, 367, 103, 371, 249, 169, FORBIDDEN_EVERYWHERE},
 		.mounts = (const short[]){21, 52, 218, 375, MOUNTS_EVERYWHERE},
 		.absent = (const short[]){309, 310, 311, 388, ABSENT_EVERYWHERE},
-		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237, ATTRIBUTES_EVERYWHERE},
-		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333, .open = 5, .openat = 322, .creat = 8, .mknod = 14, .mknodat = 324, .socket = 281, .socketpair = 288, .ioctl = 54},
+		.attributes = (const short[]){226, 227, 228, 229, 230, 231, 232, 233, 234, 235, 236, 237,
+			ATTRIBUTES_EVERYWHERE},
+		.chown = 212, .lchown = 198, .fchown = 207, .fchownat = 325, .chmod = 15, .fchmod = 94, .fchmodat = 333,
+		.open = 5, .openat = 322, .creat = 8, .mknod = 14, .mknodat = 324, .socket = 281, .socketpair = 288,
+		.ioctl = 54},
 };
 #else
 static const struct abi ABIS[1]; /* other machines have no filter */
 #endif
+/* clang-format on */
 
 static int install_filter(const struct spec *spec, unsigned flags)
 {
-	struct filter filter = {.first = RULES_MAX, .has_listener = (flags & SECCOMP_FILTER_FLAG_NEW_LISTENER) != 0, .allows_namespaces = spec->allows_namespaces};
+	struct filter filter = {.first = RULES_MAX,
+		.has_listener = (flags & SECCOMP_FILTER_FLAG_NEW_LISTENER) != 0,
+		.allows_namespaces = spec->allows_namespaces};
 	place other = answer_error(&filter, ENOSYS);
-	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;) other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], getgid()), other);
+	for (size_t i = sizeof ABIS / sizeof *ABIS; i-- > 0;)
+		other = branch(&filter, BPF_JEQ, ABIS[i].name, check_abi(&filter, &ABIS[i], getgid()), other);
 	place first = load(&filter, offsetof(struct seccomp_data, arch));
 	struct sock_fprog program = {.len = (unsigned short)(RULES_MAX - first), .filter = filter.code + first};
 	return (int)syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, flags, &program);
 }
 
 /*
- * Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. Returns the
- * listener for set-id-calls.c, or -1 if the filter refuses those calls. It also does so in a container that has a
+ * Installs the filter permanently; needs no_new_privs. Does nothing without seccomp, which the probe detects. Returns
+ * the listener for set-id-calls.c, or -1 if the filter refuses those calls. It also does so in a container that has a
  * listener itself, because the kernel allows only one.
  */
 static int apply_filter(const struct spec *spec)

@@ -10,7 +10,7 @@
  *   network               keep the host's network
  *   layer DIR             a directory to see as the root, the uppermost first (else the root is empty)
  *   changes DIR           with layers: an empty directory for what the build changes in them
- *   in-memory             instead of `changes`: they go to the tmpfs at `root`, which also gets `work`, `home` and `tmp`
+ *   in-memory             instead of `changes`: they go to the tmpfs at `root`, as do `work`, `home` and `tmp`
  *   overlay DIR           lower directory of an overlay at /build/out
  *   upper DIR             that overlay's upper directory
  *   scratch DIR           that overlay's work directory: empty, on the file system of `upper`
@@ -147,7 +147,8 @@ static void register_emulator(const struct spec *spec, int emulator)
 		"mount binfmt_misc in a user namespace (needs Linux 6.7)");
 	write_file("/proc/sys/fs/binfmt_misc/register", line);
 	struct attributes attributes = {.set = ATTR_RDONLY}; /* the build's host user owns these files */
-	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, "/proc/sys/fs/binfmt_misc", 0u, &attributes, sizeof attributes), "make binfmt_misc read-only");
+	check(syscall(NR_MOUNT_SETATTR, AT_FDCWD, "/proc/sys/fs/binfmt_misc", 0u, &attributes, sizeof attributes),
+		"make binfmt_misc read-only");
 	close(emulator);
 }
 
@@ -206,7 +207,8 @@ static void run_init(const struct spec *spec, int as_root, int lifeline)
 
 static long long cpu_ms(const struct rusage *usage)
 {
-	return 1000LL * (usage->ru_utime.tv_sec + usage->ru_stime.tv_sec) + (usage->ru_utime.tv_usec + usage->ru_stime.tv_usec) / 1000;
+	return 1000LL * (usage->ru_utime.tv_sec + usage->ru_stime.tv_sec) +
+		(usage->ru_utime.tv_usec + usage->ru_stime.tv_usec) / 1000;
 }
 
 /* Starts the init, and waits for it. */
@@ -239,15 +241,18 @@ static void run_monitor(const struct spec *spec, int as_root)
 static int wall_in(struct spec *spec)
 {
 	/* Hide the daemon's session keyring from the build. */
-	if (syscall(SYS_keyctl, 1 /* join a session keyring */, NULL) < 0 && errno != ENOSYS) fail_errno("leave the session keyring (a container needs seccomp=unconfined)");
+	if (syscall(SYS_keyctl, 1 /* join a session keyring */, NULL) < 0 && errno != ENOSYS)
+		fail_errno("leave the session keyring (a container needs seccomp=unconfined)");
 
 	int as_root = spec->uid != geteuid();
 	if (spec->shared_size > 0 && !take_places(spec)) spec->shared_size = 0;
-	int namespaces = (spec->shared_size > 0 ? 0 : CLONE_NEWNS) | CLONE_NEWIPC | CLONE_NEWUTS | (spec->is_init ? 0 : CLONE_NEWPID) | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
+	int namespaces = (spec->shared_size > 0 ? 0 : CLONE_NEWNS) | CLONE_NEWIPC | CLONE_NEWUTS |
+		(spec->is_init ? 0 : CLONE_NEWPID) | (spec->network || spec->has_network ? 0 : CLONE_NEWNET);
 	/* This must precede the new PID namespace, while child PIDs still match /proc. */
 	if (as_root && needs_id_map(spec)) spec->id_map = open_id_map(spec);
 	if (as_root) check(unshare(namespaces), "unshare namespaces as root (a container needs the capability SYS_ADMIN)");
-	else enter_user_namespace(0, 0, spec->uid, spec->gid, namespaces); /* mounting devpts needs a root user in the namespace */
+	/* Mounting devpts needs a root user in the namespace. */
+	else enter_user_namespace(0, 0, spec->uid, spec->gid, namespaces);
 	struct network network = spec->offers_network ? watch_network() : (struct network){-1, -1, -1};
 	if (spec->shared_size > 0) enter_shared_root(spec);
 	if (spec->has_root) close(SHARED_ROOT_FD);

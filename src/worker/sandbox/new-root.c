@@ -28,11 +28,15 @@ static int set_option(int fs, const char *key, const char *value)
 /* Returns a detached mount of the configured file system, or -1. */
 static int create_mount(int fs, unsigned attributes)
 {
-	return syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0) < 0 ? -1 : (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, attributes);
+	return syscall(NR_FSCONFIG, fs, FS_CREATE, NULL, NULL, 0) < 0
+		? -1
+		: (int)syscall(NR_FSMOUNT, fs, FS_CLOEXEC, attributes);
 }
 
 /* Host mounts that are cloned before a shared root hides the host, in the order of the specification. */
-static struct { int trees[TAKEN_MAX], count, used, proc, overlay; } taken;
+static struct {
+	int trees[TAKEN_MAX], count, used, proc, overlay;
+} taken;
 
 static void attach(int root, const char *host, const char *path, mode_t type, uint64_t flags, int is_taken)
 {
@@ -52,8 +56,10 @@ static void place_mounts(const struct spec *spec, size_t at, int root)
 {
 	int is_taken = at > 0;
 	for (struct place it; next_place(spec, &at, &it);) {
-		if (!strcmp(it.kind, "dir")) attach(root, it.host, it.path, S_IFDIR, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
-		else if (!strcmp(it.kind, "file")) attach(root, it.host, it.path, S_IFREG, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
+		if (!strcmp(it.kind, "dir"))
+			attach(root, it.host, it.path, S_IFDIR, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
+		else if (!strcmp(it.kind, "file"))
+			attach(root, it.host, it.path, S_IFREG, ATTR_RDONLY | ATTR_NOSUID | ATTR_NODEV, is_taken);
 		else if (!strcmp(it.kind, "rw")) attach(root, it.host, it.path, S_IFDIR, ATTR_NOSUID | ATTR_NODEV, is_taken);
 		else if (!strcmp(it.kind, "dev")) attach(root, it.host, it.path, S_IFCHR, ATTR_NOSUID | ATTR_NOEXEC, is_taken);
 		else if (!strcmp(it.kind, "copy")) copy_file(root, it.host, it.path, 0);
@@ -62,10 +68,10 @@ static void place_mounts(const struct spec *spec, size_t at, int root)
 }
 
 /*
- * The overlay for /build/out, attached nowhere; -1 on failure. The outputs are read from the upper directory afterwards, so it
- * must hold whole files and directories: no redirects and no copies of metadata alone, which are off anyway in a user
- * namespace. `volatile` saves the sync of the whole file system at the unmount. Descriptors stand for the paths, which may
- * have commas and colons.
+ * The overlay for /build/out, attached nowhere; -1 on failure. The outputs are read from the upper directory
+ * afterwards, so it must hold whole files and directories: no redirects and no copies of metadata alone, which are off
+ * anyway in a user namespace. `volatile` saves the sync of the whole file system at the unmount. Descriptors stand for
+ * the paths, which may have commas and colons.
  */
 static int open_overlay(const struct spec *spec, int as_root)
 {
@@ -74,8 +80,10 @@ static int open_overlay(const struct spec *spec, int as_root)
 	for (int i = 0; i < 3; i++) check(fds[i] = open(paths[i], O_PATH | O_DIRECTORY | O_CLOEXEC), "open %s", paths[i]);
 	int fs = (int)syscall(NR_FSOPEN, "overlay", FS_CLOEXEC);
 	check(fs, "open an overlay for the inputs");
-	int is_set = set_option(fs, "source", "inputs") && set_option(fs, "volatile", NULL) && set_option(fs, "index", "off") &&
-		(as_root ? set_option(fs, "redirect_dir", "off") && set_option(fs, "metacopy", "off") : set_option(fs, "userxattr", NULL));
+	int is_set = set_option(fs, "source", "inputs") && set_option(fs, "volatile", NULL) &&
+		set_option(fs, "index", "off") &&
+		(as_root ? set_option(fs, "redirect_dir", "off") && set_option(fs, "metacopy", "off")
+				 : set_option(fs, "userxattr", NULL));
 	for (int i = 0; i < 3 && is_set; i++) {
 		char path[32];
 		snprintf(path, sizeof path, "/proc/self/fd/%d", fds[i]);
@@ -95,7 +103,8 @@ static int take_places(const struct spec *spec)
 {
 	size_t at = spec->shared_size;
 	int fs = (int)syscall(NR_FSOPEN, "proc", FS_CLOEXEC);
-	int last = taken.proc = fs >= 0 && set_option(fs, "source", "proc") ? create_mount(fs, ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC) : -1;
+	int last = taken.proc =
+		fs >= 0 && set_option(fs, "source", "proc") ? create_mount(fs, ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC) : -1;
 	close(fs);
 	for (struct place it; last >= 0 && next_place(spec, &at, &it);)
 		if (strcmp(it.kind, "link")) last = taken.trees[taken.count++] = clone_tree(it.host);
@@ -118,7 +127,8 @@ static void write_credential(int directory, const char *text, uid_t uid, gid_t g
 	char name[256], bytes[4096];
 	size_t length = strcspn(text, "=");
 	const char *hex = text + length + 1;
-	if (text[length] == 0 || length >= sizeof name || memchr(text, '/', length) != NULL || strlen(hex) % 2 != 0 || hex[strspn(hex, "0123456789abcdef")] != 0)
+	if (text[length] == 0 || length >= sizeof name || memchr(text, '/', length) != NULL || strlen(hex) % 2 != 0 ||
+		hex[strspn(hex, "0123456789abcdef")] != 0)
 		fail("a credential in the specification is malformed");
 	memcpy(name, text, length);
 	name[length] = 0;
@@ -126,7 +136,8 @@ static void write_credential(int directory, const char *text, uid_t uid, gid_t g
 	check(fd, "make the credential %s", name);
 	while (*hex != 0) {
 		size_t count = 0;
-		for (; count < sizeof bytes && *hex != 0; hex += 2) bytes[count++] = (char)(digit_of(hex[0]) << 4 | digit_of(hex[1]));
+		for (; count < sizeof bytes && *hex != 0; hex += 2)
+			bytes[count++] = (char)(digit_of(hex[0]) << 4 | digit_of(hex[1]));
 		if (write(fd, bytes, count) != (ssize_t)count) fail_errno("write the credential %s", name);
 	}
 	check(fchown(fd, uid, gid), "chown the credential %s", name);
@@ -149,7 +160,8 @@ static void place_credentials(const struct spec *spec, int root, int as_root)
 	for (int i = 0; i < spec->credential_count; i++) write_credential(tree, spec->credentials[i], uid, gid);
 	check(fchownat(tree, "", uid, gid, AT_EMPTY_PATH), "chown the credentials");
 	struct attributes attributes = {.set = ATTR_RDONLY};
-	check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes), "make the credentials read-only");
+	check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes),
+		"make the credentials read-only");
 	mount_at(root, tree, "/build/credentials", S_IFDIR);
 }
 
@@ -206,8 +218,10 @@ static void mount_layers(const struct spec *spec, int as_root)
 		check(mkdir(name, 0755), "mkdir for a layer");
 		int tree = (int)syscall(NR_OPEN_TREE, AT_FDCWD, spec->layers[i], TREE_CLONE | TREE_CLOEXEC | TREE_NOFOLLOW);
 		check(tree, "open_tree %s", spec->layers[i]);
-		check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes), "mount_setattr %s (needs Linux 5.12)", spec->layers[i]);
-		check(syscall(NR_MOVE_MOUNT, tree, "", AT_FDCWD, name, MOVE_FROM_EMPTY_PATH), "mount the layer %s", spec->layers[i]);
+		check(syscall(NR_MOUNT_SETATTR, tree, "", EMPTY_PATH, &attributes, sizeof attributes),
+			"mount_setattr %s (needs Linux 5.12)", spec->layers[i]);
+		check(syscall(NR_MOVE_MOUNT, tree, "", AT_FDCWD, name, MOVE_FROM_EMPTY_PATH), "mount the layer %s",
+			spec->layers[i]);
 		close(tree);
 		if (i > 0) strcat(options, ":");
 		strcat(options, name);
@@ -239,8 +253,10 @@ static void make_read_only(const char *path)
 static void begin_root(const struct spec *spec, int as_root)
 {
 	umask(0);
-	check(mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL), "make the mounts private (a container needs apparmor=unconfined)");
-	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, spec->in_memory ? IN_MEMORY_OPTIONS : ROOT_OPTIONS), "mount a tmpfs at %s", spec->root);
+	check(mount(NULL, "/", NULL, MS_REC | MS_PRIVATE, NULL),
+		"make the mounts private (a container needs apparmor=unconfined)");
+	check(mount("mesh", spec->root, "tmpfs", MS_NOSUID | MS_NODEV, spec->in_memory ? IN_MEMORY_OPTIONS : ROOT_OPTIONS),
+		"mount a tmpfs at %s", spec->root);
 	check(chdir(spec->root), "chdir %s", spec->root);
 	if (spec->layer_count > 0) {
 		if (as_root) root_uid = spec->uid, root_gid = spec->gid;
@@ -288,7 +304,9 @@ static void make_root(const struct spec *spec, int as_root)
 	if (is_shared) {
 		place_mounts(spec, spec->shared_size, root);
 		mount_at(root, taken.proc, "/proc", S_IFDIR);
-	} else check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL), "mount /proc (a container needs systempaths=unconfined)");
+	} else
+		check(mount("proc", "proc", "proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, NULL),
+			"mount /proc (a container needs systempaths=unconfined)");
 	if (spec->overlay != NULL) {
 		int overlay = is_shared ? taken.overlay : open_overlay(spec, as_root);
 		check(overlay, "mount the inputs (overlay of %s and %s)", spec->overlay, spec->upper);
@@ -297,7 +315,8 @@ static void make_root(const struct spec *spec, int as_root)
 	if (spec->credential_count > 0) place_credentials(spec, root, as_root);
 	check(mount("shm", "dev/shm", "tmpfs", MS_NOSUID | MS_NODEV, "mode=1777"), "mount /dev/shm");
 	/* Pseudo-terminals that only this sandbox can access; a kernel may have been built without devpts. */
-	if (mount("devpts", "dev/pts", "devpts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620") < 0 && errno != ENODEV)
+	if (mount("devpts", "dev/pts", "devpts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=0620") < 0 &&
+		errno != ENODEV)
 		fail_errno("mount /dev/pts");
 	place_links(spec, spec->shared_size, root);
 	if (!is_shared) leave_host();

@@ -41,7 +41,10 @@ __attribute__((noreturn, format(printf, 1, 2))) static void fail(const char *for
 	_exit(125);
 }
 
-#define check(call, ...) do { if ((call) < 0) fail_errno(__VA_ARGS__); } while (0)
+#define check(call, ...) \
+	do { \
+		if ((call) < 0) fail_errno(__VA_ARGS__); \
+	} while (0)
 __attribute__((noreturn, format(printf, 1, 2))) static void fail_errno(const char *format, ...)
 {
 	int number = errno;

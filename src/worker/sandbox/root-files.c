@@ -27,7 +27,8 @@ static int open_parent(int root, const char *path, const char **name)
 	char walk[PATH_BYTES_MAX], *rest;
 	strcpy(walk, last);
 	for (char *segment = strtok_r(walk, "/", &rest); segment != NULL; segment = strtok_r(NULL, "/", &rest)) {
-		if (mkdirat(at, segment, 0755) == 0) check(fchownat(at, segment, root_uid, root_gid, AT_SYMLINK_NOFOLLOW), "chown the directory of %s", path);
+		if (mkdirat(at, segment, 0755) == 0)
+			check(fchownat(at, segment, root_uid, root_gid, AT_SYMLINK_NOFOLLOW), "chown the directory of %s", path);
 		else if (errno != EEXIST) fail_errno("make the directory of %s", path);
 		int next = openat(at, segment, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
 		check(next, "open the directory of %s", path);
@@ -73,7 +74,8 @@ static void copy_file(int root, const char *host, const char *path, int is_defau
 {
 	const char *name;
 	int parent = open_parent(root, path, &name);
-	if (!is_default && make_room(parent, name, path, S_IFLNK)) check(unlinkat(parent, name, 0), "make room at %s", path);
+	if (!is_default && make_room(parent, name, path, S_IFLNK))
+		check(unlinkat(parent, name, 0), "make room at %s", path);
 	int to = openat(parent, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0644);
 	if (to < 0 && errno == EEXIST && is_default) return;
 	check(to, "make %s", path);
@@ -89,7 +91,9 @@ static void copy_file(int root, const char *host, const char *path, int is_defau
 	close(to);
 }
 
-struct place { const char *kind, *host, *path; };
+struct place {
+	const char *kind, *host, *path;
+};
 
 /* Reads the next mount of the specification from offset `*at`. Returns 0 at the end, or where a shared root ends. */
 static int next_place(const struct spec *spec, size_t *at, struct place *place)

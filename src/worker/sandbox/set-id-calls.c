@@ -1,6 +1,6 @@
 /*
- * Makes a build's chmod and open calls that have a setuid or setgid bit, without that bit; part of mesh-sandbox.c and of
- * ../vm/guest/mesh-init.c. Archives with such files then unpack, but no such file exists on the worker.
+ * Makes a build's chmod and open calls that have a setuid or setgid bit, without that bit; part of mesh-sandbox.c and
+ * of ../vm/guest/mesh-init.c. Archives with such files then unpack, but no such file exists on the worker.
  *
  * The filter passes these calls to the init, which has the build's user and root directory, and no capability. The
  * init's own files in /proc stay out of reach, because it follows no magic link and opens no file that exists.
@@ -8,8 +8,13 @@
 #define NR_OPENAT2 437
 #define NO_MAGIC_LINKS 2u
 #define ADD_DESCRIPTOR _IOW('!', 3, struct added_descriptor)
-struct open_options { uint64_t flags, mode, resolve; };
-struct added_descriptor { uint64_t id; uint32_t flags, from, to, to_flags; };
+struct open_options {
+	uint64_t flags, mode, resolve;
+};
+struct added_descriptor {
+	uint64_t id;
+	uint32_t flags, from, to, to_flags;
+};
 
 /* Any of the calls, in the form of fchmodat2 or, with `creates`, of openat. `path` is an address in the build, or 0. */
 struct mode_call {
@@ -65,7 +70,8 @@ static int open_named(unsigned pid, struct mode_call call, struct open_options o
 
 static int change_mode(unsigned pid, struct mode_call call)
 {
-	int fd = open_named(pid, call, (struct open_options){.flags = O_PATH | (call.flags & AT_SYMLINK_NOFOLLOW ? O_NOFOLLOW : 0)});
+	int fd = open_named(
+		pid, call, (struct open_options){.flags = O_PATH | (call.flags & AT_SYMLINK_NOFOLLOW ? O_NOFOLLOW : 0)});
 	if (fd < 0) return fd;
 	char link[64];
 	snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
@@ -81,7 +87,8 @@ static int create_file(int listener, const struct seccomp_notif *request, struct
 	const char *mask = read_of_process(request->pid, "status", 0, status) ? strstr(status, "\nUmask:") : NULL;
 	if (mask == NULL || !(call.flags & O_CREAT)) return -EPERM;
 	umask((mode_t)strtoul(mask + strlen("\nUmask:"), NULL, 8));
-	int fd = open_named(request->pid, call, (struct open_options){.flags = (call.flags & (O_ACCMODE | O_APPEND)) | O_CREAT | O_EXCL, .mode = call.mode});
+	int fd = open_named(request->pid, call,
+		(struct open_options){.flags = (call.flags & (O_ACCMODE | O_APPEND)) | O_CREAT | O_EXCL, .mode = call.mode});
 	if (fd < 0) return fd == -EEXIST && !(call.flags & O_EXCL) ? -EPERM : fd;
 	struct added_descriptor added = {.id = request->id, .from = (uint32_t)fd, .to_flags = call.flags & O_CLOEXEC};
 	int result = ioctl(listener, ADD_DESCRIPTOR, &added);
@@ -97,8 +104,11 @@ static void answer_set_id_call(int listener)
 	struct mode_call call = decode_call(&request.data);
 	call.mode &= 07777 & ~SET_ID_BITS;
 	int result = call.creates ? create_file(listener, &request, call) : change_mode(request.pid, call);
-	if (!is_logged) dprintf(STDERR_FILENO, "mesh: the sandbox drops setuid and setgid bits; an archive gets them only under fakeroot\n");
+	if (!is_logged)
+		dprintf(STDERR_FILENO,
+			"mesh: the sandbox drops setuid and setgid bits; an archive gets them only under fakeroot\n");
 	is_logged = 1;
-	struct seccomp_notif_resp response = {.id = request.id, .val = result < 0 ? 0 : result, .error = result < 0 ? result : 0};
+	struct seccomp_notif_resp response = {
+		.id = request.id, .val = result < 0 ? 0 : result, .error = result < 0 ? result : 0};
 	ioctl(listener, SECCOMP_IOCTL_NOTIF_SEND, &response);
 }

@@ -19,7 +19,9 @@
 /* ---- in the first process of a build ---- */
 
 /* Descriptors of this process's network namespace, and of its traffic and socket statistics. */
-struct network { int namespace, devices, sockets; };
+struct network {
+	int namespace, devices, sockets;
+};
 
 /* Opens the network namespace and its statistics. Call while the host's /proc is still mounted. */
 static struct network watch_network(void)
@@ -42,22 +44,28 @@ static int counts_none(int fd, const char *label)
 	return at != NULL && sscanf(at + strlen(label), "%llu", &number) == 1 && number == 0;
 }
 
-union one_descriptor { struct cmsghdr head; char bytes[CMSG_SPACE(sizeof(int))]; };
+union one_descriptor {
+	struct cmsghdr head;
+	char bytes[CMSG_SPACE(sizeof(int))];
+};
 
 /* Sends a namespace over a socket without blocking. On failure the namespace dies with this process. */
 static void offer(int socket, int namespace, char *line)
 {
-	union one_descriptor control = {.head = {.cmsg_len = CMSG_LEN(sizeof(int)), .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS}};
+	union one_descriptor control = {
+		.head = {.cmsg_len = CMSG_LEN(sizeof(int)), .cmsg_level = SOL_SOCKET, .cmsg_type = SCM_RIGHTS}};
 	memcpy(CMSG_DATA(&control.head), &namespace, sizeof(int));
 	struct iovec bytes = {line, strlen(line)};
-	struct msghdr message = {.msg_iov = &bytes, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
+	struct msghdr message = {
+		.msg_iov = &bytes, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
 	sendmsg(socket, &message, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
 /* Offers the network namespace for reuse if the build did not use it. All its processes must have exited. */
 static void offer_network(struct network network)
 {
-	if (counts_none(network.devices, " lo:") && counts_none(network.sockets, "sockets: used")) offer(STATUS_FD, network.namespace, "network\n");
+	if (counts_none(network.devices, " lo:") && counts_none(network.sockets, "sockets: used"))
+		offer(STATUS_FD, network.namespace, "network\n");
 }
 
 static void unshare_mounts(void)
@@ -90,13 +98,15 @@ static ssize_t read_report(int report, char *bytes, size_t size)
 {
 	union one_descriptor control;
 	struct iovec room = {bytes, size};
-	struct msghdr message = {.msg_iov = &room, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
+	struct msghdr message = {
+		.msg_iov = &room, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
 	ssize_t count = recvmsg(report, &message, MSG_CMSG_CLOEXEC);
 	if (count <= 0 || CMSG_FIRSTHDR(&message) == NULL || control.head.cmsg_type != SCM_RIGHTS) return count;
 	int namespace;
 	memcpy(&namespace, CMSG_DATA(&control.head), sizeof namespace);
 	int type = ioctl(namespace, NS_GET_NSTYPE);
-	if (type == CLONE_NEWNET && spare_network_count < SPARE_NETWORKS_MAX) spare_networks[spare_network_count++] = namespace;
+	if (type == CLONE_NEWNET && spare_network_count < SPARE_NETWORKS_MAX)
+		spare_networks[spare_network_count++] = namespace;
 	else if (type == CLONE_NEWNS && shared_root < 0) {
 		shared_root = namespace;
 		shared_root_until_ms = now_ms() + SHARED_ROOT_MS;

@@ -2,8 +2,8 @@
  * The spawner: one small process that starts the builds of a daemon, writes their logs, and ends them all when the
  * daemon is gone; part of mesh-sandbox.c. A fork of it costs a tenth of one of the daemon.
  *
- * The spawner reads commands from descriptor 3, a socket, and answers there. A command is its length in bytes (u32, as this machine
- * has it) and words that end in NUL, of which the second one names a build:
+ * The spawner reads commands from descriptor 3, a socket, and answers there. A command is its length in bytes (u32, as
+ * this machine has it) and words that end in NUL, of which the second one names a build:
  *
  *   log BUILD PATH BYTES_MAX   opens its log (`-` for none); the file is created lazily, and timestamps count from now
  *   note BUILD TEXT            writes a line of mesh itself
@@ -44,7 +44,10 @@
 
 struct build;
 /* The epoll user data: a build and one of its descriptors. */
-struct source { struct build *build; int at; };
+struct source {
+	struct build *build;
+	int at;
+};
 enum { REPORT = STREAMS, ORDERS, CHILDREN, WRITES };
 
 struct build {
@@ -166,7 +169,8 @@ __attribute__((noreturn)) static void become_build(struct spec spec, int report,
 	if (spec.is_init) give_to_init(spawner.self, SPAWNER_FD);
 	if (spec.is_init && sweeper >= 0) give_to_init(sweeper, SWEEPER_FD);
 	if (spec.has_root) give_to_init(shared_root, SHARED_ROOT_FD);
-	check(syscall(NR_CLOSE_RANGE, (spec.is_init ? SHARED_ROOT_FD : STATUS_FD) + 1u, ~0u, 0u), "close_range (needs Linux 5.9)");
+	check(syscall(NR_CLOSE_RANGE, (spec.is_init ? SHARED_ROOT_FD : STATUS_FD) + 1u, ~0u, 0u),
+		"close_range (needs Linux 5.9)");
 	check(fcntl(STATUS_FD, F_SETFD, FD_CLOEXEC), "close the report with the start of the build");
 	if (spec.plain) {
 		check(prctl(PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0), "set the parent-death signal");
@@ -209,7 +213,8 @@ static void start(struct build *build, const char *const *outputs, char *words, 
 	struct spec spec = {.bytes = words, .size = size, .id_map = -1, .parent = getpid(), .is_init = build->is_init};
 	pid_t pid = -1;
 	int network = take_network();
-	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && open_output(outputs[0], pipes[0]) >= 0 && open_output(outputs[1], pipes[1]) >= 0)
+	if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, report) == 0 && open_output(outputs[0], pipes[0]) >= 0 &&
+		open_output(outputs[1], pipes[1]) >= 0)
 		pid = spec.is_init ? fork_init() : fork();
 	if (pid == 0) {
 		const int theirs[] = {pipes[0][1], pipes[1][1]};
@@ -285,8 +290,7 @@ static void obey(char *words, size_t size)
 			rest += strlen(rest) + 1;
 		}
 		start(build, outputs, rest, (size_t)(end - rest));
-	}
-	else if (!strcmp(words, "close")) build->is_closing = 1;
+	} else if (!strcmp(words, "close")) build->is_closing = 1;
 	else fail("unknown order \"%s\"", words);
 }
 
@@ -297,7 +301,8 @@ static int take_orders(void)
 	static size_t size, room;
 	if (room - size < READ_BYTES) {
 		room = room == 0 ? 2 * READ_BYTES : 2 * room;
-		if (room > 2 * (size_t)ORDER_BYTES_MAX || (bytes = realloc(bytes, room)) == NULL) fail("no memory for an order");
+		if (room > 2 * (size_t)ORDER_BYTES_MAX || (bytes = realloc(bytes, room)) == NULL)
+			fail("no memory for an order");
 	}
 	ssize_t count = recv(STATUS_FD, bytes + size, room - size, MSG_DONTWAIT);
 	if (count < 0) return errno == EAGAIN || errno == EINTR;
@@ -334,7 +339,8 @@ static void wait_for_children(void)
 	for (pid_t pid; (pid = wait4(-1, &status, WNOHANG, &usage)) > 0;)
 		for (struct build *build = spawner.builds; build != NULL; build = build->next)
 			if (build->pid == pid) {
-				if (build->is_init) answer("told %s usage %lld %lld", build->name, cpu_ms(&usage), 1024LL * usage.ru_maxrss);
+				if (build->is_init)
+					answer("told %s usage %lld %lld", build->name, cpu_ms(&usage), 1024LL * usage.ru_maxrss);
 				build->pid = 0;
 				build->how = WIFSIGNALED(status) ? "signalled" : "exited";
 				build->number = WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status);
@@ -363,7 +369,8 @@ static int hear_writes(void)
 static void hear_report(struct build *build)
 {
 	while (build->report >= 0) {
-		ssize_t count = read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size);
+		ssize_t count =
+			read_report(build->report, build->told + build->told_size, sizeof build->told - build->told_size);
 		if (count < 0 && (errno == EAGAIN || errno == EINTR)) return;
 		if (count > 0) build->told_size += (size_t)count;
 		char *line = build->told, *end;
@@ -493,7 +500,8 @@ __attribute__((noreturn)) static void serve(void)
 	check(prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "keep the processes of builds");
 	umask(022);
 	/* Reserve the fixed descriptor numbers that an init receives. */
-	for (int at = SPAWNER_FD; at <= SHARED_ROOT_FD; at++) check(dup3(STDIN_FILENO, at, O_CLOEXEC), "reserve a descriptor");
+	for (int at = SPAWNER_FD; at <= SHARED_ROOT_FD; at++)
+		check(dup3(STDIN_FILENO, at, O_CLOEXEC), "reserve a descriptor");
 	check(loop = epoll_create1(EPOLL_CLOEXEC), "make a loop");
 	check(spawner.children = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK), "hear of children");
 	watches = inotify_init1(IN_CLOEXEC | IN_NONBLOCK); /* without inotify, output is logged in read order */

@@ -70,14 +70,16 @@ static const char *path_of(const char *path)
 
 static int is_mount(const char *key)
 {
-	return !strcmp(key, "dir") || !strcmp(key, "file") || !strcmp(key, "copy") || !strcmp(key, "default") || !strcmp(key, "rw") || !strcmp(key, "dev") || !strcmp(key, "link");
+	return !strcmp(key, "dir") || !strcmp(key, "file") || !strcmp(key, "copy") || !strcmp(key, "default") ||
+		!strcmp(key, "rw") || !strcmp(key, "dev") || !strcmp(key, "link");
 }
 
 /* Keys without a value. */
 static int is_flag(const char *key)
 {
-	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") || !strcmp(key, "refuse-set-id") ||
-		!strcmp(key, "namespaces") || !strcmp(key, "terminal") || !strcmp(key, "plain") || !strcmp(key, "shared") || !strcmp(key, "in-memory");
+	return !strcmp(key, "network") || !strcmp(key, "linux32") || !strcmp(key, "fixed-addresses") ||
+		!strcmp(key, "refuse-set-id") || !strcmp(key, "namespaces") || !strcmp(key, "terminal") ||
+		!strcmp(key, "plain") || !strcmp(key, "shared") || !strcmp(key, "in-memory");
 }
 
 static void add_layer(struct spec *spec, const char *path)
@@ -88,7 +90,8 @@ static void add_layer(struct spec *spec, const char *path)
 
 static void add_credential(struct spec *spec, const char *text)
 {
-	if (spec->credential_count == CREDENTIALS_MAX) fail("the specification has more than %d credentials", CREDENTIALS_MAX);
+	if (spec->credential_count == CREDENTIALS_MAX)
+		fail("the specification has more than %d credentials", CREDENTIALS_MAX);
 	spec->credentials[spec->credential_count++] = text;
 }
 
@@ -169,9 +172,11 @@ static void parse_spec(struct spec *spec)
 			own_mounts += spec->shared_size > 0 && strcmp(key, "link");
 		} else fail("unknown key \"%s\" in the specification", key);
 	}
-	if ((!spec->plain && (!has_uid || !has_gid || spec->root == NULL)) || spec->parent == 0 || spec->cwd == NULL || args == 0)
+	if ((!spec->plain && (!has_uid || !has_gid || spec->root == NULL)) || spec->parent == 0 || spec->cwd == NULL ||
+		args == 0)
 		fail("the specification is not complete");
-	if ((spec->layer_count > 0) != (spec->changes != NULL || spec->in_memory) || (spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL) ||
+	if ((spec->layer_count > 0) != (spec->changes != NULL || spec->in_memory) ||
+		(spec->emulator == NULL) != (spec->binary == NULL) || (spec->emulator == NULL) != (spec->flags == NULL) ||
 		(spec->overlay == NULL) != (spec->upper == NULL) || (spec->overlay == NULL) != (spec->scratch == NULL))
 		fail("the specification has only some of the words that belong together");
 	/* Only root can enter the mount namespace of another build, and only an init can take its /proc along. */

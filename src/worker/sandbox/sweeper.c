@@ -41,7 +41,8 @@ static void start_sweeper(void)
 	if (geteuid() != 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0) return;
 	if (fork() == 0) {
 		prctl(PR_SET_NAME, "mesh-sweeper", 0, 0, 0);
-		if (chdir("/") < 0 || dup2(ends[0], STDIN_FILENO) < 0) _exit(1); /* the working directory identifies a spawner */
+		/* The working directory identifies a spawner. */
+		if (chdir("/") < 0 || dup2(ends[0], STDIN_FILENO) < 0) _exit(1);
 		syscall(NR_CLOSE_RANGE, 1u, ~0u, 0u);
 		sweep();
 	}

@@ -32,7 +32,10 @@ static void skip_i386(int signal)
 static void tell_i386(const char *name, int number, long a, long b, long c)
 {
 	long answer;
-	__asm__ volatile("int $0x80" : "=a"(answer) : "a"(number), "b"(a), "c"(b), "d"(c) : "memory", "r8", "r9", "r10", "r11");
+	__asm__ volatile("int $0x80"
+					 : "=a"(answer)
+					 : "a"(number), "b"(a), "c"(b), "d"(c)
+					 : "memory", "r8", "r9", "r10", "r11");
 	errno = (int)-answer;
 	tell(name, (int)answer);
 }

@@ -60,17 +60,36 @@ static void write_channel(enum channel channel, const unsigned char *bytes, size
 /* Heap-allocated, so that the sanitizer catches out-of-bounds accesses. */
 static struct memory {
 	struct vring_desc table[4];
-	struct { uint16_t flags, index, ring[4]; } available;
-	struct { uint16_t flags, index; struct vring_used_elem ring[4]; } used;
-	struct { struct fuse_in_header head; union { struct fuse_read_in read; char name[512]; }; } in;
-	struct { struct fuse_out_header head; union { struct fuse_entry_out entry; char bytes[4096]; }; } out;
-} *memory;
+	struct {
+		uint16_t flags, index, ring[4];
+	} available;
+	struct {
+		uint16_t flags, index;
+		struct vring_used_elem ring[4];
+	} used;
+	struct {
+		struct fuse_in_header head;
+		union {
+			struct fuse_read_in read;
+			char name[512];
+		};
+	} in;
+	struct {
+		struct fuse_out_header head;
+		union {
+			struct fuse_entry_out entry;
+			char bytes[4096];
+		};
+	} out;
+} * memory;
 
 static void put_request(uint32_t opcode, uint64_t node, const char *name)
 {
 	*memory = (struct memory){
-		.table = {{offsetof(struct memory, in), sizeof memory->in, VRING_DESC_F_NEXT, 1}, {offsetof(struct memory, out), sizeof memory->out, VRING_DESC_F_WRITE, 0}},
-		.available = {.index = 1}, .in = {.head = {.opcode = opcode, .nodeid = node}, .read = {.size = 1000}},
+		.table = {{offsetof(struct memory, in), sizeof memory->in, VRING_DESC_F_NEXT, 1},
+			{offsetof(struct memory, out), sizeof memory->out, VRING_DESC_F_WRITE, 0}},
+		.available = {.index = 1},
+		.in = {.head = {.opcode = opcode, .nodeid = node}, .read = {.size = 1000}},
 	};
 	if (opcode == FUSE_LOOKUP) strcpy(memory->in.name, name);
 	if (opcode == FUSE_WRITE) memory->in.read.size = sizeof memory->in.name - sizeof(struct fuse_write_in);
@@ -80,7 +99,8 @@ static void put_request(uint32_t opcode, uint64_t node, const char *name)
 static int send_request(void)
 {
 	static struct request request;
-	struct queue queue = {4, offsetof(struct memory, table), offsetof(struct memory, available), offsetof(struct memory, used), 0, 0, 0, -1};
+	struct queue queue = {4, offsetof(struct memory, table), offsetof(struct memory, available),
+		offsetof(struct memory, used), 0, 0, 0, -1};
 	if (setjmp(refusal) != 0) return -1;
 	if (next_request(&queue, &request)) serve(&request);
 	/* A damaged descriptor may put any bytes of an answer here, also those of INT_MIN. */
@@ -93,7 +113,8 @@ static void walk(char **names)
 	for (; *names != NULL; names++) {
 		put_request(FUSE_LOOKUP, node, *names);
 		int error = send_request();
-		if (error != 0 || (node = memory->out.entry.nodeid) == 0) return (void)puts(strerror(error == 0 ? ENOENT : error));
+		if (error != 0 || (node = memory->out.entry.nodeid) == 0)
+			return (void)puts(strerror(error == 0 ? ENOENT : error));
 	}
 	put_request(FUSE_WRITE, node, "");
 	if (send_request() != EROFS) return (void)puts("it can be written");
@@ -104,13 +125,17 @@ static void walk(char **names)
 
 static void fuzz(unsigned seed, unsigned count)
 {
-	static const uint32_t OPCODES[] = {FUSE_LOOKUP, FUSE_LOOKUP, FUSE_GETATTR, FUSE_READLINK, FUSE_OPEN, FUSE_READ, FUSE_WRITE, FUSE_READDIR, FUSE_READDIRPLUS, FUSE_INIT, FUSE_STATFS};
+	static const uint32_t OPCODES[] = {FUSE_LOOKUP, FUSE_LOOKUP, FUSE_GETATTR, FUSE_READLINK, FUSE_OPEN, FUSE_READ,
+		FUSE_WRITE, FUSE_READDIR, FUSE_READDIRPLUS, FUSE_INIT, FUSE_STATFS};
 	static const char *const NAMES[] = {"dir", "file", "link", "..", "outputs", "secret"};
 	unsigned refused = 0;
 	srandom(seed);
 	for (unsigned i = 0; i < count; i++) {
-		put_request(OPCODES[(size_t)random() % (sizeof OPCODES / sizeof *OPCODES)], (uint64_t)random() % (share.count + 1), NAMES[random() % 6]);
-		for (long damage = random() % 4; damage > 0; damage--) ((unsigned char *)memory)[(size_t)random() % (offsetof(struct memory, in) + 96)] = (unsigned char)(random() >> random() % 31);
+		put_request(OPCODES[(size_t)random() % (sizeof OPCODES / sizeof *OPCODES)],
+			(uint64_t)random() % (share.count + 1), NAMES[random() % 6]);
+		for (long damage = random() % 4; damage > 0; damage--)
+			((unsigned char *)memory)[(size_t)random() % (offsetof(struct memory, in) + 96)] =
+				(unsigned char)(random() >> random() % 31);
 		refused += send_request() < 0;
 		if (memmem(memory, sizeof *memory, "top secret", 10) != NULL) fail("a file outside of the share was read");
 	}
@@ -145,7 +170,8 @@ int main(int count, char **words)
 	device.regions[0].size = sizeof *memory;
 	device.mapped[0] = (unsigned char *)memory;
 	open_share(1000);
-	if (count == 5 && !strcmp(words[1], "stream")) unpack(words[2], strtoull(words[3], NULL, 10), (size_t)atoi(words[4]));
+	if (count == 5 && !strcmp(words[1], "stream"))
+		unpack(words[2], strtoull(words[3], NULL, 10), (size_t)atoi(words[4]));
 	else if (!strcmp(words[1], "walk")) walk(words + 2);
 	else if (!strcmp(words[1], "call")) replace_call();
 	else fuzz((unsigned)atoi(words[2]), (unsigned)atoi(words[3]));

@@ -1,6 +1,6 @@
 /*
- * Makes the root of a build in a guest from the same specification as ../../sandbox/new-root.c; part of mesh-init.c. It uses
- * only mount(2), since a build may bring a kernel that is older than the sandbox needs.
+ * Makes the root of a build in a guest from the same specification as ../../sandbox/new-root.c; part of mesh-init.c. It
+ * uses only mount(2), since a build may bring a kernel that is older than the sandbox needs.
  */
 
 static void mount_new(const char *type, const char *path, unsigned long flags, const char *options)
@@ -20,7 +20,8 @@ static void bind_at(int root, const char *from, const char *path, mode_t type)
 static void mount_overlay(const char *path, const char *lower, const char *upper, const char *work)
 {
 	char options[1024];
-	snprintf(options, sizeof options, "lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=off,metacopy=off,index=off", lower, upper, work);
+	snprintf(options, sizeof options, "lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=off,metacopy=off,index=off",
+		lower, upper, work);
 	check(mount("overlay", path, "overlay", 0, options), "mount an overlay at %s", path);
 }
 
@@ -29,7 +30,8 @@ static void mount_base(const struct spec *spec)
 	make_directory(spec->root, 0755);
 	if (spec->layer_count == 0) return mount_new("tmpfs", spec->root, 0, "mode=0755");
 	char lower[512] = "";
-	for (int i = 0; i < spec->layer_count; i++) snprintf(lower + strlen(lower), sizeof lower - strlen(lower), "%s%s", i == 0 ? "" : ":", spec->layers[i]);
+	for (int i = 0; i < spec->layer_count; i++)
+		snprintf(lower + strlen(lower), sizeof lower - strlen(lower), "%s%s", i == 0 ? "" : ":", spec->layers[i]);
 	root_uid = spec->uid, root_gid = spec->gid;
 	make_owned(DISK "/upper", 0755);
 	make_owned(DISK "/upper-work", 0755);
@@ -91,5 +93,6 @@ static void make_root(const struct spec *spec)
 	check(mount(".", "/", NULL, MS_MOVE, NULL), "move the new root");
 	check(chroot("."), "enter the new root");
 	if (modules >= 0) show_modules(modules);
-	if (spec->layer_count == 0 && spec->uid != 0) check(mount(NULL, "/", NULL, MS_REMOUNT | MS_BIND | MS_RDONLY, NULL), "make the root read-only");
+	if (spec->layer_count == 0 && spec->uid != 0)
+		check(mount(NULL, "/", NULL, MS_REMOUNT | MS_BIND | MS_RDONLY, NULL), "make the root read-only");
 }

@@ -1,12 +1,13 @@
 /*
  * mesh-init: process 1 of a guest, and the only program that mesh brings into it.
  *
- * The init loads the drivers and waits. The host may take a snapshot then, and start any number of guests from it. Each of them
- * gets its disk and the shared file system (../host/file-server.c) by hot plug, and runs one build. In the share, `job` is
- * the specification of ../../sandbox/mesh-sandbox.c with the paths of the guest, and `limits` has the rest.
+ * The init loads the drivers and waits. The host may take a snapshot then, and start any number of guests from it. Each
+ * of them gets its disk and the shared file system (../host/file-server.c) by hot plug, and runs one build. In the
+ * share, `job` is the specification of ../../sandbox/mesh-sandbox.c with the paths of the guest, and `limits` has the
+ * rest.
  *
- * Besides the lines of a sandbox it reports `begun` before the builder starts, `full` for a build that took too much of the
- * disk, `oom` where the kernel has killed a process for want of memory, and `peak BYTES`.
+ * Besides the lines of a sandbox it reports `begun` before the builder starts, `full` for a build that took too much of
+ * the disk, `oom` where the kernel has killed a process for want of memory, and `peak BYTES`.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -69,7 +70,10 @@ static void write_all(int fd, const void *bytes, size_t count)
 
 static int channels[CHANNEL_COUNT];
 /* A limit of 0 is none. With `keeps_failed` a build that fails sends all its directories. */
-static struct { unsigned long long memory_bytes, disk_bytes; unsigned jobs, keeps_failed; } limits;
+static struct {
+	unsigned long long memory_bytes, disk_bytes;
+	unsigned jobs, keeps_failed;
+} limits;
 
 /* ---- before the snapshot ---- */
 
@@ -86,8 +90,11 @@ static const char *read_file(const char *path)
 static void check_drivers(void)
 {
 	static const char *const NEEDED[][2] = {
-		{"/sys/bus/pci/drivers/virtio-pci", "CONFIG_VIRTIO_PCI"}, {"/sys/bus/virtio/drivers/virtio_blk", "CONFIG_VIRTIO_BLK"},
-		{"\tvirtiofs\n", "CONFIG_VIRTIO_FS"}, {"\text4\n", "CONFIG_EXT4_FS"}, {"\toverlay\n", "CONFIG_OVERLAY_FS"},
+		{"/sys/bus/pci/drivers/virtio-pci", "CONFIG_VIRTIO_PCI"},
+		{"/sys/bus/virtio/drivers/virtio_blk", "CONFIG_VIRTIO_BLK"},
+		{"\tvirtiofs\n", "CONFIG_VIRTIO_FS"},
+		{"\text4\n", "CONFIG_EXT4_FS"},
+		{"\toverlay\n", "CONFIG_OVERLAY_FS"},
 	};
 	const char *file_systems = read_file("/proc/filesystems");
 	for (size_t i = 0; i < sizeof NEEDED / sizeof *NEEDED; i++)
@@ -133,7 +140,8 @@ static void end_after_failure(void)
 
 static void open_share(void)
 {
-	while (access(DISK_DEVICE, F_OK) < 0 || mount(SHARE_TAG, SHARE, "virtiofs", MS_NOSUID | MS_NODEV, NULL) < 0) usleep(PLUG_POLL_US);
+	while (access(DISK_DEVICE, F_OK) < 0 || mount(SHARE_TAG, SHARE, "virtiofs", MS_NOSUID | MS_NODEV, NULL) < 0)
+		usleep(PLUG_POLL_US);
 	for (int i = 0; i < CHANNEL_COUNT; i++) {
 		char path[32];
 		snprintf(path, sizeof path, SHARE "/%s", CHANNEL_NAMES[i]);
@@ -143,7 +151,8 @@ static void open_share(void)
 	sending.fd = channels[OUTPUTS];
 	before_failure = end_after_failure;
 	check(mount(SHARE, SHARE, NULL, MS_BIND, NULL), "bind the share");
-	check(mount(NULL, SHARE, NULL, MS_REMOUNT | MS_BIND | MS_RDONLY | MS_NOSUID | MS_NODEV, NULL), "make the share read-only");
+	check(mount(NULL, SHARE, NULL, MS_REMOUNT | MS_BIND | MS_RDONLY | MS_NOSUID | MS_NODEV, NULL),
+		"make the share read-only");
 	/* Raise the read-ahead, whose default is an eighth of the maximum request size. */
 	struct stat share;
 	char path[64];
@@ -163,7 +172,10 @@ static struct orders read_orders(void)
 static void leave_snapshot(const struct orders *orders)
 {
 	/* A struct rand_pool_info, with its buffer. */
-	struct { int bits, bytes; uint8_t seed[sizeof orders->seed]; } entropy = {.bits = 8 * sizeof orders->seed, .bytes = sizeof orders->seed};
+	struct {
+		int bits, bytes;
+		uint8_t seed[sizeof orders->seed];
+	} entropy = {.bits = 8 * sizeof orders->seed, .bytes = sizeof orders->seed};
 	memcpy(entropy.seed, orders->seed, sizeof entropy.seed);
 	int random = open("/dev/urandom", O_WRONLY | O_CLOEXEC);
 	check(ioctl(random, RNDADDENTROPY, &entropy), "seed the random generator");
@@ -174,7 +186,8 @@ static void leave_snapshot(const struct orders *orders)
 
 static void read_job(struct spec *spec)
 {
-	if (sscanf(read_file(SHARE "/limits"), "memory %llu disk %llu jobs %u keep %u", &limits.memory_bytes, &limits.disk_bytes, &limits.jobs, &limits.keeps_failed) != 4)
+	if (sscanf(read_file(SHARE "/limits"), "memory %llu disk %llu jobs %u keep %u", &limits.memory_bytes,
+			&limits.disk_bytes, &limits.jobs, &limits.keeps_failed) != 4)
 		fail("the limits of the job cannot be read");
 	int fd = open(SHARE "/job", O_RDONLY | O_CLOEXEC);
 	check(fd, "open the job");
@@ -214,20 +227,29 @@ static void make_control(const struct spec *spec)
 
 static struct sockaddr address_of(const char *text)
 {
-	union { struct sockaddr_in ip; struct sockaddr any; } address = {.ip = {.sin_family = AF_INET, .sin_addr = {inet_addr(text)}}};
+	union {
+		struct sockaddr_in ip;
+		struct sockaddr any;
+	} address = {.ip = {.sin_family = AF_INET, .sin_addr = {inet_addr(text)}}};
 	return address.any;
 }
 
 /* These are the fixed addresses of QEMU's user-mode network. */
 static void connect_network(void)
 {
-	if (access("/sys/bus/virtio/drivers/virtio_net", F_OK) < 0) fail("the build has network = true, and the kernel lacks CONFIG_VIRTIO_NET, or its module");
+	if (access("/sys/bus/virtio/drivers/virtio_net", F_OK) < 0)
+		fail("the build has network = true, and the kernel lacks CONFIG_VIRTIO_NET, or its module");
 	while (access("/sys/class/net/eth0", F_OK) < 0) usleep(PLUG_POLL_US);
 	int fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-	check(ioctl(fd, SIOCSIFADDR, &(struct ifreq){.ifr_name = "eth0", .ifr_addr = address_of("10.0.2.15")}), "set the address");
-	check(ioctl(fd, SIOCSIFNETMASK, &(struct ifreq){.ifr_name = "eth0", .ifr_netmask = address_of("255.255.255.0")}), "set the netmask");
+	check(ioctl(fd, SIOCSIFADDR, &(struct ifreq){.ifr_name = "eth0", .ifr_addr = address_of("10.0.2.15")}),
+		"set the address");
+	check(ioctl(fd, SIOCSIFNETMASK, &(struct ifreq){.ifr_name = "eth0", .ifr_netmask = address_of("255.255.255.0")}),
+		"set the netmask");
 	interface_up("eth0");
-	struct rtentry route = {.rt_dst = address_of("0.0.0.0"), .rt_genmask = address_of("0.0.0.0"), .rt_gateway = address_of("10.0.2.2"), .rt_flags = RTF_UP | RTF_GATEWAY};
+	struct rtentry route = {.rt_dst = address_of("0.0.0.0"),
+		.rt_genmask = address_of("0.0.0.0"),
+		.rt_gateway = address_of("10.0.2.2"),
+		.rt_flags = RTF_UP | RTF_GATEWAY};
 	check(ioctl(fd, SIOCADDRT, &route), "add the default route");
 	close(fd);
 }
@@ -237,7 +259,9 @@ static void limit_memory(void)
 {
 	char text[32];
 	make_directory("/cgroup", 0755);
-	if (mount("cgroup2", "/cgroup", "cgroup2", 0, NULL) < 0 || strstr(read_file("/cgroup/cgroup.controllers"), "memory") == NULL) return;
+	if (mount("cgroup2", "/cgroup", "cgroup2", 0, NULL) < 0 ||
+		strstr(read_file("/cgroup/cgroup.controllers"), "memory") == NULL)
+		return;
 	write_file("/cgroup/cgroup.subtree_control", "+memory");
 	make_directory("/cgroup/build", 0755);
 	snprintf(text, sizeof text, "%llu", limits.memory_bytes);
@@ -248,7 +272,9 @@ static void limit_memory(void)
 /* ---- the build ---- */
 
 /* The standard descriptors of the build, and the ends that this process reads and writes; -1 for none. */
-struct streams { int inside[3], outside[3]; };
+struct streams {
+	int inside[3], outside[3];
+};
 
 static struct streams open_streams(const struct spec *spec, const struct orders *orders)
 {
@@ -268,7 +294,8 @@ static struct streams open_streams(const struct spec *spec, const struct orders 
 			streams.outside[i] = ends[i == 0];
 		}
 	/* The build must own the pipes to reopen them as /dev/stdout. */
-	for (int i = orders->has_stdin ? 0 : 1; i < 3; i++) check(fchown(streams.inside[i], spec->uid, spec->gid), "chown a pipe");
+	for (int i = orders->has_stdin ? 0 : 1; i < 3; i++)
+		check(fchown(streams.inside[i], spec->uid, spec->gid), "chown a pipe");
 	return streams;
 }
 
@@ -292,7 +319,8 @@ __attribute__((noreturn)) static void run_init(struct spec *spec, const struct s
 	}
 	if (spec->uid != 0) {
 		gid_t gid = spec->inner_gid == 0 ? spec->gid : spec->inner_gid;
-		if (!spec->allows_namespaces && access("/proc/sys/user/max_user_namespaces", F_OK) == 0) write_file("/proc/sys/user/max_user_namespaces", "0");
+		if (!spec->allows_namespaces && access("/proc/sys/user/max_user_namespaces", F_OK) == 0)
+			write_file("/proc/sys/user/max_user_namespaces", "0");
 		check(setresgid(gid, gid, gid), "setresgid");
 		check(setresuid(spec->uid, spec->uid, spec->uid), "setresuid");
 		check(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "set no_new_privs");
@@ -330,7 +358,9 @@ static long long disk_use(int disk)
 {
 	struct statfs use;
 	check(fstatfs(disk, &use), "measure the disk");
-	return use.f_ffree == 0 ? LLONG_MAX : (long long)((use.f_blocks - use.f_bfree) * (unsigned long long)use.f_bsize + (use.f_files - use.f_ffree) * ENTRY_BYTES);
+	return use.f_ffree == 0 ? LLONG_MAX
+							: (long long)((use.f_blocks - use.f_bfree) * (unsigned long long)use.f_bsize +
+								  (use.f_files - use.f_ffree) * ENTRY_BYTES);
 }
 
 struct watch {
@@ -342,7 +372,8 @@ struct watch {
 static void measure(struct watch *watch)
 {
 	const char *memory = read_file("/proc/meminfo");
-	watch->peak_bytes = MAX(watch->peak_bytes, 1024 * (number_after(memory, "MemTotal:") - number_after(memory, "MemAvailable:")));
+	watch->peak_bytes =
+		MAX(watch->peak_bytes, 1024 * (number_after(memory, "MemTotal:") - number_after(memory, "MemAvailable:")));
 	watch->is_full |= disk_use(watch->disk) - watch->empty_disk_bytes > (long long)limits.disk_bytes;
 }
 
@@ -356,7 +387,8 @@ static long long now_ms(void)
 /* Forwards the build's output until its init has exited. */
 static void follow_build(pid_t init, const struct streams *streams, struct watch *watch)
 {
-	struct pollfd outputs[] = {{.fd = streams->outside[1], .events = POLLIN}, {.fd = streams->outside[2], .events = POLLIN}};
+	struct pollfd outputs[] = {
+		{.fd = streams->outside[1], .events = POLLIN}, {.fd = streams->outside[2], .events = POLLIN}};
 	for (long long due_ms = now_ms() + BEAT_MS; outputs[0].fd >= 0 || outputs[1].fd >= 0;) {
 		poll(outputs, 2, (int)MAX(0, due_ms - now_ms()));
 		for (int i = 0; i < 2; i++)
@@ -364,10 +396,14 @@ static void follow_build(pid_t init, const struct streams *streams, struct watch
 		if (now_ms() < due_ms) continue;
 		struct orders orders = read_orders();
 		measure(watch);
-		if (orders.rows > 0) ioctl(streams->outside[1], TIOCSWINSZ, &(struct winsize){.ws_row = orders.rows, .ws_col = orders.columns});
+		if (orders.rows > 0)
+			ioctl(streams->outside[1], TIOCSWINSZ, &(struct winsize){.ws_row = orders.rows, .ws_col = orders.columns});
 		if (orders.must_stop || watch->is_full) kill(init, SIGKILL);
 		/* Reap the kernel's helper processes, which become children of PID 1. */
-		for (siginfo_t child = {0}; waitid(P_ALL, 0, &child, WEXITED | WNOHANG | WNOWAIT) == 0 && child.si_pid > 0 && child.si_pid != init; child.si_pid = 0) waitpid(child.si_pid, NULL, 0);
+		for (siginfo_t child = {0};
+			 waitid(P_ALL, 0, &child, WEXITED | WNOHANG | WNOWAIT) == 0 && child.si_pid > 0 && child.si_pid != init;
+			 child.si_pid = 0)
+			waitpid(child.si_pid, NULL, 0);
 		due_ms = now_ms() + BEAT_MS;
 	}
 }

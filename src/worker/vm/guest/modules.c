@@ -9,7 +9,8 @@
 static int insert_module(const char *path)
 {
 	int fd = open(path, O_RDONLY | O_CLOEXEC), is_plain = fnmatch("*.ko", path, 0) == 0;
-	int is_loaded = fd >= 0 && (syscall(SYS_finit_module, fd, "", is_plain ? 0 : INIT_COMPRESSED_FILE) == 0 || errno == EEXIST);
+	int is_loaded =
+		fd >= 0 && (syscall(SYS_finit_module, fd, "", is_plain ? 0 : INIT_COMPRESSED_FILE) == 0 || errno == EEXIST);
 	close(fd);
 	return is_loaded;
 }
@@ -32,7 +33,8 @@ static int load_module(const char *wanted, int depth)
 	size_t room = 0;
 	int is_loaded = 0;
 	while (index != NULL && !is_loaded && getline(&line, &room, index) > 0) {
-		const char *kind = strtok_r(line, " \n", &rest), *name = strtok_r(NULL, " \n", &rest), *value = strtok_r(NULL, " \n", &rest);
+		const char *kind = strtok_r(line, " \n", &rest), *name = strtok_r(NULL, " \n", &rest),
+				   *value = strtok_r(NULL, " \n", &rest);
 		if (value == NULL) continue;
 		if (!strcmp(kind, "alias")) is_loaded = depth == 0 && fnmatch(name, wanted, 0) == 0 && load_module(value, 1);
 		else if (!strcmp(name, wanted)) {

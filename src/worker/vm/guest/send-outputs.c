@@ -36,7 +36,8 @@ static void send_range(int fd, off_t at, off_t end, const char *name)
 	while (at < end) {
 		make_room_for_record();
 		size_t room = (sizeof sending.bytes - sending.count - sizeof(struct record)) / 4096 * 4096;
-		ssize_t count = pread(fd, sending.bytes + sending.count + sizeof(struct record), MIN(room, (size_t)(end - at)), at);
+		ssize_t count =
+			pread(fd, sending.bytes + sending.count + sizeof(struct record), MIN(room, (size_t)(end - at)), at);
 		if (count <= 0) fail_errno("read the output %s", name);
 		send_record((struct record){.kind = DATA, .length = (uint32_t)count, .position = (uint64_t)at}, "", "");
 		sending.count += (size_t)count;
@@ -48,10 +49,15 @@ static void send_file(int parent, const char *name, const struct stat *stat)
 {
 	/* Send hard links as links, because the build's limits count such a file once. */
 	for (unsigned i = 0; stat->st_nlink > 1 && i < sending.linked_count; i++)
-		if (sending.linked[i] == stat->st_ino) return send_record((struct record){.kind = HARD_LINK, .position = i}, name, "");
+		if (sending.linked[i] == stat->st_ino)
+			return send_record((struct record){.kind = HARD_LINK, .position = i}, name, "");
 	uint32_t is_linked = stat->st_nlink > 1 && stat->st_size > 4096 && sending.linked_count < LINKED_FILES_MAX;
 	if (is_linked) sending.linked[sending.linked_count++] = stat->st_ino;
-	send_record((struct record){.kind = REGULAR_FILE, .mode = (uint16_t)(stat->st_mode & 0777), .length = is_linked, .position = (uint64_t)stat->st_size}, name, "");
+	send_record((struct record){.kind = REGULAR_FILE,
+					.mode = (uint16_t)(stat->st_mode & 0777),
+					.length = is_linked,
+					.position = (uint64_t)stat->st_size},
+		name, "");
 	int fd = openat(parent, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
 	check(fd, "open the output %s", name);
 	if (stat->st_blocks * 512 >= stat->st_size) send_range(fd, 0, stat->st_size, name);
@@ -73,7 +79,8 @@ static void send_directory(int parent, const char *name, int depth)
 	DIR *directory = fdopendir(openat(parent, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC));
 	if (directory == NULL) fail_errno("open the output %s", name);
 	for (struct dirent *found; errno = 0, depth < OUTPUT_DEPTH_MAX && (found = readdir(directory)) != NULL;)
-		if (strcmp(found->d_name, ".") && strcmp(found->d_name, "..")) send_entry(dirfd(directory), found->d_name, depth + 1);
+		if (strcmp(found->d_name, ".") && strcmp(found->d_name, ".."))
+			send_entry(dirfd(directory), found->d_name, depth + 1);
 	if (errno != 0) fail_errno("list the output %s", name);
 	closedir(directory);
 	send_record((struct record){.kind = DIRECTORY_END}, "", "");
@@ -89,7 +96,8 @@ static void send_entry(int parent, const char *name, int depth)
 		char target[PATH_MAX] = {0};
 		check(readlinkat(parent, name, target, sizeof target - 1), "read the link %s", name);
 		send_record((struct record){.kind = LINK, .length = (uint32_t)strlen(target)}, name, target);
-	} else if (!(sending.skips_whiteouts && S_ISCHR(stat.st_mode) && stat.st_rdev == 0)) send_record((struct record){.kind = SPECIAL_FILE}, name, "");
+	} else if (!(sending.skips_whiteouts && S_ISCHR(stat.st_mode) && stat.st_rdev == 0))
+		send_record((struct record){.kind = SPECIAL_FILE}, name, "");
 }
 
 /* Sends the last record and waits for the host to kill the VM. */

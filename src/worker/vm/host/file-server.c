@@ -26,7 +26,10 @@ static struct {
 	uint32_t owner;
 	struct node *nodes;
 	uint32_t count, room, buckets[BUCKET_COUNT];
-	struct { uint32_t node; int fd; } open[OPEN_FILES_MAX];
+	struct {
+		uint32_t node;
+		int fd;
+	} open[OPEN_FILES_MAX];
 	dev_t devices[DEVICES_MAX];
 	unsigned device_count;
 } share;
@@ -37,7 +40,8 @@ static void write_channel(enum channel channel, const unsigned char *bytes, size
 
 static uint32_t add_node(const char *path, mode_t type, uint32_t next)
 {
-	if (share.count == share.room) share.nodes = realloc(share.nodes, (share.room = 2 * share.room + 1024) * sizeof *share.nodes);
+	if (share.count == share.room)
+		share.nodes = realloc(share.nodes, (share.room = 2 * share.room + 1024) * sizeof *share.nodes);
 	char *copy = strdup(path);
 	if (share.nodes == NULL || copy == NULL) fail("no memory for the files of the guest");
 	share.nodes[share.count] = (struct node){copy, type, next};
@@ -78,14 +82,23 @@ static uint64_t inode_of(const struct stat *stat)
 
 static struct fuse_attr attributes_of(const char *path, const struct stat *stat)
 {
-	int is_own = share.owner == 0 || stat->st_uid == geteuid() || !strncmp(path, SHARE "/layers/", sizeof SHARE "/layers/" - 1);
+	int is_own =
+		share.owner == 0 || stat->st_uid == geteuid() || !strncmp(path, SHARE "/layers/", sizeof SHARE "/layers/" - 1);
 	return (struct fuse_attr){
-		.ino = inode_of(stat), .size = (uint64_t)stat->st_size, .blocks = (uint64_t)stat->st_blocks, .blksize = 4096,
-		.atime = (uint64_t)stat->st_atim.tv_sec, .atimensec = (uint32_t)stat->st_atim.tv_nsec,
-		.mtime = (uint64_t)stat->st_mtim.tv_sec, .mtimensec = (uint32_t)stat->st_mtim.tv_nsec,
-		.ctime = (uint64_t)stat->st_ctim.tv_sec, .ctimensec = (uint32_t)stat->st_ctim.tv_nsec,
-		.mode = stat->st_mode, .nlink = (uint32_t)stat->st_nlink,
-		.uid = is_own ? share.owner : stat->st_uid, .gid = is_own ? share.owner : stat->st_gid,
+		.ino = inode_of(stat),
+		.size = (uint64_t)stat->st_size,
+		.blocks = (uint64_t)stat->st_blocks,
+		.blksize = 4096,
+		.atime = (uint64_t)stat->st_atim.tv_sec,
+		.atimensec = (uint32_t)stat->st_atim.tv_nsec,
+		.mtime = (uint64_t)stat->st_mtim.tv_sec,
+		.mtimensec = (uint32_t)stat->st_mtim.tv_nsec,
+		.ctime = (uint64_t)stat->st_ctim.tv_sec,
+		.ctimensec = (uint32_t)stat->st_ctim.tv_nsec,
+		.mode = stat->st_mode,
+		.nlink = (uint32_t)stat->st_nlink,
+		.uid = is_own ? share.owner : stat->st_uid,
+		.gid = is_own ? share.owner : stat->st_gid,
 	};
 }
 
@@ -136,7 +149,8 @@ static int answer_room(const struct request *request, size_t offset, size_t size
 {
 	int count = 0;
 	for (int i = request->in_count; i < request->count && size > 0; i++) {
-		size_t skipped = MIN(offset, request->parts[i].iov_len), length = MIN(size, request->parts[i].iov_len - skipped);
+		size_t skipped = MIN(offset, request->parts[i].iov_len),
+			   length = MIN(size, request->parts[i].iov_len - skipped);
 		if (length > 0) parts[count++] = (struct iovec){(char *)request->parts[i].iov_base + skipped, length};
 		offset -= skipped;
 		size -= length;
@@ -148,7 +162,8 @@ static void put_answer(const struct request *request, size_t offset, const void 
 {
 	static struct iovec parts[QUEUE_SIZE_MAX];
 	int count = answer_room(request, offset, size, parts);
-	for (int i = 0; i < count; bytes = (const char *)bytes + parts[i++].iov_len) memcpy(parts[i].iov_base, bytes, parts[i].iov_len);
+	for (int i = 0; i < count; bytes = (const char *)bytes + parts[i++].iov_len)
+		memcpy(parts[i].iov_base, bytes, parts[i].iov_len);
 }
 
 /* Sends a response. `bytes` is NULL if the payload is already in the response buffers. */
@@ -168,17 +183,26 @@ struct message {
 	union {
 		struct fuse_init_in init;
 		struct fuse_read_in read;
-		struct { struct fuse_write_in write; unsigned char data[TRANSFER_BYTES_MAX]; };
+		struct {
+			struct fuse_write_in write;
+			unsigned char data[TRANSFER_BYTES_MAX];
+		};
 		char name[NAME_MAX + 1];
 	};
 };
 
 static void serve_init(const struct request *request, const struct message *message)
 {
-	const uint32_t wanted = FUSE_ASYNC_READ | FUSE_BIG_WRITES | FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO | FUSE_PARALLEL_DIROPS | FUSE_MAX_PAGES | FUSE_CACHE_SYMLINKS;
+	const uint32_t wanted = FUSE_ASYNC_READ | FUSE_BIG_WRITES | FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO |
+		FUSE_PARALLEL_DIROPS | FUSE_MAX_PAGES | FUSE_CACHE_SYMLINKS;
 	struct fuse_init_out init = {
-		.major = 7, .minor = 31, .flags = message->init.flags & wanted, .max_readahead = message->init.max_readahead,
-		.max_write = TRANSFER_BYTES_MAX, .max_pages = TRANSFER_BYTES_MAX / 4096, .time_gran = 1,
+		.major = 7,
+		.minor = 31,
+		.flags = message->init.flags & wanted,
+		.max_readahead = message->init.max_readahead,
+		.max_write = TRANSFER_BYTES_MAX,
+		.max_pages = TRANSFER_BYTES_MAX / 4096,
+		.time_gran = 1,
 	};
 	answer(request, message->head.unique, 0, &init, sizeof init);
 }
@@ -187,7 +211,8 @@ static void serve_attributes(const struct request *request, uint64_t unique, uin
 {
 	struct stat stat = {0};
 	int error = is_channel(id) || lstat(share.nodes[id].path, &stat) == 0 ? 0 : errno;
-	struct fuse_attr_out out = {.attr_valid = CACHED_SECONDS, .attr = is_channel(id) ? channel_attributes(id) : attributes_of(share.nodes[id].path, &stat)};
+	struct fuse_attr_out out = {.attr_valid = CACHED_SECONDS,
+		.attr = is_channel(id) ? channel_attributes(id) : attributes_of(share.nodes[id].path, &stat)};
 	answer(request, unique, error, &out, sizeof out);
 }
 
@@ -204,7 +229,9 @@ static void serve_directory(const struct request *request, const struct message 
 {
 	static _Alignas(8) char listed[8192], out[64 * 1024];
 	int fd = open_node(id);
-	ssize_t count = fd < 0 || lseek(fd, (off_t)message->read.offset, SEEK_SET) < 0 ? -1 : syscall(SYS_getdents64, fd, listed, sizeof listed);
+	ssize_t count = fd < 0 || lseek(fd, (off_t)message->read.offset, SEEK_SET) < 0
+		? -1
+		: syscall(SYS_getdents64, fd, listed, sizeof listed);
 	int error = count < 0 ? errno : 0;
 	size_t size = 0, entry_size = message->head.opcode == FUSE_READDIRPLUS ? sizeof(struct fuse_entry_out) : 0;
 	for (ssize_t at = 0; at < count; at += ((struct dirent64 *)(listed + at))->d_reclen) {
@@ -216,7 +243,10 @@ static void serve_directory(const struct request *request, const struct message 
 		memset(out + size, 0, whole);
 		memcpy(out + size, &entry, entry_size);
 		struct fuse_dirent *named = (struct fuse_dirent *)(out + size + entry_size);
-		*named = (struct fuse_dirent){.ino = is_known ? entry.attr.ino : found->d_ino, .off = (uint64_t)found->d_off, .namelen = (uint32_t)length, .type = found->d_type};
+		*named = (struct fuse_dirent){.ino = is_known ? entry.attr.ino : found->d_ino,
+			.off = (uint64_t)found->d_off,
+			.namelen = (uint32_t)length,
+			.type = found->d_type};
 		memcpy(named->name, found->d_name, length);
 		size += whole;
 	}
@@ -240,7 +270,8 @@ static void serve_write(const struct request *request, const struct message *mes
 	if (!is_channel(message->head.nodeid)) return answer(request, message->head.unique, EROFS, NULL, 0);
 	if (size != offsetof(struct message, data) + message->write.size) give_up("sent a malformed request");
 	write_channel((enum channel)(message->head.nodeid - FIRST_CHANNEL), message->data, message->write.size);
-	answer(request, message->head.unique, 0, &(struct fuse_write_out){.size = message->write.size}, sizeof(struct fuse_write_out));
+	answer(request, message->head.unique, 0, &(struct fuse_write_out){.size = message->write.size},
+		sizeof(struct fuse_write_out));
 }
 
 static void serve(const struct request *request)
@@ -255,11 +286,11 @@ static void serve(const struct request *request)
 	switch (message.head.opcode) {
 	case FUSE_LOOKUP: {
 		struct fuse_entry_out entry;
-		int error = memchr(message.name, 0, sizeof message.name) == NULL ? ENAMETOOLONG : look_up(id, message.name, &entry);
+		int error =
+			memchr(message.name, 0, sizeof message.name) == NULL ? ENAMETOOLONG : look_up(id, message.name, &entry);
 		return answer(request, unique, error, &entry, sizeof entry);
 	}
-	case FUSE_GETATTR:
-		return serve_attributes(request, unique, id);
+	case FUSE_GETATTR: return serve_attributes(request, unique, id);
 	case FUSE_READLINK: {
 		char target[PATH_MAX];
 		ssize_t length = readlink(share.nodes[id].path, target, sizeof target);
@@ -267,20 +298,19 @@ static void serve(const struct request *request)
 	}
 	case FUSE_OPEN:
 		/* After the first ENOSYS, the guest stops sending OPEN. By then it has opened the channels. */
-		return answer(request, unique, is_channel(id) ? 0 : ENOSYS, &(struct fuse_open_out){.open_flags = FOPEN_DIRECT_IO}, sizeof(struct fuse_open_out));
+		return answer(request, unique, is_channel(id) ? 0 : ENOSYS,
+			&(struct fuse_open_out){.open_flags = FOPEN_DIRECT_IO}, sizeof(struct fuse_open_out));
 	case FUSE_READ:
 		if (is_channel(id)) return read_channel((enum channel)(id - FIRST_CHANNEL), request, unique, message.read.size);
 		return serve_read(request, &message, id);
-	case FUSE_WRITE:
-		return serve_write(request, &message, size);
+	case FUSE_WRITE: return serve_write(request, &message, size);
 	case FUSE_READDIR:
-	case FUSE_READDIRPLUS:
-		return serve_directory(request, &message, id);
+	case FUSE_READDIRPLUS: return serve_directory(request, &message, id);
 	case FUSE_STATFS:
-		return answer(request, unique, 0, &(struct fuse_statfs_out){.st = {.bsize = 4096, .frsize = 4096, .namelen = NAME_MAX}}, sizeof(struct fuse_statfs_out));
-	case FUSE_IOCTL:
-		return answer(request, unique, ENOTTY, NULL, 0);
-	default:
-		return answer(request, unique, ENOSYS, NULL, 0);
+		return answer(request, unique, 0,
+			&(struct fuse_statfs_out){.st = {.bsize = 4096, .frsize = 4096, .namelen = NAME_MAX}},
+			sizeof(struct fuse_statfs_out));
+	case FUSE_IOCTL: return answer(request, unique, ENOTTY, NULL, 0);
+	default: return answer(request, unique, ENOSYS, NULL, 0);
 	}
 }

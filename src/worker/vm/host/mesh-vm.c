@@ -1,7 +1,7 @@
 /*
- * mesh-vm: runs one virtual machine, as the builder of an ordinary sandbox. It starts QEMU, serves /build/share to the guest,
- * passes on what the build prints, and unpacks the outputs below /build. So a guest that breaks out of QEMU, or into this
- * program, has the rights of a hermetic build and no more.
+ * mesh-vm: runs one virtual machine, as the builder of an ordinary sandbox. It starts QEMU, serves /build/share to the
+ * guest, passes on what the build prints, and unpacks the outputs below /build. So a guest that breaks out of QEMU, or
+ * into this program, has the rights of a hermetic build and no more.
  *
  *   mesh-vm OPTION VALUE … -- STEP VALUE … -- QEMU ARGUMENT …
  *
@@ -17,9 +17,10 @@
  *   counter yes        the last argument is the command line of an emulated x86 kernel
  *   shell yes          the build reads stdin, and errors go to stderr
  *
- * The steps are those of qemu.c. The exit code is that of the build, and REPORT_FILE has the details: `failed MESSAGE` for an
- * error of this machine, `qemu MESSAGE` where QEMU has refused to run, `broke MESSAGE` where the guest has crashed or
- * misbehaved, `full` where it has sent too much, `guest LINE` for each line of its own report, and `done` after its outputs.
+ * The steps are those of qemu.c. The exit code is that of the build, and REPORT_FILE has the details: `failed MESSAGE`
+ * for an error of this machine, `qemu MESSAGE` where QEMU has refused to run, `broke MESSAGE` where the guest has
+ * crashed or misbehaved, `full` where it has sent too much, `guest LINE` for each line of its own report, and `done`
+ * after its outputs.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -87,7 +88,11 @@ static int is_raw, must_stop, exit_code = 125;
 /* The guest's silence, counted in our own timer ticks so that time spent frozen is excluded. */
 static unsigned silent_beats;
 /* The read of stdin that waits for input; its size is 0 for none. */
-static struct { struct request request; uint64_t unique; size_t size; } reading;
+static struct {
+	struct request request;
+	uint64_t unique;
+	size_t size;
+} reading;
 
 /* ---- shutdown ---- */
 
@@ -103,7 +108,9 @@ static void print_console(void)
 	while (console.fd >= 0 && poll(&(struct pollfd){.fd = console.fd, .events = POLLIN}, 1, 0) > 0) read_text(&console);
 	const char *from = console.bytes + console.length;
 	for (int lines = 0; from > console.bytes && (from[-1] != '\n' || lines++ < CONSOLE_LINES_MAX);) from--;
-	if (*from != 0) fprintf(stderr, "\nconsole of the virtual machine:\n%s%s", from, console.bytes[console.length - 1] == '\n' ? "" : "\n");
+	if (*from != 0)
+		fprintf(stderr, "\nconsole of the virtual machine:\n%s%s", from,
+			console.bytes[console.length - 1] == '\n' ? "" : "\n");
 }
 
 /* Prints the report's errors for an interactive shell, where no daemon reads the report. */
@@ -114,7 +121,8 @@ static void print_errors(void)
 	while (report != NULL && fgets(line, sizeof line, report) != NULL) {
 		const char *said = strncmp(line, "guest ", 6) ? line : line + 6;
 		if (!strncmp(said, "broke ", 6)) fprintf(stderr, "mesh: the virtual machine %s", said + 6);
-		else if (!strncmp(said, "failed ", 7) || !strncmp(said, "builder ", 8) || !strncmp(said, "qemu ", 5)) fprintf(stderr, "mesh: %s", strchr(said, ' ') + 1);
+		else if (!strncmp(said, "failed ", 7) || !strncmp(said, "builder ", 8) || !strncmp(said, "qemu ", 5))
+			fprintf(stderr, "mesh: %s", strchr(said, ' ') + 1);
 	}
 }
 
@@ -140,7 +148,9 @@ __attribute__((noreturn)) static void explain_exit(void)
 	qemu = 0;
 	if (WIFSIGNALED(status)) fail("QEMU was ended by signal %d", WTERMSIG(status));
 	if (strstr(monitor.bytes, "host-signal") != NULL) fail("QEMU was ended by a signal");
-	if (WEXITSTATUS(status) == 0) give_up(strstr(console.bytes, "Kernel panic") != NULL ? "had a kernel panic" : "stopped before its build had ended");
+	if (WEXITSTATUS(status) == 0)
+		give_up(strstr(console.bytes, "Kernel panic") != NULL ? "had a kernel panic"
+															  : "stopped before its build had ended");
 	const char *said = strstr(console.bytes, "qemu");
 	if (said == NULL) said = console.bytes;
 	tell("qemu", "QEMU exited with %d: %.*s", WEXITSTATUS(status), (int)strcspn(said, "\n"), said);
@@ -163,8 +173,10 @@ static void read_channel(enum channel channel, const struct request *request, ui
 	struct timespec now;
 	struct winsize window = {0};
 	clock_gettime(CLOCK_REALTIME, &now);
-	if (is_raw && (ioctl(STDIN_FILENO, TIOCGWINSZ, &window) < 0 || window.ws_row == 0)) window = (struct winsize){.ws_row = 24, .ws_col = 80};
-	struct orders orders = {now.tv_sec, now.tv_nsec, {0}, (uint16_t)must_stop, (uint16_t)options.is_shell, window.ws_row, window.ws_col};
+	if (is_raw && (ioctl(STDIN_FILENO, TIOCGWINSZ, &window) < 0 || window.ws_row == 0))
+		window = (struct winsize){.ws_row = 24, .ws_col = 80};
+	struct orders orders = {
+		now.tv_sec, now.tv_nsec, {0}, (uint16_t)must_stop, (uint16_t)options.is_shell, window.ws_row, window.ws_col};
 	check(getrandom(orders.seed, sizeof orders.seed, 0), "get random bytes");
 	answer(request, unique, 0, &orders, MIN(size, sizeof orders));
 }
@@ -202,7 +214,8 @@ static void take_report(const unsigned char *bytes, size_t count)
 static void write_channel(enum channel channel, const unsigned char *bytes, size_t count)
 {
 	silent_beats = 0;
-	if (channel == STDOUT || channel == STDERR) print_bytes(channel == STDOUT ? STDOUT_FILENO : STDERR_FILENO, bytes, count);
+	if (channel == STDOUT || channel == STDERR)
+		print_bytes(channel == STDOUT ? STDOUT_FILENO : STDERR_FILENO, bytes, count);
 	else if (channel == REPORT) take_report(bytes, count);
 	else if (channel == OUTPUTS) take_stream(&outputs, bytes, count);
 }
@@ -243,7 +256,8 @@ static void run_machine(struct script script, int share_socket)
 	for (int is_busy = 0; outputs.state == STREAM_OPEN; beat()) {
 		if (follow_script(&script, &monitor, &console) && options.disk_bytes == 0) return;
 		if (console.fd < 0 && monitor.fd < 0) explain_exit();
-		int fds[WATCHED_COUNT] = {console.fd, monitor.fd, share_socket, reading.size > 0 ? STDIN_FILENO : -1, device.queues[0].kick, device.queues[1].kick};
+		int fds[WATCHED_COUNT] = {console.fd, monitor.fd, share_socket, reading.size > 0 ? STDIN_FILENO : -1,
+			device.queues[0].kick, device.queues[1].kick};
 		struct pollfd watched[WATCHED_COUNT];
 		for (int i = 0; i < WATCHED_COUNT; i++) watched[i] = (struct pollfd){.fd = fds[i], .events = POLLIN};
 		if (poll(watched, WATCHED_COUNT, is_busy ? 0 : BEAT_MS) < 0) continue;
@@ -313,10 +327,12 @@ static int start_machine(char **command)
 	make_memory(options.memory_bytes, options.restore);
 	char **last = command;
 	while (last[1] != NULL) last++;
-	if (options.tells_counter) check(asprintf(last, "%s tsc_early_khz=%lu", *last, counter_khz()), "make the command line of the kernel");
+	if (options.tells_counter)
+		check(asprintf(last, "%s tsc_early_khz=%lu", *last, counter_khz()), "make the command line of the kernel");
 	monitor.fd = socket_for_qemu(MONITOR_FD);
 	int share_socket = socket_for_qemu(SHARE_FD);
-	if (CPU_COUNT(&options.cpus) > 0) check(sched_setaffinity(0, sizeof options.cpus, &options.cpus), "choose the CPUs of QEMU");
+	if (CPU_COUNT(&options.cpus) > 0)
+		check(sched_setaffinity(0, sizeof options.cpus, &options.cpus), "choose the CPUs of QEMU");
 	qemu = start_program(command, output[1]);
 	close(output[1]);
 	close(MONITOR_FD);

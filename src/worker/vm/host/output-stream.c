@@ -75,14 +75,14 @@ static enum stream_state make_entry(struct stream *stream, const struct record *
 	if (++stream->entry_count > OUTPUT_ENTRIES_MAX) return STREAM_TOO_LARGE;
 	int parent = stream->directories[stream->depth];
 	switch (record->kind) {
-	case DIRECTORY:
-		return enter_directory(stream, name);
+	case DIRECTORY: return enter_directory(stream, name);
 	case REGULAR_FILE:
 		if (record->position > FILE_BYTES_MAX) return STREAM_TOO_LARGE;
 		stream->file_bytes = record->position;
 		stream->file = openat(parent, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, record->mode & 0777);
 		if (stream->file < 0) return state_after(-1, name);
-		if (record->length > 0 && stream->linked_count < LINKED_FILES_MAX) stream->linked[stream->linked_count++] = dup(stream->file);
+		if (record->length > 0 && stream->linked_count < LINKED_FILES_MAX)
+			stream->linked[stream->linked_count++] = dup(stream->file);
 		return state_after(ftruncate(stream->file, (off_t)record->position), name);
 	case HARD_LINK:
 		if (record->position >= stream->linked_count) return STREAM_MALFORMED;
@@ -100,7 +100,9 @@ static enum stream_state make_entry(struct stream *stream, const struct record *
 
 static enum stream_state begin_data(struct stream *stream, const struct record *record)
 {
-	if (stream->file < 0 || record->position > stream->file_bytes || record->length > stream->file_bytes - record->position) return STREAM_MALFORMED;
+	if (stream->file < 0 || record->position > stream->file_bytes ||
+		record->length > stream->file_bytes - record->position)
+		return STREAM_MALFORMED;
 	stream->data_at = record->position;
 	stream->data_left = record->length;
 	/* Charge a small write a whole block, which it may occupy on disk. */

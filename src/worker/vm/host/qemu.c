@@ -60,7 +60,8 @@ static void save_memory(uint64_t bytes, const char *snapshot)
 	check(ftruncate(to, (off_t)bytes), "write %s", snapshot);
 	for (off_t at = 0; (at = lseek(MEMORY_FD, at, SEEK_DATA)) >= 0; at += (off_t)sizeof page) {
 		check(pread(MEMORY_FD, page, sizeof page, at), "read the memory of the guest");
-		if (memcmp(page, zeros, sizeof page) != 0 && pwrite(to, page, sizeof page, at) != sizeof page) fail_errno("write %s", snapshot);
+		if (memcmp(page, zeros, sizeof page) != 0 && pwrite(to, page, sizeof page, at) != sizeof page)
+			fail_errno("write %s", snapshot);
 	}
 }
 
@@ -91,8 +92,13 @@ static pid_t make_disk(uint64_t bytes, char *mke2fs, int output)
 	check(unlink(path), "unlink %s", path);
 	check(ftruncate(DISK_FD, (off_t)bytes), "make a disk of %llu bytes", (unsigned long long)bytes);
 	snprintf(opened, sizeof opened, "/proc/self/fd/%d", DISK_FD);
-	return start_program((char *[]){mke2fs, "-qF", "-b4096", "-I256", "-i4096", "-m0", "-G256", "-E", "nodiscard,lazy_itable_init=1,num_backup_sb=0",
-		"-O", "none,filetype,ext_attr,dir_index,extent,flex_bg,sparse_super2,large_file,huge_file,uninit_bg,dir_nlink,extra_isize", opened, NULL}, output);
+	return start_program(
+		(char *[]){mke2fs, "-qF", "-b4096", "-I256", "-i4096", "-m0", "-G256", "-E",
+			"nodiscard,lazy_itable_init=1,num_backup_sb=0", "-O",
+			"none,filetype,ext_attr,dir_index,extent,flex_bg,sparse_super2,large_file,huge_file,uninit_bg,"
+			"dir_nlink,extra_isize",
+			opened, NULL},
+		output);
 }
 
 /*
@@ -112,7 +118,8 @@ static unsigned long counter_khz(void)
 			uint64_t before = __builtin_ia32_rdtsc();
 			clock_gettime(CLOCK_MONOTONIC_RAW, &now);
 			uint64_t took = __builtin_ia32_rdtsc() - before;
-			if (took < least) least = took, ticks[i] = before, ns[i] = (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
+			if (took < least)
+				least = took, ticks[i] = before, ns[i] = (uint64_t)now.tv_sec * 1000000000 + (uint64_t)now.tv_nsec;
 		}
 	}
 	return (unsigned long)((double)(ticks[1] - ticks[0]) * 1e6 / (double)(ns[1] - ns[0]));
@@ -131,7 +138,8 @@ static void read_text(struct text *text)
 	ssize_t count = read(text->fd, text->bytes + text->length, TEXT_BYTES - text->length);
 	if (count <= 0) text->fd = -1;
 	for (ssize_t i = 0, from = (ssize_t)text->length; i < count; i++)
-		if (text->bytes[from + i] != 0 && text->bytes[from + i] != '\r') text->bytes[text->length++] = text->bytes[from + i];
+		if (text->bytes[from + i] != 0 && text->bytes[from + i] != '\r')
+			text->bytes[text->length++] = text->bytes[from + i];
 	text->bytes[text->length] = 0;
 }
 
@@ -165,7 +173,9 @@ static int follow_script(struct script *script, struct text *monitor, struct tex
 		const char *verb = script->step[0], *text = script->step[1];
 		int is_command = !strcmp(verb, "send");
 		if (is_command && !script->is_sent) script->is_sent = dprintf(monitor->fd, "%s\n", text) > 0;
-		if (!(strcmp(verb, "ready") ? take_line(monitor, is_command ? "\"return\":" : text) : take_line(console, READY_LINE))) return 0;
+		if (!(strcmp(verb, "ready") ? take_line(monitor, is_command ? "\"return\":" : text)
+									: take_line(console, READY_LINE)))
+			return 0;
 	}
 	return 1;
 }
