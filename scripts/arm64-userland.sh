@@ -4,6 +4,7 @@
 set -euo pipefail
 root=${1:?usage: arm64-userland.sh DIRECTORY}
 if [ -e "$root/usr/bin/gcc" ]; then exit 0; fi
+# shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 2>/dev/null | grep -v security | head -1)
 mkdir -p "$root"
 # Merged /usr as on every Debian 12, so that images of tools fit on top of it.

@@ -34,7 +34,7 @@ for module in $(cd "$work/unpacked/lib/modules/$version" && find . -name 'virtio
 done
 (cd "$work" && mkdir efi && cd efi && apt-get download -q efibootmgr libefivar1 libefiboot1 >/dev/null)
 for package in "$work"/efi/*.deb; do dpkg-deb --fsys-tarfile "$package" | tar -C "$root" -x --keep-directory-symlink; done
-rm -rf "$root/usr/share"
+rm -rf "${root:?}/usr/share"
 cp "$(command -v busybox)" "$root/usr/bin/busybox"
 for applet in $(busybox --list); do [ -e "$root/usr/bin/$applet" ] || ln -s busybox "$root/usr/bin/$applet"; done
 # The node does not try programs of other systems.

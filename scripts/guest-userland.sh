@@ -4,6 +4,7 @@
 set -euo pipefail
 root=${1:?usage: guest-userland.sh DIRECTORY}
 if [ -e "$root/usr/bin/make" ]; then exit 0; fi
+# shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 2>/dev/null | grep -v security | head -1)
 mkdir -p "$root"
 mmdebstrap --variant=extract --hook-dir=/usr/share/mmdebstrap/hooks/merged-usr \

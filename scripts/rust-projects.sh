@@ -5,6 +5,7 @@
 set -eu
 dir=${1:?usage: rust-projects.sh DIR}
 [ -d "$dir/vendor-1.63" ] && exit 0
+# shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
 crates='librust-serde-derive-dev librust-serde-json-dev librust-cc-dev librust-tokio-dev librust-clap-dev librust-clap-derive-dev'
 mkdir -p "$dir/apt/lists/partial"

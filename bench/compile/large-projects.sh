@@ -8,6 +8,7 @@ sources() {
   apt-get -qq -o "Dir::Etc::sourcelist=$PWD/sources.list" -o Dir::Etc::sourceparts=- -o "Dir::State::lists=$PWD/lists" \
     -o "Dir::Cache=$PWD" -o "APT::Sandbox::User=$(id -un)" "$@"
 }
+# shellcheck disable=SC2016 # apt-get expands the format.
 apt-get indextargets --format 'deb-src $(SITE) $(RELEASE) main' | grep -v 'security\|updates' | head -n 1 >sources.list
 sources update
 for package in ninja-build taglib; do

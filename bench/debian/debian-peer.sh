@@ -5,6 +5,7 @@
 set -eu
 export DEBIAN_FRONTEND=noninteractive LC_ALL=C.UTF-8 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 if [ $# = 0 ]; then
+  # shellcheck disable=SC2016 # The shell of the hook expands its argument.
   mmdebstrap --quiet --variant=apt --include=build-essential,fakeroot,debhelper --skip=cleanup/apt --dpkgopt=force-unsafe-io \
     --customize-hook='rm -f "$1"/var/lib/man-db/auto-update "$1"/var/cache/apt/archives/*.deb; chroot "$1" useradd build' \
     bookworm root.tar "deb $MIRROR bookworm main" "deb-src $MIRROR bookworm main" >&2

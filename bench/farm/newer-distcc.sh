@@ -3,6 +3,7 @@
 # The include server of Debian 12 crashes. Needs mmdebstrap; installs nothing.
 set -eu
 dir=${1:?usage: newer-distcc.sh DIR}
+# shellcheck disable=SC2016 # apt-get expands the format.
 site=$(apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -v security | head -n 1)
 mmdebstrap --quiet --variant=extract --aptopt='Acquire::Check-Valid-Until "false"' --include=distcc-pump trixie "$dir" "$site"
 cd "$dir"

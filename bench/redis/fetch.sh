@@ -5,6 +5,7 @@ set -eu
 cd "${1:?usage: fetch.sh DIRECTORY [PACKAGE]}"
 package=${2:-redis}
 mkdir -p lists/partial
+# shellcheck disable=SC2016 # apt-get expands the format.
 apt-get indextargets --format 'deb-src $(SITE) $(RELEASE) main' | grep -v 'security\|updates' | head -n 1 >sources.list
 # Lists of its own: those of the machine stay as they are.
 set -- -qq -o "Dir::Etc::sourcelist=$PWD/sources.list" -o Dir::Etc::sourceparts=- -o "Dir::State::lists=$PWD/lists" \

@@ -1,9 +1,11 @@
 # Installs packages over the unpacked essential ones, or rebuilt ones over those of the archive, and outputs the whole root.
+# shellcheck shell=sh disable=SC2154 # The derivation sets the variables.
 if [ -n "${rebuilt-}" ]; then
   for name in $rebuilt; do ln -s ./*.built/"$name"_*.deb "$name.deb"; done
   fakeroot apt-get -qy --allow-downgrades install ./*.deb
 else
   # Unpacking is much faster without fakeroot, and a tree has no owners anyway.
+  # shellcheck disable=SC2086 # Each file is a word.
   dpkg --force-depends,not-root --unpack $essential
   fakeroot-sysv dpkg --force-depends --configure --pending
   echo 'man-db man-db/auto-update boolean false' | debconf-set-selections

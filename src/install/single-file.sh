@@ -30,6 +30,7 @@ has_node() { node -e 'process.exit(parseInt(process.versions.node) < 24 ? 1 : 0)
 is_ours() { [ -d "$1" ] && [ ! -h "$1" ] && [ -O "$1" ]; }
 # What the superuser has unpacked, and nobody else can write, is good for all users.
 is_roots() {
+  # shellcheck disable=SC2046 # The fields of the line become the arguments.
   set -- $(ls -ldn "$1" 2>/dev/null)
   case ${1:-}:${3:-} in d????-??-?*:0) ;; *) return 1 ;; esac
 }
