@@ -30,6 +30,8 @@ const PACKAGES = {
   ccache: 'ccache',
   clang: 'clang',
   'clang-22': 'clang-22',
+  // `npm run check:static` needs this and shellcheck.
+  'clang-format': 'clang-format',
   cmake: 'cmake',
   curl: 'curl',
   'docker-registry': 'docker-registry',
@@ -70,6 +72,7 @@ const PACKAGES = {
   scons: 'scons',
   script: 'bsdutils',
   setpriv: 'util-linux',
+  shellcheck: 'shellcheck',
   skopeo: 'skopeo',
   'systemd-analyze': 'systemd',
   'systemd-notify': 'systemd',
