@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { messageOf } from '../src/base/errors.ts'
 import { compileProgram } from '../src/install/c-program.ts'
 
+/** Its parts need no entry here, since the directory that is named by their hash is not kept. */
 const CLIENT = { name: 'mesh-client', sources: ['../cli/warm/mesh-client.c'] } as const
 const directory = join(import.meta.dirname, '../node_modules/.cache')
 

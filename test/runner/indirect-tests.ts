@@ -96,7 +96,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/cli/views/member-views.ts': ['e2e/join'],
   'src/cli/store-graph/*': ['e2e/nix/submit', 'e2e/nix/existing', 'e2e/nix/remote-store'],
   'src/cli/terminal/*': ['cli/terminal/*', 'cli/views/top'],
-  'src/cli/warm/*': ['cli/warm/*', 'compile/node-starts', 'compile/driver/fallback'],
+  'src/cli/warm/**': ['cli/warm/*', 'compile/node-starts', 'compile/driver/fallback'],
   'src/{cli,client}/**': ['cli/commands/*', 'e2e/contracts', 'e2e/bad-graphs'],
 
   'src/{gateway/nix/*,nix/*,node/api/nix.ts,cli/commands/nix-serve.ts}': ['e2e/nix/*'],

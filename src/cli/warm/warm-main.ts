@@ -1,6 +1,6 @@
 /**
  * The resident process, which runs one user's `mesh` commands without the cost of loading and compiling the code each
- * time. mesh-client.c starts it, owns the terminal, and documents the protocol.
+ * time. mesh-client.c starts it and owns the terminal; client/protocol.c documents the protocol.
  *
  * The arguments are the socket path, and `cc` if a compile or a build is waiting. The process exits after an idle timeout.
  */

@@ -2,6 +2,7 @@
 import {
   copyFileSync,
   existsSync,
+  globSync,
   linkSync,
   mkdirSync,
   readFileSync,
@@ -27,10 +28,15 @@ const [CLIENT, MAIN] = existsSync(SOURCE_MAIN)
 /** The lines of bin/mesh that save the environment. */
 const SAVES_ENVIRONMENT = /^ {2}if \[ "\$\{MESH_ENVIRON[^]*?^ {2}fi$/m
 
+/** In a checkout, a client that is older than one of its sources does not count, as in bin/mesh. */
 export function hasClient(): boolean {
   if (!existsSync(CLIENT)) return false
-  const source = join(import.meta.dirname, '../../cli/warm/mesh-client.c')
-  return MAIN !== SOURCE_MAIN || statSync(source).mtimeMs <= statSync(CLIENT).mtimeMs
+  if (MAIN !== SOURCE_MAIN) return true
+  const cwd = join(import.meta.dirname, '../../cli/warm')
+  const compiledAtMs = statSync(CLIENT).mtimeMs
+  return globSync(['mesh-client.c', 'client/*.c'], { cwd }).every(
+    (source) => statSync(join(cwd, source)).mtimeMs <= compiledAtMs,
+  )
 }
 
 /** An unchanged launcher keeps its modification time, which build tools may compare. */
@@ -53,7 +59,7 @@ export class LauncherWriter {
     return path
   }
 
-  /** Writes a launcher for a build tool, which hides the compilers' launchers from cmake: see `run_tool` in mesh-client.c. */
+  /** Writes a launcher for a build tool, which hides the compilers' launchers from cmake: see `run_tool` in client/launcher.c. */
   forBuildTool(path: string, program: string): void {
     if (this.#program !== undefined)
       this.#link(this.#program, path, [CLIENT, process.execPath, MAIN, 'tool', program])

@@ -1,4 +1,4 @@
-/** Tells the directories that `mesh with` has added to PATH from the others. mesh-client.c knows the same marker. */
+/** Tells the directories that `mesh with` has added to PATH from the others. cli/warm/client/launcher.c has the same marker. */
 
 export const LAUNCHERS = 'launchers'
 export const LAUNCHER_MARKER = `/${LAUNCHERS}/path-`

@@ -30,5 +30,12 @@ test(
       appendFileSync(join(place.directory, 'src/base/units.ts'), '\n')
       return warm.pid() === undefined || undefined
     })
+    // Neither bin/mesh nor the launchers use a client that is older than one of its parts.
+    const { stdout: launcher } = await succeeds(
+      place,
+      `touch -d tomorrow src/cli/warm/client/protocol.c
+    bin/mesh with -- sh -c 'head -1 "$(command -v gcc)"'`,
+    )
+    assert.deepEqual([launcher, warm.pid()], ['#!/bin/sh\n', undefined])
   },
 )

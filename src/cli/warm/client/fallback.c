@@ -1,0 +1,64 @@
+/* Replaces this process by Node, the compiler or another program; part of mesh-client.c. */
+
+#define EXIT_UNAVAILABLE 69
+
+/* Lists the inherited descriptors in MESH_DESCRIPTORS, for inherited-descriptors.ts. */
+static void list_descriptors(void)
+{
+	char list[4096];
+	int size = snprintf(list, sizeof list, "%d", (int)getpid());
+	DIR *names = opendir("/proc/self/fd");
+	if (names == NULL) return;
+	for (struct dirent *entry; size < (int)sizeof list - 16 && (entry = readdir(names)) != NULL;) {
+		int fd = atoi(entry->d_name);
+		if (fd > 2 && fcntl(fd, F_GETFD) == 0) size += snprintf(list + size, sizeof list - (size_t)size, " %d", fd);
+	}
+	closedir(names);
+	setenv("MESH_DESCRIPTORS", list, 1);
+}
+
+__attribute__((noreturn)) static void run_program(char **words, char **variables)
+{
+	if (has_announced) filter_notice();
+	execvpe(words[0], words, variables);
+	int error = errno;
+	fprintf(stderr, "mesh: %s: %s\n", words[0], strerror(error));
+	_exit(error == ENOENT ? 127 : 126);
+}
+
+static int has_fallback(void)
+{
+	const char *choice = getenv("MESH_CC_FALLBACK");
+	return choice == NULL ||
+		(strcmp(choice, "0") && strcasecmp(choice, "false") && strcasecmp(choice, "no") && strcasecmp(choice, "off"));
+}
+
+/* The rule of fallback.ts, for when no Node is left to apply it. */
+__attribute__((noreturn)) static void run_compiler(const char *reason, int is_quiet)
+{
+	if (!has_fallback()) {
+		fprintf(stderr, "mesh cc: %s (MESH0101)\n", reason);
+		_exit(EXIT_UNAVAILABLE);
+	}
+	if (!is_quiet) fprintf(stderr, "mesh cc: compiled here: %s\n", reason);
+	run_program(compiler, original);
+}
+
+/* Runs the command without a server. The variables tell command-process.ts what Node is about to change. */
+__attribute__((noreturn)) static void run_here(void)
+{
+	if (compiler != NULL && lost != NULL) run_compiler(lost, 0);
+	if (compiler != NULL) {
+		environ = words_of(NULL, 0, original);
+		set_code_cache();
+	}
+	list_descriptors();
+	struct sigaction hangup;
+	if (sigaction(SIGHUP, NULL, &hangup) == 0 && hangup.sa_handler == SIG_IGN) setenv("MESH_NOHUP", "1", 1);
+	struct rlimit files = {0};
+	char number[32];
+	getrlimit(RLIMIT_NOFILE, &files);
+	snprintf(number, sizeof number, "%llu", (unsigned long long)files.rlim_cur);
+	setenv("MESH_OPEN_FILES", number, 1);
+	run_program(node, environ);
+}

@@ -1,0 +1,93 @@
+/*
+ * The launchers of `mesh with`; part of mesh-client.c. A copy of the client is a launcher if it has a file
+ * `.NAME.command` beside it: see launcher-files.ts.
+ */
+
+/* Removes the launchers from PATH. With `compilers`, those of build tools stay, after these directories. */
+static void set_launchers_in_path(const char *compilers)
+{
+	const char *path = getenv("PATH");
+	char *rest = path == NULL ? NULL : strdup(path);
+	char *kept = rest == NULL ? NULL : calloc(strlen(rest) + (compilers == NULL ? 0 : strlen(compilers)) + 3, 1);
+	if (kept == NULL) return;
+	for (char *one; (one = strsep(&rest, ":")) != NULL;) {
+		if (compilers != NULL && strstr(one, "/launchers/path-tools-") != NULL) {
+			if (*compilers != 0) strcat(strcat(kept, ":"), compilers);
+			compilers = "";
+		} else if (strstr(one, "/launchers/path-") != NULL) continue;
+		strcat(strcat(kept, ":"), one);
+	}
+	setenv("PATH", kept + 1, 1);
+}
+
+/* Returns whether the directory in which make or ninja will work has this file. */
+static int builds_beside(const char *name, char **arguments)
+{
+	int directory = AT_FDCWD;
+	for (char **word = arguments; *word != NULL; word++) {
+		const char *path = !strcmp(*word, "-C")   ? word[1]
+			: !strncmp(*word, "-C", 2)            ? *word + 2
+			: !strncmp(*word, "--directory=", 12) ? *word + 12
+												  : NULL;
+		if (path != NULL) directory = openat(directory, path, O_PATH | O_CLOEXEC);
+	}
+	return faccessat(directory, name, F_OK, 0) == 0;
+}
+
+/*
+ * Runs make, ninja or cmake for `words`, which are CLIENT NODE MAIN tool PROGRAM. cmake must not find the launchers of
+ * compilers, also when a build regenerates its files, whereas any other build needs them.
+ */
+__attribute__((noreturn)) static void run_tool(char **words, char **argv)
+{
+	const char *name = strrchr(words[4], '/') + 1, *mode = argv[1] == NULL ? "" : argv[1];
+	const char *compilers = getenv("MESH_LAUNCHERS"), *path = getenv("PATH");
+	int is_cmake = strstr(name, "cmake") != NULL,
+		is_sub_make = !is_cmake && strstr(name, "make") != NULL && getenv("MAKELEVEL") != NULL;
+	int is_query = !strcmp(mode, "--version") || (is_cmake && !strcmp(mode, "-E"));
+	if (getenv("MESH_JOBS") != NULL && getenv("MESH_ADJUSTED") == NULL && !is_sub_make && !is_query &&
+		access(words[1], X_OK) == 0) {
+		/* nested-tools.ts adjusts the command, and runs this launcher again. So does the fallback of a compile. */
+		char **asked = words_of(NULL, 0, words);
+		asked[3] = "cc";
+		asked[4] = "--";
+		if ((asked = realloc(asked, (6 + count_of(argv)) * sizeof *asked)) == NULL) abort();
+		memcpy(asked + 5, argv, (count_of(argv) + 1) * sizeof *argv);
+		setenv("MESH_ADJUSTED", "1", 1);
+		execv(asked[0], asked);
+	}
+	unsetenv("MESH_ADJUSTED");
+	if (is_cmake) set_launchers_in_path(strcmp(mode, "--build") ? NULL : "");
+	else if (builds_beside("CMakeCache.txt", argv + 1)) set_launchers_in_path("");
+	else if (compilers != NULL && path != NULL && strstr(path, compilers) == NULL) set_launchers_in_path(compilers);
+	/* make has its own name in $(MAKE), and cmake finds its modules by it. */
+	if (strchr(argv[0], '/') == NULL) execv(words[4], argv);
+	argv[0] = words[4];
+	run_program(argv, environ);
+}
+
+/*
+ * Runs the command beside this program: `CLIENT NODE MAIN cc [COMPILER]`, or that of `run_tool`. Returns if there is
+ * none.
+ */
+static void launch(char **argv)
+{
+	char **arguments = argv + 1;
+	static char bytes[5 * 4096];
+	char self[4096], path[4096 + 16];
+	ssize_t size = readlink("/proc/self/exe", self, sizeof self - 1);
+	if (size > 0) self[size] = 0;
+	/* /proc may be missing, or another `mesh with` may just have replaced the launcher. */
+	if ((size <= 0 || access(self, F_OK) < 0) && realpath((const char *)getauxval(AT_EXECFN), self) == NULL) return;
+	const char *name = strrchr(self, '/') + 1;
+	if (snprintf(path, sizeof path, "%.*s.%s.command", (int)(name - self), self, name) >= (int)sizeof path) return;
+	int fd = open(path, O_RDONLY | O_CLOEXEC);
+	if (fd < 0 || (size = read(fd, bytes, sizeof bytes)) <= 0) return;
+	char **words = words_of(bytes, (size_t)size, arguments);
+	if (!strcmp(words[3], "tool")) run_tool(words, argv);
+	if (words[4] != NULL && is_probe(words + 4)) run_program(words + 4, environ);
+	if (access(words[1], X_OK) == 0 && access(words[2], R_OK) == 0) execv(words[0], words);
+	/* mesh has been removed. */
+	if (words[4] == NULL) _exit(2);
+	run_program(words + 4, environ);
+}
