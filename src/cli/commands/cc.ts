@@ -10,7 +10,7 @@ import { expandResponseFiles } from '../../compile/cc/command/response-files.ts'
 import { prefixMapOf } from '../../compile/cc/command/prefix-map.ts'
 import { isNestedTool, runNestedTool } from '../../compile/cc/nested-tools.ts'
 import { CcCompile } from '../../compile/cc/compile.ts'
-import { allowFallback } from '../../compile/driver/fallback.ts'
+import { allowFallback, sourceAmong } from '../../compile/driver/fallback.ts'
 import { compile, runOriginal } from '../../compile/driver/compile.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
@@ -45,14 +45,14 @@ export async function cc(context: Context, args: Arguments): Promise<number> {
     return await dispatch(context, args)
   } catch (error) {
     context.gone?.throwIfAborted()
-    const source = given.findLast((word) => /\.(?:c|cc|cpp|cxx|rs)$/.test(word)) ?? '/dev/null'
+    const source = sourceAmong(given)
     await allowFallback({ context, settings: settingsOf(settingsEnvOf(context)), source }, error)
     return await runOriginal(context, given)
   }
 }
 
 /** Whether a command links, or compiles with a compiler that mesh does not know. */
-const needsCpu = ([, ...rest]: readonly string[]): boolean =>
+export const needsCpu = ([, ...rest]: readonly string[]): boolean =>
   rest.some((word) => INPUT.test(word)) && !rest.some((word) => NOT_QUEUED.test(word))
 
 async function dispatch(context: Context, args: Arguments): Promise<number> {

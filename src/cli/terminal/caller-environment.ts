@@ -14,7 +14,7 @@ function savedCopy(): Buffer | undefined {
   const [pid, length = 0] = (process.env['MESH_ENVIRON'] ?? '').split(' ').map(Number)
   if (pid !== process.pid || !(length > 0)) return undefined
   const parts = Array.from({ length }, (_, at) => process.env[`MESH_ENVIRON_${at}`])
-  return Buffer.from(parts.join(''), 'base64')
+  return parts.includes(undefined) ? undefined : Buffer.from(parts.join(''), 'base64')
 }
 
 export function callerEnvironment(): Context['env'] {

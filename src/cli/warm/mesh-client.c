@@ -10,6 +10,8 @@
  *
  * For `mesh with`, the server prepares the build and sums it up, but the build is a child of this process. If the
  * server is lost, the build goes on, and NODE MAIN does the rest.
+ *
+ * Some rules of the TypeScript are repeated here, for when no Node runs. test/cli/warm/shared-rules.ts has their cases.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -91,11 +93,10 @@ int main(int argc, char **argv)
 	while (null >= 0 && null < 3) null = dup(null);
 	close(null);
 	node = argv + 1;
-	restore_environment();
-	original = words_of(NULL, 0, environ);
-	char **words = skip_options(node + 2);
+	original = restore_environment() ? words_of(NULL, 0, environ) : variables_of_caller();
+	char **words = skip_options(node + 2, 0);
 	const char *command = *words == NULL ? "" : *words, *choice = getenv("MESH_WARM");
-	if (!strcmp(command, "cc")) take_compiler(skip_options(words + 1));
+	if (!strcmp(command, "cc")) take_compiler(skip_options(words + 1, 1));
 	if (compiler != NULL) use_places_of_build();
 	set_code_cache();
 	is_compile = compiler != NULL || !strcmp(command, "thinlto");

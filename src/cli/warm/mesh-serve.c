@@ -10,6 +10,7 @@
 #define _GNU_SOURCE
 #include <errno.h>
 #include <poll.h>
+#include <pwd.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,7 +20,9 @@
 #include <unistd.h>
 
 #define HEAD_BYTES 5
+#define PATH_BYTES 4096
 #define EXIT_UNAVAILABLE 69
+#define EXIT_DENIED 77
 
 static char buffer[65536];
 
@@ -37,7 +40,7 @@ static int connect_to(const char *path)
 /* Connects to the daemon of a data directory, at DIR/node.sock or the socket named in DIR/node.json. */
 static int connect_in(const char *directory)
 {
-	char path[4096], text[8192];
+	char path[PATH_BYTES + sizeof "/node.json"], text[8192];
 	snprintf(path, sizeof path, "%s/node.sock", directory);
 	int fd = connect_to(path);
 	if (fd >= 0) return fd;
@@ -47,30 +50,64 @@ static int connect_in(const char *directory)
 	text[fread(text, 1, sizeof text - 1, file)] = 0;
 	fclose(file);
 	char *start = strstr(text, "\"socket\":\"");
-	char *end = start == NULL ? NULL : strchr(start += 10, '"');
-	if (end == NULL) return -1;
+	if (start == NULL) return -1;
+	char *end = start += 10;
+	/* Of the escapes of JSON, this reads those of a quote and a backslash. */
+	for (const char *at = start; *at != '"'; *end++ = *at++)
+		if (*at == 0 || (*at == '\\' && *++at == 0)) return -1;
 	*end = 0;
 	return connect_to(start);
 }
 
-/* Connects to the daemon. An explicit choice never falls back to another daemon. */
-static int find_daemon(int count, char **arguments)
+/* Returns NULL for an empty variable too. */
+static const char *variable(const char *name)
 {
-	const char *socket = getenv("MESH_SOCKET"), *data = getenv("MESH_DATA"), *shared = getenv("XDG_DATA_HOME"),
-			   *home = getenv("HOME");
-	for (int i = 1; i + 1 < count; i++) {
-		if (!strcmp(arguments[i], "--socket")) return connect_to(arguments[i + 1]);
-		if (!strcmp(arguments[i], "--data")) return connect_in(arguments[i + 1]);
+	const char *value = getenv(name);
+	return value == NULL || *value == 0 ? NULL : value;
+}
+
+/* A Nix daemon may have no HOME. This reads the file itself, since getpwuid is not safe in a static program. */
+static const char *home_directory(void)
+{
+	const char *home = variable("HOME");
+	FILE *users = home == NULL ? fopen("/etc/passwd", "re") : NULL;
+	for (struct passwd *user; home == NULL && users != NULL && (user = fgetpwent(users)) != NULL;)
+		if (user->pw_uid == geteuid()) home = user->pw_dir;
+	if (users != NULL) fclose(users);
+	return home == NULL ? "/nonexistent" : home;
+}
+
+/* Expands a leading `~`, since no shell does in `--data=~/mesh`. The next call overwrites the result. */
+static const char *expand_home(const char *path)
+{
+	static char expanded[PATH_BYTES];
+	if (strcmp(path, "~") && strncmp(path, "~/", 2)) return path;
+	snprintf(expanded, sizeof expanded, "%s%s", home_directory(), path + 1);
+	return expanded;
+}
+
+/* Returns the value of `NAME VALUE` or `NAME=VALUE`, an empty one if it is missing, or NULL without the option. */
+static const char *option(char **arguments, const char *name)
+{
+	size_t length = strlen(name);
+	for (; *arguments != NULL; arguments++) {
+		if (!strcmp(*arguments, name)) return arguments[1] == NULL ? "" : arguments[1];
+		if (!strncmp(*arguments, name, length) && (*arguments)[length] == '=') return *arguments + length + 1;
 	}
-	if (socket != NULL && *socket != 0) return connect_to(socket);
-	if (data != NULL && *data != 0) return connect_in(data);
-	char directory[4096];
-	int is_shared = shared != NULL && *shared == '/';
-	snprintf(directory, sizeof directory, "%s%s/mesh",
-		is_shared          ? shared
-			: home == NULL ? ""
-						   : home,
-		is_shared ? "" : "/.local/share");
+	return NULL;
+}
+
+/* Connects to the daemon that find-socket.ts would choose. An explicit choice never falls back to another daemon. */
+static int find_daemon(char **arguments)
+{
+	const char *socket = option(arguments, "--socket"), *data = option(arguments, "--data");
+	if (socket == NULL && data == NULL) socket = variable("MESH_SOCKET"), data = variable("MESH_DATA");
+	if (socket != NULL) return *socket == 0 ? -1 : connect_to(expand_home(socket));
+	if (data != NULL) return *data == 0 ? -1 : connect_in(expand_home(data));
+	char directory[PATH_BYTES];
+	const char *shared = getenv("XDG_DATA_HOME");
+	if (shared != NULL && *shared == '/') snprintf(directory, sizeof directory, "%s/mesh", shared);
+	else snprintf(directory, sizeof directory, "%s/.local/share/mesh", home_directory());
 	int fd = connect_in(directory);
 	if (fd < 0) fd = connect_in("/var/lib/mesh");
 	return fd < 0 ? connect_to("/run/mesh/node.sock") : fd;
@@ -132,7 +169,7 @@ static void read_answer(int daemon)
 	for (ssize_t count; (count = read(daemon, buffer, sizeof buffer)) > 0;)
 		write_all(STDERR_FILENO, buffer, (size_t)count);
 	fputc('\n', stderr);
-	exit(EXIT_UNAVAILABLE);
+	exit(*head != 0 ? EXIT_DENIED : EXIT_UNAVAILABLE);
 }
 
 /* Forwards one frame to stdout or stderr. Returns 0 at EOF. */
@@ -153,7 +190,7 @@ static int pass_output(int daemon)
 int main(int count, char **arguments)
 {
 	signal(SIGPIPE, SIG_IGN);
-	int daemon = find_daemon(count, arguments);
+	int daemon = find_daemon(arguments + (count > 0));
 	if (daemon < 0) {
 		fputs("mesh-serve: no mesh-node runs here, or this user may not use it; "
 			  "name one with --socket PATH, --data DIR or MESH_SOCKET\n",

@@ -60,7 +60,9 @@ export function inspectBuildDirectory(command: readonly string[], cwd: string): 
   if (isWaf(command)) return { usesCmake: false, obstacle: obstacleOfWaf(words, cwd) }
   const isCmake = CMAKE.test(tool)
   if (!isCmake && !MAKE.test(tool) && !NINJA.test(tool)) return { usesCmake: false }
-  const named = resolve(cwd, valueOf(words, '-C') ?? '.')
+  const entered = directoriesToEnter(words)
+  // make enters each directory in turn, and ninja only the last.
+  const named = resolve(cwd, ...(MAKE.test(tool) ? entered : entered.slice(-1)))
   for (const name of isCmake ? directoriesOfCmake(words, cwd) : [named]) {
     const found = inspectCmakeDirectory(command, resolve(cwd, name))
     if (found !== undefined) return found
@@ -141,6 +143,13 @@ function namesCompilersByPath(text: string): boolean {
     !/\/launchers\/|\bmesh cc |\bccache /.test(text)
   )
 }
+
+const directoriesToEnter = (words: readonly string[]): string[] =>
+  words.flatMap((word, at) =>
+    word === '-C' || word === '--directory'
+      ? (words[at + 1] ?? [])
+      : (/^(?:-C|--directory=)(.+)$/s.exec(word)?.[1] ?? []),
+  )
 
 function directoriesOfCmake(words: readonly string[], cwd: string): string[] {
   const named = valueOf(words, '-B') ?? valueOf(words, '--build')

@@ -5,7 +5,7 @@
 import { statSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
-import type { Context } from '../../client/invocation/context.ts'
+import type { Context, Output } from '../../client/invocation/context.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { isMeshWideError } from '../build/build.ts'
 import { CancelledByUser } from '../build/cancellation.ts'
@@ -34,7 +34,14 @@ export async function allowFallback(compile: Compile, error: unknown): Promise<s
   return reason
 }
 
-export function mayWarn({ cwd, stderr }: Context, source: string): boolean {
+/** Guesses the source of a command that could not be parsed. */
+export const sourceAmong = (words: readonly string[]): string =>
+  words.findLast((word) => /\.(?:c|cc|cpp|cxx|rs)$/.test(word)) ?? '/dev/null'
+
+export function mayWarn(
+  { cwd, stderr }: { readonly cwd: string; readonly stderr: Pick<Output, 'isTty'> },
+  source: string,
+): boolean {
   if (stderr.isTty || source.endsWith('.rs')) return true
   return (ifAccessible(() => statSync(resolve(cwd, source)))?.size ?? 0) >= TRIAL_BYTES_MAX
 }

@@ -1,7 +1,7 @@
 /** Replaces a cache directory that cannot be used. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, lstatSync, mkdirSync } from 'node:fs'
+import { existsSync, lstatSync, mkdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { deadline } from '../../base/clock.ts'
@@ -61,9 +61,12 @@ async function probe({ clock, env }: Context, directory: string): Promise<string
 /** A private directory beside the sockets of mesh-client.c, for the statistics and the launchers. */
 export function spareDirectory({ XDG_RUNTIME_DIR = '' }: Context['env']): string | undefined {
   const uid = process.geteuid?.()
-  for (const parent of [join(XDG_RUNTIME_DIR, 'mesh'), `/tmp/mesh-${uid}`])
+  const inTmp = `/tmp/mesh-${uid}`
+  for (const parent of [join(XDG_RUNTIME_DIR, 'mesh'), inTmp])
     try {
       if (!parent.startsWith('/')) continue
+      // After `su`, XDG_RUNTIME_DIR may belong to another user, whose own mesh would then be locked out.
+      if (parent !== inTmp && statSync(XDG_RUNTIME_DIR).uid !== uid) continue
       mkdirSync(parent, { recursive: true, mode: 0o700 })
       const found = lstatSync(parent)
       if (!found.isDirectory() || found.uid !== uid || (found.mode & 0o022) !== 0) continue

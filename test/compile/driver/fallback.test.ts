@@ -77,7 +77,8 @@ test('cc: a build goes on if Node does not start', needs(), async () => {
     stderr,
     'mesh cc: compiled here: the resident process does not start; see mesh version\n',
   )
-  assert.equal((await shell(place, 'MESH_CC_FALLBACK=0 make -sB CC="mesh cc gcc"')).code, 2)
+  const strict = { MESH_CC_FALLBACK: '0', MESH_CC_LOCAL: '0' }
+  assert.equal((await shell(place, 'make -sB CC="mesh cc gcc"', strict)).code, 2)
 })
 
 test(

@@ -18,11 +18,15 @@ static int is_probe(char **words)
 	return !has_operand || (preprocesses && !may_scan_modules);
 }
 
+/* Node cannot pass on an argument that is not UTF-8. */
 static int is_utf8(const char *word)
 {
 	for (const unsigned char *at = (const unsigned char *)word; *at != 0;) {
 		int more = *at < 0x80 ? 0 : *at < 0xc2 ? -1 : *at < 0xe0 ? 1 : *at < 0xf0 ? 2 : *at < 0xf5 ? 3 : -1;
 		if (more < 0) return 0;
+		/* The second byte shows overlong forms, surrogates, and numbers beyond U+10FFFF. */
+		if (more > 1 && at[1] < (*at == 0xe0 ? 0xa0 : *at == 0xf0 ? 0x90 : 0x80)) return 0;
+		if (more > 1 && at[1] > (*at == 0xed ? 0x9f : *at == 0xf4 ? 0x8f : 0xbf)) return 0;
 		for (at++; more > 0; more--, at++)
 			if ((*at & 0xc0) != 0x80) return 0;
 	}
@@ -35,11 +39,13 @@ static int are_utf8(char **words)
 	return *words == NULL;
 }
 
-static char **skip_options(char **word)
+/* Skips the global options of mesh, and with `is_of_cc` those of `mesh cc`. */
+static char **skip_options(char **word, int is_of_cc)
 {
-	static const char *const with_value[] = {"--image", "--node", "--socket", "--data", "--color"};
+	static const char *const with_value[] = {"--node", "--socket", "--data", "--color"};
 	while (*word != NULL && **word == '-') {
 		const char *option = *word++;
+		word += is_of_cc && *word != NULL && !strcmp(option, "--image");
 		for (size_t i = 0; i < sizeof with_value / sizeof *with_value; i++)
 			word += *word != NULL && !strcmp(option, with_value[i]);
 	}

@@ -19,27 +19,47 @@ static char **words_of(char *bytes, size_t size, char *const *more)
 	return words;
 }
 
-/* Replaces the environment by the copy that bin/mesh has saved: see caller-environment.ts. */
-static void restore_environment(void)
+/* Replaces the environment by the copy that bin/mesh has saved, or returns 0: see caller-environment.ts. */
+static int restore_environment(void)
 {
 	static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 	static char bytes[1 << 20];
 	const char *head = getenv("MESH_ENVIRON");
 	int pid, count, held = 0;
-	if (head == NULL || sscanf(head, "%d %d", &pid, &count) != 2 || pid != getpid() || count <= 0) return;
+	if (head == NULL || sscanf(head, "%d %d", &pid, &count) != 2 || pid != getpid() || count <= 0) return 0;
 	size_t size = 0;
 	uint32_t bits = 0;
 	for (int i = 0; i < count; i++) {
 		char name[32];
 		snprintf(name, sizeof name, "MESH_ENVIRON_%d", i);
 		const char *at = getenv(name), *digit;
-		if (at == NULL || size + strlen(at) > sizeof bytes) return;
+		if (at == NULL || size + strlen(at) > sizeof bytes) return 0;
 		for (; *at != 0 && (digit = strchr(digits, *at)) != NULL; at++) {
 			bits = bits << 6 | (uint32_t)(digit - digits);
 			if ((held += 6) >= 8) bytes[size++] = (char)(bits >> (held -= 8));
 		}
 	}
 	environ = words_of(bytes, size, NULL);
+	return 1;
+}
+
+/* Returns a copy of the environment without the variables that bin/mesh and this program add for Node. */
+static char **variables_of_caller(void)
+{
+	static const char *const own[] = {
+		"MESH_ENVIRON", "MESH_DESCRIPTORS=", "MESH_NOHUP=", "MESH_OPEN_FILES=", "MESH_OWN_CACHE="};
+	char **variables = calloc(count_of(environ) + 1, sizeof *variables), **kept = variables;
+	if (variables == NULL) abort();
+	for (char **variable = environ; *variable != NULL; variable++) {
+		int is_own = 0;
+		/* The first letter saves most comparisons. */
+		if (**variable == 'M' && !strncmp(*variable, "MESH_", 5))
+			for (size_t i = 0; i < sizeof own / sizeof *own; i++) is_own |= !strncmp(*variable, own[i], strlen(own[i]));
+		else if (**variable == 'N' && !strncmp(*variable, "NODE_COMPILE_CACHE=", 19))
+			is_own = getenv("MESH_OWN_CACHE") != NULL;
+		if (!is_own) *kept++ = *variable;
+	}
+	return variables;
 }
 
 /* Takes the variables that select the server from the enclosing `mesh with`, since a build may change them. */

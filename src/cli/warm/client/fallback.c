@@ -1,6 +1,8 @@
 /* Replaces this process by Node, the compiler or another program; part of mesh-client.c. */
 
 #define EXIT_UNAVAILABLE 69
+/* Smaller sources are assumed to be configure probes, some of which treat any output as a failure. */
+#define TRIAL_BYTES_MAX 1024
 
 /* Lists the inherited descriptors in MESH_DESCRIPTORS, for inherited-descriptors.ts. */
 static void list_descriptors(void)
@@ -26,11 +28,41 @@ __attribute__((noreturn)) static void run_program(char **words, char **variables
 	_exit(error == ENOENT ? 127 : 126);
 }
 
+/* Returns whether a variable has one of four words, in any case, and apart from white space around it. */
+static int is_switched(const char *name, const char *const words[static 4])
+{
+	static const char spaces[] = " \t\n\v\f\r";
+	const char *text = getenv(name);
+	if (text == NULL) return 0;
+	text += strspn(text, spaces);
+	for (int i = 0; i < 4; i++) {
+		size_t length = strlen(words[i]);
+		if (!strncasecmp(text, words[i], length) && text[length + strspn(text + length, spaces)] == 0) return 1;
+	}
+	return 0;
+}
+
+/* The rule of `hasFallback` in settings.ts. */
 static int has_fallback(void)
 {
-	const char *choice = getenv("MESH_CC_FALLBACK");
-	return choice == NULL ||
-		(strcmp(choice, "0") && strcasecmp(choice, "false") && strcasecmp(choice, "no") && strcasecmp(choice, "off"));
+	static const char *const on[] = {"1", "true", "yes", "on"}, *const off[] = {"0", "false", "no", "off"};
+	return !is_switched("MESH_CC_FALLBACK", off) || is_switched("MESH_CC_LOCAL", on);
+}
+
+/* The rule of `mayWarn` and `sourceAmong` in fallback.ts. */
+static int may_warn(void)
+{
+	static const char *const endings[] = {".c", ".cc", ".cpp", ".cxx", ".rs"};
+	const char *source = NULL;
+	for (char **word = compiler; *word != NULL; word++) {
+		const char *ending = strrchr(*word, '.');
+		for (size_t i = 0; ending != NULL && i < sizeof endings / sizeof *endings; i++)
+			if (!strcmp(ending, endings[i])) source = *word;
+	}
+	struct stat file;
+	if (isatty(2)) return 1;
+	if (source == NULL) return 0;
+	return !strcmp(strrchr(source, '.'), ".rs") || (stat(source, &file) == 0 && file.st_size >= TRIAL_BYTES_MAX);
 }
 
 /* The rule of fallback.ts, for when no Node is left to apply it. */
@@ -47,7 +79,7 @@ __attribute__((noreturn)) static void run_compiler(const char *reason, int is_qu
 /* Runs the command without a server. The variables tell command-process.ts what Node is about to change. */
 __attribute__((noreturn)) static void run_here(void)
 {
-	if (compiler != NULL && lost != NULL) run_compiler(lost, 0);
+	if (compiler != NULL && lost != NULL) run_compiler(lost, !may_warn());
 	if (compiler != NULL) {
 		environ = words_of(NULL, 0, original);
 		set_code_cache();

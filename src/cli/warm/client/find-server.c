@@ -13,18 +13,23 @@
 #define STARTS_MAX 3
 #define SERVERS_MAX 8
 
-/* Touches the file, and returns whether it had been touched within `seconds`. */
-static int was_touched(const char *path, int seconds)
+static int is_recent(const char *path)
 {
 	struct stat file;
+	return stat(path, &file) == 0 && time(NULL) - file.st_mtime < SOON_S;
+}
+
+/* Touches the file, and returns whether it had been touched within SOON_S. */
+static int was_touched(const char *path)
+{
 	int fd = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, 0600);
 	if (fd >= 0) {
 		close(fd);
 		return 0;
 	}
-	int is_recent = stat(path, &file) == 0 && time(NULL) - file.st_mtime < seconds;
+	int was_recent = is_recent(path);
 	utimensat(AT_FDCWD, path, NULL, 0);
-	return is_recent;
+	return was_recent;
 }
 
 /*
@@ -43,7 +48,8 @@ static int has_room(void)
 		struct stat file;
 		char *ending = strchr(entry->d_name, '.');
 		if (strlen(entry->d_name) == 16) count++;
-		if (ending == NULL || (strcmp(ending, ".used") != 0 && strcmp(ending, ".failed") != 0)) continue;
+		if (ending == NULL || (strcmp(ending, ".used") && strcmp(ending, ".failed") && strcmp(ending, ".told")))
+			continue;
 		if (fstatat(dirfd(names), entry->d_name, &file, 0) < 0 || time(NULL) - file.st_mtime < SOON_S) continue;
 		unlinkat(dirfd(names), entry->d_name, 0);
 	}
@@ -119,11 +125,10 @@ static int find_server(void)
 			(int)sizeof program ||
 		access(program, R_OK) < 0)
 		return 0;
-	int is_soon = was_touched(at_place(".used"), SOON_S), is_free = has_room();
+	int is_soon = was_touched(at_place(".used")), is_free = has_room();
 	int is_in_build = compiler != NULL && (getenv("MAKELEVEL") != NULL || getenv("MESH_BUILD") != NULL);
 	if (lost == NULL && (!(is_soon || is_in_build || is_build) || !is_free)) return 0;
-	struct stat mark;
-	int has_failed = stat(at_place(".failed"), &mark) == 0 && time(NULL) - mark.st_mtime < SOON_S;
+	int has_failed = is_recent(at_place(".failed"));
 	/* Compiles wait for a starting server. Otherwise each of make's parallel compiles would start its own Node. */
 	for (int waits = has_failed ? 1 : (is_build ? BUILD_ARRIVAL_MS : ARRIVAL_MS) / LOOK_MS, starts = 0;
 		 waits > 0 && starts <= STARTS_MAX; waits--) {
@@ -137,7 +142,8 @@ static int find_server(void)
 		pause_briefly();
 	}
 	if (is_build || !has_fallback()) return 0;
+	if (!has_failed) was_touched(at_place(".failed"));
+	int is_quiet = !may_warn() || is_recent(at_place(".told")) || was_touched(at_place(".told"));
 	/* Node is broken or overloaded, so one more would not help. */
-	run_compiler("the resident process does not start; see mesh version",
-		has_failed || was_touched(at_place(".failed"), SOON_S));
+	run_compiler("the resident process does not start; see mesh version", is_quiet);
 }

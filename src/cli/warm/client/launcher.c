@@ -20,16 +20,16 @@ static void set_launchers_in_path(const char *compilers)
 	setenv("PATH", kept + 1, 1);
 }
 
-/* Returns whether the directory in which make or ninja will work has this file. */
-static int builds_beside(const char *name, char **arguments)
+/* Returns whether the directory in which make or ninja will work has this file. Only make enters each one in turn. */
+static int builds_beside(const char *name, char **arguments, int is_make)
 {
 	int directory = AT_FDCWD;
 	for (char **word = arguments; *word != NULL; word++) {
-		const char *path = !strcmp(*word, "-C")   ? word[1]
-			: !strncmp(*word, "-C", 2)            ? *word + 2
-			: !strncmp(*word, "--directory=", 12) ? *word + 12
-												  : NULL;
-		if (path != NULL) directory = openat(directory, path, O_PATH | O_CLOEXEC);
+		const char *path = NULL;
+		if (!strcmp(*word, "-C") || !strcmp(*word, "--directory")) path = word[1];
+		else if (!strncmp(*word, "-C", 2)) path = *word + 2;
+		else if (!strncmp(*word, "--directory=", 12)) path = *word + 12;
+		if (path != NULL) directory = openat(is_make ? directory : AT_FDCWD, path, O_PATH | O_CLOEXEC);
 	}
 	return faccessat(directory, name, F_OK, 0) == 0;
 }
@@ -42,8 +42,8 @@ __attribute__((noreturn)) static void run_tool(char **words, char **argv)
 {
 	const char *name = strrchr(words[4], '/') + 1, *mode = argv[1] == NULL ? "" : argv[1];
 	const char *compilers = getenv("MESH_LAUNCHERS"), *path = getenv("PATH");
-	int is_cmake = strstr(name, "cmake") != NULL,
-		is_sub_make = !is_cmake && strstr(name, "make") != NULL && getenv("MAKELEVEL") != NULL;
+	int is_cmake = strstr(name, "cmake") != NULL, is_make = !is_cmake && strstr(name, "make") != NULL;
+	int is_sub_make = is_make && getenv("MAKELEVEL") != NULL;
 	int is_query = !strcmp(mode, "--version") || (is_cmake && !strcmp(mode, "-E"));
 	if (getenv("MESH_JOBS") != NULL && getenv("MESH_ADJUSTED") == NULL && !is_sub_make && !is_query &&
 		access(words[1], X_OK) == 0) {
@@ -58,7 +58,7 @@ __attribute__((noreturn)) static void run_tool(char **words, char **argv)
 	}
 	unsetenv("MESH_ADJUSTED");
 	if (is_cmake) set_launchers_in_path(strcmp(mode, "--build") ? NULL : "");
-	else if (builds_beside("CMakeCache.txt", argv + 1)) set_launchers_in_path("");
+	else if (builds_beside("CMakeCache.txt", argv + 1, is_make)) set_launchers_in_path("");
 	else if (compilers != NULL && path != NULL && strstr(path, compilers) == NULL) set_launchers_in_path(compilers);
 	/* make has its own name in $(MAKE), and cmake finds its modules by it. */
 	if (strchr(argv[0], '/') == NULL) execv(words[4], argv);
