@@ -96,7 +96,12 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/cli/views/member-views.ts': ['e2e/join'],
   'src/cli/store-graph/*': ['e2e/nix/submit', 'e2e/nix/existing', 'e2e/nix/remote-store'],
   'src/cli/terminal/*': ['cli/terminal/*', 'cli/views/top'],
-  'src/cli/warm/**': ['cli/warm/*', 'compile/node-starts', 'compile/driver/fallback'],
+  'src/cli/warm/**': [
+    'cli/warm/{warm,shared-rules,mesh-serve,checkout}',
+    'compile/node-starts',
+    'compile/driver/fallback',
+    'cli/warm/sanitizers',
+  ],
   'src/{cli,client}/**': ['cli/commands/*', 'e2e/contracts', 'e2e/bad-graphs'],
 
   'src/{gateway/nix/*,nix/*,node/api/nix.ts,cli/commands/nix-serve.ts}': ['e2e/nix/*'],
@@ -149,8 +154,9 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   'src/store/**': ['store/**/*'],
   'src/{views,web}/**': ['web/**/*'],
 
-  'bin/*': ['cli/launcher', 'cli/launcher-variables', 'cli/warm/*'],
+  'bin/*': ['cli/launcher', 'cli/launcher-variables', 'cli/warm/{warm,checkout}'],
   'src/{install/single-file.sh,cli/terminal/caller-environment.ts}': ['cli/launcher-variables'],
+  'src/cli/{terminal/caller-environment,commands/nix-serve}.ts': ['cli/warm/shared-rules'],
   '{*.md,docs/**}': ['docs/*', 'cli/docs'],
   'examples/**': ['examples/*'],
 }

@@ -73,7 +73,7 @@ function digestOfSources(): string {
   return hash.digest('hex').slice(0, 16)
 }
 
-const current = await installation(`current-${digestOfSources()}`, async (directory) => {
+async function bundleInto(directory: string): Promise<void> {
   // The bundler is loaded only when there is something to bundle.
   const { bundle } = await import('../../scripts/bundle.ts')
   await bundle(ROOT, directory, { 'program-host': join(ROOT, HOST) })
@@ -90,7 +90,12 @@ const current = await installation(`current-${digestOfSources()}`, async (direct
     compileSmallParts(join(directory, 'dist'), process.arch, compiler)
   }
   symlinkSync(join(ROOT, 'node_modules'), join(directory, 'node_modules'))
-})
+}
+
+/** Names a changed copy of the installation, for tests to run instead. */
+export const INSTALLATION_ENV = 'MESH_TEST_INSTALLATION'
+const current =
+  process.env[INSTALLATION_ENV] ?? (await installation(`current-${digestOfSources()}`, bundleInto))
 
 /** The directory of both programs. */
 export const PROGRAMS = join(current, 'bin')
