@@ -178,6 +178,8 @@ export const EXITS: readonly (readonly [line: string, status: number])[] = [
   ["mesh with -- sh -c 'kill -KILL $$'", 137],
   ["mesh with -- sh -c 'kill -USR2 $PPID; exec sleep 100'", 140],
   ['mesh cc -- no-such-program', 127],
+  ['mkdir -pm 600 closed; PATH=$PWD/closed:$PATH mesh cc -- no-such-program', 127],
+  ['touch text; PATH=$PWD:$PATH mesh cc -- text', 126],
   ['mesh cc -- /dev/null', 126],
   ['mesh version >/dev/full', 73],
 ]

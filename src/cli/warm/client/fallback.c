@@ -19,11 +19,24 @@ static void list_descriptors(void)
 	setenv("MESH_DESCRIPTORS", list, 1);
 }
 
+static int is_in_path(const char *name)
+{
+	const char *path = getenv("PATH");
+	char *rest = strdup(path == NULL ? "/usr/bin:/bin" : path), file[4096];
+	for (char *one; (one = strsep(&rest, ":")) != NULL;) {
+		snprintf(file, sizeof file, "%s/%s", *one == 0 ? "." : one, name);
+		if (access(file, F_OK) == 0) return 1;
+	}
+	return 0;
+}
+
 __attribute__((noreturn)) static void run_program(char **words, char **variables)
 {
 	if (has_announced) filter_notice();
 	execvpe(words[0], words, variables);
 	int error = errno;
+	/* execvpe also gives this error for a missing program, if PATH has a directory that the user cannot search. */
+	if (error == EACCES && strchr(words[0], '/') == NULL && !is_in_path(words[0])) error = ENOENT;
 	fprintf(stderr, "mesh: %s: %s\n", words[0], strerror(error));
 	_exit(error == ENOENT ? 127 : 126);
 }
