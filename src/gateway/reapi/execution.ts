@@ -258,9 +258,9 @@ export class ExecutionService {
     const { user, requests, headers, connection } = client
     const known = this.#operations.get(name)
     if (known?.user === user) return known
-    const { id, job, instance } = placeOf(name)
+    const { id: asked, job, instance } = placeOf(name)
     const answer = await requests.ask(
-      pathOf('GET /api/requests/{id}/graph', { id, query: { derivation: job } }),
+      pathOf('GET /api/requests/{id}/graph', { id: asked, query: { derivation: job } }),
     )
     // Report other errors as NOT_FOUND too: the client then resubmits, which waits for an unreachable root.
     const isUnknown = known === undefined && ![200, 403].includes(answer.status)
@@ -271,7 +271,7 @@ export class ExecutionService {
       throw new GrpcError(STATUS.notFound, `there is no operation ${JSON.stringify(name)}`)
     if (known !== undefined) return known
     const request = await callRoute(askJsonOf(requests), 'GET /api/requests/{id}', RequestView, {
-      id,
+      id: asked,
     })
     const caller = parseClientMetadata(headers)
     const isShared =

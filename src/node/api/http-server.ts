@@ -18,7 +18,8 @@ import {
   type Status,
 } from '../../wire/api/api.ts'
 import type { DirectJobApi } from '../../jobs/port.ts'
-import { CacheLookupRequest, type CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
+import type { CacheLookupRequest } from '../../wire/jobs/cache-hits.ts'
+import { type CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import type { Permission } from '../../wire/routes/route.ts'
 import { permissionOf } from './api-access.ts'
 import {
@@ -27,7 +28,8 @@ import {
   type BlobRef,
   type Digest,
 } from '../../wire/core/digest.ts'
-import { MirrorTestQuery, type MirrorTest, type MirrorView } from '../../wire/blobs/mirrors.ts'
+import type { MirrorTestQuery } from '../../wire/blobs/mirrors.ts'
+import { type MirrorTest, type MirrorView } from '../../wire/blobs/mirrors.ts'
 import type { Entry } from '../../wire/core/tree.ts'
 import { API_BODY_BYTES_MAX, type ApiResponse } from '../../wire/work/work-messages.ts'
 import { parseLogQuery } from '../../wire/logs/log-query.ts'

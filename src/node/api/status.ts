@@ -1,9 +1,10 @@
 /** The data of `mesh status`: this node's own state, and the coordinator's counts. */
-import * as z from 'zod'
+import type * as z from 'zod'
 import { deadline, type Clock } from '../../base/clock.ts'
 import { raceWithAbort } from '../../base/or-aborted.ts'
 import { formatDuration, plural } from '../../base/units.ts'
-import { BLOCKING_WAIT_REASONS, Status, TopSnapshot } from '../../wire/api/api.ts'
+import type { Status } from '../../wire/api/api.ts'
+import { BLOCKING_WAIT_REASONS, TopSnapshot } from '../../wire/api/api.ts'
 import { LOST_NODES_HINT, WAITING_JOBS_HINT } from '../../views/problems.ts'
 import { parseWith } from '../../wire/codec/cbor.ts'
 import type { PeerRecord } from '../../wire/trust/peer-record.ts'

@@ -8,9 +8,8 @@ import type { StoreSpaceReport as StoreSpace } from '../../store/retention/space
 import type { StoredPin } from '../../store/retention/pins.ts'
 import type { BucketSaver } from '../bucket/bucket-saver.ts'
 import { cidOf, type BlobRef, type Digest } from '../../wire/core/digest.ts'
+import type { GcRequest, PinRequest } from '../../wire/blobs/storage.ts'
 import {
-  GcRequest,
-  PinRequest,
   type GcReport,
   type Pin,
   type DiskUsageView,

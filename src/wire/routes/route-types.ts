@@ -15,7 +15,7 @@ type Rows = { [T in keyof Tags]: (rows: Tags[T]) => void }[keyof Tags] extends (
   : never
 
 /** A method and a path, such as `GET /api/jobs/{id}`. */
-export type RouteName = keyof Rows & string
+export type RouteName = keyof Rows
 
 /** The routes that respond with one JSON value. */
 export type JsonRouteName = {

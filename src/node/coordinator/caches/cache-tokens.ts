@@ -4,10 +4,10 @@ import { MeshError } from '../../../base/errors.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
 import { CACHE_TOKENS_MAX } from '../../../wire/caches/cache-catalog.ts'
+import type { CreateCacheTokenRequest } from '../../../wire/caches/caches.ts'
 import {
   BUILDS_TOKEN_SCOPE,
   NIX_CACHE_NAME,
-  CreateCacheTokenRequest,
   type CacheTokenResponse,
   type CacheTokenView,
 } from '../../../wire/caches/caches.ts'

@@ -8,23 +8,24 @@ import { raceWithAbort } from '../../../base/or-aborted.ts'
 import { randomId, type Random } from '../../../base/random.ts'
 import { formatTruncatedList } from '../../../base/units.ts'
 import { matchesWriter } from '../../../store/caches/entry-rules.ts'
-import {
+import type {
   CacheReport,
+  OidcGrantRequest,
+  CatalogSyncRequest,
+} from '../../../wire/caches/cache-catalog.ts'
+import {
   SIGNED_CATALOG_FORMAT,
   CLEARED_WRITERS_MAX,
   SIGNED_GRANT_FORMAT,
-  OidcGrantRequest,
-  CatalogSyncRequest,
   type CatalogSyncResponse,
 } from '../../../wire/caches/cache-catalog.ts'
+import type { CacheSettingsRequest, ClearCacheRequest } from '../../../wire/caches/caches.ts'
 import {
   EVICTION_AGE_MS_DEFAULT,
   BUILDS_TOKEN_SCOPE,
   NIX_CACHE_NAME,
   CacheName,
-  CacheSettingsRequest,
   CACHES_MAX,
-  ClearCacheRequest,
   QUOTA_BYTES_DEFAULT,
   TrafficTimeRange,
   TIME_RANGE_DEFAULT,

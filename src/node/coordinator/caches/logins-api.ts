@@ -5,9 +5,8 @@ import { MeshError, messageOf } from '../../../base/errors.ts'
 import { lazyResource, type LazyResource } from '../../../base/on-demand.ts'
 import type { Random } from '../../../base/random.ts'
 import { TokenBuckets } from '../../../base/token-bucket.ts'
+import type { LoginRequest, LoginStartRequest } from '../../../wire/api/logins.ts'
 import {
-  LoginRequest,
-  LoginStartRequest,
   SESSION_MS_MAX,
   type LoginProviders,
   type LoginResponse,

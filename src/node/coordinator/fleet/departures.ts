@@ -6,13 +6,15 @@ import { standbyDataProblem } from '../../../views/node-check.ts'
 import type { BucketState, ContentRef } from '../../../wire/blobs/bucket.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
 import type { Digest } from '../../../wire/core/digest.ts'
-import {
+import type {
   RemovalCheckRequest,
+  HandOverOfferRequest,
+  HandOverPlanRequest,
+} from '../../../wire/caches/hand-over.ts'
+import {
   HandOverPlan,
   HandOverOfferResponse,
   HandOverOffer,
-  HandOverOfferRequest,
-  HandOverPlanRequest,
   markUnsafeToRemove,
   safeToRemove,
   SUCCESSORS_MAX,

@@ -1,7 +1,8 @@
 /** `mesh nodes forget`: removes retired nodes from the list, and frees the names of revoked ones. */
 import { MeshError } from '../../../base/errors.ts'
 import { spellingSuggestions } from '../../../base/nearest.ts'
-import { ForgetNodeRequest, type ForgetNodeResponse } from '../../../wire/api/api.ts'
+import type { ForgetNodeRequest } from '../../../wire/api/api.ts'
+import { type ForgetNodeResponse } from '../../../wire/api/api.ts'
 import type { MembersApi } from './members-api.ts'
 import type { SchedulerDriver } from '../driver/driver.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'

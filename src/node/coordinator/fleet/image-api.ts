@@ -12,12 +12,8 @@ import {
   hasRegistryHost,
   parseReference,
 } from '../../../wire/images/image-reference.ts'
-import {
-  PutImageRequest,
-  IMAGES_MAX,
-  type ImageView,
-  type NamedImage,
-} from '../../../wire/images/images.ts'
+import type { PutImageRequest } from '../../../wire/images/images.ts'
+import { IMAGES_MAX, type ImageView, type NamedImage } from '../../../wire/images/images.ts'
 import { hasPermission } from '../../../wire/trust/roles.ts'
 import { permissionDeniedError, belongsToPrincipal } from '../../trust/denied.ts'
 import type { Principal } from '../../trust/principals.ts'

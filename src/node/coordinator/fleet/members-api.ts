@@ -9,10 +9,12 @@ import {
   TOKEN_ADDRESSES_MAX,
   type RootAddress,
 } from '../../../wire/trust/join-token.ts'
-import {
+import type {
   RenewCertificateRequest,
   RevokeRequest,
   CreateTokenRequest,
+} from '../../../wire/api/members.ts'
+import {
   TokenQuery,
   type MemberView,
   type RevokeResponse,

@@ -1,14 +1,16 @@
 /** The coordinator's API for power-managed machines: see wire/machines/machines.ts. */
 import { MeshError, messageOf } from '../../../base/errors.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
-import {
+import type {
   PutMachineRequest,
   PowerRequest,
   PowerReport,
   AutoscaleRequest,
   BootRequest,
-  JOIN_TOKEN_SECRET_NAME,
   ProvisionRequest,
+} from '../../../wire/machines/machines.ts'
+import {
+  JOIN_TOKEN_SECRET_NAME,
   type MachineView,
   type PowerTask,
   type PowerView,

@@ -7,11 +7,8 @@ import type { Clock } from '../../../base/clock.ts'
 import { hasCode, MeshError, messageOf } from '../../../base/errors.ts'
 import { BoundedMap } from '../../../base/bounded-map.ts'
 import { memberOfUser } from '../../../scheduler/state/admission-limits.ts'
-import {
-  ImagePullRequest,
-  type PullProgress,
-  type PullState,
-} from '../../../wire/images/image-pull.ts'
+import type { ImagePullRequest } from '../../../wire/images/image-pull.ts'
+import { type PullProgress, type PullState } from '../../../wire/images/image-pull.ts'
 import { pulledImageNameOf, registryReferenceOf } from '../../../wire/images/image-reference.ts'
 import type { RegistryConfig } from '../../config/registry-settings.ts'
 import { callerNameOf, type UserCall } from '../calls/user-call.ts'

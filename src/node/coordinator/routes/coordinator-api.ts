@@ -7,7 +7,12 @@ import { problemResponse } from '../../process/problem.ts'
 import type { Principal } from '../../trust/principals.ts'
 import { decodePathSegment, urlOfPath } from '../calls/api-path.ts'
 import { ROUTES } from '../../../wire/routes/route-table.ts'
-import { HANDLERS, type CoordinatorApiDeps, type RouteHandlerDeps } from './handlers.ts'
+import {
+  isHandled,
+  runHandler,
+  type CoordinatorApiDeps,
+  type RouteHandlerDeps,
+} from './handlers.ts'
 import { ApiAuthorizer } from './api-rules.ts'
 import { CommandAuditor } from '../calls/command-auditor.ts'
 import { OperatorApi } from './operator-api.ts'
@@ -19,9 +24,7 @@ import { TopApi } from './top-api.ts'
 import { type UserCall, bodyOf } from '../calls/user-call.ts'
 import { Detours } from '../fleet/detours.ts'
 import { parseBody } from '../../../wire/routes/route-body.ts'
-import type { BodyOf, JsonRouteName } from '../../../wire/routes/route-types.ts'
-
-const isHandled = (name: string): name is JsonRouteName => Object.hasOwn(HANDLERS, name)
+import type { BodyOf } from '../../../wire/routes/route-types.ts'
 
 export class CoordinatorApi {
   readonly #parts: RouteHandlerDeps
@@ -78,16 +81,9 @@ export class CoordinatorApi {
     const { nowMs } = this.#parts.driver.moment()
     return this.#auditor.obey({ route, to, call, nowMs }, async () => {
       this.#parts.authorizer.check({ ...route, name }, id, principal)
-      return this.#handle(name, { call, id, query })
+      const body = (): BodyOf<typeof name> => parseBody(name, bodyOf(call))
+      return runHandler(name, this.#parts, { call, id, query, body })
     })
-  }
-
-  #handle<N extends JsonRouteName>(
-    name: N,
-    { call, ...rest }: { call: UserCall; id: string; query: URLSearchParams },
-  ): unknown {
-    const body = (): BodyOf<N> => parseBody(name, bodyOf(call))
-    return HANDLERS[name]?.(this.#parts, { ...rest, call, body })
   }
 
   /** Throws MESH0603 unless the principal may watch the request's events. */

@@ -5,11 +5,11 @@ import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { cpuOverridesView } from '../../../scheduler/explain/cpu-overrides-view.ts'
 import { jobView } from '../../../scheduler/explain/views.ts'
 import type { JobView } from '../../../wire/api/api.ts'
-import {
+import type {
   JobCpuOverrideRequest,
   NodeCpuOverrideRequest,
-  type CpuOverridesView,
 } from '../../../wire/machines/cpu-overrides.ts'
+import { type CpuOverridesView } from '../../../wire/machines/cpu-overrides.ts'
 import { NODE_CPU_OVERRIDES_MAX } from '../../../wire/work/work-messages.ts'
 import type { NameResolver } from '../queries/name-resolver.ts'
 import { normalizeSelector } from './operator-api.ts'

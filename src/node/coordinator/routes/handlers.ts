@@ -451,3 +451,11 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     return { forgotten: await actions.withdraw(call.principal.user, body()) }
   },
 }
+
+export const isHandled = (name: string): name is JsonRouteName => Object.hasOwn(HANDLERS, name)
+
+export const runHandler = <N extends JsonRouteName>(
+  name: N,
+  parts: RouteHandlerDeps,
+  call: RouteCall<BodyOf<N>>,
+): unknown => HANDLERS[name]?.(parts, call)

@@ -6,12 +6,14 @@ import { isSelected, parseSelector } from '../../../scheduler/match/selector.ts'
 import { drainView } from '../../../scheduler/explain/node-status-view.ts'
 import { stepsToRetry } from '../../../scheduler/state/steps-to-retry.ts'
 import { jobView } from '../../../scheduler/explain/views.ts'
-import {
+import type {
   BoostRequest,
   DrainRequest,
   HoldRequest,
   RetryRequest,
   UndrainRequest,
+} from '../../../wire/api/api.ts'
+import {
   type DrainView,
   type JobView,
   type RequestView,

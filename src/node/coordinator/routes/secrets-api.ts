@@ -4,9 +4,8 @@ import { isAttemptLive } from '../../../scheduler/state/model.ts'
 import type { State } from '../../../scheduler/state/state.ts'
 import { parseWith } from '../../../wire/codec/cbor.ts'
 import { CredentialName } from '../../../wire/core/names.ts'
+import type { FetchSecretsRequest, PutSecretRequest } from '../../../wire/trust/secrets.ts'
 import {
-  FetchSecretsRequest,
-  PutSecretRequest,
   encryptSecrets,
   type FetchSecretsResponse,
   type SecretView,
