@@ -8,8 +8,6 @@ import { join } from 'node:path'
 import { findTool } from '../src/io/fs/tool-path.ts'
 
 const SHEBANG = /^#!.*\b(?:ba|da)?sh\b/
-/** This file has one line that is too long. */
-const UNFORMATTED = 'src/node/process/addon.c'
 
 /** Returns the C files and shell scripts that git tracks or would add, relative to `root`. */
 function findSources(root: string): { readonly c: string[]; readonly shell: string[] } {
@@ -18,7 +16,7 @@ function findSources(root: string): { readonly c: string[]; readonly shell: stri
     .split('\0')
     .filter((path) => lstatSync(join(root, path), { throwIfNoEntry: false })?.isFile())
   return {
-    c: files.filter((path) => /\.[ch]$/.test(path) && path !== UNFORMATTED),
+    c: files.filter((path) => /\.[ch]$/.test(path)),
     shell: files.filter(
       (path) => /\.(?:ba)?sh$/.test(path) || SHEBANG.test(readFileSync(join(root, path), 'latin1')),
     ),

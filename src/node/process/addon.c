@@ -35,7 +35,8 @@ static void *lock(void *env, void *call)
 static void offer(void *env, void *exports, const char *name, callback *function)
 {
 	void *made;
-	if (napi_create_function(env, NULL, 0, function, NULL, &made) == 0) napi_set_named_property(env, exports, name, made);
+	if (napi_create_function(env, NULL, 0, function, NULL, &made) == 0)
+		napi_set_named_property(env, exports, name, made);
 }
 
 void *napi_register_module_v1(void *env, void *exports)
