@@ -17,7 +17,7 @@ test('tracers: the version belongs to these sources', () => {
   )
   assert.equal(
     `${TRACER.name} ${sha256(Buffer.concat(texts)).slice(0, 12)}`,
-    'mesh-trace-2.so 620929d12e90',
+    'mesh-trace-2.so ab5cb740d52b',
     'raise TRACE_VERSION if any compile can give another trace now, and then update this test',
   )
 })
