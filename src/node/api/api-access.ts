@@ -1,16 +1,24 @@
 /** Authorization for the routes that a node serves itself. The node's own Unix user may use all of them. */
-import assert from 'node:assert/strict'
+import type { FastifyRequest } from 'fastify'
 import { MeshError } from '../../base/errors.ts'
 import { hasPermission } from '../../wire/trust/roles.ts'
 import { ROUTES } from '../../wire/routes/route-table.ts'
 import type { Permission } from '../../wire/routes/route.ts'
 import { permissionDeniedError } from '../trust/denied.ts'
 import type { Principal } from '../trust/principals.ts'
-import type { RouteName } from '../../wire/routes/route-types.ts'
 
-/** Returns the permission of a route. A node forwards the routes that it does not serve to the coordinator, which checks. */
-export const permissionOf = (route: RouteName | undefined): Permission =>
-  route === undefined ? 'nothing' : (ROUTES.get(route) ?? assert.fail(route)).needs
+/** The pattern of the routes that a node forwards to the coordinator, which checks their permissions. */
+export const FORWARDED_ROUTE_PATTERN = '/api/*'
+
+/** Returns the permission of a request's route. Throws MESH0001 for a route that the table lacks. */
+export function permissionOf({ is404, routeOptions }: FastifyRequest): Permission {
+  // Unknown paths need authentication, but no permission.
+  if (is404 || routeOptions.url === FORWARDED_ROUTE_PATTERN) return 'nothing'
+  const route = ROUTES.get(routeOptions.config.route ?? '')
+  if (route === undefined)
+    throw new MeshError('MESH0001', `the route table has no ${routeOptions.url}`)
+  return route.needs
+}
 
 /** Throws MESH0603 unless the principal may call the route on this listener. */
 export function checkAccess(

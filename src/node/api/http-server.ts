@@ -21,7 +21,7 @@ import type { DirectJobApi } from '../../jobs/port.ts'
 import type { CacheLookupRequest } from '../../wire/jobs/cache-hits.ts'
 import { type CacheLookupResponse } from '../../wire/jobs/cache-hits.ts'
 import type { Permission } from '../../wire/routes/route.ts'
-import { permissionOf } from './api-access.ts'
+import { permissionOf, FORWARDED_ROUTE_PATTERN } from './api-access.ts'
 import {
   isDigest,
   VERIFIED_FILE_HEADER,
@@ -220,7 +220,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     const verb = method ?? 'GET'
     if (verb === 'PUT' && path.startsWith('/api/requests/')) return
     const { route: name } = request.routeOptions.config
-    const route = { route: name ?? `${verb} ${path}`, needs: permissionOf(name) }
+    const route = { route: name ?? `${verb} ${path}`, needs: permissionOf(request) }
     const body = texts.get(request.raw) ?? ''
     askers.set(request, backend.askerOf(incoming(request), { verb, path, body, ...route }))
   })
@@ -423,10 +423,9 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     })
     void streamTo(reply, 'text/plain; charset=utf-8', logAsPlainText(log), backend.log)
   })
-  // All other routes are the coordinator's.
   app.route({
     method: ['GET', 'POST'],
-    url: '/api/*',
+    url: FORWARDED_ROUTE_PATTERN,
     async handler(request, reply) {
       if (request.body instanceof Readable)
         throw new MeshError('MESH0210', `${request.method} ${request.url} takes JSON`)

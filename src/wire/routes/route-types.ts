@@ -8,6 +8,7 @@ import type * as z from 'zod'
 import type { ROUTES_BY_TAG } from './route-table.ts'
 
 type Tags = typeof ROUTES_BY_TAG
+/** The rows of all tags in one object: inferring a parameter from a union of functions gives the intersection. */
 type Rows = { [T in keyof Tags]: (rows: Tags[T]) => void }[keyof Tags] extends (
   rows: infer All,
 ) => void
