@@ -123,6 +123,9 @@ export const subject: Subject = {
       until('three healthy roots', async () => {
         const view = await desk.ask(RootsView, '/api/roots')
         return (view?.roots.length === NAMES.length && view.problems.length === 0) || undefined
+      }).catch(async (error: unknown) => {
+        log(`the roots: ${JSON.stringify(await desk.ask(RootsView, '/api/roots'))}`)
+        throw error
       })
 
     const calm = new AbortController()
