@@ -11,6 +11,7 @@ import { connect, createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { z } from 'zod'
+import { lastLines } from '../../scripts/cluster.ts'
 import { JobView, Status } from '../../src/wire/api/api.ts'
 import { RootsView } from '../../src/wire/trust/roots.ts'
 import { MemberView } from '../../src/wire/api/members.ts'
@@ -125,6 +126,8 @@ export const subject: Subject = {
         return (view?.roots.length === NAMES.length && view.problems.length === 0) || undefined
       }).catch(async (error: unknown) => {
         log(`the roots: ${JSON.stringify(await desk.ask(RootsView, '/api/roots'))}`)
+        for (const { name, directory } of roots.running.values())
+          log(`the last log lines of ${name}:\n${lastLines(`${directory}.log`)}`)
         throw error
       })
 

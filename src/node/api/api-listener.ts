@@ -152,7 +152,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
     questionsOf: (by) => ({
       async ask(path) {
         const answer = own.get(path)
-        if (answer === undefined) return await queryCoordinator({ coordinator, by }, path)
+        if (answer === undefined) return await queryCoordinator(coordinator, by)(path, '')
         const principal = principalOf(by)
         if (!hasPermission(principal.roles, 'look')) throw permissionDeniedError(principal, 'look')
         return await answer(by)
@@ -275,7 +275,7 @@ export function apiBackendOf(parts: ApiBackendDeps): ApiBackend {
           environments: () => worker?.environments ?? [],
           node: config.name,
           obtainTree: (digest, limit) => obtain(digest, { size: undefined, isTree: true }, limit),
-          ask: (path) => queryCoordinator({ coordinator, by }, path),
+          ask: queryCoordinator(coordinator, by),
         },
         job,
         query,

@@ -13,7 +13,7 @@ import { hasPermission } from '../../wire/trust/roles.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import type { Caller } from '../trust/principals.ts'
 import type { ApiBackendDeps } from './api-listener.ts'
-import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
+import { callRoute } from '../../wire/routes/route-call.ts'
 
 export type EventSenderDeps = Pick<
   ApiBackendDeps,
@@ -35,7 +35,7 @@ export const memberSender = (deps: EventSenderDeps, by: Caller): EventSender => 
   user: by.principal?.user ?? '',
   async update(update) {
     const body = await announced(deps, update)
-    const ask: AskJson = (...call) => queryCoordinator({ ...deps, by }, ...call)
+    const ask = queryCoordinator(deps.coordinator, by)
     return (await callRoute(ask, 'POST /api/builds', RequestView, { body })).build
   },
   restrict: async () => undefined,
@@ -62,8 +62,7 @@ export const tokenSender = (
       user,
       key: sha256(`build owner\n${token}`),
     }
-    const ask: AskJson = (...call) =>
-      queryCoordinator({ ...deps, by: { principal: node } }, ...call)
+    const ask = queryCoordinator(deps.coordinator, { principal: node })
     return callRoute(ask, 'POST /api/token-builds', BuildDescription, { body })
   },
   async restrict(instance, files) {

@@ -151,6 +151,11 @@ interface Asked {
   readonly body: string
 }
 
+const askThrough =
+  (backend: ApiBackend, by: Caller): GatewayRequestApi['ask'] =>
+  (path, body) =>
+    backend.answer({ verb: body === undefined ? 'GET' : 'POST', path, body: body ?? '', by })
+
 /** Returns the request API that the Nix and Bazel gateways use on behalf of a caller. */
 export const gatewayRequestApi = (
   backend: ApiBackend,
@@ -166,8 +171,7 @@ export const gatewayRequestApi = (
       body: '',
       by,
     }),
-  ask: (path, body) =>
-    backend.answer({ verb: body === undefined ? 'GET' : 'POST', path, body: body ?? '', by }),
+  ask: askThrough(backend, by),
   events: (id, signal, isBrief) => backend.events(id, by, signal, isBrief),
   log: (job, signal) =>
     backend.readLog(job, { attempt: '0', offsetBytes: 0, follow: true, by, signal }),
@@ -249,7 +253,7 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
     peekCache: backend.peekCache,
     store: backend.store,
     obtain: (digest, options, signal) => backend.obtain(digest, options, signal),
-    askAs: (request) => askJsonOf(gatewayRequestApi(backend, incoming(request), askerOf(request))),
+    askAs: (request) => askJsonOf({ ask: askThrough(backend, askerOf(request)) }),
   })
   addLocalBuildRoutes(app, () => backend.takers())
   addNixRoutes(

@@ -39,7 +39,7 @@ import { OutputTreeIndex } from './output-trees.ts'
 import type { EndpointLinks } from '../caches/endpoint-links.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
 import type { Replicator } from '../blobs/replicator.ts'
-import { pathOf } from '../../wire/routes/route-path.ts'
+import { encodeCall } from '../../wire/routes/route-call.ts'
 
 export interface ListenersDeps extends Pick<PublicServerDeps, 'cas' | 'bulk'> {
   readonly clock: Clock
@@ -97,11 +97,8 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
       import('./endpoint.ts'),
       ready.promise,
     ])
-    const askStamp = (): Promise<unknown> =>
-      queryCoordinator(
-        { coordinator, by: { principal: authenticator.node } },
-        pathOf('GET /api/cache-stamp'),
-      )
+    const ask = queryCoordinator(coordinator, { principal: authenticator.node })
+    const askStamp = (): Promise<unknown> => ask(...encodeCall('GET /api/cache-stamp'))
     return new Endpoint({ ...deps, caches, askStamp, web: access }, config.endpoint)
   })
   const certificate = config.endpoint?.tls && new PublicCertificate(deps, config.endpoint.tls)
@@ -122,8 +119,8 @@ export async function openListeners(deps: ListenersDeps, config: Config): Promis
   )
   const logins = new RootLogins({
     ...{ clock, authenticator, sessions },
-    ask: async (by, path, body) =>
-      queryCoordinator({ coordinator: (await ready.promise).coordinator, by }, path, body),
+    ask: async (by, path, body = '') =>
+      queryCoordinator((await ready.promise).coordinator, by)(path, body),
   })
   const web = new WebListener({
     logins,

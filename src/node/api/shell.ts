@@ -12,7 +12,7 @@ import { parseWith } from '../../wire/codec/cbor.ts'
 import { parseCid, type BlobRef, type Digest } from '../../wire/core/digest.ts'
 import { NIX_STORE_BUILDER } from '../../wire/jobs/derivation.ts'
 import { isRemoteAction } from '../../wire/jobs/remote-action.ts'
-import { callRoute } from '../../wire/routes/route-call.ts'
+import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
 
 export interface ShellEndpointDeps {
   readonly shells: DebugShellManager | undefined
@@ -21,7 +21,7 @@ export interface ShellEndpointDeps {
   /** Fetches a tree with its files. Returns undefined if no node has it. */
   readonly obtainTree: (digest: Digest, signal: AbortSignal) => Promise<BlobRef | undefined>
   /** Sends a GET to the coordinator. Throws on an error response. */
-  readonly ask: (path: string) => Promise<unknown>
+  readonly ask: AskJson
 }
 
 /** Prepares a shell, yields one line when it is ready, and cleans up when the client disconnects. */

@@ -28,7 +28,7 @@ import type { Host } from '../links/libp2p-host.ts'
 import { LineSearchPool } from './line-search.ts'
 import { LocalLogs } from './local-logs.ts'
 import { queryCoordinator } from '../coordinator/calls/query-coordinator.ts'
-import { callRoute, type AskJson } from '../../wire/routes/route-call.ts'
+import { callRoute } from '../../wire/routes/route-call.ts'
 
 /** Retry interval for a log that should exist. */
 const RETRY_MS = 150
@@ -159,8 +159,7 @@ export class BuildLogService {
 
   /** Gets the log's location from the coordinator. Throws MESH0601 while the job has no attempt. */
   async #locate(job: string, { attempt, by }: Reading): Promise<LogLocation> {
-    const { coordinator } = this.#deps
-    const ask: AskJson = (path) => queryCoordinator({ coordinator, by }, path)
+    const ask = queryCoordinator(this.#deps.coordinator, by)
     return callRoute(ask, 'GET /api/jobs/{id}/log-target', LogLocation, {
       id: job,
       query: { attempt },

@@ -6,18 +6,21 @@ import type { CallArguments, JsonRouteName, Last, Reader } from './route-types.t
 /** Sends a GET, or a POST if the JSON body is not empty. Returns the JSON response, and throws an error response. */
 export type AskJson = (path: string, body: string) => Promise<unknown>
 
+/** The routes that an `AskJson` can call. */
+type AskedRouteName = Extract<JsonRouteName, `${'GET' | 'POST'} ${string}`>
+
 function encode(route: string, given: UncheckedArguments = {}): [path: string, body: string] {
   return [fillPath(route, given), route.startsWith('GET ') ? '' : JSON.stringify(given.body ?? {})]
 }
 
 /** Returns the path and body of a call, for a caller that reads the response's status itself. */
-export const encodeCall = <N extends JsonRouteName>(
+export const encodeCall = <N extends AskedRouteName>(
   route: N,
   ...given: Last<CallArguments<N>>
 ): [path: string, body: string] => encode(route, given[0])
 
 /** Calls a route, and parses its response. Throws the error of the response, or MESH0210 if it is malformed. */
-export async function callRoute<N extends JsonRouteName, Output, Input>(
+export async function callRoute<N extends AskedRouteName, Output, Input>(
   ask: AskJson,
   route: N,
   schema: Reader<N, Output, Input>,

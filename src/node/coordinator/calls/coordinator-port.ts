@@ -61,10 +61,6 @@ export class CoordinatorProxy implements HolderIndex {
 
   /** Calls the coordinator and returns the JSON response. Throws on an error response. */
   async ask(path: string, body: string): Promise<unknown> {
-    return queryCoordinator(
-      { coordinator: this.#coordinator, by: { principal: this.#authenticator.node } },
-      path,
-      body,
-    )
+    return queryCoordinator(this.#coordinator, { principal: this.#authenticator.node })(path, body)
   }
 }

@@ -1,14 +1,12 @@
-/** Sends an API call to the coordinator on behalf of a user of this node. */
+/** Sends API calls to the coordinator on behalf of a user of this node. */
+import type { AskJson } from '../../../wire/routes/route-call.ts'
 import { parseApiResponse } from '../../../wire/work/api-response.ts'
 import type { Coordinator } from './coordinator.ts'
 import type { Caller } from '../../trust/principals.ts'
 
-/** Sends a GET, or a POST if there is a body, and returns the JSON response. Throws on an error response. */
-export async function queryCoordinator(
-  { coordinator, by }: { readonly coordinator: Coordinator; readonly by: Caller },
-  path: string,
-  body = '',
-): Promise<unknown> {
-  const verb = body === '' ? 'GET' : 'POST'
-  return parseApiResponse(await coordinator.answer({ verb, path, body, by, hops: 0 }))
-}
+export const queryCoordinator =
+  (coordinator: Coordinator, by: Caller): AskJson =>
+  async (path, body) => {
+    const verb = body === '' ? 'GET' : 'POST'
+    return parseApiResponse(await coordinator.answer({ verb, path, body, by, hops: 0 }))
+  }
