@@ -139,7 +139,7 @@ export type CatalogSyncRequest = z.infer<typeof CatalogSyncRequest>
 export const CatalogSyncResponse = z.object({
   /** The signed catalog; absent if the caller is up to date. */
   catalog: z.base64().optional(),
-  /** Asks the caller to upload its catalog, which the root lost in a restore, before applying another. */
+  /** Asks the caller to upload its catalog, which the root lost in a restore or a fail-over, before applying another. */
   wantsOwn: z.literal(true).optional(),
   /** Delay before the next poll. */
   againMs: z.int().min(0).max(3600_000),

@@ -113,6 +113,16 @@ export class CacheRegistry {
     )
   }
 
+  /** Returns whether a catalog of this version outranks the state, as one that a deposed leader could not store may. */
+  isBehind(version: number): boolean {
+    return version > this.#state.version
+  }
+
+  /** Advances the version past that of such a catalog, so that nodes accept the state again. Throws like `grant`. */
+  async supersede({ version }: Catalog): Promise<void> {
+    if (this.isBehind(version)) await this.#inTurn(() => ({}), { isUrgent: false, after: version })
+  }
+
   get state(): CacheState {
     return this.#state
   }
@@ -136,9 +146,12 @@ export class CacheRegistry {
     if (!this.#isStored) await this.grant(() => ({}))
   }
 
-  #inTurn(change: Change, { isUrgent }: { readonly isUrgent: boolean }): Promise<CacheState> {
+  #inTurn(
+    change: Change,
+    { isUrgent, after = 0 }: { readonly isUrgent: boolean; readonly after?: number },
+  ): Promise<CacheState> {
     const done = this.#last.then(async () => {
-      const version = Math.max(this.#state.version + 1, this.#clock.wallMs())
+      const version = Math.max(this.#state.version + 1, after + 1, this.#clock.wallMs())
       const changed = { ...this.#state, ...change(this.#state, version), version }
       const failure = await this.#write(changed).then(() => undefined, messageOf)
       if (failure === undefined || isUrgent) {

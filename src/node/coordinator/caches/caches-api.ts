@@ -348,18 +348,24 @@ class CachesApi implements AsyncDisposable {
   }
 
   async sync(order: CatalogSyncRequest, call: UserCall): Promise<CatalogSyncResponse> {
-    const { log, signer } = this.#deps
-    if (order.own !== undefined && this.#cacheRegistry.lacks(order.version)) {
-      const later = verifySignedObject(SIGNED_CATALOG_FORMAT, Buffer.from(order.own, 'base64'))
-      if (later.root === signer.peerId)
-        await this.#cacheRegistry
-          .recover(later, () => this.#newId())
-          .catch((error: unknown) =>
-            log.warn({ err: error }, 'recovered restrictions of caches were not stored'),
-          )
-    }
+    const wantsOwn = (): boolean =>
+      this.#cacheRegistry.lacks(order.version) || this.#cacheRegistry.isBehind(order.version)
+    if (order.own !== undefined && wantsOwn()) await this.#reconcile(order.own)
     const synced = await this.#catalogPublisher.sync(order, call.principal)
-    return this.#cacheRegistry.lacks(order.version) ? { ...synced, wantsOwn: true } : synced
+    return wantsOwn() ? { ...synced, wantsOwn: true } : synced
+  }
+
+  /** Takes account of a node's catalog that is newer than what the root had stored, if the root has signed it. */
+  async #reconcile(signed: string): Promise<void> {
+    const { log, signer } = this.#deps
+    const later = verifySignedObject(SIGNED_CATALOG_FORMAT, Buffer.from(signed, 'base64'))
+    if (later.root !== signer.peerId) return
+    try {
+      await this.#cacheRegistry.recover(later, () => this.#newId())
+      await this.#cacheRegistry.supersede(later)
+    } catch (error) {
+      log.warn({ err: error }, "the state of caches was not stored after a node's newer catalog")
+    }
   }
 
   report({ node, counts, replica }: CacheReport, call: UserCall): Record<string, never> {

@@ -44,7 +44,7 @@ const IDLE_MS = 2 * 60_000
 /** Shorter polling interval, used while few nodes poll: they need to know the current keepers if the root fails. */
 const EAGER_MS = 10_000
 const EAGER_CALLS = { perSecond: 5, burst: 50 }
-/** Retry delay for a node that has just connected to a relay and is not yet known to the root. */
+/** Retry delay for a node that is not yet known to the root, as behind a relay, or whose catalog is ahead of the root's. */
 const UNKNOWN_MS = 1_000
 /** Maximum time that a command waits for the nodes to apply its change. */
 const CONFIRM_MS = 3_000
@@ -137,7 +137,9 @@ export class CacheCatalogPublisher {
     if (mayWait && isWaiting())
       await this.#changed.until(() => cacheRegistry.state.version !== version, HOLD_MS, signal)
     signal.throwIfAborted()
-    const againMs = record === undefined ? UNKNOWN_MS : isWaiting() ? 0 : this.#idleMs()
+    // The poll of a node that is ahead was not held, so without a delay it would be repeated in a busy loop.
+    const isUnknown = record === undefined || cacheRegistry.isBehind(version)
+    const againMs = isUnknown ? UNKNOWN_MS : isWaiting() ? 0 : this.#idleMs()
     if (version >= cacheRegistry.state.version) return { againMs }
     return { catalog: this.#sign(cacheRegistry.state, certificate(), rulesVersion()), againMs }
   }
