@@ -67,7 +67,7 @@ function adviceFor(
   const advice: Record<Limit, string> = {
     machine:
       compileMs.local > compileMs.remote + compileMs.cached
-        ? 'it did most of the compiling. See the reasons for local compiles.'
+        ? 'it did most of the compiling. For the reasons, run mesh cc --stats.'
         : `it was busy with the inputs and results of compiles, and with the build's other commands. Stop other programs, or use a machine with more than ${plural(localCpus, 'CPU')}.`,
     steps:
       'linking, scripts and commands that mesh cannot distribute. Shorten them; more workers will not help.',

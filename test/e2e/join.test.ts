@@ -236,7 +236,7 @@ test(
       assert.equal(code, 0, stderr)
       assert.match(
         stderr,
-        /\njoined as worker, store, client "w1-2" \(\w{4}-\w{4}\)\n {2}not "w1": another member is called so, or this one had a name\n {2}if "w1" was this machine before: mesh nodes revoke w1, then mesh nodes forget w1, and join with --new-key\n/,
+        /\njoined as worker, store, client "w1-2" \(\w{4}-\w{4}\)\n {2}not "w1": another member has that name, or this one had joined under another\n {2}if "w1" was this machine before: mesh nodes revoke w1, then mesh nodes forget w1, and join with --new-key\n/,
       )
     })
 

@@ -267,7 +267,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
   const moved = [
     [bytes.peer, 'from peers'],
     [bytes.mirror, 'from mirrors'],
-    [bytes.local, 'were there'],
+    [bytes.local, 'already present'],
     // Includes bytes that the root sent for other requests during this one.
     [bytes.root, 'sent by the root meanwhile'],
   ] as const

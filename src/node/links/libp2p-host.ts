@@ -582,7 +582,10 @@ function listenError(error: unknown, addresses: readonly string[]): unknown {
     {
       where: address,
       cause: error,
-      hints: ['choose another with --listen MULTIADDR; port 0 takes a free one'],
+      hints: [
+        'choose another with --listen MULTIADDR; port 0 takes a free one',
+        'a second node on a machine needs both ports of its own: --listen :7431 --http :7430',
+      ],
     },
   )
 }

@@ -136,7 +136,7 @@ export function formatJoinResult(
     ...(name === wanted || standby !== undefined
       ? []
       : [
-          `  not "${wanted}": another member is called so, or this one had a name`,
+          `  not "${wanted}": another member has that name, or this one had joined under another`,
           `  if "${wanted}" was this machine before: mesh nodes revoke ${wanted}, then mesh nodes forget ${wanted}, and join with --new-key`,
         ]),
     ...(ports.length === 0
