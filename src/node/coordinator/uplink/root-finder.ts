@@ -44,7 +44,7 @@ interface Place {
   readonly address: string
 }
 
-type Link = Pick<PeerLink, 'close'>
+type Link = Pick<PeerLink, 'close' | 'peerId'>
 
 interface Uplinked {
   link(): Link | undefined
@@ -61,8 +61,10 @@ export class RootFinder implements Disposable {
   /** The presumed leader's address and its reported term, or 0 if not queried. */
   #found: { readonly address: string; readonly term: number } | undefined
   #dialled = ''
-  /** The link on which the list of roots arrived. */
+  /** The link on which the list of roots arrived. Undefined if the uplink had not yet begun to use that link. */
   #teller: Link | undefined
+  /** Whether this process has received a list, and does not merely have the one from the disk. */
+  #isTold = false
   #linkedAtMs: number
 
   /** Loads the known roots from the node's private `directory`. Throws MESH0104 and MESH0109. */
@@ -100,6 +102,7 @@ export class RootFinder implements Disposable {
     const essenceOf = (one: Known | undefined): string => JSON.stringify([one?.roots, one?.peerId])
     const isNew = essenceOf(known) !== essenceOf(this.#known)
     this.#known = known
+    this.#isTold = true
     this.#teller = this.#uplink?.link()
     this.#watchAll()
     if (isNew)
@@ -124,6 +127,7 @@ export class RootFinder implements Disposable {
     for (;;) {
       const link = this.#uplink?.link()
       if (link !== undefined) this.#linkedAtMs = clock.nowMs()
+      if (this.#isTold && link?.peerId === known.peerId) this.#teller ??= link
       const isRival = link !== undefined && link === this.#teller && name !== known.leader
       const isOpen = (link === undefined || isRival) && (await isListening(address))
       signal.throwIfAborted()

@@ -13,7 +13,11 @@ const HANDSHAKE_MS = 5_000
 const PARENT = `/ip4/127.0.0.1/tcp/9/p2p/${PEER_ID}`
 
 /** The root `rN` has the port N. It is closed, paused, or leads in the term that `states` has for it. */
-function memberOf(t: TestContext, states: Map<number, 'paused' | number>) {
+function memberOf(
+  t: TestContext,
+  states: Map<number, 'paused' | number>,
+  { isListFirst = false } = {},
+) {
   const clock = new StepClock()
   const directory = temporaryDirectory()
   const portOf = (address: string): number => Number(address.split('/')[4])
@@ -36,7 +40,11 @@ function memberOf(t: TestContext, states: Map<number, 'paused' | number>) {
     finder[Symbol.dispose]()
     directory[Symbol.dispose]()
   })
-  let link: Pick<PeerLink, 'close'> | undefined = { close: () => (link = undefined) }
+  const opened: Pick<PeerLink, 'close' | 'peerId'> = {
+    peerId: PEER_ID,
+    close: () => (link = undefined),
+  }
+  let link = isListFirst ? undefined : opened
   const dials: number[] = []
   finder.addressFor(PARENT)
   finder.start({ link: () => link, redial: () => dials.push(portOf(finder.addressFor(PARENT))) })
@@ -45,6 +53,7 @@ function memberOf(t: TestContext, states: Map<number, 'paused' | number>) {
     places: [['127.0.0.1', port, port + 10]],
   }))
   finder.take({ term: 10, leader: 'r1', roots }, PEER_ID)
+  link = opened
   return {
     dials,
     loseLink: () => link?.close('the peer is silent'),
@@ -81,6 +90,16 @@ test('root finder: a former leader that answers again is not dialled', async (t)
     [2, 11],
   ])
   const { dials, pass } = memberOf(t, states)
+  await pass(20_000)
+  assert.deepEqual(dials, [2])
+})
+
+test('root finder: a list that arrives before its link is in use also leads to the successor', async (t) => {
+  const states = new Map<number, 'paused' | number>([[1, 10]])
+  const { dials, pass } = memberOf(t, states, { isListFirst: true })
+  await pass(1_000)
+  assert.deepEqual(dials, [])
+  states.set(2, 11)
   await pass(20_000)
   assert.deepEqual(dials, [2])
 })
