@@ -20,7 +20,6 @@ export interface ShellEndpointDeps {
   readonly node: string
   /** Fetches a tree with its files. Returns undefined if no node has it. */
   readonly obtainTree: (digest: Digest, signal: AbortSignal) => Promise<BlobRef | undefined>
-  /** Sends a GET to the coordinator. Throws on an error response. */
   readonly ask: AskJson
 }
 

@@ -119,8 +119,10 @@ export class CacheRegistry {
   }
 
   /** Advances the version past that of such a catalog, so that nodes accept the state again. Throws like `grant`. */
-  async supersede({ version }: Catalog): Promise<void> {
-    if (this.isBehind(version)) await this.#inTurn(() => ({}), { isUrgent: false, after: version })
+  supersede(version: number): Promise<void> {
+    return this.#inTurn(async () => {
+      if (this.isBehind(version)) await this.#apply(() => ({}), { isUrgent: false, after: version })
+    })
   }
 
   get state(): CacheState {
@@ -133,12 +135,12 @@ export class CacheRegistry {
 
   /** Applies a change once it is on disk. Throws MESH0503 and changes nothing if the write fails. */
   grant(change: Change): Promise<CacheState> {
-    return this.#inTurn(change, { isUrgent: false })
+    return this.#inTurn(() => this.#apply(change, { isUrgent: false }))
   }
 
   /** Applies a change that removes permissions or entries. If the write fails, applies it anyway and throws MESH0503. */
   restrict(change: Change): Promise<CacheState> {
-    return this.#inTurn(change, { isUrgent: true })
+    return this.#inTurn(() => this.#apply(change, { isUrgent: true }))
   }
 
   /** Retries a failed write of the state. */
@@ -146,30 +148,32 @@ export class CacheRegistry {
     if (!this.#isStored) await this.grant(() => ({}))
   }
 
-  #inTurn(
+  #inTurn<T>(step: () => Promise<T>): Promise<T> {
+    const done = this.#last.then(step)
+    this.#last = done.catch(() => undefined)
+    return done
+  }
+
+  async #apply(
     change: Change,
     { isUrgent, after = 0 }: { readonly isUrgent: boolean; readonly after?: number },
   ): Promise<CacheState> {
-    const done = this.#last.then(async () => {
-      const version = Math.max(this.#state.version + 1, after + 1, this.#clock.wallMs())
-      const changed = { ...this.#state, ...change(this.#state, version), version }
-      const failure = await this.#write(changed).then(() => undefined, messageOf)
-      if (failure === undefined || isUrgent) {
-        this.#state = changed
-        this.#isStored = failure === undefined
-        this.#onChange()
-      }
-      if (failure === undefined) return changed
-      const effect = isUrgent
-        ? 'is in force until the root restarts, but'
-        : 'was not made, because it'
-      throw new MeshError('MESH0503', `the change ${effect} could not be stored: ${failure}`, {
-        where: this.#document.where,
-        hints: ['see what is wrong: mesh status'],
-      })
+    const version = Math.max(this.#state.version + 1, after + 1, this.#clock.wallMs())
+    const changed = { ...this.#state, ...change(this.#state, version), version }
+    const failure = await this.#write(changed).then(() => undefined, messageOf)
+    if (failure === undefined || isUrgent) {
+      this.#state = changed
+      this.#isStored = failure === undefined
+      this.#onChange()
+    }
+    if (failure === undefined) return changed
+    const effect = isUrgent
+      ? 'is in force until the root restarts, but'
+      : 'was not made, because it'
+    throw new MeshError('MESH0503', `the change ${effect} could not be stored: ${failure}`, {
+      where: this.#document.where,
+      hints: ['see what is wrong: mesh status'],
     })
-    this.#last = done.catch(() => undefined)
-    return done
   }
 
   /** Writes the state, except on a standalone node that has never had a cache or token. */

@@ -362,7 +362,7 @@ class CachesApi implements AsyncDisposable {
     if (later.root !== signer.peerId) return
     try {
       await this.#cacheRegistry.recover(later, () => this.#newId())
-      await this.#cacheRegistry.supersede(later)
+      await this.#cacheRegistry.supersede(later.version)
     } catch (error) {
       log.warn({ err: error }, "the state of caches was not stored after a node's newer catalog")
     }
