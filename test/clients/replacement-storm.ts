@@ -18,8 +18,9 @@ import { Farm, LACKS_TOOLS } from './farm.ts'
 const SEED = process.env['MESH_STORM_SEED'] ?? '1'
 const ROUNDS = Number(process.env['MESH_STORM_ROUNDS'] ?? 2)
 const KILLS_PER_ROUND = 2
-/** Under load, a moment without waiting copies is rare. */
 const COPIED_MS_MAX = 300_000
+/** Under load, a moment without waiting copies may never come. After this wait, the load pauses until it does. */
+const LOADED_MS_MAX = 20_000
 const WRITES_PER_JOB = 5
 
 const shuffled = <T>(items: readonly T[], salt: string): T[] =>
@@ -46,21 +47,35 @@ sealed = false
   return desk.read('result/id/id')
 }
 
+/** The load waits for `opened` before each job. */
+interface Gate {
+  opened: Promise<void>
+}
+
 /** Two copies survive one loss at a time, so a kill waits until the mesh reports that it has both. */
-async function killKeeper(farm: Farm, salt: string): Promise<string> {
+async function killKeeper(farm: Farm, salt: string, gate: Gate): Promise<string> {
   const stores = storesOf(farm)
   await untilReplicas(await farm.roots.leader(), ...stores.map(({ name }) => name).toSorted())
   const desk = await farm.atLeader()
+  const started = performance.now()
+  const copied = Promise.withResolvers<void>()
+  const pause = setTimeout(() => {
+    gate.opened = copied.promise
+  }, LOADED_MS_MAX)
   await until(
     'all copies',
     async () => (await desk.ask(Status, '/api/status'))?.copies?.waiting === 0 || undefined,
     COPIED_MS_MAX,
-  )
+  ).finally(() => {
+    clearTimeout(pause)
+    copied.resolve()
+  })
+  const waitedSeconds = (performance.now() - started) / 1000
   const [victim = assert.fail('no keeper runs')] = shuffled(stores, salt)
   farm.nodes.delete(victim)
   await throwAway(victim)
   await farm.add('store')
-  return victim.name
+  return `${victim.name} after ${waitedSeconds.toFixed(1)} s of waiting for copies`
 }
 
 /**
@@ -112,10 +127,12 @@ test(
     const keys: string[] = []
     const doomed = new Set<Daemon>()
     const unconfirmed: string[] = []
+    const gate = { opened: Promise.resolve() }
     const over = new AbortController()
 
     const load = async (desk: Desk): Promise<void> => {
       while (!over.signal.aborted) {
+        await gate.opened
         results.push(await runJob(desk, results.length))
         for (const key of Array.from({ length: WRITES_PER_JOB }, () => randomUUID())) {
           const [node = assert.fail('no keeper runs')] = shuffled(
@@ -141,7 +158,8 @@ test(
           String(round),
         ).entries()) {
           over.signal.throwIfAborted()
-          if (step === 'kill') t.diagnostic(`killed ${await killKeeper(farm, `${round} ${at}`)}`)
+          if (step === 'kill')
+            t.diagnostic(`killed ${await killKeeper(farm, `${round} ${at}`, gate)}`)
           else if (step === 'kill early')
             t.diagnostic(`killed ${await killWhileCopying(farm, `${round} ${at}`, doomed)}`)
           else {
