@@ -7,6 +7,7 @@ import { raceWithAbort } from '../../base/or-aborted.ts'
 import type { Random } from '../../base/random.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { TokenBuckets } from '../../base/token-bucket.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 import {
   isPackDeletable,
   freeBucketSpace,
@@ -89,7 +90,8 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
   /** The time at which packs were last found lost; 0 if never. */
   #lossWallMs = 0
   #mustRewind = false
-  #turn: Promise<unknown> = Promise.resolve()
+  /** The bucket view and the writer do not support concurrent use. */
+  readonly #queue = new SerialQueue()
 
   constructor(deps: BucketSaverDeps) {
     const { bucket, store, caches, self } = deps
@@ -162,10 +164,12 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     const { clock, bucket } = this.#deps
     const holder = bucketHolder(bucket.reader)
     if ((await holder.confirm(refs)).length === 0) return []
-    const listed = this.#inTurn(() => this.#refreshAfter(LISTING_MS.writing)).then(
-      () => holder.confirm(refs),
-      () => [],
-    )
+    const listed = this.#queue
+      .run(() => this.#refreshAfter(LISTING_MS.writing))
+      .then(
+        () => holder.confirm(refs),
+        () => [],
+      )
     return withTimeoutFallback(clock, listed, { limitMs: CONFIRM_MS, late: [] })
   }
 
@@ -180,7 +184,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
   ): Promise<BucketContents> {
     const signal = AbortSignal.any([limit, this.#lifetime.signal])
     return raceWithAbort(
-      this.#inTurn(() => this.#settle(unsaved, scope, signal)),
+      this.#queue.run(() => this.#settle(unsaved, scope, signal)),
       signal,
     )
   }
@@ -242,13 +246,6 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     await this.#writer.save(absent, [], signal)
   }
 
-  /** Serializes tasks, since the bucket view and the writer do not support concurrent use. */
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#turn.then(work)
-    this.#turn = done.catch(() => undefined)
-    return done
-  }
-
   /** Uploads everything again if the bucket's objects were deleted, or its URL now points to another server. */
   async #noteLosses(replica: CacheReplica | undefined): Promise<void> {
     const {
@@ -284,7 +281,7 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
     let failed = { count: 0, atMs: -Infinity }
     while (!signal.aborted)
       try {
-        const hasMore = await this.#inTurn(() => this.#round(signal))
+        const hasMore = await this.#queue.run(() => this.#round(signal))
         if (this.#failure !== undefined) log.info('the bucket works again')
         this.#failure = undefined
         if (this.#workPoller.batch === undefined) this.#workPoller.changed()
@@ -410,6 +407,6 @@ export class BucketSaver implements CopyHolder, AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#lifetime.abort(new MeshError('MESH0108', 'the node is stopping'))
     await this.#running
-    await this.#turn
+    await this.#queue.settled()
   }
 }

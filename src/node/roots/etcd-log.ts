@@ -10,6 +10,7 @@
  * etcd, which starts low again in a copy.
  */
 import { MeshError } from '../../base/errors.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 import { nextTurn } from '../../io/async/map-limited.ts'
 import { prefixEndOf, type EtcdMutation } from './etcd-space.ts'
 import type { StateRows, Term } from './term.ts'
@@ -84,7 +85,7 @@ export class EtcdLog {
   readonly #name: string
   #generation: string
   #partCount: number
-  #last: Promise<unknown> = Promise.resolve()
+  readonly #queue = new SerialQueue()
 
   /** Loads the log `name` from the leader's copy of the state. Throws MESH0109 if the log is damaged. */
   constructor(term: Term, name: string) {
@@ -104,7 +105,7 @@ export class EtcdLog {
 
   /** Appends the values atomically. Throws MESH0116. */
   append(values: readonly Uint8Array[]): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#queue.run(async () => {
       this.#partCount = await this.#writeBatch(this.#generation, this.#partCount, values)
       this.length += values.length
       this.sizeBytes += sizeOf(values)
@@ -130,7 +131,7 @@ export class EtcdLog {
       { delete: `${name}/part/${generation}`, end: prefixEndOf(`${name}/part/`) },
     ])
     const written = await this.#writeBatch(generation, 0, first)
-    await this.#inTurn(async () => {
+    await this.#queue.run(async () => {
       const later = this.values().slice(judged.length)
       const partCount = await this.#writeBatch(generation, written, later)
       await this.#term.write([{ put: `${name}/head/${generation}`, value: new Uint8Array() }])
@@ -169,12 +170,6 @@ export class EtcdLog {
       await this.#term.write([{ put: `${this.#name}/part/${generation}/${hex(number++)}`, value }])
     }
     return number
-  }
-
-  #inTurn(write: () => Promise<void>): Promise<void> {
-    const turn = this.#last.then(write)
-    this.#last = turn.catch(() => undefined)
-    return turn
   }
 }
 

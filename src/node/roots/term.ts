@@ -9,6 +9,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { Logger } from 'pino'
 import type { Clock } from '../../base/clock.ts'
 import { hasCode, MeshError } from '../../base/errors.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 import { ConditionVariable } from '../../io/async/condition-variable.ts'
 import type { EtcdMutation, EtcdKeyspace } from './etcd-space.ts'
 import { isBehind, type StateVersion } from './position.ts'
@@ -72,7 +73,7 @@ export class Term {
   #positionAt: number
   #leaderAt: number
   #hasResigned = false
-  #last: Promise<unknown> = Promise.resolve()
+  readonly #queue = new SerialQueue()
   #checking: Promise<void> | undefined
 
   /** `won` is the election state in which this root became leader. */
@@ -122,7 +123,7 @@ export class Term {
 
   /** Repeats the write until it is durable. Throws MESH0116 once the term is lost. */
   write(changes: readonly EtcdMutation[]): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#queue.run(async () => {
       const next = this.#positionAfter(changes)
       let isFirst = true
       await this.#repeat(async () => {
@@ -140,7 +141,7 @@ export class Term {
    * retry, and does nothing if `signal` aborts while queued. Throws MESH0116 and MESH0117.
    */
   resign(changes: () => Promise<readonly EtcdMutation[]>, signal: AbortSignal): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#queue.run(async () => {
       this.lost.throwIfAborted()
       await this.#reconcile()
       signal.throwIfAborted()
@@ -157,21 +158,14 @@ export class Term {
 
   /** Resolves when etcd has all confirmed writes, or the term is lost. */
   check(): Promise<void> {
-    return (this.#checking ??= this.#inTurn(() =>
-      this.#repeat(() => this.#reconcile().then(() => true)),
-    )
+    return (this.#checking ??= this.#queue
+      .run(() => this.#repeat(() => this.#reconcile().then(() => true)))
       .catch((error: unknown) => {
         if (!this.lost.aborted)
           this.#deps.log.error({ err: error }, 'the state in etcd cannot be read')
         this.lose()
       })
       .finally(() => (this.#checking = undefined)))
-  }
-
-  #inTurn(run: () => Promise<void>): Promise<void> {
-    const turn = this.#last.then(run)
-    this.#last = turn.catch(() => undefined)
-    return turn
   }
 
   async #repeat(attempt: () => Promise<boolean>): Promise<void> {

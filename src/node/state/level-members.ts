@@ -3,6 +3,7 @@ import { join } from 'node:path'
 import { LevelReopener } from '../../store/level-reopener.ts'
 import { openLevel, readAll } from '../../store/open-level.ts'
 import { applyChanges, type Table } from './durable-state.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 export const MEMBERS_DIRECTORY = 'members'
 
@@ -17,12 +18,12 @@ export async function openLevelMembers(data: string): Promise<Table> {
   const reopener = new LevelReopener(db)
   const rows = new Map<string, Uint8Array>()
   for await (const [key, value] of readAll(db, place)) rows.set(Buffer.from(key).toString(), value)
-  let last: Promise<unknown> = Promise.resolve()
+  const queue = new SerialQueue()
   return {
     rows,
     write(changes) {
       applyChanges(rows, changes)
-      const done = last.then(() =>
+      return queue.run(() =>
         reopener.write(() => {
           const batch = db.batch()
           for (const [key, value] of changes)
@@ -31,11 +32,9 @@ export async function openLevelMembers(data: string): Promise<Table> {
           return batch.write({ sync: true })
         }),
       )
-      last = done.catch(() => undefined)
-      return done
     },
     async [Symbol.asyncDispose]() {
-      await last
+      await queue.settled()
       await db.close()
     },
   }

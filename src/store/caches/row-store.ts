@@ -7,6 +7,7 @@ import {
   syncWriteAheadLogs,
   type Database,
 } from '../open-level.ts'
+import { SerialQueue } from '../../io/async/serial-queue.ts'
 
 /** The rows as seen within a transaction. Keys are Latin-1 text, one character for each byte. */
 export interface RowTransaction {
@@ -39,7 +40,7 @@ export class RowStore implements AsyncDisposable {
   #waiting: ((rows: RowTransaction) => void)[] = []
   /** The write that the waiting transactions will be part of. */
   #next: Promise<void> | undefined
-  #last: Promise<unknown> = Promise.resolve()
+  readonly #queue = new SerialQueue()
 
   constructor(db: Database) {
     this.#db = db
@@ -72,9 +73,7 @@ export class RowStore implements AsyncDisposable {
   transact(change: (rows: RowTransaction) => void): Promise<void> {
     this.#waiting.push(change)
     if (this.#next !== undefined) return this.#next
-    const next = this.#last.then(() => this.#commit())
-    this.#last = next.catch(() => undefined)
-    return (this.#next = next)
+    return (this.#next = this.#queue.run(() => this.#commit()))
   }
 
   async #commit(): Promise<void> {
@@ -111,7 +110,7 @@ export class RowStore implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#last
+    await this.#queue.settled()
     await this.#db.close()
   }
 }

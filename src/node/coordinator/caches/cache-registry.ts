@@ -2,6 +2,7 @@
 import * as z from 'zod'
 import type { Clock } from '../../../base/clock.ts'
 import { MeshError, messageOf } from '../../../base/errors.ts'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 import { readPrivateObject } from '../../../io/fs/private-file.ts'
 import {
   CACHE_NODES_MAX,
@@ -76,7 +77,7 @@ export class CacheRegistry {
   #state: CacheState
   #hasFile: boolean
   #isStored = true
-  #last: Promise<unknown> = Promise.resolve()
+  readonly #queue = new SerialQueue()
   #onChange: () => void = () => undefined
 
   /** Loads the stored state. Throws MESH0104 and MESH0109. */
@@ -120,7 +121,7 @@ export class CacheRegistry {
 
   /** Advances the version past that of such a catalog, so that nodes accept the state again. Throws like `grant`. */
   supersede(version: number): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#queue.run(async () => {
       if (this.isBehind(version)) await this.#apply(() => ({}), { isUrgent: false, after: version })
     })
   }
@@ -135,23 +136,17 @@ export class CacheRegistry {
 
   /** Applies a change once it is on disk. Throws MESH0503 and changes nothing if the write fails. */
   grant(change: Change): Promise<CacheState> {
-    return this.#inTurn(() => this.#apply(change, { isUrgent: false }))
+    return this.#queue.run(() => this.#apply(change, { isUrgent: false }))
   }
 
   /** Applies a change that removes permissions or entries. If the write fails, applies it anyway and throws MESH0503. */
   restrict(change: Change): Promise<CacheState> {
-    return this.#inTurn(() => this.#apply(change, { isUrgent: true }))
+    return this.#queue.run(() => this.#apply(change, { isUrgent: true }))
   }
 
   /** Retries a failed write of the state. */
   async storeAgain(): Promise<void> {
     if (!this.#isStored) await this.grant(() => ({}))
-  }
-
-  #inTurn<T>(step: () => Promise<T>): Promise<T> {
-    const done = this.#last.then(step)
-    this.#last = done.catch(() => undefined)
-    return done
   }
 
   async #apply(

@@ -3,6 +3,7 @@
  * promptly is journaled here before it is acknowledged, and forwarded until the coordinator has it.
  */
 import { MeshError } from '../../../base/errors.ts'
+import { SerialQueue } from '../../../io/async/serial-queue.ts'
 import { LevelReopener } from '../../../store/level-reopener.ts'
 import { openLevel, readAll } from '../../../store/open-level.ts'
 import { decodeObject, encodeObject } from '../../../wire/codec/cbor.ts'
@@ -28,13 +29,10 @@ export async function openOutbox(options: { readonly directory: string }): Promi
   }
   const db = await openLevel(place)
   const reopener = new LevelReopener(db)
-  let last: Promise<unknown> = Promise.resolve()
+  const queue = new SerialQueue()
   /** Serializes database writes. */
-  const write = (change: () => Promise<void>): Promise<void> => {
-    const done = last.then(() => reopener.write(change))
-    last = done.catch(() => undefined)
-    return done
-  }
+  const write = (change: () => Promise<void>): Promise<void> =>
+    queue.run(() => reopener.write(change))
   const waiting = new Map<string, RequestWire>()
   for await (const [key, value] of readAll(db, place))
     waiting.set(Buffer.from(key).toString(), decodeObject(RequestWire, value, 'forwarded request'))
@@ -77,7 +75,7 @@ export async function openOutbox(options: { readonly directory: string }): Promi
       if (written.delete(id)) await write(() => db.del(Buffer.from(id)))
     },
     async [Symbol.asyncDispose]() {
-      await last
+      await queue.settled()
       await db.close()
     },
   }
