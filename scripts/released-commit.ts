@@ -1,2 +1,2 @@
 /** The commit of the last release, against which compatibility is tested. */
-export const RELEASED_COMMIT = '8b9dd3330c7b90c63d85e999de4b0f3ce1dad053'
+export const RELEASED_COMMIT = 'e4b166b4b1e91a2045c228707d880d79fa8c0910'

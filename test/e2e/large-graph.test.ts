@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { existsSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
-import { LAST_RELEASE, releasedPrograms } from '../compat/released.ts'
+import { RELEASE_0_3, releasedPrograms } from '../compat/released.ts'
 import { lacks } from '../support/needs.ts'
 import { freePort, openMesh, submitted, tcp } from './meshes.ts'
 
@@ -78,11 +78,11 @@ test(
 )
 
 test(
-  'large graph: a root of the last release refuses it, and takes optional inputs as needed',
+  'large graph: a root of 0.3 refuses it, and takes optional inputs as needed',
   { timeout, skip: lacks('cc') },
   async (t) => {
     await using mesh = await openMesh(t)
-    const programs = await releasedPrograms(LAST_RELEASE)
+    const programs = await releasedPrograms(RELEASE_0_3)
     const root = await mesh.start({
       name: 'root',
       role: 'root,worker,store',
