@@ -177,7 +177,7 @@ test('cancel: cancelling a job skips its dependents and leaves other jobs runnin
     world.pass(3_000)
     assert.deepEqual(node.names, ['d'])
     world.buildAll()
-    assert.equal(world.request('r').state, 'cancelled')
+    assert.equal(world.request('r').state, keepGoing ? 'failed' : 'cancelled')
     assert.deepEqual([world.step('r', 'b').phase, world.step('r', 'd').phase], ['skipped', 'done'])
     assertReplays(world, 'r')
   }

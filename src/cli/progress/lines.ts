@@ -175,7 +175,7 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
 
 /** Returns the output of `--progress quiet`, which is empty if the request succeeded. */
 export function quietModeLines(style: Style, request: RequestView): string[] {
-  const { id, state, failures } = request
+  const { id, state, failures, cancelled = [] } = request
   if (state === 'done') return []
   const more = failedCountOf(request) - 1
   const note = printableLine(failureNote(request))
@@ -184,6 +184,7 @@ export function quietModeLines(style: Style, request: RequestView): string[] {
       ? [`${id} ${state}${note === '' ? '' : `: ${note}`}`]
       : failureLines(style, failures.slice(0, 1)).slice(1)),
     ...(more > 0 ? [`   and ${plural(more, 'more failure')}: mesh jobs ${id} --state failed`] : []),
+    ...namesLines('cancelled', more < 0 ? cancelled : [], `mesh jobs ${id} --state cancelled`),
     ...incompleteLines(style, request),
   ]
 }

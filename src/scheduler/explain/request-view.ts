@@ -279,6 +279,8 @@ function exitOf(request: Request): number {
   if ((inParts?.report?.counts.failed ?? 0) > 0) return EXIT.buildFailed
   // No job failed, so the request failed because its client timed out.
   if (inParts?.failed.size === 0 || lacksPieces(request)) return EXIT.temporary
+  // Jobs were cancelled under `--keep-going`.
+  if (inParts === undefined && request.failedCount === 0) return EXIT.buildFailed
   let exit = 255
   for (const step of inParts?.failed ?? steps.values()) {
     const code = step.failure?.code

@@ -118,10 +118,14 @@ export class ChangeReconciler {
     }
     if (lacksPieces(request) || (request.unsettledCount > 0 && !endsEarly(request))) return
     if (request.failedCount > 0) requests.close(request, 'failed')
-    else if (request.cancelledCount > 0) requests.close(request, 'cancelled')
+    else if (request.cancelledCount > 0) requests.close(request, stateAfterCancelledJobs(request))
     else outputReplication.settle(request)
   }
 }
+
+/** With `--keep-going`, a cancelled job counts as a failed one: clients download nothing of a cancelled request. */
+const stateAfterCancelledJobs = ({ wire, inParts }: Request): 'failed' | 'cancelled' =>
+  wire.keepGoing && inParts === undefined ? 'failed' : 'cancelled'
 
 /** Only a failure ends a request early: a user who cancelled individual jobs still wants the rest to finish. */
 const endsEarly = ({ failedCount, wire, isPartial }: Request): boolean =>
