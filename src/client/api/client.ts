@@ -318,6 +318,8 @@ export class Client implements Disposable {
       path,
       headers: {
         ...aim.headers,
+        // A node refuses partial results to clients without it.
+        'user-agent': 'mesh',
         ...(options.token === undefined ? {} : { authorization: `Bearer ${options.token}` }),
         ...(contentType === undefined ? {} : { 'content-type': contentType }),
         ...(contentRange === undefined ? {} : { 'content-range': contentRange }),

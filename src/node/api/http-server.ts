@@ -54,6 +54,7 @@ import type { GrowingBlob } from '../../store/partial/growing-blob.ts'
 import { serveRoute } from './serve-route.ts'
 import type { BodyOf, ReplyOf } from '../../wire/routes/route-types.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
+import { checkOlderDownload } from './older-downloads.ts'
 
 export interface ApiBackend {
   readonly store: BlobStore
@@ -434,15 +435,14 @@ export async function openApi(backend: ApiBackend): Promise<Api> {
       if (request.body instanceof Readable)
         throw new MeshError('MESH0210', `${request.method} ${request.url} takes JSON`)
       const body = texts.get(request.raw) ?? ''
-      sendAnswer(
-        reply,
-        await backend.answer({
-          verb: request.method === 'POST' ? 'POST' : 'GET',
-          path: request.url,
-          body,
-          by: askerOf(request),
-        }),
-      )
+      const answer = await backend.answer({
+        verb: request.method === 'POST' ? 'POST' : 'GET',
+        path: request.url,
+        body,
+        by: askerOf(request),
+      })
+      checkOlderDownload(request.raw, answer)
+      sendAnswer(reply, answer)
       return reply
     },
   })

@@ -257,7 +257,7 @@ export const ROUTES_BY_TAG = {
     'GET /api/requests/{id}': get('look', 'Get a request', RequestView, {
       isForVisitors: true,
       description:
-        'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures.',
+        'Outputs and failure messages are empty for a caller who may not read them. A request in parts has outputs only with `outputs=1`, and lists its first 20 failures. If `isAbridged` is set, ignore `outputs` and read the route `results`.',
       query: z.object({ outputs: flag('Fail with 403 instead of omitting the outputs.') }),
     }),
     'GET /api/requests/{id}/results': get('read', 'List all outputs and failures of a request, in pages', RequestResults, { query: ResultsQuery }),

@@ -12,7 +12,8 @@ import { isRunning, jobView } from '../../../scheduler/explain/views.ts'
 import type { Event, JobView, RequestView } from '../../../wire/api/api.ts'
 import type { SchedulerDriver } from './driver.ts'
 import { readSteps } from '../../../scheduler/state/archive.ts'
-import { outputsOf, requestView } from '../../../scheduler/explain/request-view.ts'
+import { requestView } from '../../../scheduler/explain/request-view.ts'
+import { viewAtEnd } from './unpaged-outputs.ts'
 
 /** Time after a message during which changes are coalesced, to one event per job. */
 const GATHER_MS = 100
@@ -140,8 +141,7 @@ class Told {
     this.#notices = request.notices.length
     if (hasEnded && !this.hasBacklog) {
       const view = requestView(this.#driver.scheduler, request, this.#ownerName, eventTime)
-      const outputs = request.inParts === undefined ? view.outputs : outputsOf(request)
-      events.push({ type: 'end', at, request: { ...view, outputs } })
+      events.push({ type: 'end', at, request: viewAtEnd(request, view) })
     }
     return events
   }

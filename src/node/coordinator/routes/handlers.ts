@@ -64,9 +64,10 @@ import type { Detours } from '../fleet/detours.ts'
 import { withoutUrlLogins } from '../../../base/credentials.ts'
 import type { Graph } from '../../../wire/jobs/derivation.ts'
 import { limitedWorkerNotices } from '../../../scheduler/explain/limited-workers.ts'
-import { outputsOf, requestView } from '../../../scheduler/explain/request-view.ts'
+import { requestView } from '../../../scheduler/explain/request-view.ts'
 import { resultsOf } from '../../../scheduler/explain/request-results.ts'
 import type { BodyOf, JsonRouteName, ReplyOf } from '../../../wire/routes/route-types.ts'
+import { viewForDownload } from '../driver/unpaged-outputs.ts'
 
 /** How long the explanation of cache misses waits for the directories of inputs. */
 const LISTINGS_MS = 8_000
@@ -226,7 +227,7 @@ export const HANDLERS: { readonly [N in JsonRouteName]?: Handler<N> } = {
     const view = viewOf(parts, request)
     if (query.get('outputs') !== '1') return parts.authorizer.seen(view, call.principal)
     parts.authorizer.checkRead(request.wire.id, call.principal)
-    return view.isAbridged === true ? view : { ...view, outputs: outputsOf(request) }
+    return viewForDownload(request, view)
   },
   'GET /api/requests/{id}/results'({ names }, { id, query }) {
     const { from } = parseWith(ResultsQuery, Object.fromEntries(query), 'question for results')
