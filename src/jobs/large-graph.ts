@@ -132,5 +132,8 @@ export async function withAllResults(
     failures: [...new Map(failures.map((failure) => [failure.job, failure])).values()],
     cancelled: pages.flatMap(({ cancelled = [] }) => cancelled),
     incomplete: pages.flatMap(({ incomplete = [] }) => incomplete),
+    ...(pages[0]?.unbuilt && {
+      unbuilt: Object.fromEntries(pages.flatMap(({ unbuilt = {} }) => Object.entries(unbuilt))),
+    }),
   }
 }

@@ -36,6 +36,8 @@ function unpack(packed: Buffer, directory: string): void {
 }
 
 const LAST_RELEASE = RELEASED_COMMIT.slice(0, 7)
+/** The workers of this release do not report their sandbox's revision, and its client sends no User-Agent. */
+export const RELEASE_0_4 = 'e4b166b'
 /** This release has no large graphs or optional inputs, and the files of its images are read-only. */
 export const RELEASE_0_3 = '8b9dd33'
 /** This release has no offers of blobs, tunnels or verified copies, and its workers have no tracer. */

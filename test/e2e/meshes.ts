@@ -56,6 +56,8 @@ const Submitted = z.strictObject({
       }),
     ),
   ),
+  removed: z.array(z.string()).optional(),
+  stale: z.array(z.string()).optional(),
   replicas: z.number().nullable(),
   cancelled: z.array(z.string()).optional(),
   incomplete: z.array(z.string()).optional(),

@@ -77,6 +77,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/images',
     'e2e/registry',
   ],
+  'src/**/{request-outputs,unpaged-outputs,older-downloads}.ts': ['e2e/partial-results'],
   'src/client/api/lost-root.ts': ['e2e/lost-root'],
   'src/client/{api,outputs,upload}/*': ['e2e/get-large', 'e2e/no-store', 'cli/run/run'],
   'src/client/text/*': ['cli/views/*', 'cli/progress/*'],

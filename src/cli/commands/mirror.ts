@@ -42,7 +42,7 @@ async function exportTo(context: Context, args: Arguments): Promise<number> {
   const exported = await exportMirror({ context, client }, path, { names, isPinned })
   if (args.flag('json')) await printJson(context.stdout, { directory: path, ...exported })
   else await printLines(context.stdout, [summary(path, exported)])
-  return EXIT.ok
+  return exported.partial === undefined ? EXIT.ok : EXIT.buildFailed
 }
 
 function summary(path: string, { blobs, results, chunkLists }: MirrorExportStats): string {

@@ -15,7 +15,7 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import { entryCid, entryOfCid } from '../../client/api/entry-cid.ts'
 import { checkWritable, namedOutputsOf } from '../../client/outputs/output-directory.ts'
 import { readTree } from '../../client/api/read-tree.ts'
-import { fetchRequestWithOutputs } from '../../client/api/request-outputs.ts'
+import { fetchRequestWithOutputs, partialResultNotes } from '../../client/api/request-outputs.ts'
 import { formatSize } from '../../base/units.ts'
 import { table } from '../../client/text/table.ts'
 import { retryIfInputsChange } from '../../client/upload/retry-on-change.ts'
@@ -68,14 +68,9 @@ export async function get(context: Context, args: Arguments): Promise<number> {
   }
   const request = await fetchRequestWithOutputs(client, args.operand(0))
   const places = namedOutputsOf(request.outputs)
-  const { failed, cancelled, running, waiting } = request.counts
-  if (failed + cancelled + running + waiting > 0)
-    await printLines(context.stderr, [
-      `note: ${request.id} is ${request.state}: ${path} has only what was made so far`,
-      ...(request.incomplete ?? []).map(
-        (name) => `note: ${name} is incomplete: it lacks inputs that failed`,
-      ),
-    ])
+  const unbuilt = Object.keys(request.unbuilt ?? {})
+  const notes = partialResultNotes(request)
+  await printLines(context.stderr, notes)
   const rethrow = (error: unknown): never => {
     throw withRebuild(error, request)
   }
@@ -92,7 +87,8 @@ export async function get(context: Context, args: Arguments): Promise<number> {
       await materialize(read, entry, to)
   }
   const [only, ...others] = places
-  if (only !== undefined && others.length === 0) await write(only.entry, path)
+  // The layout follows from what was requested, whatever was built.
+  if (only !== undefined && others.length + unbuilt.length === 0) await write(only.entry, path)
   else {
     await mkdir(path).catch((error: unknown) => {
       throw hasCode(error, 'EEXIST')
@@ -110,10 +106,12 @@ export async function get(context: Context, args: Arguments): Promise<number> {
     await printJson(context.stdout, {
       path,
       request: request.id,
+      state: request.state,
+      ...(unbuilt.length > 0 && { unbuilt }),
       ...(request.incomplete?.length && { incomplete: request.incomplete }),
       outputs: places.map(({ name, entry }) => ({ name, ...describe(entry) })),
     })
-  return request.incomplete?.length ? EXIT.buildFailed : 0
+  return notes.length > 0 ? EXIT.buildFailed : 0
 }
 
 async function getObject(client: Client, text: string, path: string): Promise<Entry> {

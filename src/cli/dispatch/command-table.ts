@@ -346,7 +346,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       ['mesh get r-k3m9 -o result', 'one output: PATH itself; several: below PATH'],
     ],
     options: [OUT],
-    exit: '0 ok, 1 incomplete output, 2 bad usage, 5 not found, 69 no daemon, 77 denied.',
+    exit: '0 ok, 1 partial result, 2 bad usage, 5 not found, 69 no daemon, 77 denied.',
     load: async () => (await import('../commands/objects.ts')).get,
   },
   {
@@ -1256,7 +1256,7 @@ export const COMMANDS: readonly CommandSpec[] = [
       { name: 'pinned', text: 'export what this node has pinned' },
       { name: 'cid', value: 'CID', text: 'test with this blob (default: any that this node has)' },
     ],
-    exit: '0 ok, 2 bad usage, 5 not found, 69 no daemon, 73 disk full, 75 a mirror is bad.',
+    exit: '0 ok, 1 partial result, 2 bad usage, 5 not found, 69 no daemon, 73 disk full, 75 bad mirror.',
     load: async () => (await import('../commands/mirror.ts')).mirror,
   },
   {

@@ -14,12 +14,20 @@ import { printJson, printLines, type Context } from '../../client/invocation/con
 import type { ReadBlob } from '../../files/materialize.ts'
 import type { GraphSource } from '../../client/upload/graph-source.ts'
 import { readKeys } from '../terminal/keys.ts'
-import { namedOutputsOf, writeOutputDirectory } from '../../client/outputs/output-directory.ts'
+import {
+  findStaleOutputs,
+  namedOutputsOf,
+  outputFileName,
+  writeOutputDirectory,
+  type NamedOutput,
+} from '../../client/outputs/output-directory.ts'
 import { quietModeLines } from '../progress/lines.ts'
 import { isQuiet, NO_PROGRESS, type Progress } from '../progress/progress.ts'
 import { cancelOnInterrupt, followRequest } from '../../client/submit/submission.ts'
 import { diffUnreproducibleOutputs } from './report-differences.ts'
 import { printableLine } from '../../client/text/style.ts'
+import { withUnbuilt } from '../../client/api/request-outputs.ts'
+import { formatTruncatedList } from '../../base/units.ts'
 
 /** Maximum number of times that lost outputs are rebuilt. */
 const LOST_MAX = 3
@@ -150,12 +158,8 @@ export async function writeRequestResult(
   const places = await Promise.all(
     (isWritten ? namedOutputsOf(ended.outputs) : []).map((place) => placed(place, read)),
   )
-  if (out !== undefined && places.length > 0)
-    await writeOutputDirectory(
-      { clock: context.clock, read, random: context.random },
-      resolve(context.cwd, out),
-      places,
-    )
+  const { removed = [], stale = [] } =
+    out === undefined ? {} : await updateOutputs({ client, context, read }, ended, out, places)
   const differences = await diffUnreproducibleOutputs(client, ended.failures)
   progress.finish(ended)
   const { style } = context.stderr
@@ -166,19 +170,57 @@ export async function writeRequestResult(
     )
   // With --json, the failures are already in the JSON on stdout.
   else if (!args.flag('json')) await printLines(context.stderr, quietModeLines(style, ended))
+  const isPartial = ended.exit !== EXIT.ok && places.length > 0
+  if (!isQuiet(context, args) || (isPartial && !args.flag('json'))) {
+    const line = (label: string, names: readonly string[], reason: string): string[] => {
+      const paths = formatTruncatedList(names.map((name) => printableLine(`${out}/${name}`)))
+      return names.length === 0 ? [] : [`  ${label.padEnd(10)} ${paths}: ${reason}`]
+    }
+    await printLines(context.stderr, [
+      ...line('removed', removed, 'from an earlier request, and not built by this one'),
+      ...line('stale', stale, 'from an earlier request'),
+    ])
+  }
   if (args.flag('json')) {
     const told = new Map(differences.map(({ job, paths }) => [job, paths]))
     const failures = ended.failures.map((failure) => {
       const differing = told.get(failure.job)
       return differing === undefined ? failure : { ...failure, differing }
     })
-    await printJson(context.stdout, { ...resultJson(ended), failures })
+    await printJson(context.stdout, {
+      ...resultJson(ended),
+      failures,
+      ...(removed.length > 0 && { removed }),
+      ...(stale.length > 0 && { stale }),
+    })
   } else
     await printLines(
       context.stdout,
       places.map(({ name }) => `${out}/${name}`),
     )
   return ended.exit
+}
+
+/**
+ * Writes the outputs, and returns the names of the earlier ones that it has removed or left. A request without any
+ * output removes nothing, so that the last result stays whole.
+ */
+async function updateOutputs(
+  { client, context, read }: Omit<FollowContext, 'progress'> & { readonly read: ReadBlob },
+  ended: RequestView,
+  out: string,
+  places: readonly NamedOutput[],
+): Promise<{ readonly removed: string[]; readonly stale: string[] }> {
+  const directory = resolve(context.cwd, out)
+  const earlier = await findStaleOutputs(directory, places)
+  if (places.length === 0) return { removed: [], stale: earlier }
+  const { unbuilt = {} } = earlier.length === 0 ? ended : await withUnbuilt(client, ended)
+  const names = Object.entries(unbuilt).flatMap(([derivation, outputs]) =>
+    outputs.map((output) => outputFileName(derivation, output)),
+  )
+  const { clock, random } = context
+  const removed = await writeOutputDirectory({ clock, read, random }, directory, places, names)
+  return { removed, stale: [...new Set(earlier).difference(new Set(removed))] }
 }
 
 /** Returns the output of `mesh submit --json`, which is a public interface. */

@@ -35,8 +35,8 @@ import { Pin } from '../../wire/blobs/storage.ts'
 import { blobOf, decodeTree, TREE_DEPTH_MAX, type Entry } from '../../wire/core/tree.ts'
 import type { Client } from '../api/client.ts'
 import { entryOfCid } from '../api/entry-cid.ts'
-import type { Context } from '../invocation/context.ts'
-import { fetchRequestWithOutputs } from '../api/request-outputs.ts'
+import { printLines, type Context } from '../invocation/context.ts'
+import { fetchRequestWithOutputs, partialResultNotes } from '../api/request-outputs.ts'
 import { fetchJobs } from '../api/resolve-job.ts'
 import { digestMismatchError } from '../api/digest-mismatch.ts'
 import { pathOf } from '../../wire/routes/route-path.ts'
@@ -58,6 +58,8 @@ export interface MirrorExportStats {
   readonly chunkLists: number
   /** Counts of signed job results. `absent` counts results that the daemon does not have. */
   readonly results: { readonly written: number; readonly absent: number }
+  /** The requests whose outputs are not their whole result, if there are any. */
+  readonly partial?: readonly string[]
 }
 
 interface Deps {
@@ -132,6 +134,7 @@ class Export {
   readonly #seen = new Set<string>()
   readonly #blobs = { written: 0, present: 0, bytes: 0 }
   readonly #results = { written: 0, absent: 0 }
+  readonly #partial: string[] = []
   #chunkLists = 0
   #files = 0
   #toldAtMs: number
@@ -144,7 +147,12 @@ class Export {
   }
 
   get exported(): MirrorExportStats {
-    return { blobs: this.#blobs, chunkLists: this.#chunkLists, results: this.#results }
+    return {
+      blobs: this.#blobs,
+      chunkLists: this.#chunkLists,
+      results: this.#results,
+      ...(this.#partial.length > 0 && { partial: this.#partial }),
+    }
   }
 
   /** Resolves a CID or a request to the entries to export. Also writes a request's signed results. */
@@ -152,6 +160,9 @@ class Export {
     const { client } = this.#deps
     if (parseCid(name) !== undefined) return [await entryOfCid(client, name)]
     const request = await fetchRequestWithOutputs(client, name)
+    const notes = partialResultNotes(request)
+    if (notes.length > 0) this.#partial.push(request.id)
+    await printLines(this.#deps.context.stderr, notes)
     const entries = Object.values(request.outputs).flatMap((outputs) => Object.values(outputs))
     for (const job of await fetchJobs(client, { request: request.id }))
       await this.#writeResults(job)

@@ -1,5 +1,5 @@
 /**
- * The output directory of `mesh submit -o`. It replaces what an earlier submit wrote there, which a marker file lists,
+ * The output directory of `mesh submit -o`. It replaces or removes what an earlier submit wrote there, which a marker file lists,
  * and refuses to overwrite anything else.
  */
 import { constants, lstatSync, statSync } from 'node:fs'
@@ -97,6 +97,8 @@ export async function checkOutputDirectory(
 /**
  * Materializes the outputs under temporary names and renames them into place, skipping unchanged outputs. After a crash
  * at any point, the next submit can still replace the files. A lock serializes concurrent submits.
+ *
+ * Removes the earlier versions of the outputs `unbuilt`, unless the user has changed them, and returns their names.
  */
 export async function writeOutputDirectory(
   {
@@ -106,7 +108,8 @@ export async function writeOutputDirectory(
   }: { readonly clock: Clock; readonly read: ReadBlob; readonly random: Random },
   directory: string,
   places: readonly NamedOutput[],
-): Promise<void> {
+  unbuilt: readonly string[] = [],
+): Promise<string[]> {
   await makeDirectories(directory)
   using lock = await lockDirectory(clock, directory, OTHER_WRITER_MS)
   if (lock === undefined)
@@ -136,7 +139,17 @@ export async function writeOutputDirectory(
       swaps.push({ path, beside, name, entry })
       written.set(name, before === undefined ? [entry] : [before, entry])
     }
-    if (swaps.length === 0) return
+    const removed: string[] = []
+    for (const name of unbuilt) {
+      const path = join(directory, name)
+      if (!(await isAsWritten(path, written.get(name)))) continue
+      const aside = temporary()
+      await rename(path, aside)
+      await rm(aside, { recursive: true, force: true })
+      written.delete(name)
+      removed.push(name)
+    }
+    if (swaps.length + removed.length === 0) return removed
     await writeMarker(directory, written, temporary())
     for (const { path, beside, name, entry } of swaps) {
       if (exists(path)) {
@@ -148,8 +161,29 @@ export async function writeOutputDirectory(
       written.set(name, [entry])
     }
     await writeMarker(directory, written, temporary())
+    return removed
   } catch (error) {
     for (const { beside } of swaps) await rm(beside, { recursive: true, force: true })
+    throw error
+  }
+}
+
+/** Returns the names of the outputs that earlier requests have left in the directory beside `current`. */
+export async function findStaleOutputs(
+  directory: string,
+  current: readonly NamedOutput[],
+): Promise<string[]> {
+  const written = await readMarker(directory)
+  for (const { name } of current) written.delete(name)
+  return [...written.keys()].filter((name) => exists(join(directory, name)))
+}
+
+async function isAsWritten(path: string, before: readonly Entry[] | undefined): Promise<boolean> {
+  try {
+    return (await readPlace(path, before)) !== undefined
+  } catch (error) {
+    // What cannot be hashed, such as a socket or an unreadable file, is the user's too.
+    if (error instanceof MeshError || hasCode(error, 'EACCES')) return false
     throw error
   }
 }

@@ -21,6 +21,7 @@ export function resultsOf(request: Request, from = 0): RequestResults {
   const downloads: Failure[] = []
   const cancelled: string[] = []
   const incomplete: string[] = []
+  const unbuilt: Record<string, string[]> = {}
   let sizeBytes = 0
   let next: number | undefined
   for (const step of readSteps(request, (_name, index) => index >= from)) {
@@ -30,6 +31,10 @@ export function resultsOf(request: Request, from = 0): RequestResults {
     }
     const { derivation, failure } = step
     const { name } = derivation
+    if (step.isWanted && step.phase !== 'done') {
+      unbuilt[name] = derivation.outputs
+      sizeBytes += JSON.stringify([name, derivation.outputs]).length
+    }
     if (step.isWanted && step.phase === 'done' && step.outputs !== undefined) {
       outputs[name] = step.outputs
       if (step.isIncomplete) incomplete.push(name)
@@ -47,6 +52,7 @@ export function resultsOf(request: Request, from = 0): RequestResults {
     failures: [...builds, ...downloads],
     ...(cancelled.length > 0 && { cancelled }),
     ...(incomplete.length > 0 && { incomplete }),
+    unbuilt,
     ...(next !== undefined && { next }),
   }
 }

@@ -166,7 +166,7 @@ const replicasOf = (scheduler: ReadonlyScheduler, request: Request): number | nu
 
 function progressOfWhole(scheduler: ReadonlyScheduler, request: Request): Progress {
   const { failed: _failed, incomplete: _incomplete, ...tally } = tallyOf(request)
-  const { next, ...results } = resultsOf(request)
+  const { next, unbuilt: _unbuilt, ...results } = resultsOf(request)
   const replicas = replicasOf(scheduler, request)
   // All outputs are listed in the order in which they were requested.
   const rest = next === undefined ? { outputs: outputsOf(request) } : { isAbridged: true }

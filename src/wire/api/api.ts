@@ -4,10 +4,10 @@ import { BuildDescription } from '../jobs/build-details.ts'
 import { BucketState } from '../blobs/bucket.ts'
 import { ReplicationStatus } from '../blobs/copies.ts'
 import { BlobRefJson, DigestHex } from '../core/digest.ts'
-import { GraphJson, RunLimits } from '../jobs/derivation.ts'
+import { GraphJson, OUTPUTS_MAX, RunLimits } from '../jobs/derivation.ts'
 import { DirectSessionUpdate, SessionId } from '../jobs/direct.ts'
 import { EnvironmentJson } from '../jobs/environment.ts'
-import { DerivationName, NodeName, PeerId, RequestId, text } from '../core/names.ts'
+import { DerivationName, NodeName, OutputName, PeerId, RequestId, text } from '../core/names.ts'
 import { MachineFact } from '../machines/machine-fact.ts'
 import { SharingPolicyView } from '../machines/policy.ts'
 import { AttemptMeasurements, Usage } from '../jobs/result.ts'
@@ -264,6 +264,8 @@ export const RequestView = z.object({
   cancelled: z.array(DerivationName).optional(),
   /** The requested derivations whose outputs lack an optional input that has failed. */
   incomplete: z.array(DerivationName).optional(),
+  /** The output names of the requested derivations that are not built. Only the route `results` sends it. */
+  unbuilt: z.record(DerivationName, z.array(OutputName).max(OUTPUTS_MAX)).optional(),
   /** Set if `outputs`, `failures`, `cancelled` or `incomplete` is cut short. The route `results` has all. */
   isAbridged: z.boolean().optional(),
   /** The exit code that `mesh submit` ends with once the request has ended. */
@@ -294,6 +296,7 @@ export const RequestResults = RequestView.pick({
   failures: true,
   cancelled: true,
   incomplete: true,
+  unbuilt: true,
 }).extend({
   /** The value of `from` for the next page; absent on the last. */
   next: count.optional(),

@@ -35,7 +35,7 @@ function file(text: string): Entry {
   blobs.set(sha256(text), text)
   return { kind: 'file', digest: sha256(text), size: text.length, executable: false }
 }
-const write = (directory: string, texts: Readonly<Record<string, string>>): Promise<void> =>
+const write = (directory: string, texts: Readonly<Record<string, string>>): Promise<string[]> =>
   writeOutputDirectory(
     { clock: systemClock(), read, random },
     directory,
