@@ -241,7 +241,7 @@ const TABLE = {
     'no node can build it',
     EXIT.unsatisfiable,
     false,
-    'No node of the mesh, including busy and offline ones, meets all requirements. `mesh why JOB` shows each node with each requirement. Without --no-wait the job waits five minutes for such a node, or as long as --wait-limit says. It continues to wait while a node that could build it is known but offline.',
+    'No node of the mesh, including busy and offline ones, meets all requirements. `mesh why JOB` shows each node with each requirement. If a node has no sandbox, `mesh status` gives the reason and the remedy. Without a daemon, add --standalone to both commands. Without --no-wait the job waits five minutes for such a node, or as long as --wait-limit says. It continues to wait while a node that could build it is known but offline.',
   ),
   MESH0302: entry(
     'waited too long for a node',

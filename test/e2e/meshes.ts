@@ -59,6 +59,7 @@ const Submitted = z.strictObject({
   removed: z.array(z.string()).optional(),
   stale: z.array(z.string()).optional(),
   replicas: z.number().nullable(),
+  hints: z.array(z.string()).optional(),
   cancelled: z.array(z.string()).optional(),
   incomplete: z.array(z.string()).optional(),
   bytes: BytesByOrigin,

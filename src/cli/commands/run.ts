@@ -321,7 +321,7 @@ async function finish(
         : {
             code: failure.code,
             message: failure.message,
-            hints: [`mesh explain ${failure.code}`],
+            hints: [...(request.hints ?? []), `mesh explain ${failure.code}`],
             exit: EXIT_MESH_FAILED,
           },
       context.stderr.style,

@@ -80,8 +80,11 @@ export async function submit(context: Context, args: Arguments): Promise<number>
     return submitGraph({ client, context, upload }, submission, onNotice)
   }, onNotice)
   const isSilent = args.flag('detach') || isQuiet(context, args)
+  const mayWait =
+    context.privateNode === undefined ? !args.flag('no-wait') : waitLimitMs !== undefined
   const outlook = warnIfUnsatisfiable(client, accepted.id, {
     isAll: isSilent,
+    failsAtOnce: !mayWait && !args.flag('detach'),
     notice: (text) => (isSilent ? void context.stderr.write(`! ${text}\n`) : progress.notice(text)),
   })
   if (args.flag('detach')) await outlook

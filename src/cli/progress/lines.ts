@@ -27,7 +27,7 @@ import {
   type Tone,
 } from '../../client/text/style.ts'
 import { bar } from '../../client/text/bars.ts'
-import { formatDuration, formatSize, plural } from '../../base/units.ts'
+import { formatDuration, formatSize, formatTruncatedList, plural } from '../../base/units.ts'
 import type { ProgressState, Transition } from './state.ts'
 
 const NAME_WIDTH = 24
@@ -150,11 +150,25 @@ export function logTailLines(style: Style, failure: Failure, linesMax: number): 
   return lines.slice(-linesMax).map((line) => `   | ${line}${line.includes('\x1b') ? reset : ''}`)
 }
 
+/** Merges the failures of jobs that no node can run for the same reason. */
+function mergedFailures(failures: readonly Failure[]): Failure[] {
+  const groups = Map.groupBy(failures, (one, at) => (one.code === 'MESH0301' ? one.message : at))
+  return [...groups.values()].flatMap((group) => {
+    const name = formatTruncatedList(group.map((failure) => shortName(failure.name)))
+    return group.slice(0, 1).map((first) => ({ ...first, name }))
+  })
+}
+
 /** Formats the final list of failures. Their logs were already printed when they occurred. */
-export function failureLines(style: Style, failures: readonly Failure[]): string[] {
+export function failureLines(
+  style: Style,
+  all: readonly Failure[],
+  hints: readonly string[] = [],
+): string[] {
+  const failures = mergedFailures(all)
   const shown = failures.slice(0, FAILURES_SHOWN_MAX).flatMap((failure) => [
     '',
-    `${paint(style, 'bad', `${statusSymbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${shortName(failure.name)}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${stripControlSequences(failure.message)}`,
+    `${paint(style, 'bad', `${statusSymbol(style, 'failed')} error[${printableLine(failure.code)}]`)}: ${failure.name}${failure.node === null ? '' : ` on ${printableLine(failure.node)}`}: ${stripControlSequences(failure.message)}`,
     ...(failure.kept === undefined
       ? []
       : [
@@ -163,6 +177,11 @@ export function failureLines(style: Style, failures: readonly Failure[]): string
     // A job that never ran has no log.
     `   ${failure.node === null ? '' : `full log: ${meshCommand(style, `logs ${failure.job}`)}   `}explained: mesh explain ${printableLine(failure.code)}`,
   ])
+  shown.push(
+    ...(all.length === 0 ? [] : hints).map(
+      (hint) => `   ${paint(style, 'strong', 'help')}: ${printableLine(hint)}`,
+    ),
+  )
   const hidden = failures.length - FAILURES_SHOWN_MAX
   return hidden > 0
     ? [
@@ -182,7 +201,7 @@ export function quietModeLines(style: Style, request: RequestView): string[] {
   return [
     ...(more < 0
       ? [`${id} ${state}${note === '' ? '' : `: ${note}`}`]
-      : failureLines(style, failures.slice(0, 1)).slice(1)),
+      : failureLines(style, failures.slice(0, 1), request.hints).slice(1)),
     ...(more > 0 ? [`   and ${plural(more, 'more failure')}: mesh jobs ${id} --state failed`] : []),
     ...namesLines('cancelled', more < 0 ? cancelled : [], `mesh jobs ${id} --state cancelled`),
     ...incompleteLines(style, request),
@@ -221,6 +240,19 @@ function unbuiltLines(style: Style, state: ProgressState, request: RequestView):
     ),
     ...namesLines('cancelled', cancelled, listing('cancelled')),
     ...incompleteLines(style, request),
+  ]
+}
+
+/** Counts the jobs that ran without a sandbox, which only those with `sealed = false` may. */
+function unsandboxedLines({ jobs }: ProgressState): string[] {
+  const nodes = [...jobs.values()].flatMap(({ attempts, cached, isDownload }) => {
+    const attempt = cached || isDownload === true ? undefined : decisiveAttempt(attempts)
+    return attempt?.environment.split(' ')[0] === 'host' ? [printableLine(attempt.node)] : []
+  })
+  if (nodes.length === 0) return []
+  const names = formatTruncatedList([...new Set(nodes)])
+  return [
+    `  note       ${plural(nodes.length, 'job')} ran without a sandbox, because there is none on ${names}`,
   ]
 }
 
@@ -265,6 +297,7 @@ export function summaryLines(style: Style, state: ProgressState, request: Reques
           ', ',
         )}${isBuild(request) || downloads !== undefined ? '' : `; ran locally: ${request.ranLocally}`}`,
     )
+  lines.push(...unsandboxedLines(state))
   const moved = [
     [bytes.peer, 'from peers'],
     [bytes.mirror, 'from mirrors'],

@@ -43,6 +43,14 @@ const FAILED_DOWNLOADS_MAX = 10
 const waitsForNode = ({ state, why }: JobView): boolean =>
   state === 'waiting' && why !== undefined && why.class !== 'inputs' && why.class !== 'lookup'
 
+/** Returns the hints to print at once. After a job has failed for lack of a node, they follow its error instead. */
+export const hintsWhileWaiting = ({
+  hints = [],
+  failures,
+  endedAt,
+}: RequestView): readonly string[] =>
+  endedAt !== null || failures.some(({ code }) => code === 'MESH0301') ? [] : hints
+
 export class ProgressState {
   /** Undefined before the first event. */
   request: RequestView | undefined
@@ -88,7 +96,7 @@ export class ProgressState {
       if (!this.#failed.has(failure.job)) this.#untold.set(failure.job, failure)
     return [
       ...(isFirst ? [{ kind: 'accepted' as const, request }] : []),
-      ...request.notices.flatMap((text) => this.#notice(text)),
+      ...[...request.notices, ...hintsWhileWaiting(request)].flatMap((text) => this.#notice(text)),
       ...this.#failures([...this.#untold.keys()].filter((id) => this.jobs.has(id))),
     ]
   }

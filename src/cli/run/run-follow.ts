@@ -8,6 +8,7 @@ import type { Context } from '../../client/invocation/context.ts'
 import type { CommandOutputStreamer } from './run-log.ts'
 import { isProgramMissing } from './run-program.ts'
 import { isSameWaitReason } from '../progress/same-reason.ts'
+import { hintsWhileWaiting } from '../progress/state.ts'
 import {
   cancelOnInterrupt,
   followRequest,
@@ -52,6 +53,7 @@ export async function followRun(
   let isFetching = false
   let isWithdrawn = false
   let lastReason: JobView['why']
+  const toldHints = new Set<string>()
   let longWait: Timer | undefined
   using _ = { [Symbol.dispose]: () => longWait?.cancel() }
   using unanswered = warnIfNoResponse(context.clock, say)
@@ -72,6 +74,11 @@ export async function followRun(
   const request = await followRequest(client, id, {
     async onEvent(event) {
       if (event.type === 'notice') (event.root === undefined ? notice : say)(event.text)
+      if (event.type === 'request')
+        for (const hint of hintsWhileWaiting(event.request)) {
+          if (!toldHints.has(hint)) say(hint)
+          toldHints.add(hint)
+        }
       if (event.type !== 'job') return
       unanswered[Symbol.dispose]()
       job = event.job

@@ -257,6 +257,7 @@ export function resultJson(request: RequestView): Record<string, unknown> {
     serialMs,
     ranLocally,
     failures,
+    ...(request.hints && { hints: request.hints }),
     ...(cancelledNames.length > 0 && { cancelled: cancelledNames }),
     ...(incomplete.length > 0 && { incomplete }),
   }

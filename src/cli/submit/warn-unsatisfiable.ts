@@ -2,7 +2,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { DryRun } from '../../wire/api/api.ts'
 import type { Client } from '../../client/api/client.ts'
-import { meshCommand } from '../../client/text/style.ts'
+import { meshCommand, printableLine } from '../../client/text/style.ts'
 
 /** Maximum number of unbuildable derivations that get their own warning. */
 const TOLD_MAX = 5
@@ -10,6 +10,8 @@ const TOLD_MAX = 5
 export interface UnsatisfiableWarningOptions {
   /** Also reports jobs that are already queued, for when no progress display shows them. */
   readonly isAll: boolean
+  /** Whether a queued job that no node can run fails at once, and the command prints that error. */
+  readonly failsAtOnce: boolean
   readonly notice: (text: string) => void
 }
 
@@ -17,7 +19,7 @@ export interface UnsatisfiableWarningOptions {
 export async function warnIfUnsatisfiable(
   client: Client,
   request: string,
-  { isAll, notice }: UnsatisfiableWarningOptions,
+  { isAll, failsAtOnce, notice }: UnsatisfiableWarningOptions,
 ): Promise<void> {
   let answer: DryRun
   try {
@@ -31,6 +33,10 @@ export async function warnIfUnsatisfiable(
     throw error
   }
   const hopeless = new Set(answer.unsatisfiable)
+  const isQueued = answer.derivations.some(
+    ({ name, state }) => hopeless.has(name) && state === 'build',
+  )
+  if (failsAtOnce && isQueued) return
   const told = answer.derivations.filter(
     ({ name, state }) => hopeless.has(name) && (isAll || state === 'unknown'),
   )
@@ -42,4 +48,5 @@ export async function warnIfUnsatisfiable(
     notice(
       `the same applies to ${told.length - TOLD_MAX} more; to fail at once: mesh submit --no-wait`,
     )
+  if (isAll && !failsAtOnce) for (const hint of answer.hints ?? []) notice(printableLine(hint))
 }

@@ -47,6 +47,7 @@ export function dryRunLines(answer: DryRun, options: TableOptions): string[] {
   if (unsatisfiable.length > 0)
     lines.push(
       `! no node can build ${unsatisfiable.map(printableLine).join(', ')}: it would wait (--no-wait: fail at once)`,
+      ...(answer.hints ?? []).map((hint) => `  help: ${printableLine(hint)}`),
     )
   return lines
 }

@@ -64,12 +64,14 @@ export function describeMachine(options: {
     ...(offered.obstacle !== undefined || offered.limitation === undefined
       ? []
       : [probed(BUILDS_PROPERTY, 'some', offered.limitation)]),
-    ...offered.notices.map((notice, at): MachineFact => ({
-      name: `notice-${at + 1}`,
-      value: notice,
-      source: 'declared',
-      how: 'configuration',
-    })),
+    ...offered.notices
+      .filter((notice) => notice !== offered.limitation)
+      .map((notice, at): MachineFact => ({
+        name: `notice-${at + 1}`,
+        value: notice,
+        source: 'declared',
+        how: 'configuration',
+      })),
     ...custom.facts.map((fact) => ({ ...fact, source: 'declared' as const })),
   ]
   return all.slice(0, FACTS_MAX).map((fact) => ({

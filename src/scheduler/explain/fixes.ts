@@ -115,6 +115,8 @@ function unsatisfiableFixes({ step, groups }: FixContext): Fix[] {
       )
       const fix = relaxed(step, verdict, most)
       if (fix !== undefined) fixes.push(fix)
+      if (verdict.requirement === 'isolation' && verdict.have === 'host')
+        fixes.push({ text: 'give the node a sandbox; run there:', how: 'mesh-node guess-env' })
     }
   for (const system of [...crossable].slice(0, 2))
     fixes.push({

@@ -263,11 +263,21 @@ export function requestView(
     exit: exitOf(request),
     replicas,
     notices: [...request.notices],
+    ...hintsView(scheduler, request),
     priority: request.boost ?? request.wire.priority,
     ...heldView(request.hold),
     ...ofParts,
     ...(request.inParts?.build && { build: request.inParts.build }),
   }
+}
+
+function hintsView(
+  { explainer }: ReadonlyScheduler,
+  { unmatched, state }: Request,
+): Pick<RequestView, 'hints'> {
+  if (unmatched === undefined || state === 'done') return {}
+  const { hints = [] } = explainer.viewOf(unmatched).misfit ?? {}
+  return hints.length === 0 ? {} : { hints: [...hints] }
 }
 
 /** Returns a finished request's exit code. The lowest failure code wins, as it says most about the user's code. */

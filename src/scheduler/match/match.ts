@@ -19,6 +19,7 @@ import {
   matchesSystem,
   requiredIsolationText,
 } from './job-places.ts'
+import { sandboxHints } from './sandbox-hints.ts'
 import type { Job } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
@@ -446,7 +447,7 @@ function choicesOf({ bundle, environments }: NodeEntry): readonly (readonly Envi
 export function describeNodeMismatch(
   requirement: Requirement,
   nodes: readonly NodeEntry[],
-): { readonly text: string; readonly lacks: readonly string[] } {
+): { readonly text: string; readonly lacks: readonly string[]; readonly hints: readonly string[] } {
   let best: { node: NodeEntry; failing: readonly MatchCheckResult[] } | undefined
   for (const node of nodes) {
     if (node.environments.length === 0) continue
@@ -460,15 +461,17 @@ export function describeNodeMismatch(
     )
     if (best === undefined || failing.length < best.failing.length) best = { node, failing }
   }
-  if (best === undefined) return { text: nobodyBuilds(nodes), lacks: [] }
+  if (best === undefined) return { text: nobodyBuilds(nodes), lacks: [], hints: [] }
   const values = best.failing.map(({ requirement: name, want, have }) => {
     if (want === 'yes') return `${name} ${have === 'no' ? 'missing' : have}`
-    const why = name === 'isolation' && have === 'host' ? ' (mesh status says why, there)' : ''
-    return `${name} ${want} asked, ${have}${why}`
+    if (name === 'isolation' && have === 'host') return 'it has no sandbox'
+    return `${name} ${want} asked, ${have}`
   })
+  const isolation = best.failing.find((verdict) => verdict.requirement === 'isolation')
   return {
     text: `no node matches; closest is ${best.node.record.name}: ${values.join('; ')}`,
     lacks: best.failing.map((verdict) => verdict.requirement),
+    hints: isolation === undefined ? [] : sandboxHints(best.node, isolation),
   }
 }
 

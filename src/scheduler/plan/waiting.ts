@@ -211,7 +211,10 @@ export class WaitingJobs {
       if (!job.waiters.has(step)) continue
       if (this.#parts.steps.isPossible([step])) {
         if (job.waiters.size > 1) this.#part(step)
-      } else if (
+        continue
+      }
+      if (asked.sealed) step.request.unmatched = asked
+      if (
         step.request.wire.noWait &&
         !this.#context.isRecovering &&
         !this.#context.isRelayReturning &&

@@ -147,6 +147,7 @@ function withoutSteps(wire: RequestWire, seq: number, inParts: Request['inParts'
     endedAtWall: undefined,
     replicasAtEnd: undefined,
     notices: [],
+    unmatched: undefined,
   }
 }
 

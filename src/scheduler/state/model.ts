@@ -197,6 +197,8 @@ export interface Request {
   /** Replica count at completion; undefined until then, and in older journals. */
   replicasAtEnd: number | undefined
   readonly notices: string[]
+  /** Volatile: the requirement of the latest hermetic job that no node could run. */
+  unmatched: Requirement | undefined
 }
 
 /** One resolved derivation that some step needs, from waiting to done. */

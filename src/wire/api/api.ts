@@ -273,6 +273,8 @@ export const RequestView = z.object({
   /** Number of copies of the requested outputs on store nodes or the client; null until the outputs are known. */
   replicas: count.nullable(),
   notices: z.array(z.string()),
+  /** Why no node has the sandbox that jobs of the request need, and what to do about it. */
+  hints: z.array(z.string()).optional(),
   priority: Priority.optional(),
   /** Why the request's jobs are waiting, if none is running. */
   why: z
@@ -586,6 +588,8 @@ export const DryRun = z.object({
   toFetch: z.object({ count, bytes: count.nullable() }).optional(),
   /** Names of derivations that no node can build, even counting busy and offline ones. */
   unsatisfiable: z.array(z.string()).optional(),
+  /** Why no node has the sandbox that some of them need, and what to do about it. */
+  hints: z.array(z.string()).optional(),
 })
 export type DryRun = z.infer<typeof DryRun>
 

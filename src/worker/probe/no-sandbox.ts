@@ -5,12 +5,23 @@ import { dirname } from 'node:path'
 import { fileSystemTypeOf } from '../../io/fs/disk-space.ts'
 import { FORBIDDEN_METHOD_REASON, type SandboxChoice } from '../executor/executor-protocol.ts'
 
-/** Sysctls that restrict namespaces to root, as on Ubuntu 24.04 and later: name, blocking value, working value. */
+/** Sysctls that forbid user namespaces: name, blocking value, working value. */
 const SETTINGS = [
   ['kernel.apparmor_restrict_unprivileged_userns', '1', '0'],
   ['kernel.unprivileged_userns_clone', '0', '1'],
   ['user.max_user_namespaces', '0', '10000'],
 ] as const
+
+const UNCONFINED = '--security-opt seccomp=unconfined --security-opt apparmor=unconfined'
+/** Root needs capabilities. Another user gets them in a user namespace, but cannot mount /proc if parts are masked. */
+const DOCKER_OPTIONS = {
+  root: `--cap-add SYS_ADMIN --cap-add NET_ADMIN ${UNCONFINED}`,
+  user: `${UNCONFINED} --security-opt systempaths=unconfined`,
+}
+/** How the errors of seccomp filters, security modules and missing capabilities read in a trial's output. */
+const REFUSAL = /not permitted|permission|not implemented/i
+/** Leaves room for the remedies in the 512 characters of a machine fact. */
+const REASON_CHARS_MAX = 120
 
 /** Returns a one-line notice, or undefined if a sandbox works or is disabled on purpose. */
 export function noSandboxNotice(
@@ -19,12 +30,19 @@ export function noSandboxNotice(
 ): string | undefined {
   const [tried] = reasons.filter((reason) => !reason.endsWith(FORBIDDEN_METHOD_REASON))
   if (method !== 'none' || tried === undefined) return undefined
+  const start = 'builds have no sandbox here, and most builds require one'
   const setting = isRoot ? undefined : SETTINGS.find(([name, closed]) => read(name) === closed)
-  const why =
-    setting === undefined
-      ? `${tooOldKernel(kernel) ?? tried}; mesh-node guess-env shows what works`
-      : `${setting[0]} is ${setting[1]}, so that only root can make them: run the node as root, or sudo sysctl -w ${setting[0]}=${setting[2]} (to keep it, also in /etc/sysctl.d) and start it again`
-  return `builds have no sandbox here, and most builds require one: ${why}`
+  const oldKernel = tooOldKernel(kernel)
+  if (setting === undefined && (oldKernel !== undefined || !REFUSAL.test(tried)))
+    return `${start}: ${oldKernel ?? tried}; mesh-node guess-env shows what works`
+  const [name, closed, open] = setting ?? SETTINGS[0]
+  const step = tried.replaceAll(/^helper: sandbox: | \(a container needs .*?\)/g, '')
+  // A container on Ubuntu can need both remedies, and the first refusal hides the second.
+  return [
+    `${start}: ${setting === undefined ? `the system refuses to set it up (${step.slice(0, REASON_CHARS_MAX)})` : `${name} is ${closed}`}`,
+    `In Docker, start the container with ${DOCKER_OPTIONS[isRoot ? 'root' : 'user']}`,
+    `On ${name === SETTINGS[0][0] ? 'Ubuntu 24.04' : 'this host'}, start the node as root, or after sudo sysctl -w ${name}=${open}`,
+  ].join('. ')
 }
 
 /** Returns why a node with a sandbox runs no jobs in images. `data` is its data directory. */

@@ -1,6 +1,7 @@
 /** The notice that a node shows when no sandbox is available. */
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { MachineFact } from '../../../src/wire/machines/machine-fact.ts'
 import { noSandboxNotice } from '../../../src/worker/probe/no-sandbox.ts'
 
 const none = {
@@ -18,7 +19,7 @@ test('no sandbox: the notice names the blocking sysctl and how to change it', ()
   assert.match(told ?? '', /apparmor_restrict_unprivileged_userns is 1/)
   assert.match(told ?? '', /sudo sysctl -w kernel\.apparmor_restrict_unprivileged_userns=0/)
   // That sysctl does not restrict root.
-  assert.match(noSandboxNotice(none, { isRoot: true, read }) ?? '', /: helper: permission denied; /)
+  assert.match(noSandboxNotice(none, { isRoot: true, read }) ?? '', /\(helper: permission denied\)/)
 })
 
 test('no sandbox: there is no notice if a sandbox works or is disabled', () => {
@@ -38,4 +39,20 @@ test('no sandbox: the notice names a kernel that is too old', () => {
     ['5.4.0-216-generic', '5.10.0-32-amd64', '5.12.0', '5.15.0-91-generic', '6.1.0'].map(isBlamed),
     [true, true, false, false, false],
   )
+})
+
+test('no sandbox: only a refusal gets the remedies, and they fit into a machine fact', () => {
+  const noticeOf = (reason: string, isRoot: boolean): string =>
+    noSandboxNotice(
+      { method: 'none', reasons: [reason] },
+      { isRoot, read: () => undefined, kernel: '6.8.0' },
+    ) ?? ''
+  const long = `helper: sandbox: mount ${'/a'.repeat(300)}: Operation not permitted`
+  for (const isRoot of [true, false]) {
+    const notice = MachineFact.shape.how.parse(noticeOf(long, isRoot))
+    assert.match(notice, /In Docker, .*On Ubuntu 24\.04, .*userns=0$/)
+    assert.equal(notice.includes('--cap-add SYS_ADMIN'), isRoot)
+    assert.equal(notice.includes('systempaths=unconfined'), !isRoot)
+    assert.doesNotMatch(noticeOf('helper: no C compiler was found', isRoot), /Docker|Ubuntu/)
+  }
 })

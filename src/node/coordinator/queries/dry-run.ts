@@ -100,6 +100,7 @@ export async function dryRun(
   const known = new Map(made)
   const derivations: DryRun['derivations'] = []
   const unsatisfiable: string[] = []
+  let hints: readonly string[] = []
   let fetchCount = 0
   const steps = sortTopologically([...request.steps.values()])
   for (const step of steps) {
@@ -116,6 +117,7 @@ export async function dryRun(
     const { possible, misfit } = scheduler.explainer.viewOf(requirement)
     const isHopeless = possible.length === 0 && outputs === undefined
     if (isHopeless) unsatisfiable.push(derivation.name)
+    if (isHopeless && hints.length === 0) hints = misfit?.hints ?? []
     const reason = isHopeless ? misfit?.text : undefined
     if (outputs === undefined && derivation.fetch !== undefined) fetchCount += 1
     derivations.push({
@@ -135,6 +137,7 @@ export async function dryRun(
     ...path,
     toFetch: { count: fetchCount, bytes: fetchCount === 0 ? 0 : null },
     unsatisfiable,
+    ...(hints.length > 0 && { hints: [...hints] }),
     estimateMs: wholeMs(scheduler, steps, known, path.criticalPathMs),
   }
 }

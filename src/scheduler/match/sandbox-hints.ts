@@ -1,0 +1,24 @@
+/** The advice for a job that needs a sandbox or an image, on a node that has none. */
+import { BUILDS_PROPERTY } from '../../wire/machines/machine-fact.ts'
+import type { NodeEntry } from '../state/node-entry.ts'
+
+const SENTENCE_END = /\. (?=[A-Z])/
+
+/** Returns the reason and the remedies, one per line. `want` and `have` are those of the failed isolation check. */
+export function sandboxHints(
+  { record: { name }, facts = [] }: NodeEntry,
+  { want, have }: { readonly want: string; readonly have: string },
+): string[] {
+  const why = facts.find((fact) => fact.name === BUILDS_PROPERTY)?.how
+  if (have !== 'host' && (have !== 'namespace' || why === undefined)) return []
+  return [
+    ...(why === undefined
+      ? [
+          `${name} offers no sandbox: check that worker.isolation is not "host", and run mesh-node guess-env on the worker`,
+        ]
+      : `${name}: ${why}`.split(SENTENCE_END)),
+    ...(want === 'namespace'
+      ? ['If a job need not be hermetic, set sealed = false, or use --unsealed with mesh run']
+      : []),
+  ]
+}
