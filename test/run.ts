@@ -23,6 +23,7 @@ import { describePlan, planQuickRun, stagesOf } from './runner/quick-plan.ts'
 import { TestFinder } from './runner/test-finder.ts'
 import { describeLeftOut, tierOf, TIERS } from './runner/tiers.ts'
 import { CPU_FILE_ENV, cpuSecondsIn } from './support/cpu-time.ts'
+import { lacksSandbox } from './support/namespaces.ts'
 import { CORE_ENV, installCommand } from './support/needs.ts'
 import { V8_FLAGS } from './support/v8-flags.ts'
 
@@ -157,11 +158,22 @@ async function* noteSkipped(events: AsyncIterable<TestEvent>): AsyncGenerator<Te
   }
 }
 
-/** The core is the same everywhere, so a test that did not run fails it. */
-function refuseSkipped(): void {
-  if (skipped.length === 0) return
-  console.log('\nThe core allows no skipped tests. These did not run:')
-  for (const { title, reason } of skipped) console.log(`  ${title}\n    ${reason}`)
+/** A core test that did not run fails the run, unless it needs a sandbox and the machine allows none. */
+function judgeSkipped(): void {
+  const { excused, refused } = Object.groupBy(skipped, ({ reason }) =>
+    reason === lacksSandbox() ? 'excused' : 'refused',
+  )
+  if (excused !== undefined) {
+    console.log('\nThese tests need a sandbox:')
+    for (const { title } of excused) console.log(`  ${title}`)
+    console.log(`They were skipped, because ${lacksSandbox()}.`)
+    console.log(
+      'To allow one in Docker or on Ubuntu 24.04, see docs/operating.md#without-a-sandbox',
+    )
+  }
+  if (refused === undefined) return
+  console.log('\nThe core must not skip these tests:')
+  for (const { title, reason } of refused) console.log(`  ${title}\n    ${reason}`)
   process.exitCode = 1
 }
 
@@ -245,7 +257,7 @@ async function runNamed(): Promise<void> {
   if (process.env['UPDATE_DURATIONS'] === '1') saveDurations(passedMs)
   if (groups.length > COSTLIEST_SHOWN) sayCpuTimes(groups)
   if (tier !== 'core') return
-  refuseSkipped()
+  judgeSkipped()
   console.log(`\n${describeLeftOut(all)}`)
 }
 

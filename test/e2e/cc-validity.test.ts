@@ -5,6 +5,7 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { until } from '../../scripts/cluster.ts'
 import { Workplace } from '../cli/mesh-process.ts'
+import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks, NEWER_COMPILERS } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { lastBuild, outcomesOf, succeeds } from './compiles.ts'
@@ -78,7 +79,7 @@ test(
 
 test(
   'cc: neither an edit during a queued compile nor a revoked worker yields a stale object @core',
-  { skip, timeout: 180_000 },
+  { skip: skip || lacksSandbox(), timeout: 180_000 },
   async (t) => {
     await using mesh = await openMesh(t)
     const root = await mesh.start({ name: 'root', role: 'root,store' })

@@ -9,6 +9,7 @@ import { z } from 'zod'
 import { RequestView } from '../../src/wire/api/api.ts'
 import { until } from '../../scripts/cluster.ts'
 import { OLDER_RELEASE, releasedPrograms, SUPPORTED_RELEASES } from '../compat/released.ts'
+import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
 import { MESH, PROGRAMS } from '../support/programs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
@@ -51,7 +52,7 @@ async function openFarm(t: TestContext) {
 
 test(
   'cc: mesh make matches plain make and explains each cache miss @core',
-  { skip, timeout: 180_000 },
+  { skip: skip || lacksSandbox(), timeout: 180_000 },
   async (t) => {
     await using farm = await openFarm(t)
     const { desk } = farm

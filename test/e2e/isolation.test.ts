@@ -4,6 +4,7 @@ import { createHash } from 'node:crypto'
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
 import { openMesh } from './meshes.ts'
 
@@ -34,7 +35,7 @@ const connect = (port: string): string =>
 
 test(
   'isolation: a sandboxed build can access nothing that was not declared',
-  { skip: lacks('cc'), timeout: 120_000 },
+  { skip: lacks('cc') || lacksSandbox(), timeout: 120_000 },
   async (t) => {
     process.env['OUTER_SECRET'] = 'the environment of the daemon'
     process.env['ftp_proxy'] = 'proxy.example:3128'
@@ -45,11 +46,7 @@ test(
     await using mesh = await openMesh(t)
     const alone = await mesh.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
     const desk = mesh.desk(alone)
-    const [node] = await desk.untilReady('alone')
-    if (node?.environments.every(({ isolation }) => isolation !== 'namespace') === true) {
-      t.skip('this machine lets no sandbox be made')
-      return
-    }
+    await desk.untilReady('alone')
     desk.write('file', 'file\n')
     desk.write('tree/inner', 'inner\n')
     const port = new URL(alone.file.http).port

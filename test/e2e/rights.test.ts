@@ -13,6 +13,7 @@ import { framed } from '../gateway/reapi/grpc-client.ts'
 import { CAS, RemoteClient } from '../gateway/reapi/remote-client.ts'
 import { ask, contextOf, memberOf, startNode } from '../node/nodes-here.ts'
 import { until } from './meshes.ts'
+import { lacksSandbox } from '../support/namespaces.ts'
 import * as proto from '../../src/gateway/reapi/fields.ts'
 
 const PROXIED = { 'x-forwarded-for': '192.0.2.1' }
@@ -29,7 +30,7 @@ const SERVICES = [
 
 test(
   "rights: every listener denies non-members and other members access to a user's request",
-  { timeout: 120_000 },
+  { skip: lacksSandbox(), timeout: 120_000 },
   async (t) => {
     const root = await startNode(t, 'root', { roles: 'root,store,worker' })
     const url = root.ready.http

@@ -26,6 +26,7 @@ function writeGraph(desk: Desk): void {
 builder = "/bin/sh"
 args = ["-c", "{ echo ${name}; cat $source; } > $out"]
 inputs.source = { path = "source" }
+sealed = false
 `
   desk.write('graph.mesh.toml', `mesh = 1\n${['a', 'b', 'c'].map(job).join('')}`)
 }

@@ -12,6 +12,7 @@ import { RequestView } from '../../src/wire/api/api.ts'
 import { processesWith } from '../worker/builds.ts'
 import { Workplace } from '../cli/mesh-process.ts'
 import { ROOT } from '../runner/checkout.ts'
+import { lacksSandbox } from '../support/namespaces.ts'
 import { PROGRAMS } from '../support/programs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { lastBuild, shell, succeeds } from './compiles.ts'
@@ -38,7 +39,15 @@ class Laptop extends Workplace {
   async startJob() {
     const seconds = `600.${randomInt(1e9)}`
     const script = `sleep ${seconds}; echo finished`
-    const { child, ended } = this.start('run', '--standalone', '--', 'sh', '-c', script)
+    const { child, ended } = this.start(
+      'run',
+      '--standalone',
+      '--unsealed',
+      '--',
+      'sh',
+      '-c',
+      script,
+    )
     this.#clients.defer(() => void child.kill('SIGKILL'))
     const sleeper = (other?: number) =>
       until('the job to run', async () =>
@@ -86,12 +95,15 @@ test("standalone: the README's first line builds a program, and nothing the seco
   symlinkSync(PROGRAMS, join(laptop.directory, 'bin'))
   const [, line = ''] =
     /```sh\nnpm ci && (.*)/.exec(readFileSync(join(ROOT, 'README.md'), 'utf8')) ?? []
+  const notes: string[] = []
   for (const counts of [/: 3 built, 0 cached/, /: 0 built, 3 cached/]) {
     const { stdout, stderr } = await succeeds(laptop, line)
     assert.equal(stdout, 'result/primes\nThere are 78498 primes below one million.\n')
     assert.match(stderr, counts)
+    notes.push(...(stderr.match(/\d+ jobs ran without a sandbox/g) ?? []))
     assert.deepEqual(await laptop.nodes(), [])
   }
+  assert.deepEqual(notes, lacksSandbox() ? ['3 jobs ran without a sandbox'] : [])
   assert.equal(warm.pid(), undefined)
 })
 

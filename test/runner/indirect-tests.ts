@@ -18,6 +18,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
     'e2e/blobs',
   ],
   'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
+  'src/*/*/{no-sandbox,sandbox-hints,warn-unsatisfiable}.ts': ['e2e/no-sandbox'],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
   'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [

@@ -21,6 +21,7 @@ import { createSandboxDirectory, probeSandbox } from '../../src/worker/sandbox/s
 import { removeTree } from '../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../src/proc/process-tree.ts'
 import { LogDecoder, type LogRecord } from '../../src/wire/logs/log-record.ts'
+import { lacksSandbox } from '../support/namespaces.ts'
 import { lacks } from '../support/needs.ts'
 import { EXECUTOR, placeHelper } from '../support/programs.ts'
 import { sweeperOf } from '../support/sweeper.ts'
@@ -199,5 +200,5 @@ export function whyNot(
 ): string {
   const reason = sandbox.reasons.find((line) => line.startsWith(`${method}:`)) ?? method
   const lacking = method !== 'none' && lacks(method === 'helper' ? 'cc' : method)
-  return lacking || `this machine cannot seal with ${reason}`
+  return lacking || lacksSandbox() || `this machine cannot seal with ${reason}`
 }

@@ -11,6 +11,7 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { openExecutor } from '../../../src/worker/executor/open-executor.ts'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../../src/proc/process-tree.ts'
+import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
 import { EXECUTOR } from '../../support/programs.ts'
 import {
@@ -113,10 +114,9 @@ test('executor: an executor process killed during startup is restarted', async (
 for (const isolation of ['host', 'namespace'] as const)
   test(
     `executor: a killed spawner is replaced, and its ${isolation} builds die`,
-    { skip: lacks('cc') },
+    { skip: lacks('cc') || (isolation !== 'host' && lacksSandbox()) },
     async () => {
-      await using builds = await Builds.open()
-      if (builds.sandbox.method === 'none' && isolation !== 'host') return
+      await using builds = await Builds.open(isolation === 'host' ? SEALED_METHODS : [])
       const mark = uniqueSleep()
       const script = `(setsid sleep ${mark} &); echo begin; sleep ${mark}`
       const { build } = await builds.start(script, { isolation })

@@ -21,7 +21,7 @@ import { ManualClock } from '../../node/manual-clock.ts'
 import { temporaryDirectory, turnOver } from '../../store/support.ts'
 import { lacks } from '../../support/needs.ts'
 import { sweeperOf } from '../../support/sweeper.ts'
-import { Builds, firstProcessesOf, spawnerOf, until } from '../builds.ts'
+import { Builds, firstProcessesOf, spawnerOf, until, whyNot } from '../builds.ts'
 
 const MIB = 1024 * 1024
 
@@ -56,7 +56,7 @@ test('sandbox reuse: pooled resources are discarded when they are idle or the po
 
 test("sandbox reuse: a reused jobserver keeps neither the previous build's tokens nor its job count", async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
+  if (builds.sandbox.method === 'none') return context.skip(whyNot('helper', builds))
   const show = `exec 7<>/build/control/jobserver; stat -c %i /build/control; cat /build/control/jobs
     dd iflag=nonblock bs=100 count=1 <&7 2>/dev/null | wc -c; echo $BUILDTOKEN; printf +++++++ >&7
     chmod 0 /build/control/jobserver 2>/dev/null || echo kept`
@@ -266,7 +266,7 @@ test('sandbox reuse: a build sees an input on a file system that was mounted aft
 
 test('sandbox reuse: a build directory is reused only if the previous build did not modify it', async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.method === 'none') return context.skip(builds.sandbox.reasons.join('; '))
+  if (builds.sandbox.method === 'none') return context.skip(whyNot('helper', builds))
   const clock = new ManualClock()
   const directories = new AttemptDirectories({ clock, onError: assert.ifError }, builds.directory)
   let count = 0

@@ -14,6 +14,7 @@ import {
   PROBE_SUCCESS_EXIT_CODE,
 } from '../../../src/worker/probe/trial-program.ts'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
+import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
 import { Builds, type Ran } from '../builds.ts'
 
@@ -71,7 +72,7 @@ async function inImage(script: string, layers: readonly string[], is32Bit = fals
   return builds.run(['/bin/sh', '-c', script], { isolation: 'image', image })
 }
 
-test('image: this machine supports image builds', { skip: lacks('cc') }, () => {
+test('image: this machine supports image builds', { skip: lacks('cc') || lacksSandbox() }, () => {
   assert.equal(builds.sandbox.imageProblem, undefined)
 })
 
@@ -291,11 +292,15 @@ test(
   },
 )
 
-test('image: weaker sandboxes report that they do not support images', async () => {
-  await using weak = await Builds.open(['helper'])
-  if (weak.sandbox.method === 'none') return
-  assert.match(weak.sandbox.imageProblem ?? '', /has no images/)
-  const ran = await weak.start(['/bin/true'], { isolation: 'image', image: { layers: [images] } })
-  const { end } = await ran.build.outcome
-  assert.match(JSON.stringify(end), /no images with the sandbox/)
-})
+test(
+  'image: weaker sandboxes report that they do not support images',
+  { skip: lacksSandbox() },
+  async () => {
+    await using weak = await Builds.open(['helper'])
+    if (weak.sandbox.method === 'none') return
+    assert.match(weak.sandbox.imageProblem ?? '', /has no images/)
+    const ran = await weak.start(['/bin/true'], { isolation: 'image', image: { layers: [images] } })
+    const { end } = await ran.build.outcome
+    assert.match(JSON.stringify(end), /no images with the sandbox/)
+  },
+)

@@ -43,7 +43,7 @@ for (const kind of ['plain', ...SEALED_METHODS] as const) {
 test('jobs: a build cannot change its own CPU count', async (context) => {
   await using builds = await Builds.open()
   if (builds.sandbox.method === 'none') {
-    context.skip('it takes walls to keep a build from writing')
+    context.skip(whyNot('helper', builds))
     return
   }
   const script = `(echo 99 > "$MESH_JOBS_FILE") 2>/dev/null && exit 1

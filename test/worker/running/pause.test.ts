@@ -9,6 +9,7 @@ import { until } from '../../../scripts/cluster.ts'
 import { systemClock, type Clock } from '../../../src/base/clock.ts'
 import { RunningBuild } from '../../../src/worker/running/running-build.ts'
 import { allProcesses, readUnlessExited } from '../../../src/proc/process-stat.ts'
+import { lacksSandbox } from '../../support/namespaces.ts'
 import { placeHelper } from '../../support/programs.ts'
 import { openWalls, readRun } from '../builds.ts'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
@@ -120,7 +121,7 @@ for (const isolation of ['host', 'namespace'] as const)
         const notes = (await readRun(await build.outcome, directory)).notes
         assert.match(notes, /^note: it stands still, .*\nnote: it goes on\n$/)
       })
-      if (result === 'no sandbox') t.skip(lacks('cc') || 'this machine lets no sandbox be made')
+      if (result === 'no sandbox') t.skip(lacks('cc') || lacksSandbox() || 'no sandbox works')
     },
   )
 
@@ -132,5 +133,5 @@ for (const isolation of ['host', 'namespace'] as const)
       one.build.cancel()
       assert.deepEqual((await one.build.outcome).end, { kind: 'cancelled' })
     })
-    if (result === 'no sandbox') t.skip(lacks('cc') || 'this machine lets no sandbox be made')
+    if (result === 'no sandbox') t.skip(lacks('cc') || lacksSandbox() || 'no sandbox works')
   })

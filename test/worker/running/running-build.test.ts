@@ -12,6 +12,7 @@ import { RunningBuild } from '../../../src/worker/running/running-build.ts'
 import { removeTree } from '../../../src/files/threads/remove-job.ts'
 import { childrenOf } from '../../../src/proc/process-tree.ts'
 import { temporaryDirectory } from '../../store/support.ts'
+import { lacksSandbox } from '../../support/namespaces.ts'
 import { lacks } from '../../support/needs.ts'
 import { placeHelper } from '../../support/programs.ts'
 import { openWalls, SEALED_METHODS, whyNot } from '../builds.ts'
@@ -38,7 +39,7 @@ for (const isolation of ['host', 'namespace'] as const)
         placeHelper(data)
         await using walls = await openWalls(data)
         if (isolation === 'namespace' && walls.sandbox.method === 'none')
-          return t.skip(lacks('cc') || 'this machine lets no sandbox be made')
+          return t.skip(lacks('cc') || lacksSandbox() || 'no sandbox works')
         const directory = join(data, ATTEMPT)
         await mkdir(directory)
         const dataDirectory = join(data, 'file')

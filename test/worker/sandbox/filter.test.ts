@@ -3,7 +3,7 @@ import assert from 'node:assert/strict'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { lacks } from '../../support/needs.ts'
-import { Builds } from '../builds.ts'
+import { Builds, whyNot } from '../builds.ts'
 
 const EXPECTED = {
   keyctl: 'ENOSYS',
@@ -60,8 +60,7 @@ for (const network of [false, true])
     { skip: lacks('cc') },
     async (context) => {
       await using builds = await Builds.open()
-      if (builds.sandbox.isFiltered !== true)
-        return context.skip(lacks('cc') || `no filter here: ${builds.sandbox.method}`)
+      if (builds.sandbox.isFiltered !== true) return context.skip(whyNot('helper', builds))
       const hostPath = join(import.meta.dirname, 'forbidden-calls.c')
       const text = await builds.output(
         'cc -O1 -o calls /build/in/calls.c && ./calls && find . -perm /6000',
@@ -91,8 +90,7 @@ for (const network of [false, true])
 
 test('filter: tar, chmod, cp -a and Unix sockets still work @tools', async (context) => {
   await using builds = await Builds.open()
-  if (builds.sandbox.isFiltered !== true)
-    return context.skip(lacks('cc') || `no filter here: ${builds.sandbox.method}`)
+  if (builds.sandbox.isFiltered !== true) return context.skip(whyNot('helper', builds))
   assert.equal(
     await builds.output(`mkdir d && echo x > d/f && chmod 1777 d && cp -a d e && tar cf a.tar e &&
 rm -r e && tar xf a.tar && cat e/f && ls -l d > /dev/null && install -m 755 d/f g && mv g h &&

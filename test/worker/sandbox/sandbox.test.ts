@@ -14,8 +14,7 @@ import {
   type ForbiddenSandboxMethods,
 } from '../../../src/worker/executor/executor-protocol.ts'
 import { parseReport } from '../../../src/worker/sandbox/sandbox-command.ts'
-import { lacks } from '../../support/needs.ts'
-import { openWalls } from '../builds.ts'
+import { openWalls, whyNot } from '../builds.ts'
 
 async function probe(data: string, forbid: ForbiddenSandboxMethods = []) {
   await using walls = await openWalls(data, forbid)
@@ -73,8 +72,7 @@ const ids = [
 ]
 
 test('sandbox: the helper refuses malformed specifications', async (context) => {
-  if (choice.method !== 'helper')
-    return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
+  if (choice.method !== 'helper') return context.skip(whyNot('helper', { sandbox: choice }))
   const root = join(directory, 'root')
   await mkdir(root, { recursive: true })
   const good = [...ids, 'root', root, 'cwd', '/', 'arg', 'true', 'end']
@@ -103,8 +101,7 @@ test('sandbox: the helper refuses malformed specifications', async (context) => 
 })
 
 test('sandbox: the helper names the capability that root lacks in a container @root', async (context) => {
-  if (choice.method !== 'helper')
-    return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
+  if (choice.method !== 'helper') return context.skip(whyNot('helper', { sandbox: choice }))
   if (process.geteuid?.() !== 0) return context.skip('only root has capabilities to lose')
   const root = join(directory, 'root-of-few')
   await mkdir(root)
@@ -118,8 +115,7 @@ test('sandbox: the helper names the capability that root lacks in a container @r
 })
 
 test('sandbox: the helper refuses to mount through a symlink or to mount the wrong file type', async (context) => {
-  if (choice.method !== 'helper')
-    return context.skip(lacks('cc') || `no helper: ${choice.reasons.join('; ')}`)
+  if (choice.method !== 'helper') return context.skip(whyNot('helper', { sandbox: choice }))
   const root = join(directory, 'root2')
   const tree = join(directory, 'tree')
   await mkdir(root)

@@ -4,6 +4,7 @@ import { statSync } from 'node:fs'
 import { join } from 'node:path'
 import { after, before, test } from 'node:test'
 import { readHostLayout } from '../../../src/worker/sandbox/sandbox-layout.ts'
+import { lacksSandbox } from '../../support/namespaces.ts'
 import { Builds } from '../builds.ts'
 
 const JOBS = { jobs: 2, jobsMost: 2 } as const
@@ -19,9 +20,16 @@ after(async () => {
   process.umask(usual)
 })
 
-test('umask: builds get umask 022 and can open their jobserver', async () => {
-  const script = 'umask; : <> /build/control/jobserver'
-  assert.equal(await builds.output(script, JOBS), '0022\n')
+test(
+  'umask: sandboxed builds get umask 022 and can open their jobserver',
+  { skip: lacksSandbox() },
+  async () => {
+    const script = 'umask; : <> /build/control/jobserver'
+    assert.equal(await builds.output(script, JOBS), '0022\n')
+  },
+)
+
+test('umask: builds without a sandbox get umask 022', async () => {
   assert.equal(await builds.output('umask', { ...JOBS, isolation: 'host' }), '0022\n')
 })
 
