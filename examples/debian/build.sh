@@ -1,6 +1,6 @@
 # Installs the build dependencies of one source package, and builds it.
 # shellcheck shell=sh disable=SC2154 # The derivation sets the variables.
-# shellcheck disable=SC2164 # graph.ts runs this with sh -e.
+# shellcheck disable=SC2164 # script.ts runs this with sh -e.
 [ -z "$problem" ] || { echo "the build dependencies cannot be installed: $problem" >&2; exit 1; }
 for name in $rebuilt; do ln -s ./*.built/"$name"_*.deb "$name.deb"; done
 set -- ./*.deb

@@ -6,9 +6,11 @@
 import assert from 'node:assert'
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
-import { defineGraph, path, source, type DerivationOptions, type Input } from '@buildmesh/mesh/api'
+import { defineGraph, path, source, type Input } from '@buildmesh/mesh/api'
 import { Apt, machineMirror, type SourcePackage } from './apt.ts'
 import { breakCycles } from './cycles.ts'
+import { addRepository } from './repository.ts'
+import { script, type Inputs } from './script.ts'
 
 const { env } = process
 const {
@@ -28,8 +30,6 @@ const security =
   (env['MIRROR'] === undefined ? machineMirror('Debian-Security') : undefined) ??
   new URL('debian-security', mirror).href
 const PATH = '/usr/sbin:/usr/bin:/sbin:/bin'
-/** The number of packages that one job collects. A job has room for some thousand inputs. */
-const COLLECTED_MAX = 1000
 
 /** Returns the name of a source package, or the control file of one on this machine. */
 function nameOrFile(word: string): string {
@@ -78,7 +78,6 @@ if (dropped.length > 10)
 
 const download = ({ url, sha256 }: { url: string; sha256: string }, name: string): Input =>
   source.http(url, { sha256, name })
-type Inputs = readonly (readonly [name: string, input: Input])[]
 const debs = new Map(
   Object.entries(binaries).map(([name, file]) => [
     name,
@@ -98,11 +97,6 @@ const inputsFor = (
       (isRebuilt(sourceOf(name)) ? outputs.get(sourceOf(name)) : debs.get(name)) ??
       assert.fail(name),
   )
-function script(name: string, given: Inputs): DerivationOptions<['out']> {
-  const inputs: Record<string, Input> = { [name]: path(name) }
-  for (const [key, input] of given) inputs[key] = input
-  return { builder: '/bin/sh', args: ['-eu', name], inputs }
-}
 
 function sourceInputs({ files, word }: SourcePackage & { word: string }): Inputs {
   if (!word.startsWith('/')) return files.map((file) => [file.name, download(file, file.name)])
@@ -177,23 +171,10 @@ export default defineGraph(
     }
 
     const image = imageOf([...builds.values()][0]?.root ?? 'plain', false)
-    const collect = (name: string, parts: readonly string[]): string => {
-      const inputs = parts.map(
-        (part) => [`${part}.built`, { output: `${part}.out`, optional: true }] as const,
-      )
-      graph.derivation(name, {
-        ...script('repository.sh', inputs),
-        needs: { image },
-        run: { timeout: '24h' },
-      })
-      return name
-    }
-    const names = [...builds.keys()]
-    const groups = [...Map.groupBy(names, (_, at) => Math.floor(at / COLLECTED_MAX))]
-    collect(
-      'repository',
-      groups.length === 1 ? names : groups.map(([at, some]) => collect(`repository_${at}`, some)),
+    const built = [...builds.keys()].map(
+      (name) => [name, { output: `${name}.out`, optional: true }] as const,
     )
+    addRepository(graph, built, { image })
   },
   { defaults: { env: { PATH, DEBIAN_FRONTEND: 'noninteractive' } } },
 )

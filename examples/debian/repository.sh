@@ -1,11 +1,27 @@
-# Makes a flat repository for apt. Its date is fixed, so that equal packages give an equal repository.
+# Makes a repository for apt from the outputs of $sources, or by merging the repositories $parts.
+# The packages are in Debian's pool layout, since the listing of one directory cannot hold a whole suite.
 # shellcheck shell=sh disable=SC2154 # The derivation sets the variables.
-# shellcheck disable=SC2164 # graph.ts runs this with sh -e.
-mkdir "$out"
-find . -path './*.built/*' \( -name '*deb' -o -name INCOMPLETE \) -exec cp -ft "$out" {} +
-[ -z "${MESH_MISSING_INPUTS-}" ] || { rm -f "$out/INCOMPLETE"; echo 'Some packages failed to build.' >"$out/INCOMPLETE"; }
+# shellcheck disable=SC2164 # script.ts runs this with sh -e.
+mkdir "$out" "$out/pool"
+: >"$out/Packages"
+for name in ${sources-$parts}; do
+  if [ ! -d "$name.built" ]; then
+    echo "$name: not built" >>"$out/INCOMPLETE"
+    continue
+  fi
+  [ ! -e "$name.built/INCOMPLETE" ] || cat "$name.built/INCOMPLETE" >>"$out/INCOMPLETE"
+  if [ -n "${parts-}" ]; then
+    cp -R --no-preserve=mode "$name.built/pool" "$out"
+    cat "$name.built/Packages" >>"$out/Packages"
+  else
+    case $name in lib?*) rest=${name#lib?} ;; *) rest=${name#?} ;; esac
+    install -D -m 644 -t "$out/pool/${name%"$rest"}/$name" "$name.built"/*deb
+  fi
+done
 cd "$out"
-dpkg-scanpackages . >Packages
+# If two sources make a package of one name, both are listed, whether or not they are in the same part.
+[ -n "${parts-}" ] || dpkg-scanpackages --multiversion pool >Packages
+# The date is fixed, so that equal packages give an equal repository.
 cat >Release <<END
 Label: rebuilt
 Date: Sat, 01 Jan 2000 00:00:00 UTC

@@ -1,6 +1,6 @@
 # Unpacks the essential packages with the worker's dpkg-deb. That is enough of a root to run the suite's own dpkg.
 # shellcheck shell=sh disable=SC2154 # The derivation sets the variables.
-# shellcheck disable=SC2164 # graph.ts runs this with sh -e.
+# shellcheck disable=SC2164 # script.ts runs this with sh -e.
 mkdir "$out"
 for deb in *.deb; do
   dpkg-deb --fsys-tarfile "$deb" >files.tar
