@@ -25,7 +25,7 @@ export interface OutputRef {
 }
 
 /** A file from a URL, with the sha256 that it must have. */
-export interface HttpSource extends Placement {
+export interface HttpSource extends Placement, Pick<OutputRef, 'optional'> {
   readonly http: {
     readonly urls: readonly string[]
     readonly sha256: string

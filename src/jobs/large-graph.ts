@@ -135,5 +135,6 @@ export async function withAllResults(
     ...(pages[0]?.unbuilt && {
       unbuilt: Object.fromEntries(pages.flatMap(({ unbuilt = {} }) => Object.entries(unbuilt))),
     }),
+    notes: pages.flatMap(({ notes = [] }) => notes),
   }
 }

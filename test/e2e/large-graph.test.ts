@@ -17,7 +17,8 @@ const WITH_FAILURE = {
   bad: shell('echo it broke; exit 3'),
   dependent: shell('cp $bad $out', { inputs: { bad: { output: 'bad' } } }),
   all: shell('{ cat *.part; echo lacks $MESH_MISSING_INPUTS; } >$out', {
-    inputs: optional('good', 'bad', 'dependent'),
+    inputs: { ...optional('good', 'dependent'), bad: { output: 'bad', optional: true } },
+    env: { MESH_NOTE_WITHOUT_bad: 'has a gap' },
   }),
 }
 /** These take 14 MB, and are two jobs. */
@@ -41,6 +42,7 @@ test(
     const { code, stderr } = await desk.mesh('submit', 'g.json', '--keep-going')
     assert.deepEqual([code, desk.read('result/all')], [1, 'good\nlacks 2\n'], stderr)
     assert.match(stderr, /^ {2}failed +bad\n {2}cancelled +dependent\n {2}incomplete all: /m)
+    assert.match(stderr, /^ {2}note +has a gap: all$/m)
     const got = await desk.mesh('get', 'g.json', '-o', 'got')
     assert.deepEqual([got.code, /all is incomplete/.test(got.stderr)], [1, true])
   },
@@ -63,10 +65,10 @@ test(
     await desk.untilReady('w')
     const ended = await desk.mesh('wait', sent.stdout.trim(), '-o', 'result', '--json')
     assert.equal(ended.code, 1, ended.stderr)
-    const { cancelled, incomplete, jobs } = submitted(ended)
+    const { cancelled, incomplete, notes, jobs } = submitted(ended)
     assert.deepEqual(
-      [cancelled, incomplete, jobs.built + jobs.cached],
-      [['dependent'], ['all'], 142],
+      [cancelled, incomplete, notes, jobs.built + jobs.cached],
+      [['dependent'], ['all'], ['has a gap: all'], 142],
     )
     assert.deepEqual(
       [desk.read('result/all'), desk.read('result/pad139')],

@@ -61,6 +61,7 @@ const Submitted = z.strictObject({
   replicas: z.number().nullable(),
   hints: z.array(z.string()).optional(),
   cancelled: z.array(z.string()).optional(),
+  notes: z.array(z.string()).optional(),
   incomplete: z.array(z.string()).optional(),
   bytes: BytesByOrigin,
   wallMs: z.number(),

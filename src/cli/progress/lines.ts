@@ -220,10 +220,17 @@ function namesLines(label: string, names: readonly string[], command: string): s
   ]
 }
 
-const incompleteLines = (style: Style, { incomplete = [], id }: RequestView): string[] =>
-  namesLines('incomplete', incomplete, meshCommand(style, `wait ${id} --json`)).map(
-    (line) => `${line}: built without the inputs that failed`,
-  )
+function incompleteLines(style: Style, { incomplete = [], notes = [], id }: RequestView): string[] {
+  const command = meshCommand(style, `wait ${id} --json`)
+  const hidden = notes.length - NAMES_SHOWN_MAX
+  return [
+    ...namesLines('incomplete', incomplete, command).map(
+      (line) => `${line}: built without the inputs that failed`,
+    ),
+    ...notes.slice(0, NAMES_SHOWN_MAX).map((note) => `  note       ${printableLine(note)}`),
+    ...(hidden > 0 ? [`             and ${plural(hidden, 'more note')}: ${command}`] : []),
+  ]
+}
 
 /** Names what `--keep-going` could not build. */
 function unbuiltLines(style: Style, state: ProgressState, request: RequestView): string[] {

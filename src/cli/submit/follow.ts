@@ -227,7 +227,7 @@ async function updateOutputs(
 export function resultJson(request: RequestView): Record<string, unknown> {
   const { built, cached, failed, cancelled } = request.counts
   const { state, bytes, wallMs, serialMs, ranLocally, failures, replicas } = request
-  const { cancelled: cancelledNames = [], incomplete = [] } = request
+  const { cancelled: cancelledNames = [], incomplete = [], notes = [] } = request
   const outputs = Object.fromEntries(
     Object.entries(request.outputs).map(([derivation, made]) => [
       derivation,
@@ -260,5 +260,6 @@ export function resultJson(request: RequestView): Record<string, unknown> {
     ...(request.hints && { hints: request.hints }),
     ...(cancelledNames.length > 0 && { cancelled: cancelledNames }),
     ...(incomplete.length > 0 && { incomplete }),
+    ...(notes.length > 0 && { notes }),
   }
 }

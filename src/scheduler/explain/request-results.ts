@@ -1,6 +1,9 @@
 /** Lists the outputs and failures of a request, in pages that fit into one response. */
+import { formatTruncatedList } from '../../base/units.ts'
 import type { Failure, RequestResults } from '../../wire/api/api.ts'
+import { NOTE_WITHOUT_PREFIX } from '../../wire/jobs/derivation.ts'
 import { readSteps } from '../state/archive.ts'
+import { missingInputsOf } from '../state/dependencies.ts'
 import { isSupportingDownload, type Request, type Step } from '../state/model.ts'
 
 const PAGE_BYTES_MAX = 6 * 1024 * 1024
@@ -14,6 +17,18 @@ const isListedAsCancelled = ({ phase, request }: Step): boolean =>
   request.wire.keepGoing &&
   request.state !== 'cancelled'
 
+/** Returns a step's notes about the inputs that it lacked, each with the steps that were built from its outputs. */
+function notesOf(step: Step): string[] {
+  if (!step.isIncomplete || step.phase !== 'done') return []
+  const { env } = step.derivation
+  const texts = missingInputsOf(step).flatMap((input) => env[NOTE_WITHOUT_PREFIX + input] ?? [])
+  if (texts.length === 0) return []
+  const names = [...(step.isWanted ? [step] : []), ...step.dependents]
+    .filter(({ phase }) => phase === 'done')
+    .map(({ derivation }) => derivation.name)
+  return names.length === 0 ? [] : texts.map((text) => `${text}: ${formatTruncatedList(names)}`)
+}
+
 /** Returns the results of the steps from the index `from` on. Failed builds come before failed downloads. */
 export function resultsOf(request: Request, from = 0): RequestResults {
   const outputs: RequestResults['outputs'] = {}
@@ -22,6 +37,7 @@ export function resultsOf(request: Request, from = 0): RequestResults {
   const cancelled: string[] = []
   const incomplete: string[] = []
   const unbuilt: Record<string, string[]> = {}
+  const notes: string[] = []
   let sizeBytes = 0
   let next: number | undefined
   for (const step of readSteps(request, (_name, index) => index >= from)) {
@@ -34,6 +50,10 @@ export function resultsOf(request: Request, from = 0): RequestResults {
     if (step.isWanted && step.phase !== 'done') {
       unbuilt[name] = derivation.outputs
       sizeBytes += JSON.stringify([name, derivation.outputs]).length
+    }
+    for (const note of notesOf(step)) {
+      notes.push(note)
+      sizeBytes += Buffer.byteLength(JSON.stringify(note))
     }
     if (step.isWanted && step.phase === 'done' && step.outputs !== undefined) {
       outputs[name] = step.outputs
@@ -53,6 +73,7 @@ export function resultsOf(request: Request, from = 0): RequestResults {
     ...(cancelled.length > 0 && { cancelled }),
     ...(incomplete.length > 0 && { incomplete }),
     unbuilt,
+    ...(notes.length > 0 && { notes }),
     ...(next !== undefined && { next }),
   }
 }

@@ -65,6 +65,7 @@ type Progress = Pick<
   | 'failures'
   | 'cancelled'
   | 'incomplete'
+  | 'notes'
   | 'isAbridged'
   | 'replicas'
   | 'isOpen'

@@ -266,7 +266,9 @@ export const RequestView = z.object({
   incomplete: z.array(DerivationName).optional(),
   /** The output names of the requested derivations that are not built. Only the route `results` sends it. */
   unbuilt: z.record(DerivationName, z.array(OutputName).max(OUTPUTS_MAX)).optional(),
-  /** Set if `outputs`, `failures`, `cancelled` or `incomplete` is cut short. The route `results` has all. */
+  /** What the derivations say about the optional inputs that they lacked. */
+  notes: z.array(z.string()).optional(),
+  /** Set if `outputs`, `failures`, `cancelled`, `incomplete` or `notes` is cut short. The route `results` has all. */
   isAbridged: z.boolean().optional(),
   /** The exit code that `mesh submit` ends with once the request has ended. */
   exit: z.int().min(0).max(255),
@@ -299,6 +301,7 @@ export const RequestResults = RequestView.pick({
   cancelled: true,
   incomplete: true,
   unbuilt: true,
+  notes: true,
 }).extend({
   /** The value of `from` for the next page; absent on the last. */
   next: count.optional(),

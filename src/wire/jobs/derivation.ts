@@ -62,6 +62,11 @@ export const VM_COMPAT_MARKERS = {
 
 /** Set to the number of optional inputs that a job lacks, so that its key is never that of a complete job. */
 export const MISSING_INPUTS_VARIABLE = 'MESH_MISSING_INPUTS'
+/**
+ * Followed by the name of an optional input, this variable has a text for the summary of a request that lacks the input.
+ * It is not a field of the derivation, because an older node would drop that, and then reject the request's signature.
+ */
+export const NOTE_WITHOUT_PREFIX = 'MESH_NOTE_WITHOUT_'
 
 /** Marks jobs and trusted nodes when `trust.builders` is set. No certificate can claim it, because of the `+`. */
 export const TRUSTED_BUILDER_TAG = 'trusted-builder+'

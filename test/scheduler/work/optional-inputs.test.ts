@@ -78,3 +78,19 @@ test('optional inputs: without keepGoing the first failure ends the request', ()
     ['failed', {}, undefined],
   )
 })
+
+test('optional inputs: the note of a missing input names what was built from the step', () => {
+  const all = {
+    ...derivation('all', { after: ['good', 'bad'] }),
+    optional: ['in0', 'in1'],
+    env: { MESH_NOTE_WITHOUT_in0: 'without good', MESH_NOTE_WITHOUT_in1: 'without bad' },
+  }
+  const { world, view } = failOne(GRAPH.with(3, all))
+  assert.equal(view().notes, undefined)
+  world.buildAll()
+  world.restart()
+  assert.deepEqual(view().notes, ['without bad: packed'])
+  const target = { request: requestId('r'), derivation: 'bad' }
+  world.apply({ type: 'lever', lever: { kind: 'retry', target, rebind: false }, by: 'ann' })
+  assert.equal(view().notes, undefined)
+})

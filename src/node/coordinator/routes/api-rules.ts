@@ -76,7 +76,7 @@ export class ApiAuthorizer {
       message: '',
       logTail: '',
     }))
-    const { build: _build, ...shown } = view
+    const { build: _build, notes: _notes, ...shown } = view
     return { ...shown, outputs: {}, failures }
   }
 
