@@ -1,14 +1,17 @@
-/** The last jobs of examples/debian, for the packages in the subdirectories of `BUILT`. `IMAGE` is the CID of a root. */
+/** The graph of examples/debian, whose `repository` collects the subdirectories of `BUILT` instead of its own builds. */
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { defineGraph, path } from '@buildmesh/mesh/api'
+import example from '../../examples/debian/graph.ts'
 import { addRepository } from '../../examples/debian/repository.ts'
 
-const { BUILT = '', IMAGE = '', GROUP_SIZE } = process.env
+const { BUILT = '', GROUP_SIZE } = process.env
 const built = readdirSync(BUILT)
   .toSorted()
   .map((name) => [name, path(join(BUILT, name))] as const)
-
-export default defineGraph((graph) =>
-  addRepository(graph, built, { image: { cid: IMAGE } }, Number(GROUP_SIZE) || undefined),
+const needs = example.derivation?.['repository']?.needs
+const { derivation } = defineGraph((graph) =>
+  addRepository(graph, built, needs, Number(GROUP_SIZE) || undefined),
 )
+
+export default { ...example, derivation: { ...example.derivation, ...derivation } }

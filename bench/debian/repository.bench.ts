@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { execSync } from 'node:child_process'
-import { readdirSync, readFileSync } from 'node:fs'
+import { mkdirSync, readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { lastJson, openCluster, run } from '../../scripts/cluster.ts'
@@ -19,7 +19,6 @@ import { ownCpuSeconds, peakResidentBytes } from '../support/processes.ts'
 import { draw } from './draw.ts'
 import { withRepository, writeSmallPackages } from './small-packages.ts'
 
-const EXAMPLE = join(import.meta.dirname, '../../examples/debian/graph.ts')
 const GRAPH = join(import.meta.dirname, 'repository-graph.ts')
 const FETCHED_COUNT = 1000
 const SEED = 1
@@ -51,22 +50,24 @@ export const subject: Subject = {
       scratch: join(cwd, 'nginx'),
     })
     const node = await cluster.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
-    const submit = async (args: readonly string[], env: Record<string, string>) => {
-      const ended = await run(
-        'time',
-        ['-f', '%e %M', '-o', 'usage', MESH, 'submit', ...args, '--json', '--progress', 'plain'],
-        { cwd, env: { MESH_SOCKET: node.file.socket, XDG_CACHE_HOME: cwd, ...env }, isShown: true },
-        signal,
-      )
-      assert.equal(ended.code, 0, ended.stdout)
-      return ended
-    }
-    const root = await submit([EXAMPLE, '-A', 'root_debhelper', '-o', 'root'], {
+    const BUILT = join(cwd, 'built')
+    const env = {
+      MESH_SOCKET: node.file.socket,
+      XDG_CACHE_HOME: cwd,
       MIRROR: nginx.url,
       PACKAGES: 'tinycdb',
-    })
-    const IMAGE = /bafy\w+/.exec(root.stdout)?.[0] ?? assert.fail(root.stdout)
-    const BUILT = join(cwd, 'built')
+      BUILT,
+    }
+    const submit = async (): Promise<Submitted> => {
+      const command = [MESH, 'submit', GRAPH, '-A', 'repository', '--json', '--progress', 'plain']
+      const args = ['-f', '%e %M', '-o', 'usage', ...command]
+      const ended = await run('time', args, { cwd, env, isShown: true }, signal)
+      assert.equal(ended.code, 0, ended.stdout)
+      return Submitted.parse(lastJson(ended))
+    }
+    // An empty repository builds the root, which is not measured.
+    mkdirSync(BUILT)
+    await submit()
     const paragraphs = execSync(`xz -dc dists/bookworm/main/binary-*/Packages.xz`, {
       cwd: DEBIAN_MIRROR,
       encoding: 'utf8',
@@ -77,11 +78,13 @@ export const subject: Subject = {
     await writeSmallPackages(BUILT, paragraphs)
 
     const cpuSecondsBefore = ownCpuSeconds(node.pid)
-    const { request } = Submitted.parse(lastJson(await submit([GRAPH], { BUILT, IMAGE })))
+    const { request } = await submit()
     const [seconds, clientKib] = readFileSync(join(cwd, 'usage'), 'utf8').split(' ')
     const jobs = z
       .array(JobView)
-      .parse(JSON.parse(await askDaemon(node, 'GET', `/api/jobs?request=${request}`)))
+      .parse(
+        JSON.parse(await askDaemon(node, 'GET', `/api/jobs?request=${request}&name=repository*`)),
+      )
     const last = jobs.find(({ name }) => name === 'repository')?.attempts.at(-1) ?? assert.fail()
     const jobsCpuMs = jobs.reduce((sum, job) => sum + (job.attempts.at(-1)?.usage?.cpuMs ?? 0), 0)
     checkRepository(cwd, paragraphs.length)
@@ -89,7 +92,10 @@ export const subject: Subject = {
       'binary packages': figure(paragraphs.length, ''),
       'source packages': figure(readdirSync(BUILT).length, ''),
       'uploaded, indexed and downloaded': figure(Number(seconds), 's'),
-      'the last job': figure((Date.parse(last.endedAt ?? '') - Date.parse(last.startedAt)) / 1000, 's'),
+      'the last job': figure(
+        (Date.parse(last.endedAt ?? '') - Date.parse(last.startedAt)) / 1000,
+        's',
+      ),
       "the jobs' CPU time": figure(jobsCpuMs / 1000, 's'),
       "the node's CPU time": figure(ownCpuSeconds(node.pid) - cpuSecondsBefore, 's'),
       "the node's peak memory": figure(peakResidentBytes(node.pid) / 2 ** 20, 'MiB'),

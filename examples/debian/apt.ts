@@ -18,6 +18,8 @@ export interface SourcePackage {
   /** The binary packages that it needs beyond its root, or why they cannot be installed. */
   readonly packages: readonly string[]
   readonly problem?: string
+  /** The packages of its root that conflict with it, or with its dependencies. */
+  readonly removed?: readonly string[]
 }
 
 export interface Answers {
@@ -42,9 +44,11 @@ export class Apt {
   readonly #state: string
 
   /** Each line is the end of one of sources.list, such as `URL bookworm main`. Only the first suite has to exist. */
-  constructor(lines: readonly string[]) {
+  constructor(
+    lines: readonly string[],
+    cache = process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'),
+  ) {
     this.#lines = lines
-    const cache = process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache')
     const state = join(cache, 'mesh-debian', hash('sha256', lines.join()).slice(0, 16))
     this.#state = state
     this.configuration = join(state, 'apt.conf')
@@ -77,8 +81,11 @@ export class Apt {
     }
   }
 
-  /** Resolves source packages: names, `*` for all, or absolute paths of control files. Answers last as long as the index. */
-  resolve(names: readonly string[]): Answers {
+  /**
+   * Resolves source packages: names, `*` for all, or absolute paths of control files. `profiles` are build profiles,
+   * with spaces between them. Answers last as long as the index and the profiles.
+   */
+  resolve(names: readonly string[], profiles = ''): Answers {
     const indexes = this.#run('apt-get', [
       'indextargets',
       '--format',
@@ -90,6 +97,7 @@ export class Apt {
       .filter(([, path = '']) => existsSync(path))
     const version = [RESOLVER, ...indexes.map(([, path = '']) => path)]
       .map((path) => hash('sha1', readFileSync(path)))
+      .concat(profiles)
       .join()
     const file = join(this.#state, 'answers.json')
     type Kept = Answers & { version: string; all?: string[] }
@@ -106,7 +114,11 @@ export class Apt {
         kind === 'Sources' ? [{ path, url }] : [],
       )
       const fresh: Answers = JSON.parse(
-        this.#run('/usr/bin/python3', [RESOLVER, JSON.stringify(sources)], JSON.stringify(missing)),
+        this.#run(
+          '/usr/bin/python3',
+          [RESOLVER, JSON.stringify(sources), profiles],
+          JSON.stringify(missing),
+        ),
       )
       kept = {
         ...{

@@ -2,10 +2,16 @@
 # shellcheck shell=sh disable=SC2154 # The derivation sets the variables.
 # shellcheck disable=SC2164 # script.ts runs this with sh -e.
 [ -z "$problem" ] || { echo "the build dependencies cannot be installed: $problem" >&2; exit 1; }
-for name in $rebuilt; do ln -s ./*.built/"$name"_*.deb "$name.deb"; done
+for name in $rebuilt; do
+  ln -s ./*.built/"$name"_*.deb "$name.deb"
+  [ -e "$name.deb" ] || { echo "the build dependency $name was neither built nor downloaded" >&2; exit 1; }
+done
+from_archive=$(for file in /etc/from-archive ./*.built/from-archive; do [ ! -e "$file" ] || cat "$file"; done | sort -u | xargs)
 set -- ./*.deb
+[ -e "$1" ] || shift
+for name in $removed; do set -- "$@" "$name-"; done
 # quick-dpkg unpacks without fakeroot, which a few packages cannot do without.
-[ ! -e "$1" ] || apt-get -qy -o Dir::Bin::dpkg=/usr/lib/apt/quick-dpkg --allow-downgrades install "$@" ||
+[ $# = 0 ] || apt-get -qy -o Dir::Bin::dpkg=/usr/lib/apt/quick-dpkg --allow-downgrades install "$@" ||
   fakeroot apt-get -qy --fix-broken --allow-downgrades install "$@"
 
 mkdir package
@@ -28,8 +34,11 @@ if [ -n "$suffix" ]; then
 fi
 # The sandbox drops setuid bits unless fakeroot records them, so every package is packed under fakeroot.
 env -i PATH="$PATH" HOME="$HOME" USER=build LOGNAME=build LC_ALL=C.UTF-8 DEB_BUILD_OPTIONS="$DEB_BUILD_OPTIONS" \
+  ${DEB_BUILD_PROFILES:+"DEB_BUILD_PROFILES=$DEB_BUILD_PROFILES"} \
   dpkg-buildpackage --build=binary --no-sign --rules-requires-root --jobs-try="$MESH_JOBS"
 
 mkdir "$out" "$buildinfo"
 mv ../*deb "$out"
+[ -z "$from_archive" ] ||
+  echo "$(dpkg-parsechangelog --show-field Source): built against the archive's version of $from_archive" >"$out/INCOMPLETE"
 mv ../*.buildinfo ../*.changes "$buildinfo"

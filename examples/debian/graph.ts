@@ -6,7 +6,7 @@
 import assert from 'node:assert'
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
-import { defineGraph, path, source, type Input } from '@buildmesh/mesh/api'
+import { defineGraph, path, source, type HttpSource } from '@buildmesh/mesh/api'
 import { Apt, machineMirror, type SourcePackage } from './apt.ts'
 import { breakCycles } from './cycles.ts'
 import { addRepository } from './repository.ts'
@@ -22,6 +22,8 @@ const {
 } = env
 // This sorts after a binary rebuild (+b1), and before a security update (+deb12u1).
 const { SUFFIX = '+custom1', UPDATES = 'yes' } = env
+// apt also takes commas between profiles, and dpkg only spaces.
+const DEB_BUILD_PROFILES = (env['DEB_BUILD_PROFILES']?.match(/[^\s,]+/g) ?? []).join(' ')
 const mirror = (env['MIRROR'] ?? machineMirror('Debian'))?.replace(/\/+$/, '')
 if (mirror === undefined)
   throw new Error("this machine's apt has no index of a Debian mirror: set MIRROR=URL")
@@ -40,6 +42,8 @@ function nameOrFile(word: string): string {
 }
 const words = [...new Set(PACKAGES.match(/[^\s,]+/g)?.map(nameOrFile))]
 if (words.length === 0) throw new Error("name the source packages: PACKAGES='hello tree'")
+if (words.length > 1 && words.includes('*'))
+  throw new Error('PACKAGES has * beside other names: it has to be alone')
 if (PATCHES && !existsSync(PATCHES))
   throw new Error(`PATCHES names ${PATCHES}, which does not exist`)
 
@@ -48,7 +52,7 @@ if (UPDATES === 'yes') suites.push(`${mirror} ${SUITE}-updates`, `${security} ${
 const apt = new Apt(suites.map((suite) => `${suite} ${COMPONENTS}`))
 console.log(`apt resolves the build dependencies in ${SUITE}`)
 apt.update()
-const { roots, binaries, sources } = apt.resolve(words)
+const { roots, binaries, sources } = apt.resolve(words, DEB_BUILD_PROFILES)
 // Sorted, so that the order of the names does not decide where a cycle is broken.
 const builds = new Map(
   Object.entries(sources)
@@ -76,7 +80,7 @@ for (const [name, dependency] of dropped.slice(0, 10))
 if (dropped.length > 10)
   console.log(`cycle: ${dropped.length - 10} more dependencies come from the archive`)
 
-const download = ({ url, sha256 }: { url: string; sha256: string }, name: string): Input =>
+const download = ({ url, sha256 }: { url: string; sha256: string }, name: string): HttpSource =>
   source.http(url, { sha256, name })
 const debs = new Map(
   Object.entries(binaries).map(([name, file]) => [
@@ -85,7 +89,9 @@ const debs = new Map(
   ]),
 )
 const outputs = new Map(
-  builds.keys().map((name) => [name, [`${name}.built`, { output: `${name}.out` }] as const]),
+  builds
+    .keys()
+    .map((name) => [name, [`${name}.built`, { output: `${name}_or_archive.out` }] as const]),
 )
 /** Returns the inputs with the binary packages: a file from the archive, or the directory of a rebuilt source package. */
 const inputsFor = (
@@ -123,33 +129,39 @@ export default defineGraph(
       ...script('unpack.sh', inputsFor(roots.essential)),
       needs: { tools: ['dpkg-deb', 'tar'] },
     })
+    /** The binary packages that a root or a build takes from a rebuilt source package. */
+    const used = new Set<string>()
     const images = new Set<string>()
     /** Adds a root at its first use. Nearly all packages need debhelper, so it is installed once. */
     const imageOf = (root: SourcePackage['root'], isRebuilt: boolean): { output: string } => {
       const rebuilt = isRebuilt ? roots[root].filter((name) => builds.has(sourceOf(name))) : []
       const name = `root_${root}${rebuilt.length > 0 ? '_rebuilt' : ''}`
-      if (!images.has(name))
-        graph.derivation(name, {
-          ...script(
-            'install.sh',
-            inputsFor(rebuilt.length > 0 ? rebuilt : roots[root], () => rebuilt.length > 0),
-          ),
-          env:
-            rebuilt.length > 0
-              ? { rebuilt: rebuilt.join(' ') }
-              : { essential: roots.essential.map((one) => `${one}.deb`).join(' ') },
-          needs: { image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
-        })
+      if (images.has(name)) return { output: name }
       images.add(name)
+      for (const one of rebuilt) used.add(one)
+      graph.derivation(name, {
+        ...script(
+          'install.sh',
+          inputsFor(rebuilt.length > 0 ? rebuilt : roots[root], () => rebuilt.length > 0),
+        ),
+        env:
+          rebuilt.length > 0
+            ? { rebuilt: rebuilt.join(' ') }
+            : { essential: roots.essential.map((one) => `${one}.deb`).join(' ') },
+        needs: { image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
+      })
       return { output: name }
     }
 
     for (const [name, build] of builds) {
-      const { root, packages, problem = '', word } = build
+      const { root, packages, removed = [], problem = '', word } = build
       const isRebuilt = (other: string): boolean => kept.get(name)?.has(other) === true
       // The binary packages of one source often need each other in the same version.
-      const replaced = early.has(name) ? roots[root].filter((one) => isRebuilt(sourceOf(one))) : []
+      const replaced = early.has(name)
+        ? roots[root].filter((one) => isRebuilt(sourceOf(one)) && !removed.includes(one))
+        : []
       const rebuilt = [...replaced, ...packages.filter((one) => isRebuilt(sourceOf(one)))]
+      for (const one of rebuilt) used.add(one)
       const patch = patches.get(name)
       graph.derivation(name, {
         ...script('build.sh', [
@@ -161,7 +173,9 @@ export default defineGraph(
         outputs: ['out', 'buildinfo'],
         env: {
           DEB_BUILD_OPTIONS,
+          DEB_BUILD_PROFILES,
           problem,
+          removed: removed.join(' '),
           rebuilt: rebuilt.join(' '),
           suffix: suffixOf(word, patch),
         },
@@ -171,6 +185,16 @@ export default defineGraph(
     }
 
     const image = imageOf([...builds.values()][0]?.root ?? 'plain', false)
+    // One job for each source chooses between its versions. Giving both to each dependent would double the edges.
+    for (const [name, packages] of Map.groupBy(used, sourceOf))
+      graph.derivation(`${name}_or_archive`, {
+        ...script('choose.sh', [
+          ['rebuilt', { output: `${name}.out`, optional: true }],
+          ...inputsFor(packages).map(([file, deb]) => [file, { ...deb, optional: true }] as const),
+        ]),
+        env: { name, MESH_NOTE_WITHOUT_rebuilt: `built against the archive's version of ${name}` },
+        needs: { image },
+      })
     const built = [...builds.keys()].map(
       (name) => [name, { output: `${name}.out`, optional: true }] as const,
     )

@@ -3,6 +3,8 @@
 if [ -n "${rebuilt-}" ]; then
   for name in $rebuilt; do ln -s ./*.built/"$name"_*.deb "$name.deb"; done
   fakeroot apt-get -qy --allow-downgrades install ./*.deb
+  # build.sh reports the packages that could not be rebuilt.
+  for file in ./*.built/from-archive; do [ ! -e "$file" ] || cat "$file" >>/etc/from-archive; done
 else
   # Unpacking is much faster without fakeroot, and a tree has no owners anyway.
   # shellcheck disable=SC2086 # Each file is a word.

@@ -2,10 +2,15 @@
 import json
 import multiprocessing
 import os
+import re
+import subprocess
 import sys
+import tempfile
 
 import apt_pkg
 
+# apt's library and apt-get both read this variable.
+os.environ["DEB_BUILD_PROFILES"] = sys.argv[2]
 apt_pkg.init()
 cache = apt_pkg.Cache(None)
 plan = apt_pkg.DepCache(cache)
@@ -36,7 +41,8 @@ def marked_from(packages):
 
 
 def providers(name, version, relation):
-    package = cache[name.split(":")[0]] if name.split(":")[0] in cache else None
+    name = re.sub(f":(any|native|{ARCHITECTURE})$", "", name)
+    package = cache[name] if name in cache else None
     offers = [(one.ver_str, one) for one in package.version_list] + [one[1:] for one in package.provides_list] if package else []
     return [
         one.parent_pkg
@@ -45,13 +51,14 @@ def providers(name, version, relation):
     ]
 
 
-def install(base, text, conflicts=""):
-    """Returns the names of the packages that satisfy the dependencies `text`, beyond the marked ones of `base`."""
+def install(base, depends, conflicts=""):
+    """
+    Returns the names of the packages that satisfy `depends`, beyond the marked ones of `base`. It takes the first
+    alternative that exists, and returns None if that leads to any conflict.
+    """
     chosen = []
-    resolver = None
     try:
-        groups = apt_pkg.parse_src_depends(text, False, ARCHITECTURE)
-        for alternatives in sorted(groups, key=len):
+        for alternatives in sorted(apt_pkg.parse_src_depends(depends, False, ARCHITECTURE), key=len):
             packages = [package for one in alternatives for package in providers(*one)]
             if not packages:
                 raise LookupError(f"no package satisfies {' | '.join(' '.join([n, r, v]).strip() for n, v, r in alternatives)}")
@@ -60,21 +67,39 @@ def install(base, text, conflicts=""):
         for package in chosen:
             plan.mark_install(package)
         unwanted = [p for [one, *_] in apt_pkg.parse_src_depends(conflicts, False, ARCHITECTURE) for p in providers(*one)]
-        if plan.broken_count > 0 or any(plan.marked_install(one) for one in unwanted):
-            resolver = apt_pkg.ProblemResolver(plan)
-            for package in unwanted:
-                plan.mark_keep(package)
-            for package in chosen + unwanted:
-                resolver.protect(package)
-            resolver.resolve(True)
+        if plan.broken_count > 0 or any(map(plan.marked_install, unwanted)) or not all(map(plan.marked_install, base + chosen)):
+            return None
         return sorted(package.name for package in added(base, chosen))
     finally:
         for package in added(base, chosen):
             plan.mark_keep(package)
-        # The resolver also discards candidates, which only a new start brings back.
-        if resolver or plan.inst_count != len(base) or plan.broken_count > 0 or not all(map(plan.marked_install, base)):
+        if plan.inst_count != len(base) or plan.broken_count > 0 or not all(map(plan.marked_install, base)):
             plan.init()
             mark(base)
+
+
+def ask_apt_get(status, depends, conflicts):
+    """Lets `apt-get build-dep` solve conflicts in a root with this status file. That takes a hundred times as long."""
+    with tempfile.TemporaryDirectory() as directory:
+        files = {"status": status, "package.dsc": f"Source: package\nBuild-Depends: {depends}\nBuild-Conflicts: {conflicts}\n"}
+        for name, text in files.items():
+            with open(f"{directory}/{name}", "w") as file:
+                file.write(text)
+        command = ["apt-get", "-qs", f"-oDir::State::status={directory}/status", "-oDir::Cache::pkgcache=", "-oAPT::Build-Essential=,"]
+        ended = subprocess.run([*command, "build-dep", "./package.dsc"], cwd=directory, capture_output=True, text=True)
+    if ended.returncode == 0:
+        named = lambda action: sorted(set(re.findall(rf"^{action} (\S+)", ended.stdout, re.M)))
+        return {"packages": named("Inst"), "removed": named("Remv")}
+    unmet = ended.stdout.partition("unmet dependencies:")[2].replace("builddeps:./package.dsc :", "")
+    if not unmet:
+        # A failure of this machine must not be kept as the answer.
+        raise RuntimeError(f"apt-get build-dep ended with {ended.returncode} for {depends}: {ended.stderr}")
+    raise LookupError("; ".join(line.strip() for line in unmet.strip().splitlines()))
+
+
+def status_of(package):
+    records.lookup(plan.get_candidate_ver(package).file_list[0])
+    return f"{records.record.strip()}\nStatus: install ok installed\n\n"
 
 
 def added(base, chosen):
@@ -90,7 +115,8 @@ def mark(packages):
 
 def try_install(text):
     try:
-        return {"packages": install(base, *text)}
+        packages = install(base, *text)
+        return ask_apt_get(status, *text) if packages is None else {"packages": packages}
     except (LookupError, ValueError, apt_pkg.Error) as error:
         return {"packages": [], "problem": str(error)}
 
@@ -113,8 +139,24 @@ def read_sources():
     return newest
 
 
+def read_control(path):
+    """Returns the first paragraph of a .dsc or of debian/control, by the rules of deb822(5) that an index does not need."""
+    with open(apt_pkg.open_maybe_clear_signed_file(path), errors="replace") as file:
+        text = "\n".join(line.rstrip() for line in file if not line.startswith("#"))
+    fields = {}
+    for field in re.split(r"\n(?![ \t])", text.lstrip("\n").partition("\n\n")[0]):
+        match = re.fullmatch(r"([^\s:]+)[ \t]*:\s*(.*)", field, re.S)
+        if not match:
+            sys.exit(f"{path}: expected a field, and found {field!r}")
+        fields[match[1].title()] = match[2]
+    if not fields.get("Source"):
+        sys.exit(f"{path}: the first paragraph has no field Source")
+    return fields
+
+
 def joined(fields, name):
-    return ", ".join(fields[key].strip().strip(",") for key in (name, f"{name}-Arch", f"{name}-Indep") if fields.get(key, "").strip())
+    relations = ",".join(fields.get(key, "") for key in (name, f"{name}-Arch", f"{name}-Indep")).split(",")
+    return ", ".join(" ".join(one.split()) for one in relations if one.strip())
 
 
 names = json.load(sys.stdin)
@@ -123,18 +165,17 @@ if names == ["*"]:
     names = [name for name, fields in sources.items() if any(one == "all" or apt_pkg.parse_src_depends(f"x [{one}]") for one in fields["Architecture"].split())]
 for name in names:
     if name.startswith("/"):
-        # A .dsc has one paragraph, after the header of its signature; debian/control begins with that of the source.
-        with apt_pkg.TagFile(apt_pkg.open_maybe_clear_signed_file(name)) as paragraphs:
-            sources[name] = dict(next(paragraphs))
+        sources[name] = read_control(name)
     elif name not in sources:
         sys.exit(f"Unable to find a source package for {name}")
 
 essential = ", ".join([one.name for one in cache.packages if one.essential] + ["usr-is-merged | base-files", "fakeroot"])
 plain = f"{essential}, apt, build-essential"
-roots = {name: install([], text) for name, text in (("essential", essential), ("plain", plain), ("debhelper", f"{plain}, debhelper"))}
+roots = {name: install([], text) or ask_apt_get("", text, "")["packages"] for name, text in (("essential", essential), ("plain", plain), ("debhelper", f"{plain}, debhelper"))}
 answers = {}
 for root in ("plain", "debhelper"):
     base = mark([cache[name] for name in roots[root]])
+    status = "".join(map(status_of, base))
     texts = {name: (joined(sources[name], "Build-Depends"), joined(sources[name], "Build-Conflicts")) for name in names}
     texts = {name: text for name, text in texts.items() if ("debhelper" in text[0]) == (root == "debhelper")}
     distinct = sorted(set(texts.values()))

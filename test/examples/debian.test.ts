@@ -1,9 +1,10 @@
 /** examples/debian with Debian's own packages, from nginx. The benchmark `debian` builds 20 of them on several hosts. */
 import assert from 'node:assert/strict'
 import { execSync } from 'node:child_process'
-import { mkdirSync, readdirSync, writeFileSync } from 'node:fs'
+import { existsSync, globSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
+import { withRepository, writeSmallPackages } from '../../bench/debian/small-packages.ts'
 import { startNginx } from '../../bench/support/nginx.ts'
 import { breakCycles } from '../../examples/debian/cycles.ts'
 import { lastJson, openCluster } from '../../scripts/cluster.ts'
@@ -12,12 +13,13 @@ import { DEBIAN_MIRROR, lacks } from '../support/needs.ts'
 import { PROGRAMS } from '../support/programs.ts'
 
 const GRAPH = join(import.meta.dirname, '../../examples/debian/graph.ts')
+const LAST_JOBS = join(import.meta.dirname, '../../bench/debian/repository-graph.ts')
 const PATCHES = join(import.meta.dirname, '../fixtures/debian-patches')
 
-/** Writes a source package with an empty binary one. That of the name `broken` needs a package that does not exist. */
-function writePackage(directory: string, name: string) {
+/** Writes a source package with an empty binary one. */
+function writePackage(directory: string, name: string, relations = '') {
   const files = {
-    control: `Source: ${name}\nMaintainer: Test <test@localhost>\nBuild-Depends: debhelper-compat (= 13)${name === 'broken' ? ', no-such-package' : ''}\n\nPackage: ${name}\nArchitecture: all\nDescription: empty\n`,
+    control: `Source: ${name}\nMaintainer: Test <test@localhost>\nBuild-Depends: debhelper-compat (= 13)${relations}\n\nPackage: ${name}\nArchitecture: all\nDescription: empty\n`,
     changelog: `${name} (1~rc1) unstable; urgency=low\n\n  * First.\n\n -- Test <test@localhost>  Sat, 01 Jan 2000 00:00:00 +0000\n`,
     rules: '#!/usr/bin/make -f\n%:\n\tdh $@\n',
   }
@@ -51,10 +53,11 @@ test(
       scratch: join(cwd, 'nginx'),
     })
     const node = await cluster.start({ name: 'alone', role: 'root,worker,store', cpus: 2 })
+    const ofExample = { MIRROR: nginx.url, XDG_CACHE_HOME: cwd, PACKAGES: 'tinycdb dbskkd-cdb' }
     const submit = (env: Record<string, string>, ...args: string[]) =>
       cluster.mesh(node, ['submit', GRAPH, '--progress', 'quiet', ...args], {
         cwd,
-        env: { MIRROR: nginx.url, XDG_CACHE_HOME: cwd, PACKAGES: 'tinycdb dbskkd-cdb', ...env },
+        env: { ...ofExample, ...env },
       })
     const build = async (env: Record<string, string>) => {
       const ended = await submit(env, '--json')
@@ -63,19 +66,48 @@ test(
     }
     /** Lets apt download the packages from the result, and runs a script among their files. */
     const withResult = (script: string) =>
-      execSync(
-        `set -e; rm -rf apt; mkdir -p apt/lists; cd apt; export APT_CONFIG=$PWD/config
-      echo "Dir::Etc $PWD; Dir::State $PWD; Dir::Cache $PWD; Dir::State::status /dev/null;" >config
-      echo 'deb [trusted=yes] copy:${cwd}/result/repository ./' >sources.list
-      apt-get -qq update; apt-get -qq download tinycdb libcdb1 dbskkd-cdb
+      withRepository(
+        cwd,
+        `apt-get -qq download tinycdb libcdb1 dbskkd-cdb
       for deb in *.deb; do dpkg-deb -x $deb .; done
       export LD_LIBRARY_PATH=$(dirname $(find usr -name libcdb.so.1)); ${script}`,
-        { cwd, encoding: 'utf8', stdio: 'pipe' },
       )
     const COUNT_MARKS = `grep -c 'patched header' usr/sbin/dbskkd-cdb || true`
 
+    const repository = join(cwd, 'result/repository')
+    const filesOf = (pattern: string) => globSync(pattern, { cwd: repository }).toSorted()
+
+    await context.test("dependents of failed packages get the archive's versions", async () => {
+      // hostname is in the root.
+      for (const name of ['tinycdb', 'hostname'])
+        writePackage(join(cwd, name), name, ', no-such-package')
+      writePackage(join(cwd, 'own'), 'own', ', no-such-package <!nocheck>')
+      writePackage(join(cwd, 'packed'), 'packed')
+      execSync('dpkg-source --build packed', { cwd, stdio: 'pipe' })
+      const PACKAGES = './own packed_1~rc1.dsc ./tinycdb ./hostname dbskkd-cdb'
+      const { code, stderr } = await submit(
+        { PACKAGES, DEB_BUILD_PROFILES: 'nocheck' },
+        '--keep-going',
+      )
+      assert.equal(code, 1, stderr)
+      assert.match(stderr, /incomplete repository/)
+      assert.match(stderr, /against the archive's version of tinycdb: dbskkd-cdb$/m)
+      assert.match(stderr, /against the archive's version of hostname: root_debhelper_rebuilt$/m)
+      assert.deepEqual(readFileSync(join(repository, 'INCOMPLETE'), 'utf8').trim().split('\n'), [
+        "dbskkd-cdb: built against the archive's version of hostname tinycdb",
+        'hostname: not built',
+        "own: built against the archive's version of hostname",
+        "packed: built against the archive's version of hostname",
+        'tinycdb: not built',
+      ])
+      assert.deepEqual(filesOf('**/*_all.deb'), [
+        'pool/o/own/own_1~rc1_all.deb',
+        'pool/p/packed/packed_1~rc1_all.deb',
+      ])
+    })
     await context.test('apt reads the repository, and the programs run', async () => {
-      await build({})
+      assert.equal(await build({}), 4)
+      assert(!existsSync(join(repository, 'INCOMPLETE')))
       assert.equal(
         withResult('echo key value | usr/bin/cdb -cm db; usr/bin/cdb -q db key'),
         'value',
@@ -83,23 +115,37 @@ test(
       assert.equal(withResult(COUNT_MARKS), '0\n')
     })
     await context.test('a patch reaches the dependent, and the root is a cache hit', async () => {
-      assert.equal(await build({ PATCHES }), 3)
+      assert.equal(await build({ PATCHES }), 4)
       assert.equal(withResult(COUNT_MARKS), '1\n')
       assert.match(
         withResult('ls *.deb'),
         /^dbskkd-cdb_\S+\+custom1_.*^tinycdb_0.78\+custom1.\d{14}_/ms,
       )
     })
-    await context.test('own packages are delivered, although another one fails', async () => {
-      for (const name of ['own', 'packed', 'broken']) writePackage(join(cwd, name), name)
-      execSync('dpkg-source --build packed', { cwd, stdio: 'pipe' })
-      const PACKAGES = './own packed_1~rc1.dsc ./broken'
-      const { code, stderr } = await submit({ PACKAGES }, '--keep-going')
-      assert.equal(code, 1, stderr)
-      assert.match(stderr, /incomplete repository/)
-      assert.deepEqual(readdirSync(join(cwd, 'result/repository')).toSorted(), [
-        ...['INCOMPLETE', 'Packages', 'Release', 'own_1~rc1_all.deb', 'packed_1~rc1_all.deb'],
-      ])
+    await context.test('the repositories of several groups are merged', async () => {
+      const sources = ['0ad', 'g++', 'gcc-12', 'lib', 'libc', 'libcap2', 'linux']
+      const names = sources.flatMap((name) => [name, `${name}-dev`])
+      const BUILT = join(cwd, 'built')
+      await writeSmallPackages(
+        BUILT,
+        names.map(
+          (name) =>
+            `Package: ${name}\nSource: ${name.replace('-dev', '')}\nVersion: 1:2~a+b\nArchitecture: all`,
+        ),
+      )
+      const env = { ...ofExample, BUILT, GROUP_SIZE: '2' }
+      const { code, stderr } = await cluster.mesh(node, ['submit', LAST_JOBS, '-A', 'repository'], {
+        cwd,
+        env,
+      })
+      assert.equal(code, 0, stderr)
+      assert.deepEqual(
+        filesOf('pool/*/*').map((path) => path.slice('pool/'.length)),
+        [...['0/0ad', 'g/g++', 'g/gcc-12', 'l/lib', 'l/linux', 'libc/libc', 'libc/libcap2']],
+      )
+      const fetch =
+        'apt-get -qq download $(apt-cache pkgnames); for deb in *.deb; do dpkg-deb -x $deb files; done; ls files'
+      assert.deepEqual(new Set(withRepository(cwd, fetch).match(/\S+/g)), new Set(names))
     })
     await context.test('an unknown package is named', async () => {
       const { code, stderr } = await submit({ PACKAGES: 'libcdb1' })

@@ -5,7 +5,7 @@
  * Run as a program, this file prints the Debian packages of the missing programs, or of those among its arguments.
  */
 import { spawnSync } from 'node:child_process'
-import { existsSync } from 'node:fs'
+import { existsSync, globSync } from 'node:fs'
 import { join } from 'node:path'
 import { findTool } from '../../src/io/fs/tool-path.ts'
 
@@ -36,6 +36,7 @@ const PACKAGES = {
   curl: 'curl',
   'docker-registry': 'docker-registry',
   dpkg: 'dpkg',
+  'dpkg-checkbuilddeps': 'dpkg-dev',
   etcd: 'etcd-server',
   etcdctl: 'etcd-client',
   fakeroot: 'fakeroot',
@@ -130,7 +131,7 @@ const MADE = {
     after: ['mmdebstrap'],
   },
   'a Debian mirror': {
-    isThere: () => has(join(DEBIAN_MIRROR, 'pool/main/t/tinycdb')),
+    isThere: () => globSync('pool/main/t/tinycdb/*.deb', { cwd: DEBIAN_MIRROR }).length > 0,
     command: `node_modules/.bin/node scripts/debian-mirror.ts ${DEBIAN_MIRROR} tinycdb dbskkd-cdb`,
     after: ['curl'],
   },
