@@ -2,7 +2,7 @@
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { defineGraph, path } from '@buildmesh/mesh/api'
-import example from '../../examples/debian/graph.ts'
+import example, { indexer } from '../../examples/debian/graph.ts'
 import { addRepository } from '../../examples/debian/repository.ts'
 
 const { BUILT = '', GROUP_SIZE } = process.env
@@ -11,7 +11,11 @@ const built = readdirSync(BUILT)
   .map((name) => [name, path(join(BUILT, name))] as const)
 const needs = example.derivation?.['repository']?.needs
 const { derivation } = defineGraph((graph) =>
-  addRepository(graph, built, needs, Number(GROUP_SIZE) || undefined),
+  addRepository(graph, built, {
+    needs,
+    indexer,
+    ...(GROUP_SIZE && { groupSize: Number(GROUP_SIZE) }),
+  }),
 )
 
 export default { ...example, derivation: { ...example.derivation, ...derivation } }

@@ -60,7 +60,8 @@ export const subject: Subject = {
     }
     const submit = async (): Promise<Submitted> => {
       const command = [MESH, 'submit', GRAPH, '-A', 'repository', '--json', '--progress', 'plain']
-      const args = ['-f', '%e %M', '-o', 'usage', ...command]
+      // time passes no signal on, so the client has to end with it.
+      const args = ['-f', '%e %M', '-o', 'usage', 'setpriv', '--pdeathsig', 'TERM', ...command]
       const ended = await run('time', args, { cwd, env, isShown: true }, signal)
       assert.equal(ended.code, 0, ended.stdout)
       return Submitted.parse(lastJson(ended))

@@ -23,7 +23,9 @@ export interface SourcePackage {
 }
 
 export interface Answers {
-  readonly roots: Readonly<Record<'essential' | SourcePackage['root'], readonly string[]>>
+  readonly roots: Readonly<
+    Record<'essential' | 'indexer' | SourcePackage['root'], readonly string[]>
+  >
   readonly binaries: Readonly<Record<string, ArchiveFile & { readonly source: string }>>
   readonly sources: Readonly<Record<string, SourcePackage>>
 }

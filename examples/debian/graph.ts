@@ -103,6 +103,7 @@ const inputsFor = (
       (isRebuilt(sourceOf(name)) ? outputs.get(sourceOf(name)) : debs.get(name)) ??
       assert.fail(name),
   )
+export const indexer = inputsFor(roots.indexer.filter((name) => !roots.plain.includes(name)))
 
 function sourceInputs({ files, word }: SourcePackage & { word: string }): Inputs {
   if (!word.startsWith('/')) return files.map((file) => [file.name, download(file, file.name)])
@@ -198,7 +199,7 @@ export default defineGraph(
     const built = [...builds.keys()].map(
       (name) => [name, { output: `${name}.out`, optional: true }] as const,
     )
-    addRepository(graph, built, { image })
+    addRepository(graph, built, { needs: { image }, indexer })
   },
   { defaults: { env: { PATH, DEBIAN_FRONTEND: 'noninteractive' } } },
 )

@@ -18,9 +18,15 @@ for name in ${sources-$parts}; do
     install -D -m 644 -t "$out/pool/${name%"$rest"}/$name" "$name.built"/*deb
   fi
 done
+if [ -z "${parts-}" ]; then
+  # Unlike dpkg-scanpackages, apt-ftparchive starts no processes for each package.
+  dpkg --force-not-root --no-triggers --unpack ./*.deb
+  (cd "$out" && apt-ftparchive --no-sha512 packages pool >Packages)
+fi
 cd "$out"
-# If two sources make a package of one name, both are listed, whether or not they are in the same part.
-[ -n "${parts-}" ] || dpkg-scanpackages --multiversion pool >Packages
+# apt-ftparchive skips a package that it cannot read.
+files=$(find pool -name '*.deb' | wc -l) listed=$(grep -c '^Filename: .*\.deb$' Packages || true)
+[ "$listed" = "$files" ] || { echo "only $listed of $files packages could be indexed" >&2; exit 1; }
 # The date is fixed, so that equal packages give an equal repository.
 cat >Release <<END
 Label: rebuilt

@@ -5,17 +5,23 @@ import { script, type Inputs } from './script.ts'
 /** The number of source packages that one job collects. A job has room for some thousand inputs. */
 const GROUP_SIZE = 1000
 
+interface Options {
+  readonly needs: DerivationOptions<['out']>['needs']
+  /** The packages that add apt-ftparchive to the image. */
+  readonly indexer: Inputs
+  readonly groupSize?: number
+}
+
 /** Adds the derivation `repository`. `built` has a directory of binary packages for each source package. */
 export function addRepository(
   graph: GraphBuilder,
   built: Inputs,
-  needs: DerivationOptions<['out']>['needs'],
-  groupSize = GROUP_SIZE,
+  { needs, indexer, groupSize = GROUP_SIZE }: Options,
 ): void {
   const collect = (name: string, kind: 'sources' | 'parts', members: Inputs): Inputs[number] => {
     const inputs = members.map(([member, input]) => [`${member}.built`, input] as const)
     const { out } = graph.derivation(name, {
-      ...script('repository.sh', inputs),
+      ...script('repository.sh', [...inputs, ...indexer]),
       env: { [kind]: members.map(([member]) => member).join(' ') },
       needs,
       run: { timeout: '24h', 'max-silent': '24h' },

@@ -171,7 +171,8 @@ for name in names:
 
 essential = ", ".join([one.name for one in cache.packages if one.essential] + ["usr-is-merged | base-files", "fakeroot"])
 plain = f"{essential}, apt, build-essential"
-roots = {name: install([], text) or ask_apt_get("", text, "")["packages"] for name, text in (("essential", essential), ("plain", plain), ("debhelper", f"{plain}, debhelper"))}
+wanted = {"essential": essential, "plain": plain, "debhelper": f"{plain}, debhelper", "indexer": f"{plain}, apt-utils"}
+roots = {name: install([], text) or ask_apt_get("", text, "")["packages"] for name, text in wanted.items()}
 answers = {}
 for root in ("plain", "debhelper"):
     base = mark([cache[name] for name in roots[root]])

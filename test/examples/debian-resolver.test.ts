@@ -9,7 +9,15 @@ import { Apt } from '../../examples/debian/apt.ts'
 import { lacks } from '../support/needs.ts'
 
 const ARCHIVE: Record<string, string> = {
-  ...{ apt: '', 'build-essential': '', debhelper: '', fakeroot: '', one: '', two: '' },
+  ...{
+    apt: '',
+    'apt-utils': '',
+    'build-essential': '',
+    debhelper: '',
+    fakeroot: '',
+    one: '',
+    two: '',
+  },
   'base-files': 'Essential: yes\nDepends: mawk | awk\n',
   ...{
     mawk: 'Provides: awk\n',

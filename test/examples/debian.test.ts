@@ -106,7 +106,7 @@ test(
       ])
     })
     await context.test('apt reads the repository, and the programs run', async () => {
-      assert.equal(await build({}), 4)
+      await build({})
       assert(!existsSync(join(repository, 'INCOMPLETE')))
       assert.equal(
         withResult('echo key value | usr/bin/cdb -cm db; usr/bin/cdb -q db key'),

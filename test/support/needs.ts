@@ -131,7 +131,7 @@ const MADE = {
     after: ['mmdebstrap'],
   },
   'a Debian mirror': {
-    isThere: () => globSync('pool/main/t/tinycdb/*.deb', { cwd: DEBIAN_MIRROR }).length > 0,
+    isThere: () => globSync('pool/main/a/apt/apt-utils_*', { cwd: DEBIAN_MIRROR }).length > 0,
     command: `node_modules/.bin/node scripts/debian-mirror.ts ${DEBIAN_MIRROR} tinycdb dbskkd-cdb`,
     after: ['curl'],
   },
