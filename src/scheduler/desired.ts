@@ -1,5 +1,5 @@
 /** Computes the desired state that the scheduler sends to each child node. */
-import { toEncodedAction, makeAction, type Action } from '../wire/jobs/action.ts'
+import { toEncodedAction, makeAction, sandboxOfAction, type Action } from '../wire/jobs/action.ts'
 import { DEFAULT_LIMITS, VERIFICATION_BUILDS_MAX } from '../wire/jobs/derivation.ts'
 import { toolDigestOf, type Environment } from '../wire/jobs/environment.ts'
 import {
@@ -30,6 +30,8 @@ import { jobClassIdOf } from './match/requirement-wire.ts'
 import { fingerprintOfUserland } from './match/userlands.ts'
 import type { ParentLinkState } from './tree/parent.ts'
 import { programNameOf } from '../wire/jobs/tool-search.ts'
+import { exactSandboxFeatures } from '../wire/jobs/sandbox-revision.ts'
+import { sandboxOfAttempt } from './match/sandboxes.ts'
 
 /** Maximum number of nodes in a lease's `avoid` list. */
 const AVOID_MAX = 64
@@ -87,7 +89,7 @@ export class DesiredStates {
         limits: jobLimits,
         name: nameOf(attempt.job),
         urls: urlsOf(attempt.job),
-        terms: node.bundle === undefined ? undefined : this.#termsOf(attempt),
+        terms: node.bundle === undefined ? undefined : this.#termsOf(attempt, action),
         features: this.#featuresOf(attempt),
         cpusMax: cpusMaxOf(attempt),
       })
@@ -149,16 +151,17 @@ export class DesiredStates {
   }
 
   /** Returns the scheduling terms that a relay needs to forward the lease. */
-  #termsOf({ job, system, machine, waitedIn }: Attempt): Lease['terms'] {
+  #termsOf({ job, system, machine, waitedIn }: Attempt, action: Action): Lease['terms'] {
     if (job.waiters.size === 0) return undefined
     const requirement = waitedIn ?? this.#parts.queues.requirementOf(job)
     let priority = 0
     for (const step of job.waiters) priority = Math.max(priority, priorityOf(step))
     const barred = job.votes.map(({ node }) => node.peerId).slice(0, VERIFICATION_BUILDS_MAX)
+    const sandbox = exactSandboxFeatures(sandboxOfAction(action, system))
     return {
       host: system,
       machine: machine ?? system,
-      features: [...requirement.features],
+      features: [...new Set([...requirement.features, ...sandbox])],
       cpusMin: requirement.cpusMin,
       cpusMax: requirement.cpusMax,
       priority,
@@ -182,9 +185,15 @@ export class DesiredStates {
   }
 }
 
-function actionOf({ userland, job, system, machine, kernel }: Attempt): Action {
+function actionOf(attempt: Attempt): Action {
+  const { userland, job, system, machine, kernel } = attempt
   const place = { system, machine, vm: { kernel } }
-  return makeAction(job.resolved, place, fingerprintOfUserland(system, userland))
+  return makeAction(
+    job.resolved,
+    place,
+    fingerprintOfUserland(system, userland),
+    sandboxOfAttempt(attempt),
+  )
 }
 
 /** Builds in an image do not see the programs of the host. */

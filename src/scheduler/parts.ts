@@ -144,7 +144,8 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
   const waitingClasses = new JobClassAnnouncer(context, { queues, parent })
 
   const programSearch = new ProgramSearch(context)
-  const steps = new StepJobLinker(context, { userlands, lookups, builders, queues })
+  const freshness = new CacheFreshnessChecker(context)
+  const steps = new StepJobLinker(context, { freshness, userlands, lookups, builders, queues })
   const divergences = new DivergenceRecorder(context)
   const resultAssigner = new StepResultAssigner(context, { stores, divergences, steps })
   const requests = new RequestFinisher(context, stores)
@@ -212,7 +213,6 @@ export function makeSchedulerComponents(options: SchedulerOptions) {
     queues,
   })
   const leases = new LeaseExpirer(context, { resourceTracker, attempts })
-  const freshness = new CacheFreshnessChecker(context)
   const results = new CacheHitHandler(context, {
     directJobRecorder,
     freshness,

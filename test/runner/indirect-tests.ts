@@ -19,6 +19,7 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
   'src/*/*/{*/,}{private-node,*standalone,command-holds}.ts': ['e2e/standalone'],
   'src/*/*/{no-sandbox,sandbox-hints,warn-unsatisfiable}.ts': ['e2e/no-sandbox'],
+  'src/**/{sandbox-revision,sandbox-layout,older-sandboxes}.ts': ['compat/sandboxes'],
   'src/worker/shells.ts': ['e2e/shell'],
   'src/worker/credentials/*': ['worker/credentials/*', 'e2e/secrets'],
   'src/worker/{cgroups,executor,running,sandbox,spawner}/*': [

@@ -18,11 +18,12 @@ import type { ActionResult } from '../../wire/jobs/result.ts'
 import type { ClientEncoding } from '../reapi/client-encoding.ts'
 import { findResultBlobs, putResult } from './bazel-results.ts'
 import type { NamedCacheHandle } from './open-cache.ts'
+import { isSandboxFeature } from '../../wire/jobs/sandbox-revision.ts'
 
 /** Maximum number of background writes. Beyond it, a client waits for its write. */
 const WRITES_MAX = 256
 
-/** Metadata of a cache entry, stored as one header per field. */
+/** Metadata of a cache entry, stored as one header per field. An entry can have four headers. */
 const Stored = z.object({
   /** The job's keys: as submitted, and as rewritten by a policy that forces jobs into VMs. */
   jobs: z.array(DigestHex).max(2),
@@ -30,7 +31,13 @@ const Stored = z.object({
   output: DigestHex,
   /** Hash of the workers' host files and kernels at the time that the root returned the result. */
   hosts: z.string(),
-  traits: z.object({ text: z.string(), hasHostKernel: z.boolean(), hasMovableImage: z.boolean() }),
+  traits: z.object({
+    text: z.string(),
+    hasHostKernel: z.boolean(),
+    hasMovableImage: z.boolean(),
+    /** The revisions of the workers' sandboxes at that time, if they are known. The result has one of them. */
+    sandboxes: z.array(z.string()).optional(),
+  }),
 })
 type Stored = z.infer<typeof Stored>
 export type ResultProvenance = Omit<Stored, 'hosts'>
@@ -101,7 +108,9 @@ export class ExecutionResultCache {
     if (cache?.mayWrite !== true || origin === undefined) return
     if (this.#isClosed) throw new MeshError('MESH0108', 'this endpoint is stopping')
     const write = async (): Promise<void> => {
-      const stored: Stored = { ...origin, hosts: hashOf((await hosts()) ?? []) }
+      const known = (await hosts()) ?? []
+      const traits = { ...origin.traits, sandboxes: known.filter(isSandboxFeature) }
+      const stored: Stored = { ...origin, traits, hosts: hashOf(known) }
       const headers = Object.entries(stored).map(([name, value]): [string, string] => [
         name,
         JSON.stringify(value),
@@ -154,6 +163,8 @@ export class ExecutionResultCache {
       .flatMap((job) => found.get(job)?.[0]?.result ?? [])
       .find(({ outputs: { out } }) => out?.kind === 'dir' && sha256(out.digest) === output)
     if (result === undefined) return false
+    if (result.builder.isolation === 'image' && !(await this.#hasSandboxes(traits.sandboxes)))
+      return false
     const hasHostKernel = traits.hasHostKernel || result.jobKey !== jobs[0]
     if (result.userland === null && !hasHostKernel) return true
     const hosts = await this.#deps.hosts()
@@ -162,6 +173,12 @@ export class ExecutionResultCache {
       ? hashOf(hosts) === before
       : hosts.includes(result.hostFiles)
   }
+
+  async #hasSandboxes(before: readonly string[] = []): Promise<boolean> {
+    const now = ((await this.#deps.hosts()) ?? []).filter(isSandboxFeature)
+    return now.length === 0 || (before.length > 0 && before.every((one) => now.includes(one)))
+  }
 }
 
-const hashOf = (hosts: readonly string[]): string => sha256(hosts.join())
+const hashOf = (hosts: readonly string[]): string =>
+  sha256(hosts.filter((one) => !isSandboxFeature(one)).join())

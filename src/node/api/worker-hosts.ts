@@ -1,4 +1,4 @@
-/** Tracks the digests of the workers' userlands and kernels, used to validate results built without an image. */
+/** Tracks the workers' userlands, kernels and sandboxes, which decide whether a cached result is valid. */
 import type { Clock } from '../../base/clock.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { ReceivedCacheStamp } from '../../wire/api/api.ts'

@@ -1,6 +1,6 @@
 /**
  * Finds cache hits without the root. Results that depend on a worker's userland are excluded, since only the root knows
- * whether any worker still has that userland.
+ * whether any worker still has that userland. So are those of another revision of the sandbox.
  */
 import { hasPrivateResult } from '../../scheduler/state/credentials.ts'
 import type { FsBlobStore } from '../../store/fs-blob-store.ts'
@@ -20,6 +20,8 @@ import type { BlobTransfers } from '../blobs/blobs.ts'
 import type { Principal } from '../trust/principals.ts'
 import { requiresVm } from '../trust/vm-policy.ts'
 import type { LazyCaches } from './lazy-caches.ts'
+import { dependsOnSandbox, IMAGE_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
+import { findSandboxRevision } from '../../wire/jobs/action.ts'
 
 export interface FetchCacheHitsDeps {
   readonly store: FsBlobStore
@@ -91,9 +93,18 @@ async function hitsOf(
     keys.filter((key) => key !== undefined),
     received,
   )
-  return keys.map(
-    (key) => key && found.get(key)?.find(({ result }) => result.userland === null)?.result,
-  )
+  return jobs.map((job, at) => {
+    const key = keys[at]
+    return job && key && found.get(key)?.find(({ result }) => isValidAnywhere(job, result))?.result
+  })
+}
+
+function isValidAnywhere(
+  job: ResolvedDerivation,
+  { userland, builder, action }: ActionResult,
+): boolean {
+  if (builder.isolation !== 'image' || !dependsOnSandbox(job)) return userland === null
+  return findSandboxRevision(job, builder, action) === IMAGE_SANDBOX_REVISION
 }
 
 function cacheableJob(derivation: Derivation): ResolvedDerivation | undefined {

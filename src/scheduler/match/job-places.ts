@@ -19,7 +19,7 @@ export interface PlacementConstraints {
 }
 
 /** A placeholder machine type that matches no machine-specific image, used to look up the default image. */
-const ANY_MACHINE = ''
+export const ANY_MACHINE = ''
 
 /** Returns the derivation's systems with their image use, sorted; empty if it never uses an image. */
 export function imageUseBySystem(

@@ -10,6 +10,8 @@ import type { Requirement } from '../state/requirement.ts'
 import { cpuRangeOfSteps } from '../state/cpu-range.ts'
 import { requiredUserlandsOf, isAttemptLive, type Step } from '../state/model.ts'
 import { declaredToolsOf, toolsOf } from './tools.ts'
+import { exactSandboxFeatures } from '../../wire/jobs/sandbox-revision.ts'
+import { verificationSandboxOf } from './sandboxes.ts'
 
 const recent = new RequirementCache((step) => requirementOfAll([step]))
 
@@ -43,6 +45,8 @@ function requirementOfAll(steps: readonly Step[]): Requirement {
   const isFetch = derivation.builder === BUILTIN_FETCH
   const machine = first.job === undefined ? undefined : verificationMachineOf(first.job)
   if (derivation.vm !== undefined) features.delete(VM_COMPAT_MARKERS.feature)
+  for (const feature of exactSandboxFeatures(first.job && verificationSandboxOf(first.job)))
+    features.add(feature)
   const vm = isFetch ? undefined : kernelFor(first)
   const parts = {
     hosts: isFetch ? ['any'] : hostsFor(first),
@@ -85,6 +89,14 @@ export function withPrograms(requirement: Requirement, programs: readonly string
   const all = new Set([...requirement.programs, ...programs])
   const { bindings, key: _key, ...parts } = requirement
   return makeRequirement({ ...parts, programs: [...all].toSorted() }, bindings)
+}
+
+export function withSandbox(
+  { bindings, key: _key, ...parts }: Requirement,
+  revision: number,
+): Requirement {
+  const features = new Set([...parts.features, ...exactSandboxFeatures(revision)])
+  return makeRequirement({ ...parts, features: [...features].toSorted() }, bindings)
 }
 
 export function withoutBoundUserlands({

@@ -23,6 +23,9 @@ import { canStart, environmentFor } from '../match/match.ts'
 import { isAttemptLive, type Job, type Request } from '../state/model.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
 import { requirementOf } from '../match/requirements.ts'
+import { dependsOnSandbox, sandboxRevisionOf } from '../../wire/jobs/sandbox-revision.ts'
+import { sandboxOfVote } from '../match/sandboxes.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
 
 /** The user name under which audits appear in lists and fair shares. */
 export const AUDIT_USER = 'audit'
@@ -201,7 +204,7 @@ export class AuditPlanner {
     return true
   }
 
-  /** Chooses an idle node of the same system as the original build, preferably on a different machine. */
+  /** Chooses an idle node of the same system and sandbox as the original build, preferably on a different machine. */
   #choose(
     audited: Job,
     wire: RequestWire,
@@ -210,11 +213,17 @@ export class AuditPlanner {
   ): NodeEntry | undefined {
     const requirement = requirementOf(makeRequest(wire, 0).steps.values())
     const { builders, reach } = this.#parts
+    const sandbox = sandboxOfVote(audited, vote)
+    const isSame = (environment: Environment | undefined): boolean =>
+      environment?.system === vote.system &&
+      (environment.isolation !== 'image' ||
+        !dependsOnSandbox(audited.resolved) ||
+        sandboxRevisionOf(environment) === sandbox)
     const fitting = idle.filter(
       (node) =>
         node.peerId !== vote.node.peerId &&
         canStart(requirement, node) &&
-        environmentFor(requirement, node)?.system === vote.system &&
+        isSame(environmentFor(requirement, node)) &&
         reach.obstacle(audited, node, vote) === undefined,
     )
     return fitting.find((node) => !builders.areNear(vote.node.peerId, node)) ?? fitting[0]

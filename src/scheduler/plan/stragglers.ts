@@ -18,6 +18,7 @@ import { acceptsLeases, requiredResourcesOf, type IndexedNode } from '../nodes/k
 import { largestJobInputsOf, estimateTransferMs } from '../queue/transfer.ts'
 import { actionFingerprintOf, userlandOfJob } from '../match/userlands.ts'
 import { barredNodesOf } from '../state/votes.ts'
+import { sandboxRevisionOf } from '../../wire/jobs/sandbox-revision.ts'
 
 /** An attempt is a straggler once it exceeds both this multiple of its p90 duration and STRAGGLER_MS_MIN. */
 const LATE_FACTOR = 1.5
@@ -135,7 +136,13 @@ export class Stragglers {
     const fingerprint = actionFingerprintOf(requirement.isFetch, environment, requirement.tools)
     const isImage = environment.isolation === 'image'
     if (!isImage && userlandOfJob(requirement, environment) === null) return
-    if (actionDigest(makeAction(job.resolved, environment, fingerprint)) !== attempt.action) return
+    const action = makeAction(
+      job.resolved,
+      environment,
+      fingerprint,
+      sandboxRevisionOf(environment),
+    )
+    if (actionDigest(action) !== attempt.action) return
     if (this.#parts.reach.obstacle(job, node, environment) !== undefined) return
     this.#parts.grants.grant(job, node, requirement, environment)
     const second = job.attempts.at(-1)

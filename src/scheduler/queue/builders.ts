@@ -14,7 +14,13 @@ import type { IndexedNode } from '../nodes/kinds.ts'
 import { votesWantedBy, buildersOf } from '../state/votes.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { mayHaveUserland, isWorthWaitingFor } from '../match/userlands.ts'
-import { requirementOf } from '../match/requirements.ts'
+import { requirementOf, withSandbox } from '../match/requirements.ts'
+import {
+  dependsOnSandbox,
+  IMAGE_SANDBOX_REVISION,
+  sandboxRevisionOf,
+  type SandboxRevision,
+} from '../../wire/jobs/sandbox-revision.ts'
 
 const NAMES_SHOWN_MAX = 5
 
@@ -38,6 +44,20 @@ export class BuilderAvailability {
     if (wanted === 1) return this.mayEverRun(requirement)
     const builders = job === undefined ? new Set<string>() : buildersOf(job)
     return this.#areThere(waiters, wanted - builders.size, ({ node }) => !builders.has(node.peerId))
+  }
+
+  /** Keeps the first build of a verification from an older sandbox that too few workers have, since no more will come. */
+  withVerifiableSandbox({ votesWanted, resolved }: Job, requirement: Requirement): Requirement {
+    if (votesWanted <= 1 || requirement.places.length === 0 || !dependsOnSandbox(resolved))
+      return requirement
+    this.#placementIndex.catchUp()
+    const countOf = (revision: number): number =>
+      this.#placementIndex.somePossible(withSandbox(requirement, revision), votesWanted).length
+    const older = Array.from({ length: IMAGE_SANDBOX_REVISION - 1 }, (_, at) => countOf(at + 1))
+    const isScarce = older.some((count) => count > 0 && count < votesWanted)
+    return isScarce && countOf(IMAGE_SANDBOX_REVISION) > 0
+      ? withSandbox(requirement, IMAGE_SANDBOX_REVISION)
+      : requirement
   }
 
   /** Whether any known machine, online or not, could satisfy the requirement. */
@@ -71,7 +91,7 @@ export class BuilderAvailability {
     return false
   }
 
-  /** Whether `count` nodes that have not built the job yet could build it with the same userland. */
+  /** Whether `count` nodes that have not built the job yet could build it with the same userland and sandbox. */
   couldAdd(
     waiters: readonly Step[],
     count: number,
@@ -79,6 +99,7 @@ export class BuilderAvailability {
       readonly system: string
       /** The userland of the earlier builds; null for an image build, which does not depend on the node's userland. */
       readonly userland: Userland | null
+      readonly sandbox: SandboxRevision
       readonly builders: ReadonlySet<string>
     },
   ): boolean {
@@ -87,6 +108,8 @@ export class BuilderAvailability {
       count,
       ({ node }) =>
         !made.builders.has(node.peerId) &&
+        (made.sandbox === undefined ||
+          node.environments.some((one) => sandboxRevisionOf(one) === made.sandbox)) &&
         (made.userland === null || mayHaveUserland(node, made.system, made.userland)),
     )
   }

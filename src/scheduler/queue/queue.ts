@@ -130,8 +130,9 @@ export class JobClassQueues {
     return this.#requirementOf(job, requirementOf(job.waiters), this.estimateOf(job).memoryBytes)
   }
 
-  #requirementOf({ waiters }: Job, asked: Requirement, learntBytes: number): Requirement {
-    const requirement = this.wishesOf(waiters, asked)
+  #requirementOf(job: Job, asked: Requirement, learntBytes: number): Requirement {
+    const wished = this.wishesOf(job.waiters, asked)
+    const requirement = this.#parts.builders.withVerifiableSandbox(job, wished)
     if (requirement.memoryBytes > 0 || learntBytes <= 0) return requirement
     const largest = this.#parts.placementIndex.largestMemory(requirement)
     return withMemory(requirement, Math.min(stepOf(learntBytes), largest))

@@ -5,15 +5,26 @@
  * The digest is no part of the userland that a request is bound to: machines with the same compilers and declared tools
  * build one request together, whatever else they have installed.
  *
- * Likewise, a result from a virtual machine with a worker's own kernel is a cache hit only while some worker has that kernel.
+ * Likewise, a result from a virtual machine with a worker's own kernel is a cache hit only while some worker has that kernel,
+ * and a result from an image only while a worker that could run the job has that revision of the sandbox.
  */
 import { actionDigest, makeAction } from '../../wire/jobs/action.ts'
-import type { ResolvedDerivation } from '../../wire/jobs/derivation.ts'
+import type { Environment } from '../../wire/jobs/environment.ts'
+import { VM_COMPAT_MARKERS, type ResolvedDerivation } from '../../wire/jobs/derivation.ts'
 import { sha256, type Digest } from '../../wire/core/digest.ts'
 import type { ActionResult } from '../../wire/jobs/result.ts'
 import { fingerprintOfUserland } from '../match/userlands.ts'
 import type { SchedulerContext } from '../state/scheduler-context.ts'
 import type { NodeEntry } from '../state/node-entry.ts'
+import {
+  dependsOnSandbox,
+  exactSandboxFeatures,
+  IMAGE_SANDBOX_REVISION,
+  sandboxRevisionOf,
+  type SandboxRevision,
+} from '../../wire/jobs/sandbox-revision.ts'
+import { hasFeature } from '../match/isolation.ts'
+import { ANY_MACHINE } from '../match/job-places.ts'
 
 /** Whether a cached result is valid. `scanning`, `returning`: unknown until a worker scans its files or reconnects. */
 export type FreshnessVerdict = 'fresh' | 'stale' | 'scanning' | 'returning'
@@ -22,6 +33,9 @@ interface Workers {
   readonly digests: ReadonlySet<Digest>
   /** VM kernels of all workers, including offline ones. */
   readonly kernels: ReadonlySet<Digest>
+  /** The distinct image environments of the connected workers, and of the others. */
+  readonly images: readonly Environment[]
+  readonly offlineImages: readonly Environment[]
   readonly isScanning: boolean
   /** Whether there is no worker, or one reports no digest of its host's files, so results without one may be valid. */
   readonly isPartial: boolean
@@ -53,7 +67,7 @@ export class CacheFreshnessChecker {
     )
   }
 
-  /** Digests of the workers' host files, for other nodes to validate cached results; null until reported. */
+  /** The workers' host files, kernels and sandboxes, for other nodes to validate cached results; null until reported. */
   get hosts(): string[] | null {
     return this.#workers().isUnknown ? null : this.#hosts()
   }
@@ -63,20 +77,57 @@ export class CacheFreshnessChecker {
     const bases = [...nodes.values()].flatMap(({ environments }) =>
       environments.map(({ base }) => base),
     )
-    const { digests, kernels } = this.#workers()
-    return [...new Set([...bases, ...digests, ...kernels])].toSorted()
+    const { digests, kernels, images, offlineImages } = this.#workers()
+    const sandboxes = (images.length > 0 ? images : offlineImages).flatMap((one) =>
+      exactSandboxFeatures(sandboxRevisionOf(one)),
+    )
+    return [...new Set([...bases, ...digests, ...kernels, ...sandboxes])].toSorted()
   }
 
-  /** Whether some worker has the VM kernel that built the result. Only the action digest identifies the kernel. */
-  hasKernelOf(resolved: ResolvedDerivation, { action, builder, userland }: ActionResult): boolean {
-    if (resolved.vm === undefined || resolved.vm.kernel !== undefined) return true
-    const { system } = builder
+  /**
+   * Whether workers have the VM kernel and the sandbox that built the result, which only its action digest identifies.
+   * `features` are those that the job needs.
+   */
+  hasEnvironmentOf(
+    resolved: ResolvedDerivation,
+    features: readonly string[],
+    { action, builder, userland }: ActionResult,
+  ): boolean {
+    const { system, isolation } = builder
+    const hasOwnKernel = resolved.vm !== undefined && resolved.vm.kernel === undefined
+    const hasSandbox = isolation === 'image' && dependsOnSandbox(resolved)
+    if (!hasOwnKernel && !hasSandbox) return true
     const fingerprint = fingerprintOfUserland(system, userland)
-    const digestWith = (kernel: Digest): Digest =>
-      actionDigest(makeAction(resolved, { system, vm: { kernel } }, fingerprint))
-    return this.#workers()
-      .kernels.values()
-      .some((kernel) => digestWith(kernel) === action)
+    const machines = new Set([
+      ANY_MACHINE,
+      ...resolved.variants.flatMap(({ machine }) => machine ?? []),
+    ])
+    for (const sandbox of hasSandbox ? this.sandboxesFor(resolved, features, system) : [undefined])
+      for (const kernel of hasOwnKernel ? this.#workers().kernels : [undefined])
+        for (const machine of machines) {
+          const place = { system, machine, vm: { kernel } }
+          if (actionDigest(makeAction(resolved, place, fingerprint, sandbox)) === action)
+            return true
+        }
+    return false
+  }
+
+  /** Returns the revisions of the connected workers that could run a job in an image; without any, the expected ones. */
+  sandboxesFor(
+    { vm }: ResolvedDerivation,
+    features: readonly string[],
+    system: string,
+  ): ReadonlySet<SandboxRevision> {
+    const matches = (one: Environment): boolean =>
+      one.system === system &&
+      (one.vm === undefined) === (vm === undefined) &&
+      features.every((name) => name === VM_COMPAT_MARKERS.feature || hasFeature(one, name))
+    const { images, offlineImages } = this.#workers()
+    const connected = images.filter(matches).map(sandboxRevisionOf)
+    if (connected.length > 0) return new Set(connected)
+    // An older root has stored its workers without revisions.
+    const known = offlineImages.filter(matches).flatMap((one) => sandboxRevisionOf(one) ?? [])
+    return new Set(known.length > 0 ? known : [IMAGE_SANDBOX_REVISION])
   }
 
   /** Whether the cached result is still valid. Unlike `judge`, decides at once, for callers that cannot wait. */
@@ -122,6 +173,8 @@ export class CacheFreshnessChecker {
       kernels: new Set(
         all.flatMap(({ environments }) => environments.flatMap(({ vm }) => vm?.kernel ?? [])),
       ),
+      images: distinctImagesOf(connected),
+      offlineImages: distinctImagesOf(all.filter((node) => !node.connected)),
       isScanning: connected.some(({ hostFiles }) => hostFiles?.isScanning === true),
       isPartial:
         isUnknown || counted.some((node) => isSilent(node) || node.hostFiles?.isPartial === true),
@@ -130,4 +183,13 @@ export class CacheFreshnessChecker {
         this.#context.hasJustRestarted && all.some((node) => !node.connected && isSilent(node)),
     }
   }
+}
+
+function distinctImagesOf(nodes: readonly NodeEntry[]): Environment[] {
+  const distinct = new Map<string, Environment>()
+  for (const { environments } of nodes)
+    for (const one of environments)
+      if (one.isolation === 'image')
+        distinct.set([one.system, one.machine, one.vm?.isAccelerated, ...one.features].join(), one)
+  return [...distinct.values()]
 }

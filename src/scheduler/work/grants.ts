@@ -14,6 +14,7 @@ import type { NodeEntry } from '../state/node-entry.ts'
 import type { Requirement } from '../state/requirement.ts'
 import { bindUserland } from './bind.ts'
 import { actionFingerprintOf, userlandOfJob } from '../match/userlands.ts'
+import { sandboxRevisionOf, type SandboxRevision } from '../../wire/jobs/sandbox-revision.ts'
 
 /** The userland and the fingerprint that all jobs of a class have in one environment. */
 interface Setting {
@@ -21,6 +22,7 @@ interface Setting {
   readonly environment: Environment
   readonly userland: Userland | null
   readonly fingerprint: Digest
+  readonly sandbox: SandboxRevision
 }
 
 export class LeaseGranter {
@@ -42,8 +44,8 @@ export class LeaseGranter {
     environment: Environment | undefined = environmentFor(requirement, node),
   ): void {
     if (environment === undefined) return
-    const { userland, fingerprint } = this.#settingOf(requirement, environment)
-    const action = toEncodedAction(makeAction(job.resolved, environment, fingerprint))
+    const { userland, fingerprint, sandbox } = this.#settingOf(requirement, environment)
+    const action = toEncodedAction(makeAction(job.resolved, environment, fingerprint, sandbox))
     // A subtree's free CPUs are unknown here, so the relay chooses the actual count.
     const freeCpus =
       node.bundle === undefined ? capacityForWaitingJobs(node).cpus : requirement.cpusMax
@@ -94,7 +96,13 @@ export class LeaseGranter {
     if (this.#setting?.requirement !== requirement || this.#setting.environment !== environment) {
       const userland = userlandOfJob(requirement, environment)
       const fingerprint = actionFingerprintOf(requirement.isFetch, environment, requirement.tools)
-      this.#setting = { requirement, environment, userland, fingerprint }
+      this.#setting = {
+        requirement,
+        environment,
+        userland,
+        fingerprint,
+        sandbox: sandboxRevisionOf(environment),
+      }
     }
     return this.#setting
   }

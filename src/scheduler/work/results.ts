@@ -58,6 +58,11 @@ export class CacheHitHandler {
     })
   }
 
+  #hasEnvironmentOf({ resolved, waiters }: Job, result: ActionResult): boolean {
+    const features = [...waiters].flatMap(({ derivation }) => derivation.needs.features)
+    return this.#parts.freshness.hasEnvironmentOf(resolved, features, result)
+  }
+
   lookedUp(
     id: string,
     told: readonly ActionResult[],
@@ -68,7 +73,7 @@ export class CacheHitHandler {
     if (job === undefined || job.phase !== 'lookup') return
     const { freshness, lookups } = this.#parts
     lookups.ended(job)
-    const results = this.#trusted(told).filter((one) => freshness.hasKernelOf(job.resolved, one))
+    const results = this.#trusted(told).filter((one) => this.#hasEnvironmentOf(job, one))
     const untilMs = sinceMs + this.#waitMsFor(results)
     if (untilMs > this.#context.eventTime.nowMs) {
       this.#held.set(id, { results, sinceMs })
@@ -130,7 +135,7 @@ export class CacheHitHandler {
     const { userland, builder, jobKey: key } = result
     for (const job of [...(this.#context.state.openJobs.get(key) ?? [])]) {
       if (job.phase === 'lookup' || !acceptsCachedResult(job)) continue
-      if (!this.#parts.freshness.hasKernelOf(job.resolved, result)) continue
+      if (!this.#hasEnvironmentOf(job, result)) continue
       const takers = [...job.waiters].filter(
         (step) =>
           !step.rebuild &&

@@ -21,6 +21,8 @@ import type { SlotProvisioner } from './slot-supply.ts'
 import type { UnrecordedJobs } from './unrecorded-jobs.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import { isCacheable } from '../state/credentials.ts'
+import { dependsOnSandbox, type SandboxRevision } from '../../wire/jobs/sandbox-revision.ts'
+import { sandboxOfAttempt } from '../match/sandboxes.ts'
 
 /** Maximum number of attempts per job; reports of further ones are ignored. */
 const ATTEMPTS_MAX = 32
@@ -87,8 +89,8 @@ export class DirectJobRecorder {
     )
       return
     if (!userlandSuitsStep(slot.userland, slot.system, step)) return
-    if (!isResultOfAttempt({ id: finished.attempt, action: actionIn(slot, job), job }, result))
-      return
+    if (!isActionIn(slot, job, result.action)) return
+    if (!isResultOfAttempt({ id: finished.attempt, action: result.action, job }, result)) return
     job.keepsCached = true
     this.#context.ask({ type: 'commit', peerId, result, signed: finished.outcome.result })
   }
@@ -169,8 +171,8 @@ export class DirectJobRecorder {
     const demand = sessions.demandOf.get(slot.job)
     if ((job.shape ?? slotKindOfStep(step)) !== (demand?.shape ?? slotKindOfStep(like))) return
     if (!job.waiters.values().every((waiter) => userlandSuitsStep(userland, system, waiter))) return
-    const action = actionIn(slot, job)
-    if (action !== reported.action) return
+    const { action } = reported
+    if (!isActionIn(slot, job, action)) return
     const { wallMs } = this.#context.eventTime
     queues.remove(job)
     if (demand !== undefined && !sessions.demandOf.has(job)) sessions.demandOf.set(job, demand)
@@ -198,8 +200,16 @@ export class DirectJobRecorder {
   }
 }
 
-const actionIn = ({ system, machine, userland }: Attempt, { resolved }: Job): Digest =>
-  actionDigest(makeAction(resolved, { system, machine }, fingerprintOfUserland(system, userland)))
+/** Also accepts an older worker's action, which has no revision of the sandbox. */
+function isActionIn(slot: Attempt, { resolved }: Job, action: Digest): boolean {
+  const { system, machine, userland } = slot
+  const fingerprint = fingerprintOfUserland(system, userland)
+  const isWith = (sandbox: SandboxRevision): boolean =>
+    actionDigest(makeAction(resolved, { system, machine }, fingerprint, sandbox)) === action
+  return (
+    isWith(dependsOnSandbox(resolved) ? sandboxOfAttempt(slot) : undefined) || isWith(undefined)
+  )
+}
 
 /** Finds the named step in any of the session's requests, preferring an unfinished one. */
 function stepOf({ request, session }: SlotDemand, name: string): Step | undefined {

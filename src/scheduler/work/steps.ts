@@ -16,12 +16,14 @@ import {
   lacksPieces,
   requiredUserlandsOf,
   REWINDS_MAX,
+  type Attempt,
   type Job,
   type Step,
 } from '../state/model.ts'
 import { declaredHostProgramsOf } from '../match/programs.ts'
 import { resolveStep } from '../state/resolved.ts'
 import { isAudit, isAuditJob } from '../state/votes.ts'
+import type { CacheFreshnessChecker } from './freshness.ts'
 import { bindUserland } from './bind.ts'
 import type { UserlandChoice } from '../queue/userland-choice.ts'
 import {
@@ -33,8 +35,11 @@ import {
 } from '../match/userlands.ts'
 import { slotKindOfStep } from '../state/make-slot.ts'
 import { missingInputsOf, waitsForDependency } from '../state/dependencies.ts'
+import { dependsOnSandbox } from '../../wire/jobs/sandbox-revision.ts'
+import { sandboxOfAttempt } from '../match/sandboxes.ts'
 
 interface Parts {
+  readonly freshness: CacheFreshnessChecker
   readonly lookups: PendingCacheLookups
   readonly builders: BuilderAvailability
   readonly queues: JobClassQueues
@@ -171,13 +176,24 @@ export class StepJobLinker {
         ((this.isPossible([...job.waiters, step], job) || !this.isPossible([step])) &&
           this.shortOfPrograms([...job.waiters, step]).length === 0)
       )
-    return job.attempts.filter(isAttemptLive).every(({ userland, system }) => {
-      if (userland === null) return true
+    return job.attempts.filter(isAttemptLive).every((attempt) => {
+      const { userland, system } = attempt
+      if (userland === null) return addsNothing || this.#sandboxSuits(step, attempt)
       const isBound = requiredUserlandsOf(step).has(system)
       return isBound
         ? userlandSuitsStep(userland, system, step) && this.isServed(step, system, userland)
         : this.#suits(step, system, userland)
     })
+  }
+
+  /** Whether a worker with the features that the step needs would give it the same sandbox as the attempt has. */
+  #sandboxSuits({ derivation }: Step, attempt: Attempt): boolean {
+    const { features } = derivation.needs
+    const { job, system, isolation } = attempt
+    if (features.length === 0 || isolation !== 'image' || !dependsOnSandbox(derivation)) return true
+    return this.#parts.freshness
+      .sandboxesFor(job.resolved, features, system)
+      .has(sandboxOfAttempt(attempt))
   }
 
   /** Whether the step can use the cached result without making the rest of its request unbuildable. */

@@ -35,6 +35,7 @@ import {
 } from '../state/votes.ts'
 import { bindUserland } from './bind.ts'
 import { isCacheable } from '../state/credentials.ts'
+import { sandboxOfVote } from '../match/sandboxes.ts'
 
 type Failed = Extract<FinishedAttempt['outcome'], { kind: 'failed' }>
 
@@ -90,13 +91,18 @@ export class BuildVerifier {
   }
 
   /** Whether enough other nodes have the cached result's userland to complete the verification. */
-  #couldGoOn(job: Job, { builder, userland }: ActionResult, votes: readonly VoteWire[]): boolean {
+  #couldGoOn(
+    job: Job,
+    { action, builder, userland }: ActionResult,
+    votes: readonly VoteWire[],
+  ): boolean {
     const missing = job.votesWanted - votes.length
     if (missing <= 0) return true
     if (userland === null && builder.isolation !== 'image') return false
     const builders = new Set(votes.map(({ node }) => node.peerId))
     const { system } = builder
-    return this.#parts.builders.couldAdd([...job.waiters], missing, { system, userland, builders })
+    const made = { system, userland, builders, sandbox: sandboxOfVote(job, { action, system }) }
+    return this.#parts.builders.couldAdd([...job.waiters], missing, made)
   }
 
   /** Records a validated result as a vote. */

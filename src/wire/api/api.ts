@@ -797,7 +797,7 @@ export const CacheValidityStamp = z.object({
    * from a node that coordinates while the root is offline.
    */
   invalidations: z.string().nullish(),
-  /** Digests of the userlands, files and kernels that workers have. Null while no worker has reported. */
+  /** Digests of the userlands, files and kernels that workers have, and their sandboxes' revisions. Null while no worker has reported. */
   hosts: z.array(z.string()).nullish(),
 })
 export type CacheValidityStamp = z.infer<typeof CacheValidityStamp>

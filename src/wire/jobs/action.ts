@@ -7,7 +7,7 @@
  */
 import * as z from 'zod'
 import { decodeCanonical, encodePooled, encodeCbor, encodeObject } from '../codec/cbor.ts'
-import { DigestBytes, digestBytes, sha256, type Digest } from '../core/digest.ts'
+import { DigestBytes, digestBytes, EMPTY_DIGEST, sha256, type Digest } from '../core/digest.ts'
 import {
   ARGS_MAX,
   ARG_BYTES_MAX,
@@ -22,6 +22,7 @@ import {
 } from './derivation.ts'
 import { OutputName, System, text, VariableName } from '../core/names.ts'
 import { blobOf, compareNames, EntryWire, type Entry } from '../core/tree.ts'
+import { dependsOnSandbox, SANDBOX_REVISIONS, type SandboxRevision } from './sandbox-revision.ts'
 
 export const BUILD_ROOT = '/build'
 export const BUILD_PATH = '/usr/bin:/bin'
@@ -51,7 +52,7 @@ const Action = z
       .min(1)
       .max(OUTPUTS_MAX),
     system: System,
-    /** Digest of the host's userland, or of the image's layers. */
+    /** Digest of the host's userland, or of the image's layers and the sandbox's revision. */
     fingerprint: DigestBytes,
     /** Image layers, topmost first. */
     image: z.array(EntryWire).min(1).max(LAYERS_MAX).optional(),
@@ -116,11 +117,12 @@ const fixedEnv = (): Record<string, string> => ({
   TZ: 'UTC',
 })
 
-/** Builds the action for a resolved derivation in an environment. An image overrides `fingerprint`. Pure. */
+/** Builds the action for a resolved derivation in an environment. `fingerprint` counts without an image, `sandbox` with one. Pure. */
 export function makeAction(
   resolved: ResolvedDerivation,
   place: ExecutionPlatform,
   fingerprint: Digest,
+  sandbox?: SandboxRevision,
 ): Action {
   const variant = variantFor(resolved.variants, place)
   const image = imageFor(resolved, place)
@@ -146,7 +148,10 @@ export function makeAction(
     inputs: placed,
     outputs,
     system: resolved.system,
-    fingerprint: image.length === 0 ? fingerprint : imageFingerprint(place.system, image),
+    fingerprint:
+      image.length === 0
+        ? fingerprint
+        : imageFingerprint(place.system, image, dependsOnSandbox(resolved) ? sandbox : undefined),
     sealed: resolved.sealed,
     network: resolved.network,
   }
@@ -173,9 +178,31 @@ export const inputEntriesOfAction = (action: Action): Entry[] =>
   namedInputsOfAction(action).map(([, entry]) => entry)
 
 /** Returns the fingerprint of a build in an image, which does not depend on the host. */
-function imageFingerprint(system: string, image: readonly Entry[]): Digest {
+function imageFingerprint(
+  system: string,
+  image: readonly Entry[],
+  sandbox: SandboxRevision,
+): Digest {
   const layers = image.map((layer) =>
     digestBytes(blobOf(layer)?.digest ?? sha256(new Uint8Array())),
   )
-  return sha256(encodeCbor({ v: 1, system, image: layers }))
+  return sha256(
+    encodeCbor({ v: 1, system, image: layers, ...(sandbox !== undefined && { sandbox }) }),
+  )
+}
+
+/** Returns the revision of the sandbox in the fingerprint of an action that runs on `system`. */
+export const sandboxOfAction = ({ image, fingerprint }: Action, system: string): SandboxRevision =>
+  image && SANDBOX_REVISIONS.find((one) => imageFingerprint(system, image, one) === fingerprint)
+
+/** Returns the revision of the sandbox with which the job's action has this digest. */
+export function findSandboxRevision(
+  resolved: ResolvedDerivation,
+  place: ExecutionPlatform,
+  digest: Digest,
+): SandboxRevision {
+  if (imageFor(resolved, place).length === 0 || !dependsOnSandbox(resolved)) return undefined
+  return SANDBOX_REVISIONS.find(
+    (one) => actionDigest(makeAction(resolved, place, EMPTY_DIGEST, one)) === digest,
+  )
 }

@@ -28,7 +28,7 @@ export const ARGS_MAX = 10_000
 export const ARG_BYTES_MAX = 128 * 1024
 export const OUTPUTS_MAX = 64
 export const VARIANTS_MAX = 64
-const FEATURES_MAX = 64
+export const FEATURES_MAX = 64
 export const LAYERS_MAX = 8
 /** Maximum number of nodes that build one derivation for comparison. */
 export const VERIFICATION_BUILDS_MAX = 9

@@ -14,6 +14,7 @@ import { HostFileHashCache } from '../probe/file-hashes.ts'
 import { systemOfKernel } from '../probe/systems.ts'
 import { readUserland } from '../probe/userland.ts'
 import { hostPathForBuilds, findTool } from '../../io/fs/tool-path.ts'
+import { HOST_SANDBOX_REVISION } from '../../wire/jobs/sandbox-revision.ts'
 
 const LIBC_NAME = 'libc.so.6'
 
@@ -122,7 +123,7 @@ async function fingerprint(
   const [libc, ...tools] = digests.map((digest) => (digest === null ? null : digestBytes(digest)))
   return sha256(
     encodeCbor({
-      v: 1,
+      v: HOST_SANDBOX_REVISION,
       id,
       version,
       arch: ARCHES[system] ?? system,

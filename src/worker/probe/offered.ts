@@ -11,6 +11,7 @@ import type { MachineProperty } from './machine-property.ts'
 import type { BuildCapabilities } from './machine-facts.ts'
 import type { RunnableSystem } from './systems.ts'
 import { vmEnvironments, type GuestVmSupport } from './vm-offer.ts'
+import { IMAGE_SANDBOX_REVISION, sandboxFeaturesOf } from '../../wire/jobs/sandbox-revision.ts'
 
 /** The relevant settings of the configuration's [worker] section. */
 export interface DeclaredResources {
@@ -151,6 +152,7 @@ function probedFeatures(
   const kvm = isolation === 'host' ? facts.kvm.host : facts.kvm.sandbox
   return [
     ...features.filter((name) => !isReservedFeature(name)),
+    ...(isolation === 'image' ? sandboxFeaturesOf(IMAGE_SANDBOX_REVISION) : []),
     ...(isNative ? ['native'] : []),
     ...(isNative && kvm.ok && vm === undefined ? ['kvm'] : []),
     ...(isSecure && isolation !== 'host' ? ['secure'] : []),

@@ -5,6 +5,7 @@ import {
   encodeAction,
   inputEntriesOfAction,
   makeAction,
+  sandboxOfAction,
   type Action,
 } from '../../wire/jobs/action.ts'
 import { jobKey, resolveDerivation, type Derivation } from '../../wire/jobs/derivation.ts'
@@ -15,6 +16,7 @@ import { traceparentOf } from '../../wire/core/traceparent.ts'
 import { Limits, type Lease } from '../../wire/work/work-messages.ts'
 import type { EarlyOutputSink } from '../../wire/jobs/compile-action.ts'
 import type { ClientInputs } from '../attempt/inputs.ts'
+import type { SandboxRevision } from '../../wire/jobs/sandbox-revision.ts'
 
 export interface IncomingDirectJob {
   readonly derivation: Derivation
@@ -34,16 +36,20 @@ export interface SlotLease {
   readonly lease: Lease
   readonly terms: SlotLeaseTerms
   readonly fingerprint: Digest
+  /** The revision in the slot's own action, which the root also expects in those of its jobs. */
+  readonly sandbox: SandboxRevision
 }
 
 /** Parses a slot's lease. Returns undefined for an ordinary lease, or a malformed one, whose attempt then fails. */
 export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): SlotLease | undefined {
   try {
-    const { env, vm, fingerprint } = decode(lease)
+    const action = decode(lease)
+    const { env, vm, fingerprint } = action
     const json = env[SLOT_TERMS_ENV_VAR]
     // An older root lets users set the variable that marks a slot. Ignore it for VM jobs, which could escape their VM.
     if (json === undefined || vm !== undefined || lease.credentials !== undefined) return undefined
-    return { lease, fingerprint, terms: SlotLeaseTerms.parse(JSON.parse(json)) }
+    const sandbox = sandboxOfAction(action, lease.host ?? action.system)
+    return { lease, fingerprint, sandbox, terms: SlotLeaseTerms.parse(JSON.parse(json)) }
   } catch {
     return undefined
   }
@@ -51,13 +57,18 @@ export function slotLeaseOf(lease: Lease, decode: (lease: Lease) => Action): Slo
 
 /** Derives a job's lease from its slot's. Returns undefined if the derivation yields no valid action. */
 export function jobLeaseOf(
-  { lease, terms, fingerprint }: SlotLease,
+  { lease, terms, fingerprint, sandbox }: SlotLease,
   { derivation, peers }: IncomingDirectJob,
   attempt: string,
 ): Lease | undefined {
   const resolved = resolveDerivation(derivation, () => undefined)
   if (resolved === undefined || resolved.fetch !== undefined) return undefined
-  const action = makeAction(resolved, { system: lease.host ?? resolved.system }, fingerprint)
+  const action = makeAction(
+    resolved,
+    { system: lease.host ?? resolved.system },
+    fingerprint,
+    sandbox,
+  )
   const bytes = bytesOf(action)
   if (bytes === undefined || bytes.byteLength > ACTION_INLINE_BYTES_MAX) return undefined
   const places = [...peers.keys()]

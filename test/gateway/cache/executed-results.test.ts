@@ -20,7 +20,7 @@ import { openStore } from '../reapi/real-store.ts'
 test('a remotely executed action is a cache hit only if its signed result exists and a worker has the same host tools', async () => {
   await using here = await openStore()
   const entries = new Map<string, CacheValue>()
-  const written = Promise.withResolvers<void>()
+  let written = Promise.withResolvers<void>()
   const cache: NamedCacheHandle = {
     ...{ name: 'main', user: 'ci', mayWrite: true, valueBytesMax: 1_000 },
     find: async (keys) => keys.map((key) => entries.get(key)),
@@ -38,7 +38,7 @@ test('a remotely executed action is a cache hit only if its signed result exists
   const [jobKey = assert.fail()] = origin.jobs
   const hostFiles = sha256('gcc 12')
   const signed = new Map([[jobKey, [{ result: { ...RESULT, jobKey, hostFiles } }]]])
-  let hosts = [hostFiles]
+  let hosts: string[] = [hostFiles]
   const executed = new ExecutionResultCache({
     log: pino({ level: 'silent' }),
     store: here.store,
@@ -61,6 +61,19 @@ test('a remotely executed action is a cache hit only if its signed result exists
   assert.equal(await isHit(), false)
   hosts.push(hostFiles)
   assert.equal(await isHit(), true)
+
+  const builder = { ...RESULT.builder, isolation: 'image' as const }
+  signed.set(jobKey, [{ result: { ...RESULT, jobKey, hostFiles, builder, userland: null } }])
+  assert.equal(await isHit(), true, 'an older root reports no sandboxes')
+  hosts = ['mesh-sandbox-1', 'mesh-sandbox-2']
+  assert.equal(await isHit(), false, "the result's sandbox is unknown")
+  written = Promise.withResolvers<void>()
+  await executed.add(cache, RESULT.action, { bytes: new Uint8Array(), refs: [], origin })
+  await written.promise
+  assert.equal(await isHit(), true)
+  hosts = ['mesh-sandbox-2']
+  assert.equal(await isHit(), false)
+  hosts.push('mesh-sandbox-1')
   signed.clear()
   assert.equal(await isHit(), false)
 })

@@ -24,6 +24,7 @@ import type { ConnectingMember } from '../../trust/peer-authorizer.ts'
 import type { PeerPermissions } from '../../trust/peer-permissions.ts'
 import { DuplicateIdentities } from './duplicate-identities.ts'
 import { ChildHeartbeat } from './child-heartbeat.ts'
+import { withSandboxRevision } from './older-sandboxes.ts'
 
 /** Maximum number of connected children; more are refused. */
 const CHILDREN_MAX = 4_000
@@ -185,7 +186,8 @@ export class ChildConnections {
       onSync: (message) => {
         heartbeat.synced()
         const { standingOf, policy, onWork } = this.#deps
-        const told = restrictSyncToRoles(message, standingOf(link.peerId), policy())
+        const whole = withSandboxRevision(message, link.remote.features)
+        const told = restrictSyncToRoles(whole, standingOf(link.peerId), policy())
         const jobCount = driver.endedBy(link.peerId, told)
         if (jobCount > 0) onWork(link.peerId, jobCount)
         const node = driver.scheduler.nodes.get(link.peerId)

@@ -36,10 +36,12 @@ async function cachedOutputs(
   { freshness }: Scheduler,
   actions: ActionCache,
   resolved: ResolvedDerivation,
+  features: readonly string[],
 ): Promise<Made | undefined> {
   const key = jobKey(resolved)
   for (const { result } of (await actions.resultsOf([key])).get(key) ?? []) {
-    if (freshness.isFresh(result) && freshness.hasKernelOf(resolved, result)) return result.outputs
+    if (freshness.isFresh(result) && freshness.hasEnvironmentOf(resolved, features, result))
+      return result.outputs
   }
   return undefined
 }
@@ -108,7 +110,9 @@ export async function dryRun(
     if (made.has(derivation.name)) continue
     const resolved = resolveDerivation(derivation, (name, output) => known.get(name)?.[output])
     const outputs =
-      resolved === undefined ? undefined : await cachedOutputs(scheduler, actions, resolved)
+      resolved === undefined
+        ? undefined
+        : await cachedOutputs(scheduler, actions, resolved, derivation.needs.features)
     if (outputs !== undefined) known.set(derivation.name, outputs)
     let inputBytes = 0
     const entries = resolved === undefined ? [] : inputEntriesOf({ ...resolved, variants: [] })

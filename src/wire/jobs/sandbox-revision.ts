@@ -1,0 +1,69 @@
+/**
+ * Revisions of the sandbox. Versions of mesh that show a job different files, modes or devices must not share its
+ * results, so a change of what a job sees increments one of these numbers.
+ *
+ * A worker reports its revision for images as a feature, because nodes of all versions forward and match features.
+ */
+import { isCompile } from './compile-action.ts'
+import { NIX_STORE_BUILDER, type Derivation } from './derivation.ts'
+
+/** For jobs with the host's tools. It is part of the digest of the userland. */
+export const HOST_SANDBOX_REVISION = 1
+
+/**
+ * For jobs in an image. It is part of the action's fingerprint.
+ *
+ * 1. The image's files are read-only, and /etc has the worker's `services` and `protocols`.
+ * 2. Since 0.4: the files have ordinary modes, and there are /dev/tty and the CPUs in /sys.
+ */
+export const IMAGE_SANDBOX_REVISION = 2
+
+/** A revision for images. Undefined if it is unknown, as in the actions of a root of 0.4 or earlier. */
+export type SandboxRevision = number | undefined
+
+/** The number of later revisions that this version tells apart, for workers that are upgraded before their root. */
+const LATER_REVISIONS_MAX = 3
+/** The candidates for the revision in a digest, most likely first. */
+export const SANDBOX_REVISIONS: readonly SandboxRevision[] = [
+  ...new Set([
+    IMAGE_SANDBOX_REVISION,
+    undefined,
+    ...Array.from({ length: IMAGE_SANDBOX_REVISION + LATER_REVISIONS_MAX }, (_, at) => at + 1),
+  ]),
+]
+
+const PREFIX = 'mesh-sandbox-'
+/** Marks the environments of a worker that knows no revisions, and whose parent has filled them in. */
+export const INFERRED_SANDBOX_FEATURE = `${PREFIX}inferred`
+/** For derivations that change their image's files. Unlike the feature of a revision, later revisions keep it. */
+const WRITABLE_IMAGES_FEATURE = 'writable-images'
+
+/** Returns the features that match exactly this revision; none if it is unknown. */
+export const exactSandboxFeatures = (revision: SandboxRevision): string[] =>
+  revision === undefined ? [] : [`${PREFIX}${revision}`]
+
+/** Returns the features that an image environment of this revision has. */
+export const sandboxFeaturesOf = (revision: number): string[] => [
+  ...exactSandboxFeatures(revision),
+  ...(revision >= 2 ? [WRITABLE_IMAGES_FEATURE] : []),
+]
+
+export const isSandboxFeature = (feature: string): boolean =>
+  feature.startsWith(PREFIX) || feature === WRITABLE_IMAGES_FEATURE
+
+export const sandboxRevisionOf = ({
+  features,
+}: {
+  readonly features: readonly string[]
+}): SandboxRevision =>
+  SANDBOX_REVISIONS.find((one) => one !== undefined && features.includes(`${PREFIX}${one}`))
+
+/**
+ * Whether the revisions differ for this job, if it runs in an image. Nix and Guix builds have a layout of their own,
+ * which no revision has changed. The client of a compile checks what the compiler has read against its own files.
+ */
+export const dependsOnSandbox = ({
+  builder,
+  args,
+}: Pick<Derivation, 'builder' | 'args'>): boolean =>
+  builder !== NIX_STORE_BUILDER && !isCompile({ argv: [builder, ...args.slice(0, 3)], image: [] })
