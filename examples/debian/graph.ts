@@ -32,6 +32,8 @@ const security =
   (env['MIRROR'] === undefined ? machineMirror('Debian-Security') : undefined) ??
   new URL('debian-security', mirror).href
 const PATH = '/usr/sbin:/usr/bin:/sbin:/bin'
+/** dpkg cannot install into the read-only images of a worker of mesh 0.3. */
+const features = ['writable-images']
 
 /** Returns the name of a source package, or the control file of one on this machine. */
 function nameOrFile(word: string): string {
@@ -149,7 +151,7 @@ export default defineGraph(
           rebuilt.length > 0
             ? { rebuilt: rebuilt.join(' ') }
             : { essential: roots.essential.map((one) => `${one}.deb`).join(' ') },
-        needs: { image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
+        needs: { features, image: rebuilt.length > 0 ? imageOf(root, false) : unpacked.out },
       })
       return { output: name }
     }
@@ -180,7 +182,7 @@ export default defineGraph(
           rebuilt: rebuilt.join(' '),
           suffix: suffixOf(word, patch),
         },
-        needs: { image: imageOf(root, !early.has(name)), cpus: { min: 1, max: 16 } },
+        needs: { features, image: imageOf(root, !early.has(name)), cpus: { min: 1, max: 16 } },
         run: { timeout: '24h', 'max-silent': '150m' },
       })
     }
@@ -194,12 +196,12 @@ export default defineGraph(
           ...inputsFor(packages).map(([file, deb]) => [file, { ...deb, optional: true }] as const),
         ]),
         env: { name, MESH_NOTE_WITHOUT_rebuilt: `built against the archive's version of ${name}` },
-        needs: { image },
+        needs: { features, image },
       })
     const built = [...builds.keys()].map(
       (name) => [name, { output: `${name}.out`, optional: true }] as const,
     )
-    addRepository(graph, built, { needs: { image }, indexer })
+    addRepository(graph, built, { needs: { features, image }, indexer })
   },
   { defaults: { env: { PATH, DEBIAN_FRONTEND: 'noninteractive' } } },
 )
