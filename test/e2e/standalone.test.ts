@@ -168,9 +168,13 @@ test('standalone: a command that is killed while its node starts leaves no node'
 test('standalone: the compiles of mesh make reach the private node of each run', async () => {
   using laptop = new Laptop()
   using _ = withWarmProcess(laptop)
-  for (const words of ['--standalone make', 'make --standalone']) {
+  for (const [words, compiler] of [
+    ['--standalone make', 'cc'],
+    ['make --standalone', 'env -i PATH=$(PATH) MESH_WARM=0 cc'],
+    ['with -j2 --standalone make', 'MESH_SOCKET=team.sock cc'],
+  ]) {
     laptop.write('a.c', `char a[] = "${words}";\n/* ${'a'.repeat(1024)} */\n`)
-    await succeeds(laptop, `mesh ${words} -B a.o`)
+    await succeeds(laptop, `MESH_DATA=team mesh ${words} -B a.o 'CC=${compiler}'`)
     assert.equal((await lastBuild(laptop)).counts.remote, 1)
     assert.deepEqual(await laptop.nodes(), [])
   }

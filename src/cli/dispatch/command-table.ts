@@ -1,4 +1,5 @@
 /** All commands of `mesh`: the one place that names them, their options and their help. */
+import { MAKE_SYNTAX, WITH_SYNTAX } from '../../client/invocation/build-commands.ts'
 import type { CommandSpec, OptionSpec } from '../../client/invocation/command.ts'
 import { BUILD_FIELDS } from '../../wire/jobs/build-fields.ts'
 
@@ -216,46 +217,25 @@ export const COMMANDS: readonly CommandSpec[] = [
     load: async () => (await import('../commands/run.ts')).run,
   },
   {
-    name: 'make',
+    ...MAKE_SYNTAX,
     process: 'always',
-    operands: '[MAKE ARG]...',
-    operandsMin: 0,
-    operandsMax: Infinity,
-    takesAll: true,
     sentence:
       'Run make with its C, C++ and Rust compiles on the mesh: short for mesh with -- make.',
     examples: [
       ['mesh make', 'with as many jobs as fit the mesh'],
       ['mesh make -C build -k check', 'all arguments go to make; options of mesh come before make'],
     ],
-    options: [],
     exit: 'That of make.',
     load: async () => (await import('../commands/with.ts')).make,
   },
   {
-    name: 'with',
+    ...WITH_SYNTAX,
     process: 'always',
-    operands: '-- CMD [ARG]...',
-    operandsMin: 1,
-    operandsMax: Infinity,
-    isCommand: true,
     sentence: 'Run a build with its C, C++ and Rust compiles on the mesh, and print a summary.',
     examples: [
       ['mesh with -- cmake -B build -G Ninja', 'once for each build directory of cmake'],
       ['mesh with -- ninja -C build', 'with as many jobs as fit the mesh'],
       ['mesh with -- cargo build --release', 'also check, test and clippy'],
-    ],
-    options: [
-      {
-        name: 'jobs',
-        short: 'j',
-        value: 'N',
-        text: 'jobs at once (default: four for each CPU of the mesh, plus the local ones)',
-      },
-      {
-        name: 'thinlto',
-        text: 'also run the ThinLTO back ends of links by clang and lld on the mesh',
-      },
     ],
     exit: "CMD's own.",
     load: async () => (await import('../commands/with.ts')).withMesh,

@@ -8,10 +8,11 @@ import { EXIT, MeshError } from '../../base/errors.ts'
 import { spellingSuggestions } from '../../base/nearest.ts'
 import { COMMANDS, COMMAND_GROUPS, COMMAND_SYNONYMS } from './command-table.ts'
 import {
+  commandIndex,
   GLOBAL_OPTIONS,
   helpOf,
   optionLine,
-  readArguments,
+  readCommandLine,
   type Arguments,
   type CommandSpec,
 } from '../../client/invocation/command.ts'
@@ -77,12 +78,7 @@ async function findAndRun(context: Context, given: readonly string[]): Promise<n
     throw new MeshError('MESH0002', `there is no command ${JSON.stringify(name)}`, {
       hints: await hintsFor(name),
     })
-  // make has no such option, so `mesh make --standalone` can only mean that of mesh.
-  const ownCount = spec.takesAll === true && argv[at + 1] === '--standalone' ? 1 : 0
-  const own = [...argv.slice(0, at), ...argv.slice(at + 1, at + 1 + ownCount)]
-  const rest = argv.slice(at + 1 + ownCount)
-  const isVerbatim = spec.takesAll === true && !/^(?:-h|--help)$/.test(rest.join(' '))
-  const args = readArguments(spec, [...own, ...(isVerbatim ? ['--'] : []), ...rest])
+  const args = readCommandLine(spec, argv, at)
   if (args.flag('help')) {
     await printWrapped(context.stdout, helpOf(spec))
     return EXIT.ok
@@ -118,16 +114,6 @@ async function hintsFor(name: string): Promise<string[]> {
   const names = COMMANDS.map((command) => command.name)
   const [close] = spellingSuggestions(name, names)
   return [close === undefined ? 'mesh --help' : `did you mean "mesh ${close}"?`]
-}
-
-/** Returns the index of the command name, skipping global options and their values. */
-function commandIndex(argv: readonly string[]): number | undefined {
-  for (let at = 0; at < argv.length; at++) {
-    const arg = argv[at] ?? ''
-    if (!arg.startsWith('-')) return at
-    if (GLOBAL_OPTIONS.some(({ name, value }) => value !== undefined && arg === `--${name}`)) at++
-  }
-  return undefined
 }
 
 function overview(): string[] {

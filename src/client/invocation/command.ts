@@ -45,6 +45,9 @@ export interface CommandSpec {
   readonly load: () => Promise<CommandHandler>
 }
 
+/** The part of a specification by which a command line is parsed. */
+export type CommandSyntax = Omit<CommandSpec, 'sentence' | 'examples' | 'exit' | 'load'>
+
 /** A command's implementation, which resolves to the exit code. */
 export type CommandHandler = (context: Context, args: Arguments) => Promise<number>
 
@@ -65,7 +68,7 @@ const JSON_OPTION: OptionSpec = { name: 'json', text: 'the result as one line of
 const HELP_OPTION: OptionSpec = { name: 'help', short: 'h', text: 'this text' }
 
 /** Returns all options of a command, in the order of its help text. */
-export function optionsOf(spec: CommandSpec): OptionSpec[] {
+export function optionsOf(spec: CommandSyntax): OptionSpec[] {
   const own = spec.options.some(({ name }) => name === 'json')
     ? spec.options
     : [...spec.options, JSON_OPTION]
@@ -135,8 +138,32 @@ export class Arguments {
   }
 }
 
+/** Returns the index of the command name, skipping global options and their values. */
+export function commandIndex(argv: readonly string[]): number | undefined {
+  for (let at = 0; at < argv.length; at++) {
+    const arg = argv[at] ?? ''
+    if (!arg.startsWith('-')) return at
+    if (GLOBAL_OPTIONS.some(({ name, value }) => value !== undefined && arg === `--${name}`)) at++
+  }
+  return undefined
+}
+
+/** Parses the arguments around the command name, which is at index `at`. Throws MESH0002. */
+export function readCommandLine(
+  spec: CommandSyntax,
+  argv: readonly string[],
+  at: number,
+): Arguments {
+  // make has no such option, so `mesh make --standalone` can only mean that of mesh.
+  const ownCount = spec.takesAll === true && argv[at + 1] === '--standalone' ? 1 : 0
+  const own = [...argv.slice(0, at), ...argv.slice(at + 1, at + 1 + ownCount)]
+  const rest = argv.slice(at + 1 + ownCount)
+  const isVerbatim = spec.takesAll === true && !/^(?:-h|--help)$/.test(rest.join(' '))
+  return readArguments(spec, [...own, ...(isVerbatim ? ['--'] : []), ...rest])
+}
+
 /** Parses the arguments after the command name. Throws MESH0002, with two suggestions for an unknown flag. */
-export function readArguments(spec: CommandSpec, args: readonly string[]): Arguments {
+export function readArguments(spec: CommandSyntax, args: readonly string[]): Arguments {
   const options = [...optionsOf(spec), ...GLOBAL_OPTIONS]
   const wrong = (text: string): MeshError => new MeshError('MESH0002', `mesh ${spec.name}: ${text}`)
   const formOf = (name: string): OptionSpec | undefined =>

@@ -5,6 +5,9 @@
 import { readFileSync, readlinkSync, statSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { BoundedMap } from '../../base/bounded-map.ts'
+import { hasCode } from '../../base/errors.ts'
+import { MAKE_SYNTAX, WITH_SYNTAX } from '../../client/invocation/build-commands.ts'
+import { commandIndex, readCommandLine, type Arguments } from '../../client/invocation/command.ts'
 import type { Context } from '../../client/invocation/context.ts'
 import { userCacheDirectory } from '../../client/invocation/user-cache.ts'
 import { liveStatOf, readUnlessExited, type ProcessStat } from '../../proc/process-stat.ts'
@@ -22,8 +25,8 @@ const ROUTES = { node: 'MESH_NODE', socket: 'MESH_SOCKET', data: 'MESH_DATA' } a
 const SETTING = /^MESH_(?:CC_\w+|NODE|SOCKET|DATA|TOKEN)$/
 /** These lead to the user's cache, node and login. */
 const PLACES = ['HOME', 'XDG_CACHE_HOME', 'XDG_CONFIG_HOME', 'XDG_DATA_HOME', 'XDG_RUNTIME_DIR']
+const LOCAL: Env = { MESH_CC_LOCAL: '1' }
 const MAIN = /\/cli\/main\.[jt]s$/
-const WITH_VALUE = /^(?:--(?:node|socket|data|color|jobs)|-j)$/
 const DEPTH_MAX = 64
 const KNOWN_MAX = 1_024
 
@@ -32,6 +35,8 @@ interface Wrapper {
   readonly cwd: string | undefined
   /** The settings, and each of PLACES. */
   readonly variables: Env
+  /** The settings that keep sources on this machine. No command of the build can change them. */
+  readonly fixed: Env
 }
 
 /** The nearest wrapper at or above each process. */
@@ -67,12 +72,10 @@ export function routeOf(
 const settingsIn = (env: Env): Env =>
   Object.fromEntries(Object.entries(env).filter(([name, value]) => value && SETTING.test(name)))
 
-function inherit(env: Env, wrapper: Wrapper | undefined): Env {
-  if (wrapper === undefined) return env
-  const { variables } = wrapper
-  const isLocal = parseSwitch(variables['MESH_CC_LOCAL']?.trim() ?? '') === true
-  return { ...env, ...variables, ...settingsIn(env), ...(isLocal && { MESH_CC_LOCAL: '1' }) }
-}
+const inherit = (env: Env, wrapper: Wrapper | undefined): Env =>
+  wrapper === undefined
+    ? env
+    : { ...env, ...wrapper.variables, ...settingsIn(env), ...wrapper.fixed }
 
 function wrapperFrom(pid: number, depth: number): Wrapper | undefined {
   const stat = pid > 0 && depth < DEPTH_MAX ? liveStatOf(pid) : undefined
@@ -92,38 +95,47 @@ function readWrapper(stat: ProcessStat, outer: Wrapper | undefined): Wrapper | u
   const proc = `/proc/${stat.pid}`
   const read = (file: string): string[] =>
     readUnlessExited(() => readFileSync(`${proc}/${file}`, 'utf8'))?.split('\0') ?? []
-  const options = optionsOfBuildCommand(read('cmdline'))
-  const cwd = options && readUnlessExited(() => readlinkSync(`${proc}/cwd`))
-  if (options === undefined || cwd === undefined) return undefined
+  const args = findBuildArguments(read('cmdline').slice(0, -1))
+  const cwd = args && readUnlessExited(() => readlinkSync(`${proc}/cwd`))
+  if (args === undefined || cwd === undefined) return undefined
   const own: Env = Object.fromEntries(read('environ').map((word) => word.split(/=(.*)/s, 2)))
-  if (options.has('standalone'))
-    options.set('data', join(userCacheDirectory(own, 'standalone'), PRIVATE_DATA))
   const env: Env = {
     ...inherit(own, outer),
-    ...(options.has('thinlto') && { MESH_CC_THINLTO: '1' }),
+    ...(args.flag('thinlto') && { MESH_CC_THINLTO: '1' }),
   }
-  // After sudo, root must not write to the user's cache.
+  const isStandalone = args.flag('standalone')
+  const routed = isStandalone
+    ? args.withValue('data', join(userCacheDirectory(own, 'standalone'), PRIVATE_DATA))
+    : args
+  const route = routeOf({ cwd, env }, (name) => routed.text(name))
+  const isLocal = parseSwitch(env['MESH_CC_LOCAL']?.trim() ?? '') === true
+  const fixed = { ...outer?.fixed, ...(isStandalone && route), ...(isLocal && LOCAL) }
+  // After sudo, root must not write to the user's cache, which also has the private node.
   if (readUnlessExited(() => statSync(proc).uid) !== statSync('/proc/self').uid)
-    return { stat, cwd: undefined, variables: { MESH_CC_LOCAL: env['MESH_CC_LOCAL'] } }
+    return {
+      stat,
+      cwd: undefined,
+      variables: {},
+      fixed: Object.keys(fixed).length > 0 ? LOCAL : {},
+    }
   const variables = {
     ...Object.fromEntries(PLACES.map((name) => [name, env[name]])),
-    ...settingsIn({ ...env, ...routeOf({ cwd, env }, (name) => options.get(name)) }),
+    ...settingsIn({ ...env, ...route }),
   }
-  return { stat, cwd, variables }
+  return { stat, cwd, variables, fixed }
 }
 
-/** Returns the options of mesh, if this is the command line of a process that runs `mesh with` or `mesh make`. */
-function optionsOfBuildCommand(words: readonly string[]): Map<string, string> | undefined {
+/** Returns the arguments of mesh, if this is the command line of a process that runs `mesh with` or `mesh make`. */
+function findBuildArguments(words: readonly string[]): Arguments | undefined {
   const main = words.findIndex((word) => MAIN.test(word))
-  if (main < 1) return undefined
-  const options = new Map<string, string>()
-  let command: string | undefined
-  for (let at = main + 1; at < words.length && command !== 'make'; at += 1) {
-    const word = words[at] ?? ''
-    const [name = '', joined] = word.replace(/^--?/, '').split(/=(.*)/s)
-    if (word === '--' || (command !== undefined && !word.startsWith('-'))) break
-    if (!word.startsWith('-')) command = word
-    else options.set(name, (WITH_VALUE.test(word) ? words[(at += 1)] : joined) ?? '')
+  const argv = main < 1 ? [] : words.slice(main + 1)
+  const at = commandIndex(argv) ?? 0
+  const syntax = [MAKE_SYNTAX, WITH_SYNTAX].find(({ name }) => name === argv[at])
+  try {
+    return syntax && readCommandLine(syntax, argv, at)
+  } catch (error) {
+    // mesh would have refused these arguments, so the process is another program.
+    if (hasCode(error, 'MESH0002')) return undefined
+    throw error
   }
-  return command === 'with' || command === 'make' ? options : undefined
 }

@@ -1,0 +1,31 @@
+/** The syntax of `mesh make` and `mesh with`. Each compile below them parses their command line too. */
+import type { CommandSyntax } from './command.ts'
+
+export const MAKE_SYNTAX: CommandSyntax = {
+  name: 'make',
+  operands: '[MAKE ARG]...',
+  operandsMin: 0,
+  operandsMax: Infinity,
+  takesAll: true,
+  options: [],
+}
+
+export const WITH_SYNTAX: CommandSyntax = {
+  name: 'with',
+  operands: '-- CMD [ARG]...',
+  operandsMin: 1,
+  operandsMax: Infinity,
+  isCommand: true,
+  options: [
+    {
+      name: 'jobs',
+      short: 'j',
+      value: 'N',
+      text: 'jobs at once (default: four for each CPU of the mesh, plus the local ones)',
+    },
+    {
+      name: 'thinlto',
+      text: 'also run the ThinLTO back ends of links by clang and lld on the mesh',
+    },
+  ],
+}
