@@ -6,28 +6,17 @@ import { join } from 'node:path'
 import { test } from 'node:test'
 import { inspectBuildDirectory } from '../../src/compile/build/build-directory.ts'
 import { withJobCount } from '../../src/compile/build/job-count.ts'
-import { commandsForGoals } from '../../src/compile/build/make-goals.ts'
 import { parseCompileCommand } from '../../src/compile/cc/command/compile-command.ts'
-import { Workplace } from '../cli/mesh-process.ts'
+import type { Workplace } from '../cli/mesh-process.ts'
 import { lastBuild, outcomesOf, shell, succeeds } from '../e2e/compiles.ts'
 import { directoryWith } from '../support/directory-with.ts'
 import { lacks } from '../support/needs.ts'
-import { withWarmProcess } from '../support/warm-process.ts'
+import { openPlace } from './local-place.ts'
 
 const needs = (...more: readonly ('ccache' | 'cmake' | 'ninja' | 'scons')[]) => ({
   skip: lacks('bash', 'gcc', 'make', ...more),
   timeout: 180_000,
 })
-
-function openPlace(files: Readonly<Record<string, string>> = {}) {
-  using stack = new DisposableStack()
-  const place = stack.use(new Workplace({ MESH_CC_LOCAL: '1' }))
-  const warm = stack.use(withWarmProcess(place))
-  for (const [path, text] of Object.entries({ 'a.c': 'int a;\n', 'b.c': 'int b;\n', ...files }))
-    place.write(path, text)
-  const kept = stack.move()
-  return { place, warm, [Symbol.dispose]: () => kept.dispose() }
-}
 
 const reasonsOf = async (place: Workplace) =>
   (await lastBuild(place)).local.map(({ reason, count }) => [reason, count])
@@ -63,57 +52,6 @@ test(
     assert.match(stderr, /MESH0101.*chosen\.sock/s)
   },
 )
-
-test('with: goals are made in order, and files together', () => {
-  for (const [command, expected] of [
-    ['make -s clean all V=1', ['make -s clean V=1', 'make -s all V=1']],
-    ['make -C sub all', ['make -C sub all']],
-    ['make -sf other -l 4 all', ['make -sf other -l 4 all']],
-    ['make clean a.o fs/ install', ['make clean', 'make a.o fs/', 'make install']],
-    ['make debug all', undefined],
-    ['make clean all clean', undefined],
-    ['make -f - clean all', undefined],
-  ] as const)
-    assert.deepEqual(
-      commandsForGoals(command.split(' '))?.map((words) => words.join(' ')),
-      expected,
-    )
-})
-
-test(
-  'with: other goals run in order in one make, whose sub-makes are parallel @slow',
-  needs(),
-  async () => {
-    using opened = openPlace({
-      Makefile: `prepare:; @echo prepare $(MAKEFILE_LIST)
-one: prepare; @sleep 0.3; echo one
-two: prepare; @echo two; $(MAKE) -s -f sub.mk
-`,
-      'sub.mk': 'all: a b\na:; until test -e b; do sleep 0.1; done\nb:; touch b\n',
-    })
-    for (const command of ['make one two', "sh -c 'make one two'"]) {
-      const { stdout } = await succeeds(opened.place, `rm -f b; mesh with -j2 -- ${command}`)
-      assert.equal(stdout, 'prepare Makefile\none\ntwo\n')
-    }
-  },
-)
-
-test('with: make clean all leaves the objects @slow', needs(), async () => {
-  const Makefile = `all: a.o b.o\nclean:\n\tsleep 0.3; rm -f *.o\ncheck:\n\tfalse\ndepend:\n\tkill -KILL $$RESIDENT\n`
-  using opened = openPlace({ Makefile })
-  const { place, warm } = opened
-  const after = async (command: string, env = {}) => {
-    const script = `make -s all; ${command} >/dev/null; echo $? *.o`
-    return (await succeeds(place, script, env)).stdout
-  }
-  assert.equal(await after('mesh make clean all'), '0 a.o b.o\n')
-  assert.equal(await after('mesh make clean all', { MESH_WARM: '0' }), '0 a.o b.o\n')
-  assert.equal(await after("mesh with -- sh -c 'make clean all'"), '0 a.o b.o\n')
-  assert.equal(await after('mesh make clean check all'), '2 *.o\n')
-  assert.equal(await after('mesh make -k clean check all'), '2 a.o b.o\n')
-  const lost = { RESIDENT: String(warm.pid()) }
-  assert.equal(await after('mesh make clean depend all', lost), '0 a.o b.o\n')
-})
 
 test('with: the tools beside a compiler are beside its launcher @slow', needs(), async () => {
   using opened = openPlace()
@@ -178,7 +116,7 @@ test(
       'by-name/build.ninja': 'rule c\n command = cc -c $in\n',
       'by-path/build.ninja': 'rule c\n command = /opt/bin/gcc -c $in\n',
       'bin/ninja': '#!/bin/sh\necho "$@"\n',
-      'bin/make': '#!/bin/sh\necho "$@"\n',
+      'bin/make': '#!/bin/sh\necho "${MAKEFLAGS##* }" "$@"\n',
     })
     const script = 'ninja -C by-name; ninja -C by-path; make CC=/opt/bin/gcc; make CC=clang'
     const { stdout, stderr } = await succeeds(
@@ -187,7 +125,7 @@ test(
     )
     assert.equal(
       stdout,
-      `-j50 -C by-name\n-C by-path\n-j${availableParallelism()} CC=/opt/bin/gcc\nCC=clang\n`,
+      `-j50 -C by-name\n-C by-path\n-j${availableParallelism()} CC=/opt/bin/gcc\n-j50 CC=clang\n`,
     )
     assert.match(stderr, /by-path names its compiler by a path/)
   },

@@ -1,6 +1,7 @@
 /** `mesh with` and `mesh make`: run a build with the compilers of the mesh in PATH, and print its summary. */
 import { basename } from 'node:path'
 import { sleep } from '../../base/clock.ts'
+import { quoteIfNeeded } from '../../base/quote.ts'
 import { withTimeoutFallback } from '../../base/timeout-fallback.ts'
 import { liveStatOf } from '../../proc/process-stat.ts'
 import { RequestView } from '../../wire/api/api.ts'
@@ -8,6 +9,7 @@ import type { BuildReportRequest } from '../../wire/jobs/build-report.ts'
 import type { BuildVerdict } from '../../wire/jobs/build-details.ts'
 import { BuildPage } from '../../compile/build/build-page.ts'
 import { openClient } from '../../client/api/client.ts'
+import { nodeFlagOf } from '../../client/remote/find-route.ts'
 import { BuildLog, type BuildStats } from '../../compile/build/build-log.ts'
 import { buildIdentityOfProcess } from '../../compile/build/identity.ts'
 import { BUILD_PID_ENV, routeOf, settingsEnvOf } from '../../compile/build/wrapper.ts'
@@ -20,8 +22,10 @@ import { settingsOf } from '../../compile/local/settings.ts'
 import { summaryLines, compileCountOf } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
-import { INTERRUPTED, runBuild, type EndedCommands } from '../jobserver/run-build.ts'
+import { runBuild } from '../jobserver/run-build.ts'
 
+/** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
+const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
 const CLOSE_MS_MAX = 3_000
 /** How long the user waits for the root to take the verdict. A node passes it on after an outage. */
 const VERDICT_MS = { up: 5_000, down: 500 }
@@ -54,8 +58,8 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
         args,
         (client) => (page = pages.use(new BuildPage(client, identity, args.operands))),
       )
-  const ended = endedCommandsOf(context)
-  if (!wanted.hasFallback && given === undefined && ended === undefined) await mesh?.first
+  const earlierExit = earlierExitOf(context)
+  if (!wanted.hasFallback && given === undefined && earlierExit === undefined) await mesh?.first
   const { settings, warning } = await withUsableCache(context, wanted)
   if (warning !== undefined) await stderr.write(`mesh: ${warning}\n`)
   const log = new BuildLog(settings.directory, id)
@@ -65,14 +69,17 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
     ...(args.flag('thinlto') && { MESH_CC_THINLTO: '1' }),
     [BUILD_PID_ENV]: String(pid),
   }
-  const { code, jobs } = await runBuild(context, args.operands, {
-    settings,
-    mesh,
-    log,
-    given,
-    env,
-    ended,
-  })
+  const { code, jobs } =
+    earlierExit === undefined
+      ? await runBuild(context, args.operands, {
+          settings,
+          mesh,
+          log,
+          given,
+          env,
+          spelling: spellingOf(args),
+        })
+      : { code: earlierExit, jobs: undefined }
   const isSilent = (await mesh?.finish(new LocalCache(context, settings))) === false
   const stats = log.stats()
   const isInterrupted = INTERRUPTED.has(code)
@@ -110,10 +117,18 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   return isSilent ? context.leave(code) : code
 }
 
-/** mesh-client.c passes this, after its pid, if it has run commands of the build and then lost the resident process. */
-function endedCommandsOf({ env, pid }: Context): EndedCommands | undefined {
-  const [owner, code = 0, count = 1] = (env['MESH_BUILD_EXIT'] ?? '').split(' ').map(Number)
-  return owner === pid ? { code, count } : undefined
+/** mesh-client.c passes the build's exit code, after its pid, if it has run the build and then lost the resident process. */
+function earlierExitOf({ env, pid }: Context): number | undefined {
+  const [owner, code] = (env['MESH_BUILD_EXIT'] ?? '').split(' ').map(Number)
+  return owner === pid ? code : undefined
+}
+
+function spellingOf(args: Arguments): string {
+  if (args.flag('standalone')) return 'mesh --standalone'
+  const flag = nodeFlagOf(args)
+  return flag === undefined
+    ? 'mesh'
+    : `mesh --${flag.name} ${quoteIfNeeded(args.text(flag.name) ?? '')}`
 }
 
 function verdictOf(

@@ -7,36 +7,29 @@ import { inspectBuildDirectory } from '../../compile/build/build-directory.ts'
 import type { BuildLog } from '../../compile/build/build-log.ts'
 import {
   effectiveJobCount,
-  hasCargoJobs,
+  hasOwnCmakeJobs,
   isMakeWithoutJobs,
   jobCountFor,
   JOBS_ENV,
   withJobCount,
 } from '../../compile/build/job-count.ts'
-import { commandsForGoals, keepsGoing } from '../../compile/build/make-goals.ts'
 import type { MeshContact } from '../../compile/build/mesh-contact.ts'
-import { hasOtherRustWrapper, installLaunchers } from '../../compile/cc/launchers.ts'
+import { installLaunchers } from '../../compile/cc/launchers.ts'
 import { ADJUSTED_ENV, isBuildTool } from '../../compile/cc/nested-tools.ts'
-import { isScons, serialMakeOf, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
+import { isScons, withCmakeHooks } from '../../compile/cc/tool-hooks.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { TOOLS_MARKER } from '../../compile/local/launcher-path.ts'
 import type { CompileSettings } from '../../compile/local/settings.ts'
+import { findOrderNotice } from '../../compile/tools/goal-order.ts'
+import { cargoChoicesOf } from '../../compile/tools/own-settings.ts'
 import { cpuQuotas } from '../../io/fs/cgroup-limits.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { liveStatOf, TICKS_PER_SECOND } from '../../proc/process-stat.ts'
 import { runCommand, type SpawningContext } from './command-process.ts'
 import { openGrowingJobserver } from './growing-jobserver.ts'
 
-/** The exit codes of a command that SIGHUP, SIGINT or SIGTERM has ended. */
-export const INTERRUPTED: ReadonlySet<number> = new Set([129, 130, 143])
 /** A command with less CPU time probably had nothing to compile. */
 const BUSY_MS = 2_000
-
-/** The commands of a build that have run before this process started, and the exit code of the last one that failed. */
-export interface EndedCommands {
-  readonly count: number
-  readonly code: number
-}
 
 interface BuildOptions {
   readonly settings: CompileSettings
@@ -45,25 +38,21 @@ interface BuildOptions {
   /** The value of `--jobs`. */
   readonly given: number | undefined
   readonly env: Context['env']
-  readonly ended: EndedCommands | undefined
+  /** `mesh` with the options that choose its node, for a line that the user may type. */
+  readonly spelling: string
 }
 
 export async function runBuild(
   context: SpawningContext,
   command: readonly string[],
-  { settings, mesh, log, given, env, ended }: BuildOptions,
-): Promise<{ readonly code: number; readonly jobs?: number }> {
+  { settings, mesh, log, given, env, spelling }: BuildOptions,
+): Promise<{ readonly code: number; readonly jobs: number }> {
   const { stdout, stderr, cwd } = context
   const isPlainMake = isMakeWithoutJobs(command, context.env)
-  const inOrder = isPlainMake ? commandsForGoals(command) : [command]
-  const commands = (inOrder ?? [command]).slice(ended?.count)
-  let code = ended?.code ?? 0
-  const isOver = (): boolean => code !== 0 && (INTERRUPTED.has(code) || !keepsGoing(command))
-  if (commands.length === 0 || isOver()) return { code }
-
   const measure = startMeasuring(context)
   const directory = inspectBuildDirectory(command, cwd)
-  const launchers = installLaunchers(context, settings, { ...directory, words: command })
+  const cargo = cargoChoicesOf(context, command)
+  const launchers = installLaunchers(context, settings, { ...directory, words: command, cargo })
   const launched = { ...context.env, ...launchers.env, ...env }
   const obstacle =
     launchers.problem ?? directory.obstacle ?? obstacleOfScons(context, command, launchers.env)
@@ -80,42 +69,34 @@ export async function runBuild(
       : undefined
   if (fitsMesh && !jobserver) jobs = jobCountFor(await mesh.cpus(cache))
   const nestedJobs = mesh && jobserver ? jobCountFor(mesh.lastCpus(cache)) : jobs
-  const options = {
-    skipsCargo: given === undefined && (hasOtherRustWrapper(context.env) || hasCargoJobs(context)),
-    skipsScons: launchers.env['SCONSFLAGS'] === undefined,
+  const notice = isPlainMake
+    ? findOrderNotice(command, { mesh: spelling, jobs: nestedJobs })
+    : undefined
+  if (notice !== undefined && nestedJobs > 1) await stderr.write(`mesh: ${notice.line}\n`)
+  const hooked = withCmakeHooks(command, launched, directory)
+  const counted = withJobCount(hooked.words, { ...launched, ...hooked.env, ...notice?.env }, jobs, {
+    skipsCargo: given === undefined && (cargo.hasWrapper || cargo.hasJobs),
+    skipsCmake: given === undefined && hasOwnCmakeJobs(context, command, directory),
+    isGiven: given !== undefined,
     jobserver: jobserver?.option ?? '',
-  }
-  if (inOrder === undefined && nestedJobs > 1)
-    await stderr.write(
-      `mesh: make runs one job at a time, to keep its goals in order; add -j${nestedJobs} if they are independent\n`,
-    )
-  const firstJobs = jobs
+  })
   const hasToolLaunchers = launchers.env['PATH']?.includes(TOOLS_MARKER) === true
-  let jobsOfLast: number | undefined
-  for (const words of commands) {
-    const hooked = inOrder
-      ? withCmakeHooks(words, launched, directory)
-      : serialMakeOf(words, launched)
-    const counted = withJobCount(hooked.words, { ...launched, ...hooked.env }, firstJobs, options)
-    const ran = await runCommand(
-      {
-        words: counted.words,
-        cwd,
-        env: {
-          ...counted.env,
-          [JOBS_ENV]: String(nestedJobs),
-          [ADJUSTED_ENV]: hasToolLaunchers && isBuildTool(words[0] ?? '') ? '1' : undefined,
-        },
-        open: jobserver?.open,
-        hasTerminal: stdout.isTty || stderr.isTty,
+  const { code, problem } = await runCommand(
+    {
+      words: counted.words,
+      cwd,
+      env: {
+        ...counted.env,
+        [JOBS_ENV]: String(nestedJobs),
+        [ADJUSTED_ENV]: hasToolLaunchers && isBuildTool(command[0] ?? '') ? '1' : undefined,
       },
-      context.spawn,
-    )
-    if (ran.problem !== undefined) await stderr.write(`mesh: ${ran.problem}\n`)
-    jobsOfLast = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
-    code = ran.code || code
-    if (isOver()) break
-  }
+      open: jobserver?.open,
+      hasTerminal: stdout.isTty || stderr.isTty,
+    },
+    context.spawn,
+  )
+  if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
+  const usedJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
 
   const { commandMs, commandCpuMs, localLoad } = measure()
   if (log.hasBegun) {
@@ -123,7 +104,7 @@ export async function runBuild(
     const meshCpus = mesh?.status?.cpus.total || undefined
     // Without the resident process, the command's CPU time includes mesh's own and that of local compiles.
     log.add({
-      capacity: { jobs: jobsOfLast, meshCpus, ...(context.gone && { localLoad, commandCpuMs }) },
+      capacity: { jobs: usedJobs, meshCpus, ...(context.gone && { localLoad, commandCpuMs }) },
     })
     if (directory.advice !== undefined) await stderr.write(`mesh: ${directory.advice}\n`)
   } else if (log.exists) log.remove()

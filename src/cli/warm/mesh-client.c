@@ -17,6 +17,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <getopt.h>
 #include <grp.h>
 #include <libgen.h>
 #include <poll.h>
@@ -71,14 +72,12 @@ __attribute__((noreturn)) static void run_build(void)
 {
 	char **fields = are_utf8(node) && are_utf8(original) && find_server() ? run_in_server() : NULL;
 	if (fields != NULL && fields != node) {
-		/* The server sends several commands if it makes goals one after the other. */
-		int count = 0, failure = 0;
-		for (char **next = fields; next != NULL && next != node; next = run_in_server(), count++)
-			if ((child_status = run_child(next)) != 0) failure = child_status;
+		child_status = run_child(fields);
+		run_in_server();
 		/* The server is lost, so it has not removed its FIFO. */
 		if (unlink(fields[0]) == 0) rmdir(dirname(fields[0]));
 		char ended[48];
-		snprintf(ended, sizeof ended, "%d %d %d", (int)getpid(), failure, count);
+		snprintf(ended, sizeof ended, "%d %d", (int)getpid(), child_status);
 		setenv("MESH_BUILD_EXIT", ended, 1);
 	}
 	run_here();

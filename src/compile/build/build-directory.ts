@@ -5,15 +5,25 @@ import { quoteIfNeeded } from '../../base/quote.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
+import {
+  CMAKE_HOOK_FILE,
+  CMAKE_HOOK_VERSION,
+  FIRST_HOOK_ENTRY,
+  USED_LAUNCHERS_ENTRY,
+} from '../tools/cmake-hook.ts'
+import { ANY_WORD, getopt, optionValuesOf, type ValueOption } from '../tools/getopt.ts'
+import { parseMakeArguments } from '../tools/make-command.ts'
 
 export const CMAKE = /^(?:c?cmake3?|cmake-gui)$/
 export const NINJA = /^(?:ninja(?:-build)?|samu)$/
 export const MAKE = /^g?make$/
-/** cmake has no launcher for assembly, so mesh is put into this rule. */
-export const ASSEMBLY_RULE = 'CMAKE_ASM_COMPILE_OBJECT'
+const NINJA_OPTIONS = Array.from('Cdfjkltw', (letter): ValueOption => ({
+  names: [letter],
+  takesNext: ANY_WORD,
+}))
 const RECORDED_LAUNCHER = /^set\(CMAKE_\w+_COMPILER "([^"]*\/launchers)\/path-/m
 /** Matches a launcher list that has mesh, or ccache, which calls mesh. */
-const REACHES_MESH = /(?:^|[;/])(?:ccache|mesh|mesh-cc)(?:;|$)/
+const REACHES_MESH = /(?:^|[;/ ])(?:ccache|mesh|mesh-cc)(?:[; ]|$)/
 /** The options with which cmake does something else than to configure. */
 const OTHER_MODE =
   /^(?:-[EPN]$|-h$|--(?:build|install|open|workflow|find-package|version|help.*|list-presets.*|system-information)$)/
@@ -26,8 +36,6 @@ export interface BuildDirectory {
   readonly usesCmake: boolean
   /** The launchers that cmake has recorded as compilers, as it did under version 0.2. */
   readonly launchers?: string | undefined
-  /** Set if the command has cmake configure a directory that lacks mesh's rule for assembly. */
-  readonly takesAssemblyRule?: boolean
   /** The make that `cmake --build` starts. */
   readonly makeProgram?: string | undefined
   /** Why no compile of the command can reach mesh, and what to do about it. */
@@ -60,14 +68,12 @@ export function inspectBuildDirectory(command: readonly string[], cwd: string): 
   if (isWaf(command)) return { usesCmake: false, obstacle: obstacleOfWaf(words, cwd) }
   const isCmake = CMAKE.test(tool)
   if (!isCmake && !MAKE.test(tool) && !NINJA.test(tool)) return { usesCmake: false }
-  const entered = directoriesToEnter(words)
-  // make enters each directory in turn, and ninja only the last.
-  const named = resolve(cwd, ...(MAKE.test(tool) ? entered : entered.slice(-1)))
+  const named = resolve(cwd, ...directoriesToEnter(tool, words))
   for (const name of isCmake ? directoriesOfCmake(words, cwd) : [named]) {
     const found = inspectCmakeDirectory(command, resolve(cwd, name))
     if (found !== undefined) return found
   }
-  if (isCmake) return { usesCmake: true, takesAssemblyRule: configuresWithCmake(command) }
+  if (isCmake) return { usesCmake: true }
   const calls = NINJA.test(tool)
     ? ['build.ninja', 'toolchain.ninja'].map((name) => readStart(named, name)).join('\n')
     : ''
@@ -94,12 +100,10 @@ function inspectCmakeDirectory(
       )
       .join('')
   const [, launchers] = RECORDED_LAUNCHER.exec(compilersOf('C', 'CXX')) ?? []
-  const lacksRule =
-    launchers === undefined && (valueIn(ASSEMBLY_RULE) === undefined || command.includes('--fresh'))
   const found = { usesCmake: true, launchers }
-  if (CMAKE.test(basename(command[0] ?? '')) && !command.includes('--build'))
-    return { ...found, takesAssemblyRule: lacksRule && configuresWithCmake(command) }
+  if (CMAKE.test(basename(command[0] ?? '')) && !command.includes('--build')) return found
 
+  const used = cache.includes(`/${CMAKE_HOOK_FILE}\n`) ? valueIn(USED_LAUNCHERS_ENTRY) : undefined
   const given = ['C', 'CXX'].flatMap((one) => {
     const variable = `CMAKE_${one}_COMPILER_LAUNCHER`
     const launcher = valueIn(variable)
@@ -108,20 +112,31 @@ function inspectCmakeDirectory(
   const reachesMesh =
     launchers !== undefined ||
     given.some(({ launcher }) => REACHES_MESH.test(launcher)) ||
-    // A project may have found ccache, and may set it as its launcher without the cache.
-    (given.length === 0 && /\/(?:ccache|mesh|mesh-cc)$/m.test(cache))
+    // Without the hook's list: a project may have found ccache, and may set it as its launcher without the cache.
+    (used === undefined
+      ? given.length === 0 && /\/(?:ccache|mesh|mesh-cc)$/m.test(cache)
+      : REACHES_MESH.test(used))
   const options = given.map(({ variable, launcher }) => `-D${variable}=${launcher};mesh;cc`)
-  const obstacle =
-    given[0] === undefined
-      ? `${directory} was configured without mesh; run once: mesh with -- cmake ${quoteIfNeeded(directory)}`
-      : `${directory} has the launcher ${given[0].launcher}; add mesh to it: ${['cmake', ...options, directory].map(quoteIfNeeded).join(' ')}`
+  const setUp = `run once: mesh with -- cmake ${quoteIfNeeded(directory)}`
+  const ofCache =
+    given[0] &&
+    `has the launcher ${given[0].launcher}; add mesh to it: ${['cmake', ...options, directory].map(quoteIfNeeded).join(' ')}`
+  const ofProject = used && `has its project's launcher ${used}; add mesh cc after it`
+  const obstacle = `${directory} ${ofCache ?? ofProject ?? `was configured without mesh; ${setUp}`}`
+  const [major = 0, minor = 0] = ['MAJOR', 'MINOR'].map((part) =>
+    Number(valueIn(`CMAKE_CACHE_${part}_VERSION`)),
+  )
+  const lacksHook =
+    (major - CMAKE_HOOK_VERSION[0] || minor - CMAKE_HOOK_VERSION[1]) >= 0 &&
+    !cache.includes(CMAKE_HOOK_FILE) &&
+    (launchers ?? valueIn(FIRST_HOOK_ENTRY) ?? valueIn('CMAKE_ASM_COMPILE_OBJECT')) === undefined
   return {
     ...found,
     makeProgram: valueIn('CMAKE_MAKE_PROGRAM'),
     obstacle: reachesMesh ? undefined : obstacle,
     advice:
-      reachesMesh && lacksRule && compilersOf('ASM') !== ''
-        ? `assembly is compiled on this machine; run once: mesh with -- cmake ${quoteIfNeeded(directory)}`
+      reachesMesh && lacksHook && compilersOf('ASM') !== ''
+        ? `assembly is compiled on this machine; ${setUp}`
         : undefined,
   }
 }
@@ -144,12 +159,11 @@ function namesCompilersByPath(text: string): boolean {
   )
 }
 
-const directoriesToEnter = (words: readonly string[]): string[] =>
-  words.flatMap((word, at) =>
-    word === '-C' || word === '--directory'
-      ? (words[at + 1] ?? [])
-      : (/^(?:-C|--directory=)(.+)$/s.exec(word)?.[1] ?? []),
-  )
+/** make enters each directory in turn, and ninja only the last. */
+const directoriesToEnter = (tool: string, words: readonly string[]): readonly string[] =>
+  MAKE.test(tool)
+    ? parseMakeArguments(words).directories
+    : optionValuesOf(getopt(words, NINJA_OPTIONS), 'C').slice(-1)
 
 function directoriesOfCmake(words: readonly string[], cwd: string): string[] {
   const named = valueOf(words, '-B') ?? valueOf(words, '--build')

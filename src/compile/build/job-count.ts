@@ -1,11 +1,11 @@
 /** Computes the parallelism of a build under `mesh with`, and passes it to the build tool. */
-import { readFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
-import { basename, dirname, join } from 'node:path'
-import * as z from 'zod'
-import { parseTomlValue } from '../../formats/toml-value.ts'
+import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
-import { isWaf, MAKE } from './build-directory.ts'
+import { goalOrderEnvOf } from '../tools/goal-order.ts'
+import { makeJobsOf, parseMakeArguments, withMakeFlags } from '../tools/make-command.ts'
+import { hasPresetJobs } from '../tools/own-settings.ts'
+import { isWaf, MAKE, NINJA, type BuildDirectory } from './build-directory.ts'
 
 /** The variable with the job count, for the build tools that a script starts. */
 export const JOBS_ENV = 'MESH_JOBS'
@@ -13,52 +13,51 @@ export const JOBS_ENV = 'MESH_JOBS'
 const JOBS_PER_MESH_CPU = 4
 /** Cap per local CPU, because generators and tests run locally and share the build tool's job limit. */
 const JOBS_PER_LOCAL_CPU_MAX = 32
-const JOB_OPTION = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs\b|--jobserver)|^[a-zA-Z]*j\d+\b/
 const JOB_COUNT = /(?:^|\s)(?:-[a-zA-Z]*j|--jobs|--parallel)(?:[= ]?(\d{1,9}))?(?=\s|$)/g
-const JOBS_BY_OPTION = /^(?:ninja(?:-build)?|samu|scons)$/
 const DEBIAN_BUILD = /(?:^|\/)(?:dpkg-buildpackage|debian\/rules)$/
-const CargoJobs = z.object({ build: z.object({ jobs: z.union([z.number(), z.string()]) }) })
 
 export const jobCountFor = (meshCpus: number, localCpus = availableParallelism()): number =>
   Math.min(meshCpus * JOBS_PER_MESH_CPU + localCpus, localCpus * JOBS_PER_LOCAL_CPU_MAX)
 
-const hasMakeJobs = ({ MAKEFLAGS = '', GNUMAKEFLAGS = '' }: Context['env']): boolean =>
-  JOB_OPTION.test(MAKEFLAGS) || JOB_OPTION.test(GNUMAKEFLAGS)
-
 export const isMakeWithoutJobs = (
   [program = '', ...rest]: readonly string[],
   env: Context['env'],
-): boolean => MAKE.test(basename(program)) && !hasMakeJobs(env) && !JOB_OPTION.test(rest.join(' '))
+): boolean => MAKE.test(basename(program)) && takesMakeJobs(rest, env)
 
-/** Whether cargo's configuration has `build.jobs`, which a variable would override. */
-export function hasCargoJobs({ cwd, env }: Pick<Context, 'cwd' | 'env'>): boolean {
-  const directories = [env['CARGO_HOME'] ?? join(env['HOME'] ?? '/', '.cargo'), '/.cargo']
-  for (let at = cwd; at !== dirname(at); at = dirname(at)) directories.push(join(at, '.cargo'))
-  return directories
-    .flatMap((one) => [join(one, 'config.toml'), join(one, 'config')])
-    .some((path) => {
-      try {
-        return CargoJobs.safeParse(parseTomlValue(readFileSync(path, 'utf8'))).success
-      } catch {
-        return false // The file is missing, or cargo will report its error.
-      }
-    })
-}
+/** A make that gets MAKEFILES as an argument could not keep its goals in order. */
+const takesMakeJobs = (words: readonly string[], env: Context['env']): boolean =>
+  makeJobsOf(words, env) === undefined && !parseMakeArguments(words).variables.includes('MAKEFILES')
 
-/** Returns the job count that a command runs with. It is unknown for a script, which may set its own. */
+/** An option would override the count in samurai's variable. */
+export const takesNinjaJobs = (name: string, { SAMUFLAGS = '' }: Context['env']): boolean =>
+  NINJA.test(name) && !(name === 'samu' && SAMUFLAGS.includes('j'))
+
+/** Returns the job count that a command runs with. It is unknown for a script or an SConstruct, which may set its own. */
 export function effectiveJobCount(
   [program = '', ...rest]: readonly string[],
   env: Context['env'],
 ): number | undefined {
   const name = basename(program)
+  if (MAKE.test(name)) return [makeJobsOf(rest, env)].find(Number.isFinite)
   const inherited = new Map([
-    ['make', `${env['GNUMAKEFLAGS'] ?? ''} ${env['MAKEFLAGS'] ?? ''}`],
     ['cargo', `-j${env['CARGO_BUILD_JOBS'] ?? ''}`],
     ['cmake', `-j${env['CMAKE_BUILD_PARALLEL_LEVEL'] ?? ''}`],
-  ]).get(name === 'gmake' ? 'make' : name)
-  if (inherited === undefined && !JOBS_BY_OPTION.test(name) && name !== 'meson') return undefined
+    ['meson', ''],
+    ['scons', ''],
+  ]).get(name)
+  if (inherited === undefined && !NINJA.test(name)) return undefined
   const options = [...[inherited, ...rest].join(' ').matchAll(JOB_COUNT)]
   return Number(options.at(-1)?.[1]) || undefined
+}
+
+interface JobCountOptions {
+  /** The tools that have a count in a place which a variable would override. */
+  readonly skipsCargo?: boolean
+  readonly skipsCmake?: boolean
+  /** Whether the count is the user's own, and so overrides that of an SConstruct. */
+  readonly isGiven?: boolean
+  /** The option that names make's jobserver. */
+  readonly jobserver?: string
 }
 
 /** Adds the job count to a command and its environment, unless the user has set one. */
@@ -66,30 +65,43 @@ export function withJobCount(
   words: readonly string[],
   env: Context['env'],
   jobs: number,
-  { skipsCargo = false, skipsScons = false, jobserver = '' } = {},
+  { skipsCargo = false, skipsCmake = false, isGiven = false, jobserver = '' }: JobCountOptions = {},
 ): { readonly words: readonly string[]; readonly env: Context['env'] } {
   const [program = '', ...rest] = words
-  const flags = env['MAKEFLAGS'] ?? ''
-  const { DEB_BUILD_OPTIONS = '', SCONSFLAGS } = env
+  const name = basename(program)
+  const { DEB_BUILD_OPTIONS = '', MAKEFLAGS = '' } = env
   // debian/rules passes the count on to the steps that can take it. MAKEFLAGS would run its own targets in parallel.
   const isDebian = words.slice(0, 2).some((word) => DEBIAN_BUILD.test(word))
   const told = {
     ...(isWaf(words) && { JOBS: String(jobs) }),
-    CMAKE_BUILD_PARALLEL_LEVEL: String(jobs),
+    ...(!skipsCmake && { CMAKE_BUILD_PARALLEL_LEVEL: String(jobs) }),
     ...(!skipsCargo && { CARGO_BUILD_JOBS: String(jobs) }),
     ...env,
     ...(isDebian &&
       !DEB_BUILD_OPTIONS.includes('parallel=') && {
         DEB_BUILD_OPTIONS: `${DEB_BUILD_OPTIONS} parallel=${jobs}`.trim(),
       }),
-    ...(SCONSFLAGS !== undefined && !skipsScons && { SCONSFLAGS: `-j${jobs} ${SCONSFLAGS}` }),
-    MAKEFLAGS:
-      isDebian || hasMakeJobs(env) ? env['MAKEFLAGS'] : `${flags} -j${jobs} ${jobserver}`.trim(),
+    ...(!isDebian &&
+      takesMakeJobs(MAKE.test(name) ? rest : [], env) && {
+        MAKEFLAGS: withMakeFlags(MAKEFLAGS, `-j${jobs} ${jobserver}`.trim()),
+        ...goalOrderEnvOf(env),
+      }),
   }
   // These build tools take the job count only as an option. The user's own option comes later and wins.
-  const name = basename(program)
-  if (JOBS_BY_OPTION.test(name)) return { words: [program, `-j${jobs}`, ...rest], env: told }
+  if (takesNinjaJobs(name, env) || (name === 'scons' && isGiven))
+    return { words: [program, `-j${jobs}`, ...rest], env: told }
   if (name === 'meson' && rest[0] === 'compile')
     return { words: [program, 'compile', `-j${jobs}`, ...rest.slice(1)], env: told }
   return { words, env: told }
+}
+
+/** Whether `cmake --build` has a job count from a preset or from make's variables, other than mesh's `ours`. */
+export function hasOwnCmakeJobs(
+  { cwd, env }: Pick<Context, 'cwd' | 'env'>,
+  words: readonly string[],
+  { makeProgram = '' }: BuildDirectory,
+  ours?: number,
+): boolean {
+  const ofMake = MAKE.test(basename(makeProgram)) ? makeJobsOf([], env) : undefined
+  return (ofMake !== undefined && ofMake !== ours) || hasPresetJobs(cwd, words)
 }

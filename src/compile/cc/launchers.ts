@@ -3,7 +3,7 @@
  * their paths, so they are kept outside the cache, and work without `mesh with` and after mesh is removed.
  */
 import { accessSync, constants, realpathSync, statSync, symlinkSync } from 'node:fs'
-import { basename, dirname, join } from 'node:path'
+import { basename, dirname, join, resolve } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { BoundedMap } from '../../base/bounded-map.ts'
 import { hasCode, MeshError, messageOf } from '../../base/errors.ts'
@@ -16,6 +16,13 @@ import { configuresWithCmake, type BuildDirectory } from '../build/build-directo
 import { spareDirectory } from '../local/cache-directory.ts'
 import { LAUNCHER_MARKER, LAUNCHERS } from '../local/launcher-path.ts'
 import type { CompileSettings } from '../local/settings.ts'
+import { CMAKE_LAUNCHER_VARIABLES } from '../tools/cmake-hook.ts'
+import {
+  hasCcachePrefix,
+  RUST_LAUNCHER,
+  STAND_IN,
+  type CargoChoices,
+} from '../tools/own-settings.ts'
 import { isCompiler } from './command/compile-command.ts'
 import { hasClient, LauncherWriter } from './launcher-files.ts'
 import { isBuildTool } from './nested-tools.ts'
@@ -29,16 +36,10 @@ const FORTRAN = /^(?:.+-)?(?:gfortran|flang(?:-new)?)(?:-\d+)?$/
 /** Builds look for these programs beside the compiler. */
 const BINUTILS =
   /^(?:.+-)?(?:ar|as|ld|nm|ranlib|strip|obj(?:copy|dump)|readelf|size|addr2line|gcov|cpp)(?:-\d+)?$/
-/** Matches compiler wrappers that masquerade under a compiler's name. */
-const STAND_IN = /^(?:s?ccache|distcc|icecc)/
 /** Wrappers of compilers in these directories need no `lib` or `include` beside them: tools find those anyway. */
 const SYSTEM_DIRECTORIES = ['/usr/bin', '/bin']
 /** The parts of an installation that clang's driver looks for beside `bin`; the last pattern is a target triple. */
 const OF_INSTALLATION = /^(?:lib\w*|include|share|etc|sysroot|avr|\w+(?:-\w+){1,3})$/
-
-const CMAKE_VARIABLES = ['C', 'CXX', 'OBJC', 'OBJCXX']
-  .flatMap((language) => ['COMPILER', 'LINKER'].map((tool) => `CMAKE_${language}_${tool}_LAUNCHER`))
-  .concat('CMAKE_Fortran_COMPILER_LAUNCHER')
 
 const LISTINGS_MAX = 256
 /** A directory that changed this recently may change again with the same timestamp. */
@@ -47,14 +48,9 @@ const RACY_MS = 3_000
 /** The compilers and build tools in each directory of PATH, by the directory's identity and time of change. */
 const listings = new BoundedMap<string, readonly string[]>(LISTINGS_MAX)
 
-/** A wrapper that is no cache, such as that of a coverage tool, changes the compile and so stays. */
-export const hasOtherRustWrapper = ({ RUSTC_WRAPPER = '' }: Context['env']): boolean =>
-  RUSTC_WRAPPER !== '' &&
-  !STAND_IN.test(basename(RUSTC_WRAPPER)) &&
-  !RUSTC_WRAPPER.endsWith(`/${LAUNCHERS}/rustc-wrapper`)
-
 interface LaunchedBuild extends BuildDirectory {
   readonly words: readonly string[]
+  readonly cargo: CargoChoices
 }
 
 /** Writes the launchers, and returns the variables that make a build use them. Throws MESH0503 only without a fallback. */
@@ -95,7 +91,7 @@ function installAt(context: Context, home: string, build: LaunchedBuild): Contex
   const { env, cwd } = context
   const { words } = build
   const { PATH = '/usr/bin:/bin' } = env
-  const programs = programsIn(context.clock, PATH)
+  const programs = programsIn(context, PATH)
   const writer = new LauncherWriter(context, home)
   const prefix = writer.forCompiler(join(home, PREFIX))
   // Fails on a file system that is mounted `noexec`.
@@ -108,21 +104,22 @@ function installAt(context: Context, home: string, build: LaunchedBuild): Contex
   const places = build.usesCmake && !isRecorded ? [] : [...ofCompilers]
   // ccache splits its variable at spaces.
   const prefixed = [
-    ...(isRecorded ? [] : CMAKE_VARIABLES),
-    ...(/\s/.test(prefix) ? [] : ['CCACHE_PREFIX']),
+    ...(isRecorded ? [] : CMAKE_LAUNCHER_VARIABLES),
+    ...(/\s/.test(prefix) || hasCcachePrefix(context) ? [] : ['CCACHE_PREFIX']),
   ]
   // cmake would record the launcher of make, unless its own launcher hides that.
   const isBareCmake = configuresWithCmake(words) && words[0]?.includes('/') === true
-  if (!isRecorded && !isBareCmake && hasClient()) places.push(writeForTools(writer, home, programs))
+  if (!isRecorded && !isBareCmake && hasClient())
+    places.push(writeToolLaunchers(writer, home, programs))
   return {
     ...writeToolHooks(writer, prefix, { cwd, env, words }),
     [LAUNCHERS_ENV]: ofCompilers.join(':'),
     ...Object.fromEntries(prefixed.map((name) => [name, env[name] ?? prefix])),
-    PATH: [...places, PATH].join(':'),
+    PATH: pathWith(context.clock, PATH, places),
     // ccache would preprocess locally, and mistake the launcher for the compiler.
     CCACHE_DISABLE: '1',
-    ...(!hasOtherRustWrapper(env) && {
-      RUSTC_WRAPPER: writer.forCompiler(join(home, 'rustc-wrapper')),
+    ...(!build.cargo.hasWrapper && {
+      RUSTC_WRAPPER: writer.forCompiler(join(home, RUST_LAUNCHER)),
     }),
   }
 }
@@ -144,24 +141,35 @@ function namesIn(clock: Clock, directory: string): readonly string[] {
   return names
 }
 
-function programsIn(clock: Clock, PATH: string): Programs {
-  const programs = new Map<string, string>()
-  for (const directory of PATH.split(':').filter(
-    (one) => one.startsWith('/') && !one.includes(LAUNCHER_MARKER),
-  ))
+/** Returns the programs that get a launcher or a link. One in a relative directory gets none, since its name may lead elsewhere later. */
+function programsIn({ clock, cwd }: Context, PATH: string): Programs {
+  const programs = new Map<string, string | undefined>()
+  for (const entry of PATH.split(':').filter((one) => !one.includes(LAUNCHER_MARKER))) {
+    const isAbsolute = entry.startsWith('/')
+    const directory = isAbsolute ? entry : resolve(cwd, entry)
     for (const name of namesIn(clock, directory).filter((one) => !programs.has(one))) {
       const path = findOnPath(name, directory)
       if (
         path !== undefined &&
         !(getsLauncher(name) && STAND_IN.test(basename(realpathSync(path))))
       )
-        programs.set(name, path)
+        programs.set(name, isAbsolute ? path : undefined)
     }
-  return [...programs]
+  }
+  return [...programs].flatMap(([name, path]) => (path === undefined ? [] : [[name, path]]))
+}
+
+/** Puts the launchers as late into PATH as they can be, so that a compiler which the build installs before them is found. */
+function pathWith(clock: Clock, PATH: string, launchers: readonly string[]): string {
+  const entries = PATH.split(':')
+  const first = entries.findIndex(
+    (one) => one.startsWith('/') && namesIn(clock, one).some((name) => !BINUTILS.test(name)),
+  )
+  return entries.toSpliced(Math.max(0, first), 0, ...launchers).join(':')
 }
 
 /** Writes a launcher for each build tool in PATH, and returns their directory. */
-function writeForTools(writer: LauncherWriter, home: string, programs: Programs): string {
+function writeToolLaunchers(writer: LauncherWriter, home: string, programs: Programs): string {
   const tools = new Map(programs.filter(([name]) => isBuildTool(name)))
   const directory = join(home, derivedId('path-tools', JSON.stringify([...tools.values()])))
   for (const [name, path] of tools) writer.forBuildTool(join(directory, name), path)

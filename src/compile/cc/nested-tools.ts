@@ -1,16 +1,32 @@
-/** Adjusts a make, ninja or cmake that a script below `mesh with` starts. Its launcher asks through `mesh cc`. */
+/** Adjusts a make, ninja, cmake or cargo that a script below `mesh with` starts. Its launcher asks through `mesh cc`. */
 import { basename } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
-import { CMAKE, inspectBuildDirectory, MAKE, NINJA } from '../build/build-directory.ts'
-import { jobCountFor, JOBS_ENV, isMakeWithoutJobs } from '../build/job-count.ts'
-import { commandsForGoals } from '../build/make-goals.ts'
-import { serialMakeOf, withCmakeHooks } from './tool-hooks.ts'
+import {
+  CMAKE,
+  inspectBuildDirectory,
+  MAKE,
+  NINJA,
+  type BuildDirectory,
+} from '../build/build-directory.ts'
+import {
+  hasOwnCmakeJobs,
+  isMakeWithoutJobs,
+  jobCountFor,
+  JOBS_ENV,
+  takesNinjaJobs,
+} from '../build/job-count.ts'
+import { withoutGoalOrder } from '../tools/goal-order.ts'
+import { makeJobsOf, withMakeFlags } from '../tools/make-command.ts'
+import { cargoChoicesOf, isRustLauncher } from '../tools/own-settings.ts'
+import { withCmakeHooks } from './tool-hooks.ts'
 
-/** Tells the launcher of a build tool that its command is final. The launcher removes the variable. */
+type Env = Context['env']
+
+/** Set for a build tool whose command mesh has adjusted, so that its launcher does not ask again. The launcher removes it. */
 export const ADJUSTED_ENV = 'MESH_ADJUSTED'
 
 export const isBuildTool = (name: string): boolean =>
-  [CMAKE, MAKE, NINJA].some((pattern) => pattern.test(name))
+  name === 'cargo' || [CMAKE, MAKE, NINJA].some((pattern) => pattern.test(name))
 
 export const isNestedTool = ([program = '']: readonly string[], env: Context['env']): boolean =>
   env[ADJUSTED_ENV] !== undefined && isBuildTool(basename(program))
@@ -21,27 +37,49 @@ export async function runNestedTool(context: Context, given: readonly string[]):
   const { obstacle } = directory
   if (obstacle !== undefined && !given.includes('-t'))
     await context.stderr.write(`mesh: the build runs on this machine: ${obstacle}\n`)
-  const [jobs = '', localJobs] = [env[JOBS_ENV], String(jobCountFor(0))]
-  const hasOurCount =
-    isMakeWithoutJobs(given, {}) && env['MAKEFLAGS']?.split(' ').includes(`-j${jobs}`) === true
-  const hooked =
-    hasOurCount && commandsForGoals(given)?.length !== 1
-      ? serialMakeOf(given, env)
-      : withCmakeHooks(given, env, directory)
+  const hooked = withCmakeHooks(given, env, directory)
   const [program = '', ...rest] = hooked.words
-  const variables = { ...hooked.env }
-  let count: string | undefined
-  if (NINJA.test(basename(program))) count = obstacle === undefined ? jobs : undefined
-  else if (hasOurCount) {
-    const hasCompilerPath = rest.some((word) => /^(?:CC|CXX)=\/(?!.*mesh)/.test(word))
-    if (obstacle !== undefined || hasCompilerPath) count = localJobs
-  } else if (obstacle !== undefined && env['CMAKE_BUILD_PARALLEL_LEVEL'] === jobs)
-    variables['CMAKE_BUILD_PARALLEL_LEVEL'] = localJobs
-  const assignments = Object.entries(variables).map((pair) => pair.join('='))
+  const changes = Object.entries({ ...hooked.env, ...variablesFor(context, given, directory) })
+  const forEnv = [
+    ...changes.flatMap(([name, value]) => (value === undefined ? ['-u', name] : [])),
+    ...changes.flatMap(([name, value]) => (value === undefined ? [] : `${name}=${value}`)),
+  ]
+  const takesOption = obstacle === undefined && takesNinjaJobs(basename(program), env)
   return await context.become([
-    ...(assignments.length > 0 ? ['/usr/bin/env', ...assignments] : []),
+    ...(forEnv.length > 0 ? ['/usr/bin/env', ...forEnv] : []),
     program,
-    ...(count ? [`-j${count}`] : []),
+    ...(takesOption ? [`-j${env[JOBS_ENV]}`] : []),
     ...rest,
   ])
+}
+
+/** Removes mesh's variables where the tool has a setting of its own, and lowers the job count of a build that bypasses mesh. */
+function variablesFor(context: Context, words: readonly string[], directory: BuildDirectory): Env {
+  const { env } = context
+  const name = basename(words[0] ?? '')
+  const [jobs, localJobs] = [Number(env[JOBS_ENV]), jobCountFor(0)]
+  // Below `mesh make`, the variables have the count with which its jobserver starts.
+  const isOurs = (count: unknown): boolean => [jobs, localJobs].includes(Number(count))
+  if (name === 'cargo') {
+    const { hasJobs, hasWrapper } = cargoChoicesOf(context, words)
+    return {
+      ...(hasWrapper && isRustLauncher(env['RUSTC_WRAPPER']) && { RUSTC_WRAPPER: undefined }),
+      ...((hasWrapper || hasJobs) &&
+        isOurs(env['CARGO_BUILD_JOBS']) && { CARGO_BUILD_JOBS: undefined }),
+    }
+  }
+  if (MAKE.test(name)) {
+    const count = makeJobsOf(words.slice(1), env)
+    if (makeJobsOf(words.slice(1), {}) !== undefined || !isOurs(count)) return withoutGoalOrder(env)
+    const withJobs = (fewer: number): Env => ({
+      MAKEFLAGS: withMakeFlags(env['MAKEFLAGS'] ?? '', `-j${fewer}`),
+    })
+    if (!isMakeWithoutJobs(words, {})) return withJobs(1)
+    const hasCompilerPath = words.some((word) => /^(?:CC|CXX)=\/(?!.*mesh)/.test(word))
+    return directory.obstacle !== undefined || hasCompilerPath ? withJobs(localJobs) : {}
+  }
+  if (!CMAKE.test(name) || !isOurs(env['CMAKE_BUILD_PARALLEL_LEVEL'])) return {}
+  if (hasOwnCmakeJobs(context, words, directory, Number(env['CMAKE_BUILD_PARALLEL_LEVEL'])))
+    return { CMAKE_BUILD_PARALLEL_LEVEL: undefined }
+  return directory.obstacle === undefined ? {} : { CMAKE_BUILD_PARALLEL_LEVEL: String(localJobs) }
 }

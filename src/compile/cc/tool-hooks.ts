@@ -1,11 +1,13 @@
-/** The files that build tools read for mesh: they put it before cmake's assembler and scons's compilers, and order make. */
+/** The files that build tools read for mesh: they put it before the compilers of cmake and scons. */
 import { existsSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import type { Context } from '../../client/invocation/context.ts'
 import { findOnPath } from '../../io/fs/find-program.ts'
-import { ASSEMBLY_RULE, MAKE, type BuildDirectory } from '../build/build-directory.ts'
+import { configuresWithCmake, MAKE, type BuildDirectory } from '../build/build-directory.ts'
+import { JOBS_ENV } from '../build/job-count.ts'
 import { BUILD_PID_ENV } from '../build/wrapper.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
+import { CMAKE_HOOK, CMAKE_HOOK_FILE, initialCacheOf } from '../tools/cmake-hook.ts'
 import { COMPILER } from './command/compile-command.ts'
 import type { LauncherWriter } from './launcher-files.ts'
 
@@ -13,20 +15,9 @@ type Env = Context['env']
 
 /** The variable that names the initial cache for cmake. */
 const CMAKE_CACHE_ENV = 'MESH_CMAKE_CACHE'
-const SERIAL_MAKEFILE = 'serial.mk'
-/** Makes only the outermost make serial, and keeps itself out of the list in which makefiles look for their own path. */
-const SERIAL_TEXT = `ifeq ($(MAKELEVEL),$(MESH_SERIAL_LEVEL))
-.NOTPARALLEL:
-endif
-MAKEFILE_LIST := $(filter-out $(lastword $(MAKEFILE_LIST)),$(MAKEFILE_LIST))
-`
 const SCONSTRUCT = ['SConstruct', 'Sconstruct', 'sconstruct', 'SConstruct.py']
 
-/** The default rule of cmake, after the prefix. */
-const initialCacheOf = (prefix: string): string =>
-  `set(${ASSEMBLY_RULE} [=["${prefix}" <CMAKE_ASM_COMPILER> <DEFINES> <INCLUDES> <FLAGS> -o <OBJECT> -c <SOURCE>]=] CACHE STRING "")\n`
-
-/** Changes only how scons starts a command. Its signatures stay, so a build without mesh rebuilds nothing. */
+/** Changes how scons starts a command, and its default job count. Signatures stay, so a build without mesh rebuilds nothing. */
 const siteInitOf = (prefix: string): string => `def _use_mesh():
     import os, re
     import SCons.Node.FS, SCons.Platform.posix, SCons.Script.Main
@@ -37,6 +28,8 @@ const siteInitOf = (prefix: string): string => `def _use_mesh():
             env = dict(env, ${BUILD_PID_ENV}=os.environ.get('${BUILD_PID_ENV}', ''))
         return spawn(sh, escape, cmd, args, env)
     SCons.Platform.posix.subprocess_spawn = spawn_with_mesh
+    # Unlike -j, a default yields to SetOption.
+    SCons.Script.Main.OptionsParser.values.__defaults__.num_jobs = int(os.environ.get('${JOBS_ENV}', 1))
     # --site-dir has replaced the usual site directories.
     top = SCons.Node.FS.get_default_fs().SConstruct_dir
     SCons.Script.Main._load_all_site_scons_dirs(top.get_internal_path())
@@ -60,35 +53,25 @@ export function writeToolHooks(
     !/\s/.test(home) &&
     !/--(?:no-)?site-dir/.test(`${words.join()} ${env['SCONSFLAGS']}`)
   const site = takesSite && writer.forText(join(home, 'scons/site_init.py'), siteInitOf(prefix))
-  writer.forText(join(home, SERIAL_MAKEFILE), SERIAL_TEXT)
+  writer.forText(join(home, CMAKE_HOOK_FILE), CMAKE_HOOK)
   return {
-    [CMAKE_CACHE_ENV]: writer.forText(join(home, 'assembly.cmake'), initialCacheOf(prefix)),
+    [CMAKE_CACHE_ENV]: writer.forText(join(home, 'initial-cache.cmake'), initialCacheOf(prefix)),
     ...(site && { SCONSFLAGS: `--site-dir=${dirname(site)} ${env['SCONSFLAGS'] ?? ''}`.trim() }),
   }
-}
-
-/** Returns a command with which make runs one job at a time. Its sub-makes stay parallel if they can. */
-export function serialMakeOf(
-  [program = '', ...rest]: readonly string[],
-  { [CMAKE_CACHE_ENV]: hook = '', MAKEFILES = '', MAKELEVEL = '0' }: Env,
-): { readonly words: readonly string[]; readonly env: Env } {
-  // make splits its variable at blanks.
-  if (hook === '' || /\s/.test(hook)) return { words: [program, '-j1', ...rest], env: {} }
-  const files = `${MAKEFILES} ${join(dirname(hook), SERIAL_MAKEFILE)}`.trim()
-  return { words: [program, ...rest], env: { MAKEFILES: files, MESH_SERIAL_LEVEL: MAKELEVEL } }
 }
 
 /** Returns the command and the further variables with which all compiles of a cmake directory reach mesh. */
 export function withCmakeHooks(
   words: readonly string[],
   env: Env,
-  { takesAssemblyRule, makeProgram = '' }: BuildDirectory,
+  { launchers, makeProgram = '' }: BuildDirectory,
 ): { readonly words: readonly string[]; readonly env: Env } {
   const [program = '', ...rest] = words
   const { PATH = '', [CMAKE_CACHE_ENV]: initialCache } = env
   // The user's own options come later and win.
   if (
-    takesAssemblyRule &&
+    configuresWithCmake(words) &&
+    launchers === undefined &&
     initialCache !== undefined &&
     rest.length > 0 &&
     !program.endsWith('-gui')

@@ -2,7 +2,7 @@
 
 export const LAUNCHERS = 'launchers'
 export const LAUNCHER_MARKER = `/${LAUNCHERS}/path-`
-/** Marks the directory with the launchers of make, ninja and cmake. */
+/** Marks the directory with the launchers of build tools. */
 export const TOOLS_MARKER = `${LAUNCHER_MARKER}tools-`
 
 export const withoutLaunchers = (path: string): string =>

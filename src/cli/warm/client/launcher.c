@@ -21,21 +21,22 @@ static void set_launchers_in_path(const char *compilers)
 }
 
 /* Returns whether the directory in which make or ninja will work has this file. Only make enters each one in turn. */
-static int builds_beside(const char *name, char **arguments, int is_make)
+static int builds_beside(const char *name, char **argv, int is_make)
 {
-	int directory = AT_FDCWD;
-	for (char **word = arguments; *word != NULL; word++) {
-		const char *path = NULL;
-		if (!strcmp(*word, "-C") || !strcmp(*word, "--directory")) path = word[1];
-		else if (!strncmp(*word, "-C", 2)) path = *word + 2;
-		else if (!strncmp(*word, "--directory=", 12)) path = *word + 12;
-		if (path != NULL) directory = openat(is_make ? directory : AT_FDCWD, path, O_PATH | O_CLOEXEC);
-	}
+	/* The options that take a value, as in make-command.ts. The leading dash keeps getopt from reordering `argv`. */
+	static const struct option names[] = {{"directory", 1, NULL, 'C'}, {"eval", 1, NULL, 'E'}, {"file", 1, NULL, 'f'},
+		{"makefile", 1, NULL, 'f'}, {"include-dir", 1, NULL, 'I'}, {"old-file", 1, NULL, 'o'},
+		{"assume-old", 1, NULL, 'o'}, {"what-if", 1, NULL, 'W'}, {"new-file", 1, NULL, 'W'},
+		{"assume-new", 1, NULL, 'W'}, {0}};
+	const char *letters = is_make ? "-:C:E:f:I:o:W:j::l::O::" : "-:C:d:f:j:k:l:t:w:";
+	int directory = AT_FDCWD, count = (int)count_of(argv);
+	for (int option; (option = getopt_long(count, argv, letters, names, NULL)) != -1;)
+		if (option == 'C') directory = openat(is_make ? directory : AT_FDCWD, optarg, O_PATH | O_CLOEXEC);
 	return faccessat(directory, name, F_OK, 0) == 0;
 }
 
 /*
- * Runs make, ninja or cmake for `words`, which are CLIENT NODE MAIN tool PROGRAM. cmake must not find the launchers of
+ * Runs a build tool for `words`, which are CLIENT NODE MAIN tool PROGRAM. cmake must not find the launchers of
  * compilers, also when a build regenerates its files, whereas any other build needs them.
  */
 __attribute__((noreturn)) static void run_tool(char **words, char **argv)
@@ -58,7 +59,7 @@ __attribute__((noreturn)) static void run_tool(char **words, char **argv)
 	}
 	unsetenv("MESH_ADJUSTED");
 	if (is_cmake) set_launchers_in_path(strcmp(mode, "--build") ? NULL : "");
-	else if (builds_beside("CMakeCache.txt", argv + 1, is_make)) set_launchers_in_path("");
+	else if (builds_beside("CMakeCache.txt", argv, is_make)) set_launchers_in_path("");
 	else if (compilers != NULL && path != NULL && strstr(path, compilers) == NULL) set_launchers_in_path(compilers);
 	/* make has its own name in $(MAKE), and cmake finds its modules by it. */
 	if (strchr(argv[0], '/') == NULL) execv(words[4], argv);
@@ -85,7 +86,8 @@ static void launch(char **argv)
 	if (fd < 0 || (size = read(fd, bytes, sizeof bytes)) <= 0) return;
 	char **words = words_of(bytes, (size_t)size, arguments);
 	if (!strcmp(words[3], "tool")) run_tool(words, argv);
-	if (words[4] != NULL && is_probe(words + 4)) run_program(words + 4, environ);
+	/* A target of cmake that has assembly names the launcher twice. */
+	if (words[4] != NULL && (is_probe(words + 4) || !strcmp(words[4], self))) run_program(words + 4, environ);
 	if (access(words[1], X_OK) == 0 && access(words[2], R_OK) == 0) execv(words[0], words);
 	/* mesh has been removed. */
 	if (words[4] == NULL) _exit(2);

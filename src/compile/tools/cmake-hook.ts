@@ -1,0 +1,141 @@
+/**
+ * The cmake code that gives mesh's launcher to the targets of a project. It runs after the project's own code, which
+ * therefore sees no launcher or rule of mesh, and makes the same choices as without it.
+ */
+
+/** The cache entry with the launcher. Its name lets `cmake -U '*_LAUNCHER'` remove mesh from a directory. */
+export const LAUNCHER_ENTRY = 'MESH_LAUNCHER'
+/** The cache entry that lists the launchers of all targets' compiles, the project's own included. */
+export const USED_LAUNCHERS_ENTRY = 'MESH_USED_LAUNCHERS'
+/** The cache entry that first leads to the hook. The hook then moves to the entry with the project's name. */
+export const FIRST_HOOK_ENTRY = 'CMAKE_PROJECT_INCLUDE_BEFORE'
+export const CMAKE_HOOK_FILE = 'mesh-hook.cmake'
+/** The first version with `cmake_language(DEFER)`. */
+export const CMAKE_HOOK_VERSION = [3, 19] as const
+
+/** cmake takes these from the environment. They serve where the hook does not run, as in a sub-build. */
+export const CMAKE_LAUNCHER_VARIABLES: readonly string[] = ['C', 'CXX', 'OBJC', 'OBJCXX']
+  .flatMap((language) => ['COMPILER', 'LINKER'].map((tool) => `CMAKE_${language}_${tool}_LAUNCHER`))
+  .concat('CMAKE_Fortran_COMPILER_LAUNCHER')
+
+/** Returns the file for `cmake -C`, which must lie beside the hook. */
+export const initialCacheOf = (launcher: string): string =>
+  `if(NOT CMAKE_VERSION VERSION_LESS ${CMAKE_HOOK_VERSION.join('.')})
+  set(${LAUNCHER_ENTRY} [=[${launcher}]=] CACHE FILEPATH "The launcher for targets that have none")
+  set(${FIRST_HOOK_ENTRY} "\${CMAKE_CURRENT_LIST_DIR}/${CMAKE_HOOK_FILE}" CACHE FILEPATH "")
+endif()
+`
+
+/** `@{NAME}` stands for cmake's `${NAME}`. */
+export const CMAKE_HOOK: string =
+  `# Written by mesh with. To end its use: cmake -U '*_LAUNCHER' BUILD_DIRECTORY
+if(COMMAND _mesh_begin)
+  return()
+endif()
+cmake_policy(PUSH)
+cmake_policy(VERSION ${CMAKE_HOOK_VERSION.join('.')})
+
+function(_mesh_begin)
+  if(${LAUNCHER_ENTRY})
+    set(hooks ${FIRST_HOOK_ENTRY})
+    # The second deferral puts the call after those that the project defers.
+    cmake_language(DEFER DIRECTORY "@{CMAKE_SOURCE_DIR}" CALL cmake_language DEFER CALL _mesh_end)
+  else()
+    unset(${USED_LAUNCHERS_ENTRY} CACHE)
+    get_cmake_property(hooks CACHE_VARIABLES)
+  endif()
+  foreach(name IN LISTS hooks)
+    get_property(value CACHE "@{name}" PROPERTY VALUE)
+    if(value STREQUAL CMAKE_CURRENT_FUNCTION_LIST_FILE)
+      unset("@{name}" CACHE)
+    endif()
+  endforeach()
+  # Version 0.4 of mesh has also put itself into the rule for assembly.
+  foreach(name ${CMAKE_LAUNCHER_VARIABLES.join(' ')} CMAKE_ASM_COMPILE_OBJECT)
+    if("$CACHE{@{name}}" MATCHES "^[^;]*/launchers/mesh-cc($|\\")")
+      unset(@{name} CACHE)
+    endif()
+    if("$ENV{@{name}}" MATCHES "^[^;]*/launchers/mesh-cc$")
+      unset(ENV{@{name}})
+    endif()
+  endforeach()
+endfunction()
+
+# TOOL is COMPILER or LINKER, STEP is COMPILE or LINK. Sets \`launcher\` to what then precedes the tool.
+function(_mesh_launch target language tool step rule_name)
+  get_property(has_own TARGET @{target} PROPERTY @{language}_@{tool}_LAUNCHER SET)
+  get_property(own TARGET @{target} PROPERTY @{language}_@{tool}_LAUNCHER)
+  get_property(outer TARGET @{target} PROPERTY RULE_LAUNCH_@{step})
+  get_property(directory TARGET @{target} PROPERTY BINARY_DIR)
+  get_directory_property(rule DIRECTORY "@{directory}" DEFINITION CMAKE_@{language}_@{rule_name})
+  if(has_own)
+    set(launcher "@{own}" PARENT_SCOPE)
+  elseif(NOT "@{outer}" MATCHES "^$|(^|/)s?ccache$")
+    set(launcher "@{outer}" PARENT_SCOPE)
+  elseif(NOT "@{rule}" MATCHES "^<CMAKE_@{language}_COMPILER> [^;]*$")
+    set(launcher "" PARENT_SCOPE)
+  else()
+    set(launcher "@{${LAUNCHER_ENTRY}}" PARENT_SCOPE)
+    if(language MATCHES "^(C|CXX|OBJC|OBJCXX|Fortran)$")
+      set_property(TARGET @{target} PROPERTY @{language}_@{tool}_LAUNCHER "@{${LAUNCHER_ENTRY}}")
+    endif()
+  endif()
+endfunction()
+
+# Extends \`used\`.
+function(_mesh_add_to target type)
+  get_property(languages GLOBAL PROPERTY ENABLED_LANGUAGES)
+  list(REMOVE_ITEM languages NONE)
+  set(is_all_mesh TRUE)
+  foreach(language IN LISTS languages)
+    if(type STREQUAL "EXECUTABLE")
+      _mesh_launch(@{target} @{language} LINKER LINK LINK_EXECUTABLE)
+    elseif(type STREQUAL "SHARED_LIBRARY")
+      _mesh_launch(@{target} @{language} LINKER LINK CREATE_SHARED_LIBRARY)
+    elseif(type STREQUAL "MODULE_LIBRARY")
+      _mesh_launch(@{target} @{language} LINKER LINK CREATE_SHARED_MODULE)
+    endif()
+    _mesh_launch(@{target} @{language} COMPILER COMPILE COMPILE_OBJECT)
+    if(language MATCHES "^(C|CXX)$")
+      list(APPEND used @{launcher})
+    endif()
+    if(NOT launcher STREQUAL ${LAUNCHER_ENTRY})
+      set(is_all_mesh FALSE)
+    endif()
+  endforeach()
+  # Assembly has no launcher of its own, and this property holds for all languages of a target.
+  get_property(sources TARGET @{target} PROPERTY SOURCES)
+  get_property(outer TARGET @{target} PROPERTY RULE_LAUNCH_COMPILE)
+  if(is_all_mesh AND "@{outer}" STREQUAL "" AND "@{sources};" MATCHES "[.](s|S|asm)[;>]")
+    set_property(TARGET @{target} PROPERTY RULE_LAUNCH_COMPILE "\\"@{${LAUNCHER_ENTRY}}\\"")
+  endif()
+  list(REMOVE_DUPLICATES used)
+  set(used "@{used}" PARENT_SCOPE)
+endfunction()
+
+function(_mesh_end)
+  set(used "")
+  set(directories "@{CMAKE_SOURCE_DIR}")
+  set(seen "")
+  while(directories)
+    list(POP_BACK directories directory)
+    if(NOT directory IN_LIST seen)
+      list(APPEND seen "@{directory}")
+      get_directory_property(below DIRECTORY "@{directory}" SUBDIRECTORIES)
+      list(APPEND directories @{below})
+      get_directory_property(targets DIRECTORY "@{directory}" BUILDSYSTEM_TARGETS)
+      foreach(target IN LISTS targets)
+        get_property(type TARGET @{target} PROPERTY TYPE)
+        if(type MATCHES "^(EXECUTABLE|(STATIC|SHARED|MODULE|OBJECT)_LIBRARY)$")
+          _mesh_add_to(@{target} @{type})
+        endif()
+      endforeach()
+    endif()
+  endwhile()
+  set(${USED_LAUNCHERS_ENTRY} "@{used}" CACHE INTERNAL "")
+  set("CMAKE_PROJECT_@{CMAKE_PROJECT_NAME}_INCLUDE_BEFORE" "@{CMAKE_CURRENT_FUNCTION_LIST_FILE}" CACHE FILEPATH "")
+endfunction()
+
+cmake_policy(POP)
+_mesh_begin()
+`.replaceAll('@{', '${')

@@ -1,0 +1,79 @@
+/**
+ * Keeps the goals of make in order under a job count that the user has not asked for: `clean all` would race. Pure.
+ *
+ * Each make decides for itself, because a recipe may start one by any path. make expands MAKEFILES before it reads a
+ * makefile, and passes the variable on unexpanded. The expression in it names no file, so a makefile sees nothing of it.
+ */
+import { quoteIfNeeded } from '../../base/quote.ts'
+import type { Context } from '../../client/invocation/context.ts'
+import { parseMakeArguments } from './make-command.ts'
+
+type Env = Context['env']
+
+/** The goals of the nearest make that keeps them in order. The user has been told about that make. */
+const ORDERED_ENV = 'MESH_ORDERED_GOALS'
+/** The value of MAKELEVEL in a make that no other make of this build has started. */
+const LEVEL_ENV = 'MESH_MAKE_LEVEL'
+/** A goal with one of these in its name probably deletes files. */
+const CLEAN_WORDS = ['clean', 'Clean', 'CLEAN', 'clear', 'clobber', 'mrproper', 'purge', 'spotless']
+const SERIAL = 'runs one job at a time to keep its goals in order'
+
+// `value` gives no warning for an undefined variable.
+const GOALS = '$(value MAKECMDGOALS)'
+const ORDERED = `$(value ${ORDERED_ENV})`
+const hasSeveral = (goals: string): string => `$(word 2,$(sort ${goals}))`
+const not = (condition: string): string => `$(if ${condition},,1)`
+
+const IS_STARTING = not('$(MAKEFILE_LIST)')
+const IS_OUTERMOST = `$(filter $(${LEVEL_ENV}),$(MAKELEVEL))`
+const HAS_FORWARDED_GOALS = hasSeveral(`$(filter ${ORDERED},${GOALS})`)
+const HAS_CLEAN_GOAL = `$(strip $(foreach w,${CLEAN_WORDS.join(' ')},$(findstring $w,${GOALS})))`
+/** No variable tells a `-j` on the command line from an inherited one. */
+const HAS_OWN_JOBS = '$(shell grep -osz -e ^-[BLRSbdeikmnpqrstw]*j -e ^--jobs /proc/$$PPID/cmdline)'
+const NEEDS_ORDER = [
+  IS_STARTING,
+  hasSeveral(GOALS),
+  `$(or ${IS_OUTERMOST},${HAS_FORWARDED_GOALS},${HAS_CLEAN_GOAL})`,
+  // After `--`, a goal may look like `-j`.
+  `$(or $(filter -%,${GOALS}),${not(HAS_OWN_JOBS)})`,
+]
+const KEEP_ORDER = [
+  `$(if ${ORDERED}$(value MAKE_RESTARTS),,$(warning mesh: make ${GOALS} ${SERIAL}; one make for each goal would be parallel))`,
+  `$(eval export ${ORDERED_ENV} := $${GOALS})`,
+  // Unlike `-j1`, this leaves the sub-makes parallel.
+  '$(eval .NOTPARALLEL:)',
+]
+const EXPRESSION = `$(if $(and ${NEEDS_ORDER.join()}),${KEEP_ORDER.join('')})`
+
+/** Returns the variables with which each make below a command keeps its goals in order where that may matter. */
+export const goalOrderEnvOf = (env: Env): Env => ({
+  MAKEFILES: `${withoutGoalOrder(env)['MAKEFILES'] ?? ''}${EXPRESSION}`,
+  [LEVEL_ENV]: env['MAKELEVEL'] ?? '0',
+})
+
+export const withoutGoalOrder = ({ MAKEFILES }: Env): Env => ({
+  MAKEFILES: MAKEFILES?.replace(EXPRESSION, '') || undefined,
+})
+
+/** Returns the line for a user who has given make several goals, and the variable that keeps make from repeating it. */
+export function findOrderNotice(
+  [program = '', ...words]: readonly string[],
+  { mesh, jobs }: { readonly mesh: string; readonly jobs: number },
+): { readonly line: string; readonly env: Env } | undefined {
+  const { goals } = parseMakeArguments(words)
+  const names = goals.map(({ word }) => word)
+  if (new Set(names).size < 2) return undefined
+  const lineOf = (some: readonly string[]): string =>
+    [
+      mesh,
+      ...(program === 'make' ? [] : ['with --']),
+      ...[program, ...some].map(quoteIfNeeded),
+    ].join(' ')
+  const separate = goals.map((goal) =>
+    lineOf(words.filter((_, at) => at === goal.at || goals.every((other) => other.at !== at))),
+  )
+  const advice = CLEAN_WORDS.some((word) => names.join().includes(word))
+    ? `if each works alone, a parallel build is: ${separate.join(' && ')}`
+    : `if any order works, a parallel build is: ${lineOf([`-j${jobs}`, ...words])}`
+  return { line: `make ${SERIAL}; ${advice}`, env: { [ORDERED_ENV]: names.join(' ') } }
+}

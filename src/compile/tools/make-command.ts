@@ -1,0 +1,77 @@
+/** Reads the arguments of GNU make, and the variables that hold further ones. Pure. */
+import type { Context } from '../../client/invocation/context.ts'
+import {
+  ANY_WORD,
+  getopt,
+  NO_WORD,
+  optionValuesOf,
+  type ParsedWords,
+  type ValueOption,
+} from './getopt.ts'
+
+/** cli/warm/client/launcher.c has the same options. */
+const WITH_VALUE: readonly ValueOption[] = [
+  { names: ['C', 'directory'], takesNext: ANY_WORD },
+  { names: ['E', 'eval'], takesNext: ANY_WORD },
+  { names: ['f', 'file', 'makefile'], takesNext: ANY_WORD },
+  { names: ['I', 'include-dir'], takesNext: ANY_WORD },
+  { names: ['o', 'old-file', 'assume-old'], takesNext: ANY_WORD },
+  { names: ['W', 'what-if', 'new-file', 'assume-new'], takesNext: ANY_WORD },
+  { names: ['j', 'jobs'], takesNext: /^\d+$/ },
+  { names: ['l', 'load-average', 'max-load'], takesNext: /^[\d.]/ },
+  { names: ['O', 'output-sync'], takesNext: NO_WORD },
+  { names: ['jobserver-auth', 'jobserver-fds'], takesNext: ANY_WORD },
+  { names: ['jobserver-style'], takesNext: ANY_WORD },
+]
+/** A name has no blank, colon or `#`, except within a reference to a variable. */
+const ASSIGNMENT = /^\s*((?:\$\([^)]*\)|\$\{[^}]*\}|\$[^({]|[^\s#:=$])*?)\s*(?::{1,3}|[+?!])?=/
+/** In MAKEFLAGS, a backslash protects a blank. */
+const FLAG_WORD = /(?:\\.|[^ \t])+/gs
+
+export interface MakeCommand {
+  readonly goals: ParsedWords['operands']
+  /** The names of the variables that the arguments set. */
+  readonly variables: readonly string[]
+  /** make enters each of these in turn. */
+  readonly directories: readonly string[]
+  /** The last `-j`, which is Infinity if it has no number. */
+  readonly jobs: number | undefined
+  readonly hasJobserver: boolean
+}
+
+/** `words` excludes the program. */
+export function parseMakeArguments(words: readonly string[]): MakeCommand {
+  const parsed = getopt(words, WITH_VALUE)
+  const jobs = optionValuesOf(parsed, 'j').at(-1)
+  return {
+    goals: parsed.operands.filter(({ word }) => word !== '-' && !ASSIGNMENT.test(word)),
+    variables: parsed.operands.flatMap(({ word }) => ASSIGNMENT.exec(word)?.[1] ?? []),
+    directories: optionValuesOf(parsed, 'C'),
+    jobs: jobs === undefined ? undefined : Number(jobs) || Infinity,
+    hasJobserver: optionValuesOf(parsed, 'jobserver-auth').length > 0,
+  }
+}
+
+/** Returns the job count of a make with these arguments and variables, if it has one. A bare jobserver gives Infinity. */
+export function makeJobsOf(
+  words: readonly string[],
+  { MAKEFLAGS = '', GNUMAKEFLAGS = '' }: Context['env'],
+): number | undefined {
+  const all = [words, flagWordsOf(MAKEFLAGS), flagWordsOf(GNUMAKEFLAGS)].map(parseMakeArguments)
+  const given = all.find(({ jobs }) => jobs !== undefined)?.jobs
+  return given ?? (all.some(({ hasJobserver }) => hasJobserver) ? Infinity : undefined)
+}
+
+/** Adds options to a value of MAKEFLAGS, in which only variables may follow `--`. */
+export function withMakeFlags(flags: string, options: string): string {
+  const words: readonly string[] = flags.match(FLAG_WORD) ?? []
+  return words
+    .toSpliced(words.includes('--') ? words.indexOf('--') : Infinity, 0, options)
+    .join(' ')
+}
+
+/** The first word may be a group of letters without its dash. */
+const flagWordsOf = (flags: string): string[] =>
+  (flags.match(FLAG_WORD) ?? []).map((word, at) =>
+    at > 0 || /^-|=/.test(word) ? word : `-${word}`,
+  )

@@ -1,0 +1,129 @@
+/** Finds the settings in the files of cargo, cmake and ccache that a variable of `mesh with` would override. */
+import { readFileSync } from 'node:fs'
+import { basename, dirname, join, resolve } from 'node:path'
+import * as z from 'zod'
+import type { Context } from '../../client/invocation/context.ts'
+import { parseTomlValue } from '../../formats/toml-value.ts'
+import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { LAUNCHERS } from '../local/launcher-path.ts'
+import { ANY_WORD, getopt, optionValuesOf } from './getopt.ts'
+
+type Place = Pick<Context, 'cwd' | 'env'>
+
+/** Matches the names of the caches and distributors that mesh replaces. They leave a compile's result unchanged. */
+export const STAND_IN = /^(?:s?ccache|distcc|icecc)/
+export const RUST_LAUNCHER = 'rustc-wrapper'
+/** Bounds the files that include each other. */
+const FILES_MAX = 256
+
+const CargoConfig = z.object({
+  build: z
+    .object({ jobs: z.unknown().optional(), 'rustc-wrapper': z.string().optional() })
+    .optional(),
+  include: z
+    .array(z.union([z.string(), z.object({ path: z.string() }).transform(({ path }) => path)]))
+    .catch([]),
+})
+
+export interface CargoChoices {
+  readonly hasJobs: boolean
+  /** Whether rustc has a wrapper that is no cache, such as that of a coverage tool. */
+  readonly hasWrapper: boolean
+}
+
+const read = (path: string): string =>
+  ifAccessible(() => readFileSync(path, 'utf8'), 'ENAMETOOLONG') ?? ''
+
+export const isRustLauncher = (path = ''): boolean =>
+  path.endsWith(`/${LAUNCHERS}/${RUST_LAUNCHER}`)
+
+const isOwnWrapper = (program: string): boolean =>
+  program !== '' && !STAND_IN.test(basename(program))
+
+/** Reads the configuration of a cargo that starts in `cwd`, and its `--config` if `words` is such a command. */
+export function cargoChoicesOf(
+  { cwd, env }: Place,
+  [program = '', ...words]: readonly string[],
+): CargoChoices {
+  const parsed = getopt(basename(program) === 'cargo' ? words : [], [
+    { names: ['config'], takesNext: ANY_WORD },
+  ])
+  const directories = []
+  for (let at = cwd; at !== dirname(at); at = dirname(at)) directories.push(join(at, '.cargo'))
+  directories.push('/.cargo', env['CARGO_HOME'] ?? join(env['HOME'] ?? '/', '.cargo'))
+  // Each is a file or a line of TOML, and an earlier one wins. The list grows in the loop.
+  const sources = [
+    ...optionValuesOf(parsed, 'config').toReversed(),
+    ...directories.flatMap((one) => [join(one, 'config'), join(one, 'config.toml')]),
+  ]
+  const tables = []
+  for (const [at, source] of sources.entries()) {
+    const path = resolve(cwd, source)
+    const { build, include = [] } =
+      parseCargoConfig(read(path) || (source.includes('=') ? source : '')) ?? {}
+    if (build !== undefined) tables.push(build)
+    if (sources.length < FILES_MAX)
+      sources.splice(at + 1, 0, ...include.map((one) => resolve(dirname(path), one)).toReversed())
+  }
+  const wrapper = [
+    ...[env['RUSTC_WRAPPER'], env['CARGO_BUILD_RUSTC_WRAPPER']],
+    ...tables.map((table) => table['rustc-wrapper']),
+  ].find((one) => one !== undefined && !isRustLauncher(one))
+  return {
+    hasJobs: tables.some(({ jobs }) => jobs !== undefined),
+    hasWrapper: isOwnWrapper(wrapper ?? ''),
+  }
+}
+
+function parseCargoConfig(text: string): z.infer<typeof CargoConfig> | undefined {
+  try {
+    return text === '' ? undefined : CargoConfig.parse(parseTomlValue(text.replace(/^\uFEFF/, '')))
+  } catch {
+    return undefined // cargo reports the error.
+  }
+}
+
+/** Whether a command uses a preset of cmake, and any build preset of the project has a job count. */
+export function hasPresetJobs(cwd: string, words: readonly string[]): boolean {
+  if (!words.some((word) => /^--(?:preset|workflow)\b/.test(word))) return false
+  // The list grows in the loop.
+  const paths = [join(cwd, 'CMakePresets.json'), join(cwd, 'CMakeUserPresets.json')]
+  for (const path of paths) {
+    const { buildPresets = [], include = [] } = parsePresets(read(path)) ?? {}
+    if (buildPresets.some(({ jobs }) => jobs !== undefined)) return true
+    const included = include.map((one) => resolve(dirname(path), one.replace('${sourceDir}', cwd)))
+    if (paths.length < FILES_MAX) paths.push(...included)
+  }
+  return false
+}
+
+const Presets = z
+  .object({
+    include: z.array(z.string()),
+    buildPresets: z.array(z.object({ jobs: z.number().optional() })),
+  })
+  .partial()
+
+function parsePresets(text: string): z.infer<typeof Presets> | undefined {
+  try {
+    return Presets.parse(JSON.parse(text.replace(/^\uFEFF/, '')))
+  } catch {
+    return undefined // The file is missing, or cmake reports the error.
+  }
+}
+
+/** Whether a configuration file of ccache has a `prefix_command` that is no distributor. */
+export function hasCcachePrefix({ cwd, env }: Place): boolean {
+  const { HOME = '/', XDG_CONFIG_HOME = join(HOME, '.config'), CCACHE_DIR, CCACHE_CONFIGPATH } = env
+  const directories = CCACHE_DIR
+    ? [CCACHE_DIR]
+    : [join(HOME, '.ccache'), join(XDG_CONFIG_HOME, 'ccache')]
+  const paths = CCACHE_CONFIGPATH
+    ? [CCACHE_CONFIGPATH]
+    : [...directories, '/etc'].map((one) => join(one, 'ccache.conf'))
+  return paths.some((path) =>
+    isOwnWrapper(
+      /^[ \t]*prefix_command[ \t]*=[ \t]*(\S*)/m.exec(read(resolve(cwd, path)))?.[1] ?? '',
+    ),
+  )
+}

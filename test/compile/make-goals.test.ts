@@ -1,0 +1,113 @@
+/** `mesh make` is one make, and gives what plain make gives for several goals. */
+import assert from 'node:assert/strict'
+import { test } from 'node:test'
+import { shell, succeeds } from '../e2e/compiles.ts'
+import { lacks, NEWER_TOOLS } from '../support/needs.ts'
+import { openPlace } from './local-place.ts'
+
+/** A slow first goal lets a race show. `left` ends only if `right` runs beside it. */
+const Makefile = `MODE = $(if $(filter asan,$(MAKECMDGOALS)),asan,plain)
+.PHONY: all asan test debug install
+all:; @echo all $(MODE) $(F) $(MAKEFILE_LIST) [$(MAKEFILES)]
+clean distclean-sub first gen.h:; @sleep 0.2; echo $@
+asan: all
+test: all; @test $(MODE) = plain
+debug: F = -g
+debug install: all; @echo $@
+use.o:; @echo $@
+rebuild:; @$(MAKE) -s clean all
+by-path:; @cd obj && $(REAL_MAKE) -s distclean-sub all
+left:; @until rm right.done 2>/dev/null; do sleep 0.05; done
+right:; @touch right.done
+both: left right
+below:; @$(MAKE) -s left right
+own-count:; @$(MAKE) -sj2 clean left right
+`
+const FILES = {
+  Makefile,
+  'obj/Makefile': Makefile,
+  'demo/Makefile': Makefile,
+  'forward.mk': '$(MAKECMDGOALS): forward; @:\nforward:; @$(MAKE) -s $(MAKECMDGOALS)\n',
+  'any.mk': 'any.mk:;\n%::; @echo $@\n',
+}
+const NOTICE = /runs one job at a time to keep its goals in order/g
+
+for (const [bin, title, skip] of [
+  ['/nonexistent', 'the make of this machine @slow', lacks('bash', 'make')],
+  [`${NEWER_TOOLS}/bin`, 'make 4.4 @tools', lacks('bash', 'a newer make and ninja')],
+] as const)
+  test(
+    `make: goals keep their meaning and order with ${title}`,
+    { skip, timeout: 180_000 },
+    async () => {
+      using opened = openPlace(FILES)
+      const run = (line: string) =>
+        shell(opened.place, `PATH=${bin}:$PATH; export REAL_MAKE=$(command -v make); ${line}`)
+      for (const [command, code = 0] of [
+        ['make asan test', 2],
+        ['make debug install'],
+        ['make gen.h use.o'],
+        ["make clean all LIBS='-lm -ljpeg' CFLAGS='-O2 -Iobj'"],
+        ['make -sCdemo clean all'],
+        ['make -Cobj clean all'],
+        ['make rebuild'],
+        ['make by-path'],
+        ['make -f forward.mk first all'],
+        ['make -f any.mk one two'],
+        ["sh -c 'make first all CC=/opt/gcc'"],
+        ["sh -c '$REAL_MAKE first all'"],
+      ] as const) {
+        const [plain, byMesh] = await Promise.all([
+          run(command),
+          run(`mesh with -j4 -- ${command}`),
+        ])
+        assert.deepEqual([byMesh.code, byMesh.stdout], [code, plain.stdout], command)
+        assert.equal(byMesh.stderr.match(NOTICE)?.length, 1, `${command}\n${byMesh.stderr}`)
+      }
+      for (const [command, noticeCount] of [
+        ['make both'],
+        ['make below'],
+        ['make own-count'],
+        ['make -j 2 left right'],
+        ["sh -c 'MAKEFLAGS=-j97 make left right'"],
+        ["sh -c '$REAL_MAKE -j2 left right'"],
+        ['make all below', 1],
+      ] as const) {
+        const { code, stderr } = await run(`mesh with -j4 -- ${command}`)
+        assert.deepEqual([code, stderr.match(NOTICE)?.length], [0, noticeCount], command)
+      }
+    },
+  )
+
+test(
+  'make: the line for a parallel build works as it is printed @slow',
+  { skip: lacks('bash', 'make') },
+  async () => {
+    using opened = openPlace(FILES)
+    for (const [goals, expected] of [
+      [
+        "-sC obj clean all 'F=a b'",
+        "mesh make -sC obj clean 'F=a b' && mesh make -sC obj all 'F=a b'",
+      ],
+      ['-s right all', 'mesh make -j4 -s right all'],
+    ] as const) {
+      const first = await succeeds(opened.place, `mesh with -j4 -- make ${goals}`)
+      assert.equal(/a parallel build is: (.*)/.exec(first.stderr)?.[1], expected)
+      assert.deepEqual(await succeeds(opened.place, expected), { ...first, stderr: '' })
+    }
+  },
+)
+
+test(
+  'make: it is not run again after the resident process is lost @slow',
+  { skip: lacks('bash', 'make') },
+  async () => {
+    using opened = openPlace({ Makefile: `${Makefile}depend:; @kill -KILL $(RESIDENT)\n` })
+    await succeeds(opened.place, 'mesh make a.o')
+    const { stdout } = await succeeds(
+      opened.place,
+      `mesh make clean depend use.o RESIDENT=${opened.warm.pid()}`,
+    )
+    assert.equal(stdout, 'clean\nuse.o\n')
+  },
+)

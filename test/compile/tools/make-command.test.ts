@@ -1,0 +1,124 @@
+/** mesh reads generated command lines as make does. `SEED` and `ROUNDS` choose other ones. */
+import assert from 'node:assert/strict'
+import { execFileSync, spawnSync } from 'node:child_process'
+import { mkdirSync, realpathSync } from 'node:fs'
+import { join, resolve } from 'node:path'
+import { test } from 'node:test'
+import fc from 'fast-check'
+import { withJobCount } from '../../../src/compile/build/job-count.ts'
+import { makeJobsOf, parseMakeArguments } from '../../../src/compile/tools/make-command.ts'
+import { directoryWith } from '../../support/directory-with.ts'
+import { lacks, NEWER_TOOLS } from '../../support/needs.ts'
+
+const SEED = Number(process.env['SEED'] ?? 1)
+const ROUNDS = Number(process.env['ROUNDS'] ?? 300)
+/** Any goal or missing makefile is made by a recipe that prints the job count. */
+const PROBE = `$(info goals=$(MAKECMDGOALS))
+$(info directory=$(CURDIR))
+%:: ; +@:$(info jobs=$(filter -j%,$(MFLAGS)))
+.DEFAULT_GOAL := all
+`
+const OPERANDS = [
+  ...['clean', 'all', 'obj', 'a.o', '3', '2x', '-', '--', 'a:b=c'],
+  ...['V=1', 'LIBS=-lm -ljpeg', 'CFLAGS+=-O2 -Iobj', 'A := -j4', 'B?=', 'C::=d', '$(a:b=c)D=e'],
+]
+/** The values for each placeholder in the help of make. */
+const VALUES: Readonly<Record<string, readonly string[]>> = {
+  DIRECTORY: ['demo', 'obj', '-Cobj'],
+  FILE: ['obj.j', '-Cobj.mk'],
+  STRING: ['j=o', '#obj'],
+  N: ['2', '13'],
+  TYPE: ['none', 'line'],
+  FLAGS: ['j'],
+  STYLE: ['pipe'],
+}
+
+/** Generates each spelling of each option that this make lists. */
+function argumentsFor(make: string): fc.Arbitrary<string[]> {
+  const help = execFileSync(make, ['--help'], {
+    encoding: 'utf8',
+    env: { PATH: process.env['PATH'] },
+  })
+  const listed = Array.from(
+    help.matchAll(/(?<=^ {2}|, )(-[a-zA-Z]|--[a-z-]+)(?:[ =]?\[?=?([A-Z]+)\b)?/gm),
+    ([, name = '', placeholder = '']) => ({ name, values: VALUES[placeholder] ?? [] }),
+  ).filter(({ name }) => !/^-(?:[dhv]|-help|-version)$/.test(name))
+  assert(listed.length > 50)
+  const spellings = listed.map(({ name, values }) => {
+    const isLong = name.startsWith('--')
+    const forms = isLong ? [name, name.slice(0, -1), name.slice(0, 5)] : [name, `-sk${name[1]}`]
+    return forms.flatMap((form) => [
+      [form],
+      ...values.flatMap((value) => [[form, value], [`${form}${isLong ? '=' : ''}${value}`]]),
+    ])
+  })
+  const part = fc.oneof(
+    fc.constantFrom(...spellings.flat()),
+    fc.constantFrom(...OPERANDS.map((word) => [word])),
+  )
+  return fc.array(part, { minLength: 2, maxLength: 7 }).map((parts) => parts.flat())
+}
+
+for (const [make, title, skip] of [
+  ['make', 'the make of this machine @slow', lacks('make')],
+  [join(NEWER_TOOLS, 'bin/make'), 'make 4.4 @tools', lacks('a newer make and ninja')],
+] as const)
+  test(
+    `make: goals, directory, job count and order (seed ${SEED}) are those of ${title}`,
+    { skip },
+    () => {
+      const cwd = realpathSync(directoryWith({ 'probe.mk': PROBE }))
+      const flags = fc.constantFrom(
+        '',
+        '',
+        '',
+        'kj5',
+        '-Iobj',
+        's -- V=-j7',
+        '--jobs 6',
+        'V=a\\ -j7',
+      )
+      const cases = fc.sample(fc.tuple(argumentsFor(make), flags), {
+        seed: SEED,
+        numRuns: ROUNDS,
+        unbiased: true,
+      })
+      let acceptedCount = 0
+      for (const [words, MAKEFLAGS] of cases) {
+        const { goals, directories } = parseMakeArguments(words)
+        // make 4.4 drops a repeated -C.
+        if (new Set(directories).size < directories.length) continue
+        mkdirSync(resolve(cwd, ...directories), { recursive: true })
+        const own = makeJobsOf(words, { MAKEFLAGS })
+        const env = {
+          PATH: process.env['PATH'],
+          ...withJobCount(['make', ...words], { MAKEFLAGS, MAKEFILES: `${cwd}/probe.mk` }, 9).env,
+        }
+        const { stdout, stderr } = spawnSync(make, ['-Bp', ...words], {
+          cwd,
+          env,
+          encoding: 'utf8',
+        })
+        if (
+          /^Usage:|unknown (?:output-sync|debug|jobserver)|missing separator|invalid shuffle/m.test(
+            stderr,
+          )
+        )
+          continue
+        acceptedCount += 1
+        const printed = (name: string) => new RegExp(`^${name}=(.*)`, 'm').exec(stdout)?.[1]
+        const names = goals.map(({ word }) => word)
+        assert.deepEqual(
+          [...['goals', 'directory', 'jobs'].map(printed), stdout.includes('\n.NOTPARALLEL:')],
+          [
+            names.join(' '),
+            resolve(cwd, ...directories),
+            `-j${own === Infinity ? '' : (own ?? 9)}`,
+            new Set(names).size > 1 && own === undefined,
+          ],
+          `${JSON.stringify([MAKEFLAGS, words])}\n${stderr}`,
+        )
+      }
+      assert(acceptedCount > ROUNDS / 2, `make took only ${acceptedCount} command lines`)
+    },
+  )
