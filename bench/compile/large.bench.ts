@@ -51,7 +51,7 @@ const PROJECTS: Readonly<Record<string, Project>> = {
   linux: { sources: 'linux', goals: 'kernel/ fs/ mm/', outputs: 'kernel fs mm', peer: 'distcc' },
   llvm: {
     sources: 'llvm',
-    goals: `CXXFLAGS="-O2 -g -fno-exceptions -DNDEBUG -Iinclude -ffile-prefix-map=$PWD=." $(ls *.cpp | head -n 24 | sed 's/cpp$/o/')`,
+    goals: `CXXFLAGS="-O2 -g -fno-exceptions -DNDEBUG -Iinclude -ffile-prefix-map=$PWD=." --eval="some: $(ls *.cpp | head -n 24 | sed 's/cpp$/o/' | xargs)" some`,
     outputs: '.',
     peer: 'the preprocessor',
   },

@@ -46,7 +46,7 @@ export const REAL_PROJECTS: Readonly<Record<string, RealProject>> = {
   },
   Fortran: {
     sources: 'lbfgsb',
-    build: 'make lbfgsb.o timer.o driver1.o driver2.o driver3.o',
+    build: 'make --eval="some: lbfgsb.o timer.o driver1.o driver2.o driver3.o" some',
     jobs: '-j$(nproc)',
   },
   Boost: {

@@ -200,3 +200,11 @@ test(
     }
   },
 )
+
+test('with: the summary names failed compiles only if the build fails @slow', needs(), async () => {
+  using opened = openPlace({ 'bad.c': '#error expected\n' })
+  const summaryOf = async (script: string) =>
+    (await shell(opened.place, `mesh with -- sh -c '${script}'`)).stderr
+  assert.match(await summaryOf('gcc -c bad.c'), /^failed: bad\.c$/m)
+  assert.doesNotMatch(await summaryOf('! gcc -c bad.c'), /^failed:/m)
+})

@@ -8,10 +8,10 @@ import { test } from 'node:test'
 import { withJobCount } from '../../src/compile/build/job-count.ts'
 import { lastBuild, outcomesOf, shell, succeeds } from '../e2e/compiles.ts'
 import { manifest } from '../e2e/crates.ts'
-import { lacks, NEWER_COMPILERS, NEWER_RUST } from '../support/needs.ts'
+import { lacks, NEWER_COMPILERS, NEWER_RUST, type Need } from '../support/needs.ts'
 import { openPlace } from './local-place.ts'
 
-const needs = (...more: Parameters<typeof lacks>) => ({
+const needs = (...more: readonly Need[]) => ({
   skip: lacks('bash', 'gcc', 'make', ...more),
   timeout: 300_000,
 })

@@ -22,6 +22,7 @@ const FILES = {
     'template <class T> const char *g(T) { return __PRETTY_FUNCTION__; }\nconst char *f() { return g([] {}); }\n',
   'src/c.S': '#define V 1\nnop\n',
   'src/quiet.c': 'int quiet;\n',
+  'src/escapes.c': '__attribute__((deprecated("\\u2018so\\u2019"))) int a;\nint *b = &a;\n',
   'src/quotes.c': '#warning ‘so’\nstatic int unused;\n',
 }
 
@@ -83,7 +84,8 @@ test(
         'gcc',
         '-g -O2 -fopenmp -fno-gcse -grecord-gcc-switches -finput-charset=UTF-8 -I../inc -I../third -c ../src/a.c',
       ],
-      ['gcc', '-g -ffile-prefix-map="$TOP/out"=o -c "$TOP/src/quiet.c"'],
+      ['gcc', '-g -ffile-prefix-map=/usr=u -c "$TOP/src/quiet.c"'],
+      ['gcc', '-g -ffile-prefix-map="$TOP"=own -c "$TOP/src/quiet.c"', ''],
       ['gcc', '-g -c "$TOP/src/c.S"', '-ffile-prefix-map="$TOP"=. -fdebug-prefix-map="$TOP"=.'],
     ] as const)
       await t.test(`with map-paths: ${command[0]} ${command[1]}`, async () => {
@@ -117,8 +119,9 @@ test(
       for (const [options, tied] of [
         ['-DDATA="\\"$TOP\\""', 'a path in -DDATA'],
         ['-fsanitize=undefined', 'the option -fsanitize'],
+        ['-g -fdebug-prefix-map="$TOP/src"=s -I"$TOP"', "the project's own prefix map"],
       ])
-        assert.deepEqual(await compile(ann, ['gcc', `${options} -c ../src/quiet.c`]), {
+        assert.deepEqual(await compile(ann, ['gcc', `${options} -c ../src/quiet.c`, '']), {
           outcome: 'remote',
           tied,
         })
@@ -165,6 +168,7 @@ test(
         for (const [options, outcomes] of [
           [`${COLOURED} -c ../src/quiet.c`, ['remoteHit', 'remoteHit', 'remoteHit']],
           ['-Wall -I../inc -I../third -c ../src/a.c', ['remoteHit', 'remoteHit', 'remoteHit']],
+          ['-c ../src/escapes.c', ['remote', 'remoteHit', 'remoteHit']],
           [`${COLOURED} -Wall -c ../src/quotes.c`, ['remote', 'remote', 'remoteHit']],
         ] as const) {
           assert.equal((await compile(ann, ['gcc', options])).outcome, 'remote')

@@ -4,6 +4,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import fc from 'fast-check'
+import { RELEASE_0_4, releasedPrograms } from '../compat/released.ts'
 import { lacks, NEWER_RUST } from '../support/needs.ts'
 import { withWarmProcess } from '../support/warm-process.ts'
 import { outcomesOf, projectDirectory, shell } from './compiles.ts'
@@ -38,6 +39,25 @@ const EDITS: Record<string, (checkout: Checkout, n: number) => unknown> = {
         n === 0 ? Reflect.deleteProperty(env, name) : (env[name] = `${n}`),
     ]),
   ]),
+}
+
+/** The program has the lengths of two paths, and no output has the paths themselves. */
+const PATH_READERS = {
+  '.mesh-cc.toml': 'map-paths = true',
+  '.cargo/config.toml': 'build.target-dir = "target"',
+  'app/Cargo.toml': manifest('app', '[dependencies]\nspans = { path = "../spans" }'),
+  'app/README.md': '',
+  'app/src/main.rs': `const TOP: usize = spans::directory!().len() - "/app".len();
+    const README: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"));
+    fn main() { print!("{README}{TOP} {}", spans::SOURCE) }`,
+  'spans/Cargo.toml': manifest('spans', '[dependencies]\nmacros = { path = "../macros" }'),
+  'spans/src/lib.rs': `pub const SOURCE: &str = macros::source!();
+    #[macro_export] macro_rules! directory { () => { env!("CARGO_MANIFEST_DIR") } }`,
+  'macros/Cargo.toml': manifest('macros', '[lib]\nproc-macro = true'),
+  'macros/src/lib.rs': macro(
+    'source',
+    'proc_macro::Span::call_site().local_file().unwrap().as_os_str().len()',
+  ),
 }
 
 test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, async (t) => {
@@ -96,7 +116,7 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
   })
 
   await t.test(
-    'with remapped paths, another user has hits, except where a path is in the program',
+    'with remapped paths, another user has hits, except where a crate reads a path',
     async () => {
       const checkoutOf = (name: string) =>
         open(name, {
@@ -109,8 +129,8 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
         })
       await checkoutOf('ann').build()
       assert.deepEqual(outcomesOf(await checkoutOf('bernard').compare()), {
-        remoteHit: 5,
-        remote: 1,
+        remoteHit: 4,
+        remote: 2,
       })
     },
   )
@@ -130,7 +150,11 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
       await checkoutOf('carla').build()
       const other = checkoutOf('jörg@2')
       const { tied, ...build } = await other.build()
-      assert.deepEqual([outcomesOf(build), tied], [{ remoteHit: 6 }, []])
+      // `generated` reads OUT_DIR. Its output does not differ, so `app` is a hit.
+      assert.deepEqual(
+        [outcomesOf(build), tied?.flatMap(({ files }) => files)],
+        [{ remoteHit: 5, remote: 1 }, ['generated (lib.rs)']],
+      )
       const SUMS = 'cksum target/debug/app target/debug/deps/*.rlib'
       const byMesh = await other.run(SUMS)
       other.write({
@@ -140,6 +164,42 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
       assert.deepEqual(byMesh, await other.run(SUMS))
     },
   )
+
+  for (const MESH_CC_LOCAL of ['0', '1'])
+    await t.test(
+      `with map-paths, a program has its own paths, also after 0.4 (MESH_CC_LOCAL=${MESH_CC_LOCAL})`,
+      async () => {
+        const checkoutOf = (name: string) =>
+          open(name + MESH_CC_LOCAL, {
+            MESH_CC_LOCAL,
+            MESH_CC_CACHE: join(top.path, `paths${MESH_CC_LOCAL}`),
+          }).write(PATH_READERS)
+        const lengthsIn = async (checkout: Checkout) =>
+          (await checkout.run('target/debug/app')).stdout
+        const rightIn = ({ directory: { length } }: Checkout) =>
+          `${length} ${length + '/spans/src/lib.rs'.length}`
+        const [one, two] = [checkoutOf('dora'), checkoutOf('eberhard')]
+        for (const checkout of [one, two])
+          await checkout.run(
+            `cd app; MESH_WARM=0 ${await releasedPrograms(RELEASE_0_4)}/mesh with -- cargo build`,
+          )
+        assert.notEqual(await lengthsIn(two), rightIn(two))
+        for (const checkout of [one, two]) {
+          await checkout.build("sh -c 'cd app; cargo build'")
+          assert.equal(await lengthsIn(checkout), rightIn(checkout))
+        }
+      },
+    )
+
+  await t.test('with map-paths, coverage has the real paths', async () => {
+    await open('covered', { RUSTFLAGS: '-Cinstrument-coverage' })
+      .write({
+        '.mesh-cc.toml': 'map-paths = true',
+        'Cargo.toml': manifest('covered'),
+        'src/lib.rs': 'pub fn f() {}',
+      })
+      .compare()
+  })
 
   await t.test('dependencies are hits in another checkout without any setting', async () => {
     const checkoutOf = (name: string) =>

@@ -84,7 +84,7 @@ async function dispatch(context: Context, args: Arguments): Promise<number> {
     command,
     words: map?.addTo(words) ?? words,
     responseFiles: expanded.files,
-    isMapped: map !== undefined,
+    prefixMap: map,
   }
   return await compile(context, args, {
     words: request.words,

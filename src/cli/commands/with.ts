@@ -13,7 +13,7 @@ import { nodeFlagOf } from '../../client/remote/find-route.ts'
 import { BuildLog, type BuildStats } from '../../compile/build/build-log.ts'
 import { buildIdentityOfProcess } from '../../compile/build/identity.ts'
 import { BUILD_PID_ENV, routeOf, settingsEnvOf } from '../../compile/build/wrapper.ts'
-import { checkoutFilesAbove, UNMAPPED } from '../../compile/local/path-map.ts'
+import { findCheckout, UNMAPPED } from '../../compile/local/path-map.ts'
 import { MeshContact } from '../../compile/build/mesh-contact.ts'
 import { LocalCache } from '../../compile/job/local-cache.ts'
 import { withUsableCache } from '../../compile/local/cache-directory.ts'
@@ -41,7 +41,7 @@ export async function withMesh(context: Context, args: Arguments): Promise<numbe
   const inherited: Context = Object.create(context, { env: { value: settingsEnvOf(context) } })
   const wanted = settingsOf(inherited.env)
   // A malformed file is refused once, instead of by each compile.
-  const hasChosen = checkoutFilesAbove(context.cwd).length > 0
+  const hasChosen = findCheckout(context.cwd) !== undefined
   const given = args.parsed(
     'jobs',
     (text) => (/^[1-9]\d*$/.test(text) ? Number(text) : undefined),

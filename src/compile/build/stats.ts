@@ -76,13 +76,13 @@ export function summaryLines(
       : reasonLines(header, reasons, options, { rowsMax: SUMMARY_ROWS_MAX, command: ALL_STATS })
   const local = unusual('COMPILED LOCALLY', stats.local)
   if (verdict.state !== 'done') return joined([chart, local, [...failedLines(stats), verdict.text]])
+  // The build has succeeded, so it has expected any compile that failed.
   return joined([
     chart,
     unusual('CACHE MISS', stats.misses),
     local,
     timingLines(stats.timing, options, { showsLimits: false }),
     sharingLines(stats, options),
-    failedLines(stats),
   ])
 }
 
@@ -165,7 +165,7 @@ function sharingNotesOf({ unit, counts, local, tied = [], requests }: BuildStats
     other.length > 0 &&
       `${subjectOf(other)}, ${other.length > 1 ? 'mostly ' : ''}because of ${other[0]?.reason}.`,
     unmapped.length > 0 &&
-      `${subjectOf(unmapped)}. To share them, commit this file at the top of yours:`,
+      `${subjectOf(unmapped)}. To share them, commit this file at the top of yours. It makes __FILE__ and debug paths relative, which breaks code that opens them (docs/compilers.md):`,
   ].filter((text) => text !== false)
 }
 

@@ -1,7 +1,8 @@
 /** The setting with which a checkout makes compilers record its paths in the same way on every machine (ADR 53). */
-import { readFileSync, statSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { readFileSync, statSync, type Stats } from 'node:fs'
+import { dirname, join, resolve } from 'node:path'
 import * as z from 'zod'
+import { BoundedMap } from '../../base/bounded-map.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { parseTomlValue } from '../../formats/toml-value.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
@@ -14,6 +15,12 @@ export const UNMAPPED = 'paths that are not mapped'
 export const MAPPED_TOP = '.'
 const STICKY = 0o1000
 const FILE_BYTES_MAX = 64 * 1024
+const BUILD_DIRECTORIES_MAX = 64
+/** The files in which cmake and meson record the source directory of a build directory. */
+const SOURCE_RECORDS = [
+  ['CMakeCache.txt', /^CMAKE_HOME_DIRECTORY:INTERNAL=(\/.*)$/m],
+  ['meson-info/meson-info.json', /"source": "(\/[^"\\]*)"/],
+] as const
 
 export const PathMapping = z.object({ from: z.string(), to: z.string() })
 export type PathMapping = z.infer<typeof PathMapping>
@@ -21,27 +28,69 @@ export type PathMapping = z.infer<typeof PathMapping>
 /** Other keys are ignored, since a team may use several versions of mesh. */
 const CheckoutFile = z.object({ 'map-paths': z.boolean() })
 
-/** Returns the setting of each file at or above `start`, the outermost first. Throws MESH0002 for a malformed file. */
-export function checkoutFilesAbove(
-  start: string,
-): { readonly top: string; readonly isOn: boolean }[] {
-  const found = []
-  for (let top = start; top !== dirname(top); top = dirname(top)) {
-    const path = join(top, CHECKOUT_FILE)
-    const file = ifAccessible(() => statSync(path, { throwIfNoEntry: false }), 'ENAMETOOLONG')
+export interface Checkout {
+  readonly top: string
+  readonly mapsPaths: boolean
+}
+
+/** The source directory in each of SOURCE_RECORDS, by the file's path and time. */
+const sourceDirectories = new BoundedMap<string, string>(BUILD_DIRECTORIES_MAX)
+
+const statOf = (...parts: string[]): Stats | undefined =>
+  ifAccessible(() => statSync(join(...parts), { throwIfNoEntry: false }), 'ENAMETOOLONG')
+
+const textOf = (...parts: string[]): string =>
+  ifAccessible(() => readFileSync(join(...parts), 'utf8')) ?? ''
+
+function* directoriesFrom(start: string): Generator<string> {
+  for (let at = start; at !== dirname(at); at = dirname(at)) yield at
+}
+
+/**
+ * Returns the checkout with a setting that contains `start`, for a compile in `cwd`. The nearest file decides whether
+ * paths are mapped. The outermost one is the top, so that a submodule's file does not narrow it. Throws MESH0002.
+ */
+export function findCheckout(start: string, cwd = start): Checkout | undefined {
+  let found: Checkout | undefined
+  for (const top of directoriesFrom(start)) {
+    const file = statOf(top, CHECKOUT_FILE)
     // Anybody may have put a file into a directory such as /tmp.
-    if (file?.isFile() === true && (statSync(top).mode & STICKY) === 0)
-      found.unshift({ top, isOn: mapsPaths(path, file.size) })
+    const hasFile = file?.isFile() === true && (statSync(top).mode & STICKY) === 0
+    if (hasFile && !mapsPaths(join(top, CHECKOUT_FILE), file.size))
+      return found ?? { top, mapsPaths: false }
+    if (hasFile) found = { top, mapsPaths: true }
+    const git = statOf(top, '.git')
+    // A clone that is built from outside, as those of FetchContent are, belongs to the checkout around it.
+    const isOwnClone = git?.isDirectory() === true && hasFile && commonDirectoryOf(top, cwd) === top
+    if (isOwnClone || (git?.isFile() === true && isWorktree(top))) break
   }
   return found
 }
 
-/** Returns the outermost directory whose file turns the mapping on, so that a submodule's file does not narrow it. */
-export function findMappedTop(start: string): string | undefined {
-  const top = checkoutFilesAbove(start).find(({ isOn }) => isOn)?.top
-  // Compilers disagree on which `=` divides their option.
-  return top?.includes('=') === true ? undefined : top
+/** Tells a linked worktree of git from a submodule, which also has a file `.git`. */
+function isWorktree(top: string): boolean {
+  const [, directory] = /^gitdir: (.+)/.exec(textOf(top, '.git')) ?? []
+  return directory !== undefined && statOf(resolve(top, directory), 'commondir') !== undefined
 }
+
+/** Returns the checkout of the outermost build directory around `cwd` that has one. Throws MESH0002. */
+export function findCheckoutOfBuild(cwd: string): Checkout | undefined {
+  for (const directory of directoriesFrom(cwd).toArray().toReversed())
+    for (const [name, pattern] of SOURCE_RECORDS) {
+      const file = statOf(directory, name)
+      if (file?.isFile() !== true || (statSync(directory).mode & STICKY) !== 0) continue
+      const key = `${file.ctimeMs} ${directory}/${name}`
+      const source = sourceDirectories.get(key) ?? pattern.exec(textOf(directory, name))?.[1] ?? '/'
+      sourceDirectories.setNewest(key, source)
+      const checkout = findCheckout(source)
+      if (checkout !== undefined) return checkout
+    }
+  return undefined
+}
+
+/** Compilers disagree on which `=` divides their option, so a path with one is not mapped. */
+export const mappedTopOf = (checkout: Checkout | undefined): string | undefined =>
+  checkout?.mapsPaths === true && !checkout.top.includes('=') ? checkout.top : undefined
 
 function mapsPaths(path: string, size: number): boolean {
   let problem = 'map-paths is missing, or is not true or false'

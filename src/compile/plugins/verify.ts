@@ -24,6 +24,8 @@ const HIDES_STATUS = new RegExp(
 )
 /** Rust's standard library imports `environ` for these. The tracer sees when either is called. */
 const USES_ENVIRON = /3std3env7vars_os|3std(?:3sys|7process).*7Command/
+/** Matches `Span::local_file` and its unstable forerunner, which ignore `--remap-path-prefix`. */
+const GIVES_SOURCE_PATH = /10proc_macro\w*(?:4Span10local_file|10SourceFile4path)/
 const FILES_KNOWN_MAX = 1_024
 
 interface Plugins {
@@ -38,6 +40,7 @@ interface Plugins {
 const verdicts = new BoundedMap<string, string>(FILES_KNOWN_MAX)
 const ownFindings = new BoundedMap<string, OwnFindings>(FILES_KNOWN_MAX)
 const hidingFunctions = new BoundedMap<string, readonly ElfSymbol[]>(FILES_KNOWN_MAX)
+const sourcePathUsers = new BoundedMap<string, boolean>(FILES_KNOWN_MAX)
 
 function remembered<V>(known: BoundedMap<string, V>, key: string, compute: () => V): V {
   const value = known.get(key) ?? compute()
@@ -66,6 +69,20 @@ export function findPluginMismatch(plugins: Plugins): string | undefined {
   if (stack === undefined) return undefined
   const user = loaded.find(({ name }) => stack.includes(name)) ?? loaded[0]
   return `it loads ${user?.name}, which may use the times or permissions of files`
+}
+
+/** Whether a proc macro contains a call that no trace shows, since rustc answers it. A stripped one may. */
+export function asksForSourcePaths(node: FileNode | undefined): boolean {
+  if (node === undefined) return false
+  return remembered(
+    sourcePathUsers,
+    `${node.path} ${node.digest}`,
+    () =>
+      exportsOf([node.path])
+        .values()
+        .some((name) => name.startsWith('__rustc_proc_macro_decls')) &&
+      (readSymbols(node.path, 'static')?.some(({ name }) => GIVES_SOURCE_PATH.test(name)) ?? true),
+  )
 }
 
 /** Returns an import or an instruction, or an empty string. */

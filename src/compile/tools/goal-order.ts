@@ -29,7 +29,8 @@ const IS_OUTERMOST = `$(filter $(${LEVEL_ENV}),$(MAKELEVEL))`
 const HAS_FORWARDED_GOALS = hasSeveral(`$(filter ${ORDERED},${GOALS})`)
 const HAS_CLEAN_GOAL = `$(strip $(foreach w,${CLEAN_WORDS.join(' ')},$(findstring $w,${GOALS})))`
 /** No variable tells a `-j` on the command line from an inherited one. */
-const HAS_OWN_JOBS = '$(shell grep -osz -e ^-[BLRSbdeikmnpqrstw]*j -e ^--jobs /proc/$$PPID/cmdline)'
+const HAS_OWN_JOBS =
+  '$(shell grep -osz -e ^-[BLRSbdeikmnpqrstw]*j -e ^--jobs= -e ^--jobs$$ /proc/$$PPID/cmdline)'
 const NEEDS_ORDER = [
   IS_STARTING,
   hasSeveral(GOALS),

@@ -15,7 +15,7 @@ const ROUNDS = Number(process.env['ROUNDS'] ?? 300)
 /** Any goal or missing makefile is made by a recipe that prints the job count. */
 const PROBE = `$(info goals=$(MAKECMDGOALS))
 $(info directory=$(CURDIR))
-%:: ; +@:$(info jobs=$(filter -j%,$(MFLAGS)))
+%:: ; +@:$(info jobs=$(filter -j%,$(subst \\ ,_,$(MFLAGS))))
 .DEFAULT_GOAL := all
 `
 const OPERANDS = [
@@ -100,7 +100,7 @@ for (const [make, title, skip] of [
           encoding: 'utf8',
         })
         if (
-          /^Usage:|unknown (?:output-sync|debug|jobserver)|missing separator|invalid shuffle/m.test(
+          /^Usage:|unknown (?:output-sync|debug|jobserver)|missing separator|Is a directory|invalid shuffle/m.test(
             stderr,
           )
         )

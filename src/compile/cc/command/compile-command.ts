@@ -80,6 +80,15 @@ export const isCompiler = (program: string): boolean => COMPILER.test(basename(p
 export const recordingOptionOf = ({ options }: CompileCommand): string | undefined =>
   options.find((option) => RECORDING_OPTION.test(option))
 
+export const prefixMapsOf = ({
+  options,
+}: CompileCommand): Record<'option' | 'kind' | 'from' | 'to', string>[] =>
+  options.flatMap((option) => {
+    const [, kind, from = '', to = ''] =
+      /^-f(debug|file|macro)-prefix-map=([^=]*)=(.*)/s.exec(option) ?? []
+    return kind === undefined ? [] : [{ option, kind, from, to }]
+  })
+
 interface Option {
   /** The option name; empty for a source file. */
   readonly name: string

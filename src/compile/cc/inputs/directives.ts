@@ -60,6 +60,11 @@ const FIXED_BYTES = 2_000
 /** Returns a text as it appears in a file that was decoded as Latin-1. */
 export const latin1 = (text: string): string => Buffer.from(text).toString('latin1')
 
+/** Looks for ‘ and ’ in a Latin-1 text: for their bytes, and for escapes of their code points, names or last bytes. */
+export const mayHaveCurlyQuotes = (text: string): boolean =>
+  (text.includes('\u00E2\u0080') && /\u00E2\u0080[\u0098\u0099]/.test(text)) ||
+  (text.includes('\\') && /\\(?:[uUx]\{?0*(?:201|9)[89]|(?:o\{0*)?23[01]|N\{)/.test(text))
+
 export const parseHeaderLiteral = (text: string): HeaderName | undefined => LITERAL.exec(text)?.[0]
 
 /** Returns the names of the files that the assembler reads, with undefined for each name that is not a literal. */
@@ -76,7 +81,7 @@ export class Directives {
   /** Only the preprocessor can tell what the file reads, or whether it uses the date. */
   readonly needsPreprocessor: boolean
   readonly mentionsClock: boolean
-  /** Whether the text has the quotation marks that gcc prints in a UTF-8 locale. */
+  /** Whether the text may have the quotation marks that gcc prints in a UTF-8 locale. */
   readonly hasCurlyQuotes: boolean
   /** Whether the file uses `#pragma GCC dependency`, which makes the compiler compare modification times. */
   readonly dependsOnTimes: boolean
@@ -112,7 +117,7 @@ export class Directives {
     const inputs = assemblerInputsIn(text)
     for (const name of inputs) if (name !== undefined) this.assemblerInputs.push(copyOf(name))
     this.mentionsClock = CLOCK_MACRO.test(text)
-    this.hasCurlyQuotes = text.includes('\u00E2\u0080') && /\u00E2\u0080[\u0098\u0099]/.test(text)
+    this.hasCurlyQuotes = mayHaveCurlyQuotes(text)
     this.needsPreprocessor =
       inputs.includes(undefined) || (text.includes('??') && TRIGRAPH.test(text))
     this.dependsOnTimes = /\bGCC\s+dependency\s+\\?["<]/.test(text)

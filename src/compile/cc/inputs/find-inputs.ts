@@ -48,6 +48,8 @@ export interface Inputs {
   readonly escapes: readonly Escape[]
   /** A source names a file by an absolute path. */
   readonly hasAbsoluteName: boolean
+  /** The absolute paths of `#line` that lead to no file. */
+  readonly absoluteOrigins: readonly string[]
   /** Whether some included file names can be determined only by running the preprocessor. */
   readonly isUnsure: boolean
   /** The arguments of the includes that the scan could not expand. */
@@ -88,6 +90,7 @@ class Finder {
   readonly #search: InputSearchOptions
   readonly #nodes = new Set<FileNode>()
   readonly #escapes: Escape[] = []
+  readonly #absoluteOrigins: string[] = []
   readonly #cwd: FileNode
   readonly #directories = new Set<FileNode>()
   readonly #lookups: HeaderLookups
@@ -152,6 +155,7 @@ class Finder {
       systemDirectories,
       escapes: this.#escapes,
       hasAbsoluteName: this.#hasAbsoluteName,
+      absoluteOrigins: this.#absoluteOrigins,
       isUnsure: this.#unexpanded.size > 0 || needsPreprocessor,
       unexpanded: [...this.#unexpanded],
       needsPreprocessor,
@@ -179,6 +183,7 @@ class Finder {
     for (const name of source.directives.assemblerInputs) this.#followForAssembler(name)
     for (const path of source.directives.origins.map(pathOfHeader))
       if (this.#take(this.#cwd, path) !== undefined) this.#hasAbsoluteName ||= path.isAbsolute
+      else if (path.isAbsolute) this.#absoluteOrigins.push(path.text)
   }
 
   #followMacros(): void {

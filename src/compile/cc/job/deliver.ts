@@ -6,7 +6,7 @@ import { LocalOnly } from '../../local/local-only.ts'
 import { replaceFile } from '../../local/replace-file.ts'
 import { parseTrace, type Trace } from '../../trace/trace.ts'
 import type { TracedCompilerOutput } from '../../trace/tracer.ts'
-import { latin1 } from '../inputs/directives.ts'
+import { latin1, mayHaveCurlyQuotes } from '../inputs/directives.ts'
 import { cachedParsedSource } from '../inputs/parsed-sources.ts'
 import { rewriteDepfilePaths } from './dependency-file.ts'
 import { differInColours, fitsOwnLocale, withOwnQuotes } from './message-style.ts'
@@ -75,7 +75,10 @@ function suitsStyle(context: Context, plan: Plan, { stderr }: Result, trace: Tra
   }
   // Before version 10, gcc aligns labels by their bytes.
   const mayReplaceQuotes = (): boolean =>
-    toolchain.major >= 10 && !wrapsMessages(plan) && !trace.read.some(hasCurlyQuotes)
+    toolchain.major >= 10 &&
+    !wrapsMessages(plan) &&
+    !trace.read.some(hasCurlyQuotes) &&
+    !mayHaveCurlyQuotes(latin1([...plan.localWords, ...trace.read].join()))
   return !(hasColours && differInColours(styles)) && fitsOwnLocale(styles, stderr, mayReplaceQuotes)
 }
 

@@ -7,6 +7,7 @@ import type { Entry } from '../../../wire/core/tree.ts'
 import type { Context } from '../../../client/invocation/context.ts'
 import { recordingOptionOf, type CompileCommand } from '../command/compile-command.ts'
 import { LocalOnly } from '../../local/local-only.ts'
+import type { PrefixMap } from '../command/prefix-map.ts'
 import { readSmallTextFile } from '../command/response-files.ts'
 import type { CompileSettings } from '../../local/settings.ts'
 import { PreprocessorFindings, runPreprocessor } from '../inputs/run-preprocessor.ts'
@@ -73,8 +74,8 @@ export interface PlanRequest {
   readonly images: readonly Entry[]
   readonly cache: LocalCache
   readonly settings: CompileSettings
-  /** Whether the checkout's setting has added a prefix map to the command. */
-  readonly isMapped?: boolean
+  /** Set if the checkout asks for a prefix map. */
+  readonly prefixMap?: PrefixMap | undefined
   readonly sharedHeaders?: SharedHeaders
 }
 
@@ -314,7 +315,7 @@ export class Planner {
       (responseFiles.length > 0 && 'a response file')
     const { relocation, tie } = obstacle
       ? { relocation: undefined, tie: obstacle }
-      : placementOf({ command, words, inputs, toolchainNodes, toolchain }, asked.isMapped === true)
+      : placementOf({ command, words, inputs, toolchainNodes, toolchain }, asked.prefixMap)
     const placed = new Map<FileNode, LayerEntry>()
     const place = (node: FileNode): LayerEntry => {
       const one = this.#place(node, { relocation, cache })

@@ -3,7 +3,8 @@
  * all checkouts of a project share its result. Any other runs at its real paths. Pure.
  */
 import { dirname, normalize, resolve } from 'node:path'
-import { recordingOptionOf, type CompileCommand } from '../command/compile-command.ts'
+import type { PrefixMap } from '../command/prefix-map.ts'
+import { prefixMapsOf, recordingOptionOf, type CompileCommand } from '../command/compile-command.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import { commonDirectoryOf, MAPPED_TOP, UNMAPPED } from '../../local/path-map.ts'
 import type { Inputs } from '../inputs/find-inputs.ts'
@@ -48,9 +49,9 @@ interface Compile {
 /** Excludes the characters that need more than a backslash before a blank in dependency files, or that end an option. */
 const MOVABLE = /^(?:\/[^\p{Cc}\\$#:="/\uFFFD]+)+$/u
 const PATH_OPTION = /^-(?:[ILo]|M[FTQ]|i(?:quote|nclude|macros|system|dirafter)|Wp,-MM?D,)(?=\/)/
-const PREFIX_MAP = /^-f(debug|file|macro)-prefix-map=([^=]*)=/
-/** An older clang ignores the mapping in the type names of lambdas. */
-const CLANG_MAPS_TYPES = 17
+/** An older clang ignores the mapping in `__builtin_FILE`, or in the type names of lambdas. */
+const CLANG_MAPS_SINCE: Readonly<Record<string, number>> = { c: 13, 'c++': 17 }
+const IN_SOURCE = 'an absolute path in a source'
 const OUTSIDE = 'a path that leaves the checkout'
 
 /**
@@ -59,7 +60,7 @@ const OUTSIDE = 'a path that leaves the checkout'
  */
 export function placementOf(
   compile: Compile,
-  isSettingOn: boolean,
+  prefixMap: PrefixMap | undefined,
 ): { readonly relocation: Relocation | undefined; readonly tie: string | undefined } {
   const { command, inputs } = compile
   const found = relocationOf(compile)
@@ -68,7 +69,8 @@ export function placementOf(
   const source = resolve(inputs.cwd.path || '/', command.source)
   if (relocation !== undefined && isInside(source, relocation.base))
     return { relocation, tie: undefined }
-  if (isSettingOn) return { relocation, tie: 'tie' in found ? found.tie : OUTSIDE }
+  if (prefixMap !== undefined)
+    return { relocation, tie: prefixMap.obstacle ?? ('tie' in found ? found.tie : OUTSIDE) }
   const top = commonDirectoryOf(highestOf(inputs) || '/', dirname(source))
   const options = [`-ffile-prefix-map=${top}=${MAPPED_TOP}`, ...command.options]
   const mapped = relocationOf({ ...compile, command: { ...command, options } })
@@ -80,12 +82,10 @@ function relocationOf(compile: Compile): Relocation | Tied {
   const special = command.special ?? (toolchain.isClang ? recordingOptionOf(command) : undefined)
   if (special !== undefined) return { tie: `the option ${special.replace(/=.*/s, '')}` }
   if (!command.isPlain) return { tie: 'a precompiled header, or another kind of input or output' }
-  if (inputs.hasAbsoluteName) return { tie: 'an absolute path in a source' }
+  if (inputs.hasAbsoluteName) return { tie: IN_SOURCE }
   const cwd = inputs.cwd.path
-  const maps = command.options.flatMap((option) => {
-    const [, kind, from = ''] = PREFIX_MAP.exec(option) ?? []
-    return kind !== undefined && cwd.startsWith(from) ? [{ kind, from }] : []
-  })
+  const allMaps = prefixMapsOf(command)
+  const maps = allMaps.filter(({ from }) => cwd.startsWith(from))
   // The other mappings lie within the outermost one, and so move with it.
   const [outermost] = maps.map(({ from }) => from).toSorted((a, b) => a.length - b.length)
   const base = outermost ?? highestOf(inputs)
@@ -94,20 +94,20 @@ function relocationOf(compile: Compile): Relocation | Tied {
   if (command.hasDebugInfo && !isMapped('debug')) return { tie: OUTSIDE }
   if (!MOVABLE.test(base) || !isInside(cwd, base))
     return { tie: base === '' ? OUTSIDE : "a special character in the checkout's path" }
+  if (inputs.absoluteOrigins.some((path) => path.startsWith(base))) return { tie: IN_SOURCE }
 
   const mentions = words.filter((word) => word.includes(base) && !/^-f\w+-prefix-map=/.test(word))
   const isAbsolute = mentions.length > 0
   if (isAbsolute && !isMapped('macro')) return { tie: OUTSIDE }
   const { isClang, major } = toolchain
-  const mapsLanguage =
-    command.language === 'c' || (command.language === 'c++' && major >= CLANG_MAPS_TYPES)
-  if (isAbsolute && isClang && !mapsLanguage)
-    return { tie: `absolute paths, which clang ${major} maps only for C` }
+  if (isAbsolute && isClang && major < (CLANG_MAPS_SINCE[command.language] ?? Infinity))
+    return { tie: `absolute paths, which clang ${major} does not map everywhere` }
   const isPath = (word: string): boolean =>
     isInside(word.replace(PATH_OPTION, ''), base) && word.indexOf(base) === word.lastIndexOf(base)
   const other =
     mentions.find((word) => !isPath(word)) ??
-    command.options.find((one) => one.split(base).length > 2) ??
+    // A job would compute with another `__FILE__`, even if its object does not contain that.
+    allMaps.find(({ from, to }) => to.includes(base) || from.includes(base, 1))?.option ??
     // The compiler does not escape blanks in such a target.
     words.find((word, at) => {
       const isTarget = word.startsWith('-MT') && `${word}${words[at + 1]}`.includes(base)

@@ -25,8 +25,6 @@ interface Mentions {
 
 export interface SourceVariables {
   readonly named: ReadonlySet<string>
-  /** Variables whose only use is the path of an `include!`. Their values are not part of the program. */
-  readonly onlyInPaths: ReadonlySet<string>
   /** Whether the crate has sources that its build script wrote. */
   readonly hasGenerated: boolean
 }
@@ -92,16 +90,13 @@ export function addSources(
   if (OUT_DIR !== undefined) addAllBelow(OUT_DIR)
   const hasGenerated = files.size > 0
   add(root)
-  const valueUses = new Map<string, number>()
-  const count = (name: string, by: number): void =>
-    void valueUses.set(name, (valueUses.get(name) ?? 0) + by)
+  const named = new Set<string>()
   for (const [node, file] of files) {
     const mentions = mentionsOf(inputs, node)
     const { paths, variables } = mentions
     const directories = [dirname(file), file.replace(/\.rs$/, '')]
-    for (const name of variables) count(name, 1)
+    for (const name of variables) named.add(name)
     for (const { base, path } of paths) {
-      if (base !== undefined) count(base, -1)
       const bases =
         base === undefined && !path.startsWith('/')
           ? [...directories.slice(0, 2), CARGO_MANIFEST_DIR].map((one) => `${one}/`)
@@ -111,10 +106,8 @@ export function addSources(
     }
     for (const directory of directories) addModules(directory, mentions)
   }
-  const named = new Set(valueUses.keys())
   return {
     named,
-    onlyInPaths: new Set(named.values().filter((name) => valueUses.get(name) === 0)),
     hasGenerated: hasGenerated || (OUT_DIR !== undefined && named.has('OUT_DIR')),
   }
 }

@@ -45,7 +45,7 @@ export function moved(
   const diagnostics = diagnosticsIn(result.stderr)
   if (relocation.roots.length === 0) return result
   const move = to === 'here' ? relocation.toHere : relocation.toJob
-  const prefixes = to === 'here' ? [FIXED_PREFIX] : relocation.roots.map(([here]) => `${here}/`)
+  const prefixes = to === 'here' ? [FIXED_PREFIX] : relocation.roots.map(([here]) => here)
   const namesOldPlace = (bytes: Buffer | string): boolean =>
     prefixes.some((one) => bytes.includes(one))
   if (namesOldPlace(diagnostics) || namesOldPlace(result.stdout) || stderr.includes('\uFFFD'))

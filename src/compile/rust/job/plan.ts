@@ -36,7 +36,11 @@ import { SCRIPT_PATH, type RustToolchain } from '../inputs/toolchain.ts'
 import { affectsCompiler, OF_CARGO, REPLACED, variablesOfCargo } from '../inputs/variables.ts'
 import { stateOf, type ExtraInputs } from './extra-inputs.ts'
 import { buildDirectoryOf, RustRelocation, relocationOf } from './relocation.ts'
+import { findOptionWithRealPaths } from './remap.ts'
 import { RUST_SCRIPT } from './script.ts'
+
+/** Raise this if earlier rules may have moved a local result to a key that it does not fit. */
+const RELOCATION_VERSION = 2
 
 export interface RustPlanRequest extends LanguageDeps {
   readonly command: RustCommand
@@ -54,7 +58,6 @@ export interface RustPlan extends KeyedCompile {
   readonly tracer: string
   readonly tracerEnv: Readonly<Record<string, string>>
   readonly inputs: InputSet
-  readonly sources: SourceVariables
   /** The variables in the key, with their values on this machine. */
   readonly variables: Readonly<Record<string, string>>
   readonly relocation: RustRelocation
@@ -93,7 +96,10 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     ...sources,
     isReal: (path) => inputs.find(path)?.path === path,
   })
-  const relocation = extra.needsRealPaths ? new RustRelocation() : portable
+  // A crate that names OUT_DIR nearly always reads it, so a job at other paths would be wasted.
+  const { OUT_DIR = '' } = env
+  const namesMovedPath = sources.named.has('OUT_DIR') && portable.toJob(OUT_DIR) !== OUT_DIR
+  const relocation = extra.needsRealPaths || namesMovedPath ? new RustRelocation() : portable
   const { toJob } = relocation
   const { crates, macroDirectories } = addPredicted(inputs, asked)
   const predicted = new Set(inputs.nodes)
@@ -192,7 +198,7 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     inheritedSecret ??
     findValueIn(secrets, job.words)
   return {
-    ...{ command, index, inputs, sources, variables, placed, relocation, portable, job, tracer },
+    ...{ command, index, inputs, variables, placed, relocation, portable, job, tracer },
     ...{ tracerEnv, roots, inheritedSecret, stateOfFile, withheld, foreseen },
     localWords: [tools.program, ...wordsOf(command.options)],
     tie: tieOf(command, relocation),
@@ -214,13 +220,15 @@ export function planRustCompile(asked: RustPlanRequest): RustPlan {
     localReason:
       (secret && `it reads ${secret}, which may be a secret`) ??
       (isNative ? 'it targets the CPU of this machine' : sandboxClashOf(job)),
-    key: cacheKeyOf(job, isNative && cpuModel()),
+    key: cacheKeyOf(job, [isNative && cpuModel(), RELOCATION_VERSION]),
   }
 }
 
 function tieOf(command: RustCommand, { roots }: RustRelocation): string | undefined {
   if (command.isClippy) return 'clippy'
-  if (valuesOf(command, '--remap-path-prefix').length === 0) return UNMAPPED
+  const option = findOptionWithRealPaths(command)
+  if (valuesOf(command, '--remap-path-prefix').length === 0)
+    return option === undefined ? UNMAPPED : `the option ${option}`
   return roots.length > 0 ? undefined : "a crate's use of its real paths"
 }
 

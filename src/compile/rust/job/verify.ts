@@ -4,7 +4,7 @@ import type { Context } from '../../../client/invocation/context.ts'
 import { readdirOrEmptySync } from '../../../io/fs/readdir-or-empty.ts'
 import type { FileNode } from '../../inputs/file-index.ts'
 import type { Result } from '../../job/result.ts'
-import { findPluginMismatch } from '../../plugins/verify.ts'
+import { asksForSourcePaths, findPluginMismatch } from '../../plugins/verify.ts'
 import { parseTrace, pluginTraceOf, type Trace } from '../../trace/trace.ts'
 import { searchPathOf } from '../inputs/command.ts'
 import { affectsCompiler, REPLACED } from '../inputs/variables.ts'
@@ -30,11 +30,10 @@ export function verify(
   result: Result,
   { cwd, env }: Pick<Context, 'cwd' | 'env'>,
 ): Verdict {
-  const { relocation, portable, sources } = plan
+  const { relocation, portable } = plan
   const own = parseTrace(result.trace)
   const macros = pluginTraceOf(own)
-  const byEnvMacro = variablesInDepInfo(plan, result)
-  const ofCrate = [...macros.variables, ...byEnvMacro]
+  const ofCrate = [...macros.variables, ...variablesInDepInfo(plan, result)]
   const hasFailed = own.untraceable.includes(FAILED)
   const uncacheable = findUntraceable(plan, { own, macros, ofCrate })
   if (uncacheable !== undefined) return { uncacheable, lacking: undefined, hasFailed }
@@ -60,10 +59,10 @@ export function verify(
     ),
   )
   const isMoved = (path = ''): boolean => relocation.toJob(path) !== path
+  // Nothing shows what the crate has computed from a path that it has read, so reading one is enough.
   const needsRealPaths =
-    [...macros.variables, ...byEnvMacro.filter((name) => !sources.onlyInPaths.has(name))].some(
-      (name) => isMoved(env[name]),
-    ) ||
+    ofCrate.some((name) => isMoved(env[name])) ||
+    mayReadSourcePaths(plan, own) ||
     [...macros.read, ...macros.found, ...macros.missing, ...macros.absent, ...macros.listed].some(
       (path) => isMoved(relocation.toHere(path)),
     ) ||
@@ -99,6 +98,15 @@ export function verify(
             },
           },
   }
+}
+
+/** Whether a macro can ask rustc for the real path of a source that has moved. */
+function mayReadSourcePaths({ relocation, inputs }: RustPlan, { read, loaded }: Trace): boolean {
+  const { toHere, toJob } = relocation
+  return (
+    read.map(toHere).some((path) => path.endsWith('.rs') && toJob(path) !== path) &&
+    loaded.some((path) => asksForSourcePaths(inputs.find(toHere(path))))
+  )
 }
 
 function findUntraceable(
