@@ -44,17 +44,19 @@ const EDITS: Record<string, (checkout: Checkout, n: number) => unknown> = {
 /** The program has the lengths of two paths, and no output has the paths themselves. */
 const PATH_READERS = {
   '.mesh-cc.toml': 'map-paths = true',
-  '.cargo/config.toml': 'build.target-dir = "target"',
-  'app/Cargo.toml': manifest('app', '[dependencies]\nspans = { path = "../spans" }'),
-  'app/README.md': '',
-  'app/src/main.rs': `const TOP: usize = spans::directory!().len() - "/app".len();
+  '.cargo/config.toml': '[source]\ncrates-io.replace-with = "own"\nown.directory = "vendor"',
+  'vendor/spans/.cargo-checksum.json': '{"files":{}}',
+  'vendor/macros/.cargo-checksum.json': '{"files":{}}',
+  'Cargo.toml': manifest('app', '[dependencies]\nspans = "0.1"'),
+  'README.md': '',
+  'src/main.rs': `const TOP: usize = spans::directory!().len();
     const README: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"));
     fn main() { print!("{README}{TOP} {}", spans::SOURCE) }`,
-  'spans/Cargo.toml': manifest('spans', '[dependencies]\nmacros = { path = "../macros" }'),
-  'spans/src/lib.rs': `pub const SOURCE: &str = macros::source!();
+  'vendor/spans/Cargo.toml': manifest('spans', '[dependencies]\nmacros = "0.1"'),
+  'vendor/spans/src/lib.rs': `pub const SOURCE: &str = macros::source!();
     #[macro_export] macro_rules! directory { () => { env!("CARGO_MANIFEST_DIR") } }`,
-  'macros/Cargo.toml': manifest('macros', '[lib]\nproc-macro = true'),
-  'macros/src/lib.rs': macro(
+  'vendor/macros/Cargo.toml': manifest('macros', '[lib]\nproc-macro = true'),
+  'vendor/macros/src/lib.rs': macro(
     'source',
     'proc_macro::Span::call_site().local_file().unwrap().as_os_str().len()',
   ),
@@ -177,15 +179,15 @@ test('rust: crates on a mesh', { skip, timeout: 900_000 + ROUNDS * 60_000 }, asy
         const lengthsIn = async (checkout: Checkout) =>
           (await checkout.run('target/debug/app')).stdout
         const rightIn = ({ directory: { length } }: Checkout) =>
-          `${length} ${length + '/spans/src/lib.rs'.length}`
+          `${length} ${length + '/vendor/spans/src/lib.rs'.length}`
         const [one, two] = [checkoutOf('dora'), checkoutOf('eberhard')]
         for (const checkout of [one, two])
           await checkout.run(
-            `cd app; MESH_WARM=0 ${await releasedPrograms(RELEASE_0_4)}/mesh with -- cargo build`,
+            `MESH_WARM=0 ${await releasedPrograms(RELEASE_0_4)}/mesh with -- cargo build`,
           )
         assert.notEqual(await lengthsIn(two), rightIn(two))
         for (const checkout of [one, two]) {
-          await checkout.build("sh -c 'cd app; cargo build'")
+          await checkout.build()
           assert.equal(await lengthsIn(checkout), rightIn(checkout))
         }
       },
