@@ -86,8 +86,8 @@ test(
     using opened = openPlace(FILES)
     for (const [goals, expected] of [
       [
-        "-sC obj clean all 'F=a b'",
-        "mesh make -sC obj clean 'F=a b' && mesh make -sC obj all 'F=a b'",
+        "-sC obj clean all 'CFLAGS=a b'",
+        "mesh make -sC obj clean 'CFLAGS=a b' && mesh make -sC obj all 'CFLAGS=a b'",
       ],
       ['-s right all', 'mesh make -j4 -s right all'],
     ] as const) {
@@ -95,6 +95,8 @@ test(
       assert.equal(/a parallel build is: (.*)/.exec(first.stderr)?.[1], expected)
       assert.deepEqual(await succeeds(opened.place, expected), { ...first, stderr: '' })
     }
+    const { stderr } = await succeeds(opened.place, 'mesh with -j4 -- make right all API_TOKEN=s3')
+    assert.match(stderr, /^mesh: .*; if any order works, add -j4 for a parallel build\n$/)
   },
 )
 

@@ -91,7 +91,7 @@ test(
         'the node to give its parent up',
         async () => (await desk.ask(Status, '/api/status'))?.root.name === 'dev' || undefined,
       )
-      const { stderr } = await succeeds(desk, 'mesh make -s e.o f.o g.o')
+      const { stderr } = await succeeds(desk, 'mesh make -sj3 e.o f.o g.o')
       assert.deepEqual(stderr.match(/^mesh(?: cc)?: .*/gm), [
         'mesh cc: compiled here: the root cannot be reached',
       ])

@@ -45,6 +45,8 @@ export const INDIRECT_TESTS: Readonly<Record<string, readonly string[]>> = {
   ],
 
   'src/{compile/lto/*,cli/commands/thinlto.ts}': ['e2e/thinlto'],
+  'src/compile/tools/*': ['compile/make-goals', 'compile/own-choices'],
+  'src/compile/**/{path-map,prefix-map}.ts': ['compile/path-mapping', 'e2e/cc-sharing'],
   'src/compile/rust/**': ['e2e/rust-inputs', 'e2e/rust'],
   'src/compile/{plugins/*,trace/*-plugins.c,*/secret-*}': ['e2e/cc-inputs', 'e2e/rust-inputs'],
   'src/compile/cc/inputs/{clang-precompiled,loaded-libraries,profiles}.ts': ['e2e/cc-options'],

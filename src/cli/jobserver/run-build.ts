@@ -70,7 +70,7 @@ export async function runBuild(
   if (fitsMesh && !jobserver) jobs = jobCountFor(await mesh.cpus(cache))
   const nestedJobs = mesh && jobserver ? jobCountFor(mesh.lastCpus(cache)) : jobs
   const notice = isPlainMake
-    ? findOrderNotice(command, { mesh: spelling, jobs: nestedJobs })
+    ? findOrderNotice(command, { mesh: spelling, jobs: nestedJobs, env: context.env })
     : undefined
   if (notice !== undefined && nestedJobs > 1) await stderr.write(`mesh: ${notice.line}\n`)
   const hooked = withCmakeHooks(command, launched, directory)
@@ -96,7 +96,9 @@ export async function runBuild(
     context.spawn,
   )
   if (problem !== undefined) await stderr.write(`mesh: ${problem}\n`)
-  const usedJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
+  const offeredJobs = jobserver ? jobs : effectiveJobCount(counted.words, counted.env)
+  // A make that keeps its goals in order passes the count only to its sub-makes.
+  const usedJobs = notice === undefined ? offeredJobs : undefined
 
   const { commandMs, commandCpuMs, localLoad } = measure()
   if (log.hasBegun) {

@@ -4,19 +4,24 @@
  * Each make decides for itself, because a recipe may start one by any path. make expands MAKEFILES before it reads a
  * makefile, and passes the variable on unexpanded. The expression in it names no file, so a makefile sees nothing of it.
  */
+import { Redactor } from '../../base/credentials.ts'
 import { quoteIfNeeded } from '../../base/quote.ts'
 import type { Context } from '../../client/invocation/context.ts'
-import { parseMakeArguments } from './make-command.ts'
+import { parseMakeArguments, type MakeCommand } from './make-command.ts'
 
 type Env = Context['env']
 
 /** The goals of the nearest make that keeps them in order. The user has been told about that make. */
 const ORDERED_ENV = 'MESH_ORDERED_GOALS'
+/** Keeps that variable far below the 128 KiB with which no program would start. */
+const ORDERED_GOALS_MAX = 100
 /** The value of MAKELEVEL in a make that no other make of this build has started. */
 const LEVEL_ENV = 'MESH_MAKE_LEVEL'
 /** A goal with one of these in its name probably deletes files. */
 const CLEAN_WORDS = ['clean', 'Clean', 'CLEAN', 'clear', 'clobber', 'mrproper', 'purge', 'spotless']
 const SERIAL = 'runs one job at a time to keep its goals in order'
+/** A longer command is not repeated in the advice. */
+const ADVICE_WORDS_MAX = 10
 
 // `value` gives no warning for an undefined variable.
 const GOALS = '$(value MAKECMDGOALS)'
@@ -40,7 +45,7 @@ const NEEDS_ORDER = [
 ]
 const KEEP_ORDER = [
   `$(if ${ORDERED}$(value MAKE_RESTARTS),,$(warning mesh: make ${GOALS} ${SERIAL}; one make for each goal would be parallel))`,
-  `$(eval export ${ORDERED_ENV} := $${GOALS})`,
+  `$(eval export ${ORDERED_ENV} := $$(wordlist 1,${ORDERED_GOALS_MAX},$${GOALS}))`,
   // Unlike `-j1`, this leaves the sub-makes parallel.
   '$(eval .NOTPARALLEL:)',
 ]
@@ -56,25 +61,48 @@ export const withoutGoalOrder = ({ MAKEFILES }: Env): Env => ({
   MAKEFILES: MAKEFILES?.replace(EXPRESSION, '') || undefined,
 })
 
+interface NoticeOptions {
+  /** `mesh` with the options that the user has given it. */
+  readonly mesh: string
+  readonly jobs: number
+  readonly env: Env
+}
+
 /** Returns the line for a user who has given make several goals, and the variable that keeps make from repeating it. */
 export function findOrderNotice(
-  [program = '', ...words]: readonly string[],
-  { mesh, jobs }: { readonly mesh: string; readonly jobs: number },
+  command: readonly string[],
+  options: NoticeOptions,
 ): { readonly line: string; readonly env: Env } | undefined {
-  const { goals } = parseMakeArguments(words)
+  const { goals } = parseMakeArguments(command.slice(1))
   const names = goals.map(({ word }) => word)
   if (new Set(names).size < 2) return undefined
+  return {
+    line: `make ${SERIAL}; ${adviceOf(command, goals, options)}`,
+    env: { [ORDERED_ENV]: names.slice(0, ORDERED_GOALS_MAX).join(' ') },
+  }
+}
+
+function adviceOf(
+  [program = '', ...words]: readonly string[],
+  goals: MakeCommand['goals'],
+  { mesh, jobs, env }: NoticeOptions,
+): string {
+  // The line may end up in a public log.
+  const canRepeat =
+    words.length <= ADVICE_WORDS_MAX &&
+    Redactor.ofVariables(env).words(words).join() === words.join()
   const lineOf = (some: readonly string[]): string =>
     [
       mesh,
       ...(program === 'make' ? [] : ['with --']),
       ...[program, ...some].map(quoteIfNeeded),
     ].join(' ')
+  if (!goals.some(({ word }) => CLEAN_WORDS.some((part) => word.includes(part))))
+    return `if any order works, ${canRepeat ? `a parallel build is: ${lineOf([`-j${jobs}`, ...words])}` : `add -j${jobs} for a parallel build`}`
+  if (!canRepeat)
+    return `if each works alone, type ${lineOf([])} once for each goal for a parallel build`
   const separate = goals.map((goal) =>
     lineOf(words.filter((_, at) => at === goal.at || goals.every((other) => other.at !== at))),
   )
-  const advice = CLEAN_WORDS.some((word) => names.join().includes(word))
-    ? `if each works alone, a parallel build is: ${separate.join(' && ')}`
-    : `if any order works, a parallel build is: ${lineOf([`-j${jobs}`, ...words])}`
-  return { line: `make ${SERIAL}; ${advice}`, env: { [ORDERED_ENV]: names.join(' ') } }
+  return `if each works alone, a parallel build is: ${separate.join(' && ')}`
 }
