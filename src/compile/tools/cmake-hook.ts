@@ -4,7 +4,7 @@
  */
 
 /** The cache entry with the launcher. Its name lets `cmake -U '*_LAUNCHER'` remove mesh from a directory. */
-export const LAUNCHER_ENTRY = 'MESH_LAUNCHER'
+const LAUNCHER_ENTRY = 'MESH_LAUNCHER'
 /** The cache entry that lists the launchers of all targets' compiles, the project's own included. */
 export const USED_LAUNCHERS_ENTRY = 'MESH_USED_LAUNCHERS'
 /** The cache entry that first leads to the hook. The hook then moves to the entry with the project's name. */
