@@ -124,9 +124,10 @@ function timingLines(
   return joined([section(summary, timeBars(timing)), limits])
 }
 
-function sharingLines(stats: BuildStats, { width = TEXT_COLUMNS }: TableOptions): string[] {
+function sharingLines(stats: BuildStats, { style, width = TEXT_COLUMNS }: TableOptions): string[] {
   const { mappings = [], tied = [] } = stats
-  const notes = sharingNotesOf(stats)
+  // A private node has no team.
+  const notes = style.isStandalone === true ? [] : sharingNotesOf(stats)
   const directories = mappings.filter(({ to }) => to === MAPPED_TOP).slice(0, 1)
   const forGdb = [
     ...directories.flatMap(({ from }) => ['-d', from]),

@@ -1,5 +1,6 @@
 /** Reads a command line of gcc or clang: what it compiles, where it looks for headers, and what it writes. Pure. */
 import { basename } from 'node:path'
+import type { PathMapping } from '../../local/path-map.ts'
 import { sourceTypeOf, type SourceType } from './languages.ts'
 import {
   CONFIGURATION_OPTION,
@@ -80,9 +81,13 @@ export const isCompiler = (program: string): boolean => COMPILER.test(basename(p
 export const recordingOptionOf = ({ options }: CompileCommand): string | undefined =>
   options.find((option) => RECORDING_OPTION.test(option))
 
-export const prefixMapsOf = ({
-  options,
-}: CompileCommand): Record<'option' | 'kind' | 'from' | 'to', string>[] =>
+interface PrefixMapOption extends PathMapping {
+  readonly option: string
+  /** `debug`, `macro`, or `file` for both. */
+  readonly kind: string
+}
+
+export const prefixMapsOf = ({ options }: CompileCommand): PrefixMapOption[] =>
   options.flatMap((option) => {
     const [, kind, from = '', to = ''] =
       /^-f(debug|file|macro)-prefix-map=([^=]*)=(.*)/s.exec(option) ?? []
