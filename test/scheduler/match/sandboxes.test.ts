@@ -2,12 +2,17 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
 import { COMPILE_SCRIPT_NAME } from '../../../src/wire/jobs/compile-action.ts'
-import { NIX_STORE_BUILDER } from '../../../src/wire/jobs/derivation.ts'
+import {
+  inVirtualMachine,
+  NIX_STORE_BUILDER,
+  type Derivation,
+} from '../../../src/wire/jobs/derivation.ts'
+import type { Environment } from '../../../src/wire/jobs/environment.ts'
 import {
   IMAGE_SANDBOX_REVISION as CURRENT,
   sandboxFeaturesOf,
 } from '../../../src/wire/jobs/sandbox-revision.ts'
-import { derivation, environment } from '../samples.ts'
+import { derivation, environment, sha } from '../samples.ts'
 import { World } from '../world.ts'
 import { TreeWorld } from '../tree-world.ts'
 import { sandboxOfAttempt } from '../../../src/scheduler/match/sandboxes.ts'
@@ -106,4 +111,23 @@ test('sandboxes: a relay forwards a lease only to the revision in its action', (
       for (const attempt of granted)
         assert.equal(attempt.runner?.name, `n${sandboxOfAttempt(attempt)}`)
     }
+})
+
+test('sandboxes: the results of emulators and virtual machines are hits, also while their worker is offline', () => {
+  const emulated = { ...imageAt(CURRENT), machine: 'riscv64-linux' }
+  const guest = { ...imageAt(CURRENT), vm: { isAccelerated: true, kernel: sha('kernel') } }
+  const variant = { host: JOB.system, args: ['more'], env: {}, inputs: {} }
+  for (const [where, job] of [
+    [emulated, { ...JOB, variants: [{ ...variant, machine: emulated.machine }] }],
+    [emulated, { ...JOB, variants: [{ ...variant, machine: JOB.system }] }],
+    [guest, inVirtualMachine(JOB, { isRoot: false })],
+  ] satisfies [Environment, Derivation][]) {
+    const world = new World()
+    const node = world.node('n1', { environments: [where] })
+    world.submit('first', [job])
+    world.buildAll()
+    assert.equal(world.submit('second', [job]).state, 'done')
+    node.down()
+    assert.equal(world.submit('third', [job]).state, 'done')
+  }
 })
