@@ -488,7 +488,7 @@ export class Build {
   ): Promise<RemoteCompileResult> {
     const { failure } = result
     if (failure !== undefined && OF_WHOLE_MESH.test(failure.code))
-      throw new MeshError('MESH0301', failure.message)
+      throw new MeshError('MESH0301', failure.message, { hints: [`mesh explain ${failure.code}`] })
     const out = result.outputs?.['out']
     if (out?.kind !== 'file') return { ...result, bytes: undefined }
     const onProgress = (): void => this.#watchdog.progressed()
