@@ -8,6 +8,7 @@
  */
 import { mkdtempDisposableSync } from 'node:fs'
 import { join } from 'node:path'
+import { asOneGoal } from './one-goal.ts'
 import { openCluster, run, type Daemon } from '../../scripts/cluster.ts'
 import { openLan } from '../../scripts/lan.ts'
 import { joinHost } from '../../scripts/printed-lines.ts'
@@ -48,10 +49,15 @@ interface Project {
 }
 
 const PROJECTS: Readonly<Record<string, Project>> = {
-  linux: { sources: 'linux', goals: 'kernel/ fs/ mm/', outputs: 'kernel fs mm', peer: 'distcc' },
+  linux: {
+    sources: 'linux',
+    goals: asOneGoal('kernel/ fs/ mm/'),
+    outputs: 'kernel fs mm',
+    peer: 'distcc',
+  },
   llvm: {
     sources: 'llvm',
-    goals: `CXXFLAGS="-O2 -g -fno-exceptions -DNDEBUG -Iinclude -ffile-prefix-map=$PWD=." --eval="some: $(ls *.cpp | head -n 24 | sed 's/cpp$/o/' | xargs)" some`,
+    goals: `CXXFLAGS="-O2 -g -fno-exceptions -DNDEBUG -Iinclude -ffile-prefix-map=$PWD=." ${asOneGoal("$(ls *.cpp | head -n 24 | sed 's/cpp$/o/' | xargs)")}`,
     outputs: '.',
     peer: 'the preprocessor',
   },

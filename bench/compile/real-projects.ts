@@ -1,4 +1,5 @@
 /** One real project for each way of building, with its default flags. real-projects.sh gets the sources. */
+import { asOneGoal } from './one-goal.ts'
 
 export interface RealProject {
   readonly sources: string
@@ -46,7 +47,7 @@ export const REAL_PROJECTS: Readonly<Record<string, RealProject>> = {
   },
   Fortran: {
     sources: 'lbfgsb',
-    build: 'make --eval="some: lbfgsb.o timer.o driver1.o driver2.o driver3.o" some',
+    build: `make ${asOneGoal('lbfgsb.o timer.o driver1.o driver2.o driver3.o')}`,
     jobs: '-j$(nproc)',
   },
   Boost: {

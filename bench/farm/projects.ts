@@ -1,5 +1,6 @@
 /** The builds of the farm, from the sources of large-projects.sh. */
 import { join } from 'node:path'
+import { asOneGoal } from '../compile/one-goal.ts'
 
 export interface Project {
   readonly sources: string
@@ -23,7 +24,7 @@ export const PROJECTS = {
   Linux: {
     sources: 'linux',
     configure: 'make -s prepare',
-    build: 'make -s fs/ mm/',
+    build: `make -s ${asOneGoal('fs/ mm/')}`,
     outputs: 'fs mm',
     header: 'include/linux/fs.h',
   },

@@ -1,0 +1,2 @@
+all:
+	@$(MAKE) $(BENCH_GOALS)
