@@ -89,6 +89,7 @@ test(
         "-sC obj clean all 'CFLAGS=a b'",
         "mesh make -sC obj clean 'CFLAGS=a b' && mesh make -sC obj all 'CFLAGS=a b'",
       ],
+      ['clean asan all', 'mesh make clean && mesh make -j4 asan all'],
       ['-s right all', 'mesh make -j4 -s right all'],
     ] as const) {
       const first = await succeeds(opened.place, `mesh with -j4 -- make ${goals}`)

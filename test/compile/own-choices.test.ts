@@ -69,8 +69,9 @@ test("with: make's own job count and MAKEFILES win", needs(), () => {
     {
       Makefile: 'all:; @echo $(filter -j%,$(MFLAGS))\nfiles:; @echo $(MAKEFILES) $(V)\n',
       'three.mk': 'MAKEFLAGS += -j3\ninclude Makefile\n',
-      'ordered.mk': ORDERED,
+      'ordered.mk': `${ORDERED}clean: a\n`,
       'serial.mk': `.NOTPARALLEL:\n${ORDERED}`,
+      'again.mk': 'MAKEFILES += v.mk\nall:; @$(MAKE) -sf ordered.mk clean b\n',
       'v.mk': 'V = 2\n',
       'more.mk': 'MAKEFILES += v.mk\nall:; @echo $(MAKEFILES); $(MAKE) -s files\n',
     },
@@ -81,6 +82,8 @@ test("with: make's own job count and MAKEFILES win", needs(), () => {
       ["$WITH sh -c 'make -f three.mk CC=/opt/gcc'", '-j3\n'],
       ['$WITH make -f serial.mk', 'a\nb\n'],
       ['MAKEFILES=v.mk $WITH make files', 'v.mk 2\n'],
+      ['$WITH make -f again.mk', 'a\nb\n'],
+      ["$WITH sh -c 'MAKEFILES=v.mk make -f ordered.mk a b'", 'a\nb\n'],
       ['$WITH make -f more.mk', 'v.mk\nv.mk 2\n'],
       ['$WITH make -f ordered.mk MAKEFILES=v.mk a b', 'a\nb\n'],
       ["$WITH sh -c 'make -f ordered.mk MAKEFILES=v.mk a b'", 'a\nb\n'],
@@ -112,6 +115,9 @@ const CMAKE_FILES = {
   'toolchain.cmake': `set(CMAKE_ASM_COMPILE_OBJECT "${RULE}" CACHE STRING "")\n`,
   'define.cmake': 'add_compile_definitions(V=2)\n',
   'CMakeLists.txt': `cmake_minimum_required(VERSION 3.21)
+if(HOOK AND NOT CMAKE_PROJECT_INCLUDE_BEFORE)
+set(CMAKE_PROJECT_INCLUDE_BEFORE \${HOOK} CACHE FILEPATH "")
+endif()
 project(p C ASM)
 set(WRAPPER \${CMAKE_SOURCE_DIR}/wrapper)
 include(choice.cmake OPTIONAL)
@@ -144,7 +150,7 @@ for (const [bin, generator, title] of [
         ).stdout.trim()
       for (const [options, expected] of [
         ['--toolchain toolchain.cmake', '1 2'],
-        ['-DCMAKE_PROJECT_INCLUDE_BEFORE=$PWD/define.cmake', '2 2'],
+        ['-DHOOK=$PWD/define.cmake', '2 2'],
         ['', '1 1'],
       ]) {
         await configure(options)
@@ -175,7 +181,7 @@ for (const [bin, generator, title] of [
         await succeeds(place, 'cp saved out/CMakeCache.txt && cmake out')
         assert.equal(await build(), expected, choice)
       }
-      await succeeds(place, "cmake -U '*_LAUNCHER' out")
+      await succeeds(place, 'rm -r .local/state/mesh && cmake -U MESH_CC_LAUNCHER out')
       const { stdout } = await shell(
         place,
         'grep /launchers/ out/CMakeCache.txt; grep -r mesh-cc out --include=*.{make,ninja}',
@@ -224,6 +230,9 @@ test("with: an SConstruct's own job count and SPAWN win", needs('scons'), async 
   )
   using opened = openPlace({ SConstruct: PRINTS })
   assert.equal((await succeeds(opened.place, "mesh with -j7 -- sh -c 'scons -s'")).stdout, '7\n')
+  const { stdout, stderr } = await succeeds(opened.place, 'mesh with -- scons -s a.c b.c')
+  assert.match(stdout, /^1\n/)
+  assert.match(stderr, /to keep its targets in order; if any order works, add -j\d+\n/)
 })
 
 test("with: cargo's own job count and wrapper win", needs('a newer Rust'), () => {
@@ -241,6 +250,7 @@ test("with: cargo's own job count and wrapper win", needs('a newer Rust'), () =>
     [
       'cd p; $WITH cargo check',
       "$WITH sh -c 'cd p; cargo check'",
+      `$WITH sh -c 'cd p; ${NEWER_RUST}/bin/cargo check -j97'`,
       `$WITH cargo check --manifest-path p/Cargo.toml --config build.jobs=97 --config 'build.rustc-wrapper="p/own"'`,
       'CARGO_BUILD_JOBS=97 CARGO_BUILD_RUSTC_WRAPPER=$PWD/p/own $WITH cargo check --manifest-path p/Cargo.toml',
     ].map((command) => [run(command), 'says Some("1") 97\n']),

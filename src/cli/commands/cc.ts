@@ -20,6 +20,7 @@ import { RustCompile } from '../../compile/rust/compile.ts'
 import { parseRustCommand, type RustCommand } from '../../compile/rust/inputs/command.ts'
 import { remappingsOf } from '../../compile/rust/job/remap.ts'
 import { distributorOptionsFor } from '../../compile/lto/link.ts'
+import { findReplacedWrapper } from '../../compile/tools/own-settings.ts'
 import { statsLines } from '../../compile/build/stats.ts'
 import type { Arguments } from '../../client/invocation/command.ts'
 import { printJson, printLines, type Context } from '../../client/invocation/context.ts'
@@ -58,6 +59,14 @@ export const needsCpu = ([, ...rest]: readonly string[]): boolean =>
 async function dispatch(context: Context, args: Arguments): Promise<number> {
   const given = args.operands
   if (isNestedTool(given, context.env)) return await runNestedTool(context, given)
+  const wrapper = findReplacedWrapper(context)
+  if (wrapper !== undefined)
+    return await runOriginal(context, [
+      '/usr/bin/env',
+      `RUSTC_WRAPPER=${wrapper}`,
+      wrapper,
+      ...given,
+    ])
   // Drop a ccache or sccache prefix, since mesh's cache replaces it.
   const [program = '', ...rest] = CACHE.test(given[0] ?? '') ? given.slice(1) : given
   const words = [skipStandIn(program, context.env), ...rest]

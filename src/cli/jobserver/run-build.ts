@@ -75,7 +75,7 @@ export async function runBuild(
   if (notice !== undefined && nestedJobs > 1) await stderr.write(`mesh: ${notice.line}\n`)
   const hooked = withCmakeHooks(command, launched, directory)
   const counted = withJobCount(hooked.words, { ...launched, ...hooked.env, ...notice?.env }, jobs, {
-    skipsCargo: given === undefined && (cargo.hasWrapper || cargo.hasJobs),
+    skipsCargo: given === undefined && (cargo.wrapper !== undefined || cargo.hasJobs),
     skipsCmake: given === undefined && hasOwnCmakeJobs(context, command, directory),
     isGiven: given !== undefined,
     jobserver: jobserver?.option ?? '',

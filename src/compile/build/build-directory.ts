@@ -5,12 +5,7 @@ import { quoteIfNeeded } from '../../base/quote.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
-import {
-  CMAKE_HOOK_FILE,
-  CMAKE_HOOK_VERSION,
-  FIRST_HOOK_ENTRY,
-  USED_LAUNCHERS_ENTRY,
-} from '../tools/cmake-hook.ts'
+import { CMAKE_HOOK_VERSION, LAUNCHER_ENTRY, USED_LAUNCHERS_ENTRY } from '../tools/cmake-hook.ts'
 import { ANY_WORD, getopt, optionValuesOf, type ValueOption } from '../tools/getopt.ts'
 import { parseMakeArguments } from '../tools/make-command.ts'
 
@@ -103,7 +98,10 @@ function inspectCmakeDirectory(
   const found = { usesCmake: true, launchers }
   if (CMAKE.test(basename(command[0] ?? '')) && !command.includes('--build')) return found
 
-  const used = cache.includes(`/${CMAKE_HOOK_FILE}\n`) ? valueIn(USED_LAUNCHERS_ENTRY) : undefined
+  const hasHook = [LAUNCHER_ENTRY, USED_LAUNCHERS_ENTRY].every((name) =>
+    cache.includes(`\n${name}:`),
+  )
+  const used = hasHook ? valueIn(USED_LAUNCHERS_ENTRY) : undefined
   const given = ['C', 'CXX'].flatMap((one) => {
     const variable = `CMAKE_${one}_COMPILER_LAUNCHER`
     const launcher = valueIn(variable)
@@ -126,16 +124,16 @@ function inspectCmakeDirectory(
   const [major = 0, minor = 0] = ['MAJOR', 'MINOR'].map((part) =>
     Number(valueIn(`CMAKE_CACHE_${part}_VERSION`)),
   )
-  const lacksHook =
+  const canTakeHook =
     (major - CMAKE_HOOK_VERSION[0] || minor - CMAKE_HOOK_VERSION[1]) >= 0 &&
-    !cache.includes(CMAKE_HOOK_FILE) &&
-    (launchers ?? valueIn(FIRST_HOOK_ENTRY) ?? valueIn('CMAKE_ASM_COMPILE_OBJECT')) === undefined
+    !hasHook &&
+    (launchers ?? valueIn('CMAKE_ASM_COMPILE_OBJECT')) === undefined
   return {
     ...found,
     makeProgram: valueIn('CMAKE_MAKE_PROGRAM'),
     obstacle: reachesMesh ? undefined : obstacle,
     advice:
-      reachesMesh && lacksHook && compilersOf('ASM') !== ''
+      reachesMesh && canTakeHook && compilersOf('ASM') !== ''
         ? `assembly is compiled on this machine; ${setUp}`
         : undefined,
   }

@@ -118,7 +118,7 @@ function installAt(context: Context, home: string, build: LaunchedBuild): Contex
     PATH: pathWith(context.clock, PATH, places),
     // ccache would preprocess locally, and mistake the launcher for the compiler.
     CCACHE_DISABLE: '1',
-    ...(!build.cargo.hasWrapper && {
+    ...(build.cargo.wrapper === undefined && {
       RUSTC_WRAPPER: writer.forCompiler(join(home, RUST_LAUNCHER)),
     }),
   }

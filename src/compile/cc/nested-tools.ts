@@ -15,7 +15,7 @@ import {
   JOBS_ENV,
   takesNinjaJobs,
 } from '../build/job-count.ts'
-import { withoutGoalOrder } from '../tools/goal-order.ts'
+import { NO_GOAL_ORDER } from '../tools/goal-order.ts'
 import { makeJobsOf, withMakeFlags } from '../tools/make-command.ts'
 import { cargoChoicesOf, isRustLauncher } from '../tools/own-settings.ts'
 import { withCmakeHooks } from './tool-hooks.ts'
@@ -61,7 +61,8 @@ function variablesFor(context: Context, words: readonly string[], directory: Bui
   // Below `mesh make`, the variables have the count with which its jobserver starts.
   const isOurs = (count: unknown): boolean => [jobs, localJobs].includes(Number(count))
   if (name === 'cargo') {
-    const { hasJobs, hasWrapper } = cargoChoicesOf(context, words)
+    const { hasJobs, wrapper } = cargoChoicesOf(context, words)
+    const hasWrapper = wrapper !== undefined
     return {
       ...(hasWrapper && isRustLauncher(env['RUSTC_WRAPPER']) && { RUSTC_WRAPPER: undefined }),
       ...((hasWrapper || hasJobs) &&
@@ -70,7 +71,7 @@ function variablesFor(context: Context, words: readonly string[], directory: Bui
   }
   if (MAKE.test(name)) {
     const count = makeJobsOf(words.slice(1), env)
-    if (makeJobsOf(words.slice(1), {}) !== undefined || !isOurs(count)) return withoutGoalOrder(env)
+    if (makeJobsOf(words.slice(1), {}) !== undefined || !isOurs(count)) return NO_GOAL_ORDER
     const withJobs = (fewer: number): Env => ({
       MAKEFLAGS: withMakeFlags(env['MAKEFLAGS'] ?? '', `-j${fewer}`),
     })

@@ -7,7 +7,7 @@ import { configuresWithCmake, MAKE, type BuildDirectory } from '../build/build-d
 import { JOBS_ENV } from '../build/job-count.ts'
 import { BUILD_PID_ENV } from '../build/wrapper.ts'
 import { withoutLaunchers } from '../local/launcher-path.ts'
-import { CMAKE_HOOK, CMAKE_HOOK_FILE, initialCacheOf } from '../tools/cmake-hook.ts'
+import { CMAKE_HOOK, CMAKE_HOOK_SUFFIX, initialCacheOf } from '../tools/cmake-hook.ts'
 import { COMPILER } from './command/compile-command.ts'
 import type { LauncherWriter } from './launcher-files.ts'
 
@@ -19,7 +19,7 @@ const SCONSTRUCT = ['SConstruct', 'Sconstruct', 'sconstruct', 'SConstruct.py']
 
 /** Changes how scons starts a command, and its default job count. Signatures stay, so a build without mesh rebuilds nothing. */
 const siteInitOf = (prefix: string): string => `def _use_mesh():
-    import os, re
+    import os, re, sys
     import SCons.Node.FS, SCons.Platform.posix, SCons.Script.Main
     spawn = SCons.Platform.posix.subprocess_spawn
     def spawn_with_mesh(sh, escape, cmd, args, env):
@@ -28,8 +28,12 @@ const siteInitOf = (prefix: string): string => `def _use_mesh():
             env = dict(env, ${BUILD_PID_ENV}=os.environ.get('${BUILD_PID_ENV}', ''))
         return spawn(sh, escape, cmd, args, env)
     SCons.Platform.posix.subprocess_spawn = spawn_with_mesh
-    # Unlike -j, a default yields to SetOption.
-    SCons.Script.Main.OptionsParser.values.__defaults__.num_jobs = int(os.environ.get('${JOBS_ENV}', 1))
+    parser, jobs = SCons.Script.Main.OptionsParser, int(os.environ.get('${JOBS_ENV}', 1))
+    if len({word for word in parser.largs if not re.search('^-|=', word)}) < 2:
+        # Unlike -j, a default yields to SetOption.
+        parser.values.__defaults__.num_jobs = jobs
+    elif 'num_jobs' not in vars(parser.values):
+        sys.stderr.write('mesh: scons gets no job count, to keep its targets in order; if any order works, add -j%d\\n' % jobs)
     # --site-dir has replaced the usual site directories.
     top = SCons.Node.FS.get_default_fs().SConstruct_dir
     SCons.Script.Main._load_all_site_scons_dirs(top.get_internal_path())
@@ -53,7 +57,7 @@ export function writeToolHooks(
     !/\s/.test(home) &&
     !/--(?:no-)?site-dir/.test(`${words.join()} ${env['SCONSFLAGS']}`)
   const site = takesSite && writer.forText(join(home, 'scons/site_init.py'), siteInitOf(prefix))
-  writer.forText(join(home, CMAKE_HOOK_FILE), CMAKE_HOOK)
+  writer.forText(prefix + CMAKE_HOOK_SUFFIX, CMAKE_HOOK)
   return {
     [CMAKE_CACHE_ENV]: writer.forText(join(home, 'initial-cache.cmake'), initialCacheOf(prefix)),
     ...(site && { SCONSFLAGS: `--site-dir=${dirname(site)} ${env['SCONSFLAGS'] ?? ''}`.trim() }),

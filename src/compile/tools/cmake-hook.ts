@@ -3,13 +3,11 @@
  * therefore sees no launcher or rule of mesh, and makes the same choices as without it.
  */
 
-/** The cache entry with the launcher. Its name lets `cmake -U '*_LAUNCHER'` remove mesh from a directory. */
-const LAUNCHER_ENTRY = 'MESH_LAUNCHER'
-/** The cache entry that lists the launchers of all targets' compiles, the project's own included. */
-export const USED_LAUNCHERS_ENTRY = 'MESH_USED_LAUNCHERS'
-/** The cache entry that first leads to the hook. The hook then moves to the entry with the project's name. */
-export const FIRST_HOOK_ENTRY = 'CMAKE_PROJECT_INCLUDE_BEFORE'
-export const CMAKE_HOOK_FILE = 'mesh-hook.cmake'
+/** The cache entry with the launcher, from which the hook's path follows. Without it, a directory has no hook. */
+export const LAUNCHER_ENTRY = 'MESH_CC_LAUNCHER'
+/** The cache entry that lists the launchers of all targets' compiles: `mesh`, and the project's own. */
+export const USED_LAUNCHERS_ENTRY = 'MESH_CC_USED_LAUNCHERS'
+export const CMAKE_HOOK_SUFFIX = '-hook.cmake'
 /** The first version with `cmake_language(DEFER)`. */
 export const CMAKE_HOOK_VERSION = [3, 19] as const
 
@@ -18,17 +16,37 @@ export const CMAKE_LAUNCHER_VARIABLES: readonly string[] = ['C', 'CXX', 'OBJC', 
   .flatMap((language) => ['COMPILER', 'LINKER'].map((tool) => `CMAKE_${language}_${tool}_LAUNCHER`))
   .concat('CMAKE_Fortran_COMPILER_LAUNCHER')
 
-/** Returns the file for `cmake -C`, which must lie beside the hook. */
-export const initialCacheOf = (launcher: string): string =>
-  `if(NOT CMAKE_VERSION VERSION_LESS ${CMAKE_HOOK_VERSION.join('.')})
-  set(${LAUNCHER_ENTRY} [=[${launcher}]=] CACHE FILEPATH "The launcher for targets that have none")
-  set(${FIRST_HOOK_ENTRY} "\${CMAKE_CURRENT_LIST_DIR}/${CMAKE_HOOK_FILE}" CACHE FILEPATH "")
-endif()
-`
+/** Lets `@{NAME}` stand for cmake's `${NAME}`. */
+const cmakeCode = (text: string): string => text.replaceAll('@{', '${')
 
-/** `@{NAME}` stands for cmake's `${NAME}`. */
+/**
+ * Returns the file for `cmake -C`. Projects use all of cmake's documented hooks themselves, so this one is a line in
+ * CMakeSystem.cmake, which the first `project()` of each run reads.
+ */
+export const initialCacheOf = (launcher: string): string =>
+  cmakeCode(`if(CMAKE_VERSION VERSION_LESS ${CMAKE_HOOK_VERSION.join('.')})
+  return()
+endif()
+set(${LAUNCHER_ENTRY} [=[${launcher}]=] CACHE FILEPATH "The launcher for targets that have none" FORCE)
+set(line [=[include("@{${LAUNCHER_ENTRY}}${CMAKE_HOOK_SUFFIX}" OPTIONAL)]=])
+set(CMAKE_SYSTEM_CUSTOM_CODE "@{line}" CACHE INTERNAL "")
+set(system "@{CMAKE_BINARY_DIR}/CMakeFiles/@{CMAKE_VERSION}/CMakeSystem.cmake")
+if(EXISTS "@{system}")
+  file(READ "@{system}" text)
+  if(NOT text MATCHES "${CMAKE_HOOK_SUFFIX}")
+    file(APPEND "@{system}" "@{line}\\n")
+  endif()
+endif()
+# Earlier runs may have taken these from the environment, and version 0.4 of mesh has set the rule for assembly.
+foreach(name ${CMAKE_LAUNCHER_VARIABLES.join(' ')} CMAKE_ASM_COMPILE_OBJECT)
+  if("$CACHE{@{name}}" MATCHES "^[^;]*/launchers/mesh-cc($|\\")")
+    unset(@{name} CACHE)
+  endif()
+endforeach()
+`)
+
 export const CMAKE_HOOK: string =
-  `# Written by mesh with. To end its use: cmake -U '*_LAUNCHER' BUILD_DIRECTORY
+  cmakeCode(`# Written by mesh with. To end its use: cmake -U ${LAUNCHER_ENTRY} BUILD_DIRECTORY
 if(COMMAND _mesh_begin)
   return()
 endif()
@@ -36,29 +54,13 @@ cmake_policy(PUSH)
 cmake_policy(VERSION ${CMAKE_HOOK_VERSION.join('.')})
 
 function(_mesh_begin)
-  if(${LAUNCHER_ENTRY})
-    set(hooks ${FIRST_HOOK_ENTRY})
-    # The second deferral puts the call after those that the project defers.
-    cmake_language(DEFER DIRECTORY "@{CMAKE_SOURCE_DIR}" CALL cmake_language DEFER CALL _mesh_end)
-  else()
-    unset(${USED_LAUNCHERS_ENTRY} CACHE)
-    get_cmake_property(hooks CACHE_VARIABLES)
-  endif()
-  foreach(name IN LISTS hooks)
-    get_property(value CACHE "@{name}" PROPERTY VALUE)
-    if(value STREQUAL CMAKE_CURRENT_FUNCTION_LIST_FILE)
-      unset("@{name}" CACHE)
-    endif()
-  endforeach()
-  # Version 0.4 of mesh has also put itself into the rule for assembly.
-  foreach(name ${CMAKE_LAUNCHER_VARIABLES.join(' ')} CMAKE_ASM_COMPILE_OBJECT)
-    if("$CACHE{@{name}}" MATCHES "^[^;]*/launchers/mesh-cc($|\\")")
-      unset(@{name} CACHE)
-    endif()
+  foreach(name ${CMAKE_LAUNCHER_VARIABLES.join(' ')})
     if("$ENV{@{name}}" MATCHES "^[^;]*/launchers/mesh-cc$")
       unset(ENV{@{name}})
     endif()
   endforeach()
+  # The second deferral puts the call after those that the project defers.
+  cmake_language(DEFER DIRECTORY "@{CMAKE_SOURCE_DIR}" CALL cmake_language DEFER CALL _mesh_end)
 endfunction()
 
 # TOOL is COMPILER or LINKER, STEP is COMPILE or LINK. Sets \`launcher\` to what then precedes the tool.
@@ -70,12 +72,13 @@ function(_mesh_launch target language tool step rule_name)
   get_directory_property(rule DIRECTORY "@{directory}" DEFINITION CMAKE_@{language}_@{rule_name})
   if(has_own)
     set(launcher "@{own}" PARENT_SCOPE)
-  elseif(NOT "@{outer}" MATCHES "^$|(^|/)s?ccache$")
+  # A cache, a timer and the launcher of CTest do not mind what follows them.
+  elseif(NOT "@{outer}" MATCHES "^$|(^|/)s?ccache$| -E time$|/ctest.? --launch ")
     set(launcher "@{outer}" PARENT_SCOPE)
   elseif(NOT "@{rule}" MATCHES "^<CMAKE_@{language}_COMPILER> [^;]*$")
     set(launcher "" PARENT_SCOPE)
   else()
-    set(launcher "@{${LAUNCHER_ENTRY}}" PARENT_SCOPE)
+    set(launcher "mesh" PARENT_SCOPE)
     if(language MATCHES "^(C|CXX|OBJC|OBJCXX|Fortran)$")
       set_property(TARGET @{target} PROPERTY @{language}_@{tool}_LAUNCHER "@{${LAUNCHER_ENTRY}}")
     endif()
@@ -99,7 +102,7 @@ function(_mesh_add_to target type)
     if(language MATCHES "^(C|CXX)$")
       list(APPEND used @{launcher})
     endif()
-    if(NOT launcher STREQUAL ${LAUNCHER_ENTRY})
+    if(NOT launcher STREQUAL "mesh")
       set(is_all_mesh FALSE)
     endif()
   endforeach()
@@ -133,9 +136,8 @@ function(_mesh_end)
     endif()
   endwhile()
   set(${USED_LAUNCHERS_ENTRY} "@{used}" CACHE INTERNAL "")
-  set("CMAKE_PROJECT_@{CMAKE_PROJECT_NAME}_INCLUDE_BEFORE" "@{CMAKE_CURRENT_FUNCTION_LIST_FILE}" CACHE FILEPATH "")
 endfunction()
 
 cmake_policy(POP)
 _mesh_begin()
-`.replaceAll('@{', '${')
+`)

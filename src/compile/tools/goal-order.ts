@@ -10,7 +10,11 @@ import type { Context } from '../../client/invocation/context.ts'
 import { parseMakeArguments, type MakeCommand } from './make-command.ts'
 
 type Env = Context['env']
+type Goal = MakeCommand['goals'][number]
 
+/** Holds the expression. The launcher of make restores the reference to it if a build replaces MAKEFILES. */
+const EXPRESSION_ENV = 'MESH_GOAL_ORDER'
+const REFERENCE = `$(${EXPRESSION_ENV})`
 /** The goals of the nearest make that keeps them in order. The user has been told about that make. */
 const ORDERED_ENV = 'MESH_ORDERED_GOALS'
 /** Keeps that variable far below the 128 KiB with which no program would start. */
@@ -52,14 +56,13 @@ const KEEP_ORDER = [
 const EXPRESSION = `$(if $(and ${NEEDS_ORDER.join()}),${KEEP_ORDER.join('')})`
 
 /** Returns the variables with which each make below a command keeps its goals in order where that may matter. */
-export const goalOrderEnvOf = (env: Env): Env => ({
-  MAKEFILES: `${withoutGoalOrder(env)['MAKEFILES'] ?? ''}${EXPRESSION}`,
-  [LEVEL_ENV]: env['MAKELEVEL'] ?? '0',
+export const goalOrderEnvOf = ({ MAKEFILES = '', MAKELEVEL = '0' }: Env): Env => ({
+  MAKEFILES: MAKEFILES.includes(REFERENCE) ? MAKEFILES : MAKEFILES + REFERENCE,
+  [EXPRESSION_ENV]: EXPRESSION,
+  [LEVEL_ENV]: MAKELEVEL,
 })
 
-export const withoutGoalOrder = ({ MAKEFILES }: Env): Env => ({
-  MAKEFILES: MAKEFILES?.replace(EXPRESSION, '') || undefined,
-})
+export const NO_GOAL_ORDER: Env = { [EXPRESSION_ENV]: '' }
 
 interface NoticeOptions {
   /** `mesh` with the options that the user has given it. */
@@ -84,7 +87,7 @@ export function findOrderNotice(
 
 function adviceOf(
   [program = '', ...words]: readonly string[],
-  goals: MakeCommand['goals'],
+  goals: readonly Goal[],
   { mesh, jobs, env }: NoticeOptions,
 ): string {
   // The line may end up in a public log.
@@ -97,12 +100,28 @@ function adviceOf(
       ...(program === 'make' ? [] : ['with --']),
       ...[program, ...some].map(quoteIfNeeded),
     ].join(' ')
-  if (!goals.some(({ word }) => CLEAN_WORDS.some((part) => word.includes(part))))
-    return `if any order works, ${canRepeat ? `a parallel build is: ${lineOf([`-j${jobs}`, ...words])}` : `add -j${jobs} for a parallel build`}`
+  const hasClean = goals.some(isClean)
   if (!canRepeat)
-    return `if each works alone, type ${lineOf([])} once for each goal for a parallel build`
-  const separate = goals.map((goal) =>
-    lineOf(words.filter((_, at) => at === goal.at || goals.every((other) => other.at !== at))),
-  )
-  return `if each works alone, a parallel build is: ${separate.join(' && ')}`
+    return `if any order works, ${hasClean ? 'clean by a command of its own, and ' : ''}add -j${jobs} for a parallel build`
+  // Only a clean goal gets its own make, since others may choose a variant for the next one.
+  const groups: Goal[][] = []
+  for (const goal of goals) {
+    const last = groups.at(-1)
+    if (last === undefined || [...last, goal].some(isClean)) groups.push([goal])
+    else last.push(goal)
+  }
+  const lines = groups.map((group) => {
+    const others = goals.filter((goal) => !group.includes(goal))
+    const own = words.filter((_, at) => others.every((other) => other.at !== at))
+    return lineOf(group.length > 1 ? [`-j${jobs}`, ...own] : own)
+  })
+  const condition =
+    groups.length === goals.length
+      ? 'each works alone'
+      : hasClean
+        ? 'cleaning works alone and the rest in any order'
+        : 'any order works'
+  return `if ${condition}, a parallel build is: ${lines.join(' && ')}`
 }
+
+const isClean = ({ word }: Goal): boolean => CLEAN_WORDS.some((part) => word.includes(part))

@@ -1,10 +1,11 @@
 /** Finds the settings in the files of cargo, cmake and ccache that a variable of `mesh with` would override. */
-import { readFileSync } from 'node:fs'
+import { readFileSync, readlinkSync } from 'node:fs'
 import { basename, dirname, join, resolve } from 'node:path'
 import * as z from 'zod'
 import type { Context } from '../../client/invocation/context.ts'
 import { parseTomlValue } from '../../formats/toml-value.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { liveStatOf, readUnlessExited } from '../../proc/process-stat.ts'
 import { LAUNCHERS } from '../local/launcher-path.ts'
 import { ANY_WORD, getopt, optionValuesOf } from './getopt.ts'
 
@@ -27,8 +28,8 @@ const CargoConfig = z.object({
 
 export interface CargoChoices {
   readonly hasJobs: boolean
-  /** Whether rustc has a wrapper that is no cache, such as that of a coverage tool. */
-  readonly hasWrapper: boolean
+  /** The wrapper of rustc, such as that of a coverage tool, unless it is a cache. */
+  readonly wrapper: string | undefined
 }
 
 const read = (path: string): string =>
@@ -59,21 +60,44 @@ export function cargoChoicesOf(
   const tables = []
   for (const [at, source] of sources.entries()) {
     const path = resolve(cwd, source)
+    const text = read(path)
     const { build, include = [] } =
-      parseCargoConfig(read(path) || (source.includes('=') ? source : '')) ?? {}
-    if (build !== undefined) tables.push(build)
+      parseCargoConfig(text || (source.includes('=') ? source : '')) ?? {}
+    // A path in a file is relative to the directory that contains `.cargo`.
+    if (build !== undefined)
+      tables.push({
+        jobs: build.jobs,
+        wrapper: programIn(text ? join(path, '../..') : cwd, build['rustc-wrapper']),
+      })
     if (sources.length < FILES_MAX)
       sources.splice(at + 1, 0, ...include.map((one) => resolve(dirname(path), one)).toReversed())
   }
   const wrapper = [
-    ...[env['RUSTC_WRAPPER'], env['CARGO_BUILD_RUSTC_WRAPPER']],
-    ...tables.map((table) => table['rustc-wrapper']),
+    ...[env['RUSTC_WRAPPER'], env['CARGO_BUILD_RUSTC_WRAPPER']].map((one) => programIn(cwd, one)),
+    ...tables.map((table) => table.wrapper),
   ].find((one) => one !== undefined && !isRustLauncher(one))
   return {
     hasJobs: tables.some(({ jobs }) => jobs !== undefined),
-    hasWrapper: isOwnWrapper(wrapper ?? ''),
+    wrapper: isOwnWrapper(wrapper ?? '') ? wrapper : undefined,
   }
 }
+
+/** Returns the wrapper that the cargo above a process would have run instead of mesh's. No launcher sees a cargo that is started by its path. */
+export function findReplacedWrapper({
+  env,
+  pid,
+}: Pick<Context, 'env' | 'pid'>): string | undefined {
+  if (env['CARGO'] === undefined || !isRustLauncher(env['RUSTC_WRAPPER'])) return undefined
+  const parent = liveStatOf(liveStatOf(pid)?.parent ?? 0)
+  if (parent?.name !== 'cargo') return undefined
+  const cwd = readUnlessExited(() => readlinkSync(`/proc/${parent.pid}/cwd`))
+  return (
+    cwd && cargoChoicesOf({ cwd, env }, read(`/proc/${parent.pid}/cmdline`).split('\0')).wrapper
+  )
+}
+
+const programIn = (directory: string, program: string | undefined): string | undefined =>
+  program?.includes('/') === true ? resolve(directory, program) : program
 
 function parseCargoConfig(text: string): z.infer<typeof CargoConfig> | undefined {
   try {

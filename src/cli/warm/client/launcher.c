@@ -35,6 +35,17 @@ static int builds_beside(const char *name, char **argv, int is_make)
 	return faccessat(directory, name, F_OK, 0) == 0;
 }
 
+/* A script or a makefile may have replaced the MAKEFILES of goal-order.ts. */
+static void restore_goal_order(void)
+{
+	static const char reference[] = "$(MESH_GOAL_ORDER)";
+	const char *files = getenv("MAKEFILES");
+	char *both;
+	if (getenv("MESH_GOAL_ORDER") == NULL || (files != NULL && strstr(files, reference) != NULL)) return;
+	if (asprintf(&both, "MAKEFILES=%s%s", files == NULL ? "" : files, reference) < 0) abort();
+	putenv(both);
+}
+
 /*
  * Runs a build tool for `words`, which are CLIENT NODE MAIN tool PROGRAM. cmake must not find the launchers of
  * compilers, also when a build regenerates its files, whereas any other build needs them.
@@ -58,6 +69,7 @@ __attribute__((noreturn)) static void run_tool(char **words, char **argv)
 		execv(asked[0], asked);
 	}
 	unsetenv("MESH_ADJUSTED");
+	if (is_make) restore_goal_order();
 	if (is_cmake) set_launchers_in_path(strcmp(mode, "--build") ? NULL : "");
 	else if (builds_beside("CMakeCache.txt", argv, is_make)) set_launchers_in_path("");
 	else if (compilers != NULL && path != NULL && strstr(path, compilers) == NULL) set_launchers_in_path(compilers);
