@@ -182,7 +182,7 @@ async function isAsWritten(path: string, before: readonly Entry[] | undefined): 
   try {
     return (await readPlace(path, before)) !== undefined
   } catch (error) {
-    // What cannot be hashed, such as a socket or an unreadable file, is the user's too.
+    // A file that cannot be hashed, such as a socket or an unreadable one, is the user's too.
     if (error instanceof MeshError || hasCode(error, 'EACCES')) return false
     throw error
   }

@@ -266,7 +266,7 @@ export const RequestView = z.object({
   incomplete: z.array(DerivationName).optional(),
   /** The output names of the requested derivations that are not built. Only the route `results` sends it. */
   unbuilt: z.record(DerivationName, z.array(OutputName).max(OUTPUTS_MAX)).optional(),
-  /** What the derivations say about the optional inputs that they lacked. */
+  /** The derivations' notes about the optional inputs that they lacked. */
   notes: z.array(z.string()).optional(),
   /** Set if `outputs`, `failures`, `cancelled`, `incomplete` or `notes` is cut short. The route `results` has all. */
   isAbridged: z.boolean().optional(),

@@ -64,7 +64,7 @@ export const VM_COMPAT_MARKERS = {
 export const MISSING_INPUTS_VARIABLE = 'MESH_MISSING_INPUTS'
 /**
  * Followed by the name of an optional input, this variable has a text for the summary of a request that lacks the input.
- * It is not a field of the derivation, because an older node would drop that, and then reject the request's signature.
+ * The note is no field of the derivation, because an older node would drop that, and then reject the request's signature.
  */
 export const NOTE_WITHOUT_PREFIX = 'MESH_NOTE_WITHOUT_'
 
