@@ -234,7 +234,9 @@ test('sandbox reuse: a build has the same processes, privileges and usage with o
     readlink /proc/1/fd/*; kill -9 1; perl -e '$bytes = "x" x $ARGV[0]; 1 while (times)[0] < 0.05' ${32 * MIB}; exit 3`
   const [own, other] = [await direct.run(look), await monitored.run(look)]
   assert.match(own.stdout, /^2 1\n/)
-  assert.equal(own.stdout, other.stdout)
+  // Process 1 blocks SIGCHLD, but the kernel shows it as unblocked while the process waits for it.
+  const settled = (status: string) => status.replace(/(?<=^SigBlk:\t0{11})1/m, '0')
+  assert.equal(settled(own.stdout), settled(other.stdout))
   for (const { end, usage } of [own.outcome, other.outcome]) {
     assert.deepEqual(end, { kind: 'exited', code: 3 })
     assert(usage.cpuMs >= 50 && usage.maxRssBytes >= 32 * MIB, JSON.stringify(usage))
