@@ -234,7 +234,7 @@ test('sandbox reuse: a build has the same processes, privileges and usage with o
     readlink /proc/1/fd/*; kill -9 1; perl -e '$bytes = "x" x $ARGV[0]; 1 while (times)[0] < 0.05' ${32 * MIB}; exit 3`
   const [own, other] = [await direct.run(look), await monitored.run(look)]
   assert.match(own.stdout, /^2 1\n/)
-  // Process 1 blocks SIGCHLD, but the kernel shows it as unblocked while the process waits for it.
+  // Process 1 blocks SIGCHLD only after it has started the build, which may look earlier.
   const settled = (status: string) => status.replace(/(?<=^SigBlk:\t0{11})1/m, '0')
   assert.equal(settled(own.stdout), settled(other.stdout))
   for (const { end, usage } of [own.outcome, other.outcome]) {
