@@ -1,9 +1,10 @@
 /** Reads how the build directory of a command calls its compilers. */
-import { readFileSync, readSync } from 'node:fs'
+import { readSync } from 'node:fs'
 import { basename, join, resolve } from 'node:path'
 import { quoteIfNeeded } from '../../base/quote.ts'
 import { openFile, PIECE_BYTES } from '../../io/fs/file-io.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 import { readdirOrEmptySync } from '../../io/fs/readdir-or-empty.ts'
 import { CMAKE_HOOK_VERSION, LAUNCHER_ENTRY, USED_LAUNCHERS_ENTRY } from '../tools/cmake-hook.ts'
 import { ANY_WORD, getopt, optionValuesOf, type ValueOption } from '../tools/getopt.ts'
@@ -38,9 +39,6 @@ export interface BuildDirectory {
   /** Advice for the user, if only some compiles reach mesh. */
   readonly advice?: string | undefined
 }
-
-const read = (...parts: string[]): string =>
-  ifAccessible(() => readFileSync(join(...parts), 'utf8'), 'ENAMETOOLONG') ?? ''
 
 /** A file of ninja may have hundreds of megabytes, and begins with its rules. */
 const readStart = (...parts: string[]): string =>
@@ -82,7 +80,7 @@ function inspectCmakeDirectory(
   command: readonly string[],
   directory: string,
 ): BuildDirectory | undefined {
-  const cache = read(directory, 'CMakeCache.txt')
+  const cache = readOrEmptySync(directory, 'CMakeCache.txt')
   if (cache === '') return undefined
   const valueIn = (name: string): string | undefined =>
     new RegExp(`^${name}:\\w+=(.+)$`, 'm').exec(cache)?.[1]
@@ -91,7 +89,7 @@ function inspectCmakeDirectory(
   const compilersOf = (...languages: string[]): string =>
     versions
       .flatMap((version) =>
-        languages.map((one) => read(files, version, `CMake${one}Compiler.cmake`)),
+        languages.map((one) => readOrEmptySync(files, version, `CMake${one}Compiler.cmake`)),
       )
       .join('')
   const [, launchers] = RECORDED_LAUNCHER.exec(compilersOf('C', 'CXX')) ?? []
@@ -141,8 +139,8 @@ function inspectCmakeDirectory(
 
 function obstacleOfWaf(words: readonly string[], cwd: string): string | undefined {
   if (words.includes('configure')) return undefined
-  const [, out] = /^out_dir = '(.+)'$/m.exec(read(cwd, '.lock-waf_linux_build')) ?? []
-  const compilers = out && read(out, 'c4che/_cache.py').match(/^(?:CC|CXX) = .*/gm)
+  const [, out] = /^out_dir = '(.+)'$/m.exec(readOrEmptySync(cwd, '.lock-waf_linux_build')) ?? []
+  const compilers = out && readOrEmptySync(out, 'c4che/_cache.py').match(/^(?:CC|CXX) = .*/gm)
   return compilers && namesCompilersByPath(compilers.join('\n'))
     ? `${out} was configured without mesh; run waf configure under mesh with once`
     : undefined
@@ -169,7 +167,8 @@ function directoriesOfCmake(words: readonly string[], cwd: string): string[] {
   const preset = valueOf(words, '--preset')
   if (preset === undefined) return [words.at(-1) ?? '.', '.']
   const source = resolve(cwd, valueOf(words, '-S') ?? '.')
-  const text = read(source, 'CMakeUserPresets.json') + read(source, 'CMakePresets.json')
+  const text =
+    readOrEmptySync(source, 'CMakeUserPresets.json') + readOrEmptySync(source, 'CMakePresets.json')
   const all = Array.from(text.matchAll(/"binaryDir"\s*:\s*"([^"]*)"/g), ([, path = '']) =>
     path.replaceAll('${sourceDir}', '.').replaceAll('${presetName}', preset),
   )

@@ -6,6 +6,7 @@ import { BoundedMap } from '../../base/bounded-map.ts'
 import { MeshError, messageOf } from '../../base/errors.ts'
 import { parseTomlValue } from '../../formats/toml-value.ts'
 import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 
 export const CHECKOUT_FILE = '.mesh-cc.toml'
 export const MAP_SETTING = 'map-paths = true'
@@ -39,9 +40,6 @@ const sourceDirectories = new BoundedMap<string, string>(BUILD_DIRECTORIES_MAX)
 const statOf = (...parts: string[]): Stats | undefined =>
   ifAccessible(() => statSync(join(...parts), { throwIfNoEntry: false }), 'ENAMETOOLONG')
 
-const textOf = (...parts: string[]): string =>
-  ifAccessible(() => readFileSync(join(...parts), 'utf8')) ?? ''
-
 function* directoriesFrom(start: string): Generator<string> {
   for (let at = start; at !== dirname(at); at = dirname(at)) yield at
 }
@@ -69,7 +67,7 @@ export function findCheckout(start: string, cwd = start): Checkout | undefined {
 
 /** Tells a linked worktree of git from a submodule, which also has a file `.git`. */
 function isWorktree(top: string): boolean {
-  const [, directory] = /^gitdir: (.+)/.exec(textOf(top, '.git')) ?? []
+  const [, directory] = /^gitdir: (.+)/.exec(readOrEmptySync(top, '.git')) ?? []
   return directory !== undefined && statOf(resolve(top, directory), 'commondir') !== undefined
 }
 
@@ -80,7 +78,8 @@ export function findCheckoutOfBuild(cwd: string): Checkout | undefined {
       const file = statOf(directory, name)
       if (file?.isFile() !== true || (statSync(directory).mode & STICKY) !== 0) continue
       const key = `${file.ctimeMs} ${directory}/${name}`
-      const source = sourceDirectories.get(key) ?? pattern.exec(textOf(directory, name))?.[1] ?? '/'
+      const source =
+        sourceDirectories.get(key) ?? pattern.exec(readOrEmptySync(directory, name))?.[1] ?? '/'
       sourceDirectories.setNewest(key, source)
       const checkout = findCheckout(source)
       if (checkout !== undefined) return checkout

@@ -1,10 +1,10 @@
 /** Finds the settings in the files of cargo, cmake and ccache that a variable of `mesh with` would override. */
-import { readFileSync, readlinkSync } from 'node:fs'
+import { readlinkSync } from 'node:fs'
 import { basename, dirname, join, resolve } from 'node:path'
 import * as z from 'zod'
 import type { Context } from '../../client/invocation/context.ts'
 import { parseTomlValue } from '../../formats/toml-value.ts'
-import { ifAccessible } from '../../io/fs/if-accessible.ts'
+import { readOrEmptySync } from '../../io/fs/read-or-empty.ts'
 import { liveStatOf, readUnlessExited } from '../../proc/process-stat.ts'
 import { LAUNCHERS } from '../local/launcher-path.ts'
 import { ANY_WORD, getopt, optionValuesOf } from './getopt.ts'
@@ -32,9 +32,6 @@ export interface CargoChoices {
   readonly wrapper: string | undefined
 }
 
-const read = (path: string): string =>
-  ifAccessible(() => readFileSync(path, 'utf8'), 'ENAMETOOLONG') ?? ''
-
 export const isRustLauncher = (path = ''): boolean =>
   path.endsWith(`/${LAUNCHERS}/${RUST_LAUNCHER}`)
 
@@ -60,7 +57,7 @@ export function cargoChoicesOf(
   const tables = []
   for (const [at, source] of sources.entries()) {
     const path = resolve(cwd, source)
-    const text = read(path)
+    const text = readOrEmptySync(path)
     const { build, include = [] } =
       parseCargoConfig(text || (source.includes('=') ? source : '')) ?? {}
     // A path in a file is relative to the directory that contains `.cargo`.
@@ -92,7 +89,8 @@ export function findReplacedWrapper({
   if (parent?.name !== 'cargo') return undefined
   const cwd = readUnlessExited(() => readlinkSync(`/proc/${parent.pid}/cwd`))
   return (
-    cwd && cargoChoicesOf({ cwd, env }, read(`/proc/${parent.pid}/cmdline`).split('\0')).wrapper
+    cwd &&
+    cargoChoicesOf({ cwd, env }, readOrEmptySync(`/proc/${parent.pid}/cmdline`).split('\0')).wrapper
   )
 }
 
@@ -113,7 +111,7 @@ export function hasPresetJobs(cwd: string, words: readonly string[]): boolean {
   // The list grows in the loop.
   const paths = [join(cwd, 'CMakePresets.json'), join(cwd, 'CMakeUserPresets.json')]
   for (const path of paths) {
-    const { buildPresets = [], include = [] } = parsePresets(read(path)) ?? {}
+    const { buildPresets = [], include = [] } = parsePresets(readOrEmptySync(path)) ?? {}
     if (buildPresets.some(({ jobs }) => jobs !== undefined)) return true
     const included = include.map((one) => resolve(dirname(path), one.replace('${sourceDir}', cwd)))
     if (paths.length < FILES_MAX) paths.push(...included)
@@ -147,7 +145,8 @@ export function hasCcachePrefix({ cwd, env }: Place): boolean {
     : [...directories, '/etc'].map((one) => join(one, 'ccache.conf'))
   return paths.some((path) =>
     isOwnWrapper(
-      /^[ \t]*prefix_command[ \t]*=[ \t]*(\S*)/m.exec(read(resolve(cwd, path)))?.[1] ?? '',
+      /^[ \t]*prefix_command[ \t]*=[ \t]*(\S*)/m.exec(readOrEmptySync(resolve(cwd, path)))?.[1] ??
+        '',
     ),
   )
 }
