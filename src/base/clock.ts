@@ -10,17 +10,27 @@ export interface Clock {
   nowMs(): number
   /** Milliseconds since the Unix epoch: for display, certificates and decay only. */
   wallMs(): number
-  /** Calls `fire` once, `delayMs` from now. Timers do not keep the process alive. */
+  /** Calls `fire` once, `delayMs` from now, however long that is. Timers do not keep the process alive. */
   setTimer(delayMs: number, fire: () => void): Timer
 }
+
+/** The longest delay of Node's timers, 24.8 days. Node fires a longer one at once. */
+const TIMER_MS_MAX = 2 ** 31 - 1
 
 export function systemClock(): Clock {
   return {
     nowMs: () => Math.floor(performance.now()),
     wallMs: () => Date.now(),
     setTimer(delayMs, fire) {
-      const timer = setTimeout(fire, Math.max(0, delayMs))
-      timer.unref()
+      let timer: ReturnType<typeof setTimeout>
+      const arm = (leftMs: number): void => {
+        timer =
+          leftMs > TIMER_MS_MAX
+            ? setTimeout(arm, TIMER_MS_MAX, leftMs - TIMER_MS_MAX)
+            : setTimeout(fire, leftMs)
+        timer.unref()
+      }
+      arm(Math.max(0, delayMs))
       return { cancel: () => clearTimeout(timer) }
     },
   }
@@ -59,9 +69,8 @@ export function sleep(clock: Clock, delayMs: number, signal?: AbortSignal): Prom
  * read a response that arrived meanwhile.
  */
 export function setPeerTimeout(clock: Clock, limitMs: number, fire: () => void): Timer {
-  const halfMs = Math.floor(limitMs / 2)
-  let timer = clock.setTimer(limitMs - halfMs, () => {
-    timer = clock.setTimer(halfMs, fire)
+  let timer = clock.setTimer(Math.ceil(limitMs / 2), () => {
+    timer = clock.setTimer(Math.floor(limitMs / 2), fire)
   })
   return { cancel: () => timer.cancel() }
 }

@@ -75,6 +75,24 @@ test('clock: the system clock is monotonic and has whole milliseconds', () => {
   assert(Number.isInteger(first) && Number.isInteger(clock.wallMs()) && second >= first)
 })
 
+test('clock: a system timer takes delays beyond those of Node, and can be cancelled at any point', (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout'] })
+  const stepMs = 2 ** 31 - 1
+  const clock = systemClock()
+  const fired: string[] = []
+  clock.setTimer(2 * stepMs + 10, () => fired.push('long'))
+  const cancelled = clock.setTimer(2 * stepMs, () => fired.push('cancelled'))
+  using endless = deadline(clock, Infinity, () => new Error('too late'))
+  t.mock.timers.tick(stepMs)
+  cancelled.cancel()
+  t.mock.timers.tick(stepMs)
+  t.mock.timers.tick(9)
+  assert.equal(fired.length, 0)
+  t.mock.timers.tick(1)
+  assert.deepEqual(fired, ['long'])
+  assert(!endless.signal.aborted)
+})
+
 test('sim-clock: timers fire in time order, and ties in creation order', () => {
   const clock = new SimClock()
   const fired: number[] = []

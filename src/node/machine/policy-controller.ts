@@ -184,8 +184,7 @@ export class PolicyController implements Disposable {
     const isMeasured = policy === 'when-idle' || policy === 'proportional'
     const { untilMs = null } = this.#override ?? {}
     if (isMeasured || this.#settings.windows.length > 0) this.#soon(SAMPLE_MS)
-    else if (untilMs !== null)
-      this.#soon(Math.min(2 ** 31 - 1, Math.max(0, untilMs - this.#deps.clock.nowMs())))
+    else if (untilMs !== null) this.#soon(Math.max(0, untilMs - this.#deps.clock.nowMs()))
     else this.#timer?.cancel()
   }
 

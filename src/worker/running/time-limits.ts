@@ -3,8 +3,6 @@ import type { Clock, Timer } from '../../base/clock.ts'
 import type { BuildEnd, BuildLimits } from '../executor/executor-protocol.ts'
 
 type Limits = Pick<BuildLimits, 'timeoutMs' | 'maxSilentMs'>
-/** Longer timers would fire at once. */
-const TIMER_MS_MAX = 2 ** 31 - 1
 
 export class TimeLimits {
   readonly #clock: Clock
@@ -78,8 +76,6 @@ export class TimeLimits {
     const silentInMs = this.#heardAtMs + this.#limits.maxSilentMs - nowMs
     if (timeoutInMs <= 0) return this.#onReached({ kind: 'limit', limit: 'timeout' })
     if (silentInMs <= 0) return this.#onReached({ kind: 'limit', limit: 'silent' })
-    this.#timer = this.#clock.setTimer(Math.min(timeoutInMs, silentInMs, TIMER_MS_MAX), () =>
-      this.#watch(),
-    )
+    this.#timer = this.#clock.setTimer(Math.min(timeoutInMs, silentInMs), () => this.#watch())
   }
 }
