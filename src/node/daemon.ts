@@ -6,6 +6,7 @@
  */
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
+import { BackgroundTasks } from '../base/background-tasks.ts'
 import type { Clock, Timer } from '../base/clock.ts'
 import { lazyResource } from '../base/on-demand.ts'
 import { FsLayout } from '../store/fs/layout.ts'
@@ -53,10 +54,11 @@ export async function startDaemon(deps: DaemonDeps, config: Config): Promise<Dae
   return startOn({ ...deps, config, state, roots: undefined })
 }
 
-async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
+async function startOn(given: Omit<StartupContext, 'stack' | 'tasks'>): Promise<Daemon> {
   const stack = new AsyncDisposableStack()
+  const tasks = new BackgroundTasks({ ...given, log: given.log.child({ component: 'tasks' }) })
   try {
-    const startup: StartupContext = { ...given, stack }
+    const startup: StartupContext = { ...given, stack, tasks }
     const parts = await openNodeComponents(startup)
     const handOver = Promise.withResolvers<HandOver>()
     const opened = await openOwner(startup, parts, handOver.promise)
@@ -72,8 +74,11 @@ async function startOn(given: Omit<StartupContext, 'stack'>): Promise<Daemon> {
     saver?.start()
     const ready = await publish(startup, parts)
     void parts.worker?.measure()
+    // Added last, so that no retry starts while the components close.
+    stack.use(tasks)
     return daemonOf(startup, parts, opened, { ready, handOver: handing })
   } catch (error) {
+    stack.use(tasks)
     await stack.disposeAsync()
     throw await explainDiskStartupError(error, given.config.data)
   }

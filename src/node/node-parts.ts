@@ -5,6 +5,7 @@
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
+import type { BackgroundTasks } from '../base/background-tasks.ts'
 import type { Clock } from '../base/clock.ts'
 import { MeshError } from '../base/errors.ts'
 import { memoizeLast } from '../base/memoize-last.ts'
@@ -80,6 +81,7 @@ export interface StartupContext {
   readonly clock: Clock
   readonly random: Random
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly config: Config
   readonly state: DurableState
   /** The root cluster; set only on the leader of several roots. */
@@ -275,11 +277,11 @@ interface Stores {
   readonly store: FsBlobStore
 }
 
-async function openStores({ clock, log, config, stack }: StartupContext): Promise<Stores> {
+async function openStores({ clock, log, tasks, config, stack }: StartupContext): Promise<Stores> {
   const workers = stack.use(openFileWorkers({ clock, log: log.child({ component: 'files' }) }))
   const store = stack.use(
     await openFsBlobStore(
-      { clock, log: log.child({ component: 'store' }), workers },
+      { clock, log: log.child({ component: 'store' }), tasks, workers },
       {
         directory: join(config.data, 'store'),
         quotaBytes: config.quotaBytes,

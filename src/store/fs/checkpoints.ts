@@ -3,8 +3,8 @@
  * Unmarked blobs are rehashed after a crash.
  */
 import { join } from 'node:path'
-import type { Logger } from 'pino'
-import type { Clock, Timer } from '../../base/clock.ts'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
+import type { Clock } from '../../base/clock.ts'
 import { mapLimited, nextTurn } from '../../io/async/map-limited.ts'
 import type { Digest } from '../../wire/core/digest.ts'
 import type { BlobIndex } from '../blob-index.ts'
@@ -22,38 +22,33 @@ const MARKS_PER_TURN = 500
 
 export class BlobSyncScheduler {
   readonly #clock: Clock
-  readonly #log: Logger
   readonly #layout: FsLayout
   readonly #index: BlobIndex
   #atWallMs: number
   #unsynced = new Set<Digest>()
   #running: Promise<void> | undefined
-  #timer: Timer | undefined
+  #task: BackgroundTask | undefined
 
   constructor(
     deps: {
       readonly clock: Clock
-      readonly log: Logger
       readonly layout: FsLayout
       readonly index: BlobIndex
     },
     options: { readonly atWallMs: number },
   ) {
     this.#clock = deps.clock
-    this.#log = deps.log
     this.#layout = deps.layout
     this.#index = deps.index
     this.#atWallMs = options.atWallMs
   }
 
-  start(): void {
-    this.#timer = this.#clock.setTimer(CHECKPOINT_MS, () => {
-      this.#run({ isBulk: this.#unsynced.size >= BULK_BLOBS_MIN })
-        .catch((error: unknown) => this.#log.error({ err: error }, 'checkpoint failed'))
-        .finally(() => {
-          if (this.#timer !== undefined) this.start()
-        })
-    })
+  start(tasks: BackgroundTasks): void {
+    this.#task = tasks.start(
+      'store-checkpoint',
+      () => this.#run({ isBulk: this.#unsynced.size >= BULK_BLOBS_MIN }),
+      { afterMs: CHECKPOINT_MS, everyMs: CHECKPOINT_MS },
+    )
   }
 
   /** Queues a completely written blob for the next checkpoint. */
@@ -120,8 +115,7 @@ export class BlobSyncScheduler {
 
   /** Runs the final checkpoint and returns its time. No blobs may be added afterwards. */
   async close(): Promise<number> {
-    this.#timer?.cancel()
-    this.#timer = undefined
+    this.#task?.stop()
     do await this.#run()
     while (this.#unsynced.size > 0)
     return this.#atWallMs

@@ -5,6 +5,8 @@
 import { mkdirSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Logger } from 'pino'
+import { BackgroundTasks } from '../../base/background-tasks.ts'
+import { systemRandom } from '../../base/random.ts'
 import type { Clock } from '../../base/clock.ts'
 import { inlineFileWorkers, type FileWorkers } from '../../files/threads/file-workers.ts'
 import { openBlobIndex, type BlobIndex } from '../blob-index.ts'
@@ -35,11 +37,15 @@ import { Trash } from './trash.ts'
 export interface StoreDeps {
   readonly clock: Clock
   readonly log: Logger
+  /** If absent, the failures of the store's background tasks are only logged. */
+  readonly tasks?: BackgroundTasks
   /** File worker threads; if absent, all work runs on the main thread. */
   readonly workers?: FileWorkers
   /** Measures disk space. Called every 30 s, and before a write is refused. */
   readonly measureDisk?: () => Promise<DiskSpace>
 }
+
+type PartDeps = StoreDeps & { readonly tasks: BackgroundTasks }
 
 export interface StoreOptions extends SpaceLimits {
   readonly directory: string
@@ -83,7 +89,14 @@ export async function openBlobStoreComponents(
     await writeCheckpoint(layout.directory, { atWallMs: checkpoint.atWallMs, clean: false })
     const useTimeMs = timeOfUse(deps.clock, index.lastUseMs)
     if (isNew) await rebuildIndex({ layout, index, log: deps.log }, { checkpoint, useTimeMs })
-    return await assemble(deps, options, { layout, index, checkpoint, isNew, useTimeMs })
+    const { tasks = new BackgroundTasks({ ...deps, random: systemRandom() }) } = deps
+    return await assemble({ ...deps, tasks }, options, {
+      layout,
+      index,
+      checkpoint,
+      isNew,
+      useTimeMs,
+    })
   } catch (error) {
     await index.close()
     throw error
@@ -109,13 +122,13 @@ interface Opened {
 }
 
 async function assemble(
-  deps: StoreDeps,
+  deps: PartDeps,
   options: StoreOptions,
   opened: Opened,
 ): Promise<BlobStoreComponents> {
-  const { clock, log } = deps
+  const { clock, log, tasks } = deps
   const { layout, index, checkpoint, isNew, useTimeMs } = opened
-  const trash = new Trash({ log }, { directory: layout.trash })
+  const trash = new Trash({ tasks }, { directory: layout.trash })
   mkdirSync(layout.temporary, { recursive: true })
   for (const name of readdirSync(layout.temporary)) trash.take(join(layout.temporary, name))
   // After a crash, executable copies may be corrupt. Discard them; they are recreated on demand.
@@ -125,7 +138,7 @@ async function assemble(
     { layout, trash },
     { stats: made ?? { count: 0, bytes: 0 } },
   )
-  const syncScheduler = new BlobSyncScheduler({ clock, log, layout, index }, checkpoint)
+  const syncScheduler = new BlobSyncScheduler({ clock, layout, index }, checkpoint)
   const files = new BlobFiles({ log, layout, index, syncScheduler, executables, trash, useTimeMs })
   const workers = deps.workers ?? inlineFileWorkers()
   const verifier = new BlobVerifier({ layout, index, files, executables, workers, useTimeMs })
@@ -157,9 +170,8 @@ async function assemble(
     isRecovered = false
     if (!lifetime.signal.aborted) log.error({ err: error }, 'recovery failed')
   })
-  syncScheduler.start()
+  syncScheduler.start(tasks)
   retention.spaceManager.start()
-  scrubber.start()
 
   return {
     clock,
@@ -195,7 +207,7 @@ type Core = Pick<
 > & { readonly useTimeMs: () => number }
 
 async function openRetention(
-  { clock, log, measureDisk }: StoreDeps,
+  { clock, log, measureDisk }: PartDeps,
   { quotaBytes, floorBytes, floorShare, recentMs = RECENTLY_USED_MS }: StoreOptions,
   { layout, index, files, executables, trash, useTimeMs }: Core,
 ): Promise<Pick<BlobStoreComponents, 'pins' | 'leases' | 'partials' | 'meter' | 'spaceManager'>> {
@@ -240,7 +252,7 @@ async function openRetention(
 }
 
 function openScrubber(
-  { clock, log }: StoreDeps,
+  { clock, log, tasks }: PartDeps,
   options: StoreOptions,
   { layout, index, verifier }: Core,
 ): Scrubber {
@@ -248,6 +260,7 @@ function openScrubber(
     {
       clock,
       log,
+      tasks,
       index,
       check: (digest, pace) => verifier.scrub(digest, pace),
       checkNow: (digest) => verifier.check(digest),

@@ -2,26 +2,25 @@
 import { lstatSync, mkdirSync, readdirSync, renameSync } from 'node:fs'
 import { lstat, rm } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Logger } from 'pino'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import { hasCode } from '../../base/errors.ts'
 import type { StoreStats } from '../blob-store.ts'
 import { readdirOrEmpty } from './layout.ts'
 
 export class Trash implements AsyncDisposable {
   readonly #directory: string
-  readonly #log: Logger
+  readonly #task: BackgroundTask
   #sequence = 0
   #isClosed = false
   #emptying: Promise<void> | undefined
 
   /** Starts deleting any files left by an earlier process. */
-  constructor(deps: { readonly log: Logger }, options: { readonly directory: string }) {
-    this.#log = deps.log
+  constructor(deps: { readonly tasks: BackgroundTasks }, options: { readonly directory: string }) {
     this.#directory = options.directory
     mkdirSync(this.#directory, { recursive: true })
     for (const name of readdirSync(this.#directory))
       this.#sequence = Math.max(this.#sequence, Number.parseInt(name, 10) || 0)
-    this.#emptyInBackground()
+    this.#task = deps.tasks.start('store-trash', () => (this.#emptying ??= this.#empty()))
   }
 
   /** Moves a file or directory to the trash. Returns false if it does not exist. */
@@ -34,7 +33,7 @@ export class Trash implements AsyncDisposable {
       if (hasCode(error, 'ENOENT')) return false
       throw error
     }
-    this.#emptyInBackground()
+    this.#task.wake()
     return true
   }
 
@@ -58,13 +57,6 @@ export class Trash implements AsyncDisposable {
     return { count, bytes }
   }
 
-  #emptyInBackground(): void {
-    if (this.#emptying !== undefined) return
-    this.#emptying = this.#empty()
-    // Failed deletions are retried on the next `take` or at the next start.
-    this.#emptying.catch((error: unknown) => this.#log.warn({ err: error }, 'trash not emptied'))
-  }
-
   /** Deletes entries one at a time, so as not to fill the thread pool. */
   async #empty(): Promise<void> {
     try {
@@ -83,6 +75,7 @@ export class Trash implements AsyncDisposable {
   /** Stops deleting; the next start removes the rest. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true
+    this.#task.stop()
     await Promise.allSettled([this.#emptying])
   }
 }

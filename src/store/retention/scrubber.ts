@@ -5,6 +5,7 @@
 import { readFileSync } from 'node:fs'
 import type { Logger } from 'pino'
 import * as z from 'zod'
+import type { BackgroundTask, BackgroundTasks } from '../../base/background-tasks.ts'
 import { sleep, type Clock } from '../../base/clock.ts'
 import { hasCode } from '../../base/errors.ts'
 import { DigestHex, type Digest } from '../../wire/core/digest.ts'
@@ -22,14 +23,13 @@ const BURST_MS = 10_000
 /** Delay after startup before scrubbing begins. */
 const START_MS = 60_000
 const SAVE_MS = 10 * 60_000
-/** Maximum length of one sleep; system timers overflow at 24 days. */
-const REST_MS = 60 * 60_000
 /** Maximum number of blobs queued for a rehash; the rest wait for the periodic scrub. */
 const SUSPECTS_MAX = 1_000
 
 export interface ScrubberDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly tasks: BackgroundTasks
   readonly index: BlobIndex
   /** Hashes the blob's files, and drops the blob when they are damaged. */
   readonly check: (digest: Digest, pace: ReadThrottle) => Promise<void>
@@ -53,13 +53,12 @@ type Progress = z.infer<typeof Progress>
 export class Scrubber implements AsyncDisposable {
   readonly #deps: ScrubberDeps
   readonly #options: ScrubberOptions
-  readonly #lifetime = new AbortController()
   readonly #suspects = new Set<Digest>()
   #progress: Progress
-  #savedAtMs: number
   #debtBytes = 0
-  #rounds: Promise<void> | undefined
-  #complaints: Promise<void> | undefined
+  readonly #scrubbing: BackgroundTask
+  readonly #rechecking: BackgroundTask
+  readonly #saving: BackgroundTask
 
   constructor(deps: ScrubberDeps, options: ScrubberOptions) {
     this.#deps = deps
@@ -68,66 +67,74 @@ export class Scrubber implements AsyncDisposable {
       after: null,
       roundBeganAtWallMs: -Infinity,
     }
-    this.#savedAtMs = deps.clock.nowMs()
-  }
-
-  start(): void {
-    const { signal } = this.#lifetime
-    this.#rounds ??= this.#goRound(signal).catch((error: unknown) => {
-      if (!signal.aborted) this.#deps.log.error({ err: error }, 'scrubbing ended')
+    const { tasks } = deps
+    this.#scrubbing = tasks.start('blob-scrub', (signal) => this.#scrub(signal), {
+      afterMs: Math.max(START_MS, this.#progress.after === null ? this.#restMs() : 0),
     })
+    const onDemand = { afterMs: Infinity }
+    this.#rechecking = tasks.start(
+      'blob-recheck',
+      (signal) => this.#checkSuspects(signal),
+      onDemand,
+    )
+    this.#saving = tasks.start('scrub-progress', () => this.#save(), onDemand)
   }
 
   /** Queues a possibly corrupt blob for an immediate check. */
   suspect(digest: Digest): void {
     if (this.#suspects.size < SUSPECTS_MAX) this.#suspects.add(digest)
-    this.#complaints ??= this.#checkSuspects()
-      .catch((error: unknown) => this.#deps.log.error({ err: error }, 'complaint not looked into'))
-      .finally(() => {
-        this.#complaints = undefined
-      })
+    this.#rechecking.retryNow()
   }
 
-  async #checkSuspects(): Promise<void> {
-    for (const digest of this.#suspects) {
+  /** A blob that cannot be checked stays a suspect, and does not hold up the others. */
+  async #checkSuspects(signal: AbortSignal): Promise<void> {
+    let failure: unknown
+    for (const digest of Array.from(this.#suspects)) {
+      signal.throwIfAborted()
       this.#suspects.delete(digest)
-      if (!this.#lifetime.signal.aborted) await this.#deps.checkNow(digest)
+      try {
+        await this.#deps.checkNow(digest)
+      } catch (error) {
+        this.#suspects.add(digest)
+        failure = error
+      }
     }
+    if (failure !== undefined) throw failure
   }
 
-  async #goRound(signal: AbortSignal): Promise<void> {
-    const { clock, index } = this.#deps
-    await sleep(clock, START_MS, signal)
+  /** Scrubs until the progress is due to be saved, and returns the delay before scrubbing continues. */
+  async #scrub(signal: AbortSignal): Promise<number> {
+    const { clock, log, index } = this.#deps
+    if (this.#progress.after === null)
+      this.#progress = { after: null, roundBeganAtWallMs: clock.wallMs() }
+    const saveAtMs = clock.nowMs() + SAVE_MS
     for (;;) {
-      if (this.#progress.after === null) {
-        await this.#rest(signal)
-        this.#progress = { ...this.#progress, roundBeganAtWallMs: clock.wallMs() }
+      const [batch] = await firstOf(index.scan(afterOf(this.#progress)))
+      if (batch === undefined) break
+      for (const [digest, { sizeBytes }] of batch) {
+        await this.#deps
+          .check(digest, (bytes) => this.#pace(bytes, signal))
+          .catch(() => {
+            signal.throwIfAborted()
+            this.suspect(digest)
+          })
+        await this.#pace(Math.max(0, FILE_COST_BYTES - sizeBytes), signal)
+        this.#progress = { ...this.#progress, after: digest }
+        if (clock.nowMs() < saveAtMs) continue
+        this.#saving.wake()
+        return 0
       }
-      for (;;) {
-        const [batch] = await firstOf(index.scan(afterOf(this.#progress)))
-        if (batch === undefined) break
-        for (const [digest, { sizeBytes }] of batch) {
-          await this.#deps.check(digest, (bytes) => this.#pace(bytes, signal))
-          await this.#pace(Math.max(0, FILE_COST_BYTES - sizeBytes), signal)
-          this.#progress = { ...this.#progress, after: digest }
-          if (clock.nowMs() - this.#savedAtMs >= SAVE_MS) await this.#save()
-        }
-      }
-      this.#progress = { ...this.#progress, after: null }
-      await this.#save()
-      this.#deps.log.info({ ...index.stats() }, 'all blobs were checked')
     }
+    this.#progress = { ...this.#progress, after: null }
+    this.#saving.wake()
+    log.info({ ...index.stats() }, 'all blobs were checked')
+    return this.#restMs()
   }
 
-  /** Sleeps until the next round is due; never longer than one round, even if the clock was set back. */
-  async #rest(signal: AbortSignal): Promise<void> {
-    const { clock } = this.#deps
-    const roundMs = this.#options.roundMs ?? ROUND_MS
-    const sinceMs = clock.wallMs() - this.#progress.roundBeganAtWallMs
-    const endsAtMs = clock.nowMs() + roundMs - Math.max(0, sinceMs)
-    // Sleep at least once, so that an empty store does not cause a busy loop.
-    do await sleep(clock, Math.min(REST_MS, Math.max(BURST_MS, endsAtMs - clock.nowMs())), signal)
-    while (clock.nowMs() < endsAtMs)
+  /** Returns the time until the next round; never more than one round, even if the clock was set back. */
+  #restMs(): number {
+    const sinceMs = this.#deps.clock.wallMs() - this.#progress.roundBeganAtWallMs
+    return Math.max(BURST_MS, (this.#options.roundMs ?? ROUND_MS) - Math.max(0, sinceMs))
   }
 
   async #pace(bytes: number, signal: AbortSignal): Promise<void> {
@@ -145,16 +152,19 @@ export class Scrubber implements AsyncDisposable {
   }
 
   async #save(): Promise<void> {
-    this.#savedAtMs = this.#deps.clock.nowMs()
     const { roundBeganAtWallMs } = this.#progress
     if (roundBeganAtWallMs === -Infinity) return
     await replaceFileAsync(this.#options.file, `${JSON.stringify(this.#progress)}\n`)
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#lifetime.abort(new Error('the store is closing'))
-    await Promise.all([this.#rounds, this.#complaints])
-    await this.#save()
+    await Promise.all(
+      [this.#scrubbing, this.#rechecking, this.#saving].map((task) => task[Symbol.asyncDispose]()),
+    )
+    // The store must close cleanly even so. The next start only checks some blobs again.
+    await this.#save().catch((error: unknown) =>
+      this.#deps.log.warn({ err: error }, 'the progress of scrubbing was not saved'),
+    )
   }
 }
 

@@ -1,9 +1,18 @@
 /** Tests that corruption is detected by the periodic scrub, or immediately after a report. */
 import assert from 'node:assert/strict'
-import { chmodSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs'
+import {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+  truncateSync,
+  writeFileSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { test } from 'node:test'
 import { pino } from 'pino'
+import { tasksOn } from '../../support/tasks.ts'
 import type { BlobRemoval } from '../../../src/store/fs/blob-files.ts'
 import { openFsBlobStore, type FsBlobStore } from '../../../src/store/fs-blob-store.ts'
 import type { Digest } from '../../../src/wire/core/digest.ts'
@@ -136,6 +145,7 @@ test('scrubber: checks each blob once per round', async () => {
   const { digest } = await store.put(bytesOf(1_000))
   // The scrubber saves its state before it goes idle.
   await stepUntil(clock, 10_000, () => isThrough)
+  while (!existsSync(join(directory.path, 'scrub.json'))) await turnOver()
   const { roundBeganAtWallMs }: { roundBeganAtWallMs: number } = JSON.parse(
     readFileSync(join(directory.path, 'scrub.json'), 'utf8'),
   )
@@ -155,4 +165,22 @@ test('scrubber: checks each blob once per round', async () => {
   // The clock no longer advances, so the check must have started by now.
   await gone
   assert.equal(store.stats().count, 0)
+})
+
+test('scrubber: goes on when its progress cannot be saved, and reports that', async () => {
+  using directory = temporaryDirectory()
+  const clock = new StepClock()
+  const tasks = tasksOn(clock)
+  await using store = await openFsBlobStore(
+    { clock, log, tasks },
+    { directory: directory.path, floorBytes: 0, scrub: { roundMs: 60_000 } },
+  )
+  const file = join(directory.path, 'scrub.json')
+  mkdirSync(file)
+  await stepUntil(clock, 10_000, () => tasks.failing().length > 0)
+  assert.match(JSON.stringify(tasks.failing()), /scrub-progress.*EISDIR/)
+  rot(pathIn(directory.path, (await store.put(bytesOf(1_000, 1))).digest))
+  await stepUntil(clock, 10_000, () => store.stats().count === 0)
+  rmSync(file, { recursive: true })
+  await stepUntil(clock, 10_000, () => tasks.failing().length === 0)
 })
